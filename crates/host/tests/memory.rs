@@ -5,6 +5,7 @@
 #[path = "../../node/tests/bounds/counting.rs"]
 #[allow(dead_code)]
 mod counting;
+#[path = "host/support.rs"]
 mod support;
 
 use highwater_base::Clock;

@@ -1,5 +1,7 @@
-//! The node on a simulated disk: what it promises, and what remains of it after a crash.
+//! The node on simulated and real disks. Tests that count allocations are separate binaries.
 
+mod backup;
+mod cold;
 mod control;
 mod crash;
 mod directory;
@@ -11,6 +13,8 @@ mod hot;
 mod random;
 mod reads;
 mod reports;
+mod scrub;
 mod snapshots;
 mod storage;
+mod threads;
 mod writes;

@@ -1,7 +1,6 @@
 //! What a copy is worth: it is checked without being changed, its secrets are opened, and it holds no more than it says.
 
-mod support;
-
+use crate::support::{DATA, Server, SetClock, batch, options, put, seqs, try_open};
 use bytes::Bytes;
 use highwater_base::Random as _;
 use highwater_base::random::SplitMix;
@@ -14,7 +13,6 @@ use highwater_host::{Host, OpenError, Options, Running, Sealer, Seams, Secrets, 
 use highwater_pds::Fact;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
-use support::{DATA, Server, SetClock, batch, options, put, seqs, try_open};
 
 fn seams(disk: &SimDisk, sealer: Option<Arc<dyn Sealer>>) -> Seams {
     Seams { disk: Arc::new(disk.clone()), clock: SetClock::new(), random: Box::new(SplitMix::new(9)), sealer }

@@ -2,13 +2,11 @@
 //!
 //! Source: docs/adr/0010-room-for-locks.md.
 
-mod support;
-
+use crate::support::{Server, SetClock, batch, options, put};
 use highwater_disk::SimDisk;
 use highwater_disk::sim::{EIO, Operation};
 use highwater_host::{Change, Pending, Unsettled, WriteRefused, Written};
 use highwater_pds::AccountId;
-use support::{Server, SetClock, batch, options, put};
 
 type Writing = Pending<Result<Written, WriteRefused>>;
 

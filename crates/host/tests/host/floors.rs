@@ -1,14 +1,12 @@
 //! Copies that are put back in any order, and numbers that nobody is given twice.
 
-mod support;
-
+use crate::support::{self, DATA, Server, SetClock, exists, options, seqs, try_open};
 use highwater_disk::{Disk as _, SimDisk};
 use highwater_host::layout::Paths;
 use highwater_host::{OpenError, Options, files, forget, mark_restored};
 use highwater_pds::AccountId;
 use std::path::Path;
 use std::sync::Arc;
-use support::{DATA, Server, SetClock, exists, options, seqs, try_open};
 
 const WITNESS: &str = "/outside/witness";
 

@@ -1,7 +1,6 @@
 //! A directory that went back in time, and what its first start makes of that.
 
-mod support;
-
+use crate::support::{self, DATA, Message, Server, SetClock, check_chains, exists, options, seqs, try_open};
 use bytes::Bytes;
 use highwater_disk::SimDisk;
 use highwater_host::files;
@@ -15,7 +14,6 @@ use highwater_repo::key::PublicKey;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
-use support::{DATA, Message, Server, SetClock, check_chains, exists, options, seqs, try_open};
 
 /// A server's disk as it was copied, and what the run that is lost sent afterwards.
 struct Lost {

@@ -1,7 +1,6 @@
 //! What a volume holds of its accounts' secrets.
 
-mod support;
-
+use crate::support::{Server, SetClock, options};
 use highwater_base::random::SplitMix;
 use highwater_disk::SimDisk;
 use highwater_host::seal::KeyFile;
@@ -9,7 +8,6 @@ use highwater_host::{Host, OpenError, Sealer, Seams};
 use highwater_pds::Fact;
 use std::path::Path;
 use std::sync::Arc;
-use support::{Server, SetClock, options};
 
 fn key(seed: u64) -> Arc<dyn Sealer> {
     let disk = SimDisk::new(seed);

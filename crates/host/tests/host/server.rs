@@ -1,10 +1,8 @@
 //! A server as its callers see it.
 
-mod support;
-
+use crate::support::{self, Server, drain, put, record, write_of};
 use highwater_host::{Action, List, WriteRefused};
 use highwater_repo::write::WriteError;
-use support::{Server, drain, put, record, write_of};
 
 #[test]
 fn what_was_written_is_read_listed_proven_and_streamed_and_survives() {

@@ -1,7 +1,6 @@
 //! Blobs and sessions of a running server, over a disk that forgets.
 
-mod support;
-
+use crate::support::{self, Server, SetClock, options, write_of};
 use highwater_disk::SimDisk;
 use highwater_host::blobs::{BlobError, KeepError, Kept};
 use highwater_host::{Action, RecordWrite, WriteRefused};
@@ -10,7 +9,6 @@ use highwater_pds::credentials::{Change, Grant, Issued, Refresh, SessionId};
 use highwater_pds::{AccountId, Fact, blob};
 use highwater_repo::data::{Map, Value, encode};
 use highwater_repo::{Cid, Codec};
-use support::{Server, SetClock, options, write_of};
 
 const LIFETIME: u64 = 6 * 3_600;
 

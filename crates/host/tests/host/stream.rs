@@ -1,7 +1,6 @@
 //! Following the stream.
 
-mod support;
-
+use crate::support::{self, Message, Server, SetClock, batch, drain, put, seqs};
 use bytes::Bytes;
 use highwater_base::Random;
 use highwater_base::random::SplitMix;
@@ -10,7 +9,6 @@ use highwater_host::{Change, Delivery, Host, Options, Seams};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use support::{Message, Server, SetClock, batch, drain, put, seqs};
 
 /// Many frames, in few batches.
 fn fill(server: &mut Server, account: highwater_pds::AccountId, frames: usize) {

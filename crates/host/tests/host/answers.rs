@@ -1,11 +1,9 @@
 //! No answer rests on what a power cut can undo, refusals least of all: whoever was told of them acts on them.
 
-mod support;
-
+use crate::support::{Server, batch, new_account, put};
 use highwater_disk::sim::Operation;
 use highwater_host::{Change, Host, NewAccount, Pending, Refused, Unserved, Unsettled, WriteBatch, WriteRefused};
 use highwater_pds::{AccountId, Fact, Status, credentials};
-use support::{Server, batch, new_account, put};
 
 /// Something that is asked while what it is judged by is on its way into the log.
 type Asking = fn(&Host, AccountId) -> Waiting;

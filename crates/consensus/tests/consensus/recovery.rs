@@ -221,8 +221,8 @@ fn the_bytes_of_version_1_are_those_of_its_golden_files() {
     let hard_state = HardState { term: 7, vote: 2, commit: 40 };
     let base = Base { index: 41, term: 6, hard_state, conf_state };
     let golden = |bytes: &'static [u8]| Bytes::from_static(bytes);
-    assert_eq!(base.encode(), golden(include_bytes!("../golden/base-1.bin")));
+    assert_eq!(base.encode(), golden(include_bytes!("../../golden/base-1.bin")));
     assert_eq!(Base::decode(base.encode()), Ok(base));
-    assert_eq!(hard_state.encode(), golden(include_bytes!("../golden/hard-state-1.bin")));
-    assert_eq!(Entry::record(EntryKind::Command, 7, b"command"), golden(include_bytes!("../golden/entry-1.bin")));
+    assert_eq!(hard_state.encode(), golden(include_bytes!("../../golden/hard-state-1.bin")));
+    assert_eq!(Entry::record(EntryKind::Command, 7, b"command"), golden(include_bytes!("../../golden/entry-1.bin")));
 }

@@ -1,13 +1,11 @@
 //! What a start tells, and whom it warns.
 
-mod support;
-
+use crate::support::{self, Message, Server, SetClock, options, put, try_open};
 use highwater_disk::SimDisk;
 use highwater_host::files;
 use highwater_host::{Change, Options};
 use highwater_pds::{Fact, Standing};
 use std::path::Path;
-use support::{Message, Server, SetClock, options, put, try_open};
 
 #[test]
 fn a_start_tells_of_accounts_that_relays_know_otherwise_and_of_no_other() {

@@ -1,14 +1,12 @@
 //! Power goes at every operation of the disk, and nothing that anybody saw is lost.
 
-mod support;
-
+use crate::support::{self, Message, Server, SetClock, batch, check_chains, put, record, seqs, try_open};
 use bytes::Bytes;
 use highwater_disk::SimDisk;
 use highwater_host::{Change, Options, Pending, Subscription};
 use highwater_pds::AccountId;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use support::{Message, Server, SetClock, batch, check_chains, put, record, seqs, try_open};
 
 /// What others know of a run.
 #[derive(Default)]

@@ -1,11 +1,9 @@
 //! What was asked for in an account's name, when what let it in was withdrawn meanwhile.
 
-mod support;
-
+use crate::support::{Server, batch, put};
 use highwater_host::{Asker, Authority, Change as Lifecycle, Pending, Refused, Withdrawn, WriteRefused};
 use highwater_pds::credentials::{AppPassword, Change, Grant, SessionId};
 use highwater_pds::{AccountId, Fact, Micros};
-use support::{Server, batch, put};
 
 fn keep(server: &Server, asker: impl Into<Asker>, change: Change) -> Pending<Result<(), Refused>> {
     let asker = asker.into();

@@ -1,7 +1,6 @@
 //! What is stored, whatever happens to the disk below it.
 
-mod support;
-
+use crate::support::{self, DATA, Message, Server, SetClock, batch, options, put, record, try_open, write_of};
 use bytes::Bytes;
 use highwater_disk::{Disk, OpenMode, SimDisk};
 use highwater_host::export::Wanted;
@@ -12,7 +11,6 @@ use highwater_repo::car;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
-use support::{DATA, Message, Server, SetClock, batch, options, put, record, try_open, write_of};
 
 fn seams(disk: &SimDisk) -> Seams {
     Seams {

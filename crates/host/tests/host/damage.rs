@@ -1,13 +1,11 @@
 //! A newest checkpoint that does not read any more: the server says so, and keeps what could be its only copy.
 
-mod support;
-
+use crate::support::{DATA, Server, SetClock, put, try_open};
 use highwater_disk::{Disk, SimDisk};
 use highwater_host::layout::Paths;
 use highwater_host::{OpenError, Options};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use support::{DATA, Server, SetClock, put, try_open};
 
 fn checkpoint(server: &mut Server) {
     server.host.checkpoint_soon();

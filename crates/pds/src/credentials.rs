@@ -5,7 +5,7 @@
 //! again when it is asked for again.
 //!
 //! Source: atproto `com.atproto.server.*Session` lexicons; what is kept of a rotation is decided in
-//! `docs/explanation/pds-sessions.md`.
+//! `docs/pds/sessions.md`.
 
 mod session;
 #[cfg(test)]

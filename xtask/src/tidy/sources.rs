@@ -95,19 +95,19 @@ fn named_tests(page: &str) -> usize {
 
 #[test]
 fn every_promise_in_the_docs_names_a_test_that_is_there() {
-    let named = named_tests("docs/explanation/acknowledgement.md");
+    let named = named_tests("docs/durability.md");
     assert!(named > 30, "only {named} promises name a test");
 }
 
 #[test]
 fn every_report_in_the_docs_names_a_test_that_is_there() {
-    let named = named_tests("docs/reference/reports.md");
+    let named = named_tests("docs/internals/regressions.md");
     assert!(named > 12, "only {named} reports name a test");
 }
 
 /// Numbers of the reports about accounts, as their projects filed them.
 ///
-/// Source: docs/reference/reports.md.
+/// Source: docs/internals/regressions.md.
 const REPORTS_OF_ACCOUNTS: [&str; 25] = [
     "#1231",
     "#341",
@@ -147,7 +147,7 @@ fn rows(page: &str, heading: &str) -> Vec<Vec<String>> {
 
 #[test]
 fn every_report_about_accounts_has_a_row_that_names_its_test() {
-    let rows = rows("docs/reference/reports.md", "Accounts of the AT Protocol");
+    let rows = rows("docs/internals/regressions.md", "PDS");
     for report in REPORTS_OF_ACCOUNTS {
         let row = rows.iter().find(|row| row[0].contains(report)).unwrap_or_else(|| panic!("{report} has no row"));
         assert!(row[2].starts_with('`'), "nothing proves {row:?}");
@@ -156,10 +156,10 @@ fn every_report_about_accounts_has_a_row_that_names_its_test() {
 
 /// Amendments that are built, each with a test; limits, each with its reason beside it.
 ///
-/// Source: docs/reference/pds-conformance.md, "Amendments".
+/// Source: docs/internals/relay-sync.md, "Rules".
 #[test]
 fn every_amendment_names_its_test_and_every_limit_its_reason() {
-    const PAGE: &str = "docs/reference/pds-conformance.md";
+    const PAGE: &str = "docs/internals/relay-sync.md";
     const AMENDMENTS: [(&str, &str); 22] = [
         ("F1, a", "rule"),
         ("F2, e", "rule"),
@@ -184,15 +184,15 @@ fn every_amendment_names_its_test_and_every_limit_its_reason() {
         ("r", "rule"),
         ("s", "limit"),
     ];
-    let amendments = rows(PAGE, "Amendments");
+    let amendments = rows(PAGE, "Rules");
     let told: Vec<_> = amendments.iter().map(|row| (row[0].as_str(), row[1].as_str())).collect();
     assert_eq!(told, AMENDMENTS);
-    for row in amendments.iter().chain(&rows(PAGE, "The proposal's own tests")) {
+    for row in amendments.iter().chain(&rows(PAGE, "Scenarios")) {
         assert!(row.last().is_some_and(|proof| proof.starts_with('`')), "nothing proves {row:?}");
     }
     for heading in ["Departures", "Limits"] {
-        for row in rows(PAGE, heading) {
-            let empty = row.iter().skip(2).any(String::is_empty) && !row[2].contains("RepoTakendown");
+        for row in rows("docs/reference/pds-conformance.md", heading) {
+            let empty = row.iter().skip(2).any(String::is_empty);
             assert!(!empty, "a reason is missing: {row:?}");
         }
     }
@@ -202,12 +202,12 @@ fn every_amendment_names_its_test_and_every_limit_its_reason() {
 /// A line on who can reach what that nothing proves is a hope.
 #[test]
 fn every_line_of_the_security_page_names_a_test_that_is_there() {
-    const PAGE: &str = "docs/explanation/security.md";
+    const PAGE: &str = "docs/internals/security-tests.md";
     let named = named_tests(PAGE);
     assert!(named > 40, "only {named} lines name a test");
     let page = std::fs::read_to_string(root().join(PAGE)).expect("the page is there");
     let rows = page.lines().filter(|line| line.starts_with("| ") && !line.starts_with("| ---"));
-    for row in rows.filter(|row| !row.contains("| proven by |")) {
+    for row in rows.filter(|row| !row.contains("| Test |")) {
         let proof = row.trim_end_matches(['|', ' ']).rsplit('|').next().unwrap_or_default();
         assert!(proof.trim().starts_with('`'), "nothing proves: {row}");
     }

@@ -112,10 +112,33 @@ fn every_page_that_the_summary_names_is_there_and_no_other() {
     for page in &named {
         assert!(docs.join(page).is_file(), "the summary names {page}, which is not there");
     }
-    for folder in ["tutorials", "how-to", "reference", "explanation", "runbooks", "formats", "adr", "results"] {
+    let entries = fs::read_dir(&docs).expect("docs is readable").map(|entry| entry.expect("readable").path());
+    for path in entries.filter(|path| path.is_dir()) {
+        let folder = path.file_name().and_then(|name| name.to_str()).expect("a UTF-8 name");
         for entry in fs::read_dir(docs.join(folder)).expect("the folder is there") {
             let name = format!("{folder}/{}", entry.expect("readable").file_name().to_string_lossy());
             assert!(!name.ends_with(".md") || named.contains(&name.as_str()), "the summary does not name {name}");
+        }
+    }
+}
+
+#[test]
+fn every_relative_link_points_to_an_existing_file_and_heading() {
+    let read = |path: &Path| fs::read_to_string(path).expect("the page is readable");
+    let anchor = |heading: &str| {
+        let title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        title.replace(|letter: char| !letter.is_alphanumeric() && !"-_".contains(letter), "")
+    };
+    let summary = read(&root().join("docs/SUMMARY.md"));
+    let top = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md"].map(|page| root().join(page));
+    for page in pages(&summary).into_iter().map(|page| root().join("docs").join(page)).chain(top) {
+        let prose: String = read(&page).split("```").step_by(2).collect();
+        let links = prose.split("](").skip(1).filter_map(|rest| rest.split(')').next());
+        for link in links.filter(|link| !link.contains("://")) {
+            let (file, heading) = link.split_once('#').unwrap_or((link, ""));
+            let target = if file.is_empty() { page.clone() } else { page.with_file_name(file) };
+            let has_heading = || read(&target).lines().any(|line| line.starts_with('#') && anchor(line) == heading);
+            assert!(target.exists() && (heading.is_empty() || has_heading()), "{}: broken link {link}", page.display());
         }
     }
 }

@@ -58,7 +58,7 @@ fn the_unit_is_one_that_systemd_takes_and_gives_the_server_time_to_stop() {
     // Of two state directories the variable would name both.
     assert_eq!(words[4..], ["--data", "%S/highwater"]);
     // A witness where the service may not write is none.
-    for page in ["../docs/how-to/pds-deploy.md", "../docs/reference/settings.md"] {
+    for page in ["../docs/pds/deploy.md", "../docs/reference/settings.md"] {
         let page = read(page);
         let witness: Vec<&str> = page.lines().filter(|line| line.starts_with("witness_path")).collect();
         assert_eq!(witness, ["witness_path = \"/var/lib/highwater-witness/pds.witness\""]);

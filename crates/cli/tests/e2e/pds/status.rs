@@ -64,7 +64,7 @@ fn the_page_of_metrics_has_what_a_running_server_with_accounts_tells_and_nothing
     for (name, family) in told.iter().filter(|(name, _)| !of_accounts(name)) {
         assert_eq!(others.get(name), Some(family), "{name} is told, and not on the page as it is");
     }
-    let runbooks = ["docs/runbooks/pds-operate.md", "docs/runbooks/pds-capacity.md", "docs/runbooks/disk-full.md"];
+    let runbooks = ["docs/pds/monitoring.md", "docs/operations/disk-full.md"];
     for runbook in runbooks {
         let text = fs::read_to_string(root.join(runbook)).expect("the page is there");
         let names = text.split('`').filter(|word| word.starts_with("highwater_") && !word.contains(' '));

@@ -18,7 +18,7 @@ use highwater_pds::names::Zone;
 use highwater_pds::state::Effect;
 use highwater_pds::{AccountId, Record, State};
 use highwater_store::{Keep, Opening, Store, StoreReader, Visited};
-use highwater_wal::{Log, Recovered, ReplayError, ReplayedFrame, Verdict};
+use highwater_wal::{Log, Recovered, ReplayError, ReplayedFrame, Rollback, Verdict};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, RwLock};
 
@@ -137,11 +137,16 @@ pub(crate) fn share(
 pub(crate) fn load(disk: &Arc<dyn Disk>, paths: &Paths, options: &Options, identity: u64) -> Result<Loaded, OpenError> {
     let backup = crate::backup::read_note(&**disk, paths)?;
     let exists = |path: &std::path::Path| disk.exists(path).map_err(OpenError::io(path));
-    if backup.is_none() && exists(&paths.store())? && !exists(&paths.log())? {
+    let has_log = Log::exists(disk, &paths.log()).map_err(OpenError::io(&paths.log()))?;
+    if backup.is_none() && exists(&paths.store())? && !has_log {
         return Err(OpenError::LogMissing(paths.log()));
     }
     let log_options = highwater_wal::Options { identity_new: Some(identity), ..options.log.clone() };
-    let (log, recovered) = Log::open(Arc::clone(disk), &paths.log(), log_options)?;
+    // Beside the witness, the anchor also reveals a rollback of the whole directory. The witness reports one that is gone.
+    let anchor = options.witness_beside_path.clone().unwrap_or_else(|| paths.log()).with_extension("anchor");
+    let replaced = backup.is_some() || exists(&paths.marker())? || !has_log;
+    let rollback = if replaced { Rollback::Accept } else { Rollback::Reject };
+    let (log, recovered) = Log::open_anchored(Arc::clone(disk), &paths.log(), log_options, &anchor, rollback)?;
     judge(&recovered)?;
     let (opening, mut state) = begin_store(disk, paths, options)?;
     let applied = opening.applied();

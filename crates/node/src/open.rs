@@ -8,7 +8,7 @@ use crate::shard::{self, Recovery, ShardCore, ShardOptions};
 use highwater_base::Random;
 use highwater_disk::{Disk, File, OpenMode};
 use highwater_store::{ColdStore, StoreReader};
-use highwater_wal::{AppendError, LastRun, Log, Recovered};
+use highwater_wal::{AppendError, LastRun, Log, Recovered, Rollback};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -92,13 +92,14 @@ pub struct Opened<T> {
 }
 
 /// Names that may be in a directory that is to be made one of ours.
-const HARMLESS: [&str; 9] = [
+const HARMLESS: [&str; 10] = [
     "lock",
     "cluster.tmp",
     "lost+found",
     // What the accounts have, which may be there first: their directory, one that is being put back, and what remembers them.
     "pds",
     "pds.restoring",
+    "pds.anchor",
     "pds.known",
     "pds.known.new",
     restored::NAME_PLACE,
@@ -133,7 +134,7 @@ pub fn open<T: shard::Token>(
         None => make(config, disk.as_ref(), random)?,
     };
     let (log_path, store_path) = (data.join("wal"), data.join("store"));
-    if cluster.bootstrapped && !disk.exists(&log_path).map_err(io(&log_path))? {
+    if cluster.bootstrapped && !Log::exists(disk, &log_path).map_err(io(&log_path))? {
         return Err(OpenError::LogMissing(data.clone()));
     }
     disk.create_directory(&log_path).map_err(io(&log_path))?;
@@ -143,14 +144,19 @@ pub fn open<T: shard::Token>(
     let looks_restored = Place::check(disk.as_ref(), data).map_err(io(data))? == Place::Other;
     report_restore(data, mark, looks_restored);
     let cold = cold::open(config, disk, &cluster, mark, random)?;
-    let (mut log, recovered) = Log::open(Arc::clone(disk), &log_path, log_options(config, random))?;
+    let rollback = if mark.is_some() { Rollback::Accept } else { Rollback::Reject };
+    let (mut log, recovered) = Log::open_anchored(
+        Arc::clone(disk),
+        &log_path,
+        log_options(config, random),
+        &data.join("wal.anchor"),
+        rollback,
+    )?;
     let first_start = !cluster.bootstrapped;
     if first_start {
         shard::bootstrap(&mut log, &recovered, cluster.node, cluster.groups).map_err(OpenError::Bootstrap)?;
         cluster.bootstrapped = true;
         cluster.write(disk.as_ref(), data).map_err(io(&data.join(cluster_file::NAME)))?;
-    } else if *recovered.last_run() == LastRun::New {
-        return Err(OpenError::LogMissing(data.clone()));
     }
     report(&cluster, &recovered);
     let recovery = Recovery {

@@ -7,6 +7,7 @@
 //!
 //! # Modules
 //! - `format`: the bytes; `files`: the directory; `scan`, `merge`: what stands of a segment, and of the whole log
+//! - `anchor`: the file beside the directory that reveals a rollback
 //! - [`types`]: frames, locations, options and errors
 //! - [`log`]: the log itself, blocking and without threads or clocks
 //! - [`recovered`]: what opening found: each owner's verdict, and the surviving frames
@@ -21,6 +22,7 @@
 //! # Must not depend on
 //! Any crate of the workspace but `base` and `disk`; it knows nothing of what a frame says.
 
+mod anchor;
 mod files;
 mod format;
 pub mod log;
@@ -34,7 +36,9 @@ pub mod writer;
 pub use log::Log;
 pub use reader::LogReader;
 pub use recovered::{LastRun, OwnerRecovery, Recovered, ReplayError, ReplayedFrame, Verdict};
-pub use types::{AppendError, Frame, Location, OpenError, Options, Poisoned, ReadError, ReleaseError, Released};
+pub use types::{
+    AppendError, Frame, Location, OpenError, Options, Poisoned, ReadError, ReleaseError, Released, Rollback,
+};
 pub use writer::{Done, Metrics, Writer, WriterHandle};
 
 /// Hands bytes to every decoder of the log's format, for fuzzers, and says how many take them for something. None may
@@ -42,5 +46,5 @@ pub use writer::{Done, Metrics, Writer, WriterHandle};
 #[doc(hidden)]
 #[must_use]
 pub fn decode_anything(bytes: &[u8], offset: u64) -> usize {
-    format::decode_anything(bytes, offset)
+    format::decode_anything(bytes, offset) + usize::from(anchor::Anchor::decode(bytes).is_some())
 }

@@ -80,6 +80,15 @@ impl Default for Options {
     }
 }
 
+/// What to do with a log that is older than its anchor.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Rollback {
+    /// Fail with [`OpenError::RolledBack`].
+    Reject,
+    /// Open it: the operator has declared a restore.
+    Accept,
+}
+
 /// The log has met an error that it cannot judge, and takes no more.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("the log stopped: {reason}")]
@@ -134,6 +143,31 @@ pub enum OpenError {
         what: String,
         /// The system's error.
         error: io::Error,
+    },
+    /// The newest segment has lost its end.
+    #[error(
+        "{path} is truncated to {bytes} bytes, so acknowledged writes may be missing. Put the complete file back, or restore \
+         a backup; see docs/operations/corruption.md"
+    )]
+    Truncated {
+        /// The segment.
+        path: PathBuf,
+        /// Its length now.
+        bytes: u64,
+    },
+    /// The log ends before the position in its anchor, or is a different log.
+    #[error(
+        "{path} was rolled back or replaced: it lacks writes that were acknowledged, up to byte {offset} of segment \
+         {segment}. Put the current files back, or accept the loss with `highwater mark-restored` (for the PDS alone, \
+         `highwater pds mark-restored`); see docs/operations/backup.md"
+    )]
+    RolledBack {
+        /// The log's directory.
+        path: PathBuf,
+        /// The segment that was synced last.
+        segment: u64,
+        /// How far it was synced.
+        offset: u64,
     },
 }
 

@@ -8,19 +8,20 @@ mod tests;
 
 pub use append::{SpareDone, SpareJob};
 
-use crate::files::{Failure, Files, Spare};
+use crate::anchor::Anchor;
+use crate::files::{Failure, Files, Spare, tried};
 use crate::format::PAGE;
 use crate::format::batch::{Range, Table};
 use crate::format::state::{Condition, OwnerState, Spot, State};
 use crate::reader::LogReader;
 use crate::recovered::{Recovered, Verdict};
-use crate::types::{AppendError, Frame, Location, OpenError, Options, Poisoned, ReleaseError, Released};
+use crate::types::{AppendError, Frame, Location, OpenError, Options, Poisoned, ReleaseError, Released, Rollback};
 use crate::writer::Metrics;
 use highwater_base::OwnerId;
 use highwater_base::planted::{Bug, active};
 use highwater_disk::{Disk, File};
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The write-ahead log of one data directory.
@@ -50,6 +51,7 @@ pub struct Log {
     /// Batches are laid out here, one after another in the same memory: fresh memory costs more than the copy.
     buffer: Vec<u8>,
     metrics: Metrics,
+    anchor: Option<(Arc<dyn File>, PathBuf)>,
     /// Held as long as the log is open.
     _lock: Arc<dyn File>,
 }
@@ -88,9 +90,33 @@ impl Log {
     /// Opens the log in `directory`, made if there is none, and finds out what survived. What is reported as surviving
     /// is durable.
     /// # Errors
-    /// `Locked`, `Version`, `Options`, or the system's.
+    /// `Locked`, `Version`, `Options`, `Truncated`, or the system's.
     pub fn open(disk: Arc<dyn Disk>, directory: &Path, options: Options) -> Result<(Self, Recovered), OpenError> {
-        open::open(Files { disk, directory: directory.to_path_buf() }, options)
+        open::open(Files { disk, directory: directory.to_path_buf() }, options, None)
+    }
+
+    /// Like [`Log::open`], and keeps the file `anchor`, outside `directory`, to detect that the log was replaced by an older copy.
+    /// # Errors
+    /// As [`Log::open`], or `RolledBack`.
+    pub fn open_anchored(
+        disk: Arc<dyn Disk>,
+        directory: &Path,
+        options: Options,
+        anchor: &Path,
+        rollback: Rollback,
+    ) -> Result<(Self, Recovered), OpenError> {
+        open::open(Files { disk, directory: directory.to_path_buf() }, options, Some((anchor, rollback)))
+    }
+
+    /// Whether `directory` holds a state file or a segment. Opening would create a new log otherwise.
+    /// # Errors
+    /// The system's.
+    pub fn exists(disk: &Arc<dyn Disk>, directory: &Path) -> std::io::Result<bool> {
+        match (Files { disk: Arc::clone(disk), directory: directory.to_path_buf() }).list() {
+            Ok(listing) => Ok(listing.has_state || !listing.segments.is_empty()),
+            Err(failure) if failure.error.kind() == std::io::ErrorKind::NotFound => Ok(false),
+            Err(failure) => Err(failure.error),
+        }
     }
 
     /// Writes frames as one batch and says where each payload lies. Durable after [`Log::sync`]. Frames that do not fit
@@ -221,6 +247,7 @@ impl Log {
     pub fn close(mut self) -> Result<(), Poisoned> {
         self.alive()?;
         self.flush()?;
+        self.on_anchor(|file| file.sync_data())?;
         let state = self.state(Condition::Clean);
         self.files.write_state(&state).map_err(|failure| self.poison(&failure))
     }
@@ -240,14 +267,28 @@ impl Log {
         self.check(file.sync_data(), "syncing", number)?;
         self.tail.flush_pos = record_pos;
         self.metrics.syncs += 1;
-        Ok(())
+        let anchor = self.anchor();
+        self.on_anchor(|file| file.write_at(&anchor.encode(), 0))
+    }
+
+    fn anchor(&self) -> Anchor {
+        Anchor { identity: self.identity, synced: self.flushed() }
+    }
+
+    /// A full disk only makes the anchor lag. Any other error poisons the log, as for its other files.
+    fn on_anchor(&mut self, operation: impl FnOnce(&dyn File) -> std::io::Result<()>) -> Result<(), Poisoned> {
+        let Some((file, path)) = &self.anchor else { return Ok(()) };
+        match tried(operation(&**file), "writing", path) {
+            Err(failure) if !failure.is_full() => Err(self.poison(&failure)),
+            _ => Ok(()),
+        }
     }
 
     /// Passes a result on, after stopping the log for good if it is an error.
     fn check<T>(&mut self, result: std::io::Result<T>, verb: &str, segment: u64) -> Result<T, Poisoned> {
         result.or_else(|error| {
             let path = self.files.segment_path(segment);
-            crate::files::tried(Err(error), verb, &path).map_err(|failure| self.poison(&failure))
+            tried(Err(error), verb, &path).map_err(|failure| self.poison(&failure))
         })
     }
 

@@ -1,6 +1,7 @@
 //! Opening: what survived, and what is made sure before anything is appended.
 
 use super::{Log, Owner, Segment, Tail};
+use crate::anchor::Anchor;
 use crate::files::{Files, Listing, Spare, tried};
 use crate::format::segment::{HeaderFound, SEGMENT_HEADER, SegmentHeader};
 use crate::format::state::{Condition, Spot, State};
@@ -9,11 +10,12 @@ use crate::merge::Merged;
 use crate::reader::LogReader;
 use crate::recovered::{LastRun, Recovered, Verdict};
 use crate::scan::{Event, Image, Known, Scan, scan};
-use crate::types::{OpenError, Options};
+use crate::types::{OpenError, Options, Rollback};
 use crate::writer::Metrics;
 use highwater_base::codec::DecodeError;
 use highwater_disk::{File, OpenMode, create_directory_durably};
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::Arc;
 
 /// Pages of the smallest segment: enough for a header, a frame and the table of some owners.
@@ -52,7 +54,11 @@ fn check(options: &Options) -> Result<(), OpenError> {
     Ok(())
 }
 
-pub(super) fn open(files: Files, options: Options) -> Result<(Log, Recovered), OpenError> {
+pub(super) fn open(
+    files: Files,
+    options: Options,
+    anchor: Option<(&Path, Rollback)>,
+) -> Result<(Log, Recovered), OpenError> {
     check(&options)?;
     let directory = &files.directory;
     tried(create_directory_durably(&*files.disk, directory), "making", directory)?;
@@ -78,14 +84,26 @@ pub(super) fn open(files: Files, options: Options) -> Result<(Log, Recovered), O
     }
     let candidates: Vec<_> = candidates.into_iter().filter(|found| found.number >= first).collect();
     let (merged, newest) = judge(&files, &before, &candidates)?;
+    if let Some(anchor) = anchor {
+        let end = candidates.last().zip(newest.as_ref());
+        check_anchor(
+            &files,
+            &before,
+            end.map(|(last, scan)| Spot { segment: last.number, offset: scan.frames_end }),
+            anchor,
+        )?;
+    }
     if let (Some(newest), Some(last)) = (&newest, candidates.last())
         && before.state.condition != Condition::Clean
     {
         make_durable(&files, last, newest)?;
     }
-    let log = assemble(files, options, &before.state, candidates, &merged, newest.as_ref(), lock)?;
+    let mut log = assemble(files, options, &before.state, candidates, &merged, newest.as_ref(), lock)?;
     log.files.write_state(&log.state(Condition::Open))?;
     log.files.restore_reserve()?;
+    if let Some((path, _)) = anchor {
+        log.anchor = log.anchor().create(&log.files, path)?.map(|file| (file, path.to_owned()));
+    }
     let recovered = Recovered {
         owners: merged.owners.iter().map(|(owner, tracker)| (*owner, tracker.recovery())).collect(),
         unlisted: log.unlisted,
@@ -95,6 +113,41 @@ pub(super) fn open(files: Files, options: Options) -> Result<(Log, Recovered), O
         reader: log.reader.clone(),
     };
     Ok((log, recovered))
+}
+
+/// Compares the anchor with the `end` of the frames that were found.
+fn check_anchor(
+    files: &Files,
+    before: &Before,
+    end: Option<Spot>,
+    (path, rollback): (&Path, Rollback),
+) -> Result<(), OpenError> {
+    let Some(Anchor { identity, synced }) = Anchor::read(files, path)? else { return Ok(()) };
+    let Before { state, lost, .. } = before;
+    // A loss that the state file reveals, or the loss of that file, is reported in the owners' verdicts.
+    let accounted = end.unwrap_or_default().max(state.synced).max(Spot { segment: state.first_segment, offset: 0 });
+    if identity == state.identity && synced <= accounted {
+        Ok(())
+    } else if *lost || rollback == Rollback::Accept {
+        Ok(Anchor::remove(files, path)?)
+    } else {
+        Err(OpenError::RolledBack { path: files.directory.clone(), segment: synced.segment, offset: synced.offset })
+    }
+}
+
+/// Whether a segment's file is shorter than it was created, and frames may have been in the missing part.
+fn is_truncated(found: &Candidate, bytes: u64, scan: &Scan, known: Known) -> bool {
+    let readable = bytes - bytes % PAGE;
+    let created = match found.header {
+        HeaderFound::Good(header) => header.bytes,
+        _ => SEGMENT_PAGES_MIN * PAGE,
+    };
+    match known.frames_end {
+        _ if scan.table.is_some() => false,
+        Some(end) => end > readable.max(PAGE),
+        // An unwritten page after the last batch shows that only unused space is missing.
+        None => known.synced > readable || (bytes < created && scan.remains_end >= readable),
+    }
 }
 
 fn candidates(files: &Files, listing: &Listing) -> Result<Vec<Candidate>, OpenError> {
@@ -184,7 +237,15 @@ fn judge(files: &Files, before: &Before, candidates: &[Candidate]) -> Result<(Me
         let place = Place { identity: state.identity, segment: found.number };
         let path = files.segment_path(found.number);
         let image = tried(Image::load(&*found.file, place), "reading", &path)?;
-        let judged = scan(&image, known);
+        let mut judged = scan(&image, known);
+        let bytes = tried(found.file.length(), "reading", &path)?;
+        if is_truncated(found, bytes, &judged, known) {
+            // Every owner would be marked for good. An error lets the operator put the complete file back.
+            if known.newest {
+                return Err(OpenError::Truncated { path, bytes });
+            }
+            judged.events.push(Event::Hole { offset: bytes, certain: true });
+        }
         merged.add(found.number, Some(&judged));
         newest = Some(judged);
     }
@@ -267,6 +328,7 @@ fn assemble(
         poisoned: None,
         buffer: Vec::new(),
         metrics: Metrics::default(),
+        anchor: None,
         _lock: lock,
         files,
         options,

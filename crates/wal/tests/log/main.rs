@@ -6,4 +6,5 @@ mod damage;
 mod faults;
 mod golden;
 mod reclaim;
+mod rollback;
 mod writer;

@@ -9,7 +9,6 @@
 
 use super::Authority;
 use crate::error::Error;
-use crate::router::App;
 use crate::service::Service;
 use axum::body::Body;
 use axum::response::Response;
@@ -23,35 +22,35 @@ use std::time::Duration;
 /// # Errors
 /// Its own, or why it is refused from now on.
 pub(crate) async fn guarded<S: Service>(
-    app: &App<S>,
+    service: &S,
     authority: &Authority,
     read: impl Future<Output = Result<Response, Error>>,
 ) -> Result<Response, Error> {
     let response = tokio::select! {
         response = read => response?,
-        refused = ended(app.clone(), authority.clone()) => return Err(refused),
+        refused = ended(service.clone(), authority.clone()) => return Err(refused),
     };
-    Ok(until(app, authority, response))
+    Ok(until(service, authority, response))
 }
 
 /// Bytes of a body that are given to the connection at once: what it has, no revocation takes back.
 const SLICE_BYTES: usize = 256 << 10;
 
 /// Lets an answer go on for as long as its authority lasts. A short one is over before anybody could revoke it.
-pub(crate) fn until<S: Service>(app: &App<S>, authority: &Authority, response: Response) -> Response {
+pub(crate) fn until<S: Service>(service: &S, authority: &Authority, response: Response) -> Response {
     let body = response.body();
     if body.is_end_stream() || body.size_hint().exact().is_some_and(|bytes| bytes <= SLICE_BYTES as u64) {
         return response;
     }
-    let ended = Box::pin(ended(app.clone(), authority.clone()));
+    let ended = Box::pin(ended(service.clone(), authority.clone()));
     response.map(|body| Body::new(Until { body, slices: Bytes::new(), ended }))
 }
 
 /// Waits until an authority is one no more.
-async fn ended<S: Service>(app: App<S>, authority: Authority) -> Error {
-    let mut view = app.service.control_view();
+async fn ended<S: Service>(service: S, authority: Authority) -> Error {
+    let mut view = service.control_view();
     loop {
-        let at = app.service.wall();
+        let at = service.wall();
         let current = view.borrow_and_update().clone();
         let Some(current) = current else { return std::future::pending().await };
         if let Err(refused) = authority.recheck(&current, at) {

@@ -15,12 +15,10 @@ mod rates;
 pub(crate) use live::{guarded, until};
 pub(crate) use quota::check as check_quota;
 
+use crate::core::front::Arrival;
+use crate::core::places;
 use crate::error::{Code, Error};
-use crate::front::Arrival;
 use crate::names;
-use crate::path::{Part, Target};
-use crate::places;
-use crate::router::App;
 use crate::service::Service;
 use axum::body::Body;
 use axum::http::request::Parts;
@@ -156,23 +154,6 @@ pub(crate) fn room_of(head: &Parts) -> Asker {
     Asker::numbered(asker.finish())
 }
 
-/// What may be done with a stream or a part of one: any of these scopes is enough.
-pub(crate) fn scopes(target: &Target, method: &Method) -> &'static [Scope] {
-    let reads = matches!(*method, Method::GET | Method::HEAD);
-    match target {
-        Target::Stream(_) => match *method {
-            // A writer needs the stream's token and its end.
-            Method::HEAD => &[Scope::Read, Scope::Append],
-            Method::PUT => &[Scope::Create],
-            Method::POST => &[Scope::Append],
-            Method::DELETE => &[Scope::Delete],
-            _ => &[Scope::Read],
-        },
-        Target::Part(_, Part::Snapshot(_) | Part::BareSnapshot | Part::Immutable(..)) if reads => &[Scope::Read],
-        Target::Part(..) => &[Scope::Snapshot],
-    }
-}
-
 impl Authority {
     /// Whether nobody needed a key.
     pub(crate) fn is_open(&self) -> bool {
@@ -236,9 +217,9 @@ fn judge(key: &Key, view: &View, scopes: &[Scope], path: &str) -> Result<(), Err
 /// was revoked.
 /// # Errors
 /// Why it is refused from now on.
-pub(crate) fn still<S: Service>(app: &App<S>, head: &Parts) -> Result<(), Error> {
+pub(crate) fn still<S: Service>(guard: &Guard, service: &S, head: &Parts) -> Result<(), Error> {
     match head.extensions.get::<Authority>() {
-        Some(authority) => authority.recheck(&*app.guard.view()?, app.service.wall()),
+        Some(authority) => authority.recheck(&*guard.view()?, service.wall()),
         None => Err(Error::new(Code::Internal, "the request was not judged")),
     }
 }
@@ -279,8 +260,8 @@ pub(crate) fn make_private(headers: &mut HeaderMap) {
     let private = format!("private{rest}");
     let varied = headers.get(header::VARY).and_then(|value| value.to_str().ok());
     let vary = varied.map_or_else(|| "authorization".to_owned(), |varied| format!("{varied}, authorization"));
-    crate::answer::set(headers, header::CACHE_CONTROL, private);
-    crate::answer::set(headers, header::VARY, vary);
+    crate::core::headers::set(headers, header::CACHE_CONTROL, private);
+    crate::core::headers::set(headers, header::VARY, vary);
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! What an account's buckets may hold together.
 
 use crate::error::{Code, Error};
-use crate::router::App;
 use crate::service::Service;
 use axum::body::Body;
 use axum::http::Method;
@@ -15,7 +14,7 @@ use hyper::body::Body as _;
 /// # Errors
 /// `PAYMENT_REQUIRED`.
 pub(crate) fn check<S: Service>(
-    app: &App<S>,
+    service: &S,
     view: &View,
     path: &str,
     method: &Method,
@@ -27,7 +26,7 @@ pub(crate) fn check<S: Service>(
     }
     let Some(account) = view.owner_of(path) else { return Ok(()) };
     let Some(max) = view.plan_of(account).and_then(|plan| plan.limits.storage_bytes_max) else { return Ok(()) };
-    let stored = app.service.stored_bytes(&account.buckets);
+    let stored = service.stored_bytes(&account.buckets);
     if stored.saturating_add(size.lower()) <= max && stored < max {
         return Ok(());
     }

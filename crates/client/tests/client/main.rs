@@ -1,0 +1,4 @@
+//! The client against loopback servers.
+
+mod socket;
+mod tls;

@@ -1,0 +1,18 @@
+//! The PDS host. `memory.rs` is a separate binary because it counts all allocations.
+
+mod answers;
+mod authority;
+mod blobs;
+mod copies;
+mod damage;
+mod floors;
+mod formats;
+mod locks;
+mod power;
+mod restore;
+mod secrets;
+mod server;
+mod start;
+mod storage;
+mod stream;
+mod support;

@@ -1,0 +1,25 @@
+//! The admin service: probes, status, metrics, backups, keys, accounts and plans.
+
+mod backup;
+mod manage;
+mod state;
+mod status;
+mod storage;
+
+pub(crate) use state::Admin;
+
+use crate::service::Service;
+use axum::Router;
+use axum::routing::get;
+
+pub(crate) fn routes<S: Service>(state: Admin<S>) -> Router {
+    Router::new()
+        .route("/healthz", get(status::health))
+        .route("/readyz", get(status::ready::<S>))
+        .route("/metrics", get(status::metrics::<S>))
+        .route("/__ursula/live", get(status::live))
+        .route("/v1/admin/status", get(status::status::<S>))
+        .merge(manage::routes())
+        .merge(backup::routes())
+        .with_state(state)
+}

@@ -1,0 +1,56 @@
+//! The state that all services share. Each service wraps it in a state of its own.
+
+use crate::auth::{self, Guard};
+use crate::core::body::{self, Whole};
+use crate::core::closing::Closing;
+use crate::core::metrics::Counts;
+use crate::core::options::HttpOptions;
+use crate::core::traffic::Traffic;
+use crate::error::Error;
+use crate::service::Service;
+use axum::body::Body;
+use axum::http::request::Parts;
+use highwater_node::Handle;
+use highwater_node::rooms::Rooms;
+use std::any::Any;
+use std::sync::Arc;
+
+/// The node, limits, authentication and counters of one server.
+#[derive(Debug, Clone)]
+pub(crate) struct Context<S> {
+    pub service: S,
+    pub options: Arc<HttpOptions>,
+    /// Memory budget of responses that clients have not read yet.
+    pub answers: Rooms,
+    /// Signals shutdown to requests that wait.
+    pub closing: Closing,
+    pub guard: Arc<Guard>,
+    pub counts: Arc<Counts>,
+    pub traffic: Arc<Traffic>,
+}
+
+impl<S: Service> Context<S> {
+    pub(crate) fn new(service: S, options: HttpOptions) -> Self {
+        Self {
+            answers: Rooms::new(options.answer_bytes_held_max, options.answer_room_wait_ms_max),
+            guard: Arc::new(Guard::new(service.control_view())),
+            service,
+            options: Arc::new(options),
+            closing: Closing::default(),
+            counts: Arc::default(),
+            traffic: Arc::default(),
+        }
+    }
+
+    /// This context with the node's own `Handle`; `None` over any other `Service`, such as a test double.
+    pub(crate) fn of_node(&self) -> Option<&Context<Handle>> {
+        (self as &dyn Any).downcast_ref()
+    }
+
+    /// Reads a whole request body, then checks the key again: it may have been revoked in the meantime.
+    pub(crate) async fn read_body(&self, body: Body, head: &Parts) -> Result<Whole<S::Admission>, Error> {
+        let whole = body::read(body, |bytes| Ok(self.service.admit(bytes)?), &self.options).await?;
+        auth::still(&self.guard, &self.service, head)?;
+        Ok(whole)
+    }
+}

@@ -1,0 +1,48 @@
+//! Header helpers that all services use.
+
+use crate::error::{Code, Error};
+use crate::names;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
+use highwater_node::Durability;
+use std::fmt::Display;
+use std::io::Write as _;
+
+/// Sets a header to what HTTP can carry; every value that comes here is ASCII.
+pub(crate) fn set(headers: &mut HeaderMap, name: HeaderName, value: impl Display) {
+    // Numbers and tokens, which are most, go through no string.
+    let mut short = [0; 64];
+    let mut rest = &mut short[..];
+    let fits = write!(rest, "{value}").is_ok();
+    let left = rest.len();
+    let value = match fits {
+        true => HeaderValue::from_bytes(&short[..short.len() - left]),
+        false => HeaderValue::try_from(value.to_string()),
+    };
+    if let Ok(value) = value {
+        headers.insert(name, value);
+    }
+}
+
+/// On how many copies the write was on disk when it was answered, out of how many (an RFC 9651 dictionary).
+pub(crate) fn durability(headers: &mut HeaderMap, durability: Durability) {
+    set(headers, names::HIGHWATER_DURABILITY, format_args!("synced={}, of={}", durability.synced, durability.of));
+}
+
+/// The one value of a header, trimmed, or `None` if the request does not carry it.
+///
+/// # Errors
+/// `code` if it comes more than once, or is not ASCII text.
+pub(crate) fn single<'a>(headers: &'a HeaderMap, name: &HeaderName, code: Code) -> Result<Option<&'a str>, Error> {
+    let mut values = headers.get_all(name).iter();
+    let Some(value) = values.next() else { return Ok(None) };
+    if values.next().is_some() {
+        return Err(Error::new(code, format!("{name} may come only once")));
+    }
+    let text = value.to_str().map_err(|_| Error::new(code, format!("{name} must be visible ASCII")))?;
+    Ok(Some(text.trim_matches([' ', '\t'])))
+}
+
+/// Whether the client waits for `100 Continue` before it sends the body.
+pub(crate) fn expects_continue(headers: &HeaderMap) -> bool {
+    headers.get(header::EXPECT).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"))
+}

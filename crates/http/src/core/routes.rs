@@ -1,0 +1,42 @@
+//! What a connection calls to get a response.
+
+use crate::core::paths::{below_streams, is_xrpc};
+use axum::Router;
+use axum::extract::Request;
+use axum::response::Response;
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::Arc;
+use tower::ServiceExt;
+
+/// An answer that is being made.
+pub(crate) type Answering = Pin<Box<dyn Future<Output = Result<Response, Infallible>> + Send>>;
+
+/// All routes. Hot paths bypass axum's router, whose layers cost about as much as the rest of a small append.
+#[derive(Clone)]
+pub(crate) struct Routes {
+    pub others: Router,
+    /// Serves the paths of `is_direct`. Without it, the router serves them too.
+    pub direct: Option<Arc<dyn Fn(Request) -> Answering + Send + Sync>>,
+}
+
+impl From<Router> for Routes {
+    fn from(others: Router) -> Self {
+        Self { others, direct: None }
+    }
+}
+
+impl Routes {
+    /// Answers a request.
+    pub(crate) fn answer(&self, request: Request) -> Answering {
+        match &self.direct {
+            Some(direct) if is_direct(request.uri().path()) => direct(request),
+            _ => Box::pin(self.others.clone().oneshot(request)),
+        }
+    }
+}
+
+/// Whether a path is told apart in the fallback.
+fn is_direct(path: &str) -> bool {
+    below_streams(path).is_some() || is_xrpc(path)
+}

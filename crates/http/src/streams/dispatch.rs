@@ -1,0 +1,122 @@
+//! Routes a stream request to its handler.
+
+use crate::auth::{self, Authority};
+use crate::core::paths::below_streams;
+use crate::core::{body, cors};
+use crate::error::{Code, Error};
+use crate::service::Service;
+use crate::streams::path::{self, Part, Target};
+use crate::streams::state::Streams;
+use crate::streams::{append, create, delete, head, immutable, read, retention, snapshot};
+use axum::body::Body;
+use axum::http::request::Parts;
+use axum::http::{Method, header};
+use axum::response::Response;
+use highwater_control::Scope;
+
+/// Serves an authenticated request below `/v1/stream`.
+pub(crate) async fn dispatch<S: Service>(app: &Streams<S>, head: &mut Parts, body: Body) -> Result<Response, Error> {
+    if head.method == Method::OPTIONS {
+        return Ok(cors::preflight());
+    }
+    body::check_length(&body, &app.options)?;
+    let target = path::parse(below_streams(head.uri.path()).unwrap_or_default())?;
+    let unjudged = || Error::new(Code::Internal, "the request was not judged");
+    let authority = head.extensions.get::<Authority>().ok_or_else(unjudged)?;
+    let authority = authority.permit(scopes(&target, &head.method), target.stream())?;
+    head.extensions.insert(authority.clone());
+    auth::check_quota(&app.service, &authority.view, target.stream(), &head.method, &body)?;
+    let mut response = serve(app, target, &authority, head, body).await?;
+    if !authority.is_open() {
+        auth::make_private(response.headers_mut());
+    }
+    Ok(response)
+}
+
+async fn serve<S: Service>(
+    app: &Streams<S>,
+    target: Target,
+    authority: &Authority,
+    head: &Parts,
+    body: Body,
+) -> Result<Response, Error> {
+    let path = match target {
+        Target::Stream(path) => path,
+        Target::Part(path, named) => {
+            let response = part(app, path, named, head, body).await?;
+            return Ok(if head.method == Method::GET {
+                auth::until(&app.service, authority, response)
+            } else {
+                response
+            });
+        }
+    };
+    match head.method {
+        Method::GET => auth::guarded(&app.service, authority, read::read(app, path, head)).await,
+        Method::HEAD => head::head(app, &path, head).await,
+        Method::PUT => create::create(app, path, head, body).await,
+        Method::POST => append::append(app, path, head, body).await,
+        Method::DELETE => delete::delete(app, path, head).await,
+        _ => Err(Error::method_not_allowed(cors::METHODS)),
+    }
+}
+
+/// Does a request for a part of the stream at `path`.
+async fn part<S: Service>(
+    app: &Streams<S>,
+    path: String,
+    part: Part,
+    head: &Parts,
+    body: Body,
+) -> Result<Response, Error> {
+    let method = &head.method;
+    match part {
+        Part::Snapshot(offset) if *method == Method::PUT => snapshot::publish(app, path, &offset, head, body).await,
+        Part::Snapshot(offset) if reads(method) => snapshot::read(app, path, &offset, head).await,
+        Part::StageParts(offset) if *method == Method::POST => snapshot::stage(app, path, &offset, head, body).await,
+        Part::DiscardParts if *method == Method::DELETE => snapshot::discard(app, path, head).await,
+        Part::Retention(offset) if *method == Method::PUT => retention::retain(app, path, &offset, head).await,
+        Part::Immutable(token, rest) if reads(method) => immutable::read(app, path, &token, &rest, head).await,
+        other => Err(not_served(&other, method)),
+    }
+}
+
+fn reads(method: &Method) -> bool {
+    *method == Method::GET || *method == Method::HEAD
+}
+
+/// The answer to a method that a part of a stream does not serve.
+fn not_served(part: &Part, method: &Method) -> Error {
+    let methods = match part {
+        Part::BareSnapshot => "",
+        Part::Snapshot(_) => "PUT, GET, HEAD",
+        Part::StageParts(_) => "POST",
+        Part::DiscardParts => "DELETE",
+        Part::Retention(_) => "PUT",
+        Part::Immutable(..) => "GET, HEAD",
+    };
+    if *method == Method::PUT {
+        return Error::new(Code::InvalidStreamId, "a stream's path must not end in the name of a part of a stream");
+    }
+    if *part == Part::BareSnapshot {
+        return Error::unsupported("anything at a bare /snapshot").with_status(405).with(header::ALLOW, "");
+    }
+    Error::method_not_allowed(methods)
+}
+
+/// What may be done with a stream or a part of one: any of these scopes is enough.
+fn scopes(target: &Target, method: &Method) -> &'static [Scope] {
+    let reads = matches!(*method, Method::GET | Method::HEAD);
+    match target {
+        Target::Stream(_) => match *method {
+            // A writer needs the stream's token and its end.
+            Method::HEAD => &[Scope::Read, Scope::Append],
+            Method::PUT => &[Scope::Create],
+            Method::POST => &[Scope::Append],
+            Method::DELETE => &[Scope::Delete],
+            _ => &[Scope::Read],
+        },
+        Target::Part(_, Part::Snapshot(_) | Part::BareSnapshot | Part::Immutable(..)) if reads => &[Scope::Read],
+        Target::Part(..) => &[Scope::Snapshot],
+    }
+}

@@ -1,0 +1,31 @@
+//! The stream service, below `/v1/stream`.
+//!
+//! `dispatch` picks the handler, one module per operation. `fields`, `expiry`, `path` and `query` parse requests, and
+//! `anything` exposes those parsers to fuzzers. `answer`, `pieces`, `json` and `sse` render responses.
+
+mod answer;
+mod anything;
+mod append;
+mod create;
+mod cursor;
+mod delete;
+mod dispatch;
+mod expiry;
+mod fields;
+mod head;
+mod immutable;
+mod json;
+mod path;
+mod pieces;
+mod query;
+mod read;
+mod relay;
+mod retention;
+mod snapshot;
+mod sse;
+mod state;
+
+pub use anything::{json_anything, parse_anything};
+pub(crate) use dispatch::dispatch;
+pub(crate) use head::identify;
+pub(crate) use state::Streams;

@@ -1,8 +1,8 @@
 //! The gate: one command that checks everything and changes nothing.
 
-use crate::interop;
 use crate::process::{self, run};
-use anyhow::{Context as _, Result, bail};
+use crate::{interop, tools, workspace};
+use anyhow::{Context as _, Result, bail, ensure};
 use std::time::Instant;
 
 /// One step of the gate.
@@ -16,10 +16,11 @@ struct Step {
 }
 
 /// Cheap and decisive steps come first.
-const STEPS: [Step; 8] = [
+const STEPS: [Step; 9] = [
     Step { name: "format", minutes_planned: 1, run: || run("cargo", &["fmt", "--all", "--check"]) },
     Step { name: "lints", minutes_planned: 6, run: lints },
-    Step { name: "tests", minutes_planned: 14, run: tests },
+    Step { name: "build", minutes_planned: 8, run: || workspace::build().map(drop) },
+    Step { name: "tests", minutes_planned: 6, run: workspace::test },
     Step { name: "demo", minutes_planned: 4, run: || process::demo(&["--quick"]) },
     Step { name: "suite", minutes_planned: 5, run: || interop::suite(&[]) },
     Step { name: "clients", minutes_planned: 2, run: || interop::clients(&[]) },
@@ -27,13 +28,21 @@ const STEPS: [Step; 8] = [
     Step { name: "bench", minutes_planned: 2, run: bench },
 ];
 
+/// Steps that run what the step `build` produces.
+const NEED_BUILD: [&str; 5] = ["tests", "demo", "suite", "clients", "bench"];
+
 /// Runs every step, or those named.
 pub fn test(names: &[&str]) -> Result<()> {
     if let Some(unknown) = names.iter().find(|name| STEPS.iter().all(|step| step.name != **name)) {
         bail!("there is no step {unknown}; there are {}", STEPS.map(|step| step.name).join(", "));
     }
+    let mut names = if names.is_empty() { STEPS.map(|step| step.name).to_vec() } else { names.to_vec() };
+    if names.iter().any(|name| NEED_BUILD.contains(name)) {
+        names.push("build");
+    }
+    tools::check(&names)?;
     let start = Instant::now();
-    for step in STEPS.iter().filter(|step| names.is_empty() || names.contains(&step.name)) {
+    for step in STEPS.iter().filter(|step| names.contains(&step.name)) {
         println!("== {} (planned: {} min)", step.name, step.minutes_planned);
         let begun = Instant::now();
         (step.run)().with_context(|| format!("the step {} failed", step.name))?;
@@ -53,21 +62,17 @@ pub fn fix() -> Result<()> {
 
 /// The fuzz targets are behind a feature, because they have no `main` of their own; here they must only compile.
 fn lints() -> Result<()> {
-    run("cargo", &["clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"])?;
-    let fuzz = ["clippy", "--package", "highwater-fuzz", "--features", "targets", "--bins", "--locked"];
-    run("cargo", &[fuzz.as_slice(), &["--", "-D", "warnings"]].concat())
-}
-
-/// The extension is a library that other programs load, so it is built before the tests that load it.
-fn tests() -> Result<()> {
-    run("cargo", &["build", "--locked", "--package", "highwater", "--package", "highwater-sqlite"])?;
-    run("cargo", &["test", "--workspace", "--locked", "--no-fail-fast"])
+    let fuzz = "--features=highwater-fuzz/targets";
+    run("cargo", &["clippy", "--workspace", "--all-targets", fuzz, "--locked", "--", "-D", "warnings"])
 }
 
 fn docs() -> Result<()> {
-    run("cargo", &["doc", "--workspace", "--no-deps", "--locked"])
+    let arguments = ["doc", "--workspace", "--no-deps", "--locked", "--keep-going"];
+    let status = process::command("cargo").args(arguments).env("RUSTDOCFLAGS", "-D warnings").status()?;
+    ensure!(status.success(), "cargo doc ended with {status}");
+    Ok(())
 }
 
 fn bench() -> Result<()> {
-    run("cargo", &["run", "--locked", "--package", "highwater-bench", "--", "smoke"])
+    run(&interop::target().join("debug/highwater-bench").to_string_lossy(), &["smoke"])
 }

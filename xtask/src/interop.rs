@@ -38,10 +38,8 @@ pub fn clients(words: &[&str]) -> Result<()> {
     run("node", &options.into_iter().chain(programs.iter().map(String::as_str)).collect::<Vec<_>>())
 }
 
-/// Builds the server and installs exactly the packages that the lock file names.
+/// Installs exactly the packages that the lock file names.
 fn prepare() -> Result<()> {
-    check_node()?;
-    run("cargo", &["build", "--locked", "--package", "highwater"])?;
     let modules = folder().join("node_modules");
     unless_installed(&folder().join("package-lock.json"), &modules, || {
         let prefix = text(&folder())?;
@@ -74,7 +72,7 @@ fn unless_installed(list: &Path, folder: &Path, install: impl FnOnce() -> Result
     Ok(std::fs::write(installed, wanted)?)
 }
 
-fn check_node() -> Result<()> {
+pub fn check_node() -> Result<()> {
     let (major, minor) = NODE_MIN;
     let asked = Command::new("node").arg("--version").output();
     let version = asked.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned()).unwrap_or_default();
@@ -92,7 +90,7 @@ fn folder() -> PathBuf {
 }
 
 /// Where cargo builds, as the programs of `interop/` see it.
-fn target() -> PathBuf {
+pub fn target() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root().join("target"), PathBuf::from)
 }
 

@@ -10,6 +10,8 @@ mod process;
 mod sizes;
 #[cfg(test)]
 mod tidy;
+mod tools;
+mod workspace;
 
 use anyhow::{Result, bail};
 
@@ -27,10 +29,14 @@ usage: cargo xtask <command>
 fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match arguments.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
-        ["demo", rest @ ..] => process::demo(rest),
+        ["demo", rest @ ..] => process::python().and_then(|_| process::build()).and_then(|()| process::demo(rest)),
         ["test", rest @ ..] => gate::test(rest),
-        ["suite", rest @ ..] => interop::suite(rest),
-        ["clients", rest @ ..] => interop::clients(rest),
+        ["suite", rest @ ..] => {
+            tools::check(&["suite"]).and_then(|()| process::build()).and_then(|()| interop::suite(rest))
+        }
+        ["clients", rest @ ..] => {
+            tools::check(&["clients"]).and_then(|()| process::build()).and_then(|()| interop::clients(rest))
+        }
         ["fix"] => gate::fix(),
         ["sizes"] => sizes::report(),
         _ => bail!("{USAGE}"),

@@ -13,23 +13,39 @@ pub fn root() -> PathBuf {
 /// sets another one, and `PROPTEST_CASES`, by hand.
 const RANDOM_SEED: &str = "PROPTEST_RNG_SEED";
 
-/// Runs a program in the work tree's root and fails unless it succeeds.
-pub fn run(program: &str, arguments: &[&str]) -> Result<()> {
+/// A command in the work tree's root, with seeded property tests.
+pub fn command(program: &str) -> Command {
     let mut command = Command::new(program);
-    command.args(arguments).current_dir(root());
+    command.current_dir(root());
+    // `cargo run` sets these for xtask. Build scripts watch them, so passing them on causes rebuilds.
+    for (name, _) in std::env::vars_os() {
+        if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+            command.env_remove(name);
+        }
+    }
     if std::env::var_os(RANDOM_SEED).is_none() {
         command.env(RANDOM_SEED, "1");
     }
-    let status = command.status().with_context(|| format!("{program} could not be started"))?;
+    command
+}
+
+/// Runs a program in the work tree's root and fails unless it succeeds.
+pub fn run(program: &str, arguments: &[&str]) -> Result<()> {
+    let status =
+        command(program).args(arguments).status().with_context(|| format!("{program} could not be started"))?;
     if !status.success() {
         bail!("{program} {} ended with {status}", arguments.join(" "));
     }
     Ok(())
 }
 
-/// Builds what the demonstration needs and hands over to its script.
+/// Builds only the server and the extension.
+pub fn build() -> Result<()> {
+    run("cargo", &["build", "--locked", "--package", "highwater", "--package", "highwater-sqlite"])
+}
+
+/// Runs the demo on the built server and extension.
 pub fn demo(arguments: &[&str]) -> Result<()> {
-    run("cargo", &["build", "--package", "highwater", "--package", "highwater-sqlite"])?;
     let script = root().join("demo/run.py");
     let python = python()?;
     let script = script.to_str().context("the work tree's path is not text")?;

@@ -22,10 +22,8 @@
 //! One seed gives one run: nothing here, and nothing that runs here, reads a clock, draws entropy of its own, starts a
 //! thread or depends on an order of addresses or hashes. The oracle sees what clients see, and no machine's insides.
 //!
-//! This crate switches `highwater-base/planted` on, with which a test plants one fault in its own thread. Cargo joins
-//! features when it builds several packages together, so that in a build of the whole workspace the other crates hold
-//! the switch too; it is off unless a test of this crate turns it on. No crate depends on this one: the released
-//! binaries, which are built by themselves, do not hold it.
+//! This crate's tests enable `highwater-base/planted` to plant one bug in their own thread. Only dev-dependencies
+//! enable that feature, so a build without tests contains no planted bug.
 //!
 //! # Must not depend on
 //! `http`: the front end has no part in what is simulated. Nothing depends on this crate.

@@ -45,14 +45,16 @@ const LAYERS: [&str; 21] = [
 /// What consensus and storage rest on, pinned to one version.
 const PINNED: [&str; 9] = ["raft", "slog", "crc32c", "blake3", "zstd", "rustix", "k256", "p256", "primeorder"];
 
+/// Not `--offline`: the metadata covers crates of other platforms, which no build downloads.
 fn metadata() -> Value {
-    let output = Command::new(env!("CARGO"))
-        .args(["metadata", "--format-version", "1", "--locked", "--offline"])
-        .current_dir(root())
-        .output()
-        .expect("cargo runs");
+    serde_json::from_slice(&cargo("metadata --format-version 1 --locked")).expect("cargo metadata prints JSON")
+}
+
+fn cargo(arguments: &str) -> Vec<u8> {
+    let output =
+        Command::new(env!("CARGO")).args(arguments.split(' ')).current_dir(root()).output().expect("cargo runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    serde_json::from_slice(&output.stdout).expect("cargo metadata prints JSON")
+    output.stdout
 }
 
 fn text<'a>(value: &'a Value, key: &str) -> &'a str {
@@ -114,6 +116,31 @@ fn consensus_and_storage_are_pinned_exactly() {
         for (dependency, requirement) in dependencies {
             let exact = requirement.starts_with('=');
             assert!(exact || !PINNED.contains(&dependency), "{name}: {dependency} {requirement} is not exact");
+        }
+    }
+}
+
+/// The gate builds everything once, with the features of the tests, so it never sees the release configuration.
+#[test]
+fn shipped_binaries_contain_no_planted_bugs() {
+    let planted = |selection: &str| {
+        let tree = cargo(&format!("tree --locked --format {{f}} --prefix none {selection}"));
+        String::from_utf8_lossy(&tree).contains("planted")
+    };
+    assert!(planted("--package highwater-sim"));
+    assert!(!planted("--workspace --edges no-dev"));
+}
+
+#[test]
+fn no_test_hides_in_a_disabled_harness() {
+    let (metadata, files) = (metadata(), crate::sizes::source_files().expect("readable sources"));
+    let ours = packages(&metadata).iter().filter(|package| package["source"].is_null());
+    let targets = ours.flat_map(|package| package["targets"].as_array().expect("a list"));
+    for target in targets.filter(|target| target["test"] == false) {
+        let folder = std::path::Path::new(text(target, "src_path")).parent().expect("a folder");
+        for (path, _) in files.iter().filter(|(path, _)| folder.ends_with("src") && path.starts_with(folder)) {
+            let has_tests = std::fs::read_to_string(path).expect("readable").contains("#[cfg(test)]");
+            assert!(!has_tests, "{} has tests: remove `test = false` from its Cargo.toml", path.display());
         }
     }
 }

@@ -1,0 +1,96 @@
+//! One build of the workspace for all steps of the gate, and the runner of its test binaries.
+
+use crate::process::{command, run};
+use anyhow::{Context as _, Result, ensure};
+use serde_json::Value;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::sync::{Mutex, PoisonError};
+use std::time::Instant;
+
+/// Cargo runs one test binary at a time, which leaves cores idle while tests sleep or the last one finishes.
+const PARALLEL_BINARIES: usize = 2;
+
+/// A compiled test harness.
+pub struct TestBinary {
+    name: String,
+    executable: String,
+    package: PathBuf,
+    integration: bool,
+}
+
+impl TestBinary {
+    fn of(message: &Value) -> Option<Self> {
+        message["profile"]["test"].as_bool()?.then_some(())?;
+        Some(Self {
+            name: message["target"]["name"].as_str()?.to_owned(),
+            executable: message["executable"].as_str()?.to_owned(),
+            package: Path::new(message["manifest_path"].as_str()?).parent()?.to_owned(),
+            integration: message["target"]["kind"][0] == "test",
+        })
+    }
+
+    fn run(&self) -> Result<()> {
+        let name = format!("{} in {}", self.name, self.package.display());
+        println!("-- started {name}");
+        let begun = Instant::now();
+        let output = command(&self.executable).current_dir(&self.package).output().context(name.clone())?;
+        let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        println!("-- finished {name} in {} s{stdout}{stderr}", begun.elapsed().as_secs());
+        ensure!(output.status.success(), "{name}: {}", output.status);
+        Ok(())
+    }
+}
+
+/// Builds programs, extension and tests together. Any other selection resolves other features and compiles again.
+pub fn build() -> Result<Vec<TestBinary>> {
+    let output = command("cargo")
+        .args(["build", "--locked", "--workspace", "--lib", "--bins", "--tests"])
+        .arg("--message-format=json-render-diagnostics")
+        .stderr(Stdio::inherit())
+        .output()
+        .context("cargo could not be started")?;
+    ensure!(output.status.success(), "the build failed");
+    let messages: Result<Vec<Value>, _> = serde_json::Deserializer::from_slice(&output.stdout).into_iter().collect();
+    Ok(messages?.iter().filter_map(TestBinary::of).collect())
+}
+
+/// Runs all test binaries and doc tests, even after a failure.
+pub fn test() -> Result<()> {
+    let mut binaries = build()?;
+    ensure!(!binaries.is_empty(), "cargo reported no test binaries");
+    // The slowest start first.
+    binaries.sort_by_key(|binary| (binary.name != "e2e", !binary.integration, binary.name.clone()));
+    let mut failures = run_all(&binaries);
+    failures.extend(run("cargo", &["test", "--locked", "--workspace", "--doc"]).err().map(|error| error.to_string()));
+    ensure!(failures.is_empty(), "tests failed:\n{}", failures.join("\n"));
+    Ok(())
+}
+
+/// Returns one line for each binary that failed.
+fn run_all(binaries: &[TestBinary]) -> Vec<String> {
+    let queue = Mutex::new(binaries.iter());
+    let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
+    let work = || std::iter::from_fn(next).filter_map(|binary| binary.run().err()).collect::<Vec<_>>();
+    std::thread::scope(|scope| {
+        let workers = [(); PARALLEL_BINARIES].map(|()| scope.spawn(work));
+        let errors = workers.into_iter().flat_map(|worker| worker.join().expect("the runner does not panic"));
+        errors.map(|error| format!("{error:#}")).collect()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_binary_that_fails_or_cannot_start_is_reported() {
+        let binaries = ["false", "true", "./missing", "true", "false"].map(|program| TestBinary {
+            name: program.to_owned(),
+            executable: program.to_owned(),
+            package: crate::process::root(),
+            integration: true,
+        });
+        assert_eq!(run_all(&binaries).len(), 3);
+    }
+}

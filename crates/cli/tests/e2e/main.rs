@@ -24,3 +24,4 @@ mod session;
 mod stress;
 mod switched;
 mod unreachable;
+mod upgrade;

@@ -1,0 +1,145 @@
+//! Data written by a released version opens whole. `fixtures/write.sh` made the archive.
+
+use crate::bed::{Ran, Server, folder, highwater, program, text};
+use crate::content::{assert_same, stock};
+use crate::pds::{Account, NOTES, answer, base, get};
+use crate::session::Session;
+use serde_json::json;
+use std::fs;
+use std::path::PathBuf;
+
+/// The port in the fixture's binding and DIDs. `free_port` never returns it.
+const PORT: u16 = 19_437;
+
+struct Fixture {
+    server: Server,
+    folder: tempfile::TempDir,
+    /// Keeps other tests, also of other checkouts, off the port.
+    _port: fs::File,
+}
+
+impl Fixture {
+    fn unpack() -> Self {
+        let folder = folder();
+        let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/dafe6c1.tar.gz");
+        Ran::of(program("tar").args(["-xzf", archive, "-C", text(folder.path())]), b"").ok();
+        let lock = fs::File::create(std::env::temp_dir().join(format!("highwater-port-{PORT}.lock"))).expect("created");
+        lock.lock().expect("locked");
+        let mut server = Server::new(folder.path());
+        server.port = PORT;
+        Self { server, folder, _port: lock }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    fn key(&self, name: &str) -> String {
+        fs::read_to_string(self.path(&format!("{name}.key"))).expect("the key is in the fixture").trim().to_owned()
+    }
+
+    fn run(&self, key: &str, words: &[&str]) -> Ran {
+        let mut command = program(env!("CARGO_BIN_EXE_highwater"));
+        command.env("HIGHWATER_URL", base(&self.server)).env("HIGHWATER_TOKEN", self.key(key));
+        Ran::of(command.args(words), b"")
+    }
+
+    /// `rounds` are the rounds of writes that the data must hold.
+    fn check_streams(&self, rounds: &[&str]) {
+        let stream = |key, verb, name| self.run(key, &["stream", verb, &self.server.url(name)]);
+        for key in rounds {
+            assert_eq!(stream(*key, "read", "shop/text").ok(), rounds.join(";") + ";");
+            stream(*key, "read", "other/text").fails(1, &["403"]);
+        }
+        stream("revoked", "read", "shop/text").fails(1, &["401"]);
+        stream("admin", "read", "shop/deleted").fails(3, &[]);
+        assert_eq!(stream("admin", "read", "shop/json").ok(), "{\"n\":1}\n{\"n\":2}\n");
+        let head = self.run("admin", &["stream", "head", &self.server.url("shop/json"), "--json"]).json();
+        assert_eq!((&head["closed"], &head["expires_at"]), (&json!(true), &json!("2999-01-01T00:00:00.000Z")));
+        assert_eq!(stream("admin", "read", "shop/trimmed").ok(), "kept");
+        let snapshot = ureq::get(self.server.url("shop/trimmed/snapshot/00000000000000000004"));
+        assert_eq!(answer(snapshot.header("authorization", format!("Bearer {}", self.key("admin"))).call()).1, "state");
+        let account = &self.run("admin", &["account", "list", "--json"]).json()["accounts"][0];
+        assert_eq!((&account["plan"], &account["buckets"]), (&json!("small"), &json!(["shop"])));
+        assert!(self.run("admin", &["plan", "list", "--json"]).ok().contains("50000000"));
+    }
+
+    fn check_pds(&self, rounds: &[&str]) {
+        let server = &self.server;
+        let login = ureq::post(format!("{}/xrpc/com.atproto.server.createSession", base(server)));
+        let credentials = json!({ "identifier": "alice.localhost", "password": "fixture-password" });
+        let alice = Account::of(&answer(login.send_json(credentials)).1);
+        let did = alice.query();
+        for round in rounds {
+            let (_, note) =
+                get(server, &format!("com.atproto.repo.getRecord?repo={did}&collection={NOTES}&rkey={round}"));
+            assert_eq!(note["value"]["text"], *round);
+            let cid = note["value"]["file"]["blob"]["ref"]["$link"].as_str().expect("a blob");
+            assert_eq!(
+                get(server, &format!("com.atproto.sync.getBlob?did={did}&cid={cid}")).1,
+                format!("blob {round}")
+            );
+        }
+        alice.write(server, "new", "signed with the stored key");
+        assert_eq!(
+            self.run("admin", &["pds", "account", "show", "locked.localhost", "--json"]).json()["state"],
+            "locked"
+        );
+    }
+
+    fn restore_database(&self) -> PathBuf {
+        let copy = self.path("copy.db");
+        self.run("admin", &["db", "restore", &self.server.url("shop/db"), text(&copy)]).ok();
+        copy
+    }
+}
+
+#[test]
+fn a_killed_released_server_and_a_database_with_pending_commits_open_whole() {
+    let mut fixture = Fixture::unpack();
+    // The second start reads what the first one migrated.
+    for _ in 0..2 {
+        fixture.server.restart();
+        let repeat = ureq::post(fixture.server.url("shop/text"))
+            .header("authorization", format!("Bearer {}", fixture.key("admin")))
+            .header("content-type", "text/plain")
+            .header("producer-id", "fixture")
+            .header("producer-epoch", "0")
+            .header("producer-seq", "1");
+        assert_eq!(answer(repeat.send("logged;")).0, 204, "the producer's last write is known");
+        fixture.check_streams(&["checkpointed", "logged"]);
+        fixture.check_pds(&["checkpointed", "logged"]);
+        fixture.server.kill();
+    }
+    fixture.server.restart();
+    let file = &fixture.path("app.db");
+    fixture.run("admin", &["db", "verify", text(file), &fixture.server.url("shop/db")]).ok();
+    assert_eq!(fixture.run("admin", &["db", "push", text(file), "--timeout-s", "30", "--json"]).json()["commits"], 2);
+    let mut session = Session::python();
+    let uri = format!("{}&token_file={}", crate::session::uri(file), text(&fixture.path("admin.key")));
+    session.open("main", &uri).expect("it opens");
+    session.all(&["INSERT INTO notes VALUES ('new')"]);
+    session.synced(file);
+    session.finish();
+    let copy = fixture.restore_database();
+    assert_eq!(stock(&copy, "SELECT * FROM notes"), "checkpointed\nlogged\npending 1\npending 2\nnew\n");
+    assert_same(file, &copy);
+}
+
+#[test]
+fn released_backups_verify_and_restore_whole() {
+    for name in ["backup-online", "backup-offline"] {
+        let mut fixture = Fixture::unpack();
+        let (backup, pds, data) = (fixture.path(name), fixture.path("backup-pds"), fixture.path("restored"));
+        highwater(["backup", "verify", text(&backup)]).ok();
+        highwater(["pds", "verify", text(&pds)]).ok();
+        highwater(["restore", text(&backup), "--data", text(&data)]).ok();
+        highwater(["pds", "restore", text(&pds), "--data", text(&data)]).ok();
+        fixture.server.data = data;
+
+        fixture.server.restart();
+        fixture.check_streams(&["checkpointed"]);
+        fixture.check_pds(&["checkpointed"]);
+        assert_eq!(stock(&fixture.restore_database(), "SELECT * FROM notes"), "checkpointed\n");
+    }
+}

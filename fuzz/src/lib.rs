@@ -226,6 +226,9 @@ pub fn http_json(data: &[u8]) {
 pub fn client_answer(data: &[u8]) {
     let Some((status, rest)) = data.split_first_chunk::<2>() else { return };
     let text = String::from_utf8_lossy(rest);
+    if let Ok(nodes) = text.parse::<highwater_client::Nodes>() {
+        assert_eq!(nodes.to_string().parse(), Ok(nodes));
+    }
     let (head, body) = text.split_once("\n\n").unwrap_or((&text, ""));
     let headers = Headers::new(head.lines().filter_map(|line| line.split_once(':')).map(|(n, v)| (n.to_owned(), v)));
     for kind in [WriteKind::Keyed, WriteKind::Keyless, WriteKind::Create, WriteKind::Delete] {

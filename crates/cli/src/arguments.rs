@@ -2,6 +2,7 @@
 
 use crate::config;
 use crate::manage::arguments::{AccountCommand, KeyCommand, PlanCommand};
+use crate::nodes::WithNodes;
 use crate::pds::arguments::PdsCommand;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, Parser, Subcommand};
 use std::collections::BTreeMap;
@@ -43,20 +44,15 @@ pub enum Tool {
         json: bool,
     },
     /// Write and read a stream
-    #[command(subcommand)]
-    Stream(StreamCommand),
+    Stream(WithNodes<StreamCommand>),
     /// Bind, watch, restore and check an SQLite database
-    #[command(subcommand)]
-    Db(DbCommand),
+    Db(WithNodes<DbCommand>),
     /// Make, list and revoke keys
-    #[command(subcommand)]
-    Key(KeyCommand),
+    Key(WithNodes<KeyCommand>),
     /// Make, list and change accounts
-    #[command(subcommand)]
-    Account(AccountCommand),
+    Account(WithNodes<AccountCommand>),
     /// Make, list and change plans
-    #[command(subcommand)]
-    Plan(PlanCommand),
+    Plan(WithNodes<PlanCommand>),
     /// Run accounts of the AT Protocol: make and stop them, tell relays, back up and restore
     #[command(subcommand)]
     Pds(PdsCommand),

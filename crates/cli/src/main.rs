@@ -9,6 +9,7 @@ mod exit;
 mod health;
 mod manage;
 mod mark_restored;
+mod nodes;
 mod object_store;
 mod output;
 mod pds;
@@ -25,13 +26,13 @@ fn main() -> ExitCode {
         Tool::Serve(settings) => serve::run(&settings),
         Tool::Health { url, json } => health::run(&url, json),
         Tool::CheckConfig { settings, json } => check_config::run(&settings, json),
-        Tool::Stream(command) => stream::run(command),
-        Tool::Db(command) => db::run(command),
+        Tool::Stream(command) => command.run(stream::run),
+        Tool::Db(db) => db::run(db.command, db.nodes),
         Tool::Backup(arguments) => backup::run(arguments),
         Tool::Restore { backup, data, except_damaged, json } => backup::restore(&backup, &data, except_damaged, json),
-        Tool::Key(command) => manage::key(command),
-        Tool::Account(command) => manage::account(command),
-        Tool::Plan(command) => manage::plan(command),
+        Tool::Key(command) => command.run(manage::key),
+        Tool::Account(command) => command.run(manage::account),
+        Tool::Plan(command) => command.run(manage::plan),
         Tool::Pds(command) => pds::run(command),
         Tool::MarkRestored(arguments) => mark_restored::run(&arguments),
     };

@@ -1,18 +1,24 @@
-//! One request and its answer over HTTP/1.1: no redirect followed, nothing sent twice, nothing read without bound.
+//! One request and its answer over HTTP/1.1: no redirect followed, no write applied twice, nothing read without bound.
 
+use crate::failover::Failover;
 use crate::headers::Headers;
+use crate::nodes::Nodes;
 use crate::token::{TokenId, TokenSource, token_id};
-use crate::transport::PatientConnector;
-use bytes::Bytes;
+use crate::transport::{PatientConnector, probe};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use thiserror::Error;
-use ureq::http::Method;
 use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::RustlsConnector;
 use ureq::{Agent, http};
+
+pub(crate) use crate::message::{Reply, Request};
+pub use crate::message::{Unanswered, Why};
+
+/// Time without progress after which a readiness probe fails.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time without progress after which an attempt is given up, outcome unknown.
 pub const PATIENCE: Duration = Duration::from_secs(10);
@@ -59,46 +65,6 @@ pub enum SetupError {
     CaEmpty(PathBuf),
 }
 
-/// A request as it is sent.
-#[derive(Debug, Clone)]
-pub(crate) struct Request<'a> {
-    pub(crate) method: Method,
-    pub(crate) url: String,
-    pub(crate) headers: Vec<(&'static str, String)>,
-    pub(crate) body: Option<&'a [u8]>,
-    /// Bytes of the answer's body beyond which it is no answer.
-    pub(crate) answer_bytes_max: u64,
-}
-
-/// An answer as it arrived, whole.
-#[derive(Debug, Clone)]
-pub(crate) struct Reply {
-    pub(crate) status: u16,
-    pub(crate) headers: Headers,
-    pub(crate) body: Bytes,
-}
-
-/// What is known of a request without a whole answer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Why {
-    /// The token's file could not be read: nothing was sent.
-    Token,
-    /// Nothing listens at the address, or not yet: nothing was sent.
-    Refused,
-    /// It may have been carried out.
-    Unknown,
-}
-
-/// A request got no whole answer.
-#[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("{said}")]
-pub struct Unanswered {
-    /// What is known of it.
-    pub why: Why,
-    /// The cause, for people.
-    pub said: String,
-}
-
 impl Unanswered {
     fn of(error: &ureq::Error) -> Self {
         let refused = matches!(error, ureq::Error::Io(error) if error.kind() == std::io::ErrorKind::ConnectionRefused);
@@ -109,9 +75,17 @@ impl Unanswered {
 /// Sends requests one at a time, over one connection that is kept between them.
 #[derive(Debug)]
 pub struct Client {
-    agent: Mutex<Option<Agent>>,
+    agent: Mutex<Option<Agents>>,
+    failover: Failover,
     connect: Connect,
     token: TokenSource,
+}
+
+#[derive(Debug, Clone)]
+struct Agents {
+    requests: Agent,
+    /// Only with further nodes.
+    probes: Option<Agent>,
 }
 
 #[derive(Debug)]
@@ -131,7 +105,25 @@ impl Client {
             Some(path) => (with_extra_roots(path)?, Arc::new(RustlsConnector::default())),
         };
         let connect = Connect { patience: options.patience, roots, tls };
-        Ok(Self { agent: Mutex::new(None), connect, token: options.token })
+        Ok(Self { agent: Mutex::new(None), failover: Failover::default(), connect, token: options.token })
+    }
+
+    /// Lets stream and management requests fail over from the node in their URL to these nodes of the same cluster.
+    ///
+    /// A write goes to the next node only if it certainly did not apply. Otherwise its outcome is unknown, and the
+    /// next request goes there. An `https` URL never fails over to `http`. Backups and [`Self::fetch`] stay on their node.
+    #[must_use]
+    pub fn with_nodes(mut self, nodes: Nodes) -> Self {
+        self.failover.nodes = nodes;
+        self.rest();
+        self
+    }
+
+    /// Makes failover skip nodes that report another cluster id. By default, the first id reported is expected.
+    #[must_use]
+    pub fn with_cluster_id(mut self, cluster_id: &str) -> Self {
+        self.failover.cluster_id = cluster_id.to_owned().into();
+        self
     }
 
     /// Closes the kept connection and frees its buffers; the next request opens another.
@@ -150,16 +142,20 @@ impl Client {
         token_id(self.token.current().ok().flatten().as_deref())
     }
 
-    /// Sends a request and reads its answer to the end.
+    /// Sends a request to the node in its URL and reads its answer to the end.
     /// # Errors
     /// Why there is no whole answer, for people; the request may have been carried out.
     pub(crate) fn exchange(&self, request: &Request<'_>) -> (TokenId, Result<Reply, String>) {
-        let (id, reply) = self.attempt(request);
+        let (id, reply) = self.attempt_with(request, &Failover::default());
         (id, reply.map_err(|unanswered| unanswered.said))
     }
 
-    /// The same, with what is known of a request that got no answer.
+    /// The same with failover, and with what is known of a request that got no answer.
     pub(crate) fn attempt(&self, request: &Request<'_>) -> (TokenId, Result<Reply, Unanswered>) {
+        self.attempt_with(request, &self.failover)
+    }
+
+    fn attempt_with(&self, request: &Request<'_>, failover: &Failover) -> (TokenId, Result<Reply, Unanswered>) {
         match self.token.current() {
             Err(error) => {
                 let said = format!("cannot read the token's file: {error}");
@@ -167,14 +163,20 @@ impl Client {
             }
             Ok(token) => {
                 let id = token_id(token.as_deref());
-                (id, self.send(request, token.as_deref()).map_err(|error| Unanswered::of(&error)))
+                let Agents { requests, probes } = self.agents();
+                let ready = |origin: &str| {
+                    probe(probes.as_ref().unwrap_or(&requests), origin).map_err(|error| describe(&error))
+                };
+                let send = |request: &Request<'_>, url: &str| {
+                    Self::send(&requests, request, url, token.as_deref()).map_err(|error| Unanswered::of(&error))
+                };
+                (id, failover.send(request, ready, send))
             }
         }
     }
 
-    fn send(&self, request: &Request<'_>, token: Option<&str>) -> Result<Reply, ureq::Error> {
-        let agent = self.agent();
-        let mut builder = http::Request::builder().method(request.method.clone()).uri(&request.url);
+    fn send(agent: &Agent, request: &Request<'_>, url: &str, token: Option<&str>) -> Result<Reply, ureq::Error> {
+        let mut builder = http::Request::builder().method(request.method.clone()).uri(url);
         for (name, value) in &request.headers {
             builder = builder.header(*name, value);
         }
@@ -190,28 +192,33 @@ impl Client {
         Ok(Reply { status: response.status().as_u16(), headers: Headers::new(headers), body: body.into() })
     }
 
-    fn agent(&self) -> Agent {
+    fn agents(&self) -> Agents {
+        let make = || {
+            let (connect, clustered) = (&self.connect, !self.failover.nodes.as_slice().is_empty());
+            let probes = clustered.then(|| connect.agent(connect.patience.min(PROBE_TIMEOUT), None));
+            Agents { requests: connect.agent(connect.patience, probes.clone()), probes }
+        };
         let mut agent = self.agent.lock().unwrap_or_else(PoisonError::into_inner);
-        agent.get_or_insert_with(|| self.connect.agent()).clone()
+        agent.get_or_insert_with(make).clone()
     }
 }
 
 impl Connect {
-    fn agent(&self) -> Agent {
+    fn agent(&self, patience: Duration, probes: Option<Agent>) -> Agent {
         let config = Agent::config_builder()
             .http_status_as_error(false)
             .max_redirects(0)
             .max_redirects_will_error(false)
             // A proxy named by the host program's environment was not meant for us, least of all on loopback.
             .proxy(None)
-            .timeout_resolve(Some(self.patience))
+            .timeout_resolve(Some(patience))
             .max_idle_connections(1)
             .max_idle_connections_per_host(1)
             .max_idle_age(Duration::from_secs(60))
             .user_agent(concat!("highwater/", env!("CARGO_PKG_VERSION")))
             .tls_config(TlsConfig::builder().root_certs(self.roots.clone()).build())
             .build();
-        let connector = PatientConnector::new(self.patience, Arc::clone(&self.tls));
+        let connector = PatientConnector::new(patience, Arc::clone(&self.tls), probes);
         Agent::with_parts(config, connector, DefaultResolver::default())
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! # Purpose
 //! One typed request, one typed answer. A write's answer says what it proves: done, refused, redirected, or unknown.
-//! The caller decides what to do next; the client never sends anything twice and never follows a redirect.
+//! The caller decides what to do next; the client never repeats a write that may have applied, and never follows
+//! a redirect.
 //!
 //! # Modules
 //! - [`stream`]: create, append, claim, close, head, read, delete
@@ -12,6 +13,7 @@
 //! - [`headers`], [`error_body`], [`retry_after`], [`url`]: strict readers of what arrives and of what people give
 //! - [`manage`]: requests about keys, accounts and plans
 //! - [`exchange`]: one request over one kept connection
+//! - [`nodes`], `failover`: further addresses of a cluster, and which of them gets a request
 //! - `transport`: giving up for want of progress
 //! - [`backup`]: taking a backup
 //! - [`websocket`]: streams of messages that a server sends over a WebSocket
@@ -31,9 +33,12 @@ pub mod backup;
 pub mod classify;
 pub mod error_body;
 pub mod exchange;
+mod failover;
 pub mod head;
 pub mod headers;
 pub mod manage;
+mod message;
+pub mod nodes;
 pub mod producer;
 pub mod retry_after;
 pub mod stream;
@@ -48,6 +53,7 @@ pub use exchange::{Client, Options, SetupError, Unanswered, Why};
 pub use head::{Head, Identity, PROTOCOL};
 pub use highwater_base::{Incarnation, Offset};
 pub use manage::{Managed, Verb};
+pub use nodes::{Nodes, NodesError};
 pub use producer::{ClosedBy, ClosedEpoch, ProducerRefusal, Receipt};
 pub use stream::{Append, Create, Expiry, From, HeadAnswer, Key, Piece, Read, Stream};
 pub use token::{TokenId, TokenSource};

@@ -259,7 +259,8 @@ impl Stream {
         answer_bytes_max: u64,
     ) -> (TokenId, Result<Reply, String>) {
         let url = format!("{}{query}", self.url);
-        self.client.exchange(&Request { method, url, headers, body, answer_bytes_max })
+        let (token, reply) = self.client.attempt(&Request { method, url, headers, body, answer_bytes_max });
+        (token, reply.map_err(|unanswered| unanswered.said))
     }
 }
 

@@ -1,14 +1,15 @@
 //! Connections on which an attempt is given up for want of progress, never for taking long.
 
+use crate::failover::split_origin;
 use std::fmt;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use ureq::Error;
 use ureq::unversioned::transport::{
     Buffers, ConnectionDetails, Connector, LazyBuffers, NextTimeout, RustlsConnector, Transport,
 };
+use ureq::{Agent, Error};
 
 /// Bytes of a connection's buffer in each direction; large bodies pass through in pieces of it.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -16,15 +17,30 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// Waits are cut into this many pieces, after each of which the send queue is looked at.
 const LOOKS_PER_WAIT: u32 = 4;
 
+/// With further nodes: the silence after which a node is probed, to tell a slow request from a lost node.
+const PROBE_AFTER: Duration = Duration::from_secs(1);
+
+/// With further nodes: the timeout for connecting. It allows for one lost SYN.
+const FAILOVER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Whether the node at `origin` is ready. A proxy may hide the route, so only a server error counts against it.
+pub(crate) fn probe(agent: &Agent, origin: &str) -> Result<bool, Error> {
+    let mut response = agent.get(format!("{origin}/readyz")).call()?;
+    // Read only so that the connection can be reused.
+    drop(response.body_mut().with_config().limit(BUFFER_BYTES as u64).read_to_vec());
+    Ok(!response.status().is_server_error())
+}
+
 /// Opens TCP connections whose every wait ends after `patience` without progress, and wraps them in TLS for `https`.
 pub(crate) struct PatientConnector {
     patience: Duration,
     tls: Arc<RustlsConnector>,
+    probes: Option<Agent>,
 }
 
 impl PatientConnector {
-    pub(crate) fn new(patience: Duration, tls: Arc<RustlsConnector>) -> Self {
-        Self { patience, tls }
+    pub(crate) fn new(patience: Duration, tls: Arc<RustlsConnector>, probes: Option<Agent>) -> Self {
+        Self { patience, tls, probes }
     }
 }
 
@@ -39,11 +55,13 @@ impl Connector for PatientConnector {
 
     fn connect(&self, details: &ConnectionDetails, _: Option<()>) -> Result<Option<Self::Out>, Error> {
         let mut failure = io::Error::from(io::ErrorKind::AddrNotAvailable);
+        let probed = self.probes.clone().map(|agent| (agent, split_origin(&details.uri.to_string()).0.to_owned()));
+        let timeout = if probed.is_some() { self.patience.min(FAILOVER_CONNECT_TIMEOUT) } else { self.patience };
         for address in &details.addrs {
-            match TcpStream::connect_timeout(address, self.patience) {
+            match TcpStream::connect_timeout(address, timeout) {
                 Ok(stream) => {
                     stream.set_nodelay(true)?;
-                    return self.tls.connect(details, Some(PatientTransport::new(stream, self.patience)?));
+                    return self.tls.connect(details, Some(PatientTransport::new(stream, self.patience, probed)?));
                 }
                 Err(error) => failure = error,
             }
@@ -56,14 +74,32 @@ impl Connector for PatientConnector {
 pub(crate) struct PatientTransport {
     stream: TcpStream,
     buffers: LazyBuffers,
+    /// With further nodes: how to probe this one, and its origin.
+    probed: Option<(Agent, String)>,
     patience: Duration,
 }
 
 impl PatientTransport {
-    fn new(stream: TcpStream, patience: Duration) -> io::Result<Self> {
-        stream.set_read_timeout(Some((patience / LOOKS_PER_WAIT).max(Duration::from_millis(1))))?;
-        stream.set_write_timeout(Some(patience))?;
-        Ok(Self { stream, buffers: LazyBuffers::new(BUFFER_BYTES, BUFFER_BYTES), patience })
+    fn new(stream: TcpStream, patience: Duration, probed: Option<(Agent, String)>) -> io::Result<Self> {
+        let longest = if probed.is_some() { patience.min(PROBE_AFTER) } else { patience };
+        stream.set_read_timeout(Some((patience / LOOKS_PER_WAIT).min(longest).max(Duration::from_millis(1))))?;
+        stream.set_write_timeout(Some(longest))?;
+        Ok(Self { stream, buffers: LazyBuffers::new(BUFFER_BYTES, BUFFER_BYTES), probed, patience })
+    }
+
+    /// Fails if it is pointless to wait any longer.
+    fn check_stall(&self, progressed: Instant, what: &str) -> Result<(), Error> {
+        let silence = progressed.elapsed();
+        if silence >= self.patience {
+            return Err(no_progress(what, self.patience));
+        }
+        match &self.probed {
+            // Half, because a socket timeout may fire slightly early.
+            Some((agent, origin)) if silence >= PROBE_AFTER / 2 && !probe(agent, origin).unwrap_or(false) => {
+                Err(no_progress(&format!("{what}, and the node is not ready"), progressed.elapsed()))
+            }
+            _ => Ok(()),
+        }
     }
 }
 
@@ -88,13 +124,14 @@ impl Transport for PatientTransport {
     }
 
     fn transmit_output(&mut self, amount: usize, _: NextTimeout) -> Result<(), Error> {
-        let mut rest = &self.buffers.output()[..amount];
-        while !rest.is_empty() {
+        let (mut sent, mut progressed) = (0, Instant::now());
+        while sent < amount {
             // The socket's timeout ends a call in which not one byte was taken; a call that took some returns them.
-            match self.stream.write(rest) {
+            match self.stream.write(&self.buffers.output()[sent..amount]) {
                 Ok(0) => return Err(Error::Io(io::ErrorKind::WriteZero.into())),
-                Ok(taken) => rest = &rest[taken..],
+                Ok(taken) => (sent, progressed) = (sent + taken, Instant::now()),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) if waited_out(&error) && self.probed.is_some() => self.check_stall(progressed, "sending")?,
                 Err(error) if waited_out(&error) => return Err(no_progress("sending", self.patience)),
                 Err(error) => return Err(Error::Io(error)),
             }
@@ -121,9 +158,7 @@ impl Transport for PatientTransport {
                         progressed = Instant::now();
                     }
                     unsent = left;
-                    if progressed.elapsed() >= self.patience {
-                        return Err(no_progress("waiting for the answer", self.patience));
-                    }
+                    self.check_stall(progressed, "waiting for the answer")?;
                 }
                 Err(error) => return Err(Error::Io(error)),
             }

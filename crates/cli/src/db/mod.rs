@@ -8,20 +8,23 @@ mod verify;
 
 use crate::arguments::DbCommand;
 use anyhow::{Context as _, Result};
+use highwater_client::{Nodes, Options};
 use highwater_disk::{Disk, OsDisk};
+use highwater_sqlite::replicator::ConnectOptions;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Runs one command.
-pub fn run(command: DbCommand) -> Result<()> {
+pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
+    let client = ConnectOptions { client: Options::from_environment(), nodes };
     match command {
         DbCommand::Bind { file, url, page_size, auto_vacuum, json } => {
-            bind::run(&absolute(&file)?, &url, page_size, auto_vacuum.as_deref(), json)
+            bind::run(&absolute(&file)?, &url, page_size, auto_vacuum.as_deref(), client, json)
         }
         DbCommand::Status { file, json } => status::run(&absolute(&file)?, json),
-        DbCommand::Push { file, timeout_s, json } => push::run(&absolute(&file)?, timeout_s, json),
-        DbCommand::Restore { url, file, json } => restore::run(&url, &absolute(&file)?, json),
-        DbCommand::Verify { file, url, json } => verify::run(&absolute(&file)?, &url, json),
+        DbCommand::Push { file, timeout_s, json } => push::run(&absolute(&file)?, timeout_s, client, json),
+        DbCommand::Restore { url, file, json } => restore::run(&url, &absolute(&file)?, client, json),
+        DbCommand::Verify { file, url, json } => verify::run(&absolute(&file)?, &url, client, json),
     }
 }
 

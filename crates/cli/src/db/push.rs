@@ -4,15 +4,15 @@ use super::disk;
 use crate::exit::{self, Status};
 use crate::output::{self, Progress};
 use anyhow::Result;
-use highwater_client::Options;
 use highwater_sqlite::push::{self, PushError, PushProgress};
+use highwater_sqlite::replicator::ConnectOptions;
 use highwater_sqlite::replicator::SyncedError;
 use serde_json::json;
 use std::path::Path;
 use std::time::Duration;
 
 /// Sends what the last process of `file` left pending and waits for the stream to have it.
-pub fn run(file: &Path, timeout_s: Option<u64>, json: bool) -> Result<()> {
+pub fn run(file: &Path, timeout_s: Option<u64>, client: ConnectOptions, json: bool) -> Result<()> {
     let mut progress = Progress::new("sending");
     let mut most = 0;
     let mut report = |at: &PushProgress| {
@@ -20,7 +20,7 @@ pub fn run(file: &Path, timeout_s: Option<u64>, json: bool) -> Result<()> {
         progress.set(most - at.pending_bytes, most);
     };
     let timeout = timeout_s.map(Duration::from_secs);
-    let result = push::push(disk(), file, Options::from_environment(), timeout, &mut report);
+    let result = push::push(disk(), file, client, timeout, &mut report);
     drop(progress);
     let pushed = match result {
         Err(PushError::Synced(SyncedError::Timeout { commits, waited_ms, trouble })) => {

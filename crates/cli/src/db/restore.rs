@@ -4,7 +4,7 @@ use super::disk;
 use crate::exit;
 use crate::output::{self, Progress};
 use anyhow::Result;
-use highwater_client::Options;
+use highwater_sqlite::replicator::ConnectOptions;
 use highwater_sqlite::replicator::StreamError;
 use highwater_sqlite::restore;
 use serde_json::json;
@@ -12,12 +12,11 @@ use std::path::Path;
 use std::time::Instant;
 
 /// Restores the database of the stream at `url` to `file`.
-pub fn run(url: &str, file: &Path, json: bool) -> Result<()> {
+pub fn run(url: &str, file: &Path, client: ConnectOptions, json: bool) -> Result<()> {
     let begun = Instant::now();
     let mut progress = Progress::new("restoring");
     let mut report = |at: restore::RestoreProgress| progress.set(at.bytes, at.bytes_total);
-    let restored = restore::restore(&disk(), url, file, Options::from_environment(), &mut report)
-        .map_err(exit::of(StreamError::code))?;
+    let restored = restore::restore(&disk(), url, file, client, &mut report).map_err(exit::of(StreamError::code))?;
     drop(progress);
     let seconds = begun.elapsed().as_secs_f64();
     if json {

@@ -4,18 +4,17 @@ use super::disk;
 use crate::exit::{self, Status};
 use crate::output::{self, Progress};
 use anyhow::Result;
-use highwater_client::Options;
+use highwater_sqlite::replicator::ConnectOptions;
 use highwater_sqlite::restore::RestoreProgress;
 use highwater_sqlite::verify::{self, VerifyError};
 use serde_json::json;
 use std::path::Path;
 
 /// Compares `file` with the stream at `url`, page by page.
-pub fn run(file: &Path, url: &str, json: bool) -> Result<()> {
+pub fn run(file: &Path, url: &str, client: ConnectOptions, json: bool) -> Result<()> {
     let mut progress = Progress::new("comparing");
     let mut report = |at: RestoreProgress| progress.set(at.bytes, at.bytes_total);
-    let found = verify::verify(&disk(), file, url, Options::from_environment(), &mut report)
-        .map_err(exit::of(VerifyError::code))?;
+    let found = verify::verify(&disk(), file, url, client, &mut report).map_err(exit::of(VerifyError::code))?;
     drop(progress);
     if json {
         output::json(&json!({

@@ -4,15 +4,15 @@ use super::arguments::AccountCommand;
 use super::{Server, columns, joined, segment, text};
 use crate::output;
 use anyhow::Result;
-use highwater_client::Verb;
+use highwater_client::{Nodes, Verb};
 use serde_json::{Value, json};
 
 /// Runs one command.
-pub fn run(command: AccountCommand) -> Result<()> {
+pub fn run(command: AccountCommand, nodes: &Nodes) -> Result<()> {
     match command {
         AccountCommand::Create { name, plan, bucket, target } => {
             let body = json!({ "name": name, "plan": plan, "buckets": bucket });
-            tell(&Server::new(&target)?.change(Verb::Post, "/v1/accounts", &body)?, target.json)
+            tell(&Server::new(&target)?.with_nodes(nodes).change(Verb::Post, "/v1/accounts", &body)?, target.json)
         }
         AccountCommand::Set { name, plan, bucket, no_buckets, revoked, active, target } => {
             let mut body = json!({});
@@ -26,11 +26,11 @@ pub fn run(command: AccountCommand) -> Result<()> {
                 body["revoked"] = revoked.into();
             }
             let path = format!("/v1/accounts/{}", segment(&name));
-            tell(&Server::new(&target)?.change(Verb::Patch, &path, &body)?, target.json)
+            tell(&Server::new(&target)?.with_nodes(nodes).change(Verb::Patch, &path, &body)?, target.json)
         }
         AccountCommand::Delete { name, target } => {
             let path = format!("/v1/accounts/{}", segment(&name));
-            let account = Server::new(&target)?.ask(Verb::Delete, &path, None, None)?;
+            let account = Server::new(&target)?.with_nodes(nodes).ask(Verb::Delete, &path, None, None)?;
             if target.json {
                 return output::json(&account);
             }
@@ -38,7 +38,7 @@ pub fn run(command: AccountCommand) -> Result<()> {
             Ok(())
         }
         AccountCommand::List { target } => {
-            let answer = Server::new(&target)?.get("/v1/accounts")?;
+            let answer = Server::new(&target)?.with_nodes(nodes).get("/v1/accounts")?;
             if target.json {
                 return output::json(&answer);
             }

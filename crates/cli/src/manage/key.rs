@@ -8,14 +8,14 @@ use crate::output;
 use crate::serve;
 use anyhow::{Context as _, Result, bail};
 use highwater_base::Random as _;
-use highwater_client::Verb;
+use highwater_client::{Nodes, Verb};
 use highwater_control::{CreateKey, Credential, KeyId, Operation, Outcome, Scope, Scopes};
 use highwater_disk::SystemRandom;
 use serde_json::{Value, json};
 use std::path::Path;
 
 /// Runs one command.
-pub fn run(command: KeyCommand) -> Result<()> {
+pub fn run(command: KeyCommand, nodes: &Nodes) -> Result<()> {
     match command {
         KeyCommand::Create { scopes, prefix, account, expires_in, note, data, target } => {
             let expires_in_s = expires_in.as_deref().map(seconds).transpose().map_err(exit::wrong)?;
@@ -23,13 +23,13 @@ pub fn run(command: KeyCommand) -> Result<()> {
             let new = New { scopes, prefixes: prefix, account, expires_in_s, note };
             match data {
                 Some(data) => show(&new.make_in(&data)?, target.json),
-                None => create(&new, &target),
+                None => create(&new, &target, nodes),
             }
         }
-        KeyCommand::List { target } => list(&target),
+        KeyCommand::List { target } => list(&target, nodes),
         KeyCommand::Revoke { id, last, target } => {
             let query = if last { "?last=true" } else { "" };
-            let server = Server::new(&target)?;
+            let server = Server::new(&target)?.with_nodes(nodes);
             let key = server.ask(Verb::Delete, &format!("/v1/keys/{}{query}", segment(id_of(&id))), None, None)?;
             tell(&key, "is revoked", target.json)
         }
@@ -39,7 +39,7 @@ pub fn run(command: KeyCommand) -> Result<()> {
                 _ => json!({ "expires_ms": null }),
             };
             let path = format!("/v1/keys/{}", segment(id_of(&id)));
-            let key = Server::new(&target)?.change(Verb::Patch, &path, &body)?;
+            let key = Server::new(&target)?.with_nodes(nodes).change(Verb::Patch, &path, &body)?;
             tell(&key, if never { "does not expire" } else { "has a new end" }, target.json)
         }
     }
@@ -120,10 +120,10 @@ impl New {
     }
 }
 
-fn create(new: &New, target: &Target) -> Result<()> {
+fn create(new: &New, target: &Target, nodes: &Nodes) -> Result<()> {
     let mut random = SystemRandom;
     let request_id = format!("cli-{:016x}{:016x}", random.next_u64(), random.next_u64());
-    let server = Server::new(target)?;
+    let server = Server::new(target)?.with_nodes(nodes);
     let made = server.ask(Verb::Post, "/v1/keys", Some(&request_id), Some(&new.body()))?;
     show(&made, target.json)
 }
@@ -154,8 +154,8 @@ fn reach(key: &Value) -> String {
     }
 }
 
-fn list(target: &Target) -> Result<()> {
-    let answer = Server::new(target)?.get("/v1/keys")?;
+fn list(target: &Target, nodes: &Nodes) -> Result<()> {
+    let answer = Server::new(target)?.with_nodes(nodes).get("/v1/keys")?;
     if target.json {
         return output::json(&answer);
     }

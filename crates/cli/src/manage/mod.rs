@@ -8,7 +8,7 @@ mod plan;
 use crate::exit::{self, Status};
 use anyhow::{Context as _, Result};
 use arguments::Target;
-use highwater_client::{Client, Options, TokenSource, Unanswered, Verb, Why};
+use highwater_client::{Client, Nodes, Options, TokenSource, Unanswered, Verb, Why};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
@@ -39,6 +39,10 @@ impl Server {
         }
         let client = Client::new(options).context("cannot set up the HTTP client")?;
         Ok(Self { client, url: target.url.trim_end_matches('/').to_owned() })
+    }
+
+    pub fn with_nodes(self, nodes: &Nodes) -> Self {
+        Self { client: self.client.with_nodes(nodes.clone()), ..self }
     }
 
     pub fn get(&self, path: &str) -> Result<Value> {

@@ -4,27 +4,27 @@ use super::arguments::{Limits, PlanCommand};
 use super::{Server, columns, segment, text};
 use crate::output;
 use anyhow::{Context as _, Result};
-use highwater_client::Verb;
+use highwater_client::{Nodes, Verb};
 use serde_json::{Value, json};
 
 /// The limits, as the server names them.
 const LIMITS: [&str; 4] = ["storage_bytes_max", "requests_per_second", "requests_burst", "append_bytes_per_second"];
 
 /// Runs one command.
-pub fn run(command: PlanCommand) -> Result<()> {
+pub fn run(command: PlanCommand, nodes: &Nodes) -> Result<()> {
     match command {
         PlanCommand::Create { name, limits, target } => {
             let mut body = limits.body()?;
             body["name"] = name.into();
-            tell(&Server::new(&target)?.change(Verb::Post, "/v1/plans", &body)?, target.json)
+            tell(&Server::new(&target)?.with_nodes(nodes).change(Verb::Post, "/v1/plans", &body)?, target.json)
         }
         PlanCommand::Set { name, limits, target } => {
             let path = format!("/v1/plans/{}", segment(&name));
-            tell(&Server::new(&target)?.change(Verb::Patch, &path, &limits.body()?)?, target.json)
+            tell(&Server::new(&target)?.with_nodes(nodes).change(Verb::Patch, &path, &limits.body()?)?, target.json)
         }
         PlanCommand::Delete { name, target } => {
             let path = format!("/v1/plans/{}", segment(&name));
-            let plan = Server::new(&target)?.ask(Verb::Delete, &path, None, None)?;
+            let plan = Server::new(&target)?.with_nodes(nodes).ask(Verb::Delete, &path, None, None)?;
             if target.json {
                 return output::json(&plan);
             }
@@ -32,7 +32,7 @@ pub fn run(command: PlanCommand) -> Result<()> {
             Ok(())
         }
         PlanCommand::List { target } => {
-            let answer = Server::new(&target)?.get("/v1/plans")?;
+            let answer = Server::new(&target)?.with_nodes(nodes).get("/v1/plans")?;
             if target.json {
                 return output::json(&answer);
             }

@@ -7,33 +7,36 @@ use crate::arguments::StreamCommand;
 use crate::exit::{self, Status};
 use crate::output;
 use anyhow::{Context as _, Result};
-use highwater_client::{Answer, Append, Client, Create, Expiry, Head, Options, Outcome, Refusal, Stream, StreamUrl};
+use highwater_client::{
+    Answer, Append, Client, Create, Expiry, Head, Nodes, Options, Outcome, Refusal, Stream, StreamUrl,
+};
 use serde_json::json;
 use std::sync::Arc;
 
 /// Runs one command.
-pub fn run(command: StreamCommand) -> Result<()> {
+pub fn run(command: StreamCommand, nodes: &Nodes) -> Result<()> {
+    let open = |url: &str| open(url, nodes);
     match command {
         StreamCommand::Create { url, content_type, ttl, expires_at, closed, json } => {
             let expiry = ttl.map(Expiry::Ttl).or(expires_at.map(Expiry::At));
-            create(&url, &Create { content_type: &content_type, expiry, close: closed, body: None }, json)
+            create(&open(&url)?, &Create { content_type: &content_type, expiry, close: closed, body: None }, json)
         }
         StreamCommand::Append { url, file, content_type, close, json } => {
             append::run(&open(&url)?, file.as_deref(), content_type, close, json)
         }
         StreamCommand::Read { url, offset, leader, json } => read::all(&open(&url)?, offset, leader, json),
         StreamCommand::Tail { url, offset, json } => read::tail(&open(&url)?, offset, json),
-        StreamCommand::Head { url, json } => head(&url, json),
-        StreamCommand::Close { url, json } => close(&url, json),
-        StreamCommand::Delete { url, yes } => delete(&url, yes),
+        StreamCommand::Head { url, json } => head(&open(&url)?, json),
+        StreamCommand::Close { url, json } => close(&open(&url)?, json),
+        StreamCommand::Delete { url, yes } => delete(&open(&url)?, yes),
     }
 }
 
 /// The stream behind a URL, with the token of the environment.
-pub fn open(url: &str) -> Result<Stream> {
+pub fn open(url: &str, nodes: &Nodes) -> Result<Stream> {
     let url = StreamUrl::parse(url).with_context(|| format!("{url} is not the URL of a stream"))?;
     let client = Client::new(Options::from_environment()).context("cannot set up the HTTP client")?;
-    Ok(Stream::new(Arc::new(client), url))
+    Ok(Stream::new(Arc::new(client.with_nodes(nodes.clone())), url))
 }
 
 /// The typed answer, or an error that says what came instead and what to do.
@@ -77,12 +80,11 @@ fn advice(url: &str, refusal: &Refusal) -> String {
     }
 }
 
-fn create(url: &str, create: &Create<'_>, json: bool) -> Result<()> {
-    let stream = open(url)?;
+fn create(stream: &Stream, create: &Create<'_>, json: bool) -> Result<()> {
     let (_, answer) = stream.create_with(create);
     let made = answer.status == 201;
-    done(&stream, answer)?;
-    let head = look(&stream)?;
+    done(stream, answer)?;
+    let head = look(stream)?;
     if json {
         let mut value = describe(&head);
         value["created"] = made.into();
@@ -120,8 +122,8 @@ fn describe(head: &Head) -> serde_json::Value {
     })
 }
 
-fn head(url: &str, json: bool) -> Result<()> {
-    let head = look(&open(url)?)?;
+fn head(stream: &Stream, json: bool) -> Result<()> {
+    let head = look(stream)?;
     if json {
         return output::json(&describe(&head));
     }
@@ -140,27 +142,25 @@ fn head(url: &str, json: bool) -> Result<()> {
     ])
 }
 
-fn close(url: &str, json: bool) -> Result<()> {
-    let stream = open(url)?;
-    let content_type = look(&stream)?.content_type;
+fn close(stream: &Stream, json: bool) -> Result<()> {
+    let content_type = look(stream)?.content_type;
     let append = Append { body: &[], content_type: &content_type, incarnation: None, key: None, close: true };
     let (_, answer) = stream.append(&append);
-    done(&stream, answer)?;
+    done(stream, answer)?;
     if json {
-        return output::json(&describe(&look(&stream)?));
+        return output::json(&describe(&look(stream)?));
     }
     println!("{} is closed", stream.url());
     Ok(())
 }
 
-fn delete(url: &str, yes: bool) -> Result<()> {
-    let stream = open(url)?;
-    let head = look(&stream)?;
-    if !yes && !confirmed(&stream, &head)? {
+fn delete(stream: &Stream, yes: bool) -> Result<()> {
+    let head = look(stream)?;
+    if !yes && !confirmed(stream, &head)? {
         return Err(exit::with(Status::Failed, "nothing was deleted"));
     }
     let (_, answer) = stream.delete(Some(head.incarnation));
-    done(&stream, answer)?;
+    done(stream, answer)?;
     eprintln!("{} is deleted", stream.url());
     Ok(())
 }

@@ -10,6 +10,7 @@ mod database;
 mod documentation;
 mod edge;
 mod existing;
+mod failover;
 mod fencing;
 mod hosts;
 mod keyed;

@@ -1,4 +1,5 @@
 //! The client against loopback servers.
 
+mod failover;
 mod socket;
 mod tls;

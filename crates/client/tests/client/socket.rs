@@ -32,7 +32,7 @@ fn serve(script: impl Fn(usize, &str, &mut TcpStream) + Send + 'static) -> (Stri
 }
 
 /// Reads a request's head, and its body too unless the script does that (`content-length` above 64 KiB).
-fn request_head(connection: &mut TcpStream) -> Option<String> {
+pub fn request_head(connection: &mut TcpStream) -> Option<String> {
     let (mut head, mut byte) = (Vec::new(), [0]);
     while !head.ends_with(b"\r\n\r\n") {
         if connection.read(&mut byte).ok()? == 0 {
@@ -54,11 +54,11 @@ fn body_length(head: &str) -> usize {
     length.map_or(0, |length| length.parse().expect("a length"))
 }
 
-fn respond(connection: &mut TcpStream, answer: &str) {
+pub fn respond(connection: &mut TcpStream, answer: &str) {
     connection.write_all(answer.as_bytes()).expect("a client that listens");
 }
 
-const RECEIPT: &str = "HTTP/1.1 200 OK\r\nContent-Length: 0\r\nProducer-Epoch: 1\r\nProducer-Seq: 2\r\n\
+pub const RECEIPT: &str = "HTTP/1.1 200 OK\r\nContent-Length: 0\r\nProducer-Epoch: 1\r\nProducer-Seq: 2\r\n\
     Stream-Offset: 00000000000000000010\r\nStream-Next-Offset: 00000000000000000014\r\n\
     Stream-Incarnation: 4503599627370497\r\n\r\n";
 
@@ -67,7 +67,7 @@ fn stream(url: &str, patience_ms: u64, token: TokenSource) -> Stream {
     Stream::new(Arc::new(Client::new(options).expect("no file to read")), StreamUrl::parse(url).expect("an address"))
 }
 
-fn append(stream: &Stream, body: &[u8]) -> Outcome<Written> {
+pub fn append(stream: &Stream, body: &[u8]) -> Outcome<Written> {
     append_answer(stream, body).outcome
 }
 

@@ -141,6 +141,10 @@ impl Engine {
         disk.exists(&Layout::of(path).meta)
     }
 
+    pub(crate) fn disk(&self) -> &dyn Disk {
+        self.disk.as_ref()
+    }
+
     /// The paths of this database; SQLite's `-wal` goes to `layout().wal`.
     #[must_use]
     pub fn layout(&self) -> &Layout {

@@ -3,10 +3,10 @@
 use crate::bind::{BindOptions, Bound};
 use crate::ffi::code;
 use crate::host;
-use crate::replicator;
+use crate::replicator::{self, ConnectOptions};
 use crate::vfs::failure::Failure;
-use highwater_client::{Options as ClientOptions, TokenSource};
-use serde::Deserialize;
+use highwater_client::{Nodes, Options as ClientOptions, TokenSource};
+use serde::{Deserialize, Deserializer};
 use std::path::{Path, PathBuf};
 
 /// The options, a JSON object. What is not given is as by default, for tokens and certificates as the environment says.
@@ -23,6 +23,24 @@ pub struct Options {
     token_file: Option<PathBuf>,
     /// A file of certificates that are trusted besides the system's.
     ca_file: Option<PathBuf>,
+    /// Further nodes of the cluster, remembered with the binding.
+    #[serde(deserialize_with = "nodes")]
+    nodes: Option<Nodes>,
+}
+
+fn nodes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Nodes>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "nodes must be an array of URLs, or one string with commas between them")]
+    enum Given {
+        Text(String),
+        List(Vec<String>),
+    }
+    let text = match Option::deserialize(deserializer)? {
+        None => return Ok(None),
+        Some(Given::Text(text)) => text,
+        Some(Given::List(list)) => list.join(","),
+    };
+    text.parse().map(Some).map_err(serde::de::Error::custom)
 }
 
 impl Options {
@@ -44,7 +62,7 @@ impl Options {
         }
     }
 
-    fn client(self) -> ClientOptions {
+    fn client(self) -> ConnectOptions {
         let mut options = ClientOptions::from_environment();
         if let Some(token) = self.token {
             options.token = TokenSource::fixed(token);
@@ -53,7 +71,7 @@ impl Options {
             options.token = TokenSource::file(file);
         }
         options.ca_file = self.ca_file.or(options.ca_file);
-        options
+        ConnectOptions { client: options, nodes: self.nodes }
     }
 }
 

@@ -1,10 +1,10 @@
 //! Sending what an earlier process left pending.
 
-use crate::engine::{Engine, OpenError, OpenOptions};
+use crate::engine::{Engine, Layout, OpenError, OpenOptions};
 use crate::replicator::connect::Remote;
 use crate::replicator::machine::Snapshot;
+use crate::replicator::nodes::ConnectOptions;
 use crate::replicator::{Replication, StreamError, SyncedError};
-use highwater_client::Options;
 use highwater_disk::Disk;
 use std::path::Path;
 use std::sync::Arc;
@@ -99,10 +99,11 @@ impl PushError {
 pub fn push(
     disk: Arc<dyn Disk>,
     path: &Path,
-    client: Options,
+    client: impl Into<ConnectOptions>,
     timeout: Option<Duration>,
     progress: &mut dyn FnMut(&PushProgress),
 ) -> Result<Pushed, PushError> {
+    let client = client.into().or_remembered(disk.as_ref(), &Layout::of(path))?;
     let engine = Engine::open(disk, path, OpenOptions::default())?;
     let result = push_open(&engine, client, timeout, progress);
     engine.close();
@@ -111,7 +112,7 @@ pub fn push(
 
 fn push_open(
     engine: &Arc<Engine>,
-    client: Options,
+    client: ConnectOptions,
     timeout: Option<Duration>,
     progress: &mut dyn FnMut(&PushProgress),
 ) -> Result<Pushed, PushError> {
@@ -144,7 +145,7 @@ fn push_open(
 }
 
 /// Whether other bytes follow in the stream what it acknowledged; an error if it does not hold that.
-fn held(engine: &Engine, client: Options, deadline: Option<Instant>) -> Result<bool, PushError> {
+fn held(engine: &Engine, client: ConnectOptions, deadline: Option<Instant>) -> Result<bool, PushError> {
     let (binding, acknowledged) = (engine.binding(), engine.progress().stream_end);
     let (path, url) = (engine.layout().database.display().to_string(), binding.url);
     let remote = Remote::new(&url, client)?.until(deadline);

@@ -4,8 +4,9 @@ use super::connect::Remote;
 use super::errors::StreamError;
 use crate::bind::{self, BindError, BindOptions, BindProgress, Bound};
 use crate::engine::Layout;
+use crate::replicator::nodes::{ConnectOptions, remember};
 use highwater_base::Offset;
-use highwater_client::{Options, StreamUrl};
+use highwater_client::StreamUrl;
 use highwater_disk::Disk;
 use std::path::Path;
 use std::sync::Arc;
@@ -21,12 +22,17 @@ pub fn bind(
     path: &Path,
     url: &str,
     options: BindOptions,
-    client: Options,
+    client: impl Into<ConnectOptions>,
     progress: BindProgress<'_>,
 ) -> Result<Bound, StreamError> {
+    let client = client.into();
+    let nodes = client.nodes.clone();
     // What is bound already is not asked about over the network: a program may bind each time it starts.
     if let Some(bound) = bind::bound_to(disk.as_ref(), path)? {
         if bound.url == StreamUrl::parse(url)?.as_str() {
+            if let Some(nodes) = &nodes {
+                remember(disk.as_ref(), path, nodes)?;
+            }
             return Ok(Bound::Already);
         }
         let path = Layout::of(path).database.display().to_string();
@@ -40,5 +46,7 @@ pub fn bind(
     if remote.holds_database(&found.head)? {
         return Err(StreamError::NotEmpty { url: url.to_owned() });
     }
-    Ok(bind::bind(disk, path, options, &remote.bound(&found, Offset(0)), progress)?)
+    let bound = bind::bind(disk, path, options, &remote.bound(&found, Offset(0)), progress)?;
+    remember(disk.as_ref(), path, &nodes.unwrap_or_default())?;
+    Ok(bound)
 }

@@ -3,10 +3,9 @@
 use super::errors::StreamError;
 use crate::batch::{CONTENT_TYPE, Opening, opening};
 use crate::bind::BoundStream;
+use crate::replicator::nodes::ConnectOptions;
 use highwater_base::{Incarnation, Offset, Random};
-use highwater_client::{
-    Answer, Client, From, Head, Identity, Options, Outcome, PROTOCOL, Piece, Read, Refusal, Stream, StreamUrl,
-};
+use highwater_client::{Answer, From, Head, Identity, Outcome, PROTOCOL, Piece, Read, Refusal, Stream, StreamUrl};
 use highwater_disk::SystemRandom;
 use std::sync::Arc;
 use std::thread;
@@ -31,13 +30,9 @@ pub(crate) struct Found {
 }
 
 impl Remote {
-    pub(crate) fn new(url: &str, client: Options) -> Result<Self, StreamError> {
+    pub(crate) fn new(url: &str, client: ConnectOptions) -> Result<Self, StreamError> {
         let url = StreamUrl::parse(url)?;
-        Ok(Self {
-            stream: Stream::new(Arc::new(Client::new(client)?), url),
-            attempts_max: ATTEMPTS_MAX,
-            deadline: None,
-        })
+        Ok(Self { stream: Stream::new(Arc::new(client.connect()?), url), attempts_max: ATTEMPTS_MAX, deadline: None })
     }
 
     /// The same, which does not try again after a time.

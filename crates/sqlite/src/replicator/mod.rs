@@ -7,12 +7,14 @@ mod bind;
 pub(crate) mod connect;
 pub mod errors;
 pub mod machine;
+pub(crate) mod nodes;
 mod perform;
 mod replication;
 mod threads;
 
 pub use bind::bind;
 pub use errors::{StreamError, SyncedError};
+pub use nodes::ConnectOptions;
 pub use perform::batch_bytes;
 pub use replication::Replication;
 

@@ -2,12 +2,13 @@
 
 use super::errors::{StreamError, SyncedError};
 use super::machine::{Action, Environment, Event, Machine, Reply, Snapshot, Start, WaiterId};
+use super::nodes::ConnectOptions;
 use super::perform::Performer;
 use super::threads::{Next, Pool, Schedule, Task};
 use crate::engine::{Engine, StatusParts, StopCode, StopReason};
 use crate::guard::lock;
 use highwater_base::Clock;
-use highwater_client::{Client, Options as ClientOptions, Stream, StreamUrl, TokenId};
+use highwater_client::{Stream, StreamUrl, TokenId};
 use highwater_disk::{SystemClock, SystemRandom};
 use serde_json::json;
 use std::collections::{BTreeMap, VecDeque};
@@ -87,10 +88,11 @@ impl Replication {
     /// The engine's close drains and stops it.
     /// # Errors
     /// `Url` and `Setup`: nothing of it needs the network.
-    pub fn start(engine: Arc<Engine>, client: ClientOptions) -> Result<Arc<Self>, StreamError> {
+    pub fn start(engine: Arc<Engine>, client: impl Into<ConnectOptions>) -> Result<Arc<Self>, StreamError> {
         let binding = engine.binding();
         let url = StreamUrl::parse(&binding.url)?;
-        let stream = Stream::new(Arc::new(Client::new(client)?), url);
+        let client = client.into().or_remembered(engine.disk(), engine.layout())?.connect()?;
+        let stream = Stream::new(Arc::new(client.with_cluster_id(&binding.cluster_id)), url);
         let progress = engine.progress();
         let machine = Machine::new(Start {
             incarnation: binding.incarnation,

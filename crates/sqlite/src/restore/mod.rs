@@ -4,9 +4,9 @@ use crate::batch::{Sink, StreamFault, StreamReader};
 use crate::bind::{BindError, Restoring};
 use crate::replicator::StreamError;
 use crate::replicator::connect::{Found, Remote};
+use crate::replicator::nodes::{ConnectOptions, remember};
 use bytes::Bytes;
 use highwater_base::{Offset, limits};
-use highwater_client::Options;
 use highwater_disk::Disk;
 use std::io;
 use std::path::Path;
@@ -51,9 +51,11 @@ pub fn restore(
     disk: &Arc<dyn Disk>,
     url: &str,
     path: &Path,
-    client: Options,
+    client: impl Into<ConnectOptions>,
     progress: &mut dyn FnMut(RestoreProgress),
 ) -> Result<Restored, StreamError> {
+    let client = client.into();
+    let nodes = client.nodes.clone();
     let remote = Remote::new(url, client)?;
     let found = find(&remote, url)?;
     let mut target = Target { restoring: Restoring::begin(disk, path)?, incomplete: false };
@@ -68,6 +70,7 @@ pub fn restore(
     let (lsn, epoch, bytes) = (reader.lsn(), reader.epoch(), reader.offset().0);
     let (pages, incomplete) = (target.restoring.pages(), target.incomplete);
     target.restoring.finish(&remote.bound(&found, reader.offset()))?;
+    remember(disk.as_ref(), path, &nodes.unwrap_or_default())?;
     Ok(Restored { lsn, epoch, pages, bytes, incomplete })
 }
 

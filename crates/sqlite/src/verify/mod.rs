@@ -6,8 +6,8 @@ use crate::bind::BindError;
 use crate::engine::{Engine, Layout, OpenError, OpenOptions, StopReason};
 use crate::replicator::StreamError;
 use crate::replicator::connect::Remote;
+use crate::replicator::nodes::ConnectOptions;
 use crate::restore::{RestoreProgress, Target, find, replay};
-use highwater_client::Options;
 use highwater_disk::{Disk, File, OpenMode};
 use std::io;
 use std::path::Path;
@@ -104,9 +104,10 @@ pub fn verify(
     disk: &Arc<dyn Disk>,
     path: &Path,
     url: &str,
-    client: Options,
+    client: impl Into<ConnectOptions>,
     progress: &mut dyn FnMut(RestoreProgress),
 ) -> Result<Verified, VerifyError> {
+    let client = client.into().or_remembered(disk.as_ref(), &Layout::of(path))?;
     let engine = match Engine::open(Arc::clone(disk), path, OpenOptions::default()) {
         Err(OpenError::Reset { reason, url: bound }) if bound == url => {
             return stopped::verify(disk, path, reason, url, client, progress);
@@ -122,7 +123,7 @@ fn verify_open(
     disk: &Arc<dyn Disk>,
     engine: &Engine,
     url: &str,
-    client: Options,
+    client: ConnectOptions,
     progress: &mut dyn FnMut(RestoreProgress),
 ) -> Result<Verified, VerifyError> {
     let bound = engine.binding().url;
@@ -141,7 +142,7 @@ fn compare(
     engine: &Engine,
     beside: &Path,
     url: &str,
-    client: Options,
+    client: ConnectOptions,
     progress: &mut dyn FnMut(RestoreProgress),
 ) -> Result<Verified, VerifyError> {
     clear(disk.as_ref(), beside)?;

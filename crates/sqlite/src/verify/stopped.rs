@@ -8,8 +8,8 @@ use crate::engine::open::lock_process;
 use crate::engine::{Layout, StopReason};
 use crate::replicator::StreamError;
 use crate::replicator::connect::Remote;
+use crate::replicator::nodes::ConnectOptions;
 use crate::restore::{RestoreProgress, Target, find, replay};
-use highwater_client::Options;
 use highwater_disk::{Disk, OpenMode};
 use std::io;
 use std::path::Path;
@@ -24,7 +24,7 @@ pub(super) fn verify(
     path: &Path,
     reason: StopReason,
     url: &str,
-    client: Options,
+    client: ConnectOptions,
     progress: &mut dyn FnMut(RestoreProgress),
 ) -> Result<Verified, VerifyError> {
     let layout = Layout::of(path);
@@ -44,7 +44,7 @@ fn compare(
     layout: &Layout,
     beside: &Path,
     url: &str,
-    client: Options,
+    client: ConnectOptions,
     progress: &mut dyn FnMut(RestoreProgress),
 ) -> Result<Compared, VerifyError> {
     clear(disk.as_ref(), beside)?;

@@ -1,0 +1,25 @@
+//! `--nodes`: further addresses of a cluster.
+
+use crate::exit::{self, Status};
+use anyhow::Result;
+use clap::{Args, Subcommand};
+use highwater_client::Nodes;
+
+/// A group of commands that can fail over.
+#[derive(Debug, Args)]
+#[command(subcommand_required = true, arg_required_else_help = true)]
+pub struct WithNodes<C: Subcommand> {
+    #[command(subcommand)]
+    pub command: C,
+    /// Further nodes of the same cluster, for failover [env: HIGHWATER_NODES]
+    #[arg(long, global = true, value_name = "URL,URL")]
+    pub nodes: Option<Nodes>,
+}
+
+impl<C: Subcommand> WithNodes<C> {
+    /// Runs the command with the nodes of the flag, or else those of the environment.
+    pub fn run(self, run: impl FnOnce(C, &Nodes) -> Result<()>) -> Result<()> {
+        let nodes = self.nodes.map_or_else(Nodes::from_environment, Ok);
+        run(self.command, &nodes.map_err(|error| exit::with(Status::Wrong, format!("HIGHWATER_NODES: {error}")))?)
+    }
+}

@@ -1,0 +1,123 @@
+//! Which node gets a request, and when the next one may get it too. The caller does the I/O.
+
+use crate::error_body::{ERROR_BODY_BYTES_MAX, ErrorBody};
+use crate::head::identity;
+use crate::message::{Reply, Request, Unanswered, Why};
+use crate::nodes::Nodes;
+use std::collections::VecDeque;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use ureq::http::Method;
+
+/// Remembers the node that worked last. Threads may race on it: any node takes any request.
+#[derive(Debug, Default)]
+pub(crate) struct Failover {
+    pub(crate) nodes: Nodes,
+    /// The expected cluster id, or else the first one seen.
+    pub(crate) cluster_id: OnceLock<String>,
+    current: AtomicUsize,
+    /// Whether the current node answered the last request.
+    confirmed: AtomicBool,
+}
+
+/// Splits a URL into `scheme://host[:port]` and the rest.
+pub(crate) fn split_origin(url: &str) -> (&str, &str) {
+    url.split_at(url.match_indices('/').nth(2).map_or(url.len(), |(at, _)| at))
+}
+
+impl Failover {
+    /// Sends a request to each node at most once. `probe` tells whether the node at an origin is ready.
+    pub(crate) fn send(
+        &self,
+        request: &Request<'_>,
+        probe: impl Fn(&str) -> Result<bool, String>,
+        send: impl Fn(&Request<'_>, &str) -> Result<Reply, Unanswered>,
+    ) -> Result<Reply, Unanswered> {
+        let (own, path) = split_origin(&request.url);
+        // A key that was meant for TLS never travels without it.
+        let usable = |node: &&str| *node != own && (node.starts_with("https:") || !own.starts_with("https:"));
+        let further = self.nodes.as_slice().iter().map(String::as_str).filter(usable);
+        let origins: Vec<&str> = std::iter::once(own).chain(further).collect();
+        if origins.len() == 1 {
+            return send(request, &request.url);
+        }
+        let reads = request.method.is_safe();
+        let (first, confirmed) = (self.current.load(Relaxed), self.confirmed.load(Relaxed));
+        // A write to a paused node could not be sent again, so an unconfirmed node is probed first.
+        let turn = |step: usize| ((first + step) % origins.len(), !reads && (step > 0 || !confirmed));
+        let mut queue: VecDeque<_> = (0..origins.len()).map(turn).collect();
+        let (mut refusal, mut causes, mut why) = (None, Vec::new(), Why::Refused);
+        while let Some((index, probe_first)) = queue.pop_front() {
+            let origin = origins[index];
+            let result = match probe_first.then(|| probe(origin)) {
+                None | Some(Ok(true)) => {
+                    let url = format!("{origin}{path}");
+                    let known = index == 0 || (confirmed && index == first) || request.method == Method::HEAD;
+                    let checked = if known { Ok(()) } else { self.identify(&url, &send) };
+                    checked.and_then(|()| send(request, &url)).and_then(|reply| self.same_cluster(reply))
+                }
+                Some(Err(said)) => Err(Unanswered { why: Why::Refused, said }),
+                Some(Ok(false)) => {
+                    // It may still serve this stream, so it goes last.
+                    queue.push_back((index, false));
+                    continue;
+                }
+            };
+            // A 401 may come from a node that lags behind on keys, or from another cluster.
+            let works = result.as_ref().is_ok_and(|reply| !matches!(reply.status, 401 | 502..=504));
+            self.current.store(index + usize::from(!works), Relaxed);
+            self.confirmed.store(works, Relaxed);
+            match result {
+                Ok(reply) if !works && (reads || has_no_leader(&reply)) => refusal = Some(reply),
+                Ok(reply) => return Ok(reply),
+                Err(failure) => {
+                    causes.push(format!("{origin}: {failure}"));
+                    if failure.why == Why::Unknown {
+                        why = Why::Unknown;
+                        if !reads {
+                            // The write may apply, which outweighs any earlier refusal.
+                            refusal = None;
+                            break;
+                        }
+                    }
+                }
+            }
+        }
+        refusal.ok_or_else(|| Unanswered { why, said: causes.join("; ") })
+    }
+
+    /// Checks a further node's cluster id before it gets data. Only the HEAD of a stream reports that id.
+    fn identify(
+        &self,
+        url: &str,
+        send: impl Fn(&Request<'_>, &str) -> Result<Reply, Unanswered>,
+    ) -> Result<(), Unanswered> {
+        if self.cluster_id.get().is_none() || !url.contains("/v1/stream/") {
+            return Ok(());
+        }
+        let url = url.split_once('?').map_or(url, |(stream, _)| stream).to_owned();
+        let head = Request {
+            method: Method::HEAD,
+            url,
+            headers: Vec::new(),
+            body: None,
+            answer_bytes_max: ERROR_BODY_BYTES_MAX as u64,
+        };
+        let checked = send(&head, &head.url).and_then(|reply| self.same_cluster(reply));
+        checked.map(drop).map_err(|failure| Unanswered { why: Why::Refused, ..failure })
+    }
+
+    fn same_cluster(&self, reply: Reply) -> Result<Reply, Unanswered> {
+        let Some(found) = identity(&reply.headers).map(|identity| identity.cluster_id) else { return Ok(reply) };
+        let expected = self.cluster_id.get_or_init(|| found.clone());
+        if found == *expected {
+            return Ok(reply);
+        }
+        Err(Unanswered { why: Why::Unknown, said: format!("the node belongs to cluster {found}, not {expected}") })
+    }
+}
+
+/// `NO_LEADER` proves that the write was not proposed.
+fn has_no_leader(reply: &Reply) -> bool {
+    reply.status == 503 && ErrorBody::parse(&reply.body).is_some_and(|body| body.code == "NO_LEADER")
+}

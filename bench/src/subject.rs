@@ -62,7 +62,7 @@ impl Subject {
         }
     }
 
-    /// An append of so many bytes, for [`Self::append_into`] to complete.
+    /// An append of so many bytes, as a template to complete.
     pub fn append_template(&self, stream: &str, body: &[u8], content_type: &str) -> Template {
         let path = self.path(stream);
         match self.dialect {

@@ -7,7 +7,7 @@
 //!
 //! # Modules
 //! - [`stream`]: create, append, claim, close, head, read, delete
-//! - [`classify`]: what an answer proves, as a pure function
+//! - [`mod@classify`]: what an answer proves, as a pure function
 //! - [`producer`]: receipts, and refusals that speak of a producer's key
 //! - [`head`]: identity and state of a stream
 //! - [`headers`], [`error_body`], [`retry_after`], [`url`]: strict readers of what arrives and of what people give

@@ -10,7 +10,7 @@
 //! everything that anyone was told must be there.
 //!
 //! # Modules
-//! - [`run`]: a run and its phases; [`world`]: who is there and what happens next; [`schedule`]: virtual time
+//! - [`mod@run`]: a run and its phases; [`world`]: who is there and what happens next; [`schedule`]: virtual time
 //! - [`swarm`]: what a run is made of; [`faults`]: what goes wrong
 //! - [`server`], [`database`], [`clients`] with [`ops`]: who takes part
 //! - [`network`], [`message`], [`wire`], [`exchange`], [`objects`]: what goes between them

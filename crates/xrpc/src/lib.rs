@@ -6,7 +6,7 @@
 //!
 //! # Modules
 //! - [`error`]: the table of error names and their statuses
-//! - [`router`]: from a request to its method; [`methods`]: the table of methods
+//! - [`mod@router`]: from a request to its method; [`methods`]: the table of methods
 //! - [`call`]: what a method is asked: its parameters and its body, read within bounds; [`query`]: parameters
 //! - [`context`]: what all methods share; [`options`]: limits and timeouts, each with its reason
 //! - [`auth`]: whose request it is, and what it may do

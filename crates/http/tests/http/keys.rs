@@ -122,17 +122,21 @@ fn a_key_does_what_its_scopes_say_and_where_its_prefixes_say() {
             "metrics" => (&[], &[]),
             _ => (&["other", "app"], &["ap", "app/d", "app/db/snapshot"]),
         };
-        let (_, inside) = keyed.key(&json!({ "scopes": [scope], "prefixes": within }));
-        let (_, outside) = keyed.key(&json!({ "scopes": [scope], "prefixes": beside }));
+        // A new key each time, because the server delays repeated refusals of one key.
+        let key = |prefixes| keyed.key(&json!({ "scopes": [scope], "prefixes": prefixes })).1;
         for (method, target, scopes) in asks {
-            let told = keyed.ask(&inside, method, target, &[TEXT], b"").status;
+            let told = keyed.ask(&key(within), method, target, &[TEXT], b"").status;
             assert_eq!(told != 403, scopes.contains(&scope), "{scope} for {method} {target}: {told}");
             if target != "/metrics" {
-                assert_eq!(keyed.ask(&outside, method, target, &[TEXT], b"").status, 403, "{scope} {method} {target}");
+                assert_eq!(
+                    keyed.ask(&key(beside), method, target, &[TEXT], b"").status,
+                    403,
+                    "{scope} {method} {target}"
+                );
             }
         }
-        assert_eq!(keyed.ask(&inside, "GET", "/v1/keys", &[], b"").told(), (403, "FORBIDDEN".to_owned()));
-        assert_eq!(keyed.ask(&inside, "POST", "/v1/keys", &[], b"{}").told(), (403, "FORBIDDEN".to_owned()));
+        assert_eq!(keyed.ask(&key(within), "GET", "/v1/keys", &[], b"").told(), (403, "FORBIDDEN".to_owned()));
+        assert_eq!(keyed.ask(&key(within), "POST", "/v1/keys", &[], b"{}").told(), (403, "FORBIDDEN".to_owned()));
     }
 }
 

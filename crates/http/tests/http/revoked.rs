@@ -151,7 +151,7 @@ fn a_long_answer_breaks_off_with_its_key() {
     keyed.ask(&keyed.admin, "PUT", PATH, &[TEXT], &vec![b'x'; BYTES]);
     assert_eq!(keyed.ask(&keyed.admin, "PUT", SNAPSHOT, &[TEXT], &vec![b's'; BYTES]).status, 204);
     let json = [("content-type", "application/json")];
-    let array = format!("[{}1]", "1,".repeat(BYTES / 2));
+    let array = format!("[{}1]", format!("\"{}\",", "x".repeat(1_021)).repeat(BYTES / 2 / 1_024));
     keyed.ask(&keyed.admin, "PUT", "/v1/stream/app/json", &json, array.as_bytes());
     for target in [SNAPSHOT, PATH, "/v1/stream/app/json"] {
         let (id, key) = keyed.key(&json!({ "scopes": ["read"] }));

@@ -143,7 +143,7 @@ fn uri(path: &Path) -> CString {
     CString::new(uri).unwrap_or_default()
 }
 
-/// The parameter of [`uri`].
+/// The parameter of `uri`.
 pub const PARAMETER: &CStr = c"highwater_upkeep";
 
 #[cfg(test)]

@@ -78,9 +78,7 @@ pub fn run(arguments: &ServeArguments, json: bool) -> Result<()> {
     notes.extend(serve::data::exposed(&config.data));
     if serve::data::in_use(&config.data)? {
         let data = config.data.display();
-        notes.push(format!(
-            "{data} is in use: a server has it open, and another one does not start on it before that ends"
-        ));
+        notes.push(format!("{data} is in use by a running server; stop it before starting another"));
     }
     for listener in &planned {
         notes.extend(runtime.block_on(listener.probe())?);
@@ -115,10 +113,12 @@ fn warn(found: &Found) {
         let until = until.as_deref().unwrap_or_default();
         match *state {
             Some("expired") => {
-                eprintln!("highwater: the certificate in {file} has expired ({until}): clients refuse it")
+                eprintln!("highwater: the certificate in {file} has expired ({until}); renew it")
             }
-            Some("not_yet") => eprintln!("highwater: the certificate in {file} is not in force yet: clients refuse it"),
-            Some("ends_soon") => eprintln!("highwater: the certificate in {file} ends soon, at {until}: renew it"),
+            Some("not_yet") => {
+                eprintln!("highwater: the certificate in {file} is not valid yet; clients will reject it")
+            }
+            Some("ends_soon") => eprintln!("highwater: the certificate in {file} expires soon, at {until}; renew it"),
             _ => {}
         }
     }
@@ -163,7 +163,7 @@ fn found_listener(planned: &Planned) -> FoundListener {
 }
 
 fn print(found: &Found) -> Result<()> {
-    let there = if found.data_exists { "there" } else { "made at the first start" };
+    let there = if found.data_exists { "there" } else { "created at the first start" };
     let mut rows = vec![("data", format!("{} ({there})", found.data))];
     for listener in &found.listeners {
         let services = [("streams", listener.streams), ("admin", listener.admin), ("xrpc", listener.xrpc)];
@@ -171,9 +171,9 @@ fn print(found: &Found) -> Result<()> {
         let scheme = if listener.tls { "https" } else { "http" };
         // The directory is not opened, so whether it holds keys is not known.
         let keys = match (listener.keys_required, found.data_exists) {
-            (true, _) => "with keys only",
-            (false, false) => "for this machine, open until the first key is made",
-            (false, true) => "for this machine; with keys only if the directory holds any, which was not looked at",
+            (true, _) => "API key required",
+            (false, false) => "local only; open until the first API key is created",
+            (false, true) => "local only; API key required if any exist (not checked)",
         };
         rows.push(("listener", format!("{scheme}://{}  {}  {keys}", listener.address, services.join(", "))));
         if !listener.proxies.is_empty() {
@@ -184,7 +184,7 @@ fn print(found: &Found) -> Result<()> {
         }
     }
     if let Some(FoundPds { zone, url, relays }) = &found.pds {
-        let named = zone.as_deref().zip(url.as_deref()).map(|(zone, url)| format!("{zone}  reached at {url}"));
+        let named = zone.as_deref().zip(url.as_deref()).map(|(zone, url)| format!("{zone}  at {url}"));
         rows.push(("zone", named.unwrap_or_else(|| "none: pds.zone is not set, so no accounts are served".to_owned())));
         if !relays.is_empty() {
             rows.push(("relays", relays.join(", ")));

@@ -31,84 +31,74 @@ pub fn keys() -> impl Iterator<Item = &'static Key> {
 
 /// The settings of no table.
 const KEYS: [Key; 18] = [
-    Key { name: "data", default: "./highwater-data", help: "Directory that holds everything the server keeps" },
+    Key { name: "data", default: "./highwater-data", help: "Data directory" },
     Key {
         name: "listen",
         default: "127.0.0.1:4437",
-        help: "Address of the HTTP listener; without keys and TLS only a loopback address is served",
+        help: "Listen address; a non-loopback address requires API keys, and TLS or a proxy",
     },
     Key {
         name: "tls_certificate",
         default: "",
-        help: "PEM file with the listener's certificate and those that lead to its root; read again when it changes, and at SIGHUP",
+        help: "PEM file with the certificate chain; reloaded when it changes and on SIGHUP",
     },
     Key { name: "tls_key", default: "", help: "PEM file with the certificate's private key" },
     Key {
         name: "behind_proxy",
         default: "",
-        help: "Addresses or networks, with commas between them, of the proxies in front that speak TLS for this server; only they may ask then, and their Forwarded or X-Forwarded-For is believed for logs and rate limits",
+        help: "Comma-separated addresses or networks of TLS-terminating proxies. Only they may connect without TLS, \
+             and their Forwarded or X-Forwarded-For header is trusted for logs and rate limits",
     },
     Key {
         name: "public_url",
         default: "",
-        help: "Where clients reach the server, such as https://streams.example.com; Location is below it",
+        help: "External URL used in Location headers, such as https://streams.example.com",
     },
     Key {
         name: "cors_origins",
         default: "",
-        help: "Origins of web pages, with commas between them, that may use a server without keys, besides this machine's own",
+        help: "Comma-separated web origins, in addition to localhost, that may use a server without API keys",
     },
-    Key {
-        name: "groups",
-        default: "16",
-        help: "Raft groups of a new data directory, fixed at its creation; a group is a unit of leadership",
-    },
+    Key { name: "groups", default: "16", help: "Number of Raft groups; fixed when the data directory is created" },
     Key {
         name: "log_bytes_max",
         default: "1073741824",
-        help: "Bytes that the write-ahead log may occupy before writes wait for a checkpoint",
+        help: "Maximum WAL size in bytes before writes wait for a checkpoint",
     },
     Key {
         name: "scrub_bytes_per_second",
         default: "8388608",
-        help: "Bytes a second that the scrub reads to find damage, a quarter of it while requests are served; 0 turns it off",
+        help: "Read rate of the background corruption check, reduced to a quarter under load; 0 disables it",
     },
     Key {
         name: "hot_metadata_bytes",
         default: "67108864",
-        help: "Bytes of memory for what is known of streams beside their bytes, at least 4 MiB; what does not fit is read from disk when it is asked for",
+        help: "Memory budget for stream metadata in bytes, at least 4 MiB; the rest is loaded on demand",
     },
     Key {
         name: "compaction_bytes_per_second",
         default: "33554432",
-        help: "Bytes a second that are copied out of data files of which half or more was deleted; 0 turns that off",
+        help: "Copy rate for compacting data files that are at least half deleted; 0 disables compaction",
     },
     Key {
         name: "object_store",
         default: "",
-        help: "Where the oldest data files go when the disk is not to keep them all: a folder that exists, as file:///srv/archive, or s3://bucket/prefix in a program built with S3; empty for nowhere",
+        help: "Where to offload old data files: an existing directory (file:///srv/archive) or, in a build with S3 \
+             support, s3://bucket/prefix",
     },
     Key {
         name: "object_store_local_bytes",
         default: "17179869184",
-        help: "Bytes of data files that stay on the disk when there is an object store; what is beyond them moves, oldest and full files first",
+        help: "Bytes of data files to keep locally before offloading the oldest full files",
     },
     Key {
         name: "object_store_bytes_per_second",
         default: "67108864",
-        help: "Bytes a second that move to the object store, are read back, and come from it to be compacted; reads are not held back",
+        help: "Transfer rate for offloading, verification and compaction; client reads are not limited",
     },
-    Key {
-        name: "log",
-        default: "info",
-        help: "What is logged: error, warn, info, debug, trace, or a filter by module",
-    },
-    Key { name: "log_format", default: "text", help: "How it is logged: text, or json with one object a line" },
-    Key {
-        name: "log_requests",
-        default: "false",
-        help: "Whether every request is logged, one line each: true or false",
-    },
+    Key { name: "log", default: "info", help: "Log level: error, warn, info, debug, trace, or a per-module filter" },
+    Key { name: "log_format", default: "text", help: "Log format: text or json" },
+    Key { name: "log_requests", default: "false", help: "Log every request: true or false" },
 ];
 
 /// The smallest room for the metadata of streams that is taken, in bytes.
@@ -187,7 +177,7 @@ impl Settings {
     /// If it cannot be read or is not TOML.
     pub fn load_file(path: &Path) -> Result<toml::Table> {
         let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
-        text.parse().with_context(|| format!("{} is not TOML", path.display()))
+        text.parse().with_context(|| format!("{} is not valid TOML", path.display()))
     }
 
     fn text(&self, name: &str) -> &str {
@@ -195,7 +185,7 @@ impl Settings {
     }
 
     fn number<T: std::str::FromStr>(&self, name: &str) -> Result<T> {
-        let (value, origin) = self.values.get(name).with_context(|| format!("there is no setting {name}"))?;
+        let (value, origin) = self.values.get(name).with_context(|| format!("unknown setting {name}"))?;
         value
             .parse()
             .ok()
@@ -221,8 +211,8 @@ impl Settings {
         });
         if let Some((name, origin)) = twice {
             bail!(
-                "{name} is set by the {origin}, and the configuration file has [[listener]] tables: state it in each of \
-                 the tables, or leave them out"
+                "{name} is set by the {origin}, but the configuration file has [[listener]] tables: set it in each \
+                 table, or remove the tables"
             );
         }
         let origins = self.text("cors_origins");
@@ -351,13 +341,13 @@ fn read_file(table: &toml::Table) -> Result<FileContent> {
     for (name, value) in table {
         if let ("listener", toml::Value::Array(all)) = (name.as_str(), value) {
             for one in all {
-                let one = one.as_table().context("listener is not a list of tables: write [[listener]]")?;
+                let one = one.as_table().context("listener must be an array of tables: write [[listener]]")?;
                 tables.push(one.clone());
             }
             continue;
         }
         if name == "pds" {
-            let inside = value.as_table().context("pds is not a table: write [pds], and its settings below it")?;
+            let inside = value.as_table().context("pds must be a table: write [pds], followed by its settings")?;
             for (name, value) in inside {
                 let name = format!("{TABLE_PDS}{name}");
                 values.insert(known(&name)?.name, value_text(&name, value)?);
@@ -365,7 +355,7 @@ fn read_file(table: &toml::Table) -> Result<FileContent> {
             continue;
         }
         if name == "listener" {
-            bail!("the configuration file has [listener]: a listener is [[listener]], in two brackets each side");
+            bail!("the configuration file has [listener]: write [[listener]], with double brackets");
         }
         values.insert(known(name)?.name, value_text(name, value)?);
     }
@@ -375,7 +365,7 @@ fn read_file(table: &toml::Table) -> Result<FileContent> {
 fn known(name: &str) -> Result<&'static Key> {
     keys().find(|key| key.name == name).with_context(|| {
         let known = keys().map(|key| key.name).collect::<Vec<_>>().join(", ");
-        format!("the configuration file sets {name}, which is no setting; the settings are {known}, and [[listener]]")
+        format!("unknown setting {name} in the configuration file; the settings are {known}, and [[listener]]")
     })
 }
 
@@ -389,8 +379,8 @@ fn value_text(name: &str, value: &toml::Value) -> Result<String> {
             Ok(items.iter().filter_map(toml::Value::as_str).collect::<Vec<_>>().join(","))
         }
         _ => bail!(
-            "the configuration file sets {name} to {value}, which is neither text, a list of texts, a whole number, \
-             true nor false"
+            "invalid value {value} for {name} in the configuration file; use a string, list of strings, integer or \
+             boolean"
         ),
     }
 }
@@ -424,7 +414,7 @@ mod tests {
         let error = settings(&[], &[], "lisen = \"127.0.0.1:1\"").unwrap_err().to_string();
         assert!(error.contains("lisen") && error.contains("listen"), "{error}");
         let error = settings(&[], &[], "[listener]\naddress = \"127.0.0.1:1\"").unwrap_err().to_string();
-        assert!(error.contains("[[listener]]") && error.contains("two brackets"), "{error}");
+        assert!(error.contains("[[listener]]") && error.contains("double brackets"), "{error}");
     }
 
     #[test]

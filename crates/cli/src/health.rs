@@ -29,7 +29,7 @@ pub fn run(url: &str, json: bool) -> Result<()> {
     };
     let host = host.map(|rest| rest.trim_end_matches('/'));
     let Some(host) = host.filter(|host| !host.is_empty() && !host.contains('/')) else {
-        let words = format!("{url} is not the address of a listener, such as http://127.0.0.1:4437");
+        let words = format!("{url} is not a server URL; use a form such as http://127.0.0.1:4437");
         return Err(exit::with(Status::Wrong, words));
     };
     let health = match if secure { ask_securely(host) } else { ask(host) } {
@@ -48,7 +48,7 @@ pub fn run(url: &str, json: bool) -> Result<()> {
     }
     match health.reason {
         Some(reason) if !health.ready => {
-            Err(exit::with(Status::Later, format!("the server at {url} does not serve: {reason}")))
+            Err(exit::with(Status::Later, format!("the server at {url} is not ready: {reason}")))
         }
         _ => Ok(()),
     }
@@ -70,7 +70,7 @@ fn ask(host: &str) -> Result<(u16, String)> {
     } else {
         format!("{host}:80")
     };
-    let address = with_port.to_socket_addrs()?.next().context("the name has no address")?;
+    let address = with_port.to_socket_addrs()?.next().context("the host name did not resolve")?;
     let mut stream = TcpStream::connect_timeout(&address, PATIENCE)?;
     stream.set_read_timeout(Some(PATIENCE))?;
     stream.set_write_timeout(Some(PATIENCE))?;
@@ -78,7 +78,7 @@ fn ask(host: &str) -> Result<(u16, String)> {
     let mut answer = Vec::new();
     stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer)?;
     let answer = String::from_utf8_lossy(&answer);
-    let (head, body) = answer.split_once("\r\n\r\n").context("it does not speak HTTP")?;
-    let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).context("it does not speak HTTP")?;
+    let (head, body) = answer.split_once("\r\n\r\n").context("the response is not HTTP")?;
+    let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).context("the response is not HTTP")?;
     Ok((status, body.to_owned()))
 }

@@ -52,18 +52,19 @@ pub fn run(arguments: &MarkRestoredArguments) -> Result<()> {
         return output::json(&report);
     }
     if arguments.moved {
-        println!("{}: noted where it is now; nothing else changes", report.data);
+        println!("{}: new location recorded; nothing else changes", report.data);
         return Ok(());
     }
-    let earlier = if report.replaced { " (in place of a mark that had not been acted on)" } else { "" };
+    let earlier = if report.replaced { " (replacing a pending marker)" } else { "" };
     println!(
-        "{}: marked as restored{earlier}. At the next start each of its {} groups begins a new history before it serves:\n\
-         every stream gets another token, and every owner of a database stops with `history`, one that lost nothing, too.",
+        "{}: marked as restored{earlier}. At the next start, every stream in its {} groups gets a new incarnation \
+         ID.\nEvery replicated database stops with `history`, even if it lost nothing; see docs/operations/backup.md.",
         report.data, report.groups
     );
     if report.pds.is_some() {
         println!(
-            "The accounts of the AT Protocol are marked too: relays are told of every account anew. Then: highwater pds announce"
+            "The PDS is also marked and will announce every account again. After starting, run: highwater pds \
+             announce"
         );
     }
     Ok(())

@@ -82,7 +82,7 @@ impl BackupClient {
             Ok(Reply { status, body, .. }) if status == expected => Ok(body),
             Ok(Reply { status, body, .. }) => {
                 let said = ErrorBody::parse(&body).map(|said| format!("{}: {}", said.code, said.message));
-                let why = said.unwrap_or_else(|| format!("the answer has status {status}"));
+                let why = said.unwrap_or_else(|| format!("the server returned status {status}"));
                 Err(BackupRefused { status, why })
             }
         }

@@ -61,7 +61,7 @@ pub enum SetupError {
         source: std::io::Error,
     },
     /// The file holds no certificate.
-    #[error("{0} holds no certificate in PEM form")]
+    #[error("{0} contains no PEM certificate")]
     CaEmpty(PathBuf),
 }
 
@@ -158,7 +158,7 @@ impl Client {
     fn attempt_with(&self, request: &Request<'_>, failover: &Failover) -> (TokenId, Result<Reply, Unanswered>) {
         match self.token.current() {
             Err(error) => {
-                let said = format!("cannot read the token's file: {error}");
+                let said = format!("cannot read the token file: {error}");
                 (TokenId(0), Err(Unanswered { why: Why::Token, said }))
             }
             Ok(token) => {
@@ -264,7 +264,7 @@ fn certificates(pem: &[u8]) -> Vec<Certificate<'static>> {
 fn describe(error: &ureq::Error) -> String {
     let said = match error {
         ureq::Error::Io(error) => error.to_string(),
-        ureq::Error::Timeout(ureq::Timeout::Resolve) => "the host's name was not resolved in time".to_owned(),
+        ureq::Error::Timeout(ureq::Timeout::Resolve) => "DNS lookup timed out".to_owned(),
         error => error.to_string(),
     };
     match certificate_advice(&said) {
@@ -278,9 +278,9 @@ fn describe(error: &ureq::Error) -> String {
 fn certificate_advice(said: &str) -> Option<&'static str> {
     let (_, reason) = said.split_once("invalid peer certificate: ")?;
     if reason.contains("CaUsedAsEndEntity") {
-        Some("it is made for an authority, not for a server; make it with basicConstraints=critical,CA:FALSE")
+        Some("the server presented a CA certificate; reissue it with basicConstraints=critical,CA:FALSE")
     } else if reason.contains("UnknownIssuer") {
-        Some("no authority that is trusted here issued it; HIGHWATER_CA_FILE names a file with further ones")
+        Some("its issuer is not trusted; set HIGHWATER_CA_FILE to the CA certificate")
     } else {
         None
     }

@@ -7,16 +7,16 @@ use thiserror::Error;
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum HeaderFault {
     /// The field arrived more than once.
-    #[error("the header {0} arrived more than once")]
+    #[error("the header {0} is repeated")]
     Repeated(&'static str),
     /// The field's value is not of its form.
-    #[error("the header {0} has a value that it cannot have")]
+    #[error("the header {0} has an invalid value")]
     Malformed(&'static str),
     /// The answer lacks a field that it must have.
     #[error("the header {0} is missing")]
     Missing(&'static str),
     /// The answer has a field that it cannot have.
-    #[error("the header {0} does not belong to this answer")]
+    #[error("the header {0} is not allowed in this response")]
     Stray(&'static str),
 }
 

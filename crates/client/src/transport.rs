@@ -158,7 +158,7 @@ impl Transport for PatientTransport {
                         progressed = Instant::now();
                     }
                     unsent = left;
-                    self.check_stall(progressed, "waiting for the answer")?;
+                    self.check_stall(progressed, "waiting for the response")?;
                 }
                 Err(error) => return Err(Error::Io(error)),
             }

@@ -7,16 +7,16 @@ use thiserror::Error;
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum UrlError {
     /// It starts with neither `http://` nor `https://`.
-    #[error("{0:?} is not the address of a stream: it must start with http:// or https://")]
+    #[error("{0:?} is not a stream URL: it must start with http:// or https://")]
     Scheme(String),
     /// It names no host.
-    #[error("{0:?} is not the address of a stream: it names no host")]
+    #[error("{0:?} is not a stream URL: the host is missing")]
     Host(String),
     /// It has no path below `/v1/stream/`.
-    #[error("{0:?} is not the address of a stream: its path must be /v1/stream/ and the stream's name")]
+    #[error("{0:?} is not a stream URL: its path must be /v1/stream/ followed by the stream name")]
     Path(String),
     /// It carries a user, a query or a fragment, or a character that an address cannot have.
-    #[error("{0:?} is not the address of a stream: give it without user, query or fragment, in plain characters")]
+    #[error("{0:?} is not a stream URL: remove any user, query or fragment, and percent-encode special characters")]
     Extra(String),
 }
 

@@ -40,13 +40,13 @@ pub enum Message {
 #[derive(Debug, Error)]
 pub enum WebSocketError {
     /// The connection broke, or ended without a close.
-    #[error("the connection broke: {0}")]
+    #[error("the connection failed: {0}")]
     Io(#[from] io::Error),
     /// The server broke the protocol.
-    #[error("the server broke the WebSocket protocol: {0}")]
+    #[error("the server violated the WebSocket protocol: {0}")]
     Protocol(&'static str),
     /// A message beyond what is taken.
-    #[error("a message has more than {0} bytes")]
+    #[error("a WebSocket message exceeds {0} bytes")]
     TooLarge(usize),
 }
 
@@ -197,8 +197,8 @@ impl WebSocket {
                 }
                 Ok(Some(whole(kind, bytes.into())))
             }
-            (Opcode::Continuation, None) => Err(WebSocketError::Protocol("a message goes on that did not begin")),
-            (_, Some(_)) => Err(WebSocketError::Protocol("a message begins within another")),
+            (Opcode::Continuation, None) => Err(WebSocketError::Protocol("unexpected continuation frame")),
+            (_, Some(_)) => Err(WebSocketError::Protocol("a new message started inside a fragmented message")),
             (kind, None) if last => Ok(Some(whole(kind, payload))),
             (kind, None) => {
                 self.partial = Some((kind, payload.to_vec()));

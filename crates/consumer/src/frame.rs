@@ -103,13 +103,13 @@ pub enum FrameError {
     #[error("the message has {0} bytes, more than {FRAME_BYTES_MAX}")]
     TooLarge(usize),
     /// Its header is none.
-    #[error("the header: {0}")]
+    #[error("invalid frame header: {0}")]
     Header(DataError),
     /// A header with another `op` than 1 and -1.
     #[error("the header's op is {0}, neither 1 nor -1")]
     Op(i64),
     /// A type that the stream of repositories does not have.
-    #[error("there are no messages of type {0:?}")]
+    #[error("unknown message type {0:?}")]
     Kind(String),
     /// Its body, or an operation in it, has more or fewer fields than it may.
     #[error("{kind} has {keys} fields")]
@@ -130,7 +130,7 @@ pub enum FrameError {
         fault: Fault,
     },
     /// Its body is none, or something follows it.
-    #[error("the body of {kind}: {error}")]
+    #[error("invalid {kind} body: {error}")]
     Body {
         /// What it is.
         kind: &'static str,
@@ -146,7 +146,7 @@ pub enum Fault {
     #[error(transparent)]
     Data(#[from] DataError),
     /// Its text does not follow a syntax.
-    #[error("{text:?} is no {expected}")]
+    #[error("{text:?} is not a valid {expected}")]
     Syntax {
         /// What it should be.
         expected: &'static str,
@@ -154,7 +154,7 @@ pub enum Fault {
         text: String,
     },
     /// It is larger than it may be.
-    #[error("{found} is more than {most}")]
+    #[error("{found} exceeds the limit of {most}")]
     TooMuch {
         /// Its number, its bytes or its parts.
         found: u64,
@@ -272,7 +272,7 @@ fn account(data: Decoder) -> Result<Frame, FrameError> {
     let sequence = fields.sequence()?;
     let time = fields.time()?;
     let active = fields.bool("active")?;
-    let status = if keys == 5 { Some(fields.parsed("status", "status of an account")?) } else { None };
+    let status = if keys == 5 { Some(fields.parsed("status", "account status")?) } else { None };
     let position = Position::new(active, status).map_err(|rule| fields.fail("status", Fault::Rule(rule)))?;
     fields.finish()?;
     Ok(Frame::Account(AccountFrame { sequence, did, time, position }))
@@ -282,7 +282,7 @@ fn info(data: Decoder) -> Result<Frame, FrameError> {
     let (mut fields, keys) = Fields::begin("#info", data, 1..=2)?;
     let name = fields.text("name")?;
     if name != "OutdatedCursor" {
-        return Err(fields.fail("name", Fault::Syntax { expected: "name of an #info", text: name }));
+        return Err(fields.fail("name", Fault::Syntax { expected: "#info name", text: name }));
     }
     let message = if keys == 2 { Some(fields.text("message")?) } else { None };
     fields.finish()?;
@@ -293,7 +293,7 @@ fn error(data: Decoder) -> Result<Frame, FrameError> {
     let (mut fields, keys) = Fields::begin("error", data, 1..=2)?;
     let error = fields.text("error")?;
     if error.is_empty() {
-        return Err(fields.fail("error", Fault::Rule("an error has a name")));
+        return Err(fields.fail("error", Fault::Rule("the error name is required")));
     }
     let message = if keys == 2 { Some(fields.text("message")?) } else { None };
     fields.finish()?;

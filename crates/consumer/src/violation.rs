@@ -19,10 +19,10 @@ pub enum Violation {
     #[error(transparent)]
     Frame(#[from] FrameError),
     /// Something came behind an error.
-    #[error("{0} came behind the error that ends a connection")]
+    #[error("{0} arrived after a terminal error frame")]
     AfterError(&'static str),
     /// A number that is not larger than the last one, or than the cursor that was asked for.
-    #[error("its number {told} is not behind {last}")]
+    #[error("sequence number {told} is not greater than {last}")]
     Sequence {
         /// The number before it.
         last: u64,
@@ -38,13 +38,13 @@ pub enum Violation {
         ahead_ms: u64,
     },
     /// A commit of an account that is not active.
-    #[error("the account is {0}: nothing of its repository may be sent")]
+    #[error("repository event for an account that is {0}")]
     Inactive(Position),
     /// The blocks are no archive, or a block in it does not have its name's bytes.
-    #[error("the blocks: {0}")]
+    #[error("invalid blocks: {0}")]
     Archive(#[from] CarError),
     /// The archive has another root than the commit.
-    #[error("the root of the archive is {found}, not the commit {told}")]
+    #[error("the CAR root is {found}, not the commit {told}")]
     Root {
         /// What the message says.
         told: Cid,
@@ -55,19 +55,19 @@ pub enum Violation {
     #[error("the block of commit {0} is missing")]
     CommitMissing(Cid),
     /// More blocks than the commit's.
-    #[error("a #sync holds the commit's block alone, and this one holds {0} blocks")]
+    #[error("a #sync must contain only the commit block, but has {0} blocks")]
     SyncBlocks(usize),
     /// The commit's block is none.
     #[error(transparent)]
     Commit(#[from] CommitError),
     /// The commit is of another account.
-    #[error("the commit is {signed}'s")]
+    #[error("the commit belongs to another account, {signed}")]
     Account {
         /// Who signed.
         signed: Did,
     },
     /// The commit has another revision than the message.
-    #[error("the commit's rev is {signed}, and the message says {told}")]
+    #[error("the commit's rev is {signed}, but the event says {told}")]
     Rev {
         /// What the message says.
         told: Tid,
@@ -75,10 +75,10 @@ pub enum Violation {
         signed: Tid,
     },
     /// A commit that names one before it.
-    #[error("the commit's prev is {0}, and must be null")]
+    #[error("the commit's prev is {0}, but must be null")]
     Previous(Cid),
     /// The account's key did not sign the commit, or its signature has a high s.
-    #[error("the account's key did not sign the commit, or not with a low s")]
+    #[error("the commit has no valid low-S signature by the account's key")]
     Signature,
     /// A record that was created or updated is not among the blocks.
     #[error("the record {cid} at {path} is missing among the blocks")]
@@ -113,10 +113,10 @@ pub enum Violation {
         cid: Cid,
     },
     /// The operations cannot be undone from the blocks.
-    #[error("the operations cannot be undone: {0}")]
+    #[error("the operations cannot be inverted: {0}")]
     Inversion(#[from] InvertError),
     /// Undoing the operations leads to another tree than the one that `prevData` names.
-    #[error("undoing the operations leads to {found}, not to {told}")]
+    #[error("inverting the operations gives {found}, expected {told}")]
     Undone {
         /// What the message says: `prevData`, or the empty tree if there is none.
         told: Cid,
@@ -124,7 +124,7 @@ pub enum Violation {
         found: Cid,
     },
     /// It does not follow the commit before it.
-    #[error("since is {}, and the last rev was {}", shown(told.as_ref()), shown(held.as_ref()))]
+    #[error("since is {}, but the last rev was {}", shown(told.as_ref()), shown(held.as_ref()))]
     Since {
         /// The last revision.
         held: Option<Tid>,
@@ -132,7 +132,7 @@ pub enum Violation {
         told: Option<Tid>,
     },
     /// It does not build on the tree before it.
-    #[error("prevData is {}, and the tree was {held}", shown(told.as_ref()))]
+    #[error("prevData is {}, but the previous tree root was {held}", shown(told.as_ref()))]
     PreviousData {
         /// The root of the tree.
         held: Cid,
@@ -140,10 +140,10 @@ pub enum Violation {
         told: Option<Cid>,
     },
     /// A repository that was asked for is not whole, or no tree.
-    #[error("the repository: {0}")]
+    #[error("invalid repository: {0}")]
     Tree(#[from] TreeError),
     /// A repository that was asked for is older than what was told of it.
-    #[error("the repository is at {found}, and {told} was told")]
+    #[error("the fetched repository is at {found}, but the firehose announced {told}")]
     Stale {
         /// The revision that was told.
         told: Tid,

@@ -82,7 +82,7 @@ impl<'a> AccountBlocks<'a> {
             return Err(Fault::Gone);
         }
         if !cid.names(&block) {
-            return Err(Fault::Damaged(format!("the bytes of block {cid} are others")));
+            return Err(Fault::Damaged(format!("block {cid} does not match its CID")));
         }
         Ok(block)
     }
@@ -135,7 +135,7 @@ fn catch_up(shared: &Shared, slot: &Slot, extent: Extent) -> Result<(), ReadErro
         };
         let whole = whole_sections(&bytes);
         if whole == 0 {
-            return Err(ReadError::Damaged(format!("no block lies at {} of account {}", index.end, slot.id.0)));
+            return Err(ReadError::Damaged(format!("no block at offset {} of account {}", index.end, slot.id.0)));
         }
         index.add(&bytes[..whole]).map_err(|error| ReadError::Damaged(error.to_string()))?;
     }

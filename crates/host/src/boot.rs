@@ -1,4 +1,4 @@
-//! What a start does before anybody is served: what a [`restore`](crate::restore) leaves to do, and rule A2.
+//! What a start does before anybody is served: what a restore leaves to do, and rule A2.
 
 use crate::blocks::AccountBlocks;
 use crate::error::{OpenError, Unsettled};
@@ -66,7 +66,8 @@ pub(crate) fn run(worker: &mut Worker, replayed: u64) -> Result<Boot, OpenError>
     boot.blobs_removed = swept.removed;
     if let Some((account, cid)) = swept.missing.first() {
         boot.warnings.push(format!(
-            "{} files of blobs are missing, the first one {cid} of account {}: restore the directory `blobs` from a copy",
+            "{} blob files are missing, starting with {cid} of account {}; restore the `blobs` directory from a \
+             backup",
             swept.missing.len(),
             account.0
         ));
@@ -78,7 +79,8 @@ pub(crate) fn run(worker: &mut Worker, replayed: u64) -> Result<Boot, OpenError>
     let told = state.accounts.values().filter(|account| account.position().is_some()).count() as u64;
     if told > shared.options.account_limit {
         boot.warnings.push(format!(
-            "{told} accounts have a position, and relays accept {} of one host: ask them for a higher limit",
+            "this PDS has {told} announced accounts, but relays accept {} per host; ask their operators for a higher \
+             limit",
             shared.options.account_limit
         ));
     }
@@ -89,7 +91,7 @@ pub(crate) fn run(worker: &mut Worker, replayed: u64) -> Result<Boot, OpenError>
 
 fn log(boot: &Boot) {
     for warning in &boot.warnings {
-        tracing::warn!(event = "boot_warning", warning, "see the runbook of restores");
+        tracing::warn!(event = "boot_warning", warning, "see docs/pds/backup.md");
     }
     if let Some(restored) = &boot.restored {
         tracing::info!(
@@ -98,18 +100,19 @@ fn log(boot: &Boot) {
             accounts = restored.accounts,
             resumed = restored.resumed,
             report = %restored.report.display(),
-            "the restore is done: read the report, erase again what had been erased, and run `highwater pds announce`"
+            "restore complete: read the report, repeat any erasures made since the backup, and run `highwater pds \
+             announce`"
         );
     }
     if boot.relay_poke_pending {
-        tracing::info!(event = "relay_poke_pending", "relays have to be asked to crawl: run `highwater pds announce`");
+        tracing::info!(event = "relay_poke_pending", "a crawl request is pending: run `highwater pds announce`");
     }
     tracing::info!(
         event = "pds_opened",
         replayed = boot.replayed,
         frames = boot.frames,
         announced = boot.announced,
-        "accounts are open"
+        "PDS opened"
     );
 }
 
@@ -120,7 +123,7 @@ fn announce_if_room(worker: &mut Worker, boot: &mut Boot) -> Result<u64, OpenErr
         Err(OpenError::Unsettled(Unsettled::Full)) => {
             let due = boot::due(&worker.shared.state()).count();
             boot.warnings.push(format!(
-                "the disk is full, so that relays are not told yet where {due} accounts stand: make room, and start again"
+                "cannot announce {due} accounts to relays because the disk is full; free some space and restart"
             ));
             Ok(0)
         }

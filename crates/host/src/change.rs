@@ -101,7 +101,9 @@ impl Host {
             SigningKey::from_secret(curve, &secret).ok()
         };
         let key = (0..KEY_DRAWS_MAX).find_map(|_| draw());
-        key.ok_or_else(|| Refused::Undrawn("no key could be drawn: the system's entropy is not to be trusted".into()))
+        key.ok_or_else(|| {
+            Refused::Undrawn("cannot generate a signing key: the system's random number generator is faulty".into())
+        })
     }
 
     /// A number and names that nobody had, and that nobody else gets while the account is on its way.
@@ -125,7 +127,7 @@ impl Host {
         })?;
         let id = state.next_account().0.max(naming.next);
         if id > AccountId::MAX {
-            return Err(Refused::Undrawn("the numbers of accounts are used up: no account can be made".into()).into());
+            return Err(Refused::Undrawn("cannot create an account: account numbers are exhausted".into()).into());
         }
         naming.next = id + 1;
         let refused = Arc::<AtomicBool>::default();
@@ -159,7 +161,7 @@ impl Host {
             |fact: &Fact| matches!(fact, Fact::Credentials(id, _) | Fact::Blob(id, _) if *id == asker.account);
         if !facts.iter().all(of_account) {
             return Pending::ready(Err(Refused::Invalid(
-                "only credentials and blobs of the account are facts of it".into(),
+                "this call can change only the account's own credentials and blobs".into(),
             )));
         }
         take_turn(&self.shared, &asker, Refused::NoAccount, |building| {

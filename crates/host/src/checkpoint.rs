@@ -44,7 +44,7 @@ struct Loud(Arc<Shared>);
 impl Drop for Loud {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let why = "the helper of the server's writer panicked";
+            let why = "the PDS checkpoint thread panicked";
             self.0.queue.end(why);
             self.0.ring.close(why);
         }
@@ -101,7 +101,7 @@ impl Drop for Helper {
         self.close();
         for thread in self.threads.drain(..) {
             if thread.join().is_err() {
-                tracing::error!(event = "thread_panicked", "a helper of the server of accounts had panicked");
+                tracing::error!(event = "thread_panicked", "a PDS background thread panicked");
             }
         }
     }
@@ -129,7 +129,7 @@ fn run(shared: &Arc<Shared>, job: Job, may_wait: bool) -> Option<Mail> {
         }
         Job::RemoveBlob(account, cid) => {
             if let Err(error) = shared.blob_files.settle(account, cid, || shared.holds_blob(account, &cid)) {
-                tracing::warn!(event = "blob_not_removed", account = account.0, %cid, %error, "the next start tries again");
+                tracing::warn!(event = "blob_not_removed", account = account.0, %cid, %error, "cannot remove unused blob files; the next start will retry");
             }
             None
         }
@@ -140,7 +140,7 @@ fn run(shared: &Arc<Shared>, job: Job, may_wait: bool) -> Option<Mail> {
 fn write_floor(shared: &Shared, floor: u64) {
     let path = shared.paths.floor();
     if let Err(error) = files::replace(&*shared.disk, &path, &encode_floor(floor)) {
-        tracing::warn!(event = "floor_not_written", path = %path.display(), %error, "the next checkpoint writes it again");
+        tracing::warn!(event = "floor_not_written", path = %path.display(), %error, "cannot write the sequence floor file; the next checkpoint will retry");
     }
 }
 
@@ -256,9 +256,13 @@ impl Worker {
             Err(error) => {
                 let why = error.to_string();
                 if error.is_damage() {
-                    tracing::error!(event = "checkpoint_failed", why, "stored bytes are damaged: restore a copy");
+                    tracing::error!(event = "checkpoint_failed", why, "stored PDS data is corrupt; restore a backup");
                 } else {
-                    tracing::warn!(event = "checkpoint_failed", why, "the log keeps everything; it is tried again");
+                    tracing::warn!(
+                        event = "checkpoint_failed",
+                        why,
+                        "PDS checkpoint failed and will be retried; the WAL still has all data"
+                    );
                 }
                 lock(&self.shared.store).fail_checkpoint(error);
                 Err(why)
@@ -307,7 +311,7 @@ impl Worker {
         }
         let failed = lock(&self.shared.figures).checkpoint_error.clone();
         self.shared.queue.end("it was stopped");
-        self.shared.ring.close("the server stops");
+        self.shared.ring.close("the server is shutting down");
         let Self { log, .. } = self;
         log.close().map_err(|poisoned| poisoned.reason)?;
         failed.map_or(Ok(()), Err)

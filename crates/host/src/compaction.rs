@@ -72,10 +72,10 @@ pub(crate) fn compact(shared: &Arc<Shared>, id: AccountId, may_wait: bool) {
         Ok(()) => lock(&shared.figures).compactions += 1,
         Err(Given::Changed) => {}
         Err(Given::Unsettled(why)) => {
-            tracing::info!(event = "compaction_put_off", account = id.0, %why, "blocks stay where they are");
+            tracing::info!(event = "compaction_put_off", account = id.0, %why, "repository compaction did not complete; no data was lost");
         }
         Err(Given::Read(error)) => {
-            tracing::error!(event = "compaction_failed", account = id.0, %error, "blocks stay where they are");
+            tracing::error!(event = "compaction_failed", account = id.0, %error, "repository compaction did not complete; no data was lost");
         }
     }
 }
@@ -134,7 +134,7 @@ fn wait_for_log(shared: &Shared) {
 impl Copying<'_> {
     fn hand_over(&self, sections: Vec<u8>, last: Option<(u64, Claim)>) -> Result<Waiting, Given> {
         let Self { shared, slot, row, .. } = self;
-        let (answer, waiting) = pending(|| Err(Unsettled::Stopped("the writer ended".into())));
+        let (answer, waiting) = pending(|| Err(Unsettled::Stopped("the PDS writer has stopped".into())));
         {
             // Under the account's turn: an erasure stands in the log before it, and then this is not done, or behind it.
             let working = lock(&slot.working);

@@ -12,21 +12,21 @@ use thiserror::Error;
 pub enum Unsettled {
     /// There is no space for it.
     #[error(
-        "the disk or the log is full, so that nothing can be written; what was acknowledged is safe. Make room on the disk; if there is \
-         some, the status says why no checkpoint gives the log's room back. Then try again"
+        "cannot write because the disk or the WAL is full; acknowledged data is safe. Free disk space or check \
+         `highwater pds status` for checkpoint errors, then retry"
     )]
     Full,
     /// Its frames get no numbers any more.
-    #[error("the numbers of the stream are used up: no frame can be sent any more")]
+    #[error("cannot send events: firehose sequence numbers are exhausted")]
     Numbers,
     /// It was built on a turn that was refused.
-    #[error("a write before this one was refused, on which it was built: try again")]
+    #[error("an earlier write that this one depended on was rejected: try again")]
     Overtaken,
     /// More is waiting to be written than the server holds in memory.
-    #[error("more is waiting to be written than the server takes: try again later")]
+    #[error("the write queue is full: try again later")]
     Busy,
     /// The server stopped, or its disk failed. Whether the turn survives shows after the next start.
-    #[error("the server takes no more writes: {0}")]
+    #[error("the PDS has stopped accepting writes: {0}")]
     Stopped(String),
 }
 
@@ -34,7 +34,7 @@ pub enum Unsettled {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Refused {
     /// There is no such account.
-    #[error("there is no such account")]
+    #[error("account not found")]
     NoAccount,
     /// What was asked for cannot be, in words.
     #[error("{0}")]
@@ -75,13 +75,13 @@ pub enum WriteRefused {
     #[error(transparent)]
     Blob(highwater_pds::blob::ReferenceError),
     /// `swapCommit` is not the newest commit, which is this one.
-    #[error("the repository's newest commit is another one")]
+    #[error("the repository's latest commit does not match swapCommit")]
     SwapCommit {
         /// The newest commit.
         commit: Option<Cid>,
     },
     /// `swapRecord` is not what the record is now.
-    #[error("the record at {path} is another one")]
+    #[error("the record at {path} does not match swapRecord")]
     SwapRecord {
         /// The key.
         path: String,
@@ -109,13 +109,13 @@ pub enum ReadError {
     #[error(transparent)]
     Account(#[from] Unserved),
     /// A block that is not here.
-    #[error("block {0} is not here")]
+    #[error("block {0} not found")]
     NoBlock(Cid),
     /// Too many repositories are exported at once.
-    #[error("as many repositories are exported as the server exports at once: try again later")]
+    #[error("too many repository exports are running: try again later")]
     Busy,
     /// What is stored is not what was written.
-    #[error("stored bytes are damaged: {0}")]
+    #[error("stored data is corrupt: {0}")]
     Damaged(String),
     /// The tree is not whole.
     #[error(transparent)]
@@ -149,7 +149,7 @@ impl From<ReadError> for WriteRefused {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum CursorRefused {
     /// It lies above every number that this server could have handed out.
-    #[error("the cursor {cursor} lies above the newest number, {ceiling}")]
+    #[error("the cursor {cursor} is above the latest sequence number, {ceiling}")]
     Future {
         /// The cursor.
         cursor: u64,
@@ -157,7 +157,7 @@ pub enum CursorRefused {
         ceiling: u64,
     },
     /// The server stopped.
-    #[error("the server takes no more subscribers: {0}")]
+    #[error("cannot accept another subscriber: {0}")]
     Stopped(String),
 }
 
@@ -165,7 +165,7 @@ pub enum CursorRefused {
 #[derive(Debug, Error)]
 pub enum OpenError {
     /// A later program made the directory.
-    #[error("{} has version {layout}, which this program does not know: a later program made it. It is not damaged; use that program", path.display())]
+    #[error("{} has unsupported format version {layout}; use the newer version of Highwater that wrote it", path.display())]
     Layout {
         /// The file that says so.
         path: PathBuf,
@@ -173,7 +173,7 @@ pub enum OpenError {
         layout: u16,
     },
     /// The file that says what the directory is does not read.
-    #[error("{} is damaged: {what}. Restore it, or the whole directory, from a copy", path.display())]
+    #[error("{} is corrupt: {what}. Restore it, or the whole directory, from a backup", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -181,7 +181,7 @@ pub enum OpenError {
         what: String,
     },
     /// Data without the file that says whose it is, or a directory of something else.
-    #[error("{} holds `{name}` and no file named `pds.layout`: it is no directory of accounts, or an incomplete copy of one", path.display())]
+    #[error("{} contains `{name}` but no `pds.layout`: it is not a PDS directory, or is an incomplete copy", path.display())]
     NoLayout {
         /// The directory.
         path: PathBuf,
@@ -190,9 +190,8 @@ pub enum OpenError {
     },
     /// There are no accounts where there were some.
     #[error(
-        "{} holds no accounts, and {what}. An empty server would give out their numbers again, which relays refuse, and might give out their \
-         names; nothing was made or changed. If another volume belongs here, mount it and start again; if the accounts are lost, `highwater \
-         pds restore` puts a backup here; if they are given up for good, `highwater pds forget` begins without them, above all their numbers",
+        "{} has no PDS data, but {what}; nothing was changed, because an empty PDS would reuse sequence numbers. \
+         Mount the right volume, run `highwater pds restore`, or abandon the accounts with `highwater pds forget`",
         directory.display()
     )]
     AccountsGone {
@@ -203,10 +202,8 @@ pub enum OpenError {
     },
     /// The accounts have their names in another zone.
     #[error(
-        "{} holds {accounts} accounts of the zone {theirs}, and the server was to start in the zone {zone}, where nobody could resolve their \
-         DIDs or believe what they sign. A DID is for good, and so is the zone from the first account on, with the port behind localhost. Their \
-         data is whole, and nothing was made or sent. Set pds.zone = \"{theirs}\" and start again{listen}; for the zone {zone} take another \
-         data directory",
+        "{} has {accounts} accounts in the zone {theirs}, which cannot change to {zone} because their DIDs contain \
+         it; nothing was changed. Set pds.zone = \"{theirs}\" and restart{listen}, or use another data directory",
         directory.display(),
         listen = theirs.strip_prefix("localhost").map_or(String::new(), |port| format!(" with a listener on 127.0.0.1{port}"))
     )]
@@ -227,15 +224,16 @@ pub enum OpenError {
     #[error("{0}")]
     Key(String),
     /// The log is gone.
-    #[error("{} has lost its log: what was acknowledged since the last checkpoint is missing. Restore the directory `log` with the rest of the copy", .0.display())]
+    #[error("{} has no WAL, so writes since the last checkpoint are missing. Restore a complete backup, including the \
+         `log` directory", .0.display())]
     LogMissing(PathBuf),
     /// The log does not open.
-    #[error("the log does not open: {0}")]
+    #[error("cannot open the PDS WAL: {0}")]
     Log(#[from] highwater_wal::OpenError),
     /// What the log held is not all there.
     #[error(
-        "the log is damaged in segment {segment}, at byte {offset}: something that was acknowledged is lost. Nothing was changed; \
-         restore a copy of the whole directory"
+        "the PDS WAL is corrupt in segment {segment} at byte {offset}, and acknowledged data is lost. Nothing was \
+         changed; restore a backup"
     )]
     LogDamaged {
         /// The segment.
@@ -244,14 +242,13 @@ pub enum OpenError {
         offset: u64,
     },
     /// The log's own record of itself is gone.
-    #[error(
-        "the file `state` of the log is lost, so that nobody knows whether the log is whole. Restore a copy of the whole directory"
-    )]
+    #[error("the PDS WAL cannot be verified because its `state` file is missing or corrupt. Restore a backup")]
     LogStateLost,
     /// The files are of different times.
     #[error(
-        "the checkpoint covers record {applied} and the log ends at {log_end}: these files were copied while the server ran. \
-         Nothing was changed. Copy a stopped server's directory, a snapshot of the volume, or make a copy with `highwater pds backup`"
+        "the checkpoint covers record {applied}, but the WAL ends at {log_end}: these files were copied while the \
+         server ran. Nothing was changed; restore a volume snapshot, a stopped server's copy or a `highwater pds \
+         backup`"
     )]
     CopiedLive {
         /// The record that the checkpoint covers.
@@ -261,8 +258,8 @@ pub enum OpenError {
     },
     /// Records between the checkpoint and the log are missing.
     #[error(
-        "the newest checkpoint that reads covers record {applied} and the log begins at {log_begin}: what lies between is lost. No file was \
-         removed. Restore a copy of the whole directory"
+        "records are missing between the last readable checkpoint ({applied}) and the start of the WAL \
+         ({log_begin}). No file was removed; restore a backup"
     )]
     Gap {
         /// The record that the checkpoint covers.
@@ -271,10 +268,10 @@ pub enum OpenError {
         log_begin: u64,
     },
     /// The store does not open.
-    #[error("the store does not open: {0}")]
+    #[error("cannot open the PDS store: {0}")]
     Store(#[from] highwater_store::OpenError),
     /// A record of the log is none, or contradicts what was before it.
-    #[error("record {lsn} of the log: {what}")]
+    #[error("WAL record {lsn}: {what}")]
     Record {
         /// Its number.
         lsn: u64,
@@ -282,10 +279,10 @@ pub enum OpenError {
         what: String,
     },
     /// The directory of blobs cannot be gone through.
-    #[error("the directory `blobs`: {0}")]
+    #[error("cannot open the `blobs` directory: {0}")]
     Blobs(String),
     /// The restore cannot go on. The marker stays.
-    #[error("the restore stopped: {0}. The marker stays, and the next start tries again where this one stopped")]
+    #[error("the restore stopped: {0}. It resumes at the next start")]
     Restore(String),
     /// Something could not be written at the start.
     #[error(transparent)]

@@ -254,7 +254,8 @@ impl Made {
     /// A chunk that is not kept any more, for a reader who is behind.
     fn again(&mut self, common: &Common, reader: u64) -> Result<Option<Bytes>, ReadError> {
         let own = self.readers.get_mut(&reader).and_then(|reader| reader.own.take());
-        let mut course = own.ok_or_else(|| ReadError::Damaged("an export lost the place of a reader".into()))?;
+        let mut course =
+            own.ok_or_else(|| ReadError::Damaged("a repository export lost a reader's position".into()))?;
         let (bytes, _) = self.fill(common, &mut course)?;
         if let Some(reader) = self.readers.get_mut(&reader) {
             reader.own = Some(course);

@@ -25,7 +25,7 @@ impl std::fmt::Debug for Host {
 }
 
 pub(crate) fn stopped<T, E: From<Unsettled>>() -> Result<T, E> {
-    Err(Unsettled::Stopped("the server's writer ended".into()).into())
+    Err(Unsettled::Stopped("the PDS writer has stopped".into()).into())
 }
 
 impl Host {

@@ -203,13 +203,16 @@ pub(crate) fn check_key(bound: Option<u64>, key: Option<u64>) -> Result<(), Open
     match (bound, key) {
         (bound, key) if bound == key => Ok(()),
         (Some(bound), None) => Err(OpenError::Key(format!(
-            "the secrets of this directory are encrypted under key {bound:016x}, and no key is set: name its file in the settings"
+            "this directory is encrypted with key {bound:016x}; set pds.encryption_file to that key's file"
         ))),
         (Some(bound), Some(other)) => Err(OpenError::Key(format!(
-            "the secrets of this directory are encrypted under key {bound:016x}, and the file that is set holds key {other:016x}"
+            "this directory is encrypted with key {bound:016x}, but the given key file has key {other:016x}; use the \
+             original file"
         ))),
         (None, _) => Err(OpenError::Key(
-            "the secrets of this directory are not encrypted, and a key is set: unset it, or begin with an empty directory".into(),
+            "this directory is not encrypted, but a key file is set; unset pds.encryption_file or use an empty \
+             directory"
+                .into(),
         )),
     }
 }

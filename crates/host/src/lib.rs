@@ -23,6 +23,9 @@
 //! Nobody sees a frame, a row or an answer before the log is synced. Turns of an account stand in the log in the order in which
 //! they were built. A turn that is refused leaves everything as it was. After a failed write or sync nothing is shown any more.
 //!
+//! A blob file is durable before its row and is deleted after it, and never during an upload of the same blob. Backups
+//! are verified through `disk::overlay`, so verification changes nothing.
+//!
 //! # Must not depend on
 //! Any runtime of tasks; `node` and what stands above it; crates that speak HTTP.
 

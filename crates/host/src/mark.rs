@@ -16,11 +16,11 @@ pub enum MarkError {
     #[error(transparent)]
     Open(#[from] OpenError),
     /// There is nothing to be marked.
-    #[error("{0} holds no accounts: name the data directory that was restored")]
+    #[error("{0} has no PDS data; give the data directory that was restored")]
     Nothing(String),
     /// What is to be given up is there.
     #[error(
-        "{} holds `{name}`: what is there is not given up by this; move the directory away first, and keep it as long as anybody may miss it",
+        "{} is not empty (it contains `{name}`); move the directory away first, and keep it in case it is needed",
         directory.display()
     )]
     Held {

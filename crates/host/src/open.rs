@@ -222,11 +222,11 @@ pub(crate) fn load_object(state: &mut State, visited: Visited) -> Result<Keep, S
         _ if key == EVENTS => Ok(()),
         2 => match state.load_row(bytes) {
             Ok(account) if account.0 << 2 | 2 == key => Ok(()),
-            Ok(account) => return Err(format!("it holds the row of account {}", account.0)),
+            Ok(account) => return Err(format!("it contains the data of account {}", account.0)),
             Err(error) => Err(error),
         },
         3 => state.load_blobs(AccountId(key >> 2), bytes),
-        _ => return Err("no object of accounts has this key".into()),
+        _ => return Err("unknown PDS object key".into()),
     };
     loaded.map(|()| Keep::Resident).map_err(|error| error.to_string())
 }

@@ -89,7 +89,7 @@ impl Queue {
         let mut inner = lock(&self.inner);
         let why = match &inner.ended {
             Some(why) => Some(Unsettled::Stopped(why.clone())),
-            None if inner.stopping => Some(Unsettled::Stopped("it is being stopped".into())),
+            None if inner.stopping => Some(Unsettled::Stopped("the server is shutting down".into())),
             // What takes something away from an account is small, and waits for nobody's large writes to be taken.
             None if inner.bytes > QUEUED_BYTES_MAX && !turn.urgent => Some(Unsettled::Busy),
             None => None,

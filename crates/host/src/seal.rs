@@ -31,15 +31,15 @@ const FILE_BYTES_MAX: usize = 256;
 pub enum KeyFileError {
     /// There is no file.
     #[error(
-        "the key file {} is missing. Without it the keys of accounts cannot be read: mount it or restore it from its own backup; \
-         a new one does not help", .0.display()
+        "the key file {} is missing. Mount it or restore it from its own backup; a new key cannot decrypt the \
+         signing keys", .0.display()
     )]
     Missing(PathBuf),
     /// The file is none, or was changed.
-    #[error("{} is no whole key file: a line `highwater-key-1`, 64 digits and 8 digits of a checksum", .0.display())]
+    #[error("{} is not a valid key file: expected `highwater-key-1`, 64 hex digits and an 8-digit checksum", .0.display())]
     Form(PathBuf),
     /// A file that is there is not replaced.
-    #[error("{} exists; a key file is never replaced, since what is encrypted under it could not be read again", .0.display())]
+    #[error("{} already exists; choose another path, since replacing a key file would make its encrypted data unreadable", .0.display())]
     Exists(PathBuf),
     /// The system failed.
     #[error("{}: {error}", path.display())]

@@ -78,8 +78,8 @@ impl Subscription {
                     event = "future_cursor",
                     cursor,
                     ceiling,
-                    "a consumer has seen numbers that this server never handed out: if its data was restored from a copy, stop it, run \
-                     `highwater pds mark-restored` and start it again"
+                    "a consumer sent a cursor that this server never issued; if the data was restored, stop the \
+                     server, run `highwater pds mark-restored` and restart"
                 );
                 return Err(CursorRefused::Future { cursor, ceiling });
             }
@@ -88,7 +88,7 @@ impl Subscription {
         drop(state);
         let (next, offset) = point.map_or((count, None), |point| (point.ordinal, Some(point.offset)));
         let first = outdated.then(|| {
-            frame::outdated_cursor("the frames behind the cursor are not kept any more; what follows begins later")
+            frame::outdated_cursor("events after this cursor are no longer retained; resuming from a later event")
         });
         let seq = behind.unwrap_or(newest);
         let id = shared.ring.join(Reached { next, seq, live: point.is_none() });
@@ -209,17 +209,17 @@ impl Subscription {
     /// Reads events from the disk; none does not mean that there are none.
     fn replay(&mut self) -> Result<Vec<Bytes>, String> {
         let Some((mut ordinal, mut offset)) = self.place() else {
-            return Err("frames that were to be replayed are not kept any more".into());
+            return Err("events expired during the replay".into());
         };
         let mut bytes_max = REPLAY_BYTES;
         loop {
             let begun = ordinal;
             let bytes = match self.shared.read_some(EVENTS, offset, bytes_max) {
                 Ok(bytes) if bytes.is_empty() => {
-                    return Err("frames that were to be replayed are not kept any more".into());
+                    return Err("events expired during the replay".into());
                 }
                 Ok(bytes) => bytes,
-                Err(Fault::Gone) => return Err("frames that were to be replayed are not kept any more".into()),
+                Err(Fault::Gone) => return Err("events expired during the replay".into()),
                 Err(Fault::Damaged(why)) => return Err(why),
             };
             let (mut input, mut frames) = (Reader::new(bytes), Vec::new());
@@ -246,7 +246,7 @@ impl Subscription {
             bytes_max = match event_bytes(&input) {
                 Some(bytes) if ordinal == begun && bytes > bytes_max && bytes <= READ_BYTES_MAX => bytes,
                 _ if ordinal > begun => REPLAY_BYTES,
-                _ => return Err(format!("what lies at byte {offset} of the frames is none")),
+                _ => return Err(format!("invalid event at byte {offset} of the event store")),
             };
         }
     }

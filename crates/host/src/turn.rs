@@ -322,7 +322,7 @@ pub(crate) fn key<'a>(shared: &Shared, slot: &'a Slot, row: &Account) -> Result<
     }
     let damaged = |what: &str| ReadError::Damaged(format!("the key of {}: {what}", row.did));
     let secret = shared.unseal(row.key.sealed, &row.key.secret).ok_or_else(|| damaged("it cannot be decrypted"))?;
-    let secret: [u8; 32] = secret.try_into().map_err(|_| damaged("it has not 32 bytes"))?;
+    let secret: [u8; 32] = secret.try_into().map_err(|_| damaged("it is not 32 bytes long"))?;
     let key = SigningKey::from_secret(row.key.curve, &secret).map_err(|error| damaged(&error.to_string()))?;
     Ok(slot.key.get_or_init(|| key))
 }

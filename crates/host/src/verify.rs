@@ -62,7 +62,7 @@ struct NoLog;
 
 impl LogSource for NoLog {
     fn read(&self, _location: highwater_wal::Location) -> Result<Bytes, LogError> {
-        Err(LogError::Failed("a copy has no log".into()))
+        Err(LogError::Failed("the backup has no WAL".into()))
     }
 }
 
@@ -88,7 +88,7 @@ pub fn verify(options: Options, seams: Seams) -> Result<Verified, OpenError> {
     let (shared, lsn, log) = read(options, seams, &disk, &paths)?;
     let mut verified = Verified { lsn, ceiling: shared.state().sequence.ceiling(), ..Verified::default() };
     if floor > verified.ceiling {
-        verified.faults.push(format!("the file of the floor says {floor}, which is above every number of the stream"));
+        verified.faults.push(format!("the floor file has the out-of-range sequence number {floor}"));
     }
     frames(&shared, &mut verified);
     let accounts: Vec<Account> = shared.state().accounts.values().cloned().collect();
@@ -137,13 +137,13 @@ fn secrets(shared: &Shared, accounts: &[Account], verified: &mut Verified) {
         let slot = shared.slots.get(account.id);
         match key(shared, &slot, account) {
             Ok(key) if key.public().multibase() == account.key.public => opened += 1,
-            Ok(_) => verified.faults.push(format!("{}: its key is not the one that its document names", account.did)),
+            Ok(_) => verified.faults.push(format!("{}: its signing key does not match its DID document", account.did)),
             Err(error) => verified.faults.push(format!("{}: {error}", account.did)),
         }
     }
     match shared.state().session_secret.clone() {
         Some((sealed, secret)) if shared.unseal(sealed, &secret).is_none() => {
-            verified.faults.push("the secret of session tokens cannot be decrypted".into());
+            verified.faults.push("the session secret cannot be decrypted".into());
         }
         Some(_) => opened += 1,
         None => {}
@@ -166,11 +166,11 @@ fn frames(shared: &Shared, verified: &mut Verified) {
                 pending.extend_from_slice(&bytes);
             }
             Ok(_) | Err(Fault::Gone) => {
-                verified.faults.push(format!("frames are missing from byte {offset} on"));
+                verified.faults.push(format!("events are missing from byte {offset} on"));
                 return;
             }
             Err(Fault::Damaged(why)) => {
-                verified.faults.push(format!("frames, byte {offset}: {why}"));
+                verified.faults.push(format!("event store, byte {offset}: {why}"));
                 return;
             }
         }
@@ -181,14 +181,14 @@ fn frames(shared: &Shared, verified: &mut Verified) {
                 Ok((seq, ..)) => {
                     read = pending.len() - input.remaining();
                     if newest.is_some_and(|newest| newest >= seq) {
-                        verified.faults.push(format!("frame {seq} is not above the one before it"));
+                        verified.faults.push(format!("event {seq} is out of sequence"));
                     }
                     newest = Some(seq);
                     verified.frames += 1;
                 }
                 Err(DecodeError::Short) => break,
                 Err(error) => {
-                    verified.faults.push(format!("frames before byte {offset}: {error}"));
+                    verified.faults.push(format!("events before byte {offset}: {error}"));
                     return;
                 }
             }
@@ -196,7 +196,7 @@ fn frames(shared: &Shared, verified: &mut Verified) {
         drop(pending.split_to(read));
     }
     if newest != shared.state().events.newest || !pending.is_empty() {
-        verified.faults.push("the frames do not end with the newest one".into());
+        verified.faults.push("the event store does not end with the latest event".into());
     }
 }
 
@@ -208,7 +208,7 @@ fn repository(shared: &Arc<Shared>, account: &Account, head: &Head, records: &mu
     let blocks = AccountBlocks::open(shared, &slot, account.blocks).map_err(explain)?.through(&windows);
     let commit = Commit::decode(blocks.get(&head.commit).map_err(explain)?).map_err(|error| error.to_string())?;
     if (&commit.did, commit.rev, commit.data) != (&account.did, head.rev, head.data) {
-        return Err("the newest commit is not what the row says".into());
+        return Err("the latest commit does not match the account record".into());
     }
     let key = PublicKey::parse(&account.key.public).map_err(|error| error.to_string())?;
     commit.verify(&key).map_err(|error| error.to_string())?;

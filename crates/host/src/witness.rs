@@ -59,9 +59,9 @@ impl Remembering {
             Ok(Some(bytes)) => match decode_witness(&bytes) {
                 Ok(witness) => Ok(Some(witness)),
                 Err(DecodeError::Version(version)) => {
-                    Err(format!("{} has version {version}, which this program does not know", path.display()))
+                    Err(format!("{} has unsupported format version {version}", path.display()))
                 }
-                Err(error) => Err(format!("{} does not read: {error}", path.display())),
+                Err(error) => Err(format!("{} is invalid: {error}", path.display())),
             },
             Err(error) => Err(format!("{} cannot be read: {error}", path.display())),
         };
@@ -87,7 +87,8 @@ impl Remembering {
                     event = "witness_not_written",
                     path = %self.path.display(),
                     %error,
-                    "a restore would not know by it which numbers were given out; the next checkpoint tries again"
+                    "cannot record issued sequence numbers, so a restore could reuse them; the next checkpoint will \
+                     retry"
                 );
                 self.failed = Some(format!("{}: {error}", self.path.display()));
             }
@@ -145,13 +146,13 @@ impl Witnesses {
     pub fn refuse_gone(&self, directory: &Path) -> Result<(), OpenError> {
         let gone = |file: &Remembering| match &file.said {
             Ok(Some(witness)) if witness.account > 0 => Some(format!(
-                "{} remembers {} accounts made here, and numbers of the stream up to {}",
+                "{} records {} accounts and sequence numbers up to {}",
                 file.path.display(),
                 witness.account,
                 witness.seq
             )),
             Ok(_) => None,
-            Err(why) => Some(format!("{why}, so that nobody knows whether there were accounts here")),
+            Err(why) => Some(format!("{why}, so accounts may have existed here")),
         };
         let found = self.each().find_map(|file| gone(&file));
         found.map_or(Ok(()), |what| Err(OpenError::AccountsGone { directory: directory.to_path_buf(), what }))

@@ -136,7 +136,7 @@ impl Worker {
         tracing::error!(
             event = "pds_stopped",
             why,
-            "nothing is written or acknowledged any more; what was acknowledged is in the log. Restart the server to recover"
+            "the PDS has stopped accepting writes; acknowledged data is in the WAL. Restart the server to recover"
         );
         self.shared.queue.end(why);
         self.shared.ring.close(why);
@@ -194,7 +194,7 @@ impl Worker {
         } else {
             // Numbers end only where the stream does: nothing behind such a turn has one either.
             let payload = turn.draft.number(&mut self.sequence).map_err(|exhausted| {
-                tracing::error!(event = "numbers_exhausted", %exhausted, "no frame can be numbered any more");
+                tracing::error!(event = "numbers_exhausted", %exhausted, "firehose sequence numbers are exhausted");
             });
             return Some((turn, payload.ok()));
         }
@@ -294,7 +294,7 @@ impl Worker {
         let mut placed = (first..).zip(course.placed);
         while let Some((lsn, Placed { turn, payload, location, fell_back })) = placed.next() {
             if let Err(why) = self.apply(&turn, &payload, location, fell_back) {
-                let why = format!("record {lsn} of the log: {why}");
+                let why = format!("WAL record {lsn}: {why}");
                 self.fail(&why);
                 (turn.done)(Err(Unsettled::Stopped(why.clone())));
                 placed.for_each(|(_, placed)| (placed.turn.done)(Err(Unsettled::Stopped(why.clone()))));
@@ -432,7 +432,7 @@ pub(crate) struct End(pub Arc<Shared>);
 
 impl Drop for End {
     fn drop(&mut self) {
-        let why = "the server's writer ended";
+        let why = "the PDS writer has stopped";
         self.0.queue.end(why);
         self.0.ring.close(why);
     }
@@ -450,7 +450,7 @@ impl Running {
     /// Why it did not stop in order; what was acknowledged is safe.
     pub fn stop(self) -> Result<(), String> {
         self.shared.queue.stop();
-        self.thread.join().unwrap_or_else(|_| Err("the server's writer panicked".into()))
+        self.thread.join().unwrap_or_else(|_| Err("the PDS writer thread panicked".into()))
     }
 
     /// Whether the writer ended, by itself or because it was told.

@@ -83,7 +83,7 @@ impl Host {
             let rkey = match (rkey, action) {
                 (Some(rkey), _) => rkey,
                 (None, Action::Create) => Tid::new(self.shared.now_once().0, self.shared.clock_id).to_string(),
-                (None, _) => return Err(WriteRefused::Invalid("a record key is needed".into())),
+                (None, _) => return Err(WriteRefused::Invalid("a record key is required".into())),
             };
             let path = format!("{collection}/{rkey}");
             let needs_current = swap_record.is_some() || matches!(action, Action::Put | Action::Remove);
@@ -104,9 +104,9 @@ impl Host {
                 (Action::Delete, None, _) | (Action::Remove, None, Some(_)) => Some(Change::Delete),
                 (Action::Remove, None, None) => None,
                 (Action::Delete | Action::Remove, Some(_), _) => {
-                    return Err(WriteRefused::Invalid("a delete has no record".into()));
+                    return Err(WriteRefused::Invalid("a delete must not include a record".into()));
                 }
-                (_, None, _) => return Err(WriteRefused::Invalid("a record is needed".into())),
+                (_, None, _) => return Err(WriteRefused::Invalid("a record is required".into())),
             };
             if let Some(change) = change {
                 judged.writes.push(Write { path: path.clone(), change });
@@ -140,7 +140,7 @@ fn blob_changes(
         return Ok(Vec::new());
     }
     let invalid = |error: data::DataError| WriteRefused::Invalid(error.to_string());
-    let damaged = |error: data::DataError| ReadError::Damaged(format!("a record is none: {error}"));
+    let damaged = |error: data::DataError| ReadError::Damaged(format!("invalid record: {error}"));
     let mut values: Vec<(Option<Value>, Option<Value>)> = Vec::with_capacity(writes.len());
     for (write, operation) in writes.iter().zip(&prepared.operations) {
         let after = record(write).filter(|record| may_refer(record)).map(data::decode).transpose().map_err(invalid)?;

@@ -23,6 +23,8 @@
 //! does. Every HEAD of a stream's path names the server to those whom it does not refuse. No request reaches the node before
 //! its key, its scope and its path were judged.
 //!
+//! A connection stays on one thread. SSE clients at the end of a stream share one read and one encoding.
+//!
 //! # Must not depend on
 //! `disk`, `wal`, `store`, `consensus`: the node is the only way to what is stored.
 

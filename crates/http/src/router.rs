@@ -224,7 +224,7 @@ async fn fallback<S: Service>(app: &App<S>, request: Request) -> Response {
     }
     let (mut head, body) = request.into_parts();
     if below_streams(head.uri.path()).is_none() {
-        return Error::new(Code::NotFound, "no route serves this path; streams live below /v1/stream/").into_response();
+        return Error::new(Code::NotFound, "unknown path; streams are under /v1/stream/").into_response();
     }
     // Everything that needs no body drops it before its answer is made, so that what is left of it can follow.
     let answer = streams::dispatch(&app.streams, &mut head, body).await;

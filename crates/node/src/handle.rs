@@ -301,7 +301,7 @@ impl Handle {
                 Err(error) => return Err(self.read_failed(&error)),
             }
         }
-        Err(Unavailable::Internal("the bytes moved as often as they were located".to_owned()))
+        Err(Unavailable::Internal("the data was relocated during every read attempt; retry".to_owned()))
     }
 
     /// Puts damage of the log that a read met on the list of what is known. The group's next checkpoint meets it too.

@@ -25,6 +25,10 @@
 //! An answer to a write leaves after its entry is durable on the voters that it counts. Memory is bounded: bodies in
 //! flight, proposals that are not applied, waiting readers, answers of reads until their readers took them. No read's bytes are fetched on the shard's thread.
 //!
+//! Whichever caller finds the shard lock free processes all queued input; the shard thread advances time and relieves
+//! long-running callers. The control group publishes an immutable view before acknowledging a change, and only once it
+//! is current. A backup pins each checkpoint while copying it. Response memory is reserved before data is fetched.
+//!
 //! # Must not depend on
 //! `http`, `peer`, `sqlite`, `client`: nothing here knows how a request arrived.
 

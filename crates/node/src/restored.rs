@@ -36,16 +36,13 @@ pub enum RestoredError {
     #[error("{} is in use by a running highwater server: stop it first, then mark the directory and start it again", .0.display())]
     InUse(PathBuf),
     /// It is no data directory.
-    #[error("{} is no data directory: it has no file named `cluster`", .0.display())]
+    #[error("{} is not a data directory: it has no file named `cluster`", .0.display())]
     NoDataDirectory(PathBuf),
     /// The cluster file.
     #[error(transparent)]
     ClusterFile(#[from] ClusterFileError),
     /// The mark is there and does not read.
-    #[error(
-        "{path} does not read: {reason}. The directory was marked as restored, and with which number is not known: run \
-         `highwater mark-restored` on it again"
-    )]
+    #[error("cannot read the restore marker {path}: {reason}. Run `highwater mark-restored` again")]
     Mark {
         /// The file.
         path: PathBuf,
@@ -171,7 +168,7 @@ impl Place {
         }
         // A disk that is full keeps the one that is there, and the server starts.
         if let Err(error) = take_place(disk, data) {
-            tracing::warn!(%error, "the directory's place could not be written anew");
+            tracing::warn!(%error, "cannot update the directory identity file `place`");
         }
         Ok(Self::Same)
     }
@@ -229,7 +226,7 @@ fn encode(magic: &[u8; 8], number: u64) -> Vec<u8> {
 }
 
 fn decode(magic: &[u8; 8], bytes: Bytes) -> Result<u64, String> {
-    let damaged = || "it is damaged".to_owned();
+    let damaged = || "the file is corrupt".to_owned();
     let body = bytes.len().checked_sub(blake3::OUT_LEN).ok_or_else(damaged)?;
     if bytes.get(..magic.len()) != Some(&magic[..]) || blake3::hash(&bytes[..body]).as_bytes()[..] != bytes[body..] {
         return Err(damaged());

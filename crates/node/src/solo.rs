@@ -222,7 +222,7 @@ impl<T: Token> Solo<T> {
     /// `Moved` if they must be located again, or what is wrong.
     pub fn fetch_object(&self, located: &ObjectLocated) -> Result<Bytes, ReadError> {
         let reader = self.readers.get(located.group.0 as usize).and_then(Option::as_ref);
-        let missing = || ReadError::Log("the group's files were not opened".to_owned());
+        let missing = || ReadError::Log("the group's files are not open".to_owned());
         reader.ok_or_else(missing)?.read(&located.plan)
     }
 

@@ -143,7 +143,7 @@ impl Faults {
             snapshot,
             ?from,
             ?to,
-            "bytes on disk are damaged"
+            "stored data is corrupt; see docs/operations/corruption.md"
         );
         if let Some(running) = &mut known.status.running {
             running.faults += 1;

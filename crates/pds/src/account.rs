@@ -95,7 +95,7 @@ impl Position {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum Unserved {
     /// There is none, or relays are not to hear of it yet, or it was erased.
-    #[error("there is no such repository")]
+    #[error("repository not found")]
     NotFound,
     /// It stands where nothing is served.
     #[error("the account is {}", .0.as_str())]

@@ -50,7 +50,7 @@ pub enum Withdrawn {
     #[error("the session has ended: log in again")]
     Ended,
     /// The password that was given is none of the account's any more.
-    #[error("the password was changed or revoked meanwhile")]
+    #[error("the password was changed or revoked: log in again")]
     Password,
     /// Nothing is left that anybody could log in to.
     #[error("the account was erased")]
@@ -62,10 +62,10 @@ pub enum Withdrawn {
     #[error("the account is locked by the operator")]
     Locked,
     /// It went to another host, or is retired.
-    #[error("the account went to another host, or is retired")]
+    #[error("the account was decommissioned")]
     Decommissioned,
     /// It has yet to begin.
-    #[error("the account is not active yet: the operator activates it")]
+    #[error("the account is not active yet: ask the operator to activate it")]
     NotActivated,
     /// By its owner, who may undo it and nothing else.
     #[error("the account is deactivated: activate it first")]

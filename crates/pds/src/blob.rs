@@ -83,7 +83,7 @@ pub struct Written<'a> {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ReferenceError {
     /// It was not uploaded, or is gone.
-    #[error("the record at {path} refers to the blob {cid}, which this account does not hold: upload it first")]
+    #[error("the record at {path} refers to the blob {cid}, which this account does not have: upload it first")]
     Absent {
         /// The record's key.
         path: String,
@@ -91,15 +91,13 @@ pub enum ReferenceError {
         cid: Cid,
     },
     /// One commit refers to blobs too often.
-    #[error("the writes refer to blobs more than {REFERENCES_MAX} times: write fewer records at once")]
+    #[error("the commit has more than {REFERENCES_MAX} blob references: write fewer records at once")]
     TooMany,
     /// The account's list of blobs would grow beyond what is kept.
-    #[error(
-        "the account's records refer to blobs as often as the server keeps account of ({LIST_BYTES_MAX} bytes): delete records that do"
-    )]
+    #[error("the account's blob reference list is full ({LIST_BYTES_MAX} bytes): delete records that refer to blobs")]
     ListFull,
     /// The record says another size or media type than the blob has.
-    #[error("the record at {path} says of the blob {cid} that {said}, but {found}")]
+    #[error("the record at {path} does not match the blob {cid}: the record says {said}, but {found}")]
     Unlike {
         /// The record's key.
         path: String,
@@ -165,7 +163,7 @@ impl Blob {
         }
         match &reference.media_type {
             Some(said) if *said != self.media_type => {
-                Err(unlike(format!("it is of the type {said:?}"), format!("it is of {:?}", self.media_type)))
+                Err(unlike(format!("its type is {said:?}"), format!("it is {:?}", self.media_type)))
             }
             _ => Ok(()),
         }

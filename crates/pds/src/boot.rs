@@ -80,21 +80,20 @@ impl fmt::Display for Warning {
             Self::ClockBehind(seconds) => {
                 write!(
                     f,
-                    "the clock is {seconds} s behind the newest stored time: revisions run ahead of it, and relays refuse those that are five minutes ahead; set the clock"
+                    "the clock is {seconds} s behind the newest stored timestamp, and relays reject revisions more \
+                     than five minutes ahead; set the clock"
                 )
             }
             Self::WitnessDiffers => {
-                write!(f, "the witness file knows of a run that this data directory does not: {STEP}")
+                write!(f, "the witness file records activity that is missing from this data directory: {STEP}")
             }
-            Self::NumbersUntold => {
-                f.write_str(
-                    "no witness and no --min-seq told which numbers of the stream the lost run gave out: those of the run that was copied, and of \
-                     runs that began with this copy, are passed over, if the clock is right; if another copy had been put back, or this one \
-                     with --min-seq, run `highwater pds mark-restored --min-seq` with the highest number that a relay knows, and \
-                     start again; set pds.witness_path, so that the next restore knows",
-                )
-            }
-            Self::Away(seconds) => write!(f, "nothing was stored here for {seconds} s: {STEP}"),
+            Self::NumbersUntold => f.write_str(
+                "no witness file or --min-seq was available, so new sequence numbers are based on the backup's \
+                     age. If the clock is wrong, or an earlier restore used another backup or --min-seq, stop and \
+                     run `highwater pds mark-restored --min-seq` with a relay's highest number; set pds.witness_path \
+                     for future restores",
+            ),
+            Self::Away(seconds) => write!(f, "the newest PDS write is {seconds} s old: {STEP}"),
         }
     }
 }

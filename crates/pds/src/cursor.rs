@@ -10,7 +10,7 @@ use thiserror::Error;
 
 /// Text that is no cursor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("a cursor is a whole number, not below zero")]
+#[error("the cursor must be a non-negative integer")]
 pub struct CursorError;
 
 /// Where a subscriber starts.

@@ -31,11 +31,12 @@ pub struct Zone {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum NameError {
     /// No zone.
-    #[error("{0:?} is no zone: a host name of two labels or more in lower case, or localhost with a port")]
+    #[error("{0:?} is not a valid zone: use a lowercase host name with at least two labels, or localhost with a port")]
     Zone(String),
     /// No handle of this zone.
     #[error(
-        "{handle:?} is no handle of this server: one label in lower case, digits and hyphens, and .{zone} behind it"
+        "{handle:?} is not a valid handle for this server: use one label of lowercase letters, digits and hyphens, \
+         followed by .{zone}"
     )]
     Handle {
         /// What was asked for.
@@ -44,10 +45,10 @@ pub enum NameError {
         zone: String,
     },
     /// The name was given before.
-    #[error("{0} was given before, and is not given again, also if its account was erased")]
+    #[error("{0} is already taken; names of erased accounts are not reused")]
     Taken(String),
     /// No free name was drawn.
-    #[error("no free name was found in {DRAWS_MAX} draws")]
+    #[error("cannot generate an unused name after {DRAWS_MAX} attempts")]
     Exhausted,
 }
 

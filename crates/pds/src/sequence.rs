@@ -30,7 +30,7 @@ const SECOND_MICROS: u64 = 1_000_000;
 
 /// There is no number any more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("the stream's numbers end at 2^53 - 1, and the next one would be {0}")]
+#[error("the next sequence number, {0}, exceeds the maximum of 2^53 - 1")]
 pub struct Exhausted(pub u64);
 
 /// What was handed out.

@@ -107,7 +107,7 @@ pub struct Changed {
 
 /// A record that contradicts what was there before it.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("the record contradicts the state: {0}")]
+#[error("a WAL record is inconsistent with the PDS state: {0}")]
 pub struct Contradiction(pub String);
 
 impl State {
@@ -184,13 +184,10 @@ impl State {
 
     fn event(&mut self, event: &Event, effects: &mut Vec<Effect>) -> Result<(), Contradiction> {
         if event.seq.0 <= self.sequence.ceiling() {
-            return Err(Contradiction(format!("frame {} is not above the stream", event.seq)));
+            return Err(Contradiction(format!("event {} is out of sequence", event.seq)));
         }
         if !self.accounts.contains_key(&event.account) {
-            return Err(Contradiction(format!(
-                "frame {} is about account {}, which is none",
-                event.seq, event.account.0
-            )));
+            return Err(Contradiction(format!("event {} refers to unknown account {}", event.seq, event.account.0)));
         }
         let offset = self.events.push(event);
         self.sequence.note(event.seq);
@@ -214,7 +211,7 @@ impl State {
             Fact::Credentials(id, change) => self.account(*id)?.credentials.apply(change),
             Fact::Blob(id, change) => self.change_blobs(*id, change, effects)?,
             Fact::Floor(floor) if *floor > SEQ_MAX => {
-                return Err(Contradiction(format!("floor {floor} is above every number")));
+                return Err(Contradiction(format!("floor {floor} exceeds the maximum sequence number")));
             }
             Fact::Floor(floor) => self.sequence.raise(*floor),
             Fact::Restore(step) => self.restore(*step, at)?,
@@ -228,7 +225,7 @@ impl State {
     /// The row of an account that is about to change.
     fn account(&mut self, id: AccountId) -> Result<&mut Account, Contradiction> {
         self.changed.insert(id);
-        self.accounts.get_mut(&id).ok_or_else(|| Contradiction(format!("there is no account {}", id.0)))
+        self.accounts.get_mut(&id).ok_or_else(|| Contradiction(format!("unknown account {}", id.0)))
     }
 
     fn create(&mut self, account: &Account) -> Result<(), Contradiction> {
@@ -254,7 +251,7 @@ impl State {
 
     fn change_blobs(&mut self, id: AccountId, change: &Change, effects: &mut Vec<Effect>) -> Result<(), Contradiction> {
         let Some(account) = self.accounts.get(&id) else {
-            return Err(Contradiction(format!("there is no account {}", id.0)));
+            return Err(Contradiction(format!("unknown account {}", id.0)));
         };
         if account.standing.erased {
             // An upload that was under way.
@@ -284,7 +281,7 @@ impl State {
     fn commit(&mut self, committed: &Committed, effects: &mut Vec<Effect>) -> Result<(), Contradiction> {
         let account = self.account(committed.account)?;
         if account.standing.erased {
-            return Err(Contradiction(format!("{} has a commit behind its end", account.did)));
+            return Err(Contradiction(format!("{} has a commit after its erasure", account.did)));
         }
         if account.head.is_some_and(|head| committed.head.rev <= head.rev) {
             return Err(Contradiction(format!("{} has a revision that is not newer", account.did)));
@@ -302,7 +299,7 @@ impl State {
         if let Some(front) = front.filter(|front| *front > account.blocks.front) {
             if front > account.blocks.end {
                 return Err(Contradiction(format!(
-                    "blocks of {} are given up to {front}, where none are",
+                    "blocks of {} are released up to invalid offset {front}",
                     account.did
                 )));
             }
@@ -321,7 +318,7 @@ impl State {
                 restore.progress.insert(account);
             }
             (Restore::Done { id }, Some(restore)) if restore.id == id => restore.done = true,
-            (step, _) => return Err(Contradiction(format!("{step:?} of a restore that did not begin"))),
+            (step, _) => return Err(Contradiction(format!("restore step {step:?} without a restore in progress"))),
         }
         Ok(())
     }
@@ -432,7 +429,7 @@ fn check_told(fact: &Fact, told: Option<(Kind, AccountId)>) -> Result<(), Contra
         _ => None,
     };
     if needed.is_some() && needed != told {
-        return Err(Contradiction(format!("{fact:?} stands behind no frame that says so")));
+        return Err(Contradiction(format!("{fact:?} has no matching event")));
     }
     Ok(())
 }

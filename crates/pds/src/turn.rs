@@ -38,19 +38,19 @@ pub enum Refused {
     #[error("the account is {}", .0.as_str())]
     Inactive(crate::account::Status),
     /// It was erased.
-    #[error("the account was erased; its names are not given again")]
+    #[error("the account was erased; its DID and handle cannot be reused")]
     Erased,
     /// It was handed to another host or retired.
     #[error("the account was decommissioned")]
     Decommissioned,
     /// The account has a newer commit by now.
-    #[error("the commit's revision {0} is not above the account's newest; stage the write again")]
+    #[error("the commit's revision {0} is not newer than the account's latest; retry the write")]
     Stale(Tid),
     /// The commit's block is needed, and was not given, or is another one.
     #[error("the block {0} of the account's newest commit is missing")]
     HeadBlock(Cid),
     /// The message would be longer than relays take.
-    #[error("the message would have {0} bytes, more than {FRAME_BYTES_MAX}; write less at once")]
+    #[error("the firehose event would be {0} bytes, over the limit of {FRAME_BYTES_MAX}; write less at once")]
     FrameTooLarge(usize),
 }
 

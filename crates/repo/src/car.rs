@@ -19,19 +19,19 @@ const VARINT_BYTES_MAX: usize = 9;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum CarError {
     /// Its header is none of version 1 with a root.
-    #[error("the archive's header is none of version 1: {0}")]
+    #[error("invalid CAR v1 header: {0}")]
     Header(DataError),
     /// A length beyond what there may be, or not in its shortest form.
-    #[error("a length in the archive is wrong")]
+    #[error("invalid length in the CAR file")]
     Length,
     /// A block's name is none.
-    #[error("the name of a block in the archive: {0}")]
+    #[error("invalid block CID in the CAR file: {0}")]
     Name(#[from] CidError),
     /// A block does not have the bytes that its name says.
-    #[error("the bytes of block {0} are others")]
+    #[error("block {0} does not match its CID")]
     Block(Cid),
     /// The archive ends within a block.
-    #[error("the archive ends early")]
+    #[error("the CAR file is truncated")]
     Short,
 }
 

@@ -38,13 +38,13 @@ pub struct Cid {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum CidError {
     /// Not 36 bytes, or not their text.
-    #[error("a CID has {CID_BYTES} bytes")]
+    #[error("a CID must be {CID_BYTES} bytes long")]
     Length,
     /// Another version, codec or hash.
     #[error("a CID must be of version 1, dag-cbor or raw, with SHA-256")]
     Kind,
     /// Not base32 in lower case with its prefix.
-    #[error("a CID is written in base32, in lower case, after the letter b")]
+    #[error("a CID must be lowercase base32 with the prefix b")]
     Text,
 }
 

@@ -33,13 +33,13 @@ pub struct Commit {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum CommitError {
     /// It is no commit at all.
-    #[error("this is no commit: {0}")]
+    #[error("invalid commit: {0}")]
     Data(#[from] DataError),
     /// It is of another version.
-    #[error("version {0} of commits is not known")]
+    #[error("unsupported commit version {0}")]
     Version(u64),
     /// Its account, revision or signature is none.
-    #[error("the commit's {0} is none")]
+    #[error("the commit's {0} is invalid")]
     Field(&'static str),
 }
 

@@ -48,7 +48,7 @@ pub enum Value {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum DataError {
     /// They end early.
-    #[error("the value ends early")]
+    #[error("the CBOR value is truncated")]
     Short,
     /// Something follows the value.
     #[error("{0} bytes follow the value")]
@@ -57,19 +57,19 @@ pub enum DataError {
     #[error("a length or number is not in its shortest form")]
     NotMinimal,
     /// A float, an undefined value, another tag, or a reserved type.
-    #[error("floats, undefined values and tags but that of links are no data")]
+    #[error("floats, undefined values and tags other than CID links are not allowed")]
     Unsupported,
     /// A whole number beyond 53 bits.
-    #[error("a number is beyond 2^53 - 1")]
+    #[error("an integer's magnitude exceeds 2^53 - 1")]
     Range,
     /// Text that is no UTF-8.
     #[error("text is not UTF-8")]
     Utf8,
     /// Keys that are no text, stand in another order, or stand twice.
-    #[error("the keys of a map are not text in order, each once")]
+    #[error("map keys must be unique, sorted strings")]
     Keys,
     /// A link that is none.
-    #[error("a link does not hold a CID: {0}")]
+    #[error("invalid CID in a link: {0}")]
     Link(#[from] CidError),
     /// Lists and maps inside one another beyond [`DEPTH_MAX`].
     #[error("lists and maps are nested too deeply")]

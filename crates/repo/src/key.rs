@@ -32,16 +32,16 @@ pub enum Curve {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum KeyError {
     /// Not in the form of a key.
-    #[error("this is not a key: base58 after the letter z, with the prefix of k256 or p256")]
+    #[error("invalid key: expected z followed by a base58 k256 or p256 multikey")]
     Form,
     /// Not a point of the curve, or a number beyond its order.
-    #[error("this is no key of the curve")]
+    #[error("the key is not valid for its curve")]
     Value,
 }
 
 /// A signature that does not stand: another message or key, or not 64 bytes with a low s.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("the signature does not fit the key and the bytes")]
+#[error("signature verification failed")]
 pub struct SignatureError;
 
 /// A secret key. It signs the same bytes always the same (RFC 6979), so that nothing random is needed.

@@ -59,7 +59,7 @@ pub enum TreeError {
     #[error("block {0} is missing")]
     Missing(Cid),
     /// A block is no node that may stand where it is named.
-    #[error("block {0} is no node of this tree: {1}")]
+    #[error("block {0} is not a valid repository tree node: {1}")]
     Node(Cid, NodeError),
 }
 

@@ -9,16 +9,16 @@ use thiserror::Error;
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum RecordError {
     /// It is no map.
-    #[error("a record is an object")]
+    #[error("a record must be an object")]
     NoMap,
     /// Its `$type` is missing, or the kind that it names is not that of the collection.
     #[error("the record's $type must be {0}")]
     Type(String),
     /// A `$type` somewhere in it that is no text, or empty.
-    #[error("$type must be text that is not empty")]
+    #[error("$type must be a non-empty string")]
     InnerType,
     /// A blob that is none.
-    #[error("a blob has a ref, a mimeType and a size, and nothing else")]
+    #[error("a blob must have ref, mimeType and size, and no other fields")]
     Blob,
 }
 

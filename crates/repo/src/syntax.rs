@@ -19,7 +19,7 @@ const LABEL_BYTES_MAX: usize = 63;
 
 /// Text that is not what it should be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("this is no {0}")]
+#[error("invalid {0}")]
 pub struct SyntaxError(
     /// What it should be.
     pub &'static str,

@@ -16,7 +16,7 @@ pub struct Tid(u64);
 
 /// Text that is no timestamp identifier.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("a TID has 13 digits of 234567abcdefghijklmnopqrstuvwxyz, the first below k")]
+#[error("a TID must be 13 characters from 234567abcdefghijklmnopqrstuvwxyz, the first no later than j")]
 pub struct TidError;
 
 impl Tid {

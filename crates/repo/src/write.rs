@@ -56,13 +56,13 @@ pub struct Operation {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum WriteError {
     /// A key that none may be.
-    #[error("{0:?} is no key of a record")]
+    #[error("{0:?} is not a valid record path")]
     Key(String),
     /// Two writes at one key: nobody could undo them in any order.
-    #[error("two writes at {0}")]
+    #[error("the commit writes {0} twice")]
     Twice(String),
     /// A create where a record is.
-    #[error("there is a record at {0}")]
+    #[error("a record already exists at {0}")]
     Exists(String),
     /// An update or a delete where none is.
     #[error("there is no record at {0}")]
@@ -76,7 +76,7 @@ pub enum WriteError {
         bytes: usize,
     },
     /// More than [`OPERATIONS_MAX`] writes, or none.
-    #[error("{0} writes: a commit has 1 to {OPERATIONS_MAX}")]
+    #[error("a commit must have 1 to {OPERATIONS_MAX} writes, not {0}")]
     Count(usize),
     /// What readers would be sent is beyond [`COMMIT_BLOCKS_BYTES_MAX`].
     #[error("the commit would have {bytes} bytes of blocks, more than {COMMIT_BLOCKS_BYTES_MAX}; write less at once")]
@@ -85,9 +85,7 @@ pub enum WriteError {
         bytes: usize,
     },
     /// Too many keys that were chosen to stand side by side.
-    #[error(
-        "more than {ENTRIES_MAX} keys would share one node of the tree, which does not happen by chance; use other record keys"
-    )]
+    #[error("more than {ENTRIES_MAX} keys would share one repository tree node; use other record keys")]
     Crowded,
     /// A block that is missing or bad.
     #[error(transparent)]

@@ -20,6 +20,10 @@
 //! A commit is in the log before SQLite shows it to anyone, or it is rolled back. The database file changes in
 //! checkpoints only. No callback panics into SQLite, writes to the standard streams, or waits for the network.
 //!
+//! A record is logged before its commit is published, and reaches the replicator only once the published wal-index
+//! covers its frame. Batches are slices of the log. Recovery finishes before SQLite opens the file; `-wal` is scratch
+//! space.
+//!
 //! # Must not depend on
 //! `wal`, `store`, `consensus`, `node`: the server's parts. Nor on a SQLite library at build time: the host brings it.
 

@@ -26,22 +26,22 @@ const _: () = assert!(PAGE_BYTES as usize + BLOCK_BYTES <= FILE_BYTES_MAX as usi
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum DataFault {
     /// They do not begin as a data file does, or the header's checksum is wrong.
-    #[error("this is not the header of a data file")]
+    #[error("invalid data file header")]
     Header,
     /// A later program wrote the file.
-    #[error("the data file has format version {0}, which this program does not know")]
+    #[error("the data file has unsupported format version {0}")]
     Version(u16),
     /// Another owner's file, or one with another number.
-    #[error("the data file belongs to another owner or bears another number")]
+    #[error("the data file header identifies another group or file")]
     Identity,
     /// A block's checksum does not fit its bytes.
-    #[error("the block's checksum is wrong")]
+    #[error("block checksum mismatch")]
     Checksum,
     /// A whole block, of other bytes than those expected here.
-    #[error("the block holds other bytes than the index says")]
+    #[error("the block does not match the index")]
     Misplaced,
     /// The file ends before.
-    #[error("the file ends early")]
+    #[error("the file is truncated")]
     Short,
     /// The file is not there.
     #[error("the file is missing")]

@@ -9,10 +9,10 @@ use thiserror::Error;
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum LogError {
     /// The segment was freed since: what it held lies in data files now.
-    #[error("the log's segment was freed")]
+    #[error("the WAL segment was already reclaimed")]
     Reclaimed,
     /// The log's own reason.
-    #[error("the log cannot be read: {0}")]
+    #[error("cannot read the WAL: {0}")]
     Failed(String),
 }
 

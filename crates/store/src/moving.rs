@@ -166,7 +166,7 @@ impl Checkpoint {
             let payload =
                 log.read(extent.source).map_err(|source| (CheckpointFault::Log { object: key, source }, true))?;
             let Some(part) = payload.get(extent.within.start as usize..extent.within.end as usize) else {
-                let source = LogError::Failed("the frame is shorter than the part that it should hold".into());
+                let source = LogError::Failed("the WAL frame is shorter than its payload range".into());
                 return Err((CheckpointFault::Log { object: key, source }, true));
             };
             writer.push(part).map_err(write_fault)?;

@@ -32,7 +32,7 @@ pub struct Loaded {
 #[derive(Debug, Error)]
 pub enum OpenError {
     /// A later program wrote a file.
-    #[error("{} has format version {version}, which this program does not know", path.display())]
+    #[error("{} has unsupported format version {version}; use the Highwater version that wrote it", path.display())]
     Version {
         /// The file.
         path: PathBuf,
@@ -40,7 +40,7 @@ pub enum OpenError {
         version: u16,
     },
     /// A file is not what it was.
-    #[error("{} is damaged: {what}", path.display())]
+    #[error("{} is corrupt: {what}", path.display())]
     Damaged {
         /// The file or folder.
         path: PathBuf,
@@ -56,7 +56,7 @@ pub enum OpenError {
         what: String,
     },
     /// Data files were moved to an object store, and none is given.
-    #[error("{}: {files} data files are in an object store, and none is set", path.display())]
+    #[error("{}: {files} data files are in an object store, but `object_store` is not set", path.display())]
     NoObjectStore {
         /// The folder.
         path: PathBuf,

@@ -15,7 +15,7 @@ use thiserror::Error;
 #[derive(Debug, Error)]
 pub enum ReadError {
     /// The bytes were moved since the plan was made: plan again.
-    #[error("the bytes were moved since the read was planned")]
+    #[error("the data was relocated during the read")]
     Moved,
     /// The data file does not hold what the index says.
     #[error("{}, byte {position}: {fault}", path.display())]
@@ -164,7 +164,7 @@ fn append_log(
 }
 
 fn short() -> ReadError {
-    ReadError::Log("the frame is shorter than the part that it should hold".into())
+    ReadError::Log("the WAL frame is shorter than its payload range".into())
 }
 
 fn read_log(

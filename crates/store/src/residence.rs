@@ -81,7 +81,7 @@ impl Found {
 #[derive(Debug, Error)]
 pub enum LookupError {
     /// The index does not hold what was written to it.
-    #[error("{} is damaged: at byte {position}: {what}", path.display())]
+    #[error("{} is corrupt at byte {position}: {what}", path.display())]
     Damaged {
         /// The index file.
         path: PathBuf,

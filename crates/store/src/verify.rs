@@ -31,7 +31,7 @@ pub struct Verified {
 pub fn verify(disk: Arc<dyn Disk>, directory: &Path, owner: OwnerId, pace: Pace<'_>) -> Result<Verified, OpenError> {
     let listing = Listing::of(&*disk, directory)?;
     let Some(generation) = listing.generations.last().copied() else {
-        return Err(OpenError::Damaged { path: directory.into(), what: "there is no index".into() });
+        return Err(OpenError::Damaged { path: directory.into(), what: "the index is missing".into() });
     };
     let path = index::path(directory, generation);
     let file = disk.open(&path, OpenMode::Read).map_err(io_error(&path))?;
@@ -44,7 +44,7 @@ pub fn verify(disk: Arc<dyn Disk>, directory: &Path, owner: OwnerId, pace: Pace<
         ..Verified::default()
     };
     if opened.torn_bytes > 0 {
-        let what = format!("{} bytes behind the last whole checkpoint", opened.torn_bytes);
+        let what = format!("{} unexpected bytes after the last complete checkpoint", opened.torn_bytes);
         verified.faults.push(Fault { path: path.clone(), position: opened.end, what, object: None });
     }
     let files = Arc::new(Files::new(disk, directory.into(), owner, 1));

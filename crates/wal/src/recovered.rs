@@ -92,7 +92,7 @@ pub enum ReplayError<E> {
     #[error(transparent)]
     Read(ReadError),
     /// The caller gave up.
-    #[error("the replay was given up")]
+    #[error("WAL replay was aborted")]
     Given(E),
 }
 

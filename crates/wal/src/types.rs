@@ -91,7 +91,7 @@ pub enum Rollback {
 
 /// The log has met an error that it cannot judge, and takes no more.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("the log stopped: {reason}")]
+#[error("the WAL stopped: {reason}")]
 pub struct Poisoned {
     /// What failed, and the system's words.
     pub reason: String,
@@ -101,13 +101,13 @@ pub struct Poisoned {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum AppendError {
     /// There is no space for another segment. Nothing was claimed, and a later append may succeed.
-    #[error("the log is full: {bytes} bytes are in use, and no further segment can be had")]
+    #[error("the WAL is full: {bytes} bytes are in use and no new segment can be allocated")]
     Full {
         /// Bytes of the segments in use.
         bytes: u64,
     },
     /// A frame does not fit into a segment. Nothing was claimed.
-    #[error("a frame of {bytes} bytes does not fit into a segment, which holds {bytes_max}")]
+    #[error("a frame of {bytes} bytes exceeds the WAL segment capacity of {bytes_max}")]
     TooLarge {
         /// Bytes of the frame's payload.
         bytes: u64,
@@ -123,10 +123,10 @@ pub enum AppendError {
 #[derive(Debug, Error)]
 pub enum OpenError {
     /// Another process has it open.
-    #[error("{0} is locked: another process has this log open")]
+    #[error("{0} is locked: another process has this WAL open")]
     Locked(PathBuf),
     /// A later program wrote it.
-    #[error("{path} has format version {version}, which this program does not know")]
+    #[error("{path} has unsupported format version {version}; use the Highwater version that wrote it")]
     Version {
         /// The file.
         path: PathBuf,
@@ -134,7 +134,7 @@ pub enum OpenError {
         version: u16,
     },
     /// The options contradict themselves.
-    #[error("the log's options are wrong: {0}")]
+    #[error("invalid WAL options: {0}")]
     Options(&'static str),
     /// The system failed.
     #[error("{what} failed: {error}")]
@@ -175,10 +175,10 @@ pub enum OpenError {
 #[derive(Debug, Error)]
 pub enum ReadError {
     /// The segment was given back: the caller's knowledge of where the bytes lie is old.
-    #[error("segment {0} was given back")]
+    #[error("WAL segment {0} was already reclaimed")]
     Reclaimed(u64),
     /// The bytes do not match their checksums, or there is no frame.
-    #[error("the frame at {offset} of segment {segment} is damaged")]
+    #[error("the frame at offset {offset} of WAL segment {segment} is corrupt")]
     Damaged {
         /// The segment's number.
         segment: u64,
@@ -186,7 +186,7 @@ pub enum ReadError {
         offset: u64,
     },
     /// The system failed.
-    #[error("reading segment {segment} failed: {error}")]
+    #[error("cannot read WAL segment {segment}: {error}")]
     Io {
         /// The segment's number.
         segment: u64,
@@ -208,7 +208,7 @@ pub struct Released {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ReleaseError {
     /// The record that justifies it found no space. Nothing is lost; a later release tries again.
-    #[error("the disk is full, so that the log's state cannot be recorded")]
+    #[error("cannot save the WAL state: the disk is full")]
     Full,
     /// The log has stopped.
     #[error(transparent)]

@@ -100,7 +100,7 @@ impl<R: FromEnd> Drop for Answer<R> {
 }
 
 fn panicked() -> Poisoned {
-    Poisoned { reason: "the log's thread panicked".to_owned() }
+    Poisoned { reason: "the WAL writer thread panicked".to_owned() }
 }
 
 /// What was asked of the writer.
@@ -237,7 +237,7 @@ impl Writer {
         let of_thread = Arc::clone(&shared);
         let thread = std::thread::Builder::new().name("wal".to_owned()).spawn(move || worker::run(&of_thread));
         if let Err(error) = &thread {
-            shared.lock().ended = Some(Poisoned { reason: format!("the writer has no thread: {error}") });
+            shared.lock().ended = Some(Poisoned { reason: format!("cannot start the WAL writer thread: {error}") });
         }
         Self { handle: WriterHandle { shared }, thread }
     }
@@ -256,7 +256,7 @@ impl Writer {
         self.handle.shared.work.notify_all();
         match self.thread {
             Ok(thread) => thread.join().unwrap_or_else(|_| Err(panicked())),
-            Err(error) => Err(Poisoned { reason: format!("the writer has no thread: {error}") }),
+            Err(error) => Err(Poisoned { reason: format!("cannot start the WAL writer thread: {error}") }),
         }
     }
 }

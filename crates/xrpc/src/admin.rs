@@ -16,7 +16,7 @@ const INFOS_MAX: usize = 100;
 /// An account by its DID, erased ones included.
 fn account(call: &Call, did: &str) -> Result<Account> {
     let row = call.context.host.state(|state| state.by_did(did).cloned());
-    row.ok_or_else(|| Error::new(Name::RepoNotFound, "there is no such account here"))
+    row.ok_or_else(|| Error::new(Name::RepoNotFound, "account not found"))
 }
 
 fn info(account: &Account) -> Json {
@@ -39,7 +39,7 @@ pub async fn get_account_infos(call: Call) -> Result {
     call.admin()?;
     let dids: Vec<&str> = call.query.all("dids").collect();
     if dids.is_empty() || dids.len() > INFOS_MAX {
-        return Err(Error::invalid(format!("the parameter dids stands 1 to {INFOS_MAX} times")));
+        return Err(Error::invalid(format!("the parameter dids must have 1 to {INFOS_MAX} values")));
     }
     let infos =
         call.context.host.state(|state| dids.iter().filter_map(|did| state.by_did(did)).map(info).collect::<Vec<_>>());
@@ -60,7 +60,7 @@ pub async fn get_subject_status(call: Call) -> Result {
     let did = call
         .query
         .optional("did")?
-        .ok_or_else(|| Error::invalid("this server knows the status of accounts: name a did"))?;
+        .ok_or_else(|| Error::invalid("only account status is supported: pass the parameter did"))?;
     answer::json(&status_of(&account(&call, did)?))
 }
 
@@ -90,7 +90,7 @@ pub async fn update_subject_status(mut call: Call) -> Result {
     let Update { subject, takedown, deactivated } = call.json().await?;
     let did = subject.did.filter(|_| subject.kind.as_deref().is_none_or(|kind| kind == REPO));
     let did =
-        did.ok_or_else(|| Error::invalid("only accounts are taken down: a subject of the type repoRef with a did"))?;
+        did.ok_or_else(|| Error::invalid("only accounts can be taken down: the subject must be a repoRef with a did"))?;
     let id = account(&call, &did)?.id;
     let takedown = takedown.map(|takedown| if takedown.applied { Change::TakeDown } else { Change::Restore });
     let deactivated = deactivated.map(|change| if change.applied { Change::Deactivate } else { Change::Reactivate });

@@ -56,6 +56,6 @@ pub struct Nobody;
 
 impl Gatekeeper for Nobody {
     fn access(&self, _: &Context, _: &Parts) -> Result<Access, Error> {
-        Err(Error::new(Name::AuthMissing, "this server opens no sessions"))
+        Err(Error::new(Name::AuthMissing, "this server does not support sessions"))
     }
 }

@@ -95,7 +95,7 @@ async fn receive(body: &mut Body, mut upload: Upload, context: &Context) -> Resu
 fn served(call: &Call) -> Result<Account> {
     let did = call.query.required("did")?;
     let row = call.context.host.state(|state| state.by_did(did).cloned());
-    let row = row.ok_or_else(|| Error::new(Name::RepoNotFound, "there is no such repository here"))?;
+    let row = row.ok_or_else(|| Error::new(Name::RepoNotFound, "repository not found"))?;
     call.reads(&row)?;
     Ok(row)
 }
@@ -106,7 +106,7 @@ pub async fn get_blob(call: Call) -> Result {
     let cid: Cid = call.query.parsed("cid")?;
     let (host, id) = (call.context.host.clone(), row.id);
     let found = call::blocking(move || host.open_blob(id, &cid)).await??;
-    let not_found = || Error::new(Name::BlobNotFound, "the account has no such blob that a record refers to");
+    let not_found = || Error::new(Name::BlobNotFound, "blob not found, or no record refers to it");
     let (reader, bytes, media_type) = found.ok_or_else(not_found)?;
     let media_type = HeaderValue::try_from(media_type).unwrap_or(HeaderValue::from_static("application/octet-stream"));
     let length = HeaderValue::from(bytes);
@@ -171,10 +171,16 @@ pub async fn upkeep(context: Arc<Context>) {
         match call::blocking(move || host.expire_blobs(host.now(), seconds)).await {
             Ok(Ok(0)) => {}
             Ok(Ok(blobs)) => {
-                tracing::info!(event = "blobs_expired", blobs, "uploads that no record referred to in time")
+                tracing::info!(event = "blobs_expired", blobs, "removed expired unreferenced uploads")
             }
-            Ok(Err(error)) => tracing::warn!(event = "blobs_not_expired", %error, "tried again later"),
-            Err(error) => tracing::warn!(event = "blobs_not_expired", error = error.message(), "tried again later"),
+            Ok(Err(error)) => {
+                tracing::warn!(event = "blobs_not_expired", %error, "cannot remove expired uploads; will retry")
+            }
+            Err(error) => tracing::warn!(
+                event = "blobs_not_expired",
+                error = error.message(),
+                "cannot remove expired uploads; will retry"
+            ),
         }
     }
 }

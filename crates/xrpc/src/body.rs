@@ -64,9 +64,9 @@ impl<'a> Arriving<'a> {
     pub async fn next(&mut self) -> Result<Option<Bytes>> {
         loop {
             let frame = timeout_at(self.deadline(), self.body.frame()).await;
-            let late = |_| Error::new(Name::RequestTimeout, "the body stopped coming, or came too slowly");
+            let late = |_| Error::new(Name::RequestTimeout, "timed out reading the request body");
             let Some(frame) = frame.map_err(late)? else { return Ok(None) };
-            let frame = frame.map_err(|_| Error::invalid("the body did not come whole"))?;
+            let frame = frame.map_err(|_| Error::invalid("the request body is incomplete"))?;
             if let Ok(bytes) = frame.into_data() {
                 self.received += bytes.len() as u64;
                 return Ok(Some(bytes));

@@ -150,7 +150,7 @@ impl Call {
     /// `UnsupportedMediaType` if it is compressed; `PayloadTooLarge`, `RequestTimeout`, `NotEnoughResources`.
     async fn bytes(&mut self, bytes_max: usize) -> Result<Read<Bytes>> {
         let too_large =
-            || Error::new(Name::PayloadTooLarge, format!("the body may have {bytes_max} bytes at the most"));
+            || Error::new(Name::PayloadTooLarge, format!("the request body exceeds the limit of {bytes_max} bytes"));
         let declared = body::declared(&self.head)?;
         if declared.is_some_and(|declared| declared > bytes_max as u64) {
             return Err(too_large());
@@ -184,7 +184,7 @@ fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
     serde_json::from_slice(body).map_err(|error| {
         // It may quote the body.
         let told: String = error.to_string().chars().take(TOLD_CHARS_MAX).collect();
-        Error::invalid(format!("the body: {told}"))
+        Error::invalid(format!("invalid request body: {told}"))
     })
 }
 

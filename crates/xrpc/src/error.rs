@@ -39,42 +39,42 @@ macro_rules! names {
 }
 
 names! {
-    InvalidRequest 400 "The request is malformed: a parameter, the body, or a record that breaks the data model's rules.";
-    InvalidSwap 400 "`swapCommit` or `swapRecord` is not what is there now. Nothing was written.";
-    RecordNotFound 400 "There is no such record.";
-    RepoNotFound 400 "There is no such account here, it is not active yet, or it was erased.";
+    InvalidRequest 400 "A parameter, the body or a record is invalid.";
+    InvalidSwap 400 "`swapCommit` or `swapRecord` does not match. Nothing was written.";
+    RecordNotFound 400 "The record does not exist.";
+    RepoNotFound 400 "The account does not exist, is not active yet, or was erased.";
     RepoTakendown 400 "The account is taken down.";
     RepoSuspended 400 "The account is locked by the operator.";
-    RepoDeactivated 400 "The account is deactivated, or went to another host.";
+    RepoDeactivated 400 "The account is deactivated or decommissioned.";
     HeadNotFound 400 "As `RepoNotFound`, in the deprecated `getHead`.";
     BlockNotFound 400 "A block is not part of the repository.";
-    BlobNotFound 400 "There is no such blob.";
-    BadExpiration 400 "The token that was asked for would be good for longer than 60 seconds, or not at all.";
-    InvalidHandle 400 "This is no handle.";
-    UnsupportedDomain 400 "The handle does not lie in this server's zone.";
-    HandleNotAvailable 400 "An account has this handle, or had it.";
-    InvalidPassword 400 "A password has 8 to 512 bytes.";
-    IncompatibleDidDoc 400 "This server gives its accounts their DIDs; none can be brought.";
-    HandleNotFound 400 "Nobody here has this handle.";
-    InvalidToken 400 "The token is not one of this server, or not of the kind that the method takes, or its session may not do this.";
-    ExpiredToken 400 "The token's time is over, or its session has ended: refresh the session, or log in again.";
-    AuthMissing 401 "The method needs a session, and the request has none.";
+    BlobNotFound 400 "The blob does not exist.";
+    BadExpiration 400 "The requested expiry is in the past or more than 60 seconds ahead.";
+    InvalidHandle 400 "The handle is malformed.";
+    UnsupportedDomain 400 "The handle is outside this server's zone.";
+    HandleNotAvailable 400 "The handle is or was in use.";
+    InvalidPassword 400 "The password must be 8 to 512 bytes.";
+    IncompatibleDidDoc 400 "Existing DIDs are not accepted; the server assigns them.";
+    HandleNotFound 400 "No account on this server has the handle.";
+    InvalidToken 400 "The token is from another server, has the wrong type, or lacks permission.";
+    ExpiredToken 400 "The token or session has expired. Refresh the session or log in again.";
+    AuthMissing 401 "The method requires authentication.";
     AuthenticationRequired 401 "The name or the password is wrong.";
-    AccountTakedown 401 "The account is locked or taken down: no session is opened, and open ones may nothing.";
-    AccountDeactivated 401 "The account is deactivated, not active yet, or went to another host.";
-    Forbidden 403 "The session may not do this.";
-    NotFound 404 "There is no such page.";
-    MethodNotAllowed 405 "The method is called with another verb.";
-    RequestTimeout 408 "The body did not come in time.";
-    PayloadTooLarge 413 "The body has more bytes than the method reads, or the commit would have more than an event may carry.";
+    AccountTakedown 401 "The account is locked or taken down.";
+    AccountDeactivated 401 "The account is deactivated, not active yet, or decommissioned.";
+    Forbidden 403 "The session lacks permission.";
+    NotFound 404 "The path does not exist.";
+    MethodNotAllowed 405 "Wrong HTTP method.";
+    RequestTimeout 408 "The request body timed out.";
+    PayloadTooLarge 413 "The body or the resulting commit is too large.";
     RecordTooLarge 413 "The record has more than 1,000,000 bytes.";
-    BlobTooLarge 413 "The blob has more bytes than this server takes.";
-    UnsupportedMediaType 415 "The body is not of the type that the method reads.";
-    UpgradeRequired 426 "The method is a stream: connect with a WebSocket.";
-    RateLimitExceeded 429 "The address or the account asked too often; `RateLimit-Reset` says from when on it may again.";
-    InternalServerError 500 "The server failed. Whether something was written is not known.";
-    MethodNotImplemented 501 "There is no such method here.";
-    NotEnoughResources 503 "The server has too much to do, or stops, or its disk is full. Nothing was written; try again later.";
+    BlobTooLarge 413 "The blob exceeds the size limit.";
+    UnsupportedMediaType 415 "Wrong content type.";
+    UpgradeRequired 426 "The method requires a WebSocket.";
+    RateLimitExceeded 429 "Rate limit exceeded. Retry at `RateLimit-Reset`.";
+    InternalServerError 500 "Internal error. A write may have been applied.";
+    MethodNotImplemented 501 "The method is not implemented.";
+    NotEnoughResources 503 "The server is overloaded, shutting down or out of disk space. Nothing was written; retry later.";
 }
 
 /// A refusal.

@@ -41,8 +41,8 @@ pub async fn subscribe_repos(mut call: Call) -> Result {
     let (context, peer) = (call.context, call.peer);
     let place = context.places.take(peer).map_err(|full| {
         let error = match full {
-            Full::Address => Error::new(Name::RateLimitExceeded, "this address has as many sockets as it may"),
-            Full::All => Error::new(Name::NotEnoughResources, "the stream has as many readers as it can have"),
+            Full::Address => Error::new(Name::RateLimitExceeded, "too many firehose connections from this address"),
+            Full::All => Error::new(Name::NotEnoughResources, "the firehose has reached its subscriber limit"),
         };
         error.with(header::RETRY_AFTER, HeaderValue::from(RETRY_S))
     })?;
@@ -50,21 +50,21 @@ pub async fn subscribe_repos(mut call: Call) -> Result {
     let follower = frames.id().map(|id| context.followers.add(id, peer));
     tokio::spawn(async move {
         let Ok(io) = upgrade.await else { return };
-        tracing::info!(event = "subscriber_joined", %peer, ?cursor, "a subscriber follows the stream");
+        tracing::info!(event = "subscriber_joined", %peer, ?cursor, "firehose subscriber connected");
         let stop = async {
             tokio::select! {
-                () = context.closing() => "the server stops",
-                () = place.lost() => "others need the place",
+                () = context.closing() => "the server is shutting down",
+                () = place.lost() => "evicted to admit another subscriber",
             }
         };
         let ended = socket::serve(TokioIo::new(io), frames, &context.options.stream, stop).await;
         match ended {
-            Ended::Gone => tracing::info!(event = "subscriber_left", %peer, "a subscriber went"),
+            Ended::Gone => tracing::info!(event = "subscriber_left", %peer, "firehose subscriber disconnected"),
             Ended::Stalled => {
-                tracing::warn!(event = "subscriber_cut", %peer, reason = "it took nothing for too long", "a subscriber was cut");
+                tracing::warn!(event = "subscriber_cut", %peer, reason = "the client stopped reading", "firehose subscriber dropped");
             }
             Ended::Violation(reason) | Ended::Closed(reason) => {
-                tracing::warn!(event = "subscriber_closed", %peer, reason, "a subscriber's socket was closed");
+                tracing::warn!(event = "subscriber_closed", %peer, reason, "firehose connection closed");
             }
         }
         drop((place, follower));
@@ -89,7 +89,7 @@ impl Following {
             Err(refused @ CursorRefused::Future { .. }) => {
                 Ok(Self::Over("FutureCursor", Some(frame::error("FutureCursor", &refused.to_string()))))
             }
-            Err(CursorRefused::Stopped(_)) => Err(Error::new(Name::NotEnoughResources, "the server stops")),
+            Err(CursorRefused::Stopped(_)) => Err(Error::new(Name::NotEnoughResources, "the server is shutting down")),
         }
     }
 
@@ -114,7 +114,7 @@ impl Following {
                         }
                     }
                     Err(_) => {
-                        *self = Self::Over("the server failed", None);
+                        *self = Self::Over("internal error", None);
                         return None;
                     }
                 },
@@ -126,7 +126,7 @@ impl Following {
                         }
                         continue;
                     }
-                    let Self::Here(mut subscription) = std::mem::replace(self, Self::Over("the server failed", None))
+                    let Self::Here(mut subscription) = std::mem::replace(self, Self::Over("internal error", None))
                     else {
                         return None;
                     };
@@ -145,17 +145,17 @@ impl Frames for Following {
         match self.taken().await {
             Some(Delivery::Frames(frames)) => Next::Frames(frames),
             Some(Delivery::TooSlow) => {
-                let message = "more frames wait for you than this server keeps at hand; come back with your cursor";
+                let message = "you are too far behind the firehose; reconnect with your cursor";
                 Next::End(Some(frame::error("ConsumerTooSlow", message)), POLICY, "ConsumerTooSlow")
             }
             Some(Delivery::Ended(why)) => {
-                tracing::warn!(event = "stream_ended", why, "the stream ended for a subscriber");
-                Next::Break("the stream ended")
+                tracing::warn!(event = "stream_ended", why, "firehose subscription ended");
+                Next::Break("the firehose ended")
             }
             None => match self {
                 Self::Over(reason, Some(frame)) => Next::End(Some(frame.clone()), POLICY, reason),
                 Self::Over(reason, None) => Next::Break(reason),
-                _ => Next::Break("the stream ended"),
+                _ => Next::Break("the firehose ended"),
             },
         }
     }

@@ -61,7 +61,8 @@ impl Rate {
     }
 
     fn refuse(&self, now: Millis) -> Error {
-        let mut error = Error::new(Name::RateLimitExceeded, "asked too often; RateLimit-Reset says when to come back");
+        let mut error =
+            Error::new(Name::RateLimitExceeded, "rate limit exceeded; retry at the time in RateLimit-Reset");
         for (name, value) in self.headers() {
             error = error.with(name, value);
         }

@@ -68,74 +68,74 @@ methods! {
         "Creates, updates and deletes up to 200 records in one commit.";
     "com.atproto.repo.createRecord" Procedure "the account" crate::repo::create_record, "Creates a record.";
     "com.atproto.repo.deleteRecord" Procedure "the account" crate::repo::delete_record,
-        "Deletes a record; one that is not there is no error, and makes no commit.";
+        "Deletes a record. A missing record is a no-op.";
     "com.atproto.repo.describeRepo" Query "anyone" crate::repo::describe_repo,
-        "An account's names, its DID document and the collections that it has, up to 1,000.";
+        "An account's handle, DID document and up to 1,000 collections.";
     "com.atproto.repo.getRecord" Query "anyone" crate::repo::get_record, "One record.";
     "com.atproto.repo.listMissingBlobs" Query "the account" crate::blobs::list_missing_blobs,
-        "Blobs that the account's records refer to and that the server lost; an upload brings one back.";
+        "Referenced blobs whose files are missing. Upload them again.";
     "com.atproto.repo.listRecords" Query "anyone" crate::repo::list_records,
-        "Records of a collection, page by page, from the largest key on or the smallest; a page ends behind 2 MiB of records.";
+        "Lists a collection in either key order, up to about 2 MiB per page.";
     "com.atproto.repo.putRecord" Procedure "the account" crate::repo::put_record,
-        "Creates or replaces a record; the same content makes no commit.";
-    "com.atproto.sync.getBlocks" Query "anyone" crate::sync::get_blocks, "Blocks of a repository, 4 MiB at once.";
+        "Creates or replaces a record. Unchanged content is a no-op.";
+    "com.atproto.sync.getBlocks" Query "anyone" crate::sync::get_blocks, "Repository blocks, up to 4 MiB.";
     "com.atproto.sync.getCheckout" Query "anyone" crate::sync::get_checkout, "Deprecated: as `getRepo`.";
     "com.atproto.sync.getHead" Query "anyone" crate::sync::get_head, "Deprecated: as `getLatestCommit`.";
     "com.atproto.sync.getLatestCommit" Query "anyone" crate::sync::get_latest_commit,
         "A repository's newest commit and its revision.";
     "com.atproto.sync.getRecord" Query "anyone" crate::sync::get_record,
-        "An archive that proves a record, or that there is none.";
+        "A CAR file proving that a record exists or does not.";
     "com.atproto.sync.getRepo" Query "anyone" crate::sync::get_repo,
-        "A repository as an archive, or what of it is newer than a revision; `ETag` is its commit.";
-    "com.atproto.sync.getRepoStatus" Query "anyone" crate::sync::get_repo_status, "Where an account stands.";
+        "A repository, or its changes since a revision, as a CAR file. `ETag` is the commit.";
+    "com.atproto.sync.getRepoStatus" Query "anyone" crate::sync::get_repo_status, "An account's status.";
     "com.atproto.sync.listRepos" Query "anyone" crate::sync::list_repos,
-        "All accounts of which relays have heard, with where they stand.";
+        "All announced accounts and their status.";
     "com.atproto.sync.subscribeRepos" Subscription "anyone" crate::firehose::subscribe_repos,
-        "The stream of everything that changes, over a WebSocket, from a cursor on.";
-    "com.atproto.identity.resolveHandle" Query "anyone" crate::names::resolve_handle, "The DID of a handle of this server.";
+        "The firehose, over a WebSocket.";
+    "com.atproto.identity.resolveHandle" Query "anyone" crate::names::resolve_handle, "Resolves a local handle to its DID.";
     "com.atproto.identity.getRecommendedDidCredentials" Query "the account" crate::names::recommended_did_credentials,
-        "What this server would have the account's DID document say.";
+        "Recommended contents of the account's DID document.";
     "com.atproto.server.describeServer" Query "anyone" crate::names::describe_server,
-        "What the server is, and which names it gives.";
+        "Server information and handle domains.";
     "com.atproto.repo.uploadBlob" Procedure "the account, or a service for it" crate::blobs::upload_blob,
-        "Takes a blob, which is public once a record refers to it.";
+        "Uploads a blob, which is public once a record refers to it.";
     "com.atproto.sync.getBlob" Query "anyone" crate::blobs::get_blob, "A blob that a record refers to.";
     "com.atproto.sync.listBlobs" Query "anyone" crate::blobs::list_blobs,
-        "Blobs that records refer to, all or since a revision, page by page.";
+        "Lists referenced blobs, optionally since a revision.";
     "com.atproto.server.activateAccount" Procedure "the account's password" crate::server::activate_account,
-        "Ends a deactivation.";
+        "Reactivates the account.";
     "com.atproto.server.checkAccountStatus" Query "the account" crate::server::check_account_status,
-        "Whether the account is active, and what it holds.";
+        "The account's status and content counts.";
     "com.atproto.server.createAccount" Procedure "the operator" crate::server::create_account,
-        "Makes an account, which is active at once; nobody signs up.";
+        "Creates an active account.";
     "com.atproto.server.createAppPassword" Procedure "the account's password" crate::server::create_app_password,
-        "Makes a password for a program, shown this once.";
+        "Creates an app password, shown only once.";
     "com.atproto.server.createSession" Procedure "anyone" crate::server::create_session,
         "Logs in by handle or DID, with the account's password or an app password.";
     "com.atproto.server.deactivateAccount" Procedure "the account's password" crate::server::deactivate_account,
         "Hides the account until it is activated again.";
     "com.atproto.server.deleteSession" Procedure "a refresh token" crate::server::delete_session,
-        "Ends the session; its tokens are good for nothing.";
+        "Ends the session and invalidates its tokens.";
     "com.atproto.server.getServiceAuth" Query "the account" crate::server::get_service_auth,
-        "A token for another service, good for 60 seconds at the most.";
-    "com.atproto.server.getSession" Query "the account" crate::server::get_session, "Whose session it is.";
+        "A token for another service, valid for up to 60 seconds.";
+    "com.atproto.server.getSession" Query "the account" crate::server::get_session, "The session's account.";
     "com.atproto.server.listAppPasswords" Query "the account's password" crate::server::list_app_passwords,
         "Names of app passwords.";
     "com.atproto.server.refreshSession" Procedure "a refresh token" crate::server::refresh_session,
-        "The next pair of tokens; a token that was used gives the same next one for two hours.";
+        "Rotates the tokens. A used refresh token returns the same successor for two hours.";
     "com.atproto.server.revokeAppPassword" Procedure "the account's password" crate::server::revoke_app_password,
-        "Ends an app password and the sessions that were opened with it.";
+        "Revokes an app password and its sessions.";
     "com.atproto.admin.deleteAccount" Procedure "the operator" crate::admin::delete_account,
-        "Erases an account for good; its names are never given again.";
-    "com.atproto.admin.getAccountInfo" Query "the operator" crate::admin::get_account_info, "An account's names.";
-    "com.atproto.admin.getAccountInfos" Query "the operator" crate::admin::get_account_infos, "Several accounts' names.";
+        "Erases an account permanently. Its DID and handle are never reused.";
+    "com.atproto.admin.getAccountInfo" Query "the operator" crate::admin::get_account_info, "An account's DID and handle.";
+    "com.atproto.admin.getAccountInfos" Query "the operator" crate::admin::get_account_infos, "DIDs and handles of several accounts.";
     "com.atproto.admin.getSubjectStatus" Query "the operator" crate::admin::get_subject_status,
         "Whether an account is taken down or deactivated.";
     "com.atproto.admin.updateAccountPassword" Procedure "the operator" crate::admin::update_account_password,
-        "Gives an account another password, and ends its sessions.";
+        "Sets an account's password and ends its sessions.";
     "com.atproto.admin.updateSubjectStatus" Procedure "the operator" crate::admin::update_subject_status,
         "Takes an account down or deactivates it, or undoes that.";
-    "_health" Query "anyone" crate::pages::health, "Whether the server serves, and its version.";
+    "_health" Query "anyone" crate::pages::health, "Server health and version.";
 }
 
 impl Method {
@@ -149,41 +149,35 @@ impl Method {
 
 /// Methods of the protocol's servers that are not here, each with the reason.
 pub static LEFT_OUT: &[(&str, &str)] = &[
-    ("app.bsky.actor.getPreferences", "An application's; they come with forwarding to applications."),
-    ("app.bsky.actor.putPreferences", "An application's; they come with forwarding to applications."),
-    ("com.atproto.identity.refreshIdentity", "Nothing is kept of foreign identities."),
-    (
-        "com.atproto.identity.requestPlcOperationSignature",
-        "Accounts here have DIDs of the web, which no directory signs.",
-    ),
-    (
-        "com.atproto.identity.resolveDid",
-        "Documents of this server are served by their hosts; foreign ones are resolved by clients.",
-    ),
+    ("app.bsky.actor.getPreferences", "Requires proxying to an application service."),
+    ("app.bsky.actor.putPreferences", "Requires proxying to an application service."),
+    ("com.atproto.identity.refreshIdentity", "Remote identities are not cached."),
+    ("com.atproto.identity.requestPlcOperationSignature", "Accounts use did:web, not did:plc."),
+    ("com.atproto.identity.resolveDid", "Clients resolve DID documents directly."),
     ("com.atproto.identity.resolveIdentity", "As `resolveDid`."),
     ("com.atproto.identity.signPlcOperation", "As `requestPlcOperationSignature`."),
     ("com.atproto.identity.submitPlcOperation", "As `requestPlcOperationSignature`."),
-    ("com.atproto.identity.updateHandle", "A handle is given once and for good."),
-    ("com.atproto.moderation.createReport", "It comes with forwarding to other services."),
-    ("com.atproto.repo.importRepo", "Accounts do not move here yet."),
-    ("com.atproto.server.confirmEmail", "The server sends no mail."),
-    ("com.atproto.server.createInviteCode", "Nobody signs up: accounts are made by the operator."),
+    ("com.atproto.identity.updateHandle", "Handles are permanent."),
+    ("com.atproto.moderation.createReport", "Requires proxying to another service."),
+    ("com.atproto.repo.importRepo", "Account migration is not supported."),
+    ("com.atproto.server.confirmEmail", "The server sends no email."),
+    ("com.atproto.server.createInviteCode", "The operator creates accounts."),
     ("com.atproto.server.createInviteCodes", "As `createInviteCode`."),
-    ("com.atproto.server.deleteAccount", "It is confirmed by mail; the operator erases accounts."),
+    ("com.atproto.server.deleteAccount", "Requires email; the operator erases accounts."),
     ("com.atproto.server.getAccountInviteCodes", "As `createInviteCode`."),
     ("com.atproto.server.requestAccountDelete", "As `deleteAccount`."),
-    ("com.atproto.server.requestEmailConfirmation", "The server sends no mail."),
-    ("com.atproto.server.requestEmailUpdate", "The server sends no mail."),
-    ("com.atproto.server.requestPasswordReset", "The server sends no mail; the operator sets passwords."),
-    ("com.atproto.server.reserveSigningKey", "Keys are made with accounts, which do not move here yet."),
-    ("com.atproto.server.resetPassword", "The server sends no mail; the operator sets passwords."),
-    ("com.atproto.server.updateEmail", "The server sends no mail."),
+    ("com.atproto.server.requestEmailConfirmation", "The server sends no email."),
+    ("com.atproto.server.requestEmailUpdate", "The server sends no email."),
+    ("com.atproto.server.requestPasswordReset", "Requires email; the operator sets passwords."),
+    ("com.atproto.server.reserveSigningKey", "Keys are created with accounts; migration is not supported."),
+    ("com.atproto.server.resetPassword", "Requires email; the operator sets passwords."),
+    ("com.atproto.server.updateEmail", "The server sends no email."),
     ("com.atproto.sync.getHostStatus", "A relay's."),
     ("com.atproto.sync.listHosts", "A relay's."),
     ("com.atproto.sync.listReposByCollection", "A relay's."),
-    ("com.atproto.sync.notifyOfUpdate", "A relay's, and given up."),
+    ("com.atproto.sync.notifyOfUpdate", "A deprecated relay method."),
     ("com.atproto.sync.requestCrawl", "A relay's."),
-    ("com.atproto.temp.checkSignupQueue", "Nobody signs up."),
+    ("com.atproto.temp.checkSignupQueue", "There is no public sign-up."),
 ];
 
 /// The method of a name.

@@ -64,7 +64,7 @@ pub async fn did_document(State(context): State<Arc<Context>>, head: Parts) -> R
             let did = server_did(zone);
             json!({ "@context": ["https://www.w3.org/ns/did/v1"], "id": did, "service": [service(&context.options)] })
         }
-        None => return Err(Error::new(Name::NotFound, "nobody here has this name")),
+        None => return Err(Error::new(Name::NotFound, "no account on this server has this host name")),
     };
     let mut response = answer::json(&document)?;
     response.headers_mut().insert(header::CONTENT_TYPE, DOCUMENT);
@@ -86,7 +86,7 @@ fn is_zone(zone: &Zone, asked: &str) -> bool {
 pub async fn handle_did(State(context): State<Arc<Context>>, head: Parts) -> Result {
     let handle = host(&head).and_then(|host| context.host.zone().handle_at(host));
     let did = handle.and_then(|handle| resolve(&context, handle.as_str()));
-    did.map(pages::text).ok_or_else(|| Error::new(Name::NotFound, "nobody here has this name"))
+    did.map(pages::text).ok_or_else(|| Error::new(Name::NotFound, "no account on this server has this host name"))
 }
 
 /// The DID of a handle of this server.
@@ -101,7 +101,7 @@ fn resolve(context: &Context, handle: &str) -> Option<String> {
 pub async fn resolve_handle(call: Call) -> Result {
     let handle = call.query.required("handle")?.to_ascii_lowercase();
     if !is_handle(&handle) {
-        return Err(Error::invalid("the parameter handle is no handle"));
+        return Err(Error::invalid("the parameter handle is not a valid handle"));
     }
     let did = resolve(&call.context, &handle);
     let did = did.ok_or_else(|| Error::new(Name::HandleNotFound, "no account of this server has this handle"))?;
@@ -138,9 +138,8 @@ pub async fn describe_server(call: Call) -> Result {
 pub async fn root(State(context): State<Arc<Context>>) -> Response {
     let zone = context.host.zone();
     pages::text(format!(
-        "This is {zone}, a Personal Data Server of the AT Protocol.\n\n\
-         Methods are below /xrpc/ ; what it is and which names it gives says /xrpc/com.atproto.server.describeServer\n\
-         The protocol: https://atproto.com\n"
+        "This is {zone}, an AT Protocol Personal Data Server.\n\nThe API is under /xrpc/; start with \
+         /xrpc/com.atproto.server.describeServer\nProtocol documentation: https://atproto.com\n"
     ))
     .into_response()
 }

@@ -61,14 +61,15 @@ pub fn router(context: Arc<Context>, announcer: Arc<dyn Announcer>) -> Router {
         .route("/v1/pds/status", only("GET", get(stream::status_page)))
         .route("/v1/pds/announce", only("POST", post(stream::announce)))
         .route("/v1/pds/backup", only("POST", post(stream::backup)))
-        .fallback(async || Failure::new("NOT_FOUND", "no route serves this path"))
+        .fallback(async || Failure::new("NOT_FOUND", "unknown path"))
         .with_state(Operator { context, announcer })
 }
 
 /// A route that names its methods to whoever uses another.
 fn only<S: Clone + Send + Sync + 'static>(allow: &'static str, methods: MethodRouter<S>) -> MethodRouter<S> {
     methods.fallback(async move || {
-        let mut response = Failure::new("METHOD_NOT_ALLOWED", format!("this path answers {allow}")).into_response();
+        let mut response =
+            Failure::new("METHOD_NOT_ALLOWED", format!("method not allowed; use {allow}")).into_response();
         response.headers_mut().insert(header::ALLOW, axum::http::HeaderValue::from_static(allow));
         response
     })
@@ -135,7 +136,7 @@ fn damaged(message: String) -> Failure {
     tracing::error!(
         event = "stored_bytes_damaged",
         message,
-        "what an operator asks for needs stored bytes that are damaged"
+        "an admin request read corrupt PDS data; restore a backup"
     );
     Failure::new("STORED_BYTES_DAMAGED", message)
 }
@@ -188,8 +189,9 @@ pub(crate) fn answer(value: &Value) -> Response {
 /// Reads a body of JSON; members that are not known are refused.
 pub(crate) async fn read<T: DeserializeOwned>(body: Body) -> Outcome<T> {
     let bytes = to_bytes(body, BODY_BYTES_MAX).await;
-    let bytes = bytes.map_err(|error| Failure::new("INVALID_REQUEST", format!("the body: {error}")))?;
+    let bytes =
+        bytes.map_err(|error| Failure::new("INVALID_REQUEST", format!("cannot read the request body: {error}")))?;
     let whole: &[u8] = if bytes.is_empty() { b"{}" } else { &bytes };
     serde_json::from_slice(whole)
-        .map_err(|error| Failure::new("INVALID_REQUEST", format!("the body is not what is expected: {error}")))
+        .map_err(|error| Failure::new("INVALID_REQUEST", format!("invalid request body: {error}")))
 }

@@ -78,7 +78,7 @@ impl Passwords {
         who: Party,
         work: impl FnOnce(&mut Memory) -> T + Send + 'static,
     ) -> Result<T> {
-        let failed = || Error::new(Name::InternalServerError, "a password could not be checked");
+        let failed = || Error::new(Name::InternalServerError, "cannot verify the password");
         let admitted = self.admitted.take(who, 1)?;
         let running = Arc::clone(&self.running).acquire_owned().await.map_err(|_| failed())?;
         self.computed.fetch_add(1, Ordering::Relaxed);
@@ -100,7 +100,7 @@ impl Passwords {
     /// `InvalidRequest` for one that is too short or too long; `RateLimitExceeded`, `NotEnoughResources`.
     pub async fn hash(&self, who: Party, password: &str, salt: [u8; 16]) -> Result<String> {
         if !(PASSWORD_BYTES_MIN..=PASSWORD_BYTES_MAX).contains(&password.len()) {
-            let message = format!("a password has {PASSWORD_BYTES_MIN} to {PASSWORD_BYTES_MAX} bytes");
+            let message = format!("the password must be {PASSWORD_BYTES_MIN} to {PASSWORD_BYTES_MAX} bytes long");
             return Err(Error::invalid(message));
         }
         let (password, cost) = (password.to_owned(), self.cost);

@@ -37,11 +37,7 @@ async fn read<S: Source>(mut source: S, what: &'static str, send: mpsc::Sender<P
     loop {
         // Room first, so that nothing is read for a reader who has gone.
         let Ok(room) = timeout(PIECE_LONGEST, send.reserve()).await else {
-            tracing::warn!(
-                event = "answer_cut",
-                what,
-                "an answer was broken off: its reader took nothing for too long"
-            );
+            tracing::warn!(event = "answer_cut", what, "response aborted: the client stopped reading");
             return;
         };
         let Ok(room) = room else { return };
@@ -55,7 +51,7 @@ async fn read<S: Source>(mut source: S, what: &'static str, send: mpsc::Sender<P
             Ok(Some(piece)) => room.send(Piece::Bytes(piece)),
             Ok(None) => return room.send(Piece::End),
             Err(error) => {
-                tracing::error!(event = "answer_broke_off", what, %error, "an answer could not be read to its end");
+                tracing::error!(event = "answer_broke_off", what, %error, "response aborted: cannot read the remaining data");
                 return room.send(Piece::Broken(error));
             }
         }
@@ -79,7 +75,7 @@ struct Pieces<E> {
 enum Broken<E> {
     #[error(transparent)]
     Source(E),
-    #[error("it was given up before its end")]
+    #[error("the response was aborted")]
     GivenUp,
 }
 

@@ -34,7 +34,7 @@ impl Query {
         let first = values.next();
         match values.next() {
             None => Ok(first),
-            Some(_) => Err(Error::invalid(format!("the parameter {name} stands twice"))),
+            Some(_) => Err(Error::invalid(format!("the parameter {name} is repeated"))),
         }
     }
 
@@ -67,7 +67,7 @@ impl Query {
         let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
         let number = text.parse().ok().filter(|number| digits && bounds.contains(number));
         let (low, high) = (bounds.start(), bounds.end());
-        number.ok_or_else(|| Error::invalid(format!("the parameter {name} is a whole number from {low} to {high}")))
+        number.ok_or_else(|| Error::invalid(format!("the parameter {name} must be an integer from {low} to {high}")))
     }
 
     /// True or false.
@@ -77,13 +77,13 @@ impl Query {
         match self.optional(name)? {
             None | Some("false") => Ok(false),
             Some("true") => Ok(true),
-            Some(_) => Err(Error::invalid(format!("the parameter {name} is true or false"))),
+            Some(_) => Err(Error::invalid(format!("the parameter {name} must be true or false"))),
         }
     }
 }
 
 fn parsed<T: FromStr<Err: std::fmt::Display>>(name: &str, text: &str) -> Result<T> {
-    text.parse().map_err(|error| Error::invalid(format!("the parameter {name}: {error}")))
+    text.parse().map_err(|error| Error::invalid(format!("invalid parameter {name}: {error}")))
 }
 
 /// Resolves percent signs and plus signs.
@@ -97,13 +97,13 @@ fn decode(text: &str) -> Result<String> {
                 let mut digit = || bytes.next().and_then(|byte| char::from(byte).to_digit(16));
                 match (digit(), digit()) {
                     (Some(high), Some(low)) => (high << 4 | low) as u8,
-                    _ => return Err(Error::invalid("a percent sign in the query is not followed by two digits")),
+                    _ => return Err(Error::invalid("invalid percent-encoding in the query")),
                 }
             }
             byte => byte,
         });
     }
-    String::from_utf8(out).map_err(|_| Error::invalid("the query is not text in UTF-8"))
+    String::from_utf8(out).map_err(|_| Error::invalid("the query is not valid UTF-8"))
 }
 
 #[cfg(test)]

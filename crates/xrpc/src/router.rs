@@ -49,7 +49,8 @@ async fn dispatch(nsid: &str, call: Call) -> Result {
     let rate = call.context.limits.request(call.party(), call.context.clock.wall())?;
     let answer = async {
         operator.transpose()?;
-        let method = method.ok_or_else(|| Error::new(Name::MethodNotImplemented, "this server has no such method"))?;
+        let method =
+            method.ok_or_else(|| Error::new(Name::MethodNotImplemented, "this XRPC method is not implemented"))?;
         answer(method, call).await
     };
     let mut answer = answer.await.unwrap_or_else(IntoResponse::into_response);
@@ -67,9 +68,8 @@ async fn answer(method: &Method, call: Call) -> Result {
     };
     if !fits {
         let allowed: (HeaderName, HeaderValue) = (header::ALLOW, HeaderValue::from_static(method.verb.allowed()));
-        return Err(
-            Error::new(Name::MethodNotAllowed, "the method is called with another verb").with(allowed.0, allowed.1)
-        );
+        return Err(Error::new(Name::MethodNotAllowed, "wrong HTTP method for this XRPC method; see the Allow header")
+            .with(allowed.0, allowed.1));
     }
     (method.answer)(call).await
 }

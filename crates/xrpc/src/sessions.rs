@@ -48,11 +48,11 @@ impl fmt::Debug for AuthOptions {
 pub enum AuthError {
     /// The secret that tokens are signed with does not open.
     #[error(
-        "the secret of sessions does not open under the key file in use; it is not the one that the directory was made with"
+        "cannot decrypt the session secret; set pds.encryption_file to the key file this directory was created with"
     )]
     Secret,
     /// It could not be written.
-    #[error("the secret of sessions could not be written: {0}")]
+    #[error("cannot store the session secret: {0}")]
     Unsettled(#[from] Unsettled),
 }
 
@@ -197,7 +197,7 @@ impl Auth {
     pub(crate) fn admin(&self, call: &Call) -> Result<()> {
         let given = authorization(&call.head, "Basic")?;
         let Some(kept) = self.admin else {
-            return Err(Error::new(Name::Forbidden, "this server has no administrator: set `pds.admin_password_file`"));
+            return Err(Error::new(Name::Forbidden, "admin methods are disabled: set `pds.admin_password_file`"));
         };
         let (limits, now) = (&call.context.limits, call.context.clock.wall());
         limits.admin_may(call.peer, now)?;
@@ -233,7 +233,7 @@ impl Gatekeeper for Auth {
             authority.judge(account)?;
             let session = account.credentials.sessions.get(&claims.session).ok_or_else(ended)?;
             if TokenScope::of(&session.grant) != claims.scope {
-                return Err(Error::new(Name::InvalidToken, "the session was not opened with what the token says"));
+                return Err(Error::new(Name::InvalidToken, "the token's scope does not match its session"));
             }
             Ok(Access { account: account.id, scope, authority })
         })
@@ -262,7 +262,7 @@ impl Call {
         }
         Err(Error::new(
             Name::InvalidToken,
-            "an app password does not manage the account: log in with the account's own",
+            "an app password cannot manage the account: log in with the account password",
         ))
     }
 
@@ -311,7 +311,7 @@ impl Context {
     /// # Errors
     /// `AuthMissing` if nobody does.
     pub(crate) fn auth(&self) -> Result<&Auth> {
-        self.gatekeeper.auth().ok_or_else(|| Error::new(Name::AuthMissing, "this server opens no sessions"))
+        self.gatekeeper.auth().ok_or_else(|| Error::new(Name::AuthMissing, "this server does not support sessions"))
     }
 
     /// 16 random bytes, good for secrets.

@@ -50,7 +50,7 @@ impl Pool {
         let what = self.what;
         let error = match full {
             Full::Own => {
-                let message = format!("you have as many {what} under way as one may; come back when one has ended");
+                let message = format!("you have too many {what} in progress; retry when one finishes");
                 Error::new(Name::RateLimitExceeded, message)
             }
             Full::All => {

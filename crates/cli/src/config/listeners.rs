@@ -56,7 +56,7 @@ impl ListenerSettings {
     pub fn table(number: usize, table: &toml::Table, origins: &str) -> Result<Self> {
         let known = Self::TABLE_KEYS.join(", ");
         if let Some(unknown) = table.keys().find(|key| !Self::TABLE_KEYS.contains(&key.as_str())) {
-            bail!("[[listener]] number {number} sets {unknown}, which it does not have; it has {known}");
+            bail!("[[listener]] number {number} has the unknown setting {unknown}; valid settings are {known}");
         }
         let texts = table.iter().map(|(name, value)| Ok((name.as_str(), value_text(name, value)?)));
         let texts = texts.collect::<Result<std::collections::BTreeMap<_, _>>>()?;
@@ -66,7 +66,7 @@ impl ListenerSettings {
         };
         let address = setting("address");
         if address.is_empty() {
-            bail!("[[listener]] number {number} has no address; it has {known}");
+            bail!("[[listener]] number {number} has no address; valid settings are {known}");
         }
         let name = format!("[[listener]] number {number}, address = {address:?}");
         let services = match texts.get("services") {
@@ -80,8 +80,8 @@ impl ListenerSettings {
     pub fn doubt(&self) -> Option<String> {
         let wide = self.proxies.iter().find(|network| network.is_wide())?;
         Some(format!(
-            "{}: behind_proxy names {wide}, and every machine there may say which client asks, and send keys in the clear: \
-             name the proxy's own address",
+            "{}: behind_proxy includes {wide}, so any machine there can spoof client addresses and send keys \
+             unencrypted. List only the proxy's address",
             self.name
         ))
     }
@@ -89,16 +89,16 @@ impl ListenerSettings {
     fn new<'a>(name: String, address: &str, services: Services, setting: &impl Fn(&str) -> &'a str) -> Result<Self> {
         let tls = match (setting("tls_certificate"), setting("tls_key")) {
             ("", "") => None,
-            ("", _) => bail!("{name}: there is a tls_key and no tls_certificate; TLS takes both"),
-            (_, "") => bail!("{name}: there is a tls_certificate and no tls_key; TLS takes both"),
+            ("", _) => bail!("{name}: tls_key is set without tls_certificate; set both"),
+            (_, "") => bail!("{name}: tls_certificate is set without tls_key; set both"),
             (certificate, key) => Some(TlsFiles { certificate: certificate.into(), key: key.into() }),
         };
         let proxies = list(setting("behind_proxy")).map(str::parse).collect::<Result<Vec<Network>, _>>();
         let proxies = proxies.with_context(|| format!("{name}: behind_proxy"))?;
         if let Some(everybody) = proxies.iter().find(|network| network.is_everything()) {
             bail!(
-                "{name}: behind_proxy names everybody ({everybody}): keys would cross the network in the clear, and anybody \
-                 could say which client asks. Name the proxy's own address"
+                "{name}: behind_proxy matches every address ({everybody}), so anyone could spoof client addresses \
+                 and send keys unencrypted. List only the proxy's address"
             );
         }
         let url_public = Some(setting("public_url")).filter(|url| !url.is_empty());
@@ -120,11 +120,11 @@ fn services(text: &str) -> Result<Services> {
             "streams" => services.streams = true,
             "admin" => services.admin = true,
             "xrpc" => services.xrpc = true,
-            other => bail!("there is no service {other:?}; there are streams, admin and xrpc"),
+            other => bail!("unknown service {other:?}; choose from streams, admin and xrpc"),
         }
     }
     if services == Services::NONE {
-        bail!("services is empty; there are streams, admin and xrpc");
+        bail!("services is empty; choose from streams, admin and xrpc");
     }
     Ok(services)
 }
@@ -144,8 +144,8 @@ fn origin(text: &str) -> Result<String> {
     let host = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://")).unwrap_or_default();
     if host.is_empty() || host.contains(['/', '*', '?', '#', '@', ' ']) {
         bail!(
-            "cors_origins names {text:?}, which is not an origin such as https://app.example.com: a scheme, a host, and a \
-             port if it has one, without a path or an asterisk"
+            "cors_origins: {text:?} is not an origin; use a scheme, host and optional port with no path or wildcard, \
+             such as https://app.example.com"
         );
     }
     Ok(text.to_ascii_lowercase())
@@ -193,14 +193,14 @@ mod tests {
 
     #[test]
     fn what_is_wrong_with_a_listener_is_said_with_its_name() {
-        refused("tls_key = \"k\"", &["no tls_certificate"]);
-        refused("tls_certificate = \"k\"", &["no tls_key"]);
+        refused("tls_key = \"k\"", &["without tls_certificate"]);
+        refused("tls_certificate = \"k\"", &["without tls_key"]);
         refused("behind_proxy = \"proxy.example.com\"", &["behind_proxy", "proxy.example.com", "10.0.0.0/8"]);
-        refused("behind_proxy = \"0.0.0.0/0\"", &["behind_proxy", "everybody", "own address"]);
+        refused("behind_proxy = \"0.0.0.0/0\"", &["behind_proxy", "every address", "the proxy's address"]);
         refused("behind_proxy = [\"10.0.0.1\", \"::/0\"]", &["behind_proxy", "::/0"]);
         refused("public_url = \"streams.example.com\"", &["public_url", "https://"]);
         refused("cors_origins = \"*\"", &["cors_origins", "asterisk"]);
-        refused("cors_origins = \"https://a.example.com/path\"", &["without a path"]);
+        refused("cors_origins = \"https://a.example.com/path\"", &["no path"]);
         refused("[[listener]]\nservices = [\"admin\"]", &["number 1", "no address"]);
         refused("[[listener]]\naddress = \"a:1\"\nadress = \"b\"", &["adress", "behind_proxy"]);
         refused("[[listener]]\naddress = \"a:1\"\nservices = [\"console\"]", &["console", "streams, admin and xrpc"]);

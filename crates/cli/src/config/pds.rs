@@ -8,84 +8,79 @@ use std::path::{Path, PathBuf};
 
 /// The settings of the table `[pds]`.
 pub const KEYS: [Key; 19] = [
-    Key { name: "pds.enabled", default: "true", help: "Whether accounts of the AT Protocol are served: true or false" },
+    Key { name: "pds.enabled", default: "true", help: "Enable the AT Protocol PDS: true or false" },
     Key {
         name: "pds.zone",
         default: "",
-        help: "Zone below which accounts get their names, such as pds.example.com, with one wildcard DNS record and one wildcard certificate; without it localhost and the listener's port, which serves this machine alone. Zone and port are fixed with the first account",
+        help: "DNS zone for account names, such as pds.example.com; needs a wildcard DNS record and certificate. \
+             Defaults to localhost with the listener's port. Fixed once the first account exists",
     },
     Key {
         name: "pds.public_url",
         default: "",
-        help: "Where others reach the accounts' server; https:// and the zone without it",
+        help: "External URL of the PDS; defaults to https:// followed by the zone",
     },
-    Key {
-        name: "pds.contact",
-        default: "",
-        help: "Mail address of whoever runs the server, which describeServer tells everybody",
-    },
+    Key { name: "pds.contact", default: "", help: "Operator's email address, published by describeServer" },
     Key {
         name: "pds.admin_password_file",
         default: "",
-        help: "File with the password of com.atproto.admin methods, whose user is admin; without it nobody may call them",
+        help: "File with the password of the user admin for com.atproto.admin methods, which are disabled without it",
     },
     Key {
         name: "pds.announce",
         default: "on-activation",
-        help: "When relays hear of a new account: on-activation, or on-first-write",
+        help: "When to announce a new account to relays: on-activation or on-first-write",
     },
-    Key {
-        name: "pds.events_hours",
-        default: "72",
-        help: "Hours for which events are kept for consumers that were away",
-    },
+    Key { name: "pds.events_hours", default: "72", help: "Hours to retain firehose events for replay" },
     Key {
         name: "pds.events_bytes_max",
         default: "17179869184",
-        help: "Bytes of events that are kept at the most; those of a restore stay for the hours all the same",
+        help: "Maximum bytes of retained firehose events; events from a restore are exempt",
     },
-    Key { name: "pds.blob_bytes_max", default: "52428800", help: "Bytes of one blob at the most" },
+    Key { name: "pds.blob_bytes_max", default: "52428800", help: "Maximum blob size in bytes" },
     Key {
         name: "pds.encryption_file",
         default: "",
-        help: "File, outside the volume, with the key under which signing keys and secrets are stored; a data directory is bound to it when it is made",
+        help: "Key file for encrypting signing keys and secrets; keep it outside the data volume. Fixed when the data \
+             directory is created",
     },
     Key {
         name: "pds.witness_path",
         default: "",
-        help: "File, outside the volume, that remembers the newest start and the highest numbers and revisions given out, so that a volume that went back is noticed, and a restore goes on above all of them",
+        help: "File that records the highest sequence number and revision issued, so that a restore never reuses them; \
+             keep it outside the data volume",
     },
     Key {
         name: "pds.relays",
         default: "",
-        help: "Relays that are asked to read this server, with commas between them, such as https://bsky.network",
+        help: "Comma-separated relays to request a crawl from, such as https://bsky.network",
     },
     Key {
         name: "pds.check_on_boot",
         default: "false",
-        help: "Whether each start asks the relays, in the background, if they still read this server, and asks them to if not: true or false",
+        help: "At startup, request a crawl from any relay that is not subscribed: true or false",
     },
     Key {
         name: "pds.account_limit",
         default: "100",
-        help: "Accounts that relays take from one host before they drop the others' commits; beyond it the log warns",
+        help: "The relays' limit on accounts per host; the server logs a warning above it",
     },
-    Key { name: "pds.rate_limits", default: "true", help: "Whether the four limits below hold: true or false" },
     Key {
-        name: "pds.requests_per_5_min",
-        default: "3000",
-        help: "Requests of one address, or one IPv6 network of 64 bits, in five minutes",
+        name: "pds.rate_limits",
+        default: "true",
+        help: "Enforce the request, write and login rate limits: true or false",
     },
+    Key { name: "pds.requests_per_5_min", default: "3000", help: "Requests per address or IPv6 /64 in five minutes" },
     Key {
         name: "pds.points_per_hour",
         default: "5000",
-        help: "Points of writes of one account in an hour: a create costs 3, an update 2, a delete 1",
+        help: "Write points per account per hour: a create costs 3, an update 2, a delete 1",
     },
-    Key { name: "pds.points_per_day", default: "35000", help: "Points of writes of one account in a day" },
+    Key { name: "pds.points_per_day", default: "35000", help: "Write points per account per day" },
     Key {
         name: "pds.sessions_per_5_min",
         default: "30",
-        help: "Attempts of one address to log in under one name in five minutes",
+        help: "Login attempts per address and account in five minutes",
     },
 ];
 
@@ -164,7 +159,7 @@ impl PdsSettings {
             && let Some(folder) = folder(path)
             && !folder.is_dir()
         {
-            bail!("pds.witness_path = {} lies in a folder that is not there", path.display());
+            bail!("pds.witness_path = {}: the parent directory does not exist; create it", path.display());
         }
         Ok(())
     }
@@ -174,14 +169,17 @@ impl PdsSettings {
     pub fn notes(&self, data: &Path) -> Vec<String> {
         let mut notes = Vec::new();
         if self.check_on_boot && self.relays.is_empty() {
-            notes.push("pds.check_on_boot is true, and pds.relays names nobody to ask".to_owned());
+            notes.push("pds.check_on_boot is true, but pds.relays is empty".to_owned());
         }
         let outside = [("pds.encryption_file", &self.encryption_file), ("pds.witness_path", &self.witness_path)];
         for (name, path) in outside {
             let inside = path.as_ref().filter(|path| is_inside(path, data));
             notes.extend(inside.map(|path| {
                 let (path, data) = (path.display(), data.display());
-                format!("{name} = {path} lies in the data directory {data}, and is copied and restored with it: keep it elsewhere")
+                format!(
+                    "{name} = {path} is inside the data directory {data} and would be backed up and restored with \
+                     it; keep it elsewhere"
+                )
             }));
         }
         let endpoint = self.zone.as_ref().map(Zone::endpoint);
@@ -189,7 +187,7 @@ impl PdsSettings {
             && *url != endpoint
         {
             notes.push(format!(
-                "pds.public_url is {url}, and the zone's own address is {endpoint}: DID documents name the former"
+                "pds.public_url ({url}) differs from the zone's URL ({endpoint}); DID documents use pds.public_url"
             ));
         }
         notes
@@ -217,7 +215,7 @@ impl Settings {
             contact: match self.text("pds.contact") {
                 "" => None,
                 text if is_mail(text) => Some(text.to_owned()),
-                text => bail!("pds.contact = {text:?} is no mail address such as admin@example.com"),
+                text => bail!("pds.contact = {text:?} is not an email address such as admin@example.com"),
             },
             admin_password_file: path("pds.admin_password_file"),
             on_first_write: match self.text("pds.announce") {
@@ -227,7 +225,7 @@ impl Settings {
             },
             events_seconds: match self.number("pds.events_hours")? {
                 hours @ 1..=8_760 => hours * 3_600,
-                hours => bail!("pds.events_hours = {hours} is not between 1 and 8760, which is a year"),
+                hours => bail!("pds.events_hours = {hours} is not between 1 and 8760 (one year)"),
             },
             events_bytes_max: match self.number("pds.events_bytes_max")? {
                 bytes if bytes >= EVENTS_BYTES_MIN => bytes,
@@ -244,9 +242,7 @@ impl Settings {
             relays: self.pds_relays()?,
             check_on_boot: self.truth("pds.check_on_boot")?,
             account_limit: match self.number("pds.account_limit")? {
-                0 => bail!(
-                    "pds.account_limit = 0: relays take at least one account of a host; it is 100 unless one says otherwise"
-                ),
+                0 => bail!("pds.account_limit = 0: it must be at least 1; relays allow 100 by default"),
                 limit => limit,
             },
             rates: if self.truth("pds.rate_limits")? {
@@ -256,7 +252,7 @@ impl Settings {
                 for (rate, name) in rates.iter_mut().zip(RATES) {
                     *rate = self.number(name)?;
                     if *rate == 0 {
-                        bail!("{name} = 0 would refuse everybody; pds.rate_limits = false sets no limits");
+                        bail!("{name} = 0 would reject every request; set pds.rate_limits = false to disable limits");
                     }
                 }
                 Some(rates)
@@ -266,7 +262,7 @@ impl Settings {
         };
         let local = settings.zone.as_ref().is_none_or(|zone| zone.host() == "localhost");
         if let Some(url) = settings.url_public.as_ref().filter(|url| url.starts_with("http://") && !local) {
-            bail!("pds.public_url = {url:?}: the AT Protocol takes https:// alone, but for a zone of localhost");
+            bail!("pds.public_url = {url:?} must use https:// unless the zone is localhost");
         }
         Ok(self.truth("pds.enabled")?.then_some(settings))
     }
@@ -281,14 +277,16 @@ impl Settings {
         if text.is_empty() {
             return Ok(None);
         }
-        origin(text).map(Some).with_context(|| format!("{name} = {text:?} is no URL such as https://pds.example.com"))
+        origin(text)
+            .map(Some)
+            .with_context(|| format!("{name} = {text:?} is not a URL such as https://pds.example.com"))
     }
 
     fn pds_relays(&self) -> Result<Vec<String>> {
         let texts = self.text("pds.relays").split(',').map(str::trim).filter(|text| !text.is_empty());
         let url = |text: &str| {
             let relay = origin(text);
-            relay.with_context(|| format!("pds.relays: {text:?} is no URL of a relay such as https://bsky.network"))
+            relay.with_context(|| format!("pds.relays: {text:?} is not a relay URL such as https://bsky.network"))
         };
         texts.map(url).collect()
     }
@@ -357,7 +355,7 @@ mod tests {
         refused("[pds]\npublic_url = \"pds.example.com\"", &["pds.public_url", "https://"]);
         refused(
             "[pds]\nzone = \"a.example\"\npublic_url = \"http://a.example\"",
-            &["pds.public_url", "https:// alone"],
+            &["pds.public_url", "must use https://"],
         );
         refused("[pds]\nrelays = \"bsky.network\"", &["pds.relays", "https://bsky.network"]);
         refused("[pds]\nrelays = \"https://a.example/xrpc\"", &["pds.relays"]);
@@ -366,7 +364,7 @@ mod tests {
         refused("[pds]\nevents_bytes_max = 1", &["pds.events_bytes_max", "64 MiB"]);
         refused("[pds]\nblob_bytes_max = 2000000000", &["pds.blob_bytes_max", "1 GiB"]);
         refused("[pds]\naccount_limit = -1", &["pds.account_limit", "whole number"]);
-        refused("[pds]\naccount_limit = 0", &["pds.account_limit", "at least one"]);
+        refused("[pds]\naccount_limit = 0", &["pds.account_limit", "at least 1"]);
         for contact in ["hello", "@example.com", "a@", "a b@example.com"] {
             refused(&format!("[pds]\ncontact = {contact:?}"), &["pds.contact", "mail address"]);
         }
@@ -394,11 +392,11 @@ mod tests {
         }
         std::fs::write(&path, "secret\n").unwrap();
         assert_eq!(check("admin_password_file", &path), Ok(()));
-        assert!(check("encryption_file", &path).unwrap_err().contains("no whole key file"));
+        assert!(check("encryption_file", &path).unwrap_err().contains("not a valid key file"));
         let key = folder.path().join("key");
         KeyFile::create(&OsDisk::new(), &key, &mut SystemRandom).unwrap();
         assert_eq!(check("encryption_file", &key), Ok(()));
-        assert!(check("witness_path", &folder.path().join("none/witness")).unwrap_err().contains("not there"));
+        assert!(check("witness_path", &folder.path().join("none/witness")).unwrap_err().contains("does not exist"));
         assert_eq!(check("witness_path", &folder.path().join("witness")), Ok(()));
     }
 

@@ -8,16 +8,10 @@ use std::path::{Path, PathBuf};
 const ABOVE: &str = "\
 # Settings
 
-The settings of `highwater serve`. Each can be given in four ways; the first of them that names it wins:
+`highwater serve` takes each setting from the first of: a flag, an environment variable, the TOML file given with
+`--config`, the default. A key such as `pds.zone` goes in the table `[pds]`. Unknown keys are rejected.
 
-1. a flag of the command line,
-2. a variable of the environment,
-3. a key of the TOML file that `--config` names,
-4. its default.
-
-`highwater serve --print-config` prints every setting with its value and where that comes from, as a file that sets the
-same, and ends. A file with a key that is not in this table is refused, so that a misspelt one does not go unnoticed. What
-stands before the dot of a key is its table in the file.
+`highwater serve --print-config` prints every value and its source as a valid configuration file.
 
 ";
 
@@ -33,10 +27,10 @@ log_bytes_max = 2147483648
 
 ## Several listeners
 
-In place of `listen`, `tls_certificate`, `tls_key`, `behind_proxy` and `public_url`, a file may have a table for each
-listener, with its own `address` and `services`: `streams` is `/v1/stream`, `xrpc` is `/xrpc` and `/.well-known`, and
-`admin` is everything else. Without `services` it has all. `/healthz` and `/readyz` are on every listener. Listeners with
-`admin` alone have places for connections of their own, so that an operator gets in when the others are full.
+`[[listener]]` tables replace the top-level `listen`, `tls_certificate`, `tls_key`, `behind_proxy` and `public_url`.
+Each has an `address` and `services` (default: all): `streams` is `/v1/stream`, `xrpc` is `/xrpc` and `/.well-known`, and
+`admin` is everything else. Every listener serves `/healthz` and `/readyz`. Admin-only listeners have a separate
+connection limit, so they stay reachable under load.
 
 ```toml
 data = \"/var/lib/highwater\"
@@ -53,10 +47,10 @@ address = \"127.0.0.1:4437\"
 services = [\"admin\"]
 ```
 
-## Accounts of the AT Protocol
+## PDS
 
-The settings of the table `[pds]`. With a zone or a public URL no listener is open any more: every request to streams and
-to the administration needs a key. What is below `/xrpc` and `/.well-known` needs none of this server's.
+Setting a zone or public URL disables open mode: streams and administration then need an API key. `/xrpc` and
+`/.well-known` do not use API keys.
 
 ```toml
 data = \"/var/lib/highwater\"
@@ -79,12 +73,11 @@ check_on_boot = true
 witness_path = \"/var/lib/highwater-witness/pds.witness\"
 ```
 
-## Who is reached
+## Remote access
 
-A listener that other machines reach is served with keys alone, and with TLS or behind a proxy that has it; without, the
-server does not start and says what is missing. `highwater check-config` tells as much without starting it.
+A remote listener requires API keys, and TLS or a proxy. See [Deploy a server](../operations/deploy.md).
 
-<!-- From the program itself: run `cargo test -p highwater reference` with HIGHWATER_WRITE_DOCS=1 to write it anew. -->
+<!-- Generated. To update, run `cargo test -p highwater reference` with HIGHWATER_WRITE_DOCS=1. -->
 ";
 
 fn path() -> PathBuf {

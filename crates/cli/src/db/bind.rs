@@ -44,11 +44,11 @@ pub fn run(
     }
     let file = file.display();
     match bound {
-        Bound::Already => println!("{file} is bound to {url} already"),
+        Bound::Already => println!("{file} is already bound to {url}"),
         Bound::Created => println!("{file} is new and bound to {url}"),
         Bound::Existing { pages } => println!(
-            "{file} is bound to {url}; its {pages} pages are the first commit, which is sent when a process next writes \
-             to it, or by `highwater db push {file}`"
+            "{file} is bound to {url}; its {pages} pages will be sent with the next write, or by `highwater db push \
+             {file}`"
         ),
     }
     Ok(())

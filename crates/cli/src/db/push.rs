@@ -38,18 +38,16 @@ pub fn run(file: &Path, timeout_s: Option<u64>, client: ConnectOptions, json: bo
     let sent = output::bytes(pushed.bytes);
     println!("{} commits ({sent}) sent; the stream holds commit {}", pushed.commits, pushed.lsn);
     if pushed.followed {
-        println!(
-            "bytes that this database did not write follow it: another owner has the stream, or will have to go on there"
-        );
+        println!("the stream has later data that this database did not write; another owner may have taken over");
     }
     Ok(())
 }
 
 /// What is said when the time is over: this process ends, so that nothing goes on by itself.
 fn late(commits: u64, waited_ms: u64, trouble: &str) -> String {
-    let why = if trouble.is_empty() { "no answer came yet" } else { trouble };
+    let why = if trouble.is_empty() { "no response yet" } else { trouble };
     format!(
-        "synced_timeout: {commits} pending after {waited_ms} ms: {why}. They stay in the log; run the same command again \
-         when the cause is gone"
+        "synced_timeout: {commits} pending after {waited_ms} ms: {why}. They stay in the log; fix the cause and run \
+         the same command again"
     )
 }

@@ -25,7 +25,7 @@ pub fn run(file: &Path, json: bool) -> Result<()> {
         }
         read => read,
     };
-    let read = read.context("the published status cannot be read")?;
+    let read = read.context("cannot read the database's status file")?;
     if json { output::json(&page(read)) } else { print(&read) }
 }
 

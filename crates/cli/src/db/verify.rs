@@ -27,21 +27,21 @@ pub fn run(file: &Path, url: &str, client: ConnectOptions, json: bool) -> Result
         println!("{} pages compared; the stream ends at commit {}", found.pages, found.lsn);
     } else {
         let pending = found.lsn - found.acknowledged_lsn;
-        println!("{} pages compared at commit {}, {pending} commits of them pending", found.pages, found.lsn);
+        println!("{} pages compared at commit {}, including {pending} pending commits", found.pages, found.lsn);
     }
     if found.different > 0 && found.stopped.is_some() {
         let file = file.display();
         let message = format!(
-            "{} pages of {file} differ from the stream, the first: {:?}. {file} holds every commit that was made here. To go on \
-             from it, bind a copy of it to a new stream (`cp {file} KEPT; highwater db bind KEPT NEW-URL`); to go on from the \
-             stream, restore it to another path (`highwater db restore {url} FILE`)",
+            "{} pages of {file} differ from the stream, starting with {:?}. {file} has every local commit. To keep \
+             them, bind a copy of it to a new stream (`cp {file} KEPT; highwater db bind KEPT NEW-URL`); to use the \
+             stream's version, restore it to another path (`highwater db restore {url} FILE`)",
             found.different, found.different_pages
         );
         return Err(exit::with(Status::Differs, message));
     }
     if found.different > 0 {
         let message = format!(
-            "{} pages of {} differ from the stream, the first: {:?}. Keep both; the stream can be restored to another \
+            "{} pages of {} differ from the stream, starting with {:?}. Keep both; restore the stream to another \
              path with `highwater db restore {url} FILE`",
             found.different,
             file.display(),
@@ -50,7 +50,7 @@ pub fn run(file: &Path, url: &str, client: ConnectOptions, json: bool) -> Result
         return Err(exit::with(Status::Differs, message));
     }
     if !json {
-        println!("the file equals its stream");
+        println!("the file matches its stream");
     }
     Ok(())
 }

@@ -6,14 +6,13 @@ use std::path::PathBuf;
 /// Which server, and by what right.
 #[derive(Debug, Args)]
 pub struct Target {
-    /// The server
+    /// Server URL
     #[arg(long, env = "HIGHWATER_URL", default_value = "http://127.0.0.1:4437")]
     pub url: String,
-    /// A key with the scope admin; HIGHWATER_TOKEN_FILE or HIGHWATER_TOKEN without it. Other users of the machine can
-    /// see what stands on a command line
+    /// Admin API key. Prefer HIGHWATER_TOKEN_FILE or HIGHWATER_TOKEN: other users can see command lines
     #[arg(long)]
     pub key: Option<String>,
-    /// Print the answer as JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 }
@@ -21,24 +20,24 @@ pub struct Target {
 /// What can be done with keys.
 #[derive(Debug, Subcommand)]
 pub enum KeyCommand {
-    /// Make a key and print it; it is shown this once
+    /// Create an API key; it is shown only once
     Create {
-        /// What it may do: read, append, create, snapshot, delete, metrics, admin
+        /// Comma-separated scopes: read, append, create, snapshot, delete, metrics, admin
         #[arg(long, value_delimiter = ',', required = true)]
         scopes: Vec<String>,
-        /// Only at or below this path, such as app or app/db; may be given several times
+        /// Restrict the key to a path prefix, such as app or app/db; repeatable
         #[arg(long)]
         prefix: Vec<String>,
-        /// Only in this account's buckets, and on its plan
+        /// Restrict the key to this account's buckets and plan
         #[arg(long)]
         account: Option<String>,
-        /// Refuse it after so long, such as 90d, 12h, 30m, 45s
+        /// Expire after this duration, such as 90d, 12h, 30m or 45s
         #[arg(long)]
         expires_in: Option<String>,
-        /// A word for people
+        /// Free-form description
         #[arg(long, default_value = "")]
         note: String,
-        /// Make it in this data directory while no server has it open, in place of asking one
+        /// Create the key directly in a stopped server's data directory
         #[arg(long, conflicts_with = "key")]
         data: Option<PathBuf>,
         /// Which server.
@@ -51,25 +50,25 @@ pub enum KeyCommand {
         #[command(flatten)]
         target: Target,
     },
-    /// Refuse a key from now on, for good
+    /// Revoke a key permanently
     Revoke {
-        /// The key's id: the 12 characters behind hw_
+        /// Key ID: the 12 characters after hw_
         id: String,
-        /// Even the last key with the scope admin, or the last of all, after which a server on loopback is open again
+        /// Allow revoking the last admin key, or the last key, which returns loopback listeners to open mode
         #[arg(long)]
         last: bool,
         /// Which server.
         #[command(flatten)]
         target: Target,
     },
-    /// Give a key an end, or take it away
+    /// Set or remove a key's expiry
     Expire {
-        /// The key's id: the 12 characters behind hw_
+        /// Key ID: the 12 characters after hw_
         id: String,
-        /// After so long, such as 90d, 12h, 30m, 45s
+        /// Expire after this duration, such as 90d, 12h, 30m or 45s
         #[arg(long = "in", required_unless_present = "never", conflicts_with = "never")]
         expires_in: Option<String>,
-        /// Not at all
+        /// Remove the expiry
         #[arg(long)]
         never: bool,
         /// Which server.
@@ -81,21 +80,21 @@ pub enum KeyCommand {
 /// What can be done with accounts.
 #[derive(Debug, Subcommand)]
 pub enum AccountCommand {
-    /// Make an account
+    /// Create an account
     Create {
-        /// Its name
+        /// Name
         name: String,
-        /// Its plan
+        /// Plan name
         #[arg(long)]
         plan: String,
-        /// A bucket that is its own; may be given several times
+        /// Bucket (first path segment) owned by the account; repeatable
         #[arg(long)]
         bucket: Vec<String>,
         /// Which server.
         #[command(flatten)]
         target: Target,
     },
-    /// List the accounts, with what they hold
+    /// List accounts and their storage usage
     List {
         /// Which server.
         #[command(flatten)]
@@ -103,30 +102,30 @@ pub enum AccountCommand {
     },
     /// Change an account
     Set {
-        /// Its name
+        /// Name
         name: String,
-        /// Its plan
+        /// Plan name
         #[arg(long)]
         plan: Option<String>,
-        /// Its buckets, in place of those it has; may be given several times
+        /// Replace the account's buckets; repeatable
         #[arg(long)]
         bucket: Vec<String>,
-        /// No buckets any more: their streams stay, and count for nobody
+        /// Remove all buckets from the account, keeping their streams
         #[arg(long, conflicts_with = "bucket")]
         no_buckets: bool,
-        /// Refuse its keys
+        /// Disable the account's keys
         #[arg(long, conflicts_with = "active")]
         revoked: bool,
-        /// Take its keys again
+        /// Re-enable the account's keys
         #[arg(long)]
         active: bool,
         /// Which server.
         #[command(flatten)]
         target: Target,
     },
-    /// Delete an account that has neither buckets nor keys in force
+    /// Delete an account that has no buckets or valid keys
     Delete {
-        /// Its name
+        /// Name
         name: String,
         /// Which server.
         #[command(flatten)]
@@ -137,16 +136,16 @@ pub enum AccountCommand {
 /// Limits, each a number or `none`.
 #[derive(Debug, Args)]
 pub struct Limits {
-    /// Bytes that an account's buckets may hold together
+    /// Storage quota per account in bytes
     #[arg(long, value_name = "BYTES")]
     pub storage_bytes_max: Option<String>,
-    /// Requests a second, on average
+    /// Average requests per second
     #[arg(long, value_name = "REQUESTS")]
     pub requests_per_second: Option<String>,
-    /// Requests at once after a pause
+    /// Maximum burst of requests
     #[arg(long, value_name = "REQUESTS")]
     pub requests_burst: Option<String>,
-    /// Bytes a second that may be appended, on average
+    /// Average appended bytes per second
     #[arg(long, value_name = "BYTES")]
     pub append_bytes_per_second: Option<String>,
 }
@@ -154,9 +153,9 @@ pub struct Limits {
 /// What can be done with plans.
 #[derive(Debug, Subcommand)]
 pub enum PlanCommand {
-    /// Make a plan; a limit that is not given is none
+    /// Create a plan; omitted limits are unlimited
     Create {
-        /// Its name
+        /// Name
         name: String,
         /// What it grants.
         #[command(flatten)]
@@ -171,9 +170,9 @@ pub enum PlanCommand {
         #[command(flatten)]
         target: Target,
     },
-    /// Change limits of a plan, at once for every account that has it
+    /// Change a plan's limits with immediate effect; `none` removes a limit
     Set {
-        /// Its name
+        /// Name
         name: String,
         /// The new limits; `none` takes one away.
         #[command(flatten)]
@@ -182,9 +181,9 @@ pub enum PlanCommand {
         #[command(flatten)]
         target: Target,
     },
-    /// Delete a plan that no account has
+    /// Delete an unused plan
     Delete {
-        /// Its name
+        /// Name
         name: String,
         /// Which server.
         #[command(flatten)]

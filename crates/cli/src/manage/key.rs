@@ -40,7 +40,7 @@ pub fn run(command: KeyCommand, nodes: &Nodes) -> Result<()> {
             };
             let path = format!("/v1/keys/{}", segment(id_of(&id)));
             let key = Server::new(&target)?.with_nodes(nodes).change(Verb::Patch, &path, &body)?;
-            tell(&key, if never { "does not expire" } else { "has a new end" }, target.json)
+            tell(&key, if never { "does not expire" } else { "has a new expiry" }, target.json)
         }
     }
 }
@@ -54,7 +54,7 @@ fn id_of(text: &str) -> &str {
 fn known(scopes: Vec<String>) -> Result<Vec<String>> {
     if let Some(unknown) = scopes.iter().find(|scope| Scopes::parse(scope).is_none()) {
         let all: Vec<&str> = Scope::ALL.iter().map(|scope| scope.name()).collect();
-        let words = format!("--scopes: {unknown:?} is no scope; the scopes are {}", all.join(", "));
+        let words = format!("--scopes: unknown scope {unknown:?}; the scopes are {}", all.join(", "));
         return Err(exit::with(Status::Wrong, words));
     }
     Ok(scopes)
@@ -85,8 +85,7 @@ impl New {
         let flags = [("data".to_owned(), data.display().to_string())].into();
         let config = serve::config(&serve::settings(&ServeArguments { flags, ..ServeArguments::default() })?)?;
         let names = self.scopes.join(",");
-        let scopes =
-            Scopes::parse(&names).with_context(|| format!("--scopes {names} names a scope that there is not"))?;
+        let scopes = Scopes::parse(&names).with_context(|| format!("--scopes {names} includes an unknown scope"))?;
         let runtime = tokio::runtime::Runtime::new().context("cannot start the runtime")?;
         runtime.block_on(async {
             let node = serve::open(config, data).await?;
@@ -106,8 +105,8 @@ impl New {
             });
             let answer = handle.control(operation).await;
             serve::stop(node).await?;
-            let Outcome::Key(key) = answer.context("the key was not made")?.result? else {
-                bail!("the key was answered as something else");
+            let Outcome::Key(key) = answer.context("cannot create the key")?.result? else {
+                bail!("unexpected result while creating the key");
             };
             let scopes: Vec<&str> = key.scopes.iter().map(|scope| scope.name()).collect();
             let spelled = credential.with_id(key.id).reveal();
@@ -135,7 +134,7 @@ fn show(made: &Value, json: bool) -> Result<()> {
     }
     println!("{}", text(&made["key"]));
     eprintln!(
-        "highwater: the key {} may {} {}; it is shown this once",
+        "highwater: the key {} may {} {}; it is shown only once",
         text(&made["id"]),
         joined(&made["scopes"], "nothing"),
         reach(made)
@@ -149,7 +148,7 @@ fn reach(key: &Value) -> String {
     let below = if prefixes.is_empty() { "everywhere".to_owned() } else { format!("at and below {prefixes}") };
     match key["account"].as_str() {
         Some(account) if prefixes.is_empty() => format!("in the buckets of the account {account}"),
-        Some(account) => format!("{below}, as far as the account {account} has the bucket"),
+        Some(account) => format!("{below}, within the buckets of the account {account}"),
         None => below,
     }
 }
@@ -179,7 +178,7 @@ fn tell(key: &Value, what: &str, json: bool) -> Result<()> {
     if json {
         return output::json(key);
     }
-    let end = key["expires_ms"].as_u64().map_or(String::new(), |ms| format!(" (its end: {})", output::time(ms)));
+    let end = key["expires_ms"].as_u64().map_or(String::new(), |ms| format!(" (expires: {})", output::time(ms)));
     println!("the key {} {what}{end}", text(&key["id"]));
     Ok(())
 }
@@ -189,7 +188,7 @@ const SECONDS_MAX: u64 = 100 * 366 * 86_400;
 
 /// A length of time, such as `90d`.
 fn seconds(text: &str) -> Result<u64> {
-    let wrong = || format!("{text:?} is no length of time such as 90d, 12h, 30m or 45s");
+    let wrong = || format!("{text:?} is not a duration such as 90d, 12h, 30m or 45s");
     let (number, unit) = text.split_at(text.len().saturating_sub(1));
     let unit = match unit {
         "d" => 86_400,
@@ -200,8 +199,8 @@ fn seconds(text: &str) -> Result<u64> {
     };
     let number: u64 = number.parse().with_context(wrong)?;
     match number.checked_mul(unit).with_context(wrong)? {
-        0 => bail!("{text:?} is over at once; to end a key now, revoke it"),
-        seconds if seconds > SECONDS_MAX => bail!("{text:?} is longer than a hundred years; leave the end out instead"),
+        0 => bail!("{text:?} would expire immediately; to disable a key now, revoke it"),
+        seconds if seconds > SECONDS_MAX => bail!("{text:?} is longer than a hundred years; omit the expiry instead"),
         seconds => Ok(seconds),
     }
 }

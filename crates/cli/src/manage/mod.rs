@@ -30,7 +30,7 @@ pub struct Server {
 impl Server {
     pub fn new(target: &Target) -> Result<Self> {
         if !target.url.starts_with("http://") && !target.url.starts_with("https://") {
-            let words = format!("{} is no URL of a server: one begins with http:// or https://", target.url);
+            let words = format!("{} is not a server URL; it must start with http:// or https://", target.url);
             return Err(exit::with(Status::Wrong, words));
         }
         let mut options = Options::from_environment();
@@ -69,7 +69,8 @@ impl Server {
         };
         let answer = answer.map_err(|unanswered| without_answer(verb, &url, &unanswered))?;
         if (200..300).contains(&answer.status) {
-            return serde_json::from_slice(&answer.body).with_context(|| format!("{url}: the answer is not JSON"));
+            return serde_json::from_slice(&answer.body)
+                .with_context(|| format!("{url}: the response is not JSON; check that this is a Highwater server"));
         }
         let said: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
         let (code, message) = (said["error"]["code"].as_str(), said["error"]["message"].as_str());
@@ -99,12 +100,13 @@ fn without_answer(verb: Verb, url: &str, Unanswered { why, said }: &Unanswered) 
         }
         Why::Refused => {
             let waited_s = STARTING_FOR.as_secs();
-            let words = format!("{url}: no answer for {waited_s} s ({said}); nothing was sent; is the server running?");
+            let words =
+                format!("{url}: no response for {waited_s} s ({said}); nothing was sent; is the server running?");
             exit::with(Status::Later, words)
         }
         Why::Unknown => {
-            let known = if verb == Verb::Get { "" } else { "; whether it was done is not known: look, then repeat" };
-            exit::with(Status::Later, format!("{url}: no answer ({said}); is the server running?{known}"))
+            let known = if verb == Verb::Get { "" } else { "; the outcome is unknown, so check before retrying" };
+            exit::with(Status::Later, format!("{url}: no response ({said}); is the server running?{known}"))
         }
     }
 }

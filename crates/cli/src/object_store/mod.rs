@@ -16,7 +16,7 @@ use std::sync::Arc;
 pub fn open(place: &str) -> Result<Arc<dyn ColdTier>> {
     if place.split_once("://").is_some_and(|(_, rest)| rest.contains('@')) {
         // It is not repeated here: what stands before the sign may be a secret.
-        bail!("a place has no credentials in it: they come from the environment alone");
+        bail!("the URL must not contain credentials; set them in the environment");
     }
     if let Some(path) = place.strip_prefix("file://") {
         return folder(path);
@@ -24,12 +24,12 @@ pub fn open(place: &str) -> Result<Arc<dyn ColdTier>> {
     if place.starts_with("s3://") {
         return bucket(place);
     }
-    bail!("{place} is neither a folder, such as file:///srv/archive, nor a bucket, such as s3://bucket/prefix")
+    bail!("{place} is not an object store URL; use file:///srv/archive or s3://bucket/prefix")
 }
 
 fn folder(path: &str) -> Result<Arc<dyn ColdTier>> {
     if !Path::new(path).is_absolute() {
-        bail!("file://{path} names no absolute folder, such as file:///srv/archive with three slashes");
+        bail!("file://{path} is not an absolute path; use three slashes, as in file:///srv/archive");
     }
     Ok(Arc::new(Folder::new(Arc::new(OsDisk::private_in(Path::new(path))), path)))
 }
@@ -41,7 +41,7 @@ fn bucket(place: &str) -> Result<Arc<dyn ColdTier>> {
 
 #[cfg(not(feature = "s3"))]
 fn bucket(_place: &str) -> Result<Arc<dyn ColdTier>> {
-    bail!("this program was built without S3; build it with `--features s3`, or name a folder")
+    bail!("this binary was built without S3; rebuild with `--features s3`, or use a file:// URL")
 }
 
 #[cfg(test)]
@@ -62,6 +62,6 @@ mod tests {
     fn a_place_is_an_absolute_folder_or_a_bucket() {
         assert_eq!(open("file:///srv/archive").expect("a folder").place(), "file:///srv/archive");
         assert!(refused("file://srv/archive").contains("absolute"));
-        assert!(refused("/srv/archive").contains("neither"));
+        assert!(refused("/srv/archive").contains("not an object store URL"));
     }
 }

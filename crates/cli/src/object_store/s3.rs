@@ -39,7 +39,7 @@ pub fn open(place: &str) -> Result<Arc<dyn ColdTier>> {
     let (name, prefix) =
         place.strip_prefix("s3://").map_or(("", ""), |rest| rest.split_once('/').unwrap_or((rest, "")));
     if name.is_empty() {
-        bail!("{place} names no bucket, as s3://bucket/prefix does");
+        bail!("{place} has no bucket name; use s3://bucket/prefix");
     }
     // The library is built without a provider of cryptography for TLS, so that there is one in this program.
     if rustls::crypto::CryptoProvider::get_default().is_none() {
@@ -52,7 +52,7 @@ pub fn open(place: &str) -> Result<Arc<dyn ColdTier>> {
     let built = built.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), patience).build();
     let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("s3").enable_all().build();
     Ok(Arc::new(Bucket {
-        bucket: built.context("the bucket cannot be used")?,
+        bucket: built.context("cannot configure the S3 client")?,
         prefix: prefix.trim_matches('/').to_owned(),
         place: place.trim_end_matches('/').to_owned(),
         runtime: Some(runtime.context("cannot start the runtime")?),
@@ -75,12 +75,13 @@ impl Bucket {
 
     /// Waits for an answer, and not for ever.
     fn wait<T>(&self, patience: Duration, answer: impl Future<Output = Result<T, Error>>) -> Result<T, ColdError> {
-        let runtime = self.runtime.as_ref().ok_or_else(|| ColdError::Unreachable("it was closed".to_owned()))?;
+        let runtime =
+            self.runtime.as_ref().ok_or_else(|| ColdError::Unreachable("the S3 client is closed".to_owned()))?;
         match runtime.block_on(async { tokio::time::timeout(patience, answer).await }) {
             Ok(Ok(answered)) => Ok(answered),
             Ok(Err(Error::NotFound { .. })) => Err(ColdError::Missing),
             Ok(Err(error)) => Err(ColdError::Unreachable(error.to_string())),
-            Err(_) => Err(ColdError::Unreachable(format!("no answer within {} s", patience.as_secs()))),
+            Err(_) => Err(ColdError::Unreachable(format!("no response within {} s", patience.as_secs()))),
         }
     }
 }

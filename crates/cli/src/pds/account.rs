@@ -32,7 +32,7 @@ pub fn run(command: PdsAccountCommand) -> Result<()> {
 /// The first line of standard input.
 fn read_password() -> Result<String> {
     let mut input = String::new();
-    std::io::stdin().take(64 << 10).read_to_string(&mut input).context("standard input is no text")?;
+    std::io::stdin().take(64 << 10).read_to_string(&mut input).context("cannot read standard input as UTF-8 text")?;
     let password = input.lines().next().unwrap_or_default();
     if password.is_empty() {
         return Err(exit::with(Status::Wrong, "standard input has no password"));
@@ -53,7 +53,7 @@ fn create(handle: Option<String>, password: Option<String>, activate: bool, targ
     ])?;
     // Where clients find it, which need not be where its operator asks.
     let service = text(&made["service"]);
-    eprintln!("highwater: the password is shown this once; whoever has it can log in at {service}");
+    eprintln!("highwater: the password is shown only once; use it to log in at {service}");
     Ok(())
 }
 
@@ -99,7 +99,7 @@ fn show(one: &One) -> Result<()> {
 /// What relays were told of an account last, beside where it stands.
 fn told(account: &Value) -> String {
     let (now, told) = (position(&account["position"]), position(&account["announced"]));
-    if now == told { told } else { format!("{told} (relays have yet to hear)") }
+    if now == told { told } else { format!("{told} (announcement pending)") }
 }
 
 /// The path of an account.
@@ -124,11 +124,12 @@ fn tell(account: &Value, target: &Target) -> Result<()> {
     let (handle, did, state) = (text(&account["handle"]), text(&account["did"]), text(&account["state"]));
     println!("{handle} ({did}) is {state}");
     if account["changed"] == false {
-        eprintln!("highwater: nothing was changed: that is where it stood already");
+        eprintln!("highwater: nothing was changed: the account was already in that state");
     }
     if account["position"] != account["announced"] {
         eprintln!(
-            "highwater: relays have yet to hear of it: the frame found no room; it goes out with the next change or start"
+            "highwater: the change applies, but the WAL had no space to announce it; it is announced with the next \
+             change or restart"
         );
     }
     Ok(())
@@ -139,7 +140,7 @@ fn decommission(one: &One, yes: bool) -> Result<()> {
     let account = server.get(&place(&one.account))?;
     let (handle, did) = (text(&account["handle"]), text(&account["did"]));
     if !yes {
-        eprintln!("{handle} ({did}) is not served any more, and nothing brings it back here.");
+        eprintln!("{handle} ({did}) will no longer be served. This cannot be undone.");
         super::confirm(&handle, "nothing was changed")?;
     }
     let retired = server.change(Verb::Post, &path(&did, "decommission"), &json!({}))?;
@@ -151,7 +152,7 @@ fn erase(one: &One, yes: bool) -> Result<()> {
     let account = server.get(&place(&one.account))?;
     let (handle, did) = (text(&account["handle"]), text(&account["did"]));
     if !yes {
-        eprintln!("{handle} ({did}) loses its records, its blobs and its key, for good.");
+        eprintln!("{handle} ({did}) will permanently lose its records, blobs and signing key.");
         super::confirm(&handle, "nothing was erased")?;
     }
     let erased = server.change(Verb::Post, &path(&did, "erase"), &json!({}))?;

@@ -7,149 +7,145 @@ use std::path::PathBuf;
 /// What can be done with a server of accounts.
 #[derive(Debug, Subcommand)]
 pub enum PdsCommand {
-    /// Make, list, lock and erase accounts
+    /// Manage PDS accounts
     #[command(subcommand)]
     Account(PdsAccountCommand),
-    /// Show the stream's numbers, its subscribers, and what relays have yet to hear
+    /// Show firehose sequence numbers, subscribers and pending announcements
     Status {
         /// Which server.
         #[command(flatten)]
         target: Target,
     },
-    /// Have the relays of pds.relays read this server: after a restore, after an outage, or for the first time
+    /// Request a crawl from the relays in pds.relays
     ///
-    /// A relay that reads it already takes no notice. Each is asked at most once in 20 minutes. It ends with 0 if every relay was
-    /// asked, now or a moment ago; with 5 if one did not answer; with 1 if one refused, so that trying again will not help. Without a
-    /// relay nobody is asked: that is 2 for a server that others reach, and 0 for one that this machine alone reaches.
+    /// Run this after first setup, a restore or an outage. It is safe to repeat; each relay is contacted at most once
+    /// in 20 minutes. Exit status: 0 if every relay accepted now or recently, 5 if one did not respond, 1 if one
+    /// rejected the request, 2 if a public PDS has no relays configured.
     Announce {
-        /// Tell of every active account once more, for relays that are new: two frames for each. How many that are is said
-        /// first, because relays limit how many they take
+        /// Announce every active account again, for new relays. Sends two events per account, which count toward relay
+        /// rate limits
         #[arg(long)]
         resync: bool,
-        /// Ask relays that were asked within the last 20 minutes, too
+        /// Also contact relays contacted in the last 20 minutes
         #[arg(long)]
         force: bool,
-        /// Do not ask before --resync
+        /// Skip the confirmation prompt for --resync
         #[arg(long)]
         yes: bool,
         /// Which server.
         #[command(flatten)]
         target: Target,
     },
-    /// Say that a stopped server's accounts were put back from an older copy
+    /// Mark a stopped server's PDS data as restored from a snapshot or file copy
     ///
-    /// At the next start the stream's numbers go on above all that the lost run gave out, and relays are told of each account
-    /// anew, so that whoever follows the protocol ends with what this directory holds. Streams stay as they are: if the whole
-    /// data directory was put back, use `highwater mark-restored`, which does this too.
+    /// The next start raises the firehose sequence numbers and announces every account again. Streams are not affected.
+    /// If you restored the whole data directory, use `highwater mark-restored` instead.
     MarkRestored {
-        /// The data directory
+        /// Data directory
         #[arg(long, value_name = "DIR")]
         data: PathBuf,
-        /// The newest revision that the lost run is known to have made; what is sent has newer ones, whatever the clock says
+        /// Latest revision issued before the restore; new revisions will be later, even if the clock is behind
         #[arg(long, value_name = "TID")]
         min_rev: Option<String>,
-        /// The highest number of the stream that anybody is known to have got of the lost run, such as the `seq` that a relay's
-        /// getHostStatus says of this host: the numbers go on above it. What the files of pds.witness_path and `pds.known` in the data
-        /// directory remember counts without it
+        /// Highest sequence number issued before the restore, such as `seq` from a relay's getHostStatus. Numbers
+        /// recorded in pds.witness_path and `pds.known` always apply
         #[arg(long, value_name = "NUMBER")]
         min_seq: Option<u64>,
-        /// Print one JSON object
+        /// Print the result as JSON
         #[arg(long)]
         json: bool,
     },
-    /// Give up the accounts that were in a stopped server's data directory and are lost for good, so that it begins without any
+    /// Abandon lost PDS accounts so that the server can start with an empty PDS
     ///
-    /// A server that remembers accounts does not begin without them by itself. The numbers of its stream go on above those that are
-    /// remembered. The names of the lost accounts are known to nobody any more: do not give them again.
+    /// Sequence numbers continue above the recorded ones. The lost handles are no longer reserved; do not reuse them.
     Forget {
-        /// The data directory; `pds` in it is absent or empty
+        /// Data directory; its `pds` subdirectory must be empty or absent
         #[arg(long, value_name = "DIR")]
         data: PathBuf,
-        /// The highest number of the stream that anybody is known to have got
+        /// Highest sequence number known to have been issued
         #[arg(long, value_name = "NUMBER")]
         min_seq: Option<u64>,
-        /// Do not ask
+        /// Skip the confirmation prompt
         #[arg(long)]
         yes: bool,
-        /// Print one JSON object
+        /// Print the result as JSON
         #[arg(long)]
         json: bool,
     },
-    /// Copy the accounts of a running server into a new folder on the server's machine
+    /// Back up a running PDS to a directory on the server's machine
     Backup {
-        /// The folder; made, or empty
+        /// Backup directory; must be empty or absent
         to: PathBuf,
         /// Which server.
         #[command(flatten)]
         target: Target,
     },
-    /// Put a backup of the accounts into a stopped server's data directory that has none, and mark it as restored
+    /// Restore a PDS backup into a stopped server's data directory
     ///
-    /// The whole backup is read and checked first; one that is damaged is refused, and nothing is changed.
+    /// The `pds` subdirectory must be empty or absent. The backup is verified before anything is written.
     Restore {
-        /// The backup's folder
+        /// Backup directory
         backup: PathBuf,
-        /// The data directory
+        /// Data directory
         #[arg(long, value_name = "DIR")]
         data: PathBuf,
-        /// The newest revision that the lost run is known to have made
+        /// Latest revision issued before the restore
         #[arg(long, value_name = "TID")]
         min_rev: Option<String>,
-        /// The highest number of the stream that anybody is known to have got of the lost run
+        /// Highest sequence number issued before the restore
         #[arg(long, value_name = "NUMBER")]
         min_seq: Option<u64>,
-        /// The file with the key under which secrets are stored, if they are: they are checked, too
+        /// Encryption key file, to verify encrypted secrets too
         #[arg(long, value_name = "FILE", env = "HIGHWATER_PDS_ENCRYPTION_FILE")]
         encryption_file: Option<PathBuf>,
-        /// Print what was restored as JSON
+        /// Print the result as JSON
         #[arg(long)]
         json: bool,
     },
-    /// Read a backup of the accounts, or a stopped server's, from its first byte to its last, and check all of it
+    /// Verify a PDS backup or a stopped server's PDS data
     ///
-    /// Nothing of it is changed: it may lie on a disk that takes no writes. Keys and secrets that are encrypted are checked only with the file
-    /// of their key.
+    /// Works on read-only storage. Encrypted keys and secrets are checked only with --encryption-file.
     Verify {
-        /// The backup's folder, or a data directory
+        /// Backup directory or data directory
         directory: PathBuf,
-        /// The file with the key under which secrets are stored, if they are
+        /// Encryption key file, to verify encrypted secrets too
         #[arg(long, value_name = "FILE", env = "HIGHWATER_PDS_ENCRYPTION_FILE")]
         encryption_file: Option<PathBuf>,
-        /// Print what was found as JSON
+        /// Print the result as JSON
         #[arg(long)]
         json: bool,
     },
-    /// Make a file with a new key, under which a new server stores its accounts' keys and secrets
+    /// Create a key file for encrypting a new PDS's signing keys and secrets
     NewKey {
-        /// The file; it must not be there
+        /// File to create; must not exist
         file: PathBuf,
-        /// Print one JSON object
+        /// Print the result as JSON
         #[arg(long)]
         json: bool,
     },
-    /// Follow a server's stream by the protocol's rules, verify all of it, and print each event
+    /// Follow a firehose, verifying and printing each event
     ///
-    /// It ends with 0 only if every event that came was verified: with 4 if the server broke a rule, with 6 if a key or a
-    /// repository was not to be had, so that events could not be verified, and with 5 if the server could not be reached.
+    /// Exit status: 0 if every event was verified, 4 for a protocol violation, 5 if the server was unreachable, 6 if a
+    /// key or repository needed for verification was unavailable.
     Follow(FollowArguments),
 }
 
 /// What is followed, and how.
 #[derive(Debug, Args)]
 pub struct FollowArguments {
-    /// The server of accounts; another than Highwater's, too
+    /// URL of any PDS
     #[arg(env = "HIGHWATER_URL", default_value = "http://127.0.0.1:4437")]
     pub url: String,
-    /// Begin behind this number; 0 is everything that is kept. Without it, what comes from now on
+    /// Start after this sequence number; 0 replays all retained events. Defaults to new events only
     #[arg(long)]
     pub cursor: Option<u64>,
-    /// End when the event with this number, or one behind it, has come
+    /// Exit on reaching this sequence number
     #[arg(long, value_name = "NUMBER")]
     pub until: Option<u64>,
-    /// Seconds for which the server may be out of reach before following ends; 0 tries until it is stopped
+    /// Exit after the server is unreachable for this many seconds; 0 retries indefinitely
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     pub timeout_s: u64,
-    /// Print a JSON object an event, and one at the end
+    /// Print one JSON object per event, then a summary
     #[arg(long)]
     pub json: bool,
 }
@@ -157,54 +153,54 @@ pub struct FollowArguments {
 /// What can be done with accounts.
 #[derive(Debug, Subcommand)]
 pub enum PdsAccountCommand {
-    /// Make an account, and print its names and its password; the password is shown this once
+    /// Create an account and print its DID, handle and password; the password is shown only once
     Create {
-        /// Its handle: one word of letters, digits and hyphens, or the whole handle; drawn without it
+        /// Full handle, or its first label (letters, digits and hyphens); random by default
         #[arg(long)]
         handle: Option<String>,
-        /// Read its password from standard input; drawn without it
+        /// Read the password from standard input instead of generating one
         #[arg(long)]
         password_stdin: bool,
-        /// Do not activate it: nobody logs in to it, and relays do not hear of it, until `activate`
+        /// Create it inactive: no logins or announcements until `activate`
         #[arg(long)]
         inactive: bool,
         /// Which server.
         #[command(flatten)]
         target: Target,
     },
-    /// List the accounts: where each stands, and what relays were told last
+    /// List accounts with their current and last announced status
     List {
         /// Which server.
         #[command(flatten)]
         target: Target,
     },
-    /// Show one account: where it stands, what relays were told last, and its newest commit
+    /// Show an account's current and last announced status, and its latest commit
     Show(One),
-    /// Let a new account begin, and relays hear of it
+    /// Activate a new account and announce it to relays
     Activate(One),
-    /// Stop an account at once: it neither writes nor is read, also with tokens that are not over yet
+    /// Block an account's reads and writes immediately, including existing sessions
     Lock(One),
-    /// End a lock
+    /// Unlock an account
     Lift(One),
-    /// Stop an account as a moderator does
+    /// Take an account down for moderation
     Takedown(One),
-    /// End a takedown
+    /// Reverse a takedown
     Untakedown(One),
-    /// Retire an account, or hand it to another host: it is not served any more, and nothing undoes it
+    /// Permanently stop serving an account
     Decommission {
         /// Which account.
         #[command(flatten)]
         one: One,
-        /// Do not ask
+        /// Skip the confirmation prompt
         #[arg(long)]
         yes: bool,
     },
-    /// Erase an account for good: its records, blobs and key; its names are never given again
+    /// Permanently delete an account's records, blobs and key; its DID and handle are never reused
     Erase {
         /// Which account.
         #[command(flatten)]
         one: One,
-        /// Do not ask
+        /// Skip the confirmation prompt
         #[arg(long)]
         yes: bool,
     },
@@ -213,7 +209,7 @@ pub enum PdsAccountCommand {
 /// One account.
 #[derive(Debug, Args)]
 pub struct One {
-    /// Its DID, its handle, or the first word of its handle
+    /// DID, handle, or first label of the handle
     pub account: String,
     /// Which server.
     #[command(flatten)]

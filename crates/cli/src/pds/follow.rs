@@ -33,7 +33,10 @@ const NAMED_MAX: usize = 10;
 pub fn run(arguments: &FollowArguments) -> Result<()> {
     let url = arguments.url.trim_end_matches('/');
     if !url.starts_with("http://") && !url.starts_with("https://") {
-        return Err(exit::with(Status::Wrong, format!("{url} is no URL of a server such as https://pds.example.com")));
+        return Err(exit::with(
+            Status::Wrong,
+            format!("{url} is not a server URL; use a form such as https://pds.example.com"),
+        ));
     }
     let mut following = Following {
         arguments,
@@ -96,13 +99,12 @@ impl Following<'_> {
         let patience_s = self.arguments.timeout_s;
         let Some(since) = self.unreachable else {
             self.unreachable = Some(Instant::now());
-            let until =
-                if patience_s == 0 { "until this is stopped".to_owned() } else { format!("for {patience_s} s") };
-            eprintln!("highwater: {error:#}; connecting again, every second, {until}");
+            let until = if patience_s == 0 { "until interrupted".to_owned() } else { format!("for {patience_s} s") };
+            eprintln!("highwater: {error:#}; reconnecting every second, {until}");
             return Ok(());
         };
         if patience_s > 0 && since.elapsed() >= Duration::from_secs(patience_s) {
-            let words = format!("{} was out of reach for {patience_s} s: {error:#}", self.url);
+            let words = format!("{} was unreachable for {patience_s} s: {error:#}", self.url);
             return Err(exit::with(Status::Later, words));
         }
         Ok(())
@@ -144,7 +146,7 @@ impl Following<'_> {
                 }
                 Some(_) => {}
                 None if asked => {
-                    return Err(anyhow!("the server gave no sign of life for {} s", 2 * QUIET.as_secs()).into());
+                    return Err(anyhow!("the server sent nothing for {} s", 2 * QUIET.as_secs()).into());
                 }
                 None => {
                     connection.ping()?;
@@ -178,7 +180,7 @@ impl Following<'_> {
             if let Output::Refused(error) = &found
                 && error.error == "FutureCursor"
             {
-                refused = Some(format!("the server closes the stream: {}", told::refusal(error)));
+                refused = Some(format!("the server closed the firehose: {}", told::refusal(error)));
             }
             told::tell(&found, self.arguments.json)?;
         }
@@ -230,7 +232,7 @@ impl Following<'_> {
                     eprintln!("highwater: {error:#}");
                 }
                 let open = if unverified > 0 { format!("; {open}") } else { String::new() };
-                Err(exit::with(Status::Differs, format!("the server broke a rule {broken} times{open}")))
+                Err(exit::with(Status::Differs, format!("the server violated the protocol {broken} times{open}")))
             }
         }
     }

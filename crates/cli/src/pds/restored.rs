@@ -40,9 +40,7 @@ pub struct Lost {
 pub fn lost(min_rev: Option<&str>, min_seq: Option<u64>) -> Result<Lost> {
     let highest = SEQ_MAX - RESTORE_RAISE - 1;
     if let Some(seq) = min_seq.filter(|seq| *seq > highest) {
-        let words = format!(
-            "--min-seq: above {seq} there is no room for a restore: numbers end at 2^53, and {highest} is the last to be named"
-        );
+        let words = format!("--min-seq {seq} is too large: sequence numbers end at 2^53, so the maximum is {highest}");
         return Err(exit::with(Status::Wrong, words));
     }
     let min_rev = revision(min_rev)?;
@@ -50,8 +48,8 @@ pub fn lost(min_rev: Option<&str>, min_seq: Option<u64>) -> Result<Lost> {
     let ahead = min_rev.map_or(0, |rev| rev.micros().saturating_sub(now_micros));
     if ahead > REV_AHEAD_MICROS_MAX {
         let words = format!(
-            "--min-rev lies {} s ahead of this machine's clock, and relays refuse revisions that are more than five minutes ahead: set the \
-             clock, or name an earlier one",
+            "--min-rev is {} s ahead of this machine's clock, and relays reject revisions more than five minutes \
+             ahead; set the clock, or give an earlier revision",
             ahead / 1_000_000
         );
         return Err(exit::with(Status::Wrong, words));
@@ -66,12 +64,7 @@ pub fn lost(min_rev: Option<&str>, min_seq: Option<u64>) -> Result<Lost> {
 pub fn directory(data: &Path) -> Result<PathBuf> {
     let inside = data.join("pds");
     [inside, data.to_path_buf()].into_iter().find(|directory| Paths::new(directory).layout().is_file()).ok_or_else(
-        || {
-            exit::with(
-                Status::NotFound,
-                format!("{} has no accounts: there is no pds/pds.layout in it", data.display()),
-            )
-        },
+        || exit::with(Status::NotFound, format!("{} has no PDS data: pds/pds.layout is missing", data.display())),
     )
 }
 
@@ -94,7 +87,7 @@ pub fn mark(directory: &Path, lost: &Lost) -> Result<(u64, bool)> {
 pub fn refuse_in_use(directory: &Path) -> Result<()> {
     let data = directory.parent().filter(|data| data.join("lock").exists());
     if data.map(crate::serve::data::in_use).transpose()?.unwrap_or(false) {
-        let words = format!("{} is in use: a server has it open; stop it first", directory.display());
+        let words = format!("{} is in use by a running server; stop it first", directory.display());
         return Err(exit::with(Status::Later, words));
     }
     Ok(())
@@ -106,7 +99,7 @@ fn revision(text: Option<&str>) -> Result<Option<Tid>> {
         text.parse::<Tid>().map_err(|_| {
             exit::with(
                 Status::Wrong,
-                format!("--min-rev: {text:?} is no revision, which has 13 characters such as 3m5ugaxwn2s2k"),
+                format!("--min-rev: {text:?} is not a revision; expected 13 characters, such as 3m5ugaxwn2s2k"),
             )
         })
     };
@@ -122,10 +115,10 @@ pub fn run(data: &Path, lost: &Lost, json: bool) -> Result<()> {
         let min_rev = lost.min_rev.map(|rev| rev.to_string());
         return output::json(&Report { directory, id, min_rev, min_seq: lost.min_seq, replaced });
     }
-    let earlier = if replaced { " (in place of a mark that had not been acted on)" } else { "" };
+    let earlier = if replaced { " (replacing a pending marker)" } else { "" };
     println!(
-        "{}: marked as restored{earlier}. At the next start the stream's numbers go on above those of the lost run, and relays\n\
-         are told of every account anew before anybody is served. Then: highwater pds announce",
+        "{}: marked as restored{earlier}. The next start raises the sequence numbers and announces every account \
+         again.\nAfter starting, run: highwater pds announce",
         directory.display()
     );
     Ok(())
@@ -136,8 +129,8 @@ pub fn forget(data: &Path, min_seq: Option<u64>, yes: bool, json: bool) -> Resul
     let directory = data.join(crate::serve::pds::DIRECTORY);
     refuse_in_use(&directory)?;
     if !yes {
-        eprintln!("The accounts that were in {} are given up: no start brings them back.", directory.display());
-        super::confirm("forget", "nothing was given up")?;
+        eprintln!("The PDS accounts that were in {} will be abandoned permanently.", directory.display());
+        super::confirm("forget", "nothing was changed")?;
     }
     let id = SystemRandom.next_u64();
     let done = highwater_host::forget(&OsDisk::private_in(data), &directory, id, min_seq);
@@ -150,7 +143,8 @@ pub fn forget(data: &Path, min_seq: Option<u64>, yes: bool, json: bool) -> Resul
         return output::json(&json!({ "directory": directory, "id": id, "min_seq": min_seq }));
     }
     println!(
-        "{}: the next start makes an empty server of it, whose numbers go on above those that are remembered. Then: highwater pds announce",
+        "{}: the next start creates an empty PDS that continues above the recorded sequence numbers. After starting, \
+         run: highwater pds announce",
         directory.display()
     );
     Ok(())

@@ -11,11 +11,8 @@ use std::path::Path;
 pub fn exposed(data: &Path) -> Option<String> {
     let mode = std::fs::metadata(data).ok()?.mode() & 0o777;
     let shown = data.display();
-    (mode & 0o077 != 0).then(|| {
-        format!(
-            "other users of this machine may enter {shown} (mode {mode:04o}) and read what it holds: chmod 700 {shown}"
-        )
-    })
+    (mode & 0o077 != 0)
+        .then(|| format!("other users of this machine can access {shown} (mode {mode:04o}); run chmod 700 {shown}"))
 }
 
 /// Whether another process has the directory open.
@@ -27,7 +24,10 @@ pub fn in_use(data: &Path) -> anyhow::Result<bool> {
         return Ok(false);
     }
     if !data.is_dir() {
-        return Err(exit::with(Status::Wrong, format!("{} is a file; the data is a directory", data.display())));
+        return Err(exit::with(
+            Status::Wrong,
+            format!("{} is a file; the data setting must be a directory", data.display()),
+        ));
     }
     let disk = OsDisk::new();
     let looked = match disk.open(&data.join("lock"), OpenMode::Write) {
@@ -54,7 +54,7 @@ pub fn refused(data: &Path, error: OpenError) -> anyhow::Error {
             exit::with(Status::Failed, format!("cannot open {shown}: {error}{}", advice(data)))
         }
         OpenError::Io { .. } if data.is_file() => {
-            exit::with(Status::Wrong, format!("{shown} is a file; the data is a directory"))
+            exit::with(Status::Wrong, format!("{shown} is a file; the data setting must be a directory"))
         }
         _ => anyhow::Error::new(error).context(format!("cannot open {shown}")),
     }
@@ -69,13 +69,14 @@ fn advice(data: &Path) -> String {
     let (shown, own) = (data.display(), rustix::process::geteuid().as_raw());
     match std::fs::metadata(data).map(|found| found.uid()) {
         Ok(owner) if owner == own => format!(
-            ". The directory is this user's ({own}), and something in it is not: as root, chown -R {own} {shown}"
+            ". The directory belongs to this user ({own}), but some of its files do not; as root, run chown -R {own} \
+             {shown}"
         ),
         Ok(owner) => format!(
-            ". The directory is user {owner}'s, and this runs as user {own}: run it as that user, such as with \
-             `sudo -u '#{owner}'`, or give this user the directory, as root with chown -R {own} {shown}"
+            ". The directory belongs to user {owner}, but this process runs as user {own}; use `sudo -u '#{owner}'`, \
+             or as root run chown -R {own} {shown}"
         ),
-        Err(_) => format!(". User {own} may not make or enter it there"),
+        Err(_) => format!(". User {own} lacks permission to create or enter it"),
     }
 }
 

@@ -27,9 +27,9 @@ impl Planned {
     /// If the address names nothing, the certificate cannot be used, or keys would cross the network in the clear.
     pub async fn new(settings: ListenerSettings, accounts_public: bool) -> Result<Self> {
         let name = &settings.name;
-        let address = resolve(&settings.address).await.with_context(|| {
-            format!("{name}: an address is a host or an address and a port, such as 127.0.0.1:4437 or 0.0.0.0:443")
-        })?;
+        let address = resolve(&settings.address)
+            .await
+            .with_context(|| format!("{name}: expected HOST:PORT, such as 127.0.0.1:4437 or 0.0.0.0:443"))?;
         let load = |files: &crate::config::TlsFiles| Tls::load(&files.certificate, &files.key);
         let tls = settings.tls.as_ref().map(load).transpose().with_context(|| name.clone())?;
         let planned = Self { settings, address, tls, accounts_public };
@@ -37,9 +37,9 @@ impl Planned {
             return Err(exit::with(
                 Status::Wrong,
                 format!(
-                    "{} can be reached from other machines, and has neither TLS nor a proxy that has it: keys would cross the \
-                 network in the clear. Set tls_certificate and tls_key, or set behind_proxy to the address of a proxy that \
-                 speaks TLS; the server then also needs a key, which {HOW_KEY} makes. {ALONE}",
+                    "{} can be reached from other machines without TLS, which would expose API keys. Set \
+                     tls_certificate and tls_key, or set behind_proxy to a TLS proxy's address, and create a key \
+                     with {HOW_KEY}. {ALONE}",
                     planned.settings.name
                 ),
             ));
@@ -74,21 +74,19 @@ impl Planned {
         let name = &self.settings.name;
         if self.is_direct() {
             bail!(
-                "pds.zone or pds.public_url is set, and there are no keys: accounts that others reach are not managed by \
-                 whoever is on this machine ({name}). Make a key with {HOW_KEY}, and start again. To try accounts out on \
-                 this machine alone, leave out pds.zone and pds.public_url"
+                "pds.zone or pds.public_url is set, but there are no API keys to protect administration ({name}). \
+                 Create one with {HOW_KEY} and restart. For local testing, remove pds.zone and pds.public_url"
             );
         }
         if self.is_local() {
             bail!(
-                "{name} is passed on to others (behind_proxy or public_url is set), and there are no keys: it would be \
-                 open to everybody there. Make one with {HOW_KEY}, and start again. To serve this machine alone, leave out \
-                 behind_proxy and public_url"
+                "{name} is public (behind_proxy or public_url is set), but there are no API keys. Create one with \
+                 {HOW_KEY} and restart. For local use only, remove behind_proxy and public_url"
             );
         }
         bail!(
-            "{name} can be reached from other machines, and there are no keys: it would be open to everybody there. Make \
-             one with {HOW_KEY}, and start again. {ALONE}"
+            "{name} can be reached from other machines, but there are no API keys. Create one with {HOW_KEY} and \
+             restart. {ALONE}"
         )
     }
 
@@ -132,14 +130,11 @@ impl Planned {
     /// Why its socket was not opened, and what to do.
     fn unopened(&self, error: &io::Error) -> anyhow::Error {
         let (status, advice) = match error.kind() {
-            ErrorKind::AddrInUse => (
-                Status::Later,
-                ": another program listens there, perhaps another server; stop that one, or choose another port",
-            ),
-            ErrorKind::AddrNotAvailable => (Status::Wrong, ": it is no address of this machine"),
-            ErrorKind::PermissionDenied => {
-                (Status::Failed, ": ports below 1024 are root's, and theirs who have CAP_NET_BIND_SERVICE")
+            ErrorKind::AddrInUse => {
+                (Status::Later, ": another program is using the port; stop it or choose another port")
             }
+            ErrorKind::AddrNotAvailable => (Status::Wrong, ": the address does not belong to this machine"),
+            ErrorKind::PermissionDenied => (Status::Failed, ": ports below 1024 require root or CAP_NET_BIND_SERVICE"),
             _ => (Status::Failed, ""),
         };
         exit::with(status, format!("cannot listen on {} ({}): {error}{advice}", self.address, self.settings.name))
@@ -147,14 +142,14 @@ impl Planned {
 }
 
 async fn resolve(host_and_port: &str) -> Result<SocketAddr> {
-    tokio::net::lookup_host(host_and_port).await?.next().context("it names no address")
+    tokio::net::lookup_host(host_and_port).await?.next().context("the host name did not resolve")
 }
 
 /// How the first key is made where no server runs yet.
 const HOW_KEY: &str = "`highwater key create --data DIR --scopes admin` (DIR is the server's data directory)";
 
 /// What to do if nobody else was meant.
-const ALONE: &str = "To serve this machine alone, listen on 127.0.0.1 or [::1]";
+const ALONE: &str = "For local use only, listen on 127.0.0.1 or [::1]";
 
 #[cfg(test)]
 mod tests {
@@ -180,18 +175,18 @@ mod tests {
             for passed_on in [PROXY, URL] {
                 let file = format!("{listen}{passed_on}");
                 let error = judge(&file, false).await.expect_err(&file).to_string();
-                assert!(error.contains("leave out behind_proxy and public_url"), "it listens on loopback: {error}");
-                assert!(error.contains("no keys") && error.contains("highwater key create"), "{error}");
+                assert!(error.contains("remove behind_proxy and public_url"), "it listens on loopback: {error}");
+                assert!(error.contains("no API keys") && error.contains("highwater key create"), "{error}");
                 assert!(!judge(&file, true).await.unwrap(), "{file} takes keys");
             }
         }
         for public in ["0.0.0.0:0", "[::]:0", "192.0.2.1:0"] {
             let listen = format!("listen = \"{public}\"\n");
             for (rest, keys, words) in [
-                ("", false, "neither TLS nor a proxy"),
-                ("", true, "neither TLS nor a proxy"),
-                (URL, true, "neither TLS nor a proxy"),
-                (PROXY, false, "no keys"),
+                ("", false, "without TLS"),
+                ("", true, "without TLS"),
+                (URL, true, "without TLS"),
+                (PROXY, false, "no API keys"),
             ] {
                 let error = judge(&format!("{listen}{rest}"), keys).await.expect_err(public).to_string();
                 assert!(error.contains(words) && error.contains("127.0.0.1"), "{public} {rest}: {error}");
@@ -208,7 +203,7 @@ mod tests {
             let error = judge(&format!("{LISTEN}{public}"), false).await.expect_err(public).to_string();
             assert!(error.contains("pds.zone") && error.contains("highwater key create"), "{error}");
             assert!(!judge(&format!("{LISTEN}{public}"), true).await.unwrap(), "{public} takes keys");
-            assert!(judge(&format!("{LISTEN}{public}\nenabled = false"), false).await.unwrap(), "no accounts");
+            assert!(judge(&format!("{LISTEN}{public}\nenabled = false"), false).await.unwrap(), "no PDS data");
         }
         assert!(judge(&format!("{LISTEN}zone = \"localhost:4437\""), false).await.unwrap());
     }
@@ -232,7 +227,7 @@ mod tests {
             assert_eq!(planned(a).await.collides(&planned(b).await), collide, "{a} {b}");
         }
         let elsewhere = planned("203.0.113.9:9").await.probe().await.unwrap_err().to_string();
-        assert!(elsewhere.contains("no address of this machine"), "{elsewhere}");
+        assert!(elsewhere.contains("does not belong to this machine"), "{elsewhere}");
         let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let told = planned(&taken.local_addr().unwrap().to_string()).await.probe().await.unwrap().unwrap();
         assert!(told.contains("another program"), "{told}");

@@ -29,8 +29,7 @@ pub fn filter(settings: &Settings) -> Result<EnvFilter> {
     // The library takes any other word for a module's name, and logs nothing but that module.
     if let Some(word) = text.split(',').map(str::trim).find(|part| !part.contains(['=', '[']) && !is_level(part)) {
         bail!(
-            "log = {text:?}: {word:?} is no level; the levels are {}, and a filter by module is MODULE=LEVEL, such as \
-             info,highwater_http=debug",
+            "log = {text:?}: unknown level {word:?}; use one of {}, or MODULE=LEVEL as in info,highwater_http=debug",
             LEVELS.join(", ")
         );
     }
@@ -60,7 +59,7 @@ mod tests {
         }
         for wrong in ["verbose", "highwater_http", "info,verbose", "", "infos", "info,"] {
             let error = filtered(wrong).unwrap_err().to_string();
-            assert!(error.contains("no level") && error.contains("trace"), "{wrong}: {error}");
+            assert!(error.contains("unknown level") && error.contains("trace"), "{wrong}: {error}");
         }
     }
 }

@@ -96,7 +96,7 @@ fn a_damaged_backup_is_told_from_a_sound_one_and_not_restored() {
     file.write_all_at(&[1, 2, 3], 4096 + 500).expect("it can be damaged");
     highwater(["backup", "verify", text(&backup)]).fails(4, &["damaged", "stream notes"]);
     let restored = folder.path().join("restored");
-    highwater(["restore", text(&backup), "--data", text(&restored)]).fails(1, &["is damaged", "Use another backup"]);
+    highwater(["restore", text(&backup), "--data", text(&restored)]).fails(1, &["is corrupt", "Use another backup"]);
     let mut half = Server::new(folder.path());
     half.data = restored;
     let refused = Server::command(&half.data, half.port).output().expect("highwater can be run");
@@ -127,7 +127,7 @@ fn a_backup_without_a_damaged_group_says_so_wherever_it_goes() {
     highwater(["backup", "verify", text(&part)]).fails(6, &["g0: "]);
     fs::rename(&server.data, folder.path().join("damaged")).expect("moved");
     let restore = |more: &[&str]| highwater([&["restore", text(&part), "--data", text(&server.data)], more].concat());
-    restore(&[]).fails(1, &["does not hold g0", "--except-damaged"]);
+    restore(&[]).fails(1, &["omits corrupt groups: g0", "--except-damaged"]);
     restore(&["--except-damaged"]).fails(6, &["g0: "]);
     server.restart();
     let mut missing = 0;

@@ -88,12 +88,12 @@ fn old_data_lies_in_a_folder_and_its_absence_is_told_and_survived() {
 /// A server does not start without what it needs, nor on what is another's.
 fn refusals(server: &Server, place: &str, folder: &Path) {
     let data = text(&server.data);
-    highwater(["serve", "--data", data, "--listen", "127.0.0.1:0"]).fails(1, &["none is set"]);
+    highwater(["serve", "--data", data, "--listen", "127.0.0.1:0"]).fails(1, &["none is configured"]);
     let other = folder.join("other");
     highwater(["serve", "--data", text(&other), "--listen", "127.0.0.1:0", "--object-store", place])
         .fails(1, &["is the object store of cluster hw-"]);
     let found = highwater(["check-config", "--data", data, "--object-store", place, "--json"]).json();
     assert!(found["object_store_cluster"].as_str().is_some_and(|id| id.starts_with("hw-")), "{found}");
     highwater(["check-config", "--data", data, "--object-store", "file:///nowhere/at/all"]).fails(1, &["nowhere"]);
-    highwater(["check-config", "--data", data, "--object-store", "ftp://x"]).fails(2, &["neither a folder"]);
+    highwater(["check-config", "--data", data, "--object-store", "ftp://x"]).fails(2, &["not an object store URL"]);
 }

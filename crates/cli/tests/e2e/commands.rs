@@ -188,7 +188,7 @@ fn a_database_is_bound_pushed_restored_and_verified() {
     assert!(highwater(["db", "restore", url, text(copy)]).ok().contains("holds commit 3"));
     highwater(["db", "restore", url, text(copy)]).fails(1, &["exists", "a name that is free"]);
     assert_same(file, copy);
-    assert!(highwater(["db", "verify", text(file), url]).ok().contains("equals"));
+    assert!(highwater(["db", "verify", text(file), url]).ok().contains("matches"));
     highwater(["db", "verify", text(file), other]).fails(1, &["other_stream", url]);
     let status = highwater(["db", "status", text(file)]).ok();
     assert!(status.contains("not open; last in") && status.contains("commits pending       0"), "{status}");
@@ -226,7 +226,7 @@ fn a_populated_file_says_what_is_left_to_do_after_its_bind() {
     let (url, file) = (&server.url("apps/old"), &folder.path().join("old.db"));
     stock_write(file, "CREATE TABLE t (n INTEGER); INSERT INTO t VALUES (7)");
     let said = highwater(["db", "bind", text(file), url]).ok();
-    assert!(said.contains("its 2 pages are the first commit") && said.contains("highwater db push"), "{said}");
+    assert!(said.contains("its 2 pages will be sent") && said.contains("highwater db push"), "{said}");
     wait_for("the pages to be sent", || highwater(["db", "push", text(file)]).ok().contains("1 commits").then_some(()));
     highwater(["db", "verify", text(file), url]).ok();
 }

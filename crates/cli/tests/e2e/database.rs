@@ -130,7 +130,7 @@ fn a_file_that_stock_sqlite_wrote_while_it_was_closed_is_explained_and_left_alon
         assert!(refused.message.contains(words), "{refused:?}");
     }
     let said = highwater(["db", "push", text(file)]);
-    said.fails(1, &["foreign_write", "highwater db restore", "bind it under its new name"]);
+    said.fails(1, &["foreign_write", "highwater db restore", "rename this file and bind it"]);
     assert!(std::fs::read(file).expect("the file is there") == bytes, "the file was touched");
 
     // Both ways out work.

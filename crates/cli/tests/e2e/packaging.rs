@@ -123,7 +123,7 @@ fn the_container_file_builds_in_stages_and_runs_nothing_as_root() {
     // The same words, asked of a port where nothing listens: a command that is there, and an answer.
     let mut command = program(env!("CARGO_BIN_EXE_highwater"));
     command.args(&health[1..]).arg("http://127.0.0.1:9");
-    Ran::of(&mut command, b"").fails(5, &["does not serve"]);
+    Ran::of(&mut command, b"").fails(5, &["is not ready"]);
 }
 
 /// What a service manager hears, played by a socket: ready once it serves, alive while it does, stopping at SIGTERM.

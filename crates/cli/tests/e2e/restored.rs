@@ -72,7 +72,7 @@ fn an_owner_learns_of_an_older_copy_that_was_marked_and_stops_with_history() {
     let kept: String = stock(&file, "SELECT group_concat(n) FROM t");
     assert!(kept.starts_with("1,2,3,4"), "{kept}");
     let found = highwater(["db", "verify", text(&file), &url, "--json"]);
-    found.fails(4, &["differ", "bind a copy", "holds every commit"]);
+    found.fails(4, &["differ", "bind a copy", "has every local commit"]);
     let found: Value = serde_json::from_slice(&found.stdout).expect("its findings");
     assert_eq!(found["stopped"], "history", "{found}");
     let kept_file = folder.path().join("kept.db");
@@ -131,7 +131,7 @@ fn a_directory_that_looks_restored_is_warned_about_until_someone_says_what_it_is
     server.restart();
     assert_ne!(token(&url), before);
     let elsewhere = folder.path().join("elsewhere");
-    highwater(["mark-restored", "--data", text(&elsewhere)]).fails(3, &["no data directory"]);
+    highwater(["mark-restored", "--data", text(&elsewhere)]).fails(3, &["not a data directory"]);
 }
 
 /// A plain writer is told too: its bytes behind the copy's end are gone, and its next append says so if it names the

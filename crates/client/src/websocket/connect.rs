@@ -46,7 +46,7 @@ impl Default for WebSocketOptions {
 #[derive(Debug, Error)]
 pub enum ConnectError {
     /// The address is none.
-    #[error("{0:?} is not the address of a server: http(s)://host[:port]/path")]
+    #[error("{0:?} is not a server URL; expected http(s)://host[:port]/path")]
     Address(String),
     /// The server cannot be reached, or what answers does not keep the protocol of TLS.
     #[error("cannot connect to {host}: {source}")]
@@ -57,10 +57,10 @@ pub enum ConnectError {
         source: io::Error,
     },
     /// Its certificates cannot be checked.
-    #[error("TLS cannot begin: {0}")]
+    #[error("cannot set up TLS: {0}")]
     Tls(String),
     /// The server answered something else.
-    #[error("the server answered {status} instead of a WebSocket: {body}")]
+    #[error("the server rejected the WebSocket upgrade with status {status}: {body}")]
     Refused {
         /// The status.
         status: u16,
@@ -68,7 +68,7 @@ pub enum ConnectError {
         body: String,
     },
     /// What answered is no HTTP, or agreed to something else.
-    #[error("the answer is no WebSocket's: {0}")]
+    #[error("invalid WebSocket handshake response: {0}")]
     Answer(&'static str),
 }
 
@@ -128,7 +128,7 @@ pub(super) fn connect(url: &str, options: &WebSocketOptions) -> Result<(Io, Vec<
     );
     io.write_all(request.as_bytes()).and_then(|()| io.flush()).map_err(failed)?;
     let (head, mut rest) = head(&mut io).map_err(failed)?;
-    let head = String::from_utf8(head).map_err(|_| ConnectError::Answer("its head is no text"))?;
+    let head = String::from_utf8(head).map_err(|_| ConnectError::Answer("the headers are not UTF-8"))?;
     let status = head.split(' ').nth(1).filter(|_| head.starts_with("HTTP/1.1 ")).and_then(|code| code.parse().ok());
     match status {
         Some(101) => agreed(&head, &key)?,
@@ -140,7 +140,7 @@ pub(super) fn connect(url: &str, options: &WebSocketOptions) -> Result<(Io, Vec<
             rest.truncate(REFUSAL_BYTES_MAX);
             return Err(ConnectError::Refused { status, body: String::from_utf8_lossy(&rest).into_owned() });
         }
-        None => return Err(ConnectError::Answer("it is no HTTP/1.1")),
+        None => return Err(ConnectError::Answer("it is not HTTP/1.1")),
     }
     Ok((io, rest))
 }
@@ -193,7 +193,7 @@ fn head(io: &mut Io) -> io::Result<(Vec<u8>, Vec<u8>)> {
             return Ok((bytes, rest));
         }
         if bytes.len() > HEAD_BYTES_MAX {
-            return Err(io::Error::other("the head of the answer is too long"));
+            return Err(io::Error::other("the response headers are too long"));
         }
     }
 }
@@ -212,10 +212,10 @@ fn agreed(head: &str, key: &str) -> Result<(), ConnectError> {
     }
     let accept = STANDARD.encode(Sha1::digest(format!("{key}{ACCEPT_SUFFIX}")));
     if header("sec-websocket-accept") != Some(accept.as_str()) {
-        return Err(ConnectError::Answer("its Sec-WebSocket-Accept does not fit the key"));
+        return Err(ConnectError::Answer("Sec-WebSocket-Accept does not match the key"));
     }
     if header("sec-websocket-extensions").is_some() || header("sec-websocket-protocol").is_some() {
-        return Err(ConnectError::Answer("it agrees to an extension or a subprotocol that nobody asked for"));
+        return Err(ConnectError::Answer("it selects an extension or subprotocol that was not requested"));
     }
     Ok(())
 }

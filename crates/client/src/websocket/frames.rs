@@ -46,7 +46,7 @@ impl Frames {
     pub fn next(&mut self, bytes_max: usize) -> Result<Option<(bool, Opcode, Bytes)>, WebSocketError> {
         let [first, second, ..] = self.0[..] else { return Ok(None) };
         let opcode = Opcode::ALL.into_iter().find(|opcode| *opcode as u8 == first & 0x0f);
-        let opcode = opcode.ok_or(WebSocketError::Protocol("an opcode that there is not"))?;
+        let opcode = opcode.ok_or(WebSocketError::Protocol("unknown opcode"))?;
         let last = first & 0x80 != 0;
         if first & 0x70 != 0 {
             return Err(WebSocketError::Protocol("reserved bits"));
@@ -63,7 +63,7 @@ impl Frames {
         let length = long.iter().fold(0u64, |length, byte| length << 8 | u64::from(*byte));
         let length = if width == 0 { u64::from(second) } else { length };
         if opcode.is_control() && (!last || length > CONTROL_BYTES_MAX as u64) {
-            return Err(WebSocketError::Protocol("a ping, pong or close in parts, or with a long payload"));
+            return Err(WebSocketError::Protocol("fragmented or oversized control frame"));
         }
         if length > bytes_max as u64 {
             return Err(WebSocketError::TooLarge(bytes_max));

@@ -101,22 +101,22 @@ fn what_does_not_come_in_time_is_not_waited_for() {
 #[test]
 fn what_breaks_the_protocol_is_refused() {
     for (bytes, expected) in [
-        (b"\x83\x00".as_slice(), "an opcode that there is not"),
+        (b"\x83\x00".as_slice(), "unknown opcode"),
         (b"\xc2\x00", "reserved bits"),
         (b"\x82\x81\x00\x00\x00\x00a", "masked"),
-        (b"\x09\x00", "in parts"),
-        (b"\x89\x7e\x00\x7e", "long payload"),
-        (b"\x80\x00", "did not begin"),
-        (b"\x02\x00\x82\x00", "within another"),
-        (b"\x82\x7f\x00\x00\x00\x00\x00\x01\x86\xa0", "more than 70000 bytes"),
-        (b"\x02\x7f\x00\x00\x00\x00\x00\x01\x11\x70", "more than 70000 bytes"),
-        (b"\x02\x01a", "connection broke"),
+        (b"\x09\x00", "fragmented"),
+        (b"\x89\x7e\x00\x7e", "oversized"),
+        (b"\x80\x00", "unexpected continuation"),
+        (b"\x02\x00\x82\x00", "inside a fragmented message"),
+        (b"\x82\x7f\x00\x00\x00\x00\x00\x01\x86\xa0", "exceeds 70000 bytes"),
+        (b"\x02\x7f\x00\x00\x00\x00\x00\x01\x11\x70", "exceeds 70000 bytes"),
+        (b"\x02\x01a", "connection failed"),
     ] {
         let (bytes, many) = (bytes.to_vec(), bytes.starts_with(b"\x02\x7f"));
         let parts = if many { vec![[bytes, vec![0; 70_000], b"\x80\x01a".to_vec()].concat()] } else { vec![bytes] };
         let (url, server) = server(parts);
         let mut socket = connect(&url);
-        if expected == "connection broke" {
+        if expected == "connection failed" {
             socket.io.tcp().shutdown(std::net::Shutdown::Both).expect("it is open");
         }
         let error = socket.read(PATIENCE).expect_err(expected).to_string();
@@ -129,13 +129,10 @@ fn what_breaks_the_protocol_is_refused() {
 #[test]
 fn an_answer_that_is_no_websocket_says_what_it_is() {
     for (answer, expected) in [
-        (
-            "HTTP/1.1 400 Bad Request\r\n\r\n{\"error\":\"InvalidRequest\"}",
-            "answered 400 instead of a WebSocket: {\"error\"",
-        ),
+        ("HTTP/1.1 400 Bad Request\r\n\r\n{\"error\":\"InvalidRequest\"}", "upgrade with status 400: {\"error\""),
         ("HTTP/1.1 101 OK\r\nupgrade: h2c\r\nconnection: upgrade\r\n\r\n", "does not upgrade"),
-        ("HTTP/1.1 101 OK\r\nupgrade: websocket\r\nconnection: upgrade\r\n\r\n", "does not fit the key"),
-        ("SSH-2.0\r\n\r\n", "no HTTP/1.1"),
+        ("HTTP/1.1 101 OK\r\nupgrade: websocket\r\nconnection: upgrade\r\n\r\n", "does not match the key"),
+        ("SSH-2.0\r\n\r\n", "not HTTP/1.1"),
     ] {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let url = format!("ws://{}", listener.local_addr().expect("bound"));

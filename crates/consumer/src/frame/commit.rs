@@ -44,24 +44,24 @@ pub(super) fn decode(data: Decoder) -> Result<CommitFrame, FrameError> {
     let did = fields.parsed("repo", "DID")?;
     let time = fields.time()?;
     if fields.read("blobs", Decoder::list)? > 0 {
-        return Err(fields.fail("blobs", Fault::Rule("the list is empty since blobs are no part of events")));
+        return Err(fields.fail("blobs", Fault::Rule("this deprecated list must be empty")));
     }
     let since = fields.parsed_or_null("since", "TID")?;
     let blocks = fields.blocks(COMMIT_BLOCKS_BYTES_MAX)?;
     let commit = fields.link("commit")?;
     for field in ["rebase", "tooBig"] {
         if fields.bool(field)? {
-            return Err(fields.fail(field, Fault::Rule("it is false since nothing is left out of events")));
+            return Err(fields.fail(field, Fault::Rule("this deprecated field must be false")));
         }
     }
     let previous_data = if keys == 12 { Some(fields.link("prevData")?) } else { None };
     match (since, previous_data) {
-        (Some(_), None) => return Err(fields.fail("prevData", Fault::Rule("only the first commit has none"))),
-        (None, Some(_)) => return Err(fields.fail("since", Fault::Rule("only the first commit has null"))),
+        (Some(_), None) => return Err(fields.fail("prevData", Fault::Rule("required except in the first commit"))),
+        (None, Some(_)) => return Err(fields.fail("since", Fault::Rule("may be null only in the first commit"))),
         _ => {}
     }
     if since.is_some_and(|since| since >= rev) {
-        return Err(fields.fail("since", Fault::Rule("it is not older than rev")));
+        return Err(fields.fail("since", Fault::Rule("must be older than rev")));
     }
     fields.finish()?;
     Ok(CommitFrame { sequence, did, rev, since, previous_data, commit, time, operations, blocks })
@@ -75,7 +75,7 @@ fn operations(fields: &mut Fields) -> Result<Vec<Operation>, FrameError> {
     let operations = (0..count).map(|_| operation(fields)).collect::<Result<Vec<_>, _>>()?;
     let paths: BTreeSet<&str> = operations.iter().map(|operation| operation.path.as_str()).collect();
     if paths.len() < operations.len() {
-        return Err(fields.fail("ops", Fault::Rule("two operations at one key")));
+        return Err(fields.fail("ops", Fault::Rule("two operations have the same key")));
     }
     Ok(operations)
 }
@@ -86,7 +86,7 @@ fn operation(fields: &mut Fields) -> Result<Operation, FrameError> {
     let cid = fields.read("cid", Decoder::optional_link)?;
     let path = fields.text("path")?;
     if !is_key(&path) {
-        return Err(fields.fail("path", Fault::Syntax { expected: "key of a record", text: path }));
+        return Err(fields.fail("path", Fault::Syntax { expected: "record path", text: path }));
     }
     let previous = if keys == 4 { Some(fields.link("prev")?) } else { None };
     let action = fields.text("action")?;
@@ -95,7 +95,7 @@ fn operation(fields: &mut Fields) -> Result<Operation, FrameError> {
             Ok(Operation { path, cid, previous })
         }
         ("create" | "update" | "delete", ..) => {
-            Err(fields.fail("action", Fault::Rule("cid and prev do not fit the action")))
+            Err(fields.fail("action", Fault::Rule("cid and prev do not match the action")))
         }
         _ => Err(fields.fail("action", Fault::Syntax { expected: "action", text: action })),
     }

@@ -76,7 +76,7 @@ impl Fields {
         let text = self.read(field, |data| match data.value()? {
             Value::Null => Ok(None),
             Value::Text(text) => Ok(Some(text)),
-            _ => Err(DataError::Expected("text or null")),
+            _ => Err(DataError::Expected("a string or null")),
         })?;
         text.map(|text| self.parse(field, expected, text)).transpose()
     }
@@ -85,7 +85,7 @@ impl Fields {
         let sequence = self.read("seq", Decoder::unsigned)?;
         // The decoder refuses what is beyond the end; the beginning is this stream's.
         const { assert!(SEQUENCE_MAX == (1 << 53) - 1) };
-        if sequence == 0 { Err(self.fail("seq", Fault::Rule("numbers begin with 1"))) } else { Ok(sequence) }
+        if sequence == 0 { Err(self.fail("seq", Fault::Rule("sequence numbers start at 1"))) } else { Ok(sequence) }
     }
 
     pub fn time(&mut self) -> Result<String, FrameError> {

@@ -51,7 +51,7 @@ impl FromStr for Status {
 
     fn from_str(text: &str) -> Result<Self, SyntaxError> {
         let found = Self::ALL.into_iter().find(|status| status.as_str() == text);
-        found.ok_or(SyntaxError("status of an account"))
+        found.ok_or(SyntaxError("account status"))
     }
 }
 
@@ -75,8 +75,8 @@ impl Position {
             (true, None | Some(Status::Desynchronized | Status::Throttled)) | (false, Some(_)) => {
                 Ok(Self { active, status })
             }
-            (true, Some(_)) => Err("an active account does not have this status"),
-            (false, None) => Err("an account that is not active says why"),
+            (true, Some(_)) => Err("this status is invalid for an active account"),
+            (false, None) => Err("an inactive account must have a status"),
         }
     }
 

@@ -199,7 +199,7 @@ fn refuses(parts: &Parts, others: &[(&'static str, &[u8])], expected: &str) {
 fn headers_are_those_that_there_are() {
     let account = account();
     for (header, expected) in [
-        (b"\xa2\x61t\x67#labels\x62op\x01".as_slice(), "no messages of type \"#labels\""),
+        (b"\xa2\x61t\x67#labels\x62op\x01".as_slice(), "unknown message type \"#labels\""),
         (b"\xa2\x61t\x68#account\x62op\x02", "op is 2"),
         (b"\xa2\x61t\x68#account\x62op\x20", "op alone"),
         (b"\xa2\x62op\x01\x61t\x68#account", "expected t"),
@@ -220,30 +220,30 @@ fn fields_stand_in_their_order_and_hold_what_they_must() {
     refuses(&commit, &[("rev", &swapped), ("seq", b"")], "#commit, field rev: expected rev");
     refuses(&commit, &[("keys", b"\xad")], "#commit has 13 fields");
     for (name, bytes, expected) in [
-        ("rev", b"\x63rev\x6c3jzfcijpj2z2".as_slice(), "field rev: \"3jzfcijpj2z2\" is no TID"),
-        ("rev", b"\x63rev\x6dzzzzzzzzzzzzz", "is no TID"),
-        ("seq", b"\x63seq\x00", "numbers begin with 1"),
+        ("rev", b"\x63rev\x6c3jzfcijpj2z2".as_slice(), "field rev: \"3jzfcijpj2z2\" is not a valid TID"),
+        ("rev", b"\x63rev\x6dzzzzzzzzzzzzz", "is not a valid TID"),
+        ("seq", b"\x63seq\x00", "numbers start at 1"),
         ("seq", b"\x63seq\x20", "field seq: expected a number"),
         ("seq", b"\x63seq\x18\x01", "shortest form"),
-        ("seq", b"\x63seq\x1b\x00\x20\x00\x00\x00\x00\x00\x00", "beyond 2^53 - 1"),
-        ("repo", b"\x64repo\x6bbot.example", "\"bot.example\" is no DID"),
-        ("time", b"\x64time\x6a2026-11-30", "is no datetime"),
-        ("blobs", b"\x65blobs\x81\x01", "field blobs: the list is empty"),
-        ("since", b"\x65since\x6d3jzfcijpj2z2a", "field since: it is not older than rev"),
-        ("since", b"\x65since\xf6", "field since: only the first commit has null"),
-        ("since", b"\x65since\x01", "text or null"),
+        ("seq", b"\x63seq\x1b\x00\x20\x00\x00\x00\x00\x00\x00", "exceeds 2^53 - 1"),
+        ("repo", b"\x64repo\x6bbot.example", "\"bot.example\" is not a valid DID"),
+        ("time", b"\x64time\x6a2026-11-30", "is not a valid datetime"),
+        ("blobs", b"\x65blobs\x81\x01", "field blobs: this deprecated list must be empty"),
+        ("since", b"\x65since\x6d3jzfcijpj2z2a", "field since: must be older than rev"),
+        ("since", b"\x65since\xf6", "field since: may be null only in the first commit"),
+        ("since", b"\x65since\x01", "a string or null"),
         ("since", b"", "field since: expected since"),
         ("blocks", b"\x66blocks\x40", "there are no blocks"),
         ("blocks", b"\x66blocks\x63abc", "field blocks: expected bytes"),
         ("commit", b"\x66commit\x63abc", "field commit: expected a link"),
-        ("rebase", b"\x66rebase\xf5", "field rebase: it is false"),
-        ("tooBig", b"\x66tooBig\xf5", "field tooBig: it is false"),
+        ("rebase", b"\x66rebase\xf5", "field rebase: this deprecated field must be false"),
+        ("tooBig", b"\x66tooBig\xf5", "field tooBig: this deprecated field must be false"),
         ("tooBig", b"\x66tooBig\x00", "true or false"),
         ("prevData", b"\x68prevData\xf6", "field prevData: expected a link"),
     ] {
         refuses(&commit, &[(name, bytes)], expected);
     }
-    refuses(&commit, &[("keys", b"\xab"), ("prevData", b"")], "field prevData: only the first commit has none");
+    refuses(&commit, &[("keys", b"\xab"), ("prevData", b"")], "field prevData: required except in the first commit");
 }
 
 #[test]
@@ -261,21 +261,21 @@ fn operations_fit_their_actions() {
     };
     let key = "com.example.kind/a-key-of-24-bytes";
     for (keys, cid, path, previous, action, expected) in [
-        (4, Some(1), key, Some(2), "create", "do not fit the action"),
-        (3, None, key, None, "create", "do not fit the action"),
-        (3, Some(1), key, None, "update", "do not fit the action"),
-        (4, None, key, Some(2), "update", "do not fit the action"),
-        (3, None, key, None, "delete", "do not fit the action"),
-        (4, Some(1), key, Some(2), "delete", "do not fit the action"),
-        (3, Some(1), key, None, "upsert", "\"upsert\" is no action"),
-        (3, Some(1), "com.example.kind/not/one/key", None, "create", "is no key of a record"),
+        (4, Some(1), key, Some(2), "create", "do not match the action"),
+        (3, None, key, None, "create", "do not match the action"),
+        (3, Some(1), key, None, "update", "do not match the action"),
+        (4, None, key, Some(2), "update", "do not match the action"),
+        (3, None, key, None, "delete", "do not match the action"),
+        (4, Some(1), key, Some(2), "delete", "do not match the action"),
+        (3, Some(1), key, None, "upsert", "\"upsert\" is not a valid action"),
+        (3, Some(1), "com.example.kind/not/one/key", None, "create", "is not a valid record path"),
         (5, Some(1), key, Some(2), "update", "an operation of #commit has 5 fields"),
     ] {
         refuses(&commit, &[("create", &operation(keys, cid, path, previous, action))], expected);
     }
     let twice = commit[4].1.clone();
-    refuses(&commit, &[("create", &twice)], "two operations at one key");
-    refuses(&commit, &[("ops", b"\x63ops\x98\xc9")], "field ops: 201 is more than 200");
+    refuses(&commit, &[("create", &twice)], "two operations have the same key");
+    refuses(&commit, &[("ops", b"\x63ops\x98\xc9")], "field ops: 201 exceeds the limit of 200");
 }
 
 /// No other words than those that the protocol knows leave a server.
@@ -286,33 +286,33 @@ fn an_account_has_one_of_the_positions_that_there_are() {
     for text in ["takendown", "suspended", "deleted", "deactivated"] {
         Frame::decode(with(account.clone(), &[("status", &status(text))])).expect("a position");
         let active = [("active", b"\x66active\xf5".as_slice()), ("status", &status(text))];
-        refuses(&account, &active, "an active account does not have this status");
+        refuses(&account, &active, "this status is invalid for an active account");
     }
     for text in ["desynchronized", "throttled"] {
         for active in [b"\x66active\xf4", b"\x66active\xf5"] {
             Frame::decode(with(account.clone(), &[("active", active), ("status", &status(text))])).expect("a position");
         }
     }
-    refuses(&account, &[("status", &status("locked"))], "\"locked\" is no status of an account");
-    refuses(&account, &[("status", &status("Suspended"))], "is no status of an account");
-    refuses(&account, &[("keys", b"\xa4"), ("status", b"")], "an account that is not active says why");
+    refuses(&account, &[("status", &status("locked"))], "\"locked\" is not a valid account status");
+    refuses(&account, &[("status", &status("Suspended"))], "is not a valid account status");
+    refuses(&account, &[("keys", b"\xa4"), ("status", b"")], "an inactive account must have a status");
     refuses(&account, &[("active", b"")], "field active: expected active");
-    refuses(&identity(), &[("handle", b"\x66handle\x64wren")], "\"wren\" is no handle");
-    refuses(&info(), &[("name", b"\x64name\x65Other")], "\"Other\" is no name of an #info");
-    refuses(&error(), &[("error", b"\x65error\x60")], "an error has a name");
+    refuses(&identity(), &[("handle", b"\x66handle\x64wren")], "\"wren\" is not a valid handle");
+    refuses(&info(), &[("name", b"\x64name\x65Other")], "\"Other\" is not a valid #info name");
+    refuses(&error(), &[("error", b"\x65error\x60")], "the error name is required");
 }
 
 #[test]
 fn sizes_end_where_the_protocol_says() {
     let (room, much) = (SYNC_BLOCKS_BYTES_MAX as u16, SYNC_BLOCKS_BYTES_MAX as u16 + 1);
     Frame::decode(with(sync(), &[("blocks", &long(b"\x66blocks", room))])).expect("the largest");
-    refuses(&sync(), &[("blocks", &long(b"\x66blocks", much))], "field blocks: 10001 is more than 10000");
+    refuses(&sync(), &[("blocks", &long(b"\x66blocks", much))], "field blocks: 10001 exceeds the limit of 10000");
     let blocks = |length: usize| {
         [b"\x66blocks\x5a".as_slice(), &u32::try_from(length).expect("small").to_be_bytes(), &vec![7; length]].concat()
     };
     Frame::decode(with(commit(), &[("blocks", &blocks(COMMIT_BLOCKS_BYTES_MAX))])).expect("the largest");
     let large = blocks(COMMIT_BLOCKS_BYTES_MAX + 1);
-    refuses(&commit(), &[("blocks", &large)], "field blocks: 2000001 is more than 2000000");
+    refuses(&commit(), &[("blocks", &large)], "field blocks: 2000001 exceeds the limit of 2000000");
     let text = |length: usize| {
         [b"\x67message\x7a".as_slice(), &u32::try_from(length).expect("small").to_be_bytes(), &vec![b'a'; length]]
             .concat()

@@ -62,11 +62,11 @@ fn sign_again(told: &mut Told, key: &SigningKey, rev: Tid) {
 #[test]
 fn a_chain_with_a_wrong_link_is_found_and_the_repository_is_fetched() {
     let found = changed(|told, _| told.previous_data = Some(any_cid()));
-    says(&found, "undoing the operations leads to");
+    says(&found, "inverting the operations gives");
     assert!(matches!(found[1], Output::Desynchronized { cause: Cause::Broken, .. }), "{found:?}");
     assert!(matches!(found[2], Output::Resynchronized { .. }), "{found:?}");
     let found = changed(|told, _| told.since = told.since.map(|since| Tid::new(since.micros() - 1, 7)));
-    says(&found, ", and the last rev was 3n3ij");
+    says(&found, ", but the last rev was 3n3ij");
     assert!(matches!(found[1], Output::Desynchronized { cause: Cause::Chain, .. }), "{found:?}");
     let found = changed(|told, _| (told.since, told.previous_data) = (None, None));
     assert!(matches!(found[1], Output::Desynchronized { .. }), "{found:?}");
@@ -88,7 +88,7 @@ fn blocks_that_are_missing_or_too_many_are_found() {
     let nodes = told.blocks.iter().skip(1).map(|(cid, _)| *cid).filter(|cid| !records(&told).contains(cid));
     for node in nodes {
         let drop_it = |told: &mut Told| told.blocks.retain(|(cid, _)| *cid != node);
-        let missing = format!("the operations cannot be undone: block {node} is missing");
+        let missing = format!("the operations cannot be inverted: block {node} is missing");
         if told.made.contains(&node) {
             says(&changed(|told, _| drop_it(told)), &missing);
             new += 1;
@@ -112,40 +112,40 @@ fn blocks_that_are_missing_or_too_many_are_found() {
     let gone = record(50);
     let found = changed(|told, _| told.blocks.push((Cid::of(Codec::DagCbor, &gone), gone.clone())));
     says(&found, &format!("is no longer at {}", path(50)));
-    says(&changed(|told, _| told.blocks[2].1 = Bytes::from_static(b"\xa0")), "the bytes of block");
+    says(&changed(|told, _| told.blocks[2].1 = Bytes::from_static(b"\xa0")), "does not match its CID");
 }
 
 #[test]
 fn operations_that_do_not_say_what_happened_are_found() {
-    says(&changed(|told, _| drop(told.operations.pop())), "undoing the operations leads to");
-    says(&changed(|told, _| told.operations[1].previous = Some(any_cid())), "undoing the operations leads to");
+    says(&changed(|told, _| drop(told.operations.pop())), "inverting the operations gives");
+    says(&changed(|told, _| told.operations[1].previous = Some(any_cid())), "inverting the operations gives");
     let other = path(201);
-    says(&changed(|told, _| told.operations[0].path = other.clone()), "is not what the operation made of it");
+    says(&changed(|told, _| told.operations[0].path = other.clone()), "does not match the operation's result");
 }
 
 #[test]
 fn a_commit_that_the_account_did_not_sign_is_dropped() {
     let stranger = SigningKey::from_secret(Curve::K256, &[77; 32]).expect("a secret");
     let found = changed(|told, _| sign_again(told, &stranger, told.commit.rev));
-    says(&found, "did not sign the commit");
+    says(&found, "signature by the account's key");
     assert_eq!(found.len(), 1, "nothing is fetched because of what a stranger sends");
     says(
         &changed(|told, server| {
             let key = server.bots[&did("one")].key.clone();
             sign_again(told, &key, Tid::new(told.rev.micros() + 1, 7));
         }),
-        "and the message says",
+        "but the event says",
     );
-    says(&changed(|told, _| told.did = did("two")), "the commit is did:web:one.example's");
-    says(&changed(|told, _| told.blocks[0].1 = Bytes::from_static(b"\xa0")), "the bytes of block");
-    says(&changed(|told, _| told.root = told.blocks[1].0), "this is no commit");
+    says(&changed(|told, _| told.did = did("two")), "another account, did:web:one.example");
+    says(&changed(|told, _| told.blocks[0].1 = Bytes::from_static(b"\xa0")), "does not match its CID");
+    says(&changed(|told, _| told.root = told.blocks[1].0), "invalid commit");
     says(
         &changed(|told, _| {
             let mut commit = told.commit.clone();
             commit.previous = Some(any_cid());
             told.retell(commit);
         }),
-        "and must be null",
+        "but must be null",
     );
 }
 
@@ -167,7 +167,7 @@ fn a_signature_with_a_high_s_is_found() {
             let commit = Commit { signature: signature.into(), ..told.commit.clone() };
             told.retell(commit);
         }),
-        "not with a low s",
+        "no valid low-S signature",
     );
 }
 
@@ -176,8 +176,8 @@ fn records_that_are_none_are_found() {
     for (bytes, expected) in [
         (b"\xa1\x61a\xfb\x3f\xf8\x00\x00\x00\x00\x00\x00".as_slice(), "floats"),
         (b"\xa1\x65$type\x71com.example.other", "the record's $type must be com.example.kind"),
-        (b"\x01", "a record is an object"),
-        (b"\xa2\x61b\x01\x61a\x01", "keys of a map"),
+        (b"\x01", "a record must be an object"),
+        (b"\xa2\x61b\x01\x61a\x01", "map keys"),
     ] {
         let (mut server, mut follower) = followed();
         let record = Bytes::copy_from_slice(bytes);
@@ -191,7 +191,7 @@ fn records_that_are_none_are_found() {
 /// cirrus#169: one commit without prevData, and a relay that takes none such let the repository stand still for 106 days.
 #[test]
 fn a_commit_without_prev_data_that_is_not_the_first_is_refused_by_name() {
-    says(&changed(|told, _| told.previous_data = None), "field prevData: only the first commit has none");
+    says(&changed(|told, _| told.previous_data = None), "field prevData: required except in the first commit");
 }
 
 /// atproto#3580: commits A, B and C of one account left the server as A, C, B.
@@ -205,7 +205,7 @@ fn commits_that_leave_in_another_order_are_found() {
         server.tell(told);
     }
     let found = read_all(&mut follower, &mut server);
-    says(&found, &format!("since is {}, and the last rev was {}", second.rev, first.rev));
+    says(&found, &format!("since is {}, but the last rev was {}", second.rev, first.rev));
     let ignored =
         Output::Ignored { sequence: server.sequence, did: did("one"), rev: second.rev, held: third.rev, fetched: true };
     assert_eq!(found.last(), Some(&ignored));
@@ -227,13 +227,16 @@ fn an_event_that_a_cursor_skipped_is_missed_by_the_next_one() {
 fn numbers_that_do_not_rise_are_found() {
     let (mut server, mut follower) = followed();
     let last = server.sent.last().expect("sent").clone();
-    says(&read(&mut follower, &mut server, last.1.clone()), &format!("its number {} is not behind {}", last.0, last.0));
+    says(
+        &read(&mut follower, &mut server, last.1.clone()),
+        &format!("sequence number {} is not greater than {}", last.0, last.0),
+    );
     // The server begins with the event that the cursor names, instead of the one behind it.
     follower.step(BEGIN, Input::Connected { cursor: Some(last.0) });
-    says(&read(&mut follower, &mut server, last.1), "is not behind");
+    says(&read(&mut follower, &mut server, last.1), "is not greater than");
     server.sequence = 3;
     let message = server.write("one", &[create(200, 1)]);
-    says(&read(&mut follower, &mut server, message), "its number 4 is not behind 6");
+    says(&read(&mut follower, &mut server, message), "sequence number 4 is not greater than 6");
     assert_eq!(follower.cursor(), Some(6));
 }
 
@@ -262,10 +265,10 @@ fn nothing_of_a_repository_leaves_while_its_account_is_not_active() {
     let (mut server, mut follower) = followed();
     server.account("one", Position::inactive(Status::Suspended));
     server.write("one", &[create(200, 1)]);
-    says(&read_all(&mut follower, &mut server), "the account is suspended: nothing of its repository may be sent");
+    says(&read_all(&mut follower, &mut server), "repository event for an account that is suspended");
     let commit = server.recommit("one");
     server.sync("one", &commit);
-    says(&read_all(&mut follower, &mut server), "the account is suspended");
+    says(&read_all(&mut follower, &mut server), "repository event for an account that is suspended");
 }
 
 #[test]
@@ -276,10 +279,10 @@ fn a_sync_holds_its_commit_and_nothing_else() {
     let name = Cid::of(Codec::DagCbor, &record);
     let more = car::archive(&cid, [(&cid, &block), (&name, &record)]);
     for (rev, archive, expected) in [
-        (commit.rev, more, "holds the commit's block alone, and this one holds 2 blocks"),
+        (commit.rev, more, "only the commit block, but has 2 blocks"),
         (commit.rev, car::archive(&cid, []), "the block of commit"),
-        (commit.rev, b"archive".to_vec(), "the blocks:"),
-        (Tid::new(commit.rev.micros() + 1, 7), car::archive(&cid, [(&cid, &block)]), "and the message says"),
+        (commit.rev, b"archive".to_vec(), "invalid blocks:"),
+        (Tid::new(commit.rev.micros() + 1, 7), car::archive(&cid, [(&cid, &block)]), "but the event says"),
     ] {
         let message = server.sync_of("one", rev, &archive);
         says(&read(&mut follower, &mut server, message), expected);
@@ -314,9 +317,9 @@ fn an_export_that_is_not_whole_or_too_old_is_found() {
         follower.step(BEGIN, Input::Repo { did: did("one"), archive: Some(Bytes::copy_from_slice(archive)) })
     };
     follower.step(BEGIN, Input::Message(message));
-    says(&step(&mut follower, &old), &format!("and {} was told", commit.rev));
+    says(&step(&mut follower, &old), &format!("but the firehose announced {}", commit.rev));
     let whole = server.export(&did("one")).expect("an export");
-    says(&step(&mut follower, &whole[..whole.len() - 1]), "the archive ends early");
+    says(&step(&mut follower, &whole[..whole.len() - 1]), "the CAR file is truncated");
     let mut blocks = crate::stream::blocks_of(&whole);
     blocks.swap_remove(9);
     let holed = car::archive(&blocks[0].0, blocks.iter().map(|(cid, block)| (cid, block)));
@@ -329,11 +332,11 @@ fn an_export_that_is_not_whole_or_too_old_is_found() {
 #[test]
 fn what_is_no_message_or_comes_behind_the_end_is_found() {
     let (mut server, mut follower) = followed();
-    says(&read(&mut follower, &mut server, Bytes::from_static(b"text")), "the header");
+    says(&read(&mut follower, &mut server, Bytes::from_static(b"text")), "invalid frame header");
     let locked = Bytes::from_static(
         b"\xa2\x61t\x68#account\x62op\x01\xa5\x63did\x73did:web:one.example\x63seq\x18\x63\x64time\x78\x182026-11-30T11:07:00.000Z\x66active\xf4\x66status\x66locked",
     );
-    says(&read(&mut follower, &mut server, locked), "\"locked\" is no status of an account");
+    says(&read(&mut follower, &mut server, locked), "\"locked\" is not a valid account status");
     read(&mut follower, &mut server, error("FutureCursor"));
-    says(&read(&mut follower, &mut server, info()), "#info came behind the error that ends a connection");
+    says(&read(&mut follower, &mut server, info()), "#info arrived after a terminal error frame");
 }

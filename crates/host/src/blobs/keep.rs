@@ -25,9 +25,7 @@ pub enum KeepError {
     )]
     Temporary,
     /// The account has as many blobs, and records that refer to them, as are kept account of.
-    #[error(
-        "the account has as many blobs, and records that refer to them, as the server keeps account of: delete records that do"
-    )]
+    #[error("the account has reached its limit of blobs and blob references: delete records that refer to blobs")]
     ListFull,
 }
 

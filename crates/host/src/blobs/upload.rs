@@ -144,7 +144,7 @@ impl Drop for Upload {
         if !self.renamed
             && let Err(error) = self.disk.remove(&self.path)
         {
-            tracing::debug!(%error, "the file of an upload that was given up stays until the next start");
+            tracing::debug!(%error, "cannot remove an aborted upload; the next start will remove it");
         }
     }
 }

@@ -81,7 +81,7 @@ fn a_directory_whose_secrets_do_not_open_is_not_called_whole() {
     let unknown = verify(options(), seams(&disk, None)).expect("it opens");
     assert_eq!((unknown.faults, unknown.secrets), (Vec::new(), Secrets::Unchecked), "and says so");
     let wrong = verify(options(), seams(&disk, Some(key(2)))).expect_err("another key").to_string();
-    assert!(wrong.contains("encrypted under key"), "{wrong}");
+    assert!(wrong.contains("encrypted with key"), "{wrong}");
     // The key's number is right, and what it should open is not.
     let liar = Liar(right);
     let found = verify(options(), seams(&disk, Some(Arc::new(liar)))).expect("it opens");
@@ -138,7 +138,10 @@ fn a_directory_of_a_later_version_is_not_called_damaged() {
         for error in refused {
             assert!(matches!(error, OpenError::Layout { layout: 9, .. }) && error.is_later_version(), "{error}");
             let words = error.to_string();
-            assert!(words.contains("a later program made it") && words.contains("not damaged"), "{words}");
+            assert!(
+                words.contains("newer version of Highwater") && words.contains("unsupported format version"),
+                "{words}"
+            );
         }
     }
 }

@@ -172,10 +172,13 @@ fn a_directory_of_accounts_that_is_gone_is_not_made_anew_without_a_word() {
         let refused = try_open(&disk, &clock, options.clone(), 1).err().expect("it does not open");
         assert!(matches!(refused, OpenError::AccountsGone { .. }), "{refused}");
         let words = refused.to_string();
-        for word in ["remembers 1 accounts", "nothing was made", "pds restore", "pds forget", "mount"] {
+        for word in ["records 1 accounts", "nothing was changed", "pds restore", "pds forget", "Mount"] {
             assert!(words.contains(word), "{word}: {words}");
         }
-        assert!(disk.list(Path::new(DATA)).expect("listed").is_empty(), "nothing was made in {operations} operations");
+        assert!(
+            disk.list(Path::new(DATA)).expect("listed").is_empty(),
+            "nothing was changed in {operations} operations"
+        );
         // Its log and store are gone, and the file that says what it is stayed.
         disk.create_directory(Path::new("/aside")).expect("made");
         files::replace(&disk, &Paths::new(Path::new(DATA)).layout(), &highwater_host::layout::encode_layout(None))
@@ -233,7 +236,7 @@ fn a_backup_put_back_twice_gives_no_number_twice_and_is_known_to_be_old() {
     }
     clock.advance(7 * 3_600_000);
     let unmarked = try_open(&disk.fork(9), &clock, kept, 9).expect("it opens");
-    let warned = unmarked.boot.warnings.iter().any(|warning| warning.contains("nothing was stored"));
+    let warned = unmarked.boot.warnings.iter().any(|warning| warning.contains("the newest PDS write is"));
     assert!(warned, "{:?}", unmarked.boot);
 }
 
@@ -264,7 +267,7 @@ fn a_server_that_dies_right_after_its_first_account_is_known_to_have_had_one() {
     // A file that nobody can read is no reason to begin anew.
     files::replace(&disk, Path::new(BESIDE), b"rubbish").expect("written");
     let refused = try_open(&disk, &clock, beside(), 2).err().expect("it does not open").to_string();
-    assert!(refused.contains("does not read") && refused.contains("nobody knows"), "{refused}");
+    assert!(refused.contains("is invalid") && refused.contains("accounts may have existed"), "{refused}");
 }
 
 /// The accounts alone are put back: what lies beside them in the data directory remembers, without any setting.

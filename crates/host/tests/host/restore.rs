@@ -198,7 +198,7 @@ fn fresh_revisions_lie_above_what_the_operator_names_and_never_too_far_ahead() {
     lost.clock.0.fetch_sub(600_000, std::sync::atomic::Ordering::Relaxed);
     let disk = lost.copy.fork(2);
     let refused = try_open(&disk, &lost.clock, options(), 1).err().expect("it stops").to_string();
-    assert!(refused.contains("ahead of the clock") && refused.contains("marker stays"), "{refused}");
+    assert!(refused.contains("ahead of the clock") && refused.contains("resumes at the next start"), "{refused}");
     assert!(exists(&disk, &marker()));
 }
 

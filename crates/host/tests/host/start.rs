@@ -64,7 +64,7 @@ fn a_start_in_another_zone_than_that_of_the_accounts_is_refused_and_changes_noth
         drop(server);
         for other in others {
             let refused = try_open(&disk, &clock, settings(other), 3).err().expect("it is refused").to_string();
-            for words in ["1 accounts", theirs, other, "data is whole", "pds.zone"] {
+            for words in ["1 accounts", theirs, other, "nothing was changed", "pds.zone"] {
                 assert!(refused.contains(words), "{words}: {refused}");
             }
             assert_eq!(refused.contains("a listener on 127.0.0.1:4437"), theirs == "localhost:4437", "{refused}");
@@ -102,7 +102,7 @@ fn a_directory_that_went_back_is_noticed_by_a_witness_outside_it_and_by_the_cloc
     assert!(behind.boot.warnings.iter().any(|warning| warning.contains("behind")), "{:?}", behind.boot);
     clock.advance(30 * 3_600_000);
     let away = try_open(&copy.fork(7), &clock, options(), 11).expect("it opens");
-    assert!(away.boot.warnings.iter().any(|warning| warning.contains("nothing was stored")), "{:?}", away.boot);
+    assert!(away.boot.warnings.iter().any(|warning| warning.contains("the newest PDS write is")), "{:?}", away.boot);
 }
 
 /// A folder that may not be written was told in one line of the log, and the restore was the first to notice.

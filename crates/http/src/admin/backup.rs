@@ -67,7 +67,7 @@ async fn read<S: Service>(
     let Query(range) = range.map_err(|error| malformed(&error))?;
     let length = range.length.unwrap_or(READ_BYTES_MAX).min(READ_BYTES_MAX);
     // What waits for a slow reader counts like the answer to a read of a stream.
-    let busy = || Error::new(Code::LiveReadBackpressure, "the answers for slow readers hold all the memory they may");
+    let busy = || Error::new(Code::LiveReadBackpressure, "the response memory budget is exhausted; retry later");
     let room = app.answers.wait(length, Asker::NOBODY).await.ok_or_else(busy)?;
     let bytes = blocking(move || app.service.read_backup(&id, &path, range.offset, length)).await?;
     let octets = [(header::CONTENT_TYPE, "application/octet-stream"), (header::CACHE_CONTROL, "no-store")];

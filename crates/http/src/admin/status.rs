@@ -50,7 +50,7 @@ fn beside<S>(app: &Admin<S>, arrival: &Arrival) -> Result<String, String> {
     if services.xrpc && !services.streams && !services.admin {
         return Err(format!("{why}\n"));
     }
-    Ok(format!("ready; the accounts of the AT Protocol are not served: {why}\n"))
+    Ok(format!("ready; the PDS is unavailable: {why}\n"))
 }
 
 /// Whether any stream can be served: a node goes on beside damaged groups, and not with nothing else.
@@ -62,7 +62,7 @@ fn serves(status: &Status) -> bool {
 async fn ask<S: Service>(app: &Admin<S>) -> Result<Status, Error> {
     let service = app.service.clone();
     let asked = tokio::task::spawn_blocking(move || service.status()).await;
-    asked.map_err(|_| Error::new(Code::Internal, "the node's state could not be asked"))
+    asked.map_err(|_| Error::new(Code::Internal, "cannot get the node status"))
 }
 
 fn why_not(status: &Status) -> String {
@@ -72,8 +72,8 @@ fn why_not(status: &Status) -> String {
     let faults = status.groups.iter().filter_map(|group| match &group.state {
         GroupState::Serving => None,
         GroupState::Starting => Some(format!("group {} is starting", group.id)),
-        GroupState::HistoryPending => Some(format!("group {} records the history of a restore", group.id)),
-        GroupState::Damaged(reason) => Some(format!("group {} is damaged: {reason}", group.id)),
+        GroupState::HistoryPending => Some(format!("group {} is recording a restore", group.id)),
+        GroupState::Damaged(reason) => Some(format!("group {} is corrupt: {reason}", group.id)),
         GroupState::Stopped(reason) => Some(format!("group {} has stopped: {reason}", group.id)),
     });
     let faults: Vec<String> = faults.collect();
@@ -102,7 +102,7 @@ async fn told<S, T: Send + 'static>(
 ) -> Result<Option<T>, Error> {
     let Some(mounted) = app.mounted.clone() else { return Ok(None) };
     let asked = tokio::task::spawn_blocking(move || ask(&*mounted.told)).await;
-    asked.map(Some).map_err(|_| Error::new(Code::Internal, "the state of the accounts could not be asked"))
+    asked.map(Some).map_err(|_| Error::new(Code::Internal, "cannot get the PDS status"))
 }
 
 /// A certificate in use, for the status.
@@ -125,7 +125,7 @@ fn render_certificates(certificates: &[Tls], out: &mut String) {
         ends.insert(file.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"), validity.until.0 / 1_000);
     }
     if !ends.is_empty() {
-        let help = "When the certificate in use ends, since the Unix epoch.";
+        let help = "Expiry time of the current certificate, in Unix seconds.";
         header_lines(out, "highwater_tls_certificate_expires_seconds", "gauge", help);
     }
     for (file, end) in ends {
@@ -159,15 +159,20 @@ fn numbers(status: &Status) -> [(&'static str, &'static str, &'static str, u64);
     let groups = |of: fn(&highwater_node::GroupStatus) -> u64| status.groups.iter().map(of).sum::<u64>();
     let serving = |group: &highwater_node::GroupStatus| u64::from(group.state == GroupState::Serving);
     [
-        ("highwater_ready", "gauge", "Whether the node serves.", u64::from(status.ready)),
+        ("highwater_ready", "gauge", "Whether the node is ready.", u64::from(status.ready)),
         ("highwater_uptime_seconds", "gauge", "Seconds since the node was opened.", status.uptime_ms / 1_000),
         ("highwater_groups", "gauge", "Raft groups of the node.", status.groups.len() as u64),
-        ("highwater_groups_serving", "gauge", "Raft groups that serve.", status.groups.iter().map(serving).sum()),
+        (
+            "highwater_groups_serving",
+            "gauge",
+            "Raft groups that accept requests.",
+            status.groups.iter().map(serving).sum(),
+        ),
         ("highwater_streams", "gauge", "Streams in all groups.", groups(|group| group.streams)),
         ("highwater_store_bytes", "gauge", "Bytes of data files.", groups(|group| group.store_bytes)),
-        ("highwater_wal_bytes", "gauge", "Bytes of the log's segments.", status.wal_bytes),
-        ("highwater_wal_syncs", "counter", "Syncs of the log.", status.wal_syncs),
-        ("highwater_wal_batches", "counter", "Batches written to the log.", status.wal_batches),
+        ("highwater_wal_bytes", "gauge", "Bytes of WAL segments.", status.wal_bytes),
+        ("highwater_wal_syncs", "counter", "WAL syncs.", status.wal_syncs),
+        ("highwater_wal_batches", "counter", "Batches written to the WAL.", status.wal_batches),
         ("highwater_ingress_bytes", "gauge", "Bytes of request bodies in flight.", status.ingress_bytes),
         (
             "highwater_uncommitted_bytes",
@@ -175,16 +180,11 @@ fn numbers(status: &Status) -> [(&'static str, &'static str, &'static str, u64);
             "Bytes of writes that are proposed and not yet applied.",
             status.uncommitted_bytes,
         ),
-        (
-            "highwater_read_bytes_held",
-            "gauge",
-            "Bytes of answers that their readers have not taken yet.",
-            status.read_bytes_held,
-        ),
+        ("highwater_read_bytes_held", "gauge", "Bytes of buffered responses.", status.read_bytes_held),
         (
             "highwater_history_pending",
             "gauge",
-            "Whether a restore's mark waits for a group.",
+            "Whether a group has yet to record a restore.",
             u64::from(status.history_pending),
         ),
         (
@@ -193,7 +193,7 @@ fn numbers(status: &Status) -> [(&'static str, &'static str, &'static str, u64);
             "Whether the directory looks restored.",
             u64::from(status.looks_restored),
         ),
-        ("highwater_live_reads", "gauge", "Readers that wait for more.", status.live_reads),
+        ("highwater_live_reads", "gauge", "Readers waiting for new data.", status.live_reads),
         ("highwater_snapshot_commits", "gauge", "Snapshots whose parts are being verified.", status.snapshot_commits),
     ]
 }

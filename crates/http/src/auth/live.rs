@@ -84,7 +84,7 @@ pub(crate) struct Until {
 
 /// Why a body of a stated length broke off.
 #[derive(Debug, thiserror::Error)]
-#[error("the key of this answer was revoked or has expired")]
+#[error("the API key was revoked or expired during the response")]
 struct Over;
 
 impl HttpBody for Until {

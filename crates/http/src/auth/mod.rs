@@ -78,7 +78,7 @@ impl Guard {
     /// granted, and is not open either.
     pub(crate) fn view(&self) -> Result<Arc<View>, Error> {
         self.view.borrow().clone().ok_or_else(|| {
-            let message = "the group of keys and accounts does not serve, so that nobody can be told from anybody";
+            let message = "cannot authenticate requests: the control group (keys and accounts) is unavailable";
             Error::new(Code::AuthenticationUnavailable, message)
         })
     }
@@ -97,7 +97,7 @@ impl Guard {
         }
         let mut presented = headers.get_all(header::AUTHORIZATION).iter();
         let Some(value) = presented.next() else {
-            let message = "this server wants a key: send Authorization: Bearer hw_…";
+            let message = "a valid API key is required: send Authorization: Bearer hw_…";
             return Err(Error::new(Code::InvalidCredential, message).with(header::WWW_AUTHENTICATE, CHALLENGE));
         };
         let credential = if presented.next().is_some() { None } else { value.to_str().ok().and_then(bearer) };
@@ -119,7 +119,7 @@ impl Guard {
             Ok(None) => Ok(body),
             Ok(Some(meter)) => Ok(meter.around(body)),
             Err(seconds) => {
-                let message = format!("the account {} has used up what its plan allows for now", account.name);
+                let message = format!("the account {} has exceeded its plan's rate limit", account.name);
                 Err((Error::new(Code::RateLimited, message).with(header::RETRY_AFTER, seconds), body))
             }
         }
@@ -220,7 +220,7 @@ fn judge(key: &Key, view: &View, scopes: &[Scope], path: &str) -> Result<(), Err
 pub(crate) fn still<S: Service>(guard: &Guard, service: &S, head: &Parts) -> Result<(), Error> {
     match head.extensions.get::<Authority>() {
         Some(authority) => authority.recheck(&*guard.view()?, service.wall()),
-        None => Err(Error::new(Code::Internal, "the request was not judged")),
+        None => Err(Error::new(Code::Internal, "internal error: the request was not authorized")),
     }
 }
 

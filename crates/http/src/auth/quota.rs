@@ -30,6 +30,7 @@ pub(crate) fn check<S: Service>(
     if stored.saturating_add(size.lower()) <= max && stored < max {
         return Ok(());
     }
-    let message = format!("the buckets of the account {} hold {stored} bytes, and its plan allows {max}", account.name);
+    let message =
+        format!("storage quota exceeded: the account {} uses {stored} bytes, and its plan allows {max}", account.name);
     Err(Error::new(Code::PaymentRequired, message))
 }

@@ -39,13 +39,10 @@ pub(crate) fn check(head: &Parts, arrival: &Arrival, pages: &Pages, open: bool) 
     match pages {
         Pages::All => Ok(()),
         Pages::Origin(origin) if streams_or_probe(head.uri.path()) || is_own(origin, head) => Ok(()),
-        Pages::Origin(_) => {
-            Err(Error::new(Code::Forbidden, "a page of another origin may use the streams, and nothing else here"))
-        }
+        Pages::Origin(_) => Err(Error::new(Code::Forbidden, "cross-origin requests may access only streams")),
         Pages::None => Err(Error::new(
             Code::Forbidden,
-            "a page of another site may not use a server in open mode; name its origin in the setting cors_origins, or \
-             use keys",
+            "cross-site requests are not allowed in open mode; add the origin to cors_origins, or use API keys",
         )),
     }
 }
@@ -74,7 +71,10 @@ fn closed(head: &Parts, arrival: &Arrival) -> Result<(), Error> {
     if probe || arrival.secure || front.proxies.is_empty() || front.is_proxy(arrival.peer.ip()) {
         return Ok(());
     }
-    Err(Error::new(Code::MisdirectedRequest, "this listener answers the proxy in front of it alone; ask the proxy"))
+    Err(Error::new(
+        Code::MisdirectedRequest,
+        "this listener accepts requests only from its configured proxy; connect through the proxy",
+    ))
 }
 
 /// Which pages may read the answer to a request.
@@ -117,7 +117,7 @@ fn direct(head: &Parts) -> Result<(), Error> {
     let hosts = head.headers.get_all(header::HOST).iter().map(|value| value.to_str().unwrap_or_default());
     let mut named = head.uri.authority().map(|authority| authority.as_str()).into_iter().chain(hosts).peekable();
     if named.peek().is_none() {
-        return Err(misdirected("the request names no host".to_owned()));
+        return Err(misdirected("the request has no Host header".to_owned()));
     }
     match named.find(|host| !is_loopback(host)) {
         None => Ok(()),
@@ -126,7 +126,7 @@ fn direct(head: &Parts) -> Result<(), Error> {
 }
 
 fn misdirected(reason: String) -> Error {
-    Error::new(Code::MisdirectedRequest, format!("{reason}; a server in open mode answers this machine only"))
+    Error::new(Code::MisdirectedRequest, format!("{reason}; without API keys the server accepts only local requests"))
 }
 
 /// Whether an origin, such as `http://localhost:5173`, is this machine's; `null` is nobody's.

@@ -26,7 +26,7 @@ const GRACE_S: u64 = 30;
 /// `REQUEST_TOO_LARGE`, naming the limit.
 pub(crate) fn too_large(options: &HttpOptions) -> Error {
     let limit = options.request_bytes_max;
-    Error::new(Code::RequestTooLarge, format!("a request's body has at most {limit} bytes"))
+    Error::new(Code::RequestTooLarge, format!("the request body exceeds the limit of {limit} bytes"))
         .with(names::URSULA_MAX_REQUEST_BYTES, limit)
 }
 
@@ -65,7 +65,9 @@ pub(crate) async fn read<A>(
         let frame = match timeout_at(deadline(start, bytes.len() as u64, options), body.frame()).await {
             Err(_) => return Err(too_slow()),
             Ok(None) => return Ok(Whole { bytes: bytes.freeze(), admission, _more: more }),
-            Ok(Some(Err(_))) => return Err(Error::new(Code::BodyUnreadable, "the body could not be read to its end")),
+            Ok(Some(Err(_))) => {
+                return Err(Error::new(Code::BodyUnreadable, "the request body is incomplete; send it again"));
+            }
             Ok(Some(Ok(frame))) => frame,
         };
         let Ok(data) = frame.into_data() else { continue };
@@ -108,7 +110,7 @@ fn deadline(start: Instant, received: u64, options: &HttpOptions) -> Instant {
 }
 
 fn too_slow() -> Error {
-    Error::new(Code::BodyTooSlow, "the body stopped arriving, or arrived too slowly; nothing of it was kept")
+    Error::new(Code::BodyTooSlow, "timed out reading the request body; nothing was stored")
         .with(header::CONNECTION, "close")
 }
 

@@ -22,6 +22,6 @@ pub(crate) fn check_head(head: &Parts) -> Result<(), Error> {
     if head.headers.len() <= HEADERS_MAX && fields + target <= HEAD_BYTES_MAX as usize {
         return Ok(());
     }
-    let message = format!("a request's head has at most {HEADERS_MAX} headers and {HEAD_BYTES_MAX} bytes");
+    let message = format!("the request exceeds the limit of {HEADERS_MAX} headers or {HEAD_BYTES_MAX} header bytes");
     Err(Error::new(Code::RequestHeadersTooLarge, message))
 }

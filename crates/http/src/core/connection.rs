@@ -69,7 +69,7 @@ impl Gate {
         watcher: Watcher,
     ) {
         if let Err(error) = stream.set_nodelay(true) {
-            tracing::debug!(%error, "a connection keeps its delay");
+            tracing::debug!(%error, "cannot set TCP_NODELAY");
         }
         let arrival = Arrival::new(peer, tls.is_some(), front);
         let Some(tls) = tls else { return self.speak(stream, held, (routes, arrival), watcher).await };
@@ -81,7 +81,7 @@ impl Gate {
         let reason = match shaken {
             Ok(Ok(stream)) => return self.speak(stream, held, (routes, arrival), watcher).await,
             Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("it took more than {} ms", self.options.handshake_ms_max),
+            Err(_) => format!("timed out after {} ms", self.options.handshake_ms_max),
         };
         traffic::count(&self.traffic.handshakes_failed);
         if let Some(untold) = self.traffic.failures_told.tell() {

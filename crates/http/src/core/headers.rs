@@ -36,7 +36,7 @@ pub(crate) fn single<'a>(headers: &'a HeaderMap, name: &HeaderName, code: Code) 
     let mut values = headers.get_all(name).iter();
     let Some(value) = values.next() else { return Ok(None) };
     if values.next().is_some() {
-        return Err(Error::new(code, format!("{name} may come only once")));
+        return Err(Error::new(code, format!("{name} must not be repeated")));
     }
     let text = value.to_str().map_err(|_| Error::new(code, format!("{name} must be visible ASCII")))?;
     Ok(Some(text.trim_matches([' ', '\t'])))

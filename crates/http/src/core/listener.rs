@@ -38,7 +38,7 @@ pub enum ServeError {
     )]
     NotLoopback(SocketAddr),
     /// Keys would cross the network in the clear.
-    #[error("{0} is not a loopback address, and has neither TLS nor a stated proxy in front that has it")]
+    #[error("{0} is not a loopback address; configure TLS or behind_proxy")]
     Unprotected(SocketAddr),
     /// The listener does not work.
     #[error("the listener failed")]
@@ -99,7 +99,7 @@ pub(crate) async fn listen(
         let address = listener.check()?;
         let Services { streams, admin, xrpc } = listener.front.services;
         let (tls, open) = (listener.tls.is_some(), listener.front.open);
-        tracing::info!(event = "listening", %address, tls, open, streams, admin, xrpc, "a listener is open");
+        tracing::info!(event = "listening", %address, tls, open, streams, admin, xrpc, "listening");
     }
     let graceful = Arc::new(GracefulShutdown::new());
     let mut accepting = JoinSet::new();
@@ -121,11 +121,7 @@ pub(crate) async fn listen(
     };
     if tokio::time::timeout(end, ended).await.is_err() {
         let left = gate.traffic.open.load(Ordering::Relaxed);
-        tracing::warn!(
-            event = "cut_at_stop",
-            connections = left,
-            "requests in flight were cut when the server stopped"
-        );
+        tracing::warn!(event = "cut_at_stop", connections = left, "requests in flight were aborted at shutdown");
     }
     for connections in &mut connections {
         connections.shutdown().await;
@@ -185,7 +181,7 @@ async fn accept(
 fn refuse(traffic: &Traffic, peer: SocketAddr) {
     traffic::count(&traffic.refused);
     if let Some(untold) = traffic.refusals_told.tell() {
-        let reason = "its address has as many connections as it may";
+        let reason = "too many connections from this address";
         tracing::warn!(event = "connection_refused", %peer, reason, untold, "a connection was refused");
     }
 }

@@ -134,7 +134,7 @@ impl Counts {
 
     /// Appends the lines of requests.
     pub(crate) fn render(&self, out: &mut String) {
-        header_lines(out, "highwater_http_requests", "counter", "Answered requests, by method and class of status.");
+        header_lines(out, "highwater_http_requests", "counter", "Completed requests, by method and status class.");
         for (method, classes) in METHODS.iter().zip(&self.answered) {
             for (class, count) in (1..).zip(classes) {
                 let count = count.load(Ordering::Relaxed);
@@ -144,14 +144,14 @@ impl Counts {
                 }
             }
         }
-        header_lines(out, "highwater_http_errors", "counter", "Answers with an error's code, by the code.");
+        header_lines(out, "highwater_http_errors", "counter", "Error responses, by code.");
         for (row, count) in TABLE.iter().zip(&self.errors) {
             let count = count.load(Ordering::Relaxed);
             if count > 0 {
                 line(out, &format!("highwater_http_errors_total{{code=\"{}\"}} {count}", row.name));
             }
         }
-        let help = "Seconds from a request's head to its answer's, its body's arrival included, by what it does; waiting reads are left out.";
+        let help = "Seconds from request headers to response headers, by operation. Excludes live reads.";
         header_lines(out, "highwater_http_request_seconds", "histogram", help);
         for ((_, name), took) in MEASURED.iter().zip(&self.took) {
             took.render("highwater_http_request_seconds", &format!("work=\"{name}\""), out);
@@ -162,28 +162,23 @@ impl Counts {
 /// Appends the lines of connections.
 pub(crate) fn render_traffic(traffic: &Traffic, out: &mut String) {
     let families: [(&str, &str, &str, &AtomicU64); 7] = [
-        ("highwater_connections", "gauge", "Connections that are there.", &traffic.open),
-        ("highwater_connections_accepted", "counter", "Connections that were accepted.", &traffic.accepted),
-        ("highwater_connections_refused", "counter", "Connections from addresses that had too many.", &traffic.refused),
+        ("highwater_connections", "gauge", "Open connections.", &traffic.open),
+        ("highwater_connections_accepted", "counter", "Accepted connections.", &traffic.accepted),
+        (
+            "highwater_connections_refused",
+            "counter",
+            "Connections rejected by the per-address limit.",
+            &traffic.refused,
+        ),
         (
             "highwater_connections_stalled",
             "counter",
-            "Connections cut because nothing, or too little, was taken.",
+            "Connections closed because the client read too slowly.",
             &traffic.readers_cut,
         ),
         ("highwater_tls_handshakes_failed", "counter", "TLS handshakes that failed.", &traffic.handshakes_failed),
-        (
-            "highwater_tls_certificates_taken",
-            "counter",
-            "Renewed certificates that were found and taken.",
-            &traffic.certificates_taken,
-        ),
-        (
-            "highwater_tls_certificates_refused",
-            "counter",
-            "Renewed certificates that do not work.",
-            &traffic.certificates_refused,
-        ),
+        ("highwater_tls_certificates_taken", "counter", "Successful certificate reloads.", &traffic.certificates_taken),
+        ("highwater_tls_certificates_refused", "counter", "Failed certificate reloads.", &traffic.certificates_refused),
     ];
     for (name, kind, help, value) in families {
         number(out, name, kind, help, value.load(Ordering::Relaxed));

@@ -74,7 +74,7 @@ impl fmt::Debug for Mounted {
 pub(crate) async fn answer(mounted: Option<&Mounted>, arrival: &Arrival, mut request: Request) -> Response {
     let xrpc = is_xrpc(request.uri().path());
     let Some(mounted) = mounted else {
-        let error = Error::new(Code::NotFound, "this server has no accounts of the AT Protocol (pds_enabled is false)");
+        let error = Error::new(Code::NotFound, "the PDS is disabled on this server (pds.enabled is false)");
         return if xrpc { refusal(&error) } else { error.into_response() };
     };
     let routers = match &mounted.routers {

@@ -65,7 +65,7 @@ impl Observed {
             code,
             ms = took.as_secs_f64() * 1e3,
             untold,
-            "a request was answered"
+            "request completed"
         );
     }
 }

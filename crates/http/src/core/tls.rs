@@ -36,16 +36,16 @@ pub enum TlsError {
         error: io::Error,
     },
     /// The file of certificates has none.
-    #[error("{} holds no certificate in PEM form", .0.display())]
+    #[error("{} contains no PEM certificate", .0.display())]
     NoCertificate(PathBuf),
     /// The file of the key has none.
-    #[error("{} holds no private key in PEM form", .0.display())]
+    #[error("{} contains no PEM private key", .0.display())]
     NoKey(PathBuf),
     /// It is no file, or one that no certificate or key is as large as.
-    #[error("{} is not a file of at most {FILE_BYTES_MAX} bytes", .0.display())]
+    #[error("{} must be a regular file of at most {FILE_BYTES_MAX} bytes", .0.display())]
     NoFile(PathBuf),
     /// Clients would refuse it now.
-    #[error("the certificate in {} {}", path.display(), match standing { Standing::NotYet => "is not in force yet", _ => "has expired" })]
+    #[error("the certificate in {} {}", path.display(), match standing { Standing::NotYet => "is not valid yet", _ => "has expired" })]
     NotInForce {
         /// The file.
         path: PathBuf,
@@ -53,7 +53,7 @@ pub enum TlsError {
         standing: Standing,
     },
     /// They cannot be used together.
-    #[error("the key in {} does not go with the certificate in {}: {error}", key.display(), certificate.display())]
+    #[error("the key in {} does not match the certificate in {}: {error}", key.display(), certificate.display())]
     Unusable {
         /// The file of certificates.
         certificate: PathBuf,
@@ -167,11 +167,11 @@ impl Tls {
         match validity.at(now) {
             Standing::InForce => {}
             Standing::EndsSoon => {
-                tracing::warn!(event = "tls_certificate_ends_soon", %certificate, until, "the certificate ends soon: renew it");
+                tracing::warn!(event = "tls_certificate_ends_soon", %certificate, until, "the TLS certificate expires soon: renew it");
             }
             standing @ (Standing::Expired | Standing::NotYet) => {
                 let standing = standing.name();
-                tracing::error!(event = "tls_certificate_not_in_force", %certificate, standing, until, "clients refuse the certificate: renew it");
+                tracing::error!(event = "tls_certificate_not_in_force", %certificate, standing, until, "the TLS certificate is expired or not valid yet: replace it");
             }
         }
     }
@@ -181,17 +181,17 @@ impl Tls {
         let certificate = self.certificate().display();
         match reloaded {
             Reloaded::Unchanged => {
-                tracing::debug!(event = "tls_unchanged", %certificate, "the certificate is the same")
+                tracing::debug!(event = "tls_unchanged", %certificate, "TLS certificate unchanged")
             }
             Reloaded::Changed => {
-                tracing::info!(event = "tls_reloaded", %certificate, "new connections get the new certificate");
+                tracing::info!(event = "tls_reloaded", %certificate, "TLS certificate reloaded");
             }
             Reloaded::RefusedBefore => {
                 tracing::debug!(event = "tls_refused", %certificate, "the certificate is still not usable");
             }
             Reloaded::Refused(error) => {
                 let reason = error.to_string();
-                tracing::error!(event = "tls_refused", %certificate, reason, "the new certificate is not used, the old one stays");
+                tracing::error!(event = "tls_refused", %certificate, reason, "cannot use the new TLS certificate; keeping the old one");
             }
         }
     }

@@ -57,12 +57,12 @@ impl Error {
 
     /// `METHOD_NOT_ALLOWED`, naming the methods that are.
     pub(crate) fn method_not_allowed(allow: &'static str) -> Self {
-        Self::new(Code::MethodNotAllowed, format!("this path answers {allow}")).with(header::ALLOW, allow)
+        Self::new(Code::MethodNotAllowed, format!("method not allowed; use {allow}")).with(header::ALLOW, allow)
     }
 
     /// `UNSUPPORTED`: a part of the protocol that this server does not offer.
     pub(crate) fn unsupported(what: &str) -> Self {
-        Self::new(Code::Unsupported, format!("this server does not offer {what}; nothing was done"))
+        Self::new(Code::Unsupported, format!("this server does not support {what}; nothing was done"))
     }
 
     /// The same request is answered at another server, of which this is the URL.

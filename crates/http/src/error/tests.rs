@@ -16,10 +16,10 @@ fn page() -> String {
          writes it. -->\n\n\
          Every error of the stream interface has this body, `Content-Type: application/json` and `Cache-Control: no-store`:\n\n\
          ```json\n{\"error\":{\"code\":\"STREAM_NOT_FOUND\",\"message\":\"there is no stream at this path\"}}\n```\n\n\
-         Programs match `code` alone. The message is for people and changes freely; unknown members and codes may appear.\n\n\
-         What an answer says about a write: every 4xx but 408 proves that it did nothing and never will. At 408 and 5xx only \
-         these codes prove it: `BODY_TOO_SLOW` (408), and at 503 all below but `OUTCOME_UNKNOWN`. `OUTCOME_UNKNOWN`, `INTERNAL` \
-         and no answer at all prove nothing: repeat the same keyed write, and its receipt tells.\n\n\
+         Match on `code`. Messages may change, and new fields and codes may appear.\n\n\
+         A write was not applied if it got a 4xx other than 408, `BODY_TOO_SLOW`, or a 503 listed below other than \
+         `OUTCOME_UNKNOWN` and `SNAPSHOT_COMMIT_IN_PROGRESS`. After any other failure, retry the same keyed write to get \
+         its receipt.\n\n\
          | Code | Status | Headers | When | What to do |\n| --- | --- | --- | --- | --- |\n",
     );
     for row in TABLE {

@@ -28,7 +28,7 @@ pub(crate) async fn create<S: Service>(
 ) -> Result<Response, Error> {
     let headers = &head.headers;
     if fields::names_producer(headers) {
-        return Err(Error::new(Code::InvalidProducer, "creating a stream takes no producer headers"));
+        return Err(Error::new(Code::InvalidProducer, "producer headers are not allowed when creating a stream"));
     }
     let incarnation = fields::incarnation(headers)?;
     let closed = fields::closes(headers)?;
@@ -66,7 +66,7 @@ async fn messages(body: Bytes) -> Result<Bytes, Error> {
 fn offered(headers: &HeaderMap) -> Result<(), Error> {
     let has = |names: &[_]| names.iter().any(|name| headers.contains_key(name));
     if has(&[names::STREAM_FORKED_FROM, names::STREAM_FORK_OFFSET, names::STREAM_FORK_SUB_OFFSET]) {
-        return Err(Error::unsupported("forks yet"));
+        return Err(Error::unsupported("forks"));
     }
     Ok(())
 }

@@ -21,7 +21,7 @@ pub(crate) async fn dispatch<S: Service>(app: &Streams<S>, head: &mut Parts, bod
     }
     body::check_length(&body, &app.options)?;
     let target = path::parse(below_streams(head.uri.path()).unwrap_or_default())?;
-    let unjudged = || Error::new(Code::Internal, "the request was not judged");
+    let unjudged = || Error::new(Code::Internal, "internal error: the request was not authorized");
     let authority = head.extensions.get::<Authority>().ok_or_else(unjudged)?;
     let authority = authority.permit(scopes(&target, &head.method), target.stream())?;
     head.extensions.insert(authority.clone());
@@ -96,10 +96,13 @@ fn not_served(part: &Part, method: &Method) -> Error {
         Part::Immutable(..) => "GET, HEAD",
     };
     if *method == Method::PUT {
-        return Error::new(Code::InvalidStreamId, "a stream's path must not end in the name of a part of a stream");
+        return Error::new(
+            Code::InvalidStreamId,
+            "a stream path must not end in a reserved suffix such as /snapshot or /retention/<offset>",
+        );
     }
     if *part == Part::BareSnapshot {
-        return Error::unsupported("anything at a bare /snapshot").with_status(405).with(header::ALLOW, "");
+        return Error::unsupported("/snapshot without an offset").with_status(405).with(header::ALLOW, "");
     }
     Error::method_not_allowed(methods)
 }

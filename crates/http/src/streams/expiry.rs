@@ -24,7 +24,7 @@ pub(crate) fn parse(headers: &HeaderMap) -> Result<Option<Expiry>, Error> {
     let expires_at = single(headers, &names::STREAM_EXPIRES_AT, Code::InvalidHeader)?;
     match (ttl, expires_at) {
         (None, None) => Ok(None),
-        (Some(_), Some(_)) => Err(invalid("stream-ttl and stream-expires-at do not go together")),
+        (Some(_), Some(_)) => Err(invalid("send either stream-ttl or stream-expires-at, not both")),
         (Some(ttl), None) => {
             let ttl_s = seconds(ttl).ok_or_else(|| {
                 invalid("stream-ttl must be a whole number of seconds below 2^53, without a sign or a leading zero")

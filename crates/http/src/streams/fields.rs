@@ -28,7 +28,7 @@ pub(crate) fn incarnation(headers: &HeaderMap) -> Result<Option<Incarnation>, Er
 /// Whether the request closes the stream: `true` in any letter case; every other value is as if absent.
 pub(crate) fn closes(headers: &HeaderMap) -> Result<bool, Error> {
     if headers.get_all(names::STREAM_CLOSED).iter().count() > 1 {
-        return Err(Error::new(Code::InvalidHeader, "stream-closed may come only once"));
+        return Err(Error::new(Code::InvalidHeader, "stream-closed must not be repeated"));
     }
     let value = headers.get(names::STREAM_CLOSED).map_or(&b""[..], |value| value.as_bytes());
     Ok(value.trim_ascii().eq_ignore_ascii_case(b"true"))
@@ -83,8 +83,8 @@ pub(crate) fn producer(headers: &HeaderMap) -> Result<Option<ProducerKey>, Error
             let seq = producer_number(seq).ok_or_else(|| invalid("producer-seq must be digits, below 2^53"))?;
             Ok(Some(ProducerKey { id: id.to_owned(), epoch, seq, digest }))
         }
-        (None, None, None) => Err(invalid("producer-digest comes only with producer-id, -epoch and -seq")),
-        _ => Err(invalid("producer-id, producer-epoch and producer-seq come together or not at all")),
+        (None, None, None) => Err(invalid("producer-digest requires producer-id, producer-epoch and producer-seq")),
+        _ => Err(invalid("producer-id, producer-epoch and producer-seq must be sent together")),
     }
 }
 

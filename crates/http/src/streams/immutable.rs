@@ -42,10 +42,11 @@ pub(crate) async fn read<S: Service>(
         return Err(not_found());
     }
     if head.uri.query().is_some() {
-        return Err(Error::new(Code::QueryNotAccepted, "an immutable path takes no query"));
+        return Err(Error::new(Code::QueryNotAccepted, "an immutable path must not have a query string"));
     }
-    let incarnation = Incarnation::parse(token)
-        .ok_or_else(|| Error::new(Code::InvalidResource, "the token must be spelled as it was issued"))?;
+    let incarnation = Incarnation::parse(token).ok_or_else(|| {
+        Error::new(Code::InvalidResource, "the incarnation ID must be exactly as the server returned it")
+    })?;
     let offset = snapshot::offset(offset)
         .ok()
         .filter(|_| offset.len() == 20)
@@ -58,7 +59,7 @@ pub(crate) async fn read<S: Service>(
 }
 
 fn not_found() -> Error {
-    Error::new(Code::NotFound, "below a token are chunk/<offset> and snapshot/<offset>")
+    Error::new(Code::NotFound, "the incarnation ID must be followed by chunk/<offset> or snapshot/<offset>")
 }
 
 /// The bytes from `offset` to the end of the chunk that it lies in, or to the tail.

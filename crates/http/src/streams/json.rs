@@ -24,7 +24,7 @@ const INLINE_BYTES_MAX: usize = 256 << 10;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub(crate) enum Fault {
     /// It is no JSON text.
-    #[error("the body is no JSON: {what}, at byte {at}")]
+    #[error("the body is not valid JSON: {what}, at byte {at}")]
     Invalid {
         /// Where, from 0.
         at: usize,
@@ -62,7 +62,7 @@ pub(crate) async fn messages(body: Bytes) -> Result<Bytes, Fault> {
 /// As [`messages`], on this thread.
 pub(crate) fn split(body: &[u8]) -> Result<Vec<u8>, Fault> {
     if let Err(error) = std::str::from_utf8(body) {
-        return Err(Fault::Invalid { at: error.valid_up_to(), what: "bytes that are not UTF-8" });
+        return Err(Fault::Invalid { at: error.valid_up_to(), what: "invalid UTF-8" });
     }
     // Every message of an array brings a comma or a bracket, which makes room for its line feed; a bare value does not.
     let mut scanner = Scanner { text: body, at: 0, out: Vec::with_capacity(body.len() + 1), depth: 1, arrays: 0 };
@@ -123,7 +123,7 @@ impl Scanner<'_> {
                     self.at += 1;
                     return self.end();
                 }
-                _ => return Err(self.fault("neither , nor ] behind an element")),
+                _ => return Err(self.fault("expected , or ] after an array element")),
             }
         }
     }
@@ -169,8 +169,8 @@ impl Scanner<'_> {
             Some(b't') => self.literal(b"true").map(|()| None),
             Some(b'f') => self.literal(b"false").map(|()| None),
             Some(b'n') => self.literal(b"null").map(|()| None),
-            Some(_) => Err(self.fault("no value begins with this")),
-            None => Err(self.fault("the text ends where a value belongs")),
+            Some(_) => Err(self.fault("expected a value")),
+            None => Err(self.fault("unexpected end of input")),
         }
     }
 
@@ -186,8 +186,8 @@ impl Scanner<'_> {
                 }
                 Some(b']') if in_array => self.close(),
                 Some(b'}') if !in_array => self.close(),
-                _ if in_array => return Err(self.fault("neither , nor ] behind an element")),
-                _ => return Err(self.fault("neither , nor } behind a member")),
+                _ if in_array => return Err(self.fault("expected , or ] after an array element")),
+                _ => return Err(self.fault("expected , or } after an object member")),
             }
         }
         Ok(None)
@@ -195,7 +195,7 @@ impl Scanner<'_> {
 
     fn open(&mut self, array: bool) -> Result<(), Fault> {
         if self.depth == DEPTH_MAX {
-            return Err(self.fault("it nests too deep"));
+            return Err(self.fault("nested too deeply"));
         }
         self.depth += 1;
         self.arrays = self.arrays << 1 | u128::from(array);
@@ -211,12 +211,12 @@ impl Scanner<'_> {
 
     fn name(&mut self) -> Result<(), Fault> {
         if self.peek() != Some(b'"') {
-            return Err(self.fault("a member without a name in quotes"));
+            return Err(self.fault("expected a quoted object key"));
         }
         self.string()?;
         self.space();
         if self.peek() != Some(b':') {
-            return Err(self.fault("no : behind a member's name"));
+            return Err(self.fault("expected : after an object key"));
         }
         self.take(1);
         Ok(())
@@ -230,7 +230,7 @@ impl Scanner<'_> {
                 Some(b'\\') => end = self.escape(end)?,
                 Some(0..0x20) => return Err(Fault::Invalid { at: end, what: "a control character in a string" }),
                 Some(_) => end += 1,
-                None => return Err(Fault::Invalid { at: end, what: "a string without an end" }),
+                None => return Err(Fault::Invalid { at: end, what: "unterminated string" }),
             }
         }
         self.take(end + 1 - self.at);
@@ -239,7 +239,7 @@ impl Scanner<'_> {
 
     /// Where an escape that begins at `at` ends.
     fn escape(&self, at: usize) -> Result<usize, Fault> {
-        let invalid = Err(Fault::Invalid { at, what: "no escape that JSON has" });
+        let invalid = Err(Fault::Invalid { at, what: "invalid escape sequence" });
         match self.text.get(at + 1) {
             Some(b'"' | b'\\' | b'/' | b'b' | b'f' | b'n' | b'r' | b't') => Ok(at + 2),
             Some(b'u') => match self.text.get(at + 2..at + 6) {
@@ -276,7 +276,7 @@ impl Scanner<'_> {
 
     fn literal(&mut self, word: &[u8]) -> Result<(), Fault> {
         if !self.text[self.at..].starts_with(word) {
-            return Err(self.fault("no value begins with this"));
+            return Err(self.fault("expected a value"));
         }
         self.take(word.len());
         Ok(())
@@ -284,7 +284,7 @@ impl Scanner<'_> {
 
     fn end(&mut self) -> Result<(), Fault> {
         self.space();
-        if self.at == self.text.len() { Ok(()) } else { Err(self.fault("something behind the value")) }
+        if self.at == self.text.len() { Ok(()) } else { Err(self.fault("unexpected data after the value")) }
     }
 
     fn space(&mut self) {

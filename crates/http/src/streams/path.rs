@@ -63,7 +63,7 @@ fn parse_segments(encoded: &str) -> Result<Target, Error> {
     };
     let path = stream.join("/");
     if path.len() > PATH_BYTES_MAX {
-        return Err(invalid(format!("a stream's path has at most {PATH_BYTES_MAX} bytes, this one {}", path.len())));
+        return Err(invalid(format!("a stream path must be at most {PATH_BYTES_MAX} bytes, not {}", path.len())));
     }
     Ok(match part {
         Some(part) => Target::Part(path, part),

@@ -27,11 +27,11 @@ const ROOM_WAITS_MAX: u32 = 6;
 /// Why an answer ended before its last byte.
 #[derive(Debug, Error)]
 pub(crate) enum Cut {
-    #[error("the stream ended or was made again while it was read")]
+    #[error("the stream was deleted or recreated during the read")]
     Gone,
-    #[error("too many answers wait for their readers")]
+    #[error("the response memory budget is exhausted")]
     Room,
-    #[error("the rest could not be read")]
+    #[error("cannot read the remaining data")]
     Unreadable,
 }
 
@@ -103,7 +103,7 @@ async fn piece<S: Service>(app: Streams<S>, request: ReadRequest, asker: Asker) 
             Err(Unavailable::ReadBytesExhausted) if waits < ROOM_WAITS_MAX => waits += 1,
             Err(Unavailable::ReadBytesExhausted) => return Err(Cut::Room),
             Err(why) => {
-                tracing::warn!(path = request.path, %why, "an answer was cut");
+                tracing::warn!(path = request.path, %why, "response aborted");
                 return Err(Cut::Unreadable);
             }
             Ok(Err(_)) => return Err(Cut::Gone),

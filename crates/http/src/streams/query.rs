@@ -68,7 +68,7 @@ pub(crate) fn parse(query: &str) -> Result<ReadQuery, Error> {
         return Err(invalid("a live read needs an offset"));
     }
     if live != Live::No && leader {
-        return Err(invalid("consistency=leader goes with catch-up reads only"));
+        return Err(invalid("consistency=leader cannot be combined with live"));
     }
     Ok(ReadQuery { from, bytes_max, leader, live, cursor: parameters.cursor() })
 }
@@ -104,7 +104,7 @@ impl<'a> Parameters<'a> {
         let mut values = self.0.iter().filter(|(key, _)| key == name).map(|(_, value)| value);
         let Some(value) = values.next() else { return Ok(None) };
         if values.next().is_some() {
-            return Err(Error::new(code, format!("{name} may come only once")));
+            return Err(Error::new(code, format!("{name} must not be repeated")));
         }
         decode(value).map(Some).ok_or_else(|| Error::new(code, format!("{name} is not percent-encoded UTF-8")))
     }

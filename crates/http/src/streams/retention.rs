@@ -18,7 +18,7 @@ pub(crate) async fn retain<S: Service>(
     head: &Parts,
 ) -> Result<Response, Error> {
     if fields::names_producer(&head.headers) {
-        return Err(Error::new(Code::InvalidProducer, "retention takes no producer headers"));
+        return Err(Error::new(Code::InvalidProducer, "producer headers are not allowed when setting retention"));
     }
     let offset = snapshot::offset(path_offset)?;
     let incarnation = fields::incarnation(&head.headers)?;

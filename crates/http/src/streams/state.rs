@@ -27,13 +27,7 @@ impl<S> Streams<S> {
 
 impl<S: Service> Source for Streams<S> {
     fn render(&self, out: &mut String) {
-        number(
-            out,
-            "highwater_event_readers",
-            "gauge",
-            "Readers whose answers go on as events.",
-            self.relays.readers(),
-        );
+        number(out, "highwater_event_readers", "gauge", "Connected SSE clients.", self.relays.readers());
     }
 }
 

@@ -125,7 +125,7 @@ fn a_service_that_does_not_serve_says_why_and_the_streams_go_on() {
 #[test]
 fn every_name_that_is_answered_before_a_method_is_asked_stands_on_the_page() {
     const PAGE: &str = include_str!("../../../../docs/reference/xrpc.md");
-    let (_, section) = PAGE.split_once("### Before a method is asked").expect("the page has the section");
+    let (_, section) = PAGE.split_once("### Listener errors").expect("the page has the section");
     let section = section.split("\n## ").next().unwrap_or_default();
     let open = server(Front::default(), None);
     let none = Server::start(Fake::new());

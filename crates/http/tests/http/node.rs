@@ -219,7 +219,7 @@ fn a_node_whose_every_group_refuses_is_not_ready_and_says_why() {
     assert_eq!(server.ask("GET", &format!("{PATH}?offset=-1"), &[], b"").status, 503);
     let ready = server.ask("GET", "/readyz", &[], b"");
     assert_eq!(ready.status, 503);
-    assert!(ready.text().contains("group 0 is damaged"), "{}", ready.text());
+    assert!(ready.text().contains("group 0 is corrupt"), "{}", ready.text());
     assert_eq!(server.ask("GET", "/healthz", &[], b"").status, 200);
     server.stop();
     node.shutdown().expect("a clean end");

@@ -14,7 +14,7 @@ fn a_node_is_alive_before_it_is_ready_and_says_what_it_waits_for() {
     fake.fail(Stage::Head, Unavailable::ApplyStopped);
     assert_eq!(server.ask("GET", "/healthz", &[], b"").status, 200);
     let waits = server.ask("GET", "/readyz", &[], b"");
-    assert_eq!((waits.status, waits.text().as_str()), (503, "group 0 is damaged: its log cannot be believed\n"));
+    assert_eq!((waits.status, waits.text().as_str()), (503, "group 0 is corrupt: its log cannot be believed\n"));
     assert_eq!(server.ask("HEAD", "/readyz", &[], b"").status, 503);
 }
 
@@ -181,9 +181,9 @@ fn histogram(name: &str, family: &Family) {
 fn the_page_of_metrics_has_every_family() {
     const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/metrics.md");
     let mut page = String::from(
-        "# Metrics\n\n<!-- Made from what the server tells; HIGHWATER_WRITE_DOCS=1 cargo test -p highwater-http writes it. -->\n\n\
-         `GET /metrics` answers OpenMetrics 1.0 text, on listeners with the service `admin`; where there are keys it needs one. \
-         Counters count from the server's start; in the text their samples end in `_total`. Buckets of latencies end at 0.25, \
+        "# Metrics\n\n<!-- Generated; HIGHWATER_WRITE_DOCS=1 cargo test -p highwater-http writes it. -->\n\n\
+         `GET /metrics` returns OpenMetrics 1.0 text on `admin` listeners. If the server has API keys, it needs the `metrics` scope. \
+         Counters reset at startup and have the suffix `_total`. Latency buckets end at 0.25, \
          0.5, 1, 2.5, 5, 10, 25, 50, 100, 250 and 500 ms, and at 1, 2.5 and 10 s.\n\n\
          | name | type | labels | meaning |\n| --- | --- | --- | --- |\n",
     );

@@ -48,13 +48,13 @@ impl Source for Local<'_> {
 #[derive(Debug, Error)]
 pub enum CopyError {
     /// Something is in the folder already.
-    #[error("{} is not empty: a backup is made in a folder of its own", .0.display())]
+    #[error("{} is not empty; choose a new directory for the backup", .0.display())]
     NotEmpty(PathBuf),
     /// The earlier backup cannot be used.
     #[error("the earlier backup cannot be used: {0}")]
     Since(ManifestError),
     /// The source failed.
-    #[error("{path} cannot be read from the server: {why}")]
+    #[error("cannot read {path} from the server: {why}")]
     Source {
         /// The file.
         path: String,
@@ -62,7 +62,7 @@ pub enum CopyError {
         why: String,
     },
     /// A file ended before it should.
-    #[error("{0} ended early")]
+    #[error("the download of {0} was truncated; retry the backup")]
     Short(String),
     /// The system failed.
     #[error("{}: {error}", path.display())]

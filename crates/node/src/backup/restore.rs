@@ -21,8 +21,8 @@ const HARMLESS: [&str; 2] = ["lock", "lost+found"];
 pub enum RestoreError {
     /// Something is in the directory already.
     #[error(
-        "{} is not empty (it holds `{name}`): a backup is restored into an empty directory. Move what is there away, and \
-         keep it until the restored server runs",
+        "{} is not empty (it contains `{name}`). Restore into an empty directory, and keep the old data until the \
+         restored server runs",
         directory.display()
     )]
     NotEmpty {
@@ -36,8 +36,8 @@ pub enum RestoreError {
     Manifest(#[from] ManifestError),
     /// It leaves groups out, and nobody said that this is known.
     #[error(
-        "the backup does not hold {}: they were damaged when it was taken, and a server on it refuses their streams. Use another \
-         backup, or restore what this one has with --except-damaged",
+        "the backup omits corrupt groups: {}. Use another backup, or pass --except-damaged to restore without their \
+         streams",
         absent.join(", ")
     )]
     Absent {
@@ -46,7 +46,8 @@ pub enum RestoreError {
     },
     /// It is another cluster's.
     #[error(
-        "the backup's cluster file names {cluster} groups and its manifest {manifest}: they do not belong together"
+        "the backup is inconsistent: its cluster file lists {cluster} groups and its manifest {manifest}. Use \
+         another backup"
     )]
     Groups {
         /// By the cluster file.
@@ -55,7 +56,7 @@ pub enum RestoreError {
         manifest: u32,
     },
     /// A file of the backup is not what it was.
-    #[error("{} is damaged: {what}. Use another backup", path.display())]
+    #[error("{} is corrupt: {what}. Use another backup", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -66,7 +67,7 @@ pub enum RestoreError {
     #[error(transparent)]
     ClusterFile(#[from] ClusterFileError),
     /// The log could not be made.
-    #[error("the log could not be made: {0}")]
+    #[error("cannot create the WAL: {0}")]
     Log(String),
     /// The system failed.
     #[error("{}: {error}", path.display())]
@@ -169,7 +170,7 @@ fn copy(
     let damaged = |what: &str| RestoreError::Damaged { path: from.clone(), what: what.to_owned() };
     let source = disk.open(&from, OpenMode::Read).map_err(failed(&from))?;
     if source.length().map_err(failed(&from))? != entry.bytes {
-        return Err(damaged("it has another length than it had"));
+        return Err(damaged("its size does not match the manifest"));
     }
     let file = disk.open(&to, OpenMode::CreateNew).map_err(failed(&to))?;
     let mut hasher = blake3::Hasher::new();
@@ -183,7 +184,7 @@ fn copy(
         progress(piece.len() as u64);
     }
     if Digest(*hasher.finalize().as_bytes()) != entry.digest {
-        return Err(damaged("its bytes are not those that were copied into the backup"));
+        return Err(damaged("its checksum does not match the manifest"));
     }
     file.sync_all().map_err(failed(&to))
 }

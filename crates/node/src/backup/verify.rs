@@ -62,7 +62,7 @@ pub fn verify(disk: &Arc<dyn Disk>, backup: &Path, progress: &mut dyn FnMut(u64)
     let both = manifest.absent.iter().any(|absent| stores.contains(absent.group.as_str()));
     let stores = (stores.len() + manifest.absent.len()) as u64;
     if both || stores != u64::from(manifest.groups) + 1 {
-        let what = format!("the backup has or names {stores} stores, and the cluster {} groups", manifest.groups + 1);
+        let what = format!("the backup lists {stores} stores, but the cluster has {} groups", manifest.groups + 1);
         verified.faults.push(BackupFault { file: "store".to_owned(), what, stream: None });
     }
     Ok(verified)
@@ -79,7 +79,7 @@ pub(super) fn check_file(
     let file = disk.open(&backup.join(&entry.path), OpenMode::Read).map_err(words)?;
     let length = file.length().map_err(words)?;
     if length != entry.bytes {
-        return Err(format!("it has {length} bytes and not {}", entry.bytes));
+        return Err(format!("it has {length} bytes, expected {}", entry.bytes));
     }
     let mut hasher = blake3::Hasher::new();
     let (mut offset, mut piece) = (0, Vec::new());
@@ -93,7 +93,7 @@ pub(super) fn check_file(
     if Digest(*hasher.finalize().as_bytes()) == entry.digest {
         Ok(())
     } else {
-        Err("its bytes are not those that were copied".to_owned())
+        Err("its checksum does not match the manifest".to_owned())
     }
 }
 
@@ -139,5 +139,5 @@ fn streams(owner: OwnerId, store: &highwater_store::Verified) -> Result<Option<M
     }
     let (_, meta) = crate::shard::checkpoint_meta(store.meta.clone()).map_err(|error| error.to_string())?;
     let machine = Machine::load(Options::default(), meta, store.objects.clone());
-    machine.map(Some).map_err(|error| format!("a stream does not read: {error}"))
+    machine.map(Some).map_err(|error| format!("cannot decode a stream: {error}"))
 }

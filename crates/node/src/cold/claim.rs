@@ -18,8 +18,8 @@ const BYTES_MAX: u64 = 4096;
 /// An object store of another cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error(
-    "{place} is the object store of cluster {found}, and this directory belongs to cluster {ours}: give each cluster a place \
-     of its own, such as another folder or prefix"
+    "{place} is the object store of cluster {found}, but this directory belongs to cluster {ours}; give each cluster \
+     its own directory or prefix"
 )]
 pub(crate) struct Foreign {
     pub place: String,
@@ -33,9 +33,9 @@ pub(crate) enum ClaimError {
     #[error(transparent)]
     Foreign(#[from] Foreign),
     /// It was ours, and does not say so any more.
-    #[error("{0} has no object {NAME}, which it had: another folder or bucket, or one that is not mounted")]
+    #[error("{0} is missing its marker object {NAME}; check that the location is correct and mounted")]
     Gone(String),
-    #[error("its object {NAME} does not read: {0}")]
+    #[error("cannot read its marker object {NAME}: {0}")]
     Unreadable(String),
     #[error(transparent)]
     Tier(#[from] ColdError),
@@ -99,7 +99,9 @@ impl Claimed {
                 Ok(())
             }
             Some(found) => Err(Foreign { place: place(), found, ours: self.cluster_id.clone() }.into()),
-            None => Err(ClaimError::Tier(ColdError::Unreachable("it does not keep what it is given".to_owned()))),
+            None => Err(ClaimError::Tier(ColdError::Unreachable(
+                "an object could not be read back after writing".to_owned(),
+            ))),
         }
     }
 

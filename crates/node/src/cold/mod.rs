@@ -119,20 +119,16 @@ fn claim_patiently(tier: &Arc<Claimed>) -> Result<bool, OpenError> {
         drop(sender.send(asked.claim()));
     };
     let spawned = std::thread::Builder::new().name("object-store".to_owned()).spawn(ask);
-    spawned.map_err(|error| OpenError::LogFailed(format!("a thread could not be started: {error}")))?;
+    spawned.map_err(|error| OpenError::LogFailed(format!("cannot start a thread: {error}")))?;
     match receiver.recv_timeout(CLAIM_PATIENCE) {
         Ok(Ok(())) => Ok(true),
         Ok(Err(claim::ClaimError::Foreign(foreign))) => Err(OpenError::ObjectStore(foreign.to_string())),
         Ok(Err(error)) => {
-            tracing::warn!(event = "object_store_unreachable", place = tier.place(), %error, "the object store is not used until it answers; what lies there cannot be read until then");
+            tracing::warn!(event = "object_store_unreachable", place = tier.place(), %error, "the object store is unavailable; offloading and reads of offloaded data resume when it responds");
             Ok(false)
         }
         Err(_) => {
-            tracing::warn!(
-                event = "object_store_unreachable",
-                place = tier.place(),
-                "the object store does not answer in time"
-            );
+            tracing::warn!(event = "object_store_unreachable", place = tier.place(), "the object store timed out");
             Ok(false)
         }
     }
@@ -145,8 +141,8 @@ fn check_none_away(disk: &dyn Disk, data: &Path, cluster: &ClusterFile) -> Resul
         let files = moved_files(disk, &folder).map_err(|error| OpenError::Io { path: folder.clone(), error })?;
         if files > 0 {
             return Err(OpenError::ObjectStore(format!(
-                "{} has {files} data files in an object store, and none is set: name it with `object_store`, as it was \
-                 when they moved there",
+                "{} has {files} data files in an object store, but none is configured; set `object_store` to its \
+                 previous value",
                 folder.display()
             )));
         }

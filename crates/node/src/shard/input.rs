@@ -255,7 +255,7 @@ impl ReadLocated {
     pub fn fetch(self, reader: Option<&StoreReader>) -> Result<ReadAnswer, ReadError> {
         let mut body = match (&self.plan, reader) {
             (Some(plan), Some(reader)) => reader.read(plan)?,
-            (Some(_), None) => return Err(ReadError::Log("the group's files were not opened".to_owned())),
+            (Some(_), None) => return Err(ReadError::Log("the group's files are not open".to_owned())),
             (None, _) => Bytes::new(),
         };
         let boundary = !self.led || body.first() == Some(&json::BOUNDARY);

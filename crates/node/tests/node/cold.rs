@@ -274,7 +274,7 @@ fn a_node_refuses_the_object_store_of_another_cluster_and_a_start_without_the_on
     let error = open(&disk, "/other", &tier).expect_err("another cluster's").to_string();
     assert!(error.contains("is the object store of cluster hw-"), "{error}");
     let error = open_with(&disk, config("/data", None)).expect_err("files are away").to_string();
-    assert!(error.contains("none is set") && error.contains("object_store"), "{error}");
+    assert!(error.contains("none is configured") && error.contains("object_store"), "{error}");
     // The right kind of place, and the wrong one: an empty folder, as one that is not mounted would be.
     disk.create_directory(Path::new("/empty")).expect("made");
     let empty: Arc<dyn ColdTier> = Arc::new(Folder::new(Arc::new(disk.clone()), "/empty"));
@@ -282,7 +282,7 @@ fn a_node_refuses_the_object_store_of_another_cluster_and_a_start_without_the_on
     let handle = node.handle();
     assert_eq!(runtime.block_on(read(&handle, "a", 0)), Err(Unavailable::ColdStoreUnreachable), "nothing is lost");
     let status = wait(&handle, "the reason", |status| status.failing_since_ms.is_some());
-    assert!(status.last_error.expect("why").contains("not mounted"));
+    assert!(status.last_error.expect("why").contains("correct and mounted"));
     assert!(handle.status().scrub.faults.is_empty());
     node.shutdown().expect("a clean end");
     assert_eq!(objects(&disk), before);

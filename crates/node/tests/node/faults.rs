@@ -429,7 +429,7 @@ fn a_group_whose_log_is_damaged_under_it_stops_and_the_others_go_on() {
     }
     assert!(host.node().log_bytes() <= host.config.wal_bytes_max);
     let GroupState::Stopped(reason) = host.node().core().status()[0].state.clone() else { panic!("it goes on") };
-    assert!(reason.contains("segment 1 is damaged"), "{reason}");
+    assert!(reason.contains("segment 1 is corrupt"), "{reason}");
     assert_eq!(host.write(&in_0, append(b"x")), Err(Unavailable::ApplyStopped));
     assert_eq!(host.content(&in_1).map(|content| content.len()), Some(100 * 60_000));
 }

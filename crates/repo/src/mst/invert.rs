@@ -12,7 +12,7 @@ pub enum InvertError {
     #[error(transparent)]
     Tree(#[from] TreeError),
     /// The tree does not hold what an operation says that it did.
-    #[error("{path} is not what the operation made of it")]
+    #[error("the record at {path} does not match the operation's result")]
     Contradiction {
         /// The key.
         path: String,

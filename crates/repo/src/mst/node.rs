@@ -16,10 +16,10 @@ const ENTRY_BYTES: usize = 100;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum NodeError {
     /// It is no node at all.
-    #[error("this is no node: {0}")]
+    #[error("cannot decode the node: {0}")]
     Data(#[from] DataError),
     /// A key is not text, or too long.
-    #[error("a key is no text of at most {KEY_BYTES_MAX} bytes")]
+    #[error("a key is not UTF-8 or exceeds {KEY_BYTES_MAX} bytes")]
     Key,
     /// A key shares more or less with the one before it than it says.
     #[error("a key's shared prefix is not the longest one")]
@@ -31,7 +31,7 @@ pub enum NodeError {
     #[error("its keys are out of order")]
     Order,
     /// A key that belongs to another layer, or a child below the lowest.
-    #[error("it stands at the wrong layer")]
+    #[error("it is in the wrong layer")]
     Layer,
     /// Neither a key nor a child, which only the root of an empty tree is.
     #[error("it is empty")]

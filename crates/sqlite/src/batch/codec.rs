@@ -81,19 +81,19 @@ pub enum Body {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum Fault {
     /// They do not start as a batch of ours does.
-    #[error("no batch starts here")]
+    #[error("missing batch header")]
     Magic,
     /// A later program wrote them.
-    #[error("the batch has format version {0}, which this program does not know")]
+    #[error("the batch has unsupported format version {0}")]
     Version(u16),
     /// The header's checksum does not hold.
-    #[error("the batch's header is damaged")]
+    #[error("the batch header is corrupt")]
     HeaderCrc,
     /// A field has a value that it cannot have.
-    #[error("the batch's field {0} holds a value that it cannot have")]
+    #[error("invalid value in batch field {0}")]
     Field(&'static str),
     /// The payload's checksum does not hold.
-    #[error("the batch's payload is damaged")]
+    #[error("the batch payload is corrupt")]
     PayloadCrc,
 }
 

@@ -26,7 +26,7 @@ pub trait Sink {
 #[derive(Debug, Error)]
 pub enum StreamFault {
     /// It is another maker's: nothing of ours opens it.
-    #[error("the stream does not start with a claim of this format ({0})")]
+    #[error("the stream does not start with a Highwater database claim ({0})")]
     Foreign(Fault),
     /// A batch is damaged.
     #[error("{0}")]
@@ -109,7 +109,7 @@ impl StreamReader {
             return Err(StreamFault::Rule(format!("a claim of epoch {} follows epoch {}", claim.epoch, self.epoch)));
         }
         if claim.base_lsn > self.lsn {
-            let text = format!("a claim knows of commit {}, the stream holds {} before it", claim.base_lsn, self.lsn);
+            let text = format!("a claim refers to commit {}, but follows commit {}", claim.base_lsn, self.lsn);
             return Err(StreamFault::Rule(text));
         }
         self.epoch = claim.epoch;
@@ -128,7 +128,7 @@ impl StreamReader {
         let at = (self.lsn + 1, self.decoder.partial_bytes());
         if (header.lsn, header.offset) != at {
             return Err(StreamFault::Rule(format!(
-                "commit {} goes on at byte {} of its record, the stream is at byte {} of commit {}",
+                "commit {} continues at byte {} of its record, but the stream is at byte {} of commit {}",
                 header.lsn, header.offset, at.1, at.0
             )));
         }

@@ -199,12 +199,18 @@ mod reading {
         let rows: [(Vec<u8>, &str); 8] = [
             (claim_of(3, 1), "a claim of epoch 3 follows epoch 3"),
             (claim_of(2, 1), "a claim of epoch 2 follows epoch 3"),
-            (claim_of(4, 2), "a claim knows of commit 2, the stream holds 1 before it"),
+            (claim_of(4, 2), "a claim refers to commit 2, but follows commit 1"),
             (data(4, 2, 0, &two), "commits of epoch 4 follow a claim of epoch 3"),
-            (data(3, 1, 0, &one), "commit 1 goes on at byte 0 of its record, the stream is at byte 0 of commit 2"),
-            (data(3, 2, 5, &two[5..]), "commit 2 goes on at byte 5 of its record, the stream is at byte 0 of commit 2"),
+            (
+                data(3, 1, 0, &one),
+                "commit 1 continues at byte 0 of its record, but the stream is at byte 0 of commit 2",
+            ),
+            (
+                data(3, 2, 5, &two[5..]),
+                "commit 2 continues at byte 5 of its record, but the stream is at byte 0 of commit 2",
+            ),
             (data(3, 2, 0, &record(3, 1)), "commit 3 follows commit 1"),
-            (data(3, 2, 0, b"not a record, though its batch is whole and long enough"), "no record begins here"),
+            (data(3, 2, 0, b"not a record, though its batch is whole and long enough"), "missing record header"),
         ];
         for (next, text) in rows {
             let stream = [first.clone(), next.clone()].concat();

@@ -31,8 +31,8 @@ pub enum OpenError {
     },
     /// The database file is gone.
     #[error(
-        "database_missing: {path} is gone but its folder is there; restore it under another name with `highwater db \
-         restore {url} FILE`; commits that the stream does not have are in the folder's log"
+        "database_missing: {path} is missing, but its -highwater directory exists and may hold unreplicated commits. \
+         Keep it, and restore to another path with `highwater db restore {url} FILE`"
     )]
     Missing {
         /// The database's path.
@@ -43,8 +43,8 @@ pub enum OpenError {
     /// Something else changed the file.
     #[error(
         "foreign_write: {path} was changed by another program while it was closed ({what}); nothing was touched. \
-         Either restore what the stream holds under another name with `highwater db restore {url} FILE`, or keep this \
-         file: move it and bind it under its new name to a new stream"
+         Restore to another path with `highwater db restore {url} FILE`, or rename this file and bind it to a new \
+         stream"
     )]
     Foreign {
         /// The database's path.
@@ -56,8 +56,8 @@ pub enum OpenError {
     },
     /// The log is damaged.
     #[error(
-        "log_damaged: {damage}; nothing was changed. Keep {path} and its folder, and restore what the stream holds \
-         under another name with `highwater db restore {url} FILE`"
+        "log_damaged: {damage}; nothing was changed. Keep {path} and its -highwater directory, and restore to \
+         another path with `highwater db restore {url} FILE`"
     )]
     Damaged {
         /// The database's path.
@@ -68,7 +68,9 @@ pub enum OpenError {
         url: String,
     },
     /// `meta` cannot be read.
-    #[error("meta_damaged: {path} cannot be read: {error}; keep the folder, and restore the database from its stream")]
+    #[error(
+        "meta_damaged: {path} cannot be read: {error}; keep the directory, and restore the database from its stream"
+    )]
     Meta {
         /// The file.
         path: String,
@@ -76,7 +78,7 @@ pub enum OpenError {
         error: MetaError,
     },
     /// A reset ended this database's life here.
-    #[error("{reason}; restore what the stream holds under another name with `highwater db restore {url} FILE`")]
+    #[error("{reason}; restore to another path with `highwater db restore {url} FILE`")]
     Reset {
         /// What happened.
         reason: StopReason,

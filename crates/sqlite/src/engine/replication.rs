@@ -67,7 +67,10 @@ impl Engine {
     pub fn save_seal(&self, seal: Seal) -> io::Result<()> {
         let end = self.confirmed_end();
         if seal.from != lock(&self.meta).acknowledged || seal.to < seal.from || seal.to > end {
-            return Err(invalid(format!("{}..{} cannot be sealed, {end} is confirmed", seal.from, seal.to)));
+            return Err(invalid(format!(
+                "cannot batch log range {}..{}: commits are confirmed only up to {end}",
+                seal.from, seal.to
+            )));
         }
         if self.log.synced() < seal.to {
             self.sync_log()?;
@@ -82,7 +85,7 @@ impl Engine {
     pub fn save_acknowledged(&self, acknowledged: Acknowledgement) -> io::Result<()> {
         let Acknowledgement { upto, stream_end, next_seq } = acknowledged;
         if upto < lock(&self.meta).acknowledged {
-            return Err(invalid(format!("{upto} lies behind what is acknowledged")));
+            return Err(invalid(format!("log position {upto} is before the acknowledged position")));
         }
         let (record, lsn) = self.record_at(upto)?;
         self.update_meta(false, |meta| {

@@ -139,8 +139,8 @@ impl StopCode {
 pub enum Refused {
     /// As many bytes as allowed wait for the stream.
     #[error(
-        "backlog_full: {pending_bytes} bytes of commits wait for the stream, the limit is {max_pending_bytes}; reads \
-         go on, and writes as soon as replication catches up (highwater db status says what it waits for)"
+        "backlog_full: {pending_bytes} bytes of commits are unreplicated and the limit is {max_pending_bytes}. \
+         Writes resume when replication catches up; see `highwater db status`"
     )]
     BacklogFull {
         /// Bytes logged and not acknowledged.
@@ -168,7 +168,7 @@ impl Refused {
 #[derive(Debug, Error)]
 pub enum AppendFailed {
     /// The disk is full: for the log, or for the growth of the database file that the commit would need later.
-    #[error("disk_full: the commit does not fit on the disk")]
+    #[error("disk_full: not enough disk space for the commit; free some space and retry")]
     Full,
     /// The log could not be written, or a page could not be read.
     #[error("the commit could not be logged: {0}")]
@@ -185,13 +185,13 @@ pub enum AppendFailed {
         found: u32,
     },
     /// The commit's page 1 takes the database out of WAL mode.
-    #[error("journal_mode: a bound database stays in WAL mode")]
+    #[error("journal_mode: a bound database must stay in WAL mode")]
     LeavesWal,
     /// The record before was neither confirmed nor cut.
-    #[error("the record before was neither confirmed nor cut")]
+    #[error("the previous record was neither confirmed nor removed")]
     Unconfirmed,
     /// The pages are not ascending, or the database would have none.
-    #[error("the commit's page list is not ascending or empty of pages")]
+    #[error("the commit's page list is empty or unsorted")]
     Shape,
 }
 

@@ -399,7 +399,7 @@ impl OwnConnection {
 
     fn error(&self) -> String {
         if self.connection.is_null() {
-            return "no memory".to_owned();
+            return "out of memory".to_owned();
         }
         // SAFETY: the connection exists, and the text is copied before the next call.
         unsafe {

@@ -51,7 +51,8 @@ impl Options {
         if text.trim().is_empty() {
             return Ok(Self::default());
         }
-        serde_json::from_str(text).map_err(|error| Failure::new(code::ERROR, format!("usage: the options: {error}")))
+        serde_json::from_str(text)
+            .map_err(|error| Failure::new(code::ERROR, format!("usage: invalid options: {error}")))
     }
 
     fn bind(&self) -> BindOptions {

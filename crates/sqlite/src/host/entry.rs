@@ -147,7 +147,7 @@ unsafe fn guarded(
     let failure = match answer {
         Ok(Ok(())) => return code::OK,
         Ok(Err(failure)) => failure,
-        Err(_) => Failure::new(code::ERROR, "internal: a fault in the extension"),
+        Err(_) => Failure::new(code::ERROR, "internal: the extension panicked"),
     };
     if !error.is_null() {
         // SAFETY: the caller's promise; SQLite frees the text.

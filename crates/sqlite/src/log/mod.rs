@@ -190,7 +190,7 @@ impl Log {
     pub fn begin(&self) -> io::Result<Appending> {
         let mut state = lock(&self.state);
         if state.unconfirmed.is_some() {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the record before is unconfirmed"));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the previous record is unconfirmed"));
         }
         let lsn = state.index.last_lsn() + 1;
         let mut segment = *state.segments.back().ok_or(io::ErrorKind::NotFound)?;

@@ -17,7 +17,7 @@ const BLOCK_BYTES: usize = 256 << 10;
 #[derive(Debug, Error)]
 pub enum Damage {
     /// A record, or what should be one, is bad although it was durable.
-    #[error("the record of commit {lsn} at log position {position} ({segment}) is damaged: {why}")]
+    #[error("the record of commit {lsn} at log position {position} ({segment}) is corrupt: {why}")]
     Record {
         /// The commit that should be there.
         lsn: u64,
@@ -29,7 +29,7 @@ pub enum Damage {
         why: String,
     },
     /// A later program wrote it.
-    #[error("{segment} has format version {version}, which this program does not know")]
+    #[error("{segment} has unsupported format version {version}")]
     Version {
         /// The segment's file.
         segment: String,
@@ -172,7 +172,7 @@ fn verdict(
         return Err(Damage::Version { segment: name(layout, segment), version });
     }
     if scanned.segments.is_empty() {
-        return Err(damage("its segment is missing, has no whole header or ends before it".into()));
+        return Err(damage("its segment is missing or truncated".into()));
     }
     if position < floor {
         let why = error.map_or("the log ends before it".to_owned(), |error| error.to_string());

@@ -24,15 +24,13 @@ const _: () =
 #[derive(Debug, Error)]
 pub enum MetaError {
     /// Neither slot is whole.
-    #[error("neither slot of it is whole")]
+    #[error("both metadata slots are corrupt")]
     Damaged,
     /// A later program wrote it.
-    #[error(
-        "it has format version {0}, which this program does not know; use the program that wrote it, or a later one"
-    )]
+    #[error("unsupported format version {0}; upgrade Highwater")]
     Version(u16),
     /// A whole slot holds what it cannot.
-    #[error("it is whole but says what it cannot: {0}")]
+    #[error("its checksum is valid but its contents are not: {0}")]
     Content(#[from] DecodeError),
     /// The system's.
     #[error("{0}")]
@@ -127,7 +125,7 @@ impl MetaFile {
 
 fn write_slot(generation: u64, body: &[u8]) -> io::Result<Vec<u8>> {
     if body.len() > BODY_BYTES_MAX {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "meta does not fit into its slot"));
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "the metadata exceeds its slot size"));
     }
     let mut bytes = Vec::with_capacity(SLOT_BYTES);
     bytes.extend_from_slice(&MAGIC);

@@ -50,9 +50,9 @@ pub enum PushError {
     Synced(#[from] SyncedError),
     /// The stream ends before what it acknowledged.
     #[error(
-        "server_lost_data: {url} ends at offset {found}, and acknowledged everything up to {acknowledged}; keep {path} and \
-         its folder: they hold commits that the server no longer has. If it gets its data back, replication goes on by \
-         itself; if not, bind a copy of the file to a new stream"
+        "server_lost_data: {url} ends at offset {found} but had acknowledged {acknowledged}; keep {path} and its \
+         -highwater directory, which have the lost commits. If the server cannot recover them, bind a copy of the \
+         file to a new stream"
     )]
     Lost {
         /// The database.
@@ -66,8 +66,8 @@ pub enum PushError {
     },
     /// The stream is another one, or has another history.
     #[error(
-        "recreated: {url} is not as this database knew it: it was deleted and made again, or its server was restored; keep \
-         {path} and its folder, compare with `highwater db verify`, and see the runbook of stopped databases"
+        "recreated: {url} was recreated or its server was restored; keep {path} and its -highwater directory, \
+         compare with `highwater db verify`, and see docs/databases/troubleshooting.md"
     )]
     Replaced {
         /// The database.

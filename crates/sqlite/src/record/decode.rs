@@ -11,25 +11,25 @@ use zstd::zstd_safe::compress_bound;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum RecordError {
     /// No record begins here.
-    #[error("no record begins here")]
+    #[error("missing record header")]
     Magic,
     /// The header is damaged.
-    #[error("the record's header is damaged")]
+    #[error("the record header is corrupt")]
     HeaderChecksum,
     /// A later program wrote the record.
-    #[error("the record has format version {0}, which this program does not know")]
+    #[error("the record has unsupported format version {0}")]
     Version(u16),
     /// A field holds what it cannot.
-    #[error("the record's field {0} holds a value that it cannot have")]
+    #[error("invalid value in record field {0}")]
     Field(&'static str),
     /// A chunk of pages is damaged.
-    #[error("a chunk of the record is damaged")]
+    #[error("a record chunk is corrupt")]
     ChunkChecksum,
     /// A chunk's images do not decompress to their size.
-    #[error("a chunk of the record does not decompress")]
+    #[error("cannot decompress a record chunk")]
     Compression,
     /// The record's end is damaged, or the record was put together from two.
-    #[error("the record's end is damaged")]
+    #[error("the record trailer is corrupt")]
     TrailerChecksum,
 }
 

@@ -107,7 +107,7 @@ impl Encoder {
     /// Those of the sink; `InvalidInput` if the header announced another number of pages.
     pub fn finish(&mut self, database_checksum: u64, sink: Sink<'_>) -> io::Result<u64> {
         if self.pages != self.header.page_count {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "a record has other pages than its header says"));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "a record's pages do not match its header"));
         }
         if !self.numbers.is_empty() {
             self.end_chunk(sink)?;

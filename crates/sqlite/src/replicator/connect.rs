@@ -95,7 +95,7 @@ impl Remote {
             Opening::Ours(_) => Ok(true),
             Opening::Empty => Ok(false),
             Opening::Foreign(fault) => {
-                let found = format!("something that is not a database of this format ({fault})");
+                let found = format!("data that is not a Highwater database ({fault})");
                 Err(StreamError::Foreign { url: self.url(), found })
             }
         }

@@ -69,6 +69,6 @@ fn page_bytes(header: &[u8; 100]) -> io::Result<u64> {
     match u16::from_be_bytes([header[PAGE_SIZE_AT], header[PAGE_SIZE_AT + 1]]) {
         1 => Ok(65_536),
         size if size >= 512 => Ok(u64::from(size)),
-        _ => Err(io::Error::new(io::ErrorKind::InvalidData, "what the stream holds has no page size")),
+        _ => Err(io::Error::new(io::ErrorKind::InvalidData, "cannot determine the page size from the stream")),
     }
 }

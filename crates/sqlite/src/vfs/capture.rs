@@ -47,7 +47,7 @@ pub enum Unexpected {
         frame: u32,
     },
     /// The published wal-index names frames that were never captured.
-    #[error("the wal-index names {published} frames and {captured} were written")]
+    #[error("the wal-index lists {published} frames, but {captured} were written")]
     Lost {
         /// Frames of the wal-index.
         published: u32,

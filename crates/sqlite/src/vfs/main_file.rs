@@ -78,7 +78,7 @@ impl MainFile {
             return Ok(Some(host::status(self.api, &self.database.engine)));
         }
         if is("journal_mode") && value.is_some() && !set("wal") {
-            let text = "journal_mode: a bound database stays in WAL mode, because other modes write past the log";
+            let text = "journal_mode: a bound database must stay in WAL mode; other modes bypass the commit log";
             return Err(Failure::new(code::ERROR, text));
         }
         if is("locking_mode") && set("exclusive") {
@@ -146,14 +146,14 @@ impl VfsFile for MainFile {
         self.checkpoint_only("a write")?;
         self.database.before_backfill()?;
         let written = self.database.file().write_at(bytes, offset);
-        written.map_err(|error| Failure::io(code::IOERR_WRITE, "a write to the database file", &error))
+        written.map_err(|error| Failure::io(code::IOERR_WRITE, "cannot write the database file", &error))
     }
 
     fn truncate(&self, length: u64) -> Result<(), Failure> {
         self.checkpoint_only("a cut")?;
         let file = self.database.file();
         let cut = file.length().and_then(|before| if before == length { Ok(()) } else { file.set_length(length) });
-        cut.map_err(|error| Failure::io(code::IOERR_TRUNCATE, "the database file cannot be cut", &error))
+        cut.map_err(|error| Failure::io(code::IOERR_TRUNCATE, "cannot truncate the database file", &error))
     }
 
     fn sync(&self) -> Result<(), Failure> {
@@ -164,7 +164,7 @@ impl VfsFile for MainFile {
     fn size(&self) -> Result<u64, Failure> {
         self.database.usable()?;
         let length = self.database.file().length();
-        length.map_err(|error| Failure::io(code::IOERR_FSTAT, "the length of the database file", &error))
+        length.map_err(|error| Failure::io(code::IOERR_FSTAT, "cannot get the size of the database file", &error))
     }
 
     fn lock(&self, wanted: c_int) -> Result<(), Failure> {
@@ -236,7 +236,7 @@ impl VfsFile for MainFile {
     }
 
     fn panicked(&self) {
-        self.database.stop("a fault in the extension; its text is on the process's standard error");
+        self.database.stop("the extension panicked; see the process's standard error");
     }
 }
 

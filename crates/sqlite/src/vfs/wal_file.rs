@@ -49,7 +49,9 @@ impl VfsFile for WalFile {
 
     fn size(&self) -> Result<u64, Failure> {
         self.database.usable()?;
-        self.file.length().map_err(|error| Failure::io(code::IOERR_FSTAT, "the length of the -wal", &error))
+        self.file
+            .length()
+            .map_err(|error| Failure::io(code::IOERR_FSTAT, "cannot get the size of the -wal file", &error))
     }
 
     unsafe fn control(&self, operation: c_int, _argument: *mut c_void) -> Result<(), Failure> {
@@ -65,6 +67,6 @@ impl VfsFile for WalFile {
     }
 
     fn panicked(&self) {
-        self.database.stop("a fault in the extension; its text is on the process's standard error");
+        self.database.stop("the extension panicked; see the process's standard error");
     }
 }

@@ -32,7 +32,7 @@ fn a_journal_mode_other_than_wal_is_refused_at_the_pragma() {
     assert_eq!(mode("PRAGMA journal_mode=WAL"), Ok("wal".into()));
     for other in ["DELETE", "memory", "OFF", "TRUNCATE", "PERSIST"] {
         let error = mode(&format!("PRAGMA journal_mode={other}")).expect_err("refused").to_string();
-        assert!(error.contains("stays in WAL mode"), "{other}: {error}");
+        assert!(error.contains("must stay in WAL mode"), "{other}: {error}");
     }
     let error = mode("PRAGMA locking_mode=EXCLUSIVE").expect_err("refused").to_string();
     assert!(error.contains("locking_mode: EXCLUSIVE is not supported"), "{error}");
@@ -169,7 +169,7 @@ fn a_fault_of_our_own_stops_the_database_and_not_the_host() {
     let read = connection.query_row("SELECT count(*) FROM t", [], |row| row.get::<_, i64>(0)).expect_err("stopped");
     assert_eq!(read.sqlite_error_code(), Some(ErrorCode::SystemIoFailure));
     let reason: String = connection.query_row("PRAGMA highwater_error", [], |row| row.get(0)).expect("the reason");
-    assert!(reason.contains("a fault in the extension"), "{reason}");
+    assert!(reason.contains("the extension panicked"), "{reason}");
     drop(connection);
     let again = bed.open();
     assert_eq!(number(&again, "SELECT count(*) FROM t"), 1, "opened again, it recovers");

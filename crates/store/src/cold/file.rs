@@ -23,8 +23,10 @@ impl File for ColdFile {
         let bytes = read.map_err(io::Error::other)?;
         // An object store that answers more than it was asked for has answered something else.
         let fits = buffer.get_mut(..bytes.len());
-        fits.ok_or_else(|| io::Error::other(ColdError::Unreachable("it answered too many bytes".to_owned())))?
-            .copy_from_slice(&bytes);
+        fits.ok_or_else(|| {
+            io::Error::other(ColdError::Unreachable("the object store returned more bytes than requested".to_owned()))
+        })?
+        .copy_from_slice(&bytes);
         Ok(bytes.len())
     }
 

@@ -23,11 +23,11 @@ pub(crate) type FileDigest = [u8; blake3::OUT_LEN];
 /// Why a marker is not believed.
 #[derive(Debug, Error)]
 pub(crate) enum MarkerError {
-    #[error("it is damaged")]
+    #[error("the object store marker is corrupt")]
     Damaged,
-    #[error("another owner's, or another file's")]
+    #[error("the marker belongs to another group or file")]
     Identity,
-    #[error("format version {0}")]
+    #[error("unsupported format version {0}")]
     Version(u16),
     #[error("{0}")]
     Io(#[from] io::Error),

@@ -42,7 +42,7 @@ use thiserror::Error;
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ColdError {
     /// It answered that there is no such object.
-    #[error("there is no such object")]
+    #[error("object not found")]
     Missing,
     /// It did not answer, answered too late, refused, or is not the one that it was. What it holds may be sound.
     #[error("{0}")]

@@ -21,7 +21,7 @@ pub(super) const PIECE_BYTES: u64 = 1 << 20;
 #[derive(Debug, Error)]
 pub enum MoveError {
     /// The store was opened without an object store.
-    #[error("there is no object store")]
+    #[error("no object store is configured")]
     NoStore,
     /// The object store.
     #[error("{object}: {error}")]
@@ -32,10 +32,10 @@ pub enum MoveError {
         error: ColdError,
     },
     /// What was read back from the object store is not what was written to it.
-    #[error("{0} does not hold what was written to it")]
+    #[error("{0} failed verification after upload")]
     Differs(String),
     /// The file on disk is damaged: it stays, where the scrub sees it.
-    #[error("{}, byte {position}: {fault}; a damaged file is not moved", path.display())]
+    #[error("{}, byte {position}: {fault}; the corrupt file was not offloaded", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,

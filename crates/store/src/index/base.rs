@@ -83,18 +83,18 @@ impl Base {
         let (position, length) = self.table.place(number);
         let mut bytes = vec![0; length as usize];
         if self.file.read_at(&mut bytes, position)? < bytes.len() {
-            return damaged(position, "the base's block ends early");
+            return damaged(position, "a base index block is truncated");
         }
         let bytes = Bytes::from(bytes);
         let header = bytes.first_chunk::<HEADER_BYTES>().map(BlockHeader::decode);
-        let Some(Ok(header)) = header else { return damaged(position, "the base's block has no sound header") };
+        let Some(Ok(header)) = header else { return damaged(position, "a base index block has an invalid header") };
         let found = (header.kind, header.identity, header.checkpoint, header.number as usize);
         if found != (Kind::Base, self.identity, self.checkpoint, number) {
-            return damaged(position, "the block belongs to another place or index");
+            return damaged(position, "the block belongs to another position or index");
         }
         let body = bytes.slice(HEADER_BYTES..);
         if body.len() != header.body_bytes as usize || crc32c::crc32c(&body) != header.body_sum {
-            return damaged(position, "the checksum of the base's block is wrong");
+            return damaged(position, "checksum mismatch in a base index block");
         }
         let mut records = Vec::new();
         deliver(body, position, header.last, &mut |record| {
@@ -103,7 +103,7 @@ impl Base {
         })?;
         let ordered =
             records.is_sorted_by_key(Record::key) && records.iter().all(|r| matches!(r, Record::Object { .. }));
-        if ordered { Ok(records) } else { damaged(position, "the base's objects are out of order") }
+        if ordered { Ok(records) } else { damaged(position, "base index objects are out of order") }
     }
 
     /// Its objects from a key on, in order.

@@ -45,7 +45,7 @@ pub(crate) fn fold(
     let base = Reached { checkpoint, start: 0, end, head: Head::default() };
     let reached = scan.deltas(base, &mut |record| take_in(&mut changes, record))?;
     if (reached.checkpoint, reached.end) != (old.checkpoint, old.end) {
-        let what = format!("the delta of checkpoint {} is bad", reached.checkpoint + 1);
+        let what = format!("the index delta of checkpoint {} is corrupt", reached.checkpoint + 1);
         return Err(ScanError::Damaged { position: reached.end, what });
     }
     records.into_iter().try_for_each(|record| take_in(&mut changes, record))?;

@@ -97,7 +97,7 @@ pub(crate) fn check(file: &dyn File, position: &Position) -> Result<(), ScanErro
     let base = scan.base(&mut |_| Ok(()), &mut |_, _| ())?;
     let reached = scan.deltas(base, &mut |_| Ok(()))?;
     if (reached.checkpoint, reached.end) != (position.checkpoint, position.end) {
-        let what = format!("the delta of checkpoint {} is bad", reached.checkpoint + 1);
+        let what = format!("the index delta of checkpoint {} is corrupt", reached.checkpoint + 1);
         return Err(ScanError::Damaged { position: reached.end, what });
     }
     Ok(())

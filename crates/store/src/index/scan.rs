@@ -17,7 +17,7 @@ pub(crate) enum ScanError {
     #[error(transparent)]
     Contradiction(#[from] DecodeError),
     /// A later program wrote the file.
-    #[error("format version {0}, which this program does not know")]
+    #[error("unsupported format version {0}")]
     Version(u16),
     /// Whoever was handed an object does not take it.
     #[error("object {key}: {what}")]
@@ -76,7 +76,7 @@ impl<'a> Scan<'a> {
     /// `Damaged` if it ends before.
     pub fn up_to(self, end: u64) -> Result<Self, ScanError> {
         if self.file_bytes < end {
-            return damaged(self.file_bytes, "the index file ends early");
+            return damaged(self.file_bytes, "the index file is truncated");
         }
         Ok(Self { file_bytes: end, ..self })
     }
@@ -130,7 +130,7 @@ impl<'a> Scan<'a> {
         let header = match self.header(position)? {
             Ok(header) => header,
             Err(HeaderFault::Version(version)) if position == 0 => return Err(ScanError::Version(version)),
-            Err(_) => return damaged(position, "the base's block has no sound header"),
+            Err(_) => return damaged(position, "a base index block has an invalid header"),
         };
         if header.identity != self.identity {
             return damaged(position, "the block belongs to another index");
@@ -139,7 +139,7 @@ impl<'a> Scan<'a> {
             at.checkpoint = header.checkpoint;
         }
         if (header.kind, header.number, header.checkpoint) != (Kind::Base, at.number, at.checkpoint) {
-            return damaged(position, "the base's blocks are out of order");
+            return damaged(position, "base index blocks are out of order");
         }
         Ok(header)
     }
@@ -147,7 +147,7 @@ impl<'a> Scan<'a> {
     fn base_body(&self, position: u64, header: &BlockHeader) -> Result<Bytes, ScanError> {
         match block::read_body(self.file, position, header, self.file_bytes)? {
             Some(body) => Ok(body),
-            None => damaged(position, "the base's block ends early or its checksum is wrong"),
+            None => damaged(position, "a base index block is truncated or fails its checksum"),
         }
     }
 
@@ -178,7 +178,7 @@ impl<'a> Scan<'a> {
                     (reached.checkpoint, reached.start, reached.end) = (reached.checkpoint + 1, position, end);
                 }
                 Delta::Bad if self.later_block(position, reached.checkpoint + 1)? => {
-                    return damaged(position, "a delta is bad, and a later checkpoint stands behind it");
+                    return damaged(position, "an index delta before the latest checkpoint is corrupt");
                 }
                 Delta::Bad => return Ok(reached),
             }
@@ -248,5 +248,5 @@ pub(super) fn deliver(
             },
         }
     }
-    if last { damaged(position, "a checkpoint has no end") } else { Ok(None) }
+    if last { damaged(position, "a checkpoint is incomplete") } else { Ok(None) }
 }

@@ -168,7 +168,7 @@ impl Log {
     fn roll(&mut self) -> Result<(), Poisoned> {
         self.seal()?;
         let Some(spare) = self.spares.pop() else {
-            let error = std::io::Error::other("no spare segment was claimed");
+            let error = std::io::Error::other("no spare segment was allocated");
             return Err(self.poison(&Failure { what: "beginning a segment".to_owned(), error, unsettled: true }));
         };
         let number = self.next_number;

@@ -299,7 +299,7 @@ impl Log {
         let state = self.state(Condition::Poisoned(poisoned.reason.clone()));
         if let Err(second) = self.files.write_state(&state) {
             // The caller learns of the first failure; the record is a help for people, and recovery does without it.
-            return Poisoned { reason: format!("{}; and recording it failed: {second}", poisoned.reason) };
+            return Poisoned { reason: format!("{}; recording this failure also failed: {second}", poisoned.reason) };
         }
         poisoned
     }

@@ -43,13 +43,15 @@ struct Candidate {
 fn check(options: &Options) -> Result<(), OpenError> {
     let Options { segment_bytes, log_bytes_max, boot_id, .. } = options;
     if !segment_bytes.is_multiple_of(PAGE) || !(SEGMENT_PAGES_MIN * PAGE..=SEGMENT_BYTES_MAX).contains(segment_bytes) {
-        return Err(OpenError::Options("a segment has whole pages, at least four and at most 1 GiB"));
+        return Err(OpenError::Options(
+            "the segment size must be a multiple of the page size, from four pages to 1 GiB",
+        ));
     }
     if log_bytes_max < segment_bytes {
-        return Err(OpenError::Options("the log must have room for one segment"));
+        return Err(OpenError::Options("the size limit must fit at least one segment"));
     }
     if boot_id.len() > 64 {
-        return Err(OpenError::Options("a boot id has at most 64 bytes"));
+        return Err(OpenError::Options("the boot ID must be at most 64 bytes"));
     }
     Ok(())
 }

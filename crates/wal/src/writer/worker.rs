@@ -52,7 +52,7 @@ pub(super) fn run(shared: &Arc<Shared>) -> Result<(), Poisoned> {
             break poisoned;
         }
         if last && let Some(mut worker) = slot.take() {
-            shared.lock().ended = Some(Poisoned { reason: "the log was closed".to_owned() });
+            shared.lock().ended = Some(Poisoned { reason: "the WAL was closed".to_owned() });
             worker.join_spare_thread();
             return worker.log.close();
         }

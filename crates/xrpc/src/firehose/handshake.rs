@@ -27,16 +27,14 @@ pub fn accept(head: &mut Parts) -> Result<(OnUpgrade, Response<Body>)> {
     };
     let connection = head.extensions.get::<OnUpgrade>().is_some();
     if !connection || !lists(header::CONNECTION, "upgrade") || !lists(header::UPGRADE, "websocket") {
-        let required = Error::new(Name::UpgradeRequired, "this is a stream: connect with a WebSocket, over HTTP/1.1");
+        let required = Error::new(Name::UpgradeRequired, "this method requires a WebSocket over HTTP/1.1");
         return Err(required
             .with(header::UPGRADE, HeaderValue::from_static("websocket"))
             .with(header::CONNECTION, HeaderValue::from_static("upgrade")));
     }
     if head.headers.get(header::SEC_WEBSOCKET_VERSION).is_none_or(|version| version != VERSION) {
         let version = HeaderValue::from_static(VERSION);
-        return Err(
-            Error::invalid("this server speaks version 13 of WebSockets").with(header::SEC_WEBSOCKET_VERSION, version)
-        );
+        return Err(Error::invalid("Sec-WebSocket-Version must be 13").with(header::SEC_WEBSOCKET_VERSION, version));
     }
     let key = head.headers.get(header::SEC_WEBSOCKET_KEY).map(HeaderValue::as_bytes);
     let sound = |key: &&[u8]| BASE64_STANDARD.decode(key).is_ok_and(|nonce| nonce.len() == 16);
@@ -44,12 +42,12 @@ pub fn accept(head: &mut Parts) -> Result<(OnUpgrade, Response<Body>)> {
     let accepted = BASE64_STANDARD.encode(Sha1::new().chain_update(key).chain_update(KEY_SUFFIX).finalize());
     let upgrade = head.extensions.remove::<OnUpgrade>();
     let upgrade =
-        upgrade.ok_or_else(|| Error::new(Name::UpgradeRequired, "the connection cannot become a WebSocket"))?;
+        upgrade.ok_or_else(|| Error::new(Name::UpgradeRequired, "cannot upgrade this connection to a WebSocket"))?;
     let answer = Response::builder()
         .status(StatusCode::SWITCHING_PROTOCOLS)
         .header(header::CONNECTION, "upgrade")
         .header(header::UPGRADE, "websocket")
         .header(header::SEC_WEBSOCKET_ACCEPT, accepted)
         .body(Body::empty());
-    Ok((upgrade, answer.map_err(|_| Error::new(Name::InternalServerError, "the answer could not be made"))?))
+    Ok((upgrade, answer.map_err(|_| Error::new(Name::InternalServerError, "cannot build the handshake response"))?))
 }

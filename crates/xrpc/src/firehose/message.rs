@@ -70,7 +70,7 @@ pub enum Asked {
 
 /// A client that does not speak as clients do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("the client breaks the protocol of WebSockets: {0}")]
+#[error("the client violated the WebSocket protocol: {0}")]
 pub struct Violation(pub &'static str);
 
 /// What clients send, of which only what asks for an answer is kept.
@@ -146,15 +146,15 @@ impl Incoming {
             short => (u64::from(short), &head[2..]),
         };
         let control = match kind {
-            0x0 if !self.fragmented => return Err(Violation("a message goes on that did not begin")),
-            0x1 | 0x2 if self.fragmented => return Err(Violation("a message begins within another")),
+            0x0 if !self.fragmented => return Err(Violation("unexpected continuation frame")),
+            0x1 | 0x2 if self.fragmented => return Err(Violation("a new message started inside a fragmented message")),
             0x0..=0x2 => {
                 self.fragmented = !last;
                 None
             }
             0x8..=0xa if last && length <= CONTROL_BYTES_MAX => Some((kind, Vec::with_capacity(length as usize))),
-            0x8..=0xa => return Err(Violation("a control message is long or in parts")),
-            _ => return Err(Violation("a frame is of an unknown kind")),
+            0x8..=0xa => return Err(Violation("fragmented or oversized control frame")),
+            _ => return Err(Violation("unknown opcode")),
         };
         let mask = [mask[0], mask[1], mask[2], mask[3]];
         self.body = Some(Body { left: length, mask, turn: 0, control });
@@ -179,7 +179,7 @@ fn control(kind: u8, payload: Vec<u8>) -> Result<Option<Asked>, Violation> {
         0x8 => match payload.as_slice() {
             [] => Some(Asked::Close(None)),
             [high, low, ..] => Some(Asked::Close(Some(u16::from_be_bytes([*high, *low])))),
-            [_] => return Err(Violation("a close without a whole code")),
+            [_] => return Err(Violation("truncated close code")),
         },
         _ => None,
     })

@@ -181,13 +181,13 @@ async fn a_server_that_stops_says_no_goodbye_because_consumers_would_not_come_ba
     let (ours, mut theirs) = duplex(BETWEEN_BYTES);
     let stop = async {
         sleep(Duration::from_secs(1)).await;
-        "the server stops"
+        "the server is shutting down"
     };
     let serving = tokio::spawn(async move { serve(ours, Played(frames), &StreamOptions::default(), stop).await });
     let mut sent = Vec::new();
     theirs.read_to_end(&mut sent).await.expect("the end");
     assert_eq!(sent, b"");
-    assert_eq!(serving.await.expect("no panic"), Ended::Closed("the server stops"));
+    assert_eq!(serving.await.expect("no panic"), Ended::Closed("the server is shutting down"));
 }
 
 /// Its replay was overtaken by what is kept, or could not be read: dialling again helps.
@@ -196,14 +196,14 @@ async fn a_subscriber_whose_frames_break_off_hears_no_goodbye_either() {
     struct Broken;
     impl Frames for Broken {
         async fn next(&mut self) -> Next {
-            Next::Break("the stream ended")
+            Next::Break("the firehose ended")
         }
     }
     let (ours, mut theirs) = duplex(BETWEEN_BYTES);
     let ended = serve(ours, Broken, &StreamOptions::default(), pending()).await;
     let mut sent = Vec::new();
     theirs.read_to_end(&mut sent).await.expect("the end");
-    assert_eq!((sent, ended), (Vec::new(), Ended::Closed("the stream ended")));
+    assert_eq!((sent, ended), (Vec::new(), Ended::Closed("the firehose ended")));
 }
 
 proptest::proptest! {

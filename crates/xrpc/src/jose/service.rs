@@ -43,10 +43,10 @@ struct Header {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum ServiceError {
     /// It is not in the form of one.
-    #[error("this is no token of service auth")]
+    #[error("malformed service auth token")]
     Form,
     /// It is signed with another kind of key than the account's.
-    #[error("the token is not signed with the kind of key that the account has")]
+    #[error("the token's algorithm does not match the account's key")]
     Algorithm,
     /// Somebody else signed it, or it was changed.
     #[error("the token is not signed by its issuer")]
@@ -61,7 +61,7 @@ pub enum ServiceError {
     #[error("the token has expired")]
     Expired,
     /// It would be good for longer than a minute, or was issued in the time to come.
-    #[error("the token is good for longer than {SERVICE_SECONDS_MAX} seconds")]
+    #[error("the token's lifetime exceeds {SERVICE_SECONDS_MAX} seconds")]
     Lifetime,
 }
 

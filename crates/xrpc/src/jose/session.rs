@@ -72,7 +72,7 @@ impl SessionClaims {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum TokenError {
     /// It is not in the form of one.
-    #[error("this is no token of a session")]
+    #[error("malformed session token")]
     Form,
     /// It was signed with another key, or changed.
     #[error("the token was not issued by this server, or was changed")]

@@ -62,12 +62,14 @@ pub(super) async fn list(State(operator): State<Operator>) -> Response {
 fn find(host: &Host, name: &str) -> Outcome<AccountId> {
     let whole = if name.contains(['.', ':']) { name.to_owned() } else { format!("{name}.{}", host.zone().host()) };
     let found = host.state(|state| state.named(&whole).map(|account| account.id));
-    found.ok_or_else(|| Failure::new("ACCOUNT_NOT_FOUND", format!("there is no account {name}; list them")))
+    found.ok_or_else(|| {
+        Failure::new("ACCOUNT_NOT_FOUND", format!("there is no account {name}; see `highwater pds account list`"))
+    })
 }
 
 fn row(host: &Host, id: AccountId) -> Outcome<Value> {
     let row = host.state(|state| state.accounts.get(&id).map(describe));
-    row.ok_or_else(|| Failure::new("ACCOUNT_NOT_FOUND", "there is no such account"))
+    row.ok_or_else(|| Failure::new("ACCOUNT_NOT_FOUND", "account not found"))
 }
 
 /// `GET /v1/pds/accounts/{account}`
@@ -87,7 +89,7 @@ pub(super) async fn change(State(operator): State<Operator>, Path((name, what)):
         "untakedown" => Change::Restore,
         "erase" => Change::Erase,
         "decommission" => Change::Decommission,
-        other => return Err(Failure::new("NOT_FOUND", format!("nothing of the name {other} is done to an account"))),
+        other => return Err(Failure::new("NOT_FOUND", format!("unknown account action {other}"))),
     };
     let id = find(&host, &name)?;
     // A turn is built where the disk may be waited for.
@@ -95,13 +97,7 @@ pub(super) async fn change(State(operator): State<Operator>, Path((name, what)):
     let changed = blocking(move || building.change(id, change)).await?.await?;
     let mut row = row(&host, id)?;
     row["changed"] = changed.into();
-    tracing::info!(
-        event = "account_changed",
-        did = row["did"].as_str(),
-        what,
-        changed,
-        "an operator changed an account"
-    );
+    tracing::info!(event = "account_changed", did = row["did"].as_str(), what, changed, "PDS account changed");
     Ok(answer(&row))
 }
 
@@ -149,7 +145,7 @@ pub(super) async fn create(State(operator): State<Operator>, body: Body) -> Outc
     // An account that has yet to begin has no sessions.
     let tokens = if activate { Some(context.open_session(did, Grant::Full, Authority::Server).await?.1) } else { None };
     let (access, refresh) = tokens.map(|tokens| (tokens.access, tokens.refresh)).unzip();
-    tracing::info!(event = "account_created", did = row["did"].as_str(), activate, "an operator made an account");
+    tracing::info!(event = "account_created", did = row["did"].as_str(), activate, "PDS account created");
     Ok(answer(&json!({
         "did": row["did"],
         "handle": row["handle"],

@@ -33,7 +33,7 @@ impl<'de> Deserialize<'de> for Word {
     fn deserialize<D: Deserializer<'de>>(input: D) -> std::result::Result<Self, D::Error> {
         let text = String::deserialize(input)?;
         if text.len() > WORD_BYTES_MAX {
-            return Err(D::Error::custom(format!("a name, a key or a type has {WORD_BYTES_MAX} bytes at the most")));
+            return Err(D::Error::custom(format!("a name, key or type exceeds {WORD_BYTES_MAX} bytes")));
         }
         Ok(Self(text))
     }
@@ -60,7 +60,7 @@ impl Record {
         let encoded = self.0.map_err(too_large)?;
         // What is stored must be readable: it is read here.
         let value = data::decode(encoded.clone()).map_err(|error| Error::invalid(error.to_string()))?;
-        let Value::Map(mut map) = value else { return Err(Error::invalid("a record is an object")) };
+        let Value::Map(mut map) = value else { return Err(Error::invalid("a record must be an object")) };
         let untyped = map.get("$type").is_none();
         if untyped {
             map.insert("$type", Value::Text(collection.to_owned()));
@@ -240,7 +240,7 @@ impl OneWrite {
             Some("delete") => Action::Delete,
             _ => {
                 let kinds = format!("{APPLY_WRITES}create, update or delete");
-                return Err(Error::invalid(format!("a write's $type is {kinds}, not {:?}", kind.0)));
+                return Err(Error::invalid(format!("a write's $type must be {kinds}, not {:?}", kind.0)));
             }
         };
         if action != Action::Create && rkey.is_none() {
@@ -268,9 +268,7 @@ fn cid(name: &str, text: &Word) -> Result<Cid> {
 /// Whoever wants a record held against its kind's rules must hear that this cannot be done.
 fn check_validate(validate: Option<bool>) -> Result<()> {
     match validate {
-        Some(true) => Err(Error::invalid(
-            "this server knows no lexicons, so it cannot validate records: leave `validate` out, or set it to false",
-        )),
+        Some(true) => Err(Error::invalid("lexicon validation is not supported: omit `validate` or set it to false")),
         _ => Ok(()),
     }
 }

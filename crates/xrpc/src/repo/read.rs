@@ -30,14 +30,18 @@ const JSON: HeaderValue = HeaderValue::from_static("application/json");
 fn account(call: &Call) -> Result<(Host, Account)> {
     let repo = call.query.required("repo")?;
     let row = call.context.host.state(|state| state.named(repo).cloned());
-    let row = row.ok_or_else(|| Error::new(Name::RepoNotFound, "there is no such repository here"))?;
+    let row = row.ok_or_else(|| Error::new(Name::RepoNotFound, "repository not found"))?;
     let host = call.reads(&row)?;
     Ok((host, row))
 }
 
 fn collection(call: &Call) -> Result<&str> {
     let collection = call.query.required("collection")?;
-    if is_nsid(collection) { Ok(collection) } else { Err(Error::invalid("the parameter collection is no NSID")) }
+    if is_nsid(collection) {
+        Ok(collection)
+    } else {
+        Err(Error::invalid("the parameter collection is not a valid NSID"))
+    }
 }
 
 /// A record as it is told, made of its encoding as it is written out.
@@ -69,7 +73,7 @@ pub async fn get_record(call: Call) -> Result {
     let ((host, account), collection) = (account(&call)?, collection(&call)?);
     let rkey = call.query.required("rkey")?;
     if !is_record_key(rkey) {
-        return Err(Error::invalid("the parameter rkey is no record key"));
+        return Err(Error::invalid("the parameter rkey is not a valid record key"));
     }
     let wanted: Option<Cid> = call.query.parsed_optional("cid")?;
     let path = format!("{collection}/{rkey}");
@@ -89,7 +93,7 @@ pub async fn list_records(call: Call) -> Result {
     let limit = call.query.integer("limit", 1..=LIMIT_MAX, LIMIT)? as usize;
     let cursor = call.query.optional("cursor")?.filter(|cursor| !cursor.is_empty());
     if cursor.is_some_and(|cursor| !is_record_key(cursor)) {
-        return Err(Error::invalid("the parameter cursor is none of this list"));
+        return Err(Error::invalid("the parameter cursor is not valid for this list"));
     }
     let list = List {
         collection: collection.to_owned(),

@@ -74,7 +74,7 @@ async fn commit(context: &Context, access: &Access, asked: Read<Asked>) -> Resul
         row.filter(|row| row.did.as_str() == repo || row.handle.as_str().eq_ignore_ascii_case(&repo))
             .map(|row| row.did.clone())
     });
-    let did = named.ok_or_else(|| Error::new(Name::Forbidden, "the session is another account's"))?;
+    let did = named.ok_or_else(|| Error::new(Name::Forbidden, "the session belongs to another account"))?;
     let points = writes.iter().map(|write| match write.action {
         Action::Create => Points::Create,
         Action::Put | Action::Update => Points::Update,

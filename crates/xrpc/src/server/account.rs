@@ -77,7 +77,7 @@ struct New {
 fn handle(call: &Call, text: &str) -> Result<Handle> {
     let text = text.to_ascii_lowercase();
     if text.parse::<Handle>().is_err() {
-        return Err(Error::new(Name::InvalidHandle, "this is no handle"));
+        return Err(Error::new(Name::InvalidHandle, "invalid handle"));
     }
     call.context.host.zone().handle(&text).map_err(|error| Error::new(Name::UnsupportedDomain, error.to_string()))
 }
@@ -87,19 +87,16 @@ pub async fn create_account(mut call: Call) -> Result {
     let basic =
         call.head.headers.get(header::AUTHORIZATION).is_some_and(|value| value.as_bytes().starts_with(b"Basic "));
     if !basic {
-        let message = "accounts of this server are made by its operator; nobody signs up";
+        let message = "sign-up is disabled; ask the operator to create an account";
         return Err(Error::new(Name::Forbidden, message));
     }
     call.admin()?;
     let new: New = call.json().await?;
     if new.did.is_some() {
-        return Err(Error::new(
-            Name::IncompatibleDidDoc,
-            "this server gives its accounts their DIDs; none can be brought",
-        ));
+        return Err(Error::new(Name::IncompatibleDidDoc, "this server assigns DIDs; omit `did`"));
     }
     let handle = handle(&call, &new.handle)?;
-    let password = new.password.ok_or_else(|| Error::new(Name::InvalidPassword, "a password is needed"))?;
+    let password = new.password.ok_or_else(|| Error::new(Name::InvalidPassword, "a password is required"))?;
     let hash = call.auth()?.passwords.hash(call.party(), &password, call.context.draw_16()).await;
     let hash = hash.map_err(|error| match error.name() {
         Name::InvalidRequest => Error::new(Name::InvalidPassword, error.message().to_owned()),

@@ -21,18 +21,18 @@ pub async fn create_app_password(mut call: Call) -> Result {
     let New { name, privileged } = call.json().await?;
     if !(1..=APP_PASSWORD_NAME_BYTES_MAX).contains(&name.len()) || name.chars().any(char::is_control) {
         return Err(Error::invalid(format!(
-            "the name of an app password has 1 to {APP_PASSWORD_NAME_BYTES_MAX} bytes"
+            "the app password name must be 1 to {APP_PASSWORD_NAME_BYTES_MAX} bytes long"
         )));
     }
     let row = call.row(&access)?;
     row.may_act()?;
-    let taken = || Error::invalid(format!("there is an app password named {name}"));
+    let taken = || Error::invalid(format!("an app password named {name} already exists"));
     if row.credentials.app_passwords.contains_key(&name) {
         return Err(taken());
     }
     if row.credentials.app_passwords.len() >= APP_PASSWORDS_MAX {
         return Err(Error::invalid(format!(
-            "an account has {APP_PASSWORDS_MAX} app passwords at the most: revoke one"
+            "the account has reached the limit of {APP_PASSWORDS_MAX} app passwords: revoke one"
         )));
     }
     let password = app_password([call.context.draw(), call.context.draw()]);

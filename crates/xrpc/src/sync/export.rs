@@ -73,7 +73,7 @@ pub async fn get_record(call: Call) -> Result {
     let host = call.reads(&account)?;
     let (collection, rkey) = (call.query.required("collection")?, call.query.required("rkey")?);
     if !is_nsid(collection) || !is_record_key(rkey) {
-        return Err(Error::invalid("collection and rkey name no record"));
+        return Err(Error::invalid("collection and rkey are not a valid record path"));
     }
     let (id, path) = (account.id, format!("{collection}/{rkey}"));
     let proof = call::reading(&call.context, move || Ok(host.proof(id, &path)?)).await?;
@@ -86,7 +86,7 @@ pub async fn get_blocks(call: Call) -> Result {
     let host = call.reads(&account)?;
     let texts: Vec<&str> = call.query.all("cids").take(BLOCKS_MAX + 1).collect();
     if !(1..=BLOCKS_MAX).contains(&texts.len()) {
-        return Err(Error::invalid(format!("the parameter cids stands 1 to {BLOCKS_MAX} times")));
+        return Err(Error::invalid(format!("the parameter cids must have 1 to {BLOCKS_MAX} values")));
     }
     let cids = texts.iter().map(|text| text.parse::<Cid>().map_err(|error| Error::invalid(format!("cids: {error}"))));
     let cids: BTreeSet<Cid> = cids.collect::<Result<_>>()?;
@@ -96,7 +96,7 @@ pub async fn get_blocks(call: Call) -> Result {
         let bytes = host.blocks_bytes(id, &cids)?;
         if bytes > BLOCKS_BYTES_MAX {
             let message =
-                format!("these blocks have {bytes} bytes, more than {BLOCKS_BYTES_MAX}: ask for fewer at once");
+                format!("the blocks total {bytes} bytes, over the limit of {BLOCKS_BYTES_MAX}: request fewer at once");
             return Err(Error::invalid(message));
         }
         let blocks = host.blocks(id, &cids)?;

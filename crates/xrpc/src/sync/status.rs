@@ -15,10 +15,10 @@ const LIMIT: u64 = 500;
 pub(super) fn account(call: &Call) -> Result<Account> {
     let did = call.query.required("did")?;
     if !highwater_repo::syntax::is_did(did) {
-        return Err(Error::invalid("the parameter did is no DID"));
+        return Err(Error::invalid("the parameter did is not a valid DID"));
     }
     let row = call.context.host.state(|state| state.by_did(did).cloned());
-    row.ok_or_else(|| Error::new(Name::RepoNotFound, "there is no such repository here"))
+    row.ok_or_else(|| Error::new(Name::RepoNotFound, "repository not found"))
 }
 
 /// `com.atproto.sync.getLatestCommit`

@@ -121,6 +121,6 @@ fn an_account_of_which_relays_cannot_be_told_once_more_is_named() {
     let told = announce(&server).ok();
     assert_eq!((&told["frames"], &told["failed"]), (&json!(2), &json!(1)), "{told}");
     assert_eq!(told["failed_listed"][0]["did"], damaged_one.did.as_str());
-    assert!(told["failed_listed"][0]["message"].as_str().is_some_and(|why| why.contains("damaged")), "{told}");
+    assert!(told["failed_listed"][0]["message"].as_str().is_some_and(|why| why.contains("corrupt")), "{told}");
     assert!(server.host.head(whole.id).is_ok());
 }

@@ -10,8 +10,7 @@ fn page() -> String {
         "# XRPC methods\n\n\
          <!-- Made from the tables in crates/xrpc/src/methods.rs and error.rs; HIGHWATER_WRITE_DOCS=1 cargo test -p highwater-xrpc \
          writes it. -->\n\n\
-         The methods of the AT Protocol that a server of accounts serves, below `/xrpc/`. What departs from the protocol's text or is \
-         left out stands in [Conformance](pds-conformance.md).\n\n\
+         The PDS serves these methods under `/xrpc/`. See also [Conformance](pds-conformance.md).\n\n\
          | Method | Called with | By whom | What it does |\n| --- | --- | --- | --- |\n",
     );
     for method in methods::METHODS {
@@ -23,40 +22,38 @@ fn page() -> String {
         writeln!(page, "| `{}` | {verb} | {} | {} |", method.nsid, method.who, method.about).expect("a string");
     }
     page.push_str(
-        "\nBeside them: `/.well-known/did.json` and `/.well-known/atproto-did`, answered by the host that is asked, and `/robots.txt`.\n",
+        "\nAlso served: `/.well-known/did.json` and `/.well-known/atproto-did`, selected by `Host`, and `/robots.txt`.\n",
     );
-    page.push_str(
-        "\n## Left out\n\nMethods of the protocol's servers that are not here.\n\n| Method | Why |\n| --- | --- |\n",
-    );
+    page.push_str("\n## Left out\n\nThese methods are not implemented.\n\n| Method | Why |\n| --- | --- |\n");
     for (nsid, why) in methods::LEFT_OUT {
         writeln!(page, "| `{nsid}` | {why} |").expect("a string");
     }
     page.push_str(
         "\n## Errors\n\n\
-         Every refusal has this body:\n\n\
-         ```json\n{\"error\":\"RepoNotFound\",\"message\":\"there is no such repository here\"}\n```\n\n\
-         Programs match `error` alone. The message is for people and changes freely.\n\n\
+         Every error has this body:\n\n\
+         ```json\n{\"error\":\"RepoNotFound\",\"message\":\"repository not found\"}\n```\n\n\
+         Match on `error`. Messages may change.\n\n\
          | Name | Status | When |\n| --- | --- | --- |\n",
     );
     for row in error::TABLE {
         writeln!(page, "| `{}` | {} | {} |", row.name, row.status, row.when).expect("a string");
     }
     page.push_str(
-        "\n### Before a method is asked\n\n\
-         The server that carries the methods refuses some requests by itself, with a body of the same form:\n\n\
+        "\n### Listener errors\n\n\
+         The listener rejects some requests before they reach a method:\n\n\
          | Name | Status | When |\n| --- | --- | --- |\n\
-         | `Forbidden` | 403 | In open mode a page of another origin asks. |\n\
-         | `NotFound` | 404 | The server has no accounts, or this listener does not serve them. |\n\
-         | `MisdirectedRequest` | 421 | The request names another host than this listener answers. |\n\
-         | `RequestHeadersTooLarge` | 431 | The request's head has more than 100 fields or 64 KiB. Over HTTP/1.1 this answer has no body. |\n\
-         | `PdsUnavailable` | 503 | The accounts are not served: their directory could not be opened. The message says why. |\n",
+         | `Forbidden` | 403 | A cross-origin request in open mode. |\n\
+         | `NotFound` | 404 | The PDS is disabled, or this listener does not serve it. |\n\
+         | `MisdirectedRequest` | 421 | This listener does not serve the requested host. |\n\
+         | `RequestHeadersTooLarge` | 431 | More than 100 headers or 64 KiB of headers. Over HTTP/1.1 the response has no body. |\n\
+         | `PdsUnavailable` | 503 | The PDS directory could not be opened. The message says why. |\n",
     );
     page.push_str(
-        "\n## Frames that end a stream\n\n\
+        "\n## Firehose errors\n\n\
          | Name | When |\n| --- | --- |\n\
-         | `FutureCursor` | The cursor lies above every number that was handed out. If the server's data was restored from a copy, its operator has to say so with `highwater pds mark-restored`. |\n\
-         | `ConsumerTooSlow` | More than 4,096 new frames wait for the subscriber. It comes back with its cursor; a replay never counts. |\n\
-         \nAn `#info` frame `OutdatedCursor` ends nothing: it says that frames behind the cursor are not kept any more.\n",
+         | `FutureCursor` | The cursor is above every issued sequence number. If the server was restored, run `highwater pds mark-restored`. |\n\
+         | `ConsumerTooSlow` | More than 4,096 live events are queued for the subscriber. Reconnect with a cursor. |\n\
+         \nAn `#info` frame `OutdatedCursor` means that events after the cursor have expired. The connection stays open.\n",
     );
     page
 }

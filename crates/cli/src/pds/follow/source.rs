@@ -84,7 +84,7 @@ impl Server {
         match self.client.fetch(url, headers, bytes_max) {
             Ok(answer) if answer.status == 200 => Some(answer.body),
             Ok(answer) => {
-                eprintln!("highwater: {url} answers {}", answer.status);
+                eprintln!("highwater: {url} returned {}", answer.status);
                 None
             }
             Err(why) => {

@@ -41,15 +41,15 @@ pub fn tell_unverified(sequence: Option<u64>, did: &Did, found: Unverified, json
     event["event"] = "unverified".into();
     event["sequence"] = sequence.into();
     event["did"] = did.as_str().into();
-    event["reason"] = format!("{}; events that wait: {}", lacks(found.lacks), found.events).into();
+    event["reason"] = format!("{}; events waiting: {}", lacks(found.lacks), found.events).into();
     print(&event, json)
 }
 
 /// What is missing, in words.
 pub fn lacks(lacks: Lacks) -> &'static str {
     match lacks {
-        Lacks::Key => "its key is not to be had",
-        Lacks::Repository => "its repository is not to be had",
+        Lacks::Key => "cannot fetch its signing key",
+        Lacks::Repository => "cannot fetch its repository",
     }
 }
 
@@ -122,7 +122,7 @@ fn describe(found: &Output) -> Value {
             set("sequence", (*sequence).into());
             set("did", did.as_str().into());
             set("rev", rev.to_string().into());
-            set("reason", format!("{held} is held").into());
+            set("reason", format!("current revision is {held}").into());
         }
         Output::Desynchronized { sequence, did, cause } => {
             set("event", "desynchronized".into());

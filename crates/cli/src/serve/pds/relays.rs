@@ -96,7 +96,7 @@ impl Relays {
             pause = (pause * 2).min(*RETRY_MS.end());
         }
         if pending && let Err(error) = host.note(Fact::PokePending(false)).wait() {
-            tracing::warn!(event = "relay_poke_pending", %error, "relays were asked, and the next start asks them again");
+            tracing::warn!(event = "relay_poke_pending", %error, "cannot record the crawl request; it will be repeated at the next start");
         }
     }
 
@@ -105,12 +105,12 @@ impl Relays {
         let status = self.host_status(url);
         lock(&self.known).entry(url.to_owned()).or_default().unreachable = status.clone().err();
         if let Err(why) = &status {
-            tracing::warn!(event = "relay_unreachable", relay = url, why, "a relay does not answer; it is asked again");
+            tracing::warn!(event = "relay_unreachable", relay = url, why, "relay did not respond; retrying");
             return false;
         }
         let active = status.is_ok_and(|status| status.as_deref() == Some("active"));
         if active && !pending {
-            tracing::info!(event = "relay_active", relay = url, "a relay reads this server");
+            tracing::info!(event = "relay_active", relay = url, "relay is subscribed to this server");
             return true;
         }
         let asked = self.ask(url, false);
@@ -120,7 +120,7 @@ impl Relays {
 
     /// What a relay says of this server: its word for how it stands with it, none if it knows nothing of it.
     fn host_status(&self, url: &str) -> Result<Option<String>, String> {
-        let client = self.client.as_ref().ok_or("the HTTP client could not be set up")?;
+        let client = self.client.as_ref().ok_or("cannot set up the HTTP client")?;
         let target =
             format!("{url}/xrpc/com.atproto.sync.getHostStatus?hostname={}", self.hostname.replace(':', "%3A"));
         let answer = client.manage(Verb::Get, &target, None, None).map_err(|why| why.said)?;
@@ -141,7 +141,8 @@ impl Relays {
                 relay = url,
                 accounts,
                 limit = self.account_limit,
-                "a relay counts more accounts of this server than it may take: it drops the others' commits until its staff raises the limit"
+                "the relay's account limit is exceeded, so it drops some accounts' commits; ask its operator to \
+                 raise the limit"
             );
         }
         Ok(status)
@@ -153,15 +154,14 @@ impl Relays {
         let told = |outcome, message: Option<String>| Asked { url: url.to_owned(), outcome, message };
         let recent = lock(&self.known).get(url).and_then(|known| known.asked).map(|at| now.since(at));
         if let Some(ago) = recent.filter(|ago| *ago < CRAWL_MS_MIN && !force) {
-            let message = format!("it was asked {} s ago; --force asks again", ago / 1_000);
+            let message = format!("crawl requested {} s ago; use --force to repeat", ago / 1_000);
             return told("recent", Some(message));
         }
-        let asked =
-            self.client.as_ref().ok_or_else(|| "the HTTP client could not be set up".to_owned()).and_then(|client| {
-                let body = json!({ "hostname": self.hostname }).to_string();
-                let target = format!("{url}/xrpc/com.atproto.sync.requestCrawl");
-                client.manage(Verb::Post, &target, None, Some(body.as_bytes())).map_err(|why| why.said)
-            });
+        let asked = self.client.as_ref().ok_or_else(|| "cannot set up the HTTP client".to_owned()).and_then(|client| {
+            let body = json!({ "hostname": self.hostname }).to_string();
+            let target = format!("{url}/xrpc/com.atproto.sync.requestCrawl");
+            client.manage(Verb::Post, &target, None, Some(body.as_bytes())).map_err(|why| why.said)
+        });
         let asked = match asked {
             Ok(answer) if (200..300).contains(&answer.status) => told("asked", None),
             Ok(answer) => {
@@ -211,7 +211,7 @@ impl Announcer for Relays {
             && pending
             && let Err(error) = host.note(Fact::PokePending(false)).wait()
         {
-            tracing::warn!(event = "relay_poke_pending", %error, "relays were asked, and the status goes on saying that they have to be");
+            tracing::warn!(event = "relay_poke_pending", %error, "cannot record the crawl request; the status will still show it as pending");
         }
         asked
     }

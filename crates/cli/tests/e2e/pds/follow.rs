@@ -19,7 +19,7 @@ fn following_ends_with_6_if_a_key_was_not_to_be_had() {
     let account = Account::of(&Ran::of(&mut create, b"").json());
     account.write(&server, "one", "one");
     let ran = highwater(["pds", "follow", &base(&server), "--cursor", "0", "--until", "4", "--json"]);
-    ran.fails(6, &["2 events of 1 accounts were not verified", &account.did, "its key is not to be had"]);
+    ran.fails(6, &["2 events of 1 accounts were not verified", &account.did, "cannot fetch its signing key"]);
     let text = String::from_utf8_lossy(&ran.stdout).into_owned();
     let told: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
     let events: Vec<_> = told.iter().map(|event| event["event"].as_str().unwrap_or_default()).collect();
@@ -37,12 +37,12 @@ fn following_ends_with_6_if_a_key_was_not_to_be_had() {
 fn following_a_server_that_is_not_there_ends_with_5_and_one_without_accounts_with_3() {
     let nobody = format!("http://127.0.0.1:{}", free_port());
     let ran = highwater(["pds", "follow", &nobody, "--timeout-s", "1", "--json"]);
-    ran.fails(5, &["connecting again, every second, for 1 s", "was out of reach for 1 s"]);
+    ran.fails(5, &["reconnecting every second, for 1 s", "was unreachable for 1 s"]);
     let end: Value = serde_json::from_slice(&ran.stdout).expect("JSON");
     assert_eq!((&end["event"], &end["messages"]), (&"end".into(), &0.into()));
     let folder = folder();
     let mut server = Server::new(folder.path());
     server.options = ["--pds-enabled", "false"].map(str::to_owned).to_vec();
     server.restart();
-    highwater(["pds", "follow", &base(&server)]).fails(3, &["404", "pds_enabled"]);
+    highwater(["pds", "follow", &base(&server)]).fails(3, &["404", "pds.enabled"]);
 }

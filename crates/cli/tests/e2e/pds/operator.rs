@@ -45,7 +45,7 @@ fn accounts_that_do_not_open_say_why_and_the_streams_are_served() {
     highwater(["pds", "account", "list", "--url", &base(&server)]).fails(5, &["PDS_UNAVAILABLE", "pds.layout"]);
     highwater(["stream", "create", &server.url("goes/on")]).ok();
     let ready = ureq::get(format!("{}/readyz", base(&server))).call().expect("ready").body_mut().read_to_string();
-    assert!(ready.expect("text").contains("are not served"), "readiness says so");
+    assert!(ready.expect("text").contains("PDS is unavailable"), "readiness says so");
     assert!(server.log().contains("pds_not_opened"), "{}", server.log());
     server.terminate();
     fs::write(&layout, whole).expect("it is whole again");
@@ -59,7 +59,7 @@ fn a_directory_with_a_key_file_serves_its_accounts_with_that_file_alone() {
     let (key, other) = (folder.path().join("pds.key"), folder.path().join("other.key"));
     highwater(["pds", "new-key", text(&key)]).ok();
     highwater(["pds", "new-key", text(&other)]).ok();
-    highwater(["pds", "new-key", text(&key)]).fails(2, &["never replaced"]);
+    highwater(["pds", "new-key", text(&key)]).fails(2, &["already exists"]);
     let mut server = Server::new(folder.path());
     let with = |key: &std::path::Path| vec!["--pds-encryption-file".to_owned(), text(key).to_owned()];
     server.options = with(&key);
@@ -78,7 +78,7 @@ fn a_directory_with_a_key_file_serves_its_accounts_with_that_file_alone() {
     let unchecked = verify(&["--json"]).json();
     assert_eq!((&unchecked["secrets_checked"], &unchecked["faults"]), (&false.into(), &json!([])), "{unchecked}");
     assert!(verify(&[]).ok().contains("NOT CHECKED"));
-    verify(&["--encryption-file", text(&other)]).fails(2, &["encrypted under key"]);
+    verify(&["--encryption-file", text(&other)]).fails(2, &["encrypted with key"]);
     let checked = verify(&["--encryption-file", text(&key), "--json"]).json();
     assert_eq!((&checked["secrets_checked"], &checked["secrets"]), (&true.into(), &2.into()), "{checked}");
     server.options = with(&key);
@@ -135,12 +135,12 @@ fn accounts_that_are_gone_are_missed_and_given_up_only_by_a_word_of_the_operator
     server.restart();
     let (status, said) = get(&server, "com.atproto.server.describeServer");
     let why = said["message"].as_str().unwrap_or_default();
-    assert!(status == 503 && why.contains("remembers 1 accounts") && why.contains("pds forget"), "{said}");
+    assert!(status == 503 && why.contains("records 1 accounts") && why.contains("pds forget"), "{said}");
     highwater(["pds", "forget", "--data", text(&server.data), "--yes"]).fails(5, &["in use"]);
     server.terminate();
     assert!(!pds.exists(), "nothing was made");
     let given_up = highwater(["pds", "forget", "--data", text(&server.data), "--yes"]).ok();
-    assert!(given_up.contains("empty server"), "{given_up}");
+    assert!(given_up.contains("empty PDS"), "{given_up}");
     server.restart();
     let account = create(&server, &[]);
     account.write(&server, "a", "b");
@@ -151,7 +151,7 @@ fn accounts_that_are_gone_are_missed_and_given_up_only_by_a_word_of_the_operator
     let marked = ["pds", "mark-restored", "--data", text(&server.data), "--json", "--min-seq"];
     let marked = |seq| highwater(marked.into_iter().chain([seq]));
     assert_eq!(marked("5000000000000").json()["min_seq"], 5_000_000_000_000_u64);
-    marked("9007199254740991").fails(2, &["--min-seq", "no room"]);
+    marked("9007199254740991").fails(2, &["--min-seq", "too large"]);
     highwater(["pds", "mark-restored", "--data", text(&server.data), "--min-rev", "bzzzzzzzzzzzz"])
         .fails(2, &["--min-rev", "ahead of this machine's clock"]);
     server.restart();

@@ -146,7 +146,7 @@ fn marking_the_whole_directory_marks_its_accounts_too() {
     assert_eq!(accounts[1].note(&server, "lost"), None);
     assert!(!consumer.holds(&accounts[1].did).0.keys().any(|key| key.ends_with("/lost")));
     highwater(["pds", "mark-restored", "--data", text(&server.data)]).fails(5, &["in use"]);
-    highwater(["pds", "mark-restored", "--data", text(&folder.path().join("none"))]).fails(3, &["no accounts"]);
+    highwater(["pds", "mark-restored", "--data", text(&folder.path().join("none"))]).fails(3, &["no PDS data"]);
     highwater(["pds", "mark-restored", "--data", text(&server.data), "--min-rev", "x"]).fails(2, &["--min-rev"]);
 }
 

@@ -95,7 +95,7 @@ fn an_erasure_asks_first_and_is_for_good() {
     let account = create(&server, &["--handle", "gone"]);
     let url = super::base(&server);
     let erase = ["pds", "account", "erase", &account.handle, "--url", &url];
-    highwater_with(erase, b"no\n").fails(1, &["for good", "nothing was erased"]);
+    highwater_with(erase, b"no\n").fails(1, &["permanently", "nothing was erased"]);
     assert_eq!(highwater_with(erase, format!("{}\n", account.handle).as_bytes()).status, 0);
     let listed = operate(&server, &["account", "list"]);
     assert_eq!(listed["accounts"][0]["state"], "erased");

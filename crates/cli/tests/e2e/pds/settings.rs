@@ -44,11 +44,11 @@ fn accounts_are_not_served_at_another_port_than_that_in_their_names() {
     server.port = free_port();
     server.restart();
     let theirs = format!("localhost:{port}");
-    let words = ["1 accounts of the zone", &theirs, "data is whole", "start again with a listener on"];
+    let words = ["1 accounts in the zone", &theirs, "nothing was changed", "restart with a listener on"];
     highwater(["pds", "status", "--url", &base(&server)]).fails(5, &words);
     let health = highwater(["health", &base(&server), "--json"]).json();
     assert!(health["ready"] == true && health["reason"].as_str().is_some_and(|why| why.contains(&theirs)), "{health}");
-    assert!(highwater(["health", &base(&server)]).ok().starts_with("ready; the accounts"));
+    assert!(highwater(["health", &base(&server)]).ok().starts_with("ready; the PDS"));
     server.kill();
     server.port = port;
     server.restart();
@@ -74,8 +74,8 @@ fn a_command_given_while_the_server_starts_waits_for_it_and_one_to_nobody_says_t
     assert_eq!(operate(&server, &["account", "list"])["accounts"].as_array().map(Vec::len), Some(1));
     let ran = Ran::of(&mut command(&format!("http://127.0.0.1:{}", free_port())), b"");
     ran.fails(5, &["nothing was sent", "is the server running?"]);
-    assert!(!ran.stderr.contains("not known"), "{}", ran.stderr);
-    Ran::of(&mut command("127.0.0.1:4437"), b"").fails(2, &["begins with http://"]);
+    assert!(!ran.stderr.contains("outcome is unknown"), "{}", ran.stderr);
+    Ran::of(&mut command("127.0.0.1:4437"), b"").fails(2, &["must start with http://"]);
     let file = text(&folder.path().join("none")).to_owned();
     let mut without = command(&base(&server));
     Ran::of(without.env("HIGHWATER_TOKEN_FILE", &file), b"")

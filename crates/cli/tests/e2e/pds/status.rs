@@ -44,9 +44,9 @@ fn the_page_of_metrics_has_what_a_running_server_with_accounts_tells_and_nothing
     let told = scraped(&server);
     let of_accounts = |name: &str| name.starts_with("highwater_pds_");
     let mut section = format!(
-        "{HEADING}\n<!-- Made from what a running server tells; HIGHWATER_WRITE_DOCS=1 cargo test -p highwater --test e2e \
-         metrics writes it. -->\n\nOf a server with accounts of the AT Protocol. While they do not open, \
-         `highwater_pds_serving` alone is told, and is 0.\n\n| name | type | meaning |\n| --- | --- | --- |\n"
+        "{HEADING}\n<!-- Generated; HIGHWATER_WRITE_DOCS=1 cargo test -p highwater --test e2e \
+         metrics writes it. -->\n\nPDS metrics. If the PDS fails to open, only \
+         `highwater_pds_serving` is reported, as 0.\n\n| name | type | meaning |\n| --- | --- | --- |\n"
     );
     for (name, (kind, help)) in told.iter().filter(|(name, _)| of_accounts(name)) {
         section.push_str(&format!("| `{name}` | {kind} | {help} |\n"));

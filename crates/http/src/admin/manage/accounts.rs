@@ -71,7 +71,7 @@ pub(crate) async fn remove<S: Service>(
     let (head, _) = request.into_parts();
     let (outcome, durability) = ordered(&app, Operation::DeleteAccount { name }).await?;
     let Outcome::AccountDeleted(account) = outcome else { return Err(internal()) };
-    tracing::info!(event = "account_deleted", account = account.name, by = by(&head), "an account was deleted");
+    tracing::info!(event = "account_deleted", account = account.name, by = by(&head), "account deleted");
     let mut was = describe(&app, &account);
     was["state"] = "deleted".into();
     Ok(written(StatusCode::OK, &was, durability))
@@ -89,7 +89,7 @@ async fn settle<S: Service>(app: &Admin<S>, operation: Operation, by: String) ->
         revoked,
         created,
         by,
-        "an account was set"
+        "account created or updated"
     );
     let status = if created { StatusCode::CREATED } else { StatusCode::OK };
     Ok(written(status, &describe(app, &account), durability))

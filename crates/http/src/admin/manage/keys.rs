@@ -72,7 +72,7 @@ pub(crate) async fn create<S: Service>(State(app): State<Admin<S>>, request: Req
     let credential = Credential::new(KeyId::new(service.draw()), std::array::from_fn(|_| service.draw()));
     let made = request.as_ref().and_then(|request| made_by(&app, request));
     let expires = match (new.expires_ms, new.expires_in_s) {
-        (Some(_), Some(_)) => return Err(invalid("expires_ms and expires_in_s say the same: send one".to_owned())),
+        (Some(_), Some(_)) => return Err(invalid("send either expires_ms or expires_in_s, not both".to_owned())),
         (Some(at), None) => Some(Millis(at)),
         (None, Some(seconds)) => {
             let asked_before = made.and_then(|key| end_asked_for(&key, seconds));
@@ -94,7 +94,7 @@ pub(crate) async fn create<S: Service>(State(app): State<Admin<S>>, request: Req
     let now = service.wall();
     match outcome {
         Outcome::Key(key) => {
-            tracing::info!(event = "key_created", key = %key.id, scopes = %key.scopes, by = by(&head), "a key was made");
+            tracing::info!(event = "key_created", key = %key.id, scopes = %key.scopes, by = by(&head), "API key created");
             let mut value = describe(&key, now);
             value["key"] = credential.with_id(key.id).reveal().into();
             Ok(written(StatusCode::CREATED, &value, durability))
@@ -117,7 +117,7 @@ pub(crate) async fn change<S: Service>(
     let expires = match (changes.expires_ms, changes.expires_in_s) {
         (Some(at), None) => at.map(Millis),
         (None, Some(seconds)) => Some(after(app.service.wall(), seconds)),
-        _ => return Err(invalid("send one of expires_ms, which may be null, and expires_in_s".to_owned())),
+        _ => return Err(invalid("send exactly one of expires_ms (which may be null) and expires_in_s".to_owned())),
     };
     let operation = Operation::ExpireKey { id: parse_id(&id)?, expires };
     settle(&app, operation, "key_expiry_changed", by(&head)).await
@@ -142,7 +142,7 @@ async fn settle<S: Service>(
     by: String,
 ) -> Result<Response, Error> {
     let (Outcome::Key(key), durability) = ordered(app, operation).await? else { return Err(internal()) };
-    tracing::info!(event, key = %key.id, by, "a key was changed");
+    tracing::info!(event, key = %key.id, by, "API key changed");
     Ok(written(StatusCode::OK, &describe(&key, app.service.wall()), durability))
 }
 
@@ -170,7 +170,7 @@ fn scopes(names: &[String]) -> Result<Scopes, Error> {
         let known = Scope::ALL.iter().find(|scope| scope.name() == name);
         known.copied().ok_or_else(|| {
             let all: Vec<&str> = Scope::ALL.iter().map(|scope| scope.name()).collect();
-            invalid(format!("{name:?} is no scope; the scopes are {}", all.join(", ")))
+            invalid(format!("unknown scope {name:?}; the scopes are {}", all.join(", ")))
         })
     };
     names.iter().map(find).collect()
@@ -180,12 +180,12 @@ fn request_id(headers: &HeaderMap) -> Result<Option<String>, Error> {
     let Some(value) = headers.get(REQUEST_ID) else { return Ok(None) };
     let text = value.to_str().ok().filter(|text| !text.is_empty());
     text.map(|text| Some(text.to_owned()))
-        .ok_or_else(|| invalid("Request-Id is 1 to 64 visible ASCII characters".to_owned()))
+        .ok_or_else(|| invalid("Request-Id must be 1 to 64 visible ASCII characters".to_owned()))
 }
 
 fn parse_id(text: &str) -> Result<KeyId, Error> {
     // What was sent in place of an id may be a whole key, and is not repeated.
-    let wrong = || not_found("the path names no key: an id is the 12 characters behind hw_".to_owned());
+    let wrong = || not_found("invalid key ID in the path: use the 12 characters after hw_".to_owned());
     KeyId::parse(text).ok_or_else(wrong)
 }
 

@@ -59,7 +59,7 @@ fn only<S: Clone + Send + Sync + 'static>(allow: &'static str, methods: MethodRo
 
 /// Reads a body of JSON. Members that are not known are refused: a limit that is misspelled would bound nothing.
 async fn read<S: Service, T: DeserializeOwned>(app: &Admin<S>, head: &Parts, body: Body) -> Result<T, Error> {
-    let too_long = || invalid(format!("a request of this kind has at most {BODY_BYTES_MAX} bytes"));
+    let too_long = || invalid(format!("the request body exceeds the limit of {BODY_BYTES_MAX} bytes"));
     if body.size_hint().lower() > BODY_BYTES_MAX {
         return Err(too_long());
     }
@@ -67,7 +67,7 @@ async fn read<S: Service, T: DeserializeOwned>(app: &Admin<S>, head: &Parts, bod
     if whole.bytes.len() as u64 > BODY_BYTES_MAX {
         return Err(too_long());
     }
-    serde_json::from_slice(&whole.bytes).map_err(|error| invalid(format!("the body is not what is expected: {error}")))
+    serde_json::from_slice(&whole.bytes).map_err(|error| invalid(format!("invalid request body: {error}")))
 }
 
 /// Orders a change, and notes in the log who asked for it.
@@ -98,7 +98,7 @@ fn invalid(message: String) -> Error {
 }
 
 fn internal() -> Error {
-    Error::new(Code::Internal, "the change was answered as another one")
+    Error::new(Code::Internal, "internal error: unexpected reply type")
 }
 
 /// Tells a member that is `null` from one that is absent, inside a default of `None`.

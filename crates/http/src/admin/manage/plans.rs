@@ -101,13 +101,13 @@ pub(crate) async fn remove<S: Service>(
     let (head, _) = request.into_parts();
     let (outcome, durability) = ordered(&app, Operation::DeletePlan { name }).await?;
     let Outcome::PlanDeleted(plan) = outcome else { return Err(internal()) };
-    tracing::info!(event = "plan_deleted", plan = plan.name, by = by(&head), "a plan was deleted");
+    tracing::info!(event = "plan_deleted", plan = plan.name, by = by(&head), "plan deleted");
     Ok(written(StatusCode::OK, &describe(&plan), durability))
 }
 
 async fn settle<S: Service>(app: &Admin<S>, operation: Operation, by: String) -> Result<Response, Error> {
     let (Outcome::Plan { plan, created }, durability) = ordered(app, operation).await? else { return Err(internal()) };
-    tracing::info!(event = "plan_set", plan = plan.name, created, by, "a plan was set");
+    tracing::info!(event = "plan_set", plan = plan.name, created, by, "plan created or updated");
     let status = if created { StatusCode::CREATED } else { StatusCode::OK };
     Ok(written(status, &describe(&plan), durability))
 }

@@ -113,7 +113,7 @@ fn an_empty_array_is_told_from_what_is_no_json() {
 
 #[test]
 fn a_fault_says_where() {
-    assert_eq!(refused(b"[1, 2, x]"), Fault::Invalid { at: 7, what: "no value begins with this" });
+    assert_eq!(refused(b"[1, 2, x]"), Fault::Invalid { at: 7, what: "expected a value" });
     assert_eq!(refused(b"{\"a\": 01}"), Fault::Invalid { at: 6, what: "a number with a leading zero" });
 }
 

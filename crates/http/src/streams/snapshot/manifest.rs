@@ -31,15 +31,17 @@ pub(crate) fn parse(count: usize, body: &[u8]) -> Result<Vec<Incarnation>, Error
         }
         let visible = line.iter().all(|byte| (0x21..=0x7e).contains(byte));
         if !visible || !(1..=PART_ID_BYTES_MAX).contains(&line.len()) {
-            return invalid(format!("line {number} is no part's id: 1 to 64 bytes of visible ASCII and a line feed"));
+            return invalid(format!(
+                "line {number} is not a valid part ID: expected 1 to 64 bytes of visible ASCII and a line feed"
+            ));
         }
         if !seen.insert(line) {
-            return invalid(format!("line {number} names a part for the second time"));
+            return invalid(format!("line {number} repeats a part ID"));
         }
         parts.push(std::str::from_utf8(line).ok().and_then(Incarnation::parse).unwrap_or(NO_PART));
     }
     if parts.len() < count {
-        return invalid(format!("the list has {} parts, and stream-snapshot-parts says {count}", parts.len()));
+        return invalid(format!("the list has {} parts, but stream-snapshot-parts says {count}", parts.len()));
     }
     Ok(parts)
 }

@@ -52,7 +52,7 @@ pub(crate) async fn check_boundary<S: Service>(
         Ok(Err(inside @ Refusal::NotJsonBoundary)) => Err(inside.into()),
         Ok(_) => Ok(()),
         Err(why) => {
-            tracing::warn!(%why, "an offset of a JSON stream could not be checked");
+            tracing::warn!(%why, "cannot check whether the offset is a JSON message boundary");
             Err(Error::new(Code::JsonBoundaryUnverified, Code::JsonBoundaryUnverified.row().when))
         }
     }

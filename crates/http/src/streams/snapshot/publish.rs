@@ -37,7 +37,7 @@ impl PublishHead {
         let parts = fields::snapshot_parts(headers)?;
         let digest = fields::snapshot_digest(headers)?;
         if parts.is_some() && digest.is_none() {
-            let message = format!("a commit of parts states {}", names::STREAM_SNAPSHOT_DIGEST);
+            let message = format!("a snapshot built from parts requires the header {}", names::STREAM_SNAPSHOT_DIGEST);
             return Err(Error::new(Code::InvalidPartsCommit, message));
         }
         Ok(Self {
@@ -53,7 +53,7 @@ impl PublishHead {
 /// Nothing here has a key: what is published is told apart by its offset and digest.
 fn no_producer(headers: &HeaderMap) -> Result<(), Error> {
     if fields::names_producer(headers) {
-        return Err(Error::new(Code::InvalidProducer, "snapshots take no producer headers"));
+        return Err(Error::new(Code::InvalidProducer, "producer headers are not allowed on snapshot requests"));
     }
     Ok(())
 }
@@ -70,7 +70,7 @@ pub(crate) async fn publish<S: Service>(
     if asked.parts.is_some() && body.size_hint().lower() > MANIFEST_BYTES_MAX {
         return Err(Error::new(
             Code::InvalidPartsCommit,
-            format!("a list of parts has at most {MANIFEST_BYTES_MAX} bytes"),
+            format!("the list of parts exceeds {MANIFEST_BYTES_MAX} bytes"),
         ));
     }
     app.service.route(&path)?;
@@ -131,7 +131,7 @@ pub(crate) async fn stage<S: Service>(
     app.service.route(&path)?;
     let whole = app.read_body(body, head).await?;
     if whole.bytes.is_empty() {
-        return Err(Error::new(Code::InvalidSnapshot, "a part has at least one byte"));
+        return Err(Error::new(Code::InvalidSnapshot, "a snapshot part must not be empty"));
     }
     let operation = Operation::StagePart { incarnation, part: app.service.issue_incarnation(), body: whole.bytes };
     answer::write(app.service.write(path, operation, whole.admission).await?, head)

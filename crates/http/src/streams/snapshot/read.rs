@@ -65,10 +65,13 @@ pub(crate) async fn answer<S: Service>(
             (StatusCode::PARTIAL_CONTENT, range)
         }
         Ranged::Unsatisfiable => {
-            return Err(Error::new(Code::RangeNotSatisfiable, format!("the snapshot has {total} bytes"))
-                .with(header::CONTENT_RANGE, format_args!("bytes */{total}"))
-                .with(header::ACCEPT_RANGES, "bytes")
-                .with(names::STREAM_INCARNATION, scope.incarnation));
+            return Err(Error::new(
+                Code::RangeNotSatisfiable,
+                format!("the range is outside the snapshot, which has {total} bytes"),
+            )
+            .with(header::CONTENT_RANGE, format_args!("bytes */{total}"))
+            .with(header::ACCEPT_RANGES, "bytes")
+            .with(names::STREAM_INCARNATION, scope.incarnation));
         }
     };
     set(&mut headers, header::CONTENT_TYPE, &scope.content_type);

@@ -17,9 +17,9 @@ const PIECE_BYTES_MAX: u64 = 1 << 20;
 /// Why an answer ended before its last byte. Its reader sees the connection break, and asks again.
 #[derive(Debug, Error)]
 pub(crate) enum Cut {
-    #[error("another snapshot took the place of this one")]
+    #[error("the snapshot was replaced during the download")]
     Replaced,
-    #[error("too many answers wait for their readers")]
+    #[error("the response memory budget is exhausted")]
     Room,
     #[error("the snapshot could not be read")]
     Unreadable,
@@ -72,7 +72,7 @@ impl<S: Service> Transfer<S> {
                 Ok(Some(bytes)) if !bytes.is_empty() => Ok(room.around(bytes)),
                 Ok(_) => Err(Cut::Replaced),
                 Err(why) => {
-                    tracing::warn!(path, %why, "a snapshot's answer was cut");
+                    tracing::warn!(path, %why, "snapshot download aborted");
                     Err(Cut::Unreadable)
                 }
             }

@@ -7,7 +7,7 @@ use serde::de::{self, Deserialize, DeserializeSeed, Deserializer, Error, Ignored
 use std::cell::Cell;
 use std::fmt;
 
-const ALONE: &str = "$link and $bytes hold a text and stand alone";
+const ALONE: &str = "$link or $bytes must be a string and the only key of its object";
 
 /// Bytes that a link takes: its tag, its length, a zero and the identifier.
 const LINK_BYTES: usize = 41;
@@ -108,7 +108,7 @@ impl<'de> Visitor<'de> for Reading<'_> {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a value of the data model")
+        f.write_str("an AT Protocol data model value")
     }
 
     fn visit_unit<E: de::Error>(self) -> Result<Value, E> {
@@ -121,7 +121,7 @@ impl<'de> Visitor<'de> for Reading<'_> {
 
     fn visit_i64<E: de::Error>(self, value: i64) -> Result<Value, E> {
         if value.unsigned_abs() > INTEGER_MAX as u64 {
-            return Err(E::custom("a number is beyond 2^53 - 1"));
+            return Err(E::custom("an integer's magnitude exceeds 2^53 - 1"));
         }
         let number = if value < 0 { value.unsigned_abs() - 1 } else { value.unsigned_abs() };
         Ok(self.of(head_bytes(number), || Value::Integer(value)))
@@ -136,7 +136,7 @@ impl<'de> Visitor<'de> for Reading<'_> {
         if value.fract() == 0.0 && value.abs() <= INTEGER_MAX as f64 {
             return self.visit_i64(value as i64);
         }
-        Err(E::custom("floats are no data"))
+        Err(E::custom("floats are not allowed; use an integer or a string"))
     }
 
     fn visit_str<E: de::Error>(self, value: &str) -> Result<Value, E> {
@@ -165,7 +165,7 @@ impl<'de> Visitor<'de> for Reading<'_> {
                     self.leave(entries.len());
                     return Map::from_entries(entries)
                         .map(Value::Map)
-                        .ok_or_else(|| A::Error::custom("a key stands twice"));
+                        .ok_or_else(|| A::Error::custom("duplicate object key"));
                 }
                 Some(Key::Name(name)) => push(&mut entries, (name, access.next_value_seed(inside)?)),
                 Some(Key::Wraps(what)) if entries.is_empty() => {

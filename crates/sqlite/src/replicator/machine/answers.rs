@@ -35,7 +35,7 @@ impl Machine {
 
     /// A reply of another request's kind: the driver erred, and nothing is known.
     pub(super) fn misdelivered(&mut self, environment: &mut Environment<'_>) {
-        self.retry("local: a reply of another kind than the request".to_owned(), None, environment);
+        self.retry("local: unexpected reply type".to_owned(), None, environment);
     }
 
     fn head_answered(
@@ -84,7 +84,7 @@ impl Machine {
     fn other_history(&self, head: &Head) -> (StopCode, &'static str) {
         match head.previous {
             Some((previous, _)) if previous == self.incarnation => {
-                (StopCode::History, "the server was restored, or accepted a loss: the stream's history was rewritten")
+                (StopCode::History, "the stream's history changed after a server restore or data loss")
             }
             _ => (StopCode::Recreated, "the stream was deleted and created again"),
         }
@@ -148,7 +148,7 @@ impl Machine {
 
     pub(super) fn redirected<T>(&mut self, answer: &Answer<T>, environment: &mut Environment<'_>) {
         let redirects = self.trouble.redirects + 1;
-        let text = format!("something answers with a redirect ({}), which is never followed", answer.describe());
+        let text = format!("received a redirect ({}); redirects are not followed", answer.describe());
         if redirects >= REDIRECTS_MAX {
             self.block(Condition::Redirected, text, answer.retry_after_ms, environment);
         } else {
@@ -160,7 +160,7 @@ impl Machine {
     /// The head is asked next, and if it explains nothing the verdict stands.
     pub(super) fn probe_then(&mut self, verdict: Option<String>, environment: &mut Environment<'_>) {
         let held = self.trouble.condition;
-        let cause = verdict.clone().unwrap_or_else(|| "the stream's token or end is not as expected".to_owned());
+        let cause = verdict.clone().unwrap_or_else(|| "unexpected incarnation ID or end offset".to_owned());
         self.retry(cause, None, environment);
         // What the head says decides the condition; until then the one that holds stays, or it would flicker.
         self.trouble.condition = held.or(self.trouble.condition);
@@ -189,7 +189,7 @@ impl Machine {
 
     fn block_after_probe(&mut self, condition: Condition, answer: &Answer<Head>, environment: &mut Environment<'_>) {
         let text = match answer.outcome {
-            Outcome::Done(_) => "the server that answers is not the one this database was bound at".to_owned(),
+            Outcome::Done(_) => "the server belongs to a different cluster than this database was bound to".to_owned(),
             _ => answer.describe(),
         };
         self.block(condition, text, answer.retry_after_ms, environment);

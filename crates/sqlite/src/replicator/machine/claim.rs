@@ -95,7 +95,7 @@ impl Machine {
     /// The head is that of our stream, at our server.
     pub(super) fn head_seen(&mut self, head: &Head, environment: &mut Environment<'_>, out: &mut Vec<Action>) {
         if head.closed {
-            let text = "the stream is closed and takes no more writes".to_owned();
+            let text = "the stream is closed to writes".to_owned();
             return self.block(Condition::Rejected, text, None, environment);
         }
         if head.next < self.stream_end {
@@ -120,7 +120,7 @@ impl Machine {
         // The bound is generous: the one batch in flight, and claims of earlier processes that died right after them.
         if head.next.since(self.stream_end) > 2 * limits::READ_BYTES_MAX {
             let text = format!(
-                "the stream ends at {}, far behind our own commits, which end at {}",
+                "the stream ends at {}, far past this database's last commit at {}",
                 head.next, self.stream_end
             );
             let code = if prepare.expired { StopCode::Expired } else { StopCode::Fenced };
@@ -145,7 +145,7 @@ impl Machine {
             }
             _ if cut_short => self.retry("the stream's first bytes could not be read".to_owned(), None, environment),
             Opening::Empty | Opening::Foreign(_) => {
-                let text = "the stream does not hold a database of this format; it was not touched".to_owned();
+                let text = "the stream does not hold a Highwater database; it was not modified".to_owned();
                 self.block(Condition::Rejected, text, None, environment);
             }
         }
@@ -174,7 +174,7 @@ impl Machine {
             return self.foreign(&foreign, out);
         }
         if prepare.gap.next() == end && !prepare.gap.complete(end) {
-            let what = "a piece of something that is not a batch".to_owned();
+            let what = "a fragment that is not a valid batch".to_owned();
             let foreign = Foreign { code: StopCode::ForeignWrite, offset: prepare.gap.next().0, what };
             return self.foreign(&foreign, out);
         }
@@ -236,7 +236,7 @@ impl Machine {
     fn claimed(&mut self, receipt: &Receipt, environment: &mut Environment<'_>, out: &mut Vec<Action>) {
         let State::Claiming(prepare) = &mut self.state else { return };
         let (Some((start, end)), 0) = (receipt.range, receipt.seq) else {
-            let text = "another process wrote to the stream under this database's own producer key";
+            let text = "another process wrote to the stream with this database's producer ID";
             return self.stop(self.reset(StopCode::Fenced, text), out);
         };
         if end.since(start) != CLAIM_BYTES || start.0 < prepare.gap.next().0 {
@@ -294,7 +294,7 @@ impl Machine {
     fn foreign(&mut self, foreign: &Foreign, out: &mut Vec<Action>) {
         let State::Claiming(prepare) = &self.state else { return };
         let code = if prepare.expired { StopCode::Expired } else { foreign.code };
-        let text = format!("{} at offset {}, behind our own commits", foreign.what, foreign.offset);
+        let text = format!("{} at offset {}, after this database's commits", foreign.what, foreign.offset);
         self.stop(self.reset(code, &text), out);
     }
 

@@ -55,7 +55,7 @@ impl Gap {
                 Ok(None) => return Ok(()),
                 Ok(Some(batch)) => self.accept(offset, &batch)?,
                 Err(fault) => {
-                    let what = format!("bytes that are not a batch of ours ({fault})");
+                    let what = format!("data that this database did not write ({fault})");
                     return Err(Foreign { code: StopCode::ForeignWrite, offset, what });
                 }
             }

@@ -116,7 +116,7 @@ impl Machine {
         let used_by_another = receipt.seq > sealed.seq;
         let (Some((start, end)), false) = (receipt.range, used_by_another) else {
             // With one append in flight nobody else can have gone on under our key.
-            let text = "another process wrote to the stream under this database's own producer key";
+            let text = "another process wrote to the stream with this database's producer ID";
             return self.stop(self.reset(StopCode::Fenced, text), out);
         };
         if start != sealed.stream_offset {
@@ -184,7 +184,7 @@ impl Machine {
                 self.stop(self.reset(StopCode::Fenced, &text), out);
             }
             ProducerRefusal::EpochClosed { by: ClosedBy::History, .. } => {
-                let text = "the server was restored, or accepted a loss, since the last acknowledged commit";
+                let text = "the server was restored or lost data since the last acknowledged commit";
                 self.stop(self.reset(StopCode::History, text), out);
             }
             ProducerRefusal::Expired { epoch } => {
@@ -194,7 +194,7 @@ impl Machine {
             }
             ProducerRefusal::SeqGap { expected, .. } if expected < sealed.seq => {
                 let text = format!(
-                    "server_lost_data: the server expects number {expected} although it acknowledged {} before; the \
+                    "server_lost_data: the server expects sequence number {expected} but had acknowledged {}; the \
                      local files are kept",
                     sealed.seq - 1
                 );
@@ -254,7 +254,10 @@ impl Machine {
             Opening::Ours(claim) => (StopCode::Fenced, format!("the claim of epoch {}", claim.epoch)),
             _ => (StopCode::ForeignWrite, "bytes that this process did not write".to_owned()),
         };
-        self.stop(self.reset(code, &format!("{what} at offset {}, behind our own commits", self.stream_end)), out);
+        self.stop(
+            self.reset(code, &format!("{what} at offset {}, after this database's commits", self.stream_end)),
+            out,
+        );
     }
 
     /// A reset with what to do about it.
@@ -262,13 +265,12 @@ impl Machine {
         let advice = match code {
             // The stream is another one, or an older one: what was acknowledged may be in these files alone.
             StopCode::History | StopCode::Recreated => {
-                "the stream may hold less than it acknowledged, and the local files hold everything: keep them, compare \
-                 with `highwater db verify`, and go on either from a copy of the file, bound to a new stream, or from \
-                 what `highwater db restore` brings to another path"
+                "keep the local files, which may have commits that the stream lost. Compare with `highwater db \
+                 verify`, then bind a copy to a new stream or run `highwater db restore` to another path"
             }
             _ => {
-                "commits that were not acknowledged stay in the local files, which are kept; run `highwater db restore` \
-                 on another path to continue from the stream"
+                "unreplicated commits are kept in the local files; run `highwater db restore` to another path to \
+                 continue from the stream"
             }
         };
         StopReason::new(code, format!("{what}; {advice}"))

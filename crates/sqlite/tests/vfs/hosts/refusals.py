@@ -24,7 +24,7 @@ assert not os.path.exists(plain)
 db = sqlite3.connect(uri, uri=True)
 db.execute("CREATE TABLE t(a)")
 db.commit()
-refused(lambda: db.execute("PRAGMA journal_mode=MEMORY"), "journal_mode", "stays in WAL mode")
+refused(lambda: db.execute("PRAGMA journal_mode=MEMORY"), "journal_mode", "must stay in WAL mode")
 refused(lambda: db.execute("PRAGMA locking_mode=EXCLUSIVE"), "locking_mode")
 assert db.execute("PRAGMA journal_mode").fetchone() == ("wal",)
 

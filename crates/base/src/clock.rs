@@ -1,9 +1,11 @@
 //! Time as a value.
 
+use serde::{Deserialize, Serialize};
+
 /// Milliseconds since the Unix epoch, as the leader's clock told them when a command was proposed.
 ///
 /// Machines compare and store it; none of them asks for it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Millis(pub u64);
 
 impl Millis {

@@ -1,9 +1,10 @@
 //! BLAKE3-256.
 
+use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// A BLAKE3-256 digest; spelled as 64 lowercase hexadecimal digits.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Digest(pub [u8; 32]);
 
 impl Digest {

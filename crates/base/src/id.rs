@@ -18,6 +18,7 @@ pub struct OwnerId(pub u64);
 
 impl OwnerId {
     const GROUP: u64 = 1 << 56;
+    const SPOOL: u64 = 4 << 56;
 
     /// The owner that stands for the one group of the control plane.
     pub const CONTROL: Self = Self(2 << 56);
@@ -29,6 +30,18 @@ impl OwnerId {
     #[must_use]
     pub fn group(group: GroupId) -> Self {
         Self(Self::GROUP | u64::from(group.0))
+    }
+
+    /// The owner that stands for this node's copy of a spool.
+    #[must_use]
+    pub fn spool(number: u32) -> Self {
+        Self(Self::SPOOL | u64::from(number))
+    }
+
+    /// The spool this owner stands for, if any.
+    #[must_use]
+    pub fn as_spool(self) -> Option<u32> {
+        u32::try_from(self.0 ^ Self::SPOOL).ok()
     }
 
     /// The Raft group this owner stands for, if it stands for one.
@@ -52,7 +65,10 @@ impl fmt::Display for OwnerId {
             Some(group) => group.fmt(f),
             None if *self == Self::CONTROL => f.write_str("control"),
             None if *self == Self::PDS => f.write_str("pds"),
-            None => write!(f, "owner-{:016x}", self.0),
+            None => match self.as_spool() {
+                Some(spool) => write!(f, "s{spool}"),
+                None => write!(f, "owner-{:016x}", self.0),
+            },
         }
     }
 }

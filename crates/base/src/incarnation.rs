@@ -1,13 +1,14 @@
 //! The token of one history of a stream.
 
 use crate::random::Random;
+use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// Names one history of a stream: it changes when the stream is deleted and created again, and at a history event.
 ///
 /// Canonical decimal in `1..2^53`; tokens issued here are at least 2^52, so that they never meet small numbers that
 /// a person might type. Compared for equality only.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Incarnation(u64);
 
 impl Incarnation {

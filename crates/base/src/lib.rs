@@ -9,6 +9,7 @@
 //! - [`offset`]: a position in a stream, with its two spellings
 //! - [`incarnation`]: the token of one history of a stream
 //! - [`digest`]: BLAKE3-256 and its spelling
+//! - [`wire`]: the serde encoding of peer messages and cluster metadata
 //! - [`codec`]: the one byte codec of records that are stored or sent
 //! - [`clock`], [`random`]: what production reads from the machine and the simulator makes up
 //! - [`limits`]: every bound, and why it has that value
@@ -29,6 +30,7 @@ pub mod limits;
 pub mod offset;
 pub mod planted;
 pub mod random;
+pub mod wire;
 
 pub use clock::{Clock, Millis};
 pub use digest::Digest;

@@ -1,11 +1,12 @@
 //! Positions in a stream.
 
+use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// A byte position in a stream, counted from its first byte.
 ///
 /// Answers spell it with exactly 20 digits, so that offsets compare as strings.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Offset(pub u64);
 
 impl Offset {

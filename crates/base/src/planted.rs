@@ -49,6 +49,22 @@ pub enum Bug {
     AnswerEarly,
     /// A restore does not heed what lies outside the volume.
     ForgetWitness,
+    /// A Raft leader commits an entry that only it has stored.
+    MinorityCommit,
+    /// A Raft replica sends its vote without storing it.
+    UnsyncedVote,
+    /// A Raft leader serves a linearizable read without asking a majority.
+    StaleLeaderRead,
+    /// A spool election ends after a single seal.
+    TooFewSeals,
+    /// A sealed copy keeps confirming entries of an older epoch.
+    SealIgnored,
+    /// A spool election compares log lengths and ignores epochs.
+    FurthestByLsn,
+    /// A copy that lost its storage counts as an empty voter.
+    EmptyCopyVotes,
+    /// A restarted primary resumes its epoch.
+    ResumeEpoch,
 }
 
 #[cfg(feature = "planted")]

@@ -1,17 +1,24 @@
 //! One replica of one Raft group.
 
+mod cluster;
+
 use crate::entry::{Base, ConfState, ENTRY_HEADER_BYTES, Entry, EntryKind, HardState};
-use crate::log::MemoryLog;
+use crate::log::{Archive, MemoryLog};
 use crate::message::{Message, StepError};
 use crate::recovery::{RecoveredLog, RecoveryError};
 use bytes::Bytes;
 use highwater_base::NodeId;
 use highwater_base::Random;
+use highwater_base::planted::{Bug, active};
 use highwater_base::random::SplitMix;
 use raft::eraftpb::{self, MessageType};
 use raft::{RawNode, StateRole};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use thiserror::Error;
+
+/// Applied entries that a leader without an archive keeps in memory for a lagging follower.
+const LAG_ENTRIES_MAX: u64 = 1_024;
 
 /// How a group keeps time, in ticks of its host.
 #[derive(Debug, Clone, Copy)]
@@ -124,6 +131,12 @@ pub struct Group {
     batches: VecDeque<u64>,
     /// The number of the latest batch, durable or not, empty or not.
     batch_latest: u64,
+    /// The latest batch that changed the term or the vote.
+    batch_vote: u64,
+    /// Proposals not yet given to `raft`. They go together, as one message per follower.
+    queued: Vec<eraftpb::Entry>,
+    /// The leader's log begins after this index, which this replica does not have.
+    snapshot_needed: Option<u64>,
 }
 
 impl Group {
@@ -138,7 +151,29 @@ impl Group {
         options: GroupOptions,
         random: &mut dyn Random,
     ) -> Result<Self, RecoveryError> {
-        let (base, entries) = log.validate(node)?;
+        Self::new(node, log.validate(Some(node))?, options, random)
+    }
+
+    /// As [`Self::open`], with an archive of applied entries. The replica need not be a member yet.
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn open_archived(
+        node: NodeId,
+        log: RecoveredLog,
+        archive: Arc<dyn Archive>,
+        random: &mut dyn Random,
+    ) -> Result<Self, RecoveryError> {
+        let mut group = Self::new(node, log.validate(None)?, GroupOptions::default(), random)?;
+        group.raw.mut_store().archive = Some(archive);
+        Ok(group)
+    }
+
+    fn new(
+        node: NodeId,
+        (base, entries): (Base, VecDeque<Entry>),
+        options: GroupOptions,
+        random: &mut dyn Random,
+    ) -> Result<Self, RecoveryError> {
         let entries = entries.iter().map(Entry::to_raft).collect();
         let storage = MemoryLog::new((base.index, base.term), base.hard_state, base.conf_state, entries);
         let config = raft::Config {
@@ -146,7 +181,9 @@ impl Group {
             applied: base.index,
             election_tick: options.election_ticks_min,
             heartbeat_tick: options.heartbeat_ticks,
-            max_size_per_msg: 1 << 20,
+            max_size_per_msg: 256 << 10,
+            max_inflight_msgs: 32,
+            max_committed_size_per_ready: 16 << 20,
             check_quorum: true,
             pre_vote: true,
             ..raft::Config::default()
@@ -168,6 +205,9 @@ impl Group {
             hard_state_owed: false,
             batches: VecDeque::new(),
             batch_latest: 0,
+            batch_vote: 0,
+            queued: Vec::new(),
+            snapshot_needed: None,
         };
         group.settle();
         Ok(group)
@@ -183,6 +223,7 @@ impl Group {
 
     /// Lets one tick pass.
     pub fn tick(&mut self) {
+        self.flush();
         self.raw.tick();
         self.settle();
     }
@@ -190,10 +231,22 @@ impl Group {
     /// Takes a message of another replica.
     /// # Errors
     /// [`StepError`] for one that cannot be true here; nothing changed.
-    pub fn step(&mut self, message: Message) -> Result<(), StepError> {
+    pub fn step(&mut self, mut message: Message) -> Result<(), StepError> {
+        self.flush();
+        let notice = message.take_snapshot_notice();
         let log = &self.raw.raft.raft_log;
         let message = message.admit(self.node, log.committed, log.last_index(), |index| log.term(index).ok())?;
         let from = message.from;
+        if let Some((index, term)) = notice
+            && index > log.committed
+            && !log.match_term(index, term)
+        {
+            if message.term >= self.raw.raft.term {
+                self.snapshot_needed = Some(index);
+            }
+            return Ok(());
+        }
+        self.raw.store().may_read.set(true);
         self.raw.step(message).map_err(|_| StepError::Stranger(from))?;
         self.settle();
         Ok(())
@@ -207,16 +260,30 @@ impl Group {
     /// [`NotLeader`]: nothing was proposed.
     pub fn propose(&mut self, mut record: Vec<u8>) -> Result<(u64, u64), NotLeader> {
         assert!(record.len() >= ENTRY_HEADER_BYTES, "a command's record has room for the header");
-        let term = self.leads.ok_or(NotLeader)?;
+        let term = self.leads.filter(|_| self.accepts_proposals()).ok_or(NotLeader)?;
         record[..ENTRY_HEADER_BYTES].copy_from_slice(&Entry::record(EntryKind::Command, term, &[]));
-        let mut message = eraftpb::Message { from: self.node.0, ..Default::default() };
-        message.set_msg_type(MessageType::MsgPropose);
-        message.entries.push(eraftpb::Entry { data: Bytes::from(record), ..Default::default() });
-        self.raw.step(message).map_err(|_| NotLeader)?;
-        let index = self.raw.raft.raft_log.last_index();
+        self.queued.push(eraftpb::Entry { data: Bytes::from(record), ..Default::default() });
+        let index = self.raw.raft.raft_log.last_index() + self.queued.len() as u64;
         debug_assert_eq!(self.raw.raft.term, term);
         self.proposals.insert(index, term);
         Ok((term, index))
+    }
+
+    /// Whether this replica leads and is not handing its leadership over.
+    #[must_use]
+    pub fn accepts_proposals(&self) -> bool {
+        self.leads.is_some() && self.raw.raft.lead_transferee.is_none() && self.raw.raft.promotable()
+    }
+
+    /// Appends the queued proposals. Runs before anything that could end the leadership.
+    fn flush(&mut self) {
+        if self.queued.is_empty() {
+            return;
+        }
+        let appended = self.raw.raft.append_entry(&mut self.queued);
+        assert!(appended && self.leads.is_some(), "a leader accepts its own proposals");
+        self.queued.clear();
+        self.raw.raft.bcast_append();
     }
 
     /// Asks for a confirmation that this replica still leads (ReadIndex, Raft thesis 6.4). `context` comes back in a
@@ -228,6 +295,11 @@ impl Group {
             return Err(NotLeader);
         }
         self.reads_pending.insert(context);
+        if active(Bug::StaleLeaderRead) {
+            let index = self.raw.raft.raft_log.committed;
+            self.raw.raft.read_states.push(raft::ReadState { index, request_ctx: context.to_le_bytes().to_vec() });
+            return Ok(());
+        }
         self.raw.read_index(context.to_le_bytes().to_vec());
         Ok(())
     }
@@ -241,11 +313,15 @@ impl Group {
     /// Whether [`Self::ready`] has anything.
     #[must_use]
     pub fn has_ready(&self) -> bool {
-        self.raw.has_ready() || !self.reads_lost.is_empty() || !self.proposals_lost.is_empty()
+        !self.queued.is_empty()
+            || self.raw.has_ready()
+            || !self.reads_lost.is_empty()
+            || !self.proposals_lost.is_empty()
     }
 
     /// Takes what the host has to do. Call it until [`Self::has_ready`] is false.
     pub fn ready(&mut self) -> Ready {
+        self.flush();
         let mut ready = Ready {
             reads_lost: std::mem::take(&mut self.reads_lost),
             proposals_lost: std::mem::take(&mut self.proposals_lost),
@@ -257,11 +333,16 @@ impl Group {
         let mut raw = self.raw.ready();
         self.batch_latest = raw.number();
         if let Some(state) = raw.hs() {
+            if (state.term, state.vote) != (self.hard_state.term, self.hard_state.vote) {
+                self.batch_vote = self.batch_latest;
+            }
             (self.hard_state, self.hard_state_owed) = (HardState::from_raft(state), true);
         }
         // The library reads entries back from the log before they are durable, so they go there first.
         self.raw.mut_store().append(raw.entries());
         ready.committed = raw.take_committed_entries().into_iter().map(Entry::from_raft).collect();
+        let notices = raw.messages().iter().filter(|message| message.get_msg_type() == MessageType::MsgSnapshot);
+        let notified: Vec<u64> = notices.map(|message| message.to).collect();
         ready.messages = raw.take_messages().into_iter().map(Message::from_raft).collect();
         ready.messages_persisted = raw.take_persisted_messages().into_iter().map(Message::from_raft).collect();
         for state in raw.take_read_states() {
@@ -271,7 +352,7 @@ impl Group {
                 ready.reads.push(ReadConfirmed { context, index: state.index });
             }
         }
-        if raw.must_sync() {
+        if raw.must_sync() && !(active(Bug::UnsyncedVote) && raw.entries().is_empty()) {
             let entries: Vec<_> = raw.take_entries().into_iter().map(Entry::from_raft).collect();
             // A commit index alone is not worth a write: it goes with the next batch. There it stays below the batch's
             // own entries, which a crash may tear off behind it.
@@ -283,6 +364,14 @@ impl Group {
             self.batches.push_back(self.batch_latest);
         }
         self.raw.advance_append_async(raw);
+        for follower in notified {
+            // Back to probing: the notice repeats after each heartbeat until the follower has installed a snapshot.
+            self.raw.report_snapshot(follower, raft::SnapshotStatus::Failure);
+        }
+        if self.batches.front().is_some_and(|first| *first <= self.batch_vote) {
+            // A lone voter leads before its term is durable. After a crash it would reuse that term for other entries.
+            ready.messages_persisted.append(&mut ready.messages);
+        }
         if self.batches.is_empty() {
             // Nothing to wait for, neither here nor before.
             ready.messages.append(&mut ready.messages_persisted);
@@ -305,6 +394,10 @@ impl Group {
         // What had nothing to store is durable with the batch before it. The library takes a number as a promise for
         // all below it, so one behind a batch under way must not be named.
         self.raw.on_persist_ready(self.batches.front().map_or(self.batch_latest, |next| next - 1));
+        if active(Bug::MinorityCommit) && self.leads.is_some() {
+            let log = &mut self.raw.raft.raft_log;
+            log.commit_to(log.persisted);
+        }
         self.settle();
     }
 
@@ -314,8 +407,8 @@ impl Group {
         // A leader keeps what a follower still lacks; alone, nobody lacks anything.
         let progress = self.raw.raft.prs().iter();
         let needed = progress.filter(|(id, _)| **id != self.node.0).map(|(_, p)| p.matched).min();
-        let needed = if self.leads.is_some() { needed.unwrap_or(index) } else { index };
-        self.raw.mut_store().compact(needed.min(index));
+        let needed = needed.filter(|_| self.leads.is_some() && self.raw.store().archive.is_none()).unwrap_or(index);
+        self.raw.mut_store().compact(needed.clamp(index.saturating_sub(LAG_ENTRIES_MAX), index));
     }
 
     /// Where the replica stands.
@@ -332,7 +425,7 @@ impl Group {
             term: raft.term,
             commit: raft.raft_log.committed,
             applied: raft.raft_log.applied,
-            last: raft.raft_log.last_index(),
+            last: raft.raft_log.last_index() + self.queued.len() as u64,
         }
     }
 
@@ -365,7 +458,9 @@ impl Group {
         Base { index, term, hard_state, conf_state: self.conf_state().clone() }
     }
 
-    fn conf_state(&self) -> &ConfState {
+    /// The members as of the last applied entry.
+    #[must_use]
+    pub fn conf_state(&self) -> &ConfState {
         self.raw.store().conf_state()
     }
 

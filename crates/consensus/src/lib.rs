@@ -7,7 +7,8 @@
 //!
 //! # Modules
 //! - [`group`]: the replica: propose, tick, step, ready, persisted, read index
-//! - [`log`]: the entries that are not yet applied, in memory, as the crate `raft` reads them
+//! - `membership`: single-step membership changes
+//! - `log`: unapplied entries in memory and applied ones in an [`Archive`], as the crate `raft` reads them
 //! - [`entry`]: entries, hard state, configuration and the base of a log, with their stored form
 //! - [`message`]: what replicas tell each other, with its own codec
 //! - [`recovery`]: a log as it was found on disk, validated before `raft` sees it
@@ -23,10 +24,13 @@
 pub mod entry;
 pub mod group;
 mod log;
+mod membership;
 pub mod message;
 pub mod recovery;
 
 pub use entry::{Base, ConfState, Entry, EntryKind, HardState};
 pub use group::{Batch, Group, GroupOptions, NotLeader, ReadConfirmed, Ready, Role, Standing};
+pub use log::Archive;
+pub use membership::MembershipChange;
 pub use message::{Message, StepError};
 pub use recovery::{RecoveredLog, RecoveryError};

@@ -3,7 +3,21 @@
 use crate::entry::{ConfState, HardState};
 use raft::eraftpb::{Entry, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
+use std::cell::Cell;
 use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// Applied entries that the host keeps on disk for lagging replicas. It ends at the last applied entry.
+pub trait Archive: Send + Sync {
+    /// Index and term of the entry before the first one kept.
+    fn base(&self) -> (u64, u64);
+
+    /// The term of a kept entry, or of the base.
+    fn term(&self, index: u64) -> Option<u64>;
+
+    /// Reads a kept entry. If the read fails, the base moves up to `index`.
+    fn entry(&self, index: u64) -> Option<crate::entry::Entry>;
+}
 
 /// Contiguous entries behind a base. The base's own entry is gone, its term is kept for matching.
 ///
@@ -14,6 +28,9 @@ pub(crate) struct MemoryLog {
     hard_state: HardState,
     conf_state: ConfState,
     entries: VecDeque<Entry>,
+    pub archive: Option<Arc<dyn Archive>>,
+    /// Allows one message to be read from the archive. Each response sets it, so followers pace their own catch-up.
+    pub may_read: Cell<bool>,
 }
 
 impl MemoryLog {
@@ -24,7 +41,7 @@ impl MemoryLog {
         entries: VecDeque<Entry>,
     ) -> Self {
         let (base_index, base_term) = base;
-        Self { base_index, base_term, hard_state, conf_state, entries }
+        Self { base_index, base_term, hard_state, conf_state, entries, archive: None, may_read: Cell::new(false) }
     }
 
     /// Takes entries that follow or replace a tail: what conflicts is cut first.
@@ -56,6 +73,28 @@ impl MemoryLog {
         &self.conf_state
     }
 
+    pub(crate) fn set_conf_state(&mut self, conf_state: ConfState) {
+        self.conf_state = conf_state;
+    }
+
+    /// Entries in memory after `index`.
+    pub(crate) fn after(&self, index: u64) -> impl Iterator<Item = &Entry> {
+        self.entries.iter().skip_while(move |entry| entry.index <= index)
+    }
+
+    /// Index and term of the entry before the oldest readable one.
+    fn oldest(&self) -> (u64, u64) {
+        let memory = (self.base_index, self.base_term);
+        self.archive.as_ref().map_or(memory, |archive| archive.base().min(memory))
+    }
+
+    fn entry(&self, index: u64) -> Option<Entry> {
+        match index.checked_sub(self.base_index + 1) {
+            Some(position) => self.entries.get(usize::try_from(position).ok()?).cloned(),
+            None => self.archive.as_ref()?.entry(index).map(|entry| entry.to_raft()),
+        }
+    }
+
     pub(crate) fn last(&self) -> u64 {
         self.base_index + self.entries.len() as u64
     }
@@ -71,25 +110,29 @@ impl Storage for MemoryLog {
         low: u64,
         high: u64,
         max_size: impl Into<Option<u64>>,
-        _context: GetEntriesContext,
+        context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
-        if low <= self.base_index {
+        if low <= self.oldest().0 {
             return Err(Error::Store(StorageError::Compacted));
+        }
+        if low <= self.base_index && context.can_async() && !self.may_read.take() {
+            return Err(Error::Store(StorageError::LogTemporarilyUnavailable));
         }
         if high > self.last() + 1 {
             return Err(Error::Store(StorageError::Unavailable));
         }
-        let position = |index: u64| usize::try_from(index - self.base_index - 1).unwrap_or(usize::MAX);
+
         let mut left = max_size.into().unwrap_or(u64::MAX);
         let mut entries = Vec::new();
-        for entry in self.entries.range(position(low)..position(high)) {
+        for index in low..high {
+            let entry = self.entry(index).ok_or(Error::Store(StorageError::Compacted))?;
             let bytes = entry.data.len() as u64;
             // At least one entry, whatever its size, or the log could never move on.
             if bytes > left && !entries.is_empty() {
                 break;
             }
             left = left.saturating_sub(bytes);
-            entries.push(entry.clone());
+            entries.push(entry);
         }
         Ok(entries)
     }
@@ -99,14 +142,15 @@ impl Storage for MemoryLog {
             return Ok(self.base_term);
         }
         if index < self.base_index {
-            return Err(Error::Store(StorageError::Compacted));
+            let term = self.archive.as_ref().and_then(|archive| archive.term(index));
+            return term.ok_or(Error::Store(StorageError::Compacted));
         }
         let position = usize::try_from(index - self.base_index - 1).unwrap_or(usize::MAX);
         self.entries.get(position).map(|e| e.term).ok_or(Error::Store(StorageError::Unavailable))
     }
 
     fn first_index(&self) -> raft::Result<u64> {
-        Ok(self.base_index + 1)
+        Ok(self.oldest().0 + 1)
     }
 
     fn last_index(&self) -> raft::Result<u64> {
@@ -114,8 +158,11 @@ impl Storage for MemoryLog {
     }
 
     fn snapshot(&self, _request_index: u64, _to: u64) -> raft::Result<Snapshot> {
-        // A replica that lags behind the base needs the checkpoint's files; nothing here can send them.
-        Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable))
+        // Only says where this log begins. The follower's host fetches the files.
+        let mut snapshot = Snapshot::default();
+        let metadata = snapshot.mut_metadata();
+        (metadata.index, metadata.term) = self.oldest();
+        Ok(snapshot)
     }
 }
 

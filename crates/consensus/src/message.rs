@@ -84,7 +84,7 @@ impl Message {
     pub fn encode(&self) -> Option<Vec<u8>> {
         let message = &self.0;
         let kind = KINDS.iter().find(|(_, kind)| *kind == message.get_msg_type())?.0;
-        let mut writer = Writer::new();
+        let mut writer = Writer::with_capacity(128 + message.entries.iter().map(|e| e.data.len() + 32).sum::<usize>());
         writer.u8(FORMAT_VERSION).u8(kind).u64(message.to).u64(message.from).u64(message.term);
         writer.u64(message.log_term).u64(message.index).u64(message.commit).u64(message.commit_term);
         writer.u64(message.request_snapshot).bool(message.reject).u64(message.reject_hint);
@@ -134,6 +134,23 @@ impl Message {
         Ok(Self(message))
     }
 
+    /// Whether it carries log entries.
+    #[must_use]
+    pub fn has_entries(&self) -> bool {
+        !self.0.entries.is_empty()
+    }
+
+    /// Turns a snapshot notice into an empty append at the start of the leader's log, and returns that index and term.
+    pub(crate) fn take_snapshot_notice(&mut self) -> Option<(u64, u64)> {
+        let message = &mut self.0;
+        (message.get_msg_type() == MessageType::MsgSnapshot).then(|| {
+            let metadata = message.take_snapshot().take_metadata();
+            message.set_msg_type(MessageType::MsgAppend);
+            (message.index, message.log_term) = (metadata.index, metadata.term);
+            (metadata.index, metadata.term)
+        })
+    }
+
     /// Checks everything that `raft` would panic about, against the log `committed..=last` whose terms `term` tells.
     pub(crate) fn admit(
         self,
@@ -160,8 +177,6 @@ impl Message {
             return Err(StepError::Range);
         }
         match message.get_msg_type() {
-            // A replica that lags behind the base waits for a transfer of files, which does not exist yet.
-            MessageType::MsgSnapshot => return Err(StepError::Kind),
             MessageType::MsgHeartbeat if message.commit > last => {
                 return Err(StepError::CommitBeyondLog { commit: message.commit, last });
             }

@@ -149,8 +149,21 @@ impl RecoveredLog {
         committed
     }
 
-    /// Checks everything that `raft` would panic about.
-    pub(crate) fn validate(mut self, node: NodeId) -> Result<(Base, VecDeque<Entry>), RecoveryError> {
+    /// The term of an entry after the base.
+    #[must_use]
+    pub fn term(&self, index: u64) -> Option<u64> {
+        let position = usize::try_from(index.checked_sub(self.base.index + 1)?).ok()?;
+        self.entries.get(position).map(|entry| entry.term)
+    }
+
+    /// The base and the entries after it.
+    #[must_use]
+    pub fn into_parts(self) -> (Base, VecDeque<Entry>) {
+        (self.base, self.entries)
+    }
+
+    /// Checks everything that `raft` would panic about, and that `member` belongs to the group.
+    pub(crate) fn validate(mut self, member: Option<NodeId>) -> Result<(Base, VecDeque<Entry>), RecoveryError> {
         let base = &mut self.base;
         if base.index == 0 || base.term == 0 {
             return Err(RecoveryError::BaseUnset);
@@ -159,7 +172,10 @@ impl RecoveredLog {
         if [base.index, base.term, term, commit].iter().any(|n| *n >= NUMBER_END) {
             return Err(RecoveryError::Range);
         }
-        base.hard_state.commit = base.hard_state.commit.max(base.index);
+        // A leader proposes a membership change only after the previous one committed. The stored commit index may lag,
+        // and a replica two configurations behind could form a disjoint majority.
+        let mut changes = self.entries.iter().rev().filter(|entry| entry.kind == EntryKind::Membership);
+        base.hard_state.commit = commit.max(changes.nth(1).map_or(base.index, |entry| entry.index));
         let (commit, last) = (base.hard_state.commit, base.index + self.entries.len() as u64);
         if commit > last {
             return Err(RecoveryError::CommitBeyondLog { commit, last });
@@ -168,12 +184,12 @@ impl RecoveredLog {
         if base.hard_state.term < log_term {
             return Err(RecoveryError::TermBehindLog { term: base.hard_state.term, log_term });
         }
-        check_membership(&base.conf_state, node)?;
+        check_membership(&base.conf_state, member)?;
         Ok((self.base, self.entries))
     }
 }
 
-fn check_membership(state: &ConfState, node: NodeId) -> Result<(), RecoveryError> {
+fn check_membership(state: &ConfState, member: Option<NodeId>) -> Result<(), RecoveryError> {
     let set = |list: &[NodeId], what| -> Result<BTreeSet<NodeId>, RecoveryError> {
         let set: BTreeSet<_> = list.iter().copied().collect();
         if set.len() != list.len() || set.contains(&NodeId(0)) {
@@ -197,7 +213,9 @@ fn check_membership(state: &ConfState, node: NodeId) -> Result<(), RecoveryError
     if outgoing.is_empty() && state.auto_leave {
         return Err(RecoveryError::Membership("a joint change ends that never began"));
     }
-    if !(voters.contains(&node) || outgoing.contains(&node) || learners.contains(&node)) {
+    if let Some(node) = member
+        && !(voters.contains(&node) || outgoing.contains(&node) || learners.contains(&node))
+    {
         return Err(RecoveryError::NotAMember(node));
     }
     Ok(())

@@ -1,6 +1,7 @@
 //! The spelling of a key: `hw_<id>_<secret>`.
 
 use highwater_base::Digest;
+use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// The digits of ids and secrets: Crockford's base 32 in lower case, without the letters that read like digits.
@@ -16,7 +17,7 @@ const SECRET_DIGITS: usize = 52;
 const MARK: &str = "hw_";
 
 /// Names a key; not a secret. 60 bits, spelled as 12 digits.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct KeyId(u64);
 
 impl KeyId {

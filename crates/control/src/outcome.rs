@@ -1,11 +1,13 @@
 //! What the control plane answers.
 
 use crate::record::{Account, Key, Plan};
-use std::sync::Arc;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
 use thiserror::Error;
 
 /// What a change did.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     /// A key was made, or changed.
     Key(Arc<Key>),
@@ -32,11 +34,11 @@ pub enum Outcome {
 }
 
 /// Why nothing was changed.
-#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[derive(Debug, Clone, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub enum Refusal {
     /// A field cannot be what it is.
     #[error("{0}")]
-    Invalid(&'static str),
+    Invalid(#[serde(deserialize_with = "intern")] StaticText),
     /// No key has this id.
     #[error("there is no such key")]
     KeyNotFound,
@@ -79,5 +81,19 @@ pub enum Refusal {
     AdminKeyLast,
     /// There are as many as there may be.
     #[error("there are as many {0} as there may be")]
-    Full(&'static str),
+    Full(#[serde(deserialize_with = "intern")] StaticText),
+}
+
+/// An alias, so that serde does not try to borrow the text from its input.
+type StaticText = &'static str;
+
+/// Decodes one of the few fixed messages that a peer can send. Each distinct text is allocated once.
+fn intern<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<StaticText, D::Error> {
+    static KNOWN: Mutex<BTreeSet<StaticText>> = Mutex::new(BTreeSet::new());
+    let text = String::deserialize(deserializer)?;
+    let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+    if known.len() < 256 && text.len() <= 512 && !known.contains(text.as_str()) {
+        known.insert(text.clone().leak());
+    }
+    Ok(known.get(text.as_str()).copied().unwrap_or("the control leader rejected the request"))
 }

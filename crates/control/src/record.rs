@@ -6,9 +6,10 @@ use crate::scope::Scopes;
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};
 use highwater_base::{Digest, Millis};
+use serde::{Deserialize, Serialize};
 
 /// A key, without its secret.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Key {
     /// Its name.
     pub id: KeyId,
@@ -47,7 +48,7 @@ impl Key {
 }
 
 /// Who pays for some buckets, and by which plan.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Account {
     /// Its name.
     pub name: String,
@@ -64,7 +65,7 @@ pub struct Account {
 }
 
 /// What accounts of a kind may use. What is absent has no bound.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct PlanLimits {
     /// Bytes that all buckets of an account may hold together.
     pub storage_bytes_max: Option<u64>,
@@ -79,7 +80,7 @@ pub struct PlanLimits {
 }
 
 /// A named set of limits.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
     /// Its name.
     pub name: String,

@@ -1,5 +1,6 @@
 //! What a key may do.
 
+use serde::{Deserialize, Serialize};
 use std::fmt;
 
 macro_rules! scopes {
@@ -40,7 +41,7 @@ scopes! {
 }
 
 /// A set of scopes.
-#[derive(Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Scopes(u16);
 
 impl Scopes {

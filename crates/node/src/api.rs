@@ -1,11 +1,13 @@
 //! What front ends ask and are answered.
 
+pub(crate) mod snapshot;
+
 use crate::cold::ColdStatus;
 use crate::storage::ScrubStatus;
 use bytes::Bytes;
 use highwater_base::{Incarnation, Offset};
 use highwater_stream::{Outcome, ReadFrom, Refusal};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 /// Who this server is, as every HEAD answer tells.
@@ -20,7 +22,7 @@ pub struct Identity {
 }
 
 /// How many copies had a write on disk when its answer was sent, and out of how many.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Durability {
     /// Voters that persisted it.
     pub synced: u32,
@@ -29,7 +31,7 @@ pub struct Durability {
 }
 
 /// A write that was ordered and applied: it did something, or was refused for a reason that is itself durable.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriteAnswer {
     /// What the stream's machine said.
     pub result: Result<Outcome, Refusal>,
@@ -38,7 +40,7 @@ pub struct WriteAnswer {
 }
 
 /// A change of the control plane that was ordered and applied.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlAnswer {
     /// What its machine said.
     pub result: Result<highwater_control::Outcome, highwater_control::Refusal>,
@@ -48,7 +50,7 @@ pub struct ControlAnswer {
 
 /// Why a request got no answer from the stream's machine. Only [`Unavailable::OutcomeUnknown`],
 /// [`Unavailable::SnapshotCommitInProgress`] and [`Unavailable::Internal`] leave open whether a write applied; every other one proves that it did not.
-#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[derive(Debug, Clone, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub enum Unavailable {
     /// This node does not lead the stream's group, or cannot confirm that it does.
     #[error("group {group} has no leader here")]
@@ -125,7 +127,7 @@ pub enum Unavailable {
 }
 
 /// A read of a stream's bytes.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadRequest {
     /// The stream.
     pub path: String,
@@ -143,7 +145,7 @@ pub struct ReadRequest {
 }
 
 /// The bytes of a stream from `start` on.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadAnswer {
     /// Where the bytes begin.
     pub start: Offset,
@@ -158,6 +160,7 @@ pub struct ReadAnswer {
     /// Whether `next` was the end of a closed stream: no byte will follow.
     pub closed: bool,
     /// The bytes; empty at the tail. Those of a JSON stream are whole messages, each with the line feed that ends it.
+    #[serde(with = "highwater_base::wire::bytes")]
     pub body: Bytes,
     /// Whether `start` lies between two messages; without JSON every byte is one.
     pub boundary: bool,

@@ -98,14 +98,7 @@ impl ClusterFile {
     /// # Errors
     /// The system's; the old file or the new one is in place.
     pub fn write(&self, disk: &dyn Disk, directory: &Path) -> io::Result<()> {
-        let temporary = directory.join(NAME_TEMPORARY);
-        let file = disk.open(&temporary, OpenMode::Create)?;
-        let bytes = self.encode();
-        file.set_length(0)?;
-        file.write_at(&bytes, 0)?;
-        file.sync_all()?;
-        disk.rename(&temporary, &directory.join(NAME))?;
-        disk.sync_directory(directory)
+        crate::small_file::write(disk, directory, NAME_TEMPORARY, NAME, &self.encode())
     }
 
     fn encode(&self) -> Vec<u8> {

@@ -1,33 +1,20 @@
 //! The front ends' way in.
 
-use crate::api::{ControlAnswer, Identity, ReadAnswer, ReadRequest, Status, Unavailable, WriteAnswer};
-use crate::json;
-use crate::rooms::Asker;
+pub(crate) mod forward;
+pub(crate) mod read;
+
+use crate::api::{ControlAnswer, Identity, Status, Unavailable, WriteAnswer};
 use crate::route::group_of;
-use crate::shard::{Input, Proposal, ReadLocated};
-use crate::storage::StorageFault;
+use crate::shard::{Input, Proposal, ShardCore};
 use crate::threads::{Mail, Reply, Shard, Shared};
-use bytes::BytesMut;
-use highwater_base::{GroupId, Incarnation, Millis, Offset, limits};
+use forward::{Request, Retry};
+use highwater_base::{GroupId, Incarnation, Millis};
 use highwater_control::View;
-use highwater_store::{Pin, ReadError, ReadPlan};
-use highwater_stream::{Head, Operation, ProducerKey, ReadFrom, Refusal};
-use std::ops::Range;
+use highwater_store::Pin;
+use highwater_stream::{Head, Operation, ProducerKey, Refusal};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError, mpsc};
-use tokio::sync::{SemaphorePermit, oneshot, watch};
-
-/// Bytes of a read that are fetched by the task that asks; more goes to the threads for blocking work.
-///
-/// A read of this size from the page cache takes less time than handing it over and back.
-const FETCH_INLINE_BYTES_MAX: u64 = 16 << 10;
-
-/// How long a read waits for a place among those that wait for the object store.
-const COLD_PATIENCE: std::time::Duration = std::time::Duration::from_secs(5);
-
-/// Times that a read is located anew because its bytes moved meanwhile; each time means that a whole checkpoint ended
-/// between locating and fetching.
-pub(crate) const RELOCATIONS_MAX: u32 = 16;
+use tokio::sync::{oneshot, watch};
 
 /// Bytes of a body that a request may hold in memory, until this is dropped.
 pub struct Admission {
@@ -51,7 +38,9 @@ impl std::fmt::Debug for Admission {
 #[derive(Clone)]
 pub struct Handle {
     pub(crate) shared: Arc<Shared>,
-    shard: Arc<Shard>,
+    pub(crate) shard: Arc<Shard>,
+    /// False while serving a request that another node forwarded: a request travels one hop.
+    pub(crate) forwards: bool,
 }
 
 impl std::fmt::Debug for Handle {
@@ -62,7 +51,7 @@ impl std::fmt::Debug for Handle {
 
 impl Handle {
     pub(crate) fn new(shared: Arc<Shared>, shard: Arc<Shard>) -> Self {
-        Self { shared, shard }
+        Self { shared, shard, forwards: true }
     }
 
     pub(crate) fn shared(&self) -> &Arc<Shared> {
@@ -113,9 +102,58 @@ impl Handle {
     /// [`Unavailable`]: whether it applied, its variants say.
     pub async fn control(&self, operation: highwater_control::Operation) -> Result<ControlAnswer, Unavailable> {
         let proposal = Proposal::control(self.shared.clock.wall(), operation);
+        let local = || self.control_here(Reply::Control, proposal.clone());
+        self.routed(self.groups(), Retry::WRITE, || Request::Control(proposal.clone()), local).await
+    }
+
+    pub(crate) async fn control_here<R>(
+        &self,
+        reply: fn(oneshot::Sender<Result<R, Unavailable>>) -> Reply,
+        proposal: Proposal,
+    ) -> Result<R, Unavailable> {
+        let answer = self.propose(reply, proposal).await?;
+        self.spread_control().await;
+        Ok(answer)
+    }
+
+    async fn propose<R>(
+        &self,
+        reply: impl FnOnce(oneshot::Sender<Result<R, Unavailable>>) -> Reply,
+        proposal: Proposal,
+    ) -> Result<R, Unavailable> {
         let (sender, receiver) = oneshot::channel();
-        self.send(Input::Write { token: Reply::Control(sender), proposal })?;
+        self.send(Input::Write { token: reply(sender), proposal })?;
+        // A channel that closed without an answer: the node went away with the write inside.
         receiver.await.unwrap_or(Err(Unavailable::OutcomeUnknown { leadership_lost: false }))
+    }
+
+    /// Gives the shard an input that changes nothing, and waits for the result.
+    pub(crate) async fn query<R>(
+        &self,
+        input: impl FnOnce(oneshot::Sender<Result<R, Unavailable>>) -> Input<Reply>,
+    ) -> Result<R, Unavailable> {
+        let (sender, receiver) = oneshot::channel();
+        self.send(input(sender))?;
+        receiver.await.unwrap_or(Err(Unavailable::GroupRestarting))
+    }
+
+    /// Looks something up in the shard.
+    pub(crate) async fn ask<R: Send + 'static>(
+        &self,
+        question: impl FnOnce(&ShardCore<Reply>) -> R + Send + 'static,
+    ) -> Result<R, Unavailable> {
+        let (sender, receiver) = oneshot::channel();
+        self.shard.post(Mail::Ask(Box::new(move |core| drop(sender.send(question(core))))));
+        receiver.await.map_err(|_| Unavailable::GroupRestarting)
+    }
+
+    /// The number of stream groups.
+    pub(crate) fn groups(&self) -> u32 {
+        self.shared.refusals.len() as u32
+    }
+
+    pub(crate) fn group(&self, path: &str) -> u32 {
+        group_of(path, self.groups()).0
     }
 
     /// Asks for room for a body of `bytes`, before it is read. Hand the result to [`Self::write_admitted`].
@@ -129,7 +167,8 @@ impl Handle {
         }
         // One without a body may be a delete, which makes room: that is judged where it is known.
         let full = shared.log_full.load(Ordering::Relaxed) || bytes > shared.log_room.load(Ordering::Relaxed);
-        if bytes > 0 && full {
+        // In a cluster the leader decides, which may be another node.
+        if bytes > 0 && full && self.forwarding().is_none() {
             return Err(Unavailable::WalDiskPressure);
         }
         let uncommitted = shared.uncommitted_bytes.load(Ordering::Relaxed);
@@ -161,204 +200,23 @@ impl Handle {
         operation: Operation,
         admission: Admission,
     ) -> Result<WriteAnswer, Unavailable> {
-        let proposal = Proposal::new(self.shared.clock.wall(), path, operation);
-        let (sender, receiver) = oneshot::channel();
-        self.send(Input::Write { token: Reply::Write(sender, admission), proposal })?;
-        // A channel that closed without an answer: the node went away with the write inside.
-        receiver.await.unwrap_or(Err(Unavailable::OutcomeUnknown { leadership_lost: false }))
+        if self.forwarding().is_none() {
+            return self
+                .propose(|sender| Reply::Write(sender, Some(admission)), Proposal::new(self.wall(), path, operation))
+                .await;
+        }
+        let proposal = || Proposal::new(self.wall(), path.clone(), operation.clone());
+        let local = || self.propose(|sender| Reply::Write(sender, None), proposal());
+        self.routed(self.group(&path), Retry::WRITE, || Request::Write(proposal()), local).await
     }
 
     /// What `HEAD` tells, as of now at the earliest (linearizable).
     /// # Errors
     /// `NoLeader` or that of a stopped group.
     pub async fn head(&self, path: &str) -> Result<Result<Head, Refusal>, Unavailable> {
-        let (sender, receiver) = oneshot::channel();
-        let (path, at) = (path.to_owned(), self.shared.clock.wall());
-        self.send(Input::Head { token: Reply::Head(sender), path, at })?;
-        receiver.await.unwrap_or(Err(Unavailable::GroupRestarting))
-    }
-
-    /// Reads bytes, and waits for them at the tail if the request says so. Those of a JSON stream end behind a message.
-    /// # Errors
-    /// `NoLeader`, `LiveReadsExhausted`, or that of a stopped group.
-    pub async fn read(&self, request: ReadRequest) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
-        self.read_begun(request, u64::MAX, Asker::NOBODY).await
-    }
-
-    /// Begins a read: as [`Self::read`], but of an answer of more than `bytes` about so many are fetched, and not one of a
-    /// JSON stream, whose end depends on its bytes. All else of the answer is about the whole; `body` holds less than lies
-    /// between `start` and `next`, and the rest is read by further calls from where it ends.
-    ///
-    /// The bytes take room of the asker's share. Where damage is known, everything is fetched before anything is answered,
-    /// so that the answer can still name it.
-    /// # Errors
-    /// As [`Self::read`].
-    pub async fn read_begun(
-        &self,
-        request: ReadRequest,
-        bytes: u64,
-        asker: Asker,
-    ) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
-        let path = request.path.clone();
-        match self.read_piece(request, bytes, asker).await? {
-            Ok(piece) if json::is_json(&piece.content_type) => self.whole_messages(path, piece, asker).await,
-            other => Ok(other),
-        }
-    }
-
-    /// Cuts an answer behind its last message, or reads the rest of the one message that it begins.
-    async fn whole_messages(
-        &self,
-        path: String,
-        mut piece: ReadAnswer,
-        asker: Asker,
-    ) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
-        if !piece.boundary {
-            return Ok(Err(Refusal::NotJsonBoundary));
-        }
-        if json::cut(&mut piece) {
-            return Ok(Ok(piece));
-        }
-        let mut message = BytesMut::from(piece.body);
-        loop {
-            let request = ReadRequest {
-                path: path.clone(),
-                incarnation: Some(piece.incarnation),
-                from: ReadFrom::At(piece.next),
-                length_max: limits::READ_BYTES_MAX,
-                leader: false,
-                wait_ms: None,
-            };
-            let more = match self.read_piece(request, u64::MAX, asker).await? {
-                Ok(more) => more,
-                Err(refusal) => return Ok(Err(refusal)),
-            };
-            let taken = json::first_bytes(&more.body).unwrap_or(more.body.len());
-            message.extend_from_slice(&more.body[..taken]);
-            piece.next = Offset(more.start.0 + taken as u64);
-            if message.last() == Some(&json::BOUNDARY) {
-                let last = more.next == piece.next;
-                piece.up_to_date = last && more.up_to_date;
-                piece.closed = last && more.closed;
-                piece.body = message.freeze();
-                return Ok(Ok(piece));
-            }
-            if taken == 0 || message.len() as u64 > json::MESSAGE_BYTES_MAX {
-                return Err(Unavailable::Internal(format!("the message at offset {} has no end", piece.start.0)));
-            }
-        }
-    }
-
-    async fn read_piece(
-        &self,
-        mut request: ReadRequest,
-        bytes: u64,
-        asker: Asker,
-    ) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
-        for _ in 0..RELOCATIONS_MAX {
-            let (sender, receiver) = oneshot::channel();
-            self.send(Input::Read { token: Reply::Read(sender), request: request.clone() })?;
-            let mut located = match receiver.await.unwrap_or(Err(Unavailable::GroupRestarting))? {
-                Ok(located) => located,
-                Err(refusal) => return Ok(Err(refusal)),
-            };
-            if let Some(plan) = located.plan.as_mut().filter(|plan| plan.length() > bytes)
-                && !json::is_json(&located.content_type)
-                && !self.shared.storage.is_damaged(&request.path)
-            {
-                plan.cut(bytes);
-            }
-            // What a wait found, or the tail as it was then, is what is located again.
-            if request.wait_ms.take().is_some() {
-                request.incarnation = Some(located.incarnation);
-            }
-            request.from = ReadFrom::At(located.start);
-            let (group, start, next) = (located.group.0, located.start.0, located.next.0);
-            let memory = located.plan.as_ref().map_or(0, highwater_store::ReadPlan::memory);
-            let place = self.cold_place(located.plan.as_ref(), located.group).await?;
-            let room = self.shared.rooms.wait(memory, asker).await.ok_or(Unavailable::ReadBytesExhausted)?;
-            match self.fetch(located, place.is_some()).await {
-                Ok(answer) => return Ok(Ok(ReadAnswer { body: room.around(answer.body), ..answer })),
-                Err(ReadError::Moved) => {}
-                Err(ReadError::Damaged { path, position, fault }) => {
-                    let why = format!("{}, byte {position}: {fault}", path.display());
-                    self.shared.storage.note(StorageFault {
-                        group,
-                        file: path.display().to_string(),
-                        position,
-                        what: fault.to_string(),
-                        stream: Some(request.path),
-                        snapshot: false,
-                        from: Some(start),
-                        to: Some(next),
-                    });
-                    return Err(Unavailable::StoredBytesDamaged(why));
-                }
-                Err(ReadError::LogDamaged(why)) => {
-                    self.note_log_damage(group, &why, request.path, false, start..next);
-                    return Err(Unavailable::StoredBytesDamaged(why));
-                }
-                Err(error) => return Err(self.read_failed(&error)),
-            }
-        }
-        Err(Unavailable::Internal("the data was relocated during every read attempt; retry".to_owned()))
-    }
-
-    /// Puts damage of the log that a read met on the list of what is known. The group's next checkpoint meets it too.
-    pub(crate) fn note_log_damage(&self, group: u32, why: &str, stream: String, snapshot: bool, bytes: Range<u64>) {
-        self.shared.storage.note(StorageFault {
-            group,
-            file: self.shared.data.join("wal").display().to_string(),
-            position: 0,
-            what: why.to_owned(),
-            stream: Some(stream),
-            snapshot,
-            from: Some(bytes.start),
-            to: Some(bytes.end),
-        });
-    }
-
-    async fn fetch(&self, located: ReadLocated, reaches_out: bool) -> Result<ReadAnswer, ReadError> {
-        let reader = self.shared.readers.get(located.group.0 as usize).cloned().flatten();
-        let short = located.plan.as_ref().is_none_or(|plan| plan.length() <= FETCH_INLINE_BYTES_MAX);
-        if short && !reaches_out {
-            return located.fetch(reader.as_ref());
-        }
-        let fetched = tokio::task::spawn_blocking(move || located.fetch(reader.as_ref())).await;
-        fetched.unwrap_or_else(|error| Err(ReadError::Log(error.to_string())))
-    }
-
-    /// A place among those that wait for the object store, if this read does: it may take long, and neither its memory nor
-    /// its thread may be missing to those that read the disk.
-    pub(crate) async fn cold_place(
-        &self,
-        plan: Option<&ReadPlan>,
-        group: GroupId,
-    ) -> Result<Option<SemaphorePermit<'_>>, Unavailable> {
-        let shared = &self.shared;
-        let reader = shared.readers.get(group.0 as usize).and_then(Option::as_ref);
-        let reaches_out = plan.zip(reader).is_some_and(|(plan, reader)| reader.reaches_out(plan));
-        if !reaches_out {
-            return Ok(None);
-        }
-        match tokio::time::timeout(COLD_PATIENCE, shared.cold_reads.acquire()).await {
-            Ok(Ok(place)) => Ok(Some(place)),
-            Ok(Err(_)) | Err(_) => Err(Unavailable::ColdReadsExhausted),
-        }
-    }
-
-    /// What a failed read is answered with.
-    pub(crate) fn read_failed(&self, error: &ReadError) -> Unavailable {
-        match error {
-            ReadError::Unreachable { object, why } => {
-                tracing::debug!(object, why, "a read of the object store failed");
-                if let Some(cold) = &self.shared.cold {
-                    cold.read_failed(&format!("{object}: {why}"));
-                }
-                Unavailable::ColdStoreUnreachable
-            }
-            other => Unavailable::Internal(other.to_string()),
-        }
+        let local =
+            || self.query(|sender| Input::Head { token: Reply::Head(sender), path: path.to_owned(), at: self.wall() });
+        self.routed(self.group(path), Retry::READ, || Request::Head(path.to_owned()), local).await
     }
 
     /// Whether the group of a stream takes requests, as the shard's thread last said: asked before a body is read, so
@@ -366,15 +224,11 @@ impl Handle {
     /// # Errors
     /// `NoLeader`, `GroupRestarting`, `HistoryPending`, `ApplyStopped`; nothing was proposed.
     pub fn route(&self, path: &str) -> Result<(), Unavailable> {
-        let shared = &self.shared;
-        if shared.closing.load(Ordering::Relaxed) {
-            return Err(Unavailable::GroupRestarting);
+        self.check_running()?;
+        if self.forwarding().is_some() {
+            return Ok(());
         }
-        if shared.has_failed() {
-            return Err(Unavailable::ApplyStopped);
-        }
-        let groups = u32::try_from(shared.refusals.len()).unwrap_or(u32::MAX);
-        shared.refusal(group_of(path, groups)).map_or(Ok(()), Err)
+        self.shared.refusal(GroupId(self.group(path))).map_or(Ok(()), Err)
     }
 
     /// The answer to a tokened keyed write that its head alone proves: a repeat or a key conflict.
@@ -386,10 +240,10 @@ impl Handle {
         incarnation: Incarnation,
         key: &ProducerKey,
     ) -> Result<Option<WriteAnswer>, Unavailable> {
-        let (sender, receiver) = oneshot::channel();
-        let (path, key) = (path.to_owned(), key.clone());
-        self.send(Input::Early { token: Reply::Early(sender), path, incarnation, key })?;
-        receiver.await.unwrap_or(Err(Unavailable::GroupRestarting))
+        let input =
+            |sender| Input::Early { token: Reply::Early(sender), path: path.to_owned(), incarnation, key: key.clone() };
+        let request = || Request::Early(path.to_owned(), incarnation, key.clone());
+        self.routed(self.group(path), Retry::READ, request, || self.query(input)).await
     }
 
     /// Makes a checkpoint of a group that holds everything acknowledged before this call, and keeps its files until the
@@ -397,9 +251,7 @@ impl Handle {
     /// # Errors
     /// That of a stopped or starting group; `Internal` if the checkpoint failed.
     pub async fn pin(&self, group: u32) -> Result<Pin, Unavailable> {
-        let (sender, receiver) = oneshot::channel();
-        self.send(Input::Pin { token: Reply::Pin(sender), group: GroupId(group) })?;
-        receiver.await.unwrap_or(Err(Unavailable::GroupRestarting))
+        self.query(|sender| Input::Pin { token: Reply::Pin(sender), group: GroupId(group) }).await
     }
 
     /// The node, for the status page. Asks the shard and waits for it for a moment; if it is stuck,
@@ -440,13 +292,17 @@ impl Handle {
     }
 
     pub(crate) fn send(&self, input: Input<Reply>) -> Result<(), Unavailable> {
+        self.check_running().map(|()| self.shard.post(Mail::Input(input)))
+    }
+
+    fn check_running(&self) -> Result<(), Unavailable> {
         if self.shared.closing.load(Ordering::Relaxed) {
             return Err(Unavailable::GroupRestarting);
         }
         if self.shared.has_failed() {
             return Err(Unavailable::ApplyStopped);
         }
-        self.shard.post(Mail::Input(input));
+
         Ok(())
     }
 }

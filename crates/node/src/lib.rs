@@ -13,6 +13,10 @@
 //! - [`restored`]: what a data directory says about having been put back from an older copy
 //! - [`route`]: which group a stream belongs to
 //! - [`snapshot`]: snapshots, whose bytes pass through and are never whole in memory
+//! - `runtime`: a partition's log, store, checkpoints, replay and snapshots, for every service
+//! - `replication`: how a partition's log is ordered and copied
+//! - `services`: what the partitions run
+//! - [`member`], [`cluster`], `network`: cluster membership, its administration, and calls between nodes
 //! - [`shard`]: all groups of the node, without threads
 //! - [`cold`]: the object store, where data files go that the disk is not to keep
 //! - [`cluster_file`], [`open`]: the data directory
@@ -30,21 +34,28 @@
 //! is current. A backup pins each checkpoint while copying it. Response memory is reserved before data is fetched.
 //!
 //! # Must not depend on
-//! `http`, `peer`, `sqlite`, `client`: nothing here knows how a request arrived.
+//! `http`, `sqlite`, `client`: nothing here knows how a request arrived.
 
 pub mod api;
 pub mod backup;
+pub mod cluster;
 pub mod cluster_file;
 pub mod cold;
 pub mod config;
 pub mod handle;
 pub mod json;
+pub mod member;
+mod network;
 pub mod node;
 pub mod open;
+mod replication;
 pub mod restored;
 pub mod rooms;
 pub mod route;
+mod runtime;
+mod services;
 pub mod shard;
+mod small_file;
 pub mod snapshot;
 pub mod solo;
 pub mod storage;

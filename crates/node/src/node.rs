@@ -1,6 +1,7 @@
 //! A node with its threads.
 
 use crate::api::{GroupState, GroupStatus, Identity, Unavailable};
+use crate::cluster::peering;
 use crate::cold::Standing;
 use crate::config::Config;
 use crate::handle::Handle;
@@ -8,8 +9,10 @@ use crate::open::{OpenError, Opened, open};
 use crate::rooms::Rooms;
 use crate::snapshot::Commits;
 use crate::storage::Faults;
-use crate::threads::{Mail, Mover, Reply, ScrubOptions, Scrubber, Shard, Shared, checkpointer, loaders, refusal_code};
-use highwater_base::{Clock, Random};
+use crate::threads::{
+    Mail, Mover, Reply, ScrubOptions, Scrubber, Shard, Shared, checkpointer, loaders, pool, refusal_code,
+};
+use highwater_base::{Clock, GroupId, Random};
 use highwater_disk::{Disk, File};
 use highwater_wal::Writer;
 use std::io;
@@ -50,7 +53,10 @@ impl Node {
         mut random: Box<dyn Random>,
     ) -> Result<Self, OpenError> {
         let opened = open::<Reply>(&config, &disk, random.as_mut())?;
-        let Opened { cluster, lock, log, core, readers, looks_restored, cold } = opened;
+        let Opened { cluster, lock, log, core, readers, looks_restored, cold, member } = opened;
+        let listener =
+            member.as_ref().map(|member| peering::bind(&member.listen)).transpose().map_err(OpenError::Settings)?;
+        let readers = (0..).map(GroupId).zip(readers).filter_map(|(id, reader)| Some((id, Arc::new(reader?))));
         let log_reader = log.reader();
         let writer = Writer::spawn(log);
         let shared = Arc::new(Shared {
@@ -58,7 +64,10 @@ impl Node {
             opened_ms: clock.monotonic(),
             clock,
             random: Mutex::new(random),
-            readers,
+            readers: RwLock::new(readers.collect()),
+            routes: Default::default(),
+            network: Default::default(),
+            peer_runtime: Default::default(),
             writer: writer.handle(),
             ingress_bytes: AtomicU64::new(0),
             ingress_bytes_max: config.ingress_bytes_max,
@@ -93,9 +102,12 @@ impl Node {
         let (work, queue) = mpsc::channel();
         let (loads, load_queue) = mpsc::channel();
         let (started, starts) = mpsc::channel();
-        let shard = Shard::new(core, Arc::clone(&shared), (work, loads), started);
+        let (jobs, job_queue) = mpsc::channel();
+        let shard = Shard::new(core, Arc::clone(&shared), (work, loads, jobs), started);
         let checkpointer = checkpointer(log_reader, queue, Arc::clone(&shard)).map_err(spawn_failed)?;
-        let loaders = loaders(load_queue, &shard).map_err(spawn_failed)?;
+        let mut loaders = loaders(load_queue, &shard).map_err(spawn_failed)?;
+        // Two may be busy with long snapshot transfers.
+        loaders.extend(pool("rebuilder", 3, job_queue, &shard, peering::run_job).map_err(spawn_failed)?);
         let scrub =
             ScrubOptions { bytes_per_second: config.scrub_bytes_per_second, interval_ms: config.scrub_interval_ms };
         let scrubber = Scrubber::spawn(scrub, Arc::clone(&shared), Arc::clone(&shard)).map_err(spawn_failed)?;
@@ -119,12 +131,17 @@ impl Node {
         let node = Self { handle, shared, shard, running };
         match starts.recv() {
             Ok(Ok(())) => {
+                if let Some((member, listener)) = member.zip(listener)
+                    && let Ok(mut runtime) = node.shared.peer_runtime.try_lock()
+                {
+                    *runtime = Some(peering::start(&node.handle, member, listener).map_err(spawn_failed)?);
+                }
                 let identity = &node.shared.identity;
                 tracing::info!(
                     event = "node_open",
                     cluster = identity.cluster_id,
                     node = identity.node_id,
-                    "the node serves"
+                    "opened the data directory"
                 );
                 Ok(node)
             }
@@ -154,6 +171,7 @@ impl Node {
         let Some(Running { shard, checkpointer, loaders, scrubber, mover, writer, _lock }) = self.running.take() else {
             return;
         };
+        peering::hand_over(&self.handle);
         drop(scrubber.stop);
         if let Some(mover) = mover {
             mover.stop();
@@ -161,11 +179,14 @@ impl Node {
         self.shared.closing.store(true, Ordering::Relaxed);
         self.shard.post(Mail::Stop);
         // In this order: the shard owns the work for the checkpointer, and both use the log.
-        for thread in [shard, checkpointer, scrubber.thread].into_iter().chain(loaders) {
+        let join = |thread: JoinHandle<()>| {
             if thread.join().is_err() {
-                tracing::error!(event = "thread_panicked", "a thread of the node had panicked");
+                tracing::error!(event = "thread_panicked", "a thread of the node panicked");
             }
-        }
+        };
+        join(shard);
+        peering::stop(&self.shared);
+        [checkpointer, scrubber.thread].into_iter().chain(loaders).for_each(join);
         if let Err(error) = writer.stop() {
             tracing::error!(event = "log_not_closed", %error, "the log was not closed");
         }

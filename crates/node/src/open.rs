@@ -3,9 +3,11 @@
 use crate::cluster_file::{self, ClusterFile, ClusterFileError};
 use crate::cold::{self, Cold};
 use crate::config::Config;
+use crate::member::{self, Invitation, Member};
 use crate::restored::{self, Mark, Place, RestoredError};
+use crate::runtime::stores::Stores;
 use crate::shard::{self, Recovery, ShardCore, ShardOptions};
-use highwater_base::Random;
+use highwater_base::{NodeId, Random};
 use highwater_disk::{Disk, File, OpenMode};
 use highwater_store::{ColdStore, StoreReader};
 use highwater_wal::{AppendError, LastRun, Log, Recovered, Rollback};
@@ -89,6 +91,8 @@ pub struct Opened<T> {
     pub looks_restored: bool,
     /// Its object store, if it has one.
     pub(crate) cold: Option<Cold>,
+    /// Its membership, if it belongs to a cluster.
+    pub(crate) member: Option<Member>,
 }
 
 /// Names that may be in a directory that is to be made one of ours.
@@ -142,19 +146,39 @@ pub fn open<T: shard::Token>(
     disk.sync_directory(data).map_err(io(data))?;
     let mark = Mark::read(disk.as_ref(), data)?;
     let looks_restored = Place::check(disk.as_ref(), data).map_err(io(data))? == Place::Other;
-    report_restore(data, mark, looks_restored);
+    let member = Member::read(disk.as_ref(), data).map_err(io(&data.join(member::NAME)))?;
+    match member {
+        None => report_restore(data, mark, looks_restored),
+        Some(_) if looks_restored && mark.is_none() => {
+            return Err(OpenError::Settings(format!(
+                "{} is a copy of a cluster member's directory and must not vote as that member. Run `highwater mark-restored` \
+                 to rebuild it from the other nodes, or `highwater mark-restored --moved` if it was moved while stopped",
+                data.display()
+            )));
+        }
+        Some(_) => {}
+    }
     let cold = cold::open(config, disk, &cluster, mark, random)?;
     let rollback = if mark.is_some() { Rollback::Accept } else { Rollback::Reject };
-    let (mut log, recovered) = Log::open_anchored(
-        Arc::clone(disk),
-        &log_path,
-        log_options(config, random),
-        &data.join("wal.anchor"),
-        rollback,
-    )?;
+    let options = log_options(config, random);
+    let open_log =
+        || Log::open_anchored(Arc::clone(disk), &log_path, options.clone(), &data.join("wal.anchor"), rollback);
+    let (mut log, mut recovered) = open_log()?;
+    let stores = Stores { disk: Arc::clone(disk), root: store_path.clone(), groups: cluster.groups };
+    // One restored member is rebuilt from the others. It must not begin a new history for the whole cluster.
+    let retire = member.is_some() && mark.is_some();
+    if settle_stores(&stores, &mut log, retire).map_err(io(&store_path))? {
+        drop((log, recovered));
+        (log, recovered) = open_log()?;
+    }
+    if retire {
+        Mark::remove(disk.as_ref(), data).map_err(io(data))?;
+    }
     let first_start = !cluster.bootstrapped;
     if first_start {
-        shard::bootstrap(&mut log, &recovered, cluster.node, cluster.groups).map_err(OpenError::Bootstrap)?;
+        if member.is_none() {
+            shard::bootstrap(&mut log, &recovered, cluster.node, cluster.groups).map_err(OpenError::Bootstrap)?;
+        }
         cluster.bootstrapped = true;
         cluster.write(disk.as_ref(), data).map_err(io(&data.join(cluster_file::NAME)))?;
     }
@@ -170,11 +194,57 @@ pub fn open<T: shard::Token>(
             cold: cold.as_ref().map(|cold| ColdStore(Arc::clone(&cold.tier) as _)),
             ..config.store.clone()
         },
-        mark,
+        mark: mark.filter(|_| !retire),
         hot_metadata_bytes: config.hot_metadata_bytes,
     };
-    let (core, readers) = ShardCore::recover(shard_options(config), &recovery, &log.reader(), random);
-    Ok(Opened { cluster, lock, log, core, readers, looks_restored, cold })
+    let addresses = member.as_ref().map(|member| member.addresses.clone()).unwrap_or_default();
+    let (core, readers) = ShardCore::recover_member(shard_options(config), &recovery, addresses, &log.reader(), random);
+    Ok(Opened { cluster, lock, log, core, readers, looks_restored, cold, member })
+}
+
+/// Finishes snapshot installations that a crash interrupted. Returns whether the WAL changed.
+fn settle_stores(stores: &Stores, log: &mut Log, retire: bool) -> io::Result<bool> {
+    let mut changed = false;
+    for (number, generation) in stores.list()? {
+        if generation > 0 {
+            let current = stores.current(number)?;
+            if let Some(path) = &current {
+                // After a process crash its marker may be in the page cache only.
+                stores.disk.sync_directory(path)?;
+                if stores.is_staged(path)? {
+                    log.forget(stores.owner(number)).map_err(io::Error::other)?;
+                    stores.activate(path)?;
+                    changed = true;
+                }
+            }
+            stores.remove_others(number, current.as_deref())?;
+        }
+        if retire {
+            stores.retire(number)?;
+        }
+    }
+    Ok(changed)
+}
+
+/// Creates `data` if it is missing, and checks that it can become a data directory.
+/// # Errors
+/// `NotEmpty`, or the disk's.
+pub fn check_joinable(disk: &dyn Disk, data: &Path) -> Result<(), OpenError> {
+    let names = highwater_disk::create_directory_durably(disk, data).and_then(|()| disk.list(data));
+    let names = names.map_err(|error| OpenError::Io { path: data.to_owned(), error })?;
+    let other = names.into_iter().find(|name| !HARMLESS.contains(&name.as_str()) && !name.starts_with(member::NAME));
+    other.map_or(Ok(()), |name| Err(OpenError::NotEmpty { directory: data.to_owned(), name }))
+}
+
+/// Makes an empty directory a member's. A server started on it fetches its replicas from the cluster.
+/// # Errors
+/// As [`check_joinable`].
+pub fn join(disk: &dyn Disk, data: &Path, invitation: &Invitation) -> Result<(), OpenError> {
+    check_joinable(disk, data)?;
+    let Invitation { cluster_id, node, groups, member } = invitation.clone();
+    let cluster = ClusterFile { cluster_id, node: NodeId(node), groups, bootstrapped: false };
+    let written = member.write(disk, data).and_then(|()| cluster.write(disk, data));
+    written.map_err(|error| OpenError::Io { path: data.to_owned(), error })
 }
 
 fn check_settings(config: &Config) -> Result<(), OpenError> {

@@ -7,6 +7,7 @@
 //! were there. Nothing follows from the look alone.
 
 use crate::cluster_file::{ClusterFile, ClusterFileError};
+use crate::small_file::write;
 use bytes::Bytes;
 use highwater_base::Random;
 use highwater_base::codec::{DecodeError, Reader, Writer};
@@ -191,16 +192,6 @@ fn take_place(disk: &dyn Disk, data: &Path) -> io::Result<()> {
     file.write_at(&encode(MAGIC_PLACE, identity), 0)?;
     file.sync_all()?;
     disk.rename(&temporary, &data.join(NAME_PLACE))?;
-    disk.sync_directory(data)
-}
-
-fn write(disk: &dyn Disk, data: &Path, temporary: &str, name: &str, record: &[u8]) -> io::Result<()> {
-    let temporary = data.join(temporary);
-    let file = disk.open(&temporary, OpenMode::Create)?;
-    file.set_length(0)?;
-    file.write_at(record, 0)?;
-    file.sync_all()?;
-    disk.rename(&temporary, &data.join(name))?;
     disk.sync_directory(data)
 }
 

@@ -1,7 +1,9 @@
 //! Snapshots: their bytes pass through this node in pieces and are never whole in memory.
 
 use crate::api::{Unavailable, WriteAnswer};
-use crate::handle::{Handle, RELOCATIONS_MAX};
+use crate::handle::Handle;
+use crate::handle::forward::{Chunk, Request, Retry};
+use crate::handle::read::RELOCATIONS_MAX;
 use crate::shard::{Input, SnapshotAbout, SnapshotAnswer, SnapshotQuestion};
 use crate::storage::StorageFault;
 use crate::threads::Reply;
@@ -106,16 +108,16 @@ impl Drop for Running {
 }
 
 impl Handle {
-    async fn ask_snapshot(
+    pub(crate) async fn ask_snapshot(
         &self,
         path: &str,
         incarnation: Option<Incarnation>,
         about: SnapshotAbout,
     ) -> Result<Result<SnapshotAnswer, Refusal>, Unavailable> {
-        let (sender, receiver) = oneshot::channel();
         let question = SnapshotQuestion { path: path.to_owned(), incarnation, about };
-        self.send(Input::Snapshot { token: Reply::Snapshot(sender), question })?;
-        receiver.await.unwrap_or(Err(Unavailable::GroupRestarting))
+        let local =
+            || self.query(|sender| Input::Snapshot { token: Reply::Snapshot(sender), question: question.clone() });
+        self.routed(self.group(path), Retry::READ, || Request::Snapshot(question.clone()), local).await
     }
 
     /// What a publish of this name is answered with before its bytes are looked at; nothing if they decide.
@@ -155,8 +157,20 @@ impl Handle {
     /// # Errors
     /// That of a stopped group, `StoredBytesDamaged`, or `Internal` for bytes that cannot be read.
     pub async fn read_part(&self, path: &str, object: u64, range: Range<u64>) -> Result<Option<Bytes>, Unavailable> {
+        let request = || Request::ReadPart(path.to_owned(), object, range.clone());
+        let chunk =
+            self.routed(self.group(path), Retry::READ, request, || self.read_part_here(path, object, range.clone()));
+        Ok(chunk.await?.map(|Chunk(bytes)| bytes))
+    }
+
+    pub(crate) async fn read_part_here(
+        &self,
+        path: &str,
+        object: u64,
+        range: Range<u64>,
+    ) -> Result<Option<Chunk>, Unavailable> {
         if range.is_empty() {
-            return Ok(Some(Bytes::new()));
+            return Ok(Some(Chunk(Bytes::new())));
         }
         let range = range.start..range.end.min(range.start.saturating_add(READ_BYTES_MAX));
         for _ in 0..RELOCATIONS_MAX {
@@ -167,7 +181,7 @@ impl Handle {
             if located.plan.is_empty() {
                 return Ok(None);
             }
-            let reader = self.shared.readers.get(located.group.0 as usize).cloned().flatten();
+            let reader = self.shared.reader(located.group);
             let Some(reader) = reader else {
                 return Err(Unavailable::Internal("the group's files were not opened".to_owned()));
             };
@@ -176,7 +190,7 @@ impl Handle {
             let read = tokio::task::spawn_blocking(move || reader.read(&located.plan)).await;
             drop(place);
             match read.unwrap_or_else(|error| Err(ReadError::Log(error.to_string()))) {
-                Ok(bytes) => return Ok(Some(bytes)),
+                Ok(bytes) => return Ok(Some(Chunk(bytes))),
                 Err(ReadError::Moved) => {}
                 Err(ReadError::Damaged { path: file, position, fault }) => {
                     let file = file.display().to_string();
@@ -208,6 +222,12 @@ impl Handle {
     /// # Errors
     /// `SnapshotCommitsBusy` and `SnapshotCommitInProgress` before anything is read; as [`Handle::write`].
     pub async fn commit_parts(&self, commit: PartsCommit) -> Result<Result<WriteAnswer, Refusal>, Unavailable> {
+        let PartsCommit { path, incarnation, head, content_type, parts } = &commit;
+        let request = || Request::CommitParts(path.clone(), *incarnation, *head, content_type.clone(), parts.clone());
+        self.routed(self.group(path), Retry::SNAPSHOT, request, || self.commit_here(commit.clone())).await
+    }
+
+    async fn commit_here(&self, commit: PartsCommit) -> Result<Result<WriteAnswer, Refusal>, Unavailable> {
         let running = self.shared.commits.begin(&commit.path)?;
         let handle = self.clone();
         let task = tokio::spawn(async move {
@@ -261,10 +281,13 @@ impl Handle {
         path: String,
         incarnation: Option<Incarnation>,
     ) -> Result<WriteAnswer, Unavailable> {
-        if self.shared.commits.lock().contains(&path) {
-            return Err(Unavailable::SnapshotCommitInProgress);
-        }
-        self.write(path, Operation::DiscardParts { incarnation }).await
+        let local = || async {
+            if self.shared.commits.lock().contains(&path) {
+                return Err(Unavailable::SnapshotCommitInProgress);
+            }
+            self.write(path.clone(), Operation::DiscardParts { incarnation }).await
+        };
+        self.routed(self.group(&path), Retry::WRITE, || Request::DiscardParts(path.clone(), incarnation), local).await
     }
 }
 

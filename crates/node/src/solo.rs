@@ -4,7 +4,9 @@ use crate::api::ReadAnswer;
 use crate::config::Config;
 use crate::open::{OpenError, Opened, open};
 use crate::restored::Mark;
-use crate::shard::{Answer, Input, Load, Now, ObjectLocated, Output, ReadLocated, ShardCore, Token};
+use crate::shard::{
+    Answer, Input, Job, Load, Now, ObjectLocated, OpenExport, Output, Packet, ReadLocated, ShardCore, Token,
+};
 use crate::storage::{Faults, ScrubStatus, scrub_group};
 use bytes::Bytes;
 use highwater_base::{GroupId, Millis, Random};
@@ -29,6 +31,8 @@ pub struct Solo<T> {
     checkpoints: VecDeque<(GroupId, Checkpoint)>,
     loads: VecDeque<(GroupId, Load)>,
     loads_held: bool,
+    packets: Vec<(u64, Packet)>,
+    jobs: VecDeque<Job>,
     answers: Vec<(T, Answer)>,
     control: Option<Arc<View>>,
     failed: Option<String>,
@@ -66,6 +70,8 @@ impl<T: Token> Solo<T> {
             checkpoints: VecDeque::new(),
             loads: VecDeque::new(),
             loads_held: false,
+            packets: Vec::new(),
+            jobs: VecDeque::new(),
             answers: Vec::new(),
             control: None,
             failed: None,
@@ -186,6 +192,16 @@ impl<T: Token> Solo<T> {
         succeeded
     }
 
+    /// Packets for other nodes since the last call.
+    pub fn packets(&mut self) -> Vec<(u64, Packet)> {
+        std::mem::take(&mut self.packets)
+    }
+
+    /// Runs the oldest waiting job. Its result is for [`Self::turn`], now or later.
+    pub fn run_job(&mut self, export: OpenExport<'_>) -> Option<Input<T>> {
+        Some(Input::JobDone(self.jobs.pop_front()?.run(export, &mut |owner| self.log.forget(owner).is_ok())))
+    }
+
     /// Answers since the last call.
     pub fn answers(&mut self) -> Vec<(T, Answer)> {
         std::mem::take(&mut self.answers)
@@ -272,6 +288,14 @@ impl<T: Token> Solo<T> {
                     if let Err(error) = self.log.release(owner, first_needed) {
                         tracing::debug!(%error, "the log gave nothing back");
                     }
+                }
+                Output::Send(node, packet) => self.packets.push((node, packet)),
+                Output::Job(job) => self.jobs.push_back(job),
+                Output::Routes(_) => {}
+                Output::Unpublish => self.control = None,
+                Output::Reader(GroupId(number), reader) => {
+                    self.readers.resize(self.readers.len().max(number as usize + 1), None);
+                    self.readers[number as usize] = reader;
                 }
                 Output::Abandon(owner) => self.log.abandon(owner),
                 Output::Failed(reason) => self.failed = Some(reason),

@@ -89,6 +89,13 @@ impl Faults {
         self.known().status.faults.iter().any(|fault| fault.stream.as_deref() == Some(path))
     }
 
+    /// Drops the faults of a group whose files were replaced.
+    pub fn forget(&self, group: u32) {
+        let Known { status, met, .. } = &mut *self.known();
+        (status.faults, *met) =
+            status.faults.drain(..).zip(met.drain(..)).filter(|(fault, _)| fault.group != group).unzip();
+    }
+
     pub fn began(&self, wall_ms: u64) {
         let mut known = self.known();
         known.pass += 1;

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use highwater_base::{Digest, Incarnation, Millis, Offset};
+use serde::{Deserialize, Serialize};
 
 mod codec;
 
@@ -77,7 +78,7 @@ pub enum Operation {
 }
 
 /// When a stream ends by itself. Compared as a whole when a create meets an existing stream.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Expiry {
     /// `Stream-TTL`: so long after it was last read or written.
     Sliding {
@@ -192,7 +193,7 @@ pub enum SnapshotSource {
 }
 
 /// The key of a producer's write.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProducerKey {
     /// 1 to 256 visible ASCII bytes, inner spaces and tabs allowed.
     pub id: String,

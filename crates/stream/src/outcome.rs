@@ -3,10 +3,11 @@
 use crate::command::Expiry;
 use crate::effect::Effect;
 use highwater_base::{Digest, Incarnation, Offset};
+use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 /// A write that did what was asked, now or earlier.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     /// The stream is new.
     Created(Created),
@@ -80,7 +81,7 @@ pub enum Outcome {
 }
 
 /// What names a snapshot.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotHead {
     /// Everything below it is in the snapshot.
     pub offset: Offset,
@@ -89,7 +90,7 @@ pub struct SnapshotHead {
 }
 
 /// A stream after a create.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Created {
     /// Its token.
     pub incarnation: Incarnation,
@@ -102,7 +103,7 @@ pub struct Created {
 }
 
 /// What a keyed write is answered with, whenever it is asked.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receipt {
     /// The producer's epoch.
     pub epoch: u64,
@@ -123,7 +124,7 @@ pub struct Receipt {
 }
 
 /// An epoch that a claim ended: every write up to `last_seq` applied, none above it ever will.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClosedEpoch {
     /// The epoch.
     pub epoch: u64,
@@ -132,7 +133,7 @@ pub struct ClosedEpoch {
 }
 
 /// Why a write or read was not done. Nothing changed.
-#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[derive(Debug, Clone, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub enum Refusal {
     /// `STREAM_NOT_FOUND`, 404.
     #[error("there is no stream at this path")]
@@ -294,7 +295,7 @@ pub enum Refusal {
 }
 
 /// The bounds of what is staged for one stream and not used.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StagedLimit {
     /// Parts.
     Parts(u64),
@@ -312,7 +313,7 @@ pub struct Applied {
 }
 
 /// What `HEAD` tells of a stream.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Head {
     /// Its token.
     pub incarnation: Incarnation,
@@ -333,7 +334,7 @@ pub struct Head {
 }
 
 /// Where a read begins.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReadFrom {
     /// At the stream's first byte.
     Start,
@@ -363,7 +364,7 @@ pub struct ReadScope {
 }
 
 /// The latest snapshot, as a reader needs it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotScope {
     /// The stream's token.
     pub incarnation: Incarnation,
@@ -378,7 +379,7 @@ pub struct SnapshotScope {
 }
 
 /// Bytes of a snapshot that lie in an object of their own, from its first byte on.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotPart {
     /// The object.
     pub object: u64,

@@ -6,10 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
 /// Crates that decide: inside the workspace they depend on `base` only, and from outside on little.
-const PURE: [(&str, &[&str]); 7] = [
-    ("highwater-base", &["bytes", "thiserror", "zerocopy", "blake3", "crc32c"]),
-    ("highwater-stream", &["bytes", "thiserror", "zerocopy", "blake3", "crc32c"]),
-    ("highwater-control", &["bytes", "thiserror", "zerocopy", "blake3", "crc32c"]),
+const PURE: [(&str, &[&str]); 8] = [
+    ("highwater-cluster", &["serde", "thiserror"]),
+    ("highwater-base", &["serde", "postcard", "bytes", "thiserror", "zerocopy", "blake3", "crc32c"]),
+    ("highwater-stream", &["serde", "bytes", "thiserror", "zerocopy", "blake3", "crc32c"]),
+    ("highwater-control", &["serde", "bytes", "thiserror", "zerocopy", "blake3", "crc32c"]),
     ("highwater-consensus", &["bytes", "thiserror", "zerocopy", "blake3", "crc32c", "raft", "slog"]),
     ("highwater-repo", &["bytes", "thiserror", "base64", "bs58", "k256", "p256", "primeorder", "serde", "sha2"]),
     ("highwater-consumer", &["highwater-repo", "bytes", "thiserror"]),
@@ -18,7 +19,7 @@ const PURE: [(&str, &[&str]); 7] = [
 ];
 
 /// Lower to higher: a crate depends only on crates that stand before it.
-const LAYERS: [&str; 21] = [
+const LAYERS: [&str; 23] = [
     "highwater-base",
     "highwater-disk",
     "highwater-stream",
@@ -27,6 +28,8 @@ const LAYERS: [&str; 21] = [
     "highwater-consumer",
     "highwater-pds",
     "highwater-consensus",
+    "highwater-cluster",
+    "highwater-peer",
     "highwater-wal",
     "highwater-store",
     "highwater-client",

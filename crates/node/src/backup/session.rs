@@ -7,11 +7,11 @@ use super::{AbsentGroup, PIECE_BYTES};
 use crate::api::{GroupState, Unavailable};
 use crate::cluster_file;
 use crate::handle::Handle;
+use crate::shard::Export;
 use crate::threads::Shared;
 use bytes::Bytes;
 use highwater_base::{Digest, OwnerId};
 use highwater_disk::OpenMode;
-use highwater_store::Pin;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
@@ -90,7 +90,7 @@ pub struct BackupPlan {
 struct Session {
     cluster: Bytes,
     /// By the store's folder.
-    pins: BTreeMap<String, Pin>,
+    pins: BTreeMap<String, Box<dyn Export>>,
     /// Monotonic milliseconds of the last read.
     used_at: Mutex<u64>,
 }
@@ -135,8 +135,8 @@ impl Session {
         let cluster = BackupFile { path: cluster_file::NAME.to_owned(), bytes: self.cluster.len() as u64 };
         let mut files = vec![cluster];
         for (folder, pin) in &self.pins {
-            let of_store = pin.files().iter();
-            files.extend(of_store.map(|f| BackupFile { path: format!("store/{folder}/{}", f.name), bytes: f.bytes }));
+            let of_store = pin.list().into_iter();
+            files.extend(of_store.map(|(name, bytes)| BackupFile { path: format!("store/{folder}/{name}"), bytes }));
         }
         files.sort_by(|a, b| a.path.cmp(&b.path));
         files
@@ -152,7 +152,7 @@ impl Session {
             path.strip_prefix("store/").and_then(|rest| rest.split_once('/')).ok_or(BackupError::Unknown)?;
         let pin = self.pins.get(folder).ok_or(BackupError::Unknown)?;
         pin.read(name, offset, length).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound if !pin.files().iter().any(|file| file.name == name) => BackupError::Unknown,
+            io::ErrorKind::NotFound if !pin.list().iter().any(|(file, _)| file == name) => BackupError::Unknown,
             _ => BackupError::Io { path: path.to_owned(), error },
         })
     }
@@ -170,11 +170,11 @@ impl Handle {
             return Err(BackupError::TooMany);
         }
         let began_ms = shared.clock.wall().0;
-        let groups = u32::try_from(shared.readers.len() - 1).unwrap_or(u32::MAX);
+        let groups = self.groups();
         let (mut pins, mut absent) = (BTreeMap::new(), Vec::new());
         for number in 0..=groups {
             let group = crate::shard::owner(number, groups);
-            match self.pin(number).await {
+            match self.export(number).await {
                 Ok(pin) => drop(pins.insert(group.to_string(), pin)),
                 Err(why @ (Unavailable::ApplyStopped | Unavailable::StoredBytesDamaged(_))) if except_damaged => {
                     let why = self.damage_of(number, &why);

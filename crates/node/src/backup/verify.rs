@@ -137,7 +137,7 @@ fn streams(owner: OwnerId, store: &highwater_store::Verified) -> Result<Option<M
     if owner == OwnerId::CONTROL {
         return Ok(None);
     }
-    let (_, meta) = crate::shard::checkpoint_meta(store.meta.clone()).map_err(|error| error.to_string())?;
+    let meta = crate::runtime::meta::Meta::decode(store.meta.clone()).map_err(|error| error.to_string())?.machine;
     let machine = Machine::load(Options::default(), meta, store.objects.clone());
     machine.map(Some).map_err(|error| format!("cannot decode a stream: {error}"))
 }

@@ -1,6 +1,6 @@
 //! Whose an object store is.
 
-use super::life::{checked, with_digest};
+use crate::small_file::{checked, with_digest};
 use bytes::Bytes;
 use highwater_base::codec::Writer;
 use highwater_store::cold::Pieces;

@@ -1,9 +1,10 @@
 //! The file that says under which name a data directory writes to its object store (`docs/formats/cold.md`).
 
 use crate::open::OpenError;
+use crate::small_file::{checked, with_digest};
 use bytes::Bytes;
 use highwater_base::Random;
-use highwater_base::codec::{DecodeError, Reader, Writer};
+use highwater_base::codec::{DecodeError, Writer};
 use highwater_disk::{Disk, OpenMode};
 use highwater_store::Life;
 use std::io;
@@ -78,28 +79,6 @@ impl LifeFile {
         let file = fields().map_err(|error| error.to_string())?;
         reader.finish().map_err(|error| error.to_string())?;
         Ok(file)
-    }
-}
-
-/// A record's bytes, with the digest of all of them behind.
-pub(super) fn with_digest(writer: Writer) -> Vec<u8> {
-    let mut bytes = writer.into_vec();
-    let digest = blake3::hash(&bytes);
-    bytes.extend_from_slice(digest.as_bytes());
-    bytes
-}
-
-/// The fields of such a record, if it has this magic and version and the digest is right.
-pub(super) fn checked(magic: &[u8; 8], version: u16, bytes: &Bytes) -> Result<Reader, String> {
-    let damaged = || "the file is corrupt".to_owned();
-    let body = bytes.len().checked_sub(blake3::OUT_LEN).filter(|body| *body >= magic.len()).ok_or_else(damaged)?;
-    if bytes[..magic.len()] != magic[..] || blake3::hash(&bytes[..body]).as_bytes()[..] != bytes[body..] {
-        return Err(damaged());
-    }
-    let mut reader = Reader::new(bytes.slice(magic.len()..body));
-    match reader.u16().map_err(|error| error.to_string())? {
-        found if found == version => Ok(reader),
-        found => Err(format!("unsupported format version {found}")),
     }
 }
 

@@ -91,7 +91,7 @@ pub(crate) fn open(
     let data = &config.data;
     let failed = |error| OpenError::Io { path: data.join(life::NAME), error };
     let Some(options) = &config.cold else {
-        return check_none_away(&**disk, data, cluster).map(|()| None);
+        return check_none_away(&**disk, data).map(|()| None);
     };
     let known = LifeFile::read(&**disk, data)?;
     let mark = mark.map_or(0, |mark| mark.nonce);
@@ -135,9 +135,10 @@ fn claim_patiently(tier: &Arc<Claimed>) -> Result<bool, OpenError> {
 }
 
 /// Without an object store, no file may be in one.
-fn check_none_away(disk: &dyn Disk, data: &Path, cluster: &ClusterFile) -> Result<(), OpenError> {
-    for number in 0..=cluster.groups {
-        let folder = data.join("store").join(crate::shard::owner(number, cluster.groups).to_string());
+fn check_none_away(disk: &dyn Disk, data: &Path) -> Result<(), OpenError> {
+    let root = data.join("store");
+    let names = disk.list(&root).map_err(|error| OpenError::Io { path: root.clone(), error })?;
+    for folder in names.iter().map(|name| root.join(name)).filter(|folder| disk.list(folder).is_ok()) {
         let files = moved_files(disk, &folder).map_err(|error| OpenError::Io { path: folder.clone(), error })?;
         if files > 0 {
             return Err(OpenError::ObjectStore(format!(

@@ -1,6 +1,6 @@
 //! When a group's mostly dead files are emptied.
 
-use super::{GroupCore, Now, ShardCore, ShardOptions, Slot};
+use super::{Now, ShardCore, ShardOptions, Token};
 use highwater_base::GroupId;
 use highwater_store::{CheckpointDone, CheckpointError};
 
@@ -41,19 +41,14 @@ impl Pace {
     }
 }
 
-impl<T> ShardCore<T> {
+impl<T: Token> ShardCore<T> {
     /// The group with the most dead bytes among those where a compaction would free something, if one may begin.
     pub(super) fn compaction_wanted(&self, now: Now) -> Option<GroupId> {
         if self.options.compaction_bytes_per_second == 0 || now.monotonic < self.compaction.not_before {
             return None;
         }
-        let due = |group: &&GroupCore<T>| {
-            group.goes_on() && group.checkpoint.may_begin(now.monotonic) && group.store.compaction_due()
-        };
-        let up = self.slots.iter().filter_map(|slot| match slot {
-            Slot::Up(group) => Some(&**group),
-            Slot::Down(_) => None,
-        });
-        up.filter(due).max_by_key(|group| group.store.status().dead_bytes).map(|group| group.id)
+        let due =
+            self.going_on().filter(|group| group.checkpoint.may_begin(now.monotonic) && group.store.compaction_due());
+        due.max_by_key(|group| group.store.status().dead_bytes).map(|group| group.id)
     }
 }

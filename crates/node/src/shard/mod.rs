@@ -1,47 +1,45 @@
 //! A shard without threads: all groups of a node, their streams and their bytes.
 //!
 //! One turn of its loop: [`ShardCore::step`] for every input that has come, then [`ShardCore::turn`] once. What comes
-//! out is for the host to do. The core opens no file, reads no clock and draws no entropy while it runs, so that a
+//! out is for the host to do. The core writes no file, reads no clock and draws no entropy while it runs, so that a
 //! simulator can drive it from one seed.
 
-mod apply;
-mod checkpoint;
+mod batch;
+mod checkpoints;
+mod cluster;
 mod compaction;
-mod group;
-mod hot;
-mod input;
-mod machine;
+mod history;
 mod noted;
-mod own;
 mod pressure;
-mod read;
+mod rebuild;
 mod recover;
+mod requests;
 mod scrub;
-mod snapshot;
 mod status;
-mod wait;
 
-pub(crate) use checkpoint::checkpoint_meta;
-pub use hot::Load;
-pub use input::{Answer, Input, Now, Output, Place, Proposal, ReadLocated, Token};
+pub use crate::api::snapshot::{ObjectLocated, SnapshotAbout, SnapshotAnswer, SnapshotQuestion};
+pub use crate::runtime::input::{Answer, Input, Now, Output, Packet, Place, Proposal, ReadLocated, Routes, Token};
+pub use crate::runtime::job::{Export, Job, JobDone, OpenExport};
+pub use crate::runtime::load::Load;
+pub(crate) use crate::runtime::stores::owner;
 pub use pressure::frame_bytes_max;
+pub(crate) use recover::begin_group;
 pub use recover::{Recovery, bootstrap};
-pub(crate) use recover::{begin_group, owner};
-pub use snapshot::{ObjectLocated, SnapshotAbout, SnapshotAnswer, SnapshotQuestion};
 
-use crate::api::{GroupState, ReadRequest, Unavailable};
+use crate::api::{GroupState, Unavailable};
 use crate::restored::Mark;
-use crate::route::group_of;
-use group::{GroupCore, Handed, Waiting};
-use highwater_base::GroupId;
-use highwater_store::{Found, LookupError};
-use highwater_wal::{AppendError, Frame, Location};
+use crate::runtime::partition::Partition;
+use crate::runtime::replay::Opener;
+use crate::runtime::service::{Context, Pending};
+use crate::services::Slot;
+use crate::services::streams::Question;
+use highwater_base::limits;
 use noted::Noted;
-use read::{Question, ReadAsked};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-/// Ticks between two searches for waiting readers that have gone: one second.
-const ABANDONED_TICKS: u64 = 10;
+/// Bytes of the largest record that a service proposes by itself: a path, and numbers.
+const OWN_BYTES_MAX: u64 = limits::PATH_BYTES_MAX as u64 + 128;
 
 /// The bounds of a shard.
 #[derive(Debug, Clone)]
@@ -60,33 +58,6 @@ pub struct ShardOptions {
     pub compaction_bytes_per_second: u64,
 }
 
-/// One group's place in the shard.
-enum Slot<T> {
-    Up(Box<GroupCore<T>>),
-    /// Refuses everything; its files are kept as they are.
-    Down(GroupState),
-}
-
-impl<T> Slot<T> {
-    fn up(&mut self) -> Option<&mut GroupCore<T>> {
-        match self {
-            Self::Up(group) => Some(group),
-            Self::Down(_) => None,
-        }
-    }
-}
-
-/// Ticks that a full log keeps proposed writes waiting before they are told that their outcome is unknown: five
-/// seconds, half of what a client waits without progress.
-const FULL_TICKS_MAX: u64 = 50;
-
-/// A batch of frames that the log has or gets.
-#[derive(Default)]
-struct Pending {
-    frames: Vec<Frame>,
-    handed: Vec<Handed>,
-}
-
 /// A log that found no space for the batch in flight.
 #[derive(Clone, Copy)]
 struct Full {
@@ -95,19 +66,16 @@ struct Full {
     asked_again: bool,
 }
 
-/// What applying entries changed for those who wait.
-#[derive(Default)]
-struct Changed {
-    paths: Vec<String>,
-    /// Every stream has another token.
-    history: bool,
-}
-
 /// All groups of a node. `T` is who waits for an answer.
 pub struct ShardCore<T> {
     options: ShardOptions,
-    /// Those of the streams by their number, and the control group behind them.
-    slots: Vec<Slot<T>>,
+    opener: Arc<Opener>,
+    /// The partitions on this node, by number: stream groups, then the control group, then spools.
+    slots: BTreeMap<u32, Slot<T>>,
+    cluster: cluster::Cluster,
+    rebuilds: rebuild::Rebuilds,
+    /// Partitions with an index lookup in flight.
+    loading: BTreeSet<u32>,
     /// Groups that have something to do in this turn.
     dirty: BTreeSet<u32>,
     /// Frames for the next batch.
@@ -120,7 +88,7 @@ pub struct ShardCore<T> {
     /// Bytes of file that the log can still take, if the disk has no space for a further segment.
     log_room: Option<u64>,
     segment_newest: u64,
-    checkpoint_running: bool,
+    checkpoint_running: Option<u32>,
     compaction: compaction::Pace,
     uncommitted_bytes: u64,
     noted: Noted,
@@ -139,65 +107,36 @@ pub struct ShardCore<T> {
 impl<T: Token> ShardCore<T> {
     /// Starts every group: a lone voter leads as soon as its first entry is durable.
     pub fn start(&mut self, now: Now, out: &mut Vec<Output<T>>) {
-        let mut abandoned = Vec::new();
-        for (number, slot) in (0..).zip(&mut self.slots) {
-            if let Some(group) = slot.up() {
-                if group.raft.voters().len() == 1 {
-                    group.raft.campaign();
-                }
-                self.dirty.insert(number);
-            } else {
-                abandoned.push(number);
-            }
+        for (number, slot) in &self.slots {
+            out.extend(slot.running().is_none().then(|| Output::Abandon(owner(*number, self.groups()))));
+            self.dirty.insert(*number);
         }
-        out.extend(abandoned.into_iter().map(|number| Output::Abandon(recover::owner(number, self.groups()))));
         self.turn(now, out);
     }
 
     /// Takes one input. What it leads to may come out now or from [`Self::turn`].
     pub fn step(&mut self, now: Now, input: Input<T>, out: &mut Vec<Output<T>>) {
         self.turn_due |= !matches!(input, Input::Write { .. } | Input::LogRoom(_));
-        if matches!(input, Input::Checkpointed { .. } | Input::Pin { .. } | Input::Failed(_) | Input::Tick) {
+        if matches!(
+            input,
+            Input::Checkpointed { .. } | Input::Pin { .. } | Input::Export { .. } | Input::Failed(_) | Input::Tick
+        ) {
             self.noted.forget();
         }
         match input {
-            Input::Write { token, proposal } => self.propose(token, proposal, out),
-            Input::Head { token, path, at } => {
-                self.ask(ReadAsked { token, question: Question::Head { path, at } }, out)
-            }
-            Input::Read { token, request } => self.read(token, request, now, out),
+            Input::Write { token, proposal } => self.propose(token, proposal, now, out),
+            Input::Head { token, path, at } => self.query(token, Question::Head { path, at }, now, out),
+            Input::Read { token, request } => self.query(token, Question::Read(request), now, out),
             Input::Early { token, path, incarnation, key } => {
-                self.ask(ReadAsked { token, question: Question::Early { path, incarnation, key } }, out);
+                self.query(token, Question::Early { path, incarnation, key }, now, out)
             }
-            Input::Snapshot { token, question } => {
-                self.ask(ReadAsked { token, question: Question::Snapshot(question) }, out);
-            }
-            Input::Locate { token, path, object, range } => {
-                let id = group_of(&path, self.groups());
-                match self.serving(id.0) {
-                    Ok(group) => {
-                        group.locate_object(token, object, range, out);
-                        if group.hot.is_due(now.monotonic) {
-                            self.dirty.insert(id.0);
-                        }
-                    }
-                    Err(why) => out.push(Output::Answer(token, Answer::Located(Err(why)))),
-                }
-            }
+            Input::Snapshot { token, question } => self.query(token, Question::Snapshot(question), now, out),
+            Input::Locate { token, path, object, range } => self.locate(token, &path, object, range, out),
             Input::Appended(result) => self.appended(result, now, out),
-            Input::Checkpointed { group, result } => {
-                self.checkpoint_running = false;
-                self.compaction.ended(&self.options, now, &result);
-                // What it stored may leave memory.
-                self.dirty.insert(group.0);
-                if let Some(group) = self.slots.get_mut(group.0 as usize).and_then(Slot::up) {
-                    group.end_checkpoint(result, now.monotonic, out);
-                }
-                self.stop_doomed(group.0, out);
-                self.retry(out);
-            }
-            Input::Loaded { group, result, took_us } => self.loaded(group, result, took_us, now, out),
-            Input::Pin { token, group } => self.want_pin(token, group, out),
+            Input::Checkpointed { group, result } => self.checkpointed(group.0, result, now, out),
+            Input::Loaded { group, result, took_us } => self.loaded(group.0, result, took_us, now, out),
+            Input::Pin { token, group } => self.want_pin(token, group.0, out),
+            Input::Export { token, group } => self.want_export(token, group.0, out),
             Input::LogRoom(room) => {
                 if room.is_some() {
                     self.noted.forget();
@@ -206,22 +145,34 @@ impl<T: Token> ShardCore<T> {
             }
             Input::Failed(reason) => self.fail(reason, out),
             Input::Tick => self.tick(now, out),
+            Input::Peer(from, packet) => self.receive(from, packet, now, out),
+            Input::Disconnected(node) => self.disconnected(node),
+            Input::Member(addresses) => self.become_member(addresses),
+            Input::Leave => self.cluster.leave(),
+            Input::Corrupt(group, file) => {
+                if let Some(partition) =
+                    self.running_mut(group.0).filter(|partition| file.starts_with(&partition.directory))
+                {
+                    partition.corrupt_since.get_or_insert(now.monotonic);
+                }
+            }
+            Input::JobDone(done) => self.job_done(*done, now, out),
         }
     }
 
     /// Does what the inputs led to: confirms reads, hands frames to the log, applies, answers, begins a checkpoint.
     pub fn turn(&mut self, now: Now, out: &mut Vec<Output<T>>) {
         self.turn_due = false;
-        self.turn_groups(now, out);
         self.note();
         if self.deadline().is_some_and(|deadline| deadline <= now.monotonic) {
-            for slot in &mut self.slots {
-                if let Some(group) = slot.up() {
-                    group.expire(now, out);
-                    group.begin_load(now, out);
-                }
-            }
-            self.noted.changed();
+            let due = |slot: &Slot<T>| {
+                slot.service().and_then(|service| service.waiting().1).is_some_and(|at| at <= now.monotonic)
+            };
+            self.dirty.extend(self.slots.iter().filter(|(_, slot)| due(slot)).map(|(number, _)| number));
+        }
+        self.turn_groups(now, out);
+        while self.reconcile(now, out) {
+            self.turn_groups(now, out);
         }
         self.settle_history(out);
         self.submit(out);
@@ -240,337 +191,112 @@ impl<T: Token> ShardCore<T> {
 
     fn turn_groups(&mut self, now: Now, out: &mut Vec<Output<T>>) {
         self.note();
-        let mut room = self.options.live_reads_max.saturating_sub(self.live_reads());
-        while let Some(number) = self.dirty.pop_first() {
-            self.turn_group(number, now, &mut room, out);
+        let mut waiters_left = self.options.live_reads_max.saturating_sub(self.live_reads());
+        while self.failed.is_none()
+            && let Some(number) = self.dirty.pop_first()
+        {
+            if let Err(reason) = self.turn_group(number, now, &mut waiters_left, out) {
+                self.stop(number, reason, out);
+            }
         }
     }
 
-    fn turn_group(&mut self, number: u32, now: Now, room: &mut usize, out: &mut Vec<Output<T>>) {
-        let (touches_allowed, sweeps_allowed) = (self.touches_allowed(), self.sweeps_allowed());
-        let Some(group) = self.slots[number as usize].up() else { return };
-        if matches!(group.state, GroupState::Stopped(_)) {
-            return;
-        }
-        let waiting = (group.waiters.len(), group.waiters.deadline());
-        group.resume_parked(now, room, out);
-        if group.hot.take_sweep_due() && sweeps_allowed {
-            group.sweep(now, &mut self.uncommitted_bytes);
-        }
-        group.confirm_asked(out);
-        let (mut changed, state) = (Changed::default(), group.state.clone());
-        // Once more than there is something new: entries may have waited for what is in memory now.
-        let mut waited = !group.hot.entries.is_empty();
-        while group.raft.has_ready() || std::mem::take(&mut waited) {
-            let ready = group.raft.ready();
-            if let Some(batch) = ready.batch {
-                let handed = group.frames(batch, &mut self.next.frames);
-                self.next.handed.push(handed);
-            }
-            if !ready.proposals_lost.is_empty() {
-                group.forget_touches();
-            }
-            for index in ready.proposals_lost {
-                let Some(waiting) = group.proposals.remove(&index) else { continue };
-                self.uncommitted_bytes = self.uncommitted_bytes.saturating_sub(waiting.bytes);
-                let lost = Unavailable::OutcomeUnknown { leadership_lost: true };
-                out.extend(waiting.token.map(|token| group.unanswered(token, lost)));
-            }
-            group.note_confirmations(&ready.reads, &ready.reads_lost, out);
-            if let Err(reason) = group.apply(ready.committed, &mut self.uncommitted_bytes, &mut changed, out) {
-                self.uncommitted_bytes = self.uncommitted_bytes.saturating_sub(group.uncommitted_bytes());
-                group.stop(reason, out);
-                self.refusals_changed = true;
-                self.noted.forget();
-                return;
-            }
-        }
-        let mut proposed = group.note_standing(now, &mut self.uncommitted_bytes);
-        group.publish(out);
-        if changed.history {
-            group.wake_all(now.wall, out);
-        }
-        for path in changed.paths {
-            group.wake(&path, now.wall, out);
-        }
-        group.answer_confirmed(now, room, out);
-        proposed |= group.touch_reached(now, touches_allowed, &mut self.uncommitted_bytes);
-        group.begin_load(now, out);
-        group.evict();
-        if group.state != state || waiting != (group.waiters.len(), group.waiters.deadline()) {
+    fn turn_group(
+        &mut self,
+        number: u32,
+        now: Now,
+        waiters_left: &mut usize,
+        out: &mut Vec<Output<T>>,
+    ) -> Result<(), String> {
+        let ([may_write, may_free], control) = (self.own_writes_allowed(), number == self.groups());
+        let service = self.slots.get_mut(&number).and_then(Slot::service_mut);
+        let Some(service) = service.filter(|service| service.partition().goes_on()) else { return Ok(()) };
+        let applied = |partition: &Partition<T>| control.then(|| partition.replication.standing().applied);
+        let (waiting, applied_before, outputs) = (service.waiting(), applied(service.partition()), out.len());
+        let mut cx = Context { now, uncommitted: &mut self.uncommitted_bytes, waiters_left, may_write, may_free, out };
+        let changed = service.turn(&mut self.next, &mut cx)?;
+        if changed || waiting != service.waiting() {
             self.noted.changed();
         }
-        self.refusals_changed |= group.state != state || group.note_role();
-        if proposed {
-            self.dirty.insert(number);
+        self.refusals_changed |= changed;
+        self.loading.extend(out[outputs..].iter().any(|output| matches!(output, Output::Load(..))).then_some(number));
+        let partition = service.partition_mut();
+        if changed || applied(partition) != applied_before {
+            self.cluster.changed();
         }
+        self.cluster.collect(partition);
+        self.dirty.extend(partition.replication.has_ready().then_some(number));
+        Ok(())
     }
 
-    fn propose(&mut self, token: T, proposal: Proposal, out: &mut Vec<Output<T>>) {
-        let bytes = proposal.record.len() as u64;
-        let id = match &proposal.place {
-            Place::Stream(path) => group_of(path, self.groups()),
-            Place::Control => GroupId(self.groups()),
-        };
-        if let Some(why) = self.pressure(bytes, proposal.makes_room) {
-            out.push(Proposal::refuse(&proposal.place, token, why));
-            return;
-        }
-        let proposed = self.serving(id.0).and_then(|group| match group.raft.propose(proposal.record) {
-            Ok((_, index)) => Ok((group, index)),
-            Err(_) => Err(group.no_leader()),
-        });
-        match proposed {
-            Ok((group, index)) => {
-                group.proposals.insert(index, Waiting { token: Some(token), bytes });
-                if let Place::Stream(path) = &proposal.place {
-                    // What it lacks is on its way while the log is synced.
-                    group.lacks(path);
-                }
-                self.uncommitted_bytes += bytes;
-                self.dirty.insert(id.0);
-            }
-            Err(why) => out.push(Proposal::refuse(&proposal.place, token, why)),
-        }
-    }
-
-    fn read(&mut self, token: T, request: ReadRequest, now: Now, out: &mut Vec<Output<T>>) {
-        if read::is_local(&request) {
-            let id = group_of(&request.path, self.groups());
-            match self.serving(id.0) {
-                Ok(group) => {
-                    group.answer_local(token, request, now, out);
-                    if group.has_reached() || !group.reads.asked.is_empty() || group.hot.is_due(now.monotonic) {
-                        self.dirty.insert(id.0);
-                    }
-                }
-                Err(why) => out.push(Output::Answer(token, Answer::Read(Err(why)))),
-            }
-            return;
-        }
-        self.ask(ReadAsked { token, question: Question::Read(request) }, out);
-    }
-
-    fn ask(&mut self, asked: ReadAsked<T>, out: &mut Vec<Output<T>>) {
-        let id = group_of(asked.question.path(), self.groups());
-        match self.serving(id.0) {
-            Ok(group) => {
-                group.ask(asked);
-                self.dirty.insert(id.0);
-            }
-            Err(why) => out.push(asked.refuse(why)),
-        }
-    }
-
-    fn loaded(
-        &mut self,
-        id: GroupId,
-        result: Result<Vec<Found>, LookupError>,
-        took_us: u64,
-        now: Now,
-        out: &mut Vec<Output<T>>,
-    ) {
-        let Some(group) = self.slots.get_mut(id.0 as usize).and_then(Slot::up) else { return };
-        if matches!(group.state, GroupState::Stopped(_)) {
-            return;
-        }
-        self.dirty.insert(id.0);
-        if let Err(reason) = group.end_load(result, took_us, now.monotonic) {
-            self.uncommitted_bytes = self.uncommitted_bytes.saturating_sub(group.uncommitted_bytes());
-            group.stop(reason, out);
-            self.refusals_changed = true;
-            self.noted.forget();
-        }
-    }
-
-    fn serving(&mut self, number: u32) -> Result<&mut GroupCore<T>, Unavailable> {
-        if self.failed.is_some() {
-            return Err(Unavailable::ApplyStopped);
-        }
-        match &mut self.slots[number as usize] {
-            Slot::Down(_) => Err(Unavailable::ApplyStopped),
-            Slot::Up(group) => match group.refusal() {
-                Some(why) => Err(why),
-                None => Ok(group),
-            },
-        }
-    }
-
-    fn submit(&mut self, out: &mut Vec<Output<T>>) {
-        if self.in_flight.is_none() && self.failed.is_none() && !self.next.frames.is_empty() {
-            let batch = std::mem::take(&mut self.next);
-            out.push(Output::Append(batch.frames.clone()));
-            self.in_flight = Some(batch);
-        }
-    }
-
-    fn appended(&mut self, result: Result<Vec<Location>, AppendError>, now: Now, out: &mut Vec<Output<T>>) {
-        match result {
-            Ok(locations) => {
-                // The next batch first: the disk works while this one is applied and answered.
-                self.turn_groups(now, out);
-                let Some(batch) = self.in_flight.take() else { return };
-                self.full = None;
-                self.submit(out);
-                self.persisted(&batch, &locations);
-            }
-            Err(AppendError::Full { bytes }) => {
-                self.noted.forget();
-                if self.full.is_none() {
-                    tracing::warn!(
-                        event = "log_full",
-                        bytes,
-                        "the log is full; writes are refused until a checkpoint makes room"
-                    );
-                }
-                let since_tick = self.full.map_or(self.ticks, |full| full.since_tick);
-                self.full = Some(Full { since_tick, asked_again: false });
-            }
-            Err(error @ (AppendError::TooLarge { .. } | AppendError::Poisoned(_))) => self.fail(error.to_string(), out),
-        }
-    }
-
-    fn persisted(&mut self, batch: &Pending, locations: &[Location]) {
-        let segment = locations.last().map_or(self.segment_newest, |l| l.segment.max(self.segment_newest));
-        let rolled = std::mem::replace(&mut self.segment_newest, segment) != segment;
-        let (first, bytes) =
-            (locations.first().map(|l| l.segment), locations.iter().map(|l| u64::from(l.length)).sum());
-        self.noted.logged(first, bytes, rolled, self.options.checkpoint_bytes);
-        let mut rest = locations;
-        for handed in &batch.handed {
-            let (own, others) = rest.split_at(handed.entries.len().min(rest.len()));
-            rest = others;
-            if let Some(group) = self.slots[handed.group as usize].up() {
-                group.locate(&handed.entries, own);
-                group.raft.persisted(handed.number);
-                self.dirty.insert(handed.group);
-            }
-        }
-    }
-
-    /// The log cannot be believed any more, or nobody is there to do its work: what is in flight may or may not be
-    /// durable.
-    fn fail(&mut self, reason: String, out: &mut Vec<Output<T>>) {
-        if self.failed.is_some() {
-            return;
-        }
-        tracing::error!(event = "node_failed", reason, "the node failed and stops");
-        for slot in &mut self.slots {
-            if let Some(group) = slot.up() {
-                group.abandon(&Unavailable::ApplyStopped, out);
-            }
-        }
-        (self.in_flight, self.next, self.uncommitted_bytes) = (None, Pending::default(), 0);
-        self.failed = Some(reason.clone());
-        self.noted.forget();
-        out.push(Output::Failed(reason));
-    }
-
-    /// Hands a batch over again that had found no space; once at a time, or a later batch would be taken for it.
-    fn retry(&mut self, out: &mut Vec<Output<T>>) {
-        if let (Some(full), Some(batch)) = (&mut self.full, &self.in_flight)
-            && !std::mem::replace(&mut full.asked_again, true)
-        {
-            out.push(Output::Append(batch.frames.clone()));
-        }
-    }
-
-    /// Tells those who have waited long enough for a full log that they may not learn the outcome here. Their entries
-    /// stay proposed, and are applied once there is space.
-    fn give_up_waiting(&mut self, out: &mut Vec<Output<T>>) {
-        if self.full.is_none_or(|full| self.ticks - full.since_tick < FULL_TICKS_MAX) {
-            return;
-        }
-        for slot in &mut self.slots {
-            let Some(group) = slot.up() else { continue };
-            let waiting: Vec<T> = group.proposals.values_mut().filter_map(|waiting| waiting.token.take()).collect();
-            let unknown = Unavailable::OutcomeUnknown { leadership_lost: false };
-            out.extend(waiting.into_iter().map(|token| group.unanswered(token, unknown.clone())));
-        }
+    /// Whether services may propose small records, and small records that free space.
+    fn own_writes_allowed(&self) -> [bool; 2] {
+        [false, true].map(|frees| self.pressure(OWN_BYTES_MAX, frees).is_none())
     }
 
     fn tick(&mut self, now: Now, out: &mut Vec<Output<T>>) {
         self.ticks += 1;
-        self.sweep(now);
-        for (number, slot) in (0..).zip(&mut self.slots) {
-            let Some(group) = slot.up() else { continue };
-            group.raft.tick();
-            if self.ticks.is_multiple_of(ABANDONED_TICKS) {
-                group.waiters.drop_where(T::abandoned);
-            }
-            if group.raft.has_ready() {
-                self.dirty.insert(number);
-            }
+        let [may_write, may_free] = self.own_writes_allowed();
+        let mut cx =
+            Context { now, uncommitted: &mut self.uncommitted_bytes, waiters_left: &mut 0, may_write, may_free, out };
+        for service in
+            self.slots.values_mut().filter_map(Slot::service_mut).filter(|service| service.partition().goes_on())
+        {
+            let due = service.tick(self.ticks, &mut cx);
+            let partition = service.partition_mut();
+            partition.replication.tick();
+            self.dirty.extend((due || partition.replication.has_ready()).then_some(partition.id.0));
         }
+        self.cluster.tick(self.ticks, now);
         self.retry(out);
         self.give_up_waiting(out);
     }
 
-    /// Begins at most one checkpoint: of the group that pins the oldest segment if the log has moved two segments on
-    /// or is half full, else of the one with most in the log once all have enough.
-    fn begin_checkpoint(&mut self, now: Now, out: &mut Vec<Output<T>>) {
-        if self.checkpoint_running || self.failed.is_some() {
-            return;
+    /// Responds to everything that waits for a partition.
+    fn abandon(&mut self, number: u32, why: &Unavailable, out: &mut Vec<Output<T>>) {
+        if let Some(service) = self.slots.get_mut(&number).and_then(Slot::service_mut) {
+            service.partition_mut().abandon(why, &mut self.uncommitted_bytes, out);
+            service.step_down(why, out);
         }
-        let ready = || self.going_on().filter(|g| g.checkpoint.may_begin(now.monotonic));
-        let pinning = ready().filter_map(|g| g.checkpoint.segment_oldest().map(|s| (s, g.id))).min();
-        let pinning = pinning.filter(|(segment, _)| {
-            if self.log_room.is_some() {
-                return false;
-            }
-            let span = self.segment_newest.saturating_sub(*segment);
-            span >= 2 || self.full.is_some() || span * self.options.wal_segment_bytes > self.options.wal_bytes_max / 2
-        });
-        // Only of those that may begin: one whose checkpoint just failed does not make the others hurry.
-        let logged: u64 = ready().map(|g| g.checkpoint.logged_bytes).sum();
-        let largest = ready().filter(|g| g.checkpoint.logged_bytes > 0).max_by_key(|g| g.checkpoint.logged_bytes);
-        let due = if logged >= self.options.checkpoint_bytes { largest.map(|g| g.id) } else { None };
-        // A full disk has room for the smallest one first: what was deleted is given back by it.
-        let smallest = ready().filter(|g| g.checkpoint.logged_bytes > 0).min_by_key(|g| g.store.unmoved_bytes());
-        let due = if self.log_room.is_some() { smallest.map(|g| g.id) } else { due };
-        let pressed = || ready().find(|g| g.is_pressed()).map(|g| g.id);
-        let urgent = self.pin_wanted(now).or(pinning.map(|(_, id)| id)).or(due).or_else(pressed);
-        // Only when nothing else is due: what it gives back waits better than the log does.
-        let compacting = if urgent.is_none() { self.compaction_wanted(now) } else { None };
-        let Some(id) = urgent.or(compacting) else { return };
-        let bytes_max = if compacting.is_some() { self.compaction.begun() } else { 0 };
-        if let Some(group) = self.slots[id.0 as usize].up() {
-            out.push(group.begin_checkpoint(bytes_max));
-            self.checkpoint_running = true;
-        }
-    }
-
-    /// Stops a group that damage keeps from ever making a checkpoint again, before the log fills up behind it.
-    fn stop_doomed(&mut self, number: u32, out: &mut Vec<Output<T>>) {
-        let (newest, options) = (self.segment_newest, &self.options);
-        let Some(group) = self.slots.get_mut(number as usize).and_then(Slot::up) else { return };
-        let pinned = group.checkpoint.segment_oldest().map_or(0, |oldest| newest.saturating_sub(oldest));
-        let behind = pinned.saturating_mul(options.wal_segment_bytes) > options.wal_bytes_max / 2;
-        let Some(reason) = group.checkpoint.doom(behind).filter(|_| group.goes_on()) else { return };
-        self.uncommitted_bytes = self.uncommitted_bytes.saturating_sub(group.uncommitted_bytes());
-        group.stop(reason, out);
         self.refusals_changed = true;
+        self.cluster.changed();
+        self.noted.forget();
     }
 
-    fn going_on(&self) -> impl Iterator<Item = &GroupCore<T>> {
-        self.slots.iter().filter_map(|slot| match slot {
-            Slot::Up(group) if group.goes_on() => Some(&**group),
-            Slot::Up(_) | Slot::Down(_) => None,
-        })
+    fn abandon_all(&mut self, why: &Unavailable, out: &mut Vec<Output<T>>) {
+        for number in Vec::from_iter(self.slots.keys().copied()) {
+            self.abandon(number, why, out);
+        }
     }
 
-    /// How many groups the streams have.
+    /// Stops a partition. Its files are kept; in a cluster it is rebuilt from its peers.
+    fn stop(&mut self, number: u32, reason: String, out: &mut Vec<Output<T>>) {
+        let Some(partition) = self.running_mut(number) else { return };
+        tracing::error!(event = "group_stopped", group = %partition.owner, reason, "a group stopped on this node. See docs/operations/corruption.md");
+        partition.state = GroupState::Stopped(reason);
+        out.push(Output::Abandon(partition.owner));
+        self.abandon(number, &Unavailable::ApplyStopped, out);
+    }
+
+    fn running(&self, number: u32) -> Option<&Partition<T>> {
+        self.slots.get(&number)?.running()
+    }
+
+    fn running_mut(&mut self, number: u32) -> Option<&mut Partition<T>> {
+        self.slots.get_mut(&number)?.running_mut()
+    }
+
+    fn going_on(&self) -> impl Iterator<Item = &Partition<T>> {
+        self.slots.values().filter_map(Slot::running)
+    }
+
+    /// How many groups the streams have, which is also the number of the control group.
     fn groups(&self) -> u32 {
-        u32::try_from(self.slots.len() - 1).unwrap_or(u32::MAX)
+        self.opener.stores.groups
     }
 
     /// Answers everyone who still waits: the node goes away.
     pub fn close(&mut self, out: &mut Vec<Output<T>>) {
-        for slot in &mut self.slots {
-            if let Some(group) = slot.up() {
-                group.abandon(&Unavailable::GroupRestarting, out);
-            }
-        }
-        self.noted.forget();
+        self.abandon_all(&Unavailable::GroupRestarting, out);
     }
 }

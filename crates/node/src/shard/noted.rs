@@ -88,11 +88,11 @@ impl<T: Token> ShardCore<T> {
         if self.noted.stale { self.find_deadline() } else { self.noted.deadline }
     }
 
-    /// Whether every group that can serve does.
+    /// Whether every group that can serve does. In a cluster: whether this node is in contact with a majority.
     #[must_use]
     pub fn ready(&self) -> bool {
         let starting = if self.noted.stale { self.count_starting() } else { self.noted.starting };
-        self.failed.is_none() && starting == 0
+        self.failed.is_none() && if self.is_member() { self.cluster.ready } else { starting == 0 }
     }
 
     /// The oldest segment that holds something that is still needed.
@@ -101,24 +101,15 @@ impl<T: Token> ShardCore<T> {
     }
 
     fn count_live_reads(&self) -> usize {
-        let waiting = |slot: &Slot<T>| match slot {
-            Slot::Up(group) => group.waiters.len(),
-            Slot::Down(_) => 0,
-        };
-        self.slots.iter().map(waiting).sum()
+        self.slots.values().filter_map(Slot::service).map(|service| service.waiting().0).sum()
     }
 
     fn find_deadline(&self) -> Option<u64> {
-        let deadline = |slot: &Slot<T>| match slot {
-            Slot::Up(group) => group.waiters.deadline(),
-            Slot::Down(_) => None,
-        };
-        self.slots.iter().filter_map(deadline).min()
+        self.slots.values().filter_map(|slot| slot.service()?.waiting().1).min()
     }
 
     fn count_starting(&self) -> usize {
-        let starts = |slot: &&Slot<T>| matches!(slot, Slot::Up(group) if matches!(group.state, GroupState::Starting | GroupState::HistoryPending));
-        self.slots.iter().filter(starts).count()
+        self.going_on().filter(|group| group.id.0 <= self.groups() && group.state != GroupState::Serving).count()
     }
 
     fn find_segment_oldest(&self) -> Option<u64> {

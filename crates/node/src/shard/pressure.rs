@@ -28,6 +28,11 @@ impl<T: Token> ShardCore<T> {
             .then_some(Unavailable::RaftUncommittedBackpressure)
     }
 
+    /// Whether a follower takes more entries. It keeps the last of the log for votes and membership changes.
+    pub(super) fn follower_has_room(&self, bytes: u64) -> bool {
+        !self.log_refuses(bytes, bytes < 4_096)
+    }
+
     /// Whether the log has no room for a further write, however small.
     #[must_use]
     pub fn log_full(&self) -> bool {

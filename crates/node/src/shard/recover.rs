@@ -1,22 +1,19 @@
 //! Groups as they were left: the checkpoint, the log behind it, and the verdict on both.
 
-use super::checkpoint::{CheckpointState, checkpoint_meta};
-use super::group::{FRAME_BASE, FRAME_ENTRY, FRAME_HARD_STATE, GroupCore};
-use super::hot::{self, Hot};
-use super::machine::GroupMachine;
-use super::own::Own;
-use super::read::Reads;
-use super::wait::Waiters;
+use super::cluster::Cluster;
+use super::rebuild::Rebuilds;
 use super::{Pending, ShardCore, ShardOptions, Slot};
 use crate::api::GroupState;
 use crate::restored::Mark;
-use bytes::Bytes;
+use crate::runtime::journal::FRAME_BASE;
+use crate::runtime::replay::{Opener, Replay};
+use crate::runtime::stores::{Stores, owner};
 use highwater_base::{GroupId, NodeId, OwnerId, Random};
-use highwater_consensus::{Base, Entry, Group, GroupOptions, HardState, RecoveredLog};
+use highwater_consensus::Base;
 use highwater_disk::Disk;
-use highwater_store::{Store, StoreReader};
-use highwater_wal::{AppendError, Frame, Location, LogReader, Poisoned, Recovered, ReplayedFrame, Verdict};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use highwater_store::StoreReader;
+use highwater_wal::{AppendError, Frame, LogReader, Poisoned, Recovered, Verdict};
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
@@ -58,11 +55,6 @@ impl Recovery<'_> {
     }
 }
 
-/// The owner of the log's frames and of the store of a slot: the control group comes behind those of the streams.
-pub(crate) fn owner(number: u32, groups: u32) -> OwnerId {
-    if number < groups { OwnerId::group(GroupId(number)) } else { OwnerId::CONTROL }
-}
-
 /// The owners of all slots, in order.
 fn owners(groups: u32) -> impl Iterator<Item = OwnerId> {
     (0..=groups).map(move |number| owner(number, groups))
@@ -98,54 +90,85 @@ pub(crate) fn begin_group(log: &mut highwater_wal::Log, owner: OwnerId, node: No
     log.sync().map_err(|error: Poisoned| AppendError::Poisoned(error))
 }
 
-/// A group while its records are read.
-struct Recovering {
-    store: Store,
-    machine: GroupMachine,
-    log: Option<RecoveredLog>,
-    located: VecDeque<(u64, Location)>,
-    checkpoint: CheckpointState,
-    hot_bytes_max: u64,
-}
-
 impl<T> ShardCore<T> {
-    /// Makes the groups from what was found. A group that cannot be believed refuses to serve, and says why in the
-    /// status; the others serve. Time and memory follow the log behind the checkpoints, never what is stored.
+    /// Recovers the groups of a single node. A group that fails its checks rejects requests and gives the reason in the
+    /// status; the others serve. Time and memory depend on the WAL after the checkpoints, not on what is stored.
     ///
-    /// Returns a reader of each group's bytes; none for a group that refuses.
+    /// Returns a reader for each partition number; none where the partition is not open.
     pub fn recover(
         options: ShardOptions,
         recovery: &Recovery<'_>,
         log: &LogReader,
         random: &mut dyn Random,
     ) -> (Self, Vec<Option<StoreReader>>) {
-        let mut groups: Vec<Result<Recovering, String>> =
-            owners(recovery.groups).map(|owner| open_group(recovery, owner)).collect();
-        let segment_newest = replay(recovery, &mut groups);
-        let mut readers = Vec::new();
-        let mut slots = Vec::new();
-        for (id, group) in (0..).map(GroupId).zip(groups) {
-            let owner = owner(id.0, recovery.groups);
-            let up = group.and_then(|group| finish(recovery, id, owner, group, random));
-            readers.push(up.as_ref().ok().map(|group| group.store.reader(log.clone())));
-            slots.push(match up {
-                Ok(group) => Slot::Up(Box::new(group)),
-                Err(reason) => {
-                    tracing::error!(event = "group_damaged", group = %owner, reason, "a group cannot be believed and refuses to serve");
-                    Slot::Down(GroupState::Damaged(reason))
-                }
+        Self::recover_member(options, recovery, BTreeMap::new(), log, random)
+    }
+
+    /// As [`Self::recover`], with the peer addresses of a cluster member, or none.
+    pub(crate) fn recover_member(
+        options: ShardOptions,
+        recovery: &Recovery<'_>,
+        addresses: BTreeMap<u64, String>,
+        log: &LogReader,
+        random: &mut dyn Random,
+    ) -> (Self, Vec<Option<StoreReader>>) {
+        let (member, groups) = (!addresses.is_empty(), recovery.groups);
+        let opener = Opener {
+            stores: Stores { disk: Arc::clone(&recovery.disk), root: recovery.directory.to_owned(), groups },
+            options: recovery.store_options(),
+            log: log.clone(),
+            node: recovery.node,
+            hot_bytes_max: recovery.hot_bytes_max(),
+            load: crate::services::load,
+        };
+        // If the directory cannot be listed, opening each group reports it.
+        let stored = opener.stores.list().unwrap_or_default();
+        let logged = recovery.recovered.owners().iter().filter(|(_, found)| found.frames > 0);
+        let logged = logged.filter_map(|(owner, _)| {
+            owner.as_group().map(|id| id.0).or(owner.as_spool().and_then(|spool| spool.checked_add(groups)))
+        });
+        let required = if member { groups..=groups } else { 0..=groups };
+        let numbers: BTreeSet<u32> = required.chain(stored.iter().map(|(number, _)| *number)).chain(logged).collect();
+        let open = |number: &u32| (owner(*number, groups), open_group(recovery, &opener, *number, member));
+        let mut replays: BTreeMap<_, _> = numbers.iter().map(open).collect();
+        let segment_newest = replay(recovery.recovered, &mut replays);
+
+        let (mut slots, mut readers, mut failures) = (BTreeMap::new(), Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        for (number, (owner, replay)) in numbers.into_iter().zip(replays) {
+            let started = replay.and_then(|replay| {
+                let Some(mut replay) = replay else { return Ok((Slot::Down(GroupState::Starting), None)) };
+                check_replayed(recovery, &opener, &mut replay, member)?;
+                let reader = replay.store.reader(log.clone());
+                Ok((Slot::start(GroupId(number), owner, replay, recovery.mark, random)?, Some(reader)))
             });
+            let (slot, reader) = started.unwrap_or_else(|reason| {
+                failures.entry(reason.clone()).or_default().push(owner.to_string());
+                (Slot::Down(GroupState::Damaged(reason)), None)
+            });
+            slots.insert(number, slot);
+            readers.resize(number as usize, None);
+            readers.push(reader);
         }
+        let next =
+            if member { "are rebuilt from other nodes" } else { "reject requests. See docs/operations/corruption.md" };
+        for (reason, groups) in failures {
+            tracing::error!(event = "group_damaged", group = %groups.join(","), reason, "these groups failed recovery checks and {next}");
+        }
+        let generation = stored.iter().map(|(_, generation)| *generation).max().unwrap_or(0);
         let core = Self {
             options,
+            opener: Arc::new(opener),
             slots,
+            cluster: Cluster::new(recovery.node.0, random.next_u64(), addresses),
+            rebuilds: Rebuilds::new(generation, random.next_u64()),
+            loading: BTreeSet::new(),
             dirty: BTreeSet::new(),
             next: Pending::default(),
             in_flight: None,
             full: None,
             log_room: None,
             segment_newest,
-            checkpoint_running: false,
+            checkpoint_running: None,
             compaction: Default::default(),
             uncommitted_bytes: 0,
             noted: super::noted::Noted::default(),
@@ -160,60 +183,52 @@ impl<T> ShardCore<T> {
     }
 }
 
-fn open_group(recovery: &Recovery<'_>, owner: OwnerId) -> Result<Recovering, String> {
+/// Opens a partition's store. `None` if this node has none, and is to get one from a peer.
+fn open_group(recovery: &Recovery<'_>, opener: &Opener, number: u32, member: bool) -> Result<Option<Replay>, String> {
+    let (stores, owner) = (&opener.stores, opener.stores.owner(number));
     match recovery.recovered.verdict(owner) {
         Verdict::Whole => {}
         verdict if verdict.is_state_lost() => {
             return Err(
-                "the log's file wal/state was missing or damaged when a server started here, so that nobody knows \
-                        what of its log is missing; its files are kept, and a backup can be restored elsewhere"
-                    .to_owned(),
+                "the file wal/state was missing or corrupt at a start, so WAL records may be missing".to_owned()
             );
         }
         Verdict::Recovering { segment, offset } => {
-            return Err(format!("the end of its log was lost: segment {segment}, byte {offset}"));
+            return Err(format!("the end of its WAL is lost: segment {segment}, byte {offset}"));
         }
         Verdict::Damaged { segment, offset } => {
-            return Err(format!("its log is damaged: segment {segment}, byte {offset}"));
+            return Err(format!("its WAL is corrupt: segment {segment}, byte {offset}"));
         }
     }
-    let directory = recovery.directory.join(owner.to_string());
-    let opening = Store::opening(Arc::clone(&recovery.disk), &directory, owner, recovery.store_options())
-        .map_err(|error| format!("its store does not open: {error}"))?;
-    let (applied, meta) = (opening.applied(), opening.meta().clone());
-    let unreadable = |error| format!("its checkpoint does not read: {error}");
-    let (base, machine_meta) = if meta.is_empty() {
-        (recovery.first_start.then(|| Base::bootstrap(recovery.node)), Bytes::new())
-    } else {
-        let (base, machine_meta) = checkpoint_meta(meta).map_err(unreadable)?;
-        (Some(Base::decode(base).map_err(unreadable)?), machine_meta)
+    let unreadable = |error| format!("cannot read {}: {error}", stores.root.display());
+    let directory = match stores.current(number).map_err(unreadable)? {
+        Some(directory) => directory,
+        None if member || number > recovery.groups => return Ok(None),
+        None => stores.path(number, 0),
     };
-    let base_index = base.as_ref().map_or(0, |base| base.index);
-    if base_index != applied && applied != 0 {
-        return Err(format!("its checkpoint stands at entry {applied} and says {base_index}"));
+    if recovery.mark.is_none() && stores.is_retired(&directory).map_err(unreadable)? {
+        return Err(super::rebuild::ROLLED_BACK.to_owned());
     }
-    // The log gives back only what a checkpoint covered; one that stands behind that lost its end.
-    let released = recovery.recovered.owners().get(&owner).map_or(0, |o| o.first_needed);
-    if released > base_index + 1 {
-        return Err(format!("its checkpoint stands at entry {base_index}, and its log begins at {released}"));
+    let mut replay = opener.open(number, directory, None, member)?;
+    replay.begun |= recovery.first_start;
+    // The WAL releases only what a checkpoint covered, so an older checkpoint has lost its successor.
+    let released = recovery.recovered.owners().get(&owner).map_or(0, |found| found.first_needed);
+    if released > if replay.begun { replay.start } else { 1 } {
+        return Err(format!("its checkpoint ends at position {}, but its WAL begins at {released}", replay.start - 1));
     }
-    let hot_bytes_max = recovery.hot_bytes_max();
-    let (machine, store) = GroupMachine::open(owner, machine_meta, opening, hot_bytes_max)?;
-    let (log, checkpoint) = (base.map(RecoveredLog::new), CheckpointState::default());
-    Ok(Recovering { store, machine, log, located: VecDeque::new(), checkpoint, hot_bytes_max })
+    Ok(Some(replay))
 }
 
 /// Reads every surviving frame once, in the log's order; returns the newest segment.
-fn replay(recovery: &Recovery<'_>, groups: &mut [Result<Recovering, String>]) -> u64 {
+fn replay(recovered: &Recovered, replays: &mut BTreeMap<OwnerId, Result<Option<Replay>, String>>) -> u64 {
     let mut newest = 0;
-    let numbers: BTreeMap<OwnerId, usize> = owners(recovery.groups).zip(0..).collect();
-    let read = recovery.recovered.replay(
-        |owner| numbers.contains_key(&owner),
+    let read = recovered.replay(
+        |_| true,
         |frame| -> Result<(), Infallible> {
             newest = newest.max(frame.location.segment);
-            let slot = &mut groups[numbers[&frame.owner]];
-            if let Ok(group) = slot
-                && let Err(reason) = group.take(frame)
+            if let Some(slot) = replays.get_mut(&frame.owner)
+                && let Ok(Some(replay)) = slot
+                && let Err(reason) = replay.take(frame)
             {
                 *slot = Err(reason);
             }
@@ -221,100 +236,32 @@ fn replay(recovery: &Recovery<'_>, groups: &mut [Result<Recovering, String>]) ->
         },
     );
     if let Err(error) = read {
-        // The frame's owner is not told, and what follows it was not read.
-        for slot in groups.iter_mut() {
-            *slot = Err(format!("the log could not be read: {error}"));
-        }
+        // The frame's owner is unknown, and what follows it was not read.
+        replays.values_mut().for_each(|slot| *slot = Err(format!("cannot read the WAL: {error}")));
     }
     newest
 }
 
-impl Recovering {
-    fn take(&mut self, frame: ReplayedFrame) -> Result<(), String> {
-        let ReplayedFrame { kind, position, location, payload, .. } = frame;
-        let says = |what: &str, error| format!("{what} {position} in the log does not read: {error}");
-        self.checkpoint.logged(location);
-        if kind == FRAME_BASE {
-            let base = Base::decode(payload).map_err(|error| says("the first record", error))?;
-            self.log.get_or_insert_with(|| RecoveredLog::new(base));
-            return Ok(());
-        }
-        let log = self.log.as_mut().ok_or("its log begins in the middle: the first record is missing")?;
-        match kind {
-            FRAME_ENTRY => {
-                let entry = Entry::decode(position, payload).map_err(|error| says("entry", error))?;
-                if entry.index <= log.base().index {
-                    return Ok(());
-                }
-                log.entry(entry).map_err(|error| error.to_string())?;
-                while self.located.back().is_some_and(|(last, _)| *last >= position) {
-                    self.located.pop_back();
-                }
-                self.located.push_back((position, location));
-                Ok(())
-            }
-            FRAME_HARD_STATE => {
-                log.hard_state(HardState::decode(payload).map_err(|error| says("hard state", error))?);
-                self.apply_committed()
-            }
-            other => Err(format!("its log holds a frame of kind {other}, which needs a later program")),
-        }
+/// Rejects a replica that must not start, and makes one that was restored from a cluster a single node's.
+fn check_replayed(recovery: &Recovery<'_>, opener: &Opener, replay: &mut Replay, member: bool) -> Result<(), String> {
+    if !replay.begun {
+        return Err(
+            "it has neither a checkpoint nor a first WAL record: its files are missing, or the WAL is another node's"
+                .to_owned(),
+        );
     }
-
-    /// Applies what is known to be committed, so that a long log is never in memory as a whole.
-    fn apply_committed(&mut self) -> Result<(), String> {
-        let Some(log) = &mut self.log else { return Ok(()) };
-        for entry in log.take_committed() {
-            let Some((_, location)) = self.located.pop_front().filter(|(index, _)| *index == entry.index) else {
-                return Err(format!("entry {} has no place in the log", entry.index));
-            };
-            let Some(command) = self.machine.command(&entry)? else { continue };
-            loop {
-                let missing = self.machine.missing(&command, &self.store);
-                if missing.is_empty() {
-                    break;
-                }
-                hot::load_now(&mut self.machine, &mut self.store, missing)?;
-            }
-            self.machine.apply(command, location, &mut self.store);
-            hot::relieve(&mut self.machine, &mut self.store, self.hot_bytes_max);
-        }
-        Ok(())
+    if member {
+        let node = replay.replica.node();
+        return if node == recovery.node.0 { Ok(()) } else { Err(format!("its files belong to node {node}")) };
     }
-}
-
-fn finish<T>(
-    recovery: &Recovery<'_>,
-    id: GroupId,
-    owner: OwnerId,
-    group: Recovering,
-    random: &mut dyn Random,
-) -> Result<GroupCore<T>, String> {
-    let Recovering { store, machine, log, located, checkpoint, hot_bytes_max } = group;
-    let log = log.ok_or("it has neither a checkpoint nor a first record: its files are not here, or its log is not the one that it wrote")?;
-    let raft = Group::open(recovery.node, log, GroupOptions::default(), random).map_err(|error| error.to_string())?;
-    let mut group = GroupCore {
-        id,
-        owner,
-        raft,
-        machine,
-        store,
-        state: GroupState::Starting,
-        unpublished: true,
-        own: Own::new(recovery.mark),
-        hot: Hot::new(hot_bytes_max),
-        led: false,
-        proposals: BTreeMap::new(),
-        located,
-        reads: Reads::new(),
-        waiters: Waiters::new(),
-        checkpoint,
-        pins: Vec::new(),
-        pins_running: Vec::new(),
-        compacted_bytes: 0,
-    };
-    if !group.history_recorded() {
-        group.state = GroupState::HistoryPending;
+    if replay.is_shared(recovery.node) {
+        recovery
+            .mark
+            .ok_or("it belongs to a cluster, but the file `member` is missing. See docs/operations/lost-node.md")?;
+        replay.detach(recovery.node, &opener.log)?;
     }
-    Ok(group)
+    if recovery.mark.is_some() && opener.stores.is_retired(&replay.directory).unwrap_or(false) {
+        opener.stores.reinstate(&replay.directory).map_err(|error| format!("cannot write its directory: {error}"))?;
+    }
+    Ok(())
 }

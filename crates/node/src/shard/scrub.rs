@@ -1,19 +1,16 @@
 //! What those ask who read a group's files: a scrub, a backup, and the one who moves them.
 
-use super::{Answer, GroupCore, Now, Output, ShardCore, Slot, Token};
-use crate::api::{GroupState, Unavailable};
+use super::{Answer, Output, Partition, ShardCore, Token};
+use crate::api::Unavailable;
 use highwater_base::GroupId;
-use highwater_store::{CheckpointError, ColdPlan, IndexSlice, ScrubCursor, ScrubSlice};
+use highwater_store::{ColdPlan, IndexSlice, ScrubCursor, ScrubSlice};
 
 /// Bytes of payload in one slice of a scrub.
 const SLICE_BYTES: u64 = 8 << 20;
 
 impl<T: Token> ShardCore<T> {
-    fn group(&self, id: GroupId) -> Option<&GroupCore<T>> {
-        match self.slots.get(id.0 as usize) {
-            Some(Slot::Up(group)) => Some(group),
-            Some(Slot::Down(_)) | None => None,
-        }
+    fn group(&self, id: GroupId) -> Option<&Partition<T>> {
+        Some(self.slots.get(&id.0)?.service()?.partition())
     }
 
     /// What a scrub of a group reads next; `None` if the group's files were not opened.
@@ -37,56 +34,31 @@ impl<T: Token> ShardCore<T> {
     /// The stream whose bytes an object of the group holds, and whether they are its snapshot's.
     #[must_use]
     pub fn stream_of(&self, id: GroupId, object: u64) -> Option<(String, bool)> {
-        let holder = self.group(id)?.machine.streams()?.holder_of(object)?;
+        let holder = self.slots.get(&id.0)?.streams()?.state.machine.holder_of(object)?;
         Some((holder.path.to_owned(), holder.snapshot))
     }
 
-    pub(super) fn want_pin(&mut self, token: T, id: GroupId, out: &mut Vec<Output<T>>) {
-        let refusal = match self.slots.get_mut(id.0 as usize) {
-            Some(Slot::Up(group)) => match group.refusal() {
-                None => return group.pins.push(token),
-                Some(why) => why,
-            },
-            Some(Slot::Down(GroupState::Starting)) => Unavailable::GroupRestarting,
-            Some(Slot::Down(_)) | None => Unavailable::ApplyStopped,
-        };
-        out.push(Output::Answer(token, Answer::Pin(Err(refusal))));
-    }
-}
-
-impl<T: Token> ShardCore<T> {
-    /// A group for whose checkpoint somebody waits.
-    pub(super) fn pin_wanted(&self, now: Now) -> Option<GroupId> {
-        let wanted = |group: &&GroupCore<T>| !group.pins.is_empty() && group.checkpoint.may_begin(now.monotonic);
-        self.going_on().find(wanted).map(|group| group.id)
-    }
-}
-
-impl<T> GroupCore<T> {
-    /// Hands the checkpoint that just ended to those who wait for it.
-    pub fn answer_pins(&mut self, out: &mut Vec<Output<T>>) {
-        for token in std::mem::take(&mut self.pins_running) {
-            let pin = self.store.pin().ok_or_else(|| Unavailable::Internal("a checkpoint is under way".to_owned()));
-            out.push(Output::Answer(token, Answer::Pin(pin)));
+    /// A backup must hold every acknowledged write, so the leadership is confirmed first.
+    pub(super) fn want_pin(&mut self, token: T, number: u32, out: &mut Vec<Output<T>>) {
+        let refusal = self.refusal(number);
+        if refusal.is_none()
+            && let Some(partition) = self.running_mut(number)
+            && let Some(context) = partition.confirm()
+        {
+            partition.pins_confirming.insert(context, token);
+            self.dirty.insert(number);
+        } else {
+            out.push(Output::Answer(
+                token,
+                Answer::Pin(Err(refusal.unwrap_or(Unavailable::NoLeader { group: number }))),
+            ));
         }
     }
 
-    /// Tells them that there is none.
-    pub fn refuse_pins(&mut self, error: &CheckpointError, out: &mut Vec<Output<T>>) {
-        for token in std::mem::take(&mut self.pins_running) {
-            let why = match () {
-                () if error.is_full() => Unavailable::WalDiskPressure,
-                () if error.is_damage() => Unavailable::StoredBytesDamaged(error.fault.to_string()),
-                () => Unavailable::Internal(format!("group {}: {error}", self.id.0)),
-            };
-            out.push(Output::Answer(token, Answer::Pin(Err(why))));
+    pub(super) fn want_export(&mut self, token: T, number: u32, out: &mut Vec<Output<T>>) {
+        match self.running_mut(number) {
+            Some(partition) => partition.pins.push(token),
+            None => out.push(Output::Answer(token, Answer::Pin(Err(Unavailable::NoLeader { group: number })))),
         }
-    }
-
-    /// Everyone who waits for a checkpoint.
-    pub fn take_pins(&mut self) -> Vec<T> {
-        let mut pins = std::mem::take(&mut self.pins_running);
-        pins.append(&mut self.pins);
-        pins
     }
 }

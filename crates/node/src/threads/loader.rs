@@ -1,6 +1,6 @@
 //! The threads that look up in the indexes what is not in memory.
 
-use super::{Loud, Mail, Shard};
+use super::{Loud, Mail, Reply, Shard, Shared};
 use crate::shard::{Input, Load};
 use highwater_base::GroupId;
 use std::io;
@@ -13,24 +13,32 @@ const LOADERS: usize = 4;
 
 /// Starts the threads. They end when the last sender of their work is gone.
 pub(crate) fn loaders(queue: mpsc::Receiver<(GroupId, Load)>, shard: &Arc<Shard>) -> io::Result<Vec<JoinHandle<()>>> {
+    pool("loader", LOADERS, queue, shard, |_, (group, load)| {
+        let begun = Instant::now();
+        let result = load.run();
+        Input::Loaded { group, result, took_us: u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX) }
+    })
+}
+
+/// Starts threads that share a queue and give each result to the shard.
+pub(crate) fn pool<W: Send + 'static>(
+    name: &'static str,
+    threads: usize,
+    queue: mpsc::Receiver<W>,
+    shard: &Arc<Shard>,
+    perform: fn(&Shared, W) -> Input<Reply>,
+) -> io::Result<Vec<JoinHandle<()>>> {
     let queue = Arc::new(Mutex::new(queue));
     let start = |_| {
         let (queue, shard) = (Arc::clone(&queue), Arc::clone(shard));
         let run = move || {
-            let _loud = Loud { shard: Arc::clone(&shard), name: "loader" };
-            while let Some((group, load)) = next(&queue) {
-                let begun = Instant::now();
-                let result = load.run();
-                let took_us = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
-                shard.post(Mail::Input(Input::Loaded { group, result, took_us }));
+            let _loud = Loud { shard: Arc::clone(&shard), name };
+            let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).recv().ok();
+            while let Some(work) = next() {
+                shard.post(Mail::Input(perform(shard.shared(), work)));
             }
         };
-        std::thread::Builder::new().name("loader".to_owned()).spawn(run)
+        std::thread::Builder::new().name(name.to_owned()).spawn(run)
     };
-    (0..LOADERS).map(start).collect()
-}
-
-/// The next trip; one thread waits for it, the others for that one.
-fn next(queue: &Mutex<mpsc::Receiver<(GroupId, Load)>>) -> Option<(GroupId, Load)> {
-    queue.lock().unwrap_or_else(PoisonError::into_inner).recv().ok()
+    (0..threads).map(start).collect()
 }

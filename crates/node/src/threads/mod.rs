@@ -14,7 +14,7 @@ mod scrubber;
 mod shard;
 
 pub(crate) use checkpointer::{Work, checkpointer};
-pub(crate) use loader::loaders;
+pub(crate) use loader::{loaders, pool};
 pub(crate) use mover::Mover;
 pub(crate) use reply::Reply;
 pub(crate) use scrubber::{ScrubOptions, Scrubber};
@@ -23,8 +23,9 @@ pub(crate) use shard::Shard;
 use crate::api::{GroupStatus, Identity, Status, Unavailable};
 use crate::backup::session::Backups;
 use crate::cold::Standing;
+use crate::network::Network;
 use crate::rooms::Rooms;
-use crate::shard::{Input, ShardCore};
+use crate::shard::{Input, Routes, ShardCore};
 use crate::snapshot::Commits;
 use crate::storage::Faults;
 use highwater_base::{Clock, GroupId, Random};
@@ -35,7 +36,7 @@ use highwater_wal::WriterHandle;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, mpsc};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, mpsc};
 use tokio::sync::{Semaphore, watch};
 
 /// Something that somebody wants to know of the core.
@@ -73,7 +74,13 @@ pub(crate) struct Shared {
     pub clock: Arc<dyn Clock>,
     pub opened_ms: u64,
     pub random: Mutex<Box<dyn Random>>,
-    pub readers: Vec<Option<StoreReader>>,
+    /// A reader of each open partition.
+    pub readers: RwLock<BTreeMap<GroupId, Arc<StoreReader>>>,
+    pub routes: watch::Sender<Arc<Routes>>,
+    /// Set once this node is a cluster member.
+    pub network: OnceLock<Arc<Network>>,
+    /// Owns the threads that serve other nodes. Locked while a cluster is created.
+    pub peer_runtime: tokio::sync::Mutex<Option<tokio::runtime::Runtime>>,
     pub writer: WriterHandle,
     pub ingress_bytes: AtomicU64,
     pub ingress_bytes_max: u64,
@@ -120,6 +127,14 @@ pub(crate) fn refusal_code(refusal: Option<&Unavailable>) -> u8 {
 }
 
 impl Shared {
+    pub fn reader(&self, group: GroupId) -> Option<Arc<StoreReader>> {
+        self.readers.read().unwrap_or_else(PoisonError::into_inner).get(&group).cloned()
+    }
+
+    pub fn all_readers(&self) -> Vec<(GroupId, Arc<StoreReader>)> {
+        self.readers.read().unwrap_or_else(PoisonError::into_inner).clone().into_iter().collect()
+    }
+
     /// Why a group takes no request now, as the shard's thread last said.
     pub fn refusal(&self, group: GroupId) -> Option<Unavailable> {
         match self.refusals.get(group.0 as usize)?.load(Ordering::Relaxed) {

@@ -6,7 +6,7 @@
 use super::{Loud, Mail, Reply, Shard, Shared};
 use crate::cold::{Cold, ColdOptions, Standing};
 use crate::shard::ShardCore;
-use highwater_base::GroupId;
+
 use highwater_store::{ColdPlan, Erased, MoveError, Outward, StoreReader};
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -261,8 +261,8 @@ impl Moving {
     /// What may be done in each group that is up; `None` if the shard has ended.
     fn plans(&self) -> Option<Vec<Planned>> {
         let mut plans = Vec::new();
-        for (id, reader) in (0..).map(GroupId).zip(&self.shared.readers) {
-            let Some(reader) = reader.clone() else { continue };
+        for (id, reader) in self.shared.all_readers() {
+            let reader = Arc::unwrap_or_clone(reader);
             let (sender, receiver) = mpsc::channel();
             let question = move |core: &ShardCore<Reply>| drop(sender.send(core.cold_plan(id)));
             self.shard.post(Mail::Ask(Box::new(question)));

@@ -2,14 +2,20 @@
 
 use crate::api::{ControlAnswer, Unavailable, WriteAnswer};
 use crate::handle::Admission;
+use crate::network::{CallId, Network};
 use crate::shard::{Answer, ObjectLocated, ReadLocated, SnapshotAnswer, Token};
+use highwater_cluster::Rejection;
 use highwater_store::Pin;
 use highwater_stream::{Head, Refusal};
+use std::sync::Arc;
 use tokio::sync::oneshot::Sender;
 
 /// A task that waits. A write holds its room for the body until it is answered.
 pub(crate) enum Reply {
-    Write(Sender<Result<WriteAnswer, Unavailable>>, Admission),
+    Write(Sender<Result<WriteAnswer, Unavailable>>, Option<Admission>),
+    /// A write of another node. Its response is queued, and the shard flushes all of a turn together.
+    Forwarded(Arc<Network>, CallId),
+    Topology(Sender<Result<Result<u64, Rejection>, Unavailable>>),
     Control(Sender<Result<ControlAnswer, Unavailable>>),
     Head(Sender<Result<Result<Head, Refusal>, Unavailable>>),
     Read(Sender<Result<Result<ReadLocated, Refusal>, Unavailable>>),
@@ -27,6 +33,8 @@ impl Reply {
                 drop(admission);
                 sender.send(answer).is_err()
             }
+            (Self::Forwarded(network, call), Answer::Write(answer)) => return network.respond(call, &answer),
+            (Self::Topology(sender), Answer::Topology(answer)) => sender.send(answer).is_err(),
             (Self::Control(sender), Answer::Control(answer)) => sender.send(answer).is_err(),
             (Self::Head(sender), Answer::Head(answer)) => sender.send(answer).is_err(),
             (Self::Read(sender), Answer::Read(answer)) => sender.send(answer).is_err(),
@@ -47,6 +55,8 @@ impl Token for Reply {
     fn abandoned(&self) -> bool {
         match self {
             Self::Write(sender, _) => sender.is_closed(),
+            Self::Forwarded(..) => false,
+            Self::Topology(sender) => sender.is_closed(),
             Self::Control(sender) => sender.is_closed(),
             Self::Head(sender) => sender.is_closed(),
             Self::Read(sender) => sender.is_closed(),

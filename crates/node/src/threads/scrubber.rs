@@ -71,13 +71,18 @@ impl Scrub {
     fn pass(&mut self) -> bool {
         let shared = Arc::clone(&self.shared);
         let (known, wall_ms) = (&shared.storage, || shared.clock.wall().0);
-        let groups = shared.readers.len() as u64;
-        let first = wall_ms() % groups.max(1);
+        let mut readers = shared.all_readers();
+        let first = wall_ms() as usize % readers.len().max(1);
+        readers.rotate_left(first);
         known.began(wall_ms());
-        for number in (0..groups).map(|number| (number + first) % groups) {
-            let Some(Some(reader)) = shared.readers.get(number as usize) else { continue };
+        for (id, _) in readers {
+            let Some(reader) = shared.reader(id) else { continue };
             let source = Mailbox(Arc::clone(&self.shard));
-            if scrub_group(GroupId(number as u32), reader, &source, &mut |bytes| self.pace(bytes), known).is_none() {
+            let replaced = || shared.reader(id).is_none_or(|now| !Arc::ptr_eq(&now, &reader));
+            let whole = scrub_group(id, &reader, &source, &mut |bytes| !replaced() && self.pace(bytes), known);
+            if replaced() {
+                known.forget(id.0);
+            } else if whole.is_none() {
                 return false;
             }
         }

@@ -6,8 +6,9 @@
 //! turns get larger the more comes. A write that is alone is also written to the log and synced where it is.
 
 use super::{Loud, Mail, Reply, Shared, Work, refusal_code};
-use crate::shard::{Answer, Input, Load, Now, Output, ShardCore};
-use highwater_base::GroupId;
+use crate::shard::{Answer, Input, Job, Load, Now, Output, ShardCore};
+use highwater_base::{GroupId, wire};
+use highwater_peer::Channel;
 use highwater_wal::{Frame, WriterHandle};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -54,6 +55,7 @@ struct Engine {
     core: ShardCore<Reply>,
     work: Sender<Work>,
     loads: Sender<(GroupId, Load)>,
+    jobs: Sender<Job>,
     /// Told once, when every group serves or the log failed.
     started: Sender<Result<(), String>>,
     tick_at: u64,
@@ -90,13 +92,14 @@ impl Shard {
     pub fn new(
         core: ShardCore<Reply>,
         shared: Arc<Shared>,
-        (work, loads): (Sender<Work>, Sender<(GroupId, Load)>),
+        (work, loads, jobs): (Sender<Work>, Sender<(GroupId, Load)>, Sender<Job>),
         started: Sender<Result<(), String>>,
     ) -> Arc<Self> {
         let engine = Engine {
             core,
             work,
             loads,
+            jobs,
             started,
             tick_at: 0,
             ticks: 0,
@@ -120,6 +123,18 @@ impl Shard {
         self.post_as(mail, Driver::Caller);
     }
 
+    /// As [`Self::post`], for inputs that share a turn.
+    pub fn post_all(self: &Arc<Self>, inputs: Vec<Input<Reply>>) {
+        if !inputs.is_empty() {
+            self.inbox().extend(inputs.into_iter().map(Mail::Input));
+            self.drive(Driver::Caller);
+        }
+    }
+
+    fn flush(&self, channel: Channel) {
+        self.shared.network.get().inspect(|network| network.transport.flush(channel));
+    }
+
     fn post_as(self: &Arc<Self>, mail: Mail, driver: Driver) {
         self.inbox().push(mail);
         self.drive(driver);
@@ -134,6 +149,10 @@ impl Shard {
             let now = self.now();
             engine.tick_at = now.monotonic + TICK_MS;
             engine.core.start(now, &mut engine.out);
+            if engine.core.is_member() {
+                // A member becomes ready with its peers, which may start later.
+                drop(engine.started.send(Ok(())));
+            }
         }
         loop {
             self.drive(Driver::Shard);
@@ -150,7 +169,7 @@ impl Shard {
     /// Nobody is served any more, because a thread panicked. Whoever waits hears that nobody will answer; the core takes
     /// no further turn, which might panic in its turn.
     pub fn abandon(&self, reason: String) {
-        tracing::error!(event = "node_failed", reason, "the node failed and stops");
+        tracing::error!(event = "node_failed", reason, "the node failed and is shutting down");
         self.shared.fail(reason);
         drop(self.engine().take());
         drop(std::mem::take(&mut *self.inbox()));
@@ -178,12 +197,17 @@ impl Shard {
             };
             let due = self.turn(&mut guard, driver);
             drop(guard);
+            self.flush(Channel::Replication);
             // The disk works while the others are answered.
             if let Some(frames) = due.frames {
                 self.append(frames, std::mem::take(&mut writes_here));
             }
+            let forwarded = due.answers.iter().any(|(reply, _)| matches!(reply, Reply::Forwarded(..)));
             for (reply, answer) in due.answers {
                 reply.send(answer);
+            }
+            if forwarded {
+                self.flush(Channel::Calls);
             }
             if due.unfinished {
                 break;
@@ -257,6 +281,21 @@ impl Shard {
                 Output::Reclaim(reclaim) => self.background(&engine.work, Work::Reclaim(reclaim)),
                 Output::HistoryRecorded => self.background(&engine.work, Work::Unmark),
                 Output::Release(owner, first_needed) => self.writer.release(owner, first_needed),
+                // Queued under the core's lock, so that packets keep their order.
+                Output::Send(node, packet) => {
+                    if let Some(network) = self.shared.network.get() {
+                        network.transport.send(node, Channel::Replication, wire::encode(&[], &packet).into());
+                    }
+                }
+                Output::Routes(routes) => drop(self.shared.routes.send_replace(routes)),
+                Output::Unpublish => drop(self.shared.control.send_replace(None)),
+                Output::Job(job) => self.background(&engine.jobs, job),
+                Output::Reader(group, reader) => {
+                    let mut readers = self.shared.readers.write().unwrap_or_else(PoisonError::into_inner);
+                    readers.remove(&group);
+                    readers.extend(reader.map(|reader| (group, Arc::new(reader))));
+                    self.shared.storage.forget(group.0);
+                }
                 Output::Abandon(owner) => self.writer.abandon(owner),
                 Output::Failed(reason) => self.shared.fail(reason),
             }
@@ -351,6 +390,11 @@ impl Engine {
             self.ticks = self.ticks.wrapping_add(1);
             if core.log_room().is_some() && self.ticks.is_multiple_of(SPACE_TICKS) {
                 shard.writer.retry_space();
+            }
+            if core.is_member() && self.ticks.is_multiple_of(5) {
+                for fault in shard.shared.storage.status().faults {
+                    core.step(now, Input::Corrupt(GroupId(fault.group), fault.file.into()), out);
+                }
             }
             core.step(now, Input::Tick, out);
             self.count_buckets(&shard.shared);

@@ -390,7 +390,7 @@ fn a_damaged_group_is_left_out_of_a_backup_that_names_it_and_the_others_come_bac
     let runtime = runtime();
     let (disk, plan) = backed_up_in_part(&runtime, "g0");
     let [absent] = &plan.absent[..] else { panic!("{:?}", plan.absent) };
-    assert!(absent.group == "g0" && absent.why.contains("its store does not open"), "{absent:?}");
+    assert!(absent.group == "g0" && absent.why.contains("cannot open its store"), "{absent:?}");
     let verified = verify(&disk, Path::new("/backup"), &mut |_| {}).expect("a manifest");
     assert_eq!((verified.faults, &verified.manifest.absent), (Vec::new(), &plan.absent));
 

@@ -148,8 +148,11 @@ impl StoreReader {
         files.write_marker(file, moved, digest)?;
         // From here on whoever does not find the file looks there.
         files.set_cold(file, moved);
-        files.disk.remove(&path).map_err(io)?;
-        Ok(Some(bytes))
+        match files.disk.remove(&path) {
+            // A checkpoint may have deleted it during the upload.
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io(error)),
+            _ => Ok(Some(bytes)),
+        }
     }
 
     /// Verifies the blocks of a file. What a crash left behind the last whole one is no damage.

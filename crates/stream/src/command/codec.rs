@@ -28,6 +28,13 @@ const EXPIRY_SLIDING: u8 = 1;
 const EXPIRY_AT: u8 = 2;
 
 impl Command {
+    /// Replaces the time of an encoded command.
+    pub fn restamp(record: &mut [u8], at: Millis) {
+        if let Some(field) = record.get_mut(2..10) {
+            field.copy_from_slice(&at.0.to_le_bytes());
+        }
+    }
+
     /// The command's bytes, as the log keeps them; the body comes last.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {

@@ -138,6 +138,7 @@ impl Log {
             };
             return Err(error);
         }
+        self.abandoned.remove(&owner);
         for segment in &mut self.segments {
             segment.ranges.remove(&owner);
         }

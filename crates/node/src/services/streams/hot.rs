@@ -6,23 +6,18 @@
 //! those behind it; what they lack is wanted as soon as they are proposed, while the log is synced. Nothing else about an
 //! entry or an answer depends on what is in memory.
 
-use super::group::GroupCore;
-use super::input::{Answer, Now, Output};
-use super::machine::GroupMachine;
+use super::Streams;
+use super::machine::{admit, evict, is_stored, lookup, resident_bytes};
 use super::read::ReadAsked;
 use super::wait::Waiter;
 use crate::api::{ReadRequest, Unavailable};
-use bytes::Bytes;
-use highwater_consensus::Entry;
-use highwater_store::{Found, Lookup, LookupError, Residence, Store};
-use std::collections::{BTreeSet, VecDeque};
+use crate::runtime::input::{Answer, Now, Output};
+use highwater_store::{Found, LookupError};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 /// Keys of one trip to the index. At a block of 32 KiB each, it reads 32 MiB at the most.
 const KEYS_MAX: usize = 1_024;
-
-/// Records that eviction looks at in one turn: they take some hundred microseconds.
-const LOOKS_MAX: u64 = 1_024;
 
 /// Trips that may fail in a row before the group stops, and milliseconds by which each is made later than the one before: a
 /// read that fails once is often answered the next time, at once, and one that still fails after two seconds is not.
@@ -57,30 +52,6 @@ impl<T> Parked<T> {
     }
 }
 
-/// A trip to a group's index.
-#[derive(Debug)]
-pub struct Load {
-    keys: Vec<u64>,
-    lookup: Lookup,
-}
-
-impl Load {
-    /// Finds what is wanted and what it leads to. Blocks on the disk; for any thread.
-    /// # Errors
-    /// The disk's, or what is wrong with the index.
-    pub fn run(self) -> Result<Vec<Found>, LookupError> {
-        let mut found = self.lookup.find(&self.keys)?;
-        let led = |found: &Found| found.state().map(|state| highwater_stream::links(found.key(), state));
-        let known: BTreeSet<u64> = self.keys.iter().copied().collect();
-        let led: BTreeSet<u64> = found.iter().filter_map(led).flatten().filter(|key| !known.contains(key)).collect();
-        if !led.is_empty() {
-            let led: Vec<u64> = led.into_iter().collect();
-            found.extend(self.lookup.find(&led)?);
-        }
-        Ok(found)
-    }
-}
-
 /// Figures for a status page.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Figures {
@@ -96,8 +67,7 @@ pub(super) struct Figures {
 pub(super) struct Hot<T> {
     /// Bytes that streams and the places of their bytes may take, but for what changed.
     bytes_max: u64,
-    /// Committed entries that are not applied.
-    pub entries: VecDeque<Entry>,
+
     /// What came while an entry waited, until one is applied: it may need a further trip, and must find all of it then.
     held: BTreeSet<u64>,
     wanted: BTreeSet<u64>,
@@ -122,7 +92,7 @@ impl<T> Hot<T> {
     pub fn new(bytes_max: u64) -> Self {
         Self {
             bytes_max,
-            entries: VecDeque::new(),
+
             held: BTreeSet::new(),
             wanted: BTreeSet::new(),
             loading: false,
@@ -145,7 +115,6 @@ impl<T> Hot<T> {
 
     /// The first entry is applied: nothing needs to stay for its sake.
     pub fn note_applied(&mut self) {
-        self.entries.pop_front();
         if !self.held.is_empty() {
             self.held.clear();
         }
@@ -171,75 +140,19 @@ impl<T> Hot<T> {
 
     /// Everyone who waits.
     pub fn abandon(&mut self, why: &Unavailable, out: &mut Vec<Output<T>>) {
-        self.entries.clear();
-        self.wanted.clear();
         let all = self.resumed.drain(..).chain(self.parked.drain(..));
         out.extend(all.map(|parked| parked.refuse(why.clone())));
     }
 }
 
-/// Whether a store has an object on disk alone.
-pub(super) fn is_stored(store: &Store, key: u64) -> bool {
-    store.residence(key) == Residence::Stored
-}
-
-/// Gives what a trip found to the machine and the store.
-/// # Errors
-/// What is wrong with a record.
-pub(super) fn admit(machine: &mut GroupMachine, store: &mut Store, found: Vec<Found>) -> Result<(), String> {
-    let Some(streams) = machine.streams_mut() else { return Ok(()) };
-    for found in found.iter().filter(|found| store.admit(found)) {
-        let Some(state) = found.state() else { continue };
-        // A slice of a block, which would stay for as long as the longest-lived of its records.
-        let admitted = streams.admit(found.key(), Bytes::copy_from_slice(state));
-        admitted.map_err(|error| format!("its index holds a record that does not read: {error}"))?;
-    }
-    Ok(())
-}
-
-/// Looks up what is missing, here and now; for a start.
-/// # Errors
-/// What is wrong with the index, or the disk.
-pub(super) fn load_now(machine: &mut GroupMachine, store: &mut Store, keys: Vec<u64>) -> Result<(), String> {
-    let load = Load { keys, lookup: store.lookup() };
-    let found = load.run().map_err(|error| format!("its index does not read: {error}"))?;
-    admit(machine, store, found)
-}
-
-/// Lets streams leave memory until they take at most `bytes_max` with the places of their bytes, as far as a look at
-/// [`LOOKS_MAX`] records leads. What is `held` stays.
-fn evict(
-    machine: &mut GroupMachine,
-    store: &mut Store,
-    bytes_max: u64,
-    held: &BTreeSet<u64>,
-) -> highwater_stream::Swept {
-    let Some(streams) = machine.streams_mut() else { return Default::default() };
-    let (of_machine, of_store) = (streams.resident().bytes, store.resident().1);
-    // Both shrink alike; an eighth of room, so that not every admission evicts.
-    let share =
-        u128::from(bytes_max - bytes_max / 8) * u128::from(of_machine) / u128::from(of_machine + of_store).max(1);
-    streams
-        .evict(u64::try_from(share).unwrap_or(u64::MAX), LOOKS_MAX, &mut |key| !held.contains(&key) && store.evict(key))
-}
-
-/// The same, only if there are too many.
-pub(super) fn relieve(machine: &mut GroupMachine, store: &mut Store, bytes_max: u64) {
-    if resident_bytes(machine, store) > bytes_max {
-        evict(machine, store, bytes_max, &BTreeSet::new());
-    }
-}
-
-/// Bytes that streams and the places of their bytes take, about.
-fn resident_bytes(machine: &GroupMachine, store: &Store) -> u64 {
-    machine.streams().map_or(0, |streams| streams.resident().bytes + store.resident().1)
-}
-
-impl<T> GroupCore<T> {
+impl<T> Streams<T> {
     /// Wants what a question about a path needs; whether it must wait for that.
     pub fn lacks(&mut self, path: &str) -> bool {
-        let Some(streams) = self.machine.streams().filter(|streams| !streams.is_whole()) else { return false };
-        let store = &self.store;
+        let streams = &self.state.machine;
+        if streams.is_whole() {
+            return false;
+        }
+        let store = &self.partition.store;
         let missing = streams.missing_at(path, &|key| is_stored(store, key));
         let lacks = !missing.is_empty();
         self.hot.want(missing);
@@ -248,9 +161,9 @@ impl<T> GroupCore<T> {
 
     /// Wants what the bytes of an object need; whether whoever asks must wait for that.
     pub fn lacks_object(&mut self, object: u64) -> bool {
-        let store = &self.store;
+        let store = &self.partition.store;
         let stored = |key| is_stored(store, key);
-        let lacks = self.machine.streams().is_some_and(|streams| streams.misses_object(object, &stored));
+        let lacks = self.state.machine.misses_object(object, &stored);
         self.hot.want(lacks.then_some(object));
         lacks
     }
@@ -264,7 +177,7 @@ impl<T> GroupCore<T> {
         while keys.len() < KEYS_MAX
             && let Some(key) = self.hot.wanted.pop_first()
         {
-            if is_stored(&self.store, key) {
+            if is_stored(&self.partition.store, key) {
                 keys.push(key);
             }
         }
@@ -274,7 +187,7 @@ impl<T> GroupCore<T> {
             return;
         }
         self.hot.loading = true;
-        out.push(Output::Load(self.id, Load { keys, lookup: self.store.lookup() }));
+        out.push(Output::Load(self.partition.id, lookup(keys, &self.partition.store)));
     }
 
     fn resume(&mut self) {
@@ -297,21 +210,21 @@ impl<T> GroupCore<T> {
         match result {
             Ok(found) => {
                 self.hot.failures = 0;
-                if !self.hot.entries.is_empty() {
+                if !self.partition.committed.is_empty() {
                     self.hot.held.extend(found.iter().map(Found::key));
                 }
-                admit(&mut self.machine, &mut self.store, found)
+                admit(&mut self.state.machine, &mut self.partition.store, found)
             }
             Err(LookupError::Io { path, source }) if self.hot.failures < FAILURES_MAX => {
                 if self.hot.failures == 0 {
                     let path = path.display();
-                    tracing::warn!(event = "index_read_failed", group = %self.owner, %path, error = %source, "an index could not be read and is tried again");
+                    tracing::warn!(event = "index_read_failed", group = %self.partition.owner, %path, error = %source, "cannot read an index; retrying");
                 }
                 self.hot.not_before = monotonic.saturating_add(RETRY_MS * u64::from(self.hot.failures));
                 self.hot.failures += 1;
                 Ok(())
             }
-            Err(error) => Err(format!("its index does not read, and what it holds is not all in memory: {error}")),
+            Err(error) => Err(format!("cannot read its index: {error}")),
         }
     }
 
@@ -333,10 +246,10 @@ impl<T> GroupCore<T> {
         if self.hot.stuck || self.resident_bytes() <= self.hot.bytes_max {
             return;
         }
-        let swept = evict(&mut self.machine, &mut self.store, self.hot.bytes_max, &self.hot.held);
+        let swept = evict(&mut self.state.machine, &mut self.partition.store, self.hot.bytes_max, &self.hot.held);
         self.hot.figures.evictions += swept.streams;
         self.hot.idle_looks = if swept.records > 0 { 0 } else { self.hot.idle_looks + swept.looked_at };
-        let records = self.machine.streams().map_or(0, |streams| streams.resident().records);
+        let records = self.state.machine.resident().records;
         self.hot.stuck = self.hot.idle_looks > 2 * (records + 1);
     }
 
@@ -347,12 +260,12 @@ impl<T> GroupCore<T> {
 
     /// Whether only a checkpoint lets more streams leave memory, and it would.
     pub fn is_pressed(&self) -> bool {
-        let changed = self.machine.streams().map_or(0, highwater_stream::Machine::changed_records);
+        let changed = self.state.machine.changed_records();
         self.hot.stuck && changed * CHANGED_BYTES > self.hot.bytes_max / 8
     }
 
     /// Bytes that streams and the places of their bytes take, about.
     pub fn resident_bytes(&self) -> u64 {
-        resident_bytes(&self.machine, &self.store)
+        resident_bytes(&self.state.machine, &self.partition.store)
     }
 }

@@ -1,17 +1,22 @@
 //! What goes into a shard's core and what comes out of it.
 
-use super::hot::Load;
-use super::snapshot::{ObjectLocated, SnapshotAnswer, SnapshotQuestion};
+use super::job::{Job, JobDone};
+use super::load::Load;
+use crate::api::snapshot::{ObjectLocated, SnapshotAnswer, SnapshotQuestion};
 use crate::api::{ControlAnswer, ReadAnswer, ReadRequest, Unavailable, WriteAnswer};
 use crate::json;
 use bytes::{Buf, Bytes};
+use highwater_base::wire;
 use highwater_base::{GroupId, Incarnation, Millis, Offset, OwnerId};
+use highwater_cluster::{Change, NodeReport, Rejection, ReplicaId, Topology, topology};
 use highwater_consensus::entry::ENTRY_HEADER_BYTES;
 use highwater_store::{
     Checkpoint, CheckpointDone, CheckpointError, Found, LookupError, Pin, ReadError, ReadPlan, Reclaim, StoreReader,
 };
 use highwater_stream::{Command, Head, Operation, ProducerKey, Refusal};
 use highwater_wal::{AppendError, Frame, Location};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -35,7 +40,7 @@ pub trait Token {
 impl Token for u64 {}
 
 /// Which group a write is for.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Place {
     /// That of the stream at a path.
     Stream(String),
@@ -44,11 +49,12 @@ pub enum Place {
 }
 
 /// A write as it is proposed: a command, encoded behind the room for an entry's header.
-#[derive(Debug)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Proposal {
     /// Whose it is.
     pub place: Place,
     /// The record.
+    #[serde(with = "wire::bytes")]
     pub record: Vec<u8>,
     /// Whether it may use what a full log keeps back: a delete and its like, which make room, and what a key is revoked
     /// with.
@@ -79,14 +85,68 @@ impl Proposal {
         Self { place: Place::Control, record, makes_room: true }
     }
 
-    /// The answer to one of this kind that is not proposed.
-    pub(super) fn refuse<T>(place: &Place, token: T, why: Unavailable) -> Output<T> {
-        let answer = match place {
-            Place::Stream(_) => Answer::Write(Err(why)),
-            Place::Control => Answer::Control(Err(why)),
-        };
-        Output::Answer(token, answer)
+    /// Encodes a change of the topology; its response is an [`Answer::Topology`].
+    #[must_use]
+    pub fn topology(change: &Change) -> Self {
+        let record = wire::encode(&[&[0; ENTRY_HEADER_BYTES][..], &topology::TAG].concat(), change);
+        Self { place: Place::Control, record, makes_room: true }
     }
+
+    /// The number of the partition that orders it.
+    #[must_use]
+    pub fn partition(&self, groups: u32) -> u32 {
+        match &self.place {
+            Place::Stream(path) => crate::route::group_of(path, groups).0,
+            Place::Control => groups,
+        }
+    }
+
+    /// Builds the failure response of this kind of write.
+    pub(crate) fn failure(&self) -> fn(Unavailable) -> Answer {
+        match self.place {
+            Place::Stream(_) => |why| Answer::Write(Err(why)),
+            Place::Control
+                if self.record.get(ENTRY_HEADER_BYTES..).is_some_and(|data| data.starts_with(&topology::TAG)) =>
+            {
+                |why| Answer::Topology(Err(why))
+            }
+            Place::Control => |why| Answer::Control(Err(why)),
+        }
+    }
+}
+
+/// Everything that one node has for another after one turn. It may be lost, repeated or reordered.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Packet {
+    /// The random ID of the sending process.
+    pub(crate) process: u64,
+    pub(crate) report: Option<Box<NodeReport>>,
+    pub(crate) messages: Vec<Envelope>,
+}
+
+/// One replication message.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Envelope {
+    pub partition: u32,
+    pub from: ReplicaId,
+    pub to: ReplicaId,
+    #[serde(with = "wire::bytes")]
+    pub message: Bytes,
+}
+
+/// Where requests go, as this node sees it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Routes {
+    /// The topology in this node's control replica.
+    pub topology: Arc<Topology>,
+    /// The last control entry applied here.
+    pub control_applied: u64,
+    /// The node that serves each partition, where one does.
+    pub leaders: BTreeMap<u32, u64>,
+    /// The nodes that are up, this one included.
+    pub up: BTreeSet<u64>,
+    /// The peer addresses of the other nodes.
+    pub addresses: BTreeMap<u64, String>,
 }
 
 /// What a shard's core is told.
@@ -175,6 +235,25 @@ pub enum Input<T> {
     Failed(String),
     /// A tenth of a second has passed.
     Tick,
+    /// A packet from a node.
+    Peer(u64, Packet),
+    /// A connection to a node closed.
+    Disconnected(u64),
+    /// This node is a cluster member from now on. Holds the known peer addresses, its own included.
+    Member(BTreeMap<u64, String>),
+    /// The node is about to shut down: hand every leadership over.
+    Leave,
+    /// As [`Input::Pin`], for a replica that needs a snapshot. The group need not have a quorum.
+    Export {
+        /// Who waits.
+        token: T,
+        /// The partition.
+        group: GroupId,
+    },
+    /// A read or a scrub found corruption in this file of a partition.
+    Corrupt(GroupId, std::path::PathBuf),
+    /// The result of an [`Output::Job`].
+    JobDone(Box<JobDone>),
 }
 
 /// What a shard's core wants done.
@@ -200,6 +279,16 @@ pub enum Output<T> {
     HistoryRecorded,
     /// The log or a thread failed: nothing will be acknowledged any more. Stop the node.
     Failed(String),
+    /// Send a packet to a node.
+    Send(u64, Packet),
+    /// Tell the front ends where requests go, before any answer that comes out with this.
+    Routes(Arc<Routes>),
+    /// The published keys are too old to use.
+    Unpublish,
+    /// A partition has another store, or none.
+    Reader(GroupId, Option<StoreReader>),
+    /// Run a job away from the shard's thread, and report it with [`Input::JobDone`].
+    Job(Job),
 }
 
 /// An answer to a request.
@@ -221,6 +310,8 @@ pub enum Answer {
     Early(Result<Option<WriteAnswer>, Unavailable>),
     /// To one who wants to copy a group: its checkpoint.
     Pin(Result<Pin, Unavailable>),
+    /// To a change of the topology.
+    Topology(Result<Result<u64, Rejection>, Unavailable>),
 }
 
 /// A read whose bytes are located and not yet fetched.

@@ -4,20 +4,20 @@
 //! asked, and only after a majority confirmed the leadership (ReadIndex, Raft thesis 6.4). All reads of a turn share
 //! one confirmation. A lone voter's majority is itself, so that its reads are confirmed in the same turn.
 
-use super::group::GroupCore;
+use super::Streams;
 use super::hot::Parked;
-use super::input::{Answer, Now, Output, ReadLocated};
-use super::snapshot::SnapshotQuestion;
 use super::wait::Waiter;
-use crate::api::{Durability, ReadRequest, Unavailable, WriteAnswer};
+use crate::api::snapshot::SnapshotQuestion;
+use crate::api::{ReadRequest, Unavailable, WriteAnswer};
 use crate::json;
+use crate::runtime::input::{Answer, Now, Output, ReadLocated};
 use highwater_base::{Incarnation, Millis, Offset, limits};
 use highwater_consensus::ReadConfirmed;
 use highwater_stream::{ProducerKey, ReadFrom, ReadScope, Refusal};
 use std::collections::BTreeMap;
 
 /// What a reader asks.
-pub(super) enum Question {
+pub(crate) enum Question {
     Head { path: String, at: Millis },
     Read(ReadRequest),
     Early { path: String, incarnation: Incarnation, key: ProducerKey },
@@ -36,7 +36,7 @@ impl Question {
 }
 
 /// A question and who waits for its answer.
-pub(super) struct ReadAsked<T> {
+pub(crate) struct ReadAsked<T> {
     pub token: T,
     pub question: Question,
 }
@@ -61,12 +61,11 @@ pub(super) struct Reads<T> {
     confirming: BTreeMap<u64, Vec<ReadAsked<T>>>,
     /// Confirmed, and waiting for an entry to be applied.
     confirmed: Vec<(u64, Vec<ReadAsked<T>>)>,
-    context: u64,
 }
 
 impl<T> Reads<T> {
     pub fn new() -> Self {
-        Self { asked: Vec::new(), confirming: BTreeMap::new(), confirmed: Vec::new(), context: 0 }
+        Self { asked: Vec::new(), confirming: BTreeMap::new(), confirmed: Vec::new() }
     }
 
     pub fn take_all(&mut self) -> Vec<ReadAsked<T>> {
@@ -83,20 +82,19 @@ pub(super) enum Evaluated {
     Wait(ReadRequest, u64),
 }
 
-impl<T> GroupCore<T> {
+impl<T> Streams<T> {
     /// Asks for one confirmation for everything that was asked since the last turn.
     pub fn confirm_asked(&mut self, out: &mut Vec<Output<T>>) {
         if self.reads.asked.is_empty() {
             return;
         }
         let asked = std::mem::take(&mut self.reads.asked);
-        self.reads.context += 1;
-        match self.raft.read_index(self.reads.context) {
-            Ok(()) => {
-                self.reads.confirming.insert(self.reads.context, asked);
+        match self.partition.confirm() {
+            Some(context) => {
+                self.reads.confirming.insert(context, asked);
             }
-            Err(_) => {
-                let why = self.no_leader();
+            None => {
+                let why = self.partition.no_leader();
                 out.extend(asked.into_iter().map(|read| read.refuse(why.clone())));
             }
         }
@@ -109,7 +107,7 @@ impl<T> GroupCore<T> {
                 self.reads.confirmed.push((*index, reads));
             }
         }
-        let why = self.no_leader();
+        let why = self.partition.no_leader();
         for context in lost {
             let reads = self.reads.confirming.remove(context).unwrap_or_default();
             out.extend(reads.into_iter().map(|read| read.refuse(why.clone())));
@@ -118,7 +116,7 @@ impl<T> GroupCore<T> {
 
     /// Answers what is confirmed and applied. `room` is how many readers may still begin to wait.
     pub fn answer_confirmed(&mut self, now: Now, room: &mut usize, out: &mut Vec<Output<T>>) {
-        let applied = self.raft.standing().applied;
+        let applied = self.partition.replication.standing().applied;
         let (due, later): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.reads.confirmed).into_iter().partition(|(index, _)| *index <= applied);
         self.reads.confirmed = later;
@@ -136,10 +134,7 @@ impl<T> GroupCore<T> {
         let answer = match question {
             Question::Read(request) => return self.answer_read(token, request, now, room, out),
             Question::Snapshot(question) => Answer::Snapshot(Ok(self.snapshot(&question, now.wall))),
-            Question::Head { path, at } => {
-                let Some(streams) = self.machine.streams() else { return };
-                Answer::Head(Ok(streams.head(&path, at)))
-            }
+            Question::Head { path, at } => Answer::Head(Ok(self.state.machine.head(&path, at))),
             Question::Early { path, incarnation, key } => self.answer_early(&path, incarnation, &key, now),
         };
         out.push(Output::Answer(token, answer));
@@ -147,12 +142,11 @@ impl<T> GroupCore<T> {
 
     /// An early answer is about a write that applied; how many have it on disk is told as it is now.
     fn answer_early(&mut self, path: &str, incarnation: Incarnation, key: &ProducerKey, now: Now) -> Answer {
-        let result = self.machine.streams().and_then(|streams| streams.early(path, now.wall, incarnation, key));
+        let result = self.state.machine.early(path, now.wall, incarnation, key);
         if result.is_some() {
             self.reached(path);
         }
-        let of = u32::try_from(self.raft.voters().len()).unwrap_or(u32::MAX);
-        let durability = Durability { synced: self.raft.voters_persisted(self.raft.standing().applied), of };
+        let durability = self.partition.replication.durability(self.partition.replication.standing().applied);
         Answer::Early(Ok(result.map(|result| WriteAnswer { result, durability })))
     }
 
@@ -168,7 +162,7 @@ impl<T> GroupCore<T> {
             }
             Evaluated::Wait(request, wait_ms) => {
                 *room -= 1;
-                if self.machine.streams().is_some_and(|streams| streams.slides(&path)) {
+                if self.state.machine.slides(&path) {
                     self.reached(&path);
                     self.waited_for(&path);
                 }
@@ -209,10 +203,7 @@ impl<T> GroupCore<T> {
     }
 
     pub(super) fn evaluate(&self, request: ReadRequest, at: Millis) -> Evaluated {
-        let Some(streams) = self.machine.streams() else {
-            return Evaluated::Answer(Answer::Read(Ok(Err(Refusal::StreamNotFound))));
-        };
-        let scope = match streams.check_read(&request.path, at, request.incarnation, request.from) {
+        let scope = match self.state.machine.check_read(&request.path, at, request.incarnation, request.from) {
             Ok(scope) => scope,
             Err(refusal) => return Evaluated::Answer(Answer::Read(Ok(Err(refusal)))),
         };
@@ -232,12 +223,12 @@ impl<T> GroupCore<T> {
         // The first byte of a stream, and the first that retention left, have none in front of them.
         let led = length > 0 && scope.start > scope.retained && json::is_json(&scope.content_type);
         let (from, length) = if led { (scope.start.0 - 1, length + 1) } else { (scope.start.0, length) };
-        let plan = (length > 0).then(|| self.store.plan_read(scope.object, from, length));
+        let plan = (length > 0).then(|| self.partition.store.plan_read(scope.object, from, length));
         // A plan of very many small pieces ends early.
         let next = plan.as_ref().map_or(scope.start, |plan| Offset(plan.end()));
         let up_to_date = next == scope.next;
         ReadLocated {
-            group: self.id,
+            group: self.partition.id,
             plan,
             start: scope.start,
             next,
@@ -252,11 +243,11 @@ impl<T> GroupCore<T> {
 }
 
 /// Whether a read needs no confirmation: it asks for what was there, from wherever it is answered.
-pub(super) fn is_local(request: &ReadRequest) -> bool {
+pub(crate) fn is_local(request: &ReadRequest) -> bool {
     !request.leader && request.wait_ms.is_none() && request.from != ReadFrom::Now
 }
 
-impl<T> GroupCore<T> {
+impl<T> Streams<T> {
     /// Answers a read that needs no confirmation, parks it until its stream is in memory, or asks for a confirmation because
     /// the answer needs one.
     pub fn answer_local(&mut self, token: T, request: ReadRequest, now: Now, out: &mut Vec<Output<T>>) {
@@ -275,7 +266,7 @@ impl<T> GroupCore<T> {
     /// Answers a read from the state as it is, unless the answer would be one that needs confirmation: that a stream is
     /// not there, or is another one.
     fn read_local(&self, request: &ReadRequest, at: Millis) -> Option<Answer> {
-        match self.machine.streams()?.check_read(&request.path, at, request.incarnation, request.from) {
+        match self.state.machine.check_read(&request.path, at, request.incarnation, request.from) {
             Err(Refusal::StreamNotFound | Refusal::IncarnationMismatch { .. } | Refusal::OffsetOutOfRange { .. }) => {
                 None
             }

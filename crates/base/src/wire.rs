@@ -1,0 +1,71 @@
+//! The encoding of serde types in peer messages and cluster metadata: the postcard wire format.
+//!
+//! The format is positional. Reordering the fields or variants of an encoded type changes it.
+
+use crate::codec::DecodeError;
+use postcard::ser_flavors::Flavor;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// Encodes `value` after `prefix`.
+/// # Panics
+/// If the type serializes a sequence of unknown length.
+#[must_use]
+pub fn encode<T: Serialize + ?Sized>(prefix: &[u8], value: &T) -> Vec<u8> {
+    let mut buffer = Vec::with_capacity(prefix.len() + 512);
+    buffer.extend_from_slice(prefix);
+    postcard::serialize_with_flavor(value, Buffer(buffer)).expect("every encoded sequence has a length")
+}
+
+/// Decodes exactly one value.
+/// # Errors
+/// `Short`, `Trailing` or `Invalid`.
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
+    match postcard::take_from_bytes(bytes) {
+        Ok((value, [])) => Ok(value),
+        Ok((_, rest)) => Err(DecodeError::Trailing(rest.len())),
+        Err(postcard::Error::DeserializeUnexpectedEnd) => Err(DecodeError::Short),
+        Err(_) => Err(DecodeError::Invalid("value")),
+    }
+}
+
+struct Buffer(Vec<u8>);
+
+impl Flavor for Buffer {
+    type Output = Vec<u8>;
+
+    #[inline]
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.0.push(byte);
+        Ok(())
+    }
+
+    #[inline]
+    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+        self.0.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn finalize(self) -> postcard::Result<Vec<u8>> {
+        Ok(self.0)
+    }
+}
+
+/// For `#[serde(with)]` on `Bytes` and `Vec<u8>` fields: copies them as one block.
+pub mod bytes {
+    use serde::{Deserialize as _, Deserializer, Serializer};
+
+    /// Writes a byte string.
+    /// # Errors
+    /// The serializer's.
+    pub fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(bytes)
+    }
+
+    /// Reads a byte string.
+    /// # Errors
+    /// The deserializer's.
+    pub fn deserialize<'de, D: Deserializer<'de>, T: From<Vec<u8>>>(deserializer: D) -> Result<T, D::Error> {
+        <&[u8]>::deserialize(deserializer).map(|bytes| bytes.to_vec().into())
+    }
+}

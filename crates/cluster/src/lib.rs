@@ -1,0 +1,28 @@
+//! Cluster metadata and the decisions made from it.
+//!
+//! # Purpose
+//! Says which nodes exist, which of them hold each partition, which are alive, and what a leader does next to bring
+//! its group to that placement.
+//!
+//! # Modules
+//! - [`topology`]: the replicated list of nodes and the placement of groups
+//! - `placement`: spreading replicas and leaders evenly
+//! - [`report`]: what each node tells the others about its replicas
+//! - [`peers`]: liveness, leader routing and rollback detection, from those reports
+//! - [`membership`]: the next membership change or leadership transfer of a Raft group
+//!
+//! # Invariants
+//! A replica ID names one continuous history of votes and entries. Storage that is lost or rolled back gets a new ID.
+//!
+//! # Must not depend on
+//! Clocks, randomness or I/O.
+
+pub mod membership;
+pub mod peers;
+mod placement;
+pub mod report;
+pub mod topology;
+
+pub use peers::Peers;
+pub use report::{NodeReport, ReplicaId, ReplicaReport};
+pub use topology::{Change, Node, NodeState, Placement, Rejection, Topology};

@@ -1,0 +1,86 @@
+//! The next step that brings a Raft group to its placement. Each leader decides for its own group.
+
+use crate::peers::Peers;
+use crate::report::{ReplicaId, ReplicaReport};
+use crate::topology::Placement;
+
+/// What a leader does next.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Step {
+    /// Add a learner, or demote a voter.
+    Learner(ReplicaId),
+    /// Make a learner a voter.
+    Promote(ReplicaId),
+    /// Remove a member.
+    Remove(ReplicaId),
+    /// Transfer the leadership.
+    HandOver(ReplicaId),
+}
+
+/// What a leader knows.
+pub struct Leader<'a> {
+    /// The partition.
+    pub partition: u32,
+    /// The leader's own state.
+    pub own: &'a ReplicaReport,
+    /// Where the group should be.
+    pub placement: &'a Placement,
+    /// All nodes.
+    pub peers: &'a Peers,
+    /// Whether a member holds everything that was committed a moment ago.
+    pub caught_up: &'a dyn Fn(ReplicaId) -> bool,
+    /// Whether this node should give up its leaderships.
+    pub yielding: bool,
+    /// Monotonic milliseconds.
+    pub now: u64,
+}
+
+impl Leader<'_> {
+    /// The next step, if the group is not where it should be.
+    #[must_use]
+    pub fn next_step(&self) -> Option<Step> {
+        let successor = self.successor();
+        if (self.yielding || self.own.corrupt) && successor.is_some() {
+            return successor.map(Step::HandOver);
+        }
+        let preferred = |to: &ReplicaId| {
+            self.placement.voters.first() == Some(&to.node()) || !self.placement.voters.contains(&self.own.id.node())
+        };
+        self.change().or(successor.filter(preferred).map(Step::HandOver))
+    }
+
+    fn change(&self) -> Option<Step> {
+        let Self { own, placement, .. } = self;
+        let hosted = |node: u64| self.peers.replica(node, self.partition).map(|replica| replica.id);
+        let replaced = |id: &ReplicaId| *id != own.id && hosted(id.node()).is_some_and(|now| now != *id);
+        let unwanted = own.learners.iter().copied().find(|id| !placement.contains(id.node()));
+        if let Some(id) = own.members().find(replaced).or(unwanted) {
+            return Some(Step::Remove(id));
+        }
+        if let Some(id) = placement.nodes().filter_map(hosted).find(|id| own.members().all(|member| member != *id)) {
+            return Some(Step::Learner(id));
+        }
+        let votes = |id: &ReplicaId| placement.voters.contains(&id.node());
+        if let Some(id) = own.learners.iter().copied().find(|id| votes(id) && self.healthy(*id)) {
+            return Some(Step::Promote(id));
+        }
+        // A voter leaves only after its replacement votes, and only if those who stay still have a live majority.
+        let surplus = own.voters.iter().copied().filter(|id| !votes(id) && *id != own.id);
+        let id = surplus.min_by_key(|id| self.healthy(*id)).filter(|_| own.voters.len() > placement.voters.len())?;
+        let staying = own.voters.iter().filter(|voter| **voter != id && self.healthy(**voter)).count();
+        (staying > (own.voters.len() - 1) / 2).then_some(Step::Learner(id))
+    }
+
+    fn healthy(&self, id: ReplicaId) -> bool {
+        id == self.own.id || self.peers.live(id, self.partition).is_some() && (self.caught_up)(id)
+    }
+
+    /// The most preferred other voter that can lead.
+    fn successor(&self) -> Option<ReplicaId> {
+        let nodes = self.placement.voters.iter().filter(|node| self.peers.may_lead(**node, self.now));
+        let replicas = nodes.filter_map(|node| self.peers.replica(*node, self.partition));
+        // A replica ignores a transfer until it has applied its own promotion.
+        let mut able = replicas.filter(|other| !other.corrupt && other.voters == self.own.voters).map(|other| other.id);
+        able.find(|id| *id != self.own.id && self.own.voters.contains(id) && self.healthy(*id))
+    }
+}

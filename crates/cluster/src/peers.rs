@@ -1,0 +1,161 @@
+//! Liveness, leader routing and rollback detection, from the nodes' reports.
+
+use crate::report::{NodeReport, ReplicaId, ReplicaReport};
+use std::collections::BTreeMap;
+
+/// Milliseconds of silence after which a node counts as down.
+pub const SILENCE_MS_MAX: u64 = 1_500;
+
+/// Replica IDs remembered for each node and partition.
+const REMEMBERED_MAX: usize = 4;
+
+/// What is known about one node.
+#[derive(Debug, Clone, Default)]
+pub struct Peer {
+    /// The random ID of its process.
+    pub process: u64,
+    /// Its latest report, without rolled-back replicas.
+    pub report: NodeReport,
+    /// When its last packet arrived.
+    pub heard_at: u64,
+    /// Since when it has been up, if it is.
+    pub up_since: Option<u64>,
+    /// The highest position that each of its replicas reported, and the process that reported it.
+    positions: BTreeMap<u32, Vec<(ReplicaId, u64, u64)>>,
+    rolled_back: Vec<(u32, ReplicaId)>,
+}
+
+impl Peer {
+    fn take(&mut self, mut report: NodeReport) {
+        self.rolled_back.clear();
+        report.replicas.retain(|partition, replica| {
+            let seen = self.positions.entry(*partition).or_default();
+            let stale = |(id, position, process): &(ReplicaId, u64, u64)| {
+                *id == replica.id && *process != self.process && replica.position_at_open < *position
+            };
+            if seen.iter().any(stale) {
+                self.rolled_back.push((*partition, replica.id));
+                return false;
+            }
+            seen.retain(|(id, ..)| *id != replica.id);
+            seen.insert(0, (replica.id, replica.position, self.process));
+            seen.truncate(REMEMBERED_MAX);
+            true
+        });
+        self.report = report;
+    }
+}
+
+/// One node's view of all nodes, itself included.
+#[derive(Debug, Clone, Default)]
+pub struct Peers(BTreeMap<u64, Peer>);
+
+impl Peers {
+    /// Notes a packet, and says whether to process its messages.
+    ///
+    /// A new process must report first. While one process of a node is up, any other (a clone) is ignored.
+    pub fn admit(&mut self, node: u64, process: u64, report: Option<NodeReport>, now: u64) -> bool {
+        let peer = self.0.entry(node).or_default();
+        let known = peer.process == process;
+        if !known && (report.is_none() || peer.up_since.is_some()) {
+            return false;
+        }
+        (peer.process, peer.heard_at) = (process, now);
+        peer.up_since.get_or_insert(now);
+        if let Some(report) = report.filter(|report| !known || report.clock >= peer.report.clock) {
+            peer.take(report);
+        }
+        true
+    }
+
+    /// Marks a node as down.
+    pub fn disconnect(&mut self, node: u64) {
+        self.0.entry(node).and_modify(|peer| peer.up_since = None);
+    }
+
+    /// Marks silent nodes as down.
+    pub fn expire(&mut self, now: u64) {
+        for peer in self.0.values_mut().filter(|peer| now > peer.heard_at + SILENCE_MS_MAX) {
+            peer.up_since = None;
+        }
+    }
+
+    /// A node that was heard from, up or down.
+    #[must_use]
+    pub fn get(&self, node: u64) -> Option<&Peer> {
+        self.0.get(&node)
+    }
+
+    /// Whether a node is up.
+    #[must_use]
+    pub fn is_up(&self, node: u64) -> bool {
+        self.get(node).is_some_and(|peer| peer.up_since.is_some())
+    }
+
+    /// The nodes that are up.
+    pub fn up(&self) -> impl Iterator<Item = (u64, &Peer)> {
+        self.0.iter().filter(|(_, peer)| peer.up_since.is_some()).map(|(node, peer)| (*node, peer))
+    }
+
+    /// Whether a node has been up for a second and is willing to lead.
+    #[must_use]
+    pub fn may_lead(&self, node: u64, now: u64) -> bool {
+        self.get(node).is_some_and(|peer| !peer.report.yielding && peer.up_since.is_some_and(|at| now >= at + 1_000))
+    }
+
+    /// A node's replica of a partition, as last reported.
+    #[must_use]
+    pub fn last_known(&self, node: u64, partition: u32) -> Option<&ReplicaReport> {
+        self.get(node)?.report.replicas.get(&partition)
+    }
+
+    /// A node's replica of a partition, if the node is up.
+    #[must_use]
+    pub fn replica(&self, node: u64, partition: u32) -> Option<&ReplicaReport> {
+        self.last_known(node, partition).filter(|_| self.is_up(node))
+    }
+
+    /// The report of exactly this replica, if it is open on a node that is up.
+    #[must_use]
+    pub fn live(&self, id: ReplicaId, partition: u32) -> Option<&ReplicaReport> {
+        self.replica(id.node(), partition).filter(|replica| replica.id == id)
+    }
+
+    /// The reachable leader of a partition with the highest term.
+    #[must_use]
+    pub fn leader(&self, partition: u32) -> Option<&ReplicaReport> {
+        let replicas = self.up().filter_map(|(_, peer)| peer.report.replicas.get(&partition));
+        replicas.filter(|replica| replica.leads).max_by_key(|replica| replica.term)
+    }
+
+    /// The value for [`NodeReport::rolled_back`].
+    #[must_use]
+    pub fn rolled_back(&self) -> Vec<(u64, u32, ReplicaId)> {
+        let peers = self.0.values();
+        peers.flat_map(|peer| peer.rolled_back.iter().map(|(partition, id)| (peer.process, *partition, *id))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn report(position_at_open: u64, position: u64) -> Option<NodeReport> {
+        let replica = ReplicaReport { id: ReplicaId(2), position, position_at_open, ..ReplicaReport::default() };
+        Some(NodeReport { replicas: [(0, replica)].into(), ..NodeReport::default() })
+    }
+
+    #[test]
+    fn a_clone_is_ignored_and_then_reported_as_rolled_back() {
+        let mut peers = Peers::default();
+        assert!(peers.admit(2, 100, report(5, 9), 0));
+        assert!(!peers.admit(2, 200, report(7, 7), 10));
+        peers.expire(SILENCE_MS_MAX + 1);
+        assert!(peers.admit(2, 200, report(7, 12), 2_000));
+        assert_eq!((peers.replica(2, 0), peers.rolled_back()), (None, vec![(200, 0, ReplicaId(2))]));
+
+        peers.disconnect(2);
+        assert!(peers.admit(2, 300, report(9, 9), 3_000));
+        assert!(peers.replica(2, 0).is_some() && peers.rolled_back().is_empty(), "the original disk is accepted");
+    }
+}

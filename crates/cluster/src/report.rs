@@ -1,0 +1,76 @@
+//! What each node tells the others, several times a second.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// Identifies one replica of one partition: the node in the low 16 bits, random bits above.
+///
+/// The replicas that a single node starts with have no random bits, so their ID is the node's.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ReplicaId(pub u64);
+
+impl ReplicaId {
+    /// The largest node ID.
+    pub const NODE_MAX: u64 = 0xffff;
+
+    /// A new ID on `node`.
+    #[must_use]
+    pub fn new(node: u64, random: u64) -> Self {
+        Self((random | 1) << 16 | node)
+    }
+
+    /// The node that holds the replica.
+    #[must_use]
+    pub fn node(self) -> u64 {
+        self.0 & Self::NODE_MAX
+    }
+}
+
+/// The state of one replica.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaReport {
+    /// Which replica.
+    pub id: ReplicaId,
+    /// Its Raft term, or the epoch it has durably promised.
+    pub term: u64,
+    /// Whether it is the leader or primary of that term.
+    pub leads: bool,
+    /// Whether it takes requests.
+    pub serves: bool,
+    /// The highest index known to be committed.
+    pub commit: u64,
+    /// The highest index applied.
+    pub applied: u64,
+    /// The end of its durable WAL frames. Never decreases unless its disk is rolled back.
+    pub position: u64,
+    /// That position when the process opened the replica.
+    pub position_at_open: u64,
+    /// The voters, as it knows them.
+    pub voters: Vec<ReplicaId>,
+    /// Members that do not vote.
+    pub learners: Vec<ReplicaId>,
+    /// Whether corruption was found in its data files.
+    pub corrupt: bool,
+}
+
+impl ReplicaReport {
+    /// Voters and learners.
+    pub fn members(&self) -> impl Iterator<Item = ReplicaId> {
+        self.voters.iter().chain(&self.learners).copied()
+    }
+}
+
+/// The state of one node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeReport {
+    /// The sender's monotonic clock, in milliseconds.
+    pub clock: u64,
+    /// Where peers reach it.
+    pub peer_address: String,
+    /// It is shutting down or its disk is full, and should not be given leadership.
+    pub yielding: bool,
+    /// Its open replicas, by partition number.
+    pub replicas: BTreeMap<u32, ReplicaReport>,
+    /// Replicas of other nodes that came back with less than they had: process ID, partition and replica.
+    pub rolled_back: Vec<(u64, u32, ReplicaId)>,
+}

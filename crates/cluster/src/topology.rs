@@ -1,0 +1,245 @@
+//! The nodes of a cluster and the placement of its groups: a state machine of the control group.
+
+use crate::placement::{REPLICAS, rebalance};
+use crate::report::ReplicaId;
+use highwater_base::codec::DecodeError;
+use highwater_base::wire;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use thiserror::Error;
+
+/// Nodes of a cluster. Each node connects to every other.
+pub const NODES_MAX: usize = 32;
+
+/// The format version, with a high bit that tells these records from commands about keys and accounts.
+pub const TAG: [u8; 2] = 0x8001_u16.to_le_bytes();
+
+/// A node's part in the cluster.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NodeState {
+    /// It holds replicas.
+    #[default]
+    Active,
+    /// Its replicas are moving to other nodes.
+    Draining,
+    /// It holds nothing and may be shut down. Its ID is never reused.
+    Removed,
+}
+
+/// One node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Node {
+    /// Where peers reach it, as `host:port`.
+    pub peer_address: String,
+    /// Where clients reach it; may be empty.
+    pub url: String,
+    /// A witness votes in the control group and holds no streams or spools.
+    pub witness: bool,
+    /// Its part in the cluster.
+    pub state: NodeState,
+}
+
+/// A change to the topology.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Change {
+    /// Makes a single node the first member of a cluster.
+    Init {
+        /// Its ID.
+        id: u64,
+        /// The node.
+        node: Node,
+        /// The number of stream groups.
+        groups: u32,
+    },
+    /// Adds a node. Repeating it returns the same ID.
+    Join(Node),
+    /// Gives an existing ID to a new machine or an empty disk.
+    Replace(u64, Node),
+    /// Moves every replica off a node.
+    Drain {
+        /// The node.
+        id: u64,
+        /// Accept fewer replicas than are wanted.
+        force: bool,
+    },
+    /// Records that a draining node holds nothing.
+    Drained(u64),
+}
+
+/// Why a change was rejected. Nothing changed.
+#[derive(Debug, Clone, PartialEq, Eq, Error, Serialize, Deserialize)]
+pub enum Rejection {
+    /// There is no cluster.
+    #[error("this server is a single node. Run `highwater cluster init` first")]
+    NotInitialized,
+    /// There is no such node.
+    #[error("node {0} is not a member of this cluster. See `highwater cluster status`")]
+    UnknownNode(u64),
+    /// The request is malformed.
+    #[error("{0}")]
+    Invalid(String),
+    /// The request conflicts with the current state.
+    #[error("{0}")]
+    Conflict(String),
+}
+
+/// The nodes that should hold a partition.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Placement {
+    /// Voters; the first is the preferred leader.
+    pub voters: Vec<u64>,
+    /// Nodes that only receive the log.
+    pub learners: Vec<u64>,
+}
+
+impl Placement {
+    /// Voters and learners.
+    pub fn nodes(&self) -> impl Iterator<Item = u64> {
+        self.voters.iter().chain(&self.learners).copied()
+    }
+
+    /// Whether a node should hold a replica.
+    #[must_use]
+    pub fn contains(&self, node: u64) -> bool {
+        self.nodes().any(|other| other == node)
+    }
+}
+
+/// The replicated cluster metadata. A single node has no entry in `nodes`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Topology {
+    /// Every node that ever joined.
+    pub nodes: BTreeMap<u64, Node>,
+    /// The nodes of each stream group.
+    pub groups: Vec<Vec<u64>>,
+    /// The node that runs the PDS, which is not replicated.
+    pub pds_node: u64,
+}
+
+/// Decodes a [`Topology`] or a [`Change`] that was encoded after [`TAG`].
+/// # Errors
+/// `Version` for another tag, or the decoder's.
+pub fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
+    match bytes.split_first_chunk().ok_or(DecodeError::Short)? {
+        (&TAG, rest) => wire::decode(rest),
+        (other, _) => Err(DecodeError::Version(u16::from_le_bytes(*other))),
+    }
+}
+
+impl Topology {
+    /// Applies a change and returns the ID of what it changed.
+    /// # Errors
+    /// [`Rejection`].
+    pub fn apply(&mut self, change: Change) -> Result<u64, Rejection> {
+        let id = match change {
+            Change::Init { id, node, groups } => {
+                check_node(&node)?;
+                (self.nodes, self.pds_node) = ([(id, node)].into(), id);
+                self.groups = vec![Vec::new(); groups.min(4096) as usize];
+                id
+            }
+            Change::Join(node) => self.join(node)?,
+            Change::Replace(id, node) => {
+                let Node { witness, state, .. } = *self.member(id)?;
+                self.put(id, Node { witness, state, ..node })?
+            }
+            Change::Drain { id, force } => {
+                let left = self.data_nodes().iter().filter(|node| **node != id).count();
+                let node = self.member(id)?;
+                if left == 0 || !force && !node.witness && node.state == NodeState::Active && left < REPLICAS {
+                    return Err(Rejection::Conflict(format!(
+                        "draining node {id} would leave {left} data nodes, and groups need {REPLICAS}. Join another node \
+                         first, or pass --force to keep fewer replicas (at least one)"
+                    )));
+                }
+                node.state = NodeState::Draining;
+                id
+            }
+            Change::Drained(id) => {
+                self.member(id)?.state = NodeState::Removed;
+                id
+            }
+        };
+        let nodes = self.data_nodes();
+        rebalance(&mut self.groups, &nodes);
+        Ok(id)
+    }
+
+    fn join(&mut self, node: Node) -> Result<u64, Rejection> {
+        let last = *self.nodes.keys().last().ok_or(Rejection::NotInitialized)?;
+        if let Some((id, _)) = self.members().find(|(_, known)| **known == node) {
+            return Ok(id);
+        }
+        if self.members().count() >= NODES_MAX || last >= ReplicaId::NODE_MAX {
+            return Err(Rejection::Conflict(format!("a cluster has at most {NODES_MAX} nodes. Drain one first")));
+        }
+        self.put(last + 1, node)
+    }
+
+    fn put(&mut self, id: u64, node: Node) -> Result<u64, Rejection> {
+        check_node(&node)?;
+        let address = &node.peer_address;
+        if let Some((other, _)) = self.members().find(|(other, known)| *other != id && known.peer_address == *address) {
+            return Err(Rejection::Conflict(format!(
+                "node {other} already has the peer address {address}. Choose another, or run `highwater cluster replace {other}`"
+            )));
+        }
+        self.nodes.insert(id, node);
+        Ok(id)
+    }
+
+    fn member(&mut self, id: u64) -> Result<&mut Node, Rejection> {
+        if self.nodes.is_empty() {
+            return Err(Rejection::NotInitialized);
+        }
+        self.nodes.get_mut(&id).filter(|node| node.state != NodeState::Removed).ok_or(Rejection::UnknownNode(id))
+    }
+
+    /// The nodes that were not removed.
+    pub fn members(&self) -> impl Iterator<Item = (u64, &Node)> {
+        self.nodes.iter().filter(|(_, node)| node.state != NodeState::Removed).map(|(id, node)| (*id, node))
+    }
+
+    fn active(&self) -> impl Iterator<Item = (u64, &Node)> {
+        self.members().filter(|(_, node)| node.state == NodeState::Active)
+    }
+
+    /// The nodes that take streams and spools.
+    #[must_use]
+    pub fn data_nodes(&self) -> Vec<u64> {
+        self.active().filter(|(_, node)| !node.witness).map(|(id, _)| id).collect()
+    }
+
+    /// Where the control group should be: on every member, with three or five voters.
+    #[must_use]
+    pub fn control_placement(&self) -> Placement {
+        let count = if self.active().count() >= 5 { 5 } else { 3 };
+        let voters: Vec<u64> = self.active().map(|(id, _)| id).take(count).collect();
+        let learners = self.members().map(|(id, _)| id).filter(|id| !voters.contains(id)).collect();
+        Placement { voters, learners }
+    }
+}
+
+/// Checks a node's addresses.
+/// # Errors
+/// `Invalid`.
+pub fn check_node(node: &Node) -> Result<(), Rejection> {
+    let address = &node.peer_address;
+    let plain = |text: &str| text.len() <= 255 && text.bytes().all(|byte| byte.is_ascii_graphic());
+    let reachable = address.rsplit_once(':').is_some_and(|(host, port)| {
+        !matches!(host, "" | "0.0.0.0" | "[::]")
+            && !host.contains('/')
+            && port.parse::<u16>().is_ok_and(|port| port > 0)
+    });
+    if !plain(address) || !reachable {
+        let expected =
+            "the peer address must be a host:port that the other nodes can reach, such as node1.example.com:4439";
+        return Err(Rejection::Invalid(expected.to_owned()));
+    }
+    if plain(&node.url) {
+        Ok(())
+    } else {
+        Err(Rejection::Invalid("a node's URL is at most 255 ASCII characters".into()))
+    }
+}

@@ -1,0 +1,153 @@
+//! The cluster as one node sees it, from the reports of all nodes.
+
+use crate::api::Unavailable;
+use crate::handle::Handle;
+use crate::shard::{ShardCore, Token};
+use highwater_cluster::{Node, ReplicaId};
+use serde::{Deserialize, Serialize};
+
+/// The whole cluster. A single node is shown as a cluster of one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterStatus {
+    /// The cluster's ID.
+    pub cluster_id: String,
+    /// The node whose view this is.
+    pub node_id: u64,
+    /// Whether `cluster init` was run.
+    pub clustered: bool,
+    /// Whether every group is healthy.
+    pub healthy: bool,
+    /// The node that runs the PDS, which is not replicated.
+    pub pds_node: u64,
+    /// Every node, removed ones included.
+    pub nodes: Vec<NodeStatus>,
+    /// The stream groups.
+    pub groups: Vec<PartitionStatus>,
+    /// The control group.
+    pub control: PartitionStatus,
+}
+
+/// One node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeStatus {
+    /// Its ID.
+    pub id: u64,
+    /// Its addresses and state.
+    #[serde(flatten)]
+    pub info: Node,
+    /// Whether it was heard from in the last 1.5 seconds.
+    pub up: bool,
+    /// Why this node cannot connect to it.
+    pub error: Option<String>,
+    /// Bytes sent to it.
+    pub sent_bytes: u64,
+    /// Frames for it that were dropped.
+    pub dropped_frames: u64,
+}
+
+/// One group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PartitionStatus {
+    /// Its number.
+    pub id: u32,
+    /// The node that serves it.
+    pub leader: Option<u64>,
+    /// Its term.
+    pub term: u64,
+    /// Its commit index.
+    pub commit: u64,
+    /// The nodes that vote.
+    pub voters: Vec<u64>,
+    /// The nodes that should vote, the preferred leader first.
+    pub placement: Vec<u64>,
+    /// Its voters and learners.
+    pub replicas: Vec<ReplicaStatus>,
+    /// Whether it has a leader, its members match its placement, and all are up and intact.
+    pub healthy: bool,
+}
+
+/// One replica.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaStatus {
+    /// Its node.
+    pub node: u64,
+    /// Whether it is open on a node that is up.
+    pub up: bool,
+    /// Whether corruption was found in its files.
+    pub corrupt: bool,
+    /// Committed entries that it had not applied at its last report.
+    pub lag: u64,
+}
+
+impl<T: Token> ShardCore<T> {
+    /// The status of a partition across the cluster.
+    #[must_use]
+    pub fn partition_status(&self, id: u32) -> PartitionStatus {
+        let (peers, placement, leader) = (self.peers(), self.placement(id), self.routes().leaders.get(&id).copied());
+        let furthest = peers.up().filter_map(|(node, _)| peers.replica(node, id)).max_by_key(|replica| replica.commit);
+        let best = peers.leader(id).or(furthest).cloned().unwrap_or_default();
+        let replica = |member: ReplicaId| {
+            let known = peers.last_known(member.node(), id).filter(|known| known.id == member);
+            let (lag, corrupt) =
+                known.map_or((best.commit, false), |known| (best.commit.saturating_sub(known.applied), known.corrupt));
+            ReplicaStatus { node: member.node(), up: peers.live(member, id).is_some(), corrupt, lag }
+        };
+        let (mut replicas, mut voters) =
+            (Vec::from_iter(best.members().map(replica)), Vec::from_iter(best.voters.iter().map(|id| id.node())));
+        replicas.sort_by_key(|replica| replica.node);
+        voters.sort_unstable();
+        let agrees = |member| peers.live(member, id).is_some_and(|known| !known.corrupt && known.voters == best.voters);
+        let placed =
+            replicas.len() == placement.nodes().count() && placement.voters.iter().all(|node| voters.contains(node));
+        let healthy = leader.is_some() && placed && best.members().all(agrees);
+        PartitionStatus {
+            id,
+            leader,
+            term: best.term,
+            commit: best.commit,
+            voters,
+            placement: placement.voters,
+            replicas,
+            healthy,
+        }
+    }
+}
+
+impl Handle {
+    /// The cluster as this node sees it. Needs no quorum.
+    /// # Errors
+    /// `GroupRestarting` after a shutdown.
+    pub async fn cluster_status(&self) -> Result<ClusterStatus, Unavailable> {
+        let (count, identity, clustered) = (self.groups(), self.identity().clone(), self.is_member());
+        let mut links = self.shared.network.get().map(|network| network.transport.status()).unwrap_or_default();
+        self.ask(move |core| {
+            let (routes, node_id) = (core.routes(), identity.node_id);
+            let mut nodes = if clustered { routes.topology.nodes.clone() } else { Default::default() };
+            nodes.entry(node_id).or_default();
+            routes
+                .addresses
+                .iter()
+                .for_each(|(id, address)| nodes.entry(*id).or_default().peer_address.clone_from(address));
+            let nodes = nodes.into_iter().map(|(id, info)| {
+                let highwater_peer::LinkStatus { error, sent_bytes, dropped_frames } =
+                    links.remove(&id).unwrap_or_default();
+                NodeStatus { id, info, up: routes.up.contains(&id), error, sent_bytes, dropped_frames }
+            });
+            let (groups, control) =
+                (Vec::from_iter((0..count).map(|id| core.partition_status(id))), core.partition_status(count));
+            let healthy = control.healthy && groups.iter().all(|group| group.healthy);
+            let pds_node = if clustered { routes.topology.pds_node } else { node_id };
+            ClusterStatus {
+                cluster_id: identity.cluster_id,
+                node_id,
+                clustered,
+                healthy,
+                pds_node,
+                nodes: nodes.collect(),
+                groups,
+                control,
+            }
+        })
+        .await
+    }
+}

@@ -1,0 +1,215 @@
+//! Takes a request to the node that leads its partition, and retries while that is certainly safe.
+
+use super::Handle;
+use crate::api::{ReadRequest, Unavailable};
+use crate::network::{CallError, CallId, Network};
+use crate::shard::{Export, Proposal, SnapshotQuestion};
+use bytes::Bytes;
+use highwater_base::Incarnation;
+use highwater_cluster::Change;
+use highwater_stream::{ProducerKey, SnapshotHead};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+
+/// How long a request waits for a leader: longer than an election takes.
+const LEADER_WAIT: Duration = Duration::from_secs(4);
+
+/// How long one attempt may take, apart from the wait that the request asks for.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The same for requests that read or write a whole snapshot.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// A call to another node. Changing it, or a type of its response, needs a new peer protocol version.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Request {
+    Write(Proposal),
+    Control(Proposal),
+    Topology(Change),
+    /// Responds once this control entry is applied.
+    AwaitControl(u64),
+    Head(String),
+    Read(ReadRequest, u64),
+    Early(String, Incarnation, ProducerKey),
+    Snapshot(SnapshotQuestion),
+    ReadPart(String, u64, Range<u64>),
+    CommitParts(String, Option<Incarnation>, SnapshotHead, String, Vec<Incarnation>),
+    DiscardParts(String, Option<Incarnation>),
+    /// Pins a checkpoint until the call is cancelled.
+    Export {
+        partition: u32,
+        backup: bool,
+    },
+    ReadExport {
+        call: u64,
+        name: String,
+        offset: u64,
+        length: u64,
+    },
+}
+
+/// A byte string in a response.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Chunk(#[serde(with = "highwater_base::wire::bytes")] pub Bytes);
+
+/// What may be done when an attempt has no response.
+#[derive(Clone, Copy)]
+pub(crate) struct Retry {
+    pub idempotent: bool,
+    pub timeout: Duration,
+}
+
+impl Retry {
+    pub const READ: Self = Self { idempotent: true, timeout: ATTEMPT_TIMEOUT };
+    pub const WRITE: Self = Self { idempotent: false, timeout: ATTEMPT_TIMEOUT };
+    pub const SNAPSHOT: Self = Self { idempotent: false, timeout: SNAPSHOT_TIMEOUT };
+}
+
+impl Handle {
+    /// The network, if this handle forwards requests.
+    pub(crate) fn forwarding(&self) -> Option<&Arc<Network>> {
+        self.shared.network.get().filter(|_| self.forwards)
+    }
+
+    /// Runs `local` if this node leads the partition, and otherwise sends `request` to the node that does.
+    pub(crate) async fn routed<R: DeserializeOwned, F: Future<Output = Result<R, Unavailable>>>(
+        &self,
+        partition: u32,
+        retry: Retry,
+        request: impl Fn() -> Request,
+        local: impl Fn() -> F,
+    ) -> Result<R, Unavailable> {
+        let Some(network) = self.forwarding() else { return local().await };
+        let remote = |node| {
+            let request = request();
+            async move { network.call(node, &request).await }
+        };
+        // Boxed, so that a single node's requests do not carry its state.
+        Box::pin(self.at_leader(partition, retry, remote, local)).await
+    }
+
+    async fn at_leader<R, C, F>(
+        &self,
+        partition: u32,
+        retry: Retry,
+        remote: impl Fn(u64) -> C,
+        local: impl Fn() -> F,
+    ) -> Result<R, Unavailable>
+    where
+        C: Future<Output = Result<Result<R, Unavailable>, CallError>>,
+        F: Future<Output = Result<R, Unavailable>>,
+    {
+        let (no_leader, mut waited) = (Unavailable::NoLeader { group: partition }, Duration::ZERO);
+        loop {
+            let leader = self.shared.routes.borrow().leaders.get(&partition).copied();
+            let attempt = match leader {
+                Some(node) if node == self.identity().node_id => timeout(retry.timeout, local()).await.map(Ok),
+                Some(node) => timeout(retry.timeout, remote(node)).await,
+                None => Ok(Err(CallError::NotSent)),
+            };
+            match attempt {
+                Err(_) | Ok(Err(CallError::Lost)) if !retry.idempotent => {
+                    return Err(Unavailable::OutcomeUnknown { leadership_lost: true });
+                }
+                Err(_) => return Err(no_leader),
+                Ok(Err(_) | Ok(Err(Unavailable::NoLeader { .. } | Unavailable::GroupRestarting))) => {}
+                Ok(Ok(response)) => return response,
+            }
+            self.check_running()?;
+            if waited >= LEADER_WAIT {
+                return Err(no_leader);
+            }
+            let (since, mut routes) = (Instant::now(), self.shared.routes.subscribe());
+            let changed = routes.wait_for(|routes| routes.leaders.get(&partition).copied() != leader);
+            drop(timeout(Duration::from_millis(100), changed).await);
+            waited += since.elapsed();
+        }
+    }
+
+    /// Waits, for a second at most, until every node that is up has applied what the control group has applied here. A
+    /// new key then works on all of them, and a revoked one on none.
+    pub(crate) async fn spread_control(&self) {
+        let Ok(applied) = self.ask(|core| core.control_status().applied).await else { return };
+        let Some(network) = self.shared.network.get() else { return self.await_control(applied).await };
+        let nodes = self.shared.routes.borrow().up.clone();
+        let all = async {
+            self.await_control(applied).await;
+            for node in nodes.into_iter().filter(|node| *node != self.identity().node_id) {
+                drop(network.call::<()>(node, &Request::AwaitControl(applied)).await);
+            }
+        };
+        timeout(Duration::from_secs(1), all).await.unwrap_or_default();
+    }
+
+    pub(crate) async fn await_control(&self, index: u64) {
+        drop(self.shared.routes.subscribe().wait_for(|routes| routes.control_applied >= index).await);
+    }
+
+    /// A checkpoint that holds every acknowledged write of a partition, from its leader.
+    pub(crate) async fn export(&self, partition: u32) -> Result<Box<dyn Export>, Unavailable> {
+        let local = || async move { Ok(Box::new(self.pin(partition).await?) as Box<dyn Export>) };
+        let Some(network) = self.forwarding() else { return local().await };
+        let remote = |node| RemoteExport::open(Arc::clone(network), node, partition, true);
+        self.at_leader(partition, Retry { idempotent: true, ..Retry::SNAPSHOT }, remote, local).await
+    }
+}
+
+/// A checkpoint that another node has pinned.
+pub(crate) struct RemoteExport {
+    network: Arc<Network>,
+    call: CallId,
+    files: Vec<(String, u64)>,
+}
+
+impl RemoteExport {
+    async fn open(
+        network: Arc<Network>,
+        node: u64,
+        partition: u32,
+        backup: bool,
+    ) -> Result<Result<Box<dyn Export>, Unavailable>, CallError> {
+        let opened = network.call(node, &Request::Export { partition, backup }).await?;
+        Ok(opened.map(|(id, files)| Box::new(Self { network, call: (node, id), files }) as _))
+    }
+
+    /// Opens a snapshot for a replica. Blocks.
+    pub fn fetch(network: &Arc<Network>, node: u64, partition: u32) -> io::Result<Box<dyn Export>> {
+        block_on(network, node, Self::open(Arc::clone(network), node, partition, false))
+    }
+}
+
+impl Export for RemoteExport {
+    fn list(&self) -> Vec<(String, u64)> {
+        self.files.clone()
+    }
+
+    fn read(&self, name: &str, offset: u64, length: u64) -> io::Result<Bytes> {
+        let (network, (node, call)) = (Arc::clone(&self.network), self.call);
+        let request = Request::ReadExport { call, name: name.to_owned(), offset, length };
+        block_on(&self.network, node, async move { network.call(node, &request).await }).map(|Chunk(bytes)| bytes)
+    }
+}
+
+impl Drop for RemoteExport {
+    fn drop(&mut self) {
+        self.network.cancel(self.call);
+    }
+}
+
+fn block_on<R: Send + 'static>(
+    network: &Network,
+    node: u64,
+    call: impl Future<Output = Result<Result<R, Unavailable>, CallError>> + Send + 'static,
+) -> io::Result<R> {
+    let (sender, receiver) = std::sync::mpsc::channel();
+    network.runtime.spawn(async move { drop(sender.send(call.await)) });
+    match receiver.recv_timeout(SNAPSHOT_TIMEOUT) {
+        Ok(Ok(response)) => response.map_err(|why| io::Error::other(format!("node {node}: {why}"))),
+        Ok(Err(_)) | Err(_) => Err(io::Error::other(format!("node {node} is unreachable"))),
+    }
+}

@@ -1,0 +1,265 @@
+//! Reads: the shard locates the bytes, and the caller's task fetches them.
+
+use super::Handle;
+use super::forward::{Request, Retry};
+use crate::api::{ReadAnswer, ReadRequest, Unavailable};
+use crate::json;
+use crate::rooms::Asker;
+use crate::shard::{Input, ReadLocated};
+use crate::storage::StorageFault;
+use crate::threads::Reply;
+use bytes::BytesMut;
+use highwater_base::{GroupId, Offset, limits};
+use highwater_store::{ReadError, ReadPlan};
+use highwater_stream::{ReadFrom, Refusal};
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::sync::{SemaphorePermit, oneshot};
+
+/// Bytes of a read that are fetched by the task that asks; more goes to the threads for blocking work.
+///
+/// A read of this size from the page cache takes less time than handing it over and back.
+const FETCH_INLINE_BYTES_MAX: u64 = 16 << 10;
+
+/// How long a read waits for a place among those that wait for the object store.
+const COLD_PATIENCE: std::time::Duration = std::time::Duration::from_secs(5);
+
+/// Times that a read is located anew because its bytes moved meanwhile; each time means that a whole checkpoint ended
+/// between locating and fetching.
+pub(crate) const RELOCATIONS_MAX: u32 = 16;
+
+impl Handle {
+    /// Reads bytes, and waits for them at the tail if the request says so. Those of a JSON stream end behind a message.
+    /// # Errors
+    /// `NoLeader`, `LiveReadsExhausted`, or that of a stopped group.
+    pub async fn read(&self, request: ReadRequest) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
+        self.read_begun(request, u64::MAX, Asker::NOBODY).await
+    }
+
+    /// Begins a read: as [`Self::read`], but of an answer of more than `bytes` about so many are fetched, and not one of a
+    /// JSON stream, whose end depends on its bytes. All else of the answer is about the whole; `body` holds less than lies
+    /// between `start` and `next`, and the rest is read by further calls from where it ends.
+    ///
+    /// The bytes take room of the asker's share. Where damage is known, everything is fetched before anything is answered,
+    /// so that the answer can still name it.
+    /// # Errors
+    /// As [`Self::read`].
+    pub async fn read_begun(
+        &self,
+        request: ReadRequest,
+        bytes: u64,
+        asker: Asker,
+    ) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
+        let path = request.path.clone();
+        match self.read_piece(request, bytes, asker).await? {
+            Ok(piece) if json::is_json(&piece.content_type) => self.whole_messages(path, piece, asker).await,
+            other => Ok(other),
+        }
+    }
+
+    /// Cuts an answer behind its last message, or reads the rest of the one message that it begins.
+    async fn whole_messages(
+        &self,
+        path: String,
+        mut piece: ReadAnswer,
+        asker: Asker,
+    ) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
+        if !piece.boundary {
+            return Ok(Err(Refusal::NotJsonBoundary));
+        }
+        if json::cut(&mut piece) {
+            return Ok(Ok(piece));
+        }
+        let mut message = BytesMut::from(piece.body);
+        loop {
+            let request = ReadRequest {
+                path: path.clone(),
+                incarnation: Some(piece.incarnation),
+                from: ReadFrom::At(piece.next),
+                length_max: limits::READ_BYTES_MAX,
+                leader: false,
+                wait_ms: None,
+            };
+            let more = match self.read_piece(request, u64::MAX, asker).await? {
+                Ok(more) => more,
+                Err(refusal) => return Ok(Err(refusal)),
+            };
+            let taken = json::first_bytes(&more.body).unwrap_or(more.body.len());
+            message.extend_from_slice(&more.body[..taken]);
+            piece.next = Offset(more.start.0 + taken as u64);
+            if message.last() == Some(&json::BOUNDARY) {
+                let last = more.next == piece.next;
+                piece.up_to_date = last && more.up_to_date;
+                piece.closed = last && more.closed;
+                piece.body = message.freeze();
+                return Ok(Ok(piece));
+            }
+            if taken == 0 || message.len() as u64 > json::MESSAGE_BYTES_MAX {
+                return Err(Unavailable::Internal(format!("the message at offset {} has no end", piece.start.0)));
+            }
+        }
+    }
+
+    async fn read_piece(
+        &self,
+        mut request: ReadRequest,
+        bytes: u64,
+        asker: Asker,
+    ) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
+        if self.forwarding().is_none() {
+            return self.read_here(request, bytes, asker).await;
+        }
+        if request.from == ReadFrom::Now && request.wait_ms.is_some() {
+            // Fix the offset first: a wait that moves to a new leader must not skip what was appended meanwhile.
+            match self.read_routed(ReadRequest { wait_ms: None, ..request.clone() }, bytes, asker).await? {
+                Ok(tail) => (request.from, request.incarnation) = (ReadFrom::At(tail.start), Some(tail.incarnation)),
+                refused => return Ok(refused),
+            }
+        }
+        self.read_routed(request, bytes, asker).await
+    }
+
+    async fn read_routed(
+        &self,
+        request: ReadRequest,
+        bytes: u64,
+        asker: Asker,
+    ) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
+        let (clock, wait_ms) =
+            (&self.shared.clock, request.wait_ms.map(|wait_ms| wait_ms.min(limits::LONG_POLL_MS_MAX)));
+        let (until, forwarded) = (wait_ms.map(|wait_ms| clock.monotonic() + wait_ms), AtomicBool::new(false));
+        let attempt = |remote| {
+            forwarded.store(remote, Ordering::Relaxed);
+            ReadRequest { wait_ms: until.map(|until| until.saturating_sub(clock.monotonic())), ..request.clone() }
+        };
+        let retry = Retry {
+            timeout: Retry::READ.timeout + std::time::Duration::from_millis(wait_ms.unwrap_or(0)),
+            ..Retry::READ
+        };
+        let local = || self.read_here(attempt(false), bytes, asker);
+        match self.routed(self.group(&request.path), retry, || Request::Read(attempt(true), bytes), local).await? {
+            Ok(answer) if forwarded.load(Ordering::Relaxed) => {
+                let room = self
+                    .shared
+                    .rooms
+                    .wait(answer.body.len() as u64, asker)
+                    .await
+                    .ok_or(Unavailable::ReadBytesExhausted)?;
+                Ok(Ok(ReadAnswer { body: room.around(answer.body), ..answer }))
+            }
+            other => Ok(other),
+        }
+    }
+
+    pub(crate) async fn read_here(
+        &self,
+        mut request: ReadRequest,
+        bytes: u64,
+        asker: Asker,
+    ) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
+        for _ in 0..RELOCATIONS_MAX {
+            let (sender, receiver) = oneshot::channel();
+            self.send(Input::Read { token: Reply::Read(sender), request: request.clone() })?;
+            let mut located = match receiver.await.unwrap_or(Err(Unavailable::GroupRestarting))? {
+                Ok(located) => located,
+                Err(refusal) => return Ok(Err(refusal)),
+            };
+            if let Some(plan) = located.plan.as_mut().filter(|plan| plan.length() > bytes)
+                && !json::is_json(&located.content_type)
+                && !self.shared.storage.is_damaged(&request.path)
+            {
+                plan.cut(bytes);
+            }
+            // What a wait found, or the tail as it was then, is what is located again.
+            if request.wait_ms.take().is_some() {
+                request.incarnation = Some(located.incarnation);
+            }
+            request.from = ReadFrom::At(located.start);
+            let (group, start, next) = (located.group.0, located.start.0, located.next.0);
+            let memory = located.plan.as_ref().map_or(0, highwater_store::ReadPlan::memory);
+            let place = self.cold_place(located.plan.as_ref(), located.group).await?;
+            let room = self.shared.rooms.wait(memory, asker).await.ok_or(Unavailable::ReadBytesExhausted)?;
+            match self.fetch(located, place.is_some()).await {
+                Ok(answer) => return Ok(Ok(ReadAnswer { body: room.around(answer.body), ..answer })),
+                Err(ReadError::Moved) => {}
+                Err(ReadError::Damaged { path, position, fault }) => {
+                    let why = format!("{}, byte {position}: {fault}", path.display());
+                    self.shared.storage.note(StorageFault {
+                        group,
+                        file: path.display().to_string(),
+                        position,
+                        what: fault.to_string(),
+                        stream: Some(request.path),
+                        snapshot: false,
+                        from: Some(start),
+                        to: Some(next),
+                    });
+                    return Err(Unavailable::StoredBytesDamaged(why));
+                }
+                Err(ReadError::LogDamaged(why)) => {
+                    self.note_log_damage(group, &why, request.path, false, start..next);
+                    return Err(Unavailable::StoredBytesDamaged(why));
+                }
+                Err(error) => return Err(self.read_failed(&error)),
+            }
+        }
+        Err(Unavailable::Internal("the data was relocated during every read attempt; try again".to_owned()))
+    }
+
+    /// Puts damage of the log that a read met on the list of what is known. The group's next checkpoint meets it too.
+    pub(crate) fn note_log_damage(&self, group: u32, why: &str, stream: String, snapshot: bool, bytes: Range<u64>) {
+        self.shared.storage.note(StorageFault {
+            group,
+            file: self.shared.data.join("wal").display().to_string(),
+            position: 0,
+            what: why.to_owned(),
+            stream: Some(stream),
+            snapshot,
+            from: Some(bytes.start),
+            to: Some(bytes.end),
+        });
+    }
+
+    async fn fetch(&self, located: ReadLocated, reaches_out: bool) -> Result<ReadAnswer, ReadError> {
+        let reader = self.shared.reader(located.group);
+        let short = located.plan.as_ref().is_none_or(|plan| plan.length() <= FETCH_INLINE_BYTES_MAX);
+        if short && !reaches_out {
+            return located.fetch(reader.as_deref());
+        }
+        let fetched = tokio::task::spawn_blocking(move || located.fetch(reader.as_deref())).await;
+        fetched.unwrap_or_else(|error| Err(ReadError::Log(error.to_string())))
+    }
+
+    /// A place among those that wait for the object store, if this read does: it may take long, and neither its memory nor
+    /// its thread may be missing to those that read the disk.
+    pub(crate) async fn cold_place(
+        &self,
+        plan: Option<&ReadPlan>,
+        group: GroupId,
+    ) -> Result<Option<SemaphorePermit<'_>>, Unavailable> {
+        let shared = &self.shared;
+        let reader = shared.cold.as_ref().and_then(|_| shared.reader(group));
+        let reaches_out = plan.zip(reader).is_some_and(|(plan, reader)| reader.reaches_out(plan));
+        if !reaches_out {
+            return Ok(None);
+        }
+        match tokio::time::timeout(COLD_PATIENCE, shared.cold_reads.acquire()).await {
+            Ok(Ok(place)) => Ok(Some(place)),
+            Ok(Err(_)) | Err(_) => Err(Unavailable::ColdReadsExhausted),
+        }
+    }
+
+    /// What a failed read is answered with.
+    pub(crate) fn read_failed(&self, error: &ReadError) -> Unavailable {
+        match error {
+            ReadError::Unreachable { object, why } => {
+                tracing::debug!(object, why, "a read of the object store failed");
+                if let Some(cold) = &self.shared.cold {
+                    cold.read_failed(&format!("{object}: {why}"));
+                }
+                Unavailable::ColdStoreUnreachable
+            }
+            other => Unavailable::Internal(other.to_string()),
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! Calls between nodes, on top of the peer transport.
+//!
+//! A frame of the call channel is a kind byte, a call ID of eight bytes, and the encoded request or response.
+
+use crate::api::Unavailable;
+use bytes::Bytes;
+use highwater_base::wire;
+use highwater_peer::{Channel, Transport};
+use highwater_store::Pin;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::oneshot;
+use tokio::task::AbortHandle;
+
+pub(crate) const REQUEST: u8 = 1;
+pub(crate) const RESPONSE: u8 = 2;
+pub(crate) const CANCEL: u8 = 3;
+
+/// A node and a call ID.
+pub(crate) type CallId = (u64, u64);
+
+/// Why a call has no response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CallError {
+    /// The other node certainly did not get it.
+    NotSent,
+    /// It may have been executed.
+    Lost,
+}
+
+#[derive(Default)]
+pub(crate) struct Calls {
+    /// Calls that this node made.
+    pub waiting: BTreeMap<CallId, oneshot::Sender<Bytes>>,
+    /// Calls that it serves.
+    pub serving: BTreeMap<CallId, AbortHandle>,
+    /// Checkpoints that other nodes are copying.
+    pub exports: BTreeMap<CallId, Arc<Pin>>,
+}
+
+pub(crate) struct Network {
+    pub transport: Arc<Transport>,
+    /// Runs the calls of other nodes.
+    pub runtime: tokio::runtime::Handle,
+    pub secret: [u8; 32],
+    /// Starts at a random value, so that a response to an earlier process matches no call.
+    pub next_id: AtomicU64,
+    /// A caller has undertaken to flush the queued calls.
+    pub flush_due: AtomicBool,
+    pub calls: Mutex<Calls>,
+}
+
+/// Cancels a call whose caller has gone.
+struct Pending<'a>(&'a Network, CallId);
+
+impl Drop for Pending<'_> {
+    fn drop(&mut self) {
+        let unanswered = self.0.calls().waiting.remove(&self.1).is_some();
+        if unanswered {
+            self.0.cancel(self.1);
+        }
+    }
+}
+
+/// Flushes the queued calls, also if the caller that undertook it has gone.
+struct Flush<'a>(&'a Network);
+
+impl Drop for Flush<'_> {
+    fn drop(&mut self) {
+        self.0.flush_due.store(false, Ordering::SeqCst);
+        self.0.transport.flush(Channel::Calls);
+    }
+}
+
+impl Network {
+    pub fn calls(&self) -> MutexGuard<'_, Calls> {
+        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn send(&self, kind: u8, (node, id): CallId, body: &impl Serialize) -> bool {
+        let mut header = [kind; 9];
+        header[1..].copy_from_slice(&id.to_le_bytes());
+        self.transport.send(node, Channel::Calls, wire::encode(&header, body).into())
+    }
+
+    /// Splits a frame into kind, call ID and body.
+    pub fn parse(frame: &Bytes) -> Option<(u8, u64, Bytes)> {
+        let ([kind, id @ ..], _) = frame.split_first_chunk::<9>()?;
+        Some((*kind, u64::from_le_bytes(*id), frame.slice(9..)))
+    }
+
+    /// Ends a call, or the export that it opened.
+    pub fn cancel(&self, call: CallId) {
+        self.send(CANCEL, call, &());
+        self.transport.flush(Channel::Calls);
+    }
+
+    /// Queues a response for the next flush. If it does not fit, an empty one says that it is lost.
+    pub fn respond<R: Serialize>(&self, call: CallId, response: &Result<R, Unavailable>) {
+        if !self.send(RESPONSE, call, response) {
+            self.send(RESPONSE, call, &());
+        }
+    }
+
+    /// Calls a node, and waits until it responds or counts as down.
+    pub async fn call<R: DeserializeOwned>(
+        &self,
+        node: u64,
+        request: &(impl Serialize + Sync),
+    ) -> Result<Result<R, Unavailable>, CallError> {
+        let (call, (sender, receiver)) = ((node, self.next_id.fetch_add(1, Ordering::Relaxed)), oneshot::channel());
+        let busy = {
+            let waiting = &mut self.calls().waiting;
+            waiting.insert(call, sender);
+            waiting.len() > 2
+        };
+        let _pending = Pending(self, call);
+        if !self.transport.hears(node, Channel::Calls) || !self.send(REQUEST, call, request) {
+            return Err(CallError::NotSent);
+        }
+        if !self.flush_due.swap(true, Ordering::SeqCst) {
+            let _flush = Flush(self);
+            if busy {
+                // Requests that are ready now share one write.
+                tokio::task::yield_now().await;
+            }
+        }
+        receiver.await.ok().and_then(|body| wire::decode(&body).ok()).ok_or(CallError::Lost)
+    }
+
+    /// Fails this node's calls to the nodes for which `gone` holds.
+    pub fn fail_calls(&self, gone: impl Fn(u64) -> bool) {
+        let failed: Vec<_> = self.calls().waiting.extract_if(.., |(node, _), _| gone(*node)).collect();
+        failed.into_iter().for_each(|(call, _)| self.cancel(call));
+    }
+
+    /// Ends the calls and exports that this node serves, where `ended` holds.
+    pub fn end_served(&self, ended: impl std::ops::RangeBounds<CallId> + Clone) {
+        let mut calls = self.calls();
+        let tasks: Vec<_> = calls.serving.extract_if(ended.clone(), |_, _| true).collect();
+        // Dropping a pin may delete files, so it happens after the lock is released.
+        let _pins: Vec<_> = calls.exports.extract_if(ended, |_, _| true).collect();
+        drop(calls);
+        tasks.iter().for_each(|(_, task)| task.abort());
+    }
+}

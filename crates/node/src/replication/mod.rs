@@ -1,0 +1,59 @@
+//! How a partition orders and copies its log.
+
+pub(crate) mod raft;
+
+use crate::api::Durability;
+use bytes::Bytes;
+use highwater_cluster::{Peers, Placement, ReplicaId, ReplicaReport};
+use highwater_consensus::{Base, Entry, Ready, Standing};
+
+/// What a replica is told about the cluster.
+pub(crate) struct Surroundings<'a> {
+    pub partition: u32,
+    pub placement: &'a Placement,
+    pub peers: &'a Peers,
+    /// This node should give up its leaderships.
+    pub yielding: bool,
+    /// Monotonic milliseconds.
+    pub now: u64,
+}
+
+/// The leader counts on entries that this replica no longer has.
+pub(crate) struct RolledBack;
+
+/// One replica of a replicated log. Implementations do no I/O, except to read old entries for a lagging replica.
+pub(crate) trait Replication: Send {
+    /// Appends a record and returns its index, or `None` if nothing was proposed.
+    fn propose(&mut self, record: Vec<u8>) -> Option<u64>;
+    /// Asks for a confirmation of leadership, which comes back in a [`Ready`].
+    fn read_index(&mut self, context: u64) -> bool;
+    /// Takes a message. Without `has_room`, entries are dropped, and the leader sends them again.
+    fn step(&mut self, from: ReplicaId, message: Bytes, has_room: bool) -> Result<(), RolledBack>;
+    fn tick(&mut self);
+    /// The connection to a node closed.
+    fn unreachable(&mut self, node: u64);
+    /// Moves towards what the control group decided.
+    fn reconcile(&mut self, cluster: &Surroundings<'_>);
+
+    fn has_ready(&self) -> bool;
+    /// What to store and apply. A batch may replace the unapplied end of the log.
+    fn ready(&mut self) -> Ready;
+    /// Messages whose promises are durable.
+    fn take_messages(&mut self) -> Vec<(ReplicaId, Vec<u8>)>;
+    fn persisted(&mut self, batch: u64);
+    fn apply_membership(&mut self, entry: &Entry) -> Result<(), String>;
+    fn applied(&mut self, index: u64);
+
+    fn standing(&self) -> Standing;
+    /// The term that this replica leads, once it has applied everything of earlier terms.
+    fn current_term(&self) -> Option<u64>;
+    fn durability(&self, index: u64) -> Durability;
+    /// The part of the replica's report that the protocol knows.
+    fn report(&self) -> ReplicaReport;
+    /// What a checkpoint at the last applied entry stores.
+    fn base(&self) -> Base;
+    fn unapplied(&self) -> Vec<Entry>;
+    fn needs_snapshot(&self) -> bool;
+    /// Whether this snapshot may replace the replica's whole log.
+    fn accepts_snapshot(&self, snapshot: &Base) -> bool;
+}

@@ -1,0 +1,170 @@
+//! Fetching, installing and removing replicas: the disk work, done away from the shard.
+
+use super::meta::Meta;
+use super::replay::{Opener, Replay};
+use bytes::Bytes;
+use highwater_base::{GroupId, OwnerId};
+use highwater_disk::OpenMode;
+use highwater_store::Pin;
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+/// Bytes of one snapshot read.
+const CHUNK_BYTES: u64 = 2 << 20;
+
+/// A transfer that copied more than this is followed by one of what was written meanwhile, so that the rest is still in
+/// the leader's WAL.
+const FINAL_ROUND_BYTES: u64 = 256 << 20;
+const ROUNDS_MAX: u32 = 8;
+
+/// The files of a checkpoint, on this node or another. They do not change until this is dropped.
+pub trait Export: Send + Sync {
+    /// Names and lengths.
+    fn list(&self) -> Vec<(String, u64)>;
+
+    /// Reads up to `length` bytes. Blocks.
+    /// # Errors
+    /// The disk's or the network's.
+    fn read(&self, name: &str, offset: u64, length: u64) -> io::Result<Bytes>;
+}
+
+impl Export for Pin {
+    fn list(&self) -> Vec<(String, u64)> {
+        self.files().iter().map(|file| (file.name.clone(), file.bytes)).collect()
+    }
+
+    fn read(&self, name: &str, offset: u64, length: u64) -> io::Result<Bytes> {
+        Self::read(self, name, offset, length)
+    }
+}
+
+/// Opens a fresh checkpoint of a partition on a node.
+pub type OpenExport<'a> = &'a mut dyn FnMut(u64, GroupId) -> io::Result<Box<dyn Export>>;
+
+#[derive(Debug, Clone)]
+pub(crate) enum Task {
+    /// Copy a node's checkpoint into a new directory.
+    Fetch {
+        from: u64,
+        generation: u64,
+    },
+    /// Make that directory the partition's.
+    Install {
+        generation: u64,
+        meta: Box<Meta>,
+    },
+    /// Delete a fetched directory that is not needed after all.
+    Discard,
+    Retire,
+    Remove,
+}
+
+pub(crate) enum Outcome {
+    Fetched(Meta),
+    Installed(Box<Replay>),
+    Done,
+}
+
+/// Disk work for one partition. A partition has one job at a time.
+pub struct Job {
+    pub(crate) opener: Arc<Opener>,
+    pub(crate) number: u32,
+    pub(crate) task: Task,
+}
+
+/// The result of a [`Job`].
+pub struct JobDone {
+    pub(crate) number: u32,
+    pub(crate) result: io::Result<Outcome>,
+}
+
+impl std::fmt::Debug for JobDone {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("JobDone").field("number", &self.number).finish_non_exhaustive()
+    }
+}
+
+impl Job {
+    /// Does the work. `forget` durably drops an owner's WAL frames, and says whether it could.
+    pub fn run(self, export: OpenExport<'_>, forget: &mut dyn FnMut(OwnerId) -> bool) -> Box<JobDone> {
+        Box::new(JobDone { number: self.number, result: self.perform(export, forget) })
+    }
+
+    fn perform(&self, export: OpenExport<'_>, forget: &mut dyn FnMut(OwnerId) -> bool) -> io::Result<Outcome> {
+        let (stores, number) = (&self.opener.stores, self.number);
+        let mut forget =
+            || forget(stores.owner(number)).then_some(()).ok_or_else(|| io::Error::other("cannot write the WAL state"));
+        let tidy = || stores.remove_others(number, stores.current(number)?.as_deref());
+        match &self.task {
+            Task::Fetch { from, generation } => {
+                let fetched = self.fetch(&stores.path(number, *generation), &mut || export(*from, GroupId(number)));
+                return fetched.map(Outcome::Fetched).inspect_err(|_| drop(tidy()));
+            }
+            Task::Install { generation, meta } => {
+                let path = stores.path(number, *generation);
+                let replay =
+                    self.opener.open(number, path.clone(), Some(Meta::clone(meta)), true).map_err(io::Error::other)?;
+                stores.stage(&path)?;
+                forget()?;
+                stores.activate(&path)?;
+                // What is left over goes at the next start.
+                drop(tidy());
+                return Ok(Outcome::Installed(Box::new(replay)));
+            }
+            Task::Discard => tidy()?,
+            Task::Retire => stores.retire(number)?,
+            Task::Remove => {
+                tidy()?;
+                stores.retire(number)?;
+                forget()?;
+                stores.remove_others(number, None)?;
+            }
+        }
+        Ok(Outcome::Done)
+    }
+
+    fn fetch(&self, path: &Path, open: &mut dyn FnMut() -> io::Result<Box<dyn Export>>) -> io::Result<Meta> {
+        let (disk, owner) = (&self.opener.stores.disk, self.opener.stores.owner(self.number));
+        disk.create_directory(path)?;
+        let mut have = BTreeMap::new();
+        for _ in 0..ROUNDS_MAX {
+            if self.copy(&*open()?, path, &mut have)? <= FINAL_ROUND_BYTES {
+                break;
+            }
+        }
+        disk.sync_directory(path)?;
+        let verified =
+            highwater_store::verify(Arc::clone(disk), path, owner, &mut |_| true).map_err(io::Error::other)?;
+        match verified.faults.first() {
+            Some(fault) => Err(io::Error::other(format!("the snapshot is corrupt: {}", fault.what))),
+            None => Meta::decode(verified.meta).map_err(io::Error::other),
+        }
+    }
+
+    /// Copies what `have` lacks and returns how much that was. A store only appends to its files.
+    fn copy(&self, export: &dyn Export, path: &Path, have: &mut BTreeMap<String, u64>) -> io::Result<u64> {
+        let (disk, files) = (&self.opener.stores.disk, BTreeMap::from_iter(export.list()));
+        for (name, _) in have.extract_if(.., |name, bytes| files.get(name) < Some(bytes)) {
+            disk.remove(&path.join(name))?;
+        }
+        let (mut copied, total) = (0, files.values().sum::<u64>() - have.values().sum::<u64>());
+        for (name, bytes) in files {
+            if !(name.starts_with("index-") || name.starts_with("data-")) || name.contains('/') {
+                return Err(io::Error::other(format!("the snapshot lists an unexpected file, {name:?}")));
+            }
+            let file = disk.open(&path.join(&name), OpenMode::Create)?;
+            for offset in (have.insert(name.clone(), bytes).unwrap_or(0)..bytes).step_by(CHUNK_BYTES as usize) {
+                let chunk = export.read(&name, offset, CHUNK_BYTES)?;
+                file.write_at(&chunk, offset)?;
+                copied += chunk.len() as u64;
+            }
+            file.sync_all()?;
+            if total > FINAL_ROUND_BYTES {
+                tracing::info!(event = "snapshot_progress", group = self.number, copied, total, "copying a snapshot");
+            }
+        }
+        Ok(copied)
+    }
+}

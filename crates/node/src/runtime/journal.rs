@@ -1,0 +1,205 @@
+//! A partition's frames in the shared WAL (`docs/formats/raft.md`).
+//!
+//! A frame's position is a sequence number that never decreases. It equals the entry's index until a vote is stored alone
+//! or entries are replaced. The WAL is released by position, so a vote is kept until a checkpoint holds it, and a
+//! replaced entry is neither replayed nor kept.
+
+use highwater_base::OwnerId;
+use highwater_consensus::{Archive, Batch, Entry};
+use highwater_wal::{Frame, Location, LogReader};
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+pub(crate) const FRAME_BASE: u8 = 1;
+pub(crate) const FRAME_ENTRY: u8 = 2;
+pub(crate) const FRAME_HARD_STATE: u8 = 3;
+/// Gives the index of the entry at the same position. The entries after it count on from there.
+pub(crate) const FRAME_INDEX: u8 = 4;
+
+/// A durable entry.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Stored {
+    pub position: u64,
+    pub location: Location,
+}
+
+/// One batch of a partition inside a batch of the WAL.
+pub(crate) struct Handed {
+    /// The replication's number for it.
+    pub number: u64,
+    pub frames: usize,
+    /// The index of the first entry. Entries are the last frames.
+    first: u64,
+    entries: usize,
+    end: u64,
+}
+
+/// Applied entries that stay in the WAL for lagging replicas.
+pub(crate) struct Retained {
+    log: LogReader,
+    window: Mutex<Window>,
+}
+
+struct Window {
+    base: (u64, u64),
+    entries: VecDeque<(u64, Stored)>,
+}
+
+impl Window {
+    fn get(&self, index: u64) -> Option<&(u64, Stored)> {
+        self.entries.get(usize::try_from(index.checked_sub(self.base.0 + 1)?).ok()?)
+    }
+
+    fn trim(&mut self, through: u64, segment_min: u64) {
+        while let Some((term, _)) =
+            self.entries.pop_front_if(|(_, stored)| self.base.0 < through || stored.location.segment < segment_min)
+        {
+            self.base = (self.base.0 + 1, term);
+        }
+        self.entries.shrink_to(self.entries.len() * 4 + 4_096);
+    }
+}
+
+impl Retained {
+    fn window(&self) -> MutexGuard<'_, Window> {
+        self.window.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Archive for Retained {
+    fn base(&self) -> (u64, u64) {
+        self.window().base
+    }
+
+    fn term(&self, index: u64) -> Option<u64> {
+        let window = self.window();
+        if index == window.base.0 { Some(window.base.1) } else { window.get(index).map(|(term, _)| *term) }
+    }
+
+    fn entry(&self, index: u64) -> Option<Entry> {
+        let mut window = self.window();
+        let record = self.log.read(window.get(index)?.1.location).ok();
+        let entry = record.and_then(|record| Entry::decode(index, record).ok());
+        if entry.is_none() {
+            window.trim(index, 0);
+        }
+        entry
+    }
+}
+
+pub(crate) struct Journal {
+    owner: OwnerId,
+    /// The position of the next frame.
+    pub next: u64,
+    /// The index that an entry at `next` has without a [`FRAME_INDEX`].
+    pub next_index: Option<u64>,
+    /// The position after the last durable frame.
+    pub durable: u64,
+    /// Where replay begins, as of the last checkpoint.
+    pub checkpointed: u64,
+    released: u64,
+    applied: u64,
+    unapplied: VecDeque<Stored>,
+    /// Whether applied entries are retained. A single node has nobody to send them to.
+    pub retains: bool,
+    pub retained: Arc<Retained>,
+}
+
+impl Journal {
+    /// A journal that continues at `position` after the entry with this index and term.
+    pub fn new(owner: OwnerId, log: LogReader, base: (u64, u64), position: u64, retains: bool) -> Self {
+        Self {
+            owner,
+            next: position,
+            next_index: Some(base.0 + 1),
+            durable: position,
+            checkpointed: 0,
+            released: 0,
+            applied: base.0,
+            unapplied: VecDeque::new(),
+            retains,
+            retained: Arc::new(Retained { log, window: Mutex::new(Window { base, entries: VecDeque::new() }) }),
+        }
+    }
+
+    /// Adds a batch's frames. Hard state comes first, because a crash may keep only a prefix.
+    pub fn frames(&mut self, batch: Batch, frames: &mut Vec<Frame>) -> Handed {
+        let (owner, start, entries) = (self.owner, frames.len(), batch.entries.len());
+        let first = batch.entries.first().map(|entry| entry.index);
+        let frame = |kind, position, payload| Frame { owner, kind, position, payload };
+        frames.extend(batch.hard_state.map(|state| frame(FRAME_HARD_STATE, self.next, state.encode())));
+        let jump = first.filter(|_| first != self.next_index);
+        frames.extend(jump.map(|index| frame(FRAME_INDEX, self.next, index.to_le_bytes().to_vec().into())));
+        frames.extend(
+            (self.next..).zip(batch.entries).map(|(position, entry)| frame(FRAME_ENTRY, position, entry.record)),
+        );
+        self.next += entries.max(1) as u64;
+        self.next_index = first.map(|first| first + entries as u64);
+        Handed {
+            number: batch.number,
+            frames: frames.len() - start,
+            first: first.unwrap_or(0),
+            entries,
+            end: self.next,
+        }
+    }
+
+    pub fn persisted(&mut self, handed: &Handed, locations: &[Location]) {
+        let positions = handed.end - handed.entries as u64..;
+        for ((index, position), &location) in
+            (handed.first..).zip(positions).zip(&locations[handed.frames - handed.entries..])
+        {
+            self.store(index, Stored { position, location });
+        }
+        self.durable = handed.end;
+    }
+
+    /// Notes a durable entry, which replaces those from its index on.
+    pub fn store(&mut self, index: u64, stored: Stored) {
+        if let Some(keep) = index.checked_sub(self.applied + 1) {
+            self.unapplied.truncate(keep as usize);
+            self.unapplied.push_back(stored);
+        }
+    }
+
+    /// Where the next entry to apply is stored.
+    pub fn location(&self, entry: &Entry) -> Result<Location, String> {
+        let stored = self.unapplied.front().filter(|_| entry.index == self.applied + 1);
+        stored.map(|stored| stored.location).ok_or_else(|| format!("committed entry {} is not in the WAL", entry.index))
+    }
+
+    pub fn applied(&mut self, entry: &Entry) {
+        self.applied = entry.index;
+        let mut window = self.retained.window();
+        match self.unapplied.pop_front().filter(|_| self.retains) {
+            Some(stored) => window.entries.push_back((entry.term, stored)),
+            None => window.base = (entry.index, entry.term),
+        }
+    }
+
+    /// The durable entries that are not applied.
+    pub fn unapplied(&self) -> &VecDeque<Stored> {
+        &self.unapplied
+    }
+
+    /// Where replay begins after a checkpoint of everything applied.
+    pub fn resume_position(&self) -> u64 {
+        self.unapplied.front().map_or(self.durable, |stored| stored.position)
+    }
+
+    /// Stops retaining the entries up to an index, and those in older segments.
+    pub fn trim(&self, through: u64, segment_min: u64) {
+        self.retained.window().trim(through, segment_min);
+    }
+
+    /// The first position that is still needed.
+    pub fn first_needed(&self) -> u64 {
+        self.checkpointed.min(self.retained.window().entries.front().map_or(u64::MAX, |(_, stored)| stored.position))
+    }
+
+    /// The same, if it has moved since the last call.
+    pub fn take_release(&mut self) -> Option<u64> {
+        let needed = self.first_needed();
+        (std::mem::replace(&mut self.released, needed) < needed).then_some(needed)
+    }
+}

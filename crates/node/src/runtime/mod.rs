@@ -1,0 +1,12 @@
+//! What every partition has, whichever service it runs and however it is replicated.
+
+pub(crate) mod checkpoint;
+pub(crate) mod input;
+pub(crate) mod job;
+pub(crate) mod journal;
+pub(crate) mod load;
+pub(crate) mod meta;
+pub(crate) mod partition;
+pub(crate) mod replay;
+pub(crate) mod service;
+pub(crate) mod stores;

@@ -1,0 +1,203 @@
+//! One replica of one partition: its log, its store, and the proposals that wait for them.
+
+use super::checkpoint::CheckpointState;
+use super::input::{Answer, Output};
+use super::journal::Journal;
+use super::meta::Meta;
+use super::replay::Changes;
+use crate::api::{GroupState, GroupStatus, StorageBytes, Unavailable};
+use crate::replication::Replication;
+use highwater_base::{GroupId, OwnerId};
+use highwater_cluster::{ReplicaId, ReplicaReport};
+use highwater_consensus::Entry;
+use highwater_store::{CheckpointDone, CheckpointError, Store};
+use std::collections::{BTreeMap, VecDeque};
+use std::path::PathBuf;
+
+/// Builds the failure response that a caller expects.
+pub(crate) type Failure = fn(Unavailable) -> Answer;
+
+/// A proposal that is not yet applied.
+pub(crate) struct Waiting<T> {
+    pub caller: Option<(T, Failure)>,
+    pub bytes: u64,
+}
+
+impl<T> Waiting<T> {
+    /// Tells the caller that the write may or may not take effect.
+    pub fn give_up(&mut self, leadership_lost: bool) -> Option<Output<T>> {
+        let (token, failure) = self.caller.take()?;
+        Some(Output::Answer(token, failure(Unavailable::OutcomeUnknown { leadership_lost })))
+    }
+}
+
+pub(crate) struct Partition<T> {
+    pub id: GroupId,
+    pub owner: OwnerId,
+    pub replica: ReplicaId,
+    pub directory: PathBuf,
+    pub replication: Box<dyn Replication>,
+    pub journal: Journal,
+    pub position_at_open: u64,
+    pub store: Store,
+    pub state: GroupState,
+    /// The term in which this replica takes requests.
+    pub serving: Option<u64>,
+    /// Since when its data files are known to be corrupt.
+    pub corrupt_since: Option<u64>,
+    /// What was proposed here and is not yet applied, by index.
+    pub proposals: BTreeMap<u64, Waiting<T>>,
+    /// Committed entries that wait for the service.
+    pub committed: VecDeque<Entry>,
+    pub read_context: u64,
+    pub checkpoint: CheckpointState,
+    /// Backups that wait for a confirmation of leadership, by its context.
+    pub pins_confirming: BTreeMap<u64, T>,
+    /// Callers that wait for the next checkpoint, to copy it.
+    pub pins: Vec<T>,
+    /// Callers that wait for the running one.
+    pub pins_running: Vec<T>,
+    /// Bytes copied out of mostly dead files since the start.
+    pub compacted_bytes: u64,
+}
+
+impl<T> Partition<T> {
+    /// Why this replica takes no request now, if it does not.
+    pub fn refusal(&self) -> Option<Unavailable> {
+        match self.state {
+            GroupState::Serving => self.serving.is_none().then(|| self.no_leader()),
+            GroupState::Starting => Some(Unavailable::GroupRestarting),
+            GroupState::HistoryPending => Some(Unavailable::HistoryPending),
+            GroupState::Damaged(_) | GroupState::Stopped(_) => Some(Unavailable::ApplyStopped),
+        }
+    }
+
+    /// Whether it still runs. What a stopped partition has partly applied must never become its checkpoint.
+    pub fn goes_on(&self) -> bool {
+        matches!(self.state, GroupState::Starting | GroupState::HistoryPending | GroupState::Serving)
+    }
+
+    pub fn no_leader(&self) -> Unavailable {
+        Unavailable::NoLeader { group: self.id.0 }
+    }
+
+    /// Proposes a record and adds its size to `uncommitted`. `caller` is taken only if it was proposed.
+    pub fn propose(
+        &mut self,
+        record: Vec<u8>,
+        caller: &mut Option<(T, Failure)>,
+        uncommitted: &mut u64,
+    ) -> Option<u64> {
+        let bytes = record.len() as u64;
+        let index = self.replication.propose(record)?;
+        self.proposals.insert(index, Waiting { caller: caller.take(), bytes });
+        *uncommitted += bytes;
+        Some(index)
+    }
+
+    /// Asks for a confirmation of leadership, and returns its context.
+    pub fn confirm(&mut self) -> Option<u64> {
+        self.read_context += 1;
+        self.replication.read_index(self.read_context).then_some(self.read_context)
+    }
+
+    /// Responds to every proposal and pin, and takes their bytes off `uncommitted`.
+    pub fn abandon(&mut self, why: &Unavailable, uncommitted: &mut u64, out: &mut Vec<Output<T>>) {
+        self.committed.clear();
+        for mut waiting in std::mem::take(&mut self.proposals).into_values() {
+            *uncommitted = uncommitted.saturating_sub(waiting.bytes);
+            out.extend(waiting.give_up(false));
+        }
+        let confirming = std::mem::take(&mut self.pins_confirming).into_values();
+        let pins = self.pins_running.drain(..).chain(self.pins.drain(..)).chain(confirming);
+        out.extend(pins.map(|token| Output::Answer(token, Answer::Pin(Err(why.clone())))));
+    }
+
+    /// Begins a checkpoint of everything applied, which moves `compaction_bytes_max` bytes out of mostly dead files.
+    pub fn begin_checkpoint(&mut self, (machine, changed): Changes, compaction_bytes_max: u64) -> Output<T> {
+        self.pins_running.append(&mut self.pins);
+        let position = self.journal.resume_position();
+        let meta = Meta { base: self.replication.base(), machine, replica: self.replica, position };
+        self.checkpoint.begin(position, self.journal.unapplied().front().map(|stored| stored.location.segment));
+        Output::Checkpoint(
+            self.id,
+            self.store.begin_compaction(meta.base.index, meta.encode(), changed, compaction_bytes_max),
+        )
+    }
+
+    /// Takes a checkpoint's result; on success, the WAL may release what it covers.
+    pub fn end_checkpoint(
+        &mut self,
+        result: Result<CheckpointDone, CheckpointError>,
+        monotonic: u64,
+        out: &mut Vec<Output<T>>,
+    ) {
+        let done = match result {
+            Ok(done) => done,
+            Err(error) => return self.checkpoint_failed(error, monotonic, out),
+        };
+        let Some((position, log_bytes)) = self.checkpoint.succeeded() else { return };
+        tracing::debug!(event = "checkpoint_ended", group = %self.owner, applied = done.applied(), log_bytes, "checkpoint finished");
+        self.compacted_bytes += done.copied_bytes();
+        let reclaim = self.store.finish_checkpoint(done);
+        for token in self.pins_running.drain(..) {
+            let pin = self.store.pin().ok_or_else(|| Unavailable::Internal("a checkpoint is running".to_owned()));
+            out.push(Output::Answer(token, Answer::Pin(pin)));
+        }
+        if std::mem::replace(&mut self.journal.checkpointed, position) == position
+            && !self.journal.unapplied().is_empty()
+        {
+            // Entries wait for a quorum, and another checkpoint would not release them either.
+            self.checkpoint.pause_until(monotonic + 300);
+        }
+        out.extend([Output::Reclaim(reclaim), Output::Release(self.owner, self.journal.first_needed())]);
+    }
+
+    fn checkpoint_failed(&mut self, error: CheckpointError, monotonic: u64, out: &mut Vec<Output<T>>) {
+        let why = match () {
+            () if error.is_full() => Unavailable::WalDiskPressure,
+            () if error.is_damage() => Unavailable::StoredBytesDamaged(error.fault.to_string()),
+            () => Unavailable::Internal(format!("group {}: {error}", self.id.0)),
+        };
+        out.extend(self.pins_running.drain(..).map(|token| Output::Answer(token, Answer::Pin(Err(why.clone())))));
+        if self.checkpoint.failed(&error, monotonic) {
+            tracing::warn!(event = "checkpoint_failed", group = %self.owner, error = %error, "a checkpoint failed and will be retried");
+        }
+        self.store.fail_checkpoint(error);
+    }
+
+    pub fn report(&self) -> ReplicaReport {
+        ReplicaReport {
+            serves: self.refusal().is_none(),
+            position: self.journal.durable,
+            position_at_open: self.position_at_open,
+            corrupt: self.corrupt_since.is_some(),
+            ..self.replication.report()
+        }
+    }
+
+    pub fn status(&self) -> GroupStatus {
+        let (standing, store) = (self.replication.standing(), self.store.status());
+        let mut voters: Vec<u64> = self.replication.report().voters.iter().map(|id| id.node()).collect();
+        voters.sort_unstable();
+        GroupStatus {
+            leader: standing.leader.map(|id| ReplicaId(id.0).node()),
+            term: standing.term,
+            commit: standing.commit,
+            applied: standing.applied,
+            voters,
+            store_bytes: store.stored_bytes,
+            unmoved_bytes: store.unmoved_bytes,
+            storage: StorageBytes {
+                files: store.file_bytes,
+                live: store.stored_bytes,
+                dead: store.dead_bytes,
+                cold: self.store.cold_bytes(),
+                index: store.index_bytes,
+                log: self.checkpoint.logged_bytes,
+                compacted: self.compacted_bytes,
+            },
+            ..GroupStatus::down(self.id.0, self.state.clone())
+        }
+    }
+}

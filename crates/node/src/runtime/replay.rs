@@ -1,0 +1,171 @@
+//! Opens a partition's checkpoint and replays its WAL frames.
+
+use super::checkpoint::CheckpointState;
+use super::journal::{FRAME_BASE, FRAME_ENTRY, FRAME_HARD_STATE, FRAME_INDEX, Journal, Stored};
+use super::meta::Meta;
+use super::stores::Stores;
+use bytes::Bytes;
+use highwater_base::codec::Reader;
+use highwater_base::{NodeId, OwnerId};
+use highwater_cluster::ReplicaId;
+use highwater_consensus::{Base, ConfState, Entry, EntryKind, HardState, RecoveredLog};
+use highwater_store::{Opening, Store};
+use highwater_wal::{Location, LogReader, ReplayedFrame};
+use std::any::Any;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// A machine's own bytes, and the objects that changed since its last checkpoint (`None` if deleted).
+pub(crate) type Changes = (Bytes, Vec<(u64, Option<Bytes>)>);
+
+/// The replicated state of a service.
+pub(crate) trait StateMachine: Any + Send {
+    /// Applies a command during recovery. May read the store.
+    fn replay(&mut self, entry: &Entry, location: Location, store: &mut Store) -> Result<(), String>;
+
+    fn checkpoint(&mut self) -> Changes;
+
+    /// Forgets the cluster that this state came from.
+    fn detach(&mut self, _node: NodeId) {}
+}
+
+/// Loads an owner's machine from its checkpoint, within a memory budget in bytes.
+pub(crate) type LoadMachine = fn(OwnerId, Bytes, Opening, u64) -> Result<(Box<dyn StateMachine>, Store), String>;
+
+/// Everything needed to open a partition of this node.
+pub(crate) struct Opener {
+    pub stores: Stores,
+    pub options: highwater_store::Options,
+    pub log: LogReader,
+    pub node: NodeId,
+    pub hot_bytes_max: u64,
+    pub load: LoadMachine,
+}
+
+/// A partition that is open and not yet running.
+pub(crate) struct Replay {
+    pub directory: PathBuf,
+    pub replica: ReplicaId,
+    pub store: Store,
+    pub machine: Box<dyn StateMachine>,
+    pub log: RecoveredLog,
+    pub journal: Journal,
+    pub checkpoint: CheckpointState,
+    /// Whether a checkpoint or the first record was found.
+    pub begun: bool,
+    /// Frames before this position are covered by the checkpoint.
+    pub start: u64,
+    /// An entry's position minus its index, wrapping.
+    offset: u64,
+}
+
+impl Opener {
+    /// Opens the store in `directory`, or creates an empty one. With `adopt`, first records it as that replica's.
+    pub fn open(&self, number: u32, directory: PathBuf, adopt: Option<Meta>, retains: bool) -> Result<Replay, String> {
+        let owner = self.stores.owner(number);
+        let opening = Store::opening(Arc::clone(&self.stores.disk), &directory, owner, self.options.clone())
+            .map_err(|error| format!("cannot open its store: {error}"))?;
+        let stored = Some(opening.meta().clone()).filter(|meta| !meta.is_empty()).map(Meta::decode).transpose();
+        let stored = stored.map_err(|error| format!("its checkpoint is corrupt: {error}"))?;
+        if stored.as_ref().map_or(0, |meta| meta.base.index) != opening.applied() {
+            return Err(format!("its checkpoint is corrupt: the metadata is not of entry {}", opening.applied()));
+        }
+        let (adopted, begun) = (adopt.is_some(), adopt.is_some() || stored.is_some());
+        let meta = adopt.or(stored).unwrap_or_else(|| Meta::new(Base::bootstrap(self.node), ReplicaId(self.node.0)));
+        let Meta { base, machine, replica, position } = meta;
+        let (machine, store) = (self.load)(owner, machine, opening, self.hot_bytes_max)?;
+        let mut replay = Replay {
+            directory,
+            replica,
+            store,
+            machine,
+            journal: Journal::new(owner, self.log.clone(), (base.index, base.term), position, retains),
+            checkpoint: CheckpointState::default(),
+            begun,
+            start: position,
+            offset: position.wrapping_sub(base.index + 1),
+            log: RecoveredLog::new(base),
+        };
+        if adopted {
+            replay.write_checkpoint(&self.log)?;
+        }
+        Ok(replay)
+    }
+}
+
+impl Replay {
+    /// Takes the next frame, in the order of the WAL.
+    pub fn take(&mut self, frame: ReplayedFrame) -> Result<(), String> {
+        let ReplayedFrame { kind, position, location, payload, .. } = frame;
+        let corrupt = |error| format!("its WAL record at position {position} is corrupt: {error}");
+        self.checkpoint.logged(location);
+        self.begun |= kind == FRAME_BASE;
+        if !self.begun {
+            return Err("its first WAL record is missing, and it has no checkpoint".to_owned());
+        }
+        if position < self.start {
+            return Ok(());
+        }
+        let journal = &mut self.journal;
+        journal.next = journal.next.max(position.saturating_add(1));
+        (journal.durable, journal.next_index) = (journal.next, None);
+        match kind {
+            FRAME_INDEX => self.offset = position.wrapping_sub(Reader::new(payload).u64().map_err(corrupt)?),
+            FRAME_ENTRY => {
+                let index = position.wrapping_sub(self.offset);
+                let entry = Entry::decode(index, payload).map_err(corrupt)?;
+                journal.next_index = index.checked_add(1).filter(|_| journal.next - 1 == position);
+                // An entry that was copied forward replaces nothing.
+                if self.log.term(index) != Some(entry.term) {
+                    self.log.entry(entry).map_err(|error| error.to_string())?;
+                    journal.store(index, Stored { position, location });
+                }
+            }
+            FRAME_HARD_STATE => {
+                self.log.hard_state(HardState::decode(payload).map_err(corrupt)?);
+                // Applied as early as possible, so that a long log is never in memory as a whole.
+                self.log.take_committed().iter().try_for_each(|entry| self.apply(entry))?;
+            }
+            other => {
+                return Err(format!("its WAL has a record of kind {other}, which needs a newer version of Highwater"));
+            }
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, entry: &Entry) -> Result<(), String> {
+        if entry.kind == EntryKind::Command {
+            self.machine.replay(entry, self.journal.location(entry)?, &mut self.store)?;
+        }
+        self.journal.applied(entry);
+        Ok(())
+    }
+
+    /// Whether the replica has, or had, members on other nodes.
+    pub fn is_shared(&self, node: NodeId) -> bool {
+        let (base, entries) = self.log.clone().into_parts();
+        let changed = entries.iter().any(|entry| entry.kind == EntryKind::Membership);
+        changed || self.replica.0 != node.0 || base.conf_state != ConfState::lone(node)
+    }
+
+    /// Applies the whole log and makes `node` the only member, durably. For a restore or a forced recovery.
+    pub fn detach(&mut self, node: NodeId, wal: &LogReader) -> Result<(), String> {
+        let (mut base, entries) = self.log.clone().into_parts();
+        for entry in &entries {
+            self.apply(entry)?;
+            (base.index, base.term) = (entry.index, entry.term);
+        }
+        (base.conf_state, base.hard_state.commit) = (ConfState::lone(node), base.index);
+        (self.log, self.replica, self.journal.next_index) = (RecoveredLog::new(base), ReplicaId(node.0), None);
+        self.machine.detach(node);
+        self.write_checkpoint(wal)
+    }
+
+    fn write_checkpoint(&mut self, wal: &LogReader) -> Result<(), String> {
+        let ((machine, changed), base) = (self.machine.checkpoint(), self.log.base().clone());
+        let meta = Meta { base, machine, replica: self.replica, position: self.journal.resume_position() };
+        let done = self.store.begin_checkpoint(meta.base.index, meta.encode(), changed).run(wal);
+        drop(self.store.finish_checkpoint(done.map_err(|error| error.to_string())?));
+        Ok(())
+    }
+}

@@ -1,0 +1,162 @@
+//! What a service adds to a partition, and the loop that drives the two.
+
+use super::input::{Answer, Now, Output};
+use super::journal::Handed;
+use super::partition::Partition;
+use super::replay::StateMachine;
+use crate::api::{GroupState, GroupStatus, Unavailable};
+use highwater_consensus::{Entry, EntryKind, ReadConfirmed, Role};
+use highwater_wal::{Frame, Location};
+
+/// What the shard lends to a service for one call.
+pub(crate) struct Context<'a, T> {
+    pub now: Now,
+    /// Bytes proposed and not yet applied, in all partitions.
+    pub uncommitted: &'a mut u64,
+    /// How many more requests may wait for data.
+    pub waiters_left: &'a mut usize,
+    /// Whether the WAL has room for a small record.
+    pub may_write: bool,
+    /// Whether it has room for a small record that frees space.
+    pub may_free: bool,
+    pub out: &'a mut Vec<Output<T>>,
+}
+
+/// The result of applying a command.
+pub(crate) enum Applied {
+    /// With the response, if a caller on this node wants one.
+    Done(Option<Answer>),
+    /// State must be loaded first. The entry is offered again.
+    Later,
+}
+
+/// A batch of frames for the WAL.
+#[derive(Default)]
+pub(crate) struct Pending {
+    pub frames: Vec<Frame>,
+    pub handed: Vec<(u32, Handed)>,
+}
+
+/// A state machine with its volatile state: waiting reads, leases, timers.
+pub(crate) trait Service<T> {
+    fn partition(&self) -> &Partition<T>;
+    fn partition_mut(&mut self) -> &mut Partition<T>;
+    fn machine(&mut self) -> &mut dyn StateMachine;
+
+    /// Applies a committed command. An error stops the partition.
+    fn apply(&mut self, entry: &Entry, location: Location, cx: &mut Context<'_, T>) -> Result<Applied, String>;
+
+    /// This replica has become the leader. Called every turn until it says that it may take requests.
+    fn lead(&mut self, _term: u64, _cx: &mut Context<'_, T>) -> bool {
+        true
+    }
+
+    /// It takes no more requests: drops volatile state and responds to whatever waits.
+    fn step_down(&mut self, _why: &Unavailable, _out: &mut Vec<Output<T>>) {}
+
+    fn begin_turn(&mut self, _cx: &mut Context<'_, T>) {}
+    fn reads_confirmed(&mut self, _confirmed: &[ReadConfirmed], _lost: &[u64], _out: &mut Vec<Output<T>>) {}
+    fn end_turn(&mut self, cx: &mut Context<'_, T>);
+
+    /// A tenth of a second has passed. Returns whether a turn is due.
+    fn tick(&mut self, _ticks: u64, _cx: &mut Context<'_, T>) -> bool {
+        false
+    }
+
+    /// How many requests wait for data, and the monotonic time at which a turn is due.
+    fn waiting(&self) -> (usize, Option<u64>) {
+        (0, None)
+    }
+
+    /// Whether a checkpoint would free memory that is needed.
+    fn wants_checkpoint(&self) -> bool {
+        false
+    }
+
+    fn checkpointed(&mut self) {}
+
+    fn status(&self) -> GroupStatus {
+        self.partition().status()
+    }
+
+    /// Stores, applies and responds. Returns whether the replica's role or members changed.
+    fn turn(&mut self, pending: &mut Pending, cx: &mut Context<'_, T>) -> Result<bool, String> {
+        self.begin_turn(cx);
+        let mut changed = apply_committed(self, cx)?;
+        while self.partition().replication.has_ready() {
+            let partition = self.partition_mut();
+            let ready = partition.replication.ready();
+            if let Some(batch) = ready.batch {
+                pending.handed.push((partition.id.0, partition.journal.frames(batch, &mut pending.frames)));
+            }
+            for mut waiting in ready.proposals_lost.iter().filter_map(|index| partition.proposals.remove(index)) {
+                *cx.uncommitted = cx.uncommitted.saturating_sub(waiting.bytes);
+                cx.out.extend(waiting.give_up(true));
+            }
+            partition
+                .pins
+                .extend(ready.reads.iter().filter_map(|read| partition.pins_confirming.remove(&read.context)));
+            for context in &ready.reads_lost {
+                let token = partition.pins_confirming.remove(context);
+                cx.out.extend(token.map(|token| Output::Answer(token, Answer::Pin(Err(partition.no_leader())))));
+            }
+            partition.committed.extend(ready.committed);
+            self.reads_confirmed(&ready.reads, &ready.reads_lost, cx.out);
+            changed |= apply_committed(self, cx)?;
+        }
+        changed |= follow_role(self, cx);
+        self.end_turn(cx);
+        Ok(changed)
+    }
+}
+
+/// Returns whether the members changed.
+fn apply_committed<T, S: Service<T> + ?Sized>(service: &mut S, cx: &mut Context<'_, T>) -> Result<bool, String> {
+    let (mut last, mut changed) = (None, false);
+    while let Some(entry) = service.partition_mut().committed.pop_front() {
+        let location = service.partition().journal.location(&entry)?;
+        let applied = match entry.kind {
+            EntryKind::Command => service.apply(&entry, location, cx)?,
+            EntryKind::Noop => Applied::Done(None),
+            EntryKind::Membership => {
+                changed = true;
+                service.partition_mut().replication.apply_membership(&entry).map(|()| Applied::Done(None))?
+            }
+        };
+        let partition = service.partition_mut();
+        let Applied::Done(answer) = applied else {
+            partition.committed.push_front(entry);
+            break;
+        };
+        partition.journal.applied(&entry);
+        last = Some(entry.index);
+        if let Some(waiting) = partition.proposals.remove(&entry.index) {
+            *cx.uncommitted = cx.uncommitted.saturating_sub(waiting.bytes);
+            cx.out.extend(waiting.caller.zip(answer).map(|((token, _), answer)| Output::Answer(token, answer)));
+        }
+    }
+    last.inspect(|last| service.partition_mut().replication.applied(*last));
+    Ok(changed)
+}
+
+/// Starts or stops taking requests. Returns whether that, or the state, changed.
+fn follow_role<T, S: Service<T> + ?Sized>(service: &mut S, cx: &mut Context<'_, T>) -> bool {
+    let partition = service.partition_mut();
+    let (term, before) = (partition.replication.current_term(), (partition.serving, partition.state.clone()));
+    if partition.serving.take_if(|serving| Some(*serving) != term).is_some() {
+        let why = partition.no_leader();
+        service.step_down(&why, cx.out);
+    }
+    let opens = term != before.0 && term.is_some_and(|term| service.lead(term, cx));
+    let partition = service.partition_mut();
+    if opens {
+        tracing::debug!(group = %partition.owner, term, "this node leads the group");
+        (partition.serving, partition.state) = (term, GroupState::Serving);
+    } else if partition.state == GroupState::Starting {
+        let standing = partition.replication.standing();
+        if standing.role == Role::Follower && standing.leader.is_some() {
+            partition.state = GroupState::Serving;
+        }
+    }
+    partition.serving != before.0 || partition.state != before.1
+}

@@ -1,0 +1,130 @@
+//! The directories of the partitions' stores (`docs/formats/cluster.md`).
+//!
+//! A snapshot is written to a new directory, `g3.1` after `g3`, so that no reader or backup of the old store can touch
+//! its files. An empty marker file says which directory counts.
+
+use highwater_base::{GroupId, OwnerId};
+use highwater_disk::{Disk, OpenMode};
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The store is complete; the WAL may still hold frames of its predecessor.
+const STAGED: &str = "staged";
+const ACTIVE: &str = "active";
+/// The replica must never vote again.
+const RETIRED: &str = "retired";
+
+/// The WAL owner of a partition: stream groups come first, then the control group, then spools.
+pub(crate) fn owner(number: u32, groups: u32) -> OwnerId {
+    match number.checked_sub(groups) {
+        None => OwnerId::group(GroupId(number)),
+        Some(0) => OwnerId::CONTROL,
+        Some(spool) => OwnerId::spool(spool),
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct Stores {
+    pub disk: Arc<dyn Disk>,
+    pub root: PathBuf,
+    pub groups: u32,
+}
+
+impl Stores {
+    pub fn owner(&self, number: u32) -> OwnerId {
+        owner(number, self.groups)
+    }
+
+    pub fn path(&self, number: u32, generation: u64) -> PathBuf {
+        let owner = self.owner(number);
+        self.root.join(if generation == 0 { owner.to_string() } else { format!("{owner}.{generation}") })
+    }
+
+    /// The partition and generation of every directory.
+    pub fn list(&self) -> io::Result<BTreeSet<(u32, u64)>> {
+        let parse = |name: &String| {
+            let (owner, generation) = name.split_once('.').unwrap_or((name, "0"));
+            let number = match owner.split_at_checked(1)? {
+                ("g", number) => number.parse().ok()?,
+                ("s", number) => self.groups.checked_add(number.parse().ok()?)?,
+                _ => self.groups,
+            };
+            let generation = generation.parse().ok()?;
+            self.path(number, generation).ends_with(name).then_some((number, generation))
+        };
+        Ok(self.disk.list(&self.root)?.iter().filter_map(parse).collect())
+    }
+
+    /// A partition's directories, oldest first.
+    fn generations(&self, number: u32) -> io::Result<Vec<PathBuf>> {
+        Ok(self
+            .list()?
+            .range((number, 0)..=(number, u64::MAX))
+            .map(|(_, generation)| self.path(number, *generation))
+            .collect())
+    }
+
+    /// The directory that holds a partition, if any.
+    pub fn current(&self, number: u32) -> io::Result<Option<PathBuf>> {
+        for path in self.generations(number)?.into_iter().rev() {
+            let names = self.disk.list(&path)?;
+            let marked = names.iter().any(|name| [STAGED, ACTIVE, RETIRED].contains(&name.as_str()));
+            if marked || path == self.path(number, 0) && !names.is_empty() {
+                return Ok(Some(path));
+            }
+        }
+        Ok(None)
+    }
+
+    pub fn is_retired(&self, path: &Path) -> io::Result<bool> {
+        self.disk.exists(&path.join(RETIRED))
+    }
+
+    pub fn is_staged(&self, path: &Path) -> io::Result<bool> {
+        self.disk.exists(&path.join(STAGED))
+    }
+
+    fn mark(&self, path: &Path, marker: &str) -> io::Result<()> {
+        self.disk.open(&path.join(marker), OpenMode::Create)?.sync_all()?;
+        self.disk.sync_directory(path)
+    }
+
+    /// Makes a complete store the partition's. The WAL must forget the partition before [`Self::activate`].
+    pub fn stage(&self, path: &Path) -> io::Result<()> {
+        self.disk.sync_directory(&self.root)?;
+        self.mark(path, STAGED)
+    }
+
+    pub fn activate(&self, path: &Path) -> io::Result<()> {
+        self.disk.rename(&path.join(STAGED), &path.join(ACTIVE))?;
+        self.disk.sync_directory(path)
+    }
+
+    /// Keeps a replica's files, and prevents it from opening as a cluster member.
+    pub fn retire(&self, number: u32) -> io::Result<()> {
+        self.current(number)?.map_or(Ok(()), |path| self.mark(&path, RETIRED))
+    }
+
+    /// Undoes [`Self::retire`] for a store that has become a single node's.
+    pub fn reinstate(&self, path: &Path) -> io::Result<()> {
+        self.disk.rename(&path.join(RETIRED), &path.join(ACTIVE))?;
+        self.disk.sync_directory(path)
+    }
+
+    /// Deletes a partition's directories other than `keep`.
+    pub fn remove_others(&self, number: u32, keep: Option<&Path>) -> io::Result<()> {
+        for path in self.generations(number)?.into_iter().filter(|path| Some(path.as_path()) != keep) {
+            // The marker goes last, so that a half-deleted store is never opened.
+            let (last, first): (Vec<_>, Vec<_>) = self.disk.list(&path)?.into_iter().partition(|name| name == RETIRED);
+            for names in [first, last] {
+                names.iter().try_for_each(|name| self.disk.remove(&path.join(name)))?;
+                self.disk.sync_directory(&path)?;
+            }
+            self.disk.remove_directory(&path)?;
+            self.disk.sync_directory(&self.root)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,110 @@
+//! The control service: keys, accounts, plans and the cluster topology.
+
+use crate::api::{ControlAnswer, Durability};
+use crate::runtime::input::{Answer, Output};
+use crate::runtime::partition::Partition;
+use crate::runtime::replay::{Changes, StateMachine};
+use crate::runtime::service::{Applied, Context, Service};
+use bytes::Bytes;
+use highwater_base::{NodeId, wire};
+use highwater_cluster::topology::{self, TAG, Topology};
+use highwater_consensus::Entry;
+use highwater_control::{Command, Machine};
+use highwater_store::{Keep, Opening, Store};
+use highwater_wal::Location;
+use std::sync::Arc;
+
+pub(crate) struct ControlState {
+    keys: Machine,
+    pub topology: Arc<Topology>,
+    /// The keys changed since they were last published.
+    unpublished: bool,
+}
+
+impl ControlState {
+    pub fn load(meta: &[u8], opening: Opening) -> Result<(Self, Store), String> {
+        let corrupt = |error| format!("its checkpoint is corrupt: {error}");
+        let mut objects = Vec::new();
+        let store = opening.load(&mut |visited| {
+            objects.push((visited.key, visited.state));
+            Ok(Keep::Resident)
+        });
+        let store = store.map_err(|error| format!("cannot open its store: {error}"))?;
+        let topology = if meta.is_empty() { Arc::default() } else { topology::decode(meta).map_err(corrupt)? };
+        Ok((Self { keys: Machine::load(objects).map_err(corrupt)?, topology, unpublished: true }, store))
+    }
+
+    fn apply(&mut self, entry: &Entry, durability: Durability) -> Result<Answer, String> {
+        let (data, invalid) = (entry.data(), |error| format!("entry {} is not a valid command: {error}", entry.index));
+        if data.starts_with(&TAG) {
+            let change = topology::decode(&data).map_err(invalid)?;
+            return Ok(Answer::Topology(Ok(Arc::make_mut(&mut self.topology).apply(change))));
+        }
+        let applied = self.keys.apply(&Command::decode(data).map_err(invalid)?);
+        self.unpublished |= applied.changed;
+        Ok(Answer::Control(Ok(ControlAnswer { result: applied.result, durability })))
+    }
+}
+
+impl StateMachine for ControlState {
+    fn replay(&mut self, entry: &Entry, _: Location, _: &mut Store) -> Result<(), String> {
+        self.apply(entry, Durability { synced: 0, of: 0 }).map(drop)
+    }
+
+    fn checkpoint(&mut self) -> Changes {
+        let unused = *self.topology == Topology::default();
+        (if unused { Bytes::new() } else { wire::encode(&TAG, &self.topology).into() }, self.keys.take_changed())
+    }
+
+    fn detach(&mut self, _: NodeId) {
+        self.topology = Arc::default();
+    }
+}
+
+pub(crate) struct Control<T> {
+    pub partition: Partition<T>,
+    pub state: ControlState,
+    /// On a follower: whether it has recently been level with the leader.
+    current: bool,
+}
+
+impl<T> Control<T> {
+    pub fn new(partition: Partition<T>, state: ControlState) -> Self {
+        Self { partition, state, current: false }
+    }
+
+    pub fn set_current(&mut self, current: bool, out: &mut Vec<Output<T>>) {
+        self.state.unpublished |= current != self.current;
+        self.current = current;
+        self.publish(out);
+    }
+
+    /// Publishes the keys only while they are current, or a revoked key could be accepted again after a restart.
+    fn publish(&mut self, out: &mut Vec<Output<T>>) {
+        if (self.current || self.partition.serving.is_some()) && std::mem::take(&mut self.state.unpublished) {
+            out.push(Output::Publish(self.state.keys.view()));
+        }
+    }
+}
+
+impl<T> Service<T> for Control<T> {
+    fn partition(&self) -> &Partition<T> {
+        &self.partition
+    }
+
+    fn partition_mut(&mut self) -> &mut Partition<T> {
+        &mut self.partition
+    }
+
+    fn machine(&mut self) -> &mut dyn StateMachine {
+        &mut self.state
+    }
+
+    fn apply(&mut self, entry: &Entry, _: Location, _: &mut Context<'_, T>) -> Result<Applied, String> {
+        Ok(Applied::Done(Some(self.state.apply(entry, self.partition.replication.durability(entry.index))?)))
+    }
+
+    fn end_turn(&mut self, cx: &mut Context<'_, T>) {
+        self.publish(cx.out);
+    }
+}

@@ -1,0 +1,128 @@
+//! The services that partitions run, and which replication each uses.
+
+pub(crate) mod control;
+pub(crate) mod streams;
+
+use crate::api::GroupState;
+use crate::replication::Replication;
+use crate::replication::raft::Raft;
+use crate::restored::Mark;
+use crate::runtime::input::Token;
+use crate::runtime::partition::Partition;
+use crate::runtime::replay::{Replay, StateMachine};
+use crate::runtime::service::Service;
+use bytes::Bytes;
+use control::{Control, ControlState};
+use highwater_base::{GroupId, NodeId, OwnerId, Random};
+use highwater_consensus::Group;
+use highwater_store::{Opening, Store};
+use std::any::Any;
+use streams::{StreamState, Streams};
+
+/// A partition on this node.
+pub(crate) enum Slot<T> {
+    Streams(Box<Streams<T>>),
+    Control(Box<Control<T>>),
+    /// Not open. Its files are kept until a snapshot replaces them.
+    Down(GroupState),
+}
+
+/// Loads the machine that an owner runs.
+pub(crate) fn load(
+    owner: OwnerId,
+    meta: Bytes,
+    opening: Opening,
+    hot_bytes_max: u64,
+) -> Result<(Box<dyn StateMachine>, Store), String> {
+    fn boxed((machine, store): (impl StateMachine, Store)) -> (Box<dyn StateMachine>, Store) {
+        (Box::new(machine), store)
+    }
+    if owner == OwnerId::CONTROL {
+        ControlState::load(&meta, opening).map(boxed)
+    } else {
+        StreamState::load(meta, opening, hot_bytes_max).map(boxed)
+    }
+}
+
+impl<T> Slot<T> {
+    /// Starts the replication and the service of a partition whose log was replayed.
+    pub fn start(
+        id: GroupId,
+        owner: OwnerId,
+        replay: Replay,
+        mark: Option<Mark>,
+        random: &mut dyn Random,
+    ) -> Result<Self, String> {
+        let Replay { directory, replica, store, machine, log, journal, checkpoint, .. } = replay;
+        let archive = journal.retained.clone();
+        let replication: Box<dyn Replication> = {
+            let mut group =
+                Group::open_archived(NodeId(replica.0), log, archive, random).map_err(|error| error.to_string())?;
+            if owner != OwnerId::CONTROL {
+                group.piggyback_commits();
+            }
+            Box::new(Raft::new(replica, group))
+        };
+        let partition = Partition {
+            id,
+            owner,
+            replica,
+            directory,
+            replication,
+            position_at_open: journal.durable,
+            journal,
+            store,
+            state: GroupState::Starting,
+            serving: None,
+            corrupt_since: None,
+            proposals: Default::default(),
+            committed: Default::default(),
+            read_context: 0,
+            checkpoint,
+            pins_confirming: Default::default(),
+            pins: Vec::new(),
+            pins_running: Vec::new(),
+            compacted_bytes: 0,
+        };
+        fn state<M: StateMachine>(machine: Box<dyn Any>) -> M {
+            *machine.downcast().expect("`load` chose the machine by the same owner")
+        }
+        Ok(if owner == OwnerId::CONTROL {
+            Self::Control(Box::new(Control::new(partition, state(machine))))
+        } else {
+            Self::Streams(Box::new(Streams::new(partition, state(machine), mark)))
+        })
+    }
+}
+
+impl<T: Token> Slot<T> {
+    /// The service, also after it has stopped.
+    pub fn service(&self) -> Option<&(dyn Service<T> + '_)> {
+        match self {
+            Self::Streams(service) => Some(&**service),
+            Self::Control(service) => Some(&**service),
+            Self::Down(_) => None,
+        }
+    }
+
+    pub fn service_mut(&mut self) -> Option<&mut (dyn Service<T> + '_)> {
+        match self {
+            Self::Streams(service) => Some(&mut **service),
+            Self::Control(service) => Some(&mut **service),
+            Self::Down(_) => None,
+        }
+    }
+
+    /// The partition, unless it is down or has stopped.
+    pub fn running(&self) -> Option<&Partition<T>> {
+        self.service().map(Service::partition).filter(|partition| partition.goes_on())
+    }
+
+    pub fn running_mut(&mut self) -> Option<&mut Partition<T>> {
+        self.service_mut().map(Service::partition_mut).filter(|partition| partition.goes_on())
+    }
+
+    pub fn streams(&self) -> Option<&Streams<T>> {
+        if let Self::Streams(streams) = self { Some(streams) } else { None }
+    }
+}

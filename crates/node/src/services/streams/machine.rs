@@ -1,0 +1,144 @@
+//! The stream machine together with its store.
+
+use crate::runtime::load::Load;
+use crate::runtime::replay::{Changes, StateMachine};
+use bytes::Bytes;
+use highwater_consensus::Entry;
+use highwater_store::{Found, Keep, Opening, Residence, Store, Visited};
+use highwater_stream::{Command, Loading, Machine};
+use highwater_wal::Location;
+use std::collections::BTreeSet;
+
+/// Records that eviction looks at in one turn: they take some hundred microseconds.
+const LOOKS_MAX: u64 = 1_024;
+
+/// The streams of one group.
+pub(crate) struct StreamState {
+    pub machine: Machine,
+    pub hot_bytes_max: u64,
+}
+
+impl StreamState {
+    /// Loads a checkpoint. Streams stay in memory up to two thirds of `hot_bytes_max`; the rest are loaded on demand.
+    pub fn load(meta: Bytes, opening: Opening, hot_bytes_max: u64) -> Result<(Self, Store), String> {
+        let unreadable = |error| format!("its checkpoint is corrupt: {error}");
+        let unopened = |error| format!("cannot open its store: {error}");
+        let mut loading = Loading::new(highwater_stream::Options::default());
+        let mut visit = |visited: Visited| {
+            let Visited { key, state, evictable } = visited;
+            // A name stays with its streams, and comes behind them.
+            let named = highwater_stream::links(key, &state);
+            let room = if named.is_empty() {
+                loading.resident_bytes() < hot_bytes_max / 3 * 2
+            } else {
+                named.iter().any(|object| loading.holds(*object))
+            };
+            let keep = room || !evictable;
+            loading.take(key, state, keep).map_err(|error| format!("a corrupt record: {error}"))?;
+            Ok(if keep { Keep::Resident } else { Keep::Stored })
+        };
+        let store = opening.load(&mut visit).map_err(unopened)?;
+        let machine = loading.finish(meta).map_err(unreadable)?;
+        Ok((Self { machine, hot_bytes_max }, store))
+    }
+}
+
+impl StateMachine for StreamState {
+    fn replay(&mut self, entry: &Entry, location: Location, store: &mut Store) -> Result<(), String> {
+        let (command, machine) = (command(entry)?, &mut self.machine);
+        while let missing = machine.missing(&command, &|key| is_stored(store, key))
+            && !missing.is_empty()
+        {
+            let found = lookup(missing, store).run().map_err(|error| format!("cannot read its index: {error}"))?;
+            admit(machine, store, found)?;
+        }
+        keep(&command, &machine.apply(&command), location, store);
+        if resident_bytes(machine, store) > self.hot_bytes_max {
+            evict(machine, store, self.hot_bytes_max, &BTreeSet::new());
+        }
+        Ok(())
+    }
+
+    fn checkpoint(&mut self) -> Changes {
+        let changed = self.machine.take_changed();
+        (self.machine.meta(), changed)
+    }
+}
+
+pub(super) fn command(entry: &Entry) -> Result<Command, String> {
+    Command::decode(entry.data()).map_err(|error| format!("entry {} is not a valid command: {error}", entry.index))
+}
+
+pub(super) fn lookup(keys: Vec<u64>, store: &Store) -> Load {
+    Load { keys, lookup: store.lookup(), links: |key, state| highwater_stream::links(key, state) }
+}
+
+/// Whether a store has an object on disk alone.
+pub(super) fn is_stored(store: &Store, key: u64) -> bool {
+    store.residence(key) == Residence::Stored
+}
+
+/// Gives what a trip found to the machine and the store.
+/// # Errors
+/// What is wrong with a record.
+pub(super) fn admit(streams: &mut Machine, store: &mut Store, found: Vec<Found>) -> Result<(), String> {
+    for found in found.iter().filter(|found| store.admit(found)) {
+        let Some(state) = found.state() else { continue };
+        // A slice of a block, which would stay for as long as the longest-lived of its records.
+        let admitted = streams.admit(found.key(), Bytes::copy_from_slice(state));
+        admitted.map_err(|error| format!("its index holds a corrupt record: {error}"))?;
+    }
+    Ok(())
+}
+
+/// Lets streams leave memory until they take at most `bytes_max` with the places of their bytes, as far as a look at
+/// [`LOOKS_MAX`] records leads. What is `held` stays.
+pub(super) fn evict(
+    streams: &mut Machine,
+    store: &mut Store,
+    bytes_max: u64,
+    held: &BTreeSet<u64>,
+) -> highwater_stream::Swept {
+    let (of_machine, of_store) = (streams.resident().bytes, store.resident().1);
+    // Both shrink alike; an eighth of room, so that not every admission evicts.
+    let share =
+        u128::from(bytes_max - bytes_max / 8) * u128::from(of_machine) / u128::from(of_machine + of_store).max(1);
+    streams
+        .evict(u64::try_from(share).unwrap_or(u64::MAX), LOOKS_MAX, &mut |key| !held.contains(&key) && store.evict(key))
+}
+
+/// Bytes that streams and the places of their bytes take, about.
+pub(super) fn resident_bytes(streams: &Machine, store: &Store) -> u64 {
+    streams.resident().bytes + store.resident().1
+}
+
+/// Tells the store what a command did to a stream's bytes.
+pub(super) fn keep(
+    command: &highwater_stream::Command,
+    applied: &highwater_stream::Applied,
+    location: Location,
+    store: &mut Store,
+) {
+    use highwater_stream::Effect;
+    let within = command.body_range(location.length);
+    for effect in &applied.effects {
+        let within = within.clone();
+        match *effect {
+            Effect::Created { object, length } | Effect::Part { object, length } if length > 0 => {
+                store.append(object, 0, location, within);
+            }
+            Effect::Append { object, start, length, .. } if length > 0 => {
+                store.append(object, start.0, location, within);
+            }
+            // The store tells objects that it has not met from those that are on disk alone.
+            Effect::Created { object, .. } | Effect::Part { object, .. } => store.create(object),
+            Effect::Removed { object } | Effect::PartRemoved { object } => store.remove(object),
+            Effect::Retained { object, offset } => store.release_front(object, offset.0),
+            Effect::Append { .. }
+            | Effect::Published { .. }
+            | Effect::Touched { .. }
+            | Effect::HistoryBegun
+            | Effect::Led => {}
+        }
+    }
+}

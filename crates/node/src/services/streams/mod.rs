@@ -1,0 +1,189 @@
+//! The stream service: one group's streams, their readers and their expiry.
+
+mod hot;
+mod machine;
+mod own;
+mod read;
+mod snapshot;
+mod wait;
+
+pub(crate) use machine::StreamState;
+pub(crate) use read::{Question, ReadAsked};
+
+use crate::api::{GroupState, GroupStatus, HotStatus, Unavailable, WriteAnswer};
+use crate::restored::Mark;
+use crate::runtime::input::{Answer, Now, Output, Token};
+use crate::runtime::partition::Partition;
+use crate::runtime::replay::StateMachine;
+use crate::runtime::service::{Applied, Context, Service};
+use highwater_base::Millis;
+use highwater_consensus::entry::ENTRY_HEADER_BYTES;
+use highwater_consensus::{Entry, ReadConfirmed};
+use highwater_stream::{Command, Effect};
+use highwater_wal::Location;
+
+/// Ticks between two searches for waiting readers that have gone: one second.
+const ABANDONED_TICKS: u64 = 10;
+
+pub(crate) struct Streams<T> {
+    pub partition: Partition<T>,
+    pub state: StreamState,
+    reads: read::Reads<T>,
+    waiters: wait::Waiters<T>,
+    own: own::Own,
+    hot: hot::Hot<T>,
+    /// The latest time that a command carried.
+    clock: Millis,
+    /// Streams whose readers are woken at the end of the turn.
+    changed: Vec<String>,
+    history_changed: bool,
+}
+
+impl<T> Streams<T> {
+    pub fn new(partition: Partition<T>, state: StreamState, mark: Option<Mark>) -> Self {
+        let mut streams = Self {
+            partition,
+            reads: read::Reads::new(),
+            waiters: wait::Waiters::new(),
+            own: own::Own::new(mark),
+            hot: hot::Hot::new(state.hot_bytes_max),
+            state,
+            clock: Millis(0),
+            changed: Vec::new(),
+            history_changed: false,
+        };
+        if !streams.history_recorded() {
+            streams.partition.state = GroupState::HistoryPending;
+        }
+        streams
+    }
+
+    /// Gives a record the leader's time, which does not go back when a node with a slower clock takes over.
+    pub fn stamp(&mut self, record: &mut [u8], now: Now) {
+        self.clock = self.clock.max(now.wall);
+        Command::restamp(&mut record[ENTRY_HEADER_BYTES..], self.clock);
+    }
+
+    /// Takes a read. Returns whether a turn is due.
+    pub fn query(&mut self, asked: ReadAsked<T>, now: Now, out: &mut Vec<Output<T>>) -> bool {
+        match asked.question {
+            Question::Read(request) if read::is_local(&request) => self.answer_local(asked.token, request, now, out),
+            _ => self.ask(asked),
+        }
+        self.is_due(now)
+    }
+
+    fn ask(&mut self, asked: ReadAsked<T>) {
+        self.reads.asked.push(asked);
+    }
+
+    pub fn is_due(&self, now: Now) -> bool {
+        self.has_reached() || !self.reads.asked.is_empty() || self.hot.is_due(now.monotonic)
+    }
+}
+
+impl<T: Token> Service<T> for Streams<T> {
+    fn partition(&self) -> &Partition<T> {
+        &self.partition
+    }
+
+    fn partition_mut(&mut self) -> &mut Partition<T> {
+        &mut self.partition
+    }
+
+    fn machine(&mut self) -> &mut dyn StateMachine {
+        &mut self.state
+    }
+
+    fn apply(&mut self, entry: &Entry, location: Location, _: &mut Context<'_, T>) -> Result<Applied, String> {
+        let (command, store) = (machine::command(entry)?, &mut self.partition.store);
+        let missing = self.state.machine.missing(&command, &|key| machine::is_stored(store, key));
+        if !missing.is_empty() {
+            self.hot.want(missing);
+            return Ok(Applied::Later);
+        }
+        self.hot.note_applied();
+        self.clock = self.clock.max(command.at);
+        let applied = self.state.machine.apply(&command);
+        machine::keep(&command, &applied, location, store);
+        self.note_applied(&command.path, &applied);
+        self.history_changed |= applied.effects.contains(&Effect::HistoryBegun);
+        if self.waiters.len() > 0 && applied.effects.iter().any(Effect::wakes) {
+            self.changed.push(command.path);
+        }
+        let durability = self.partition.replication.durability(entry.index);
+        Ok(Applied::Done(Some(Answer::Write(Ok(WriteAnswer { result: applied.result, durability })))))
+    }
+
+    fn lead(&mut self, term: u64, cx: &mut Context<'_, T>) -> bool {
+        self.prepare_to_lead(term, cx.now, cx.uncommitted)
+    }
+
+    fn step_down(&mut self, why: &Unavailable, out: &mut Vec<Output<T>>) {
+        self.forget_touches();
+        out.extend(self.reads.take_all().into_iter().map(|asked| asked.refuse(why.clone())));
+        let waiters = self.waiters.take_all().into_iter();
+        out.extend(waiters.map(|waiter| Output::Answer(waiter.token, Answer::Read(Err(why.clone())))));
+        self.hot.abandon(why, out);
+    }
+
+    fn begin_turn(&mut self, cx: &mut Context<'_, T>) {
+        self.resume_parked(cx.now, cx.waiters_left, cx.out);
+        if self.hot.take_sweep_due() && cx.may_free {
+            self.sweep(cx.now, cx.uncommitted);
+        }
+        self.confirm_asked(cx.out);
+    }
+
+    fn reads_confirmed(&mut self, confirmed: &[ReadConfirmed], lost: &[u64], out: &mut Vec<Output<T>>) {
+        self.note_confirmations(confirmed, lost, out);
+    }
+
+    fn end_turn(&mut self, cx: &mut Context<'_, T>) {
+        if std::mem::take(&mut self.history_changed) {
+            self.wake_all(cx.now.wall, cx.out);
+        }
+        for path in std::mem::take(&mut self.changed) {
+            self.wake(&path, cx.now.wall, cx.out);
+        }
+        self.answer_confirmed(cx.now, cx.waiters_left, cx.out);
+        self.touch_reached(cx.now, cx.may_write && self.partition.serving.is_some(), cx.uncommitted);
+        self.expire(cx.now, cx.out);
+        self.begin_load(cx.now, cx.out);
+        self.evict();
+    }
+
+    fn tick(&mut self, ticks: u64, cx: &mut Context<'_, T>) -> bool {
+        if cx.may_free {
+            self.sweep(cx.now, cx.uncommitted);
+        }
+        if ticks.is_multiple_of(ABANDONED_TICKS) {
+            self.waiters.drop_where(T::abandoned);
+        }
+        self.is_due(cx.now)
+    }
+
+    fn waiting(&self) -> (usize, Option<u64>) {
+        (self.waiters.len(), self.waiters.deadline())
+    }
+
+    fn wants_checkpoint(&self) -> bool {
+        self.is_pressed()
+    }
+
+    fn checkpointed(&mut self) {
+        self.note_stored();
+    }
+
+    fn status(&self) -> GroupStatus {
+        let (machine, hot::Figures { loads, loads_us, evictions }) = (&self.state.machine, self.hot.figures);
+        let hot =
+            HotStatus { streams: machine.resident().streams, bytes: self.resident_bytes(), loads, loads_us, evictions };
+        GroupStatus {
+            streams: machine.streams(),
+            hot,
+            history_events: machine.history_events(),
+            ..self.partition.status()
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! What is asked about snapshots, and where the bytes of an object lie.
+
+use super::Streams;
+use super::hot::Parked;
+use crate::api::snapshot::{ObjectLocated, SnapshotAbout, SnapshotAnswer, SnapshotQuestion};
+use crate::runtime::input::{Answer, Output};
+use highwater_base::Millis;
+use highwater_stream::Refusal;
+use std::ops::Range;
+
+impl<T> Streams<T> {
+    /// Answers a question about a snapshot from the state as it is.
+    pub fn snapshot(&self, question: &SnapshotQuestion, at: Millis) -> Result<SnapshotAnswer, Refusal> {
+        let streams = &self.state.machine;
+        let (path, asked) = (&question.path, question.incarnation);
+        match &question.about {
+            SnapshotAbout::Publish(named) => {
+                streams.check_publish(path, at, asked, *named).map(SnapshotAnswer::Publish)
+            }
+            SnapshotAbout::Parts(parts) => streams.check_parts(path, at, asked, parts).map(SnapshotAnswer::Parts),
+            SnapshotAbout::Latest(offset) => {
+                streams.check_snapshot(path, at, asked, *offset).map(SnapshotAnswer::Latest)
+            }
+        }
+    }
+
+    /// Tells where bytes of a part lie now, once its places are in memory. A part never changes while it is there, so that no
+    /// confirmation is needed.
+    pub fn locate_object(&mut self, token: T, object: u64, range: Range<u64>, out: &mut Vec<Output<T>>) {
+        if self.lacks_object(object) {
+            return self.hot.park(Parked::Locate(token, object, range));
+        }
+        let plan = self.partition.store.plan_read(object, range.start, range.end.saturating_sub(range.start));
+        let answer = Answer::Located(Ok(ObjectLocated { group: self.partition.id, plan }));
+        out.push(Output::Answer(token, answer));
+    }
+}

@@ -1,0 +1,100 @@
+//! Group commit: one WAL batch at a time for all partitions, and what happens when the WAL is full or fails.
+
+use super::{Full, Now, Output, Pending, ShardCore, Slot, Token};
+use crate::api::Unavailable;
+use highwater_wal::{AppendError, Location};
+
+/// Ticks that a full log keeps proposed writes waiting before they are told that their outcome is unknown: five
+/// seconds, half of what a client waits without progress.
+const FULL_TICKS_MAX: u64 = 50;
+
+impl<T: Token> ShardCore<T> {
+    pub(super) fn submit(&mut self, out: &mut Vec<Output<T>>) {
+        // Packets first, so that followers write while this node syncs.
+        self.cluster.flush(out);
+        if self.in_flight.is_none() && self.failed.is_none() && !self.next.frames.is_empty() {
+            let batch = std::mem::take(&mut self.next);
+            out.push(Output::Append(batch.frames.clone()));
+            self.in_flight = Some(batch);
+        }
+    }
+
+    pub(super) fn appended(&mut self, result: Result<Vec<Location>, AppendError>, now: Now, out: &mut Vec<Output<T>>) {
+        match result {
+            Ok(locations) => {
+                // The next batch first: the disk works while this one is applied and answered.
+                self.turn_groups(now, out);
+                let Some(batch) = self.in_flight.take() else { return };
+                self.full = None;
+                self.submit(out);
+                self.persisted(&batch, &locations);
+            }
+            Err(AppendError::Full { bytes }) => {
+                self.noted.forget();
+                if self.full.is_none() {
+                    tracing::warn!(
+                        event = "log_full",
+                        bytes,
+                        "the WAL is full; writes are rejected until a checkpoint frees space"
+                    );
+                }
+                let since_tick = self.full.map_or(self.ticks, |full| full.since_tick);
+                self.full = Some(Full { since_tick, asked_again: false });
+            }
+            Err(error @ (AppendError::TooLarge { .. } | AppendError::Poisoned(_))) => self.fail(error.to_string(), out),
+        }
+    }
+
+    pub(super) fn persisted(&mut self, batch: &Pending, locations: &[Location]) {
+        let segment = locations.last().map_or(self.segment_newest, |l| l.segment.max(self.segment_newest));
+        let rolled = std::mem::replace(&mut self.segment_newest, segment) != segment;
+        let (first, bytes) =
+            (locations.first().map(|l| l.segment), locations.iter().map(|l| u64::from(l.length)).sum());
+        self.noted.logged(first, bytes, rolled, self.options.checkpoint_bytes);
+        let mut rest = locations;
+        for (number, handed) in &batch.handed {
+            let (own, others) = rest.split_at(handed.frames);
+            rest = others;
+            if let Some(partition) = self.running_mut(*number) {
+                own.iter().for_each(|location| partition.checkpoint.logged(*location));
+                partition.journal.persisted(handed, own);
+                partition.replication.persisted(handed.number);
+                self.dirty.insert(*number);
+            }
+        }
+    }
+
+    /// The log cannot be believed any more, or nobody is there to do its work: what is in flight may or may not be
+    /// durable.
+    pub(super) fn fail(&mut self, reason: String, out: &mut Vec<Output<T>>) {
+        if self.failed.is_some() {
+            return;
+        }
+        tracing::error!(event = "node_failed", reason, "the node failed and is shutting down");
+        self.abandon_all(&Unavailable::ApplyStopped, out);
+        (self.in_flight, self.next, self.uncommitted_bytes) = (None, Pending::default(), 0);
+        self.failed = Some(reason.clone());
+        self.noted.forget();
+        out.push(Output::Failed(reason));
+    }
+
+    /// Hands a batch over again that had found no space; once at a time, or a later batch would be taken for it.
+    pub(super) fn retry(&mut self, out: &mut Vec<Output<T>>) {
+        if let (Some(full), Some(batch)) = (&mut self.full, &self.in_flight)
+            && !std::mem::replace(&mut full.asked_again, true)
+        {
+            out.push(Output::Append(batch.frames.clone()));
+        }
+    }
+
+    /// Tells those who have waited long enough for a full log that they may not learn the outcome here. Their entries
+    /// stay proposed, and are applied once there is space.
+    pub(super) fn give_up_waiting(&mut self, out: &mut Vec<Output<T>>) {
+        if self.full.is_none_or(|full| self.ticks - full.since_tick < FULL_TICKS_MAX) {
+            return;
+        }
+        for partition in self.slots.values_mut().filter_map(Slot::running_mut) {
+            out.extend(partition.proposals.values_mut().filter_map(|waiting| waiting.give_up(false)));
+        }
+    }
+}

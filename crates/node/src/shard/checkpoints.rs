@@ -1,0 +1,97 @@
+//! Which partition makes a checkpoint next, so that none holds the WAL.
+
+use super::{Now, Output, ShardCore, Slot, Token};
+use highwater_consensus::Batch;
+use highwater_store::{CheckpointDone, CheckpointError};
+
+impl<T: Token> ShardCore<T> {
+    /// Begins at most one checkpoint: of the group that pins the oldest segment if the log has moved two segments on
+    /// or is half full, else of the one with most in the log once all have enough.
+    pub(super) fn begin_checkpoint(&mut self, now: Now, out: &mut Vec<Output<T>>) {
+        if self.checkpoint_running.is_some() || self.failed.is_some() {
+            return;
+        }
+        let ready = || self.going_on().filter(|g| g.checkpoint.may_begin(now.monotonic));
+        let pinning = ready().filter_map(|g| g.checkpoint.segment_oldest().map(|s| (s, g.id))).min();
+        let pinning = pinning.filter(|(segment, _)| {
+            if self.log_room.is_some() {
+                return false;
+            }
+            let span = self.segment_newest.saturating_sub(*segment);
+            span >= 2 || self.full.is_some() || span * self.options.wal_segment_bytes > self.options.wal_bytes_max / 2
+        });
+        // Only of those that may begin: one whose checkpoint just failed does not make the others hurry.
+        let logged: u64 = ready().map(|g| g.checkpoint.logged_bytes).sum();
+        let largest = ready().filter(|g| g.checkpoint.logged_bytes > 0).max_by_key(|g| g.checkpoint.logged_bytes);
+        let due = if logged >= self.options.checkpoint_bytes { largest.map(|g| g.id) } else { None };
+        // A full disk has room for the smallest one first: what was deleted is given back by it.
+        let smallest = ready().filter(|g| g.checkpoint.logged_bytes > 0).min_by_key(|g| g.store.unmoved_bytes());
+        let due = if self.log_room.is_some() { smallest.map(|g| g.id) } else { due };
+        let pressed = || {
+            ready()
+                .find(|g| self.slots[&g.id.0].service().is_some_and(|service| service.wants_checkpoint()))
+                .map(|g| g.id)
+        };
+        let urgent =
+            ready().find(|g| !g.pins.is_empty()).map(|g| g.id).or(pinning.map(|(_, id)| id)).or(due).or_else(pressed);
+        // Only when nothing else is due: what it gives back waits better than the log does.
+        let compacting = if urgent.is_none() { self.compaction_wanted(now) } else { None };
+        let Some(id) = urgent.or(compacting) else { return };
+        let bytes_max = if compacting.is_some() { self.compaction.begun() } else { 0 };
+        if let Some(service) = self.slots.get_mut(&id.0).and_then(Slot::service_mut) {
+            let changes = service.machine().checkpoint();
+            out.push(service.partition_mut().begin_checkpoint(changes, bytes_max));
+            self.checkpoint_running = Some(id.0);
+        }
+    }
+
+    /// Stops a group that damage keeps from ever making a checkpoint again, before the log fills up behind it.
+    fn stop_doomed(&mut self, number: u32, out: &mut Vec<Output<T>>) {
+        let (newest, options) = (self.segment_newest, &self.options);
+        let Some(group) = self.running(number) else { return };
+        let pinned = group.checkpoint.segment_oldest().map_or(0, |oldest| newest.saturating_sub(oldest));
+        let behind = pinned.saturating_mul(options.wal_segment_bytes) > options.wal_bytes_max / 2;
+        if let Some(reason) = group.checkpoint.doom(behind) {
+            self.stop(number, reason, out);
+        }
+    }
+
+    pub(super) fn checkpointed(
+        &mut self,
+        number: u32,
+        result: Result<CheckpointDone, CheckpointError>,
+        now: Now,
+        out: &mut Vec<Output<T>>,
+    ) {
+        self.checkpoint_running = None;
+        self.compaction.ended(&self.options, now, &result);
+        // What it stored may leave memory.
+        self.dirty.insert(number);
+        if let Some(service) = self.slots.get_mut(&number).and_then(Slot::service_mut) {
+            if result.is_ok() {
+                service.checkpointed();
+            }
+            service.partition_mut().end_checkpoint(result, now.monotonic, out);
+        }
+        self.stop_doomed(number, out);
+        self.copy_forward(number);
+        self.retry(out);
+    }
+
+    /// Writes entries again that wait for a quorum in an old segment, so that the next checkpoint can release it.
+    fn copy_forward(&mut self, number: u32) {
+        let full = self.log_room.is_some() || self.full.is_some();
+        let Some(partition) = self.slots.get_mut(&number).and_then(Slot::running_mut) else { return };
+        let (journal, segment_bytes) = (&mut partition.journal, self.options.wal_segment_bytes);
+        let bytes: u64 = journal.unapplied().iter().map(|stored| u64::from(stored.location.length)).sum();
+        // Far enough back that the copy itself does not call for another.
+        let old = |segment: u64| segment + 2 + 2 * bytes / segment_bytes <= self.segment_newest;
+        if !full
+            && journal.next == journal.durable
+            && journal.unapplied().front().is_some_and(|first| old(first.location.segment))
+        {
+            let batch = Batch { number: 0, hard_state: None, entries: partition.replication.unapplied() };
+            self.next.handed.push((number, journal.frames(batch, &mut self.next.frames)));
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! Removes the restore marker once every stream group has recorded its new history.
+
+use super::{Mark, Output, ShardCore, Token};
+
+impl<T: Token> ShardCore<T> {
+    /// Lets the directory's mark be removed once every group has recorded its history. It stays as long as a group
+    /// cannot: what is left of that group would otherwise go on in the old history.
+    pub(super) fn settle_history(&mut self, out: &mut Vec<Output<T>>) {
+        let Some(mark) = self.mark else { return };
+        let mut refuses = None;
+        for (number, slot) in self.slots.range(..self.groups()) {
+            match slot.running() {
+                None => refuses = Some(*number),
+                Some(partition) if partition.serving.is_none() => return,
+                Some(_) => {}
+            }
+        }
+        let Mark { nonce } = mark;
+        match refuses {
+            None => {
+                tracing::info!(nonce, "restore complete: every stream has a new incarnation ID");
+                self.mark = None;
+                out.push(Output::HistoryRecorded);
+            }
+            Some(group) if !self.mark_stays => {
+                self.mark_stays = true;
+                tracing::warn!(
+                    group,
+                    nonce,
+                    "the restore marker is kept, because this group is down and cannot record the restore"
+                );
+            }
+            Some(_) => {}
+        }
+    }
+
+    /// Whether the directory's mark still waits for a group's history event.
+    #[must_use]
+    pub fn history_pending(&self) -> bool {
+        self.mark.is_some()
+    }
+}

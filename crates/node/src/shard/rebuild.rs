@@ -1,0 +1,167 @@
+//! Decides which replicas this node fetches, installs and removes.
+//!
+//! A replica that only lags keeps its ID and its vote. One that is new, corrupt or rolled back gets a new ID, which the
+//! leader adds as a learner. Old files are deleted only after a verified snapshot has replaced them.
+
+use super::{Job, JobDone, Now, Output, Partition, ShardCore, Slot, Token};
+use crate::api::{GroupState, Unavailable};
+use crate::runtime::job::{Outcome, Task};
+use crate::runtime::meta::Meta;
+use highwater_base::random::SplitMix;
+use highwater_base::{GroupId, Random as _};
+use highwater_cluster::ReplicaId;
+use highwater_consensus::HardState;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+pub(super) const ROLLED_BACK: &str =
+    "its files are an older copy, so it must not vote. It is rebuilt once the group has a leader";
+
+/// Snapshots fetched at a time.
+const FETCHES_MAX: usize = 2;
+
+/// Milliseconds for which corruption is reported before a rebuild, so that two corrupt replicas take turns.
+const CORRUPT_MS_MIN: u64 = 2_000;
+
+pub(super) struct Rebuilds {
+    /// Each partition's next task, which waits until nothing uses its old files.
+    queued: BTreeMap<u32, Task>,
+    running: BTreeMap<u32, Task>,
+    /// After a failure: when to try again, and how long the pause was.
+    backoff: BTreeMap<u32, (u64, u64)>,
+    generation: u64,
+    random: SplitMix,
+}
+
+impl Rebuilds {
+    pub fn new(generation: u64, seed: u64) -> Self {
+        let (queued, running, backoff) = Default::default();
+        Self { queued, running, backoff, generation, random: SplitMix::new(seed) }
+    }
+}
+
+impl<T: Token> ShardCore<T> {
+    /// Takes a rolled-back replica out of its group for good.
+    pub(super) fn retire(&mut self, number: u32, out: &mut Vec<Output<T>>) {
+        if self.rebuilds.queued.is_empty() {
+            tracing::error!(
+                event = "replica_rolled_back",
+                "this node has less data than it confirmed earlier: its disk was restored or cloned. The affected replicas are rebuilt from other nodes"
+            );
+        }
+        self.close_for(number, Task::Retire, GroupState::Damaged(ROLLED_BACK.to_owned()), out);
+    }
+
+    fn close_for(&mut self, number: u32, task: Task, state: GroupState, out: &mut Vec<Output<T>>) {
+        self.abandon(number, &Unavailable::NoLeader { group: number }, out);
+        self.slots.insert(number, Slot::Down(state));
+        self.rebuilds.queued.insert(number, task);
+        out.extend([Output::Reader(GroupId(number), None), Output::Abandon(self.opener.stores.owner(number))]);
+    }
+
+    /// `current` says whether the topology can be relied on.
+    pub(super) fn plan_rebuilds(&mut self, current: bool, now: Now, out: &mut Vec<Output<T>>) {
+        let numbers: BTreeSet<u32> = (0..=self.groups()).chain(self.slots.keys().copied()).collect();
+        for number in numbers.into_iter().rev() {
+            let paused = self.rebuilds.backoff.get(&number).is_some_and(|(until, _)| now.monotonic < *until);
+            if paused || self.rebuilds.running.contains_key(&number) {
+                continue;
+            }
+            if !self.rebuilds.queued.contains_key(&number) {
+                self.plan_rebuild(number, current, now, out);
+            }
+            let Some(task) = self.rebuilds.queued.get(&number).cloned() else { continue };
+            let mut handed = self.in_flight.iter().chain([&self.next]).flat_map(|batch| &batch.handed);
+            let in_use = self.checkpoint_running == Some(number)
+                || self.loading.contains(&number)
+                || handed.any(|(of, _)| *of == number);
+            if !in_use || !matches!(task, Task::Install { .. } | Task::Remove) {
+                self.rebuilds.running.extend(self.rebuilds.queued.remove_entry(&number));
+                out.push(Output::Job(Job { opener: Arc::clone(&self.opener), number, task }));
+            }
+        }
+    }
+
+    fn plan_rebuild(&mut self, number: u32, current: bool, now: Now, out: &mut Vec<Output<T>>) {
+        let node = self.cluster.node;
+        let Some(leader) = self.cluster.peers.leader(number).filter(|leader| leader.id.node() != node) else { return };
+        let placed = number == self.groups() || self.placement(number).contains(node);
+        if !placed && leader.members().all(|id| id.node() != node) {
+            if current && leader.serves && self.slots.contains_key(&number) {
+                self.close_for(number, Task::Remove, GroupState::Starting, out);
+            }
+            return;
+        }
+        let wanted = match self.running(number) {
+            Some(partition) => partition.replication.needs_snapshot() || self.may_repair(partition, now),
+            None => placed && leader.serves && (current || number == self.groups()),
+        };
+        let rebuilds = &mut self.rebuilds;
+        if wanted && rebuilds.running.values().filter(|task| matches!(task, Task::Fetch { .. })).count() < FETCHES_MAX {
+            rebuilds.generation += 1;
+            rebuilds.queued.insert(number, Task::Fetch { from: leader.id.node(), generation: rebuilds.generation });
+        }
+    }
+
+    /// Whether a corrupt replica can give up its ID without costing the group its majority.
+    fn may_repair(&self, partition: &Partition<T>, now: Now) -> bool {
+        let (peers, number, own) = (&self.cluster.peers, partition.id.0, partition.replica);
+        let stays = |id: &ReplicaId| peers.live(*id, number).is_some_and(|other| !other.corrupt || *id >= own);
+        partition.corrupt_since.is_some_and(|since| now.monotonic >= since + CORRUPT_MS_MIN)
+            && peers.leader(number).is_some_and(|leader| {
+                let spare = leader.voters.len() >= 3 || number > self.groups();
+                leader.id != own && !leader.corrupt && spare && leader.voters.iter().all(stays)
+            })
+    }
+
+    pub(super) fn job_done(&mut self, JobDone { number, result }: JobDone, now: Now, out: &mut Vec<Output<T>>) {
+        let Some(task) = self.rebuilds.running.remove(&number) else { return };
+        let (id, owner, backoff) =
+            (GroupId(number), self.opener.stores.owner(number), self.rebuilds.backoff.remove(&number));
+        self.cluster.changed();
+        self.noted.forget();
+        match (task, result) {
+            (Task::Fetch { generation, .. }, Ok(Outcome::Fetched(meta))) => {
+                self.fetched(number, generation, meta, now, out)
+            }
+            (_, Ok(Outcome::Installed(replay))) => {
+                tracing::info!(event = "replica_installed", group = %owner, index = replay.log.last(), "installed a replica");
+                out.push(Output::Reader(id, Some(replay.store.reader(self.opener.log.clone()))));
+                let slot = Slot::start(id, owner, *replay, None, &mut self.rebuilds.random);
+                self.slots.insert(number, slot.unwrap_or_else(|reason| Slot::Down(GroupState::Damaged(reason))));
+                self.dirty.insert(number);
+            }
+            (Task::Remove, Ok(_)) => drop(self.slots.remove(&number)),
+            (_, Ok(_)) => {}
+            (task, Err(error)) => {
+                tracing::warn!(event = "replica_rebuild_failed", group = %owner, %error, "cannot rebuild or remove a replica; retrying");
+                let pause_ms = backoff.map_or(500, |(_, pause_ms)| (pause_ms * 2).min(30_000));
+                self.rebuilds.backoff.insert(number, (now.monotonic + pause_ms, pause_ms));
+                if !matches!(task, Task::Fetch { .. }) {
+                    self.rebuilds.queued.entry(number).or_insert(task);
+                }
+            }
+        }
+    }
+
+    /// Decides under which identity a fetched snapshot is installed, if at all: the replica kept running meanwhile.
+    fn fetched(&mut self, number: u32, generation: u64, mut meta: Meta, now: Now, out: &mut Vec<Output<T>>) {
+        let mut state = HardState { term: meta.base.term, vote: 0, commit: meta.base.index };
+        match self.running(number) {
+            Some(partition) if partition.replication.accepts_snapshot(&meta.base) => {
+                let own = partition.replication.base().hard_state;
+                if own.term >= state.term {
+                    (state.term, state.vote) = (own.term, own.vote);
+                }
+                (meta.replica, meta.position) = (partition.replica, partition.journal.next);
+            }
+            Some(partition) if !self.may_repair(partition, now) => {
+                self.rebuilds.backoff.insert(number, (now.monotonic + 500, 500));
+                return drop(self.rebuilds.queued.insert(number, Task::Discard));
+            }
+            _ => meta.replica = ReplicaId::new(self.cluster.node, self.rebuilds.random.next_u64()),
+        }
+        meta.base.hard_state = state;
+        self.close_for(number, Task::Install { generation, meta: Box::new(meta) }, GroupState::Starting, out);
+    }
+}

@@ -1,0 +1,98 @@
+//! Takes each request to the service of its partition.
+
+use super::{Answer, Now, Output, Place, Proposal, ShardCore, Slot, Token};
+use crate::api::Unavailable;
+use crate::route::group_of;
+use crate::services::streams::{Question, ReadAsked, Streams};
+use highwater_store::{Found, LookupError};
+use std::ops::Range;
+
+impl<T: Token> ShardCore<T> {
+    /// Why a partition takes no request on this node, if it does not.
+    pub(super) fn refusal(&self, number: u32) -> Option<Unavailable> {
+        let partition = self.running(number).filter(|_| self.failed.is_none());
+        let refusal = partition.map_or(Some(Unavailable::ApplyStopped), |partition| partition.refusal());
+        // Whatever is wrong here, another replica can take over.
+        refusal.map(|why| if self.is_member() { Unavailable::NoLeader { group: number } } else { why })
+    }
+
+    /// Why each group of the streams takes no request now, if it does not.
+    #[must_use]
+    pub fn refusals(&self) -> Vec<Option<Unavailable>> {
+        (0..self.groups()).map(|number| self.refusal(number)).collect()
+    }
+
+    /// Whether [`Self::refusals`] may have changed since this was last asked.
+    pub fn take_refusals_changed(&mut self) -> bool {
+        std::mem::take(&mut self.refusals_changed)
+    }
+
+    fn streams(&mut self, number: u32) -> Result<&mut Streams<T>, Unavailable> {
+        match (self.refusal(number), self.slots.get_mut(&number)) {
+            (None, Some(Slot::Streams(streams))) => Ok(streams),
+            (refusal, _) => Err(refusal.unwrap_or(Unavailable::ApplyStopped)),
+        }
+    }
+
+    pub(super) fn propose(&mut self, token: T, mut proposal: Proposal, now: Now, out: &mut Vec<Output<T>>) {
+        let (number, member) = (proposal.partition(self.groups()), self.is_member());
+        let refusal = self.pressure(proposal.record.len() as u64, proposal.makes_room).or_else(|| self.refusal(number));
+        let mut caller = Some((token, proposal.failure()));
+        if refusal.is_none()
+            && let Some(slot) = self.slots.get_mut(&number)
+        {
+            if let (Slot::Streams(streams), Place::Stream(path)) = (&mut *slot, &proposal.place) {
+                // The stream is loaded while the WAL is synced.
+                streams.lacks(path);
+                if member {
+                    streams.stamp(&mut proposal.record, now);
+                }
+            }
+            slot.running_mut()
+                .map(|partition| partition.propose(proposal.record, &mut caller, &mut self.uncommitted_bytes));
+            self.dirty.insert(number);
+        }
+        if let Some((token, failure)) = caller {
+            out.push(Output::Answer(token, failure(refusal.unwrap_or(Unavailable::NoLeader { group: number }))));
+        }
+    }
+
+    pub(super) fn query(&mut self, token: T, question: Question, now: Now, out: &mut Vec<Output<T>>) {
+        let number = group_of(question.path(), self.groups()).0;
+        let asked = ReadAsked { token, question };
+        match self.streams(number) {
+            Ok(streams) => {
+                let due = streams.query(asked, now, out);
+                self.dirty.extend(due.then_some(number));
+            }
+            Err(why) => out.push(asked.refuse(why)),
+        }
+    }
+
+    pub(super) fn locate(&mut self, token: T, path: &str, object: u64, range: Range<u64>, out: &mut Vec<Output<T>>) {
+        let number = group_of(path, self.groups()).0;
+        match self.streams(number) {
+            Ok(streams) => streams.locate_object(token, object, range, out),
+            Err(why) => out.push(Output::Answer(token, Answer::Located(Err(why)))),
+        }
+        self.dirty.insert(number);
+    }
+
+    pub(super) fn loaded(
+        &mut self,
+        number: u32,
+        result: Result<Vec<Found>, LookupError>,
+        took_us: u64,
+        now: Now,
+        out: &mut Vec<Output<T>>,
+    ) {
+        self.loading.remove(&number);
+        self.dirty.insert(number);
+        if let Some(Slot::Streams(streams)) = self.slots.get_mut(&number)
+            && streams.partition.goes_on()
+            && let Err(reason) = streams.end_load(result, took_us, now.monotonic)
+        {
+            self.stop(number, reason, out);
+        }
+    }
+}

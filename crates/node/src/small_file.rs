@@ -1,0 +1,40 @@
+//! Small checksummed files that are replaced atomically.
+
+use bytes::Bytes;
+use highwater_base::codec::{Reader, Writer};
+use highwater_disk::{Disk, OpenMode};
+use std::io;
+use std::path::Path;
+
+/// A record's bytes, with the digest of all of them behind.
+pub(crate) fn with_digest(writer: Writer) -> Vec<u8> {
+    let mut bytes = writer.into_vec();
+    let digest = blake3::hash(&bytes);
+    bytes.extend_from_slice(digest.as_bytes());
+    bytes
+}
+
+/// The fields of such a record, if it has this magic and version and the digest is right.
+pub(crate) fn checked(magic: &[u8; 8], version: u16, bytes: &Bytes) -> Result<Reader, String> {
+    let damaged = || "it is damaged".to_owned();
+    let body = bytes.len().checked_sub(blake3::OUT_LEN).filter(|body| *body >= magic.len()).ok_or_else(damaged)?;
+    if bytes[..magic.len()] != magic[..] || blake3::hash(&bytes[..body]).as_bytes()[..] != bytes[body..] {
+        return Err(damaged());
+    }
+    let mut reader = Reader::new(bytes.slice(magic.len()..body));
+    match reader.u16().map_err(|error| error.to_string())? {
+        found if found == version => Ok(reader),
+        found => Err(format!("it has format version {found}, which this program does not know")),
+    }
+}
+
+/// Replaces the file `name` in `data`, durably.
+pub(crate) fn write(disk: &dyn Disk, data: &Path, temporary: &str, name: &str, record: &[u8]) -> io::Result<()> {
+    let temporary = data.join(temporary);
+    let file = disk.open(&temporary, OpenMode::Create)?;
+    file.set_length(0)?;
+    file.write_at(record, 0)?;
+    file.sync_all()?;
+    disk.rename(&temporary, &data.join(name))?;
+    disk.sync_directory(data)
+}

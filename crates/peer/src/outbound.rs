@@ -1,0 +1,251 @@
+//! The sending end of a connection: reconnects for ever, and buffers a bounded number of bytes.
+//!
+//! A caller writes small amounts itself, without blocking, which saves a thread wake-up. The link's thread writes the rest.
+
+use crate::hello::{Channel, Hello};
+use crate::inbound::{FRAME_BYTES_MAX, Receiver};
+use crate::tls::{self, TIMEOUT};
+use bytes::{Buf as _, Bytes};
+use rustls::{ClientConfig, ClientConnection, Stream};
+use socket2::SockRef;
+use std::collections::VecDeque;
+use std::io::{self, Read as _, Write as _};
+use std::net::{Shutdown, TcpStream, ToSocketAddrs as _};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// Bytes encrypted and written at a time.
+const CHUNK_BYTES: usize = 128 << 10;
+
+/// The state of the connections to one node.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LinkStatus {
+    /// Why the last attempt to connect failed, until one succeeds.
+    pub error: Option<String>,
+    /// Bytes accepted for sending.
+    pub sent_bytes: u64,
+    /// Frames rejected because the link was down or its buffer was full.
+    pub dropped_frames: u64,
+}
+
+/// An established connection. The thread that writes takes it out of the link's state.
+struct Session {
+    socket: Arc<TcpStream>,
+    tls: ClientConnection,
+    plain: Vec<u8>,
+    encrypted: Vec<u8>,
+}
+
+impl Session {
+    fn write(&mut self, blocking: bool) -> io::Result<()> {
+        self.tls.writer().write_all(&self.plain)?;
+        self.plain.clear();
+        while self.tls.wants_write() {
+            self.tls.write_tls(&mut self.encrypted)?;
+        }
+        let written = if blocking {
+            (&*self.socket).write_all(&self.encrypted).map(|()| self.encrypted.len())?
+        } else {
+            // After an error the bytes stay, and the link's thread meets it again.
+            let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
+            SockRef::from(&*self.socket).send_with_flags(&self.encrypted, flags).unwrap_or(0)
+        };
+        self.encrypted.drain(..written);
+        Ok(())
+    }
+}
+
+#[derive(Default)]
+struct State {
+    /// Present while connected.
+    socket: Option<Arc<TcpStream>>,
+    session: Option<Box<Session>>,
+    queue: VecDeque<Bytes>,
+    queued_bytes: usize,
+    /// The length of the first queued frame has been written.
+    begun: bool,
+    stopped: bool,
+    status: LinkStatus,
+}
+
+impl State {
+    fn has_work(&self) -> bool {
+        self.session.as_ref().is_some_and(|session| !self.queue.is_empty() || !session.encrypted.is_empty())
+    }
+
+    fn take_chunk(&mut self, plain: &mut Vec<u8>) {
+        while plain.len() < CHUNK_BYTES
+            && let Some(frame) = self.queue.front_mut()
+        {
+            if !self.begun {
+                plain.extend_from_slice(&(frame.len() as u32).to_le_bytes());
+            }
+            let length = frame.len().min(CHUNK_BYTES);
+            plain.extend_from_slice(&frame[..length]);
+            frame.advance(length);
+            self.queued_bytes -= length;
+            self.begun = !frame.is_empty();
+            self.queue.pop_front_if(|frame| frame.is_empty());
+        }
+    }
+
+    fn disconnect(&mut self) {
+        if let Some(socket) = self.socket.take() {
+            drop(socket.shutdown(Shutdown::Both));
+        }
+        (self.session, self.queue, self.queued_bytes, self.begun) = (None, VecDeque::new(), 0, false);
+    }
+}
+
+pub(crate) struct Link {
+    pub address: String,
+    hello: Hello,
+    state: Mutex<State>,
+    wake: Condvar,
+}
+
+impl Link {
+    pub fn start(
+        address: String,
+        hello: Hello,
+        config: Arc<ClientConfig>,
+        receiver: Arc<dyn Receiver>,
+    ) -> io::Result<Arc<Self>> {
+        let link = Arc::new(Self { address, hello, state: Mutex::default(), wake: Condvar::new() });
+        let of_thread = Arc::clone(&link);
+        std::thread::Builder::new().name("peer-send".to_owned()).spawn(move || of_thread.run(&config, &*receiver))?;
+        Ok(link)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn status(&self) -> LinkStatus {
+        self.state().status.clone()
+    }
+
+    pub fn stop(&self) {
+        let mut state = self.state();
+        state.stopped = true;
+        state.disconnect();
+        self.wake();
+    }
+
+    pub fn wake(&self) {
+        self.wake.notify_one();
+    }
+
+    pub fn send(&self, frame: Bytes) -> bool {
+        let limit = if self.hello.channel == Channel::Calls { 128 << 20 } else { 32 << 20 };
+        // Heartbeats and error responses still fit after bulk data has filled the buffer.
+        let limit = if frame.len() <= 4 << 10 { limit + FRAME_BYTES_MAX } else { limit };
+        let mut state = self.state();
+        if state.socket.is_none() || state.queued_bytes >= limit || frame.len() > FRAME_BYTES_MAX {
+            state.status.dropped_frames += 1;
+            return false;
+        }
+        state.queued_bytes += frame.len();
+        state.status.sent_bytes += frame.len() as u64;
+        state.queue.push_back(frame);
+        true
+    }
+
+    pub fn flush(&self) {
+        let mut state = self.state();
+        if state.has_work() && state.session.as_ref().is_some_and(|session| session.encrypted.is_empty()) {
+            state = self.write(state, false);
+        }
+        if state.has_work() {
+            self.wake();
+        }
+    }
+
+    /// Writes one chunk without holding the lock.
+    fn write<'a>(&'a self, mut state: MutexGuard<'a, State>, blocking: bool) -> MutexGuard<'a, State> {
+        let Some(mut session) = state.session.take() else { return state };
+        state.take_chunk(&mut session.plain);
+        drop(state);
+        let written = session.write(blocking);
+        let mut state = self.state();
+        if state.socket.as_ref().is_some_and(|socket| Arc::ptr_eq(socket, &session.socket)) {
+            match written {
+                Ok(()) => state.session = Some(session),
+                Err(_) => state.disconnect(),
+            }
+        }
+        state
+    }
+
+    fn run(&self, config: &Arc<ClientConfig>, receiver: &dyn Receiver) {
+        let mut pause_ms = 0;
+        while !self.state().stopped {
+            match self.connect(config) {
+                Ok(session) => {
+                    self.serve(session);
+                    receiver.closed(self.hello.to, self.hello.channel);
+                    pause_ms = 0;
+                }
+                Err(error) => {
+                    let (node, address) = (self.hello.to, &self.address);
+                    let error = format!("cannot connect to node {node} at {address}: {error}");
+                    let before = self.state().status.error.replace(error.clone());
+                    if before.as_ref() != Some(&error) && self.hello.channel == Channel::Replication {
+                        tracing::warn!(event = "peer_unreachable", node, "{error}");
+                    }
+                }
+            }
+            pause_ms = (pause_ms * 2).clamp(20, 500);
+            drop(self.wake.wait_timeout(self.state(), Duration::from_millis(pause_ms)));
+        }
+    }
+
+    fn connect(&self, config: &Arc<ClientConfig>) -> io::Result<Session> {
+        let mut connected = Err(io::Error::other("the name has no address"));
+        for address in self.address.to_socket_addrs()? {
+            connected = connected.or_else(|_| TcpStream::connect_timeout(&address, Duration::from_secs(2)));
+        }
+        let mut socket = connected?;
+        socket.set_nodelay(true)?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
+        socket.set_write_timeout(Some(TIMEOUT))?;
+        SockRef::from(&socket).set_tcp_user_timeout(Some(TIMEOUT))?;
+        socket.write_all(&self.hello.encode())?;
+        self.hello.check(&Hello::read(&mut socket)?)?;
+        let name = tls::NAME.try_into().map_err(io::Error::other)?;
+        let mut tls = ClientConnection::new(Arc::clone(config), name).map_err(io::Error::other)?;
+        tls.set_buffer_limit(None);
+        let mut stream = Stream::new(&mut tls, &mut socket);
+        stream.write_all(&self.hello.encode()).map_err(tls::explain)?;
+        self.hello.check(&Hello::read(&mut stream).map_err(tls::explain)?)?;
+        socket.set_read_timeout(None)?;
+        Ok(Session { socket: Arc::new(socket), tls, plain: Vec::new(), encrypted: Vec::new() })
+    }
+
+    /// Writes what callers leave, until the connection ends.
+    fn serve(&self, session: Session) {
+        let socket = Arc::clone(&session.socket);
+        std::thread::scope(|scope| {
+            let mut state = self.state();
+            (state.socket, state.session) = (Some(Arc::clone(&socket)), Some(Box::new(session)));
+            state.status.error = None;
+            // The peer sends nothing more, so the end of a read is the end of the connection.
+            let watcher = std::thread::Builder::new().name("peer-watch".to_owned()).spawn_scoped(scope, || {
+                drop((&*socket).read_exact(&mut [0]));
+                self.state().disconnect();
+                self.wake();
+            });
+            while watcher.is_ok() && state.socket.is_some() && !state.stopped {
+                if state.has_work() {
+                    state = self.write(state, true);
+                    continue;
+                }
+                let waited;
+                (state, waited) =
+                    self.wake.wait_timeout(state, Duration::from_secs(1)).unwrap_or_else(PoisonError::into_inner);
+                state.queue.extend(waited.timed_out().then(Bytes::new));
+            }
+            state.disconnect();
+        });
+    }
+}

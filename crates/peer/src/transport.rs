@@ -1,0 +1,249 @@
+//! One node's listener and its links to the other nodes.
+
+use crate::hello::{Channel, Hello, VERSION};
+use crate::inbound::{self, Receiver};
+use crate::outbound::{Link, LinkStatus};
+use crate::tls;
+use bytes::Bytes;
+use rustls::{ClientConfig, ServerConfig};
+use socket2::SockRef;
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::{Duration, Instant};
+
+/// Connections that have not authenticated yet. A further one closes the oldest.
+const HANDSHAKES_MAX: usize = 64;
+
+/// An accepted connection, with its node once it has authenticated.
+type Accepted = (Arc<TcpStream>, Option<(u64, Channel)>);
+
+#[derive(Default)]
+struct Connections {
+    links: BTreeMap<(u64, Channel), Arc<Link>>,
+    accepted: Vec<Accepted>,
+    stopped: bool,
+}
+
+/// A node's connections. They run until [`Transport::stop`].
+pub struct Transport {
+    own: Hello,
+    listener: TcpListener,
+    client: Arc<ClientConfig>,
+    server: Arc<ServerConfig>,
+    receiver: Arc<dyn Receiver>,
+    connections: RwLock<Connections>,
+    rejection_logged: Mutex<Option<Instant>>,
+}
+
+impl Transport {
+    /// Starts accepting peers of `cluster_id` that hold `secret`.
+    /// # Errors
+    /// If no certificate or thread can be created.
+    pub fn start(
+        listener: TcpListener,
+        cluster_id: &str,
+        node: u64,
+        secret: &[u8; 32],
+        receiver: Arc<dyn Receiver>,
+    ) -> io::Result<Arc<Self>> {
+        let (client, server) = tls::configs(secret).map_err(io::Error::other)?;
+        let own =
+            Hello { version: VERSION, cluster_id: cluster_id.to_owned(), from: node, to: 0, channel: Channel::Calls };
+        let (connections, rejection_logged) = Default::default();
+        let transport = Arc::new(Self { own, listener, client, server, receiver, connections, rejection_logged });
+        let of_thread = Arc::clone(&transport);
+        std::thread::Builder::new().name("peer-accept".to_owned()).spawn(move || of_thread.listen())?;
+        Ok(transport)
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, Connections> {
+        self.connections.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, Connections> {
+        self.connections.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Connects to exactly these nodes from now on.
+    /// # Errors
+    /// If no thread can be created.
+    pub fn set_peers(&self, addresses: &BTreeMap<u64, String>) -> io::Result<()> {
+        let Connections { links, stopped, .. } = &mut *self.write();
+        links
+            .extract_if(.., |(node, _), link| addresses.get(node) != Some(&link.address))
+            .for_each(|(_, link)| link.stop());
+        for (&to, address) in addresses.iter().filter(|_| !*stopped) {
+            for channel in [Channel::Replication, Channel::Calls] {
+                if let std::collections::btree_map::Entry::Vacant(entry) = links.entry((to, channel)) {
+                    let hello = Hello { to, channel, ..self.own.clone() };
+                    entry.insert(Link::start(
+                        address.clone(),
+                        hello,
+                        Arc::clone(&self.client),
+                        Arc::clone(&self.receiver),
+                    )?);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Queues a frame for the next flush. `false` means that it will never be sent.
+    pub fn send(&self, to: u64, channel: Channel, frame: Bytes) -> bool {
+        self.read().links.get(&(to, channel)).is_some_and(|link| link.send(frame))
+    }
+
+    /// Writes the queued frames of a channel, as far as that does not block.
+    pub fn flush(&self, channel: Channel) {
+        self.read().links.iter().filter(|(key, _)| key.1 == channel).for_each(|(_, link)| link.flush());
+    }
+
+    /// Whether a node has a connection on which it can respond.
+    #[must_use]
+    pub fn hears(&self, node: u64, channel: Channel) -> bool {
+        self.read().accepted.iter().any(|(_, peer)| *peer == Some((node, channel)))
+    }
+
+    /// The state of the links to each node.
+    #[must_use]
+    pub fn status(&self) -> BTreeMap<u64, LinkStatus> {
+        let mut nodes = BTreeMap::<u64, LinkStatus>::new();
+        for ((node, _), link) in &self.read().links {
+            let (sum, status) = (nodes.entry(*node).or_default(), link.status());
+            sum.error = sum.error.take().or(status.error);
+            sum.sent_bytes += status.sent_bytes;
+            sum.dropped_frames += status.dropped_frames;
+        }
+        nodes
+    }
+
+    /// Closes the listener and every connection.
+    pub fn stop(&self) {
+        let mut connections = self.write();
+        connections.stopped = true;
+        std::mem::take(&mut connections.links).values().for_each(|link| link.stop());
+        connections.accepted.iter().for_each(|(socket, _)| drop(socket.shutdown(Shutdown::Both)));
+        drop(SockRef::from(&self.listener).shutdown(Shutdown::Both));
+    }
+
+    fn listen(self: Arc<Self>) {
+        loop {
+            let accepted = self.listener.accept();
+            let mut connections = self.write();
+            if connections.stopped {
+                return;
+            }
+            let Ok((socket, _)) = accepted else {
+                drop(connections);
+                std::thread::sleep(Duration::from_millis(100));
+                continue;
+            };
+            let pending = connections.accepted.iter().rev().filter(|(_, peer)| peer.is_none());
+            pending.skip(HANDSHAKES_MAX).for_each(|(socket, _)| drop(socket.shutdown(Shutdown::Both)));
+            let (transport, socket) = (Arc::clone(&self), Arc::new(socket));
+            connections.accepted.push((Arc::clone(&socket), None));
+            if std::thread::Builder::new()
+                .name("peer-receive".to_owned())
+                .spawn(move || transport.serve(&socket))
+                .is_err()
+            {
+                connections.accepted.pop();
+            }
+        }
+    }
+
+    fn serve(&self, socket: &Arc<TcpStream>) {
+        let forget = || self.write().accepted.retain(|(other, _)| !Arc::ptr_eq(other, socket));
+        let (hello, tls) = match inbound::accept(socket, &self.own, Arc::clone(&self.server)) {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                let mut logged = self.rejection_logged.lock().unwrap_or_else(PoisonError::into_inner);
+                if error.kind() == io::ErrorKind::Other && logged.is_none_or(|at| at.elapsed().as_secs() >= 10) {
+                    *logged = Some(Instant::now());
+                    let from = socket.peer_addr().map(|address| address.ip().to_string()).unwrap_or_default();
+                    tracing::warn!(event = "peer_rejected", from, "rejected a peer connection: {error}");
+                }
+                return forget();
+            }
+        };
+        let key = (hello.from, hello.channel);
+        let mut connections = self.write();
+        connections
+            .accepted
+            .iter_mut()
+            .filter(|(other, _)| Arc::ptr_eq(other, socket))
+            .for_each(|own| own.1 = Some(key));
+        // The node is back: connect to it without waiting for the next attempt.
+        connections.links.get(&key).inspect(|link| link.wake());
+        drop(connections);
+        if let Err(error) = inbound::receive(socket, tls, &hello, &*self.receiver) {
+            tracing::debug!(node = hello.from, %error, "a peer connection failed");
+        }
+        forget();
+        self.receiver.closed(hello.from, hello.channel);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::mpsc;
+
+    struct Inbox(mpsc::SyncSender<Bytes>);
+
+    impl Receiver for Inbox {
+        fn frames(&self, _: u64, _: Channel, frames: Vec<Bytes>) {
+            frames.into_iter().for_each(|frame| drop(self.0.send(frame)));
+        }
+
+        fn closed(&self, _: u64, _: Channel) {}
+    }
+
+    /// Node 1 of cluster `a` with secret 1, told that the other transport is node 2.
+    fn pair(cluster: &str, node: u64, secret: u8) -> ([Arc<Transport>; 2], mpsc::Receiver<Bytes>) {
+        let (sender, inbox) = mpsc::sync_channel(0);
+        let pair = [("a", 1, 1), (cluster, node, secret)].map(|(cluster, node, secret)| {
+            let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+            Transport::start(listener, cluster, node, &[secret; 32], Arc::new(Inbox(sender.clone()))).expect("starts")
+        });
+        pair[0].set_peers(&[(2, pair[1].listener.local_addr().expect("bound").to_string())].into()).expect("threads");
+        (pair, inbox)
+    }
+
+    fn until<T>(mut poll: impl FnMut() -> Option<T>) -> T {
+        (0..3_000).inspect(|_| std::thread::sleep(Duration::from_millis(10))).find_map(|_| poll()).expect("in time")
+    }
+
+    #[test]
+    fn a_stalled_peer_fills_a_bounded_buffer_and_then_gets_every_accepted_frame_in_order() {
+        let (pair, inbox) = pair("a", 2, 1);
+        let frame = |number: usize| Bytes::from(vec![number as u8; (1 << 20) + number]);
+        let send = |number: &usize| {
+            let sent = pair[0].send(2, Channel::Replication, frame(*number));
+            pair[0].flush(Channel::Replication);
+            sent
+        };
+        until(|| send(&0).then_some(()));
+        let accepted = (1..200).take_while(send).count();
+        assert!((31..100).contains(&accepted), "{accepted} MiB were accepted");
+        assert!((0..=accepted).all(|number| inbox.recv_timeout(Duration::from_secs(30)) == Ok(frame(number))));
+        pair.iter().for_each(|transport| transport.stop());
+    }
+
+    #[test]
+    fn a_wrong_certificate_cluster_node_or_version_is_named() {
+        for (cluster, node, secret, expected) in
+            [("a", 2, 9, "wrong certificate"), ("b", 2, 1, "wrong cluster id"), ("a", 3, 1, "wrong node id")]
+        {
+            let (pair, _inbox) = pair(cluster, node, secret);
+            let error = until(|| pair[0].status().remove(&2)?.error);
+            assert!(error.contains(expected), "{error}");
+            assert!(!pair[0].send(2, Channel::Calls, Bytes::from_static(b"x")) && !pair[1].hears(1, Channel::Calls));
+            let later = Hello { version: VERSION + 1, ..pair[1].own.clone() };
+            assert!(pair[0].own.check(&later).expect_err("differs").to_string().contains("wrong version"));
+            pair.iter().for_each(|transport| transport.stop());
+        }
+    }
+}

@@ -9,6 +9,9 @@
 //! - `placement`: spreading replicas and leaders evenly
 //! - [`report`]: what each node tells the others about its replicas
 //! - [`peers`]: liveness, leader routing and rollback detection, from those reports
+//! - [`spool`]: the replicated record of each spool, and which spool holds each queue
+//! - [`election`]: how the control leader elects primaries and replaces copies
+//! - [`lease`]: a node's time-limited right to act as a primary
 //! - [`membership`]: the next membership change or leadership transfer of a Raft group
 //!
 //! # Invariants
@@ -17,12 +20,18 @@
 //! # Must not depend on
 //! Clocks, randomness or I/O.
 
+pub mod election;
+pub mod lease;
 pub mod membership;
 pub mod peers;
 mod placement;
+mod rejection;
 pub mod report;
+pub mod spool;
 pub mod topology;
 
 pub use peers::Peers;
+pub use rejection::Rejection;
 pub use report::{NodeReport, ReplicaId, ReplicaReport};
-pub use topology::{Change, Node, NodeState, Placement, Rejection, Topology};
+pub use spool::{Spool, SpoolChange};
+pub use topology::{Change, Node, NodeState, Placement, Topology};

@@ -51,6 +51,12 @@ pub struct ReplicaReport {
     pub learners: Vec<ReplicaId>,
     /// Whether corruption was found in its data files.
     pub corrupt: bool,
+    /// A spool copy's last epoch and LSN, once its promise of `term` and its whole log are durable.
+    pub sealed: Option<(u64, u64)>,
+    /// The copy to which a primary is ready to hand over.
+    pub successor: Option<ReplicaId>,
+    /// Retiring copies on which, a primary knows, no acknowledged write depends.
+    pub dispensable: Vec<ReplicaId>,
 }
 
 impl ReplicaReport {
@@ -73,4 +79,15 @@ pub struct NodeReport {
     pub replicas: BTreeMap<u32, ReplicaReport>,
     /// Replicas of other nodes that came back with less than they had: process ID, partition and replica.
     pub rolled_back: Vec<(u64, u32, ReplicaId)>,
+    /// From the control leader: the latest lease renewals.
+    pub grants: Grants,
+}
+
+/// Lease renewals that a majority of the control group has confirmed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Grants {
+    /// A node uses its renewal only after it has applied this control entry, and so knows of every election before.
+    pub index: u64,
+    /// For each process, the `clock` of the report from which its lease runs.
+    pub clocks: BTreeMap<u64, u64>,
 }

@@ -1,12 +1,13 @@
 //! The nodes of a cluster and the placement of its groups: a state machine of the control group.
 
 use crate::placement::{REPLICAS, rebalance};
+use crate::rejection::Rejection;
 use crate::report::ReplicaId;
+use crate::spool::{SpoolChange, Spools};
 use highwater_base::codec::DecodeError;
 use highwater_base::wire;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use thiserror::Error;
 
 /// Nodes of a cluster. Each node connects to every other.
 pub const NODES_MAX: usize = 32;
@@ -65,23 +66,8 @@ pub enum Change {
     },
     /// Records that a draining node holds nothing.
     Drained(u64),
-}
-
-/// Why a change was rejected. Nothing changed.
-#[derive(Debug, Clone, PartialEq, Eq, Error, Serialize, Deserialize)]
-pub enum Rejection {
-    /// There is no cluster.
-    #[error("this server is a single node. Run `highwater cluster init` first")]
-    NotInitialized,
-    /// There is no such node.
-    #[error("node {0} is not a member of this cluster. See `highwater cluster status`")]
-    UnknownNode(u64),
-    /// The request is malformed.
-    #[error("{0}")]
-    Invalid(String),
-    /// The request conflicts with the current state.
-    #[error("{0}")]
-    Conflict(String),
+    /// Changes a spool or the place of a queue.
+    Spool(SpoolChange),
 }
 
 /// The nodes that should hold a partition.
@@ -115,6 +101,8 @@ pub struct Topology {
     pub groups: Vec<Vec<u64>>,
     /// The node that runs the PDS, which is not replicated.
     pub pds_node: u64,
+    /// Spools and their queues.
+    pub spools: Spools,
 }
 
 /// Decodes a [`Topology`] or a [`Change`] that was encoded after [`TAG`].
@@ -139,6 +127,7 @@ impl Topology {
                 self.groups = vec![Vec::new(); groups.min(4096) as usize];
                 id
             }
+            Change::Spool(change) => return self.spools.apply(change, &self.data_nodes()),
             Change::Join(node) => self.join(node)?,
             Change::Replace(id, node) => {
                 let Node { witness, state, .. } = *self.member(id)?;
@@ -146,6 +135,7 @@ impl Topology {
             }
             Change::Drain { id, force } => {
                 let left = self.data_nodes().iter().filter(|node| **node != id).count();
+                self.spools.check_drain(id, left, force)?;
                 let node = self.member(id)?;
                 if left == 0 || !force && !node.witness && node.state == NodeState::Active && left < REPLICAS {
                     return Err(Rejection::Conflict(format!(
@@ -163,6 +153,7 @@ impl Topology {
         };
         let nodes = self.data_nodes();
         rebalance(&mut self.groups, &nodes);
+        self.spools.place(&nodes);
         Ok(id)
     }
 

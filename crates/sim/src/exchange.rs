@@ -144,12 +144,12 @@ impl World {
                 }
                 Answer::Read(Ok(Err(refusal))) => Reply::Read(wire::piece(Ok(Err(refusal)))),
                 Answer::Read(Err(unavailable)) => Reply::Read(wire::piece(Err(unavailable))),
-                // Nobody here copies a checkpoint, and parts are located by the oracle alone.
-                Answer::Pin(_) | Answer::Located(_) => continue,
                 Answer::Early(answer) => match self.early(token, answer)? {
                     Some(reply) => reply,
                     None => continue,
                 },
+                // Nobody here copies a checkpoint, and parts are located by the oracle alone.
+                _ => continue,
             };
             self.leave(token, reply);
         }

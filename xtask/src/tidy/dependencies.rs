@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
 /// Crates that decide: inside the workspace they depend on `base` only, and from outside on little.
-const PURE: [(&str, &[&str]); 8] = [
+const PURE: [(&str, &[&str]); 9] = [
+    ("highwater-replica", &["highwater-cluster", "highwater-consensus", "bytes", "serde"]),
     ("highwater-cluster", &["serde", "thiserror"]),
     ("highwater-base", &["serde", "postcard", "bytes", "thiserror", "zerocopy", "blake3", "crc32c"]),
     ("highwater-stream", &["serde", "bytes", "thiserror", "zerocopy", "blake3", "crc32c"]),
@@ -19,7 +20,7 @@ const PURE: [(&str, &[&str]); 8] = [
 ];
 
 /// Lower to higher: a crate depends only on crates that stand before it.
-const LAYERS: [&str; 23] = [
+const LAYERS: [&str; 24] = [
     "highwater-base",
     "highwater-disk",
     "highwater-stream",
@@ -29,6 +30,7 @@ const LAYERS: [&str; 23] = [
     "highwater-pds",
     "highwater-consensus",
     "highwater-cluster",
+    "highwater-replica",
     "highwater-peer",
     "highwater-wal",
     "highwater-store",

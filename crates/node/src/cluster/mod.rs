@@ -3,7 +3,7 @@
 pub(crate) mod peering;
 mod status;
 
-pub use highwater_cluster::{Node as NodeInfo, NodeState, Rejection};
+pub use highwater_cluster::{Node as NodeInfo, NodeState, Rejection, Spool, SpoolChange};
 pub use status::{ClusterStatus, NodeStatus, PartitionStatus, ReplicaStatus};
 
 use crate::api::{GroupState, Unavailable};
@@ -47,6 +47,13 @@ impl Handle {
     pub(crate) async fn change_topology(&self, change: Change) -> Result<Result<u64, Rejection>, Unavailable> {
         let local = || self.control_here(Reply::Topology, Proposal::topology(&change));
         self.routed(self.groups(), Retry::WRITE, || Request::Topology(change.clone()), local).await
+    }
+
+    /// Changes a spool or the place of a queue, and returns the spool's number. Every node that is up knows of it then.
+    /// # Errors
+    /// [`ClusterError`].
+    pub async fn change_spool(&self, change: SpoolChange) -> Result<u32, ClusterError> {
+        Ok(self.change_topology(Change::Spool(change)).await?? as u32)
     }
 
     /// Makes this single node the first member of a cluster, while it serves. `listen` defaults to the peer address.

@@ -1,10 +1,11 @@
 //! How a partition orders and copies its log.
 
+pub(crate) mod primary_copy;
 pub(crate) mod raft;
 
 use crate::api::Durability;
 use bytes::Bytes;
-use highwater_cluster::{Peers, Placement, ReplicaId, ReplicaReport};
+use highwater_cluster::{Peers, Placement, ReplicaId, ReplicaReport, Spool};
 use highwater_consensus::{Base, Entry, Ready, Standing};
 
 /// What a replica is told about the cluster.
@@ -12,6 +13,10 @@ pub(crate) struct Surroundings<'a> {
     pub partition: u32,
     pub placement: &'a Placement,
     pub peers: &'a Peers,
+    pub spool: Option<&'a Spool>,
+    pub process: u64,
+    /// When this node's right to be a spool's primary ends.
+    pub lease_end: u64,
     /// This node should give up its leaderships.
     pub yielding: bool,
     /// Monotonic milliseconds.
@@ -31,7 +36,9 @@ pub(crate) trait Replication: Send {
     fn step(&mut self, from: ReplicaId, message: Bytes, has_room: bool) -> Result<(), RolledBack>;
     fn tick(&mut self);
     /// The connection to a node closed.
-    fn unreachable(&mut self, node: u64);
+    fn unreachable(&mut self, _node: u64) {}
+    /// The monotonic time, at the start of every turn.
+    fn set_time(&mut self, _now: u64) {}
     /// Moves towards what the control group decided.
     fn reconcile(&mut self, cluster: &Surroundings<'_>);
 
@@ -50,10 +57,22 @@ pub(crate) trait Replication: Send {
     fn durability(&self, index: u64) -> Durability;
     /// The part of the replica's report that the protocol knows.
     fn report(&self) -> ReplicaReport;
+    /// Whether the report has changed in a way that an election waits for.
+    fn take_report_due(&mut self) -> bool {
+        false
+    }
+    /// The monotonic time from which no earlier leader acts on volatile state, such as message leases.
+    fn exclusive_from(&self) -> u64 {
+        0
+    }
     /// What a checkpoint at the last applied entry stores.
     fn base(&self) -> Base;
     fn unapplied(&self) -> Vec<Entry>;
     fn needs_snapshot(&self) -> bool;
+    /// Whether its store must be kept for the operator when a snapshot replaces it.
+    fn holds_lost_writes(&self) -> bool {
+        false
+    }
     /// Whether this snapshot may replace the replica's whole log.
     fn accepts_snapshot(&self, snapshot: &Base) -> bool;
 }

@@ -50,10 +50,11 @@ pub(crate) enum Task {
         from: u64,
         generation: u64,
     },
-    /// Make that directory the partition's.
+    /// Make that directory the partition's. `keep` is a checkpoint to copy into `divergent/` first, and its name there.
     Install {
         generation: u64,
         meta: Box<Meta>,
+        keep: Option<(Arc<Pin>, String)>,
     },
     /// Delete a fetched directory that is not needed after all.
     Discard,
@@ -102,7 +103,13 @@ impl Job {
                 let fetched = self.fetch(&stores.path(number, *generation), &mut || export(*from, GroupId(number)));
                 return fetched.map(Outcome::Fetched).inspect_err(|_| drop(tidy()));
             }
-            Task::Install { generation, meta } => {
+            Task::Install { generation, meta, keep } => {
+                if let Some((pin, name)) = keep {
+                    let path = stores.root.with_file_name("divergent").join(name);
+                    highwater_disk::create_directory_durably(&*stores.disk, &path)?;
+                    self.copy(&**pin, &path, &mut BTreeMap::new())?;
+                    stores.disk.sync_directory(&path)?;
+                }
                 let path = stores.path(number, *generation);
                 let replay =
                     self.opener.open(number, path.clone(), Some(Meta::clone(meta)), true).map_err(io::Error::other)?;

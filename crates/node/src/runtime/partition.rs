@@ -77,6 +77,11 @@ impl<T> Partition<T> {
         matches!(self.state, GroupState::Starting | GroupState::HistoryPending | GroupState::Serving)
     }
 
+    /// Whether a diverged copy has writes that are not yet in the checkpoint that is kept for the operator.
+    pub fn has_unsaved_tail(&self) -> bool {
+        self.replication.holds_lost_writes() && self.store.status().applied < self.replication.standing().last
+    }
+
     pub fn no_leader(&self) -> Unavailable {
         Unavailable::NoLeader { group: self.id.0 }
     }

@@ -25,6 +25,11 @@ pub(crate) trait StateMachine: Any + Send {
 
     fn checkpoint(&mut self) -> Changes;
 
+    /// Whether a restore must call [`Self::detach`] even if the partition has no other members.
+    fn names_replicas(&self) -> bool {
+        false
+    }
+
     /// Forgets the cluster that this state came from.
     fn detach(&mut self, _node: NodeId) {}
 }

@@ -75,12 +75,18 @@ pub(crate) trait Service<T> {
 
     fn checkpointed(&mut self) {}
 
+    /// Whether other nodes wait for something that changed in this turn.
+    fn take_report_due(&mut self) -> bool {
+        self.partition_mut().replication.take_report_due()
+    }
+
     fn status(&self) -> GroupStatus {
         self.partition().status()
     }
 
     /// Stores, applies and responds. Returns whether the replica's role or members changed.
     fn turn(&mut self, pending: &mut Pending, cx: &mut Context<'_, T>) -> Result<bool, String> {
+        self.partition_mut().replication.set_time(cx.now.monotonic);
         self.begin_turn(cx);
         let mut changed = apply_committed(self, cx)?;
         while self.partition().replication.has_ready() {
@@ -104,7 +110,7 @@ pub(crate) trait Service<T> {
             self.reads_confirmed(&ready.reads, &ready.reads_lost, cx.out);
             changed |= apply_committed(self, cx)?;
         }
-        changed |= follow_role(self, cx);
+        changed |= follow_role(self, cx) | self.take_report_due();
         self.end_turn(cx);
         Ok(changed)
     }

@@ -1,14 +1,17 @@
 //! The control service: keys, accounts, plans and the cluster topology.
 
 use crate::api::{ControlAnswer, Durability};
-use crate::runtime::input::{Answer, Output};
+use crate::runtime::input::{Answer, Now, Output, Proposal};
 use crate::runtime::partition::Partition;
 use crate::runtime::replay::{Changes, StateMachine};
 use crate::runtime::service::{Applied, Context, Service};
 use bytes::Bytes;
 use highwater_base::{NodeId, wire};
+use highwater_cluster::election::Elections;
+use highwater_cluster::lease::Granter;
 use highwater_cluster::topology::{self, TAG, Topology};
-use highwater_consensus::Entry;
+use highwater_cluster::{Change, NodeState, Peers, ReplicaId};
+use highwater_consensus::{Entry, ReadConfirmed};
 use highwater_control::{Command, Machine};
 use highwater_store::{Keep, Opening, Store};
 use highwater_wal::Location;
@@ -56,8 +59,14 @@ impl StateMachine for ControlState {
         (if unused { Bytes::new() } else { wire::encode(&TAG, &self.topology).into() }, self.keys.take_changed())
     }
 
-    fn detach(&mut self, _: NodeId) {
-        self.topology = Arc::default();
+    fn names_replicas(&self) -> bool {
+        *self.topology != Topology::default()
+    }
+
+    fn detach(&mut self, node: NodeId) {
+        let mut spools = self.topology.spools.clone();
+        spools.restore(node.0);
+        self.topology = Arc::new(Topology { spools, ..Topology::default() });
     }
 }
 
@@ -66,11 +75,46 @@ pub(crate) struct Control<T> {
     pub state: ControlState,
     /// On a follower: whether it has recently been level with the leader.
     current: bool,
+    elections: Elections,
+    pub granter: Granter,
+    granted: bool,
 }
 
 impl<T> Control<T> {
     pub fn new(partition: Partition<T>, state: ControlState) -> Self {
-        Self { partition, state, current: false }
+        Self {
+            partition,
+            state,
+            current: false,
+            elections: Elections::new(0),
+            granter: Granter::default(),
+            granted: false,
+        }
+    }
+
+    /// On the leader: renews leases, elects primaries and ends drains.
+    pub fn govern(&mut self, peers: &Peers, now: Now, uncommitted: &mut u64) {
+        let (groups, partition, topology) = (self.partition.id.0, &mut self.partition, &self.state.topology);
+        if partition.refusal().is_some() {
+            return;
+        }
+        if topology.spools.active().any(|(_, spool)| spool.replicas > 1) {
+            self.granter.renew(peers, now.monotonic, || partition.confirm());
+        }
+        // Decisions are made from a state that has applied all earlier ones.
+        if partition.proposals.values().any(|waiting| waiting.caller.is_none()) {
+            return;
+        }
+        let empty = |node: u64| {
+            let elsewhere = |ids: &[ReplicaId]| ids.iter().all(|id| id.node() != node);
+            (0..=groups).all(|number| peers.leader(number).is_some_and(|leader| elsewhere(&leader.voters)))
+                && topology.spools.active().all(|(_, spool)| elsewhere(&spool.copies))
+        };
+        let drained = topology.members().filter(|(id, node)| node.state == NodeState::Draining && empty(*id));
+        let decisions = self.elections.decide(&topology.spools, groups, peers, now.monotonic, now.wall);
+        for change in drained.map(|(id, _)| Change::Drained(id)).chain(decisions.into_iter().map(Change::Spool)) {
+            partition.propose(Proposal::topology(&change).record, &mut None, uncommitted);
+        }
     }
 
     pub fn set_current(&mut self, current: bool, out: &mut Vec<Output<T>>) {
@@ -102,6 +146,19 @@ impl<T> Service<T> for Control<T> {
 
     fn apply(&mut self, entry: &Entry, _: Location, _: &mut Context<'_, T>) -> Result<Applied, String> {
         Ok(Applied::Done(Some(self.state.apply(entry, self.partition.replication.durability(entry.index))?)))
+    }
+
+    fn lead(&mut self, _: u64, cx: &mut Context<'_, T>) -> bool {
+        (self.elections, self.granter) = (Elections::new(cx.now.monotonic), Granter::default());
+        true
+    }
+
+    fn reads_confirmed(&mut self, confirmed: &[ReadConfirmed], _: &[u64], _: &mut Vec<Output<T>>) {
+        self.granted |= confirmed.iter().any(|read| self.granter.confirmed(read.context, read.index));
+    }
+
+    fn take_report_due(&mut self) -> bool {
+        std::mem::take(&mut self.granted)
     }
 
     fn end_turn(&mut self, cx: &mut Context<'_, T>) {

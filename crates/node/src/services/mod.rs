@@ -5,6 +5,7 @@ pub(crate) mod streams;
 
 use crate::api::GroupState;
 use crate::replication::Replication;
+use crate::replication::primary_copy::PrimaryCopy;
 use crate::replication::raft::Raft;
 use crate::restored::Mark;
 use crate::runtime::input::Token;
@@ -15,6 +16,7 @@ use bytes::Bytes;
 use control::{Control, ControlState};
 use highwater_base::{GroupId, NodeId, OwnerId, Random};
 use highwater_consensus::Group;
+use highwater_replica::SpoolCopy;
 use highwater_store::{Opening, Store};
 use std::any::Any;
 use streams::{StreamState, Streams};
@@ -55,7 +57,9 @@ impl<T> Slot<T> {
     ) -> Result<Self, String> {
         let Replay { directory, replica, store, machine, log, journal, checkpoint, .. } = replay;
         let archive = journal.retained.clone();
-        let replication: Box<dyn Replication> = {
+        let replication: Box<dyn Replication> = if owner.as_spool().is_some() {
+            Box::new(PrimaryCopy::new(replica, SpoolCopy::open(replica, log, archive)))
+        } else {
             let mut group =
                 Group::open_archived(NodeId(replica.0), log, archive, random).map_err(|error| error.to_string())?;
             if owner != OwnerId::CONTROL {

@@ -32,8 +32,12 @@ impl<T: Token> ShardCore<T> {
                 .find(|g| self.slots[&g.id.0].service().is_some_and(|service| service.wants_checkpoint()))
                 .map(|g| g.id)
         };
-        let urgent =
-            ready().find(|g| !g.pins.is_empty()).map(|g| g.id).or(pinning.map(|(_, id)| id)).or(due).or_else(pressed);
+        let urgent = ready()
+            .find(|g| !g.pins.is_empty() || g.has_unsaved_tail())
+            .map(|g| g.id)
+            .or(pinning.map(|(_, id)| id))
+            .or(due)
+            .or_else(pressed);
         // Only when nothing else is due: what it gives back waits better than the log does.
         let compacting = if urgent.is_none() { self.compaction_wanted(now) } else { None };
         let Some(id) = urgent.or(compacting) else { return };

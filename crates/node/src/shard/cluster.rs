@@ -1,9 +1,9 @@
 //! The shard among other nodes: packets, reports, routes, and each partition's placement.
 
-use super::{Now, Output, Packet, Partition, Proposal, Routes, ShardCore, Slot, Token};
+use super::{Now, Output, Packet, Partition, Routes, ShardCore, Slot, Token};
 use crate::replication::Surroundings;
 use crate::runtime::input::Envelope;
-use highwater_cluster::{Change, NodeReport, NodeState, Peers, Placement, Topology};
+use highwater_cluster::{NodeReport, NodeState, Peers, Placement, Spool, Topology, lease};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -51,6 +51,10 @@ impl Cluster {
     /// Something changed that other nodes should hear at once.
     pub fn changed(&mut self) {
         (self.report_due, self.reconcile_due) = (true, true);
+    }
+
+    pub fn spool(&self, number: u32) -> Option<&Spool> {
+        self.routes.topology.spools.by_number.get(&number).map(|spool| &**spool)
     }
 
     pub fn leave(&mut self) {
@@ -125,7 +129,11 @@ impl<T: Token> ShardCore<T> {
         match number.checked_sub(self.groups()) {
             _ if !self.is_member() => Placement { voters: vec![self.cluster.node], learners: Vec::new() },
             Some(0) => topology.control_placement(),
-            _ => Placement {
+            Some(spool) => Placement {
+                voters: self.cluster.spool(spool).map(|spool| spool.nodes.clone()).unwrap_or_default(),
+                learners: Vec::new(),
+            },
+            None => Placement {
                 voters: topology.groups.get(number as usize).cloned().unwrap_or_default(),
                 learners: Vec::new(),
             },
@@ -183,7 +191,12 @@ impl<T: Token> ShardCore<T> {
             return false;
         }
         let yielding = self.cluster.leaving || self.log_room.is_some() || self.full.is_some();
+        let groups = self.groups();
         let report = NodeReport {
+            grants: match self.slots.get(&groups) {
+                Some(Slot::Control(control)) => control.granter.grants.clone(),
+                _ => Default::default(),
+            },
             clock: now.monotonic,
             peer_address: self.cluster.address.clone().unwrap_or_default(),
             yielding,
@@ -197,23 +210,33 @@ impl<T: Token> ShardCore<T> {
         cluster.peers.admit(cluster.node, cluster.process, Some(report), now.monotonic);
         self.publish_routes(out);
         let current = self.check_control(now, out);
+        let process = self.cluster.process;
+        let lease_end = lease::lease_end(&self.cluster.peers, process, self.cluster.routes.control_applied);
         for number in Vec::from_iter(self.going_on().map(|partition| partition.id.0)) {
             self.release(number, out);
             // An old topology must not undo a newer placement.
             let placement = if current { self.placement(number) } else { Placement::default() };
             let Some(partition) = self.slots.get_mut(&number).and_then(Slot::running_mut) else { continue };
             let (peers, now) = (&self.cluster.peers, now.monotonic);
+            let spool = self.cluster.spool(number.saturating_sub(groups));
             partition.replication.reconcile(&Surroundings {
+                spool,
+                process,
+                lease_end,
                 partition: number,
                 placement: &placement,
                 peers,
                 yielding,
                 now,
             });
-            self.dirty.extend(partition.replication.has_ready().then_some(number));
+            let due = partition.replication.has_ready() || partition.replication.current_term() != partition.serving;
+            self.dirty.extend(due.then_some(number));
         }
         self.plan_rebuilds(current, now, out);
-        self.lead_control();
+        if let Some(Slot::Control(control)) = self.slots.get_mut(&groups) {
+            control.govern(&self.cluster.peers, now, &mut self.uncommitted_bytes);
+            self.dirty.extend(control.partition.replication.has_ready().then_some(groups));
+        }
         true
     }
 
@@ -281,28 +304,6 @@ impl<T: Token> ShardCore<T> {
         if let Some(partition) = self.running_mut(number).filter(|partition| partition.journal.retains) {
             partition.journal.trim(through, segment_min);
             out.extend(partition.journal.take_release().map(|needed| Output::Release(partition.owner, needed)));
-        }
-    }
-
-    /// The control leader's own decisions. It makes them when all earlier ones are applied.
-    fn lead_control(&mut self) {
-        let groups = self.groups();
-        let Some(Slot::Control(control)) = self.slots.get_mut(&groups) else { return };
-        if control.partition.serving.is_none()
-            || control.partition.proposals.values().any(|waiting| waiting.caller.is_none())
-        {
-            return;
-        }
-        let (peers, topology) = (&self.cluster.peers, &self.cluster.routes.topology);
-        let empty = |node: u64| {
-            let left =
-                |number| peers.leader(number).is_some_and(|leader| leader.voters.iter().all(|id| id.node() != node));
-            (0..=groups).all(left)
-        };
-        let drained = topology.members().filter(|(id, node)| node.state == NodeState::Draining && empty(*id));
-        for change in drained.map(|(id, _)| Change::Drained(id)) {
-            control.partition.propose(Proposal::topology(&change).record, &mut None, &mut self.uncommitted_bytes);
-            self.dirty.insert(groups);
         }
     }
 }

@@ -8,9 +8,9 @@ use crate::api::{GroupState, Unavailable};
 use crate::runtime::job::{Outcome, Task};
 use crate::runtime::meta::Meta;
 use highwater_base::random::SplitMix;
-use highwater_base::{GroupId, Random as _};
+use highwater_base::{GroupId, NodeId, Random as _};
 use highwater_cluster::ReplicaId;
-use highwater_consensus::HardState;
+use highwater_consensus::{Base, HardState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -61,8 +61,9 @@ impl<T: Token> ShardCore<T> {
 
     /// `current` says whether the topology can be relied on.
     pub(super) fn plan_rebuilds(&mut self, current: bool, now: Now, out: &mut Vec<Output<T>>) {
-        let numbers: BTreeSet<u32> = (0..=self.groups()).chain(self.slots.keys().copied()).collect();
-        for number in numbers.into_iter().rev() {
+        let spools = self.cluster.routes.topology.spools.active().map(|(spool, _)| self.groups() + spool);
+        let numbers: BTreeSet<u32> = (0..=self.groups()).chain(spools).chain(self.slots.keys().copied()).collect();
+        for number in numbers {
             let paused = self.rebuilds.backoff.get(&number).is_some_and(|(until, _)| now.monotonic < *until);
             if paused || self.rebuilds.running.contains_key(&number) {
                 continue;
@@ -84,6 +85,16 @@ impl<T: Token> ShardCore<T> {
 
     fn plan_rebuild(&mut self, number: u32, current: bool, now: Now, out: &mut Vec<Output<T>>) {
         let node = self.cluster.node;
+        let (spool, spools) = (number.saturating_sub(self.groups()), &self.cluster.routes.topology.spools);
+        match self.cluster.spool(spool).filter(|_| current) {
+            Some(spool) if spool.copies.is_empty() && spool.nodes.contains(&node) && self.running(number).is_none() => {
+                return self.create_copy(number, out);
+            }
+            None if current && (1..=spools.last_number).contains(&spool) => {
+                return self.close_for(number, Task::Remove, GroupState::Starting, out);
+            }
+            _ => {}
+        }
         let Some(leader) = self.cluster.peers.leader(number).filter(|leader| leader.id.node() != node) else { return };
         let placed = number == self.groups() || self.placement(number).contains(node);
         if !placed && leader.members().all(|id| id.node() != node) {
@@ -101,6 +112,32 @@ impl<T: Token> ShardCore<T> {
             rebuilds.generation += 1;
             rebuilds.queued.insert(number, Task::Fetch { from: leader.id.node(), generation: rebuilds.generation });
         }
+    }
+
+    /// Creates an empty copy of a new spool.
+    fn create_copy(&mut self, number: u32, out: &mut Vec<Output<T>>) {
+        let node = self.cluster.node;
+        let id = if self.is_member() { ReplicaId::new(node, self.rebuilds.random.next_u64()) } else { ReplicaId(node) };
+        self.rebuilds.generation += 1;
+        let (generation, meta) = (self.rebuilds.generation, Box::new(Meta::new(Base::bootstrap(NodeId(id.0)), id)));
+        self.close_for(number, Task::Install { generation, meta, keep: None }, GroupState::Starting, out);
+    }
+
+    /// The name under which a diverged copy is kept: its spool, its last epoch, and the LSNs that the spool lacks.
+    fn divergent_name(&self, partition: &Partition<T>) -> String {
+        let (Base { term, index, .. }, spool) =
+            (partition.replication.base(), self.cluster.spool(partition.id.0 - self.groups()));
+        let later = spool.iter().flat_map(|spool| &spool.history).filter(|past| past.epoch > term);
+        let common = later.map(|past| past.lsn).min().filter(|lsn| *lsn < index).unwrap_or(0);
+        let name = format!("{}-epoch-{term}-lsn-{}-{index}", partition.owner, common + 1);
+        let (spool, entries) = (spool.map(|spool| &spool.name), index - common);
+        tracing::warn!(
+            event = "divergent_tail",
+            spool,
+            entries,
+            "this copy has writes that its spool lost; they are kept in divergent/{name}"
+        );
+        name
     }
 
     /// Whether a corrupt replica can give up its ID without costing the group its majority.
@@ -124,7 +161,8 @@ impl<T: Token> ShardCore<T> {
             (Task::Fetch { generation, .. }, Ok(Outcome::Fetched(meta))) => {
                 self.fetched(number, generation, meta, now, out)
             }
-            (_, Ok(Outcome::Installed(replay))) => {
+            (_, Ok(Outcome::Installed(mut replay))) => {
+                replay.journal.retains = self.is_member();
                 tracing::info!(event = "replica_installed", group = %owner, index = replay.log.last(), "installed a replica");
                 out.push(Output::Reader(id, Some(replay.store.reader(self.opener.log.clone()))));
                 let slot = Slot::start(id, owner, *replay, None, &mut self.rebuilds.random);
@@ -146,9 +184,14 @@ impl<T: Token> ShardCore<T> {
 
     /// Decides under which identity a fetched snapshot is installed, if at all: the replica kept running meanwhile.
     fn fetched(&mut self, number: u32, generation: u64, mut meta: Meta, now: Now, out: &mut Vec<Output<T>>) {
+        let diverged = self.running(number).filter(|partition| partition.replication.holds_lost_writes());
+        let pin =
+            diverged.filter(|partition| !partition.has_unsaved_tail()).and_then(|partition| partition.store.pin());
+        let (saved, mut keep) = (diverged.is_none() || pin.is_some(), None);
         let mut state = HardState { term: meta.base.term, vote: 0, commit: meta.base.index };
         match self.running(number) {
-            Some(partition) if partition.replication.accepts_snapshot(&meta.base) => {
+            Some(partition) if saved && partition.replication.accepts_snapshot(&meta.base) => {
+                keep = pin.map(|pin| (Arc::new(pin), self.divergent_name(partition)));
                 let own = partition.replication.base().hard_state;
                 if own.term >= state.term {
                     (state.term, state.vote) = (own.term, own.vote);
@@ -162,6 +205,6 @@ impl<T: Token> ShardCore<T> {
             _ => meta.replica = ReplicaId::new(self.cluster.node, self.rebuilds.random.next_u64()),
         }
         meta.base.hard_state = state;
-        self.close_for(number, Task::Install { generation, meta: Box::new(meta) }, GroupState::Starting, out);
+        self.close_for(number, Task::Install { generation, meta: Box::new(meta), keep }, GroupState::Starting, out);
     }
 }

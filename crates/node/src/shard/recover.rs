@@ -254,7 +254,7 @@ fn check_replayed(recovery: &Recovery<'_>, opener: &Opener, replay: &mut Replay,
         let node = replay.replica.node();
         return if node == recovery.node.0 { Ok(()) } else { Err(format!("its files belong to node {node}")) };
     }
-    if replay.is_shared(recovery.node) {
+    if replay.is_shared(recovery.node) || recovery.mark.is_some() && replay.machine.names_replicas() {
         recovery
             .mark
             .ok_or("it belongs to a cluster, but the file `member` is missing. See docs/operations/lost-node.md")?;

@@ -1,0 +1,49 @@
+//! A node's right to act as the primary of a replicated spool.
+//!
+//! Every report asks for a renewal. The lease runs on the holder's monotonic clock from the sending of that report, so
+//! it ends before the control leader thinks it does.
+
+use crate::peers::Peers;
+use crate::report::Grants;
+
+/// The length of a lease, in milliseconds.
+pub const LEASE_MS: u64 = 3_000;
+
+/// What the control leader adds for clocks that run at different rates.
+pub const DRIFT_MS: u64 = 200;
+
+/// Milliseconds between two rounds of renewals.
+const ROUND_MS: u64 = 300;
+
+/// When the lease of `process` ends, by the grants that it may use.
+#[must_use]
+pub fn lease_end(peers: &Peers, process: u64, control_applied: u64) -> u64 {
+    let grants = peers.up().map(|(_, peer)| &peer.report.grants).filter(|grants| grants.index <= control_applied);
+    grants.filter_map(|grants| grants.clocks.get(&process)).max().map_or(0, |clock| clock + LEASE_MS)
+}
+
+/// The control leader's side.
+#[derive(Debug, Default)]
+pub struct Granter {
+    /// The renewals for the next report.
+    pub grants: Grants,
+    round: Option<(u64, Grants)>,
+    next_at: u64,
+}
+
+impl Granter {
+    /// Begins a round if one is due. `confirm` asks a majority to confirm the leadership, and returns a context.
+    pub fn renew(&mut self, peers: &Peers, now: u64, confirm: impl FnOnce() -> Option<u64>) {
+        if self.round.is_none() && now >= self.next_at {
+            let clocks = peers.up().map(|(_, peer)| (peer.process, peer.report.clock)).collect();
+            (self.round, self.next_at) =
+                (confirm().map(|context| (context, Grants { index: 0, clocks })), now + ROUND_MS);
+        }
+    }
+
+    /// Takes a confirmation. Returns whether it ends the round.
+    pub fn confirmed(&mut self, context: u64, index: u64) -> bool {
+        let round = self.round.take_if(|(asked, _)| *asked == context);
+        round.map(|(_, grants)| self.grants = Grants { index, ..grants }).is_some()
+    }
+}

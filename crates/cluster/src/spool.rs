@@ -1,0 +1,364 @@
+//! The replicated record of each spool, and which spool holds each queue.
+
+use crate::rejection::Rejection;
+use crate::report::ReplicaId;
+use highwater_base::Millis;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Spools that have copies. Each is part of every report of its nodes.
+pub const ACTIVE_SPOOLS_MAX: usize = 1_024;
+
+/// Spools of a cluster, with the default spools that were never used.
+pub const SPOOLS_MAX: usize = 32_768;
+
+/// Queues of a cluster.
+pub const QUEUES_MAX: usize = 20_000;
+
+/// Copies of one spool.
+pub const REPLICAS_MAX: usize = 7;
+
+/// Elections that a spool's history keeps. Those with possible loss are dropped last.
+const HISTORY_MAX: usize = 32;
+
+/// The result of an election.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Elected {
+    /// The epoch.
+    pub epoch: u64,
+    /// Its primary.
+    pub primary: ReplicaId,
+    /// The process that was elected. A restarted one needs a new election.
+    pub process: u64,
+    /// The last LSN that the primary inherited.
+    pub lsn: u64,
+    /// When.
+    pub at: Millis,
+    /// Whether acknowledged writes after `lsn` may be lost.
+    pub possible_loss: bool,
+    /// How long the primary hands out no messages, because its predecessor's lease may still run.
+    pub hold_ms: u64,
+}
+
+/// One spool.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Spool {
+    /// Its account; empty for callers without one.
+    pub account: String,
+    /// Its name within the account.
+    pub name: String,
+    /// `numReplicas`.
+    pub replicas: usize,
+    /// `numSync`.
+    pub sync: usize,
+    /// The nodes that should hold it, the preferred primary first.
+    pub nodes: Vec<u64>,
+    /// The copies that elections count. Every acknowledged write is, or was until a disk was lost, on `sync + 1` of them.
+    pub copies: Vec<ReplicaId>,
+    /// Those of them that are leaving. Their confirmations no longer count.
+    pub retiring: Vec<ReplicaId>,
+    /// The current epoch; 0 until the spool is activated.
+    pub epoch: u64,
+    /// Its latest elections, oldest first.
+    pub history: Vec<Elected>,
+    /// An operator accepted loss for the current election.
+    pub forced: bool,
+    /// Its data was restored from a backup or given up since the last election.
+    pub rewound: bool,
+}
+
+impl Spool {
+    /// The election of the current epoch, unless that is still running.
+    #[must_use]
+    pub fn elected(&self) -> Option<&Elected> {
+        self.history.last().filter(|last| last.epoch == self.epoch)
+    }
+
+    /// How many sealed copies include a holder of every acknowledged write.
+    #[must_use]
+    pub fn seals_needed(&self) -> usize {
+        self.copies.len().saturating_sub(self.sync).max(1)
+    }
+
+    fn prefer(&mut self, node: u64) {
+        self.nodes.sort_by_key(|other| *other != node);
+    }
+
+    fn decide(&mut self, decision: Decision) -> Result<(), Rejection> {
+        match (decision, self.elected().is_some()) {
+            (Decision::Begin(epoch), _) if epoch > self.epoch => self.epoch = epoch,
+            (Decision::Elect(elected, first_copies), false) => {
+                if self.copies.is_empty() {
+                    self.copies = first_copies;
+                }
+                if self.history.len() >= HISTORY_MAX {
+                    self.history.remove(self.history.iter().position(|past| !past.possible_loss).unwrap_or(0));
+                }
+                self.history.push(Elected { possible_loss: elected.possible_loss || self.rewound, ..elected });
+                (self.forced, self.rewound) = (false, false);
+                self.prefer(elected.primary.node());
+            }
+            (Decision::Reset, false) => (self.copies, self.retiring, self.rewound) = (Vec::new(), Vec::new(), true),
+            (Decision::Add(id), true) if !self.copies.contains(&id) => self.copies.push(id),
+            (Decision::Retire(id), true) => self.retiring.push(id),
+            (Decision::Drop(id), true) => {
+                [&mut self.copies, &mut self.retiring].into_iter().for_each(|ids| ids.retain(|other| *other != id))
+            }
+            _ => return Err(outdated()),
+        }
+        Ok(())
+    }
+}
+
+fn outdated() -> Rejection {
+    Rejection::Conflict("the spool's epoch has changed".to_owned())
+}
+
+/// What the control leader decided for a spool.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Decision {
+    /// Begin the election of this epoch.
+    Begin(u64),
+    /// End it. A new spool's first election also names its copies.
+    Elect(Elected, Vec<ReplicaId>),
+    /// Start again from empty copies: all were lost, and an operator accepted that.
+    Reset,
+    /// Count a copy that has installed a snapshot.
+    Add(ReplicaId),
+    /// Stop counting a copy's confirmations.
+    Retire(ReplicaId),
+    /// Stop counting it in elections.
+    Drop(ReplicaId),
+}
+
+/// A change to the spools. Each returns the spool's number.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SpoolChange {
+    /// Records a spool. It uses no resources until it is activated.
+    Create {
+        /// Its account.
+        account: String,
+        /// Its name.
+        name: String,
+        /// `numReplicas`.
+        replicas: usize,
+        /// `numSync`.
+        sync: usize,
+    },
+    /// Places a spool, preferably on these nodes, which are up. Repeating it changes nothing.
+    Activate(u32, Vec<u64>),
+    /// Deletes a spool that has no queues.
+    Delete(u32),
+    /// Creates, moves or deletes a queue's entry, if it is still at `from`.
+    Bind {
+        /// The queue's account.
+        account: String,
+        /// Its name.
+        queue: String,
+        /// Its spool now.
+        from: Option<u32>,
+        /// Its spool afterwards.
+        to: Option<u32>,
+    },
+    /// Asks the primary to hand over to the copy on this node.
+    HandOver(u32, u64),
+    /// Ends the running election with the copies that respond, accepting loss.
+    Promote(u32),
+    /// Moves the copy on the first node to the second.
+    MoveCopy(u32, u64, u64),
+    /// A decision of the control leader, made in this epoch.
+    Decide(u32, u64, Decision),
+}
+
+/// All spools of a cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Spools {
+    /// The spools by number, from 1. Numbers are not reused.
+    pub by_number: BTreeMap<u32, Arc<Spool>>,
+    /// The highest number given out.
+    pub last_number: u32,
+    /// The spool of each queue, by account and name.
+    pub queues: Arc<BTreeMap<String, BTreeMap<String, u32>>>,
+}
+
+impl Spools {
+    /// The spools that have copies.
+    pub fn active(&self) -> impl Iterator<Item = (u32, &Spool)> {
+        self.by_number.iter().filter(|(_, spool)| spool.epoch > 0).map(|(number, spool)| (*number, &**spool))
+    }
+
+    /// An account's spools.
+    pub fn of_account(&self, account: &str) -> impl Iterator<Item = (u32, &Spool)> {
+        self.by_number
+            .iter()
+            .filter(move |(_, spool)| spool.account == account)
+            .map(|(number, spool)| (*number, &**spool))
+    }
+
+    /// The spool that holds a queue.
+    #[must_use]
+    pub fn of_queue(&self, account: &str, queue: &str) -> Option<u32> {
+        self.queues.get(account)?.get(queue).copied()
+    }
+
+    fn get_mut(&mut self, number: u32) -> Result<&mut Spool, Rejection> {
+        self.by_number.get_mut(&number).map(Arc::make_mut).ok_or(Rejection::SpoolNotFound)
+    }
+
+    /// `nodes` are the data nodes; a single node has none listed.
+    pub(crate) fn apply(&mut self, change: SpoolChange, nodes: &[u64]) -> Result<u64, Rejection> {
+        let conflict = |message: String| Err(Rejection::Conflict(message));
+        let number = match change {
+            SpoolChange::Create { account, name, replicas, sync } => {
+                self.create(Spool { account, name, replicas, sync, ..Spool::default() }, nodes.len().max(1))?
+            }
+            SpoolChange::Activate(number, up) => {
+                self.activate(number, if nodes.is_empty() { &up } else { nodes }, &up)?
+            }
+            SpoolChange::Delete(number) => {
+                if self.queues.values().flat_map(BTreeMap::values).any(|spool| *spool == number) {
+                    return Err(Rejection::SpoolNotEmpty);
+                }
+                self.by_number.remove_entry(&number).ok_or(Rejection::SpoolNotFound)?.0
+            }
+            SpoolChange::Bind { account, queue, from, to } => self.bind(account, queue, from, to)?,
+            SpoolChange::HandOver(number, node) | SpoolChange::MoveCopy(number, node, _)
+                if !self.get_mut(number)?.nodes.contains(&node) =>
+            {
+                return conflict(format!("node {node} holds no copy of this spool"));
+            }
+            SpoolChange::HandOver(number, node) => {
+                self.get_mut(number).map(|spool| spool.prefer(node)).and(Ok(number))?
+            }
+            SpoolChange::MoveCopy(number, from, to) => {
+                let spool = self.get_mut(number)?;
+                if !nodes.contains(&to) || spool.nodes.contains(&to) {
+                    return conflict(format!("node {to} is not an active data node, or already holds a copy"));
+                }
+                spool.nodes.retain(|node| *node != from);
+                spool.nodes.push(to);
+                number
+            }
+            SpoolChange::Promote(number) => {
+                let spool = self.get_mut(number)?;
+                if spool.epoch == 0 || spool.elected().is_some() {
+                    return conflict(
+                        "the spool is not waiting for an election. If its only node is lost, replace that node first"
+                            .to_owned(),
+                    );
+                }
+                spool.forced = true;
+                number
+            }
+            SpoolChange::Decide(number, epoch, decision) => {
+                let reset = decision == Decision::Reset;
+                Some(self.get_mut(number)?)
+                    .filter(|spool| spool.epoch == epoch)
+                    .ok_or_else(outdated)?
+                    .decide(decision)?;
+                if reset {
+                    Arc::make_mut(&mut self.queues)
+                        .values_mut()
+                        .for_each(|queues| queues.retain(|_, spool| *spool != number));
+                }
+                number
+            }
+        };
+        Ok(number.into())
+    }
+
+    fn create(&mut self, spool: Spool, nodes: usize) -> Result<u32, Rejection> {
+        if spool.replicas > REPLICAS_MAX || spool.sync >= spool.replicas {
+            return Err(Rejection::Invalid(format!(
+                "numReplicas must be 1 to {REPLICAS_MAX}, and numSync less than numReplicas"
+            )));
+        }
+        if let Some((number, _)) = self.of_account(&spool.account).find(|(_, other)| other.name == spool.name) {
+            return Err(Rejection::SpoolExists(number));
+        }
+        if spool.replicas > nodes {
+            return Err(Rejection::NotEnoughNodes { wanted: spool.replicas, nodes });
+        }
+        if self.by_number.len() >= SPOOLS_MAX {
+            return Err(Rejection::Limit(format!("a cluster has at most {SPOOLS_MAX} spools")));
+        }
+        self.last_number += 1;
+        self.by_number.insert(self.last_number, Arc::new(spool));
+        Ok(self.last_number)
+    }
+
+    fn activate(&mut self, number: u32, nodes: &[u64], up: &[u64]) -> Result<u32, Rejection> {
+        let (mut nodes, active) = (self.by_load(nodes), self.active().count());
+        nodes.sort_by_key(|node| !up.contains(node));
+        let spool = self.get_mut(number)?;
+        if spool.epoch == 0 {
+            if active >= ACTIVE_SPOOLS_MAX {
+                return Err(Rejection::Limit(format!("a cluster has at most {ACTIVE_SPOOLS_MAX} spools in use")));
+            }
+            nodes.truncate(spool.replicas);
+            (spool.nodes, spool.epoch) = (nodes, 1);
+        }
+        Ok(number)
+    }
+
+    fn bind(&mut self, account: String, queue: String, from: Option<u32>, to: Option<u32>) -> Result<u32, Rejection> {
+        let current = self.of_queue(&account, &queue);
+        if current != from && current != to {
+            return Err(Rejection::QueueElsewhere(current));
+        }
+        to.map(|number| self.get_mut(number)).transpose()?;
+        if current.is_none() && self.queues.values().map(BTreeMap::len).sum::<usize>() >= QUEUES_MAX {
+            return Err(Rejection::Limit(format!("a cluster has at most {QUEUES_MAX} queues")));
+        }
+        let accounts = Arc::make_mut(&mut self.queues);
+        let queues = accounts.entry(account).or_default();
+        queues.remove(&queue);
+        queues.extend(to.map(|number| (queue, number)));
+        accounts.retain(|_, queues| !queues.is_empty());
+        Ok(to.unwrap_or(0))
+    }
+
+    /// The nodes with the fewest copies, and then the fewest primaries, first.
+    fn by_load(&self, nodes: &[u64]) -> Vec<u64> {
+        let mut nodes = nodes.to_vec();
+        nodes.sort_by_cached_key(|node| {
+            let held = || self.active().filter(|(_, spool)| spool.nodes.contains(node));
+            (held().count(), held().filter(|(_, spool)| spool.nodes[0] == *node).count())
+        });
+        nodes
+    }
+
+    /// Gives every spool as many of these data nodes as it wants. Copies on them stay where they are.
+    pub(crate) fn place(&mut self, nodes: &[u64]) {
+        let misplaced = |spool: &Spool| spool.nodes.iter().filter(|node| nodes.contains(node)).count() < spool.replicas;
+        for number in Vec::from_iter(self.active().filter(|(_, spool)| misplaced(spool)).map(|(number, _)| number)) {
+            let mut chosen = self.by_load(nodes);
+            let Ok(spool) = self.get_mut(number) else { continue };
+            chosen.sort_by_key(|node| spool.nodes.iter().position(|held| held == node).unwrap_or(usize::MAX));
+            chosen.truncate(spool.replicas);
+            spool.nodes = chosen;
+        }
+    }
+
+    pub(crate) fn check_drain(&self, node: u64, left: usize, force: bool) -> Result<(), Rejection> {
+        let needed = |spool: &Spool| if force { spool.sync + 1 } else { spool.replicas };
+        self.active().find(|(_, spool)| spool.nodes.contains(&node) && needed(spool) > left).map_or(
+            Ok(()),
+            |(_, spool)| {
+                let (name, needed) = (&spool.name, needed(spool));
+                Err(Rejection::Conflict(format!(
+                    "spool {name} needs {needed} data nodes, and {left} would remain. Join another node first"
+                )))
+            },
+        )
+    }
+
+    /// After a restore: each spool has one copy, on `node`, and its next election records possible loss.
+    pub fn restore(&mut self, node: u64) {
+        for spool in self.by_number.values_mut().filter(|spool| spool.epoch > 0).map(Arc::make_mut) {
+            (spool.nodes, spool.copies, spool.retiring) = (vec![node], vec![ReplicaId(node)], Vec::new());
+            (spool.epoch, spool.rewound) = (spool.epoch + 1, true);
+        }
+    }
+}

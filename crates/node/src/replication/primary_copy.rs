@@ -1,0 +1,125 @@
+//! Primary-copy replication, for spools.
+
+use super::{Replication, RolledBack, Surroundings};
+use crate::api::Durability;
+use bytes::Bytes;
+use highwater_base::wire;
+use highwater_cluster::{ReplicaId, ReplicaReport};
+use highwater_consensus::{Base, Entry, Ready, Standing};
+use highwater_replica::{Directive, Message, SpoolCopy};
+
+pub(crate) struct PrimaryCopy {
+    id: ReplicaId,
+    copy: SpoolCopy,
+    reported: (Option<(u64, u64)>, Option<ReplicaId>),
+}
+
+impl PrimaryCopy {
+    pub fn new(id: ReplicaId, copy: SpoolCopy) -> Self {
+        Self { id, copy, reported: (None, None) }
+    }
+}
+
+impl Replication for PrimaryCopy {
+    fn step(&mut self, from: ReplicaId, message: Bytes, has_room: bool) -> Result<(), RolledBack> {
+        if let Some(message) =
+            wire::decode::<Message>(&message).ok().filter(|message| has_room || !message.has_entries())
+        {
+            self.copy.step(from, message);
+        }
+        Ok(())
+    }
+
+    fn reconcile(&mut self, cluster: &Surroundings<'_>) {
+        let Surroundings { spool: Some(spool), partition, peers, process, lease_end, now, .. } = *cluster else {
+            return;
+        };
+        let yielding = cluster.yielding || peers.live(self.id, partition).is_some_and(|own| own.corrupt);
+        self.copy.direct(&Directive { spool, partition, peers, process, lease_end, yielding, now });
+    }
+
+    fn take_report_due(&mut self) -> bool {
+        std::mem::replace(&mut self.reported, self.copy.ballot()) != self.reported
+    }
+
+    fn take_messages(&mut self) -> Vec<(ReplicaId, Vec<u8>)> {
+        self.copy.take_messages().into_iter().map(|(to, message)| (to, wire::encode(&[], &message))).collect()
+    }
+
+    fn apply_membership(&mut self, entry: &Entry) -> Result<(), String> {
+        Err(format!("entry {} is a membership change, which a spool's log cannot hold", entry.index))
+    }
+
+    fn durability(&self, index: u64) -> Durability {
+        let (synced, of) = self.copy.holders(index);
+        Durability { synced: synced as u32, of: of as u32 }
+    }
+
+    fn current_term(&self) -> Option<u64> {
+        self.copy.serving_epoch()
+    }
+
+    fn accepts_snapshot(&self, snapshot: &Base) -> bool {
+        self.copy.accepts_snapshot(snapshot.term, snapshot.index)
+    }
+
+    fn propose(&mut self, record: Vec<u8>) -> Option<u64> {
+        self.copy.propose(record)
+    }
+
+    fn read_index(&mut self, context: u64) -> bool {
+        self.copy.read_index(context)
+    }
+
+    fn set_time(&mut self, now: u64) {
+        self.copy.set_time(now);
+    }
+
+    fn tick(&mut self) {
+        self.copy.tick();
+    }
+
+    fn has_ready(&self) -> bool {
+        self.copy.has_ready()
+    }
+
+    fn ready(&mut self) -> Ready {
+        self.copy.ready()
+    }
+
+    fn persisted(&mut self, batch: u64) {
+        self.copy.persisted(batch);
+    }
+
+    fn applied(&mut self, index: u64) {
+        self.copy.applied(index);
+    }
+
+    fn standing(&self) -> Standing {
+        self.copy.standing()
+    }
+
+    fn exclusive_from(&self) -> u64 {
+        self.copy.exclusive_from()
+    }
+
+    fn report(&self) -> ReplicaReport {
+        self.copy.report()
+    }
+
+    fn base(&self) -> Base {
+        self.copy.base()
+    }
+
+    fn unapplied(&self) -> Vec<Entry> {
+        self.copy.unapplied()
+    }
+
+    fn needs_snapshot(&self) -> bool {
+        self.copy.needs_snapshot()
+    }
+
+    fn holds_lost_writes(&self) -> bool {
+        self.copy.holds_lost_writes()
+    }
+}

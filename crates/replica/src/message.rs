@@ -1,0 +1,49 @@
+//! What copies send each other.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// An entry's epoch and LSN, which name its content and everything before it.
+pub(crate) type Point = (u64, u64);
+
+/// A message between a primary and another copy.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Message {
+    pub(crate) epoch: u64,
+    /// Rises whenever the primary goes back in the log. Rejections of earlier rounds are ignored.
+    pub(crate) round: u64,
+    pub(crate) body: Body,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Body {
+    Append(Append),
+    /// The primary no longer has the entries up to this LSN.
+    Compacted(u64),
+    /// The copy durably holds the primary's log up to this LSN.
+    Confirm(u64),
+    /// The append did not fit. Try the entries after this LSN.
+    Reject(u64),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Append {
+    /// The last entry that the primary inherited.
+    pub inherited: Point,
+    /// The latest epoch that began with possible loss.
+    pub lossy_epoch: u64,
+    pub previous: Point,
+    pub commit: u64,
+    pub records: Vec<Record>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Record(#[serde(with = "highwater_base::wire::bytes")] pub Bytes);
+
+impl Message {
+    /// Whether it carries log entries.
+    #[must_use]
+    pub fn has_entries(&self) -> bool {
+        matches!(&self.body, Body::Append(append) if !append.records.is_empty())
+    }
+}

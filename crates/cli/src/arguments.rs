@@ -320,6 +320,12 @@ pub enum DbCommand {
         url: String,
         /// Where the database goes; nothing may be there
         file: PathBuf,
+        /// Write a plain SQLite file that is not bound to the stream and can never claim it
+        #[arg(long)]
+        detached: bool,
+        /// Restore the database as of this commit; implies --detached
+        #[arg(long, value_name = "N")]
+        commit: Option<std::num::NonZeroU64>,
         /// Print the result as JSON
         #[arg(long)]
         json: bool,

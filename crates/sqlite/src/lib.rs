@@ -14,6 +14,7 @@
 //! - [`bind`]: how a database gets a stream
 //! - [`batch`], [`replicator`], [`push`]: what is sent, when, and what each answer means
 //! - [`restore`], [`verify`]: a database from its stream, and against it
+//! - [`permissions`]: owner and mode of the files beside a database
 //! - `guard`: locks that outlive a panic
 //!
 //! # Invariants
@@ -36,6 +37,7 @@ mod guard;
 pub mod host;
 pub mod log;
 pub mod meta;
+pub mod permissions;
 pub mod push;
 pub mod record;
 pub mod replicator;

@@ -9,8 +9,11 @@ mod verify;
 use crate::arguments::DbCommand;
 use anyhow::{Context as _, Result};
 use highwater_client::{Nodes, Options};
-use highwater_disk::{Disk, OsDisk};
+use highwater_disk::Disk;
+use highwater_sqlite::engine::Layout;
+use highwater_sqlite::permissions::DatabaseDisk;
 use highwater_sqlite::replicator::ConnectOptions;
+use highwater_sqlite::restore::RestoreMode;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -23,21 +26,22 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
         }
         DbCommand::Status { file, json } => status::run(&absolute(&file)?, json),
         DbCommand::Push { file, timeout_s, json } => push::run(&absolute(&file)?, timeout_s, client, json),
-        DbCommand::Restore { url, file, json } => restore::run(&url, &absolute(&file)?, client, json),
+        DbCommand::Restore { url, file, detached, commit, json } => {
+            let latest = if detached { RestoreMode::Detached } else { RestoreMode::Bound };
+            restore::run(&url, &absolute(&file)?, commit.map_or(latest, RestoreMode::Commit), client, json)
+        }
         DbCommand::Verify { file, url, json } => verify::run(&absolute(&file)?, &url, client, json),
     }
 }
 
 /// The operating system's disk.
 fn disk() -> Arc<dyn Disk> {
-    Arc::new(OsDisk::new())
+    Arc::new(DatabaseDisk::default())
 }
 
 /// The file's real path, whether or not the file is there: its directory must be.
 fn absolute(file: &Path) -> Result<PathBuf> {
-    if let Ok(real) = file.canonicalize() {
-        return Ok(real);
-    }
+    let file = Layout::of(file).database;
     let name = file.file_name().with_context(|| format!("{} does not name a file", file.display()))?;
     let folder = match file.parent() {
         Some(folder) if !folder.as_os_str().is_empty() => folder,

@@ -6,23 +6,25 @@ use crate::output::{self, Progress};
 use anyhow::Result;
 use highwater_sqlite::replicator::ConnectOptions;
 use highwater_sqlite::replicator::StreamError;
-use highwater_sqlite::restore;
+use highwater_sqlite::restore::{self, RestoreMode};
 use serde_json::json;
 use std::path::Path;
 use std::time::Instant;
 
 /// Restores the database of the stream at `url` to `file`.
-pub fn run(url: &str, file: &Path, client: ConnectOptions, json: bool) -> Result<()> {
+pub fn run(url: &str, file: &Path, mode: RestoreMode, client: ConnectOptions, json: bool) -> Result<()> {
     let begun = Instant::now();
     let mut progress = Progress::new("restoring");
     let mut report = |at: restore::RestoreProgress| progress.set(at.bytes, at.bytes_total);
-    let restored = restore::restore(&disk(), url, file, client, &mut report).map_err(exit::of(StreamError::code))?;
+    let restored =
+        restore::restore_as(&disk(), url, file, mode, client, &mut report).map_err(exit::of(StreamError::code))?;
     drop(progress);
     let seconds = begun.elapsed().as_secs_f64();
     if json {
         return output::json(&json!({
             "path": file, "url": url, "commit": restored.lsn, "epoch": restored.epoch,
             "stream_bytes": restored.bytes, "incomplete_commit": restored.incomplete, "seconds": seconds,
+            "detached": mode != RestoreMode::Bound,
         }));
     }
     let read = output::bytes(restored.bytes);
@@ -30,6 +32,12 @@ pub fn run(url: &str, file: &Path, client: ConnectOptions, json: bool) -> Result
     if restored.incomplete {
         println!("the stream ends inside a commit that was never acknowledged; it is left out");
     }
-    println!("the first write through the extension claims the stream; until then its owner is not disturbed");
+    if mode == RestoreMode::Bound {
+        println!(
+            "the first write or highwater_synced() on a read-write connection claims the stream and fences its owner"
+        );
+    } else {
+        println!("it is a plain SQLite file; to replicate it, bind it to a new stream with `highwater db bind`");
+    }
     Ok(())
 }

@@ -7,6 +7,7 @@ mod commands;
 mod content;
 mod crash;
 mod database;
+mod database_files;
 mod documentation;
 mod edge;
 mod existing;

@@ -1,15 +1,14 @@
-//! Many connections of one process, on an SQLite that has the WAL-reset bug.
+//! Many connections of one process.
 
 use crate::bed::{Ran, Server, extension, folder, highwater, program, script, text};
 use crate::content::assert_same;
 use crate::session::{PYTHON, bound};
 
-/// Hermes 69784, ruflo 2736: databases damaged by checkpoints against restarts of the WAL. The lock rules of the VFS
-/// keep the two apart, so hosts with such an SQLite are safe here.
+/// Concurrent writers and checkpoints. The WAL-reset race is too narrow to occur here; the extension's `wal_reset.py` forces it.
 ///
 /// `HIGHWATER_STRESS_SECONDS` runs it for longer.
 #[test]
-fn checkpoints_against_restarts_of_the_wal_lose_no_page_on_an_affected_sqlite() {
+fn concurrent_writers_and_checkpoints_lose_no_page() {
     let seconds = std::env::var("HIGHWATER_STRESS_SECONDS").unwrap_or_else(|_| "12".to_owned());
     let folder = folder();
     let server = Server::start(folder.path());

@@ -2,7 +2,7 @@
 
 use super::{BindError, BindProgress, Bound, BoundStream, Lineage, laydown};
 use crate::engine::Layout;
-use crate::engine::open::{bytes_of, fingerprint};
+use crate::engine::open::{fingerprint, is_hot};
 use crate::meta::{Checkpoint, Meta};
 use crate::record::{Encoder, Header, is_page_size, lock_page};
 use highwater_disk::{Disk, File};
@@ -27,7 +27,7 @@ struct Shape {
 pub(super) fn refuse_journals(disk: &dyn Disk, layout: &Layout) -> Result<(), BindError> {
     for suffix in ["-wal", "-journal"] {
         let journal = layout.beside(suffix);
-        if bytes_of(disk, &journal).map_err(BindError::io(layout))? > 0 {
+        if is_hot(disk, &journal).map_err(BindError::io(layout))? {
             return Err(BindError::HotJournal { journal: journal.display().to_string() });
         }
     }

@@ -25,6 +25,7 @@ pub(super) fn bind(
     if options.auto_vacuum > 2 {
         return Err(BindError::Option("auto_vacuum is 0 (none), 1 (full) or 2 (incremental)"));
     }
+    laydown::require_vacant(&**disk, layout)?;
     let page = empty_page(options.page_size, options.auto_vacuum);
     let file = disk.open(&layout.database_new, OpenMode::Create).map_err(&io_error)?;
     file.write_at(&page, 0).and_then(|()| file.sync_all()).map_err(&io_error)?;

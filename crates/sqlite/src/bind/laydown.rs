@@ -1,7 +1,7 @@
 //! The steps that bind and restore share.
 
 use super::{BindError, BoundStream, Lineage};
-use crate::engine::open::remove_if_there;
+use crate::engine::open::{bytes_of, remove_if_there};
 use crate::engine::{Binding, Layout, LogPosition};
 use crate::log::{SEGMENT_HEADER_BYTES, SegmentHeader, create_segment};
 use crate::meta::{Meta, MetaFile};
@@ -16,6 +16,39 @@ pub(super) fn clear(disk: &dyn Disk, layout: &Layout) -> io::Result<()> {
     }
     for name in disk.list(&layout.log)? {
         disk.remove(&layout.log.join(name))?;
+    }
+    Ok(())
+}
+
+/// Removes the locked folder of a database that is not bound.
+pub(super) fn remove_folder(disk: &dyn Disk, layout: &Layout) -> io::Result<()> {
+    clear(disk, layout)?;
+    remove_if_there(disk, &layout.lock)?;
+    // A folder that holds anything else stays.
+    drop(disk.remove_directory(&layout.log).and_then(|()| disk.remove_directory(&layout.folder)));
+    Ok(())
+}
+
+/// Rejects a directory, device, pipe or link cycle. Some look like an empty file and would be replaced.
+pub(super) fn require_regular_file(layout: &Layout) -> Result<(), BindError> {
+    if layout.database.symlink_metadata().is_ok_and(|found| !found.is_file()) {
+        let path = layout.database.display().to_string();
+        return Err(BindError::NotADatabase { path, why: "it is not a regular file".into() });
+    }
+    Ok(())
+}
+
+/// Rejects a path where a new database would replace data, or where SQLite would apply another database's journal to it.
+pub(super) fn require_vacant(disk: &dyn Disk, layout: &Layout) -> Result<(), BindError> {
+    let io_error = BindError::io(layout);
+    require_regular_file(layout)?;
+    if bytes_of(disk, &layout.database).map_err(&io_error)? > 0 {
+        return Err(BindError::Exists { path: layout.database.display().to_string() });
+    }
+    for path in [layout.meta.clone(), layout.beside("-wal"), layout.beside("-journal"), layout.beside("-shm")] {
+        if disk.exists(&path).map_err(&io_error)? {
+            return Err(BindError::Leftover { path: path.display().to_string() });
+        }
     }
     Ok(())
 }

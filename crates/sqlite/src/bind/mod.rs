@@ -121,6 +121,14 @@ pub enum BindError {
     /// The system's.
     #[error("io: {0}")]
     Io(#[from] io::Error),
+    /// A file of another database is beside the path.
+    #[error(
+        "exists: {path} belongs to an earlier database of this name and may hold its last commits; move it away, or choose another name"
+    )]
+    Leftover {
+        /// The file.
+        path: String,
+    },
 }
 
 impl BindError {
@@ -130,7 +138,7 @@ impl BindError {
         match self {
             Self::Open(error) => error.code(),
             Self::Elsewhere { .. } => "bound_elsewhere",
-            Self::Exists { .. } => "exists",
+            Self::Exists { .. } | Self::Leftover { .. } => "exists",
             Self::NotADatabase { .. } => "not_a_database",
             Self::HotJournal { .. } => "hot_journal",
             Self::Option(_) => "invalid_option",
@@ -178,6 +186,7 @@ pub fn bind_as(
     if let Some(bound) = already_bound(&**disk, &layout, stream)? {
         return Ok(bound);
     }
+    laydown::require_regular_file(&layout)?;
     disk.create_directory(&layout.log).map_err(&io_error)?;
     let _process = lock_process(&**disk, &layout)?;
     // The process that held the lock until now may have bound it.

@@ -4,7 +4,7 @@ use super::{BindError, BoundStream, Lineage, laydown};
 use crate::engine::Layout;
 use crate::engine::PageNumber;
 use crate::engine::apply::Applier;
-use crate::engine::open::{bytes_of, fingerprint, lock_process, remove_if_there};
+use crate::engine::open::{fingerprint, lock_process};
 use crate::engine::pages::PageTable;
 use crate::meta::{Checkpoint, Meta};
 use crate::record::{Decoder, Event, page_hash};
@@ -51,18 +51,10 @@ impl Restoring {
     pub fn begin(disk: &Arc<dyn Disk>, path: &Path) -> Result<Self, BindError> {
         let layout = Layout::of(path);
         let io_error = BindError::io(&layout);
-        let taken = |disk: &dyn Disk| -> io::Result<bool> {
-            Ok(disk.exists(&layout.meta)? || bytes_of(disk, &layout.database)? > 0)
-        };
-        let path = layout.database.display().to_string();
-        if taken(&**disk).map_err(&io_error)? {
-            return Err(BindError::Exists { path });
-        }
+        laydown::require_vacant(&**disk, &layout)?;
         disk.create_directory(&layout.log).map_err(&io_error)?;
         let process = lock_process(&**disk, &layout)?;
-        if taken(&**disk).map_err(&io_error)? {
-            return Err(BindError::Exists { path });
-        }
+        laydown::require_vacant(&**disk, &layout)?;
         laydown::clear(&**disk, &layout).map_err(&io_error)?;
         let file = disk.open(&layout.database_new, OpenMode::CreateNew).map_err(&io_error)?;
         let arriving = Decoder::new().map_err(&io_error)?;
@@ -156,10 +148,7 @@ impl Restoring {
     pub fn finish_as(mut self, stream: &BoundStream, lineage: Lineage) -> Result<(), BindError> {
         let io_error = BindError::io(&self.layout);
         super::check_stream(stream)?;
-        self.void();
-        self.empty().map_err(&io_error)?;
-        let Some(applier) = self.state.applier.take() else { return Err(BindError::Empty) };
-        applier.finish().map_err(&io_error)?;
+        self.complete_file()?;
         let State { lsn, page_size, table, .. } = &self.state;
         let binding = laydown::new_binding(stream, *page_size, lineage);
         let segment = laydown::FirstSegment::create(&*self.disk, &self.layout, binding.lineage, lsn + 1);
@@ -172,13 +161,32 @@ impl Restoring {
         laydown::commit(&*self.disk, &self.layout, &Meta { fingerprint, acknowledged_lsn: *lsn, ..meta })
     }
 
+    /// Like [`Restoring::finish`], but leaves a plain SQLite file that is bound to nothing.
+    /// # Errors
+    /// As [`Restoring::finish`].
+    pub fn finish_detached(mut self) -> Result<(), BindError> {
+        let io_error = BindError::io(&self.layout);
+        self.complete_file()?;
+        self.disk.rename(&self.layout.database_new, &self.layout.database).map_err(&io_error)?;
+        self.disk.sync_directory(&self.layout.parent()).map_err(&io_error)?;
+        self.abandon().map_err(io_error)
+    }
+
+    fn complete_file(&mut self) -> Result<(), BindError> {
+        let io_error = BindError::io(&self.layout);
+        self.void();
+        self.empty().map_err(&io_error)?;
+        self.state.applier.take().ok_or(BindError::Empty)?.finish().map_err(io_error)?;
+        // An application may have created the database during a long restore.
+        laydown::require_vacant(&*self.disk, &self.layout)
+    }
+
     /// Removes what was laid down so far, as far as that is possible.
     /// # Errors
     /// The system's.
     pub fn abandon(mut self) -> io::Result<()> {
         self.record.clear();
-        laydown::clear(&*self.disk, &self.layout)?;
-        remove_if_there(&*self.disk, &self.layout.lock)
+        laydown::remove_folder(&*self.disk, &self.layout)
     }
 }
 

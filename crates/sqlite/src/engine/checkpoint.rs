@@ -3,6 +3,7 @@
 use super::{Engine, LogPosition, StopCode, StopReason, lock};
 use crate::engine::open::{self, fingerprint};
 use crate::record::is_zero;
+use highwater_disk::File;
 use std::io;
 use std::time::Duration;
 
@@ -127,6 +128,7 @@ impl Engine {
         if reset || self.stop_reason().is_none() {
             // A failure leaves work to the next open's recovery, nothing more.
             drop(self.leave());
+            drop(self.save_cache());
         }
         self.stop(StopReason::new(StopCode::Closed, "the database was closed"));
         if self.options.timer {

@@ -6,6 +6,7 @@ use super::{
 use crate::engine::pages::{Change, PageTable};
 use crate::log::{Appending, Entry};
 use crate::record::{Encoder, Header, lock_page};
+use highwater_disk::File;
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
@@ -97,7 +98,7 @@ impl Engine {
     /// # Errors
     /// `BacklogFull`, or `Stopped`.
     pub fn admit_write(&self) -> Result<(), Refused> {
-        if let Some(reason) = self.stop_reason() {
+        if let Some(reason) = self.stop_reason().or_else(|| self.corruption()) {
             return Err(Refused::Stopped(reason));
         }
         let pending_bytes = self.backlog_bytes();
@@ -119,7 +120,7 @@ impl Engine {
         commit: CommitShape<'_>,
         read_page: &mut dyn FnMut(usize, &mut [u8]) -> io::Result<()>,
     ) -> Result<LogPosition, AppendFailed> {
-        if let Some(reason) = self.stop_reason() {
+        if let Some(reason) = self.stop_reason().or_else(|| self.corruption()) {
             return Err(AppendFailed::Stopped(reason));
         }
         let expected = self.binding.page_size;

@@ -83,10 +83,13 @@ fn resolve(path: &Path) -> PathBuf {
     if let Ok(real) = path.canonicalize() {
         return real;
     }
+    // SQLite creates the target of a dangling link. The limit, Linux's own, ends a cycle.
+    let follow = |link: &PathBuf| link.read_link().ok().map(|target| link.with_file_name(target));
+    let path = std::iter::successors(Some(path.to_owned()), follow).take(40).last().unwrap_or_default();
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     match (parent.canonicalize(), path.file_name()) {
         (Ok(real), Some(name)) => real.join(name),
-        _ => path.to_path_buf(),
+        _ => path,
     }
 }
 

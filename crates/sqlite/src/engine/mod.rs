@@ -5,9 +5,11 @@
 //! I/O.
 
 pub(crate) mod apply;
+pub(crate) mod checked;
 mod checkpoint;
 mod commit;
 mod error;
+mod integrity;
 pub mod layout;
 pub(crate) mod open;
 pub(crate) mod pages;
@@ -26,6 +28,8 @@ pub use types::*;
 use crate::guard::lock;
 use crate::log::{Log, SEGMENT_BYTES};
 use crate::meta::{Meta, MetaFile};
+use crate::record::Decoder;
+use checked::{CheckedFile, Geometry};
 use commit::CommitState;
 use highwater_disk::{Disk, File};
 use std::io;
@@ -69,7 +73,11 @@ pub struct Engine {
     options: OpenOptions,
     binding: Binding,
     boot_id: Option<[u8; 16]>,
-    database: Arc<dyn File>,
+    database: Arc<CheckedFile>,
+    /// `database` has the checksums of all pages.
+    verifying: AtomicBool,
+    /// How far a record that spans several batches has been verified.
+    partly_verified: Mutex<Option<(LogPosition, Decoder)>>,
     log: Log,
     /// Held from the first to the last step of noting a checkpoint.
     checkpointing: Mutex<()>,
@@ -106,13 +114,18 @@ impl Engine {
         let io_error = OpenError::io(&opened.layout);
         let commit = CommitState::new(opened.table, opened.database.length().map_err(io_error)?);
         let log = opened.log.with_segment_bytes(options.segment_bytes);
+        let page = u64::from(opened.meta.binding.page_size);
+        let geometry = Geometry { first: 0, stride: page, page };
+        let database = CheckedFile::new(opened.database, &opened.layout.database, geometry, Arc::default());
         Ok(Arc::new_cyclic(|this| Self {
             disk,
             layout: opened.layout,
             options,
             binding: opened.meta.binding.clone(),
             boot_id: opened.boot_id,
-            database: opened.database,
+            database: Arc::new(database),
+            verifying: AtomicBool::new(false),
+            partly_verified: Mutex::new(None),
             log,
             checkpointing: Mutex::new(()),
             commit: Mutex::new(commit),

@@ -134,10 +134,13 @@ fn open_meta(disk: &dyn Disk, layout: &Layout) -> Result<(MetaFile, Meta), OpenE
 /// Finishes the last step of a bind or a restore if it was cut short.
 fn find_database(disk: &dyn Disk, layout: &Layout, meta: &Meta) -> Result<(), OpenError> {
     let io_error = OpenError::io(layout);
-    if disk.exists(&layout.database).map_err(&io_error)? {
+    let unfinished = disk.exists(&layout.database_new).map_err(&io_error)?;
+    // Bind and restore replace an empty file.
+    let placeholder = unfinished && bytes_of(disk, &layout.database).map_err(&io_error)? == 0;
+    if !placeholder && disk.exists(&layout.database).map_err(&io_error)? {
         return Ok(());
     }
-    if !disk.exists(&layout.database_new).map_err(&io_error)? {
+    if !unfinished {
         let path = layout.database.display().to_string();
         return Err(OpenError::Missing { path, url: meta.binding.url.clone() });
     }
@@ -148,7 +151,7 @@ fn find_database(disk: &dyn Disk, layout: &Layout, meta: &Meta) -> Result<(), Op
 /// A journal beside a bound database is stock SQLite's: ours lie in the folder.
 fn refuse_foreign_journals(disk: &dyn Disk, layout: &Layout, meta: &Meta) -> Result<(), OpenError> {
     for suffix in ["-wal", "-journal"] {
-        if bytes_of(disk, &layout.beside(suffix)).map_err(OpenError::io(layout))? > 0 {
+        if is_hot(disk, &layout.beside(suffix)).map_err(OpenError::io(layout))? {
             return Err(OpenError::Foreign {
                 path: layout.database.display().to_string(),
                 what: format!("it left {}", layout.beside(suffix).display()),
@@ -157,6 +160,15 @@ fn refuse_foreign_journals(disk: &dyn Disk, layout: &Layout, meta: &Meta) -> Res
         }
     }
     Ok(())
+}
+
+/// Whether SQLite might apply this journal or `-wal`. `journal_mode=PERSIST` leaves a journal with a zeroed header, which it ignores.
+pub(crate) fn is_hot(disk: &dyn Disk, journal: &Path) -> io::Result<bool> {
+    let mut first = [0];
+    match disk.open(journal, OpenMode::Read) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        file => file?.read_at(&mut first, 0).map(|_| first != [0]),
+    }
 }
 
 /// Bytes of a file, 0 if there is none.

@@ -108,6 +108,11 @@ impl PageTable {
     /// # Errors
     /// The system's.
     pub fn compute(&self, file: &dyn File) -> io::Result<u64> {
+        self.scan(file, &mut |_| ())
+    }
+
+    /// Like [`PageTable::compute`], and passes every page read from the file to `each`, in order.
+    pub(crate) fn scan(&self, file: &dyn File, each: &mut dyn FnMut(&[u8])) -> io::Result<u64> {
         let page_bytes = self.page_size as usize;
         let block_pages = (BLOCK_BYTES / page_bytes).max(1) as u32;
         let mut block = vec![0; block_pages as usize * page_bytes];
@@ -118,6 +123,7 @@ impl PageTable {
             let read = file.read_at(&mut block, u64::from(first - 1) * u64::from(self.page_size))?;
             block[read..].fill(0);
             for (number, page) in (first..=last).zip(block.chunks_exact(page_bytes)) {
+                each(page);
                 if number != lock_page(self.page_size) && !self.hashes.contains_key(&number) {
                     checksum ^= page_hash(number, page);
                 }

@@ -82,7 +82,7 @@ impl Engine {
         let (checkpoint, log_synced) = (lock(&self.meta).checkpoint.position, self.log.synced());
         let role = if parts.role.is_empty() { "unclaimed" } else { &parts.role };
         let mut ownership = parts.ownership;
-        match self.stop_reason() {
+        match self.corruption().or_else(|| self.stop_reason()) {
             Some(StopReason { code: StopCode::Closed, .. }) => {
                 ownership = json!({ "state": "closed", "reason": null, "text": null });
             }

@@ -14,6 +14,7 @@ use std::ffi::{CStr, c_int};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// A function's answer.
@@ -172,7 +173,18 @@ fn synced(path: &Path, timeout: Option<Duration>) -> Result<(), Failure> {
     let registry = host::registry();
     let path = Layout::of(path).database;
     let database = registry.open(&path, &Settings::default())?;
+    // Waiting claims the stream and fences its owner, which a reader or an untouched restored copy must never do.
+    let progress = database.engine.progress();
+    let pending = progress.acknowledged < progress.confirmed_end;
+    let no_writer = !database.opened_for_writing.load(Ordering::Acquire);
+    let read_only = no_writer && database.is_connected();
     let result = match registry.replication(&path) {
+        _ if !pending && (read_only || (no_writer && progress.epoch == 0)) => Ok(()),
+        _ if read_only => Err(Failure::new(
+            code::ERROR,
+            "read_only: commits are pending, and a read-only connection does not claim the stream; open the database for \
+             writing, or close it and run `highwater db push`",
+        )),
         Some(replication) => replication.synced(timeout).map_err(|error| Failure::new(code::ERROR, error.to_string())),
         None => Err(Failure::new(code::ERROR, "closed: the database does not replicate")),
     };

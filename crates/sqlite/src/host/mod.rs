@@ -10,9 +10,9 @@ pub mod upkeep;
 
 use crate::engine::{Engine, OpenOptions};
 use crate::ffi::{Api, Vfs, code};
+use crate::permissions::DatabaseDisk;
 use crate::vfs::registry::{Registry, Sending};
 use crate::vfs::{Registered, Unbound};
-use highwater_disk::OsDisk;
 use std::ffi::{CStr, c_int};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
@@ -44,7 +44,9 @@ unsafe impl Sync for Host {}
 #[must_use]
 pub fn registry() -> &'static Arc<Registry> {
     static REGISTRY: OnceLock<Arc<Registry>> = OnceLock::new();
-    REGISTRY.get_or_init(|| Arc::new(Registry::new(Arc::new(OsDisk::new()), OpenOptions::default(), Sending::ToStream)))
+    REGISTRY.get_or_init(|| {
+        Arc::new(Registry::new(Arc::new(DatabaseDisk::default()), OpenOptions::default(), Sending::ToStream))
+    })
 }
 
 /// SQLite libraries in one process: one per language runtime and one per bundling module, of which few meet.

@@ -163,6 +163,16 @@ pub enum StreamError {
     /// The local files' part.
     #[error(transparent)]
     Files(#[from] BindError),
+    /// The stream ends before the requested commit.
+    #[error("not_found: {url} has no commit {commit}; its last commit is {last}")]
+    NoCommit {
+        /// The address.
+        url: String,
+        /// The requested commit.
+        commit: u64,
+        /// The stream's last commit.
+        last: u64,
+    },
 }
 
 impl StreamError {
@@ -174,7 +184,7 @@ impl StreamError {
             Self::Setup(_) => "ca_file",
             Self::NoServerIdentity { .. } => "no_server_identity",
             Self::ProtocolMismatch { .. } => "protocol_mismatch",
-            Self::NotFound { .. } => "not_found",
+            Self::NotFound { .. } | Self::NoCommit { .. } => "not_found",
             Self::Foreign { .. } => "rejected",
             Self::NotEmpty { .. } => "not_empty",
             Self::Empty { .. } => "empty",

@@ -73,7 +73,11 @@ impl Performer {
                 Ok(Some((body, digest)))
             }
             Request::Append(sealed) => {
-                let read = |from, length, into: &mut Vec<u8>| engine.read_log(from, length, into);
+                let read = |from, length, into: &mut Vec<u8>| {
+                    engine.read_log(from, length, into)?;
+                    // A retry is checked against the digest in its seal.
+                    if sealed.digest.is_none() { engine.verify_log(from, into) } else { Ok(()) }
+                };
                 let batch = batch_bytes(sealed, engine, read)?;
                 self.write_down(sealed, batch, engine).map(Some)
             }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use highwater_base::{Offset, limits};
 use highwater_disk::Disk;
 use std::io;
+use std::num::NonZeroU64;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
@@ -54,24 +55,71 @@ pub fn restore(
     client: impl Into<ConnectOptions>,
     progress: &mut dyn FnMut(RestoreProgress),
 ) -> Result<Restored, StreamError> {
+    restore_as(disk, url, path, RestoreMode::Bound, client, progress)
+}
+
+/// What a restore produces.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RestoreMode {
+    /// The latest commit, bound to the stream.
+    Bound,
+    /// The latest commit, as a plain SQLite file.
+    Detached,
+    /// This commit, as a plain SQLite file: a database cannot continue a stream from its middle.
+    Commit(NonZeroU64),
+}
+
+/// Like [`restore`], with a choice of the result.
+/// # Errors
+/// As [`restore`].
+pub fn restore_as(
+    disk: &Arc<dyn Disk>,
+    url: &str,
+    path: &Path,
+    mode: RestoreMode,
+    client: impl Into<ConnectOptions>,
+    progress: &mut dyn FnMut(RestoreProgress),
+) -> Result<Restored, StreamError> {
     let client = client.into();
     let nodes = client.nodes.clone();
     let remote = Remote::new(url, client)?;
     let found = find(&remote, url)?;
     let mut target = Target { restoring: Restoring::begin(disk, path)?, incomplete: false };
-    let reader = match replay(&remote, &found, u64::MAX, &mut target, progress) {
-        Ok(reader) if reader.lsn() > 0 => reader,
-        failed => {
+    let commit = if let RestoreMode::Commit(commit) = mode { Some(commit.get()) } else { None };
+    let replayed = replay(&remote, &found, commit.unwrap_or(u64::MAX), &mut target, progress);
+    let replayed = replayed.and_then(|reader| match (reader.lsn(), commit) {
+        (0, _) => Err(StreamError::Empty { url: url.to_owned() }),
+        (last, Some(commit)) if last < commit => Err(StreamError::NoCommit { url: url.to_owned(), commit, last }),
+        _ => Ok(reader),
+    });
+    let reader = match replayed {
+        Ok(reader) => reader,
+        Err(error) => {
             // What is left, if that fails too, is cleared by the next attempt.
             drop(target.restoring.abandon());
-            return Err(failed.err().unwrap_or_else(|| StreamError::Empty { url: url.to_owned() }));
+            return Err(error);
         }
     };
     let (lsn, epoch, bytes) = (reader.lsn(), reader.epoch(), reader.offset().0);
     let (pages, incomplete) = (target.restoring.pages(), target.incomplete);
-    target.restoring.finish(&remote.bound(&found, reader.offset()))?;
-    remember(disk.as_ref(), path, &nodes.unwrap_or_default())?;
+    if mode == RestoreMode::Bound {
+        target.restoring.finish(&remote.bound(&found, reader.offset()))?;
+        remember(disk.as_ref(), path, &nodes.unwrap_or_default())?;
+    } else {
+        target.restoring.finish_detached()?;
+    }
     Ok(Restored { lsn, epoch, pages, bytes, incomplete })
+}
+
+/// The error for a stream that cannot be applied any further, with the way to recover what precedes the fault.
+fn damaged(url: &str, reader: &StreamReader, fault: impl std::fmt::Display) -> StreamError {
+    let found = match reader.lsn() {
+        0 => fault.to_string(),
+        good => format!(
+            "{fault}. The last good commit is {good}; recover it with `highwater db restore --commit {good} {url} FILE`"
+        ),
+    };
+    StreamError::Damaged { url: url.to_owned(), offset: reader.offset().0, found }
 }
 
 /// The stream, if it holds a database.
@@ -115,18 +163,16 @@ pub(crate) fn replay(
             match reader.push(&piece, &mut limited) {
                 Ok(()) => {}
                 Err(StreamFault::Sink(_)) if limited.reached => return Ok(()),
-                Err(StreamFault::Sink(error)) => return Err(StreamError::Files(BindError::Io(error))),
-                Err(fault) => {
-                    let offset = reader.offset().0;
-                    return Err(StreamError::Damaged { url: url.clone(), offset, found: fault.to_string() });
+                Err(StreamFault::Sink(error)) if error.kind() != io::ErrorKind::InvalidData => {
+                    return Err(StreamError::Files(BindError::Io(error)));
                 }
+                Err(fault) => return Err(damaged(&url, &reader, fault)),
             }
             let (bytes, bytes_total) = (reader.next().0, found.head.next.0);
             progress(RestoreProgress { bytes, bytes_total: bytes_total.max(bytes), lsn: reader.lsn() });
         }
         if reader.next() != reader.offset() {
-            let found = "it ends inside a batch".to_owned();
-            return Err(StreamError::Damaged { url: url.clone(), offset: reader.offset().0, found });
+            return Err(damaged(&url, &reader, "it ends inside a batch"));
         }
         Ok(())
     })?;

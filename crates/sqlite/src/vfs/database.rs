@@ -1,11 +1,12 @@
 //! One bound database that is open in this process, shared by all its connections.
 
+use crate::engine::checked::Geometry;
 use crate::engine::{
     AppendFailed, CommitShape, Engine, LogPosition, PageNumber, Refused, StopCode, StopReason, Synchronous,
 };
 use crate::ffi::code;
 use crate::host::fork;
-use crate::vfs::capture::{Capture, Commit, FRAME_HEADER_BYTES, Logged, Piece, Unexpected};
+use crate::vfs::capture::{Capture, Commit, FRAME_HEADER_BYTES, HEADER_BYTES, Logged, Piece, Unexpected};
 use crate::vfs::failure::Failure;
 use crate::vfs::index::Index;
 use crate::vfs::locks::{ConnectionId, Level, LockTable, SLOT_CHECKPOINT, SLOT_WRITE, Slots};
@@ -51,6 +52,8 @@ pub struct Database {
     names: Mutex<BTreeMap<ConnectionId, usize>>,
     /// The writer's `PRAGMA synchronous`, as the engine was told last.
     synchronous: Mutex<Synchronous>,
+    /// A read-write connection has had it open.
+    pub(crate) opened_for_writing: AtomicBool,
     generation: u64,
     refusal: Mutex<String>,
 }
@@ -77,6 +80,7 @@ impl Database {
             next_connection: AtomicU64::new(0),
             names: Mutex::default(),
             synchronous: Mutex::default(),
+            opened_for_writing: AtomicBool::new(false),
             generation: fork::generation(),
             refusal: Mutex::new(String::new()),
             engine,
@@ -107,6 +111,11 @@ impl Database {
     #[must_use]
     pub fn connection_of(&self, name: usize) -> Option<ConnectionId> {
         self.names().iter().find(|(_, known)| **known == name).map(|(connection, _)| *connection)
+    }
+
+    /// Whether any connection has it open.
+    pub(crate) fn is_connected(&self) -> bool {
+        !self.names().is_empty()
     }
 
     /// Forgets a connection with its locks.
@@ -152,6 +161,8 @@ impl Database {
     pub fn refused(&self, text: &str) {
         // In a forked child nobody may be left who gives the lock back; there the reason is always the fork.
         if self.is_ours() {
+            // The refusal may be a corrupt page, which the status shows.
+            self.engine.status_changed();
             text.clone_into(&mut self.refusal.lock().unwrap_or_else(PoisonError::into_inner));
         }
     }
@@ -262,7 +273,9 @@ impl Database {
         }
         let opened = self.disk.open(&self.wal_path, OpenMode::Create);
         let opened = opened.map_err(|error| Failure::io(code::CANTOPEN, "the -wal cannot be opened", &error))?;
-        Ok(wal.insert(opened).clone())
+        let page = u64::from(self.engine.page_size());
+        let geometry = Geometry { first: HEADER_BYTES + FRAME_HEADER_BYTES, stride: FRAME_HEADER_BYTES + page, page };
+        Ok(wal.insert(self.engine.checked_wal(opened, geometry)).clone())
     }
 
     /// Whether there is a `-wal` with something in it.
@@ -272,7 +285,7 @@ impl Database {
             return false;
         }
         let wal = self.wal.lock().unwrap_or_else(PoisonError::into_inner);
-        wal.as_ref().is_some_and(|wal| wal.length().is_ok_and(|length| length > 0))
+        wal.as_ref().is_some_and(|wal| !matches!(wal.length(), Ok(0)))
     }
 
     /// Deletes the `-wal`; all of it is in the database file.

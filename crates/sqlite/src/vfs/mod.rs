@@ -29,6 +29,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// What happens to a database that is not bound.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -189,7 +190,7 @@ impl Scope {
 
     /// # Safety
     /// `name` is a name that SQLite passed to `xOpen` for a main database.
-    unsafe fn open_main(&'static self, name: *const c_char) -> Opened {
+    unsafe fn open_main(&'static self, name: *const c_char, flags: c_int) -> Opened {
         // SAFETY: the caller's promise.
         let (path, upkeep) = unsafe { (path(name), self.api.uri_parameter(name, upkeep::PARAMETER).is_some()) };
         let refused = |failure: Failure| -> Box<dyn VfsFile> { Box::new(RefusedFile::new(self.api, failure)) };
@@ -206,6 +207,9 @@ impl Scope {
                 Err(error) => Err(Failure::io(code::CANTOPEN, "the database's folder cannot be read", &error)),
             }
         };
+        if let Ok(database) = &database {
+            database.opened_for_writing.fetch_or(flags & code::OPEN_READWRITE != 0, Ordering::AcqRel);
+        }
         Opened::Ours(match database {
             // SAFETY: the pointer is compared, never followed.
             Ok(database) => Box::new(MainFile::new(self.api, &self.name, self.registry.clone(), database, usage, name)),
@@ -234,7 +238,7 @@ impl Scope {
         // SAFETY: the caller's promise.
         unsafe {
             if flags & code::OPEN_MAIN_DB != 0 {
-                Ok(self.open_main(name))
+                Ok(self.open_main(name, flags))
             } else if flags & code::OPEN_WAL != 0 {
                 self.open_wal(name)
             } else if flags & code::OPEN_MAIN_JOURNAL != 0 && self.owner_of(name, "-journal").is_some() {

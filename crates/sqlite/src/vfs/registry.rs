@@ -153,6 +153,7 @@ impl Registry {
     }
 
     fn complete(&self, engine: &Arc<Engine>, settings: &Settings) -> Result<Open, Failure> {
+        engine.verify_reads().map_err(|error| open_failure(&error))?;
         let database = Arc::new(Database::new(self.disk.clone(), engine.clone()));
         let replication = match self.sending {
             Sending::ToStream => {

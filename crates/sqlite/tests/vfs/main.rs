@@ -3,6 +3,7 @@
 mod bed;
 mod checkpoints;
 mod connections;
+mod corruption;
 mod counting;
 mod crashes;
 mod hosts;

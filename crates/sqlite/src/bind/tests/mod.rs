@@ -264,3 +264,23 @@ fn a_restore_refuses_a_taken_name_and_an_empty_stream() {
     assert_eq!(restoring.finish(&stream(URL)).expect_err("nothing").code(), "empty_stream");
     assert!(!other.exists() && !Engine::is_bound(&*disk(), &other).expect("ask"));
 }
+
+#[test]
+fn the_checksum_cache_matches_its_version_1_fixture() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let path = folder.path().join("app.db");
+    let mut pages = empty_page(65_536, 0);
+    pages[31] = 4;
+    pages.resize(4 * 65_536, 7);
+    std::fs::write(&path, pages).expect("written");
+    bind_to(&path, BindOptions::default(), URL).expect("bound");
+    let engine = Engine::open(disk(), &path, quiet()).expect("opens");
+    engine.verify_reads().expect("intact");
+    engine.close();
+    let cache = std::fs::read(engine.layout().folder.join("checksums")).expect("saved");
+    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/checksums-1.bin");
+    if std::env::var_os("HIGHWATER_WRITE_GOLDEN").is_some() && !fixture.exists() {
+        std::fs::write(&fixture, &cache).expect("written");
+    }
+    assert_eq!(cache, std::fs::read(fixture).expect("the fixture exists"));
+}

@@ -1,74 +1,77 @@
-"""Checkpoints against restarts of the -wal, with several connections. Arguments: library, database, its URI.
+"""Forces SQLite's WAL-reset race. Arguments: library, database, its URI.
 
-SQLite 3.7.0 to 3.51.2 could count pages as copied into the file that never were. ROUNDS commits by default 20,000.
+SQLite 3.7.0 to 3.51.2 lose pages if a writer restarts the -wal just after a checkpoint has read its header. The checkpoint
+calls xUnfetch at that point, so the script commits from a hook on that method. A plain database is the control.
 """
-import json, os, sqlite3, sys, threading
+
+import _sqlite3
+import ctypes
+import json
+import sqlite3
+import sys
 
 library, path, uri = sys.argv[1:4]
-rounds = int(os.environ.get("ROUNDS", "20000"))
 loader = sqlite3.connect(":memory:")
 loader.enable_load_extension(True)
 loader.load_extension(library)
+api = ctypes.CDLL(getattr(_sqlite3, "__file__", None))
+
+OPEN_READWRITE_URI = 0x42
+FCNTL_FILE_POINTER = 7
+TABLES = 20
+Unfetch = ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_int64, ctypes.c_void_p)
 
 
-def connect():
-    db = sqlite3.connect(uri, uri=True, timeout=20, isolation_level=None)
-    db.execute("PRAGMA synchronous=NORMAL")
-    return db
+class Methods(ctypes.Structure):
+    """sqlite3_io_methods, version 3."""
+
+    _fields_ = (
+        ("version", ctypes.c_int),
+        ("version_2", ctypes.c_void_p * 16),
+        ("fetch", ctypes.c_void_p),
+        ("unfetch", Unfetch),
+    )
 
 
-db = connect()
-told = json.loads(db.execute("PRAGMA highwater_status").fetchone()[0])["sqlite"]
-assert told["version"] == sqlite3.sqlite_version, told
-print("SQLite", told["version"], "has the bug" if told["wal_reset_bug"] else "has it fixed")
-db.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, v INT, b BLOB)")
-db.executemany("INSERT INTO t VALUES (?, 0, randomblob(3000))", [(n,) for n in range(40)])
-over = threading.Event()
-faults = []
+def rows_after_race(uri):
+    writer = sqlite3.connect(uri, uri=True, isolation_level=None)
+    writer.execute("PRAGMA journal_mode=WAL").fetchall()
+    for n in range(TABLES):
+        writer.execute(f"CREATE TABLE t{n}(x)")
+    writer.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+    checkpointer = ctypes.c_void_p()
+    assert api.sqlite3_open_v2(uri.encode(), ctypes.byref(checkpointer), OPEN_READWRITE_URI, None) == 0
+    assert api.sqlite3_exec(checkpointer, b"SELECT * FROM t0", None, None, None) == 0
+    for n in range(TABLES // 2):
+        writer.execute(f"INSERT INTO t{n} VALUES ('before')")
+    writer.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
+    raced = []
+
+    def commit(*_):
+        if not raced:
+            raced.append(writer.execute("INSERT INTO t0 VALUES ('after')"))
+        return 0
+
+    file = ctypes.POINTER(ctypes.c_void_p)()
+    assert api.sqlite3_file_control(checkpointer, b"main", FCNTL_FILE_POINTER, ctypes.byref(file)) == 0
+    original, hooked = file[0], Methods(unfetch=Unfetch(commit))
+    ctypes.memmove(ctypes.byref(hooked), original, Methods.fetch.offset)
+    hooked.version = 3
+    file[0] = ctypes.addressof(hooked)
+    assert api.sqlite3_wal_checkpoint(checkpointer, b"main") == 0
+    file[0] = original
+    assert raced, "the hook did not run"
+    for n in range(1, TABLES):
+        writer.execute(f"INSERT INTO t{n} VALUES ('after')")
+    writer.close()
+    assert api.sqlite3_close(checkpointer) == 0
+    reader = sqlite3.connect(uri, uri=True)
+    return sum(reader.execute(f"SELECT count(*) FROM t{n} WHERE x = 'after'").fetchone()[0] for n in range(TABLES))
 
 
-def checkpointer(mode):
-    own = connect()
-    own.execute("PRAGMA busy_timeout=0")
-    while not over.is_set():
-        try:
-            own.execute(f"PRAGMA wal_checkpoint({mode})").fetchall()
-        except sqlite3.OperationalError as error:
-            if "locked" not in str(error):
-                faults.append(error)
-                return
-    own.close()
-
-
-def writer(which):
-    own = connect()
-    own.execute("PRAGMA wal_autocheckpoint=3")
-    for n in range(1, rounds + 1):
-        own.execute("UPDATE t SET v = ?, b = randomblob(3000) WHERE id % 10 = ?", [n, n % 5 * 2 + which])
-        if n % 20 == 0:
-            wrong = own.execute("SELECT count(*) FROM t WHERE id % 2 = ? AND v > 0 AND v % 5 * 2 + ? != id % 10", [which, which])
-            if wrong.fetchone() != (0,):
-                faults.append(f"writer {which}, round {n}: a page went missing")
-                return
-    own.close()
-
-
-threads = [threading.Thread(target=checkpointer, args=[mode]) for mode in ("PASSIVE", "PASSIVE", "RESTART")]
-writers = [threading.Thread(target=writer, args=[which]) for which in (0, 1)]
-for thread in threads + writers:
-    thread.start()
-for thread in writers:
-    thread.join()
-over.set()
-for thread in threads:
-    thread.join()
-assert not faults, faults
-assert db.execute("PRAGMA integrity_check").fetchone() == ("ok",)
-expected = sum(4 * 2 * (rounds - k) for k in range(5))
-assert db.execute("SELECT sum(v) FROM t").fetchone() == (expected,)
-db.close()
-db = connect()
-assert db.execute("PRAGMA integrity_check").fetchone() == ("ok",)
-assert db.execute("SELECT sum(v) FROM t").fetchone() == (expected,)
-db.close()
-print("no page lost")
+assert rows_after_race(uri) == TABLES
+status = json.loads(sqlite3.connect(uri, uri=True).execute("PRAGMA highwater_status").fetchone()[0])["sqlite"]
+assert status["version"] == sqlite3.sqlite_version, status
+control = rows_after_race(f"file:{path}.plain")
+assert (control < TABLES) == status["wal_reset_bug"], (control, status)
+print(f"no page lost; stock SQLite {status['version']} kept {control} of {TABLES} rows")

@@ -1,0 +1,124 @@
+//! Keeps local corruption out of the stream: the source of the page checksums, and the check of log bytes before they are sent.
+
+use super::checked::{CheckedFile, Geometry, UNKNOWN, checksum};
+use super::open::remove_if_there;
+use super::{Engine, LogPosition, OpenError, StopCode, StopReason, lock};
+use crate::meta::Checkpoint;
+use crate::record::Decoder;
+use highwater_disk::{File, OpenMode};
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// Magic and format version of the checksum cache.
+const CACHE_MAGIC: &[u8; 10] = b"HWPAGSUM\x01\x00";
+/// A smaller database takes one read to scan and has no cache.
+const CACHED_BYTES_MIN: u64 = 256 << 10;
+/// Bytes read at a time when the check of a record resumes in its middle.
+const BLOCK_BYTES: u64 = 1 << 20;
+
+/// Ties a cache to the database content that it describes.
+fn cache_header(at: Checkpoint) -> Vec<u8> {
+    [&CACHE_MAGIC[..], &at.pages.to_le_bytes(), &at.checksum.to_le_bytes()].concat()
+}
+
+impl Engine {
+    /// Turns on the verification of database pages. Called after open, before SQLite sees the file.
+    pub(crate) fn verify_reads(&self) -> Result<(), OpenError> {
+        let at = lock(&self.meta).checkpoint;
+        let checksums = self.read_cache(at).map_or_else(|| self.scan_pages(at), Ok)?;
+        *lock(&self.database.checksums) = checksums;
+        self.verifying.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    /// Wraps the scratch `-wal`, from which SQLite reads recent pages.
+    pub(crate) fn checked_wal(&self, file: Arc<dyn File>, geometry: Geometry) -> Arc<dyn File> {
+        Arc::new(CheckedFile::new(file, &self.layout.wal, geometry, self.database.corruption.clone()))
+    }
+
+    /// Why writes are rejected, if a page was found corrupt. The engine does not stop: its logged commits are intact and
+    /// must still reach the stream.
+    pub(super) fn corruption(&self) -> Option<StopReason> {
+        self.database.corruption.get().map(|text| StopReason::new(StopCode::ForeignWrite, text))
+    }
+
+    fn scan_pages(&self, at: Checkpoint) -> Result<Vec<u32>, OpenError> {
+        let mut checksums = Vec::with_capacity(at.pages as usize);
+        let found = lock(&self.commit).table.scan(&*self.database, &mut |page| checksums.push(checksum(page)));
+        if found.map_err(OpenError::io(&self.layout))? == at.checksum {
+            return Ok(checksums);
+        }
+        Err(OpenError::Foreign {
+            path: self.layout.database.display().to_string(),
+            what: "or by a disk fault: its checksum differs from the log's".into(),
+            url: self.binding.url.clone(),
+        })
+    }
+
+    fn cache_path(&self) -> PathBuf {
+        self.layout.folder.join("checksums")
+    }
+
+    /// `None` if the cache is missing, torn, or describes other content.
+    fn read_cache(&self, at: Checkpoint) -> Option<Vec<u32>> {
+        let (file, header) = (self.disk.open(&self.cache_path(), OpenMode::Read).ok()?, cache_header(at));
+        let mut bytes = vec![0; header.len() + 4 * at.pages as usize + 4];
+        file.read_exact_at(&mut bytes, 0).ok()?;
+        let (body, crc) = bytes.split_last_chunk()?;
+        let entries = body.strip_prefix(&header[..]).filter(|_| crc32fast::hash(body).to_le_bytes() == *crc)?;
+        Some(entries.as_chunks().0.iter().map(|entry| u32::from_le_bytes(*entry)).collect())
+    }
+
+    /// Saves the next open a scan of the whole file. Not synced: a lost cache costs only that scan.
+    pub(super) fn save_cache(&self) -> io::Result<()> {
+        if self.corruption().is_some() {
+            return remove_if_there(&*self.disk, &self.cache_path());
+        }
+        let at = lock(&self.meta).checkpoint;
+        let small = u64::from(at.pages) * u64::from(self.page_size()) < CACHED_BYTES_MIN;
+        if small
+            || !self.verifying.load(Ordering::Acquire)
+            || at.position != self.confirmed_end()
+            || self.read_cache(at).is_some()
+        {
+            return Ok(());
+        }
+        // After a complete checkpoint, a page that was never written is zero.
+        let zero = checksum(&vec![0; self.page_size() as usize]);
+        let mut checksums = lock(&self.database.checksums).clone();
+        checksums.resize(at.pages as usize, UNKNOWN);
+        let mut bytes = cache_header(at);
+        bytes.extend(checksums.into_iter().flat_map(|entry| if entry == UNKNOWN { zero } else { entry }.to_le_bytes()));
+        bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
+        let file = self.disk.open(&self.cache_path(), OpenMode::Create)?;
+        file.write_at(&bytes, 0)?;
+        file.set_length(bytes.len() as u64)
+    }
+
+    /// Decodes log bytes as a restore would, before they are sealed into a batch. Stops the database if they are corrupt.
+    pub(crate) fn verify_log(&self, from: LogPosition, bytes: &[u8]) -> io::Result<()> {
+        let corrupt = |error: io::Error| self.fail("the log is corrupt and was not sent", error);
+        let decode = |decoder: &mut Decoder, mut input: &[u8]| -> io::Result<()> {
+            while decoder.next(&mut input).map_err(|error| corrupt(error.into()))?.is_some() {}
+            Ok(())
+        };
+        let resumed = lock(&self.partly_verified).take().filter(|(at, _)| *at == from);
+        let (mut at, mut decoder) =
+            resumed.unwrap_or_else(|| (self.record_start(from).unwrap_or(from), Decoder::checking()));
+        while at < from {
+            let mut block = Vec::new();
+            self.read_log(at, from.since(at).min(BLOCK_BYTES) as usize, &mut block)?;
+            decode(&mut decoder, &block)?;
+            at = at.plus(block.len() as u64);
+        }
+        decode(&mut decoder, bytes)?;
+        let end = from.plus(bytes.len() as u64);
+        if self.record_start(end).is_some_and(|start| end.since(start) != decoder.partial_bytes()) {
+            return Err(corrupt(io::Error::new(io::ErrorKind::InvalidData, "a record has the wrong length")));
+        }
+        *lock(&self.partly_verified) = (!decoder.at_boundary()).then_some((end, decoder));
+        Ok(())
+    }
+}

@@ -89,7 +89,7 @@ fn tell(worker: &mut Worker, id: u64) -> Result<(), OpenError> {
     let shared = worker.shared.clone();
     let (left, rev_min) = {
         let state = shared.state();
-        let left: Vec<Account> = restore::left(&state, id).cloned().collect();
+        let left: Vec<Account> = restore::left(&state, id).chain(restore::unannounced(&state)).cloned().collect();
         (left, state.rev_min())
     };
     for accounts in left.chunks(BATCH_TURNS) {
@@ -99,7 +99,7 @@ fn tell(worker: &mut Worker, id: u64) -> Result<(), OpenError> {
             let key = key(&shared, &slot, account).map_err(stop)?;
             let signer = Signer { key, clock_id: shared.clock_id, rev_min };
             let draft = restore::account(account, id, &signer, shared.now());
-            drafts.extend(draft.map_err(stop)?);
+            drafts.push(draft.map_err(stop)?.unwrap_or_else(|| restore::supersede(account, &signer, shared.now())));
         }
         worker.settle(drafts)?;
     }

@@ -6,12 +6,12 @@
 //! so that a start that dies is resumed by the next one without repeating a frame or signing twice.
 
 use crate::account::{Account, AccountId, Position};
-use crate::draft::Draft;
+use crate::draft::{Draft, Part};
 use crate::record::{Fact, Restore};
 use crate::sequence::{Exhausted, PASSED_MICROS_MAX, SEQ_MAX};
 use crate::state::State;
 use crate::time::Micros;
-use crate::turn::{Signer, tell_fresh, tell_position};
+use crate::turn::{Signer, head_of, tell_fresh, tell_position};
 use crate::witness::Witness;
 use highwater_base::planted::{Bug, active};
 use highwater_repo::{Cid, Tid};
@@ -267,6 +267,25 @@ pub fn account(account: &Account, id: u64, signer: &Signer, at: Micros) -> Resul
         draft = tell_fresh(draft, account, &fresh);
     }
     Ok(Some(draft.fact(Fact::Restore(Restore::Progress { id, account: account.id }))))
+}
+
+/// Accounts that relays had not heard of when the backup was taken. The lost run may have announced them.
+pub fn unannounced(state: &State) -> impl Iterator<Item = &Account> {
+    state.by_did_order().filter(|account| account.position().is_none() && !account.standing.erased)
+}
+
+/// A fresh commit for such an account, stored without a frame. Its eventual announcement then carries a `#sync` that is newer
+/// than every commit of the lost run. A resumed restore may sign it again, since nobody has seen it.
+#[must_use]
+pub fn supersede(account: &Account, signer: &Signer, at: Micros) -> Draft {
+    let (head, sections) = match signer.fresh(account, at) {
+        Some(fresh) => (head_of(&fresh.commit, fresh.cid, false), fresh.archive.slice(fresh.stored)),
+        None => {
+            let first = signer.genesis(account, at);
+            (head_of(&first.commit, first.cid, false), first.archive.slice(first.stored))
+        }
+    };
+    Draft::new(at).part(Part::Alone { account: account.id, head, sections })
 }
 
 /// The restore's end: what is left is to remove the marker, and to have relays crawl. Rule A2 goes before it.

@@ -27,7 +27,7 @@ pub use phases::run;
 
 /// What runs are meant to meet. A row that changes without its frame is not among it: what the log keeps of a full disk holds a lock of every
 /// account here, with its frame. Nor are blocks that are written together, for which a story writes enough.
-pub const MEETINGS: [&str; 21] = [
+pub const MEETINGS: [&str; 22] = [
     "a server of accounts died in the middle of an operation",
     "a server of accounts lost power",
     "a start of a server of accounts died",
@@ -43,6 +43,7 @@ pub const MEETINGS: [&str; 21] = [
     "a restored server's clock was behind",
     "a restore was refused for the clock",
     "a restore was resumed",
+    "only a lost run had announced an account",
     "a restore told of an account that is not active",
     "a start where nothing changed was silent",
     "an account was locked and lifted",

@@ -4,19 +4,23 @@ use super::server::Server;
 use crate::invariants::{Checked, Invariant, violated};
 use bytes::Bytes;
 use highwater_base::Millis;
-use highwater_consumer::Violation;
 use highwater_consumer::follower::{Follower, Input, Options, Output, Source};
+use highwater_consumer::{Frame, Violation};
 use highwater_host::{CursorRefused, Delivery, Host, Subscription};
 use highwater_pds::AccountId;
+use highwater_repo::Tid;
 use highwater_repo::key::PublicKey;
 use highwater_repo::syntax::Did;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// A consumer.
 #[derive(Default)]
 pub struct Observer {
     /// What it holds.
     pub follower: Follower,
+    /// Each account's revision at a consumer that resynchronizes only on `#sync`, and whether its commits since then formed a
+    /// chain. The follower also repairs a broken chain, which would hide a missing or stale `#sync`.
+    chains: BTreeMap<Did, (Tid, bool)>,
     subscription: Option<Subscription>,
     /// What was sent and it did not read yet.
     socket: VecDeque<Bytes>,
@@ -176,7 +180,27 @@ impl Observer {
         Ok(read)
     }
 
+    /// The revision that it reached through `#sync` and an unbroken chain of commits.
+    pub(crate) fn chained_rev(&self, did: &Did) -> Option<Tid> {
+        self.chains.get(did).and_then(|(rev, intact)| intact.then_some(*rev))
+    }
+
+    fn extend_chain(&mut self, message: Bytes) {
+        let (intact, did, rev) = match Frame::decode(message) {
+            Ok(Frame::Sync(sync)) => (true, sync.did, sync.rev),
+            Ok(Frame::Commit(commit)) => {
+                let held = self.chains.get(&commit.did).copied();
+                (held == commit.since.map(|since| (since, true)), commit.did, commit.rev)
+            }
+            _ => return,
+        };
+        if self.chains.get(&did).is_none_or(|(held, _)| rev > *held) {
+            self.chains.insert(did, (rev, intact));
+        }
+    }
+
     fn take(&mut self, host: Option<&Host>, message: Bytes, now: Millis) -> Checked {
+        self.extend_chain(message.clone());
         let mut net = Net { host, missed: false, fetched: 0 };
         let outputs = self.follower.follow(now, Input::Message(message), &mut net);
         self.missed |= net.missed;

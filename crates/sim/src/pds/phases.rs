@@ -94,6 +94,7 @@ pub(crate) fn converge(world: &mut World) -> Checked {
             agrees(world, place, true)?;
         }
     }
+    world.activate_all()?;
     world.write_everywhere()?;
     world.settle()?;
     read_everything(world)?;
@@ -143,6 +144,10 @@ fn agrees(world: &World, place: usize, of_all: bool) -> Checked {
         let same = theirs.map(|head| (head.rev, head.commit, head.data))
             == ours.map(|head| (head.rev, head.commit, head.data));
         hold(Invariant::FollowersConverge, same, || seen(format!("it holds {theirs:?} and the server {ours:?}")))?;
+        let chained = world.observers[place].chained_rev(&row.did);
+        hold(Invariant::FollowersConverge, !of_all || chained == ours.map(|head| head.rev), || {
+            seen(format!("by #sync and #commit alone it reaches {chained:?}, and the server is at {ours:?}"))
+        })?;
         let records = held.records().map(|records| {
             let records = records.iter().map(|(path, record)| (path, &record.cid));
             records.eq(world.accounts.get(&row.id).iter().flat_map(|known| &known.settled.records))

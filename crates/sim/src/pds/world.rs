@@ -456,13 +456,30 @@ impl World {
         })
     }
 
-    /// Every active account is told of once more, and writes.
+    /// Activates the remaining accounts, so that consumers are also checked on those that only a lost run had announced.
+    pub(crate) fn activate_all(&mut self) -> Checked {
+        let Some(host) = self.server.host().cloned() else { return Ok(()) };
+        let rows: Vec<_> = host.state(|state| state.accounts.values().cloned().collect());
+        for row in rows.iter().filter(|row| row.position().is_none()) {
+            if self.observers.iter().any(|observer| observer.chained_rev(&row.did).is_some()) {
+                self.trace.meet("only a lost run had announced an account");
+            }
+            let change = Change::Activate(self.swarm.announce);
+            self.ask(row.id, Asked::Change(change), Waiting::Change(host.change(row.id, change)))?;
+        }
+        self.settle()
+    }
+
+    /// Every active account is announced again, and every account that may write does so.
     /// # Errors
     /// [`Invariant::Heals`] if there is no space for that, although the disk has space again.
     pub(crate) fn write_everywhere(&mut self) -> Checked {
         let Some(host) = self.server.host().cloned() else { return Ok(()) };
-        for id in self.active() {
-            self.tell_again(&host, id)?;
+        let writers = self.accounts.iter().filter(|(_, known)| known.settled.standing.may_write());
+        for id in writers.map(|(id, _)| *id).collect::<Vec<_>>() {
+            if self.active().contains(&id) {
+                self.tell_again(&host, id)?;
+            }
             let (record, path) = (self.record(), format!("{COLLECTION}/last"));
             let cid = Some(Cid::of(Codec::DagCbor, &record));
             let write = RecordWrite {

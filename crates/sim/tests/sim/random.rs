@@ -50,10 +50,12 @@ impl Runs {
             self.events,
             self.met
         );
-        if seeds >= COVERING_SEEDS {
-            let missing: Vec<_> = self.world.meetings.iter().filter(|what| !self.met.contains_key(*what)).collect();
-            assert!(missing.is_empty(), "in {seeds} runs of {} these never happened: {missing:?}", self.world.name);
-        }
+        let missing = self.missing();
+        assert!(missing.is_empty(), "in {seeds} runs of {} these never happened: {missing:?}", self.world.name);
+    }
+
+    fn missing(&self) -> Vec<&'static str> {
+        self.world.meetings.iter().copied().filter(|what| !self.met.contains_key(what)).collect()
     }
 }
 
@@ -75,5 +77,11 @@ fn random_runs_keep_every_promise() {
         let behind = streams.spent / streams.world.share <= accounts.spent / accounts.world.share;
         if behind { streams.next(first) } else { accounts.next(first) }
     }
-    runs.iter().for_each(Runs::tell);
+    for runs in &mut runs {
+        // A slow machine takes longer; it does not check less.
+        while runs.seeds < COVERING_SEEDS && !runs.missing().is_empty() {
+            runs.next(first);
+        }
+        runs.tell();
+    }
 }

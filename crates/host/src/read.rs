@@ -130,11 +130,22 @@ impl Host {
         })
     }
 
-    /// Blocks of an account by their names, in this order.
+    /// Blocks of an account's newest commit by their names, in this order. May walk the whole tree.
     /// # Errors
-    /// [`ReadError::NoBlock`] for the first that is not here.
+    /// [`ReadError::NoBlock`] for one that is not part of that commit.
     pub fn blocks(&self, account: AccountId, cids: &[Cid]) -> Result<Vec<(Cid, Bytes)>, ReadError> {
-        self.with_blocks(account, |_, _, blocks| cids.iter().map(|cid| Ok((*cid, blocks.get(cid)?))).collect())
+        self.with_blocks(account, |head, tree, blocks| {
+            let found = cids.iter().map(|cid| Ok((*cid, blocks.get(cid)?))).collect::<Result<_, ReadError>>()?;
+            // Deleted records stay in storage until compaction; only the tree says what is still public.
+            let mut unseen: BTreeSet<Cid> = cids.iter().copied().filter(|cid| *cid != head.commit).collect();
+            let mut walk = Walk::new(tree);
+            while let Some(wanted) = unseen.first() {
+                let step = walk.next(blocks).map_err(|error| blocks.explain(error))?;
+                let (Step::Node(cid, _) | Step::Record(_, cid)) = step.ok_or(ReadError::NoBlock(*wanted))?;
+                unseen.remove(&cid);
+            }
+            Ok(found)
+        })
     }
 
     /// An archive that proves what a key names, or that it names nothing.

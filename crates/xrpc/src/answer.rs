@@ -99,7 +99,9 @@ impl From<Unsettled> for Error {
     fn from(unsettled: Unsettled) -> Self {
         match unsettled {
             Unsettled::Full | Unsettled::Overtaken | Unsettled::Busy => busy(unsettled.to_string()),
-            Unsettled::Stopped(_) | Unsettled::Numbers => Self::new(Name::InternalServerError, unsettled.to_string()),
+            // The reason names files on the server.
+            Unsettled::Stopped(_) => internal(&unsettled),
+            Unsettled::Numbers => Self::new(Name::InternalServerError, unsettled.to_string()),
         }
     }
 }

@@ -35,7 +35,8 @@ pub(crate) async fn ready<S: Service>(State(app): State<Admin<S>>, request: Requ
             Ok(said) => (no_store, said).into_response(),
             Err(said) => (StatusCode::SERVICE_UNAVAILABLE, no_store, said).into_response(),
         },
-        Ok(status) => (StatusCode::SERVICE_UNAVAILABLE, no_store, format!("{}\n", why_not(&status))).into_response(),
+        Ok(status) => (StatusCode::SERVICE_UNAVAILABLE, no_store, format!("{}\n", reason(&arrival, &why_not(&status))))
+            .into_response(),
         Err(error) => error.into_response(),
     }
 }
@@ -46,11 +47,16 @@ fn beside<S>(app: &Admin<S>, arrival: &Arrival) -> Result<String, String> {
     let Some(Err(why)) = app.mounted.as_deref().map(|mounted| &mounted.routers) else {
         return Ok("ready\n".to_owned());
     };
-    let services = arrival.front.services;
+    let (services, why) = (arrival.front.services, reason(arrival, why));
     if services.xrpc && !services.streams && !services.admin {
         return Err(format!("{why}\n"));
     }
     Ok(format!("ready; the PDS is unavailable: {why}\n"))
+}
+
+/// `/readyz` needs no key and a reason may name files, so only a local client of an admin listener gets it.
+fn reason<'a>(arrival: &Arrival, why: &'a str) -> &'a str {
+    if arrival.front.services.admin && arrival.client.to_canonical().is_loopback() { why } else { "unavailable" }
 }
 
 /// Whether any stream can be served: a node goes on beside damaged groups, and not with nothing else.

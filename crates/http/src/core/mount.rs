@@ -80,7 +80,9 @@ pub(crate) async fn answer(mounted: Option<&Mounted>, arrival: &Arrival, mut req
     let routers = match &mounted.routers {
         Ok(routers) => routers,
         Err(why) => {
-            let error = Error::new(Code::PdsUnavailable, why.clone());
+            // The reason names files and commands, and XRPC callers are anonymous.
+            let error =
+                Error::new(Code::PdsUnavailable, if xrpc { "the PDS is unavailable".to_owned() } else { why.clone() });
             return if xrpc { refusal(&error) } else { error.into_response() };
         }
     };

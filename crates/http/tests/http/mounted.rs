@@ -110,7 +110,7 @@ fn a_service_that_does_not_serve_says_why_and_the_streams_go_on() {
     let server = server(Front::default(), Some(why));
     let refused = server.ask("GET", "/xrpc/whoami", &[], b"");
     assert_eq!((refused.status, &value(&refused)["error"]), (503, &json!("PdsUnavailable")));
-    assert_eq!(value(&refused)["message"], why);
+    assert_eq!(value(&refused)["message"], "the PDS is unavailable");
     assert_eq!(server.ask("GET", "/v1/pds/accounts", &[], b"").told(), (503, "PDS_UNAVAILABLE".to_owned()));
     let ready = server.ask("GET", "/readyz", &[], b"");
     assert!(ready.status == 200 && ready.text().contains(why), "{}", ready.text());
@@ -118,7 +118,9 @@ fn a_service_that_does_not_serve_says_why_and_the_streams_go_on() {
     drop(server);
     let alone = Front { services: Services { xrpc: true, ..Services::NONE }, ..Front::default() };
     let server = self::server(alone, Some(why));
-    assert_eq!(server.ask("GET", "/readyz", &[], b"").status, 503, "it has nothing else to offer");
+    let ready = server.ask("GET", "/readyz", &[], b"");
+    assert_eq!(ready.status, 503, "it has nothing else to offer");
+    assert!(!ready.text().contains(why), "the public is not told why");
 }
 
 /// What this server answers below the protocol's paths by itself is on the protocol's page; `PdsUnavailable` was on none.

@@ -30,9 +30,11 @@ fn may_call(scope: Scope, method: Option<&str>) -> Result<()> {
     if !is_nsid(method) {
         return Err(Error::invalid("the parameter lxm is no NSID"));
     }
-    let protected = method != MOVING && PROTECTED.iter().any(|prefix| method.starts_with(prefix));
-    let moving = method == MOVING && scope != Scope::Full;
-    let private = method.starts_with(PRIVILEGED) && scope == Scope::AppPassword;
+    // The domain part of an NSID is case-insensitive, and the receiving service may treat all of it so.
+    let (folded, moves) = (method.to_ascii_lowercase(), method.eq_ignore_ascii_case(MOVING));
+    let protected = !moves && PROTECTED.iter().any(|prefix| folded.starts_with(prefix));
+    let moving = moves && scope != Scope::Full;
+    let private = folded.starts_with(PRIVILEGED) && scope == Scope::AppPassword;
     if protected || moving || private {
         return Err(Error::invalid(format!("this session gets no token for {method}")));
     }

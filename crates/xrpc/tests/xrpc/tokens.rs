@@ -151,6 +151,9 @@ fn no_token_is_minted_for_what_a_session_may_not_do_itself() {
         ("com.atproto.server.deactivateAccount", [400, 400, 400]),
         ("com.atproto.admin.deleteAccount", [400, 400, 400]),
         ("com.atproto.identity.signPlcOperation", [400, 400, 400]),
+        ("Chat.BSKY.convo.listConvos", [200, 200, 400]),
+        ("Com.atproto.server.CreateAccount", [200, 400, 400]),
+        ("com.atproto.Admin.deleteAccount", [400, 400, 400]),
         ("", [200, 400, 400]),
     ] {
         assert_eq!([&owner, &privileged, &plain].map(|session| status(session, lxm)), statuses, "{lxm}");

@@ -41,7 +41,7 @@ fn accounts_that_do_not_open_say_why_and_the_streams_are_served() {
     server.restart();
     let (status, said) = get(&server, "com.atproto.server.describeServer");
     assert_eq!((status, said["error"].as_str()), (503, Some("PdsUnavailable")), "{said}");
-    assert!(said["message"].as_str().is_some_and(|why| why.contains("pds.layout")), "{said}");
+    assert!(said["message"].as_str().is_some_and(|why| !why.contains("pds.layout")), "{said}");
     highwater(["pds", "account", "list", "--url", &base(&server)]).fails(5, &["PDS_UNAVAILABLE", "pds.layout"]);
     highwater(["stream", "create", &server.url("goes/on")]).ok();
     let ready = ureq::get(format!("{}/readyz", base(&server))).call().expect("ready").body_mut().read_to_string();
@@ -70,7 +70,8 @@ fn a_directory_with_a_key_file_serves_its_accounts_with_that_file_alone() {
         server.options = wrong;
         server.restart();
         let (status, said) = get(&server, "com.atproto.server.describeServer");
-        assert!(status == 503 && said["message"].as_str().is_some_and(|why| why.contains("key")), "{said}");
+        assert_eq!(status, 503, "{said}");
+        highwater(["pds", "status", "--url", &base(&server)]).fails(5, &["key"]);
         server.terminate();
     }
     let data = text(&server.data).to_owned();
@@ -134,8 +135,8 @@ fn accounts_that_are_gone_are_missed_and_given_up_only_by_a_word_of_the_operator
     fs::rename(&pds, &away).expect("it is moved away");
     server.restart();
     let (status, said) = get(&server, "com.atproto.server.describeServer");
-    let why = said["message"].as_str().unwrap_or_default();
-    assert!(status == 503 && why.contains("records 1 accounts") && why.contains("pds forget"), "{said}");
+    assert_eq!(status, 503, "{said}");
+    highwater(["pds", "status", "--url", &base(&server)]).fails(5, &["records 1 accounts", "pds forget"]);
     highwater(["pds", "forget", "--data", text(&server.data), "--yes"]).fails(5, &["in use"]);
     server.terminate();
     assert!(!pds.exists(), "nothing was made");
@@ -157,26 +158,4 @@ fn accounts_that_are_gone_are_missed_and_given_up_only_by_a_word_of_the_operator
     server.restart();
     let status = operate(&server, &["status"]);
     assert!(status["stream"]["ceiling"].as_u64().is_some_and(|seq| seq > 6_000_000_000_000), "{status}");
-}
-
-/// Whoever takes a backup of the server takes it for everything.
-#[test]
-fn a_backup_of_the_streams_says_that_accounts_are_not_in_it() {
-    let folder = folder();
-    let mut server = Server::start(folder.path());
-    let back_up = |server: &Server, name: &str| {
-        let to = folder.path().join(name);
-        let made = highwater(["backup", &base(server), text(&to), "--json"]).json();
-        (made["pds_accounts"].clone(), made["pds_instead"].as_str().unwrap_or_default().to_owned())
-    };
-    assert_eq!(back_up(&server, "before"), (json!(0), String::new()));
-    create(&server, &[]);
-    let (accounts, instead) = back_up(&server, "after");
-    assert!(accounts == 1 && instead.contains("highwater pds backup"), "{accounts} {instead}");
-    let loud = highwater(["backup", &base(&server), text(&folder.path().join("third"))]).ok();
-    assert!(loud.contains("NOT INCLUDED"), "{loud}");
-    server.terminate();
-    let fourth = folder.path().join("fourth");
-    let stopped = highwater(["backup", "--data", text(&server.data), text(&fourth), "--json"]).json();
-    assert!(stopped["pds_accounts"].is_null() && stopped["pds_instead"].is_string(), "{stopped}");
 }

@@ -106,3 +106,18 @@ fn an_erasure_asks_first_and_is_for_good() {
     highwater(["pds", "account", "lock", "nobody", "--url", &url]).fails(3, &["ACCOUNT_NOT_FOUND"]);
     highwater(["pds", "account", "create", "--handle", "a.b.c", "--url", &url]).fails(1, &["INVALID_REQUEST"]);
 }
+
+#[test]
+fn get_blocks_serves_a_record_only_while_a_key_refers_to_it() {
+    let folder = folder();
+    let server = Server::start(folder.path());
+    let account = create(&server, &[]);
+    let (_, written) = account.try_write(&server, "one", "same");
+    account.write(&server, "two", "same");
+    let query =
+        format!("com.atproto.sync.getBlocks?did={}&cids={}", account.query(), written["cid"].as_str().expect("a CID"));
+    account.write(&server, "one", "replaced");
+    assert_eq!(get(&server, &query).0, 200);
+    account.delete(&server, "two");
+    assert_eq!(get(&server, &query).1["error"], "BlockNotFound");
+}

@@ -1,6 +1,6 @@
 //! Appending standard input or a file.
 
-use super::{done, is_json, look};
+use super::{done, is_json, is_transient, look};
 use crate::output;
 use anyhow::{Context as _, Result};
 use highwater_client::{Append, Key, Outcome, Stream, Written};
@@ -33,12 +33,13 @@ pub fn run(stream: &Stream, file: Option<&Path>, content_type: Option<String>, c
     };
     let mut key = Key { id: producer(), epoch: 0, seq: 0 };
     let (mut next, mut appended) = (head.next, 0);
-    let mut following = bodies.next().transpose()?;
+    let mut sent = Sent { json: is_json(&content_type), acknowledged: 0, unknown: 0 };
+    let mut following = bodies.next().transpose().with_context(|| sent.report())?;
     if following.is_none() && close {
         following = Some(Vec::new());
     }
     while let Some(body) = following {
-        following = bodies.next().transpose()?;
+        following = bodies.next().transpose().with_context(|| sent.report())?;
         let append = Append {
             body: &body,
             content_type: &content_type,
@@ -46,12 +47,13 @@ pub fn run(stream: &Stream, file: Option<&Path>, content_type: Option<String>, c
             key: Some(key.clone()),
             close: following.is_none() && close,
         };
-        if let Written::Receipt(receipt) = repeat(stream, &append)?
+        if let Written::Receipt(receipt) = repeat(stream, &append, &mut sent).with_context(|| sent.report())?
             && let Some((start, end)) = receipt.range
         {
             next = end;
             appended += end.since(start);
         }
+        (sent.acknowledged, sent.unknown) = (sent.acknowledged + sent.size(&body), 0);
         key.seq += 1;
     }
     if json {
@@ -59,6 +61,32 @@ pub fn run(stream: &Stream, file: Option<&Path>, content_type: Option<String>, c
     }
     println!("{appended} bytes appended; the stream ends at {}", next.0);
     Ok(())
+}
+
+/// How much of the input took effect: in messages for a JSON stream, otherwise in bytes.
+struct Sent {
+    json: bool,
+    acknowledged: usize,
+    /// The size of the current append, once an attempt at it got no response.
+    unknown: usize,
+}
+
+impl Sent {
+    fn size(&self, body: &[u8]) -> usize {
+        if self.json { serde_json::from_slice::<Vec<&RawValue>>(body).map_or(0, |all| all.len()) } else { body.len() }
+    }
+
+    fn report(&self) -> String {
+        let unit = if self.json { "messages" } else { "bytes" };
+        let appended = match self.acknowledged {
+            0 => format!("0 {unit} were appended"),
+            count => format!("the first {count} {unit} of the input were appended"),
+        };
+        match self.unknown {
+            0 => appended,
+            count => format!("{appended}, and the next {count} may have been; check with `highwater stream head`"),
+        }
+    }
 }
 
 /// An input in pieces, wherever they end.
@@ -116,17 +144,16 @@ impl<R: Read> Iterator for Messages<R> {
 }
 
 /// Sends one append until it has a definite answer.
-fn repeat(stream: &Stream, append: &Append<'_>) -> Result<Written> {
+fn repeat(stream: &Stream, append: &Append<'_>, sent: &mut Sent) -> Result<Written> {
     let begun = Instant::now();
     let mut wait = Duration::from_millis(25);
     loop {
         let (_, answer) = stream.append(append);
-        let again = match &answer.outcome {
-            Outcome::Unknown => true,
-            Outcome::Refused(refusal) => matches!(refusal.status, 429 | 503),
-            Outcome::Done(_) | Outcome::Redirected => false,
-        };
-        if !again || begun.elapsed() > REPEAT_FOR {
+        // A later rejection does not show that an attempt without a response had no effect.
+        if matches!(answer.outcome, Outcome::Unknown) {
+            sent.unknown = sent.size(append.body);
+        }
+        if !is_transient(&answer) || begun.elapsed() > REPEAT_FOR {
             return done(stream, answer);
         }
         std::thread::sleep(wait);

@@ -52,9 +52,9 @@ fn done<T>(stream: &Stream, answer: Answer<T>) -> Result<T> {
             Err(exit::with(Status::NotFound, format!("{url}: {said}")))
         }
         Outcome::Refused(refusal) if refusal.status == 503 || refusal.status == 429 => {
-            Err(exit::with(Status::Later, format!("{url}: {said}; nothing was done, try again")))
+            Err(exit::with(Status::Later, format!("{url}: {said}; this request had no effect, try again")))
         }
-        Outcome::Refused(_) => Err(exit::with(Status::Failed, format!("{url}: {said}; nothing was done"))),
+        Outcome::Refused(_) => Err(exit::with(Status::Failed, format!("{url}: {said}; this request had no effect"))),
         Outcome::Redirected => {
             Err(exit::with(Status::Failed, format!("{url}: answered with a redirect, which is not followed")))
         }
@@ -64,6 +64,15 @@ fn done<T>(stream: &Stream, answer: Answer<T>) -> Result<T> {
             Err(exit::with(Status::Later, format!("{url}: no answer ({said}){advice}")))
         }
         Outcome::Unknown => Err(exit::with(Status::Later, format!("{url}: {said}; whether it was done is not known"))),
+    }
+}
+
+/// Whether the same request may succeed later.
+fn is_transient<T>(answer: &Answer<T>) -> bool {
+    match &answer.outcome {
+        Outcome::Unknown => true,
+        Outcome::Refused(refusal) => matches!(refusal.status, 429 | 503),
+        Outcome::Done(_) | Outcome::Redirected => false,
     }
 }
 

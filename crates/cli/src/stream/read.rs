@@ -1,16 +1,16 @@
 //! Reading a stream to its end, or following it.
 
-use super::{done, is_json};
+use super::{done, is_json, is_transient};
 use crate::output;
 use anyhow::{Context as _, Result};
-use highwater_client::{Answer, From, Incarnation, Offset, Outcome, Piece, Read, Stream};
+use highwater_client::{Answer, From, Offset, Outcome, Piece, Read, Stream};
 use serde::Serialize;
 use serde_json::value::RawValue;
 use std::io::Write as _;
 use std::time::Duration;
 
-/// How long one waiting read waits at the server.
-const WAIT_MS: u64 = 30_000;
+/// How long a long poll waits at the server: well below the ten seconds after which the client gives up on a silent connection.
+const WAIT_MS: u64 = 5_000;
 
 /// Prints everything from `offset` to the end of the stream.
 /// Without one it begins at the first byte that is still there.
@@ -22,36 +22,40 @@ pub fn all(stream: &Stream, offset: Option<u64>, leader: bool, json: bool) -> Re
         if let (From::Start, Some(retained)) = (read.from, gone_below(&answer)) {
             eprintln!("highwater: {}: the bytes before {} are gone; this begins there", stream.url(), retained.0);
             read.from = From::At(retained);
-            continue;
-        }
-        let piece = done(stream, answer)?;
-        print(&piece, json)?;
-        if piece.up_to_date {
+        } else if advance(stream, &mut read, answer, json)?.up_to_date {
             return Ok(());
         }
-        follow(&mut read, piece.next, piece.incarnation);
     }
 }
 
 /// Prints what comes, until the stream is closed.
 pub fn tail(stream: &Stream, offset: Option<u64>, json: bool) -> Result<()> {
     let from = offset.map_or(From::Now, |offset| From::At(Offset(offset)));
-    let mut read = Read { from, bytes_max: None, leader: false, incarnation: None, wait_ms: Some(WAIT_MS) };
+    // The first read does not wait. It turns "now" into an offset, so that no retry skips anything.
+    let mut read = Read { from, bytes_max: None, leader: false, incarnation: None, wait_ms: None };
     loop {
         let (_, answer) = stream.read(&read);
-        if matches!(answer.outcome, Outcome::Unknown) {
-            // A reader changes nothing, so it may try for ever; the stream's token tells whether it is still the same.
+        if is_transient(&answer) {
+            // A reader changes nothing, so it may retry for ever; the incarnation ID shows whether the stream is still the same.
             eprintln!("highwater: {}: {}; trying again", stream.url(), answer.describe());
             std::thread::sleep(Duration::from_secs(1));
-            continue;
-        }
-        let piece = done(stream, answer)?;
-        print(&piece, json)?;
-        if piece.closed {
+        } else if advance(stream, &mut read, answer, json)?.closed {
             return Ok(());
+        } else {
+            read.wait_ms = Some(WAIT_MS);
         }
-        follow(&mut read, piece.next, piece.incarnation);
     }
+}
+
+/// Prints a response and moves `read` past it. An error after the first response says how far the output is complete.
+fn advance(stream: &Stream, read: &mut Read, answer: Answer<Piece>, json: bool) -> Result<Piece> {
+    let printed = done(stream, answer).and_then(|piece| print(&piece, json).map(|()| piece));
+    let piece = match (read.from, read.incarnation) {
+        (From::At(at), Some(_)) => printed.with_context(|| format!("the output is complete up to offset {}", at.0))?,
+        _ => printed?,
+    };
+    (read.from, read.incarnation) = (From::At(piece.next), Some(piece.incarnation));
+    Ok(piece)
 }
 
 /// The first byte that is still there, if a read was refused because it began before it.
@@ -60,11 +64,6 @@ fn gone_below(answer: &Answer<Piece>) -> Option<Offset> {
         Outcome::Refused(refusal) if refusal.status == 410 => refusal.next,
         _ => None,
     }
-}
-
-fn follow(read: &mut Read, next: Offset, incarnation: Incarnation) {
-    read.from = From::At(next);
-    read.incarnation = Some(incarnation);
 }
 
 /// What `--json` prints of a part. The messages are the texts that the stream holds: any other form of them would lose

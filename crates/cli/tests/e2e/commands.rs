@@ -50,7 +50,7 @@ fn a_stream_is_made_written_read_closed_and_deleted() {
     let url = &server.url("notes/today");
     assert!(highwater(["stream", "create", url, "--content-type", "text/plain"]).ok().contains("created"));
     assert!(highwater(["stream", "create", url, "--content-type", "text/plain"]).ok().contains("was there already"));
-    highwater(["stream", "create", url]).fails(1, &["STREAM_ALREADY_EXISTS_CONFLICT", "nothing was done"]);
+    highwater(["stream", "create", url]).fails(1, &["STREAM_ALREADY_EXISTS_CONFLICT", "had no effect"]);
 
     assert!(highwater_with(["stream", "append", url], b"one\n").ok().contains("4 bytes appended"));
     let file = folder.path().join("input");

@@ -2,8 +2,6 @@
 
 use crate::arguments::{BackupArguments, BackupCommand};
 use crate::exit::{self, Status};
-use crate::manage::Server;
-use crate::manage::arguments::Target;
 use crate::object_store;
 use crate::output::{self, Progress};
 use anyhow::{Context as _, Result};
@@ -11,13 +9,15 @@ use bytes::Bytes;
 use highwater_base::Digest;
 use highwater_client::{BackupClient, BackupRefused, Client, Options};
 use highwater_disk::{Disk, OsDisk, SystemClock, SystemRandom, system};
-use highwater_host::layout::Paths;
+use highwater_host::snapshot::Snapshot;
+use highwater_host::{Host, Secrets};
 use highwater_node::backup::{self, AbsentGroup, BackupFault, BackupPlan, Copied, CopyError, Local, Source, Verified};
 use highwater_node::cluster_file::ClusterFile;
-use highwater_node::{ColdOptions, Config, Node, OpenError};
+use highwater_node::{ColdOptions, Config, Handle, Node, OpenError};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Takes a backup, or checks one.
 pub fn run(arguments: BackupArguments) -> Result<()> {
@@ -25,25 +25,21 @@ pub fn run(arguments: BackupArguments) -> Result<()> {
         return verify(&backup, json);
     }
     let BackupArguments { places, data, object_store, since, except_damaged, json, .. } = arguments;
-    let (of, (copied, to)) = match (data, &places[..]) {
+    let (Taken { copied, pds_error }, to) = match (data, &places[..]) {
         (Some(data), [to]) => {
             let cold =
                 object_store.as_deref().map(object_store::open).transpose().map_err(exit::wrong)?.map(ColdOptions::new);
-            let copied = of_directory(&data, cold, Path::new(to), since.as_deref(), except_damaged)?;
-            (Of::Directory(data), (copied, PathBuf::from(to)))
+            (of_directory(&data, cold, Path::new(to), since.as_deref(), except_damaged)?, PathBuf::from(to))
         }
-        (None, [url, to]) => {
-            let copied = of_server(url, Path::new(to), since.as_deref(), except_damaged)?;
-            (Of::Server(url.clone()), (copied, PathBuf::from(to)))
-        }
+        (None, [url, to]) => (of_server(url, Path::new(to), since.as_deref(), except_damaged)?, PathBuf::from(to)),
         (Some(_), _) => {
             return Err(wrong("with --data there is one more argument: the folder that becomes the backup"));
         }
         (None, _) => return Err(wrong("a running server is named by its URL, and a stopped one by --data DIR")),
     };
-    let left_out = LeftOut::of(&of);
+    let instead = pds_error.as_ref().map(|_| "back up the PDS separately with `highwater pds backup`");
     // What the server's disk gave is checked here: a block that went bad there is bad in the backup too.
-    let verified = check(&to)?;
+    let (verified, accounts) = check(&to)?;
     let Copied { manifest, copied_bytes, shared_bytes } = copied;
     if json {
         output::json(&json!({
@@ -56,72 +52,57 @@ pub fn run(arguments: BackupArguments) -> Result<()> {
             "streams": verified.streams,
             "absent": manifest.absent,
             "faults": verified.faults,
-            "pds_accounts": left_out.as_ref().map_or(Some(0), |left_out| left_out.accounts),
-            "pds_instead": left_out.as_ref().map(|left_out| &left_out.instead),
+            "pds_included": accounts,
+            "pds_accounts": pds_error.is_none().then_some(0),
+            "pds_instead": instead,
         }))?;
     } else {
-        let mut rows = vec![
+        output::table(&[
             ("backup", to.display().to_string()),
             ("cluster", manifest.cluster_id.clone()),
             ("streams", verified.streams.to_string()),
             ("files", manifest.files.len().to_string()),
             ("copied", output::bytes(copied_bytes)),
             ("shared", output::bytes(shared_bytes)),
-        ];
-        rows.extend(left_out.as_ref().map(|_| ("accounts", "NOT INCLUDED, see below".to_owned())));
-        output::table(&rows)?;
+            ("PDS accounts", accounts.to_string()),
+        ])?;
     }
-    if let Some(LeftOut { accounts, instead }) = left_out {
-        let count = accounts.map_or(String::new(), |count| format!("{count} "));
-        eprintln!("highwater: {count}accounts of the AT Protocol are NOT in this backup: {instead}");
+    if let Some(why) = &pds_error {
+        eprintln!("highwater: PDS accounts are NOT in this backup: {why}");
     }
     sound(&to, &verified.faults)?;
-    whole(&to, &manifest.absent)
+    whole(&to, &manifest.absent)?;
+    instead.map_or(Ok(()), |instead| Err(exit::with(Status::Partly, instead)))
 }
 
-/// Of what a backup is taken.
-enum Of {
-    /// The URL of a server.
-    Server(String),
-    /// The data directory of one that is stopped.
-    Directory(PathBuf),
+/// A backup, and why it lacks the PDS if that failed.
+struct Taken {
+    copied: Copied,
+    pds_error: Option<String>,
 }
 
-/// The accounts, which have a directory and a backup of their own.
-struct LeftOut {
-    /// How many there are, if somebody said so.
-    accounts: Option<u64>,
-    /// How they are backed up.
-    instead: String,
-}
+struct PdsFiles(Snapshot);
 
-impl LeftOut {
-    /// Accounts that a backup of streams does not hold; none if there are none.
-    fn of(of: &Of) -> Option<Self> {
-        match of {
-            Of::Directory(data) => {
-                let accounts = data.join(crate::serve::pds::DIRECTORY);
-                let instead = format!(
-                    "copy {} while no server runs, or `highwater pds backup` of one that does",
-                    accounts.display()
-                );
-                Paths::new(&accounts).layout().is_file().then_some(Self { accounts: None, instead })
-            }
-            Of::Server(url) => {
-                let target = Target { url: url.clone(), key: None, json: false };
-                // A server that serves no accounts knows no such path.
-                let status = Server::new(&target).and_then(|server| server.get("/v1/pds/status"));
-                let accounts = match &status {
-                    Ok(status) => Some(status["accounts"]["count"].as_u64().unwrap_or_default()),
-                    Err(error) if exit::is(error, Status::NotFound) => Some(0),
-                    Err(_) => None,
-                };
-                let instead =
-                    format!("highwater pds backup FOLDER --url {url}, which copies them on the server's machine");
-                (accounts != Some(0)).then_some(Self { accounts, instead })
-            }
-        }
+impl backup::pds::Files for PdsFiles {
+    fn list(&self) -> Vec<(&str, u64)> {
+        self.0.files().collect()
     }
+
+    fn read(&self, path: &str, offset: u64, length: u64) -> std::io::Result<Bytes> {
+        self.0.read(path, offset, length)
+    }
+}
+
+/// Includes the PDS in the node's backups: the running one, or else whatever the data directory holds.
+pub fn include_pds(handle: &Handle, data: &Path, running: Option<Host>) {
+    let directory = data.join(backup::pds::PREFIX);
+    handle.back_up_pds_with(Box::new(move || {
+        let snapshot = match &running {
+            Some(host) => Snapshot::of_running(host),
+            None => Snapshot::of_stopped(Arc::new(OsDisk::new()), &directory),
+        };
+        Ok(snapshot.map_err(|error| error.to_string())?.map(|snapshot| Box::new(PdsFiles(snapshot)) as _))
+    }));
 }
 
 fn wrong(words: impl Into<String>) -> anyhow::Error {
@@ -129,11 +110,14 @@ fn wrong(words: impl Into<String>) -> anyhow::Error {
 }
 
 /// Copies from a running server.
-fn of_server(url: &str, to: &Path, since: Option<&Path>, except_damaged: bool) -> Result<Copied> {
+fn of_server(url: &str, to: &Path, since: Option<&Path>, except_damaged: bool) -> Result<Taken> {
     if !url.starts_with("http://") && !url.starts_with("https://") {
         return Err(wrong(format!("{url} is no URL of a server, such as http://127.0.0.1:4437")));
     }
-    let client = Client::new(Options::from_environment()).context("cannot set up the HTTP client")?;
+    // The server makes checkpoints before it responds.
+    let patience = Duration::from_millis(backup::session::IDLE_MS_MAX);
+    let client =
+        Client::new(Options { patience, ..Options::from_environment() }).context("cannot set up the HTTP client")?;
     let client = BackupClient::new(client, url);
     let answer = client.begin(except_damaged).map_err(|refused| not_taken(url, &refused))?;
     let plan: BackupPlan =
@@ -152,7 +136,7 @@ fn of_directory(
     to: &Path,
     since: Option<&Path>,
     except_damaged: bool,
-) -> Result<Copied> {
+) -> Result<Taken> {
     let disk: Arc<dyn Disk> = Arc::new(OsDisk::private_in(data));
     if ClusterFile::read(&*disk, data)?.is_none() {
         return Err(exit::with(Status::NotFound, format!("{} is no data directory", data.display())));
@@ -171,6 +155,7 @@ fn of_directory(
     })?;
     let runtime = tokio::runtime::Runtime::new().context("cannot start the runtime")?;
     let handle = node.handle();
+    include_pds(&handle, data, None);
     let copied =
         runtime.block_on(handle.begin_backup(except_damaged)).context("no backup was taken").and_then(|plan| {
             let copied = copy(&plan, &Local { handle: &handle, id: &plan.id }, to, since);
@@ -181,11 +166,14 @@ fn of_directory(
     copied
 }
 
-fn copy(plan: &BackupPlan, source: &dyn Source, to: &Path, since: Option<&Path>) -> Result<Copied> {
+fn copy(plan: &BackupPlan, source: &dyn Source, to: &Path, since: Option<&Path>) -> Result<Taken> {
+    let plan = &mut plan.clone();
+    // A failed PDS must not prevent a backup of the streams.
+    let pds_error = backup::pds::extend(plan, source).err();
     let total = plan.files.iter().map(|file| file.bytes).sum();
     let mut progress = Progress::new("copying");
     let copied = backup::copy(plan, source, &OsDisk::private(), to, since, &mut |bytes| progress.set(bytes, total));
-    copied.map_err(|error| match error {
+    copied.map(|copied| Taken { copied, pds_error }).map_err(|error| match error {
         CopyError::NotEmpty(_) | CopyError::Since(_) => error.into(),
         other => {
             let folder = to.display();
@@ -220,15 +208,32 @@ fn not_taken(url: &str, refused: &BackupRefused) -> anyhow::Error {
     exit::with(status, words)
 }
 
-fn check(backup: &Path) -> Result<Verified> {
+/// Verifies a backup, and counts its PDS accounts.
+fn check(backup: &Path) -> Result<(Verified, u64)> {
     let disk: Arc<dyn Disk> = Arc::new(OsDisk::new());
     let mut progress = Progress::new("checking");
     let total = backup::Manifest::read(&*disk, backup)?.bytes() * 2;
-    Ok(backup::verify(&disk, backup, &mut |bytes| progress.set(bytes, total))?)
+    let mut verified = backup::verify(&disk, backup, &mut |bytes| progress.set(bytes, total))?;
+    if !verified.manifest.has_pds() {
+        return Ok((verified, 0));
+    }
+    let (accounts, faults) = match crate::pds::check(&backup.join(backup::pds::PREFIX), None) {
+        Ok(found) => {
+            if found.secrets == Secrets::Unchecked {
+                eprintln!(
+                    "highwater: the PDS keys are encrypted; a restore needs pds.encryption_file, which is not in the backup"
+                );
+            }
+            (found.accounts, found.faults)
+        }
+        Err(error) => (0, vec![format!("{error:#}")]),
+    };
+    verified.faults.extend(faults.into_iter().map(|what| BackupFault { file: "pds".to_owned(), what, stream: None }));
+    Ok((verified, accounts))
 }
 
 fn verify(backup: &Path, json: bool) -> Result<()> {
-    let Verified { manifest, streams, faults } = check(backup)?;
+    let (Verified { manifest, streams, faults }, accounts) = check(backup)?;
     if json {
         output::json(&json!({
             "backup": backup,
@@ -237,6 +242,7 @@ fn verify(backup: &Path, json: bool) -> Result<()> {
             "files": manifest.files.len(),
             "bytes": manifest.bytes(),
             "streams": streams,
+            "pds_included": accounts,
             "absent": manifest.absent,
             "faults": faults,
         }))?;
@@ -245,6 +251,7 @@ fn verify(backup: &Path, json: bool) -> Result<()> {
             ("backup", backup.display().to_string()),
             ("cluster", manifest.cluster_id.clone()),
             ("streams", streams.to_string()),
+            ("PDS accounts", accounts.to_string()),
             ("files", manifest.files.len().to_string()),
             ("bytes", output::bytes(manifest.bytes())),
             ("faults", faults.len().to_string()),
@@ -293,6 +300,7 @@ pub fn restore(backup: &Path, data: &Path, except_damaged: bool, json: bool) -> 
     if json {
         output::json(&json!({
             "data": data,
+            "pds": manifest.has_pds(),
             "cluster_id": manifest.cluster_id,
             "began_ms": manifest.began_ms,
             "files": manifest.files.len(),
@@ -306,6 +314,15 @@ pub fn restore(backup: &Path, data: &Path, except_damaged: bool, json: bool) -> 
             ("files", manifest.files.len().to_string()),
             ("bytes", output::bytes(manifest.bytes())),
         ])?;
+    }
+    if manifest.has_pds() {
+        eprintln!(
+            "highwater: PDS accounts are restored: start the server, read the restore report, and run `highwater pds announce`"
+        );
+    } else {
+        eprintln!(
+            "highwater: this backup holds no PDS accounts; if the server had any, run `highwater pds restore` before starting it"
+        );
     }
     whole(backup, &manifest.absent)
 }

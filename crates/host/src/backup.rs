@@ -6,16 +6,15 @@
 use crate::error::OpenError;
 use crate::files;
 use crate::host::Host;
-use crate::layout::{Paths, damaged, encode_floor, encode_layout, sealed, unsealed};
+use crate::layout::{Paths, damaged, sealed, unsealed};
 use crate::pending::pending;
 use crate::queue::Mail;
-use crate::slot::lock;
 use crate::worker::Worker;
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader};
 use highwater_disk::{Disk, OpenMode, create_directory_durably};
-use highwater_pds::{AccountId, Draft, Fact, Micros};
-use highwater_repo::Cid;
+use highwater_pds::{Draft, Fact, Micros};
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
@@ -25,8 +24,6 @@ pub const NOTE_VERSION: u16 = 1;
 const NOTE_MAGIC: [u8; 8] = *b"HWPDSCPY";
 /// Bytes that are copied at a time.
 const PIECE_BYTES: u64 = 4 << 20;
-/// Attempts at a moment without a checkpoint under way.
-const PIN_ATTEMPTS: usize = 16;
 
 /// What a copy says of itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,11 +58,16 @@ pub(crate) fn read_note(disk: &dyn Disk, paths: &Paths) -> Result<Option<Note>, 
     decode_note(&bytes).map(Some).map_err(damaged(path))
 }
 
-/// A copy that is opened gets a log; only then its note goes. The log's first record is of the time at which the copy was made: how old that
-/// is counts in a restore's raise, and in what a start warns of.
+/// A copy that is opened gets a log; only then its note goes. The log's first record is of the time at which the copy was made: its age
+/// counts in the restore's raise.
 pub(crate) fn begin_log(worker: &mut Worker) -> Result<(), OpenError> {
     let shared = worker.shared.clone();
     let Some(note) = read_note(&*shared.disk, &shared.paths)? else { return Ok(()) };
+    // Starting on a backup is a restore, whether or not the operator declared one.
+    let marker = shared.paths.marker();
+    if !shared.disk.exists(&marker).map_err(OpenError::io(&marker))? {
+        files::replace(&*shared.disk, &marker, b"").map_err(OpenError::io(&marker))?;
+    }
     let nonce = shared.random_u64();
     worker.settle(vec![Draft::new(Micros(note.at)).fact(Fact::Booted(nonce))])?;
     let path = shared.paths.note();
@@ -102,7 +104,7 @@ pub struct Backup {
     pub bytes: u64,
 }
 
-fn failed(path: &Path) -> impl FnOnce(io::Error) -> BackupError + use<> {
+pub(crate) fn failed(path: &Path) -> impl FnOnce(io::Error) -> BackupError + use<> {
     let path = path.to_path_buf();
     |error| BackupError::Io { path, error }
 }
@@ -136,76 +138,31 @@ impl Host {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(failed(to)(error)),
         }
-        // No blob that the checkpoint names goes before it is copied.
-        self.shared.blob_files.copying();
-        let copied = self.copy_all(to);
-        if let Err(error) = self.shared.blob_files.copied(|account, cid| self.shared.holds_blob(account, cid)) {
-            tracing::warn!(event = "blobs_not_removed", %error, "the next start tries again");
-        }
-        copied
-    }
-
-    fn copy_all(&self, to: &Path) -> Result<Backup, BackupError> {
-        let disk = &*self.shared.disk;
-        // Not above what the checkpoint holds, though writes go on: a copy's floor above its numbers would look like a lost log.
-        let floor = self.state(|state| state.sequence.ceiling());
-        let pin = (0..PIN_ATTEMPTS).find_map(|_| match self.checkpoint() {
-            Ok(()) => lock(&self.shared.store).pin().map(Ok),
-            Err(why) => Some(Err(why)),
-        });
-        let pin = pin.unwrap_or_else(|| Err("checkpoints follow each other without a pause".into()));
-        let pin = pin.map_err(BackupError::Checkpoint)?;
-        let paths = Paths::new(to);
-        create_directory_durably(disk, &paths.store()).map_err(failed(to))?;
-        let mut done = Backup { applied: pin.applied(), files: 0, bytes: 0 };
-        for file in pin.files() {
-            let path = paths.store().join(&file.name);
-            let read = |offset| pin.read(&file.name, offset, PIECE_BYTES);
-            done.bytes += copy(disk, &path, file.bytes, read).map_err(failed(&path))?;
+        let snapshot = self.snapshot()?;
+        let mut done = Backup { applied: snapshot.applied, files: 0, bytes: 0 };
+        let mut folders = BTreeSet::new();
+        let (nested, top): (Vec<_>, Vec<_>) = snapshot.files().partition(|(name, _)| name.contains('/'));
+        for (name, bytes) in nested {
+            let path = to.join(name);
+            if let Some(folder) = path.parent().filter(|folder| folders.insert(folder.to_path_buf())) {
+                create_directory_durably(disk, folder).map_err(failed(folder))?;
+            }
+            let read = |offset| snapshot.read(name, offset, PIECE_BYTES);
+            done.bytes += copy(disk, &path, bytes, read).map_err(failed(&path))?;
             done.files += 1;
         }
-        disk.sync_directory(&paths.store()).map_err(failed(&paths.store()))?;
-        self.copy_blobs(&paths, &mut done)?;
-        let key = self.shared.sealer.as_ref().map(|sealer| sealer.id());
-        let note = Note { applied: done.applied, at: self.now().0 };
-        for (path, bytes) in [
-            (paths.floor(), encode_floor(floor)),
-            (paths.layout(), encode_layout(key)),
-            (paths.note(), encode_note(&note)),
-        ] {
-            files::replace(disk, &path, &bytes).map_err(failed(&path))?;
+        for folder in &folders {
+            disk.sync_directory(folder).map_err(failed(folder))?;
+        }
+        // In reverse order of names, the note that completes a backup comes last.
+        for (name, bytes) in top.into_iter().rev() {
+            let path = to.join(name);
+            snapshot
+                .read(name, 0, bytes)
+                .and_then(|bytes| files::replace(disk, &path, &bytes))
+                .map_err(failed(&path))?;
         }
         Ok(done)
-    }
-
-    /// Blobs never change, and none goes meanwhile: what lies there holds everything that the checkpoint names.
-    fn copy_blobs(&self, paths: &Paths, done: &mut Backup) -> Result<(), BackupError> {
-        let disk = &*self.shared.disk;
-        let list = |path: &Path| match disk.list(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-            names => names.map_err(failed(path)),
-        };
-        let from = self.shared.paths.blobs();
-        for name in list(&from)? {
-            let Ok(account) = name.parse().map(AccountId) else { continue };
-            let cids: Vec<Cid> = list(&from.join(&name))?.iter().filter_map(|name| name.parse().ok()).collect();
-            let folder = paths.blobs_of(account);
-            create_directory_durably(disk, &folder).map_err(failed(&folder))?;
-            for cid in cids {
-                let from = self.shared.paths.blob(account, &cid);
-                let file = disk.open(&from, OpenMode::Read).map_err(failed(&from))?;
-                let length = file.length().map_err(failed(&from))?;
-                let read = |offset: u64| {
-                    let mut piece = vec![0; PIECE_BYTES.min(length - offset) as usize];
-                    file.read_exact_at(&mut piece, offset).map(|()| Bytes::from(piece))
-                };
-                let path = paths.blob(account, &cid);
-                done.bytes += copy(disk, &path, length, read).map_err(failed(&path))?;
-                done.files += 1;
-            }
-            disk.sync_directory(&folder).map_err(failed(&folder))?;
-        }
-        Ok(())
     }
 }
 

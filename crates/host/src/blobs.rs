@@ -17,7 +17,7 @@ pub use sweep::Swept;
 use upload::Room;
 pub use upload::{Stored, Upload};
 
-use highwater_disk::{Disk, OpenMode, create_directory_durably};
+use highwater_disk::{Disk, create_directory_durably};
 use highwater_pds::AccountId;
 use highwater_repo::Cid;
 use std::collections::{BTreeMap, BTreeSet};
@@ -210,11 +210,7 @@ impl BlobFiles {
     /// # Errors
     /// `Missing`, `Damaged` if it has another length, or the system's.
     pub fn open(&self, account: AccountId, cid: Cid, bytes: u64) -> Result<BlobReader, BlobError> {
-        let file = self.disk.open(&self.path(account, &cid), OpenMode::Read).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => BlobError::Missing,
-            _ => error.into(),
-        })?;
-        BlobReader::new(file, cid, bytes)
+        BlobReader::new(Arc::clone(&self.disk), self.path(account, &cid), cid, bytes)
     }
 
     /// Where they all lie.

@@ -14,7 +14,8 @@
 //! - `checkpoint`: what is done beside the writing
 //! - [`open`], [`boot`], `restore`: a start; what it tells relays; what it does with a directory that was put back
 //! - [`witness`]: what is remembered where it does not go back with the directory
-//! - [`backup`], [`verify`]: copies of a running server, and whether a directory is whole; [`mark`]: the word that it was restored
+//! - [`backup`], [`mod@verify`]: copies of a running server, and whether a directory is whole; [`mark`]: the word that it was restored
+//! - [`snapshot`]: the files of a backup; [`scrub`]: background verification
 //! - [`blobs`]: files of blobs; [`seal`]: the key file, which encrypts secrets
 //! - [`files`], [`layout`]: the small files of the directory; [`status`]: figures
 //! - [`share`]: who holds how much of what all share
@@ -50,10 +51,12 @@ mod queue;
 pub mod read;
 mod restore;
 mod ring;
+pub mod scrub;
 pub mod seal;
 pub mod share;
 mod shared;
 mod slot;
+pub mod snapshot;
 pub mod status;
 pub mod subscription;
 mod turn;

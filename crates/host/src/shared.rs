@@ -61,6 +61,7 @@ pub(crate) struct WriterFigures {
     pub log: highwater_wal::Metrics,
     pub lsn: u64,
     pub turns_refused: u64,
+    pub scrub: Option<crate::scrub::Scrub>,
     pub checkpoints: u64,
     pub checkpoint_error: Option<String>,
     pub memory_bytes: u64,

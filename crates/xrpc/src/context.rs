@@ -87,7 +87,7 @@ impl Context {
     }
 
     /// Waits for the moment in which [`Self::close`] is called.
-    pub(crate) async fn closing(&self) {
+    pub async fn closing(&self) {
         // The sender lives as long as `self`, so the wait ends with the moment and with nothing else.
         let mut closing = self.closing.subscribe();
         let _changed = closing.wait_for(|closing| *closing).await;

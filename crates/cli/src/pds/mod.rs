@@ -6,6 +6,8 @@ mod follow;
 mod restored;
 mod stored;
 
+pub use stored::check;
+
 use crate::exit::{self, Status};
 use crate::manage::arguments::Target;
 use crate::manage::{Server, columns, text};
@@ -100,6 +102,7 @@ fn status(target: &Target) -> Result<()> {
             "checkpoints",
             store["checkpoint_error"].as_str().map_or(text(&store["checkpoints"]), |why| format!("failing: {why}")),
         ),
+        ("scrub faults", text(&status["scrub"]["faults"])),
         ("memory of accounts", count(&status["memory_bytes"])),
         ("restore", restore_of(&status["restore"])),
         ("witness", witness_of(&status["witness"])),

@@ -6,10 +6,12 @@ use crate::manage::arguments::Target;
 use crate::manage::{Server, text};
 use crate::output;
 use anyhow::{Context as _, Result};
+use highwater_base::Random as _;
 use highwater_client::Verb;
 use highwater_disk::{Disk, OpenMode, OsDisk, SystemClock, SystemRandom, create_directory_durably};
 use highwater_host::layout::Paths;
 use highwater_host::{OpenError, Seams, Secrets, Verified};
+use highwater_pds::restore::Marker;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -40,7 +42,10 @@ pub fn restore(backup: &Path, data: &Path, lost: &Lost, encryption_file: Option<
     }
     let directory = data.join("pds");
     restored::refuse_in_use(&directory)?;
-    if !restored::is_empty(&directory)? {
+    // `highwater restore` leaves a marker without an ID until the first start.
+    let marker = std::fs::read(Paths::new(&directory).marker());
+    let unstarted = marker.is_ok_and(|bytes| Marker::parse(&bytes).is_ok_and(|marker| marker.id.is_none()));
+    if !unstarted && !restored::is_empty(&directory)? {
         let words = format!(
             "{} is not empty: move it away first, and keep it until the restore is proven",
             directory.display()
@@ -50,6 +55,14 @@ pub fn restore(backup: &Path, data: &Path, lost: &Lost, encryption_file: Option<
     let found = check(backup, encryption_file).and_then(|found| sound(backup, &found).map(|()| found));
     let found = found.context("nothing was restored, and nothing was changed")?;
     let disk = OsDisk::private_in(data);
+    if unstarted {
+        let aside = data.join(format!("pds.replaced-{:08x}", SystemRandom.next_u64() as u32));
+        disk.rename(&directory, &aside).with_context(|| format!("cannot move {} aside", directory.display()))?;
+        eprintln!(
+            "highwater: moved the previously restored PDS to {}; delete it once this restore works",
+            aside.display()
+        );
+    }
     let copied = copied(&disk, backup, &directory);
     let (files, bytes) =
         copied.with_context(|| format!("{} was not restored; what lies there can be removed", directory.display()))?;
@@ -128,7 +141,7 @@ fn copy(disk: &OsDisk, from: &Path, to: &Path) -> std::io::Result<u64> {
 }
 
 /// Reads all of a directory; nothing of it changes.
-fn check(directory: &Path, encryption_file: Option<&Path>) -> Result<Verified> {
+pub fn check(directory: &Path, encryption_file: Option<&Path>) -> Result<Verified> {
     let sealer = encryption_file.map(crate::serve::pds::sealer).transpose()?;
     // Which zone it gives names in is no matter of what it holds.
     let options = highwater_host::Options::new(directory, "localhost:1");

@@ -106,7 +106,7 @@ async fn serve(settings: &Settings) -> Result<()> {
         }
         listeners.push(listener.bind().await?);
     }
-    let node = open(config, &data).await?;
+    let node = open(config.clone(), &data).await?;
     let handle = node.handle();
     if let Some(told) = data::exposed(&data) {
         tracing::warn!(event = "data_exposed", "{told}");
@@ -119,6 +119,7 @@ async fn serve(settings: &Settings) -> Result<()> {
     }
     // Before the first request: what a start owes to relays is durable when they come.
     let accounts = pds::open(settings, &data, local).await?;
+    crate::backup::include_pds(&handle, &data, accounts.as_ref().and_then(pds::Accounts::host));
     greet(&listeners, &data, &handle, settings.log_is_json()?)?;
 
     let (stop_now, stopped) = tokio::sync::oneshot::channel::<()>();
@@ -134,6 +135,7 @@ async fn serve(settings: &Settings) -> Result<()> {
     let server = tokio::spawn(server);
     if let Some(accounts) = &accounts {
         accounts.begin();
+        accounts.scrub(&config);
     }
     let failure = until_ended(&handle, &certificates).await?;
     supervisor::stopping();

@@ -184,7 +184,7 @@ fn a_start_removes_what_no_row_names_and_tells_what_is_missing() {
         upload(&files(&disk), bytes).expect("stored");
     }
     std::mem::forget(files(&disk).begin(ALICE, 10).expect("a crash in the middle"));
-    disk.open(Path::new("/data/pds/blobs/7/README"), OpenMode::Create).expect("somebody's");
+    disk.open(Path::new("/data/pds/blobs/7/README"), highwater_disk::OpenMode::Create).expect("somebody's");
     let swept = files(&disk).sweep(&rows(&kept)).expect("swept");
     assert_eq!(swept, Swept { removed: 2, missing: vec![(ALICE, Cid::of(Codec::Raw, b"lost"))] });
     assert_eq!(names(&disk), ["README".to_owned(), Cid::of(Codec::Raw, b"kept").to_string()]);

@@ -199,7 +199,7 @@ fn a_copy_of_a_server_that_goes_on_writing_is_whole_and_ends_before_what_came_la
     assert_eq!(verified.faults, Vec::<String>::new());
     assert!(verified.ceiling < newest, "{} {newest}", verified.ceiling);
     let copy = try_open(&disk, &clock, kept, 1).expect("it opens");
-    assert_eq!(seqs(&copy.frames()).last().copied(), Some(verified.ceiling));
+    assert_eq!(seqs(&copy.frames()).into_iter().rfind(|seq| *seq <= newest), Some(verified.ceiling));
     assert!(copy.text(account, "a").is_some());
 }
 

@@ -236,8 +236,8 @@ fn a_backup_put_back_twice_gives_no_number_twice_and_is_known_to_be_old() {
     }
     clock.advance(7 * 3_600_000);
     let unmarked = try_open(&disk.fork(9), &clock, kept, 9).expect("it opens");
-    let warned = unmarked.boot.warnings.iter().any(|warning| warning.contains("the newest PDS write is"));
-    assert!(warned, "{:?}", unmarked.boot);
+    let first = seqs(&unmarked.frames()).into_iter().find(|seq| *seq > 1_000_000);
+    assert!(first > Some(newest), "an unmarked backup is a restore too: {:?}", unmarked.boot);
 }
 
 /// The server was killed right after the first account was acknowledged: what remembers it was still being written beside the writer.

@@ -16,3 +16,4 @@ mod start;
 mod storage;
 mod stream;
 mod support;
+mod tampered;

@@ -432,7 +432,7 @@ fn a_copy_of_a_running_server_opens_verifies_and_goes_on() {
         assert_eq!((verified.faults.clone(), verified.records), (Vec::new(), 30), "round {round}");
     }
     let mut copy = try_open(&disk, &clock, kept.clone(), 1).expect("it opens");
-    assert_eq!(copy.frames(), frames);
+    assert!(copy.boot.restored.is_some() && copy.frames().starts_with(&frames));
     copy.put(account, "later", "than the copy");
     let Server { worker, .. } = copy;
     worker.stop().expect("stopped");

@@ -1,6 +1,6 @@
 //! The file that says what a backup consists of (`docs/formats/backup.md`).
 
-use super::owner_of;
+use super::{owner_of, pds};
 use bytes::Bytes;
 use highwater_base::Digest;
 use highwater_base::codec::{DecodeError, Reader, Writer};
@@ -17,8 +17,10 @@ const NAME_TEMPORARY: &str = "manifest.tmp";
 
 const MAGIC: &[u8; 8] = b"HWBACKUP";
 const VERSION: u16 = 2;
-/// Bytes of a manifest that are read: about 700,000 files, or 44 TB.
-const FILE_BYTES_MAX: u64 = 64 << 20;
+/// The same layout, written only if there are PDS files.
+const VERSION_PDS: u16 = 3;
+/// Bytes of a manifest that are read: about eight million files; each PDS blob is one.
+const FILE_BYTES_MAX: u64 = 1 << 30;
 /// The shortest entry: the length of its path, a path of seven bytes, its bytes and its digest.
 const ENTRY_BYTES_MIN: usize = 4 + 7 + 8 + blake3::OUT_LEN;
 
@@ -72,7 +74,7 @@ pub struct AbsentGroup {
 /// One file of a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// Its path in the backup, and in the data directory: `cluster`, or `store/FOLDER/NAME`.
+    /// Its path in the backup, and in the data directory: `cluster`, `store/FOLDER/NAME`, or one below `pds/`.
     pub path: String,
     /// Its bytes.
     pub bytes: u64,
@@ -107,7 +109,13 @@ impl Manifest {
     /// The entry of a path.
     #[must_use]
     pub fn file(&self, path: &str) -> Option<&Entry> {
-        self.files.iter().find(|file| file.path == path)
+        self.files.get(self.files.binary_search_by(|file| file.path.as_str().cmp(path)).ok()?)
+    }
+
+    /// Whether it holds PDS files.
+    #[must_use]
+    pub fn has_pds(&self) -> bool {
+        self.files.iter().any(|file| file.path.starts_with(pds::PREFIX))
     }
 
     /// The stores' folders below `store/`.
@@ -151,7 +159,8 @@ impl Manifest {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut writer = Writer::new();
-        writer.raw(MAGIC).u16(VERSION).u64(self.node).u32(self.groups).u64(self.began_ms);
+        let version = if self.has_pds() { VERSION_PDS } else { VERSION };
+        writer.raw(MAGIC).u16(version).u64(self.node).u32(self.groups).u64(self.began_ms);
         writer.bytes(self.cluster_id.as_bytes()).u32(self.absent.len() as u32);
         for AbsentGroup { group, why } in &self.absent {
             writer.bytes(group.as_bytes()).bytes(why.as_bytes());
@@ -179,10 +188,15 @@ impl Manifest {
         let content = |error| ManifestError::Content { path: path.to_owned(), error };
         let mut reader = Reader::new(bytes.slice(MAGIC.len()..body));
         let version = reader.u16().map_err(content)?;
-        if version != VERSION {
+        if ![VERSION, VERSION_PDS].contains(&version) {
             return Err(ManifestError::Version { path: path.to_owned(), version });
         }
-        Self::fields(reader).map_err(content)
+        let manifest = Self::fields(reader).map_err(content)?;
+        if manifest.has_pds() == (version == VERSION_PDS) {
+            Ok(manifest)
+        } else {
+            Err(content(DecodeError::Invalid("path")))
+        }
     }
 
     fn fields(mut reader: Reader) -> Result<Self, DecodeError> {
@@ -229,7 +243,7 @@ fn is_path(path: &str) -> bool {
             owner_of(folder).is_some() && (name(file, "index-", 16) || name(file, "data-", 8))
         }
         Some(None) => false,
-        None => path == crate::cluster_file::NAME,
+        None => path == crate::cluster_file::NAME || pds::is_path(path),
     }
 }
 
@@ -282,21 +296,25 @@ mod tests {
     }
 
     #[test]
-    fn the_manifest_of_version_2_is_read_and_written_as_ever() {
-        let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join("backup-manifest-2.bin");
-        let kept = std::fs::read(&golden).unwrap_or_default();
-        if std::env::var_os("HIGHWATER_WRITE_GOLDEN").is_some() && kept.is_empty() {
-            std::fs::write(&golden, manifest().encode()).expect("the folder is there");
+    fn the_manifests_of_versions_2_and_3_match_their_fixtures() {
+        let mut with_pds = manifest();
+        with_pds.files.insert(1, Entry { path: "pds/pds.restored".to_owned(), bytes: 0, digest: Digest::of(b"") });
+        for (version, manifest) in [(2, manifest()), (3, with_pds)] {
+            let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("golden/backup-manifest-{version}.bin"));
+            if std::env::var_os("HIGHWATER_WRITE_GOLDEN").is_some() && !golden.exists() {
+                std::fs::write(&golden, manifest.encode()).expect("the folder is there");
+            }
+            let kept = std::fs::read(&golden).expect("the fixture exists");
+            assert!(kept == manifest.encode() && kept[8] == version, "today's bytes differ from the golden file");
+            assert_eq!(decode(kept).expect("a known version"), manifest);
         }
-        assert!(kept == manifest().encode(), "today's bytes differ from the golden file");
-        assert_eq!(decode(kept).expect("version 2"), manifest());
     }
 
     #[test]
     fn another_version_is_refused_by_number() {
         let mut bytes = manifest().encode();
-        bytes[8] = 3;
-        assert!(matches!(decode(sealed(bytes)), Err(ManifestError::Version { version: 3, .. })));
+        bytes[8] = 4;
+        assert!(matches!(decode(sealed(bytes)), Err(ManifestError::Version { version: 4, .. })));
         let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join("backup-manifest-1.bin");
         let before = std::fs::read(golden).expect("the golden file is there");
         assert!(matches!(decode(before), Err(ManifestError::Version { version: 1, .. })));
@@ -322,6 +340,9 @@ mod tests {
             "store/other/data-00000001",
             "store/g0",
             "wal/state",
+            "pds/../cluster",
+            "pds//log",
+            "pds/",
             "restored",
         ] {
             let mut bad = manifest();

@@ -1,11 +1,12 @@
 //! Backups of a node: every group's checkpoint as files, with a manifest that says what they must be.
 //!
-//! A backup is taken from a running node ([`session`]), copied by whoever wants it ([`copy`]), checked whenever one likes
-//! ([`verify`]) and put back into an empty directory ([`restore`]). It holds what was acknowledged before it began, and of
+//! A backup is taken from a running node ([`session`]), copied by whoever wants it ([`copy()`]), checked whenever one likes
+//! ([`verify()`]) and put back into an empty directory ([`restore()`]). It holds what was acknowledged before it began, and of
 //! what was written meanwhile nothing or a part; each group is whole in itself. `docs/formats/backup.md` has the bytes.
 
 pub mod copy;
 pub mod manifest;
+pub mod pds;
 pub mod restore;
 pub mod session;
 pub mod verify;

@@ -3,7 +3,7 @@
 //! Every group makes a checkpoint, whose files are then kept as they are until the backup ends; the node goes on. What
 //! would have been deleted meanwhile is deleted then. A backup that nobody reads from for a while ends by itself.
 
-use super::{AbsentGroup, PIECE_BYTES};
+use super::{AbsentGroup, PIECE_BYTES, pds};
 use crate::api::{GroupState, Unavailable};
 use crate::cluster_file;
 use crate::handle::Handle;
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use thiserror::Error;
 
@@ -91,17 +91,21 @@ struct Session {
     cluster: Bytes,
     /// By the store's folder.
     pins: BTreeMap<String, Box<dyn Export>>,
+    pds: OnceLock<Result<pds::Part, String>>,
     /// Monotonic milliseconds of the last read.
     used_at: Mutex<u64>,
 }
 
 /// The backups under way, by id.
 #[derive(Default)]
-pub(crate) struct Backups(Mutex<BTreeMap<String, Arc<Session>>>);
+pub(crate) struct Backups {
+    sessions: Mutex<BTreeMap<String, Arc<Session>>>,
+    pds: OnceLock<pds::Provider>,
+}
 
 impl Backups {
     fn all(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Session>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn count(&self) -> u64 {
@@ -144,9 +148,7 @@ impl Session {
 
     fn read(&self, path: &str, offset: u64, length: u64) -> Result<Bytes, BackupError> {
         if path == cluster_file::NAME {
-            let from = (offset as usize).min(self.cluster.len());
-            let to = self.cluster.len().min(from.saturating_add(length as usize));
-            return Ok(self.cluster.slice(from..to));
+            return Ok(range(&self.cluster, offset, length));
         }
         let (folder, name) =
             path.strip_prefix("store/").and_then(|rest| rest.split_once('/')).ok_or(BackupError::Unknown)?;
@@ -158,7 +160,17 @@ impl Session {
     }
 }
 
+pub(super) fn range(bytes: &Bytes, offset: u64, length: u64) -> Bytes {
+    let from = (offset as usize).min(bytes.len());
+    bytes.slice(from..bytes.len().min(from.saturating_add(length as usize)))
+}
+
 impl Handle {
+    /// Sets where backups get their PDS files. Only the first call has an effect.
+    pub fn back_up_pds_with(&self, provider: pds::Provider) {
+        self.shared().backups.pds.get_or_init(|| provider);
+    }
+
     /// Begins a backup: makes a checkpoint of every group, holding all that was acknowledged before, and keeps its files.
     /// With `except_damaged` groups that are damaged, or have stopped, are left out and named.
     /// # Errors
@@ -186,7 +198,7 @@ impl Handle {
         }
         absent.sort_by(|a, b| a.group.cmp(&b.group));
         let cluster = read_cluster(&shared)?;
-        let session = Session { cluster, pins, used_at: Mutex::new(shared.clock.monotonic()) };
+        let session = Session { cluster, pins, pds: OnceLock::new(), used_at: Mutex::new(shared.clock.monotonic()) };
         let draw = shared.random.lock().unwrap_or_else(PoisonError::into_inner).next_u64();
         let id = format!("{draw:016x}");
         let identity = shared.identity.clone();
@@ -222,7 +234,13 @@ impl Handle {
     pub fn read_backup(&self, id: &str, path: &str, offset: u64, length: u64) -> Result<Bytes, BackupError> {
         let shared = self.shared();
         let session = shared.backups.get(id, shared.clock.monotonic()).ok_or(BackupError::Unknown)?;
-        session.read(path, offset, length)
+        if path != pds::LISTING && !path.starts_with(pds::PREFIX) {
+            return session.read(path, offset, length);
+        }
+        match session.pds.get_or_init(|| pds::Part::take(shared.backups.pds.get())) {
+            Ok(part) => part.read(path, offset, length),
+            Err(why) => Err(BackupError::Io { path: path.to_owned(), error: io::Error::other(why.clone()) }),
+        }
     }
 
     /// The digest of a file of a backup, so that one that was copied before need not be copied again. Blocks on the disk.

@@ -17,5 +17,6 @@ mod reports;
 mod scrub;
 mod snapshots;
 mod storage;
+mod tampered;
 mod threads;
 mod writes;

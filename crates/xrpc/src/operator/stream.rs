@@ -32,6 +32,7 @@ pub fn status(context: &Context, announcer: &dyn Announcer) -> Value {
         .map(|word| ((*word).to_owned(), json!(status.accounts.get(word).copied().unwrap_or(0))))
         .collect::<serde_json::Map<_, _>>()
         .into();
+    let scrub = host.last_scrub().unwrap_or_default();
     let report = status.restore.map(|restore| host.paths().report(restore.id).display().to_string());
     json!({
         "serving": status.ended.is_none(),
@@ -79,6 +80,9 @@ pub fn status(context: &Context, announcer: &dyn Announcer) -> Value {
         "restore": status.restore.map(|restore| json!({
             "id": format!("{:016x}", restore.id), "accounts": restore.accounts, "done": restore.done, "report": report,
         })),
+        "scrub": {
+            "ended_ms": Some(scrub.ended_ms).filter(|ms| *ms > 0), "bytes": scrub.bytes, "faults": scrub.faults, "listed": scrub.listed,
+        },
         "witness": { "path": status.witness, "error": status.witness_error },
         "poke_pending": status.relay_poke_pending,
         "relays": announcer.relays(),

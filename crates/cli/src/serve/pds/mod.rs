@@ -1,9 +1,9 @@
 //! The accounts of the AT Protocol beside the node: opened, served, and closed.
 //!
-//! Accounts that do not open keep nobody else from being served: their paths answer 503 and say why, as the status and the log
-//! do.
+//! Accounts that do not open keep nobody else from being served: their paths answer 503, and the status and the log say why.
 
 mod relays;
+mod scrub;
 mod told;
 
 use crate::config::{PdsSettings, Settings};
@@ -167,6 +167,22 @@ impl Accounts {
         let (relays, host) = (open.relays.clone(), open.context.host.clone());
         let pending = open.boot.relay_poke_pending;
         tokio::task::spawn_blocking(move || relays.watch(&host, pending));
+    }
+
+    /// Starts the background scrub, at the same rate and interval as the node's.
+    pub fn scrub(&self, config: &highwater_node::Config) {
+        if let Some(open) = &self.open {
+            scrub::spawn(
+                open.context.clone(),
+                config.scrub_bytes_per_second,
+                Duration::from_millis(config.scrub_interval_ms),
+            );
+        }
+    }
+
+    /// The running PDS, if it opened.
+    pub fn host(&self) -> Option<Host> {
+        self.open.as_ref().map(|open| open.context.host.clone())
     }
 
     /// Lets the subscribers of the stream go. What writes goes on.

@@ -16,7 +16,14 @@ impl Told for Page {
     }
 
     fn numbers(&self) -> Vec<Number> {
-        numbers(&self.0.status(), self.1.subscribers() as u64, self.2.failing())
+        let mut numbers = numbers(&self.0.status(), self.1.subscribers() as u64, self.2.failing());
+        numbers.push(Number {
+            name: "highwater_pds_storage_faults",
+            kind: "gauge",
+            help: "Faults that the last scrub found in PDS data.",
+            value: self.0.last_scrub().map_or(0, |scrub| scrub.faults),
+        });
+        numbers
     }
 }
 

@@ -1,5 +1,6 @@
 //! Accounts of the AT Protocol through the real program: their clients, their operator, their consumers, their relays.
 
+mod backup;
 mod consumer;
 mod follow;
 mod operator;

@@ -1,6 +1,7 @@
 //! `highwater serve`: the server, from its settings to its clean end.
 
 pub mod data;
+mod descriptors;
 mod exposure;
 pub mod log;
 pub mod pds;
@@ -86,6 +87,7 @@ async fn serve(settings: &Settings) -> Result<()> {
     let config = config(settings).map_err(exit::wrong)?;
     let options =
         HttpOptions { requests_logged: settings.log_requests().map_err(exit::wrong)?, ..HttpOptions::default() };
+    let options = descriptors::fit(options, &config);
     let planned = plan(settings).await?;
     if let Some(pds) = settings.pds().map_err(exit::wrong)? {
         // Before anything else is asked for: whoever makes a key first would learn of the next mistake only then.

@@ -127,13 +127,22 @@ pub struct Server {
     pub options: Vec<String>,
     /// A file of settings that names its listeners, one of which takes the port.
     pub config: Option<PathBuf>,
+    /// Its limits on open files, as `soft:hard`.
+    pub open_files: Option<&'static str>,
     process: Option<Child>,
 }
 
 impl Server {
     /// A server on `folder/server` that does not run yet.
     pub fn new(folder: &Path) -> Self {
-        Self { data: folder.join("server"), port: free_port(), options: Vec::new(), config: None, process: None }
+        Self {
+            data: folder.join("server"),
+            port: free_port(),
+            options: Vec::new(),
+            config: None,
+            open_files: None,
+            process: None,
+        }
     }
 
     /// A server on `folder/server`, ready.
@@ -175,6 +184,10 @@ impl Server {
                 command
             }
         };
+        if let Some(limits) = self.open_files {
+            let server = std::mem::replace(&mut command, program("prlimit"));
+            command.arg(format!("--nofile={limits}")).arg(server.get_program()).args(server.get_args());
+        }
         let process = command.args(&self.options).stdout(Stdio::null()).stderr(log).spawn();
         self.process = Some(process.expect("highwater can be run"));
     }

@@ -14,6 +14,7 @@ mod existing;
 mod failover;
 mod fencing;
 mod hosts;
+mod interrupted;
 mod keyed;
 mod load;
 mod packaging;

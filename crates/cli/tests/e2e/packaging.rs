@@ -71,18 +71,15 @@ fn the_unit_is_one_that_systemd_takes_and_gives_the_server_time_to_stop() {
         assert!(drop_in.contains(&format!("\"/run/credentials/highwater.service/{name}\"")), "{name} is named");
     }
     assert_eq!(values(&unit, "RestartPreventExitStatus"), ["2"], "the exit status of wrong settings");
-    let Some(verify) = verified(&unit, &drop_in) else {
-        println!("systemd-analyze is not there");
-        return;
-    };
+    let verify = verified(&unit, &drop_in);
     for word in ["Unknown", "ignoring", "Failed to parse", "Invalid"] {
         assert!(!verify.stderr.contains(word), "{}", verify.stderr);
     }
     assert_eq!(verify.status, 0, "{}", verify.stderr);
 }
 
-/// What systemd says of the unit with its drop-in, if it is there to be asked.
-fn verified(unit: &str, drop_in: &str) -> Option<Ran> {
+/// What systemd says of the unit with its drop-in.
+fn verified(unit: &str, drop_in: &str) -> Ran {
     let folder = folder();
     let file = folder.path().join("highwater.service");
     // The program must be there for systemd to be content.
@@ -93,7 +90,7 @@ fn verified(unit: &str, drop_in: &str) -> Option<Ran> {
     fs::write(more.join("tls.conf"), drop_in).expect("written");
     let mut command = Command::new("/usr/bin/systemd-analyze");
     command.args(["verify", "--man=no", text(&file)]);
-    Ran::try_of(&mut command)
+    Ran::try_of(&mut command).expect("this test needs systemd-analyze; install the systemd package")
 }
 
 #[test]

@@ -144,24 +144,19 @@ async fn accept(
     // A proxy's address stands for many clients, and this machine's own for all its processes.
     let spared: Vec<Network> = front.proxies.iter().copied().chain(Network::LOOPBACK).collect();
     loop {
-        let accepted = async {
-            let one_of_all = places.wait().await;
-            (listener.socket.accept().await, one_of_all)
-        };
-        let (stream, peer, one_of_all) = tokio::select! {
-            () = gate.closing.wait() => break,
-            Some(_) = connections.join_next() => continue,
-            accepted = accepted => match accepted {
-                (Ok((stream, peer)), Some(one_of_all)) => (stream, peer, one_of_all),
-                (Ok(_), None) => break,
-                (Err(error), _) => {
-                    tracing::warn!(event = "accept_failed", %error, "a connection could not be accepted");
-                    tokio::time::sleep(Duration::from_millis(ACCEPT_PAUSE_MS)).await;
-                    continue;
-                }
-            },
-        };
-        let Some(place) = places.take(one_of_all, peer.ip(), &spared) else {
+        let (stream, peer) = tokio::select! {
+                    () = gate.closing.wait() => break,
+                    Some(_) = connections.join_next() => continue,
+                    accepted = listener.socket.accept() => match accepted {
+                        Ok(accepted) => accepted,
+        Err(error) => {
+                            tracing::warn!(event = "accept_failed", %error, "a connection could not be accepted");
+                            tokio::time::sleep(Duration::from_millis(ACCEPT_PAUSE_MS)).await;
+                            continue;
+                        }
+                    },
+                };
+        let Some(place) = places.take(peer.ip(), &spared) else {
             refuse(&gate.traffic, peer);
             continue;
         };
@@ -177,11 +172,11 @@ async fn accept(
     connections
 }
 
-/// A connection from an address that has as many as it may is closed without a word.
+/// A connection over a limit is closed without a response.
 fn refuse(traffic: &Traffic, peer: SocketAddr) {
     traffic::count(&traffic.refused);
     if let Some(untold) = traffic.refusals_told.tell() {
-        let reason = "too many connections from this address";
+        let reason = "too many connections, in total or from this address";
         tracing::warn!(event = "connection_refused", %peer, reason, untold, "a connection was refused");
     }
 }

@@ -167,7 +167,7 @@ pub(crate) fn render_traffic(traffic: &Traffic, out: &mut String) {
         (
             "highwater_connections_refused",
             "counter",
-            "Connections rejected by the per-address limit.",
+            "Connections rejected by the total or per-address limit.",
             &traffic.refused,
         ),
         (

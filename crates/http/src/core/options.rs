@@ -15,7 +15,7 @@ pub struct HttpOptions {
     /// Readers by events at once. One that waits costs about a kilobyte here, and a connection. Metric:
     /// `highwater_event_readers`.
     pub event_readers_max: usize,
-    /// Connections served at once; more wait in the kernel's queue. A quiet one takes about 10 KiB.
+    /// Connections served at once; more are closed immediately. A quiet one takes about 10 KiB.
     pub connections_max: usize,
     /// Connections from one address, or one IPv6 network of 64 bits; more are closed at once. A proxy's address and this
     /// machine's own are not counted.

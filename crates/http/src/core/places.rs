@@ -46,15 +46,11 @@ impl Places {
         Self { all: Arc::new(Semaphore::new(all)), of_addresses: Arc::new(of_addresses) }
     }
 
-    /// Waits for a place; `None` never comes, as the semaphore is never closed.
-    pub(crate) async fn wait(&self) -> Option<OwnedSemaphorePermit> {
-        self.all.clone().acquire_owned().await.ok()
-    }
-
-    /// Gives a place to a connection from `peer`, or tells that its address has as many as it may.
+    /// Gives a place to a connection from `peer`, unless the server or its address is at the limit.
     ///
     /// Addresses in `spared`, such as a proxy's, which stands for many, are not counted.
-    pub(crate) fn take(&self, one_of_all: OwnedSemaphorePermit, peer: IpAddr, spared: &[Network]) -> Option<Place> {
+    pub(crate) fn take(&self, peer: IpAddr, spared: &[Network]) -> Option<Place> {
+        let one_of_all = self.all.clone().try_acquire_owned().ok()?;
         if spared.iter().any(|network| network.contains(peer)) {
             return Some(Place { _one_of_all: one_of_all, of_address: None });
         }
@@ -81,25 +77,22 @@ pub(crate) fn site(address: IpAddr) -> IpAddr {
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn one_address_never_has_more_than_its_share_and_gets_it_back() {
+    #[test]
+    fn one_address_never_has_more_than_its_share_and_gets_it_back() {
         let places = Places::new(10, 2);
-        let take = async |text: &str, spared: &[Network]| {
-            let permit = places.wait().await.expect("a place");
-            places.take(permit, text.parse().expect("an address"), spared)
-        };
-        let first = take("192.0.2.1", &[]).await;
-        let second = take("::ffff:192.0.2.1", &[]).await;
+        let take = |text: &str, spared: &[Network]| places.take(text.parse().expect("an address"), spared);
+        let first = take("192.0.2.1", &[]);
+        let second = take("::ffff:192.0.2.1", &[]);
         assert!(first.is_some() && second.is_some());
-        assert!(take("192.0.2.1", &[]).await.is_none(), "the third");
-        assert!(take("192.0.2.1", &["192.0.2.0/24".parse().expect("a network")]).await.is_some(), "a spared one");
-        assert!(take("192.0.2.2", &[]).await.is_some(), "another address");
+        assert!(take("192.0.2.1", &[]).is_none(), "the third");
+        assert!(take("192.0.2.1", &["192.0.2.0/24".parse().expect("a network")]).is_some(), "a spared one");
+        assert!(take("192.0.2.2", &[]).is_some(), "another address");
         drop(first);
-        assert!(take("192.0.2.1", &[]).await.is_some(), "it was given back");
-        let of_a_network = [take("2001:db8::1", &[]).await, take("2001:db8::2", &[]).await];
+        assert!(take("192.0.2.1", &[]).is_some(), "it was given back");
+        let of_a_network = [take("2001:db8::1", &[]), take("2001:db8::2", &[])];
         assert!(of_a_network.iter().all(Option::is_some));
-        assert!(take("2001:db8::3", &[]).await.is_none(), "addresses of one IPv6 network are one household's");
-        assert!(take("2001:db8:0:1::1", &[]).await.is_some());
+        assert!(take("2001:db8::3", &[]).is_none(), "addresses of one IPv6 network are one household's");
+        assert!(take("2001:db8:0:1::1", &[]).is_some());
         drop(of_a_network);
         drop(second);
         assert!(places.of_addresses.held.lock().expect("whole").is_empty(), "nothing is kept of those who left");

@@ -158,19 +158,16 @@ fn a_connection_that_says_nothing_is_closed() {
 }
 
 #[test]
-fn connections_beyond_the_limit_wait_for_a_place() {
+fn connections_beyond_the_limit_are_closed() {
     let options = HttpOptions { connections_max: 1, ..HttpOptions::default() };
     let server = Server::with(Fake::new(), options);
     let mut first = server.connect();
     first.write_all(&request("GET", "/healthz", &[], b"")).expect("it is taken");
     assert_eq!(Answer::read(&mut first, "GET").status, 200);
     let mut second = server.connect();
-    second.write_all(&request("GET", "/healthz", &[], b"")).expect("it is taken");
-    second.set_read_timeout(Some(Duration::from_millis(200))).expect("a timeout");
-    assert!(Answer::try_read(&mut second, "GET").is_err(), "no place yet");
-    drop(first);
-    second.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout");
-    assert_eq!(Answer::read(&mut second, "GET").status, 200);
+    assert_eq!(std::io::Read::read(&mut second, &mut [0]).expect("closed, not left waiting"), 0);
+    first.write_all(&request("GET", "/healthz", &[], b"")).expect("it is taken");
+    assert_eq!(Answer::read(&mut first, "GET").status, 200);
 }
 
 #[test]

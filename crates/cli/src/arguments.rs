@@ -8,7 +8,7 @@ use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, Parser, Subcommand};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// Highwater keeps what it acknowledged.
+/// Durable streams, replicated SQLite and an AT Protocol PDS
 #[derive(Debug, Parser)]
 #[command(name = "highwater", version, propagate_version = true)]
 pub struct Arguments {
@@ -22,65 +22,63 @@ pub struct Arguments {
 pub enum Tool {
     /// Run the server
     Serve(ServeArguments),
-    /// Check the server's settings without starting it
+    /// Check the server settings without starting it
     ///
-    /// What another program holds now, a port or the data directory, is noted and not refused: it may be the server that
-    /// is to be started again with these settings. Whether the directory's data is sound is not looked at.
+    /// A port or data directory in use is only a warning, so you can run this beside a live server. Stored data is not
+    /// checked.
     CheckConfig {
         /// The settings, as `serve` takes them.
         #[command(flatten)]
         settings: ServeArguments,
-        /// Print what was found as JSON
+        /// Print the result as JSON
         #[arg(long)]
         json: bool,
     },
-    /// Ask a server whether it serves
+    /// Check whether a server is ready
     Health {
-        /// A listener of it
+        /// Server URL
         #[arg(env = "HIGHWATER_URL", default_value = "http://127.0.0.1:4437")]
         url: String,
-        /// Print the answer as JSON
+        /// Print the result as JSON
         #[arg(long)]
         json: bool,
     },
     /// Write and read a stream
     Stream(WithNodes<StreamCommand>),
-    /// Bind, watch, restore and check an SQLite database
+    /// Replicate, restore and verify an SQLite database
     Db(WithNodes<DbCommand>),
-    /// Make, list and revoke keys
+    /// Manage API keys
     Key(WithNodes<KeyCommand>),
-    /// Make, list and change accounts
+    /// Manage tenant accounts
     Account(WithNodes<AccountCommand>),
-    /// Make, list and change plans
+    /// Manage plans (quotas and rate limits)
     Plan(WithNodes<PlanCommand>),
-    /// Run accounts of the AT Protocol: make and stop them, tell relays, back up and restore
+    /// Manage the AT Protocol PDS: accounts, relays and backups
     #[command(subcommand)]
     Pds(PdsCommand),
-    /// Take a backup of a server, running or stopped, or check one
+    /// Back up a running or stopped server, or verify a backup
     #[command(args_conflicts_with_subcommands = true)]
     Backup(BackupArguments),
-    /// Put a backup into an empty data directory
+    /// Restore a backup into an empty data directory
     ///
-    /// The directory is marked as restored: when a server starts on it, every stream gets a new history, so that whoever
-    /// had written more than the backup holds learns of it.
+    /// At the next start every stream gets a new incarnation ID, so clients can detect lost writes.
     Restore {
-        /// The backup's folder
+        /// Backup directory
         backup: PathBuf,
-        /// The data directory; empty, or made
+        /// Data directory; must be empty or absent
         #[arg(long)]
         data: PathBuf,
-        /// Also from a backup that leaves damaged groups out: a server on it refuses their streams. Ends with status 6 then
+        /// Accept a backup that omits corrupt groups and exit with status 6. Their streams stay unavailable
         #[arg(long)]
         except_damaged: bool,
-        /// Print what was restored as JSON
+        /// Print the result as JSON
         #[arg(long)]
         json: bool,
     },
-    /// Say that a stopped server's data directory was put back from an older copy
+    /// Mark a data directory as restored from a snapshot or file copy
     ///
-    /// Every stream begins a new history at the next start, so that whoever wrote more than the copy holds learns of it
-    /// instead of going on; and relays are told of every account anew. Run it once for each restore, before the server
-    /// starts.
+    /// Run this once after each restore, before starting the server. Every stream gets a new incarnation ID, so clients
+    /// can detect lost writes, and every PDS account is announced to relays again.
     MarkRestored(MarkRestoredArguments),
 }
 
@@ -90,22 +88,22 @@ pub struct BackupArguments {
     /// Something else than taking one.
     #[command(subcommand)]
     pub command: Option<BackupCommand>,
-    /// The running server's URL (not with --data), and the folder that becomes the backup
+    /// Server URL (omit with --data), then the directory to write the backup to
     #[arg(value_names = ["URL", "TO"], num_args = 1..=2, required = true)]
     pub places: Vec<String>,
-    /// The data directory of a stopped server
+    /// Data directory of a stopped server
     #[arg(long)]
     pub data: Option<PathBuf>,
-    /// With --data, where the server has its object store, if it has one: what lies there is copied into the backup too
+    /// With --data, the server's object store; offloaded data is included in the backup
     #[arg(long, value_name = "PLACE", env = "HIGHWATER_OBJECT_STORE")]
     pub object_store: Option<String>,
-    /// An earlier backup: files that it has too are not copied but named a second time, where the file system can
+    /// Hard-link unchanged files from this earlier backup instead of copying them
     #[arg(long, value_name = "BACKUP")]
     pub since: Option<PathBuf>,
-    /// Leave damaged groups out and name them, instead of taking no backup; the status is 6 then
+    /// Skip corrupt groups instead of failing, and exit with status 6
     #[arg(long)]
     pub except_damaged: bool,
-    /// Print what was copied as JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 }
@@ -113,11 +111,11 @@ pub struct BackupArguments {
 /// What else can be done with a backup.
 #[derive(Debug, Subcommand)]
 pub enum BackupCommand {
-    /// Read a whole backup and check every file, index and block of it
+    /// Verify every file, index and block of a backup
     Verify {
-        /// The backup's folder
+        /// Backup directory
         backup: PathBuf,
-        /// Print what was found as JSON
+        /// Print the result as JSON
         #[arg(long)]
         json: bool,
     },
@@ -126,14 +124,13 @@ pub enum BackupCommand {
 /// The flags of `mark-restored`.
 #[derive(Debug, Args)]
 pub struct MarkRestoredArguments {
-    /// The data directory
+    /// Data directory
     #[arg(long, value_name = "DIR")]
     pub data: PathBuf,
-    /// The directory was moved or copied as a whole and is not older than what the server acknowledged: only note where
-    /// it is now
+    /// The directory was moved with all its current data: only record the new location
     #[arg(long)]
     pub moved: bool,
-    /// Print one JSON object
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 }
@@ -151,11 +148,11 @@ pub struct ServeArguments {
 
 impl Args for ServeArguments {
     fn augment_args(command: Command) -> Command {
-        let file = Arg::new("config").long("config").value_name("FILE").help("TOML file with settings");
+        let file = Arg::new("config").long("config").value_name("FILE").help("TOML configuration file");
         let print = Arg::new("print_config")
             .long("print-config")
             .action(clap::ArgAction::SetTrue)
-            .help("Print every setting with its origin, and end");
+            .help("Print every setting with its source and exit");
         config::keys().fold(command.arg(file).arg(print), |command, key| {
             let default = if key.default.is_empty() { "none" } else { key.default };
             let help = format!("{} [default: {default}] [env: {}]", key.help, key.variable());
@@ -189,88 +186,88 @@ impl FromArgMatches for ServeArguments {
 /// What can be done with a stream.
 #[derive(Debug, Subcommand)]
 pub enum StreamCommand {
-    /// Make a stream
+    /// Create a stream
     Create {
-        /// The stream's URL
+        /// Stream URL
         url: String,
-        /// The stream's content type, fixed for its life
+        /// Content type; cannot be changed later
         #[arg(long, default_value = "application/octet-stream")]
         content_type: String,
-        /// Let it end so many seconds after it was last read or written
+        /// Delete the stream after this many seconds without a read or write
         #[arg(long, value_name = "SECONDS", conflicts_with = "expires_at")]
         ttl: Option<u64>,
-        /// Let it end at this time, such as 2027-01-31T18:30:00Z
+        /// Delete the stream at this time, such as 2027-01-31T18:30:00Z
         #[arg(long, value_name = "TIME")]
         expires_at: Option<String>,
         /// Create it closed
         #[arg(long)]
         closed: bool,
-        /// Print the answer as JSON
+        /// Print the result as JSON
         #[arg(long)]
         json: bool,
     },
-    /// Append standard input, or a file, to a stream; to a JSON stream the texts that it holds
+    /// Append standard input or a file to a stream; for a JSON stream, a sequence of JSON values
     Append {
-        /// The stream's URL
+        /// Stream URL
         url: String,
-        /// The file to append; standard input without it
+        /// File to append; defaults to standard input
         file: Option<PathBuf>,
-        /// The content type of the bytes; the stream's own without it
+        /// Content type of the data; defaults to the stream's
         #[arg(long)]
         content_type: Option<String>,
         /// Close the stream with this append
         #[arg(long)]
         close: bool,
-        /// Print the answer as JSON
+        /// Print the result as JSON
         #[arg(long)]
         json: bool,
     },
-    /// Print a stream's bytes up to its end; of a JSON stream a line for each message
+    /// Print a stream's contents; for a JSON stream, one message per line
     Read {
-        /// The stream's URL
+        /// Stream URL
         url: String,
-        /// Where to begin; at the first byte that is still there without it
+        /// Start offset; defaults to the first retained byte
         #[arg(long)]
         offset: Option<u64>,
-        /// Have the leader confirm that it still leads before it answers
+        /// Make the read linearizable by confirming leadership first
         #[arg(long)]
         leader: bool,
-        /// Print a JSON object a part: its offsets, and its bytes in hexadecimal, or its messages
+        /// Print one JSON object per chunk, with offsets and either hex data or messages
         #[arg(long)]
         json: bool,
     },
-    /// Print a stream's bytes as they come, until it is closed; of a JSON stream a line for each message
+    /// Follow a stream until it is closed; for a JSON stream, one message per line
     Tail {
-        /// The stream's URL
+        /// Stream URL
         url: String,
-        /// Where to begin; at the end without it
+        /// Start offset; defaults to the end
         #[arg(long)]
         offset: Option<u64>,
-        /// Print a JSON object a part: its offsets, and its bytes in hexadecimal, or its messages
+        /// Print one JSON object per chunk, with offsets and either hex data or messages
         #[arg(long)]
         json: bool,
     },
-    /// Show a stream's token, end and settings
+    /// Show a stream's incarnation ID, end offset and settings
     Head {
-        /// The stream's URL
+        /// Stream URL
         url: String,
-        /// Print the answer as JSON
+        /// Print the result as JSON
         #[arg(long)]
         json: bool,
     },
-    /// Close a stream: it can be read and not appended to
+    /// Close a stream to further appends
     Close {
-        /// The stream's URL
+        /// Stream URL
         url: String,
-        /// Print the answer as JSON
+        /// Print the result as JSON
         #[arg(long)]
         json: bool,
     },
-    /// Delete a stream with all its bytes
+    /// Delete a stream and its data
     Delete {
-        /// The stream's URL
+        /// Stream URL
         url: String,
-        /// Do not ask
+        /// Skip the confirmation prompt
         #[arg(long)]
         yes: bool,
     },
@@ -281,9 +278,9 @@ pub enum StreamCommand {
 pub enum DbCommand {
     /// Bind a new or an existing database file to a stream
     Bind {
-        /// The database's file; made if it is not there
+        /// Database file; created if missing
         file: PathBuf,
-        /// The stream's URL; the stream is made if it is not there
+        /// Stream URL; the stream is created if missing
         url: String,
         /// Page size of a new file in bytes
         #[arg(long)]
@@ -295,19 +292,19 @@ pub enum DbCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Show how far a database is replicated
+    /// Show a database's replication status
     Status {
-        /// The database's file
+        /// Database file
         file: PathBuf,
         /// Print the status as JSON
         #[arg(long)]
         json: bool,
     },
-    /// Send what a database's last process left pending
+    /// Send a closed database's pending commits
     Push {
-        /// The database's file
+        /// Database file
         file: PathBuf,
-        /// Seconds to wait for the stream; for ever without it
+        /// Timeout in seconds; waits indefinitely by default
         #[arg(long)]
         timeout_s: Option<u64>,
         /// Print the result as JSON
@@ -316,9 +313,9 @@ pub enum DbCommand {
     },
     /// Rebuild a database from its stream
     Restore {
-        /// The stream's URL
+        /// Stream URL
         url: String,
-        /// Where the database goes; nothing may be there
+        /// Path for the restored database; must not exist
         file: PathBuf,
         /// Write a plain SQLite file that is not bound to the stream and can never claim it
         #[arg(long)]
@@ -332,9 +329,9 @@ pub enum DbCommand {
     },
     /// Compare a database with its stream, page by page
     Verify {
-        /// The database's file, not in use
+        /// Database file; must not be open
         file: PathBuf,
-        /// The stream's URL
+        /// Stream URL
         url: String,
         /// Print the result as JSON
         #[arg(long)]

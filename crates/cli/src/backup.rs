@@ -33,9 +33,13 @@ pub fn run(arguments: BackupArguments) -> Result<()> {
         }
         (None, [url, to]) => (of_server(url, Path::new(to), since.as_deref(), except_damaged)?, PathBuf::from(to)),
         (Some(_), _) => {
-            return Err(wrong("with --data there is one more argument: the folder that becomes the backup"));
+            return Err(wrong("--data takes exactly one destination: highwater backup --data DIR BACKUP_DIR"));
         }
-        (None, _) => return Err(wrong("a running server is named by its URL, and a stopped one by --data DIR")),
+        (None, _) => {
+            return Err(wrong(
+                "give the URL of a running server, or --data DIR for a stopped one, followed by the backup directory",
+            ));
+        }
     };
     let instead = pds_error.as_ref().map(|_| "back up the PDS separately with `highwater pds backup`");
     // What the server's disk gave is checked here: a block that went bad there is bad in the backup too.
@@ -112,7 +116,7 @@ fn wrong(words: impl Into<String>) -> anyhow::Error {
 /// Copies from a running server.
 fn of_server(url: &str, to: &Path, since: Option<&Path>, except_damaged: bool) -> Result<Taken> {
     if !url.starts_with("http://") && !url.starts_with("https://") {
-        return Err(wrong(format!("{url} is no URL of a server, such as http://127.0.0.1:4437")));
+        return Err(wrong(format!("{url} is not a server URL; use a form such as http://127.0.0.1:4437")));
     }
     // The server makes checkpoints before it responds.
     let patience = Duration::from_millis(backup::session::IDLE_MS_MAX);
@@ -120,11 +124,13 @@ fn of_server(url: &str, to: &Path, since: Option<&Path>, except_damaged: bool) -
         Client::new(Options { patience, ..Options::from_environment() }).context("cannot set up the HTTP client")?;
     let client = BackupClient::new(client, url);
     let answer = client.begin(except_damaged).map_err(|refused| not_taken(url, &refused))?;
-    let plan: BackupPlan =
-        serde_json::from_slice(&answer).context("the server's answer is not a backup's description")?;
+    let plan: BackupPlan = serde_json::from_slice(&answer).context("the server sent an invalid backup manifest")?;
     let copied = copy(&plan, &Remote { client: &client, id: &plan.id }, to, since);
     if let Err(refused) = client.end(&plan.id) {
-        eprintln!("highwater: the server keeps what was deleted for some minutes more: {refused}");
+        eprintln!(
+            "highwater: cannot release the backup on the server, so reclaiming space is delayed by a few minutes: \
+             {refused}"
+        );
     }
     copied
 }
@@ -139,7 +145,7 @@ fn of_directory(
 ) -> Result<Taken> {
     let disk: Arc<dyn Disk> = Arc::new(OsDisk::private_in(data));
     if ClusterFile::read(&*disk, data)?.is_none() {
-        return Err(exit::with(Status::NotFound, format!("{} is no data directory", data.display())));
+        return Err(exit::with(Status::NotFound, format!("{} is not a data directory", data.display())));
     }
     // Nothing moves while it is open.
     let cold = cold.map(|cold| ColdOptions { local_bytes_max: u64::MAX, ..cold });
@@ -149,7 +155,7 @@ fn of_directory(
     let node = opened.map_err(|error| match error {
         OpenError::InUse(_) => exit::with(
             Status::Later,
-            format!("a server runs on {}: name its URL instead of --data, or stop it", data.display()),
+            format!("a server is running on {}: give its URL instead of --data, or stop it", data.display()),
         ),
         other => anyhow::Error::new(other).context(format!("cannot open {}", data.display())),
     })?;
@@ -177,7 +183,7 @@ fn copy(plan: &BackupPlan, source: &dyn Source, to: &Path, since: Option<&Path>)
         CopyError::NotEmpty(_) | CopyError::Since(_) => error.into(),
         other => {
             let folder = to.display();
-            anyhow::Error::new(other).context(format!("no backup was made; what lies in {folder} can be removed"))
+            anyhow::Error::new(other).context(format!("backup failed; you can delete the partial files in {folder}"))
         }
     })
 }
@@ -195,13 +201,13 @@ impl Source for Remote<'_> {
 
     fn digest(&self, path: &str) -> Result<Digest, String> {
         let digest = self.client.digest(self.id, path).map_err(|refused| refused.to_string())?;
-        Digest::parse(&digest).ok_or_else(|| format!("the answer is no digest: {digest}"))
+        Digest::parse(&digest).ok_or_else(|| format!("the server sent an invalid digest: {digest}"))
     }
 }
 
 fn not_taken(url: &str, refused: &BackupRefused) -> anyhow::Error {
     let (status, words) = match refused.status {
-        0 => (Status::Later, format!("{url}: no answer ({refused}); is the server running?")),
+        0 => (Status::Later, format!("{url}: no response ({refused}); is the server running?")),
         429 | 503 => (Status::Later, format!("{url}: {refused}; no backup was taken")),
         _ => (Status::Failed, format!("{url}: {refused}; no backup was taken")),
     };
@@ -266,11 +272,11 @@ fn whole(backup: &Path, absent: &[AbsentGroup]) -> Result<()> {
     if absent.is_empty() {
         return Ok(());
     }
-    let mut words = format!("{} does not hold {} groups, which were damaged:", backup.display(), absent.len());
+    let mut words = format!("{} omits {} corrupt groups:", backup.display(), absent.len());
     for AbsentGroup { group, why } in absent {
         words.push_str(&format!("\n  {group}: {why}"));
     }
-    words.push_str("\nKeep the damaged directory: nothing else has the streams of these groups");
+    words.push_str("\nKeep the corrupt data directory: it has the only copy of these groups' streams");
     Err(exit::with(Status::Partly, words))
 }
 
@@ -279,7 +285,7 @@ fn sound(backup: &Path, faults: &[BackupFault]) -> Result<()> {
     if faults.is_empty() {
         return Ok(());
     }
-    let mut words = format!("{} is damaged in {} places:", backup.display(), faults.len());
+    let mut words = format!("{} is corrupt in {} places:", backup.display(), faults.len());
     for BackupFault { file, what, stream } in faults {
         let of = stream.as_ref().map_or(String::new(), |stream| format!(" (stream {stream})"));
         words.push_str(&format!("\n  {file}: {what}{of}"));

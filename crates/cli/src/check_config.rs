@@ -163,7 +163,7 @@ fn found_listener(planned: &Planned) -> FoundListener {
 }
 
 fn print(found: &Found) -> Result<()> {
-    let there = if found.data_exists { "there" } else { "created at the first start" };
+    let there = if found.data_exists { "exists" } else { "created at the first start" };
     let mut rows = vec![("data", format!("{} ({there})", found.data))];
     for listener in &found.listeners {
         let services = [("streams", listener.streams), ("admin", listener.admin), ("xrpc", listener.xrpc)];

@@ -11,7 +11,7 @@ use highwater_client::Nodes;
 pub struct WithNodes<C: Subcommand> {
     #[command(subcommand)]
     pub command: C,
-    /// Further nodes of the same cluster, for failover [env: HIGHWATER_NODES]
+    /// Other nodes of the same cluster, for failover [env: HIGHWATER_NODES]
     #[arg(long, global = true, value_name = "URL,URL")]
     pub nodes: Option<Nodes>,
 }

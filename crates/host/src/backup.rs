@@ -78,10 +78,10 @@ pub(crate) fn begin_log(worker: &mut Worker) -> Result<(), OpenError> {
 #[derive(Debug, Error)]
 pub enum BackupError {
     /// Something is in the folder already.
-    #[error("{} is not empty: a copy is made in a folder of its own", .0.display())]
+    #[error("{} is not empty; choose a new directory for the backup", .0.display())]
     NotEmpty(PathBuf),
     /// No checkpoint could be made.
-    #[error("no checkpoint could be made: {0}")]
+    #[error("cannot create a checkpoint: {0}")]
     Checkpoint(String),
     /// The system failed.
     #[error("{}: {error}", path.display())]
@@ -117,7 +117,7 @@ impl Host {
         if let Some(why) = self.ended() {
             return Err(why);
         }
-        let (answer, waiting) = pending(|| Err("the server's writer ended".to_owned()));
+        let (answer, waiting) = pending(|| Err("the PDS writer has stopped".to_owned()));
         self.shared.queue.tell(Mail::Checkpoint(Box::new(|result| answer.send(result))));
         waiting.wait()
     }

@@ -34,25 +34,25 @@ const FREE_BYTES_MIN: u64 = 256 << 20;
 #[derive(Debug, Error)]
 pub enum BlobError {
     /// It has more bytes than the server takes.
-    #[error("the blob has more than {0} bytes")]
+    #[error("the blob exceeds the limit of {0} bytes")]
     TooLarge(u64),
     /// It was announced with another number of bytes, or has none.
     #[error("the blob is empty")]
     Empty,
     /// The disk has little room left.
-    #[error("the disk has little room left, which blobs do not get: make room, and try again")]
+    #[error("the server has too little disk space for blobs; free some space and retry")]
     Full,
     /// There is no such file.
-    #[error("there is no such blob")]
+    #[error("blob not found")]
     Missing,
     /// A row names it, and its file is gone.
-    #[error("the file of the blob {0} is gone from the disk: restore it from a copy")]
+    #[error("the file for blob {0} is missing; restore it from a backup")]
     Lost(Cid),
     /// The file is not what was stored.
-    #[error("the blob {0} is damaged on disk: restore its file from a copy")]
+    #[error("the file for blob {0} is corrupt; restore it from a backup")]
     Damaged(Cid),
     /// The system failed.
-    #[error("a file of blobs: {0}")]
+    #[error("blob file I/O failed: {0}")]
     Io(io::Error),
 }
 

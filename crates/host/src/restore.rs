@@ -126,7 +126,8 @@ fn write_report(shared: &Shared, id: u64, boot: &mut Boot) -> Result<PathBuf, Op
                 tracing::warn!(event = "restored_active", did, handle, %rev, "the restore announced this account as active");
             }
             boot.warnings.push(format!(
-                "the disk is full, so that {} was not written: the log has a line `restored_active` for each account that was announced active",
+                "cannot write {} because the disk is full; the `restored_active` log events list the accounts \
+                 announced as active",
                 path.display()
             ));
         }

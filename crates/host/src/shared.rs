@@ -112,7 +112,7 @@ pub(crate) enum Fault {
 impl From<Fault> for ReadError {
     fn from(fault: Fault) -> Self {
         match fault {
-            Fault::Gone => Self::Damaged("bytes that the index names are not there".into()),
+            Fault::Gone => Self::Damaged("data listed in the index is missing".into()),
             Fault::Damaged(why) => Self::Damaged(why),
         }
     }
@@ -181,7 +181,7 @@ impl Shared {
                 other => return other.map_err(|error| Fault::Damaged(error.to_string())),
             }
         }
-        Err(Fault::Damaged("the bytes moved again and again while they were read".into()))
+        Err(Fault::Damaged("the data was relocated during every read attempt".into()))
     }
 
     /// Encrypts a secret, if secrets are.

@@ -54,7 +54,7 @@ impl Host {
         // Read before the checkpoint: a floor above the backup's own numbers would look like a lost log.
         let floor = self.state(|state| state.sequence.ceiling());
         let pin = (0..PIN_ATTEMPTS).find_map(|_| self.checkpoint().map(|()| lock(&shared.store).pin()).transpose());
-        let pin = pin.unwrap_or_else(|| Err("checkpoints follow each other without a pause".into()));
+        let pin = pin.unwrap_or_else(|| Err("new checkpoints interrupted every attempt; retry the backup".into()));
         let pin = pin.map_err(BackupError::Checkpoint)?;
         for file in pin.files() {
             snapshot.add(&names.store().join(&file.name), Content::Stored(file.bytes));
@@ -175,7 +175,7 @@ impl Drop for Snapshot {
         if let Some(shared) = &self.running
             && let Err(error) = shared.blob_files.copied(|account, cid| shared.holds_blob(account, cid))
         {
-            tracing::warn!(event = "blobs_not_removed", %error, "the next start tries again");
+            tracing::warn!(event = "blobs_not_removed", %error, "cannot remove unused blob files; the next start will retry");
         }
     }
 }

@@ -44,8 +44,8 @@ pub struct Marker {
 /// A marker that says nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error(
-    "{MARKER_NAME} holds {line:?}, which is none of `id=` with 16 hexadecimal digits, `min_rev=` with a revision and `min_seq=` with a \
-     number, each once; nothing was sent; run `highwater pds mark-restored` to write it anew, or remove it if this directory was not restored"
+    "{MARKER_NAME} has an invalid or repeated line {line:?} (expected `id=`, `min_rev=` or `min_seq=`); nothing was \
+     sent. Run `highwater pds mark-restored` again, or remove the file if this directory was not restored"
 )]
 pub struct MarkerError {
     /// What was found.
@@ -59,7 +59,7 @@ impl Marker {
     pub fn parse(bytes: &[u8]) -> Result<Self, MarkerError> {
         let bad = |line: &str| MarkerError { line: line.chars().take(80).collect() };
         let text = std::str::from_utf8(bytes.get(..=MARKER_BYTES_MAX).unwrap_or(bytes));
-        let text = text.map_err(|_| bad("bytes that are no text"))?;
+        let text = text.map_err(|_| bad("invalid UTF-8"))?;
         if text.len() > MARKER_BYTES_MAX {
             return Err(bad(text));
         }
@@ -141,9 +141,9 @@ impl Lost {
 pub enum RestoreError {
     /// The next fresh revision would be refused by relays.
     #[error(
-        "the next revision of {did} would lie {ahead_seconds} s ahead of the clock, and relays refuse those that are more than five minutes \
-         ahead; if the clock is behind, set it, and if --min-rev named a later one than was meant, run `highwater pds mark-restored` with that; a \
-         revision that the account has itself cannot be lowered: start again when the clock has come to it"
+        "the next revision of {did} would be {ahead_seconds} s ahead of the clock, and relays reject revisions more \
+         than five minutes ahead. Correct the clock, run `highwater pds mark-restored` with an earlier --min-rev, or \
+         wait that long, then restart"
     )]
     ClockBehind {
         /// The account.
@@ -153,8 +153,8 @@ pub enum RestoreError {
     },
     /// The revision that fresh ones must be above is one that relays refuse.
     #[error(
-        "the revision that fresh ones are to be above lies {ahead_seconds} s ahead of the clock, and relays refuse those that are more than five \
-         minutes ahead; set the clock, or run `highwater pds mark-restored` with an earlier --min-rev, and start again"
+        "the minimum revision is {ahead_seconds} s ahead of the clock, and relays reject revisions more than five \
+         minutes ahead; set the clock, or run `highwater pds mark-restored` with an earlier --min-rev, then restart"
     )]
     RevAhead {
         /// By how much.
@@ -162,16 +162,15 @@ pub enum RestoreError {
     },
     /// The copy is older than any that somebody keeps, or the clock is wrong.
     #[error(
-        "the newest record of this copy is {days} days older than the clock says, and nobody told which numbers were given out since; set \
-         the clock, or, if it is right, name the highest number that a relay knows with `highwater pds mark-restored --min-seq`, and start \
-         again"
+        "the backup is {days} days old, too old to estimate safe sequence numbers; set the clock if it is wrong, or \
+         run `highwater pds mark-restored --min-seq` with a relay's highest number, then restart"
     )]
     Age {
         /// How old it is.
         days: u64,
     },
     /// There are not enough numbers left.
-    #[error("this restore cannot raise the stream's floor: {0}")]
+    #[error("the restore cannot raise the firehose sequence floor: {0}")]
     Exhausted(#[from] Exhausted),
 }
 

@@ -44,16 +44,16 @@ pub fn busy(message: String) -> Error {
 
 /// What is told of a failure inside; the log has the rest.
 pub fn internal(error: &dyn std::fmt::Display) -> Error {
-    tracing::error!(event = "request_failed", %error, "a request failed inside the server");
-    Error::new(Name::InternalServerError, "the server failed; its log says why")
+    tracing::error!(event = "request_failed", %error, "request failed with an internal error");
+    Error::new(Name::InternalServerError, "internal error; see the server log")
 }
 
 /// What is told where stored bytes are not what was written; the log says which.
 pub fn damaged(error: &dyn std::fmt::Display) -> Error {
-    tracing::error!(event = "stored_bytes_damaged", %error, "a request needs stored bytes that are damaged; restore them from a copy");
+    tracing::error!(event = "stored_bytes_damaged", %error, "a request read corrupt PDS data; restore a backup");
     Error::new(
         Name::InternalServerError,
-        "what the server has stored of this is damaged on its disk, and nothing was changed; its log says where",
+        "the requested data is corrupt on the server, and nothing was changed; see the server log",
     )
 }
 
@@ -73,7 +73,7 @@ impl From<Unserved> for Error {
     fn from(unserved: Unserved) -> Self {
         match unserved {
             Unserved::NotFound | Unserved::Inactive(Status::Deleted) => {
-                Self::new(Name::RepoNotFound, "there is no such repository here")
+                Self::new(Name::RepoNotFound, "repository not found")
             }
             Unserved::Inactive(Status::TakenDown) => Self::new(Name::RepoTakendown, "the account is taken down"),
             Unserved::Inactive(Status::Suspended) => Self::new(Name::RepoSuspended, "the account is suspended"),
@@ -128,7 +128,7 @@ impl From<host::Refused> for Error {
             host::Refused::Withdrawn(withdrawn) => withdrawn.into(),
             host::Refused::Read(error) => error.into(),
             host::Refused::Undrawn(_) => {
-                tracing::error!(event = "nothing_drawn", %refused, "an account could not be made");
+                tracing::error!(event = "nothing_drawn", %refused, "cannot create the account");
                 Self::new(Name::InternalServerError, refused.to_string())
             }
             host::Refused::Taken(_) => Self::new(Name::HandleNotAvailable, refused.to_string()),

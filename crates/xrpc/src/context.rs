@@ -65,7 +65,7 @@ impl Context {
             bodies: Pool::new(options.bodies_bytes_max >> 10, "bodies"),
             parsing: Arc::new(Semaphore::new(options.parsed_at_once_max)),
             reads: Arc::new(Semaphore::new(options.reads_max)),
-            answers: Pool::new(options.answers_bytes_max >> 10, "large answers"),
+            answers: Pool::new(options.answers_bytes_max >> 10, "large responses"),
             exports: Pool::new(options.exports_begun_max, "exports"),
             options,
             clock: seams.clock,

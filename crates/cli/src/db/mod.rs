@@ -42,11 +42,11 @@ fn disk() -> Arc<dyn Disk> {
 /// The file's real path, whether or not the file is there: its directory must be.
 fn absolute(file: &Path) -> Result<PathBuf> {
     let file = Layout::of(file).database;
-    let name = file.file_name().with_context(|| format!("{} does not name a file", file.display()))?;
+    let name = file.file_name().with_context(|| format!("{} is not a file path", file.display()))?;
     let folder = match file.parent() {
         Some(folder) if !folder.as_os_str().is_empty() => folder,
         _ => Path::new("."),
     };
-    let folder = folder.canonicalize().with_context(|| format!("the directory {} is not there", folder.display()))?;
+    let folder = folder.canonicalize().with_context(|| format!("the directory {} does not exist", folder.display()))?;
     Ok(folder.join(name))
 }

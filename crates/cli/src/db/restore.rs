@@ -30,7 +30,7 @@ pub fn run(url: &str, file: &Path, mode: RestoreMode, client: ConnectOptions, js
     let read = output::bytes(restored.bytes);
     println!("{} holds commit {} of {url}; {read} read in {seconds:.1} s", file.display(), restored.lsn);
     if restored.incomplete {
-        println!("the stream ends inside a commit that was never acknowledged; it is left out");
+        println!("skipped an incomplete, unacknowledged commit at the end of the stream");
     }
     if mode == RestoreMode::Bound {
         println!(

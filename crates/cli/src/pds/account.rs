@@ -92,7 +92,7 @@ fn show(one: &One) -> Result<()> {
         ("announced", told(&account)),
         ("head", text(&account["head"])),
         ("rev", text(&account["rev"])),
-        ("made", output::time(account["created_ms"].as_u64().unwrap_or(0))),
+        ("created", output::time(account["created_ms"].as_u64().unwrap_or(0))),
     ])
 }
 

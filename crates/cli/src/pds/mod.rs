@@ -50,7 +50,7 @@ pub fn run(command: PdsCommand) -> Result<()> {
 
 /// Waits for `word` on standard input.
 fn confirm(word: &str, nothing: &str) -> Result<()> {
-    eprintln!("Type {word} to go on:");
+    eprintln!("Type {word} to continue:");
     let mut line = String::new();
     std::io::stdin().read_line(&mut line)?;
     if line.trim() == word { Ok(()) } else { Err(exit::with(Status::Failed, nothing)) }
@@ -67,7 +67,7 @@ fn new_key(file: &Path, json: bool) -> Result<()> {
     }
     println!("{}: key {id}", file.display());
     eprintln!(
-        "highwater: whoever loses this file has lost the keys of all accounts under it: keep a copy where no backup of the volume is"
+        "highwater: losing this file loses every account's signing key; back it up separately from the data directory"
     );
     Ok(())
 }
@@ -88,9 +88,9 @@ fn status(target: &Target) -> Result<()> {
     output::table(&[
         ("zone", text(&status["zone"])),
         ("reached at", text(&status["public_url"])),
-        ("accounts", format!("{}; relays take {} of a host", accounts["count"], accounts["limit"])),
-        ("their positions", if positions.is_empty() { "none".to_owned() } else { positions.join(", ") }),
-        ("relays have yet to hear of", text(&accounts["unannounced"])),
+        ("accounts", format!("{}; relay limit {}", accounts["count"], accounts["limit"])),
+        ("by status", if positions.is_empty() { "none".to_owned() } else { positions.join(", ") }),
+        ("unannounced accounts", text(&accounts["unannounced"])),
         ("oldest event", text(&stream["oldest"])),
         ("newest event", text(&stream["newest"])),
         ("ceiling", text(&stream["ceiling"])),
@@ -103,13 +103,13 @@ fn status(target: &Target) -> Result<()> {
             store["checkpoint_error"].as_str().map_or(text(&store["checkpoints"]), |why| format!("failing: {why}")),
         ),
         ("scrub faults", text(&status["scrub"]["faults"])),
-        ("memory of accounts", count(&status["memory_bytes"])),
+        ("account memory", count(&status["memory_bytes"])),
         ("restore", restore_of(&status["restore"])),
         ("witness", witness_of(&status["witness"])),
-        ("relays to be asked", to_be_asked(&status).to_owned()),
+        ("crawl request pending", to_be_asked(&status).to_owned()),
     ])?;
     if let Some(failure) = status["failed"].as_str() {
-        eprintln!("highwater: nothing is written any more: {failure}");
+        eprintln!("highwater: the PDS has stopped accepting writes: {failure}");
     }
     lists(&status)
 }
@@ -119,7 +119,7 @@ fn to_be_asked(status: &Value) -> &'static str {
     match (status["poke_pending"] == true, status["relays"].as_array().is_none_or(Vec::is_empty)) {
         (false, _) => "no",
         (true, false) => "yes: highwater pds announce",
-        (true, true) => "yes, and pds.relays names none: set it, start again, then highwater pds announce",
+        (true, true) => "yes, but pds.relays is empty: set it, restart, then run highwater pds announce",
     }
 }
 
@@ -134,11 +134,9 @@ fn lists(status: &Value) -> Result<()> {
         let at = relay["asked_ms"].as_u64().map_or_else(|| "-".to_owned(), output::time);
         vec![text(&relay["url"]), text(&relay["status"]), text(&relay["accounts"]), at, text(&relay["message"])]
     })?;
-    list(
-        &status["accounts"]["unannounced_listed"],
-        &["RELAYS HAVE YET TO HEAR OF", "POSITION", "ANNOUNCED"],
-        &|one| vec![text(&one["handle"]), account::position(&one["position"]), account::position(&one["announced"])],
-    )?;
+    list(&status["accounts"]["unannounced_listed"], &["UNANNOUNCED ACCOUNT", "POSITION", "ANNOUNCED"], &|one| {
+        vec![text(&one["handle"]), account::position(&one["position"]), account::position(&one["announced"])]
+    })?;
     list(&status["subscribers"], &["SUBSCRIBER", "AT", "BEHIND", "STATE"], &|one| {
         vec![text(&one["address"]), text(&one["at"]), text(&one["behind"]), text(&one["state"])]
     })
@@ -148,14 +146,14 @@ fn restore_of(restore: &Value) -> String {
     if restore.is_null() {
         return "never".to_owned();
     }
-    let done = if restore["done"] == true { "done" } else { "under way" };
+    let done = if restore["done"] == true { "done" } else { "in progress" };
     format!("{} {done}, {} accounts, report {}", text(&restore["id"]), restore["accounts"], text(&restore["report"]))
 }
 
 /// What a restore would know of the run, if the volume went back.
 fn witness_of(witness: &Value) -> String {
     match (witness["error"].as_str(), witness["path"].as_str()) {
-        (Some(error), _) => format!("NOT WRITTEN, and a restore may not know which numbers were given out: {error}"),
+        (Some(error), _) => format!("NOT WRITTEN, so a restore could reuse sequence numbers: {error}"),
         (None, Some(path)) => path.to_owned(),
         (None, None) => "none outside the volume: set pds.witness_path".to_owned(),
     }
@@ -167,7 +165,7 @@ fn announce(resync: bool, force: bool, yes: bool, target: &Target) -> Result<()>
         let status = server.get("/v1/pds/status")?;
         let active = status["accounts"]["active"].as_u64().unwrap_or(0);
         eprintln!(
-            "{active} active accounts are {} frames; a relay with the usual limits takes 2,500 from a host in an hour.",
+            "{active} active accounts will send {} events; by default a relay accepts about 2,500 per host per hour.",
             active.saturating_mul(2)
         );
         confirm("announce", "nothing was sent")?;
@@ -177,14 +175,14 @@ fn announce(resync: bool, force: bool, yes: bool, target: &Target) -> Result<()>
     if target.json {
         output::json(&told)?;
     } else if resync {
-        println!("{} frames were sent", told["frames"]);
+        println!("{} events were sent", told["frames"]);
         for failed in told["failed_listed"].as_array().into_iter().flatten() {
-            eprintln!("highwater: {} was not told of: {}", text(&failed["did"]), text(&failed["message"]));
+            eprintln!("highwater: cannot announce {}: {}", text(&failed["did"]), text(&failed["message"]));
         }
     }
     let untold = told["failed"].as_u64().unwrap_or(0);
     if relays.is_empty() {
-        const NOBODY: &str = "no relay is set (pds.relays), so nobody was asked to read this server";
+        const NOBODY: &str = "no crawl was requested because pds.relays is empty";
         let status = server.get("/v1/pds/status")?;
         // Nobody else could read one whose names are this machine's alone.
         if text(&status["zone"]).starts_with("localhost") {
@@ -199,10 +197,10 @@ fn announce(resync: bool, force: bool, yes: bool, target: &Target) -> Result<()>
     }
     let is = |outcome: &str| relays.iter().any(|relay| relay["outcome"] == outcome);
     if is("refused") {
-        return Err(exit::with(Status::Failed, "a relay refused to read this server: its message says why"));
+        return Err(exit::with(Status::Failed, "a relay rejected the crawl request; see its message"));
     }
     if is("failed") {
-        return Err(exit::with(Status::Later, "a relay did not answer as it should: announce again later"));
+        return Err(exit::with(Status::Later, "a relay did not respond correctly; announce again later"));
     }
     all_told(untold)
 }
@@ -212,5 +210,5 @@ fn all_told(untold: u64) -> Result<()> {
     if untold == 0 {
         return Ok(());
     }
-    Err(exit::with(Status::Partly, format!("{untold} accounts were not told of; the server's log says why of each")))
+    Err(exit::with(Status::Partly, format!("{untold} accounts were not announced; see the server log")))
 }

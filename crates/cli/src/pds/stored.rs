@@ -21,7 +21,7 @@ const PIECE_BYTES: u64 = 4 << 20;
 
 /// Has a running server copy its accounts.
 pub fn backup(to: &Path, target: &Target) -> Result<()> {
-    let to = std::path::absolute(to).with_context(|| format!("{} is no folder", to.display()))?;
+    let to = std::path::absolute(to).with_context(|| format!("{} is not a directory", to.display()))?;
     let made = Server::new(target)?.change(Verb::Post, "/v1/pds/backup", &json!({ "to": to }))?;
     if target.json {
         return output::json(&made);
@@ -37,7 +37,7 @@ pub fn backup(to: &Path, target: &Target) -> Result<()> {
 /// checked once more where it lies then.
 pub fn restore(backup: &Path, data: &Path, lost: &Lost, encryption_file: Option<&Path>, json: bool) -> Result<()> {
     if !Paths::new(backup).layout().is_file() {
-        let words = format!("{} is no backup of accounts: there is no pds.layout in it", backup.display());
+        let words = format!("{} is not a PDS backup: pds.layout is missing", backup.display());
         return Err(exit::with(Status::NotFound, words));
     }
     let directory = data.join("pds");
@@ -47,7 +47,7 @@ pub fn restore(backup: &Path, data: &Path, lost: &Lost, encryption_file: Option<
     let unstarted = marker.is_ok_and(|bytes| Marker::parse(&bytes).is_ok_and(|marker| marker.id.is_none()));
     if !unstarted && !restored::is_empty(&directory)? {
         let words = format!(
-            "{} is not empty: move it away first, and keep it until the restore is proven",
+            "{} is not empty: move it away first, and keep it until you have checked the restore",
             directory.display()
         );
         return Err(exit::with(Status::Failed, words));
@@ -64,8 +64,8 @@ pub fn restore(backup: &Path, data: &Path, lost: &Lost, encryption_file: Option<
         );
     }
     let copied = copied(&disk, backup, &directory);
-    let (files, bytes) =
-        copied.with_context(|| format!("{} was not restored; what lies there can be removed", directory.display()))?;
+    let (files, bytes) = copied
+        .with_context(|| format!("{} was not restored; you can delete the partial files", directory.display()))?;
     let (id, _) = restored::mark(&directory, lost)?;
     let checked = check(&directory, encryption_file).and_then(|found| sound(&directory, &found));
     if let Err(error) = checked {
@@ -73,8 +73,8 @@ pub fn restore(backup: &Path, data: &Path, lost: &Lost, encryption_file: Option<
         disk.remove(&Paths::new(&directory).layout())?;
         disk.sync_directory(&directory)?;
         let words = format!(
-            "{error:#}\nThe backup is whole, and what was written is not: look at the disk of {}. It was not restored; what lies there can \
-             be removed",
+            "{error:#}\nThe backup is intact, but the restored files failed verification. Check the disk of {}, \
+             delete the partial files and retry",
             directory.display()
         );
         return Err(exit::with(Status::Differs, words));
@@ -154,7 +154,7 @@ pub fn check(directory: &Path, encryption_file: Option<&Path>) -> Result<Verifie
     highwater_host::verify(options, seams).map_err(|error| {
         let status = match &error {
             error if error.is_in_use() => {
-                let words = format!("{} is in use: a server has it open; stop it first", directory.display());
+                let words = format!("{} is in use by a running server; stop it first", directory.display());
                 return exit::with(Status::Later, words);
             }
             OpenError::Key(_) => Status::Wrong,
@@ -171,16 +171,14 @@ fn sound(directory: &Path, found: &Verified) -> Result<()> {
         return Ok(());
     }
     let list: String = found.faults.iter().map(|fault| format!("\n  {fault}")).collect();
-    let words = format!("{} is damaged in {} places:{list}", directory.display(), found.faults.len());
+    let words = format!("{} is corrupt in {} places:{list}", directory.display(), found.faults.len());
     Err(exit::with(Status::Differs, words))
 }
 
 fn secrets_of(found: &Verified) -> String {
     match found.secrets {
-        Secrets::Opened(count) => format!("{count}, each can be used"),
-        Secrets::Unchecked => {
-            "NOT CHECKED: they are encrypted, and --encryption-file names no key to open them with".to_owned()
-        }
+        Secrets::Opened(count) => format!("{count}, all valid"),
+        Secrets::Unchecked => "NOT CHECKED: they are encrypted; pass --encryption-file".to_owned(),
     }
 }
 

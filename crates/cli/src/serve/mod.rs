@@ -62,15 +62,18 @@ pub async fn plan(settings: &Settings) -> Result<Vec<Planned>> {
         let listener = Planned::new(listener, accounts_public).await?;
         if let Some(other) = planned.iter().find(|other: &&Planned| other.collides(&listener)) {
             let (one, two) = (&other.settings.name, &listener.settings.name);
-            return Err(exit::with(Status::Wrong, format!("{one} and {two} take the same port of the same address")));
+            return Err(exit::with(
+                Status::Wrong,
+                format!("{one} and {two} use the same port and address; change one"),
+            ));
         }
         planned.push(listener);
     }
     if accounts_public && !planned.iter().any(|listener| listener.settings.services.xrpc) {
         return Err(exit::with(
             Status::Wrong,
-            "pds.zone or pds.public_url is set, and no listener has the service xrpc: nobody could reach the accounts. Add xrpc to \
-             the services of a listener, or set pds.enabled = false",
+            "pds.zone or pds.public_url is set, but no listener has the service xrpc. Add xrpc to a listener's \
+             services, or set pds.enabled = false",
         ));
     }
     Ok(planned)
@@ -125,7 +128,7 @@ async fn serve(settings: &Settings) -> Result<()> {
     greet(&listeners, &data, &handle, settings.log_is_json()?)?;
 
     let (stop_now, stopped) = tokio::sync::oneshot::channel::<()>();
-    let lanes = Lanes::start().context("cannot start the threads that serve connections")?;
+    let lanes = Lanes::start().context("cannot start the connection threads")?;
     let mut server = Server::new(handle.clone(), options).over(lanes);
     if let Some(accounts) = &accounts {
         server = server.beside(accounts.mounted.clone());
@@ -141,7 +144,11 @@ async fn serve(settings: &Settings) -> Result<()> {
     }
     let failure = until_ended(&handle, &certificates).await?;
     supervisor::stopping();
-    tracing::info!(event = "stopping", failure = failure.as_deref(), "waiting readers are answered, writes finish");
+    tracing::info!(
+        event = "stopping",
+        failure = failure.as_deref(),
+        "shutting down: ending live reads and finishing writes"
+    );
     let _receiver_gone = stop_now.send(());
     if let Some(accounts) = &accounts {
         accounts.part().await;
@@ -154,7 +161,7 @@ async fn serve(settings: &Settings) -> Result<()> {
     stop(node).await?;
     parted?;
     if let Some(failure) = failure {
-        bail!("stopped because {failure}; start again to recover from the log");
+        bail!("stopped because {failure}; restart to recover from the WAL");
     }
     tracing::info!(event = "stopped", "stopped cleanly");
     Ok(())
@@ -169,7 +176,7 @@ pub async fn open(config: Config, data: &Path) -> Result<Node> {
 
 /// Closes a data directory.
 pub async fn stop(node: Node) -> Result<()> {
-    tokio::task::spawn_blocking(move || node.shutdown()).await?.context("the log did not close cleanly")
+    tokio::task::spawn_blocking(move || node.shutdown()).await?.context("the WAL did not close cleanly")
 }
 
 /// Whether requests must carry a key. Where that is not known, because the group of keys does not serve, they are all
@@ -182,7 +189,7 @@ async fn keys_configured(handle: &Handle) -> bool {
         Ok(Err(_)) | Err(_) => {
             tracing::error!(
                 event = "keys_unknown",
-                "the group of keys does not serve; every request is refused until it does"
+                "the control group (keys and accounts) is unavailable; all requests are rejected until it recovers"
             );
             true
         }

@@ -126,7 +126,7 @@ impl<R: Read> Iterator for Messages<R> {
         let mut body = vec![b'['];
         while (body.len() as u64) < APPEND_BYTES_MAX {
             let Some(text) = self.texts.next() else { break };
-            let text = match text.context("the stream holds JSON, and the input does not go on as JSON") {
+            let text = match text.context("this is a JSON stream, but the input is not valid JSON") {
                 Ok(text) => text,
                 Err(error) => return Some(Err(error)),
             };

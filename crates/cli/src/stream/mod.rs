@@ -34,7 +34,7 @@ pub fn run(command: StreamCommand, nodes: &Nodes) -> Result<()> {
 
 /// The stream behind a URL, with the token of the environment.
 pub fn open(url: &str, nodes: &Nodes) -> Result<Stream> {
-    let url = StreamUrl::parse(url).with_context(|| format!("{url} is not the URL of a stream"))?;
+    let url = StreamUrl::parse(url).with_context(|| format!("{url} is not a stream URL"))?;
     let client = Client::new(Options::from_environment()).context("cannot set up the HTTP client")?;
     Ok(Stream::new(Arc::new(client.with_nodes(nodes.clone())), url))
 }
@@ -56,14 +56,16 @@ fn done<T>(stream: &Stream, answer: Answer<T>) -> Result<T> {
         }
         Outcome::Refused(_) => Err(exit::with(Status::Failed, format!("{url}: {said}; this request had no effect"))),
         Outcome::Redirected => {
-            Err(exit::with(Status::Failed, format!("{url}: answered with a redirect, which is not followed")))
+            Err(exit::with(Status::Failed, format!("{url}: redirects are not followed; use the final URL")))
         }
         Outcome::Unknown if answer.status == 0 => {
             // A certificate comes from something that runs.
             let advice = if said.contains("certificate") { "" } else { "; is the server running?" };
-            Err(exit::with(Status::Later, format!("{url}: no answer ({said}){advice}")))
+            Err(exit::with(Status::Later, format!("{url}: no response ({said}){advice}")))
         }
-        Outcome::Unknown => Err(exit::with(Status::Later, format!("{url}: {said}; whether it was done is not known"))),
+        Outcome::Unknown => {
+            Err(exit::with(Status::Later, format!("{url}: {said}; the outcome is unknown, so check before retrying")))
+        }
     }
 }
 
@@ -79,12 +81,14 @@ fn is_transient<T>(answer: &Answer<T>) -> bool {
 /// What to do about refusals whose own words do not say it; those of HEAD have none.
 fn advice(url: &str, refusal: &Refusal) -> String {
     match (refusal.status, refusal.next) {
-        (403 | 404, _) if !url.contains("/v1/stream/") => "; the URLs of streams have /v1/stream/ in them".to_owned(),
-        (401, _) => "; give a key that is in force in HIGHWATER_TOKEN_FILE or HIGHWATER_TOKEN".to_owned(),
-        (403, _) if refusal.producer.is_none() => "; the key may not do this here".to_owned(),
-        (404, _) => "; there is no such stream: create it, or correct the path".to_owned(),
-        (410, Some(retained)) => format!("; the bytes before {0} are gone: read on with --offset {0}", retained.0),
-        (429, _) => "; the plan of the key's account allows no more for now".to_owned(),
+        (403 | 404, _) if !url.contains("/v1/stream/") => "; stream URLs contain /v1/stream/".to_owned(),
+        (401, _) => "; set a valid API key in HIGHWATER_TOKEN_FILE or HIGHWATER_TOKEN".to_owned(),
+        (403, _) if refusal.producer.is_none() => "; check the key's scopes and prefixes".to_owned(),
+        (404, _) => "; create the stream or correct the path".to_owned(),
+        (410, Some(retained)) => {
+            format!("; data before offset {0} is no longer retained; continue with --offset {0}", retained.0)
+        }
+        (429, _) => "; the account has reached a limit of its plan".to_owned(),
         _ => String::new(),
     }
 }
@@ -99,7 +103,7 @@ fn create(stream: &Stream, create: &Create<'_>, json: bool) -> Result<()> {
         value["created"] = made.into();
         return output::json(&value);
     }
-    let what = if made { "created" } else { "was there already, with these settings" };
+    let what = if made { "created" } else { "already exists with these settings" };
     println!("{} {what}", stream.url());
     Ok(())
 }

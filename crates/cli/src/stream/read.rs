@@ -20,7 +20,11 @@ pub fn all(stream: &Stream, offset: Option<u64>, leader: bool, json: bool) -> Re
     loop {
         let (_, answer) = stream.read(&read);
         if let (From::Start, Some(retained)) = (read.from, gone_below(&answer)) {
-            eprintln!("highwater: {}: the bytes before {} are gone; this begins there", stream.url(), retained.0);
+            eprintln!(
+                "highwater: {}: data before offset {} is no longer retained; starting there",
+                stream.url(),
+                retained.0
+            );
             read.from = From::At(retained);
         } else if advance(stream, &mut read, answer, json)?.up_to_date {
             return Ok(());
@@ -96,8 +100,8 @@ fn print(piece: &Piece, json: bool) -> Result<()> {
 }
 
 fn print_messages(piece: &Piece, json: bool) -> Result<()> {
-    let messages: Vec<&RawValue> = serde_json::from_slice(&piece.body)
-        .context("the server's answer is not the array of messages that it names")?;
+    let messages: Vec<&RawValue> =
+        serde_json::from_slice(&piece.body).context("the server's response is not a valid JSON array of messages")?;
     if messages.is_empty() {
         return Ok(());
     }

@@ -66,12 +66,12 @@ fn a_stopped_server_is_backed_up_with_what_its_log_alone_holds() {
     highwater(["stream", "create", &notes]).ok();
     highwater_with(["stream", "append", &notes], b"in the log").ok();
     let (first, second) = (folder.path().join("first"), folder.path().join("second"));
-    highwater(["backup", "--data", text(&server.data), text(&first)]).fails(5, &["a server runs on"]);
+    highwater(["backup", "--data", text(&server.data), text(&first)]).fails(5, &["a server is running on"]);
     server.kill();
     highwater(["backup", "--data", text(&server.data), text(&first)]).ok();
     highwater(["backup", "--data", text(&server.data), text(&first)]).fails(1, &["not empty"]);
     let none = folder.path().join("none");
-    highwater(["backup", "--data", text(&none), text(&second)]).fails(3, &["no data directory"]);
+    highwater(["backup", "--data", text(&none), text(&second)]).fails(3, &["not a data directory"]);
     assert!(!none.exists(), "nothing is made of a name that was mistyped");
     highwater(["backup", &base(&server), text(&second)]).fails(5, &["is the server running?"]);
     fs::remove_dir_all(&server.data).expect("the disk is lost");
@@ -94,13 +94,13 @@ fn a_damaged_backup_is_told_from_a_sound_one_and_not_restored() {
     highwater(["backup", "verify", text(&next)]).ok();
     let file = fs::File::options().write(true).open(data_file(&backup)).expect("a data file");
     file.write_all_at(&[1, 2, 3], 4096 + 500).expect("it can be damaged");
-    highwater(["backup", "verify", text(&backup)]).fails(4, &["damaged", "stream notes"]);
+    highwater(["backup", "verify", text(&backup)]).fails(4, &["corrupt", "stream notes"]);
     let restored = folder.path().join("restored");
     highwater(["restore", text(&backup), "--data", text(&restored)]).fails(1, &["is corrupt", "Use another backup"]);
     let mut half = Server::new(folder.path());
     half.data = restored;
     let refused = Server::command(&half.data, half.port).output().expect("highwater can be run");
-    assert!(!refused.status.success(), "a part of a restore is no data directory");
+    assert!(!refused.status.success(), "a part of a restore is not a data directory");
 }
 
 /// The story: one damaged group of sixteen made a backup of the others impossible. Now whoever asks for them gets them, and is
@@ -123,7 +123,7 @@ fn a_backup_without_a_damaged_group_says_so_wherever_it_goes() {
     let part = folder.path().join("part");
     let take = |more: &[&str]| highwater([&["backup", "--data", text(&server.data), text(&part)], more].concat());
     take(&[]).fails(1, &["g0 cannot be backed up", "--except-damaged"]);
-    take(&["--except-damaged"]).fails(6, &["does not hold 1 groups", "g0: ", "Keep the damaged directory"]);
+    take(&["--except-damaged"]).fails(6, &["omits 1 corrupt groups", "g0: ", "Keep the corrupt data directory"]);
     highwater(["backup", "verify", text(&part)]).fails(6, &["g0: "]);
     fs::rename(&server.data, folder.path().join("damaged")).expect("moved");
     let restore = |more: &[&str]| highwater([&["restore", text(&part), "--data", text(&server.data)], more].concat());

@@ -38,7 +38,7 @@ fn a_read_begins_at_the_first_byte_that_is_still_there_and_an_offset_before_it_i
     put("snapshot/6");
     put("retention/6");
     let read = highwater(["stream", "read", url]);
-    assert!(read.stderr.contains("the bytes before 6 are gone"), "{}", read.stderr);
+    assert!(read.stderr.contains("data before offset 6 is no longer retained"), "{}", read.stderr);
     assert_eq!(read.ok(), "6789");
     highwater(["stream", "read", url, "--offset", "2"]).fails(3, &["STREAM_GONE", "--offset 6"]);
 }
@@ -49,7 +49,7 @@ fn a_stream_is_made_written_read_closed_and_deleted() {
     let server = Server::start(folder.path());
     let url = &server.url("notes/today");
     assert!(highwater(["stream", "create", url, "--content-type", "text/plain"]).ok().contains("created"));
-    assert!(highwater(["stream", "create", url, "--content-type", "text/plain"]).ok().contains("was there already"));
+    assert!(highwater(["stream", "create", url, "--content-type", "text/plain"]).ok().contains("already exists"));
     highwater(["stream", "create", url]).fails(1, &["STREAM_ALREADY_EXISTS_CONFLICT", "had no effect"]);
 
     assert!(highwater_with(["stream", "append", url], b"one\n").ok().contains("4 bytes appended"));
@@ -104,7 +104,7 @@ fn a_json_stream_takes_texts_and_prints_a_message_a_line() {
     let part = highwater(["stream", "read", url, "--offset", "11", "--json"]).json();
     let expected = serde_json::json!({ "offset": 11, "next_offset": 17, "bytes_hex": null, "messages": [2, [3]] });
     assert_eq!(part, expected);
-    highwater_with(["stream", "append", url], b"4 x").fails(1, &["does not go on as JSON"]);
+    highwater_with(["stream", "append", url], b"4 x").fails(1, &["is not valid JSON"]);
     highwater_with(["stream", "append", url, "--close"], b"").ok();
     assert_eq!(highwater(["stream", "tail", url, "--offset", "11"]).ok(), "2\n[3]\n");
 }
@@ -135,8 +135,8 @@ fn a_tail_prints_what_comes_until_the_stream_is_closed() {
 fn without_a_server_a_command_says_so_and_may_be_tried_later() {
     let folder = folder();
     let url = &format!("http://127.0.0.1:{}/v1/stream/nobody/home", free_port());
-    highwater(["stream", "head", url]).fails(5, &["no answer", "is the server running?"]);
-    highwater(["stream", "head", "nonsense"]).fails(1, &["nonsense is not the URL of a stream"]);
+    highwater(["stream", "head", url]).fails(5, &["no response", "is the server running?"]);
+    highwater(["stream", "head", "nonsense"]).fails(1, &["nonsense is not a stream URL"]);
     let file = folder.path().join("app.db");
     highwater(["db", "bind", text(&file), url]).fails(5, &["unreachable"]);
     highwater(["db", "restore", url, text(&file)]).fails(5, &["unreachable"]);
@@ -162,9 +162,9 @@ fn what_is_not_bound_or_not_there_is_told_apart() {
     highwater(["stream", "create", url, "--content-type", "application/vnd.ursula.sqlite-vfs.v2"]).ok();
     highwater(["db", "restore", url, text(file)]).fails(3, &["empty"]);
     highwater_with(["stream", "append", url], b"something else").ok();
-    highwater(["db", "restore", url, text(file)]).fails(1, &["rejected", "choose another address"]);
-    highwater(["db", "bind", text(file), url]).fails(1, &["rejected", "choose another address"]);
-    highwater(["db", "bind", "/no/such/folder/app.db", url]).fails(1, &["/no/such/folder", "is not there"]);
+    highwater(["db", "restore", url, text(file)]).fails(1, &["rejected", "another URL"]);
+    highwater(["db", "bind", text(file), url]).fails(1, &["rejected", "another URL"]);
+    highwater(["db", "bind", "/no/such/folder/app.db", url]).fails(1, &["/no/such/folder", "does not exist"]);
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn a_database_is_bound_pushed_restored_and_verified() {
     assert!(highwater(["db", "push", text(file)]).ok().starts_with("0 commits"));
     let copy = &folder.path().join("copy.db");
     assert!(highwater(["db", "restore", url, text(copy)]).ok().contains("holds commit 3"));
-    highwater(["db", "restore", url, text(copy)]).fails(1, &["exists", "a name that is free"]);
+    highwater(["db", "restore", url, text(copy)]).fails(1, &["exists", "another path"]);
     assert_same(file, copy);
     assert!(highwater(["db", "verify", text(file), url]).ok().contains("matches"));
     highwater(["db", "verify", text(file), other]).fails(1, &["other_stream", url]);

@@ -67,7 +67,7 @@ fn a_server_that_stands_still_stops_no_commit() {
         assert!(took.as_secs() < 5, "a commit took {took:?}");
     }
     let late = session.run(&format!("SELECT highwater_synced('{}', 300)", file.display())).expect_err("it cannot be");
-    assert!(late.message.contains("synced_timeout: ") && late.message.contains("replication goes on"), "{late:?}");
+    assert!(late.message.contains("synced_timeout: ") && late.message.contains("replication continues"), "{late:?}");
     assert_eq!(session.value("SELECT count(*) FROM t"), 50);
     server.resume();
     session.synced(file);

@@ -28,10 +28,10 @@ const ENTRY_BYTES_MIN: usize = 4 + 7 + 8 + blake3::OUT_LEN;
 #[derive(Debug, Error)]
 pub enum ManifestError {
     /// There is none.
-    #[error("{} is no whole backup: it has no file named `manifest`. One that was interrupted has none", .0.display())]
+    #[error("{} is not a complete backup: the `manifest` file is missing. The backup may have been interrupted", .0.display())]
     Missing(PathBuf),
     /// The bytes do not match their digest, or are not such a file at all.
-    #[error("{} is damaged: it is not the file that was written", .0.display())]
+    #[error("{} is corrupt; use another backup", .0.display())]
     Damaged(PathBuf),
     /// The digest is right and a field is not.
     #[error("{} cannot be read: {error}", path.display())]
@@ -42,7 +42,7 @@ pub enum ManifestError {
         error: DecodeError,
     },
     /// A later program wrote it.
-    #[error("{} has format version {version}, which this program does not know; another release wrote it", path.display())]
+    #[error("{} has unsupported format version {version}; use the Highwater version that wrote it", path.display())]
     Version {
         /// The file.
         path: PathBuf,

@@ -119,9 +119,9 @@ fn read_shape(mut header: [u8; 100], read: usize, length: u64) -> Result<Shape, 
     // The count in the header holds only if the writer that set it was the last one.
     let pages = if stated > 0 && counter == valid_for { u64::from(stated) } else { on_disk };
     if pages == 0 || pages > on_disk {
-        return Err(format!("it says {pages} pages and holds {on_disk}"));
+        return Err(format!("its header says {pages} pages, but the file has {on_disk}"));
     }
-    let pages = u32::try_from(pages).map_err(|_| "it has more pages than SQLite can count".to_owned())?;
+    let pages = u32::try_from(pages).map_err(|_| "it exceeds SQLite's maximum page count".to_owned())?;
     let is_wal = header[18] == 2 && header[19] == 2;
     if !is_wal {
         header[18..20].copy_from_slice(&[2, 2]);

@@ -20,10 +20,10 @@ pub(super) fn bind(
 ) -> Result<Bound, BindError> {
     let io_error = BindError::io(layout);
     if !is_page_size(options.page_size) {
-        return Err(BindError::Option("page_size is a power of two from 512 to 65536"));
+        return Err(BindError::Option("page_size must be a power of two from 512 to 65536"));
     }
     if options.auto_vacuum > 2 {
-        return Err(BindError::Option("auto_vacuum is 0 (none), 1 (full) or 2 (incremental)"));
+        return Err(BindError::Option("auto_vacuum must be 0 (none), 1 (full) or 2 (incremental)"));
     }
     laydown::require_vacant(&**disk, layout)?;
     let page = empty_page(options.page_size, options.auto_vacuum);

@@ -90,7 +90,7 @@ pub enum BindError {
         url: String,
     },
     /// Something is where a restored database should go.
-    #[error("exists: {path} exists already; restore under a name that is free")]
+    #[error("exists: {path} already exists; restore to another path")]
     Exists {
         /// The path.
         path: String,
@@ -116,7 +116,7 @@ pub enum BindError {
     #[error("invalid_option: {0}")]
     Option(&'static str),
     /// The stream has no commit to restore.
-    #[error("empty_stream: the stream holds no whole commit; there is nothing to restore")]
+    #[error("empty_stream: the stream has no complete commit; there is nothing to restore")]
     Empty,
     /// The system's.
     #[error("io: {0}")]
@@ -234,10 +234,10 @@ fn already_bound(disk: &dyn Disk, layout: &Layout, stream: &BoundStream) -> Resu
 
 fn check_stream(stream: &BoundStream) -> Result<(), BindError> {
     if stream.url.is_empty() || stream.url.len() > URL_BYTES_MAX {
-        return Err(BindError::Option("the stream's URL has 1 to 2,048 bytes"));
+        return Err(BindError::Option("the stream URL must be 1 to 2,048 bytes long"));
     }
     if stream.cluster_id.len() > CLUSTER_ID_BYTES_MAX {
-        return Err(BindError::Option("a cluster id has at most 64 bytes"));
+        return Err(BindError::Option("the cluster ID must be at most 64 bytes"));
     }
     Ok(())
 }

@@ -224,7 +224,7 @@ impl State {
                 let hashes = std::mem::take(&mut self.hashes);
                 let change = self.table.change(header.pages_after, hashes, &**file)?;
                 if change.checksum != *checksum {
-                    return Err(self.invalid("the database's checksum after it differs from the one it carries"));
+                    return Err(self.invalid("database checksum mismatch after applying it"));
                 }
                 self.table.apply(change);
                 self.lsn = header.lsn;

@@ -24,7 +24,7 @@ impl Engine {
             return Ok(());
         }
         let checkpoint = self.log.with_index(|index| index.checkpoint_at(upto)).ok_or_else(|| {
-            io::Error::new(io::ErrorKind::InvalidInput, format!("no record that is kept ends at {upto}"))
+            io::Error::new(io::ErrorKind::InvalidInput, format!("no retained commit record ends at {upto}"))
         })?;
         // A loss of power must not leave the file ahead of the log.
         self.sync_log()?;

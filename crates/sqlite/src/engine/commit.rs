@@ -145,7 +145,7 @@ impl Engine {
             Err(failed) => {
                 if let Err(error) = self.log.abandon(&record) {
                     drop(state);
-                    let error = self.fail("a failed record cannot be cut off the log", error);
+                    let error = self.fail("cannot remove a failed record from the commit log", error);
                     let reason = self.stop_reason();
                     return Err(reason.map_or(AppendFailed::Io(error), AppendFailed::Stopped));
                 }
@@ -238,7 +238,7 @@ impl Engine {
             state.staged = None;
             self.log.cut()
         };
-        cut.map_err(|error| self.fail("a record that does not stand cannot be cut off the log", error))
+        cut.map_err(|error| self.fail("cannot remove an uncommitted record from the commit log", error))
     }
 
     /// The end of the last confirmed record.

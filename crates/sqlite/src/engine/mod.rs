@@ -207,7 +207,7 @@ impl Engine {
 
     /// Stops with `log_failed` and hands the error on: after a failed write or sync nobody knows what is on the disk.
     fn fail(&self, what: &str, error: io::Error) -> io::Error {
-        let text = format!("{what}: {error}; close the database and open it again, which recovers what is on the disk");
+        let text = format!("{what}: {error}; reopen the database to recover");
         self.stop(StopReason::new(StopCode::LogFailed, text));
         error
     }
@@ -226,14 +226,14 @@ impl Engine {
             }
             Err(error) if error.kind() == io::ErrorKind::StorageFull => Err(error),
             // Still under the lock: nobody writes between the failure and the stop.
-            Err(error) => Err(self.fail("meta cannot be written", error)),
+            Err(error) => Err(self.fail("cannot write the `meta` file", error)),
         }
     }
 
     fn sync_meta(&self) -> io::Result<()> {
         let mut file = lock(&self.meta_file);
         self.writable()?;
-        file.sync().map_err(|error| self.fail("meta cannot be synced", error))
+        file.sync().map_err(|error| self.fail("cannot sync the `meta` file", error))
     }
 
     /// A failed write or sync is never tried again, for a second one would lie about the first. A reset leaves the files
@@ -250,7 +250,7 @@ impl Engine {
     /// The system's; the database is stopped then.
     pub fn sync_log(&self) -> io::Result<()> {
         self.writable()?;
-        self.log.sync().map_err(|error| self.fail("the log cannot be synced", error))
+        self.log.sync().map_err(|error| self.fail("cannot sync the commit log", error))
     }
 
     /// As [`Engine::sync_log`], asked for by the host for the unconfirmed record: its commits are `synchronous=FULL`,

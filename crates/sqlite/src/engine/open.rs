@@ -264,7 +264,7 @@ impl Recovery<'_> {
                 lsn: at.lsn,
                 position: at.position,
                 segment: self.layout.meta.display().to_string(),
-                why: "meta has a checkpoint where no such record ends".into(),
+                why: "the checkpoint in `meta` is not at a record boundary".into(),
             }));
         }
         Ok(scanned)

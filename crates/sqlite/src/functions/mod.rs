@@ -116,7 +116,7 @@ unsafe fn answer<const HOST: usize>(
             Ok(Ok(Answer::Text(text))) => api.result_text(context, &text),
             Ok(Ok(Answer::Integer(number))) => api.result_integer(context, number),
             Ok(Err(failure)) => api.result_error(context, failure.code, &failure.text),
-            Err(_) => api.result_error(context, code::ERROR, "internal: a fault in the extension"),
+            Err(_) => api.result_error(context, code::ERROR, "internal: the extension panicked"),
         }
     }
 }
@@ -186,7 +186,7 @@ fn synced(path: &Path, timeout: Option<Duration>) -> Result<(), Failure> {
              writing, or close it and run `highwater db push`",
         )),
         Some(replication) => replication.synced(timeout).map_err(|error| Failure::new(code::ERROR, error.to_string())),
-        None => Err(Failure::new(code::ERROR, "closed: the database does not replicate")),
+        None => Err(Failure::new(code::ERROR, "closed: replication is not running for this database")),
     };
     registry.close(&database, Use::Application);
     result

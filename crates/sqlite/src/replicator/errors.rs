@@ -10,7 +10,7 @@ use thiserror::Error;
 pub enum SyncedError {
     /// The signal fired.
     #[error(
-        "synced_timeout: {commits} {} not acknowledged after {waited_ms} ms; replication goes on{}",
+        "synced_timeout: {commits} {} not acknowledged after {waited_ms} ms; replication continues{}",
         if *.commits == 1 { "commit" } else { "commits" },
         because(trouble)
     )]
@@ -60,8 +60,8 @@ pub enum StreamError {
     Setup(#[from] SetupError),
     /// Nothing of ours answers at the address.
     #[error(
-        "no_server_identity: {url} is not answered by a Highwater server ({found}); check the address, and that nothing \
-         between removes headers"
+        "no_server_identity: {url} is not a Highwater server ({found}); check the URL, and that no proxy removes \
+         headers"
     )]
     NoServerIdentity {
         /// The address.
@@ -70,9 +70,7 @@ pub enum StreamError {
         found: String,
     },
     /// Another release line answers.
-    #[error(
-        "protocol_mismatch: {url} speaks the release line {found}, this program speaks {expected}; use the program of that release"
-    )]
+    #[error("protocol_mismatch: {url} uses protocol {found}, but this client uses {expected}; use matching releases")]
     ProtocolMismatch {
         /// The address.
         url: String,
@@ -88,7 +86,7 @@ pub enum StreamError {
         url: String,
     },
     /// The stream holds something that is not a database of this format.
-    #[error("rejected: {url} holds {found}; choose another address, this stream stays as it is")]
+    #[error("rejected: {url} holds {found}; choose another URL")]
     Foreign {
         /// The address.
         url: String,
@@ -97,8 +95,8 @@ pub enum StreamError {
     },
     /// A file is to be bound to a stream that holds a database already.
     #[error(
-        "not_empty: {url} holds a database already; to continue it here, run `highwater db restore {url} FILE` on a \
-         path that does not exist; to bind this file, choose another address"
+        "not_empty: {url} already holds a database; restore it to a new path with `highwater db restore {url} FILE`, \
+         or bind this file to another URL"
     )]
     NotEmpty {
         /// The address.
@@ -111,14 +109,15 @@ pub enum StreamError {
         url: String,
     },
     /// The stream is closed.
-    #[error("closed: the stream at {url} is closed and takes no more writes")]
+    #[error("closed: the stream at {url} is closed to writes")]
     Closed {
         /// The address.
         url: String,
     },
     /// The stream's beginning was dropped, and it can be read from a snapshot only.
     #[error(
-        "retained: {url} starts at offset {retained}; a stream whose beginning was dropped cannot be read by this release"
+        "retained: {url} starts at offset {retained}; this release cannot read a database whose earlier data was \
+         removed by retention"
     )]
     Retained {
         /// The address.
@@ -137,7 +136,7 @@ pub enum StreamError {
         found: String,
     },
     /// No answer.
-    #[error("unreachable: {url} gave no answer ({found})")]
+    #[error("unreachable: no response from {url} ({found})")]
     Unreachable {
         /// The address.
         url: String,
@@ -155,7 +154,7 @@ pub enum StreamError {
         found: String,
     },
     /// The stream changed its history, or was replaced, while it was read.
-    #[error("recreated: the stream {url} was replaced while it was read; start again")]
+    #[error("recreated: the stream {url} was replaced during the read; try again")]
     Replaced {
         /// The address.
         url: String,

@@ -46,7 +46,7 @@ pub fn batch_bytes(
     let digest = Digest::of(&payload);
     match sealed.digest {
         Some(sealed) if sealed != digest => {
-            Err(io::Error::new(io::ErrorKind::InvalidData, "the log's bytes are not those that were sealed"))
+            Err(io::Error::new(io::ErrorKind::InvalidData, "the commit log does not match the batch in flight"))
         }
         _ => Ok((payload, digest)),
     }

@@ -181,7 +181,7 @@ impl Database {
         let mut told = self.synchronous.lock().unwrap_or_else(PoisonError::into_inner);
         if *told != wanted {
             let noted = self.engine.set_synchronous(wanted);
-            noted.map_err(|error| Failure::io(code::IOERR, "noting PRAGMA synchronous", &error))?;
+            noted.map_err(|error| Failure::io(code::IOERR, "cannot record PRAGMA synchronous", &error))?;
             *told = wanted;
         }
         Ok(())
@@ -195,7 +195,7 @@ impl Database {
         if *self.synchronous.lock().unwrap_or_else(PoisonError::into_inner) == Synchronous::Off {
             return Ok(());
         }
-        self.engine.sync_log().map_err(|error| Failure::io(code::IOERR_WRITE, "the sync of the log", &error))
+        self.engine.sync_log().map_err(|error| Failure::io(code::IOERR_WRITE, "cannot sync the commit log", &error))
     }
 
     // The database file. SQLite writes it only in checkpoints.
@@ -228,7 +228,7 @@ impl Database {
     }
 
     fn sync_file(&self, end: LogPosition) -> Result<(), Failure> {
-        let failed = |error: io::Error| Failure::io(code::IOERR_FSYNC, "the sync of the database file", &error);
+        let failed = |error: io::Error| Failure::io(code::IOERR_FSYNC, "cannot sync the database file", &error);
         if let Err(error) = self.file.sync_data() {
             // What is on the disk is unknown now, and a second sync would not tell: recovery writes it anew.
             self.stop(format!("the database file cannot be synced: {error}; close the database and open it again"));
@@ -272,7 +272,7 @@ impl Database {
             return Ok(wal.clone());
         }
         let opened = self.disk.open(&self.wal_path, OpenMode::Create);
-        let opened = opened.map_err(|error| Failure::io(code::CANTOPEN, "the -wal cannot be opened", &error))?;
+        let opened = opened.map_err(|error| Failure::io(code::CANTOPEN, "cannot open the -wal file", &error))?;
         let page = u64::from(self.engine.page_size());
         let geometry = Geometry { first: HEADER_BYTES + FRAME_HEADER_BYTES, stride: FRAME_HEADER_BYTES + page, page };
         Ok(wal.insert(self.engine.checked_wal(opened, geometry)).clone())
@@ -299,7 +299,7 @@ impl Database {
         };
         self.capture().deleted(end);
         let removed = removed.and_then(|()| self.engine.backfilled(end));
-        removed.map_err(|error| Failure::io(code::IOERR_DELETE, "the -wal cannot be deleted", &error))
+        removed.map_err(|error| Failure::io(code::IOERR_DELETE, "cannot delete the -wal file", &error))
     }
 
     /// Cuts the `-wal`.
@@ -309,7 +309,7 @@ impl Database {
         self.usable()?;
         let mut capture = self.capture();
         let cut = wal.set_length(length);
-        cut.map_err(|error| Failure::io(code::IOERR_TRUNCATE, "the -wal cannot be cut", &error))?;
+        cut.map_err(|error| Failure::io(code::IOERR_TRUNCATE, "cannot truncate the -wal file", &error))?;
         capture.cut(length);
         Ok(())
     }
@@ -327,7 +327,8 @@ impl Database {
         self.usable()?;
         let mut capture = self.capture();
         let piece = capture.write(connection, bytes, offset).map_err(unexpected)?;
-        wal.write_at(bytes, offset).map_err(|error| Failure::io(code::IOERR_WRITE, "a write to the -wal", &error))?;
+        wal.write_at(bytes, offset)
+            .map_err(|error| Failure::io(code::IOERR_WRITE, "cannot write the -wal file", &error))?;
         match piece {
             Piece::Plain => Ok(()),
             Piece::CommitPage(commit) => self.log_commit(&mut capture, wal, commit),
@@ -359,7 +360,7 @@ impl Database {
     fn void_frame(&self, capture: &Capture, wal: &Arc<dyn File>, frame: u32) {
         let zeros = [0; FRAME_HEADER_BYTES as usize];
         if let Err(error) = wal.write_at(&zeros, capture.frame_offset(frame)) {
-            self.stop(format!("a commit that failed could not be taken out of the -wal: {error}"));
+            self.stop(format!("cannot remove a failed commit from the -wal file: {error}"));
         }
     }
 
@@ -372,7 +373,7 @@ impl Database {
         let commits = self.locks().holds(connection, SLOT_WRITE) && self.capture().record().is_some();
         if commits || self.checkpoints(connection) {
             let synced = if commits { self.engine.sync_commit() } else { self.engine.sync_log() };
-            synced.map_err(|error| Failure::io(code::IOERR_FSYNC, "the sync of the log", &error))?;
+            synced.map_err(|error| Failure::io(code::IOERR_FSYNC, "cannot sync the commit log", &error))?;
         }
         Ok(())
     }
@@ -485,7 +486,7 @@ impl Database {
         capture.abandon();
         // On failure the engine stops the database itself; SQLite has reported the commit's error already.
         if let Err(error) = self.engine.cut() {
-            self.refused(&format!("io: a failed commit could not be cut off the log: {error}"));
+            self.refused(&format!("io: cannot remove a failed commit from the commit log: {error}"));
         }
     }
 

@@ -204,7 +204,9 @@ impl Scope {
                 Ok(true) => unsafe { self.settings(name) }.and_then(|settings| self.registry.open(&path, &settings)),
                 Ok(false) if self.unbound == Unbound::PassedThrough => return Opened::Below,
                 Ok(false) => Err(not_bound(&path)),
-                Err(error) => Err(Failure::io(code::CANTOPEN, "the database's folder cannot be read", &error)),
+                Err(error) => {
+                    Err(Failure::io(code::CANTOPEN, "cannot read the database's -highwater directory", &error))
+                }
             }
         };
         if let Ok(database) = &database {
@@ -242,7 +244,8 @@ impl Scope {
             } else if flags & code::OPEN_WAL != 0 {
                 self.open_wal(name)
             } else if flags & code::OPEN_MAIN_JOURNAL != 0 && self.owner_of(name, "-journal").is_some() {
-                let text = "journal_mode: a bound database stays in WAL mode, because a journal writes past the log";
+                let text =
+                    "journal_mode: a bound database must stay in WAL mode; a rollback journal bypasses the commit log";
                 Err(Failure::new(code::CANTOPEN, text))
             } else {
                 Ok(Opened::Below)

@@ -122,7 +122,7 @@ pub(super) async fn announce(State(operator): State<Operator>, body: Body) -> Ou
         let resyncing = host.clone();
         told = blocking(move || tell_again(&resyncing)).await?;
         let (frames, failed) = (told.frames, told.failed);
-        tracing::info!(event = "resync", frames, failed, "an operator told of every active account once more");
+        tracing::info!(event = "resync", frames, failed, "announced all active accounts again");
     }
     let asked = blocking(move || operator.announcer.announce(&host, force)).await?;
     let relays: Vec<Value> = asked
@@ -163,7 +163,7 @@ fn tell_again(host: &Host) -> Told {
                     Stands::Inactive(_) | Stands::Erased | Stands::Decommissioned | Stands::NotActivated,
                 )) => {}
                 Err(refused) => {
-                    tracing::warn!(event = "resync_failed", did, %refused, "relays were not told of this account once more");
+                    tracing::warn!(event = "resync_failed", did, %refused, "cannot announce this account again");
                     told.failed += 1;
                     if told.failed_listed.len() < LISTED_MAX {
                         told.failed_listed.push((did.clone(), refused.to_string()));
@@ -187,12 +187,12 @@ pub(super) async fn backup(State(operator): State<Operator>, body: Body) -> Outc
     if !to.is_absolute() {
         return Err(Failure::new(
             "INVALID_REQUEST",
-            "the folder is named from the root on: it lies on the server's machine",
+            "the backup directory must be an absolute path on the server's machine",
         ));
     }
     let host = operator.context.host.clone();
     let folder = to.clone();
     let made = blocking(move || host.backup(&folder)).await??;
-    tracing::info!(event = "pds_backup", to = %to.display(), files = made.files, bytes = made.bytes, "a backup was made");
+    tracing::info!(event = "pds_backup", to = %to.display(), files = made.files, bytes = made.bytes, "PDS backup complete");
     Ok(answer(&json!({ "backup": to, "applied": made.applied, "files": made.files, "bytes": made.bytes })))
 }

@@ -24,11 +24,11 @@ fn may_call(scope: Scope, method: Option<&str>) -> Result<()> {
         // A token for any method is one for those that the session may not call.
         return match scope {
             Scope::Full => Ok(()),
-            _ => Err(Error::invalid("an app password gets tokens for single methods: name one with `lxm`")),
+            _ => Err(Error::invalid("an app password session must specify a method with `lxm`")),
         };
     };
     if !is_nsid(method) {
-        return Err(Error::invalid("the parameter lxm is no NSID"));
+        return Err(Error::invalid("the parameter lxm is not a valid NSID"));
     }
     // The domain part of an NSID is case-insensitive, and the receiving service may treat all of it so.
     let (folded, moves) = (method.to_ascii_lowercase(), method.eq_ignore_ascii_case(MOVING));
@@ -36,7 +36,7 @@ fn may_call(scope: Scope, method: Option<&str>) -> Result<()> {
     let moving = moves && scope != Scope::Full;
     let private = folded.starts_with(PRIVILEGED) && scope == Scope::AppPassword;
     if protected || moving || private {
-        return Err(Error::invalid(format!("this session gets no token for {method}")));
+        return Err(Error::invalid(format!("this session may not request a token for {method}")));
     }
     Ok(())
 }
@@ -55,7 +55,7 @@ pub async fn get_service_auth(call: Call) -> Result {
     row.may_act()?;
     let audience = call.query.required("aud")?;
     if !is_audience(audience) {
-        return Err(Error::invalid("the parameter aud is a DID, with a service's fragment or without"));
+        return Err(Error::invalid("the parameter aud must be a DID with an optional service fragment"));
     }
     let method = call.query.optional("lxm")?;
     may_call(access.scope, method)?;
@@ -63,8 +63,7 @@ pub async fn get_service_auth(call: Call) -> Result {
     let latest = now + SERVICE_SECONDS_MAX;
     let exp = call.query.integer("exp", 0..=u64::MAX, latest)?;
     if exp <= now || exp > latest {
-        let message =
-            format!("a token ends within {SERVICE_SECONDS_MAX} seconds from now, because nobody can call it back");
+        let message = format!("exp must be within the next {SERVICE_SECONDS_MAX} seconds");
         return Err(Error::new(Name::BadExpiration, message));
     }
     let claims = ServiceClaims {
@@ -83,7 +82,7 @@ fn signing_key(call: &Call, row: &Account) -> Result<SigningKey> {
     let secret = call.context.host.unseal(row.key.sealed, &row.key.secret);
     let secret: Option<[u8; 32]> = secret.and_then(|secret| secret.try_into().ok());
     let key = secret.and_then(|secret| SigningKey::from_secret(row.key.curve, &secret).ok());
-    key.ok_or_else(|| answer::internal(&"the signing key of an account does not open"))
+    key.ok_or_else(|| answer::internal(&"cannot decrypt an account's signing key"))
 }
 
 impl From<ServiceError> for Error {
@@ -102,7 +101,8 @@ impl Call {
         let Ok(token) = parse_service(bearer(&self.head)?) else { return self.access() };
         let auth = self.auth()?;
         let row = self.context.host.state(|state| state.by_did(token.issuer()).cloned());
-        let row = row.ok_or_else(|| Error::new(Name::InvalidToken, "the token is of no account of this server"))?;
+        let row =
+            row.ok_or_else(|| Error::new(Name::InvalidToken, "the token's issuer is not an account on this server"))?;
         Authority::Key.judge(&row)?;
         let key = PublicKey::parse(&row.key.public).map_err(|error| answer::internal(&error))?;
         let now = self.context.clock.wall().0 / 1_000;

@@ -61,7 +61,7 @@ fn damaged_blocks_are_the_servers_failing_and_other_accounts_are_served() {
         server.query("com.atproto.sync.getRepo", &format!("did={}", account.did)),
     ] {
         assert_eq!(answer.refused(), refused(500, "InternalServerError"));
-        assert!(answer.json()["message"].as_str().is_some_and(|text| text.contains("damaged")), "{}", answer.json());
+        assert!(answer.json()["message"].as_str().is_some_and(|text| text.contains("corrupt")), "{}", answer.json());
     }
     assert_eq!(record(&server, &other, "one").ok()["value"]["text"], "whole");
 }

@@ -97,7 +97,7 @@ pub async fn open(settings: &Settings, data: &Path, local: Option<SocketAddr>) -
         tracing::warn!(event = "pds_settings", "{note}");
     }
     let Some(zone) = pds.zone_at(local) else {
-        let why = "no zone is set (pds.zone), and without one accounts are served on a loopback listener alone";
+        let why = "the PDS needs a loopback listener unless pds.zone is set";
         return Ok(Some(Accounts { mounted: told::refused(why.to_owned()), open: None }));
     };
     let (opening, data) = (pds.clone(), data.to_path_buf());
@@ -107,8 +107,8 @@ pub async fn open(settings: &Settings, data: &Path, local: Option<SocketAddr>) -
         tracing::error!(
             event = "pds_not_opened",
             why,
-            "the accounts of the AT Protocol are not served, and their files are as they were; streams are served. What to do \
-             is in the runbook about damage"
+            "cannot open the PDS; its files are unchanged and streams are still served. See \
+             docs/operations/corruption.md"
         );
         Accounts { mounted: told::refused(why), open: None }
     })))
@@ -124,7 +124,7 @@ fn start(settings: &PdsSettings, data: &Path, zone: &Zone) -> Result<Accounts> {
         sealer,
     };
     let (host, worker, boot) = Host::open(host_options(settings, data, zone), seams)?;
-    let running = worker.spawn().context("cannot start the threads of the accounts")?;
+    let running = worker.spawn().context("cannot start the PDS threads")?;
     let admin_password = settings.admin_password_file.as_deref().map(read_password).transpose()?;
     let auth = Auth::open(&host, AuthOptions { admin_password, ..AuthOptions::default() })?;
     let relays = Arc::new(Relays::new(settings, xrpc_options(settings, zone).public_url));
@@ -159,7 +159,7 @@ impl Accounts {
             if open.boot.relay_poke_pending {
                 tracing::warn!(
                     event = "relay_poke_pending",
-                    "relays may hold what this server does not: run `highwater pds announce`"
+                    "relays may be out of sync with this server; run `highwater pds announce`"
                 );
             }
             return;
@@ -190,7 +190,7 @@ impl Accounts {
         let Some(open) = &self.open else { return };
         open.relays.stop();
         if tokio::time::timeout(CLOSING_WITHIN, open.context.close()).await.is_err() {
-            tracing::warn!(event = "sockets_cut", "subscribers of the stream were cut when the server stopped");
+            tracing::warn!(event = "sockets_cut", "firehose subscribers were disconnected at shutdown");
         }
     }
 
@@ -201,6 +201,6 @@ impl Accounts {
     pub async fn stop(self) -> Result<()> {
         let Some(open) = self.open else { return Ok(()) };
         let stopped = tokio::task::spawn_blocking(move || open.running.stop()).await?;
-        stopped.map_err(anyhow::Error::msg).context("the accounts did not close cleanly")
+        stopped.map_err(anyhow::Error::msg).context("the PDS did not close cleanly")
     }
 }

@@ -108,11 +108,11 @@ fn a_damaged_backup_is_not_restored_and_what_is_there_stays_as_it_is() {
     }
     fs::write(&largest, damaged).expect("damaged");
     let restore = || highwater(["pds", "restore", text(&backup), "--data", text(&server.data)]);
-    restore().fails(4, &["nothing was restored", "damaged"]);
+    restore().fails(4, &["nothing was restored", "corrupt"]);
     assert_eq!(names(&server.data), before);
     fs::write(&largest, whole).expect("whole");
     let restored = restore().ok();
-    assert!(restored.contains("each can be used"), "{restored}");
+    assert!(restored.contains("all valid"), "{restored}");
     server.restart();
     assert_eq!(account.note(&server, "kept").as_deref(), Some("kept"));
 }

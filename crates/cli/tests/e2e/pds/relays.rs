@@ -177,12 +177,12 @@ fn announce_ends_as_it_says_whether_every_relay_was_asked() {
     let url = super::base(&server);
     let alone = highwater(["pds", "announce", "--url", &url]);
     alone.ok();
-    assert!(alone.stderr.contains("nobody was asked"), "names of this machine alone: {}", alone.stderr);
+    assert!(alone.stderr.contains("no crawl was requested"), "names of this machine alone: {}", alone.stderr);
     server.terminate();
     server.options = ["--pds-zone", "pds.invalid"].map(str::to_owned).to_vec();
     let key = highwater(["key", "create", "--data", text(&server.data), "--scopes", "admin"]).ok().trim().to_owned();
     server.restart();
     let mut asked = program(env!("CARGO_BIN_EXE_highwater"));
     asked.env("HIGHWATER_TOKEN", key).args(["pds", "announce", "--url", &url]);
-    Ran::of(&mut asked, b"").fails(2, &["pds.relays", "nobody was asked"]);
+    Ran::of(&mut asked, b"").fails(2, &["pds.relays", "no crawl was requested"]);
 }

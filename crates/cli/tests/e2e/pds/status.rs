@@ -104,7 +104,7 @@ fn the_status_shows_where_each_account_stands_beside_what_was_announced_and_how_
         "live",
         "SUBSCRIBER",
         "checkpoints",
-        "memory of accounts",
+        "account memory",
         "set pds.witness_path",
     ] {
         assert!(text.contains(words), "{words}: {text}");
@@ -174,11 +174,11 @@ fn relays_that_are_to_be_asked_and_are_not_set_are_said_to_be_missing() {
     let mut server = Server::start(folder.path());
     create(&server, &[]);
     let told = |server: &Server| highwater(["pds", "status", "--url", &base(server)]).ok();
-    assert!(told(&server).contains("relays to be asked          no"), "{}", told(&server));
+    assert!(told(&server).contains("crawl request pending  no"), "{}", told(&server));
     server.terminate();
     highwater(["pds", "mark-restored", "--data", text(&server.data)]).ok();
     server.restart();
-    assert!(told(&server).contains("pds.relays names none"), "{}", told(&server));
+    assert!(told(&server).contains("pds.relays is empty"), "{}", told(&server));
     server.terminate();
     server.options = ["--pds-relays", "http://127.0.0.1:9"].map(str::to_owned).to_vec();
     server.restart();

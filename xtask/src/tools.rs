@@ -5,11 +5,12 @@ use anyhow::{Result, ensure};
 use std::process::Command;
 
 /// A command that must succeed, what provides it, and the steps that need it.
-const TOOLS: [(&[&str], &str, &[&str]); 9] = [
+const TOOLS: [(&[&str], &str, &[&str]); 10] = [
     (&["cargo", "fmt", "--version"], "rustup component add rustfmt", &["format"]),
     (&["cargo", "clippy", "--version"], "rustup component add clippy", &["lints"]),
     (&["curl", "--version"], "apt-get install curl", &["tests"]),
     (&["kill", "-l"], "apt-get install procps", &["tests"]),
+    (&["/usr/bin/systemd-analyze", "--version"], "apt-get install systemd", &["tests"]),
     (&["tar", "--version"], "apt-get install tar", &["tests"]),
     (&["openssl", "version"], "apt-get install openssl", &["tests", "clients"]),
     (&["/usr/bin/sqlite3", "--version"], "apt-get install sqlite3", &["tests"]),

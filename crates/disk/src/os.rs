@@ -306,13 +306,20 @@ mod tests {
         assert_eq!((mode(&above), mode(&below)), (0o700, 0o700));
     }
 
-    /// A key that root made in a service's directory used to keep the service from starting. Only root can try this.
+    /// A key that root made in a service's directory used to keep the service from starting.
     #[test]
     fn what_root_makes_in_somebodys_directory_is_theirs() {
+        let folder = tempfile::tempdir().expect("a folder");
         if !rustix::process::geteuid().is_root() {
+            // Only root may give files away; for other users, the refusal shows that it is attempted.
+            assert_eq!(OsDisk::private_in(folder.path()).owner, None);
+            let disk = OsDisk { private: true, owner: Some(Owner { user: 0, group: 0 }) };
+            let file = disk.open(&folder.path().join("file"), OpenMode::Create).map(drop);
+            for created in [file, disk.create_directory(&folder.path().join("folder"))] {
+                assert_eq!(created.map_err(|error| error.kind()), Err(io::ErrorKind::PermissionDenied));
+            }
             return;
         }
-        let folder = tempfile::tempdir().expect("a folder");
         std::os::unix::fs::chown(folder.path(), Some(12_345), Some(54_321)).expect("root may");
         let owner = |path: &Path| fs::metadata(path).map(|found| (found.uid(), found.gid())).expect("it is there");
         let disk = OsDisk::private_in(folder.path());

@@ -32,7 +32,7 @@ pub fn run(
     let page_bytes = u64::from(options.page_size);
     let mut report = |done: u64, total: u64| progress.set(done * page_bytes, total * page_bytes);
     let bound =
-        replicator::bind(&disk(), file, url, options, client, &mut report).map_err(exit::of(StreamError::code))?;
+        replicator::bind_with(&disk(), file, url, options, client, &mut report).map_err(exit::of(StreamError::code))?;
     drop(progress);
     let (state, pages) = match bound {
         Bound::Already => ("already", None),

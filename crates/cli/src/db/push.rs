@@ -20,7 +20,7 @@ pub fn run(file: &Path, timeout_s: Option<u64>, client: ConnectOptions, json: bo
         progress.set(most - at.pending_bytes, most);
     };
     let timeout = timeout_s.map(Duration::from_secs);
-    let result = push::push(disk(), file, client, timeout, &mut report);
+    let result = push::push_with(disk(), file, client, timeout, &mut report);
     drop(progress);
     let pushed = match result {
         Err(PushError::Synced(SyncedError::Timeout { commits, waited_ms, trouble })) => {

@@ -14,7 +14,7 @@ use std::path::Path;
 pub fn run(file: &Path, url: &str, client: ConnectOptions, json: bool) -> Result<()> {
     let mut progress = Progress::new("comparing");
     let mut report = |at: RestoreProgress| progress.set(at.bytes, at.bytes_total);
-    let found = verify::verify(&disk(), file, url, client, &mut report).map_err(exit::of(VerifyError::code))?;
+    let found = verify::verify_with(&disk(), file, url, client, &mut report).map_err(exit::of(VerifyError::code))?;
     drop(progress);
     if json {
         output::json(&json!({

@@ -81,7 +81,7 @@ impl Options {
 /// `SQLITE_ERROR` with the reason; the file is as it was.
 pub fn bind(path: &Path, url: &str, options: Options) -> Result<String, Failure> {
     let (disk, bound) = (host::registry().disk(), options.bind());
-    let result = replicator::bind(disk, path, url, bound, options.client(), &mut |_, _| {});
+    let result = replicator::bind_with(disk, path, url, bound, options.client(), &mut |_, _| {});
     match result.map_err(|error| Failure::new(code::ERROR, error.to_string()))? {
         Bound::Already => Ok("already".into()),
         Bound::Created => Ok("created".into()),

@@ -99,11 +99,24 @@ impl PushError {
 pub fn push(
     disk: Arc<dyn Disk>,
     path: &Path,
-    client: impl Into<ConnectOptions>,
+    client: highwater_client::Options,
     timeout: Option<Duration>,
     progress: &mut dyn FnMut(&PushProgress),
 ) -> Result<Pushed, PushError> {
-    let client = client.into().or_remembered(disk.as_ref(), &Layout::of(path))?;
+    push_with(disk, path, client.into(), timeout, progress)
+}
+
+/// Like [`push()`], with further nodes for failover.
+/// # Errors
+/// As [`push()`].
+pub fn push_with(
+    disk: Arc<dyn Disk>,
+    path: &Path,
+    client: ConnectOptions,
+    timeout: Option<Duration>,
+    progress: &mut dyn FnMut(&PushProgress),
+) -> Result<Pushed, PushError> {
+    let client = client.or_remembered(disk.as_ref(), &Layout::of(path))?;
     let engine = Engine::open(disk, path, OpenOptions::default())?;
     let result = push_open(&engine, client, timeout, progress);
     engine.close();
@@ -125,7 +138,7 @@ fn push_open(
         return Ok(Pushed { commits, bytes, lsn: before.last_lsn, followed });
     }
     let pushed = Pushed { commits, bytes, lsn: before.last_lsn, followed: false };
-    let replication = Replication::start(Arc::clone(engine), client)?;
+    let replication = Replication::start_with(Arc::clone(engine), client)?;
     loop {
         let left = timeout.map(|timeout| timeout.saturating_sub(started.elapsed()));
         match replication.synced(Some(left.map_or(REPORT, |left| left.min(REPORT)))) {

@@ -22,10 +22,23 @@ pub fn bind(
     path: &Path,
     url: &str,
     options: BindOptions,
-    client: impl Into<ConnectOptions>,
+    client: highwater_client::Options,
     progress: BindProgress<'_>,
 ) -> Result<Bound, StreamError> {
-    let client = client.into();
+    bind_with(disk, path, url, options, client.into(), progress)
+}
+
+/// Like [`bind()`], with further nodes for failover.
+/// # Errors
+/// As [`bind()`].
+pub fn bind_with(
+    disk: &Arc<dyn Disk>,
+    path: &Path,
+    url: &str,
+    options: BindOptions,
+    client: ConnectOptions,
+    progress: BindProgress<'_>,
+) -> Result<Bound, StreamError> {
     let nodes = client.nodes.clone();
     // What is bound already is not asked about over the network: a program may bind each time it starts.
     if let Some(bound) = bind::bound_to(disk.as_ref(), path)? {

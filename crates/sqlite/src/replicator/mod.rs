@@ -12,7 +12,7 @@ mod perform;
 mod replication;
 mod threads;
 
-pub use bind::bind;
+pub use bind::{bind, bind_with};
 pub use errors::{StreamError, SyncedError};
 pub use nodes::ConnectOptions;
 pub use perform::batch_bytes;

@@ -88,10 +88,17 @@ impl Replication {
     /// The engine's close drains and stops it.
     /// # Errors
     /// `Url` and `Setup`: nothing of it needs the network.
-    pub fn start(engine: Arc<Engine>, client: impl Into<ConnectOptions>) -> Result<Arc<Self>, StreamError> {
+    pub fn start(engine: Arc<Engine>, client: highwater_client::Options) -> Result<Arc<Self>, StreamError> {
+        Self::start_with(engine, client.into())
+    }
+
+    /// Like [`Self::start()`], with further nodes for failover.
+    /// # Errors
+    /// As [`Self::start()`].
+    pub fn start_with(engine: Arc<Engine>, client: ConnectOptions) -> Result<Arc<Self>, StreamError> {
         let binding = engine.binding();
         let url = StreamUrl::parse(&binding.url)?;
-        let client = client.into().or_remembered(engine.disk(), engine.layout())?.connect()?;
+        let client = client.or_remembered(engine.disk(), engine.layout())?.connect()?;
         let stream = Stream::new(Arc::new(client.with_cluster_id(&binding.cluster_id)), url);
         let progress = engine.progress();
         let machine = Machine::new(Start {

@@ -52,7 +52,7 @@ pub fn restore(
     disk: &Arc<dyn Disk>,
     url: &str,
     path: &Path,
-    client: impl Into<ConnectOptions>,
+    client: highwater_client::Options,
     progress: &mut dyn FnMut(RestoreProgress),
 ) -> Result<Restored, StreamError> {
     restore_as(disk, url, path, RestoreMode::Bound, client, progress)

@@ -104,10 +104,23 @@ pub fn verify(
     disk: &Arc<dyn Disk>,
     path: &Path,
     url: &str,
-    client: impl Into<ConnectOptions>,
+    client: highwater_client::Options,
     progress: &mut dyn FnMut(RestoreProgress),
 ) -> Result<Verified, VerifyError> {
-    let client = client.into().or_remembered(disk.as_ref(), &Layout::of(path))?;
+    verify_with(disk, path, url, client.into(), progress)
+}
+
+/// Like [`verify()`], with further nodes for failover.
+/// # Errors
+/// As [`verify()`].
+pub fn verify_with(
+    disk: &Arc<dyn Disk>,
+    path: &Path,
+    url: &str,
+    client: ConnectOptions,
+    progress: &mut dyn FnMut(RestoreProgress),
+) -> Result<Verified, VerifyError> {
+    let client = client.or_remembered(disk.as_ref(), &Layout::of(path))?;
     let engine = match Engine::open(Arc::clone(disk), path, OpenOptions::default()) {
         Err(OpenError::Reset { reason, url: bound }) if bound == url => {
             return stopped::verify(disk, path, reason, url, client, progress);

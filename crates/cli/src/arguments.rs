@@ -1,6 +1,8 @@
 //! The command line.
 
+use crate::cluster::arguments::ClusterCommand;
 use crate::config;
+use crate::lab::arguments::LabArguments;
 use crate::manage::arguments::{AccountCommand, KeyCommand, PlanCommand};
 use crate::nodes::WithNodes;
 use crate::pds::arguments::PdsCommand;
@@ -56,6 +58,10 @@ pub enum Tool {
     /// Manage the AT Protocol PDS: accounts, relays and backups
     #[command(subcommand)]
     Pds(PdsCommand),
+    /// Create a cluster, change its nodes and show its status
+    Cluster(WithNodes<ClusterCommand>),
+    /// Run a cluster on this machine and inject faults
+    Lab(LabArguments),
     /// Back up a running or stopped server, or verify a backup
     #[command(args_conflicts_with_subcommands = true)]
     Backup(BackupArguments),

@@ -30,7 +30,7 @@ pub fn keys() -> impl Iterator<Item = &'static Key> {
 }
 
 /// The settings of no table.
-const KEYS: [Key; 18] = [
+const KEYS: [Key; 19] = [
     Key { name: "data", default: "./highwater-data", help: "Data directory" },
     Key {
         name: "listen",
@@ -58,6 +58,11 @@ const KEYS: [Key; 18] = [
         name: "cors_origins",
         default: "",
         help: "Comma-separated web origins, in addition to localhost, that may use a server without API keys",
+    },
+    Key {
+        name: "cluster_id",
+        default: "",
+        help: "Start only if the data directory belongs to this cluster; set it on every member, so that a wiped one does not start empty",
     },
     Key { name: "groups", default: "16", help: "Number of Raft groups; fixed when the data directory is created" },
     Key {
@@ -190,6 +195,11 @@ impl Settings {
             .parse()
             .ok()
             .with_context(|| format!("{name} = {value:?} (from the {origin}) is not a whole number in range"))
+    }
+
+    /// The cluster that the data directory must belong to.
+    pub fn cluster_id(&self) -> Option<&str> {
+        Some(self.text("cluster_id").trim()).filter(|id| !id.is_empty())
     }
 
     /// The data directory.

@@ -63,3 +63,8 @@ pub fn report(error: &anyhow::Error) -> ExitCode {
     let status = error.downcast_ref::<WithStatus>().map_or(Status::Failed, |error| error.status);
     ExitCode::from(status as u8)
 }
+
+/// Whether an error ends the program with `status`.
+pub fn is(error: &anyhow::Error, status: Status) -> bool {
+    error.downcast_ref::<WithStatus>().is_some_and(|error| error.status == status)
+}

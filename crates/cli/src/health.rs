@@ -64,7 +64,7 @@ fn ask_securely(host: &str) -> Result<(u16, String)> {
 }
 
 /// The status and the body of the answer.
-fn ask(host: &str) -> Result<(u16, String)> {
+pub fn ask(host: &str) -> Result<(u16, String)> {
     let with_port = if host.rsplit(']').next().is_some_and(|rest| rest.contains(':')) {
         host.to_owned()
     } else {

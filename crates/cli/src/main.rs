@@ -3,10 +3,12 @@
 mod arguments;
 mod backup;
 mod check_config;
+mod cluster;
 mod config;
 mod db;
 mod exit;
 mod health;
+mod lab;
 mod manage;
 mod mark_restored;
 mod nodes;
@@ -28,6 +30,8 @@ fn main() -> ExitCode {
         Tool::CheckConfig { settings, json } => check_config::run(&settings, json),
         Tool::Stream(command) => command.run(stream::run),
         Tool::Db(db) => db::run(db.command, db.nodes),
+        Tool::Cluster(command) => command.run(cluster::run),
+        Tool::Lab(arguments) => lab::run(arguments),
         Tool::Backup(arguments) => backup::run(arguments),
         Tool::Restore { backup, data, except_damaged, json } => backup::restore(&backup, &data, except_damaged, json),
         Tool::Key(command) => command.run(manage::key),

@@ -32,7 +32,7 @@ type NodeRoutes = fn(Context<Handle>) -> Router;
 
 /// Services that need a real node. Their paths require the admin scope and an admin listener, unless `scope` and
 /// `Front::offers` say otherwise.
-const NODE_SERVICES: &[NodeRoutes] = &[];
+const NODE_SERVICES: &[NodeRoutes] = &[admin::cluster::routes];
 
 /// The states of all services.
 #[derive(Clone)]

@@ -3,6 +3,7 @@
 use crate::exit::{self, Status};
 use highwater_disk::{Disk as _, OpenMode, OsDisk};
 use highwater_node::OpenError;
+use highwater_node::cluster_file::ClusterFile;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -13,6 +14,16 @@ pub fn exposed(data: &Path) -> Option<String> {
     let shown = data.display();
     (mode & 0o077 != 0)
         .then(|| format!("other users of this machine can access {shown} (mode {mode:04o}); run chmod 700 {shown}"))
+}
+
+/// Rejects a directory that does not belong to the cluster `expected`.
+pub fn check_cluster(data: &Path, expected: &str) -> anyhow::Result<()> {
+    let found = match ClusterFile::read(&OsDisk::new(), data)? {
+        Some(file) if file.cluster_id == expected => return Ok(()),
+        Some(file) => format!("belongs to cluster {}", file.cluster_id),
+        None => "holds no data. Mount its disk, or run `highwater cluster replace` if the disk is lost".to_owned(),
+    };
+    Err(exit::with(Status::Wrong, format!("cluster_id is {expected}, but {} {found}", data.display())))
 }
 
 /// Whether another process has the directory open.

@@ -43,6 +43,7 @@ pub fn settings(arguments: &ServeArguments) -> Result<Settings> {
 
 /// The node's settings.
 pub fn config(settings: &Settings) -> Result<Config> {
+    settings.cluster_id().map_or(Ok(()), |id| data::check_cluster(&settings.data(), id))?;
     let mut config = Config::new(settings.data());
     config.groups = settings.groups()?;
     config.wal_bytes_max = settings.log_bytes_max()?;
@@ -116,14 +117,16 @@ async fn serve(settings: &Settings) -> Result<()> {
     if let Some(told) = data::exposed(&data) {
         tracing::warn!(event = "data_exposed", "{told}");
     }
+    // A member learns its keys from a majority, which may come later. Until then it rejects requests.
     if let Some(refused) = refused_without_keys
+        && !handle.is_member()
         && !keys_configured(&handle).await
     {
         stop(node).await?;
         return Err(refused);
     }
     // Before the first request: what a start owes to relays is durable when they come.
-    let accounts = pds::open(settings, &data, local).await?;
+    let accounts = pds::open(settings, &data, local, handle.identity().node_id).await?;
     crate::backup::include_pds(&handle, &data, accounts.as_ref().and_then(pds::Accounts::host));
     greet(&listeners, &data, &handle, settings.log_is_json()?)?;
 

@@ -16,6 +16,7 @@ mod fencing;
 mod hosts;
 mod interrupted;
 mod keyed;
+mod lab;
 mod load;
 mod packaging;
 mod pds;

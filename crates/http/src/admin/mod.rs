@@ -1,6 +1,7 @@
-//! The admin service: probes, status, metrics, backups, keys, accounts and plans.
+//! The admin service: probes, status, metrics, backups, cluster membership, keys, accounts and plans.
 
 mod backup;
+pub(crate) mod cluster;
 mod manage;
 mod state;
 mod status;

@@ -15,6 +15,7 @@ use highwater_base::Millis;
 use highwater_node::{GroupState, Status};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// `/healthz`: the process answers.
 pub(crate) async fn health() -> Response {
@@ -30,8 +31,14 @@ pub(crate) async fn live() -> Response {
 pub(crate) async fn ready<S: Service>(State(app): State<Admin<S>>, request: Request) -> Response {
     let arrival = Arrival::of(request.extensions());
     let no_store = [(header::CACHE_CONTROL, "no-store")];
+    // A member forwards requests, so it needs no group of its own.
+    let member = app.of_node().is_some_and(|node| node.service.is_member());
     match ask(&app).await {
-        Ok(status) if app.service.ready() && serves(&status) => match beside(&app, &arrival) {
+        Ok(status) if member && status.failed.is_none() && !app.service.ready() => {
+            let why = "this node is catching up, or cannot reach a majority of the cluster\n";
+            (StatusCode::SERVICE_UNAVAILABLE, no_store, why).into_response()
+        }
+        Ok(status) if app.service.ready() && (member || serves(&status)) => match beside(&app, &arrival) {
             Ok(said) => (no_store, said).into_response(),
             Err(said) => (StatusCode::SERVICE_UNAVAILABLE, no_store, said).into_response(),
         },
@@ -153,6 +160,13 @@ pub(crate) async fn metrics<S: Service>(State(app): State<Admin<S>>) -> Result<R
     }
     render_certificates(&app.certificates, &mut out);
     crate::admin::storage::render(&status, &mut out);
+    // A stuck or failed shard must not take the other metrics with it.
+    if let Some(node) = app.of_node()
+        && node.service.is_member()
+        && let Ok(Ok(cluster)) = tokio::time::timeout(Duration::from_millis(500), node.service.cluster_status()).await
+    {
+        crate::admin::cluster::render_metrics(&cluster, &mut out);
+    }
     for Number { name, kind, help, value } in told(&app, |told| told.numbers()).await?.unwrap_or_default() {
         number(&mut out, name, kind, help, value);
     }

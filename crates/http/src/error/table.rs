@@ -139,6 +139,9 @@ codes! {
     PlanNotFound "PLAN_NOT_FOUND" 404 None, "",
         "There is no plan of this name.",
         "Create it, or correct the name.";
+    NodeNotFound "NODE_NOT_FOUND" 404 None, "",
+        "The cluster has no member with this ID.",
+        "See `highwater cluster status`.";
     NotFound "NOT_FOUND" 404 None, "",
         "Unknown path.",
         "Streams are under `/v1/stream/`.";
@@ -195,6 +198,9 @@ codes! {
         "This is the last valid `admin` key, or the last key. Revoking every key returns loopback listeners to open \
          mode.",
         "Create another first, or confirm with `last=true`.";
+    ClusterConflict "CLUSTER_CONFLICT" 409 None, "",
+        "The membership change conflicts with the state of the cluster. Nothing changed.",
+        "Do what the message says.";
     LimitReached "LIMIT_REACHED" 409 None, "",
         "The limit on keys, accounts or plans is reached.",
         "Revoke or delete unused ones.";

@@ -4,7 +4,7 @@ pub(crate) mod peering;
 mod status;
 
 pub use highwater_cluster::{Node as NodeInfo, NodeState, Rejection, Spool, SpoolChange};
-pub use status::{ClusterStatus, NodeStatus, PartitionStatus, ReplicaStatus};
+pub use status::{ClusterStatus, NodeStatus, PartitionStatus, ReplicaStatus, SpoolSummary};
 
 use crate::api::{GroupState, Unavailable};
 use crate::handle::Handle;

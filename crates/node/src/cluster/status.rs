@@ -3,7 +3,7 @@
 use crate::api::Unavailable;
 use crate::handle::Handle;
 use crate::shard::{ShardCore, Token};
-use highwater_cluster::{Node, ReplicaId};
+use highwater_cluster::{Node, ReplicaId, Spool};
 use serde::{Deserialize, Serialize};
 
 /// The whole cluster. A single node is shown as a cluster of one.
@@ -15,7 +15,7 @@ pub struct ClusterStatus {
     pub node_id: u64,
     /// Whether `cluster init` was run.
     pub clustered: bool,
-    /// Whether every group is healthy.
+    /// Whether every group and spool is healthy.
     pub healthy: bool,
     /// The node that runs the PDS, which is not replicated.
     pub pds_node: u64,
@@ -25,6 +25,39 @@ pub struct ClusterStatus {
     pub groups: Vec<PartitionStatus>,
     /// The control group.
     pub control: PartitionStatus,
+    /// The spools of all accounts.
+    pub spools: Vec<SpoolSummary>,
+}
+
+/// One spool.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SpoolSummary {
+    /// Its account; empty if it has none.
+    pub account: String,
+    /// Its name.
+    pub name: String,
+    /// The node that serves it.
+    pub primary: Option<u64>,
+    /// Its epoch; 0 until it is activated.
+    pub epoch: u64,
+    /// The nodes that hold a copy.
+    pub copies: Vec<u64>,
+    /// Whether it is inactive, or has a primary and an intact copy on each of its nodes.
+    pub healthy: bool,
+}
+
+impl ClusterStatus {
+    /// A node's replicas of the stream groups and the control group.
+    pub fn replicas(&self, node: u64) -> impl Iterator<Item = &ReplicaStatus> {
+        let replicas = self.groups.iter().chain([&self.control]).flat_map(|group| &group.replicas);
+        replicas.filter(move |replica| replica.node == node)
+    }
+
+    /// Committed entries that those replicas have not applied.
+    #[must_use]
+    pub fn lag(&self, node: u64) -> u64 {
+        self.replicas(node).map(|replica| replica.lag).sum()
+    }
 }
 
 /// One node.
@@ -80,6 +113,23 @@ pub struct ReplicaStatus {
 }
 
 impl<T: Token> ShardCore<T> {
+    fn spool_summary(&self, partition: u32, spool: &Spool) -> SpoolSummary {
+        let primary = self.routes().leaders.get(&partition).copied();
+        let mut copies = Vec::from_iter(spool.copies.iter().map(|id| id.node()));
+        copies.sort_unstable();
+        let intact = spool.copies.iter().all(|id| self.peers().live(*id, partition).is_some_and(|copy| !copy.corrupt));
+        let placed = spool.nodes.iter().all(|node| copies.contains(node));
+        let healthy = spool.epoch == 0 || primary.is_some() && intact && placed;
+        SpoolSummary {
+            account: spool.account.clone(),
+            name: spool.name.clone(),
+            primary,
+            epoch: spool.epoch,
+            copies,
+            healthy,
+        }
+    }
+
     /// The status of a partition across the cluster.
     #[must_use]
     pub fn partition_status(&self, id: u32) -> PartitionStatus {
@@ -135,7 +185,10 @@ impl Handle {
             });
             let (groups, control) =
                 (Vec::from_iter((0..count).map(|id| core.partition_status(id))), core.partition_status(count));
-            let healthy = control.healthy && groups.iter().all(|group| group.healthy);
+            let spools = routes.topology.spools.by_number.iter();
+            let spools = Vec::from_iter(spools.map(|(number, spool)| core.spool_summary(count + number, spool)));
+            let healthy =
+                control.healthy && groups.iter().all(|group| group.healthy) && spools.iter().all(|spool| spool.healthy);
             let pds_node = if clustered { routes.topology.pds_node } else { node_id };
             ClusterStatus {
                 cluster_id: identity.cluster_id,
@@ -146,6 +199,7 @@ impl Handle {
                 nodes: nodes.collect(),
                 groups,
                 control,
+                spools,
             }
         })
         .await

@@ -9,6 +9,7 @@ mod plans;
 
 use crate::admin::state::Admin;
 use crate::auth::Authority;
+use crate::context::Context;
 use crate::core::headers;
 use crate::error::{Code, Error};
 use crate::names;
@@ -53,12 +54,16 @@ pub(crate) fn routes<S: Service>() -> Router<Admin<S>> {
 }
 
 /// A route that names its methods to whoever uses another.
-fn only<S: Clone + Send + Sync + 'static>(allow: &'static str, methods: MethodRouter<S>) -> MethodRouter<S> {
+pub(super) fn only<S: Clone + Send + Sync + 'static>(allow: &'static str, methods: MethodRouter<S>) -> MethodRouter<S> {
     methods.fallback(async move || Error::method_not_allowed(allow))
 }
 
 /// Reads a body of JSON. Members that are not known are refused: a limit that is misspelled would bound nothing.
-async fn read<S: Service, T: DeserializeOwned>(app: &Admin<S>, head: &Parts, body: Body) -> Result<T, Error> {
+pub(super) async fn read<S: Service, T: DeserializeOwned>(
+    app: &Context<S>,
+    head: &Parts,
+    body: Body,
+) -> Result<T, Error> {
     let too_long = || invalid(format!("the request body exceeds the limit of {BODY_BYTES_MAX} bytes"));
     if body.size_hint().lower() > BODY_BYTES_MAX {
         return Err(too_long());
@@ -77,7 +82,7 @@ async fn change<S: Service>(app: &Admin<S>, operation: Operation) -> Result<(Out
 }
 
 /// Who changes something, for the log.
-fn by(head: &Parts) -> String {
+pub(super) fn by(head: &Parts) -> String {
     let key = head.extensions.get::<Authority>().and_then(Authority::key_id);
     key.map_or_else(|| "open mode".to_owned(), |id| id.to_string())
 }
@@ -88,7 +93,7 @@ fn written(status: StatusCode, value: &Value, durability: Durability) -> Respons
     response
 }
 
-fn answered(status: StatusCode, value: &Value) -> Response {
+pub(super) fn answered(status: StatusCode, value: &Value) -> Response {
     let kind = (header::CONTENT_TYPE, axum::http::HeaderValue::from_static("application/json"));
     (status, [kind, (header::CACHE_CONTROL, names::NO_STORE)], format!("{value}\n")).into_response()
 }

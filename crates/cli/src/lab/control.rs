@@ -1,0 +1,56 @@
+//! The Unix socket through which commands reach a running lab: one JSON request and one JSON response.
+
+use super::arguments::Action;
+use super::layout::Node;
+use crate::exit::{self, Status};
+use anyhow::{Context as _, Result};
+use serde::{Deserialize, Serialize};
+use std::fs::{self, File};
+use std::io;
+use std::net::Shutdown;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
+use std::path::{Path, PathBuf};
+
+const NAME: &str = "control.sock";
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum State {
+    Running,
+    Paused,
+    Cut,
+    Stopped,
+    Wiped,
+}
+
+pub type States = Vec<(Node, State)>;
+
+/// Has the lab do an action, if any, and returns the states of its nodes afterwards.
+pub fn send(dir: &Path, action: Option<Action>) -> Result<States> {
+    let socket = at_socket(dir, UnixStream::connect).map_err(|error| {
+        let message = format!("no lab is running in {} ({error}). Start one with `highwater lab up`", dir.display());
+        exit::with(Status::NotFound, message)
+    })?;
+    serde_json::to_writer(&socket, &action)?;
+    socket.shutdown(Shutdown::Write)?;
+    let response: Result<States, String> =
+        serde_json::from_reader(io::BufReader::new(socket)).context("the lab has stopped")?;
+    response.map_err(anyhow::Error::msg)
+}
+
+/// The caller holds the directory's lock, so an existing socket is stale.
+pub fn listen(dir: &Path) -> io::Result<UnixListener> {
+    drop(fs::remove_file(dir.join(NAME)));
+    let listener = at_socket(dir, UnixListener::bind)?;
+    fs::set_permissions(dir.join(NAME), fs::Permissions::from_mode(0o600))?;
+    Ok(listener)
+}
+
+/// A socket address holds about 100 bytes, so a deep directory is named by its descriptor.
+fn at_socket<T>(dir: &Path, open: impl FnOnce(PathBuf) -> io::Result<T>) -> io::Result<T> {
+    let (directory, path) = (File::open(dir)?, dir.join(NAME));
+    let fits = SocketAddr::from_pathname(&path).is_ok();
+    open(if fits { path } else { format!("/proc/self/fd/{}/{NAME}", directory.as_raw_fd()).into() })
+}

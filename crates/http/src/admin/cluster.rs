@@ -1,0 +1,120 @@
+//! `/v1/admin/cluster` and `/v1/admin/nodes`: cluster status, membership and metrics.
+
+use crate::admin::manage::{answered, by, only, read};
+use crate::context::Context;
+use crate::core::metrics::{header_lines, line, number};
+use crate::error::{Code, Error};
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::http::request::Parts;
+use axum::response::Response;
+use axum::routing::{get, post};
+use highwater_node::Handle;
+use highwater_node::cluster::{ClusterError, ClusterStatus, NodeInfo, NodeState, NodeStatus, Rejection};
+use serde::Deserialize;
+use serde_json::json;
+
+type App = State<Context<Handle>>;
+
+pub(crate) fn routes(context: Context<Handle>) -> Router {
+    Router::new()
+        .route("/v1/admin/cluster", only("GET, POST", get(status).post(init)))
+        .route("/v1/admin/nodes", only("POST", post(invite)))
+        .route("/v1/admin/nodes/{id}/drain", only("POST", post(drain)))
+        .with_state(context)
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Init {
+    peer_address: String,
+    peer_listen: Option<String>,
+    url: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Invite {
+    peer_address: String,
+    url: Option<String>,
+    #[serde(default)]
+    witness: bool,
+    replaces: Option<u64>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Drain {
+    #[serde(default)]
+    force: bool,
+}
+
+async fn status(app: App) -> Result<Response, Error> {
+    Ok(answered(StatusCode::OK, &json!(app.service.cluster_status().await?)))
+}
+
+async fn init(app: App, head: Parts, body: Body) -> Result<Response, Error> {
+    let Init { peer_address, peer_listen, url } = read(&app, &head, body).await?;
+    let node = NodeInfo { peer_address, url: url.unwrap_or_default(), ..NodeInfo::default() };
+    app.service.init_cluster(node, peer_listen).await.map_err(rejected)?;
+    tracing::info!(event = "cluster_initialized", by = by(&head), "this node is the first member of a cluster");
+    status(app).await
+}
+
+/// The response holds the cluster secret. It must not be logged or cached.
+async fn invite(app: App, head: Parts, body: Body) -> Result<Response, Error> {
+    let Invite { peer_address, url, witness, replaces } = read(&app, &head, body).await?;
+    let node = NodeInfo { peer_address, url: url.unwrap_or_default(), witness, ..NodeInfo::default() };
+    let invitation = app.service.invite(node, replaces).await.map_err(rejected)?;
+    tracing::info!(event = "node_invited", node = invitation.node, replaces, by = by(&head), "admitted a node");
+    Ok(answered(StatusCode::CREATED, &json!(invitation)))
+}
+
+async fn drain(app: App, Path(id): Path<String>, head: Parts, body: Body) -> Result<Response, Error> {
+    let id = id.parse().map_err(|_| Error::new(Code::NodeNotFound, "a node ID is a whole number from 1"))?;
+    let Drain { force } = read(&app, &head, body).await?;
+    app.service.drain(id, force).await.map_err(rejected)?;
+    tracing::info!(event = "node_draining", node = id, force, by = by(&head), "draining a node");
+    status(app).await
+}
+
+fn rejected(error: ClusterError) -> Error {
+    let code = match error {
+        ClusterError::Unavailable(unavailable) => return unavailable.into(),
+        ClusterError::Rejected(Rejection::Invalid(_)) => Code::InvalidRequest,
+        ClusterError::Rejected(Rejection::UnknownNode(_)) => Code::NodeNotFound,
+        ClusterError::Rejected(_) => Code::ClusterConflict,
+    };
+    Error::new(code, error.to_string())
+}
+
+pub(super) fn render_metrics(status: &ClusterStatus, out: &mut String) {
+    let nodes = || status.nodes.iter().filter(|node| node.info.state != NodeState::Removed);
+    let groups = || status.groups.iter().chain([&status.control]);
+    let led_by = |leader| groups().filter(|group| group.leader == leader).count();
+    let unhealthy = groups().filter(|group| !group.healthy).count();
+    for (name, help, value) in [
+        ("highwater_cluster_nodes", "Members of the cluster.", nodes().count()),
+        ("highwater_cluster_nodes_up", "Members that this node hears.", nodes().filter(|node| node.up).count()),
+        ("highwater_cluster_groups_led", "Groups that this node leads.", led_by(Some(status.node_id))),
+        ("highwater_cluster_groups_leaderless", "Groups without a known leader.", led_by(None)),
+        ("highwater_cluster_groups_unhealthy", "Groups with a missing, corrupt or moving replica.", unhealthy),
+    ] {
+        number(out, name, "gauge", help, value as u64);
+    }
+    let terms = groups().map(|group| group.term).sum();
+    number(out, "highwater_cluster_terms", "gauge", "Sum of all Raft terms. Rises with each election.", terms);
+    let mut per_peer = |name, kind, help, value: &dyn Fn(&NodeStatus) -> u64| {
+        header_lines(out, name, kind, help);
+        let suffix = if kind == "counter" { "_total" } else { "" };
+        for node in nodes().filter(|node| node.id != status.node_id) {
+            line(out, &format!("{name}{suffix}{{node=\"{}\"}} {}", node.id, value(node)));
+        }
+    };
+    per_peer("highwater_peer_up", "gauge", "Whether this node hears the peer.", &|node| node.up.into());
+    per_peer("highwater_peer_lag_entries", "gauge", "Entries the peer has not applied.", &|node| status.lag(node.id));
+    per_peer("highwater_peer_sent_bytes", "counter", "Bytes sent to the peer.", &|node| node.sent_bytes);
+    per_peer("highwater_peer_dropped_frames", "counter", "Frames that were not sent.", &|node| node.dropped_frames);
+}

@@ -134,6 +134,12 @@ impl Message {
         Ok(Self(message))
     }
 
+    /// The term of the vote that it grants, if it grants one.
+    #[must_use]
+    pub fn granted_vote(&self) -> Option<u64> {
+        (self.0.get_msg_type() == MessageType::MsgRequestVoteResponse && !self.0.reject).then_some(self.0.term)
+    }
+
     /// Whether it carries log entries.
     #[must_use]
     pub fn has_entries(&self) -> bool {

@@ -143,6 +143,11 @@ impl<T: Token> Solo<T> {
         self.wall = wall;
     }
 
+    /// Moves the clocks without a tick, as between two ticks or while the process is paused.
+    pub fn advance(&mut self, milliseconds: u64) {
+        (self.monotonic, self.wall) = (self.monotonic + milliseconds, self.wall.plus(milliseconds));
+    }
+
     /// Lets time pass, a tick at each 100 ms.
     pub fn pass(&mut self, milliseconds: u64) {
         for _ in 0..milliseconds / 100 {

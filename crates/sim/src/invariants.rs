@@ -70,13 +70,29 @@ pub enum Invariant {
     FollowersConverge,
     /// Every block that an account's newest commit needs can be read, and makes the records that were acknowledged.
     BlocksAreThere,
+    /// A term or an epoch has one leader, in one process.
+    OneLeader,
+    /// A replica remembers the terms in which it voted, and votes once in each.
+    VotesAreDurable,
+    /// A linearizable read sees every write that was acknowledged before it began.
+    ReadsAreCurrent,
+    /// Replicas that have applied the same entries hold the same state.
+    ReplicasAgree,
 }
 
 impl Invariant {
+    pub(crate) fn broken(self, seen: String) -> Violation {
+        Violation { invariant: self, seen }
+    }
+
     /// The sentence.
     #[must_use]
     pub fn sentence(self) -> &'static str {
         match self {
+            Self::OneLeader => "a term or an epoch has one leader",
+            Self::VotesAreDurable => "a replica votes once in a term, across restarts",
+            Self::ReadsAreCurrent => "a linearizable read sees every earlier acknowledged write",
+            Self::ReplicasAgree => "replicas hold the same state",
             Self::AcknowledgedIsThere => "what was acknowledged or read is there at its offset with its bytes",
             Self::RepeatHasTheReceipt => "a repeat is answered with the receipt of the write that it repeats",
             Self::NothingUnwritten => "nothing is in a stream that nobody wrote to it, or that was refused",

@@ -16,6 +16,7 @@
 //! - [`network`], [`message`], [`wire`], [`exchange`], [`objects`]: what goes between them
 //! - [`oracle`], [`invariants`]: what must be true
 //! - [`trace`]: what happened, and its hash
+//! - [`cluster`]: a world of three or five nodes
 //! - [`pds`]: a world of its own, of a server of accounts and of those who follow its stream
 //!
 //! # Invariants
@@ -29,6 +30,7 @@
 //! `http`: the front end has no part in what is simulated. Nothing depends on this crate.
 
 pub mod clients;
+pub mod cluster;
 pub mod database;
 pub mod exchange;
 pub mod faults;

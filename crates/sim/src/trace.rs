@@ -91,6 +91,11 @@ impl Trace {
     pub fn meet(&mut self, what: &'static str) {
         let listed = MEETINGS.contains(&what) || crate::pds::MEETINGS.contains(&what);
         debug_assert!(listed, "{what} is not listed");
+        self.count(what);
+    }
+
+    /// Counts an event of a world whose tests list what it must meet.
+    pub(crate) fn count(&mut self, what: &'static str) {
         *self.met.entry(what).or_default() += 1;
     }
 

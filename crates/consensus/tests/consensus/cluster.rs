@@ -228,6 +228,14 @@ fn a_message_of_a_stranger_or_for_another_node_is_refused() {
     let message = ready.messages.into_iter().next().expect("an append");
     let other = (1..=3).find(|id| NodeId(*id) != message.to()).expect("another");
     assert_eq!(cluster.group(other).step(message.clone()), Err(StepError::NotForUs(message.to().0)));
+
+    // A follower's response, with the sender's ID (bytes 10 to 17) changed to one outside the group.
+    let follower = message.to().0;
+    cluster.deliver(&message);
+    let mut bytes = cluster.group(follower).ready().messages_persisted[0].encode().expect("a response");
+    bytes[10] = 9;
+    let forged = Message::decode(bytes.into()).expect("well-formed");
+    assert_eq!(cluster.group(leader).step(forged), Err(StepError::Stranger(9)));
 }
 
 #[test]

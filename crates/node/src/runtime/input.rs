@@ -124,6 +124,13 @@ pub struct Packet {
     pub(crate) messages: Vec<Envelope>,
 }
 
+impl Packet {
+    /// Its encoded replication messages, each with its partition.
+    pub fn messages(&self) -> impl Iterator<Item = (u32, &Bytes)> {
+        self.messages.iter().map(|envelope| (envelope.partition, &envelope.message))
+    }
+}
+
 /// One replication message.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Envelope {

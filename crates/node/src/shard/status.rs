@@ -22,6 +22,14 @@ impl<T: Token> ShardCore<T> {
         self.slots.range(..self.groups()).map(|(number, _)| self.group_status(*number)).collect()
     }
 
+    /// The state of every partition on this node.
+    pub fn states(&self) -> impl Iterator<Item = (u32, &GroupState)> {
+        self.slots.iter().filter_map(|(number, slot)| match slot {
+            Slot::Down(state) => Some((*number, state)),
+            _ => Some((*number, &slot.service()?.partition().state)),
+        })
+    }
+
     /// The control group, for the status page.
     #[must_use]
     pub fn control_status(&self) -> GroupStatus {

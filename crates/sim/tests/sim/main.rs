@@ -1,5 +1,6 @@
 //! The simulator's runs: the corpus, random seeds within a budget, the same seed twice, and planted faults.
 
+mod cluster;
 mod corpus;
 mod determinism;
 mod planted;

@@ -1,0 +1,203 @@
+//! What happens to a cluster. It loses at most one disk between two healthy states.
+
+use super::world::{Cluster, DATA, Event, GROUPS, Workload};
+use crate::invariants::{Checked, Invariant, Violation};
+use highwater_base::{GroupId, Random as _};
+use highwater_cluster::{Change, Node, NodeState};
+use highwater_disk::SimDisk;
+use highwater_node::member::{Invitation, Member};
+use highwater_node::shard::{Answer, Input, Proposal};
+use std::path::Path;
+
+fn info(node: u64) -> Node {
+    Node { peer_address: format!("node{node}:4439"), ..Node::default() }
+}
+
+fn member(cluster: &Cluster) -> Member {
+    let addresses = cluster.disks.keys().map(|node| (*node, info(*node).peer_address)).collect();
+    Member { secret: [0; 32], listen: String::new(), addresses, pds_node: 1 }
+}
+
+fn change(cluster: &mut Cluster, workload: &mut dyn Workload, change: &Change) -> Result<u64, Violation> {
+    let write = |token| Input::Write { token, proposal: Proposal::topology(change) };
+    cluster.call(
+        workload,
+        GROUPS,
+        write,
+        |_, answer| if let Answer::Topology(Ok(id)) = answer { id.ok() } else { None },
+    )
+}
+
+/// Gives a node an empty disk.
+fn provision(cluster: &mut Cluster, node: u64) {
+    let disk = SimDisk::new(cluster.random.next_u64());
+    cluster.disks.insert(node, disk.clone());
+    let invitation = Invitation { cluster_id: "simulated".to_owned(), node, groups: GROUPS, member: member(cluster) };
+    highwater_node::open::join(&disk, Path::new(DATA), &invitation).expect("an empty disk");
+    cluster.schedule.after(1, Event::Start(node));
+}
+
+fn join(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+    let next = cluster.disks.keys().last().map_or(1, |last| last + 1);
+    let node = change(cluster, workload, &Change::Join(info(next)))?;
+    cluster.note("joined", node);
+    provision(cluster, node);
+    Ok(())
+}
+
+/// Grows a single node that already has data into a cluster.
+pub(super) fn grow(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+    cluster.run_for(500, workload)?;
+    change(cluster, workload, &Change::Init { id: 1, node: info(1), groups: GROUPS })?;
+    let member = member(cluster);
+    member.write(&cluster.disks[&1], Path::new(DATA)).expect("a healthy disk");
+    cluster.request(1, |_| Input::Member(member.addresses));
+    (1..cluster.size).try_for_each(|_| join(cluster, workload))?;
+    if cluster.chance(50) {
+        disturb(cluster, workload)?;
+    }
+    heal(cluster, workload)
+}
+
+/// One change of storage or membership, then transient faults while the cluster deals with it.
+pub(super) fn episode(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+    let node = victim(cluster);
+    match cluster.random.below(8) {
+        0 | 1 => {
+            // Often while another node lags, so that the lost disk held the only other copy of the latest writes.
+            let lagging = victim(cluster);
+            isolate(cluster, lagging);
+            cluster.run_for(400, workload)?;
+            cluster.note("disk wiped", node);
+            cluster.crash(node, true, 1);
+            provision(cluster, node);
+            cluster.cuts.clear();
+        }
+        2 => {
+            let (old, marked) = (cluster.disks[&node].fork(node), cluster.chance(50));
+            cluster.run_for(1_500, workload)?;
+            cluster.note(if marked { "disk restored" } else { "disk rolled back" }, node);
+            cluster.tampered.insert(node);
+            cluster.disks.insert(node, old.clone());
+            cluster.crash(node, true, 1);
+            if marked {
+                highwater_node::restored::mark(&old, Path::new(DATA), &mut cluster.random).expect("a stopped node");
+            } else {
+                // Only peers that stay up can notice it.
+                cluster.run_for(3_000, workload)?;
+            }
+        }
+        3 => {
+            join(cluster, workload)?;
+            cluster.note("drained", node);
+            change(cluster, workload, &Change::Drain { id: node, force: true })?;
+        }
+        4 => {
+            cluster.note("corruption found", node);
+            let numbers = Vec::from_iter(cluster.up[&node].solo.core().states().map(|(number, _)| GroupId(number)));
+            for (file, _) in cluster.disks[&node].files() {
+                numbers.iter().for_each(|number| _ = cluster.request(node, |_| Input::Corrupt(*number, file.clone())));
+            }
+        }
+        _ => {}
+    }
+    disturb(cluster, workload)?;
+    heal(cluster, workload)
+}
+
+/// Half of the time a leader.
+fn victim(cluster: &mut Cluster) -> u64 {
+    let partition = cluster.random.below(u64::from(GROUPS) + 2) as u32;
+    let leader = cluster.leader(partition).filter(|node| cluster.chance(50) && cluster.disks.contains_key(node));
+    leader.or_else(|| cluster.pick(cluster.disks.keys().copied().collect())).expect("a cluster has nodes")
+}
+
+fn isolate(cluster: &mut Cluster, node: u64) {
+    cluster.note("isolated", node);
+    cluster.cuts.extend(cluster.disks.keys().flat_map(|other| [(node, *other), (*other, node)]));
+}
+
+fn disturb(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+    cluster.chaos = [0, 2, 10, 20][cluster.random.below(4) as usize];
+    for _ in 0..2 + cluster.random.below(5) {
+        let (node, other, duration_ms) = (victim(cluster), victim(cluster), cluster.random.below(6_000));
+        let (disk, now) = (cluster.disks[&node].clone(), cluster.now());
+        match (cluster.random.below(11), cluster.up.get_mut(&node)) {
+            (0, _) => cluster.crash(node, true, duration_ms),
+            (1, _) => cluster.crash(node, false, duration_ms / 4),
+            (2, Some(_)) => disk.stop_at(disk.operations() + cluster.random.below(60)),
+            (3, Some(process)) => {
+                process.paused_until = now + duration_ms;
+                cluster.note("paused", node);
+            }
+            (4 | 5, _) => {
+                cluster.cuts.clear();
+                isolate(cluster, node);
+            }
+            (6 | 7, _) => {
+                cluster.note("one-way partition", node * 100 + other);
+                cluster.cuts.insert((node, other));
+            }
+            (8, Some(_)) => {
+                cluster.note("disk full", node);
+                disk.set_capacity(Some(disk.used_bytes()));
+            }
+            _ => cluster.cuts.clear(),
+        }
+        let calm_ms = cluster.random.below(3_000);
+        cluster.run_for(calm_ms, workload)?;
+    }
+    Ok(())
+}
+
+pub(super) fn black_out(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+    Vec::from_iter(cluster.disks.keys().copied()).into_iter().for_each(|node| cluster.crash(node, true, 10));
+    heal(cluster, workload)
+}
+
+/// Ends all faults. The cluster must become healthy by itself.
+fn heal(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+    cluster.note("faults end", 0);
+    (cluster.chaos, cluster.cuts) = (0, Default::default());
+    for (node, disk) in cluster.disks.clone() {
+        if disk.stopped() {
+            cluster.crash(node, true, 1);
+        }
+        disk.clear_faults();
+        disk.set_capacity(None);
+    }
+    let (mut healthy, mut why) = (0, String::new());
+    for _ in 0..200 {
+        cluster.run_for(400, workload)?;
+        let nodes = cluster.up.values().flat_map(|process| &process.solo.core().routes().topology.nodes);
+        for node in Vec::from_iter(nodes.filter(|(_, node)| node.state == NodeState::Removed).map(|(id, _)| *id)) {
+            cluster.up.remove(&node);
+            cluster.disks.remove(&node);
+        }
+        match unhealthy(cluster) {
+            Some(reason) => (healthy, why) = (0, reason),
+            None if healthy == 1 => {
+                cluster.tampered.clear();
+                return Ok(());
+            }
+            None => healthy += 1,
+        }
+    }
+    Err(Invariant::Heals.broken(why))
+}
+
+fn unhealthy(cluster: &Cluster) -> Option<String> {
+    let problem = cluster.up.iter().find_map(|(node, process)| {
+        let core = process.solo.core();
+        let spools = &core.routes().topology.spools;
+        let numbers = (0..=GROUPS).chain(spools.active().map(|(spool, _)| GROUPS + spool));
+        let mut statuses = numbers.map(|number| core.partition_status(number));
+        let status =
+            statuses.find(|status| !status.healthy || status.replicas.iter().any(|replica| replica.lag > 20))?;
+        let reports = Vec::from_iter(cluster.disks.keys().map(|node| core.peers().replica(*node, status.id)));
+        Some(format!("node {node}: {status:?}\n{reports:?}\n{spools:?}"))
+    });
+    let running = cluster.up.values().filter(|process| process.paused_until < cluster.now()).count();
+    problem
+        .or_else(|| (running != cluster.size || cluster.disks.len() != running).then(|| format!("{running} nodes run")))
+}

@@ -1,0 +1,48 @@
+//! A cluster of production nodes under network, process, disk and membership faults.
+//!
+//! A run begins with one node, grows to three or five, and then alternates between faults and recovery while a
+//! [`Workload`] runs. At the end the power fails everywhere, and the workload checks what it was promised.
+
+mod faults;
+mod streams;
+mod world;
+
+pub use streams::Streams;
+pub use world::{Cluster, Workload};
+
+use crate::invariants::Checked;
+use crate::run::{Failure, Report};
+
+/// Rounds of faults in one run.
+const EPISODES: u32 = 4;
+
+/// Runs one seed; `print` shows the trace.
+/// # Errors
+/// The first invariant that broke.
+pub fn run<W: Workload + Default>(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    let mut cluster = Cluster::new(seed, print);
+    let result = phases(&mut cluster, &mut W::default());
+    let (trace, elapsed_ms) = (&cluster.trace, cluster.now());
+    let replay = format!(
+        "replay: HIGHWATER_SIM_CLUSTER_SEED={seed} cargo test -p highwater-sim --test sim cluster::random -- --nocapture"
+    );
+    result.map_err(|violation| Box::new(Failure { seed, violation, lines: trace.lines(), replay }))?;
+    Ok(Report {
+        seed,
+        hash: trace.hash(),
+        events: trace.events(),
+        elapsed_ms,
+        commits: 0,
+        met: trace.met().clone(),
+        verified_bytes: 0,
+    })
+}
+
+fn phases(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+    faults::grow(cluster, workload)?;
+    for _ in 0..EPISODES {
+        faults::episode(cluster, workload)?;
+    }
+    faults::black_out(cluster, workload)?;
+    workload.finish(cluster)
+}

@@ -1,0 +1,133 @@
+//! Appends and reads through any leader, checked against one history per stream.
+
+use super::world::{Cluster, GROUPS, Workload};
+use crate::invariants::{Checked, Invariant, hold};
+use bytes::Bytes;
+use highwater_base::{Incarnation, Millis, Offset, Random as _};
+use highwater_node::route::group_of;
+use highwater_node::shard::{Answer, Input, Proposal};
+use highwater_node::{ReadAnswer, ReadRequest, Unavailable};
+use highwater_stream::{Append, Create, Operation, Outcome, ReadFrom};
+use std::collections::{BTreeMap, BTreeSet};
+
+const PATHS: [&str; 4] = ["b/a", "b/b", "b/c", "b/d"];
+const CONTENT_TYPE: &str = "application/octet-stream";
+
+/// The stream workload. Each append is the eight bytes of its request's token.
+#[derive(Default)]
+pub struct Streams {
+    /// For each created stream, the token that was acknowledged or read at each offset.
+    known: BTreeMap<&'static str, BTreeMap<u64, u64>>,
+    seen: BTreeSet<u64>,
+    rejected: BTreeSet<u64>,
+    /// Requests in flight: the stream, and where a linearizable read must at least end.
+    pending: BTreeMap<u64, (&'static str, u64)>,
+    stopped: bool,
+}
+
+fn read(token: u64, path: &str, from: u64, leader: bool) -> Input<u64> {
+    let (path, from) = (path.to_owned(), ReadFrom::At(Offset(from)));
+    Input::Read {
+        token,
+        request: ReadRequest { path, incarnation: None, from, length_max: u64::MAX, leader, wait_ms: None },
+    }
+}
+
+impl Streams {
+    fn end(&self, path: &str) -> Option<u64> {
+        Some(self.known.get(path)?.keys().last().map_or(0, |offset| offset + 8))
+    }
+
+    fn learn(&mut self, path: &'static str, offset: u64, token: u64) -> Checked {
+        let what = || format!("{path} has append {token} at {offset}");
+        match self.known.entry(path).or_default().insert(offset, token) {
+            Some(before) => hold(Invariant::AcknowledgedIsThere, before == token, what),
+            None => hold(Invariant::NothingUnwritten, self.seen.insert(token) && !self.rejected.contains(&token), what),
+        }
+    }
+
+    fn learn_read(&mut self, path: &'static str, read: &ReadAnswer) -> Checked {
+        let mut records = (read.start.0..).step_by(8).zip(read.body.as_chunks().0);
+        records.try_for_each(|(offset, token)| self.learn(path, offset, u64::from_le_bytes(*token)))
+    }
+}
+
+impl Workload for Streams {
+    fn act(&mut self, cluster: &mut Cluster) -> Checked {
+        let path = PATHS[cluster.random.below(4) as usize];
+        let Some(node) = cluster.leader(group_of(path, GROUPS).0).filter(|_| !self.stopped) else { return Ok(()) };
+        let (end, kind, incarnation) =
+            (self.end(path), cluster.random.below(5), Incarnation::issue(&mut cluster.random));
+        let write =
+            |token, operation| Input::Write { token, proposal: Proposal::new(Millis(0), path.to_owned(), operation) };
+        let token = cluster.request(node, |token| match (end, kind) {
+            (None, _) => write(token, Operation::Create(Create::plain(CONTENT_TYPE, incarnation, Bytes::new()))),
+            (Some(end), 0) => read(token, path, end.saturating_sub(64), true),
+            (Some(end), 1) => read(token, path, end, false),
+            _ => write(token, Operation::Append(Append::plain(CONTENT_TYPE, token.to_le_bytes().to_vec().into()))),
+        });
+        self.pending.insert(token, (path, end.unwrap_or(0)));
+        Ok(())
+    }
+
+    fn response(&mut self, cluster: &mut Cluster, node: u64, token: u64, answer: Answer) -> Checked {
+        let Some((path, end)) = self.pending.remove(&token) else { return Ok(()) };
+        match answer {
+            Answer::Write(Ok(written)) => match written.result {
+                Ok(Outcome::Appended { start, .. }) => {
+                    cluster.trace.count("append acknowledged");
+                    self.learn(path, start.0, token)?;
+                }
+                Ok(_) => _ = self.known.entry(path).or_default(),
+                Err(refusal) => return Err(Invariant::AcknowledgedIsThere.broken(format!("{path}: {refusal}"))),
+            },
+            Answer::Write(Err(Unavailable::OutcomeUnknown { .. })) => cluster.trace.count("outcome unknown"),
+            Answer::Write(Err(_)) => _ = self.rejected.insert(token),
+            Answer::Read(Ok(located)) => {
+                let current = located.as_ref().is_ok_and(|located| located.next.0 >= end);
+                hold(Invariant::ReadsAreCurrent, current, || {
+                    format!("node {node}: {path} had reached {end}: {located:?}")
+                })?;
+                if let Some(read) = located.ok().and_then(|located| cluster.up[&node].solo.fetch(located).ok()) {
+                    self.learn_read(path, &read)?;
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self, cluster: &mut Cluster) -> Checked {
+        self.stopped = true;
+        cluster.run_for(2_000, self)?;
+        let mut bytes = [0; GROUPS as usize];
+        for path in PATHS {
+            let group = group_of(path, GROUPS).0;
+            let whole = cluster.call(
+                self,
+                group,
+                |token| read(token, path, 0, true),
+                |solo, answer| match answer {
+                    Answer::Read(Ok(Ok(located))) => solo.fetch(located).ok(),
+                    _ => None,
+                },
+            )?;
+            self.learn_read(path, &whole)?;
+            hold(Invariant::AcknowledgedIsThere, Some(whole.next.0) == self.end(path), || {
+                format!("{path} ends at {:?}", whole.next)
+            })?;
+            bytes[group as usize] += whole.next.0;
+        }
+        cluster.up.iter().try_for_each(|(node, process)| {
+            let core = process.solo.core();
+            let expected: u64 = (0..GROUPS)
+                .filter(|group| core.placement(*group).contains(*node))
+                .map(|group| bytes[group as usize])
+                .sum();
+            let agrees = core.stored_bytes("b") == expected && process.solo.scrub().faults.is_empty();
+            hold(Invariant::ReplicasAgree, agrees, || {
+                format!("node {node} holds {} of {expected} bytes", core.stored_bytes("b"))
+            })
+        })
+    }
+}

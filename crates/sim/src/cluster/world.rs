@@ -1,0 +1,367 @@
+//! The nodes, the network between them, and the invariants that hold for any workload.
+
+use crate::invariants::{Checked, Invariant, Violation, hold};
+use crate::schedule::Schedule;
+use crate::trace::Trace;
+use highwater_base::random::SplitMix;
+use highwater_base::{Millis, Random as _, wire};
+use highwater_consensus::Message;
+use highwater_disk::{Disk, SimDisk};
+use highwater_node::shard::{Answer, Export, Input};
+use highwater_node::solo::Solo;
+use highwater_node::{Config, GroupState};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+
+/// Stream groups, and so the number of the control group.
+pub(super) const GROUPS: u32 = 2;
+pub(super) const DATA: &str = "/data";
+
+/// Clients, with an oracle of what they were promised.
+pub trait Workload {
+    /// Sends a request, or does nothing.
+    /// # Errors
+    /// A broken invariant.
+    fn act(&mut self, cluster: &mut Cluster) -> Checked;
+
+    /// Takes a node's response.
+    /// # Errors
+    /// A broken invariant.
+    fn response(&mut self, cluster: &mut Cluster, node: u64, token: u64, answer: Answer) -> Checked;
+
+    /// Checks the final state of a healthy cluster.
+    /// # Errors
+    /// A broken invariant.
+    fn finish(&mut self, cluster: &mut Cluster) -> Checked;
+}
+
+#[derive(Debug)]
+pub(super) enum Event {
+    Client,
+    Start(u64),
+    /// For whichever process the node has then.
+    Packet {
+        from: u64,
+        to: u64,
+        bytes: Vec<u8>,
+    },
+    /// For this node and this process of it.
+    Local(u64, u64, Local),
+}
+
+#[derive(Debug)]
+pub(super) enum Local {
+    Tick,
+    Sync,
+    Input(Box<Input<u64>>),
+}
+
+pub(super) struct Process {
+    pub solo: Solo<u64>,
+    pub id: u64,
+    pub paused_until: u64,
+    syncing: bool,
+    /// Its clock's milliseconds in a thousand true ones, and its last reading.
+    clock: (u64, u64),
+    answers: Vec<(u64, Answer)>,
+}
+
+/// The simulated cluster.
+pub struct Cluster {
+    pub(super) random: SplitMix,
+    pub(super) trace: Trace,
+    pub(super) schedule: Schedule<Event>,
+    pub(super) disks: BTreeMap<u64, SimDisk>,
+    pub(super) up: BTreeMap<u64, Process>,
+    /// Directions in which nothing arrives.
+    pub(super) cuts: BTreeSet<(u64, u64)>,
+    /// The percentage of packets that are lost, of those that are late, and of syncs that are slow.
+    pub(super) chaos: u64,
+    /// Nodes whose replicas may be found corrupt or rolled back.
+    pub(super) tampered: BTreeSet<u64>,
+    pub(super) size: usize,
+    token: u64,
+    /// The token that [`Self::call`] waits for, and its response.
+    awaited: Option<(u64, Option<Answer>)>,
+    leaders: BTreeMap<(u32, u64), u64>,
+    /// The candidate that each replica voted for in each term.
+    votes: BTreeMap<(u32, u64), BTreeMap<u64, u64>>,
+}
+
+impl Cluster {
+    pub(super) fn new(seed: u64, print: bool) -> Self {
+        let (mut schedule, disks) = (Schedule::default(), [(1, SimDisk::new(seed))].into());
+        schedule.after(0, Event::Start(1));
+        schedule.after(0, Event::Client);
+        let (up, cuts, tampered, leaders, votes) = Default::default();
+        let (random, trace, size) =
+            (SplitMix::new(seed), Trace::new(print), if seed.is_multiple_of(3) { 5 } else { 3 });
+        Self {
+            random,
+            trace,
+            schedule,
+            disks,
+            up,
+            cuts,
+            chaos: 0,
+            tampered,
+            size,
+            token: 0,
+            awaited: None,
+            leaders,
+            votes,
+        }
+    }
+
+    pub(super) fn now(&self) -> u64 {
+        self.schedule.now_ms()
+    }
+
+    pub(super) fn chance(&mut self, percent: u64) -> bool {
+        self.random.below(100) < percent
+    }
+
+    pub(super) fn pick<T>(&mut self, mut items: Vec<T>) -> Option<T> {
+        (!items.is_empty()).then(|| items.swap_remove(self.random.below(items.len() as u64) as usize))
+    }
+
+    pub(super) fn note(&mut self, what: &'static str, node: u64) {
+        self.trace.count(what);
+        self.trace.note(self.now(), format_args!("{what}: {node}"));
+    }
+
+    /// The leader of a partition in the view of some node, which may be outdated.
+    pub(super) fn leader(&mut self, partition: u32) -> Option<u64> {
+        let views =
+            self.up.values().filter_map(|process| process.solo.core().routes().leaders.get(&partition).copied());
+        self.pick(views.collect())
+    }
+
+    /// Sends a request to a node and returns its token. It may never get a response.
+    pub(super) fn request(&mut self, node: u64, input: impl FnOnce(u64) -> Input<u64>) -> u64 {
+        self.token += 1;
+        self.later(0, node, Local::Input(Box::new(input(self.token))));
+        self.token
+    }
+
+    /// Repeats a request to a partition's leader until `accept` takes the response.
+    pub(super) fn call<R>(
+        &mut self,
+        workload: &mut dyn Workload,
+        partition: u32,
+        input: impl Fn(u64) -> Input<u64>,
+        accept: impl Fn(&Solo<u64>, Answer) -> Option<R>,
+    ) -> Result<R, Violation> {
+        for _ in 0..100 {
+            if let Some(node) = self.leader(partition) {
+                self.awaited = Some((self.request(node, &input), None));
+                self.run_for(2_000, workload)?;
+                let response = self.awaited.take().and_then(|(_, answer)| answer).zip(self.up.get(&node));
+                if let Some(result) = response.and_then(|(answer, process)| accept(&process.solo, answer)) {
+                    return Ok(result);
+                }
+            }
+            self.run_for(200, workload)?;
+        }
+        Err(Invariant::Heals.broken(format!("no response to {:?}", input(0))))
+    }
+
+    fn later(&mut self, delay_ms: u64, node: u64, event: Local) {
+        if let Some(process) = self.up.get(&node) {
+            self.schedule.after(delay_ms, Event::Local(node, process.id, event));
+        }
+    }
+
+    /// Ends a node's process, with its power or without, and starts it again after a while.
+    pub(super) fn crash(&mut self, node: u64, power: bool, down_ms: u64) {
+        self.note(if power { "power cut" } else { "process killed" }, node);
+        let disk = self.disks[&node].clone();
+        // First, so that dropping the process writes nothing.
+        disk.stop_at(disk.operations());
+        self.up.remove(&node);
+        if power {
+            disk.power_loss();
+        } else {
+            disk.crash_process();
+            for other in Vec::from_iter(self.up.keys().copied()) {
+                self.request(other, |_| Input::Disconnected(node));
+            }
+        }
+        disk.clear_faults();
+        self.schedule.after(down_ms, Event::Start(node));
+    }
+
+    fn start(&mut self, node: u64) -> Checked {
+        let Some(disk) = self.disks.get(&node).filter(|_| !self.up.contains_key(&node)) else { return Ok(()) };
+        disk.set_capacity(None);
+        let (wal_segment_bytes, wal_bytes_max, checkpoint_bytes) = (128 << 10, 1 << 20, 4 << 10);
+        let config = Config { groups: GROUPS, wal_segment_bytes, wal_bytes_max, checkpoint_bytes, ..Config::new(DATA) };
+        let (disk, wall) = (Arc::new(disk.clone()) as Arc<dyn Disk>, Millis(self.now() + self.random.below(5_000)));
+        let solo = Solo::open_at(&config, &disk, &mut self.random, wall)
+            .map_err(|error| Invariant::RestartAgrees.broken(format!("node {node}: {error}")))?;
+        let (id, rate) = (self.random.next_u64(), 990 + self.random.below(21));
+        let clock = (rate, self.now() * rate / 1_000);
+        self.up.insert(node, Process { solo, id, paused_until: 0, syncing: false, clock, answers: Vec::new() });
+        self.note("started", node);
+        self.later(0, node, Local::Tick);
+        self.check(node)
+    }
+
+    pub(super) fn run_for(&mut self, milliseconds: u64, workload: &mut dyn Workload) -> Checked {
+        let end = self.now() + milliseconds;
+        while self.now() < end
+            && !matches!(self.awaited, Some((_, Some(_))))
+            && let Some(event) = self.schedule.take()
+        {
+            match event {
+                Event::Client => {
+                    self.schedule.after(1 + self.random.below(80), Event::Client);
+                    workload.act(self)?;
+                }
+                Event::Start(node) => self.start(node)?,
+                Event::Packet { from, to, bytes } => {
+                    let packet = wire::decode(&bytes).expect("a packet that a node encoded");
+                    self.step(to, Local::Input(Box::new(Input::Peer(from, packet))), workload)?;
+                }
+                Event::Local(node, id, event) if self.up.get(&node).is_some_and(|process| process.id == id) => {
+                    self.step(node, event, workload)?
+                }
+                Event::Local(..) => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn step(&mut self, node: u64, event: Local, workload: &mut dyn Workload) -> Checked {
+        let now = self.now();
+        let Some(process) = self.up.get_mut(&node) else { return Ok(()) };
+        if process.paused_until > now {
+            // Clients get to a resumed node first, while it still believes what it did before.
+            let news = matches!(&event, Local::Input(input) if matches!(**input, Input::Peer(..)));
+            let delay_ms = process.paused_until - now + self.random.below(5) + if news { 3 } else { 0 };
+            self.later(delay_ms, node, event);
+            return Ok(());
+        }
+        let reading = now * process.clock.0 / 1_000;
+        process.solo.advance(reading - std::mem::replace(&mut process.clock.1, reading));
+        match event {
+            Local::Input(input) => process.solo.turn([*input]),
+            Local::Sync => {
+                process.syncing = false;
+                process.solo.sync();
+            }
+            Local::Tick => {
+                process.solo.turn([Input::Tick]);
+                process.solo.make_spare();
+                process.solo.checkpoint();
+                self.run_job(node);
+                self.later(100, node, Local::Tick);
+                self.check(node)?;
+            }
+        }
+        self.collect(node, workload)
+    }
+
+    /// Runs a job at once and reports it later, so that the cluster moves on in between.
+    fn run_job(&mut self, node: u64) {
+        let Some(mut process) = self.up.remove(&node) else { return };
+        let done = process.solo.run_job(&mut |from, group| {
+            let source = self
+                .up
+                .get_mut(&from)
+                .filter(|_| !self.cuts.contains(&(from, node)))
+                .ok_or(io::ErrorKind::NotConnected)?;
+            source.solo.turn([Input::Export { token: 0, group }]);
+            source.solo.checkpoint();
+            let (mut pins, others): (Vec<_>, Vec<_>) =
+                source.solo.answers().into_iter().partition(|(token, _)| *token == 0);
+            source.answers.extend(others);
+            let Some((_, Answer::Pin(Ok(pin)))) = pins.pop() else { return Err(io::ErrorKind::TimedOut.into()) };
+            self.note("snapshot fetched", node);
+            Ok(Box::new(pin) as Box<dyn Export>)
+        });
+        self.up.insert(node, process);
+        if let Some(done) = done {
+            let delay_ms = self.delay(30, 1_000);
+            self.later(delay_ms, node, Local::Input(Box::new(done)));
+        }
+    }
+
+    fn delay(&mut self, usual_ms: u64, slow_ms: u64) -> u64 {
+        let limit = if self.chance(self.chaos) { slow_ms } else { usual_ms };
+        1 + self.random.below(limit)
+    }
+
+    /// Takes what a node's step produced.
+    fn collect(&mut self, node: u64, workload: &mut dyn Workload) -> Checked {
+        let Some(process) = self.up.get_mut(&node) else { return Ok(()) };
+        if self.disks[&node].stopped() {
+            self.crash(node, true, 300);
+            return Ok(());
+        }
+        hold(Invariant::Heals, process.solo.failed().is_none(), || {
+            format!("node {node}: {:?}", process.solo.failed())
+        })?;
+        let (packets, mut voted) = (process.solo.packets(), false);
+        let answers = Vec::from_iter(process.answers.drain(..).chain(process.solo.answers()));
+        if process.solo.appends_waiting() > 0 && !std::mem::replace(&mut process.syncing, true) {
+            let delay_ms = self.delay(8, 400);
+            self.later(delay_ms, node, Local::Sync);
+        }
+        for (to, packet) in packets {
+            for (group, bytes) in packet.messages().filter(|(group, _)| *group <= GROUPS) {
+                voted |=
+                    self.check_vote(group, &Message::decode(bytes.clone()).expect("a message that a node encoded"))?;
+            }
+            let lost = self.cuts.contains(&(node, to)) || self.chance(self.chaos);
+            for _ in 0..if lost { 0 } else { 1 + u32::from(self.chance(self.chaos / 2)) } {
+                let (delay_ms, bytes) = (self.delay(2, 800), wire::encode(&[], &packet));
+                self.trace.mix(bytes.len() as u64);
+                self.schedule.after(delay_ms, Event::Packet { from: node, to, bytes });
+            }
+        }
+        for (token, answer) in answers {
+            match &mut self.awaited {
+                Some((awaited, slot)) if *awaited == token => *slot = Some(answer),
+                _ => workload.response(self, node, token, answer)?,
+            }
+        }
+        if voted && self.chance(self.chaos * 2) {
+            self.crash(node, true, 1);
+        }
+        Ok(())
+    }
+
+    fn check_vote(&mut self, group: u32, message: &Message) -> Result<bool, Violation> {
+        let Some(vote) = message.granted_vote().map(|term| (term, message.to().0)) else { return Ok(false) };
+        let before = *self.votes.entry((group, message.from().0)).or_default().entry(vote.0).or_insert(vote.1);
+        hold(Invariant::VotesAreDurable, before == vote.1, || format!("g{group}: {vote:?} after {before:?}"))?;
+        Ok(true)
+    }
+
+    fn check(&mut self, node: u64) -> Checked {
+        let (process, tampered) = (&self.up[&node], self.tampered.contains(&node) || self.disks[&node].stopped());
+        let core = process.solo.core();
+        for (group, replica) in core.peers().get(node).iter().flat_map(|own| &own.report.replicas).filter(|_| !tampered)
+        {
+            let voted =
+                self.votes.get(&(*group, replica.id.0)).and_then(|votes| votes.keys().last().copied()).unwrap_or(0);
+            hold(Invariant::VotesAreDurable, replica.term >= voted, || {
+                format!("g{group}: {replica:?} had voted in term {voted}")
+            })?;
+            let alone =
+                !replica.serves || *self.leaders.entry((*group, replica.term)).or_insert(process.id) == process.id;
+            hold(Invariant::OneLeader, alone, || format!("g{group}: {replica:?} is the second of its term"))?;
+        }
+        for (number, state) in core.states() {
+            // A replica whose removal a crash interrupted is retired too.
+            let broken =
+                matches!(state, GroupState::Damaged(why) | GroupState::Stopped(why) if !why.contains("older copy"));
+            hold(Invariant::RestartAgrees, tampered || !broken, || {
+                format!("node {node}, partition {number}: {state:?}")
+            })?;
+        }
+        Ok(())
+    }
+}

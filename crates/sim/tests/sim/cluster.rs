@@ -1,0 +1,69 @@
+//! Clusters of three and five nodes. `HIGHWATER_SIM_CLUSTER_SEEDS` sets how many seeds run, and
+//! `HIGHWATER_SIM_CLUSTER_SEED` replays one.
+
+use crate::worlds::Run;
+use highwater_base::planted::{Bug, plant};
+use highwater_sim::Invariant::{self, *};
+use highwater_sim::cluster::{Streams, run};
+use std::collections::BTreeMap;
+
+const FAULTS: [&str; 12] = [
+    "power cut",
+    "process killed",
+    "paused",
+    "isolated",
+    "one-way partition",
+    "disk full",
+    "disk wiped",
+    "disk restored",
+    "disk rolled back",
+    "corruption found",
+    "drained",
+    "snapshot fetched",
+];
+
+fn random(run: Run, expected: &[&str]) {
+    let number = |name| std::env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
+    let clean = |seed, print| run(seed, print).unwrap_or_else(|failure| panic!("{failure}"));
+    if let Some(seed) = number("HIGHWATER_SIM_CLUSTER_SEED") {
+        return println!("{:#?}", clean(seed, true));
+    }
+    let (first, mut met) = (number("HIGHWATER_SIM_FIRST").unwrap_or(1), BTreeMap::<_, u64>::new());
+    for seed in first..first + number("HIGHWATER_SIM_CLUSTER_SEEDS").unwrap_or(36) {
+        print!("{seed} ");
+        clean(seed, false).met.into_iter().for_each(|(what, times)| *met.entry(what).or_default() += times);
+    }
+    println!("{met:?}");
+    FAULTS.iter().chain(expected).for_each(|what| assert!(met.contains_key(what), "never happened: {what}"));
+    assert_eq!(clean(first, false), clean(first, false), "one seed gives one run");
+}
+
+fn found(run: Run, bug: Bug, by: &[Invariant]) {
+    plant(Some(bug));
+    let failure = (1..=300).find_map(|seed| run(seed, false).err());
+    plant(None);
+    let failure = failure.unwrap_or_else(|| panic!("{bug:?} was not found"));
+    println!("{bug:?}: seed {} broke {}", failure.seed, failure.violation);
+    assert!(by.contains(&failure.violation.invariant), "{bug:?} was found by accident: {failure}");
+    run(failure.seed, false).unwrap_or_else(|failure| panic!("{failure}"));
+}
+
+#[test]
+fn random_faults_lose_no_acknowledged_append() {
+    random(run::<Streams>, &["append acknowledged", "outcome unknown"]);
+}
+
+#[test]
+fn a_commit_on_a_minority_is_found() {
+    found(run::<Streams>, Bug::MinorityCommit, &[AcknowledgedIsThere, ReadsAreCurrent]);
+}
+
+#[test]
+fn an_unsynced_vote_is_found() {
+    found(run::<Streams>, Bug::UnsyncedVote, &[VotesAreDurable]);
+}
+
+#[test]
+fn a_stale_leader_read_is_found() {
+    found(run::<Streams>, Bug::StaleLeaderRead, &[ReadsAreCurrent]);
+}

@@ -53,6 +53,8 @@ pub struct ReplicaReport {
     pub corrupt: bool,
     /// A spool copy's last epoch and LSN, once its promise of `term` and its whole log are durable.
     pub sealed: Option<(u64, u64)>,
+    /// The LSN that each other copy has confirmed to a primary.
+    pub confirmed: BTreeMap<ReplicaId, u64>,
     /// The copy to which a primary is ready to hand over.
     pub successor: Option<ReplicaId>,
     /// Retiring copies on which, a primary knows, no acknowledged write depends.

@@ -1,5 +1,6 @@
 //! What front ends ask and are answered.
 
+pub(crate) mod queue;
 pub(crate) mod snapshot;
 
 use crate::cold::ColdStatus;

@@ -17,6 +17,7 @@
 //! - `replication`: how a partition's log is ordered and copied
 //! - `services`: what the partitions run
 //! - [`member`], [`cluster`], `network`: cluster membership, its administration, and calls between nodes
+//! - [`queues`]: spools and queues, for the front ends
 //! - [`shard`]: all groups of the node, without threads
 //! - [`cold`]: the object store, where data files go that the disk is not to keep
 //! - [`cluster_file`], [`open`]: the data directory
@@ -48,6 +49,7 @@ pub mod member;
 mod network;
 pub mod node;
 pub mod open;
+pub mod queues;
 mod replication;
 pub mod restored;
 pub mod rooms;

@@ -238,6 +238,14 @@ impl<T: Token> Solo<T> {
         located.fetch(reader)
     }
 
+    /// Reads the messages of a queue's response.
+    /// # Errors
+    /// `Moved` if the request must be repeated, or what is wrong.
+    pub fn fetch_messages(&self, located: crate::shard::QueueLocated) -> Result<crate::queues::QueueAnswer, ReadError> {
+        let reader = self.readers.get(located.group.0 as usize).and_then(Option::as_ref);
+        located.fetch(reader)
+    }
+
     /// Fetches bytes of a snapshot's part that were located.
     /// # Errors
     /// `Moved` if they must be located again, or what is wrong.

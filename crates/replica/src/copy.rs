@@ -264,7 +264,13 @@ impl SpoolCopy {
     /// How many copies are known to hold an applied entry, and `numReplicas`.
     #[must_use]
     pub fn holders(&self, lsn: u64) -> (usize, usize) {
-        (self.primary.as_ref().map_or(1, |primary| 1 + primary.confirmations(lsn)).min(self.replicas), self.replicas)
+        (
+            self.primary
+                .as_ref()
+                .map_or(1, |primary| 1 + primary.confirmed().filter(|(_, confirmed)| *confirmed >= lsn).count())
+                .min(self.replicas),
+            self.replicas,
+        )
     }
 
     /// What an election waits for: its seal, or the copy that it is ready to hand over to.
@@ -287,6 +293,7 @@ impl SpoolCopy {
             // What a diverged copy has applied is not the primary's log.
             applied: if self.needs_snapshot() { 0 } else { self.log.applied.1 },
             voters: self.copies.clone(),
+            confirmed: self.primary.iter().flat_map(Primary::confirmed).collect(),
             sealed,
             successor,
             dispensable: self.primary.as_ref().map(|primary| primary.dispensable(&self.log)).unwrap_or_default(),

@@ -172,9 +172,9 @@ impl Primary {
         counted().filter(|lsn| *lsn < log.durable).chain([log.durable]).filter(enough).max().unwrap_or(0)
     }
 
-    /// Other copies that have confirmed an entry.
-    pub fn confirmations(&self, lsn: u64) -> usize {
-        self.copies.values().filter(|copy| copy.confirmed >= lsn).count()
+    /// The LSN that each other copy has confirmed.
+    pub fn confirmed(&self) -> impl Iterator<Item = (ReplicaId, u64)> {
+        self.copies.iter().map(|(id, copy)| (*id, copy.confirmed))
     }
 
     pub fn dispensable(&self, log: &Log) -> Vec<ReplicaId> {

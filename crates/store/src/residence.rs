@@ -208,6 +208,11 @@ impl Store {
     /// If it is stored and not resident.
     pub fn create(&mut self, key: u64) {
         self.assert_in_memory(key);
+        self.create_new(key);
+    }
+
+    /// As [`Self::create`], for a key that was never used, so that it need not be looked up first.
+    pub fn create_new(&mut self, key: u64) {
         if !self.is_resident(key) {
             self.created.insert(key);
         }

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
 /// Crates that decide: inside the workspace they depend on `base` only, and from outside on little.
-const PURE: [(&str, &[&str]); 9] = [
+const PURE: [(&str, &[&str]); 10] = [
+    ("highwater-queue", &["blake3", "bytes", "serde", "thiserror"]),
     ("highwater-replica", &["highwater-cluster", "highwater-consensus", "bytes", "serde"]),
     ("highwater-cluster", &["serde", "thiserror"]),
     ("highwater-base", &["serde", "postcard", "bytes", "thiserror", "zerocopy", "blake3", "crc32c"]),
@@ -20,7 +21,7 @@ const PURE: [(&str, &[&str]); 9] = [
 ];
 
 /// Lower to higher: a crate depends only on crates that stand before it.
-const LAYERS: [&str; 24] = [
+const LAYERS: [&str; 25] = [
     "highwater-base",
     "highwater-disk",
     "highwater-stream",
@@ -31,6 +32,7 @@ const LAYERS: [&str; 24] = [
     "highwater-consensus",
     "highwater-cluster",
     "highwater-replica",
+    "highwater-queue",
     "highwater-peer",
     "highwater-wal",
     "highwater-store",

@@ -27,6 +27,9 @@ fn owner_of(folder: &str) -> Option<OwnerId> {
     if folder == OwnerId::CONTROL.to_string() {
         return Some(OwnerId::CONTROL);
     }
-    let group = folder.strip_prefix('g')?.parse().ok().map(GroupId)?;
-    Some(OwnerId::group(group)).filter(|owner| owner.to_string() == folder)
+    let owner = match folder.strip_prefix('s') {
+        Some(spool) => OwnerId::spool(spool.parse().ok()?),
+        None => OwnerId::group(GroupId(folder.strip_prefix('g')?.parse().ok()?)),
+    };
+    Some(owner).filter(|owner| owner.to_string() == folder)
 }

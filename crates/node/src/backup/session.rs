@@ -184,10 +184,23 @@ impl Handle {
         let began_ms = shared.clock.wall().0;
         let groups = self.groups();
         let (mut pins, mut absent) = (BTreeMap::new(), Vec::new());
-        for number in 0..=groups {
+        // Spools come after the control group that lists them. One that is newer than its checkpoint is left out.
+        let (mut numbers, mut spools) = (Vec::from_iter((0..=groups).rev()), Vec::new());
+        let active = || Vec::from_iter(self.routes().topology.spools.active().map(|(spool, _)| groups + spool));
+        while let Some(number) = numbers.pop() {
+            if number == groups {
+                spools = active();
+            }
             let group = crate::shard::owner(number, groups);
             match self.export(number).await {
-                Ok(pin) => drop(pins.insert(group.to_string(), pin)),
+                Ok(_) if number == groups && spools != active() => numbers.push(groups),
+                Ok(pin) => {
+                    pins.insert(group.to_string(), pin);
+                    numbers.append(&mut spools);
+                }
+                Err(why @ Unavailable::NoLeader { .. }) if except_damaged && number > groups => {
+                    absent.push(AbsentGroup { group: group.to_string(), why: why.to_string() });
+                }
                 Err(why @ (Unavailable::ApplyStopped | Unavailable::StoredBytesDamaged(_))) if except_damaged => {
                     let why = self.damage_of(number, &why);
                     tracing::warn!(event = "backup_without_group", %group, why, "a backup leaves out a damaged group");

@@ -60,7 +60,8 @@ pub fn verify(disk: &Arc<dyn Disk>, backup: &Path, progress: &mut dyn FnMut(u64)
     }
     let stores = manifest.stores();
     let both = manifest.absent.iter().any(|absent| stores.contains(absent.group.as_str()));
-    let stores = (stores.len() + manifest.absent.len()) as u64;
+    let stores = stores.into_iter().chain(manifest.absent.iter().map(|absent| absent.group.as_str()));
+    let stores = stores.filter_map(owner_of).filter(|owner| owner.as_spool().is_none()).count() as u64;
     if both || stores != u64::from(manifest.groups) + 1 {
         let what = format!("the backup lists {stores} stores, but the cluster has {} groups", manifest.groups + 1);
         verified.faults.push(BackupFault { file: "store".to_owned(), what, stream: None });
@@ -132,9 +133,9 @@ fn check_store(
     }
 }
 
-/// The streams of a group's checkpoint; `None` for the control group.
+/// The streams of a group's checkpoint; `None` for the control group and for spools.
 fn streams(owner: OwnerId, store: &highwater_store::Verified) -> Result<Option<Machine>, String> {
-    if owner == OwnerId::CONTROL {
+    if owner.as_group().is_none() {
         return Ok(None);
     }
     let meta = crate::runtime::meta::Meta::decode(store.meta.clone()).map_err(|error| error.to_string())?.machine;

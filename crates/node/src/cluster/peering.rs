@@ -154,6 +154,14 @@ fn take_call(handle: &Arc<Handle>, network: &Arc<Network>, from: u64, frame: &By
             Request::Write(proposal) if proposal.place != Place::Control => {
                 return Some(Input::Write { token: Reply::Forwarded(Arc::clone(network), call), proposal });
             }
+            Request::Queue(spool, queue, request) if request.is_write() => {
+                return Some(Input::Queue {
+                    token: Reply::Forwarded(Arc::clone(network), call),
+                    spool,
+                    queue,
+                    request,
+                });
+            }
             request => {
                 let mut calls = network.calls();
                 let task = network.runtime.spawn(serve(Arc::clone(handle), Arc::clone(network), call, request));
@@ -177,6 +185,9 @@ async fn serve(handle: Arc<Handle>, network: Arc<Network>, call: CallId, request
                 handle.await_control(index).await;
             }
             network.respond(call, &Ok(()));
+        }
+        Request::Queue(spool, queue, request) => {
+            network.respond(call, &handle.queue_here(spool, &queue, &request).await)
         }
         Request::Head(path) => network.respond(call, &handle.head(&path).await),
         Request::Read(request, bytes) => network.respond(call, &handle.read_here(request, bytes, Asker::NOBODY).await),

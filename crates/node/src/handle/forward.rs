@@ -33,6 +33,7 @@ pub(crate) enum Request {
     Topology(Change),
     /// Responds once this control entry is applied.
     AwaitControl(u64),
+    Queue(u32, String, highwater_queue::Request),
     Head(String),
     Read(ReadRequest, u64),
     Early(String, Incarnation, ProducerKey),
@@ -93,7 +94,7 @@ impl Handle {
         Box::pin(self.at_leader(partition, retry, remote, local)).await
     }
 
-    async fn at_leader<R, C, F>(
+    pub(crate) async fn at_leader<R, C, F>(
         &self,
         partition: u32,
         retry: Retry,
@@ -153,8 +154,12 @@ impl Handle {
     /// A checkpoint that holds every acknowledged write of a partition, from its leader.
     pub(crate) async fn export(&self, partition: u32) -> Result<Box<dyn Export>, Unavailable> {
         let local = || async move { Ok(Box::new(self.pin(partition).await?) as Box<dyn Export>) };
-        let Some(network) = self.forwarding() else { return local().await };
-        let remote = |node| RemoteExport::open(Arc::clone(network), node, partition, true);
+        if self.forwarding().is_none() && partition <= self.groups() {
+            return local().await;
+        }
+        let remote = |node| async move {
+            RemoteExport::open(self.forwarding().cloned().ok_or(CallError::NotSent)?, node, partition, true).await
+        };
         self.at_leader(partition, Retry { idempotent: true, ..Retry::SNAPSHOT }, remote, local).await
     }
 }

@@ -19,7 +19,7 @@ use tokio::sync::{SemaphorePermit, oneshot};
 /// Bytes of a read that are fetched by the task that asks; more goes to the threads for blocking work.
 ///
 /// A read of this size from the page cache takes less time than handing it over and back.
-const FETCH_INLINE_BYTES_MAX: u64 = 16 << 10;
+pub(crate) const FETCH_INLINE_BYTES_MAX: u64 = 16 << 10;
 
 /// How long a read waits for a place among those that wait for the object store.
 const COLD_PATIENCE: std::time::Duration = std::time::Duration::from_secs(5);

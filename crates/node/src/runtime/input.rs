@@ -242,6 +242,17 @@ pub enum Input<T> {
     Failed(String),
     /// A tenth of a second has passed.
     Tick,
+    /// A request about a queue; answered with [`Answer::Queue`].
+    Queue {
+        /// Who waits.
+        token: T,
+        /// The spool's number.
+        spool: u32,
+        /// The queue's name.
+        queue: String,
+        /// The request.
+        request: highwater_queue::Request,
+    },
     /// A packet from a node.
     Peer(u64, Packet),
     /// A connection to a node closed.
@@ -317,6 +328,8 @@ pub enum Answer {
     Early(Result<Option<WriteAnswer>, Unavailable>),
     /// To one who wants to copy a group: its checkpoint.
     Pin(Result<Pin, Unavailable>),
+    /// To a request about a queue.
+    Queue(Result<crate::api::queue::QueueLocated, Unavailable>),
     /// To a change of the topology.
     Topology(Result<Result<u64, Rejection>, Unavailable>),
 }

@@ -1,6 +1,7 @@
 //! The services that partitions run, and which replication each uses.
 
 pub(crate) mod control;
+pub(crate) mod queues;
 pub(crate) mod streams;
 
 use crate::api::GroupState;
@@ -25,6 +26,7 @@ use streams::{StreamState, Streams};
 pub(crate) enum Slot<T> {
     Streams(Box<Streams<T>>),
     Control(Box<Control<T>>),
+    Queues(Box<queues::Queues<T>>),
     /// Not open. Its files are kept until a snapshot replaces them.
     Down(GroupState),
 }
@@ -41,6 +43,8 @@ pub(crate) fn load(
     }
     if owner == OwnerId::CONTROL {
         ControlState::load(&meta, opening).map(boxed)
+    } else if owner.as_spool().is_some() {
+        queues::load(&meta, opening).map(boxed)
     } else {
         StreamState::load(meta, opening, hot_bytes_max).map(boxed)
     }
@@ -93,6 +97,9 @@ impl<T> Slot<T> {
         }
         Ok(if owner == OwnerId::CONTROL {
             Self::Control(Box::new(Control::new(partition, state(machine))))
+        } else if owner.as_spool().is_some() {
+            let key = std::array::from_fn(|_| random.next_u64() as u8);
+            Self::Queues(Box::new(queues::Queues::new(partition, state(machine), key)))
         } else {
             Self::Streams(Box::new(Streams::new(partition, state(machine), mark)))
         })
@@ -105,6 +112,7 @@ impl<T: Token> Slot<T> {
         match self {
             Self::Streams(service) => Some(&**service),
             Self::Control(service) => Some(&**service),
+            Self::Queues(service) => Some(&**service),
             Self::Down(_) => None,
         }
     }
@@ -113,6 +121,7 @@ impl<T: Token> Slot<T> {
         match self {
             Self::Streams(service) => Some(&mut **service),
             Self::Control(service) => Some(&mut **service),
+            Self::Queues(service) => Some(&mut **service),
             Self::Down(_) => None,
         }
     }

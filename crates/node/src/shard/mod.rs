@@ -17,6 +17,7 @@ mod requests;
 mod scrub;
 mod status;
 
+pub use crate::api::queue::QueueLocated;
 pub use crate::api::snapshot::{ObjectLocated, SnapshotAbout, SnapshotAnswer, SnapshotQuestion};
 pub use crate::runtime::input::{Answer, Input, Now, Output, Packet, Place, Proposal, ReadLocated, Routes, Token};
 pub use crate::runtime::job::{Export, Job, JobDone, OpenExport};
@@ -116,7 +117,10 @@ impl<T: Token> ShardCore<T> {
 
     /// Takes one input. What it leads to may come out now or from [`Self::turn`].
     pub fn step(&mut self, now: Now, input: Input<T>, out: &mut Vec<Output<T>>) {
-        self.turn_due |= !matches!(input, Input::Write { .. } | Input::LogRoom(_));
+        self.turn_due |= match &input {
+            Input::Queue { request, .. } => !request.is_write(),
+            other => !matches!(other, Input::Write { .. } | Input::LogRoom(_)),
+        };
         if matches!(
             input,
             Input::Checkpointed { .. } | Input::Pin { .. } | Input::Export { .. } | Input::Failed(_) | Input::Tick
@@ -132,6 +136,7 @@ impl<T: Token> ShardCore<T> {
             }
             Input::Snapshot { token, question } => self.query(token, Question::Snapshot(question), now, out),
             Input::Locate { token, path, object, range } => self.locate(token, &path, object, range, out),
+            Input::Queue { token, spool, queue, request } => self.queue(token, spool, &queue, request, now, out),
             Input::Appended(result) => self.appended(result, now, out),
             Input::Checkpointed { group, result } => self.checkpointed(group.0, result, now, out),
             Input::Loaded { group, result, took_us } => self.loaded(group.0, result, took_us, now, out),

@@ -1,9 +1,12 @@
 //! Takes each request to the service of its partition.
 
 use super::{Answer, Now, Output, Place, Proposal, ShardCore, Slot, Token};
+use crate::api::GroupState;
 use crate::api::Unavailable;
 use crate::route::group_of;
+use crate::runtime::service::{Context, Service as _};
 use crate::services::streams::{Question, ReadAsked, Streams};
+use highwater_queue::{Machine, Request};
 use highwater_store::{Found, LookupError};
 use std::ops::Range;
 
@@ -67,6 +70,52 @@ impl<T: Token> ShardCore<T> {
             }
             Err(why) => out.push(asked.refuse(why)),
         }
+    }
+
+    pub(super) fn queue(
+        &mut self,
+        token: T,
+        spool: u32,
+        queue: &str,
+        request: Request,
+        now: Now,
+        out: &mut Vec<Output<T>>,
+    ) {
+        self.note();
+        let (number, waiters_left) =
+            (self.groups() + spool, &mut self.options.live_reads_max.saturating_sub(self.live_reads()));
+        // On a full disk everything but a send may use the WAL's reserve, since it can free space.
+        let pressure = match &request {
+            Request::Send(batch) => self.pressure(batch.bytes() + 256, false),
+            other => other.is_write().then(|| self.pressure(1_024, true)).flatten(),
+        };
+        let why = match (self.refusal(number).or(pressure), self.slots.get_mut(&number)) {
+            (None, Some(Slot::Queues(queues))) => {
+                let (uncommitted, waiting) = (&mut self.uncommitted_bytes, queues.waiting());
+                queues.request(
+                    token,
+                    queue,
+                    request,
+                    &mut Context { now, uncommitted, waiters_left, may_write: true, may_free: true, out },
+                );
+                if queues.waiting() != waiting {
+                    self.noted.changed();
+                }
+                self.dirty.insert(number);
+                return;
+            }
+            (None, _) | (_, None | Some(Slot::Down(GroupState::Starting))) => Unavailable::NoLeader { group: number },
+            (Some(why), _) => why,
+        };
+        out.push(Output::Answer(token, Answer::Queue(Err(why))));
+    }
+
+    /// The spool copies on this node: each spool's number, its queues, and whether the copy is the primary.
+    pub fn spools(&self) -> impl Iterator<Item = (u32, &Machine, bool)> {
+        self.slots.iter().filter_map(|(number, slot)| {
+            let Slot::Queues(queues) = slot else { return None };
+            Some((number - self.groups(), &queues.machine, queues.partition.refusal().is_none()))
+        })
     }
 
     pub(super) fn locate(&mut self, token: T, path: &str, object: u64, range: Range<u64>, out: &mut Vec<Output<T>>) {

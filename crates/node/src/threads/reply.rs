@@ -3,7 +3,7 @@
 use crate::api::{ControlAnswer, Unavailable, WriteAnswer};
 use crate::handle::Admission;
 use crate::network::{CallId, Network};
-use crate::shard::{Answer, ObjectLocated, ReadLocated, SnapshotAnswer, Token};
+use crate::shard::{Answer, ObjectLocated, QueueLocated, ReadLocated, SnapshotAnswer, Token};
 use highwater_cluster::Rejection;
 use highwater_store::Pin;
 use highwater_stream::{Head, Refusal};
@@ -15,6 +15,7 @@ pub(crate) enum Reply {
     Write(Sender<Result<WriteAnswer, Unavailable>>, Option<Admission>),
     /// A write of another node. Its response is queued, and the shard flushes all of a turn together.
     Forwarded(Arc<Network>, CallId),
+    Queue(Sender<Result<QueueLocated, Unavailable>>),
     Topology(Sender<Result<Result<u64, Rejection>, Unavailable>>),
     Control(Sender<Result<ControlAnswer, Unavailable>>),
     Head(Sender<Result<Result<Head, Refusal>, Unavailable>>),
@@ -34,6 +35,10 @@ impl Reply {
                 sender.send(answer).is_err()
             }
             (Self::Forwarded(network, call), Answer::Write(answer)) => return network.respond(call, &answer),
+            (Self::Forwarded(network, call), Answer::Queue(located)) => {
+                return network.respond(call, &located.map(|located| located.answer));
+            }
+            (Self::Queue(sender), Answer::Queue(answer)) => sender.send(answer).is_err(),
             (Self::Topology(sender), Answer::Topology(answer)) => sender.send(answer).is_err(),
             (Self::Control(sender), Answer::Control(answer)) => sender.send(answer).is_err(),
             (Self::Head(sender), Answer::Head(answer)) => sender.send(answer).is_err(),
@@ -56,6 +61,7 @@ impl Token for Reply {
         match self {
             Self::Write(sender, _) => sender.is_closed(),
             Self::Forwarded(..) => false,
+            Self::Queue(sender) => sender.is_closed(),
             Self::Topology(sender) => sender.is_closed(),
             Self::Control(sender) => sender.is_closed(),
             Self::Head(sender) => sender.is_closed(),

@@ -10,16 +10,16 @@ use thiserror::Error;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum DecodeError {
     /// The record ends before the field does.
-    #[error("the record ends early")]
+    #[error("the record is truncated")]
     Short,
     /// Bytes follow the last field.
     #[error("{0} bytes follow the record's last field")]
     Trailing(usize),
     /// A field holds a value that its type does not have; the field's name.
-    #[error("the field {0} holds a value that it cannot have")]
+    #[error("invalid value in field {0}")]
     Invalid(&'static str),
     /// A later program wrote this record.
-    #[error("the record has format version {0}, which this program does not know")]
+    #[error("the record has unsupported format version {0}; use the Highwater version that wrote it")]
     Version(u16),
 }
 

@@ -183,7 +183,7 @@ impl Handle {
             }
             let reader = self.shared.reader(located.group);
             let Some(reader) = reader else {
-                return Err(Unavailable::Internal("the group's files were not opened".to_owned()));
+                return Err(Unavailable::Internal("the group's files are not open".to_owned()));
             };
             let place = self.cold_place(Some(&located.plan), located.group).await?;
             let group = located.group.0;
@@ -214,7 +214,7 @@ impl Handle {
                 Err(error) => return Err(self.read_failed(&error)),
             }
         }
-        Err(Unavailable::Internal("the bytes moved as often as they were located".to_owned()))
+        Err(Unavailable::Internal("the data was relocated during every read attempt; retry".to_owned()))
     }
 
     /// Publishes a snapshot of staged parts: reads all of them from the disk, compares their digest with the stated one,
@@ -301,5 +301,5 @@ async fn hashed(mut hasher: SnapshotHasher, bytes: Bytes) -> Result<SnapshotHash
 
 /// The core answers a question in its own kind.
 fn other_kind() -> Unavailable {
-    Unavailable::Internal("an answer of another kind than its question".to_owned())
+    Unavailable::Internal("internal error: unexpected reply type".to_owned())
 }

@@ -139,16 +139,16 @@ pub enum Refusal {
     #[error("there is no stream at this path")]
     StreamNotFound,
     /// `INCARNATION_MISMATCH`, 412: deleted and created again, or a new history.
-    #[error("the stream's token is another one")]
+    #[error("Stream-Incarnation does not match: the stream was recreated or the server was restored")]
     IncarnationMismatch {
         /// The stream's token, absent where there is no stream.
         current: Option<Incarnation>,
     },
     /// `STREAM_ALREADY_EXISTS_CONFLICT`, 409.
-    #[error("a stream with other settings is at this path")]
+    #[error("a stream with different settings already exists at this path")]
     AlreadyExists,
     /// `PRODUCER_EPOCH_CLOSED` with `by=claim`, 403.
-    #[error("a later claim closed this epoch")]
+    #[error("this producer was fenced: a newer epoch was claimed")]
     EpochClosedByClaim {
         /// The current epoch.
         current: u64,
@@ -156,34 +156,34 @@ pub enum Refusal {
         closed: ClosedEpoch,
     },
     /// `PRODUCER_EPOCH_CLOSED` with `by=history`, 403.
-    #[error("a history event closed this epoch")]
+    #[error("a server restore closed this producer epoch; claim the next one")]
     EpochClosedByHistory {
         /// The write's epoch and its last sequence number.
         closed: ClosedEpoch,
     },
     /// `PRODUCER_EPOCH_STALE`, 403.
-    #[error("a later epoch is current")]
+    #[error("Producer-Epoch is stale: a newer epoch was claimed")]
     EpochStale {
         /// The current epoch.
         current: u64,
     },
     /// `PRODUCER_KEY_CONFLICT`, 403.
-    #[error("this key holds other bytes")]
+    #[error("this Producer-Seq was already used with a different digest")]
     KeyConflict {
         /// The current epoch.
         current: u64,
     },
     /// `PRODUCER_EXPIRED`, 403.
-    #[error("the server forgot this epoch; claim one above the floor")]
+    #[error("this producer epoch has expired; claim one above the epoch floor")]
     ProducerExpired {
         /// The stream's epoch floor.
         floor: u64,
     },
     /// `INVALID_PRODUCER`, 400, with `Producer-Expected-Seq: 0`.
-    #[error("this epoch was never claimed; its first write has sequence number 0")]
+    #[error("this producer epoch was never claimed; start it with Producer-Seq 0")]
     EpochNotClaimed,
     /// `PRODUCER_SEQ_CONFLICT`, 409.
-    #[error("a write of this epoch is missing")]
+    #[error("Producer-Seq skips a number; send the expected one first")]
     SeqGap {
         /// The next sequence number that would apply.
         expected: u64,
@@ -191,7 +191,7 @@ pub enum Refusal {
         received: u64,
     },
     /// `PRODUCER_LIMIT`, 429.
-    #[error("the stream has as many active producers as it may have")]
+    #[error("the stream has too many active producers; reuse a Producer-Id or retry later")]
     ProducerLimit,
     /// `STREAM_CLOSED`, 409.
     #[error("the stream is closed")]
@@ -200,7 +200,7 @@ pub enum Refusal {
         next: Offset,
     },
     /// `PRODUCER_DIGEST_MISMATCH`, 400.
-    #[error("the body does not have the digest that the request states")]
+    #[error("the body does not match Producer-Digest")]
     DigestMismatch,
     /// `EMPTY_APPEND`, 400.
     #[error("an append needs a body unless it closes the stream")]
@@ -212,7 +212,7 @@ pub enum Refusal {
     #[error("the body is not JSON")]
     InvalidJson,
     /// `EMPTY_APPEND`, 400, too: an array without a message has nothing to append.
-    #[error("the array holds no message")]
+    #[error("cannot append an empty JSON array")]
     EmptyArray,
     /// `CONTENT_TYPE_MISMATCH`, 409.
     #[error("the stream's content type is {expected}")]
@@ -229,10 +229,10 @@ pub enum Refusal {
         last: String,
     },
     /// `NOT_JSON_BOUNDARY`, 400: a read of a JSON stream begins inside a message.
-    #[error("the offset lies inside a message")]
+    #[error("the offset is inside a JSON message; use an offset returned by the server")]
     NotJsonBoundary,
     /// `OFFSET_OUT_OF_RANGE`, 416.
-    #[error("the offset lies beyond the end of the stream")]
+    #[error("the offset is past the end of the stream")]
     OffsetOutOfRange {
         /// The stream's end.
         next: Offset,
@@ -240,7 +240,7 @@ pub enum Refusal {
         incarnation: Incarnation,
     },
     /// `STREAM_GONE`, 410: below the retained offset.
-    #[error("the bytes before the retained offset are gone")]
+    #[error("the data at this offset is no longer retained")]
     Gone {
         /// The first offset that can still be read.
         retained: Offset,
@@ -248,7 +248,7 @@ pub enum Refusal {
         incarnation: Incarnation,
     },
     /// `SNAPSHOT_CONFLICT`, 409: another snapshot is the latest one, or none reaches so far.
-    #[error("another snapshot is the latest one, or none reaches this offset")]
+    #[error("the offset conflicts with the latest snapshot, or no snapshot covers it")]
     SnapshotConflict {
         /// The latest one.
         latest: Option<SnapshotHead>,
@@ -256,7 +256,7 @@ pub enum Refusal {
         incarnation: Incarnation,
     },
     /// `SNAPSHOT_CONFLICT`, 409, too: a snapshot of bytes that the stream does not have.
-    #[error("the offset lies beyond the end of the stream")]
+    #[error("the offset is past the end of the stream")]
     SnapshotBeyondEnd {
         /// The stream's end.
         next: Offset,
@@ -270,22 +270,22 @@ pub enum Refusal {
         incarnation: Incarnation,
     },
     /// `SNAPSHOT_DIGEST_MISMATCH`, 400.
-    #[error("the snapshot does not have the digest that the request states")]
+    #[error("the snapshot does not match Stream-Snapshot-Digest")]
     SnapshotDigestMismatch,
     /// `SNAPSHOT_TOO_LARGE`, 413.
-    #[error("a snapshot has at most {bytes_max} bytes")]
+    #[error("the snapshot exceeds the limit of {bytes_max} bytes")]
     SnapshotTooLarge {
         /// Bytes of the largest one.
         bytes_max: u64,
     },
     /// `UNKNOWN_PART`, 400.
-    #[error("one of the parts is not staged")]
+    #[error("a listed snapshot part is not staged; upload it again")]
     UnknownPart {
         /// The stream's token.
         incarnation: Incarnation,
     },
     /// `STAGED_PARTS_LIMIT`, 429.
-    #[error("as many parts are staged and unused as may be")]
+    #[error("too many staged snapshot parts; publish or discard them")]
     StagedPartsLimit {
         /// Which bound was met.
         limit: StagedLimit,

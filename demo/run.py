@@ -1,24 +1,24 @@
 #!/usr/bin/env python3
-"""The main job, on real input: a Django project's database survives the loss of its files.
+"""The main job, on real input: a Django project's database survives the loss of a server and of its own files.
 
-A stock Django project writes through the Highwater extension while every commit is replicated; its writer is killed
-in the middle, its database's files are deleted, the database is restored elsewhere from the stream, and what was
-committed, acknowledged, restored and lost is printed. Ends with 1 if anything acknowledged is missing.
+A stock Django project writes through the Highwater extension to a cluster of three nodes. Halfway, the leader of its
+stream is killed and its data deleted. Then the writer is killed, its files are deleted, and the database is restored
+from the two remaining nodes. Ends with 1 if anything acknowledged is missing.
 """
 
 import argparse
 import importlib.util
+import json
 import os
 import shutil
 import signal
-import socket
 import sqlite3
 import subprocess
 import sys
 import threading
 import time
-import urllib.request
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -68,38 +68,41 @@ def end(process: subprocess.Popen) -> None:
         process.wait()
 
 
-class Server:
-    """A Highwater server of one node on a free loopback port, for the time of a `with` block."""
+class Cluster:
+    """Three nodes on free loopback ports, for the time of a `with` block."""
 
-    def __init__(self, data: Path) -> None:
-        with socket.socket() as probe:
-            probe.bind(("127.0.0.1", 0))
-            self.address = f"127.0.0.1:{probe.getsockname()[1]}"
-        self.log = (DATA / "server.log").open("w")
-        command = [BINARY, "serve", "--data", data, "--listen", self.address]
-        self.process = subprocess.Popen(command, stdout=self.log, stderr=self.log)
-
-    def __enter__(self) -> "Server":
-        self.wait_until_ready()
+    def __enter__(self) -> "Cluster":
+        say("starting three nodes")
+        command = [BINARY, "lab", "up", "--nodes", "3", "--port", "0", "--dir", DATA / "lab"]
+        with (DATA / "lab.log").open("w") as log:
+            self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log, text=True)
+        try:
+            assert self.process.stdout is not None
+            if not self.process.stdout.readline():
+                sys.exit(f"demo: the cluster did not start:\n{(DATA / 'lab.log').read_text()}")
+            self.urls = [node["url"] for node in json.loads(self.lab("status", "--json"))["nodes"]]
+        except BaseException:
+            end(self.process)
+            raise
         return self
 
     def __exit__(self, *_: object) -> None:
         end(self.process)
-        self.log.close()
 
-    def wait_until_ready(self) -> None:
-        deadline = time.monotonic() + 30
-        while time.monotonic() < deadline:
-            try:
-                with urllib.request.urlopen(f"http://{self.address}/readyz", timeout=1) as answer:
-                    if answer.status == 200:
-                        return
-            except OSError:
-                pass
-            if self.process.poll() is not None:
-                break
-            time.sleep(0.05)
-        sys.exit(f"demo: the server did not become ready:\n{(DATA / 'server.log').read_text()}")
+    def lab(self, *arguments: object) -> str:
+        return run(BINARY, "lab", *arguments, "--dir", DATA / "lab")
+
+    def wipe_leader(self) -> None:
+        """The database's stream is the only one, so its group has the longest log."""
+        groups = json.loads(self.lab("status", "--json"))["groups"]
+        self.wiped = max(groups, key=lambda group: group["commit"])["leader"]
+        self.lab("wipe", self.wiped)
+        say(f"  killed node {self.wiped}, the leader of the stream, and deleted its data")
+
+    def replace_wiped(self) -> None:
+        self.lab("start", self.wiped)
+        run(BINARY, "cluster", "status", "--wait", "--url", self.urls[self.wiped - 1])
+        say(f"node {self.wiped} was rebuilt from the other two, and the cluster is healthy")
 
 
 def environment() -> Path:
@@ -144,7 +147,7 @@ class Writer:
 
     def __init__(self, python: Path, folder: Path, variables: dict[str, str], database: Path, writes: int) -> None:
         self.committed = self.synced = 0
-        command = [python, ROOT / "demo/writer.py", database, str(writes * 2)]
+        command = [python, ROOT / "demo/writer.py", database, str(sys.maxsize)]
         variables = dict(variables, PYTHONPATH=str(folder))
         self.errors = (DATA / "writer.log").open("w")
         self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=self.errors, text=True, env=variables)
@@ -156,12 +159,19 @@ class Writer:
         end(self.process)
         self.errors.close()
 
-    def run_until(self, writes: int) -> float:
+    def run_until(self, writes: int, halfway: Callable[[], None]) -> float:
         """Lets it write, kills it in the middle of the next commit, returns the seconds it took."""
         begun = time.monotonic()
+        pool, fault = ThreadPoolExecutor(1), None
         for line in self.lines():
             self.take(line)
-            if self.committed >= writes:
+            if line == f"committed {writes // 2}\n":
+                fault = pool.submit(halfway)
+            if fault and fault.done():
+                fault.result()
+                # However long the fault took, some commits must be acknowledged after it.
+                fault, writes = None, max(writes, self.committed + 200)
+            if self.committed >= writes and not fault:
                 break
             if line.startswith("committed") and self.committed % 500 == 0:
                 say(f"  {self.committed} commits")
@@ -214,22 +224,22 @@ def main() -> int:
     check_tools()
 
     DATA.mkdir(exist_ok=True)
-    for name in ("project", "server", "app", "restored"):
+    for name in ("project", "lab", "app", "restored"):
         shutil.rmtree(DATA / name, ignore_errors=True)
     (DATA / "app").mkdir()
     (DATA / "restored").mkdir()
     database, restored = DATA / "app/shop.db", DATA / "restored/shop.db"
 
     python = environment()
-    with Server(DATA / "server") as server:
-        url = f"http://{server.address}/v1/stream/demo/shop"
-        return demonstrate(python, url, database, restored, writes)
+    with Cluster() as cluster:
+        return demonstrate(python, cluster, database, restored, writes)
 
 
-def demonstrate(python: Path, url: str, database: Path, restored: Path, writes: int) -> int:
+def demonstrate(python: Path, cluster: Cluster, database: Path, restored: Path, writes: int) -> int:
+    url, nodes = f"{cluster.urls[0]}/v1/stream/demo/shop", ",".join(cluster.urls)
     folder, variables = project(python, database)
     say(f"binding {database.relative_to(ROOT)} to {url}")
-    run(BINARY, "db", "bind", database, url)
+    run(BINARY, "db", "bind", database, url, "--nodes", nodes)
 
     begun = time.monotonic()
     run(python, "manage.py", "migrate", cwd=folder, env=variables)
@@ -237,13 +247,13 @@ def demonstrate(python: Path, url: str, database: Path, restored: Path, writes: 
 
     say(f"writing {writes} commits through the ORM, then SIGKILL")
     with Writer(python, folder, variables, database, writes) as writer:
-        seconds = writer.run_until(writes)
+        seconds = writer.run_until(writes, cluster.wipe_leader)
     say("the writer is dead; deleting the database, its log and everything else it left")
     delete(database)
 
-    say(f"restoring it to {restored.relative_to(ROOT)} from the stream alone")
+    say(f"restoring it to {restored.relative_to(ROOT)} from the two remaining nodes")
     begun = time.monotonic()
-    run(BINARY, "db", "restore", url, restored)
+    run(BINARY, "db", "restore", url, restored, "--nodes", nodes)
     restore_seconds = time.monotonic() - begun
     present = users(restored)
     passed = report(writer, seconds, present, restore_seconds)
@@ -251,6 +261,7 @@ def demonstrate(python: Path, url: str, database: Path, restored: Path, writes: 
         say("FAILED: an acknowledged commit is missing, or the restored commits have a gap")
         return 1
     continue_from(python, folder, variables, restored, url, len(present))
+    cluster.replace_wiped()
     say("passed: nothing that was acknowledged was lost")
     return 0
 

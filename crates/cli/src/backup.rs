@@ -147,6 +147,7 @@ fn of_directory(
     if ClusterFile::read(&*disk, data)?.is_none() {
         return Err(exit::with(Status::NotFound, format!("{} is not a data directory", data.display())));
     }
+    crate::serve::data::check_single(data)?;
     // Nothing moves while it is open.
     let cold = cold.map(|cold| ColdOptions { local_bytes_max: u64::MAX, ..cold });
     let boot_id = system::boot_id_text(&*disk);

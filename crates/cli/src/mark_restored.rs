@@ -40,7 +40,7 @@ pub fn run(arguments: &MarkRestoredArguments) -> Result<()> {
         report(cluster.cluster_id, cluster.groups, false, false)
     } else {
         let Marked { cluster_id, groups, again } = restored::mark(&disk, data, &mut SystemRandom).map_err(of)?;
-        report(cluster_id, groups, true, again)
+        report(cluster_id, groups, !serve::data::is_member(data), again)
     };
     let accounts = data.join(serve::pds::DIRECTORY);
     if !arguments.moved && Paths::new(&accounts).layout().is_file() {
@@ -56,11 +56,19 @@ pub fn run(arguments: &MarkRestoredArguments) -> Result<()> {
         return Ok(());
     }
     let earlier = if report.replaced { " (replacing a pending marker)" } else { "" };
-    println!(
-        "{}: marked as restored{earlier}. At the next start, every stream in its {} groups gets a new incarnation \
+    if report.history_pending {
+        println!(
+            "{}: marked as restored{earlier}. At the next start, every stream in its {} groups gets a new incarnation \
          ID.\nEvery replicated database stops with `history`, even if it lost nothing; see docs/operations/backup.md.",
-        report.data, report.groups
-    );
+            report.data, report.groups
+        );
+    } else {
+        println!(
+            "{}: marked as restored{earlier}. At the next start this member discards its votes and is rebuilt from the \
+             other nodes, which must have a majority without it.",
+            report.data
+        );
+    }
     if report.pds.is_some() {
         println!(
             "The PDS is also marked and will announce every account again. After starting, run: highwater pds \

@@ -31,9 +31,13 @@ pub(crate) struct Context<S> {
 
 impl<S: Service> Context<S> {
     pub(crate) fn new(service: S, options: HttpOptions) -> Self {
+        let guard = Arc::new(Guard::new(service.control_view()));
+        if let Some(node) = (&service as &dyn Any).downcast_ref::<Handle>() {
+            node.share_rates(guard.clone());
+        }
         Self {
             answers: Rooms::new(options.answer_bytes_held_max, options.answer_room_wait_ms_max),
-            guard: Arc::new(Guard::new(service.control_view())),
+            guard,
             service,
             options: Arc::new(options),
             closing: Closing::default(),

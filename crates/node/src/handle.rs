@@ -94,7 +94,9 @@ impl Handle {
     #[must_use]
     pub fn stored_bytes(&self, buckets: &[String]) -> u64 {
         let stored = self.shared.stored_bytes.read().unwrap_or_else(PoisonError::into_inner);
-        buckets.iter().filter_map(|bucket| stored.get(bucket)).sum()
+        let elsewhere = self.shared.usage.stored_elsewhere.read().unwrap_or_else(PoisonError::into_inner);
+        let counts = elsewhere.values().chain([&*stored]);
+        counts.flat_map(|count| buckets.iter().filter_map(|bucket| count.get(bucket))).sum()
     }
 
     /// Orders a change of the control plane and applies it. The node's clock gives it its time.

@@ -23,6 +23,7 @@
 //! - [`cluster_file`], [`open`]: the data directory
 //! - [`backup`]: taking, checking and restoring backups
 //! - [`storage`]: what is known of damage on disk
+//! - [`usage`]: what accounts use on other nodes
 //! - [`solo`]: a node that a simulator drives step by step
 //! - [`node`], `threads`: a node in production
 //!
@@ -62,6 +63,7 @@ pub mod snapshot;
 pub mod solo;
 pub mod storage;
 mod threads;
+pub mod usage;
 
 pub use api::{
     ControlAnswer, Durability, GroupState, GroupStatus, HotStatus, Identity, ReadAnswer, ReadRequest, Status,

@@ -13,6 +13,8 @@ use std::path::Path;
 
 /// The file's name in the data directory.
 pub const NAME: &str = "member";
+/// An empty file: the PDS ran on a disk that this directory replaces, so no empty one may be created unasked.
+pub const NAME_PDS_LOST: &str = "pds.lost";
 const MAGIC: &[u8; 8] = b"HWMEMBER";
 const VERSION: u16 = 1;
 const FILE_BYTES_MAX: usize = 64 << 10;
@@ -41,6 +43,11 @@ pub struct Invitation {
     pub groups: u32,
     /// Its member file.
     pub member: Member,
+}
+
+pub(crate) fn mark_pds_lost(disk: &dyn Disk, data: &Path) -> io::Result<()> {
+    disk.open(&data.join(NAME_PDS_LOST), OpenMode::Create)?.sync_all()?;
+    disk.sync_directory(data)
 }
 
 impl Member {

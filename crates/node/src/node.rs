@@ -83,6 +83,7 @@ impl Node {
             failed: watch::Sender::new(None),
             groups: Mutex::new((Vec::new(), GroupStatus::down(cluster.groups, GroupState::Starting))),
             stored_bytes: RwLock::default(),
+            usage: Default::default(),
             refusals: (0..cluster.groups)
                 .map(|_| AtomicU8::new(refusal_code(Some(&Unavailable::GroupRestarting))))
                 .collect(),

@@ -96,7 +96,7 @@ pub struct Opened<T> {
 }
 
 /// Names that may be in a directory that is to be made one of ours.
-const HARMLESS: [&str; 10] = [
+const HARMLESS: [&str; 11] = [
     "lock",
     "cluster.tmp",
     "lost+found",
@@ -106,6 +106,7 @@ const HARMLESS: [&str; 10] = [
     "pds.anchor",
     "pds.known",
     "pds.known.new",
+    member::NAME_PDS_LOST,
     restored::NAME_PLACE,
     restored::NAME_MARK_TEMPORARY,
 ];
@@ -203,7 +204,7 @@ pub fn open<T: shard::Token>(
 }
 
 /// Finishes snapshot installations that a crash interrupted. Returns whether the WAL changed.
-fn settle_stores(stores: &Stores, log: &mut Log, retire: bool) -> io::Result<bool> {
+pub(crate) fn settle_stores(stores: &Stores, log: &mut Log, retire: bool) -> io::Result<bool> {
     let mut changed = false;
     for (number, generation) in stores.list()? {
         if generation > 0 {
@@ -243,7 +244,8 @@ pub fn join(disk: &dyn Disk, data: &Path, invitation: &Invitation) -> Result<(),
     check_joinable(disk, data)?;
     let Invitation { cluster_id, node, groups, member } = invitation.clone();
     let cluster = ClusterFile { cluster_id, node: NodeId(node), groups, bootstrapped: false };
-    let written = member.write(disk, data).and_then(|()| cluster.write(disk, data));
+    let marked = if member.pds_node == node { member::mark_pds_lost(disk, data) } else { Ok(()) };
+    let written = marked.and_then(|()| member.write(disk, data)).and_then(|()| cluster.write(disk, data));
     written.map_err(|error| OpenError::Io { path: data.to_owned(), error })
 }
 
@@ -281,7 +283,7 @@ fn make(config: &Config, disk: &dyn Disk, random: &mut dyn Random) -> Result<Clu
     Ok(cluster)
 }
 
-fn log_options(config: &Config, random: &mut dyn Random) -> highwater_wal::Options {
+pub(crate) fn log_options(config: &Config, random: &mut dyn Random) -> highwater_wal::Options {
     highwater_wal::Options {
         segment_bytes: config.wal_segment_bytes,
         log_bytes_max: config.wal_bytes_max,

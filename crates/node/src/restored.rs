@@ -114,7 +114,7 @@ pub fn moved(disk: &dyn Disk, data: &Path) -> Result<ClusterFile, RestoredError>
     Ok(cluster)
 }
 
-fn stopped(disk: &dyn Disk, data: &Path) -> Result<(ClusterFile, Arc<dyn File>), RestoredError> {
+pub(crate) fn stopped(disk: &dyn Disk, data: &Path) -> Result<(ClusterFile, Arc<dyn File>), RestoredError> {
     let cluster = ClusterFile::read(disk, data)?.ok_or_else(|| RestoredError::NoDataDirectory(data.to_owned()))?;
     let path = data.join("lock");
     let lock = disk.open(&path, OpenMode::Create).map_err(failed(&path))?;
@@ -177,7 +177,7 @@ impl Place {
 
 /// Writes the place file with its own number in it: a new file, so that one that was copied is not taken for itself. The
 /// old one stays until the new one is whole.
-fn take_place(disk: &dyn Disk, data: &Path) -> io::Result<()> {
+pub(crate) fn take_place(disk: &dyn Disk, data: &Path) -> io::Result<()> {
     let temporary = data.join(NAME_PLACE_TEMPORARY);
     match disk.remove(&temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

@@ -53,6 +53,27 @@ pub enum ClusterCommand {
         #[command(flatten)]
         target: Target,
     },
+    /// Make a stopped member a single node, after a majority is lost for good
+    Recover(Recover),
+}
+
+#[derive(Debug, Args)]
+pub struct Recover {
+    /// The data directory that becomes the single node
+    #[arg(long, value_name = "DIR")]
+    pub data: PathBuf,
+    /// Another survivor's data directory, or a copy of it; repeatable
+    #[arg(long, value_name = "DIR")]
+    pub from: Vec<PathBuf>,
+    /// The server's configuration file; needed if it sets an object store
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<PathBuf>,
+    /// Recover although acknowledged writes may be lost; without it, only print the plan
+    #[arg(long)]
+    pub accept_loss: bool,
+    /// Print the plan as JSON
+    #[arg(long)]
+    pub json: bool,
 }
 
 #[derive(Debug, Args)]

@@ -1,6 +1,7 @@
 //! `highwater cluster`: creates a cluster and changes its members.
 
 pub mod arguments;
+mod recover;
 pub mod status;
 
 use crate::exit::{self, Status};
@@ -35,6 +36,7 @@ pub fn run(command: ClusterCommand, nodes: &Nodes) -> Result<()> {
         ClusterCommand::Replace { id, node, target } => {
             join(&connect(&target)?, &node, false, Some(id))?.print(target.json)
         }
+        ClusterCommand::Recover(arguments) => recover::run(arguments),
         ClusterCommand::Drain { id, force, target } => drain(connect(&target)?, id, force, target),
         ClusterCommand::Status { wait: None, target } => {
             status::print(&status::fetch(&connect(&target)?)?, target.json)

@@ -82,6 +82,7 @@ impl New {
 
     /// Makes it in a data directory that no server has open, so that a server may start where others reach it.
     fn make_in(&self, data: &Path) -> Result<Value> {
+        serve::data::check_single(data)?;
         let flags = [("data".to_owned(), data.display().to_string())].into();
         let config = serve::config(&serve::settings(&ServeArguments { flags, ..ServeArguments::default() })?)?;
         let names = self.scopes.join(",");

@@ -4,6 +4,7 @@ use crate::exit::{self, Status};
 use highwater_disk::{Disk as _, OpenMode, OsDisk};
 use highwater_node::OpenError;
 use highwater_node::cluster_file::ClusterFile;
+use highwater_node::member::{self, Member};
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -14,6 +15,34 @@ pub fn exposed(data: &Path) -> Option<String> {
     let shown = data.display();
     (mode & 0o077 != 0)
         .then(|| format!("other users of this machine can access {shown} (mode {mode:04o}); run chmod 700 {shown}"))
+}
+
+/// Whether the directory is a cluster member's.
+pub fn is_member(data: &Path) -> bool {
+    data.join(member::NAME).exists()
+}
+
+/// Rejects a member's directory for a command that would open it alone.
+pub fn check_single(data: &Path) -> anyhow::Result<()> {
+    if !is_member(data) {
+        return Ok(());
+    }
+    let advice = "Give the URL of a running node instead of --data";
+    Err(exit::with(
+        Status::Wrong,
+        format!("{} is a cluster member's directory, and this needs a majority. {advice}", data.display()),
+    ))
+}
+
+/// Why the PDS is not in this directory of node `node`, and must not be created there.
+pub fn pds_absent(data: &Path, node: u64) -> std::io::Result<Option<String>> {
+    if let Some(member) = Member::read(&OsDisk::new(), data)?.filter(|member| member.pds_node != node) {
+        return Ok(Some(format!("the PDS runs on node {}", member.pds_node)));
+    }
+    let present =
+        OsDisk::new().list(&data.join(highwater_node::backup::pds::PREFIX)).is_ok_and(|names| !names.is_empty());
+    let advice = "the PDS was on a lost disk. Stop this node and run `highwater pds restore`, or `highwater pds forget` to start empty";
+    Ok((!present && data.join(member::NAME_PDS_LOST).exists()).then(|| advice.to_owned()))
 }
 
 /// Rejects a directory that does not belong to the cluster `expected`.

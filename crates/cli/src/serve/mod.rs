@@ -127,7 +127,10 @@ async fn serve(settings: &Settings) -> Result<()> {
     }
     // Before the first request: what a start owes to relays is durable when they come.
     let accounts = pds::open(settings, &data, local, handle.identity().node_id).await?;
-    crate::backup::include_pds(&handle, &data, accounts.as_ref().and_then(pds::Accounts::host));
+    match data::pds_absent(&data, handle.identity().node_id)?.filter(|_| accounts.is_some()) {
+        Some(why) => handle.back_up_pds_with(Box::new(move || Err(why.clone()))),
+        None => crate::backup::include_pds(&handle, &data, accounts.as_ref().and_then(pds::Accounts::host)),
+    }
     greet(&listeners, &data, &handle, settings.log_is_json()?)?;
 
     let (stop_now, stopped) = tokio::sync::oneshot::channel::<()>();

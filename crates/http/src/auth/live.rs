@@ -8,7 +8,7 @@
 //! Source: report S15 of the stream contract.
 
 use super::Authority;
-use crate::error::Error;
+use crate::error::{Code, Error};
 use crate::service::Service;
 use axum::body::Body;
 use axum::response::Response;
@@ -52,7 +52,10 @@ async fn ended<S: Service>(service: S, authority: Authority) -> Error {
     loop {
         let at = service.wall();
         let current = view.borrow_and_update().clone();
-        let Some(current) = current else { return std::future::pending().await };
+        let Some(current) = current else {
+            // A revocation would go unnoticed from here on.
+            return Error::new(Code::AuthenticationUnavailable, "this node can no longer check keys");
+        };
         if let Err(refused) = authority.recheck(&current, at) {
             return refused;
         }

@@ -27,10 +27,12 @@ use axum::response::Response;
 use highwater_base::Millis;
 use highwater_control::{Credential, Denied, Key, KeyId, Scope, View};
 use highwater_node::rooms::Asker;
+use highwater_node::usage::{RateLimiter, Spent};
 use patience::Patience;
 use rates::Rates;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
+use std::time::Instant;
 use tokio::sync::watch;
 
 /// What a 401 says about how to ask.
@@ -128,6 +130,19 @@ impl Guard {
     /// Holds the answer to somebody who is refused again and again.
     pub(crate) async fn hold(&self, asker: u64) {
         self.patience.hold(asker).await;
+    }
+}
+
+impl RateLimiter for Guard {
+    fn take_spent(&self) -> Vec<(String, Spent)> {
+        self.rates.take_spent()
+    }
+
+    fn charge(&self, account: &str, spent: Spent) {
+        let Ok(view) = self.view() else { return };
+        if let Some(plan) = view.account(account).and_then(|account| view.plan_of(account)) {
+            self.rates.charge(account, &plan.limits, spent, Instant::now());
+        }
     }
 }
 

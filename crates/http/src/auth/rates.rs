@@ -3,6 +3,7 @@
 use axum::body::Body;
 use bytes::Bytes;
 use highwater_control::PlanLimits;
+use highwater_node::usage::Spent;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -19,6 +20,8 @@ pub(super) struct Rates(Arc<Mutex<BTreeMap<String, Used>>>);
 struct Used {
     requests: Option<Tokens>,
     bytes: Option<Tokens>,
+    /// What the other nodes of a cluster have not been told yet.
+    unshared: Spent,
 }
 
 /// A bucket of tokens. It may go below nothing: a body is taken whole or not at all, so that a large one is paid for
@@ -53,6 +56,25 @@ impl Rates {
         self.take_at(account, limits, writes, Instant::now())
     }
 
+    pub(super) fn take_spent(&self) -> Vec<(String, Spent)> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let active = all.iter_mut().filter(|(_, used)| used.unshared != Spent::default());
+        active.map(|(account, used)| (account.clone(), std::mem::take(&mut used.unshared))).collect()
+    }
+
+    /// Counts what another node allowed. Every node's buckets then drain at the rate of the whole cluster.
+    pub(super) fn charge(&self, account: &str, limits: &PlanLimits, spent: Spent, now: Instant) {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let used = all.entry(account.to_owned()).or_default();
+        if let Some(rate) = limits.requests_per_second {
+            let burst = limits.requests_burst.unwrap_or(rate).max(1) as f64;
+            Tokens::fill(&mut used.requests, rate as f64, burst, now).left -= spent.requests as f64;
+        }
+        if let Some(rate) = limits.append_bytes_per_second {
+            Tokens::fill(&mut used.bytes, rate as f64, rate as f64, now).left -= spent.bytes as f64;
+        }
+    }
+
     fn take_at(&self, account: &str, limits: &PlanLimits, writes: bool, now: Instant) -> Result<Option<Meter>, u64> {
         let bytes_rate = limits.append_bytes_per_second.filter(|_| writes);
         if limits.requests_per_second.is_none() && bytes_rate.is_none() {
@@ -77,6 +99,7 @@ impl Rates {
                 return Err(requests.wait_s(1.0, rate as f64));
             }
             requests.left -= 1.0;
+            used.unshared.requests += 1;
         }
         Ok(bytes_rate.map(|_| Meter { rates: Arc::clone(&self.0), account: account.to_owned() }))
     }
@@ -97,7 +120,8 @@ impl Meter {
 
     fn count(&self, bytes: usize) {
         let mut all = self.rates.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(tokens) = all.get_mut(&self.account).and_then(|used| used.bytes.as_mut()) {
+        if let Some(Used { bytes: Some(tokens), unshared, .. }) = all.get_mut(&self.account) {
+            unshared.bytes += bytes as u64;
             tokens.left -= bytes as f64;
         }
     }
@@ -140,6 +164,24 @@ mod tests {
             requests_burst: burst,
             append_bytes_per_second: bytes,
             ..PlanLimits::default()
+        }
+    }
+
+    #[test]
+    fn three_nodes_that_share_what_they_spent_allow_the_rate_once() {
+        for plan in [limits(Some(10), None, None), limits(None, None, Some(1_000))] {
+            let (nodes, start, mut allowed) = (<[Rates; 3]>::default(), Instant::now(), 0);
+            for (tick, own) in (0..6_000).flat_map(|tick| (0..3).map(move |own| (tick, own))) {
+                let now = start + Duration::from_millis(tick * 10);
+                if let Ok(meter) = nodes[own].take_at("a", &plan, true, now) {
+                    meter.inspect(|meter| meter.count(100));
+                    allowed += 1;
+                }
+                for (account, spent) in if tick % 20 == 0 { nodes[own].take_spent() } else { Vec::new() } {
+                    (1..3).for_each(|step| nodes[(own + step) % 3].charge(&account, &plan, spent, now));
+                }
+            }
+            assert!((600..=630).contains(&allowed), "{allowed} in a minute");
         }
     }
 

@@ -1,17 +1,20 @@
 //! Creating a cluster, changing its nodes, and its status.
 
 pub(crate) mod peering;
+mod quotas;
+pub mod recover;
 mod status;
 
 pub use highwater_cluster::{Node as NodeInfo, NodeState, Rejection, Spool, SpoolChange};
 pub use status::{ClusterStatus, NodeStatus, PartitionStatus, ReplicaStatus, SpoolSummary};
 
-use crate::api::{GroupState, Unavailable};
+use crate::api::{Durability, GroupState, Unavailable};
 use crate::handle::Handle;
 use crate::handle::forward::{Request, Retry};
 use crate::member::{Invitation, Member};
 use crate::shard::{Input, Proposal, Routes};
 use crate::threads::Reply;
+use crate::usage::RateLimiter;
 use highwater_cluster::{Change, topology};
 use std::sync::Arc;
 use thiserror::Error;
@@ -42,6 +45,20 @@ impl Handle {
     #[must_use]
     pub fn routes(&self) -> Arc<Routes> {
         Arc::clone(&self.shared.routes.borrow())
+    }
+
+    /// Makes a limiter count what accounts spend on other nodes too. Only the first call has an effect.
+    pub fn share_rates(&self, limiter: Arc<dyn RateLimiter>) {
+        self.shared.usage.limiter.get_or_init(|| limiter);
+    }
+
+    /// The least that holds for every committed write to a stream: a majority of its voters has it.
+    /// # Errors
+    /// `GroupRestarting` after a shutdown.
+    pub async fn committed_durability(&self, path: &str) -> Result<Durability, Unavailable> {
+        let group = self.group(path);
+        let voters = self.ask(move |core| core.partition_status(group).voters.len().max(1)).await?;
+        Ok(Durability { synced: (voters / 2 + 1) as _, of: voters as _ })
     }
 
     pub(crate) async fn change_topology(&self, change: Change) -> Result<Result<u64, Rejection>, Unavailable> {

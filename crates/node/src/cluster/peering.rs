@@ -1,5 +1,6 @@
 //! A member's side of the network: starts and stops the transport, and serves what other nodes send.
 
+use super::quotas;
 use crate::api::Unavailable;
 use crate::handle::Handle;
 use crate::handle::forward::{Chunk, RemoteExport, Request};
@@ -40,6 +41,8 @@ pub(crate) fn start(handle: &Handle, member: Member, listener: TcpListener) -> i
             (runtime.handle().clone(), handle.draw().into(), Default::default());
         Arc::new(Network { transport, runtime, secret: member.secret, next_id, flush_due, calls })
     });
+    runtime.spawn(quotas::share_rates(Arc::clone(&local), Arc::clone(network)));
+    runtime.spawn(quotas::count_stored(Arc::clone(&local), Arc::clone(network)));
     runtime.spawn(follow_routes(local, Arc::clone(network), member));
     Ok(runtime)
 }
@@ -188,6 +191,15 @@ async fn serve(handle: Arc<Handle>, network: Arc<Network>, call: CallId, request
         }
         Request::Queue(spool, queue, request) => {
             network.respond(call, &handle.queue_here(spool, &queue, &request).await)
+        }
+        Request::Spent(accounts) => {
+            if let Some(limiter) = handle.shared.usage.limiter.get() {
+                accounts.iter().for_each(|(account, spent)| limiter.charge(account, *spent));
+            }
+            network.respond(call, &Ok(()));
+        }
+        Request::StoredBytes(group, buckets) => {
+            network.respond(call, &handle.ask(move |core| core.stored_in(group, &buckets)).await)
         }
         Request::Head(path) => network.respond(call, &handle.head(&path).await),
         Request::Read(request, bytes) => network.respond(call, &handle.read_here(request, bytes, Asker::NOBODY).await),

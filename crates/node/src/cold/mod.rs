@@ -135,7 +135,7 @@ fn claim_patiently(tier: &Arc<Claimed>) -> Result<bool, OpenError> {
 }
 
 /// Without an object store, no file may be in one.
-fn check_none_away(disk: &dyn Disk, data: &Path) -> Result<(), OpenError> {
+pub(crate) fn check_none_away(disk: &dyn Disk, data: &Path) -> Result<(), OpenError> {
     let root = data.join("store");
     let names = disk.list(&root).map_err(|error| OpenError::Io { path: root.clone(), error })?;
     for folder in names.iter().map(|name| root.join(name)).filter(|folder| disk.list(folder).is_ok()) {

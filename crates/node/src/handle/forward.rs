@@ -4,6 +4,7 @@ use super::Handle;
 use crate::api::{ReadRequest, Unavailable};
 use crate::network::{CallError, CallId, Network};
 use crate::shard::{Export, Proposal, SnapshotQuestion};
+use crate::usage::Spent;
 use bytes::Bytes;
 use highwater_base::Incarnation;
 use highwater_cluster::Change;
@@ -34,6 +35,10 @@ pub(crate) enum Request {
     /// Responds once this control entry is applied.
     AwaitControl(u64),
     Queue(u32, String, highwater_queue::Request),
+    /// What accounts have spent of their rate limits on the caller.
+    Spent(Vec<(String, Spent)>),
+    /// The bytes of these buckets in one group.
+    StoredBytes(u32, Vec<String>),
     Head(String),
     Read(ReadRequest, u64),
     Early(String, Incarnation, ProducerKey),

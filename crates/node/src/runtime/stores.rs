@@ -16,6 +16,10 @@ const ACTIVE: &str = "active";
 /// The replica must never vote again.
 const RETIRED: &str = "retired";
 
+pub(crate) fn is_marker(name: &str) -> bool {
+    [STAGED, ACTIVE, RETIRED].contains(&name)
+}
+
 /// The WAL owner of a partition: stream groups come first, then the control group, then spools.
 pub(crate) fn owner(number: u32, groups: u32) -> OwnerId {
     match number.checked_sub(groups) {
@@ -70,7 +74,7 @@ impl Stores {
     pub fn current(&self, number: u32) -> io::Result<Option<PathBuf>> {
         for path in self.generations(number)?.into_iter().rev() {
             let names = self.disk.list(&path)?;
-            let marked = names.iter().any(|name| [STAGED, ACTIVE, RETIRED].contains(&name.as_str()));
+            let marked = names.iter().any(|name| is_marker(name));
             if marked || path == self.path(number, 0) && !names.is_empty() {
                 return Ok(Some(path));
             }

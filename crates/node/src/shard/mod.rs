@@ -24,8 +24,8 @@ pub use crate::runtime::job::{Export, Job, JobDone, OpenExport};
 pub use crate::runtime::load::Load;
 pub(crate) use crate::runtime::stores::owner;
 pub use pressure::frame_bytes_max;
-pub(crate) use recover::begin_group;
 pub use recover::{Recovery, bootstrap};
+pub(crate) use recover::{begin_group, open_group, replay};
 
 use crate::api::{GroupState, Unavailable};
 use crate::restored::Mark;

@@ -41,6 +41,17 @@ pub struct Recovery<'a> {
 }
 
 impl Recovery<'_> {
+    pub(crate) fn opener(&self, log: &LogReader) -> Opener {
+        Opener {
+            stores: Stores { disk: Arc::clone(&self.disk), root: self.directory.to_owned(), groups: self.groups },
+            options: self.store_options(),
+            log: log.clone(),
+            node: self.node,
+            hot_bytes_max: self.hot_bytes_max(),
+            load: crate::services::load,
+        }
+    }
+
     /// How a group's store is kept: what has records in a delta cannot leave memory, and must leave room for others.
     fn store_options(&self) -> highwater_store::Options {
         let mut store = self.store.clone();
@@ -113,14 +124,7 @@ impl<T> ShardCore<T> {
         random: &mut dyn Random,
     ) -> (Self, Vec<Option<StoreReader>>) {
         let (member, groups) = (!addresses.is_empty(), recovery.groups);
-        let opener = Opener {
-            stores: Stores { disk: Arc::clone(&recovery.disk), root: recovery.directory.to_owned(), groups },
-            options: recovery.store_options(),
-            log: log.clone(),
-            node: recovery.node,
-            hot_bytes_max: recovery.hot_bytes_max(),
-            load: crate::services::load,
-        };
+        let opener = recovery.opener(log);
         // If the directory cannot be listed, opening each group reports it.
         let stored = opener.stores.list().unwrap_or_default();
         let logged = recovery.recovered.owners().iter().filter(|(_, found)| found.frames > 0);
@@ -184,7 +188,12 @@ impl<T> ShardCore<T> {
 }
 
 /// Opens a partition's store. `None` if this node has none, and is to get one from a peer.
-fn open_group(recovery: &Recovery<'_>, opener: &Opener, number: u32, member: bool) -> Result<Option<Replay>, String> {
+pub(crate) fn open_group(
+    recovery: &Recovery<'_>,
+    opener: &Opener,
+    number: u32,
+    member: bool,
+) -> Result<Option<Replay>, String> {
     let (stores, owner) = (&opener.stores, opener.stores.owner(number));
     match recovery.recovered.verdict(owner) {
         Verdict::Whole => {}
@@ -220,7 +229,7 @@ fn open_group(recovery: &Recovery<'_>, opener: &Opener, number: u32, member: boo
 }
 
 /// Reads every surviving frame once, in the log's order; returns the newest segment.
-fn replay(recovered: &Recovered, replays: &mut BTreeMap<OwnerId, Result<Option<Replay>, String>>) -> u64 {
+pub(crate) fn replay(recovered: &Recovered, replays: &mut BTreeMap<OwnerId, Result<Option<Replay>, String>>) -> u64 {
     let mut newest = 0;
     let read = recovered.replay(
         |_| true,

@@ -10,6 +10,12 @@ impl<T: Token> ShardCore<T> {
         self.slots.values().filter_map(Slot::streams).map(|streams| streams.state.machine.usage(bucket).bytes).sum()
     }
 
+    /// Bytes that each bucket holds in one group; `None` if this node has no replica of it.
+    pub(crate) fn stored_in(&self, group: u32, buckets: &[String]) -> Option<Vec<u64>> {
+        let machine = &self.slots.get(&group)?.streams()?.state.machine;
+        Some(buckets.iter().map(|bucket| machine.usage(bucket).bytes).collect())
+    }
+
     /// Whether nothing is under way that a shutdown should wait for.
     #[must_use]
     pub fn idle(&self) -> bool {

@@ -100,6 +100,7 @@ pub(crate) struct Shared {
     pub groups: Mutex<(Vec<GroupStatus>, GroupStatus)>,
     /// Bytes of every bucket that some account has, as the shard last counted them.
     pub stored_bytes: RwLock<BTreeMap<String, u64>>,
+    pub usage: crate::usage::Usage,
     /// Why each group takes no request now; 0 if it does.
     pub refusals: Vec<AtomicU8>,
     pub looks_restored: bool,

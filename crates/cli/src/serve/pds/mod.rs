@@ -13,7 +13,6 @@ use highwater_disk::{OsDisk, SystemClock, SystemRandom};
 use highwater_host::seal::KeyFile;
 use highwater_host::{Boot, Host, Running, Sealer, Seams};
 use highwater_http::mount::{Mounted, Routers};
-use highwater_node::member::Member;
 use highwater_pds::lifecycle::Announce;
 use highwater_pds::names::Zone;
 use highwater_xrpc::{Auth, AuthOptions, Context, operator};
@@ -93,10 +92,9 @@ fn xrpc_options(settings: &PdsSettings, zone: &Zone) -> highwater_xrpc::Options 
 /// If the settings are wrong. Accounts that do not open are no error of the server's.
 pub async fn open(settings: &Settings, data: &Path, local: Option<SocketAddr>, node: u64) -> Result<Option<Accounts>> {
     let Some(pds) = settings.pds().map_err(exit::wrong)? else { return Ok(None) };
-    if let Some(Member { pds_node, .. }) = Member::read(&OsDisk::new(), data)?
-        && pds_node != node
-    {
-        return Ok(Some(Accounts { mounted: told::refused(format!("the PDS runs on node {pds_node}")), open: None }));
+    if let Some(why) = super::data::pds_absent(data, node)? {
+        tracing::info!(event = "pds_absent", "{why}");
+        return Ok(Some(Accounts { mounted: told::refused(why), open: None }));
     }
     pds.check_files().map_err(exit::wrong)?;
     for note in pds.notes(data) {

@@ -77,7 +77,11 @@ pub(crate) async fn publish<S: Service>(
     if let Some(digest) = asked.digest {
         let named = SnapshotHead { offset: asked.offset, digest };
         if let Some(known) = app.service.check_publish(&path, asked.incarnation, named).await?? {
-            return answer::write(WriteAnswer { result: Ok(known), durability: APPLIED_EARLIER }, head);
+            let durability = match app.of_node() {
+                Some(node) => node.service.committed_durability(&path).await?,
+                None => APPLIED_EARLIER,
+            };
+            return answer::write(WriteAnswer { result: Ok(known), durability }, head);
         }
     }
     let whole = app.read_body(body, head).await?;

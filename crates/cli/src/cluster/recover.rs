@@ -1,0 +1,61 @@
+//! `highwater cluster recover`: makes a survivor of a lost majority a single node.
+
+use super::arguments::Recover;
+use crate::arguments::ServeArguments;
+use crate::exit::{self, Status};
+use crate::output::{self, Progress};
+use crate::serve;
+use anyhow::{Context as _, Result};
+use highwater_disk::{Disk, OsDisk, SystemRandom};
+use highwater_node::cluster::recover::{Plan, Source};
+use serde_json::json;
+use std::sync::Arc;
+
+const WARNING: &str = "nothing was recovered. Recovery loses acknowledged writes that reached only the lost nodes, \
+    including key revocations, and may keep writes that were never acknowledged. Every stream gets a new history, so \
+    database owners stop. If a majority can be started again, do that instead. Otherwise stop all nodes for good, name \
+    every other survivor with --from, and repeat with --accept-loss";
+
+pub fn run(Recover { data, from, config, accept_loss, json }: Recover) -> Result<()> {
+    for directory in from.iter().chain([&data]) {
+        if serve::data::in_use(directory)? {
+            return Err(exit::with(Status::Later, format!("{} is in use. Stop its server first", directory.display())));
+        }
+    }
+    let flags = [("data".to_owned(), data.display().to_string())].into();
+    let config = serve::config(&serve::settings(&ServeArguments { config, flags, print_config: false })?)?;
+    let disk: Arc<dyn Disk> = Arc::new(OsDisk::private_in(&data));
+    eprintln!("comparing the survivors' replicas");
+    let plan = Plan::new(&config, &from, &disk, &mut SystemRandom)?;
+    let (choices, pds_elsewhere) = (Vec::from_iter(plan.choices().cloned()), plan.pds_elsewhere());
+    if accept_loss {
+        let mut progress = Progress::new("copying");
+        let done = plan.execute(&mut SystemRandom, &mut |copied, total| progress.set(copied, total));
+        done.context("the recovery is incomplete; fix the cause and repeat the command")?;
+    }
+    if json {
+        output::json(&json!({ "recovered": accept_loss, "partitions": choices, "pds_elsewhere": pds_elsewhere }))?;
+    } else {
+        output::table(&Vec::from_iter(choices.iter().map(|choice| (&*choice.name, describe(&choice.source)))))?;
+    }
+    if let Some(node) = pds_elsewhere {
+        eprintln!("The PDS ran on node {node} and is not included. Restore it with `highwater pds restore`.");
+    }
+    if !accept_loss {
+        return Err(exit::with(Status::Wrong, WARNING));
+    }
+    eprintln!(
+        "{} is now a single node. Start it, run `highwater cluster init`, and join the other machines with empty \
+         directories. Never start their old directories again.",
+        data.display()
+    );
+    Ok(())
+}
+
+fn describe(source: &Source) -> String {
+    match source {
+        Source::Replica { node, index } => format!("from node {node}, through entry {index}"),
+        Source::Empty => "LOST: no survivor has a usable replica, so it starts empty".to_owned(),
+        Source::Corrupt { reason } => format!("CORRUPT, and stays unavailable: {reason}"),
+    }
+}

@@ -53,7 +53,11 @@ impl Hello {
     /// The source's, or that it sent something else.
     pub fn read(source: &mut impl Read) -> io::Result<Self> {
         let mut bytes = vec![0; Self::BYTES];
-        source.read_exact(&mut bytes)?;
+        source.read_exact(&mut bytes).map_err(|error| match error.kind() {
+            kind @ io::ErrorKind::UnexpectedEof => io::Error::new(kind, "the connection closed before the greeting"),
+            kind @ io::ErrorKind::WouldBlock => io::Error::new(kind, "timed out waiting for the greeting"),
+            _ => error,
+        })?;
         Self::decode(Reader::new(bytes.into()))
             .map_err(|_| io::Error::other("it does not speak the Highwater peer protocol. Check the peer address"))
     }

@@ -38,6 +38,9 @@ scopes! {
     Delete 4 "delete" "Delete streams.";
     Metrics 5 "metrics" "Read the status page and the metrics.";
     Admin 6 "admin" "Everything, keys, accounts and plans included, on every path.";
+    Send 7 "send" "Send messages to queues.";
+    Receive 8 "receive" "Receive, settle and browse the messages of queues.";
+    Manage 9 "manage" "Create, change, browse, purge and delete queues and spools.";
 }
 
 /// A set of scopes.

@@ -11,7 +11,7 @@
 //! - [`service`]: the node as a trait, so that tests can inject faults
 //! - `auth`: keys, scopes, rate limits and quotas
 //! - `context`: the state that all services share
-//! - `streams`, `admin`: the services, each with its own state
+//! - `streams`, `queues`, `admin`: the services, each with its own state
 //! - `router`, [`server`]: all services behind authentication, on any number of listeners
 //!
 //! To add a service, write `fn routes(Context<Handle>) -> Router` in a new folder and list it in
@@ -34,6 +34,7 @@ mod context;
 mod core;
 pub mod error;
 mod names;
+mod queues;
 mod router;
 pub mod server;
 pub mod service;

@@ -8,11 +8,12 @@ use crate::core::front::Arrival;
 use crate::core::mount::{self, Mounted};
 use crate::core::observe::Observed;
 use crate::core::options::HttpOptions;
-use crate::core::paths::{below_streams, is_operator, is_xrpc};
+use crate::core::paths::{below_streams, is_operator, is_queue_api, is_queues, is_xrpc};
 use crate::core::routes::{Answering, Routes};
 use crate::core::tls::Tls;
 use crate::core::{access, bounds, cors, drain};
 use crate::error::{Code, Error};
+use crate::queues::{self, Queues};
 use crate::service::Service;
 use crate::streams::{self, Streams, identify};
 use axum::Router;
@@ -39,6 +40,8 @@ const NODE_SERVICES: &[NodeRoutes] = &[admin::cluster::routes];
 pub(crate) struct App<S> {
     context: Context<S>,
     streams: Streams<S>,
+    /// Needs a real node.
+    queues: Option<Queues>,
     admin: Admin<S>,
     mounted: Option<Arc<Mounted>>,
 }
@@ -52,7 +55,7 @@ impl<S: Service> App<S> {
             mounted: mounted.clone(),
             metrics: vec![Arc::new(streams.clone())],
         };
-        Self { context, streams, admin, mounted }
+        Self { queues: context.of_node().map(Queues::new), context, streams, admin, mounted }
     }
 
     /// What every listener serves; what it does not offer, its front keeps away.
@@ -123,7 +126,13 @@ where
         Ok(body) => answer(Request::from_parts(head, body)).await,
         Err((error, body)) => {
             drop(body);
-            if xrpc { mount::refusal(&error) } else { error.into_response() }
+            if xrpc {
+                mount::refusal(&error)
+            } else if is_queue_api(head.uri.path()) {
+                queues::rejection(&head, error)
+            } else {
+                error.into_response()
+            }
         }
     };
     if streams {
@@ -191,16 +200,16 @@ fn judge<S: Service>(context: &Context<S>, head: &mut Parts, arrival: &Arrival, 
 /// what has ways of its own to tell who asks.
 fn is_public(head: &Parts) -> bool {
     let path = head.uri.path();
-    matches!(path, "/healthz" | "/readyz")
+    matches!(path, "/healthz" | "/readyz" | "/openapi.json")
         || is_xrpc(path)
         || head.method == Method::OPTIONS && below_streams(path).is_some()
 }
 
-/// The scope that a path needs by itself; none for streams. Whatever is not known here is administration.
+/// The scope that a path needs by itself; none for streams and queues. Whatever is not known here is administration.
 fn scope(path: &str) -> Option<Scope> {
     match path {
         "/metrics" | "/v1/admin/status" => Some(Scope::Metrics),
-        path if below_streams(path).is_some() => None,
+        path if below_streams(path).is_some() || is_queues(path) => None,
         _ => Some(Scope::Admin),
     }
 }
@@ -224,6 +233,9 @@ async fn fallback<S: Service>(app: &App<S>, request: Request) -> Response {
     }
     let (mut head, body) = request.into_parts();
     if below_streams(head.uri.path()).is_none() {
+        if let Some(queues) = app.queues.as_ref().filter(|_| is_queue_api(head.uri.path())) {
+            return queues::dispatch(queues, &head, body).await;
+        }
         return Error::new(Code::NotFound, "unknown path; streams are under /v1/stream/").into_response();
     }
     // Everything that needs no body drops it before its answer is made, so that what is left of it can follow.

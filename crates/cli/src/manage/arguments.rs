@@ -22,7 +22,7 @@ pub struct Target {
 pub enum KeyCommand {
     /// Create an API key; it is shown only once
     Create {
-        /// Comma-separated scopes: read, append, create, snapshot, delete, metrics, admin
+        /// Comma-separated scopes: read, append, create, snapshot, delete, send, receive, manage, metrics, admin
         #[arg(long, value_delimiter = ',', required = true)]
         scopes: Vec<String>,
         /// Restrict the key to a path prefix, such as app or app/db; repeatable

@@ -144,6 +144,7 @@ async fn serve(settings: &Settings) -> Result<()> {
         let _ended = stopped.await;
     });
     let server = tokio::spawn(server);
+    tokio::spawn(handle.clone().run_moves());
     if let Some(accounts) = &accounts {
         accounts.begin();
         accounts.scrub(&config);

@@ -15,14 +15,16 @@ pub struct Services {
     pub admin: bool,
     /// `/xrpc` and `/.well-known`.
     pub xrpc: bool,
+    /// `/v1/queues`, `/v1/spools`, `/v1/tasks`, `/v1/limits`, `/v1/usage` and `/openapi.json`.
+    pub queues: bool,
 }
 
 impl Services {
     /// Everything.
-    pub const ALL: Self = Self { streams: true, admin: true, xrpc: true };
+    pub const ALL: Self = Self { streams: true, admin: true, xrpc: true, queues: true };
 
     /// Nothing but probes.
-    pub const NONE: Self = Self { streams: false, admin: false, xrpc: false };
+    pub const NONE: Self = Self { streams: false, admin: false, xrpc: false, queues: false };
 }
 
 /// What one listener offers and to whom.
@@ -49,13 +51,14 @@ impl Default for Front {
 }
 
 impl Front {
-    /// Whether a path is served here. Whatever is neither a stream, nor the AT Protocol's, nor a probe counts as administration, so that a
+    /// Whether a path is served here. Any unlisted path counts as administration, so that a
     /// route that is added is not public by accident.
     pub(crate) fn offers(&self, path: &str) -> bool {
         match path {
             "/healthz" | "/readyz" => true,
             path if paths::below_streams(path).is_some() => self.services.streams,
             path if paths::is_xrpc(path) => self.services.xrpc,
+            path if paths::is_queues(path) => self.services.queues,
             _ => self.services.admin,
         }
     }

@@ -39,6 +39,8 @@ pub(crate) enum Work {
     Head,
     /// DELETE on a stream.
     Delete,
+    /// A send to a queue.
+    Send,
     /// Everything that is no stream, and what a stream does not do.
     Other,
     /// A long-poll or an event stream, whose time says nothing about the server.
@@ -46,12 +48,13 @@ pub(crate) enum Work {
 }
 
 /// Those that are measured.
-const MEASURED: [(Work, &str); 6] = [
+const MEASURED: [(Work, &str); 7] = [
     (Work::Create, "create"),
     (Work::Append, "append"),
     (Work::Read, "read"),
     (Work::Head, "head"),
     (Work::Delete, "delete"),
+    (Work::Send, "send"),
     (Work::Other, "other"),
 ];
 

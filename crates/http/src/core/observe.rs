@@ -3,7 +3,7 @@
 use crate::core::front::Arrival;
 use crate::core::metrics::{Counts, Work};
 use crate::core::options::HttpOptions;
-use crate::core::paths::below_streams;
+use crate::core::paths::{below_streams, is_receive, is_send};
 use crate::core::traffic::Traffic;
 use crate::error::Code;
 use axum::http::request::Parts;
@@ -34,7 +34,11 @@ impl Observed {
     /// Begins with its head.
     pub(crate) fn begin(head: &Parts, arrival: &Arrival) -> Self {
         let stream = below_streams(head.uri.path()).is_some();
-        let work = Work::of(&head.method, stream, head.uri.query());
+        let work = match head.uri.path() {
+            path if is_receive(path) => Work::Wait,
+            path if is_send(path) && head.method == Method::POST => Work::Send,
+            _ => Work::of(&head.method, stream, head.uri.query()),
+        };
         let (method, uri) = (head.method.clone(), head.uri.clone());
         Self { begun: Instant::now(), method, uri, client: arrival.client, work }
     }

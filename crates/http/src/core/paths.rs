@@ -19,6 +19,32 @@ pub(crate) fn is_operator(path: &str) -> bool {
     below(path, "/v1/pds")
 }
 
+/// Whether a path belongs to the `queues` listener service.
+pub(crate) fn is_queues(path: &str) -> bool {
+    ["/v1/queues", "/v1/spools", "/v1/tasks", "/v1/limits", "/v1/usage", "/openapi.json"]
+        .iter()
+        .any(|root| below(path, root))
+}
+
+/// The same, with the queue API's admin paths.
+pub(crate) fn is_queue_api(path: &str) -> bool {
+    is_queues(path) || below(path, "/v1/admin/spools")
+}
+
+/// Whether a POST to this path sends messages.
+pub(crate) fn is_send(path: &str) -> bool {
+    matches!(below_queue(path), Some("messages" | "messages/batch"))
+}
+
+/// Whether a POST to this path receives messages.
+pub(crate) fn is_receive(path: &str) -> bool {
+    below_queue(path) == Some("receive")
+}
+
+fn below_queue(path: &str) -> Option<&str> {
+    Some(path.strip_prefix("/v1/queues/")?.split_once('/')?.1)
+}
+
 fn below(path: &str, root: &str) -> bool {
     path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }

@@ -1,6 +1,6 @@
 //! What a connection calls to get a response.
 
-use crate::core::paths::{below_streams, is_xrpc};
+use crate::core::paths::{below_streams, is_queue_api, is_xrpc};
 use axum::Router;
 use axum::extract::Request;
 use axum::response::Response;
@@ -38,5 +38,5 @@ impl Routes {
 
 /// Whether a path is told apart in the fallback.
 fn is_direct(path: &str) -> bool {
-    below_streams(path).is_some() || is_xrpc(path)
+    below_streams(path).is_some() || is_queue_api(path) || is_xrpc(path)
 }

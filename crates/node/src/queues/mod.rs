@@ -6,8 +6,10 @@
 mod moves;
 mod request;
 mod spools;
+mod stats;
 
 pub use crate::api::queue::QueueAnswer;
+pub use highwater_cluster::spool::REPLICAS_MAX;
 pub use spools::{CopyState, CopyStatus, DEFAULT_SPOOL, SpoolStatus};
 
 use crate::api::{Durability, Unavailable};

@@ -8,6 +8,8 @@ use axum::extract::{Path, Request, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use highwater_control::{Account, CreateAccount, Operation, Outcome, PatchAccount};
+use highwater_node::cluster::SpoolChange;
+use highwater_node::queues::DEFAULT_SPOOL;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -69,8 +71,20 @@ pub(crate) async fn remove<S: Service>(
     request: Request,
 ) -> Result<Response, Error> {
     let (head, _) = request.into_parts();
+    let node = app.of_node().map(|context| &context.service);
+    if node.is_some_and(|node| node.routes().topology.spools.queues.get(&name).is_some_and(|all| !all.is_empty())) {
+        return Err(Error::new(Code::InUse, format!("the account {name} has queues; delete them first")));
+    }
     let (outcome, durability) = ordered(&app, Operation::DeleteAccount { name }).await?;
     let Outcome::AccountDeleted(account) = outcome else { return Err(internal()) };
+    if let Some(node) = node {
+        let spools = Vec::from_iter(node.routes().topology.spools.of_account(&account.name).map(|(number, _)| number));
+        for spool in spools {
+            if let Err(error) = node.change_spool(SpoolChange::Delete(spool)).await {
+                tracing::warn!(event = "spool_left", spool, %error, "cannot delete a spool of a deleted account");
+            }
+        }
+    }
     tracing::info!(event = "account_deleted", account = account.name, by = by(&head), "account deleted");
     let mut was = describe(&app, &account);
     was["state"] = "deleted".into();
@@ -81,6 +95,10 @@ async fn settle<S: Service>(app: &Admin<S>, operation: Operation, by: String) ->
     let (Outcome::Account { account, created }, durability) = ordered(app, operation).await? else {
         return Err(internal());
     };
+    if let Some(node) = app.of_node().filter(|_| created) {
+        // If this fails, the spool is recorded on its first use.
+        drop(node.service.spool_number(&account.name, DEFAULT_SPOOL).await);
+    }
     let revoked = account.revoked.is_some();
     tracing::info!(
         event = "account_set",

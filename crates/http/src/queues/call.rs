@@ -1,0 +1,250 @@
+//! One request: its caller, its input and its way to the spool.
+
+use super::input;
+use super::problem::{Kind, Problem};
+use crate::auth::{self, Authority};
+use crate::context::Context;
+use crate::core::body;
+use crate::core::options::HttpOptions;
+use crate::core::paths::is_send;
+use crate::error::Error;
+use axum::body::Body;
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, Method, StatusCode, header};
+use axum::response::Response;
+use bytes::Bytes;
+use highwater_control::{Key, Scope};
+use highwater_node::queues::{DEFAULT_SPOOL, QueueError, Served, SpoolStatus};
+use highwater_node::rooms::Rooms;
+use highwater_node::{Admission, Durability, Handle, Unavailable};
+use highwater_queue::limits::MESSAGE_BYTES_MAX;
+use highwater_queue::{Request, Response as Outcome};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::marker::PhantomData;
+use std::time::Duration;
+
+/// JSON takes up to six bytes for one byte of text.
+const SEND_BYTES_MAX: u64 = 8 * MESSAGE_BYTES_MAX as u64;
+const OTHER_BYTES_MAX: u64 = 512 << 10;
+
+/// How long a write waits for confirmations, and the most that `Prefer: wait` may ask for.
+const WAIT_SECONDS: u64 = 30;
+const WAIT_SECONDS_MAX: u64 = 300;
+
+/// Short, because a response that waits for its budget is already in memory.
+const BUDGET_WAIT: Duration = Duration::from_millis(50);
+
+/// The state of the queue service.
+#[derive(Clone)]
+pub(crate) struct Queues {
+    pub(super) context: Context<Handle>,
+    /// The memory budget of request bodies other than sends.
+    bodies: Rooms,
+    send_options: HttpOptions,
+    other_options: HttpOptions,
+}
+
+impl Queues {
+    pub(crate) fn new(context: &Context<Handle>) -> Self {
+        let limited = |bytes: u64| HttpOptions {
+            request_bytes_max: bytes.min(context.options.request_bytes_max),
+            ..HttpOptions::clone(&context.options)
+        };
+        Self {
+            context: context.clone(),
+            bodies: Rooms::new(128 * OTHER_BYTES_MAX, 0),
+            send_options: limited(SEND_BYTES_MAX),
+            other_options: limited(OTHER_BYTES_MAX),
+        }
+    }
+}
+
+/// A status and an encoded `T`. The type keeps handlers and the OpenAPI document in step.
+pub(super) struct Json<T>(u16, Bytes, PhantomData<T>);
+
+pub(super) type Reply<T> = Result<Json<T>, Problem>;
+
+pub(super) fn reply<T: Serialize>(status: u16, value: T) -> Reply<T> {
+    let mut bytes = serde_json::to_vec(&value).map_err(|_| Problem::unexpected())?;
+    bytes.push(b'\n');
+    Ok(Json(status, bytes.into(), PhantomData))
+}
+
+pub(super) fn no_content() -> Reply<input::Empty> {
+    Ok(Json(204, Bytes::new(), PhantomData))
+}
+
+impl<T> Json<T> {
+    pub fn into_response(self) -> Response {
+        let mut response = Response::new(Body::from(self.1));
+        *response.status_mut() = StatusCode::from_u16(self.0).unwrap_or_default();
+        response.headers_mut().reserve(8);
+        if self.0 != 204 {
+            response.headers_mut().insert(header::CONTENT_TYPE, const { HeaderValue::from_static("application/json") });
+        }
+        response
+    }
+}
+
+pub(super) struct Call<'a> {
+    app: &'a Queues,
+    pub node: &'a Handle,
+    pub head: &'a Parts,
+    pub authority: &'a Authority,
+    key: Option<&'a Key>,
+    /// Empty in open mode and for keys without an account.
+    pub account: &'a str,
+    /// The first and the second parameter of the path.
+    pub name: &'a str,
+    pub item: &'a str,
+    /// From the spool's latest response.
+    pub epoch: Option<u64>,
+    pub durability: Option<Durability>,
+    /// The memory budget of a send, held until its response.
+    admitted: Option<(Admission, Vec<Admission>)>,
+}
+
+#[derive(Deserialize)]
+struct AccountQuery {
+    #[serde(default)]
+    account: String,
+}
+
+impl<'a> Call<'a> {
+    pub fn new(app: &'a Queues, head: &'a Parts, [name, item]: [&'a str; 2]) -> Result<Self, Problem> {
+        let authority = head.extensions.get::<Authority>().ok_or_else(Problem::unexpected)?;
+        let key = authority.key_id().map(|id| authority.view.key(id).ok_or_else(Problem::unexpected)).transpose()?;
+        let (key, node) = (key.map(AsRef::<Key>::as_ref), &app.context.service);
+        let mut account = key.and_then(|key| key.account.as_deref()).unwrap_or_default();
+        let asked = head.uri.query().map(input::query::<AccountQuery>).transpose()?;
+        if let Some(asked) = asked.filter(|asked| !asked.account.is_empty() && asked.account != account) {
+            authority.permit_anywhere(Scope::Admin)?;
+            let found = authority.view.account(&asked.account);
+            account = &found.ok_or_else(|| Problem::field(Kind::AccountNotFound, "account", "does not exist"))?.name;
+        }
+        Ok(Self { app, node, head, authority, key, account, name, item, epoch: None, durability: None, admitted: None })
+    }
+
+    /// Requires any one of these scopes.
+    pub fn require(&self, scopes: &[Scope]) -> Result<(), Problem> {
+        let Some(key) = self.key.filter(|key| !scopes.iter().any(|scope| key.scopes.allow(*scope))) else {
+            return Ok(());
+        };
+        let names = Vec::from_iter(scopes.iter().map(|scope| scope.name())).join(" or ");
+        Err(Problem::new(Kind::Forbidden, format!("the key {} does not have the scope {names}", key.id)))
+    }
+
+    /// The prefix `app` covers `app`, `app-jobs`, `app_jobs` and `app.jobs`, but not `apple`.
+    pub fn covers(&self, name: &str) -> bool {
+        const SEPARATORS: [char; 3] = ['-', '_', '.'];
+        let covers = |prefix: &String| {
+            let rest = name.strip_prefix(prefix);
+            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(SEPARATORS) || prefix.ends_with(SEPARATORS))
+        };
+        self.key.is_none_or(|key| key.prefixes.is_empty() || key.prefixes.iter().any(covers))
+    }
+
+    pub fn require_name(&self, name: &str) -> Result<(), Problem> {
+        let forbidden = || Problem::new(Kind::Forbidden, format!("the key's prefixes do not cover {name:.80}"));
+        self.covers(name).then_some(()).ok_or_else(forbidden)
+    }
+
+    /// Every key may use its account's default spool.
+    pub fn require_spool(&self, name: &str) -> Result<(), Problem> {
+        if name == DEFAULT_SPOOL { Ok(()) } else { self.require_name(name) }
+    }
+
+    /// The body of a POST, PUT or PATCH; otherwise the query.
+    pub async fn input<T: DeserializeOwned>(&mut self, body: Body) -> Result<T, Problem> {
+        let (head, node, context) = (self.head, self.node, &self.app.context);
+        if !matches!(head.method, Method::POST | Method::PUT | Method::PATCH) {
+            return input::query(head.uri.query().unwrap_or_default());
+        }
+        check_media_type(head)?;
+        let send = is_send(head.uri.path());
+        let options = if send { &self.app.send_options } else { &self.app.other_options };
+        body::check_length(&body, options)?;
+        let bytes = if send {
+            let whole = body::read(body, |bytes| Ok(node.admit(bytes)?), options).await?;
+            self.admitted = Some((whole.admission, whole._more));
+            whole.bytes
+        } else {
+            // Not the budget of writes: receives and acks must go on while the disk is full or sends pile up.
+            let (asker, full) = (auth::room_of(head), || Error::from(Unavailable::IngressBodyBytesLimit));
+            body::read(body, |bytes| self.app.bodies.take_now(bytes, asker).ok_or_else(full), options).await?.bytes
+        };
+        auth::still(&context.guard, node, head)?;
+        input::json(&bytes)
+    }
+
+    /// How long a write waits. RFC 7240 says to ignore a preference that is not understood.
+    pub fn wait(&self) -> Duration {
+        let values = self.head.headers.get_all("prefer").into_iter().filter_map(|value| value.to_str().ok());
+        let mut pairs = values.flat_map(|value| value.split([',', ';'])).filter_map(|pair| pair.split_once('='));
+        let wait = pairs.find(|(name, _)| name.trim().eq_ignore_ascii_case("wait"));
+        let seconds = wait.and_then(|(_, seconds)| seconds.trim_matches([' ', '"']).parse().ok());
+        Duration::from_secs(seconds.unwrap_or(WAIT_SECONDS).clamp(1, WAIT_SECONDS_MAX))
+    }
+
+    /// Runs a request on the queue that the path names.
+    pub async fn run(&mut self, request: Request) -> Result<Outcome, Problem> {
+        Ok(self.run_in_spool(request).await?.1)
+    }
+
+    /// The same, with the spool's number.
+    pub async fn run_in_spool(&mut self, request: Request) -> Result<(u32, Outcome), Problem> {
+        match self.node.queue(self.account, self.name, &request, self.wait()).await {
+            Ok(served) => Ok(self.served(served)),
+            Err(error) => Err(Box::pin(self.explain(error)).await),
+        }
+    }
+
+    /// Notes the response headers.
+    pub fn served(&mut self, served: Served) -> (u32, Outcome) {
+        (self.epoch, self.durability) = (Some(served.epoch), served.durability);
+        (served.spool, served.response)
+    }
+
+    async fn explain(&self, error: QueueError) -> Problem {
+        let mut problem = Problem::from(error);
+        if matches!(problem.kind, Kind::NoPrimary | Kind::OperationUnconfirmed)
+            && let Ok(number) = self.node.spool_of(self.account, self.name)
+            // A stuck shard must not hold up the error that it caused.
+            && let Ok(Ok(status)) = tokio::time::timeout(Duration::from_millis(200), self.spool(&self.spool_name(number))).await
+            && status.have_copies < status.need_copies
+        {
+            problem.detail += &format!(" (waiting_for_copies: {} of {})", status.have_copies, status.need_copies);
+        }
+        problem
+    }
+
+    pub async fn spool(&self, name: &str) -> Result<SpoolStatus, Problem> {
+        let found = self.node.spools(self.account).await?.into_iter().find(|status| status.spool.name == name);
+        found.ok_or_else(|| Problem::new(Kind::SpoolNotFound, "the spool does not exist"))
+    }
+
+    /// Empty if the spool has been deleted.
+    pub fn spool_name(&self, number: u32) -> String {
+        self.node.routes().topology.spools.by_number.get(&number).map(|spool| spool.name.clone()).unwrap_or_default()
+    }
+
+    /// A 200 that counts against the response memory budget. Not for writes, since it can fail with 503.
+    pub async fn large<T: Serialize>(&self, value: T) -> Reply<T> {
+        let Json(status, bytes, kind) = reply(200, value)?;
+        let room = self.app.context.answers.wait(bytes.len() as u64, auth::room_of(self.head));
+        let room = tokio::time::timeout(BUDGET_WAIT, room).await.ok().flatten();
+        Ok(Json(status, room.ok_or_else(|| Error::from(Unavailable::ReadBytesExhausted))?.around(bytes), kind))
+    }
+}
+
+/// Also accepts what `curl -d` and `fetch` send by default.
+fn check_media_type(head: &Parts) -> Result<(), Problem> {
+    let given = head.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()?.split(';').next());
+    let accepted =
+        ["application/json", "", "application/x-www-form-urlencoded", "text/plain", "application/merge-patch+json"];
+    if accepted.iter().any(|kind| kind.eq_ignore_ascii_case(given.unwrap_or_default().trim())) {
+        return Ok(());
+    }
+    Err(Problem::field(Kind::UnsupportedMediaType, "Content-Type", "must be application/json, or absent"))
+}

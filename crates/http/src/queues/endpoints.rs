@@ -1,0 +1,158 @@
+//! Every operation of the queue API.
+
+use super::call::{Call, Json};
+use super::input::Empty;
+use super::problem::{Kind, Problem};
+use super::{leases, manage, messages, spools, tasks, usage};
+use crate::error::{Code, Error};
+use axum::body::Body;
+use axum::http::{Method, header};
+use axum::response::Response;
+use highwater_control::Scope;
+use std::pin::Pin;
+use utoipa::ToSchema;
+use utoipa::openapi::{RefOr, Schema};
+
+type Handler =
+    for<'a> fn(&'a mut Call<'_>, Body) -> Pin<Box<dyn Future<Output = Result<Response, Problem>> + Send + 'a>>;
+
+/// A type's name and schema, followed by those it refers to.
+pub(super) type Schemas = Vec<(String, RefOr<Schema>)>;
+
+pub(super) fn schemas<T: ToSchema>() -> Schemas {
+    let mut schemas = vec![(T::name().into_owned(), T::schema())];
+    T::schemas(&mut schemas);
+    schemas
+}
+
+pub(super) struct Endpoint {
+    pub method: &'static str,
+    pub path: &'static str,
+    /// Any one of these is enough.
+    pub scopes: &'static [Scope],
+    pub handler: Handler,
+    pub id: &'static str,
+    pub summary: &'static str,
+    pub input: fn() -> Schemas,
+    pub output: fn() -> Schemas,
+    pub statuses: &'static [u16],
+}
+
+macro_rules! endpoints {
+    ($(#[doc = $summary:literal] $method:ident $path:literal [$($scope:ident)+]
+        $module:ident::$handler:ident($input:ty) -> $output:ty, $($status:literal)+;)+) => {
+        /// Searched in order, so the busiest come first.
+        pub(super) static ENDPOINTS: &[Endpoint] = &[$(Endpoint {
+            method: stringify!($method),
+            path: $path,
+            scopes: &[$(Scope::$scope),+],
+            handler: |call, body| Box::pin(async move {
+                let input = call.input::<$input>(body).await?;
+                $module::$handler(call, input).await.map(Json::<$output>::into_response)
+            }),
+            id: stringify!($handler),
+            summary: $summary,
+            input: schemas::<$input>,
+            output: schemas::<$output>,
+            statuses: &[$($status),+],
+        }),+];
+    };
+}
+
+endpoints! {
+    /// Send a message. A duplicate returns 200.
+    POST "/v1/queues/{queue}/messages" [Send] messages::send(messages::NewMessage) -> messages::Sent, 201 200;
+    /// Lease messages, optionally waiting for the first.
+    POST "/v1/queues/{queue}/receive" [Receive] leases::receive(leases::Receive) -> leases::Received, 200;
+    /// Delete a leased message.
+    POST "/v1/queues/{queue}/ack" [Receive] leases::ack(leases::Lease) -> Empty, 204;
+    /// Send up to 100 messages atomically.
+    POST "/v1/queues/{queue}/messages/batch" [Send] messages::send_batch(messages::NewBatch) -> messages::SentBatch, 201;
+    /// Settle up to 100 leases, each with its own result.
+    POST "/v1/queues/{queue}/settle" [Receive] leases::settle(leases::Operations) -> leases::Settled, 200;
+    /// Count a failed attempt and deliver the message again.
+    POST "/v1/queues/{queue}/nack" [Receive] leases::nack(leases::Nack) -> Empty, 204;
+    /// Return a message without counting an attempt.
+    POST "/v1/queues/{queue}/release" [Receive] leases::release(leases::Lease) -> Empty, 204;
+    /// Set a new end for a lease.
+    POST "/v1/queues/{queue}/extend" [Receive] leases::extend(leases::Extend) -> leases::Extended, 200;
+    /// Give up on a leased message.
+    POST "/v1/queues/{queue}/dead-letter" [Receive] leases::dead_letter(leases::DeadLetter) -> Empty, 204;
+    /// List messages without leasing them.
+    GET "/v1/queues/{queue}/messages" [Receive Manage] messages::browse(messages::Browse) -> messages::MessagePage, 200;
+    /// Read one message without leasing it.
+    GET "/v1/queues/{queue}/messages/{id}" [Receive Manage] messages::peek(Empty) -> messages::Message, 200;
+    /// Delete one message.
+    DELETE "/v1/queues/{queue}/messages/{id}" [Manage] messages::delete_message(Empty) -> Empty, 204;
+    /// List queues by name.
+    GET "/v1/queues" [Send Receive Manage] manage::list_queues(manage::List) -> manage::QueuePage, 200;
+    /// Create a queue. Returns 200 if it exists with the same settings.
+    PUT "/v1/queues/{queue}" [Manage] manage::create_queue(manage::QueueSettings) -> manage::Queue, 201 200;
+    /// Read a queue's settings and statistics.
+    GET "/v1/queues/{queue}" [Send Receive Manage] manage::get_queue(Empty) -> manage::Queue, 200;
+    /// Change settings.
+    PATCH "/v1/queues/{queue}" [Manage] manage::update_queue(manage::QueueSettings) -> manage::Queue, 200;
+    /// Delete a queue and its messages.
+    DELETE "/v1/queues/{queue}" [Manage] manage::delete_queue(Empty) -> Empty, 204;
+    /// Read a queue's statistics.
+    GET "/v1/queues/{queue}/stats" [Send Receive Manage] manage::stats(Empty) -> manage::Stats, 200;
+    /// Delete all messages, including leased ones.
+    POST "/v1/queues/{queue}/purge" [Manage] manage::purge(manage::Purge) -> manage::Purged, 200;
+    /// Make dead messages deliverable again.
+    POST "/v1/queues/{queue}/redrive" [Manage] tasks::redrive(tasks::Redrive) -> tasks::Task, 202;
+    /// Reject sends until the queue is empty, then move it to another spool.
+    POST "/v1/queues/{queue}/move" [Manage] tasks::move_queue(tasks::Move) -> tasks::Task, 202;
+    /// Read the progress of a redrive or a move.
+    GET "/v1/tasks/{id}" [Manage] tasks::get_task(Empty) -> tasks::Task, 200;
+    /// Cancel a redrive or a move.
+    DELETE "/v1/tasks/{id}" [Manage] tasks::cancel_task(Empty) -> tasks::Task, 200;
+    /// List spools.
+    GET "/v1/spools" [Send Receive Manage] spools::list_spools(Empty) -> spools::Spools, 200;
+    /// Create a spool.
+    POST "/v1/spools" [Manage] spools::create_spool(spools::NewSpool) -> spools::Spool, 201;
+    /// Read a spool's state, copies and elections.
+    GET "/v1/spools/{spool}" [Send Receive Manage] spools::get_spool(Empty) -> spools::Spool, 200;
+    /// Returns 409 for either number: both are immutable.
+    PATCH "/v1/spools/{spool}" [Manage] spools::update_spool(spools::SpoolPatch) -> spools::Spool, 200;
+    /// Delete a spool that has no queues.
+    DELETE "/v1/spools/{spool}" [Manage] spools::delete_spool(Empty) -> Empty, 204;
+    /// Make another copy the primary, without loss.
+    POST "/v1/admin/spools/{spool}/handover" [Admin] spools::handover(spools::Target) -> spools::Spool, 202;
+    /// Elect a primary from the copies that remain, accepting loss.
+    POST "/v1/admin/spools/{spool}/promote" [Admin] spools::promote(spools::Promote) -> spools::Spool, 202;
+    /// Move a copy to another node.
+    POST "/v1/admin/spools/{spool}/copies/{node}/replace" [Admin] spools::replace_copy(spools::Target) -> spools::Spool, 202;
+    /// Read the limits of the server and of the account's plan.
+    GET "/v1/limits" [Send Receive Manage] usage::limits(Empty) -> usage::Limits, 200;
+    /// Read what the account uses.
+    GET "/v1/usage" [Send Receive Manage] usage::usage(Empty) -> usage::Usage, 200;
+}
+
+impl Endpoint {
+    /// The parameters of a matching path. No valid name or ID needs percent-encoding.
+    fn parameters<'a>(&self, path: &'a str) -> Option<[&'a str; 2]> {
+        let (mut found, mut segments) = ([""; 2], path.split('/'));
+        let mut free = found.iter_mut();
+        for expected in self.path.split('/') {
+            match segments.next()? {
+                segment if expected.starts_with('{') && !segment.is_empty() => *free.next()? = segment,
+                segment if segment == expected => {}
+                _ => return None,
+            }
+        }
+        segments.next().is_none().then_some(found)
+    }
+}
+
+pub(super) fn find<'a>(method: &Method, path: &'a str) -> Result<(&'static Endpoint, [&'a str; 2]), Problem> {
+    let matched = ENDPOINTS.iter().find_map(|endpoint| Some((endpoint.path, endpoint.parameters(path)?)));
+    let (template, parameters) =
+        matched.ok_or_else(|| Problem::new(Kind::NotFound, "unknown path; see /openapi.json"))?;
+    let candidates = || ENDPOINTS.iter().filter(|endpoint| endpoint.path == template);
+    let method = if method == Method::HEAD { "GET" } else { method.as_str() };
+    let endpoint = candidates().find(|endpoint| endpoint.method == method).ok_or_else(|| {
+        let allow = Vec::from_iter(candidates().map(|endpoint| endpoint.method)).join(", ");
+        Error::new(Code::MethodNotAllowed, format!("method not allowed; use {allow}")).with(header::ALLOW, allow)
+    })?;
+    Ok((endpoint, parameters))
+}

@@ -1,0 +1,97 @@
+//! Parses bodies and queries, naming the field at fault.
+
+use super::problem::{Kind, Problem};
+use highwater_queue::limits::{ATTRIBUTES_MAX, BATCH_MAX};
+use serde::de::{DeserializeOwned, Error, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_path_to_error::Segment;
+use std::collections::BTreeMap;
+use std::fmt::{self, Display};
+use utoipa::ToSchema;
+
+/// No parameters, or no response body.
+#[derive(Deserialize, Serialize, ToSchema)]
+pub(super) struct Empty {}
+
+/// An empty body stands for `{}`.
+pub(super) fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
+    let bytes = match bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes).trim_ascii() {
+        [] => b"{}",
+        object @ [b'{', ..] => object,
+        _ => return Err(Problem::new(Kind::InvalidRequest, "the request body must be a JSON object")),
+    };
+    // Tracking the path is slow, so only a second pass does it.
+    serde_json::from_slice(bytes).map_err(|error| {
+        match serde_path_to_error::deserialize::<_, T>(&mut serde_json::Deserializer::from_slice(bytes)) {
+            Err(located) if error.is_data() => locate(&located),
+            _ => Problem::new(Kind::InvalidRequest, format!("the request body is not valid JSON: {error}")),
+        }
+    })
+}
+
+pub(super) fn query<T: DeserializeOwned>(query: &str) -> Result<T, Problem> {
+    let pairs = serde_urlencoded::Deserializer::new(form_urlencoded::parse(query.as_bytes()));
+    serde_path_to_error::deserialize(pairs).map_err(|error| locate(&error))
+}
+
+fn locate(error: &serde_path_to_error::Error<impl Display>) -> Problem {
+    // Both may quote megabytes of input.
+    let short = |text: String| String::from_iter(text.chars().take(400));
+    let (path, message) = (short(error.path().to_string()), short(error.inner().to_string()));
+    let named = message.strip_prefix("missing field `").or(message.strip_prefix("duplicate field `"));
+    let field = named.and_then(|rest| rest.split('`').next()).map_or(path.clone(), |name| format!("{path}.{name}"));
+    let field = field.trim_start_matches('.');
+    let problem = Problem::new(Kind::InvalidRequest, format!("{field}: {message}")).at(field);
+    match error.path().iter().nth(1) {
+        Some(Segment::Seq { index }) if path.starts_with("messages") => problem.item(*index),
+        _ => problem,
+    }
+}
+
+/// Tells `null` from an absent field.
+pub(super) fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(from: D) -> Result<Option<T>, D::Error> {
+    T::deserialize(from).map(Some)
+}
+
+/// Stops at the limit: parsed entries take many times the memory of their text.
+struct Bounded<T>(T);
+
+pub(super) fn batch<'de, T: Deserialize<'de>, D: Deserializer<'de>>(from: D) -> Result<Vec<T>, D::Error> {
+    from.deserialize_seq(Bounded(Vec::new()))
+}
+
+pub(super) fn attributes<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<String, String>, D::Error> {
+    from.deserialize_map(Bounded(BTreeMap::new()))
+}
+
+impl<'de, T: Deserialize<'de>> Visitor<'de> for Bounded<Vec<T>> {
+    type Value = Vec<T>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an array")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut entries: A) -> Result<Vec<T>, A::Error> {
+        while self.0.len() <= BATCH_MAX {
+            let Some(entry) = entries.next_element()? else { return Ok(self.0) };
+            self.0.push(entry);
+        }
+        Err(A::Error::custom(format_args!("must have at most {BATCH_MAX} entries")))
+    }
+}
+
+impl<'de> Visitor<'de> for Bounded<BTreeMap<String, String>> {
+    type Value = BTreeMap<String, String>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object of strings")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut entries: A) -> Result<Self::Value, A::Error> {
+        while self.0.len() <= ATTRIBUTES_MAX {
+            let Some((name, value)) = entries.next_entry()? else { return Ok(self.0) };
+            self.0.insert(name, value);
+        }
+        Err(A::Error::custom(format_args!("must have at most {ATTRIBUTES_MAX} entries")))
+    }
+}

@@ -1,0 +1,199 @@
+//! Receiving messages and settling their leases.
+
+use super::call::{Call, Reply, no_content, reply};
+use super::input::Empty;
+use super::messages::Message;
+use super::problem::{Kind, Problem, Retry};
+use crate::core::date;
+use highwater_base::Millis;
+use highwater_queue::api::{self, Settle};
+use highwater_queue::{Error, Request, Response};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct Receive {
+    /// Default 1.
+    #[schema(minimum = 1, maximum = 100)]
+    max: Option<usize>,
+    #[schema(minimum = 0, maximum = 20)]
+    wait_seconds: Option<u64>,
+    #[schema(minimum = 1, maximum = 43200)]
+    lease_seconds: Option<u64>,
+    /// Repeating it returns the same leases, which recovers a lost response.
+    #[schema(min_length = 1, max_length = 128)]
+    receive_id: Option<String>,
+    /// Only messages of these groups.
+    #[serde(default, deserialize_with = "super::input::batch")]
+    #[schema(max_items = 100)]
+    groups: Vec<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Received {
+    messages: Vec<Message>,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct Lease {
+    lease: String,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct Nack {
+    lease: String,
+    #[schema(minimum = 0, maximum = 1209600)]
+    delay_seconds: Option<u64>,
+    #[schema(max_length = 256)]
+    reason: Option<String>,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct DeadLetter {
+    lease: String,
+    #[schema(max_length = 256)]
+    reason: Option<String>,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct Extend {
+    lease: String,
+    /// Counted from now.
+    #[schema(minimum = 1, maximum = 43200)]
+    lease_seconds: u64,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Extended {
+    lease: String,
+    #[schema(format = DateTime)]
+    lease_expires_at: String,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+enum Op {
+    Ack,
+    Nack,
+    Release,
+    Extend,
+    DeadLetter,
+}
+
+/// Takes the fields of the endpoint that `op` names.
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct Operation {
+    lease: String,
+    op: Op,
+    #[schema(minimum = 0, maximum = 1209600)]
+    delay_seconds: Option<u64>,
+    #[schema(max_length = 256)]
+    reason: Option<String>,
+    #[schema(minimum = 1, maximum = 43200)]
+    lease_seconds: Option<u64>,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct Operations {
+    #[serde(deserialize_with = "super::input::batch")]
+    #[schema(min_items = 1, max_items = 100)]
+    operations: Vec<Operation>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Settled {
+    results: Vec<SettleResult>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct SettleResult {
+    /// 204 or 410.
+    status: u16,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    code: Option<Kind>,
+}
+
+pub(super) async fn receive(call: &mut Call<'_>, asked: Receive) -> Reply<Received> {
+    let Receive { max, wait_seconds, lease_seconds, receive_id, groups } = asked;
+    let (max, wait_seconds) = (max.unwrap_or(1), wait_seconds.unwrap_or(0));
+    let request = Request::Receive(api::Receive { max, wait_seconds, lease_seconds, receive_id, groups });
+    let Response::Messages(found, _) = call.run(request).await? else { return Err(Problem::unexpected()) };
+    let releases = found.iter().filter_map(|one| Some((one.lease.clone()?.0, Settle::Release))).collect();
+    let now = call.node.wall();
+    let reply = call.large(Received { messages: found.into_iter().map(|one| Message::new(one, now)).collect() }).await;
+    if reply.is_err() {
+        // If this fails too, the leases expire.
+        drop(run(call, releases).await);
+    }
+    reply
+}
+
+async fn run(call: &mut Call<'_>, operations: Vec<(String, Settle)>) -> Result<Vec<bool>, Problem> {
+    match call.run(Request::Settle(operations)).await.map_err(|problem| problem.retry(Retry::SameLease))? {
+        Response::Settled(results) => Ok(results),
+        _ => Err(Problem::unexpected()),
+    }
+}
+
+async fn one(call: &mut Call<'_>, lease: String, how: Settle) -> Reply<Empty> {
+    if run(call, vec![(lease, how)]).await? == [true] { no_content() } else { Err(Error::StaleToken.into()) }
+}
+
+pub(super) async fn ack(call: &mut Call<'_>, Lease { lease }: Lease) -> Reply<Empty> {
+    one(call, lease, Settle::Ack).await
+}
+
+pub(super) async fn release(call: &mut Call<'_>, Lease { lease }: Lease) -> Reply<Empty> {
+    one(call, lease, Settle::Release).await
+}
+
+pub(super) async fn nack(call: &mut Call<'_>, Nack { lease, delay_seconds, reason }: Nack) -> Reply<Empty> {
+    one(call, lease, Settle::Nack { delay_seconds, reason }).await
+}
+
+pub(super) async fn dead_letter(call: &mut Call<'_>, DeadLetter { lease, reason }: DeadLetter) -> Reply<Empty> {
+    one(call, lease, Settle::DeadLetter(reason)).await
+}
+
+pub(super) async fn extend(call: &mut Call<'_>, Extend { lease, lease_seconds }: Extend) -> Reply<Extended> {
+    let now = call.node.wall();
+    one(call, lease.clone(), Settle::Extend(lease_seconds)).await?;
+    reply(200, Extended { lease, lease_expires_at: date::render(Millis(now.0 + lease_seconds * 1_000)) })
+}
+
+impl Operation {
+    fn decode(mut self) -> Result<(String, Settle), Problem> {
+        let missing = || Problem::invalid("leaseSeconds", "is required for extend");
+        let how = match self.op {
+            Op::Ack => Settle::Ack,
+            Op::Release => Settle::Release,
+            Op::Nack => Settle::Nack { delay_seconds: self.delay_seconds.take(), reason: self.reason.take() },
+            Op::DeadLetter => Settle::DeadLetter(self.reason.take()),
+            Op::Extend => Settle::Extend(self.lease_seconds.take().ok_or_else(missing)?),
+        };
+        let unused = self.reason.and(Some("reason")).or(self.delay_seconds.and(Some("delaySeconds")));
+        match unused.or(self.lease_seconds.and(Some("leaseSeconds"))) {
+            Some(field) => Err(Problem::invalid(field, "does not apply to this op")),
+            None => Ok((self.lease, how)),
+        }
+    }
+}
+
+pub(super) async fn settle(call: &mut Call<'_>, Operations { operations }: Operations) -> Reply<Settled> {
+    let decode = |(index, one): (usize, Operation)| one.decode().map_err(|problem| problem.within("operations", index));
+    let operations = operations.into_iter().enumerate().map(decode).collect::<Result<_, _>>()?;
+    let result =
+        |done: bool| SettleResult { status: if done { 204 } else { 410 }, code: (!done).then_some(Kind::StaleToken) };
+    reply(200, Settled { results: run(call, operations).await?.into_iter().map(result).collect() })
+}

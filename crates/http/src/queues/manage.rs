@@ -1,0 +1,250 @@
+//! Creating, listing, changing and deleting queues.
+
+use super::call::{Call, Reply, no_content, reply};
+use super::input::{self, Empty};
+use super::problem::{Kind, Problem};
+use highwater_node::queues::DEFAULT_SPOOL;
+use highwater_queue::api::{Description, Manage};
+use highwater_queue::{Request, Response, Setting, Settings};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+const PAGE_DEFAULT: usize = 100;
+const PAGE_MAX: usize = 1_000;
+
+/// Seconds of delay after the first nack, and the limit up to which it doubles.
+#[derive(Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct RetryDelay {
+    #[schema(minimum = 0, maximum = 1209600)]
+    min: u64,
+    #[schema(minimum = 0, maximum = 1209600)]
+    max: u64,
+}
+
+/// Null clears `deadLetter`, `retryDelay`, `maxMessages` and `maxBytes`.
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct QueueSettings {
+    /// Changed only by a move.
+    spool: Option<String>,
+    /// Deliver each group in order, one message at a time. Immutable.
+    ordered: Option<bool>,
+    #[schema(minimum = 1, maximum = 43200)]
+    lease_seconds: Option<u64>,
+    #[schema(minimum = 60, maximum = 1209600)]
+    retention_seconds: Option<u64>,
+    #[schema(minimum = 0, maximum = 1209600)]
+    delay_seconds: Option<u64>,
+    #[schema(minimum = 1, maximum = 1000000)]
+    max_attempts: Option<u64>,
+    #[schema(minimum = 0, maximum = 86400)]
+    dedup_window_seconds: Option<u64>,
+    /// A queue in the same spool.
+    #[serde(default, deserialize_with = "input::present")]
+    dead_letter: Option<Option<String>>,
+    #[serde(default, deserialize_with = "input::present")]
+    #[schema(value_type = Option<RetryDelay>)]
+    retry_delay: Option<Option<RetryDelay>>,
+    #[serde(default, deserialize_with = "input::present")]
+    #[schema(value_type = Option<u64>, minimum = 1, maximum = 9007199254740992u64)]
+    max_messages: Option<Option<u64>>,
+    #[serde(default, deserialize_with = "input::present")]
+    #[schema(value_type = Option<u64>, minimum = 1, maximum = 9007199254740992u64)]
+    max_bytes: Option<Option<u64>>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Queue {
+    name: String,
+    spool: String,
+    ordered: bool,
+    lease_seconds: u64,
+    retention_seconds: u64,
+    delay_seconds: u64,
+    max_attempts: u64,
+    dedup_window_seconds: u64,
+    dead_letter: Option<String>,
+    retry_delay: Option<RetryDelay>,
+    max_messages: Option<u64>,
+    max_bytes: Option<u64>,
+    stats: Stats,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Stats {
+    ready: u64,
+    delayed: u64,
+    leased: u64,
+    dead: u64,
+    bytes: u64,
+    oldest_ready_seconds: u64,
+    sent: u64,
+    acked: u64,
+    /// Writes of the whole spool that wait for a sync or for confirmations.
+    waiting_writes: u64,
+}
+
+/// A queue whose spool has no primary.
+#[derive(Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct UnavailableQueue {
+    name: String,
+    spool: String,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(untagged)]
+enum ListedQueue {
+    Available(Box<Queue>),
+    Unavailable(UnavailableQueue),
+}
+
+#[derive(Deserialize, ToSchema)]
+pub(super) struct List {
+    #[serde(default)]
+    prefix: String,
+    #[serde(default)]
+    cursor: String,
+    #[schema(nullable = false, minimum = 1, maximum = 1000)]
+    limit: Option<usize>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct QueuePage {
+    queues: Vec<ListedQueue>,
+    /// Null on the last page.
+    cursor: Option<String>,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct Purge {
+    #[serde(default)]
+    clear_dedup: bool,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Purged {
+    purged: u64,
+    /// Later messages have a higher `sequence`.
+    up_to: u64,
+}
+
+impl QueueSettings {
+    fn changes(self, call: &Call<'_>) -> Result<Vec<Setting>, Problem> {
+        self.dead_letter.iter().flatten().try_for_each(|name| call.require_name(name))?;
+        let changes = [
+            self.lease_seconds.map(Setting::LeaseSeconds),
+            self.retention_seconds.map(Setting::RetentionSeconds),
+            self.delay_seconds.map(Setting::DelaySeconds),
+            self.max_attempts.map(Setting::MaxAttempts),
+            self.dedup_window_seconds.map(Setting::DedupWindowSeconds),
+            self.dead_letter.map(Setting::DeadLetter),
+            self.retry_delay.map(|delay| Setting::RetryDelay(delay.map(|delay| (delay.min, delay.max)))),
+            self.max_messages.map(Setting::MaxMessages),
+            self.max_bytes.map(Setting::MaxBytes),
+        ];
+        Ok(changes.into_iter().flatten().collect())
+    }
+}
+
+impl Queue {
+    fn new(spool: String, queue: Description) -> Self {
+        let Description {
+            ready, delayed, leased, dead, bytes, oldest_ready_seconds, sent, acked, waiting_writes, ..
+        } = queue;
+        let settings = queue.settings;
+        Self {
+            name: queue.name,
+            spool,
+            ordered: settings.ordered,
+            lease_seconds: settings.lease_seconds,
+            retention_seconds: settings.retention_seconds,
+            delay_seconds: settings.delay_seconds,
+            max_attempts: settings.max_attempts,
+            dedup_window_seconds: settings.dedup_window_seconds,
+            dead_letter: settings.dead_letter,
+            retry_delay: settings.retry_delay.map(|(min, max)| RetryDelay { min, max }),
+            max_messages: settings.max_messages,
+            max_bytes: settings.max_bytes,
+            stats: Stats { ready, delayed, leased, dead, bytes, oldest_ready_seconds, sent, acked, waiting_writes },
+        }
+    }
+}
+
+async fn describe(call: &mut Call<'_>, request: Request) -> Result<Queue, Problem> {
+    let (spool, Response::Queue(queue, _)) = call.run_in_spool(request).await? else {
+        return Err(Problem::unexpected());
+    };
+    Ok(Queue::new(call.spool_name(spool), *queue))
+}
+
+pub(super) async fn create_queue(call: &mut Call<'_>, mut given: QueueSettings) -> Reply<Queue> {
+    let spool = given.spool.take().unwrap_or_else(|| DEFAULT_SPOOL.to_owned());
+    call.require_spool(&spool)?;
+    let mut settings = Settings { ordered: given.ordered.unwrap_or(false), ..Settings::default() };
+    given.changes(call)?.into_iter().for_each(|change| settings.set(change));
+    let served = call.node.put_queue(call.account, call.name, &spool, settings, call.wait()).await?;
+    let (_, Response::Queue(queue, created)) = call.served(served) else { return Err(Problem::unexpected()) };
+    reply(if created { 201 } else { 200 }, Queue::new(spool, *queue))
+}
+
+pub(super) async fn get_queue(call: &mut Call<'_>, _: Empty) -> Reply<Queue> {
+    reply(200, describe(call, Request::Describe).await?)
+}
+
+pub(super) async fn stats(call: &mut Call<'_>, _: Empty) -> Reply<Stats> {
+    reply(200, describe(call, Request::Describe).await?.stats)
+}
+
+pub(super) async fn update_queue(call: &mut Call<'_>, given: QueueSettings) -> Reply<Queue> {
+    let current = describe(call, Request::Describe).await?;
+    if given.spool.as_ref().is_some_and(|spool| *spool != current.spool) {
+        return Err(Problem::field(Kind::Immutable, "spool", "cannot be patched; move the queue instead"));
+    }
+    if given.ordered == Some(!current.ordered) {
+        return Err(Problem::field(Kind::Immutable, "ordered", "is fixed when a queue is created"));
+    }
+    let request = Request::Manage(Manage::Patch(given.changes(call)?));
+    reply(200, describe(call, request).await?)
+}
+
+pub(super) async fn delete_queue(call: &mut Call<'_>, _: Empty) -> Reply<Empty> {
+    let served = call.node.delete_queue(call.account, call.name, call.wait()).await?;
+    call.served(served);
+    no_content()
+}
+
+pub(super) async fn purge(call: &mut Call<'_>, Purge { clear_dedup }: Purge) -> Reply<Purged> {
+    match call.run(Request::Manage(Manage::Purge { clear_dedup })).await? {
+        Response::Purged(purged, up_to) => reply(200, Purged { purged, up_to }),
+        _ => Err(Problem::unexpected()),
+    }
+}
+
+pub(super) async fn list_queues(call: &mut Call<'_>, List { prefix, cursor, limit }: List) -> Reply<QueuePage> {
+    let (limit, routes) = (limit.unwrap_or(PAGE_DEFAULT), call.node.routes());
+    if !(1..=PAGE_MAX).contains(&limit) {
+        return Err(Problem::invalid("limit", &format!("must be between 1 and {PAGE_MAX}")));
+    }
+    let (page, cursor) = {
+        let all = routes.topology.spools.queues.get(call.account).into_iter().flatten();
+        let mut wanted = all.filter(|(name, _)| **name >= cursor && name.starts_with(&prefix) && call.covers(name));
+        (Vec::from_iter(wanted.by_ref().take(limit)), wanted.next().map(|(name, _)| name.clone()))
+    };
+    let spools = page.iter().map(|(_, spool)| **spool).collect();
+    let mut described = call.node.describe_queues(spools).await;
+    let queues = Vec::from_iter(page.into_iter().map(|(name, number)| {
+        let spool = call.spool_name(*number);
+        match described.get_mut(number).and_then(|queues| queues.remove(name)) {
+            Some(queue) => ListedQueue::Available(Box::new(Queue::new(spool, queue))),
+            None => ListedQueue::Unavailable(UnavailableQueue { name: name.clone(), spool }),
+        }
+    }));
+    call.large(QueuePage { queues, cursor }).await
+}

@@ -1,0 +1,267 @@
+//! Sending, browsing and deleting messages.
+
+use super::call::{Call, Reply, no_content, reply};
+use super::input::{self, Empty};
+use super::problem::{Problem, Retry};
+use crate::core::{date, headers};
+use crate::error::Code;
+use axum::http::HeaderName;
+use base64::Engine;
+use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
+use highwater_base::Millis;
+use highwater_queue::api::{Delivery, Manage, State};
+use highwater_queue::limits::{BATCH_MAX, RETENTION_SECONDS_MAX};
+use highwater_queue::{Batch, Content, Error, Request, Response};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use utoipa::ToSchema;
+
+static IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+
+#[derive(Clone, Copy, PartialEq, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+enum Encoding {
+    Text,
+    Base64,
+}
+
+#[derive(Clone, Copy, PartialEq, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+enum MessageState {
+    Ready,
+    Delayed,
+    Leased,
+    Dead,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct NewMessage {
+    body: String,
+    encoding: Option<Encoding>,
+    /// Identifies the message within the queue's dedup window.
+    #[schema(min_length = 1, max_length = 128)]
+    key: Option<String>,
+    #[schema(minimum = 0, maximum = 1209600)]
+    delay_seconds: Option<u64>,
+    /// In place of `delaySeconds`; at most 14 days ahead.
+    #[schema(format = DateTime)]
+    not_before: Option<String>,
+    /// Higher priorities are delivered first.
+    #[schema(minimum = 0, maximum = 9)]
+    priority: Option<u64>,
+    #[schema(min_length = 1, max_length = 128)]
+    group: Option<String>,
+    /// At most 16.
+    #[serde(default, deserialize_with = "input::attributes")]
+    attributes: BTreeMap<String, String>,
+    /// The message is dropped this long after it is due.
+    #[schema(minimum = 1, maximum = 1209600)]
+    ttl_seconds: Option<u64>,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct NewBatch {
+    #[serde(deserialize_with = "input::batch")]
+    #[schema(min_items = 1, max_items = 100)]
+    messages: Vec<NewMessage>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Sent {
+    id: String,
+    /// Rises within a queue, with gaps. Starts over when the queue moves to another spool.
+    sequence: u64,
+    /// Absent for a duplicate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
+    sent_at: Option<String>,
+    duplicate: bool,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct SentBatch {
+    ids: Vec<String>,
+    duplicates: Vec<bool>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Message {
+    id: String,
+    sequence: u64,
+    body: String,
+    encoding: Encoding,
+    attributes: BTreeMap<String, String>,
+    key: Option<String>,
+    group: Option<String>,
+    priority: u8,
+    /// A lower bound on the deliveries so far.
+    attempts: u64,
+    state: MessageState,
+    /// Why it last failed.
+    reason: Option<String>,
+    #[schema(format = DateTime)]
+    sent_at: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
+    lease_expires_at: Option<String>,
+}
+
+#[derive(Deserialize, ToSchema)]
+pub(super) struct Browse {
+    #[schema(nullable = false)]
+    state: Option<MessageState>,
+    #[schema(nullable = false, value_type = Option<String>, pattern = "^[0-9]{1,19}$")]
+    cursor: Option<u64>,
+    #[schema(nullable = false, minimum = 1, maximum = 100)]
+    limit: Option<usize>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct MessagePage {
+    messages: Vec<Message>,
+    /// Null on the last page. Earlier pages may be empty.
+    cursor: Option<String>,
+}
+
+impl NewMessage {
+    fn decode(self, now: Millis) -> Result<highwater_queue::Message, Problem> {
+        let delay_ms =
+            match (self.delay_seconds, self.not_before) {
+                (seconds, None) => seconds.map(|seconds| seconds.saturating_mul(1_000)),
+                (None, Some(time)) => {
+                    let delay =
+                        date::moment(&time).map(|due| due.since(now)).filter(|ms| *ms <= RETENTION_SECONDS_MAX * 1_000);
+                    Some(delay.ok_or_else(|| {
+                        Problem::invalid("notBefore", "must be an RFC 3339 time at most 14 days ahead")
+                    })?)
+                }
+                _ => return Err(Problem::invalid("notBefore", "cannot be combined with delaySeconds")),
+            };
+        let (binary, mut body) = (self.encoding == Some(Encoding::Base64), self.body.into_bytes());
+        if binary {
+            // The base64 command wraps its lines.
+            body.retain(|byte| !byte.is_ascii_whitespace());
+            let decoded = STANDARD.decode(&body).or_else(|_| STANDARD_NO_PAD.decode(&body));
+            body = decoded.map_err(|_| Problem::invalid("body", "is not valid base64"))?;
+        }
+        let content = Content {
+            sent_at: now,
+            binary,
+            priority: self.priority.unwrap_or(0).try_into().unwrap_or(u8::MAX),
+            key: self.key,
+            group: self.group,
+            attributes: self.attributes,
+            body: body.into(),
+        };
+        Ok(highwater_queue::Message { content, delay_ms, ttl_seconds: self.ttl_seconds })
+    }
+}
+
+impl Message {
+    pub fn new(Delivery { id, state, attempts, reason, lease, content, .. }: Delivery, now: Millis) -> Self {
+        let (encoding, body) = match str::from_utf8(&content.body) {
+            Ok(text) if !content.binary => (Encoding::Text, text.to_owned()),
+            _ => (Encoding::Base64, STANDARD.encode(&content.body)),
+        };
+        let (lease, lease_expires_at) = lease.map(|(token, ms)| (token, date::render(Millis(now.0 + ms)))).unzip();
+        let state = match state {
+            State::Ready => MessageState::Ready,
+            State::Delayed => MessageState::Delayed,
+            State::Leased => MessageState::Leased,
+            State::Dead => MessageState::Dead,
+        };
+        let Content { attributes, key, group, priority, sent_at, .. } = content;
+        Self {
+            id: id.to_string(),
+            sequence: id,
+            body,
+            encoding,
+            attributes,
+            key,
+            group,
+            priority,
+            attempts,
+            state,
+            reason,
+            sent_at: date::render(sent_at),
+            lease,
+            lease_expires_at,
+        }
+    }
+}
+
+async fn store(call: &mut Call<'_>, messages: Vec<highwater_queue::Message>) -> Result<Vec<(u64, bool)>, Problem> {
+    // A queue without a dedup window stores no keyed message, so repeating one never duplicates it.
+    let retry =
+        if messages.iter().all(|message| message.content.key.is_some()) { Retry::SameKey } else { Retry::Never };
+    let batch = Batch::new(messages)?;
+    match call.run(Request::Send(batch)).await.map_err(|problem| problem.retry(retry))? {
+        Response::Sent(sent) => Ok(sent),
+        _ => Err(Problem::unexpected()),
+    }
+}
+
+pub(super) async fn send(call: &mut Call<'_>, mut message: NewMessage) -> Reply<Sent> {
+    if let Some(key) = headers::single(&call.head.headers, &IDEMPOTENCY_KEY, Code::InvalidHeader)? {
+        let key = key.strip_prefix('"').and_then(|key| key.strip_suffix('"')).unwrap_or(key);
+        if message.key.get_or_insert_with(|| key.to_owned()) != key {
+            return Err(Problem::invalid("key", "differs from the Idempotency-Key header"));
+        }
+    }
+    let now = call.node.wall();
+    let sent = store(call, vec![message.decode(now)?]).await.map_err(|problem| problem.of_send(false))?;
+    let &(id, duplicate) = sent.first().ok_or_else(Problem::unexpected)?;
+    let sent_at = (!duplicate).then(|| date::render(now));
+    reply(if duplicate { 200 } else { 201 }, Sent { id: id.to_string(), sequence: id, sent_at, duplicate })
+}
+
+pub(super) async fn send_batch(call: &mut Call<'_>, batch: NewBatch) -> Reply<SentBatch> {
+    if call.head.headers.contains_key(&IDEMPOTENCY_KEY) {
+        return Err(Problem::invalid("Idempotency-Key", "does not apply to a batch; give each message a key"));
+    }
+    let (now, mut messages) = (call.node.wall(), Vec::with_capacity(batch.messages.len()));
+    for (index, message) in batch.messages.into_iter().enumerate() {
+        messages.push(message.decode(now).map_err(|problem| problem.item(index).of_send(true))?);
+    }
+    let sent = store(call, messages).await.map_err(|problem| problem.of_send(true))?;
+    let (ids, duplicates) = sent.into_iter().map(|(id, duplicate)| (id.to_string(), duplicate)).unzip();
+    reply(201, SentBatch { ids, duplicates })
+}
+
+async fn page(call: &mut Call<'_>, request: Request) -> Result<MessagePage, Problem> {
+    let Response::Messages(found, cursor) = call.run(request).await? else { return Err(Problem::unexpected()) };
+    let messages = found.into_iter().map(|delivery| Message::new(delivery, call.node.wall())).collect();
+    Ok(MessagePage { messages, cursor: cursor.map(|id| id.to_string()) })
+}
+
+pub(super) async fn browse(call: &mut Call<'_>, Browse { state, cursor, limit }: Browse) -> Reply<MessagePage> {
+    let state = state.map(|state| match state {
+        MessageState::Ready => State::Ready,
+        MessageState::Delayed => State::Delayed,
+        MessageState::Leased => State::Leased,
+        MessageState::Dead => State::Dead,
+    });
+    let page =
+        page(call, Request::Browse { state, from: cursor.unwrap_or(0), limit: limit.unwrap_or(BATCH_MAX) }).await?;
+    call.large(page).await
+}
+
+pub(super) async fn peek(call: &mut Call<'_>, _: Empty) -> Reply<Message> {
+    let id = call.item.parse().map_err(|_| Error::MessageNotFound)?;
+    let message = page(call, Request::Peek(id)).await?.messages.pop().ok_or(Error::MessageNotFound)?;
+    call.large(message).await
+}
+
+pub(super) async fn delete_message(call: &mut Call<'_>, _: Empty) -> Reply<Empty> {
+    let id = call.item.parse().map_err(|_| Error::MessageNotFound)?;
+    call.run(Request::Manage(Manage::DeleteMessage(id))).await?;
+    no_content()
+}

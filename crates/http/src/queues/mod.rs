@@ -1,0 +1,83 @@
+//! The queue service. One table, in `endpoints`, drives routing, authorization and the OpenAPI document.
+
+mod call;
+mod endpoints;
+mod input;
+mod leases;
+mod manage;
+mod messages;
+mod openapi;
+mod problem;
+mod spools;
+mod tasks;
+mod usage;
+
+pub(crate) use call::Queues;
+
+use crate::auth;
+use crate::core::headers;
+use crate::core::paths::is_receive;
+use crate::error::Error;
+use crate::names;
+use axum::body::Body;
+use axum::http::request::Parts;
+use axum::http::{HeaderName, HeaderValue, header};
+use axum::response::Response;
+use call::Call;
+use problem::{Kind, Problem};
+use std::hash::{BuildHasher, RandomState};
+
+const REQUEST_ID: HeaderName = HeaderName::from_static("request-id");
+const SPOOL_EPOCH: HeaderName = HeaderName::from_static("spool-epoch");
+
+/// Serves an authenticated request.
+pub(crate) async fn dispatch(app: &Queues, head: &Parts, body: Body) -> Response {
+    if head.uri.path() == "/openapi.json" {
+        return finish(head, openapi::serve(&head.method));
+    }
+    route(app, head, body).await.unwrap_or_else(|problem| finish(head, Err(problem)))
+}
+
+/// The response to a request that a shared layer rejected.
+pub(crate) fn rejection(head: &Parts, error: Error) -> Response {
+    finish(head, Err(error.into()))
+}
+
+async fn route(app: &Queues, head: &Parts, body: Body) -> Result<Response, Problem> {
+    let (endpoint, parameters) = endpoints::find(&head.method, head.uri.path())?;
+    let mut call = Call::new(app, head, parameters)?;
+    call.require(endpoint.scopes)?;
+    if endpoint.path.starts_with("/v1/queues/") {
+        call.require_name(call.name)?;
+    }
+    let authority = call.authority;
+    let served = async {
+        let mut response = finish(head, (endpoint.handler)(&mut call, body).await);
+        if let Some(epoch) = call.epoch {
+            response.headers_mut().insert(SPOOL_EPOCH, epoch.into());
+        }
+        if let Some(durability) = call.durability.filter(|_| response.status().is_success()) {
+            headers::durability(response.headers_mut(), durability);
+        }
+        Ok::<_, Error>(response)
+    };
+    if !is_receive(endpoint.path) {
+        return Ok(served.await?);
+    }
+    // Dropping a receive releases its leases.
+    tokio::select! {
+        biased;
+        response = Box::pin(auth::guarded(&app.context.service, authority, served)) => Ok(response?),
+        () = app.context.closing.wait() => Err(Problem::new(Kind::Draining, "this node is shutting down")),
+    }
+}
+
+fn finish(head: &Parts, result: Result<Response, Problem>) -> Response {
+    let given = head.headers.get(REQUEST_ID).filter(|id| (1..=128).contains(&id.len()) && id.to_str().is_ok());
+    let id = given.cloned().unwrap_or_else(|| HeaderValue::from(RandomState::new().hash_one(())));
+    let mut response =
+        result.unwrap_or_else(|problem| problem.render(head.uri.path(), id.to_str().unwrap_or_default()));
+    response.headers_mut().insert(REQUEST_ID, id);
+    response.headers_mut().insert(header::CACHE_CONTROL, names::NO_STORE);
+    response
+}

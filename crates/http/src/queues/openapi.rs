@@ -1,0 +1,92 @@
+//! `/openapi.json`, from the table of endpoints and the schemas that `utoipa` derives.
+
+use super::call::{Json, reply};
+use super::endpoints::{ENDPOINTS, Endpoint, Schemas, schemas};
+use super::problem::{KINDS, Problem, ProblemDetails};
+use crate::error::Error;
+use axum::http::Method;
+use axum::response::Response;
+use serde_json::{Value, json};
+use std::sync::LazyLock;
+
+pub(super) fn serve(method: &Method) -> Result<Response, Problem> {
+    static DOCUMENT: LazyLock<Value> = LazyLock::new(document);
+    match *method {
+        Method::GET | Method::HEAD => reply(200, &*DOCUMENT).map(Json::into_response),
+        _ => Err(Error::method_not_allowed("GET, HEAD").into()),
+    }
+}
+
+fn document() -> Value {
+    let (mut paths, mut components) =
+        (json!({}), json!({"securitySchemes": {"key": {"type": "http", "scheme": "bearer"}}}));
+    for (status, kinds) in KINDS {
+        components["responses"][format!("Error{status}")] = json!({
+            "description": Vec::from_iter(kinds.iter().map(|kind| kind.name())).join(", "),
+            "content": {"application/problem+json": register(schemas::<ProblemDetails>(), &mut components)},
+        });
+    }
+    for endpoint in ENDPOINTS {
+        paths[endpoint.path][endpoint.method.to_lowercase()] = operation(endpoint, &mut components);
+    }
+    json!({
+        "openapi": "3.1.0",
+        "info": {"title": "Highwater queues", "version": "1"},
+        "security": [{"key": []}],
+        "paths": paths,
+        "components": components,
+    })
+}
+
+/// Adds schemas to the components, and returns a media type that refers to the first.
+fn register(schemas: Schemas, components: &mut Value) -> Value {
+    schemas.iter().for_each(|(name, schema)| components["schemas"][name] = json!(schema));
+    json!({"schema": {"$ref": format!("#/components/schemas/{}", schemas[0].0)}})
+}
+
+fn operation(endpoint: &Endpoint, components: &mut Value) -> Value {
+    let scopes = Vec::from_iter(endpoint.scopes.iter().map(|scope| scope.name())).join(" or ");
+    let mut operation = json!({"operationId": endpoint.id, "summary": endpoint.summary.trim(), "description": format!("Scope: {scopes}.")});
+    let (input, mut parameters) = (json!((endpoint.input)()[0].1), parameters(endpoint));
+    if matches!(endpoint.method, "GET" | "DELETE") {
+        let fields = input["properties"].as_object().into_iter().flatten();
+        parameters.extend(fields.map(|(name, schema)| json!({"name": name, "in": "query", "schema": schema})));
+    } else {
+        let content = json!({"application/json": register((endpoint.input)(), components)});
+        operation["requestBody"] = json!({"required": input["required"].is_array(), "content": content});
+    }
+    operation["parameters"] = parameters.into();
+    for status in endpoint.statuses {
+        let mut response = json!({"description": "Success.", "headers": {
+            "Request-Id": {"schema": {"type": "string"}},
+            "Spool-Epoch": {"schema": {"type": "integer"}, "description": "Rises when the primary changes."},
+            "Highwater-Durability": {"schema": {"type": "string"}, "description": "After a write: `synced=2, of=3`."},
+        }});
+        if *status != 204 {
+            response["content"]["application/json"] = register((endpoint.output)(), components);
+        }
+        operation["responses"][status.to_string()] = response;
+    }
+    for (status, _) in KINDS {
+        operation["responses"][status.to_string()] = json!({"$ref": format!("#/components/responses/Error{status}")});
+    }
+    operation
+}
+
+fn parameters(endpoint: &Endpoint) -> Vec<Value> {
+    let names = endpoint.path.split('/').filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'));
+    let path = names.map(|name| {
+        let schema = json!({"type": "string", "pattern": "^[A-Za-z0-9_-][A-Za-z0-9_.-]{0,79}$"});
+        json!({"name": name, "in": "path", "required": true, "schema": schema})
+    });
+    let optional = [
+        (true, "query", "account", "Act for this account. Needs the admin scope."),
+        (true, "header", "Request-Id", "Returned in the response."),
+        (endpoint.method != "GET", "header", "Prefer", "`wait=N`: seconds that a write waits for confirmations."),
+        (endpoint.id == "send", "header", "Idempotency-Key", "The same as `key`."),
+    ];
+    let optional = optional.into_iter().filter(|(applies, ..)| *applies).map(|(_, place, name, description)| {
+        json!({"name": name, "in": place, "description": description, "schema": {"type": "string"}})
+    });
+    path.chain(optional).collect()
+}

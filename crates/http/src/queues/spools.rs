@@ -1,0 +1,251 @@
+//! Spools, and what an operator can do to their copies.
+
+use super::call::{Call, Reply, no_content, reply};
+use super::input::Empty;
+use super::problem::{Kind, Problem};
+use crate::core::date;
+use highwater_node::cluster::SpoolChange;
+use highwater_node::queues::{self, CopyStatus, DEFAULT_SPOOL, REPLICAS_MAX, SpoolStatus};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct NewSpool {
+    #[schema(pattern = "^[A-Za-z0-9_-][A-Za-z0-9_.-]{0,79}$")]
+    name: String,
+    /// Nodes that hold the data, including the primary.
+    #[schema(minimum = 1, maximum = 7)]
+    num_replicas: i64,
+    /// Other copies that confirm each write; less than `numReplicas`.
+    #[schema(minimum = 0, maximum = 6)]
+    num_sync: i64,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct SpoolPatch {
+    num_replicas: Option<i64>,
+    num_sync: Option<i64>,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct Target {
+    /// A node ID. By default the server chooses.
+    to: Option<u64>,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct Promote {
+    /// Must be true.
+    accept_loss: bool,
+}
+
+/// A default spool is `idle`, without copies, until it gets its first queue.
+#[derive(Clone, Copy, PartialEq, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+enum SpoolState {
+    Idle,
+    Serving,
+    Electing,
+    WaitingForCopies,
+}
+
+#[derive(Clone, Copy, PartialEq, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+enum CopyRole {
+    Primary,
+    Copy,
+}
+
+#[derive(Clone, Copy, PartialEq, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+enum CopyState {
+    Active,
+    Rebuilding,
+    Corrupt,
+    Unreachable,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Spool {
+    name: String,
+    num_replicas: usize,
+    num_sync: usize,
+    epoch: u64,
+    primary: Option<u64>,
+    state: SpoolState,
+    /// Copies needed for writes or, without a primary, for an election.
+    need_copies: usize,
+    have_copies: usize,
+    writable: bool,
+    copies: Vec<SpoolCopy>,
+    history: Vec<Election>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct SpoolCopy {
+    node: u64,
+    role: CopyRole,
+    state: CopyState,
+    confirmed_lsn: u64,
+    /// Acknowledged writes that this copy has not confirmed.
+    lag: u64,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Election {
+    epoch: u64,
+    primary: u64,
+    #[schema(format = DateTime)]
+    at: String,
+    /// The last write that the new primary had.
+    lsn: u64,
+    /// Whether later acknowledged writes may have been lost.
+    possible_loss: bool,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Spools {
+    spools: Vec<Spool>,
+}
+
+impl From<SpoolStatus> for Spool {
+    fn from(SpoolStatus { spool, primary, need_copies, have_copies, copies }: SpoolStatus) -> Self {
+        let state = match primary {
+            _ if spool.epoch == 0 => SpoolState::Idle,
+            Some(_) => SpoolState::Serving,
+            None if have_copies >= need_copies => SpoolState::Electing,
+            None => SpoolState::WaitingForCopies,
+        };
+        let copies = copies.into_iter().map(|CopyStatus { node, state, confirmed_lsn, lag }| {
+            let state = match state {
+                queues::CopyState::Active => CopyState::Active,
+                queues::CopyState::Rebuilding => CopyState::Rebuilding,
+                queues::CopyState::Corrupt => CopyState::Corrupt,
+                queues::CopyState::Unreachable => CopyState::Unreachable,
+            };
+            let role = if primary == Some(node) { CopyRole::Primary } else { CopyRole::Copy };
+            SpoolCopy { node, role, state, confirmed_lsn, lag }
+        });
+        let history = spool.history.iter().map(|past| Election {
+            epoch: past.epoch,
+            primary: past.primary.node(),
+            at: date::render(past.at),
+            lsn: past.lsn,
+            possible_loss: past.possible_loss,
+        });
+        Self {
+            name: spool.name,
+            num_replicas: spool.replicas,
+            num_sync: spool.sync,
+            epoch: spool.epoch,
+            primary,
+            state,
+            need_copies,
+            have_copies,
+            writable: state == SpoolState::Idle || primary.is_some() && have_copies >= need_copies,
+            copies: copies.collect(),
+            history: history.collect(),
+        }
+    }
+}
+
+async fn show(call: &mut Call<'_>, status: u16, name: &str) -> Reply<Spool> {
+    call.require_spool(name)?;
+    let spool = Spool::from(call.spool(name).await?);
+    call.epoch = Some(spool.epoch);
+    reply(status, spool)
+}
+
+pub(super) async fn list_spools(call: &mut Call<'_>, _: Empty) -> Reply<Spools> {
+    let all = call.node.spools(call.account).await?.into_iter();
+    let spools = all.filter(|status| call.require_spool(&status.spool.name).is_ok()).map(Spool::from).collect();
+    call.large(Spools { spools }).await
+}
+
+pub(super) async fn create_spool(
+    call: &mut Call<'_>,
+    NewSpool { name, num_replicas, num_sync }: NewSpool,
+) -> Reply<Spool> {
+    call.require_spool(&name)?;
+    if !(1..=REPLICAS_MAX as i64).contains(&num_replicas) {
+        return Err(Problem::field(
+            Kind::InvalidSpool,
+            "numReplicas",
+            &format!("must be between 1 and {REPLICAS_MAX}"),
+        ));
+    }
+    if !(0..num_replicas).contains(&num_sync) {
+        return Err(Problem::field(Kind::InvalidSpool, "numSync", "must be between 0 and numReplicas - 1"));
+    }
+    call.node.create_spool(call.account, &name, num_replicas as usize, num_sync as usize).await?;
+    show(call, 201, &name).await
+}
+
+pub(super) async fn get_spool(call: &mut Call<'_>, _: Empty) -> Reply<Spool> {
+    show(call, 200, call.name).await
+}
+
+pub(super) async fn update_spool(call: &mut Call<'_>, patch: SpoolPatch) -> Reply<Spool> {
+    let shown = show(call, 200, call.name).await?;
+    match patch.num_replicas.and(Some("numReplicas")).or(patch.num_sync.and(Some("numSync"))) {
+        Some(field) => Err(Problem::field(Kind::Immutable, field, "is immutable; move the queues to a new spool")),
+        None => Ok(shown),
+    }
+}
+
+async fn change(call: &Call<'_>, change: impl FnOnce(u32) -> SpoolChange) -> Result<(), Problem> {
+    let change = change(call.node.spool_number(call.account, call.name).await?);
+    call.node.change_spool(change.clone()).await?;
+    let by = call.authority.key_id().map(|id| id.to_string());
+    tracing::info!(event = "spool_changed", account = call.account, spool = call.name, ?change, by, "changed a spool");
+    Ok(())
+}
+
+pub(super) async fn delete_spool(call: &mut Call<'_>, _: Empty) -> Reply<Empty> {
+    call.require_spool(call.name)?;
+    if call.name == DEFAULT_SPOOL {
+        return Err(Problem::new(Kind::Immutable, "the default spool cannot be deleted"));
+    }
+    change(call, SpoolChange::Delete).await?;
+    no_content()
+}
+
+pub(super) async fn handover(call: &mut Call<'_>, Target { to }: Target) -> Reply<Spool> {
+    let SpoolStatus { primary, mut copies, .. } = call.spool(call.name).await?;
+    copies.retain(|copy| {
+        copy.state == queues::CopyState::Active && to.map_or(primary != Some(copy.node), |to| to == copy.node)
+    });
+    let best = copies.iter().min_by_key(|copy| copy.lag);
+    let to =
+        best.ok_or_else(|| Problem::new(Kind::Conflict, "a handover needs another node with an active copy").at("to"))?;
+    change(call, |spool| SpoolChange::HandOver(spool, to.node)).await?;
+    show(call, 202, call.name).await
+}
+
+pub(super) async fn promote(call: &mut Call<'_>, Promote { accept_loss }: Promote) -> Reply<Spool> {
+    if !accept_loss {
+        return Err(Problem::invalid("acceptLoss", "must be true: a forced promotion can lose acknowledged writes"));
+    }
+    change(call, SpoolChange::Promote).await?;
+    show(call, 202, call.name).await
+}
+
+pub(super) async fn replace_copy(call: &mut Call<'_>, Target { to }: Target) -> Reply<Spool> {
+    let from = call.item.parse().map_err(|_| Problem::field(Kind::NotFound, "node", "must be a node ID"))?;
+    let (holders, routes) = (call.spool(call.name).await?.spool.nodes, call.node.routes());
+    let spare =
+        routes.topology.data_nodes().into_iter().find(|node| routes.up.contains(node) && !holders.contains(node));
+    let to = to
+        .or(spare)
+        .ok_or_else(|| Problem::new(Kind::NotEnoughNodes, "no running data node is free to take the copy"))?;
+    change(call, |spool| SpoolChange::MoveCopy(spool, from, to)).await?;
+    show(call, 202, call.name).await
+}

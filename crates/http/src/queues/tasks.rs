@@ -1,0 +1,106 @@
+//! Redrives and moves. A task's ID is its spool's number and its number there.
+
+use super::call::{Call, Reply, reply};
+use super::input::Empty;
+use super::problem::Problem;
+use highwater_queue::api::{self, Manage};
+use highwater_queue::{Error, Request, Response};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct Redrive {
+    /// A queue in the same spool. By default each message returns to the queue in which it failed.
+    to: Option<String>,
+    #[schema(minimum = 1, maximum = 9007199254740992u64)]
+    max: Option<u64>,
+    #[schema(minimum = 1, maximum = 1000000)]
+    rate_per_second: Option<u64>,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct Move {
+    spool: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+enum TaskKind {
+    Redrive,
+    Move,
+}
+
+#[derive(Clone, Copy, PartialEq, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+enum TaskState {
+    Running,
+    Switching,
+    Done,
+    Cancelled,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Task {
+    id: String,
+    kind: TaskKind,
+    queue: String,
+    state: TaskState,
+    /// The target queue of a redrive, or the target spool of a move.
+    to: Option<String>,
+    /// Messages redriven so far.
+    moved: u64,
+}
+
+fn task(call: &Call<'_>, status: u16, (spool, response): (u32, Response)) -> Reply<Task> {
+    let Response::Task(task) = response else { return Err(Problem::unexpected()) };
+    if !call.covers(&task.queue) {
+        return Err(Error::TaskNotFound.into());
+    }
+    let (kind, to) = match task.kind {
+        api::TaskKind::Redrive { to, .. } => (TaskKind::Redrive, to),
+        api::TaskKind::Move(to) => (TaskKind::Move, Some(call.spool_name(to))),
+    };
+    let state = match task.state {
+        api::TaskState::Running => TaskState::Running,
+        api::TaskState::Switching => TaskState::Switching,
+        api::TaskState::Done => TaskState::Done,
+        api::TaskState::Cancelled => TaskState::Cancelled,
+    };
+    reply(status, Task { id: format!("{spool}-{}", task.id), kind, queue: task.queue, state, to, moved: task.moved })
+}
+
+pub(super) async fn redrive(call: &mut Call<'_>, Redrive { to, max, rate_per_second: rate }: Redrive) -> Reply<Task> {
+    to.iter().try_for_each(|to| call.require_name(to))?;
+    let started = call.run_in_spool(Request::Manage(Manage::Start(api::TaskKind::Redrive { to, max, rate }))).await?;
+    task(call, 202, started)
+}
+
+pub(super) async fn move_queue(call: &mut Call<'_>, Move { spool }: Move) -> Reply<Task> {
+    call.require_spool(&spool)?;
+    let served = call.node.move_queue(call.account, call.name, &spool, call.wait()).await?;
+    let started = call.served(served);
+    task(call, 202, started)
+}
+
+async fn by_id(call: &mut Call<'_>, request: fn(u64) -> Request) -> Reply<Task> {
+    let parsed = call.name.split_once('-').and_then(|(spool, id)| spool.parse().ok().zip(id.parse().ok()));
+    let ((number, id), routes) = (parsed.ok_or(Error::TaskNotFound)?, call.node.routes());
+    let spool = routes.topology.spools.by_number.get(&number);
+    spool.filter(|spool| spool.account == call.account && spool.epoch > 0).ok_or(Error::TaskNotFound)?;
+    let served = call.node.in_spool(number, "", &request(id), call.wait()).await?;
+    let found = call.served(served);
+    task(call, 200, found)
+}
+
+pub(super) async fn get_task(call: &mut Call<'_>, _: Empty) -> Reply<Task> {
+    by_id(call, Request::Task).await
+}
+
+pub(super) async fn cancel_task(call: &mut Call<'_>, _: Empty) -> Reply<Task> {
+    // Reading it checks that the key covers its queue.
+    by_id(call, Request::Task).await?;
+    by_id(call, |id| Request::Manage(Manage::Cancel(id))).await
+}

@@ -1,0 +1,99 @@
+//! Limits, and what an account uses of them.
+
+use super::call::{Call, Reply, reply};
+use super::input::Empty;
+use highwater_node::queues::REPLICAS_MAX;
+use highwater_queue::limits as max;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+/// The highest value of each.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Limits {
+    plan: Option<Plan>,
+    data_nodes: usize,
+    /// For a new spool, given the plan and the data nodes.
+    num_replicas: usize,
+    message_bytes: usize,
+    batch_messages: usize,
+    attributes: usize,
+    /// Of a key, a group, a receive ID or an attribute name.
+    label_characters: usize,
+    name_characters: usize,
+    lease_seconds: u64,
+    retention_seconds: u64,
+    delay_seconds: u64,
+    dedup_window_seconds: u64,
+    wait_seconds: u64,
+    leases_per_queue: usize,
+    dedup_keys_per_queue: usize,
+}
+
+/// Null means unlimited.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Plan {
+    name: String,
+    replicas: Option<u64>,
+    storage_bytes: Option<u64>,
+    requests_per_second: Option<u64>,
+    requests_burst: Option<u64>,
+    bytes_per_second: Option<u64>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Usage {
+    account: Option<String>,
+    spools: usize,
+    queues: usize,
+    /// Null while a spool has no primary.
+    queue_bytes: Option<u64>,
+    /// Null without an account.
+    stream_bytes: Option<u64>,
+}
+
+pub(super) async fn limits(call: &mut Call<'_>, _: Empty) -> Reply<Limits> {
+    let (view, data_nodes) = (&call.authority.view, call.node.data_nodes());
+    let plan = view.account(call.account).and_then(|account| view.plan_of(account)).map(|plan| Plan {
+        name: plan.name.clone(),
+        replicas: plan.limits.replicas,
+        storage_bytes: plan.limits.storage_bytes_max,
+        requests_per_second: plan.limits.requests_per_second,
+        requests_burst: plan.limits.requests_burst,
+        bytes_per_second: plan.limits.append_bytes_per_second,
+    });
+    let limits = Limits {
+        plan,
+        data_nodes,
+        num_replicas: call.node.plan_replicas(call.account).unwrap_or(REPLICAS_MAX).min(data_nodes),
+        message_bytes: max::MESSAGE_BYTES_MAX,
+        batch_messages: max::BATCH_MAX,
+        attributes: max::ATTRIBUTES_MAX,
+        label_characters: max::LABEL_CHARS_MAX,
+        name_characters: max::NAME_BYTES_MAX,
+        lease_seconds: max::LEASE_SECONDS_MAX,
+        retention_seconds: max::RETENTION_SECONDS_MAX,
+        delay_seconds: max::RETENTION_SECONDS_MAX,
+        dedup_window_seconds: max::DEDUP_SECONDS_MAX,
+        wait_seconds: max::WAIT_SECONDS_MAX,
+        leases_per_queue: max::LEASES_MAX,
+        dedup_keys_per_queue: max::DEDUP_KEYS_MAX,
+    };
+    reply(200, limits)
+}
+
+pub(super) async fn usage(call: &mut Call<'_>, _: Empty) -> Reply<Usage> {
+    let queues = call.node.routes().topology.spools.queues.get(call.account).cloned().unwrap_or_default();
+    let described = call.node.describe_queues(queues.values().copied().collect()).await;
+    let account = call.authority.view.account(call.account);
+    let usage = Usage {
+        spools: call.node.spools(call.account).await?.len(),
+        account: account.map(|account| account.name.clone()),
+        queues: queues.len(),
+        queue_bytes: queues.iter().map(|(name, spool)| Some(described.get(spool)?.get(name)?.bytes)).sum(),
+        stream_bytes: account.map(|account| call.node.stored_bytes(&account.buckets)),
+    };
+    reply(200, usage)
+}

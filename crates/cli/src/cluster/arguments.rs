@@ -47,7 +47,7 @@ pub enum ClusterCommand {
     },
     /// Show nodes, leaders and replication lag
     Status {
-        /// Wait until the cluster is healthy; exit with status 5 after SECONDS (300 if omitted)
+        /// Wait until the cluster is healthy and caught up; exit with status 5 after SECONDS (300 if omitted)
         #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "300")]
         wait: Option<u64>,
         #[command(flatten)]

@@ -42,7 +42,7 @@ pub fn run(command: ClusterCommand, nodes: &Nodes) -> Result<()> {
             status::print(&status::fetch(&connect(&target)?)?, target.json)
         }
         ClusterCommand::Status { wait: Some(seconds), target } => {
-            let healthy = status::wait(&connect(&target)?, Duration::from_secs(seconds), status::problem)?;
+            let healthy = status::wait_caught_up(&connect(&target)?, Duration::from_secs(seconds))?;
             status::print(&healthy, target.json)
         }
     }

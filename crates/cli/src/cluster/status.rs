@@ -20,7 +20,7 @@ pub fn fetch(server: &Server) -> Result<ClusterStatus> {
 pub fn wait(
     server: &Server,
     timeout: Duration,
-    pending: impl Fn(&ClusterStatus) -> Option<String>,
+    mut pending: impl FnMut(&ClusterStatus) -> Option<String>,
 ) -> Result<ClusterStatus> {
     let (began, mut shown) = (Instant::now(), Instant::now());
     loop {
@@ -39,6 +39,21 @@ pub fn wait(
         }
         std::thread::sleep(Duration::from_millis(100));
     }
+}
+
+/// Waits until the cluster is healthy and every replica has applied what was committed by then. Under load the lag itself
+/// never reaches zero.
+pub fn wait_caught_up(server: &Server, timeout: Duration) -> Result<ClusterStatus> {
+    let mut targets = None;
+    wait(server, timeout, |status| {
+        problem(status).or_else(|| {
+            let targets = targets.get_or_insert_with(|| Vec::from_iter(status.groups.iter().map(|group| group.commit)));
+            let behind = status.groups.iter().zip(targets).find_map(|(group, target)| {
+                group.replicas.iter().find(|replica| group.commit < *target + replica.lag)
+            })?;
+            Some(format!("node {} is {} entries behind", behind.node, status.lag(behind.node)))
+        })
+    })
 }
 
 fn members(status: &ClusterStatus) -> impl Iterator<Item = &NodeStatus> {
@@ -89,8 +104,8 @@ pub fn print(status: &ClusterStatus, json: bool) -> Result<()> {
     println!();
     let heading = ["NODE", "STATE", "UP", "LEADS", "REPLICAS", "LAG", "PEER", "URL"];
     columns(&heading, &Vec::from_iter(members(status).map(row)))?;
-    for (id, error) in members(status).filter_map(|node| Some((node.id, node.error.as_ref()?))) {
-        println!("cannot connect to node {id}: {error}");
+    for error in members(status).filter_map(|node| node.error.as_ref()) {
+        println!("{error}");
     }
     Ok(())
 }

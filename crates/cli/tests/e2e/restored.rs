@@ -80,7 +80,7 @@ fn an_owner_learns_of_an_older_copy_that_was_marked_and_stops_with_history() {
     highwater(["db", "bind", text(&kept_file), &server.url("apps/kept")]).ok();
     highwater(["db", "push", text(&kept_file)]).ok();
     let told = server.log();
-    assert!(told.contains("marked as restored") && told.contains("begun a new history"), "{told}");
+    assert!(told.contains("marked as restored") && told.contains("restore complete"), "{told}");
     let status = status(&server);
     assert_eq!((&status["history_pending"], &status["looks_restored"]), (&Value::Bool(false), &Value::Bool(false)));
     assert!(!server.data.join("restored").exists(), "the mark is gone once it was acted on");

@@ -78,6 +78,12 @@ pub enum Invariant {
     ReadsAreCurrent,
     /// Replicas that have applied the same entries hold the same state.
     ReplicasAgree,
+    /// A message has at most one live lease, on all nodes together.
+    OneLease,
+    /// A message is never delivered after its ack was acknowledged.
+    AckIsFinal,
+    /// Messages are first delivered in the order of their sends, and those of an ordered group one at a time.
+    DeliveryInOrder,
 }
 
 impl Invariant {
@@ -89,6 +95,9 @@ impl Invariant {
     #[must_use]
     pub fn sentence(self) -> &'static str {
         match self {
+            Self::OneLease => "a message has at most one live lease",
+            Self::AckIsFinal => "an acked message is not delivered again",
+            Self::DeliveryInOrder => "messages are delivered in order",
             Self::OneLeader => "a term or an epoch has one leader",
             Self::VotesAreDurable => "a replica votes once in a term, across restarts",
             Self::ReadsAreCurrent => "a linearizable read sees every earlier acknowledged write",

@@ -73,6 +73,8 @@ pub(crate) struct Queues<T> {
     pub machine: Machine,
     /// Signs lease tokens; hashed again each time this copy becomes the primary.
     key: [u8; 32],
+    /// The last epoch that this process served.
+    epoch: u64,
     /// Waiting receivers by queue, oldest first.
     receivers: BTreeMap<u64, VecDeque<Receiver<T>>>,
     /// An earlier primary may still hand out messages.
@@ -89,6 +91,7 @@ impl<T> Queues<T> {
             partition,
             machine,
             key,
+            epoch: 0,
             receivers: BTreeMap::new(),
             holding: false,
             waiting: Default::default(),
@@ -221,10 +224,13 @@ impl<T: Token> Service<T> for Queues<T> {
         Ok(Applied::Done(Some(self.answer(result, Some(self.partition.replication.durability(entry.index))))))
     }
 
-    fn lead(&mut self, _: u64, cx: &mut Context<'_, T>) -> bool {
-        self.key = *blake3::hash(&self.key).as_bytes();
-        self.machine.lead(self.key, cx.now.monotonic, cx.now.wall);
-        (self.waiting, self.upkeep_lsn) = Default::default();
+    fn lead(&mut self, epoch: u64, cx: &mut Context<'_, T>) -> bool {
+        // A primary whose node lease only lapsed for a while keeps its message leases.
+        if std::mem::replace(&mut self.epoch, epoch) != epoch {
+            self.key = *blake3::hash(&self.key).as_bytes();
+            self.machine.lead(self.key, cx.now.monotonic, cx.now.wall);
+            (self.waiting, self.upkeep_lsn) = Default::default();
+        }
         self.holding = cx.now.monotonic < self.partition.replication.exclusive_from();
         true
     }

@@ -18,7 +18,7 @@ fn member(cluster: &Cluster) -> Member {
     Member { secret: [0; 32], listen: String::new(), addresses, pds_node: 1 }
 }
 
-fn change(cluster: &mut Cluster, workload: &mut dyn Workload, change: &Change) -> Result<u64, Violation> {
+pub(super) fn change(cluster: &mut Cluster, workload: &mut dyn Workload, change: &Change) -> Result<u64, Violation> {
     let write = |token| Input::Write { token, proposal: Proposal::topology(change) };
     cluster.call(
         workload,
@@ -65,13 +65,19 @@ pub(super) fn episode(cluster: &mut Cluster, workload: &mut dyn Workload) -> Che
     match cluster.random.below(8) {
         0 | 1 => {
             // Often while another node lags, so that the lost disk held the only other copy of the latest writes.
-            let lagging = victim(cluster);
+            let (node, lagging) =
+                (cluster.leader(GROUPS + 1).filter(|_| cluster.chance(50)).unwrap_or(node), victim(cluster));
             isolate(cluster, lagging);
             cluster.run_for(400, workload)?;
             cluster.note("disk wiped", node);
             cluster.crash(node, true, 1);
             provision(cluster, node);
             cluster.cuts.clear();
+            if cluster.chance(50) {
+                let other = victim(cluster);
+                isolate(cluster, other);
+                cluster.run_for(3_000, workload)?;
+            }
         }
         2 => {
             let (old, marked) = (cluster.disks[&node].fork(node), cluster.chance(50));
@@ -99,6 +105,16 @@ pub(super) fn episode(cluster: &mut Cluster, workload: &mut dyn Workload) -> Che
                 numbers.iter().for_each(|number| _ = cluster.request(node, |_| Input::Corrupt(*number, file.clone())));
             }
         }
+        5 | 6 => {
+            // A leader is left with a long tail that nobody confirmed, and returns just as its successor fails.
+            let partition = if cluster.chance(70) { GROUPS + 1 } else { GROUPS + 2 };
+            for duration_ms in [2_500 + cluster.random.below(8_000) * cluster.random.below(2), 3_000] {
+                let leader = cluster.leader(partition).unwrap_or(node);
+                cluster.cuts.clear();
+                isolate(cluster, leader);
+                cluster.run_for(duration_ms, workload)?;
+            }
+        }
         _ => {}
     }
     disturb(cluster, workload)?;
@@ -112,7 +128,7 @@ fn victim(cluster: &mut Cluster) -> u64 {
     leader.or_else(|| cluster.pick(cluster.disks.keys().copied().collect())).expect("a cluster has nodes")
 }
 
-fn isolate(cluster: &mut Cluster, node: u64) {
+pub(super) fn isolate(cluster: &mut Cluster, node: u64) {
     cluster.note("isolated", node);
     cluster.cuts.extend(cluster.disks.keys().flat_map(|other| [(node, *other), (*other, node)]));
 }
@@ -156,7 +172,7 @@ pub(super) fn black_out(cluster: &mut Cluster, workload: &mut dyn Workload) -> C
 }
 
 /// Ends all faults. The cluster must become healthy by itself.
-fn heal(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+pub(super) fn heal(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     cluster.note("faults end", 0);
     (cluster.chaos, cluster.cuts) = (0, Default::default());
     for (node, disk) in cluster.disks.clone() {

@@ -4,9 +4,11 @@
 //! [`Workload`] runs. At the end the power fails everywhere, and the workload checks what it was promised.
 
 mod faults;
+mod queues;
 mod streams;
 mod world;
 
+pub use queues::Queues;
 pub use streams::Streams;
 pub use world::{Cluster, Workload};
 
@@ -40,6 +42,7 @@ pub fn run<W: Workload + Default>(seed: u64, print: bool) -> Result<Report, Box<
 
 fn phases(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     faults::grow(cluster, workload)?;
+    workload.begin(cluster)?;
     for _ in 0..EPISODES {
         faults::episode(cluster, workload)?;
     }

@@ -20,6 +20,13 @@ pub(super) const DATA: &str = "/data";
 
 /// Clients, with an oracle of what they were promised.
 pub trait Workload {
+    /// The cluster has all its nodes.
+    /// # Errors
+    /// A broken invariant.
+    fn begin(&mut self, _cluster: &mut Cluster) -> Checked {
+        Ok(())
+    }
+
     /// Sends a request, or does nothing.
     /// # Errors
     /// A broken invariant.

@@ -4,7 +4,7 @@
 use crate::worlds::Run;
 use highwater_base::planted::{Bug, plant};
 use highwater_sim::Invariant::{self, *};
-use highwater_sim::cluster::{Streams, run};
+use highwater_sim::cluster::{Queues, Streams, run};
 use std::collections::BTreeMap;
 
 const FAULTS: [&str; 12] = [
@@ -66,4 +66,37 @@ fn an_unsynced_vote_is_found() {
 #[test]
 fn a_stale_leader_read_is_found() {
     found(run::<Streams>, Bug::StaleLeaderRead, &[ReadsAreCurrent]);
+}
+
+#[test]
+fn random_faults_keep_the_promises_of_spools() {
+    random(
+        run::<Queues>,
+        &["send acknowledged", "duplicate send", "stale token", "divergent tail kept", "received while a send waited"],
+    );
+}
+
+#[test]
+fn weakened_seal_count_is_found() {
+    found(run::<Queues>, Bug::TooFewSeals, &[AcknowledgedIsThere, AckIsFinal, DeliveryInOrder]);
+}
+
+#[test]
+fn weakened_fencing_is_found() {
+    found(run::<Queues>, Bug::SealIgnored, &[AcknowledgedIsThere, AckIsFinal, OneLeader]);
+}
+
+#[test]
+fn weakened_log_comparison_is_found() {
+    found(run::<Queues>, Bug::FurthestByLsn, &[AcknowledgedIsThere, AckIsFinal, DeliveryInOrder]);
+}
+
+#[test]
+fn weakened_copy_identity_is_found() {
+    found(run::<Queues>, Bug::EmptyCopyVotes, &[AcknowledgedIsThere, AckIsFinal, DeliveryInOrder]);
+}
+
+#[test]
+fn weakened_restart_rule_is_found() {
+    found(run::<Queues>, Bug::ResumeEpoch, &[OneLeader]);
 }

@@ -1,0 +1,299 @@
+//! Producers and consumers of a synchronous and an asynchronous spool, checked against what they were told.
+
+use super::faults::{change, heal, isolate};
+use super::world::{Cluster, GROUPS, Workload};
+use crate::invariants::{Checked, Invariant, hold};
+use highwater_base::Random as _;
+use highwater_cluster::{Change, SpoolChange};
+use highwater_node::Unavailable;
+use highwater_node::queues::QueueAnswer;
+use highwater_node::shard::{Answer, Input};
+use highwater_queue::api::{Delivery, Manage, Receive, Settle};
+use highwater_queue::{Batch, Content, Message, Request, Response, Settings};
+use std::collections::{BTreeMap, BTreeSet};
+
+const LEASE_SECONDS: u64 = 2;
+
+/// One message. Its number is its body and its dedup key.
+#[derive(Debug, Default)]
+struct Known {
+    /// Its ID, and the epoch that first acknowledged its send.
+    sent: Option<(u64, u64)>,
+    /// Sends of it that were not certainly rejected.
+    possible: u32,
+    /// The epoch of its latest delivery, and until when that lease is held.
+    lease: Option<(u64, u64)>,
+    ack_requested: bool,
+    /// The epoch that acknowledged its ack.
+    acked: Option<u64>,
+}
+
+#[derive(Default)]
+struct Spool {
+    sync: usize,
+    ordered: bool,
+    messages: Vec<Known>,
+    leases: Vec<(usize, String)>,
+    /// The latest epoch that has delivered, and the latest that has acknowledged a write.
+    delivering: u64,
+    writing: u64,
+    /// Messages delivered in the former, by ID.
+    delivered: BTreeSet<u64>,
+}
+
+#[derive(Clone, Copy)]
+enum Asked {
+    /// With the latest epoch that had acknowledged a write before.
+    Send(usize, u64),
+    Ack(usize),
+    Other,
+}
+
+/// The queue workload.
+#[derive(Default)]
+pub struct Queues {
+    spools: BTreeMap<u32, Spool>,
+    pending: BTreeMap<u64, (u32, Asked)>,
+    stopped: bool,
+}
+
+fn input(token: u64, spool: u32, request: Request) -> Input<u64> {
+    Input::Queue { token, spool, queue: "q".to_owned(), request }
+}
+
+fn send(number: usize) -> Request {
+    let (key, group) = (Some(number.to_string()), (number % 8 > 3).then(|| (number % 4).to_string()));
+    let content = Content { key, group, body: number.to_le_bytes().repeat(16).into(), ..Content::default() };
+    Request::Send(Batch::new(vec![Message { content, ..Message::default() }]).expect("a valid message"))
+}
+
+fn receive(max: usize) -> Request {
+    Request::Receive(Receive { max, ..Receive::default() })
+}
+
+/// The latest epoch of a spool that began with possible loss. Promises of earlier epochs are void.
+fn lossy_epoch(cluster: &Cluster, spool: u32) -> u64 {
+    let spools =
+        cluster.up.values().filter_map(|process| process.solo.core().routes().topology.spools.by_number.get(&spool));
+    spools.flat_map(|spool| &spool.history).filter(|past| past.possible_loss).map(|past| past.epoch).max().unwrap_or(0)
+}
+
+impl Spool {
+    /// Checks a message that a response holds, and returns its number.
+    fn check_stored(&self, delivery: &Delivery, lossy: u64) -> Checked<usize> {
+        let number = delivery.content.body.first_chunk().map_or(usize::MAX, |bytes| usize::from_le_bytes(*bytes));
+        let (known, seen) =
+            (self.messages.get(number), || format!("ID {}: {:?}", delivery.id, self.messages.get(number)));
+        let intact = delivery.content.body == number.to_le_bytes().repeat(16);
+        let known = known
+            .filter(|known| intact && known.possible > 0)
+            .ok_or_else(|| Invariant::NothingUnwritten.broken(seen()))?;
+        hold(
+            Invariant::AcknowledgedIsThere,
+            known.sent.is_none_or(|(id, epoch)| id == delivery.id || epoch < lossy),
+            seen,
+        )?;
+        hold(Invariant::AckIsFinal, known.acked.is_none_or(|epoch| epoch < lossy), seen).and(Ok(number))
+    }
+
+    fn deliver(&mut self, delivery: Delivery, epoch: u64, lossy: u64, now: u64) -> Checked {
+        let number = self.check_stored(&delivery, lossy)?;
+        let held = |known: &Known| known.lease.is_some_and(|(of, until)| of == epoch && now < until);
+        let seen = || {
+            format!(
+                "epoch {epoch} delivers ID {} after epoch {}: {:?}",
+                delivery.id, self.delivering, self.messages[number]
+            )
+        };
+        hold(Invariant::OneLease, epoch >= self.delivering && !held(&self.messages[number]), seen)?;
+        let in_order = if self.ordered {
+            let earlier = |known: &Known| {
+                known.sent.is_some_and(|(id, of)| id < delivery.id && of >= lossy) && !known.ack_requested
+            };
+            !self.messages.iter().skip(number % 8).step_by(8).any(|known| held(known) || earlier(known))
+        } else {
+            // A message that an earlier epoch had leased or delayed may come later.
+            epoch > self.delivering
+                || self.messages[number].lease.is_some()
+                || self.delivered.last() < Some(&delivery.id)
+        };
+        hold(Invariant::DeliveryInOrder, in_order, seen)?;
+        if std::mem::replace(&mut self.delivering, epoch) < epoch {
+            self.delivered.clear();
+        }
+        self.delivered.insert(delivery.id);
+        // The node's clock may run one percent fast.
+        self.messages[number].lease = Some((epoch, now + LEASE_SECONDS * 980));
+        self.leases.extend(delivery.lease.map(|(token, _)| (number, token)));
+        Ok(())
+    }
+}
+
+impl Queues {
+    fn call(&mut self, cluster: &mut Cluster, spool: u32, request: &Request) -> Checked<Response> {
+        cluster.call(
+            self,
+            GROUPS + spool,
+            |token| input(token, spool, request.clone()),
+            |solo, answer| match answer {
+                Answer::Queue(Ok(located)) => solo.fetch_messages(located).ok()?.result.ok(),
+                _ => None,
+            },
+        )
+    }
+
+    /// With every copy synchronous and one cut off, a send waits and a receive does not.
+    fn check_waiting(&mut self, cluster: &mut Cluster, spool: u32) -> Checked {
+        let primary = cluster.leader(GROUPS + spool).unwrap_or(0);
+        let copies = cluster.up.values().flat_map(|process| process.solo.core().placement(GROUPS + spool).voters);
+        let other = copies.filter(|node| *node != primary).max().unwrap_or(0);
+        isolate(cluster, other);
+        let messages = &mut self.spools.entry(spool).or_default().messages;
+        let number = messages.len();
+        messages.push(Known { possible: 1, ..Known::default() });
+        self.pending.insert(
+            cluster.request(primary, |token| input(token, spool, send(number))),
+            (spool, Asked::Send(number, 0)),
+        );
+        cluster.run_for(4_000, self)?;
+        self.call(cluster, spool, &receive(1))?;
+        cluster.trace.count("received while a send waited");
+        hold(Invariant::AnswersAreDurable, self.spools[&spool].messages[number].sent.is_none(), || {
+            "a send did not wait".to_owned()
+        })
+    }
+}
+
+impl Workload for Queues {
+    fn begin(&mut self, cluster: &mut Cluster) -> Checked {
+        let synchronous = cluster.pick(vec![(3, 1), (3, 1), (3, 2), (2, 1), (cluster.size, cluster.size / 2)]);
+        for (replicas, sync) in synchronous.into_iter().chain(cluster.pick(vec![(2, 0), (3, 0)])) {
+            let create = SpoolChange::Create { account: String::new(), name: format!("s{sync}"), replicas, sync };
+            let (spool, ordered) = (change(cluster, self, &Change::Spool(create))? as u32, cluster.chance(30));
+            change(cluster, self, &Change::Spool(SpoolChange::Activate(spool, Vec::new())))?;
+            let settings = Settings {
+                ordered,
+                lease_seconds: LEASE_SECONDS,
+                dedup_window_seconds: 86_400,
+                max_attempts: 1_000,
+                ..Settings::default()
+            };
+            self.call(cluster, spool, &Request::Manage(Manage::Put { settings, unlisted: false }))?;
+            self.spools.insert(spool, Spool { sync, ordered, ..Spool::default() });
+        }
+        heal(cluster, self)
+    }
+
+    fn act(&mut self, cluster: &mut Cluster) -> Checked {
+        let id = if cluster.chance(70) { 1 } else { 2 };
+        let (Some(spool), Some(node), false) = (self.spools.get_mut(&id), cluster.leader(GROUPS + id), self.stopped)
+        else {
+            return Ok(());
+        };
+        let (asked, request) = match (cluster.random.below(10), spool.leases.is_empty()) {
+            (kind @ 0..=3, _) => {
+                // One in four repeats a recent send, whatever became of it.
+                let number =
+                    spool.messages.len().saturating_sub(if kind == 0 { cluster.random.below(30) as usize } else { 0 });
+                spool.messages.resize_with(spool.messages.len().max(number + 1), Known::default);
+                spool.messages[number].possible += 1;
+                (Asked::Send(number, spool.writing), send(number))
+            }
+            (4, _) | (_, true) => (Asked::Other, receive(3)),
+            (kind, false) => {
+                let (number, token) =
+                    spool.leases.swap_remove(cluster.random.below(spool.leases.len() as u64) as usize);
+                let known = &mut spool.messages[number];
+                (known.lease, known.ack_requested) = (Some((0, 0)), known.ack_requested || kind > 6);
+                let (asked, how) = match kind {
+                    5 => (Asked::Other, Settle::Release),
+                    6 => (Asked::Other, Settle::Nack { delay_seconds: Some(1), reason: None }),
+                    _ => (Asked::Ack(number), Settle::Ack),
+                };
+                (asked, Request::Settle(vec![(token, how)]))
+            }
+        };
+        self.pending.insert(cluster.request(node, |token| input(token, id, request)), (id, asked));
+        Ok(())
+    }
+
+    fn response(&mut self, cluster: &mut Cluster, node: u64, token: u64, answer: Answer) -> Checked {
+        let (Some((id, asked)), Answer::Queue(located)) = (self.pending.remove(&token), answer) else { return Ok(()) };
+        let (spool, lossy) = (self.spools.entry(id).or_default(), lossy_epoch(cluster, id));
+        hold(Invariant::AcknowledgedIsThere, spool.sync == 0 || lossy == 0, || {
+            "a synchronous spool accepted loss".to_owned()
+        })?;
+        let QueueAnswer { result, durability, epoch } = match (located, asked) {
+            (Ok(located), _) => cluster.up[&node]
+                .solo
+                .fetch_messages(located)
+                .map_err(|error| Invariant::AcknowledgedIsThere.broken(error.to_string()))?,
+            (Err(why), Asked::Send(number, _)) => {
+                spool.messages[number].possible -= u32::from(!matches!(why, Unavailable::OutcomeUnknown { .. }));
+                return Ok(());
+            }
+            (Err(_), _) => return Ok(()),
+        };
+        hold(Invariant::AnswersAreDurable, durability.is_none_or(|held| held.synced as usize > spool.sync), || {
+            format!("{durability:?}")
+        })?;
+        match (result, asked) {
+            (Ok(Response::Sent(sent)), Asked::Send(number, writing)) => {
+                cluster.trace.count(if sent[0].1 { "duplicate send" } else { "send acknowledged" });
+                hold(Invariant::OneLeader, epoch >= writing, || {
+                    format!("epoch {epoch} acknowledges after epoch {writing}")
+                })?;
+                let known = &mut spool.messages[number];
+                known.sent.take_if(|(_, of)| *of < lossy);
+                let same = known.sent.is_none_or(|(id, _)| sent == [(id, true)]);
+                hold(Invariant::AcknowledgedIsThere, same, || format!("{sent:?} for {known:?}"))?;
+                known.sent.get_or_insert((sent[0].0, epoch));
+                spool.writing = spool.writing.max(epoch);
+            }
+            (Ok(Response::Settled(done)), Asked::Ack(number)) if done[0] => spool.messages[number].acked = Some(epoch),
+            (Ok(Response::Settled(done)), _) if !done[0] => cluster.trace.count("stale token"),
+            (Ok(Response::Messages(messages, _)), _) => {
+                messages.into_iter().try_for_each(|one| spool.deliver(one, epoch, lossy, cluster.now()))?
+            }
+            (Ok(_), _) => {}
+            (Err(error), _) => return Err(Invariant::AcknowledgedIsThere.broken(error.to_string())),
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self, cluster: &mut Cluster) -> Checked {
+        self.stopped = true;
+        cluster.run_for(4_000, self)?;
+        for id in [2, 1] {
+            let (mut left, mut cursor, lossy) = (BTreeSet::new(), Some(0), lossy_epoch(cluster, id));
+            while let Some(from) = cursor
+                && let Response::Messages(page, next) =
+                    self.call(cluster, id, &Request::Browse { state: None, from, limit: 100 })?
+            {
+                for message in page {
+                    let once = left.insert(self.spools[&id].check_stored(&message, lossy)?);
+                    hold(Invariant::RepeatHasTheReceipt, once, || format!("a key has two messages: {message:?}"))?;
+                }
+                cursor = next;
+            }
+            for (number, known) in self.spools[&id].messages.iter().enumerate() {
+                let kept =
+                    known.ack_requested || left.contains(&number) || known.sent.is_none_or(|(_, epoch)| epoch < lossy);
+                hold(Invariant::AcknowledgedIsThere, kept, || format!("spool {id} lost message {number}: {known:?}"))?;
+            }
+            let copies =
+                cluster.up.values().flat_map(|process| process.solo.core().spools().filter(|(spool, ..)| *spool == id));
+            let states = Vec::from_iter(copies.map(|(_, machine, _)| machine.fingerprint()));
+            hold(Invariant::ReplicasAgree, states.iter().all(|state| *state == states[0]), || {
+                format!("spool {id}: {states:?}")
+            })?;
+            if states.len() == self.spools[&id].sync + 1 {
+                self.check_waiting(cluster, id)?;
+            }
+        }
+        if cluster.disks.values().flat_map(|disk| disk.files()).any(|(path, _)| path.starts_with("/data/divergent")) {
+            cluster.trace.count("divergent tail kept");
+        }
+        Ok(())
+    }
+}

@@ -234,3 +234,46 @@ pub fn check_node(node: &Node) -> Result<(), Rejection> {
         Err(Rejection::Invalid("a node's URL is at most 255 ASCII characters".into()))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::spool::{Decision, Elected};
+
+    #[test]
+    fn changes_and_their_result_keep_the_bytes_of_version_1() {
+        use SpoolChange::*;
+        let node = |id: u64| Node {
+            peer_address: format!("n{id}:4439"),
+            url: format!("https://n{id}"),
+            witness: id == 5,
+            ..Node::default()
+        };
+        let (create, id) = (
+            |name: &str| Create { account: "a".into(), name: name.into(), replicas: 3, sync: 1 },
+            ReplicaId::new(4, 9),
+        );
+        let elected = Elected { epoch: 1, primary: ReplicaId(2), process: 3, lsn: 4, hold_ms: 5, ..Elected::default() };
+        let decisions = [
+            Decision::Reset,
+            Decision::Elect(elected, vec![ReplicaId(2)]),
+            Decision::Add(id),
+            Decision::Retire(id),
+            Decision::Drop(id),
+            Decision::Begin(2),
+        ];
+        let bind = Bind { account: "a".into(), queue: "q".into(), from: None, to: Some(1) };
+        let spools = [create("s"), create("t"), Delete(2), Activate(1, vec![1, 2]), HandOver(1, 2), MoveCopy(1, 1, 4)];
+        let spools =
+            spools.into_iter().chain(decisions.map(|decision| Decide(1, 1, decision))).chain([Promote(1), bind]);
+        let mut changes = vec![Change::Init { id: 1, node: node(1), groups: 16 }];
+        changes.extend((2..=5).map(|id| Change::Join(node(id))).chain(spools.map(Change::Spool)));
+        changes.extend([Change::Replace(2, node(6)), Change::Drain { id: 3, force: false }, Change::Drained(3)]);
+
+        let mut topology = Topology::default();
+        changes.iter().for_each(|change| _ = topology.apply(change.clone()).expect("accepted"));
+        assert_eq!(topology.spools.by_number[&1].nodes, [2, 4, 1]);
+        assert!(matches!(topology.apply(Change::Drain { id: 4, force: false }), Err(Rejection::Conflict(_))));
+        assert_eq!(decode(include_bytes!("../golden/topology-1.bin")), Ok((changes, topology)));
+    }
+}

@@ -75,3 +75,22 @@ impl Member {
         write(disk, data, "member.tmp", NAME, &with_digest(writer))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn version_1_keeps_its_bytes() {
+        let (disk, data) = (highwater_disk::SimDisk::new(1), Path::new("/"));
+        let member = Member {
+            secret: [7; 32],
+            listen: "[::]:4439".into(),
+            addresses: [(2, "n2:4439".into())].into(),
+            pds_node: 1,
+        };
+        member.write(&disk, data).expect("written");
+        assert_eq!(disk.files()[0].1, include_bytes!("../golden/member-1.bin"));
+        assert!(Member::read(&disk, data).expect("readable") == Some(member));
+    }
+}

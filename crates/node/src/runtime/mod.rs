@@ -10,3 +10,5 @@ pub(crate) mod partition;
 pub(crate) mod replay;
 pub(crate) mod service;
 pub(crate) mod stores;
+#[cfg(test)]
+mod tests;

@@ -64,19 +64,22 @@ pub(super) fn episode(cluster: &mut Cluster, workload: &mut dyn Workload) -> Che
     let node = victim(cluster);
     match cluster.random.below(8) {
         0 | 1 => {
-            // Often while another node lags, so that the lost disk held the only other copy of the latest writes.
-            let (node, lagging) =
-                (cluster.leader(GROUPS + 1).filter(|_| cluster.chance(50)).unwrap_or(node), victim(cluster));
-            isolate(cluster, lagging);
-            cluster.run_for(400, workload)?;
+            // While one replica lags, so that the lost disk held one of only two copies of the latest writes. Often the
+            // holder of the other is then cut off.
+            let placed = cluster.up[&node].solo.core().placement(GROUPS + 1).voters;
+            let [holder, node, lagging] = placed.first_chunk().copied().filter(|_| cluster.chance(70)).unwrap_or([
+                victim(cluster),
+                node,
+                victim(cluster),
+            ]);
+            cluster.cuts.insert((holder, lagging));
+            cluster.run_for(1_000, workload)?;
             cluster.note("disk wiped", node);
             cluster.crash(node, true, 1);
             provision(cluster, node);
-            cluster.cuts.clear();
-            if cluster.chance(50) {
-                let other = victim(cluster);
-                isolate(cluster, other);
-                cluster.run_for(3_000, workload)?;
+            if cluster.chance(70) {
+                isolate(cluster, holder);
+                cluster.run_for(5_000, workload)?;
             }
         }
         2 => {

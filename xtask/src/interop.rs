@@ -13,14 +13,14 @@ const CLIENTS_TIMEOUT: &str = "--test-timeout=100000";
 
 /// Runs the published suite and judges it by `interop/expected-failures.txt`.
 pub fn suite(arguments: &[&str]) -> Result<()> {
-    prepare()?;
+    install_packages(&folder())?;
     let script = text(&folder().join("suite.mjs"))?;
     run("node", &[&[script.as_str()], arguments].concat())
 }
 
 /// Runs the programs that use the published clients, all of them or those whose file names contain a word.
 pub fn clients(words: &[&str]) -> Result<()> {
-    prepare()?;
+    install_packages(&folder())?;
     prepare_python()?;
     let mut programs = Vec::new();
     for entry in std::fs::read_dir(folder().join("clients"))? {
@@ -39,12 +39,11 @@ pub fn clients(words: &[&str]) -> Result<()> {
 }
 
 /// Installs exactly the packages that the lock file names.
-fn prepare() -> Result<()> {
-    let modules = folder().join("node_modules");
-    unless_installed(&folder().join("package-lock.json"), &modules, || {
-        let prefix = text(&folder())?;
+pub fn install_packages(folder: &Path) -> Result<()> {
+    unless_installed(&folder.join("package-lock.json"), &folder.join("node_modules"), || {
+        let prefix = text(folder)?;
         run("npm", &["ci", "--prefix", &prefix, "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"])
-            .context("the packages of interop/ come from the npm registry, which must be reachable for the first run")
+            .context("the packages come from the npm registry, which must be reachable for the first run")
     })
 }
 

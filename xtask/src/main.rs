@@ -4,6 +4,7 @@
 //! `cargo xtask suite` and `cargo xtask clients` run the two steps of it that are software of others; `cargo xtask fix`
 //! writes what the gate would complain of; `cargo xtask sizes` lists the longest files.
 
+mod console;
 mod gate;
 mod interop;
 mod process;

@@ -5,7 +5,7 @@ use anyhow::{Result, ensure};
 use std::process::Command;
 
 /// A command that must succeed, what provides it, and the steps that need it.
-const TOOLS: [(&[&str], &str, &[&str]); 10] = [
+const TOOLS: [(&[&str], &str, &[&str]); 11] = [
     (&["cargo", "fmt", "--version"], "rustup component add rustfmt", &["format"]),
     (&["cargo", "clippy", "--version"], "rustup component add clippy", &["lints"]),
     (&["curl", "--version"], "apt-get install curl", &["tests"]),
@@ -19,7 +19,8 @@ const TOOLS: [(&[&str], &str, &[&str]); 10] = [
         "apt-get install python3 python3-venv",
         &["tests"],
     ),
-    (&["npm", "--version"], "apt-get install npm", &["suite", "clients"]),
+    (&["chromium", "--version"], "apt-get install chromium", &["console"]),
+    (&["npm", "--version"], "apt-get install npm", &["suite", "clients", "console"]),
 ];
 
 /// Fails with a list of everything that is missing for these steps.
@@ -34,7 +35,7 @@ pub fn check(steps: &[&str]) -> Result<()> {
     if needed(&["demo", "clients"]) {
         missing.extend(process::python().err().map(|error| error.to_string()));
     }
-    if needed(&["suite", "clients"]) {
+    if needed(&["suite", "clients", "console"]) {
         missing.extend(interop::check_node().err().map(|error| error.to_string()));
     }
     ensure!(

@@ -291,12 +291,14 @@ impl Spools {
     fn activate(&mut self, number: u32, nodes: &[u64], up: &[u64]) -> Result<u32, Rejection> {
         let (mut nodes, active) = (self.by_load(nodes), self.active().count());
         nodes.sort_by_key(|node| !up.contains(node));
+        let primaries = Vec::from_iter(self.active().filter_map(|(_, spool)| spool.nodes.first().copied()));
         let spool = self.get_mut(number)?;
         if spool.epoch == 0 {
             if active >= ACTIVE_SPOOLS_MAX {
                 return Err(Rejection::Limit(format!("a cluster has at most {ACTIVE_SPOOLS_MAX} spools in use")));
             }
             nodes.truncate(spool.replicas);
+            nodes.sort_by_key(|node| (!up.contains(node), primaries.iter().filter(|other| *other == node).count()));
             (spool.nodes, spool.epoch) = (nodes, 1);
         }
         Ok(number)

@@ -30,6 +30,7 @@
 
 mod admin;
 mod auth;
+mod console;
 mod context;
 mod core;
 pub mod error;

@@ -2,6 +2,7 @@
 
 use crate::admin::{self, Admin};
 use crate::auth::{self, Guard};
+use crate::console;
 use crate::context::Context;
 use crate::core::cors::Pages;
 use crate::core::front::Arrival;
@@ -33,7 +34,7 @@ type NodeRoutes = fn(Context<Handle>) -> Router;
 
 /// Services that need a real node. Their paths require the admin scope and an admin listener, unless `scope` and
 /// `Front::offers` say otherwise.
-const NODE_SERVICES: &[NodeRoutes] = &[admin::cluster::routes];
+const NODE_SERVICES: &[NodeRoutes] = &[admin::cluster::routes, admin::streams::routes, |_| console::routes()];
 
 /// The states of all services.
 #[derive(Clone)]
@@ -201,6 +202,7 @@ fn judge<S: Service>(context: &Context<S>, head: &mut Parts, arrival: &Arrival, 
 fn is_public(head: &Parts) -> bool {
     let path = head.uri.path();
     matches!(path, "/healthz" | "/readyz" | "/openapi.json")
+        || console::serves(head)
         || is_xrpc(path)
         || head.method == Method::OPTIONS && below_streams(path).is_some()
 }
@@ -226,6 +228,9 @@ fn arrive(head: &mut Parts) -> Arrival {
 
 /// Streams have paths of any depth in any spelling, so they are told apart here rather than by the router.
 async fn fallback<S: Service>(app: &App<S>, request: Request) -> Response {
+    if let Some(redirect) = console::redirect(&request) {
+        return redirect;
+    }
     let path = request.uri().path();
     if is_xrpc(path) || is_operator(path) {
         let arrival = Arrival::of(request.extensions());

@@ -1,6 +1,7 @@
 //! The front ends' way in.
 
 pub(crate) mod forward;
+mod list;
 pub(crate) mod read;
 
 use crate::api::{ControlAnswer, Identity, Status, Unavailable, WriteAnswer};

@@ -167,7 +167,7 @@ impl SpoolCopy {
 
     /// Takes a message of another copy.
     pub fn step(&mut self, from: ReplicaId, Message { epoch, round, body }: Message) {
-        if epoch < self.promised && !(active(Bug::SealIgnored) && self.log.last().0 == epoch) {
+        if epoch < self.promised && !active(Bug::SealIgnored) {
             return;
         }
         self.promise(epoch);

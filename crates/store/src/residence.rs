@@ -117,6 +117,16 @@ pub struct Lookup {
 }
 
 impl Lookup {
+    /// The keys and states in the index's base, in order, from a key on. [`Store::residence`] says which are current.
+    pub fn scan(&self, from: u64) -> impl Iterator<Item = Result<(u64, Bytes), LookupError>> {
+        let objects = self.base.objects_from(from);
+        objects.map(|object| {
+            object
+                .map(|(key, image)| (key, image.state))
+                .map_err(|error| LookupError::new(self.base.path.clone(), error))
+        })
+    }
+
     /// Reads what the index says of these objects, in the order of `keys`. Blocks that hold several are read once.
     /// # Errors
     /// A damaged index, by its place, or the disk's error; nothing was found out about any of them then.

@@ -24,7 +24,7 @@ mod snapshot;
 
 pub use expiry::Due;
 pub use load::Loading;
-pub use lookup::Holder;
+pub use lookup::{Holder, Listed};
 pub use residence::{Resident, Swept};
 
 use residence::Residence;

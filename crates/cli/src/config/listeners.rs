@@ -200,7 +200,7 @@ mod tests {
         refused("behind_proxy = \"0.0.0.0/0\"", &["behind_proxy", "every address", "the proxy's address"]);
         refused("behind_proxy = [\"10.0.0.1\", \"::/0\"]", &["behind_proxy", "::/0"]);
         refused("public_url = \"streams.example.com\"", &["public_url", "https://"]);
-        refused("cors_origins = \"*\"", &["cors_origins", "asterisk"]);
+        refused("cors_origins = \"*\"", &["cors_origins", "wildcard"]);
         refused("cors_origins = \"https://a.example.com/path\"", &["no path"]);
         refused("[[listener]]\nservices = [\"admin\"]", &["number 1", "no address"]);
         refused("[[listener]]\naddress = \"a:1\"\nadress = \"b\"", &["adress", "behind_proxy"]);

@@ -88,6 +88,7 @@ fn form_cluster(dir: &Path) -> Result<()> {
         eprintln!("cannot confirm that the cluster is healthy: {error:#}");
     }
     println!("lab is ready: {}", Vec::from_iter(states.iter().map(|(node, _)| node.url())).join(","));
+    eprintln!("Console: {}/console", first.url());
     eprintln!("Try `highwater lab status --dir {}`. Ctrl-C stops the lab and keeps its data.", dir.display());
     Ok(())
 }

@@ -211,16 +211,20 @@ const KEYS_KNOWN_WITHIN: std::time::Duration = std::time::Duration::from_secs(10
 
 /// Says that the server is ready: to the log, to the terminal, and to the service manager.
 fn greet(listeners: &[highwater_http::Listener], data: &Path, handle: &Handle, json: bool) -> Result<()> {
-    let mut urls = Vec::new();
+    let (mut urls, mut console) = (Vec::new(), None);
     for listener in listeners {
         let scheme = if listener.tls.is_some() { "https" } else { "http" };
         urls.push(format!("{scheme}://{}", listener.socket.local_addr()?));
+        if listener.front.services.admin && console.is_none() {
+            console = urls.last().map(|url| format!("{url}/console"));
+        }
     }
     let urls = urls.join(", ");
     let cluster = &handle.identity().cluster_id;
-    tracing::info!(event = "ready", urls, data = %data.display(), cluster, version = env!("CARGO_PKG_VERSION"), "serving");
+    tracing::info!(event = "ready", urls, console, data = %data.display(), cluster, version = env!("CARGO_PKG_VERSION"), "serving");
     if !json {
         eprintln!("highwater: serving {urls} from {} (ready: /readyz)", data.display());
+        console.inspect(|console| eprintln!("highwater: console at {console}"));
     }
     supervisor::ready(&format!("serving {urls}"));
     Ok(())

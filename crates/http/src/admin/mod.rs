@@ -6,6 +6,7 @@ mod manage;
 mod state;
 mod status;
 mod storage;
+pub(crate) mod streams;
 
 pub(crate) use state::Admin;
 

@@ -30,9 +30,7 @@ const BACKUPS_MAX: usize = 4;
 #[derive(Debug, Error)]
 pub enum BackupError {
     /// A group has no sound checkpoint now.
-    #[error(
-        "{group} cannot be backed up: {why}. A backup holds every group; with --except-damaged it names the damaged ones and leaves them out"
-    )]
+    #[error("{group} cannot be backed up: {why}. Pass --except-damaged to back up the other groups")]
     Group {
         /// The group.
         group: OwnerId,
@@ -40,12 +38,10 @@ pub enum BackupError {
         why: Unavailable,
     },
     /// There is no such backup, or no such file in it; it may have ended for want of reads.
-    #[error(
-        "there is no such backup, or no such file in it. A backup ends when nothing is read from it for five minutes"
-    )]
+    #[error("no such backup or backup file. A backup expires after five idle minutes; start a new one")]
     Unknown,
     /// As many are under way as may be.
-    #[error("four backups are under way already; end one of them, or wait")]
+    #[error("four backups are already running; wait for one to finish")]
     TooMany,
     /// The system failed.
     #[error("{path}: {error}")]
@@ -128,7 +124,7 @@ impl Backups {
         let left = !all.is_empty();
         drop(all);
         for (id, _) in &gone {
-            tracing::warn!(id, "a backup ended because nothing was read from it");
+            tracing::warn!(id, "idle backup expired");
         }
         left
     }
@@ -203,7 +199,7 @@ impl Handle {
                 }
                 Err(why @ (Unavailable::ApplyStopped | Unavailable::StoredBytesDamaged(_))) if except_damaged => {
                     let why = self.damage_of(number, &why);
-                    tracing::warn!(event = "backup_without_group", %group, why, "a backup leaves out a damaged group");
+                    tracing::warn!(event = "backup_without_group", %group, why, "backup skipped a corrupt group");
                     absent.push(AbsentGroup { group: group.to_string(), why });
                 }
                 Err(why) => return Err(BackupError::Group { group, why }),
@@ -225,7 +221,7 @@ impl Handle {
             files: session.files(),
         };
         let bytes: u64 = plan.files.iter().map(|file| file.bytes).sum();
-        tracing::info!(id, bytes, files = plan.files.len(), "a backup began");
+        tracing::info!(id, bytes, files = plan.files.len(), "backup started");
         shared.backups.all().insert(id, Arc::new(session));
         self.watch_backups();
         Ok(plan)
@@ -276,7 +272,7 @@ impl Handle {
     pub fn end_backup(&self, id: &str) -> bool {
         let session = self.shared().backups.all().remove(id);
         if session.is_some() {
-            tracing::info!(id, "a backup ended");
+            tracing::info!(id, "backup ended");
         }
         session.is_some()
     }

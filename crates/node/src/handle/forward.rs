@@ -40,6 +40,7 @@ pub(crate) enum Request {
     /// The bytes of these buckets in one group.
     StoredBytes(u32, Vec<String>),
     Head(String),
+    List(u32, u64, usize),
     Read(ReadRequest, u64),
     Early(String, Incarnation, ProducerKey),
     Snapshot(SnapshotQuestion),

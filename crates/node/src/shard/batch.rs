@@ -15,7 +15,7 @@ impl<T: Token> ShardCore<T> {
         if self.in_flight.is_none() && self.failed.is_none() && !self.next.frames.is_empty() {
             let batch = std::mem::take(&mut self.next);
             out.push(Output::Append(batch.frames.clone()));
-            self.in_flight = Some(batch);
+            (self.in_flight, self.in_flight_since) = (Some(batch), self.ticks);
         }
     }
 

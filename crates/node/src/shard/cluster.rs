@@ -19,6 +19,9 @@ const UNREADY_MS: u64 = 3_000;
 /// Milliseconds without that contact before it rejects all keys: the longest that a revoked key works on a cut-off node.
 const STALE_KEYS_MS_MAX: u64 = 60_000;
 
+/// Ticks that one WAL sync may take before this node gives its Raft leaderships to others.
+const STALL_TICKS: u64 = 50;
+
 /// Ticks after a start for which readiness also waits for every group.
 const START_TICKS: u64 = 100;
 
@@ -190,7 +193,8 @@ impl<T: Token> ShardCore<T> {
         if !std::mem::take(&mut self.cluster.reconcile_due) || self.failed.is_some() {
             return false;
         }
-        let yielding = self.cluster.leaving || self.log_room.is_some() || self.full.is_some();
+        let stalled = self.in_flight.is_some() && self.ticks > self.in_flight_since + STALL_TICKS;
+        let yielding = self.cluster.leaving || stalled || self.log_room.is_some() || self.full.is_some();
         let groups = self.groups();
         let report = NodeReport {
             grants: match self.slots.get(&groups) {

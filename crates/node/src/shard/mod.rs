@@ -84,6 +84,8 @@ pub struct ShardCore<T> {
     /// The batch that the log has now. One at a time, so that a log that turns out to be full leaves no hole behind
     /// which a later batch became durable.
     in_flight: Option<Pending>,
+    /// The tick at which that batch was handed over.
+    in_flight_since: u64,
     /// The batch in flight found no space. It is handed over again whenever there may be some.
     full: Option<Full>,
     /// Bytes of file that the log can still take, if the disk has no space for a further segment.

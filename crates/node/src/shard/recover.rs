@@ -169,6 +169,7 @@ impl<T> ShardCore<T> {
             dirty: BTreeSet::new(),
             next: Pending::default(),
             in_flight: None,
+            in_flight_since: 0,
             full: None,
             log_room: None,
             segment_newest,

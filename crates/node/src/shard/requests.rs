@@ -7,7 +7,7 @@ use crate::route::group_of;
 use crate::runtime::service::{Context, Service as _};
 use crate::services::streams::{Question, ReadAsked, Streams};
 use highwater_queue::{Machine, Request};
-use highwater_store::{Found, LookupError};
+use highwater_store::{Found, LookupError, Store};
 use std::ops::Range;
 
 impl<T: Token> ShardCore<T> {
@@ -33,6 +33,14 @@ impl<T: Token> ShardCore<T> {
     fn streams(&mut self, number: u32) -> Result<&mut Streams<T>, Unavailable> {
         match (self.refusal(number), self.slots.get_mut(&number)) {
             (None, Some(Slot::Streams(streams))) => Ok(streams),
+            (refusal, _) => Err(refusal.unwrap_or(Unavailable::ApplyStopped)),
+        }
+    }
+
+    /// The machine and the store of a stream group that this node leads.
+    pub(crate) fn led_streams(&self, number: u32) -> Result<(&highwater_stream::Machine, &Store), Unavailable> {
+        match (self.refusal(number), self.slots.get(&number).and_then(Slot::streams)) {
+            (None, Some(streams)) => Ok((&streams.state.machine, &streams.partition.store)),
             (refusal, _) => Err(refusal.unwrap_or(Unavailable::ApplyStopped)),
         }
     }

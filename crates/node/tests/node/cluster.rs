@@ -170,3 +170,28 @@ async fn five_nodes_share_the_groups_and_a_drained_one_is_removed() {
     assert_eq!(cluster.any().routes().topology.members().count(), 4);
     cluster.check(&held).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_listing_has_every_stream_once_whether_it_is_in_memory_or_not() {
+    let config = Config { groups: 2, hot_metadata_bytes: 8 << 10, wal_segment_bytes: 4 << 20, ..Config::new("/data") };
+    let node = Node::open(config, Arc::new(SimDisk::new(1)), Arc::new(SystemClock::new()), Box::new(SystemRandom))
+        .expect("opens");
+    let (handle, paths) = (node.handle(), Vec::from_iter((100..400).map(|number| format!("s{number}"))));
+    for path in &paths {
+        let create = Create::plain("text/plain", handle.issue_incarnation(), Bytes::new());
+        handle.write(path.clone(), Operation::Create(create)).await.expect("created");
+    }
+    drop((handle.pin(0).await, handle.pin(1).await));
+    for path in &paths[..5] {
+        handle.write(path.clone(), Operation::Delete { incarnation: None }).await.expect("deleted");
+    }
+    assert!(handle.status().groups.iter().all(|group| group.hot.streams < group.streams));
+    let (mut listed, mut cursor) = (Vec::new(), Some((0, 0)));
+    while let Some(from) = cursor {
+        let page;
+        (page, cursor) = handle.list_streams(from, 7).await.expect("a page");
+        listed.extend(page.into_iter().map(|stream| stream.path));
+    }
+    listed.sort();
+    assert_eq!(listed, paths[5..]);
+}

@@ -118,7 +118,12 @@ pub(super) fn episode(cluster: &mut Cluster, workload: &mut dyn Workload) -> Che
                 cluster.run_for(duration_ms, workload)?;
             }
         }
-        _ => {}
+        _ => {
+            // A primary is deposed without hearing of it, and still reaches its copies.
+            let [control, primary] = [GROUPS, GROUPS + 1].map(|partition| cluster.leader(partition).unwrap_or(node));
+            cluster.cuts.extend([(control, primary), (primary, control)]);
+            cluster.run_for(3_500, workload)?;
+        }
     }
     disturb(cluster, workload)?;
     heal(cluster, workload)

@@ -98,7 +98,7 @@ pub(super) fn answered(status: StatusCode, value: &Value) -> Response {
     (status, [kind, (header::CACHE_CONTROL, names::NO_STORE)], format!("{value}\n")).into_response()
 }
 
-fn invalid(message: String) -> Error {
+pub(crate) fn invalid(message: String) -> Error {
     Error::new(Code::InvalidRequest, message)
 }
 

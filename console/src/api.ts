@@ -1,0 +1,57 @@
+import { useEffect, useState } from "preact/hooks";
+
+export class ApiError extends Error {
+  constructor(readonly status: number, message: string) {
+    super(message);
+  }
+}
+
+/** The key and the chosen account last as long as the browser tab. */
+export const session = {
+  get: (name: "key" | "account"): string => sessionStorage.getItem(name) ?? "",
+  set: (name: "key" | "account", value: string): void => sessionStorage.setItem(name, value),
+};
+
+export async function api<T = unknown>(method: string, path: string, body?: object): Promise<T> {
+  const url = new URL(path, location.origin);
+  if (session.get("account") && /^\/v1\/(queues|spools|limits|tasks)/.test(path)) url.searchParams.set("account", session.get("account"));
+  const headers: Record<string, string> = body ? { "Content-Type": "application/json" } : {};
+  if (session.get("key")) headers.Authorization = `Bearer ${session.get("key")}`;
+  const response = await fetch(url, { method, headers, body: JSON.stringify(body) }).catch(() => {
+    throw new ApiError(0, `Cannot reach this node.${method === "GET" ? "" : " The request may or may not have taken effect."}`);
+  });
+  const json = await response.json().catch(() => ({}));
+  if (response.ok) return json as T;
+  if (response.status === 401) dispatchEvent(new Event("unauthorized"));
+  throw new ApiError(response.status, json.detail ?? json.error?.message ?? json.message ?? `HTTP ${response.status}`);
+}
+
+export interface Loaded<T> {
+  data?: T;
+  error?: ApiError;
+}
+
+/** Loads a resource, and again after every change and every `everyMs`. The last data stays while requests fail. */
+export function useApi<T>(path: string, everyMs = 0): Loaded<T> {
+  const [state, setState] = useState<Loaded<T>>({});
+  useEffect(() => {
+    let [latest, timer] = [0, 0];
+    const load = async (): Promise<void> => {
+      clearTimeout(timer);
+      const own = ++latest;
+      const next: Loaded<T> = await api<T>("GET", path).then((data) => ({ data }), (error: ApiError) => ({ error }));
+      if (own !== latest) return;
+      setState((old) => ({ data: old.data, ...next }));
+      if (everyMs && next.error?.status !== 403) timer = window.setTimeout(load, everyMs);
+    };
+    setState({});
+    void load();
+    addEventListener("changed", load);
+    return () => {
+      latest++;
+      clearTimeout(timer);
+      removeEventListener("changed", load);
+    };
+  }, [path, everyMs]);
+  return state;
+}

@@ -1,0 +1,32 @@
+import type { VNode } from "preact";
+import { useEffect, useRef } from "preact/hooks";
+import uPlot from "uplot";
+import "uplot/dist/uPlot.min.css";
+
+const COLORS = ["#1f7ac0", "#1d9a6c", "#c98a14", "#cf4444"];
+const HEIGHT = 170;
+
+/** Each sample is a time in seconds, then one value for each label. */
+export function Chart({ title, labels, samples }: { title: string; labels: string[]; samples: number[][] }): VNode {
+  const element = useRef<HTMLDivElement>(null);
+  const plot = useRef<uPlot | null>(null);
+  useEffect(() => {
+    const axis: uPlot.Axis = { stroke: "#7b8794", grid: { stroke: "#7b879426" } };
+    const series = [{}, ...labels.map((label, index) => ({ label, stroke: COLORS[index], width: 2, points: { show: false } }))];
+    const scales: uPlot.Scales = {
+      x: { range: (_plot, min, max) => [Math.min(min, max - 60), max] },
+      y: { range: (_plot, _min, max) => [0, Math.max(4, max * 1.1)] },
+    };
+    const chart = new uPlot({ title, width: 300, height: HEIGHT, series, scales, axes: [axis, { ...axis, size: 70 }] }, [], element.current!);
+    const observer = new ResizeObserver(([entry]) => chart.setSize({ width: entry.contentRect.width, height: HEIGHT }));
+    observer.observe(element.current!);
+    plot.current = chart;
+    return () => {
+      observer.disconnect();
+      chart.destroy();
+    };
+  }, []);
+  const column = (index: number): number[] => samples.map((sample) => sample[index]);
+  useEffect(() => plot.current?.setData([column(0), ...labels.map((_, index) => column(index + 1))]), [samples]);
+  return <div class="chart" ref={element} />;
+}

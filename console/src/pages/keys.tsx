@@ -1,0 +1,53 @@
+import type { VNode } from "preact";
+import { api, session, useApi } from "../api";
+import { Badge, Card, Form, Table, time } from "../ui";
+
+const SCOPES = ["send", "receive", "manage", "read", "append", "create", "snapshot", "delete", "metrics", "admin"];
+
+interface Key {
+  id: string;
+  scopes: string[];
+  prefixes: string[];
+  account: string | null;
+  note: string;
+  state: string;
+  expires_ms: number | null;
+}
+
+export function KeysPage(): VNode {
+  const keys = useApi<{ keyed: boolean; keys: Key[] }>("/v1/keys");
+  const rows = keys.data?.keys.map((key) => [
+    <code>{key.id}</code>,
+    <Badge tone={key.state === "active" ? "good" : "bad"}>{key.state}</Badge>,
+    key.scopes.join(", "),
+    key.prefixes.join(", "),
+    key.account,
+    key.note,
+    time(key.expires_ms),
+    key.state !== "revoked" && <Form key={key.id} submit="Revoke" confirm={`Revoke key ${key.id}?`} action={() => api("DELETE", `/v1/keys/${key.id}`)} />,
+  ]);
+  const create = async (field: (name: string) => string, all: FormData): Promise<string> => {
+    const prefixes = field("prefixes").split(",").map((prefix) => prefix.trim()).filter(Boolean);
+    const request = { scopes: all.getAll("scope"), prefixes, note: field("note"), account: field("account") || undefined };
+    const { key } = await api<{ key: string }>("POST", "/v1/keys", request);
+    // The first key closes the server, to this page too.
+    if (!keys.data?.keyed) session.set("key", key);
+    return `Copy this key now; it is not shown again: ${key}`;
+  };
+  const empty = "No keys: this server is open to local programs. The first key needs the admin scope, and closes it.";
+  return (
+    <>
+      <Card title="API keys" of={keys}><Table head={["ID", "State", "Scopes", "Prefixes", "Account", "Note", "Expires", ""]} rows={rows} empty={empty} /></Card>
+      {keys.data && (
+        <Card title="New key">
+          <Form submit="Create key" action={create}>
+            <div class="row full">{SCOPES.map((scope) => <label class="check"><input type="checkbox" name="scope" value={scope} /> {scope}</label>)}</div>
+            <label>Note <input name="note" /></label>
+            <label>Prefixes <input name="prefixes" placeholder="all; or a, b" /></label>
+            <label>Account <input name="account" placeholder="none" /></label>
+          </Form>
+        </Card>
+      )}
+    </>
+  );
+}

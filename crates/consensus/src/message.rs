@@ -29,7 +29,7 @@ pub enum StepError {
     #[error("node {0} does not belong to the group")]
     Stranger(u64),
     /// The leader counts on entries that are not here: this replica lost its log.
-    #[error("the leader holds entry {commit} for stored here, and the log ends at {last}")]
+    #[error("the leader expects entry {commit} here, but the log ends at {last}")]
     CommitBeyondLog {
         /// What the leader says is committed here.
         commit: u64,
@@ -37,7 +37,7 @@ pub enum StepError {
         last: u64,
     },
     /// A term or an index that no group will ever reach.
-    #[error("the message holds a number beyond every log")]
+    #[error("the message has a number that is out of range")]
     Range,
     /// Entries that do not follow one another, or that replace a committed one.
     #[error("the message's entries cannot follow this log")]

@@ -16,7 +16,7 @@ pub enum RecoveryError {
     #[error("the log's base is at index 0 or term 0")]
     BaseUnset,
     /// A term or an index that no group will ever reach.
-    #[error("the log holds a term or an index beyond every log")]
+    #[error("the log has a term or an index that is out of range")]
     Range,
     /// An entry between two that are there is missing.
     #[error("entry {expected} is missing: the next one found is {found}")]
@@ -27,7 +27,7 @@ pub enum RecoveryError {
         found: u64,
     },
     /// Terms never fall along a log (Raft paper, section 5.3).
-    #[error("entry {index} has term {term}, behind one of term {previous}")]
+    #[error("entry {index} has term {term}, after an entry of term {previous}")]
     TermFell {
         /// The entry.
         index: u64,
@@ -61,7 +61,7 @@ pub enum RecoveryError {
         log_term: u64,
     },
     /// The membership contradicts itself.
-    #[error("the membership is not one: {0}")]
+    #[error("the membership is invalid: {0}")]
     Membership(&'static str),
     /// The replica is not part of its own group.
     #[error("node {} is not a member of the group", .0.0)]

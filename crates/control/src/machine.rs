@@ -125,7 +125,9 @@ impl Machine {
         }
         // The first key with an end that is over would close the server to everybody.
         if create.expires.is_some_and(|end| end <= at) {
-            return Err(Refusal::Invalid("a new key's end lies ahead; times are milliseconds since 1970"));
+            return Err(Refusal::Invalid(
+                "a new key's expiry must be in the future; times are milliseconds since 1970",
+            ));
         }
         if !create.scopes.contains(Scope::Admin) && !self.administered(at, None) {
             return Err(Refusal::AdminKeyFirst);
@@ -252,13 +254,13 @@ impl Machine {
         let account = self.view.account(name).ok_or_else(|| Refusal::AccountNotFound(name.to_owned()))?;
         let what = || format!("the account {name}");
         if !account.buckets.is_empty() {
-            let by = format!("it has the buckets {}; give it none first", some(&account.buckets));
+            let by = format!("it has the buckets {}; remove them from it first", some(&account.buckets));
             return Err(Refusal::InUse { what: what(), by });
         }
         let of_account = |key: &&Arc<Key>| key.revoked.is_none() && key.account.as_deref() == Some(name);
         let keys: Vec<String> = self.view.keys().filter(of_account).map(|key| key.id.to_string()).collect();
         if !keys.is_empty() {
-            let by = format!("the keys {} are its own; revoke them first", some(&keys));
+            let by = format!("the keys {} belong to it; revoke them first", some(&keys));
             return Err(Refusal::InUse { what: what(), by });
         }
         let account = Arc::clone(account);
@@ -274,7 +276,7 @@ impl Machine {
         let on_plan = self.view.accounts().filter(|account| account.plan == name);
         let accounts: Vec<String> = on_plan.map(|account| account.name.clone()).collect();
         if !accounts.is_empty() {
-            let by = format!("the accounts {} have it; give them another first", some(&accounts));
+            let by = format!("the accounts {} use it; change their plan first", some(&accounts));
             return Err(Refusal::InUse { what: format!("the plan {name}"), by });
         }
         self.moves += 1;
@@ -400,17 +402,13 @@ fn check_key(create: &CreateKey) -> Result<(), Refusal> {
         return refuse("a key needs a scope");
     }
     if create.scopes.contains(Scope::Admin) && (!create.prefixes.is_empty() || create.account.is_some()) {
-        return refuse(
-            "a key with the scope admin is bounded by no prefix and no account: it could make itself another",
-        );
+        return refuse("an admin key cannot have prefixes or an account, because it can create other keys");
     }
     if create.scopes.contains(Scope::Metrics) && (!create.prefixes.is_empty() || create.account.is_some()) {
-        return refuse(
-            "a key with the scope metrics is bounded by no prefix and no account: the status tells of every stream's damage",
-        );
+        return refuse("a metrics key cannot have prefixes or an account, because the status covers all streams");
     }
     if create.prefixes.len() > PREFIXES_MAX || !create.prefixes.iter().all(|prefix| is_prefix(prefix)) {
-        return refuse("prefixes are at most 64 clean paths, without a slash in front or behind");
+        return refuse("a key has at most 64 prefixes, each a path without a leading or trailing slash");
     }
     if create.note.len() > NOTE_BYTES_MAX || create.note.chars().any(char::is_control) {
         return refuse("a note is at most 256 bytes on one line");
@@ -430,7 +428,7 @@ fn check_name(name: &str) -> Result<(), Refusal> {
 /// The buckets in order, each once.
 fn check_buckets(buckets: &[String]) -> Result<Vec<String>, Refusal> {
     if buckets.len() > BUCKETS_MAX || !buckets.iter().all(|bucket| is_segment(bucket)) {
-        return Err(Refusal::Invalid("buckets are at most 256 first segments of paths"));
+        return Err(Refusal::Invalid("an account has at most 256 buckets, each a single path segment"));
     }
     Ok(buckets.iter().cloned().collect::<BTreeSet<_>>().into_iter().collect())
 }

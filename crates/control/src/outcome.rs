@@ -52,7 +52,7 @@ pub enum Refusal {
     #[error("there is no plan {0}")]
     PlanNotFound(String),
     /// An account or a plan with other settings has this name.
-    #[error("{0} is there already, with other settings")]
+    #[error("{0} already exists with other settings")]
     Exists(String),
     /// Another account has this bucket.
     #[error("the bucket {bucket} belongs to the account {account}")]
@@ -71,16 +71,16 @@ pub enum Refusal {
         by: String,
     },
     /// The request's id made a key with other settings.
-    #[error("the request's id made a key with other settings before")]
+    #[error("this Request-Id was already used for a key with other settings")]
     RequestReused,
     /// Without an administrator's key nobody could make another, or revoke one.
-    #[error("the first key must have the scope admin: without one nobody could make or revoke keys")]
+    #[error("the first key must have the scope admin, which is needed to manage keys")]
     AdminKeyFirst,
     /// Nobody could make or revoke keys afterwards, or the server would be open.
-    #[error("no other key in force has the scope admin: nobody could make or revoke keys afterwards")]
+    #[error("this is the last active admin key; create another one first")]
     AdminKeyLast,
     /// There are as many as there may be.
-    #[error("there are as many {0} as there may be")]
+    #[error("the limit on the number of {0} is reached")]
     Full(#[serde(deserialize_with = "intern")] StaticText),
 }
 

@@ -26,7 +26,7 @@ pub struct View {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum Denied {
     /// There is no such key, its secret is another, or it was revoked.
-    #[error("the key is not known here, or was revoked")]
+    #[error("the API key is unknown or was revoked")]
     Invalid,
     /// It was one, and its time is over.
     #[error("the key has expired")]

@@ -54,7 +54,7 @@ pub struct ControlAnswer {
 #[derive(Debug, Clone, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub enum Unavailable {
     /// This node does not lead the stream's group, or cannot confirm that it does.
-    #[error("group {group} has no leader here")]
+    #[error("group {group} has no reachable leader; try again, or check `highwater cluster status`")]
     NoLeader {
         /// The stream's group.
         group: u32,
@@ -78,7 +78,7 @@ pub enum Unavailable {
         leadership_lost: bool,
     },
     /// The log has no space left, on disk or within its bound.
-    #[error("the server's disk, or the log's bound, leaves no room")]
+    #[error("the server's disk is full or its WAL has reached its size limit; free space and try again")]
     WalDiskPressure,
     /// A group's log has grown past its bound.
     #[error("the group's log is full")]
@@ -90,34 +90,34 @@ pub enum Unavailable {
     #[error("too many bytes of request bodies are in memory")]
     IngressBodyBytesLimit,
     /// A history event is being recorded.
-    #[error("a history event is being recorded")]
+    #[error("the server is recording a restore; try again shortly")]
     HistoryPending,
     /// The group is being recovered.
-    #[error("the group is being recovered")]
+    #[error("the server is starting or shutting down; try again")]
     GroupRestarting,
     /// The group stopped; the status page says why.
-    #[error("the group has stopped")]
+    #[error("the group that holds this data has stopped; see /v1/admin/status")]
     ApplyStopped,
     /// As many readers wait already as may wait.
     #[error("too many readers are waiting")]
     LiveReadsExhausted,
     /// The bytes that a read asks for are damaged on this node's disk; those that are sound are still served.
-    #[error("the bytes are damaged on the server's disk: {0}")]
+    #[error("the data is corrupt on the server's disk: {0}")]
     StoredBytesDamaged(String),
     /// The bytes that a read asks for lie in the object store, which does not answer. They are not lost by that.
     #[error(
-        "these bytes lie in the object store, which does not answer now; they are kept there, the rest of the stream is \
-         served, and writes go on: try again"
+        "this data is in the object store, which is unreachable. It is not lost; other data is still \
+         served, and writes continue. Try again"
     )]
     ColdStoreUnreachable,
     /// As many reads as may wait for the object store.
     #[error("too many reads wait for the object store: try again")]
     ColdReadsExhausted,
     /// The answers of reads in flight hold as many bytes as they may.
-    #[error("the answers that wait for slow readers hold all the memory they may")]
+    #[error("the memory budget for responses is used up by slow readers; try again")]
     ReadBytesExhausted,
     /// As many commits of snapshots read their parts as may.
-    #[error("as many snapshots are being committed as may be")]
+    #[error("too many snapshots are being committed; try again")]
     SnapshotCommitsBusy,
     /// A commit of this stream's snapshot is under way: whether it will be as asked for here, a repeat tells.
     #[error("a snapshot of this stream is being committed")]

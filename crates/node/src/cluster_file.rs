@@ -25,7 +25,7 @@ pub const GROUPS_MAX: u32 = 4096;
 #[derive(Debug, Error)]
 pub enum ClusterFileError {
     /// The bytes do not match their digest, or are not such a file at all.
-    #[error("{0} is damaged: it is not the file that was written")]
+    #[error("{0} is corrupt; restore it from a backup")]
     Damaged(PathBuf),
     /// The digest is right and a field is not.
     #[error("{path} cannot be read: {error}")]

@@ -189,7 +189,7 @@ impl Node {
         peering::stop(&self.shared);
         [checkpointer, scrubber.thread].into_iter().chain(loaders).for_each(join);
         if let Err(error) = writer.stop() {
-            tracing::error!(event = "log_not_closed", %error, "the log was not closed");
+            tracing::error!(event = "log_not_closed", %error, "cannot close the WAL");
         }
     }
 }

@@ -30,7 +30,7 @@ pub enum OpenError {
     )]
     NoClusterFile(PathBuf),
     /// A directory of something else.
-    #[error("{} is not empty (it holds `{name}`) and is no data directory: choose an empty one", directory.display())]
+    #[error("{} is not empty (it holds `{name}`) and is not a data directory: choose an empty one", directory.display())]
     NotEmpty {
         /// The directory.
         directory: PathBuf,
@@ -51,13 +51,13 @@ pub enum OpenError {
     #[error(transparent)]
     ClusterFile(#[from] ClusterFileError),
     /// The log does not open.
-    #[error("the log does not open: {0}")]
+    #[error("cannot open the WAL: {0}")]
     Log(#[from] highwater_wal::OpenError),
     /// The log, or a thread that the node cannot do without, failed after it had opened.
     #[error("the node failed: {0}")]
     LogFailed(String),
     /// The first records could not be written.
-    #[error("the directory could not be made: {0}")]
+    #[error("cannot create the data directory: {0}")]
     Bootstrap(AppendError),
     /// The mark of a restore does not read.
     #[error(transparent)]
@@ -256,7 +256,7 @@ fn check_settings(config: &Config) -> Result<(), OpenError> {
     }
     // Two segments are kept free, one is being written, and one waits for its checkpoint.
     if config.wal_bytes_max < config.wal_segment_bytes.saturating_mul(4) {
-        return refuse("the log must have room for four segments at the least");
+        return refuse("the WAL size limit must allow at least four segments");
     }
     Ok(())
 }
@@ -278,7 +278,7 @@ fn make(config: &Config, disk: &dyn Disk, random: &mut dyn Random) -> Result<Clu
         event = "directory_made",
         cluster = cluster.cluster_id,
         groups = cluster.groups,
-        "a data directory was made"
+        "created a data directory"
     );
     Ok(cluster)
 }
@@ -308,7 +308,7 @@ fn shard_options(config: &Config) -> ShardOptions {
 fn report_restore(data: &Path, mark: Option<Mark>, looks_restored: bool) {
     let data = data.display();
     if let Some(Mark { nonce }) = mark {
-        tracing::warn!(%data, nonce, "the directory was marked as restored: every stream gets a new history");
+        tracing::warn!(%data, nonce, "the directory was marked as restored: every stream gets a new incarnation ID");
     } else if looks_restored {
         tracing::warn!(
             %data,
@@ -331,7 +331,7 @@ fn report(cluster: &ClusterFile, recovered: &Recovered) {
                 cluster = cluster.cluster_id,
                 same_boot,
                 ?cut,
-                "the log was not closed; it was recovered"
+                "recovered the WAL after an unclean shutdown"
             );
         }
         LastRun::Poisoned(reason) => {
@@ -340,7 +340,7 @@ fn report(cluster: &ClusterFile, recovered: &Recovered) {
                 cluster = cluster.cluster_id,
                 reason,
                 ?cut,
-                "the log had failed; it was recovered"
+                "recovered the WAL after a write failure"
             );
         }
     }

@@ -114,7 +114,7 @@ fn what_is_used_is_not_deleted_and_whoever_uses_it_is_named() {
     };
     assert_eq!(
         refused(&mut machine, &plan),
-        "the plan p is still used: the accounts a have it; give them another first"
+        "the plan p is still used: the accounts a use it; change their plan first"
     );
     let buckets = "the account a is still used: it has the buckets app, logs; give it none first";
     assert_eq!(refused(&mut machine, &gone), buckets);

@@ -22,7 +22,7 @@ pub(crate) enum Work {
 /// A mark that cannot be removed does nothing at the next start: its history is recorded.
 fn unmark(shared: &Shared) {
     if let Err(error) = Mark::remove(shared.disk.as_ref(), &shared.data) {
-        tracing::warn!(%error, "the mark of the restore could not be removed; the next start tries again");
+        tracing::warn!(%error, "cannot remove the restore marker; the next start tries again");
     }
 }
 

@@ -66,7 +66,10 @@ impl Mover {
         drop(self.stop);
         match self.ended.recv_timeout(STOP_PATIENCE) {
             Err(mpsc::RecvTimeoutError::Timeout) => {
-                tracing::warn!(event = "object_store_unreachable", "a move to the object store was left where it was");
+                tracing::warn!(
+                    event = "object_store_unreachable",
+                    "an upload to the object store was abandoned at shutdown"
+                );
             }
             _ if self.thread.join().is_err() => {
                 tracing::error!(event = "thread_panicked", "a thread of the node had panicked");
@@ -142,14 +145,14 @@ impl Moving {
                         tracing::info!(
                             event = "object_store_recovered",
                             place = self.cold_place(),
-                            "the object store is used again"
+                            "the object store is available again"
                         );
                     }
                 }
                 Err(Broken::Stopped) => return,
                 Err(Broken::Failed(error)) => {
                     if self.standing.failed(self.shared.clock.wall().0, &error) {
-                        tracing::warn!(event = "object_store_failed", %error, "files stay where they are; it is tried again, at longer and longer intervals");
+                        tracing::warn!(event = "object_store_failed", %error, "cannot offload files to the object store; retrying with backoff");
                     }
                     (wait_ms, retry_ms) = (retry_ms, (retry_ms * 2).min(RETRY_MS_MAX));
                 }
@@ -203,7 +206,7 @@ impl Moving {
                 tracing::info!(
                     event = "object_left",
                     file,
-                    "an object of an earlier life is not needed here any more and was left"
+                    "an object from before a restore is no longer needed; it was not deleted"
                 );
             }
             Erased::Kept => {}
@@ -215,7 +218,7 @@ impl Moving {
         let throttle = &mut self.throttle;
         let Some(bytes) = reader.bring_back(file, &mut |bytes| throttle.pace(bytes))? else { return Ok(0) };
         self.standing.lock().recalled_files += 1;
-        tracing::info!(event = "file_recalled", file, bytes, "a mostly dead file came back from the object store");
+        tracing::info!(event = "file_recalled", file, bytes, "downloaded a file from the object store to compact it");
         Ok(bytes)
     }
 

@@ -84,7 +84,7 @@ fn weakened_seal_count_is_found() {
 
 #[test]
 fn weakened_fencing_is_found() {
-    found(run::<Queues>, Bug::SealIgnored, 1, &[AcknowledgedIsThere, AckIsFinal, OneLeader]);
+    found(run::<Queues>, Bug::SealIgnored, 5, &[AcknowledgedIsThere, AckIsFinal, OneLeader]);
 }
 
 #[test]

@@ -34,16 +34,15 @@ new DurableStreamTestServer({ port: Number(port), host: "127.0.0.1", dataDir }).
 URSULA_CONFIG = """
 [server]
 listen = "127.0.0.1:{port}"
+cluster_id = "bench"
 [raft]
 node_id = 1
 group_count = 16
-init_membership = true
 snapshot_log_budget = "4GiB"
 [[raft.peers]]
 node_id = 1
 url = "http://127.0.0.1:{port}"
 [raft.wal]
-backend = "disk"
 path = "{data}"
 fsync = "{fsync}"
 [storage.cold]

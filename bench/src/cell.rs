@@ -28,7 +28,7 @@ pub struct Cell {
 pub struct Row {
     /// What it is.
     pub what: String,
-    /// Its value.
+    /// Its value; NaN, or `null` in JSON, if it was not run.
     pub value: f64,
     /// Its unit; empty for a ratio.
     pub unit: &'static str,
@@ -42,6 +42,16 @@ impl Row {
     /// A figure without a target.
     pub fn figure(what: impl Into<String>, value: f64, unit: &'static str) -> Self {
         Self { what: what.into(), value, unit, target: "", met: None }
+    }
+
+    /// Another server's rate and our ratio to it, or why it was not run.
+    pub fn against(peer: &str, ours: f64, theirs: Result<f64>, least: f64, target: &'static str) -> Vec<Self> {
+        match theirs {
+            Ok(rate) => {
+                vec![Self::figure(peer, rate, "/s"), Self::at_least("highwater / that", ours / rate, least, target)]
+            }
+            Err(error) => vec![Self { target, ..Self::figure(format!("{peer}: {error}"), f64::NAN, "") }],
+        }
     }
 
     /// A ratio that should be at most `most`.
@@ -72,8 +82,7 @@ pub struct Outcome {
 
 impl Cell {
     /// Calibrates, measures, and calibrates again.
-    pub fn measure(&self, directory: &Path, duration: Duration) -> Result<Outcome> {
-        let calibration = duration.min(Duration::from_secs(2));
+    pub fn measure(&self, directory: &Path, duration: Duration, calibration: Duration) -> Result<Outcome> {
         let before = Calibration::measure(directory, calibration)?;
         let rows = (self.run)(directory, &before, duration).with_context(|| format!("the cell {}", self.name))?;
         let after = Calibration::measure(directory, calibration)?;
@@ -105,7 +114,8 @@ impl Outcome {
         writeln!(text, "| what | value | target | |\n| --- | --- | --- | --- |")?;
         for row in &self.rows {
             let met = row.met.map_or("", |met| if met { "met" } else { "missed" });
-            writeln!(text, "| {} | {:.3} {} | {} | {met} |", row.what, row.value, row.unit, row.target)?;
+            let value = if row.value.is_nan() { "not run".to_owned() } else { format!("{:.3}", row.value) };
+            writeln!(text, "| {} | {value} {} | {} | {met} |", row.what, row.unit, row.target)?;
         }
         Ok(())
     }

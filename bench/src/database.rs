@@ -1,6 +1,7 @@
 //! The extension against stock SQLite in the same process, on the same disk.
 
 mod host;
+mod many;
 mod restore;
 
 use crate::calibrate::Calibration;
@@ -12,6 +13,7 @@ use host::{Database, Synchronous};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+pub use many::measure as many;
 pub use restore::child as restore_child;
 
 /// The cells of this file.

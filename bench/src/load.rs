@@ -5,7 +5,7 @@ use crate::process::Usage;
 use crate::quantiles::{Quantiles, Recorder};
 use crate::subject::{Subject, Template, request};
 use crate::wire::Wire;
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use axum::Router;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -93,7 +93,7 @@ pub fn run(subject: &Subject, name: &str, load: &Load, duration: Duration) -> Re
     let of = |number: usize| format!("{name}{}", number % load.streams);
     let requests = (0..load.writers).map(|number| {
         let template = subject.append_template(&of(number), &body, "application/octet-stream");
-        Requests { template, producer: load.keyed.then(|| format!("{name}-{number}")), sent: 0 }
+        Requests { template, producer: load.keyed.then(|| format!("{name}-{number}")), sent: 0, request: Vec::new() }
     });
     send(subject, requests.collect(), load.per_second, duration)
 }
@@ -103,7 +103,7 @@ pub fn no_op(address: SocketAddr, connections: usize, bytes: usize, duration: Du
     let subject =
         Subject { address, dialect: crate::subject::Dialect::DurableStreams, prefix: String::new(), pid: None };
     let template = subject.append_template("", &vec![b'x'; bytes], "application/octet-stream");
-    let requests = vec![Requests { template, producer: None, sent: 0 }; connections];
+    let requests = vec![Requests { template, producer: None, sent: 0, request: Vec::new() }; connections];
     send(&subject, requests, None, duration)
 }
 
@@ -113,10 +113,12 @@ struct Requests {
     template: Template,
     producer: Option<String>,
     sent: u64,
+    request: Vec<u8>,
 }
 
-impl Requests {
-    fn next(&mut self, request: &mut Vec<u8>) {
+impl Client for Requests {
+    async fn exchange(&mut self, wire: &mut Wire) -> Result<()> {
+        let request = &mut self.request;
         match &self.producer {
             None if !request.is_empty() => {}
             None => self.template.write(format_args!(""), request),
@@ -127,54 +129,107 @@ impl Requests {
             }
         }
         self.sent += 1;
+        wire.ask(request).await.map(drop)
     }
+}
+
+/// What one connection does, in any protocol.
+pub trait Client: Send + 'static {
+    /// The handshake, which is not measured.
+    fn open(&mut self, _: &mut Wire) -> impl Future<Output = Result<()>> + Send {
+        async { Ok(()) }
+    }
+
+    /// One measured operation.
+    fn exchange(&mut self, wire: &mut Wire) -> impl Future<Output = Result<()>> + Send;
+}
+
+/// An HTTP request that must succeed every time.
+#[derive(Clone)]
+pub struct Repeat(pub Vec<u8>);
+
+impl Client for Repeat {
+    async fn exchange(&mut self, wire: &mut Wire) -> Result<()> {
+        wire.ask(&self.0).await.map(drop)
+    }
+}
+
+/// When a connection stops.
+#[derive(Clone, Copy)]
+pub enum Until {
+    Elapsed(Duration),
+    Operations(usize),
+}
+
+/// Runs clients in a closed loop, spread evenly over the addresses.
+pub fn drive(addresses: &[SocketAddr], clients: Vec<impl Client>, until: Until) -> Result<Report> {
+    measure(addresses, clients, None, until)
 }
 
 fn send(subject: &Subject, requests: Vec<Requests>, per_second: Option<f64>, duration: Duration) -> Result<Report> {
     let before = subject.usage();
     let pause = per_second.map(|per_second| Duration::from_secs_f64(requests.len() as f64 / per_second));
-    let runtime = Runtime::new()?;
-    runtime.block_on(async {
-        let begun = Instant::now();
-        let many = requests.len() as u32;
-        let tasks = (0..).zip(requests).map(|(number, requests)| {
+    let report = measure(&[subject.address], requests, pause, Until::Elapsed(duration))?;
+    let used = before.zip(subject.usage()).map(|(before, after)| Usage {
+        cpu_us: after.cpu_us - before.cpu_us,
+        memory_bytes: after.memory_bytes,
+        switches: after.switches.saturating_sub(before.switches),
+    });
+    Ok(Report { used, ..report })
+}
+
+fn measure(
+    addresses: &[SocketAddr],
+    clients: Vec<impl Client>,
+    pause: Option<Duration>,
+    until: Until,
+) -> Result<Report> {
+    Runtime::new()?.block_on(async {
+        let mut connected = Vec::new();
+        for (mut client, address) in clients.into_iter().zip(addresses.iter().cycle()) {
+            let mut wire = Wire::connect(*address).await?;
+            client.open(&mut wire).await?;
+            connected.push((wire, client));
+        }
+        let (begun, many) = (Instant::now(), connected.len() as u32);
+        let tasks = (0..).zip(connected).map(|(number, (wire, client))| {
             // Those that are due at fixed times take turns.
             let schedule = pause.map(|pause| (pause, pause * number / many));
-            tokio::spawn(connection(subject.address, requests, schedule, duration))
+            tokio::spawn(connection(wire, client, schedule, until))
         });
+        let timeout = match until {
+            Until::Elapsed(duration) => duration + Duration::from_secs(60),
+            Until::Operations(_) => Duration::from_secs(1_800),
+        };
         let mut all = Quantiles::recorder();
         for task in tasks.collect::<Vec<_>>() {
-            all.merge(&task.await??);
+            all.merge(&tokio::time::timeout(timeout, task).await.context("the server does not respond")???);
         }
         let latency_us = all.finish();
-        let per_second = latency_us.count as f64 / begun.elapsed().as_secs_f64();
-        let used = before.zip(subject.usage()).map(|(before, after)| Usage {
-            cpu_us: after.cpu_us - before.cpu_us,
-            memory_bytes: after.memory_bytes,
-            switches: after.switches.saturating_sub(before.switches),
-        });
-        Ok(Report { per_second, latency_us, used })
+        Ok(Report { per_second: latency_us.count as f64 / begun.elapsed().as_secs_f64(), latency_us, used: None })
     })
 }
 
 async fn connection(
-    address: SocketAddr,
-    mut requests: Requests,
+    mut wire: Wire,
+    mut client: impl Client,
     schedule: Option<(Duration, Duration)>,
-    duration: Duration,
+    until: Until,
 ) -> Result<Recorder> {
-    let mut wire = Wire::connect(address).await?;
     let mut latencies = Quantiles::recorder();
     let start = Instant::now();
     let mut due = schedule.map(|(_, first)| start + first);
-    let mut request = Vec::new();
-    while start.elapsed() < duration {
+    for done in 0.. {
+        match until {
+            Until::Elapsed(duration) if start.elapsed() >= duration => break,
+            Until::Operations(count) if done >= count => break,
+            _ => {}
+        }
         if let Some(due) = due {
             tokio::time::sleep_until(due.into()).await;
         }
-        requests.next(&mut request);
         let begun = due.unwrap_or_else(Instant::now);
-        wire.ask(&request).await?;
+        client.exchange(&mut wire).await?;
         latencies.record(begun.elapsed());
         due = due.zip(schedule).map(|(due, (pause, _))| due + pause);
     }

@@ -8,20 +8,25 @@ mod appends;
 mod bounds;
 mod calibrate;
 mod cell;
+mod cluster;
+mod daemon;
 mod database;
 mod load;
+mod nodes;
+mod peers;
 mod process;
 mod quantiles;
+mod queues;
 mod reads;
 mod repositories;
 mod server;
 mod subject;
 mod wire;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use calibrate::Calibration;
 use cell::Cell;
-use clap::{Parser, Subcommand};
+use clap::{Args, Parser, Subcommand};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -31,23 +36,45 @@ struct Arguments {
     what: What,
 }
 
+#[derive(Debug, Args)]
+struct Options {
+    /// Seconds for each measurement; below 1, data sets shrink to a smoke test
+    #[arg(long, default_value = "5", value_parser = seconds)]
+    seconds: Duration,
+    /// Only cells whose name contains this
+    #[arg(long)]
+    only: Option<String>,
+    /// Where the results go as JSON, besides standard output as Markdown
+    #[arg(long)]
+    json: Option<PathBuf>,
+    /// A directory on the disk to measure; the system's temporary one without it
+    #[arg(long)]
+    directory: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+struct Table {
+    #[command(flatten)]
+    options: Options,
+    /// The highwater binary [default: the one next to this program]
+    #[arg(long, env = "HIGHWATER_BINARY")]
+    binary: Option<PathBuf>,
+}
+
+fn seconds(text: &str) -> Result<Duration> {
+    let duration = Duration::try_from_secs_f64(text.parse()?)?;
+    ensure!(!duration.is_zero(), "must be above 0");
+    Ok(duration)
+}
+
 #[derive(Debug, Subcommand)]
 enum What {
-    /// Measure every cell
-    All {
-        /// Seconds for each measurement
-        #[arg(long, default_value_t = 5)]
-        seconds: u64,
-        /// Only cells whose name contains this
-        #[arg(long)]
-        only: Option<String>,
-        /// Where the results go as JSON, besides standard output as Markdown
-        #[arg(long)]
-        json: Option<PathBuf>,
-        /// A directory on the disk to measure; the system's temporary one without it
-        #[arg(long)]
-        directory: Option<PathBuf>,
-    },
+    /// Measure streams, databases and the PDS on one node
+    All(Options),
+    /// Measure three nodes against one
+    Cluster(Table),
+    /// Measure queues against the brokers that are on PATH
+    Queues(Table),
     /// Run every cell for a moment, to see that it works
     Smoke,
     /// Measure the physical limits alone
@@ -82,7 +109,9 @@ enum What {
 
 fn main() -> Result<()> {
     match Arguments::parse().what {
-        What::All { seconds, only, json, directory } => all(Duration::from_secs(seconds), only, json, directory),
+        What::All(options) => measure(cells(), options, Duration::from_secs(2)),
+        What::Cluster(arguments) => table(&cluster::TABLE, arguments),
+        What::Queues(arguments) => table(&queues::TABLE, arguments),
         What::Smoke => smoke(),
         What::Against(arguments) => against::run(&arguments),
         What::AgainstRepositories(arguments) => repositories::against(&arguments),
@@ -105,22 +134,42 @@ fn cells() -> Vec<Cell> {
         .collect()
 }
 
-fn all(duration: Duration, only: Option<String>, json: Option<PathBuf>, directory: Option<PathBuf>) -> Result<()> {
-    let chosen = cells().into_iter().filter(|cell| only.as_deref().is_none_or(|only| cell.name.contains(only)));
-    let mut outcomes = Vec::new();
-    for cell in chosen {
-        let folder = match &directory {
-            Some(directory) => tempfile::tempdir_in(directory)?,
-            None => tempfile::tempdir()?,
-        };
+fn table(workloads: &[nodes::Workload], Table { options, binary }: Table) -> Result<()> {
+    let binary = binary.unwrap_or(std::env::current_exe()?.with_file_name("highwater"));
+    ensure!(binary.is_file(), "{} does not exist. Build it, or pass --binary", binary.display());
+    let cells = workloads.iter().map(|&(name, durability, run)| {
+        let binary = binary.clone();
+        Cell {
+            name: name.to_owned(),
+            durability,
+            run: Box::new(move |directory, _, duration| run(nodes::Setup { binary: &binary, directory, duration })),
+        }
+    });
+    measure(cells.collect(), options, Duration::from_millis(500))
+}
+
+/// A cell that fails does not stop the others.
+fn measure(mut cells: Vec<Cell>, options: Options, calibration: Duration) -> Result<()> {
+    let Options { seconds, only, json, directory } = options;
+    let names = Vec::from_iter(cells.iter().map(|cell| cell.name.as_str())).join("\n");
+    cells.retain(|cell| only.as_deref().is_none_or(|only| cell.name.contains(only)));
+    ensure!(!cells.is_empty(), "--only matches none of:\n{names}");
+    let (mut outcomes, directory) = (Vec::new(), directory.unwrap_or_else(std::env::temp_dir));
+    for cell in &cells {
+        let folder = tempfile::tempdir_in(&directory)?;
         eprintln!("{} …", cell.name);
-        let outcome = cell.measure(folder.path(), duration)?;
-        println!("{}", outcome.markdown());
-        outcomes.push(outcome);
+        match cell.measure(folder.path(), seconds, seconds.min(calibration)) {
+            Ok(outcome) => {
+                println!("{}", outcome.markdown());
+                outcomes.push(outcome);
+            }
+            Err(error) => eprintln!("failed: {error:#}"),
+        }
     }
     if let Some(path) = json {
         std::fs::write(&path, serde_json::to_string_pretty(&outcomes)?).context("cannot write the results")?;
     }
+    ensure!(outcomes.len() == cells.len(), "{} of {} cells failed", cells.len() - outcomes.len(), cells.len());
     Ok(())
 }
 
@@ -130,7 +179,7 @@ fn smoke() -> Result<()> {
     for cell in cells() {
         let folder = tempfile::tempdir()?;
         let rows = (cell.run)(folder.path(), &limits, moment).with_context(|| format!("the cell {}", cell.name))?;
-        anyhow::ensure!(rows.iter().all(|row| row.value.is_finite()), "{}: {rows:?}", cell.name);
+        ensure!(rows.iter().all(|row| row.value.is_finite()), "{}: {rows:?}", cell.name);
         println!("{}: {} figures", cell.name, rows.len());
     }
     Ok(())

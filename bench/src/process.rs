@@ -36,6 +36,11 @@ impl Usage {
     }
 }
 
+/// The most resident memory that a process has held, mapped files included.
+pub fn peak_mib(pid: u32) -> Result<f64> {
+    Ok(number(&std::fs::read_to_string(format!("/proc/{pid}/status"))?, "VmHWM:") as f64 / 1024.0)
+}
+
 fn number(status: &str, name: &str) -> u64 {
     let line = status.lines().find_map(|line| line.strip_prefix(name));
     line.and_then(|line| line.split_whitespace().next()).and_then(|number| number.parse().ok()).unwrap_or(0)

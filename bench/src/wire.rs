@@ -48,6 +48,7 @@ impl Next {
 
 /// One connection.
 pub struct Wire {
+    address: SocketAddr,
     stream: TcpStream,
     buffer: Vec<u8>,
     start: usize,
@@ -59,13 +60,19 @@ impl Wire {
     pub async fn connect(address: SocketAddr) -> Result<Self> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
-        Ok(Self { stream, buffer: vec![0; BUFFER_BYTES], start: 0, end: 0 })
+        Ok(Self { address, stream, buffer: vec![0; BUFFER_BYTES], start: 0, end: 0 })
     }
 
     /// A connection whose memory is small, for very many of them.
     pub async fn connect_small(address: SocketAddr) -> Result<Self> {
         let wire = Self::connect(address).await?;
         Ok(Self { buffer: vec![0; 2048], ..wire })
+    }
+
+    /// Replaces the connection with a new one.
+    pub async fn reconnect(&mut self) -> Result<()> {
+        *self = Self::connect(self.address).await?;
+        Ok(())
     }
 
     /// Sends a request.
@@ -138,16 +145,36 @@ impl Wire {
     }
 
     async fn chunk_size(&mut self) -> Result<usize> {
+        let digits = self.line().await?.split(';').next().unwrap_or_default();
+        usize::from_str_radix(digits.trim(), 16).context("a chunk's size")
+    }
+
+    /// Receives a line, without its CRLF.
+    pub async fn line(&mut self) -> Result<&str> {
         loop {
-            let received = &self.buffer[self.start..self.end];
-            if let Some(length) = received.windows(2).position(|window| window == b"\r\n") {
-                let digits = std::str::from_utf8(&received[..length])?.split(';').next().unwrap_or_default();
-                let size = usize::from_str_radix(digits.trim(), 16).context("a chunk's size")?;
+            let start = self.start;
+            if let Some(length) = self.buffer[start..self.end].windows(2).position(|window| window == b"\r\n") {
                 self.start += length + 2;
-                return Ok(size);
+                return Ok(std::str::from_utf8(&self.buffer[start..start + length])?);
             }
             self.fill().await?;
         }
+    }
+
+    /// Receives exactly `length` bytes.
+    pub async fn bytes(&mut self, length: usize) -> Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        self.take(length, &mut |piece| bytes.extend_from_slice(piece)).await?;
+        Ok(bytes)
+    }
+
+    /// Sends a request that must succeed, and parses the response.
+    pub async fn json<T: serde::de::DeserializeOwned>(&mut self, request: &[u8]) -> Result<T> {
+        self.send(request).await?;
+        let mut body = Vec::new();
+        let head = self.receive(|piece| body.extend_from_slice(piece)).await?;
+        ensure!((200..300).contains(&head.status), "{}: {}", head.status, String::from_utf8_lossy(&body));
+        Ok(serde_json::from_slice(&body)?)
     }
 
     async fn fill(&mut self) -> Result<()> {

@@ -45,6 +45,14 @@ pub fn load() {
     });
 }
 
+/// Binds a new file to a new stream, and opens it.
+pub fn bind(path: &Path, url: &str) -> Result<Connection> {
+    load();
+    let loader = Connection::open_in_memory()?;
+    loader.query_row("SELECT highwater_bind(?1, ?2)", params![path.to_string_lossy(), url], |_| Ok(()))?;
+    Ok(Connection::open_with_flags_and_vfs(path, OpenFlags::default(), c"highwater")?)
+}
+
 impl Database {
     /// A stock WAL database.
     pub fn stock(path: &Path, synchronous: Synchronous) -> Result<Self> {
@@ -55,12 +63,7 @@ impl Database {
 
     /// A new database bound to a new stream.
     pub fn replicated(path: &Path, url: &str, synchronous: Synchronous) -> Result<Self> {
-        load();
-        let loader = Connection::open_in_memory()?;
-        let text = path.to_string_lossy().into_owned();
-        loader.query_row("SELECT highwater_bind(?1, ?2)", params![text, url], |_| Ok(()))?;
-        let connection = Connection::open_with_flags_and_vfs(path, OpenFlags::default(), c"highwater")?;
-        Self::fill(connection, path, synchronous)
+        Self::fill(bind(path, url)?, path, synchronous)
     }
 
     fn fill(connection: Connection, path: &Path, synchronous: Synchronous) -> Result<Self> {

@@ -7,6 +7,7 @@ import http from "node:http"
 import https from "node:https"
 import { createServer } from "node:net"
 import { join } from "node:path"
+import { createInterface } from "node:readline"
 import { fileURLToPath } from "node:url"
 
 const ROOT = fileURLToPath(new URL("..", import.meta.url))
@@ -52,6 +53,8 @@ async function freePort() {
   }
 }
 
+const environment = () => Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith("HIGHWATER_")))
+
 /** `highwater serve` on a port and a directory that it keeps through every restart. */
 export class Server {
   /** A server that is ready. `options` are further words of its command line, `scheme` is `https` if they bring TLS. */
@@ -59,6 +62,20 @@ export class Server {
     const server = new Server(await freePort(), options, scheme)
     await server.restart()
     return server
+  }
+
+  /** A new three-node lab that is reached through the node with this number. */
+  static async startLab(node) {
+    const server = new Server(0, [], "http")
+    const words = ["lab", "up", "--port", "0", "--dir", server.data]
+    server.process = spawn(HIGHWATER, words, { stdio: ["ignore", "pipe", "inherit"], env: environment() })
+    for await (const line of createInterface(server.process.stdout)) {
+      if (line.startsWith("lab is ready")) {
+        server.baseUrl = line.match(/http:[^,\s]+/g)[node - 1]
+        return server
+      }
+    }
+    throw new Error("the lab did not start")
   }
 
   constructor(port, options, scheme) {
@@ -80,10 +97,9 @@ export class Server {
   }
 
   async restart() {
-    const environment = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith("HIGHWATER_")))
     const log = openSync(this.logPath, "a")
     const words = ["serve", "--data", this.data, "--listen", `127.0.0.1:${this.port}`, ...this.options]
-    this.process = spawn(HIGHWATER, words, { stdio: ["ignore", log, log], env: environment })
+    this.process = spawn(HIGHWATER, words, { stdio: ["ignore", log, log], env: environment() })
     closeSync(log)
     let failure
     this.process.once("error", (error) => (failure = error))

@@ -3,6 +3,7 @@
 //
 //   node suite.mjs [PATTERN]   only the tests whose names match the regular expression
 //   node suite.mjs --prune     first takes the tests that pass off the list
+//   node suite.mjs --cluster   through each of three nodes, judged by the same list
 
 import { spawn } from "node:child_process"
 import { once } from "node:events"
@@ -114,21 +115,24 @@ function prune(tests) {
 
 const words = process.argv.slice(2)
 const pruning = words.includes("--prune")
-const pattern = words.find((word) => word !== "--prune")
-const begun = Date.now()
-const server = await Server.start()
-try {
-  const tests = (await results(server, pattern)).filter((test) => !["pending", "skipped", "todo"].includes(test.state))
-  printGroups(tests)
-  printSlowest(tests)
-  if (pruning) {
-    prune(tests)
+const pattern = words.find((word) => !["--prune", "--cluster"].includes(word))
+for (const node of words.includes("--cluster") ? [1, 2, 3] : [undefined]) {
+  const begun = Date.now()
+  const through = node === undefined ? "" : ` through node ${node}`
+  const server = await (node === undefined ? Server.start() : Server.startLab(node))
+  try {
+    const tests = (await results(server, pattern)).filter((test) => !["pending", "skipped", "todo"].includes(test.state))
+    printGroups(tests)
+    printSlowest(tests)
+    if (pruning) {
+      prune(tests)
+    }
+    const wrong = judge(tests, expectedFailures(), pattern === undefined)
+    const passed = tests.filter((test) => test.state === "passed").length
+    console.log(`${passed} of ${tests.length} tests of the suite pass${through}, in ${((Date.now() - begun) / 1000).toFixed(0)} s`)
+    console.log(`${tests.length - wrong} passed, ${wrong} failed`)
+    process.exitCode ||= wrong === 0 && tests.length > 0 ? 0 : 1
+  } finally {
+    await server.finish()
   }
-  const wrong = judge(tests, expectedFailures(), pattern === undefined)
-  const passed = tests.filter((test) => test.state === "passed").length
-  console.log(`${passed} of ${tests.length} tests of the suite pass, in ${((Date.now() - begun) / 1000).toFixed(0)} s`)
-  console.log(`${tests.length - wrong} passed, ${wrong} failed`)
-  process.exitCode = wrong === 0 && tests.length > 0 ? 0 : 1
-} finally {
-  await server.finish()
 }

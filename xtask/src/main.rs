@@ -21,8 +21,11 @@ usage: cargo xtask <command>
 
   demo    a Django project's database is replicated, lost and restored
   test    the gate: format, lints, tests, end to end, published suite and clients, docs, benchmarks
-  suite   the published conformance suite; a pattern selects tests by name, --prune takes passing ones off the list
+  suite   the published conformance suite; a pattern selects tests by name, --prune takes passing ones off the list,
+          --cluster runs it through each of three nodes
   clients the programs on published clients, all or those whose names contain a word
+  chaos   check histories of a cluster under faults; --minutes N, 20 by default
+  bench   all|cluster|queues [--only ROW] [--seconds N], on release builds
   fix     format and apply the lints' suggestions
   sizes   the longest source files (a report, never a failure)
 ";
@@ -38,6 +41,9 @@ fn main() -> Result<()> {
         ["clients", rest @ ..] => {
             tools::check(&["clients"]).and_then(|()| process::build()).and_then(|()| interop::clients(rest))
         }
+        ["chaos"] => process::chaos("20"),
+        ["chaos", "--minutes", minutes] if minutes.parse::<u32>().is_ok() => process::chaos(minutes),
+        ["bench", rest @ ..] if matches!(rest, ["all" | "cluster" | "queues", ..]) => process::bench(rest),
         ["fix"] => gate::fix(),
         ["sizes"] => sizes::report(),
         _ => bail!("{USAGE}"),

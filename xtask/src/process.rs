@@ -44,6 +44,20 @@ pub fn build() -> Result<()> {
     run("cargo", &["build", "--locked", "--package", "highwater", "--package", "highwater-sqlite"])
 }
 
+/// Runs the end-to-end history checker for longer than the gate does.
+pub fn chaos(minutes: &str) -> Result<()> {
+    let arguments = "test --locked --package highwater --test e2e -- --nocapture chaos::histories_hold_under_faults";
+    let status = command("cargo").args(arguments.split(' ')).env("HIGHWATER_CHAOS_MINUTES", minutes).status()?;
+    anyhow::ensure!(status.success(), "the history check ended with {status}");
+    Ok(())
+}
+
+/// Builds the server on its own, so that it has the features of a release, and runs a benchmark.
+pub fn bench(arguments: &[&str]) -> Result<()> {
+    run("cargo", &["build", "--release", "--locked", "--package", "highwater"])?;
+    run("cargo", &[&["run", "--release", "--locked", "--package", "highwater-bench", "--"], arguments].concat())
+}
+
 /// Runs the demo on the built server and extension.
 pub fn demo(arguments: &[&str]) -> Result<()> {
     let script = root().join("demo/run.py");

@@ -2,6 +2,7 @@
 
 mod backup;
 mod bed;
+mod chaos;
 mod cluster;
 mod cold;
 mod commands;

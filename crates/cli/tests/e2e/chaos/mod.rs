@@ -1,0 +1,85 @@
+//! Clients record what a real cluster tells them under faults, and checkers compare that with the guarantees.
+
+mod clients;
+mod databases;
+mod disk;
+mod faults;
+mod queues;
+mod streams;
+
+use crate::bed::folder;
+use crate::lab::Lab;
+use clients::{Clients, Outcome};
+use faults::{FAULTS, Injector};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::path::Path;
+use std::thread::{scope, sleep};
+use std::time::{Duration, Instant};
+
+/// Runs all workloads during `disturb`, and checks their histories.
+fn check_during(folder: &Path, lab: &Lab, disturb: impl FnOnce(&Clients)) -> (streams::History, queues::History) {
+    let clients = &Clients::new(&lab.urls);
+    streams::create(clients);
+    queues::create(clients);
+    let owner = databases::create(clients, folder);
+    lab.healthy();
+    let (streams, queues, databases) = scope(|scope| {
+        let streams = scope.spawn(|| streams::run(clients));
+        let queues = scope.spawn(|| queues::run(clients));
+        let databases = scope.spawn(|| databases::run(clients, folder, owner));
+        let disturbed = catch_unwind(AssertUnwindSafe(|| disturb(clients)));
+        clients.stop();
+        disturbed.unwrap_or_else(|panic| resume_unwind(panic));
+        (streams.join().expect("streams"), queues.join().expect("queues"), databases.join().expect("databases"))
+    });
+    println!("{}\n{}\n{}", streams.summary(), queues.summary(), databases::summary(&databases));
+    let violations = [streams.check(), queues.check(), databases::check(&databases)].concat();
+    println!("{} violations", violations.len());
+    assert!(violations.is_empty(), "{:#?}", &violations[..violations.len().min(20)]);
+    for node in 1..=3 {
+        let log = std::fs::read_to_string(lab.data(node).with_extension("log")).expect("the node's log");
+        assert!(!log.contains("panicked"), "node {node} panicked");
+    }
+    (streams, queues)
+}
+
+/// Injects each fault once, and then random ones until `HIGHWATER_CHAOS_MINUTES` have passed.
+#[test]
+fn histories_hold_under_faults() {
+    let minutes = std::env::var("HIGHWATER_CHAOS_MINUTES").map_or(0, |text| text.parse().expect("whole minutes"));
+    let folder = folder();
+    let lab = Lab::start(folder.path());
+    let (mut injector, began) = (Injector::new(&lab), Instant::now());
+    check_during(folder.path(), &lab, |clients| {
+        let random = std::iter::repeat_with(|| FAULTS[clients::below(FAULTS.len())]);
+        let random = random.take_while(|_| began.elapsed().as_secs() < minutes * 60);
+        for (round, fault) in FAULTS.into_iter().chain(random).enumerate() {
+            let (node, seconds) = (injector.victim(round), began.elapsed().as_secs());
+            println!("{seconds:>5} s, {} requests: fault {}, {fault:?} on node {node}", clients.requests(), round + 1);
+            let millis = if round < FAULTS.len() { 2_500 } else { 200 + clients::below(6_000) };
+            injector.inject(clients, fault, node, Duration::from_millis(millis as u64));
+            lab.healthy();
+            sleep(Duration::from_millis(millis as u64 / 3));
+        }
+    });
+}
+
+/// Clients leave a node before it stops, as a load balancer would. Its leaders and primaries must hand over unnoticed.
+#[test]
+fn a_rolling_restart_fails_no_write() {
+    let folder = folder();
+    let lab = Lab::start(folder.path());
+    let (streams, queues) = check_during(folder.path(), &lab, |clients| {
+        for node in 1..=3 {
+            sleep(Duration::from_secs(1));
+            clients.avoid(Some(node));
+            lab.act("stop", node);
+            lab.act("start", node);
+            lab.healthy();
+            clients.avoid(None);
+        }
+    });
+    let writes = streams.appends.iter().map(|append| &append.response).chain(queues.writes());
+    let failed = Vec::from_iter(writes.filter(|write| write.outcome() != Outcome::Acknowledged));
+    assert!(failed.is_empty(), "{failed:#?}");
+}

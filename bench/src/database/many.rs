@@ -14,9 +14,9 @@ pub fn measure(directory: &Path, urls: &[String], duration: Duration) -> Result<
     for (number, url) in urls.iter().enumerate() {
         let connection = host::bind(&folder.path().join(format!("{number}.db")), url)?;
         connection.execute_batch("PRAGMA synchronous = NORMAL; CREATE TABLE t (bytes BLOB)")?;
-        synced(&connection)?;
         databases.push(connection);
     }
+    databases.iter().try_for_each(synced)?;
     let (began, mut all) = (Instant::now(), Quantiles::recorder());
     std::thread::scope(|scope| {
         let threads = databases.iter_mut().map(|database| scope.spawn(move || commit(database, began + duration)));

@@ -2,7 +2,7 @@
 
 use super::clients::{Clients, TEXT, below};
 use super::disk::Disk;
-use crate::bed::{Ran, program, wait_for};
+use crate::bed::{Ran, highwater, program, text, wait_for};
 use crate::lab::Lab;
 use std::io::Write as _;
 use std::thread::sleep;
@@ -67,6 +67,7 @@ impl<'a> Injector<'a> {
             lab.act("kill", node);
             Ran::of(program("mv").arg(&data).arg(disk.path.join("data")), b"").ok();
             std::os::unix::fs::symlink(disk.path.join("data"), &data).expect("a link");
+            highwater(["mark-restored", "--moved", "--data", text(&data)]).ok();
             self.disks[client] = Some(disk);
             lab.act("start", node);
             lab.healthy();

@@ -6,6 +6,7 @@
 //! corpus, and over cut and flipped versions of it, as a test.
 //!
 //! # Modules
+//! - `cluster`: peer messages, cluster metadata and spools
 //! - `folders`: targets that damage and open whole directories
 //! - `repositories`: what others send of repositories
 //! - `residence`: a store that is used as the input says; the other targets are here
@@ -17,30 +18,33 @@
 //! Anything that reads the real disk or a socket.
 
 use bytes::Bytes;
-use highwater_base::{GroupId, Millis, OwnerId};
+use highwater_base::{Digest, GroupId, Millis, OwnerId};
 use highwater_client::headers::Headers;
 use highwater_client::{WriteKind, classify};
 use highwater_consensus::{Base, Entry, HardState, Message};
 use highwater_consumer::{Follower, Frame, Input};
 use highwater_disk::{Disk as _, OpenMode, SimDisk};
-use highwater_node::backup::Manifest;
+use highwater_node::backup::{BackupPlan, Manifest, Source};
 use highwater_node::cluster_file::ClusterFile;
 use highwater_node::restored::{Mark, Place};
 use highwater_repo::key::{Curve, SigningKey};
 use highwater_sqlite::batch::{Sink, StreamReader};
+use highwater_sqlite::engine::decode_checksum_cache;
 use highwater_sqlite::meta::{Meta, MetaFile};
 use highwater_sqlite::record::Decoder;
 use highwater_store::{Options as StoreOptions, Store};
 use highwater_stream::{Command, Machine, Options as StreamOptions};
 use highwater_wal::{Log, Options as WalOptions};
 use std::io;
-use std::path::Path;
+use std::path::{Component, Path};
 use std::sync::Arc;
 
+mod cluster;
 mod folders;
 mod repositories;
 mod residence;
 
+pub use cluster::{cluster_topology, node_member, peer_hello, peer_packet, queue_checkpoint, queue_record};
 pub use folders::{sqlite_folder, store_folder, wal_folder};
 pub use repositories::{repo_archive, repo_commit, repo_data, repo_json, repo_node};
 pub use residence::store_residence;
@@ -161,6 +165,36 @@ pub fn sqlite_meta(data: &[u8]) {
     drop(MetaFile::open(file));
     if let Ok(meta) = Meta::decode(Bytes::copy_from_slice(data)) {
         assert_eq!(Meta::decode(meta.encode().into()), Ok(meta), "a slot reads back");
+    }
+}
+
+/// A database's page checksum cache, as it is and with a correct CRC.
+pub fn sqlite_checksums(data: &[u8]) {
+    let (header, entries) = data.split_at(data.len().min(22));
+    drop(decode_checksum_cache(data, header));
+    let mut sealed = [data, &crc32fast::hash(data).to_le_bytes()].concat();
+    assert_eq!(decode_checksum_cache(&sealed, header).map(|all| all.len()), Some(entries.len() / 4));
+    sealed[data.len() / 2] ^= 1;
+    assert_eq!(decode_checksum_cache(&sealed, header), None);
+}
+
+/// A backup's `pds.files`. No accepted path leaves the PDS directory.
+pub fn backup_pds_files(data: &[u8]) {
+    struct Listing(Bytes);
+    impl Source for Listing {
+        fn read(&self, _: &str, offset: u64, _: u64) -> Result<Bytes, String> {
+            Ok(self.0.slice(offset as usize..))
+        }
+        fn digest(&self, _: &str) -> Result<Digest, String> {
+            Ok(Digest::of(&self.0))
+        }
+    }
+    let (id, cluster_id, absent, files) = Default::default();
+    let mut plan = BackupPlan { id, cluster_id, node: 1, groups: 1, began_ms: 0, absent, files };
+    let listed = highwater_node::backup::pds::extend(&mut plan, &Listing(Bytes::copy_from_slice(data)));
+    assert!(listed.is_ok() || plan.files.is_empty());
+    for path in plan.files.iter().map(|file| Path::new(&file.path)) {
+        assert!(path.starts_with("pds") && path.components().all(|part| matches!(part, Component::Normal(_))));
     }
 }
 

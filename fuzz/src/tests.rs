@@ -41,6 +41,14 @@ const TARGETS: &[Target] = &[
     ("host_secret", crate::host_secret, &[]),
     ("xrpc_token", crate::xrpc_token, &[]),
     ("xrpc_request", crate::xrpc_request, &[]),
+    ("sqlite_checksums", crate::sqlite_checksums, &[]),
+    ("backup_pds_files", crate::backup_pds_files, &[]),
+    ("peer_hello", crate::peer_hello, &[]),
+    ("peer_packet", crate::peer_packet, &[]),
+    ("cluster_topology", crate::cluster_topology, &["crates/cluster/golden"]),
+    ("node_member", crate::node_member, &["crates/node/golden"]),
+    ("queue_record", crate::queue_record, &[]),
+    ("queue_checkpoint", crate::queue_checkpoint, &[]),
 ];
 
 /// Variants of each seed; `HIGHWATER_SEEDS` asks for so many times more.

@@ -23,6 +23,15 @@ fn cache_header(at: Checkpoint) -> Vec<u8> {
     [&CACHE_MAGIC[..], &at.pages.to_le_bytes(), &at.checksum.to_le_bytes()].concat()
 }
 
+/// The entries of a checksum cache, if it is intact and has this header. Public for its fuzz target.
+#[doc(hidden)]
+#[must_use]
+pub fn decode_checksum_cache(bytes: &[u8], header: &[u8]) -> Option<Vec<u32>> {
+    let (body, crc) = bytes.split_last_chunk()?;
+    let entries = body.strip_prefix(header).filter(|_| crc32fast::hash(body).to_le_bytes() == *crc)?;
+    Some(entries.as_chunks().0.iter().map(|entry| u32::from_le_bytes(*entry)).collect())
+}
+
 impl Engine {
     /// Turns on the verification of database pages. Called after open, before SQLite sees the file.
     pub(crate) fn verify_reads(&self) -> Result<(), OpenError> {
@@ -66,9 +75,7 @@ impl Engine {
         let (file, header) = (self.disk.open(&self.cache_path(), OpenMode::Read).ok()?, cache_header(at));
         let mut bytes = vec![0; header.len() + 4 * at.pages as usize + 4];
         file.read_exact_at(&mut bytes, 0).ok()?;
-        let (body, crc) = bytes.split_last_chunk()?;
-        let entries = body.strip_prefix(&header[..]).filter(|_| crc32fast::hash(body).to_le_bytes() == *crc)?;
-        Some(entries.as_chunks().0.iter().map(|entry| u32::from_le_bytes(*entry)).collect())
+        decode_checksum_cache(&bytes, &header)
     }
 
     /// Saves the next open a scan of the whole file. Not synced: a lost cache costs only that scan.

@@ -21,6 +21,7 @@ pub(crate) mod timer;
 pub mod types;
 
 pub use error::OpenError;
+pub use integrity::decode_checksum_cache;
 pub use layout::Layout;
 pub use status::{StatusRead, read_status};
 pub use types::*;

@@ -1,0 +1,4 @@
+#![no_main]
+//! See `highwater_fuzz::backup_pds_files`.
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| highwater_fuzz::backup_pds_files(data));

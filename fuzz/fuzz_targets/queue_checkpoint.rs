@@ -1,0 +1,4 @@
+#![no_main]
+//! See `highwater_fuzz::queue_checkpoint`.
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| highwater_fuzz::queue_checkpoint(data));

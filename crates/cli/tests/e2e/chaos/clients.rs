@@ -120,7 +120,7 @@ impl Clients {
         Response { began, ended: self.began.elapsed().as_millis() as u64, ..response }
     }
 
-    /// Repeats an idempotent request until it succeeds.
+    /// Repeats a request until it succeeds.
     pub fn insist(&self, client: usize, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Response {
         wait_for(&format!("{method} {path}"), || {
             let response = self.send(client, method, path, headers, body);

@@ -73,20 +73,18 @@ impl<'a> Injector<'a> {
             lab.healthy();
         }
         let disk = self.disks[client].as_mut().expect("mounted");
-        let mut names = (0..).map(|number| format!("chaos/filler-{number}"));
-        let name = wait_for("the node to lead a stream", || names.next().filter(|name| lab.leader(name) == node));
-        let (filler, chunk) = (&format!("/v1/stream/{name}"), "x".repeat(4 << 20));
+        let (filler, chunk) = ("/v1/stream/chaos/filler", "x".repeat(4 << 20));
+        let reports =
+            || std::fs::read_to_string(data.with_extension("log")).expect("a log").matches("disk is full").count();
+        let before = reports();
         clients.insist(client, "PUT", filler, &[TEXT], "");
         disk.fill();
-        // The node notices only when its preallocated WAL segments are used up.
-        let refused = (0..200).any(|_| {
-            let response = clients.send(client, "POST", filler, &[TEXT], &chunk);
-            if !response.ok() {
-                sleep(Duration::from_millis(200));
-            }
-            response.body.contains("WAL_DISK_PRESSURE")
-        });
-        assert!(refused, "node {node} never reported its full disk");
+        // Uses up both preallocated WAL segments. The other nodes must keep accepting writes.
+        let leader = lab.leader("chaos/filler");
+        for _ in 0..(128 << 20) / chunk.len() {
+            clients.insist(leader as usize - 1, "POST", filler, &[TEXT], &chunk);
+        }
+        wait_for("the node to report its full disk", || (reports() > before).then_some(()));
         sleep(duration);
         disk.free();
         wait_for("the filler's deletion", || {

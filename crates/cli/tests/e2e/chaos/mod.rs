@@ -51,7 +51,8 @@ fn histories_hold_under_faults() {
     let lab = Lab::start(folder.path());
     let (mut injector, began) = (Injector::new(&lab), Instant::now());
     check_during(folder.path(), &lab, |clients| {
-        let random = std::iter::repeat_with(|| FAULTS[clients::below(FAULTS.len())]);
+        // The full disk, which is last, costs the most and comes a third as often as the others.
+        let random = std::iter::repeat_with(|| FAULTS[clients::below(FAULTS.len() * 3 - 2) / 3]);
         let random = random.take_while(|_| began.elapsed().as_secs() < minutes * 60);
         for (round, fault) in FAULTS.into_iter().chain(random).enumerate() {
             let (node, seconds) = (injector.victim(round), began.elapsed().as_secs());

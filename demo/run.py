@@ -104,6 +104,22 @@ class Cluster:
         run(BINARY, "cluster", "status", "--wait", "--url", self.urls[self.wiped - 1])
         say(f"node {self.wiped} was rebuilt from the other two, and the cluster is healthy")
 
+    def fail_over_queue(self) -> None:
+        nodes = dict(os.environ, HIGHWATER_URL=self.urls[0], HIGHWATER_NODES=",".join(self.urls))
+        jobs = [f"job-{number}" for number in range(21)]
+        run(BINARY, "queue", "create", "jobs", "--dedup-window-seconds", 600, env=nodes)
+        run(BINARY, "queue", "send", "jobs", "--lines", input="\n".join(jobs[:-1]), env=nodes)
+        primary = json.loads(run(BINARY, "spool", "show", "default", "--json", env=nodes))["primary"]
+        self.lab("kill", primary)
+        begun = time.monotonic()
+        say(f"queued {len(jobs) - 1} jobs on three copies, then killed their primary, node {primary}")
+        run(BINARY, "queue", "send", "jobs", jobs[-1], "--dedup-key", jobs[-1], env=nodes)
+        say(f"  the next send was acknowledged after {time.monotonic() - begun:.1f} s")
+        done = run(BINARY, "queue", "work", "jobs", "--until-empty", "--", "sh", "-c", "cat; echo", env=nodes).split()
+        if set(done) != set(jobs):
+            sys.exit(f"demo: FAILED: the worker got {done}")
+        say(f"  a worker processed all {len(jobs)} jobs")
+
 
 def environment() -> Path:
     """A virtual environment with Django and the `.pth` file that loads the extension; returns its Python."""
@@ -262,6 +278,7 @@ def demonstrate(python: Path, cluster: Cluster, database: Path, restored: Path, 
         return 1
     continue_from(python, folder, variables, restored, url, len(present))
     cluster.replace_wiped()
+    cluster.fail_over_queue()
     say("passed: nothing that was acknowledged was lost")
     return 0
 

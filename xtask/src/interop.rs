@@ -21,7 +21,7 @@ pub fn suite(arguments: &[&str]) -> Result<()> {
 /// Runs the programs that use the published clients, all of them or those whose file names contain a word.
 pub fn clients(words: &[&str]) -> Result<()> {
     install_packages(&folder())?;
-    prepare_python()?;
+    install_python(&folder().join("requirements.txt"), &target().join("interop-venv"))?;
     let mut programs = Vec::new();
     for entry in std::fs::read_dir(folder().join("clients"))? {
         let path = entry?.path();
@@ -48,14 +48,12 @@ pub fn install_packages(folder: &Path) -> Result<()> {
 }
 
 /// Makes an environment with exactly the packages that `requirements.txt` names.
-fn prepare_python() -> Result<()> {
-    let wanted = folder().join("requirements.txt");
-    let environment = target().join("interop-venv");
-    unless_installed(&wanted, &environment, || {
-        run(&process::python()?, &["-m", "venv", "--clear", &text(&environment)?])?;
+pub fn install_python(wanted: &Path, environment: &Path) -> Result<()> {
+    unless_installed(wanted, environment, || {
+        run(&process::python()?, &["-m", "venv", "--clear", &text(environment)?])?;
         let python = text(&environment.join("bin/python"))?;
         let install = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-deps", "--requirement"];
-        run(&python, &[install.as_slice(), &[text(&wanted)?.as_str()]].concat())
+        run(&python, &[install.as_slice(), &[text(wanted)?.as_str()]].concat())
             .context("the packages of interop/ come from PyPI, which must be reachable for the first run")
     })
 }

@@ -7,6 +7,7 @@
 mod console;
 mod gate;
 mod interop;
+mod openapi;
 mod process;
 mod sizes;
 #[cfg(test)]
@@ -26,6 +27,7 @@ usage: cargo xtask <command>
   clients the programs on published clients, all or those whose names contain a word
   chaos   check histories of a cluster under faults; --minutes N, 20 by default
   bench   all|cluster|queues [--only ROW] [--seconds N], on release builds
+  openapi check the queue API against its OpenAPI document with Schemathesis
   fix     format and apply the lints' suggestions
   sizes   the longest source files (a report, never a failure)
 ";
@@ -44,6 +46,7 @@ fn main() -> Result<()> {
         ["chaos"] => process::chaos("20"),
         ["chaos", "--minutes", minutes] if minutes.parse::<u32>().is_ok() => process::chaos(minutes),
         ["bench", rest @ ..] if matches!(rest, ["all" | "cluster" | "queues", ..]) => process::bench(rest),
+        ["openapi"] => process::build().and_then(|()| openapi::check()),
         ["fix"] => gate::fix(),
         ["sizes"] => sizes::report(),
         _ => bail!("{USAGE}"),

@@ -6,11 +6,12 @@ use crate::lab::arguments::LabArguments;
 use crate::manage::arguments::{AccountCommand, KeyCommand, PlanCommand};
 use crate::nodes::WithNodes;
 use crate::pds::arguments::PdsCommand;
+use crate::queue::arguments::{Connection, QueueCommand, SpoolCommand};
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, Parser, Subcommand};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// Durable streams, replicated SQLite and an AT Protocol PDS
+/// Durable streams, queues, replicated SQLite and an AT Protocol PDS
 #[derive(Debug, Parser)]
 #[command(name = "highwater", version, propagate_version = true)]
 pub struct Arguments {
@@ -49,6 +50,10 @@ pub enum Tool {
     Stream(WithNodes<StreamCommand>),
     /// Replicate, restore and verify an SQLite database
     Db(WithNodes<DbCommand>),
+    /// Create queues, and send, receive and process messages
+    Queue(Connection<QueueCommand>),
+    /// Manage spools, which store and replicate queues
+    Spool(Connection<SpoolCommand>),
     /// Manage API keys
     Key(WithNodes<KeyCommand>),
     /// Manage tenant accounts

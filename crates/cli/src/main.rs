@@ -15,6 +15,7 @@ mod nodes;
 mod object_store;
 mod output;
 mod pds;
+mod queue;
 mod serve;
 mod stream;
 
@@ -29,6 +30,8 @@ fn main() -> ExitCode {
         Tool::Health { url, json } => health::run(&url, json),
         Tool::CheckConfig { settings, json } => check_config::run(&settings, json),
         Tool::Stream(command) => command.run(stream::run),
+        Tool::Queue(command) => command.run(queue::run),
+        Tool::Spool(command) => command.run(queue::spool::run),
         Tool::Db(db) => db::run(db.command, db.nodes),
         Tool::Cluster(command) => command.run(cluster::run),
         Tool::Lab(arguments) => lab::run(arguments),

@@ -126,6 +126,10 @@ impl Client {
         self
     }
 
+    pub(crate) fn patience(&self) -> Duration {
+        self.connect.patience
+    }
+
     /// Closes the kept connection and frees its buffers; the next request opens another.
     pub fn rest(&self) {
         *self.agent.lock().unwrap_or_else(PoisonError::into_inner) = None;

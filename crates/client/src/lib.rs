@@ -1,4 +1,4 @@
-//! The blocking client for durable streams.
+//! The blocking client for durable streams and queues.
 //!
 //! # Purpose
 //! One typed request, one typed answer. A write's answer says what it proves: done, refused, redirected, or unknown.
@@ -7,6 +7,7 @@
 //!
 //! # Modules
 //! - [`stream`]: create, append, claim, close, head, read, delete
+//! - [`queue`]: send, receive and settle; the one module that retries, where a repeat is harmless
 //! - [`mod@classify`]: what an answer proves, as a pure function
 //! - [`producer`]: receipts, and refusals that speak of a producer's key
 //! - [`head`]: identity and state of a stream
@@ -40,6 +41,7 @@ pub mod manage;
 mod message;
 pub mod nodes;
 pub mod producer;
+pub mod queue;
 pub mod retry_after;
 pub mod stream;
 pub mod token;
@@ -55,6 +57,7 @@ pub use highwater_base::{Incarnation, Offset};
 pub use manage::{Managed, Verb};
 pub use nodes::{Nodes, NodesError};
 pub use producer::{ClosedBy, ClosedEpoch, ProducerRefusal, Receipt};
+pub use queue::{QueueError, Queues};
 pub use stream::{Append, Create, Expiry, From, HeadAnswer, Key, Piece, Read, Stream};
 pub use token::{TokenId, TokenSource};
 pub use url::{StreamUrl, UrlError};

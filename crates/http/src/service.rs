@@ -52,6 +52,11 @@ pub trait Service: Clone + Send + Sync + 'static {
     /// Bytes that these buckets hold together, as they were a moment ago.
     fn stored_bytes(&self, buckets: &[String]) -> u64;
 
+    /// The same for an account's queues.
+    fn queue_bytes(&self, _account: &str) -> u64 {
+        0
+    }
+
     /// A fresh token for a stream that is about to be created.
     fn issue_incarnation(&self) -> Incarnation;
 
@@ -220,6 +225,10 @@ impl Service for Handle {
 
     fn stored_bytes(&self, buckets: &[String]) -> u64 {
         Self::stored_bytes(self, buckets)
+    }
+
+    fn queue_bytes(&self, account: &str) -> u64 {
+        Self::queue_bytes(self, account)
     }
 
     fn issue_incarnation(&self) -> Incarnation {

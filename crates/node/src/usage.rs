@@ -27,4 +27,6 @@ pub(crate) struct Usage {
     pub limiter: OnceLock<Arc<dyn RateLimiter>>,
     /// For each group without a replica on this node, the bytes of each bucket that has a quota.
     pub stored_elsewhere: RwLock<BTreeMap<u32, BTreeMap<String, u64>>>,
+    /// The message bytes in each spool of each account that has a quota.
+    pub queue_bytes: RwLock<BTreeMap<String, BTreeMap<u32, u64>>>,
 }

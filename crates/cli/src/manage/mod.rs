@@ -13,6 +13,7 @@ use serde_json::Value;
 use std::time::{Duration, Instant};
 
 pub use account::run as account;
+pub use highwater_client::queue::segment;
 pub use key::run as key;
 pub use plan::run as plan;
 
@@ -29,10 +30,7 @@ pub struct Server {
 
 impl Server {
     pub fn new(target: &Target) -> Result<Self> {
-        if !target.url.starts_with("http://") && !target.url.starts_with("https://") {
-            let words = format!("{} is not a server URL; it must start with http:// or https://", target.url);
-            return Err(exit::with(Status::Wrong, words));
-        }
+        check_url(&target.url)?;
         let mut options = Options::from_environment();
         if let Some(key) = &target.key {
             options.token = TokenSource::fixed(key);
@@ -139,8 +137,10 @@ pub fn text(value: &Value) -> String {
     }
 }
 
-/// A path segment of a URL; names and ids are clean, and what people type may not be.
-pub fn segment(text: &str) -> String {
-    let clean = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.');
-    text.bytes().map(|b| if clean(b) { char::from(b).to_string() } else { format!("%{b:02X}") }).collect()
+pub fn check_url(url: &str) -> Result<()> {
+    if !url.starts_with("http://") && !url.starts_with("https://") {
+        let words = format!("{url} is not a server URL; it must start with http:// or https://");
+        return Err(exit::with(Status::Wrong, words));
+    }
+    Ok(())
 }

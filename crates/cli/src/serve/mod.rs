@@ -145,6 +145,7 @@ async fn serve(settings: &Settings) -> Result<()> {
     });
     let server = tokio::spawn(server);
     tokio::spawn(handle.clone().run_moves());
+    tokio::spawn(handle.clone().count_queue_bytes());
     if let Some(accounts) = &accounts {
         accounts.begin();
         accounts.scrub(&config);

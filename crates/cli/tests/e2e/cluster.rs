@@ -163,7 +163,7 @@ fn a_wiped_or_copied_member_starts_only_after_the_operator_says_what_happened() 
 }
 
 /// Flips a bit in each file below `directory` that contains `needle`. Returns how many there were.
-fn corrupt(directory: &Path, needle: &[u8]) -> usize {
+pub fn corrupt(directory: &Path, needle: &[u8]) -> usize {
     let one = |path: &Path| {
         let Ok(mut bytes) = fs::read(path) else { return corrupt(path, needle) };
         let Some(at) = bytes.windows(needle.len()).position(|window| window == needle) else { return 0 };

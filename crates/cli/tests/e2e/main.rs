@@ -22,6 +22,7 @@ mod lab;
 mod load;
 mod packaging;
 mod pds;
+mod queues;
 mod reference;
 mod reports;
 mod restored;

@@ -62,6 +62,9 @@ impl Fixture {
         let account = &self.run("admin", &["account", "list", "--json"]).json()["accounts"][0];
         assert_eq!((&account["plan"], &account["buckets"]), (&json!("small"), &json!(["shop"])));
         assert!(self.run("admin", &["plan", "list", "--json"]).ok().contains("50000000"));
+        let name = account["name"].as_str().expect("a name");
+        let queue = self.run("admin", &["queue", "create", "jobs", "--account", name, "--json"]).json();
+        assert_eq!(queue["spool"], "default", "a released account gains its default spool");
     }
 
     fn check_pds(&self, rounds: &[&str]) {

@@ -167,6 +167,10 @@ pub(crate) async fn metrics<S: Service>(State(app): State<Admin<S>>) -> Result<R
     {
         crate::admin::cluster::render_metrics(&cluster, &mut out);
     }
+    if let Some(node) = app.of_node() {
+        let queues = crate::admin::queues::metrics(&node.service);
+        out += &tokio::time::timeout(Duration::from_millis(500), queues).await.unwrap_or_default();
+    }
     for Number { name, kind, help, value } in told(&app, |told| told.numbers()).await?.unwrap_or_default() {
         number(&mut out, name, kind, help, value);
     }

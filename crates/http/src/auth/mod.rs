@@ -13,7 +13,7 @@ mod quota;
 mod rates;
 
 pub(crate) use live::{guarded, until};
-pub(crate) use quota::check as check_quota;
+pub(crate) use quota::{check as check_quota, check_storage};
 
 use crate::core::front::Arrival;
 use crate::core::places;

@@ -1,10 +1,10 @@
-//! What an account's buckets may hold together.
+//! What an account's buckets and queues may hold together.
 
 use crate::error::{Code, Error};
 use crate::service::Service;
 use axum::body::Body;
 use axum::http::Method;
-use highwater_control::View;
+use highwater_control::{Account, View};
 use hyper::body::Body as _;
 
 /// Refuses what would add bytes to the buckets of an account that holds as many as its plan allows, whoever adds them.
@@ -24,10 +24,14 @@ pub(crate) fn check<S: Service>(
     if !matches!(*method, Method::POST | Method::PUT) || size.exact() == Some(0) {
         return Ok(());
     }
-    let Some(account) = view.owner_of(path) else { return Ok(()) };
+    view.owner_of(path).map_or(Ok(()), |account| check_storage(service, view, account, size.lower()))
+}
+
+/// Rejects `bytes` more if they would take an account over its plan's storage limit.
+pub(crate) fn check_storage<S: Service>(service: &S, view: &View, account: &Account, bytes: u64) -> Result<(), Error> {
     let Some(max) = view.plan_of(account).and_then(|plan| plan.limits.storage_bytes_max) else { return Ok(()) };
-    let stored = service.stored_bytes(&account.buckets);
-    if stored.saturating_add(size.lower()) <= max && stored < max {
+    let stored = service.stored_bytes(&account.buckets) + service.queue_bytes(&account.name);
+    if stored.saturating_add(bytes) <= max && stored < max {
         return Ok(());
     }
     let message =

@@ -4,10 +4,14 @@ use super::problem::{Kind, Problem};
 use highwater_queue::limits::{ATTRIBUTES_MAX, BATCH_MAX};
 use serde::de::{DeserializeOwned, Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
 use serde_path_to_error::Segment;
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 use utoipa::ToSchema;
+
+/// The largest body that is parsed into a tree, which takes many times its size.
+const TREE_BYTES_MAX: usize = 2 << 20;
 
 /// No parameters, or no response body.
 #[derive(Deserialize, Serialize, ToSchema)]
@@ -21,12 +25,29 @@ pub(super) fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
         _ => return Err(Problem::new(Kind::InvalidRequest, "the request body must be a JSON object")),
     };
     // Tracking the path is slow, so only a second pass does it.
-    serde_json::from_slice(bytes).map_err(|error| {
-        match serde_path_to_error::deserialize::<_, T>(&mut serde_json::Deserializer::from_slice(bytes)) {
+    serde_json::from_slice(bytes).or_else(|error| {
+        if error.to_string().starts_with("invalid type: floating point")
+            && bytes.len() <= TREE_BYTES_MAX
+            && let Ok(mut tree) = serde_json::from_slice(bytes)
+        {
+            whole_numbers(&mut tree);
+            return serde_path_to_error::deserialize(tree).map_err(|error| locate(&error));
+        }
+        Err(match serde_path_to_error::deserialize::<_, T>(&mut serde_json::Deserializer::from_slice(bytes)) {
             Err(located) if error.is_data() => locate(&located),
             _ => Problem::new(Kind::InvalidRequest, format!("the request body is not valid JSON: {error}")),
-        }
+        })
     })
+}
+
+/// JSON Schema counts `30.0` as an integer, and Python writes a duration that way.
+fn whole_numbers(value: &mut Value) {
+    match (value.as_f64(), value) {
+        (_, Value::Array(items)) => items.iter_mut().for_each(whole_numbers),
+        (_, Value::Object(fields)) => fields.values_mut().for_each(whole_numbers),
+        (Some(number), value) if value.is_f64() && number == number as i64 as f64 => *value = (number as i64).into(),
+        _ => {}
+    }
 }
 
 pub(super) fn query<T: DeserializeOwned>(query: &str) -> Result<T, Problem> {

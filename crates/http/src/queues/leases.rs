@@ -7,9 +7,11 @@ use super::problem::{Kind, Problem, Retry};
 use crate::core::date;
 use highwater_base::Millis;
 use highwater_queue::api::{self, Settle};
+use highwater_queue::limits::{BATCH_MAX, LABEL_CHARS_MAX};
 use highwater_queue::{Error, Request, Response};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+use utoipa::openapi::{ArrayBuilder, ObjectBuilder, Type};
 
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -24,10 +26,14 @@ pub(super) struct Receive {
     /// Repeating it returns the same leases, which recovers a lost response.
     #[schema(min_length = 1, max_length = 128)]
     receive_id: Option<String>,
-    /// Only messages of these groups.
     #[serde(default, deserialize_with = "super::input::batch")]
-    #[schema(max_items = 100)]
+    #[schema(schema_with = groups)]
     groups: Vec<String>,
+}
+
+fn groups() -> ArrayBuilder {
+    let group = ObjectBuilder::new().schema_type(Type::String).min_length(Some(1)).max_length(Some(LABEL_CHARS_MAX));
+    ArrayBuilder::new().items(group).max_items(Some(BATCH_MAX)).description(Some("Only messages of these groups."))
 }
 
 #[derive(Serialize, ToSchema)]

@@ -3,6 +3,7 @@
 use super::call::{Call, Reply, no_content, reply};
 use super::input::{self, Empty};
 use super::problem::{Problem, Retry};
+use crate::auth;
 use crate::core::{date, headers};
 use crate::error::Code;
 use axum::http::HeaderName;
@@ -203,6 +204,9 @@ async fn store(call: &mut Call<'_>, messages: Vec<highwater_queue::Message>) -> 
     let retry =
         if messages.iter().all(|message| message.content.key.is_some()) { Retry::SameKey } else { Retry::Never };
     let batch = Batch::new(messages)?;
+    if let Some(account) = call.authority.view.account(call.account) {
+        auth::check_storage(call.node, &call.authority.view, account, batch.bytes())?;
+    }
     match call.run(Request::Send(batch)).await.map_err(|problem| problem.retry(retry))? {
         Response::Sent(sent) => Ok(sent),
         _ => Err(Problem::unexpected()),

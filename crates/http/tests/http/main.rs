@@ -18,6 +18,7 @@ mod mounted;
 mod node;
 mod operations;
 mod order;
+mod queues;
 mod random;
 mod reads;
 mod revoked;

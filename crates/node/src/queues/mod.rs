@@ -3,12 +3,14 @@
 //! The control group lists each queue's spool; the spool holds everything else. A queue is written to its spool before it
 //! is listed, so an interrupted creation leaves nothing visible, and repeating it finishes it.
 
+mod diverged;
 mod moves;
 mod request;
 mod spools;
 mod stats;
 
 pub use crate::api::queue::QueueAnswer;
+pub use diverged::DivergedCopy;
 pub use highwater_cluster::spool::REPLICAS_MAX;
 pub use spools::{CopyState, CopyStatus, DEFAULT_SPOOL, SpoolStatus};
 

@@ -54,7 +54,7 @@ pub enum CopyState {
 }
 
 impl<T: Token> ShardCore<T> {
-    fn spool_status(&self, partition: u32, spool: Spool) -> SpoolStatus {
+    pub(super) fn spool_status(&self, partition: u32, spool: Spool) -> SpoolStatus {
         let (peers, primary) = (self.peers(), self.routes().leaders.get(&partition).copied());
         let copy = |node: u64| {
             let (known, leader) = (

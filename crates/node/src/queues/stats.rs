@@ -1,15 +1,59 @@
 //! Statistics of many spools at once.
 
+use super::SpoolStatus;
+use crate::api::Unavailable;
 use crate::handle::Handle;
 use highwater_queue::api::Description;
 use highwater_queue::{Request, Response};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::PoisonError;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
+const COUNT_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Handle {
+    /// The spools of all accounts that have copies, by number.
+    /// # Errors
+    /// After a shutdown.
+    pub async fn active_spools(&self) -> Result<BTreeMap<u32, SpoolStatus>, Unavailable> {
+        let groups = self.groups();
+        self.ask(move |core| {
+            let active = core.routes().topology.spools.active();
+            active.map(|(number, spool)| (number, core.spool_status(groups + number, spool.clone()))).collect()
+        })
+        .await
+    }
+
+    /// The bytes in an account's queues a moment ago; 0 unless its plan limits storage.
+    #[must_use]
+    pub fn queue_bytes(&self, account: &str) -> u64 {
+        let counts = self.shared.usage.queue_bytes.read().unwrap_or_else(PoisonError::into_inner);
+        counts.get(account).map_or(0, |spools| spools.values().sum())
+    }
+
+    /// Keeps [`Self::queue_bytes`] current until the node stops. A server spawns it once.
+    pub async fn count_queue_bytes(self) {
+        while self.ask(|_| ()).await.is_ok() {
+            tokio::time::sleep(COUNT_INTERVAL).await;
+            let (Some(view), routes) = (self.shared.control.borrow().clone(), self.routes()) else { continue };
+            let limit = |account: &str| view.plan_of(view.account(account)?)?.limits.storage_bytes_max;
+            let limited = BTreeMap::from_iter(
+                routes.topology.spools.active().filter(|(_, spool)| limit(&spool.account).is_some()),
+            );
+            let described = self.describe_queues(limited.keys().copied().collect()).await;
+            let mut counts = self.shared.usage.queue_bytes.write().unwrap_or_else(PoisonError::into_inner);
+            let before = std::mem::take(&mut *counts);
+            for (number, spool) in limited {
+                let now = described.get(&number).map(|queues| queues.values().map(|queue| queue.bytes).sum());
+                // While a spool has no primary, its last count stands.
+                let bytes = now.or_else(|| before.get(&spool.account)?.get(&number).copied());
+                counts.entry(spool.account.clone()).or_default().insert(number, bytes.unwrap_or(0));
+            }
+        }
+    }
+
     /// The queues of these spools, by spool and name. Leaves out a spool whose primary is missing or silent.
     pub async fn describe_queues(&self, spools: BTreeSet<u32>) -> BTreeMap<u32, BTreeMap<String, Description>> {
         let (routes, mut calls) = (self.routes(), JoinSet::new());

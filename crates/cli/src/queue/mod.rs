@@ -1,0 +1,137 @@
+//! `highwater queue` and `highwater spool`.
+
+pub mod arguments;
+mod print;
+mod send;
+pub mod spool;
+mod work;
+
+use crate::exit::{self, Status};
+use anyhow::{Result, ensure};
+use arguments::{Connection, QueueCommand as Command};
+use clap::Subcommand;
+use highwater_client::queue::{Method, QueueError, Queues, Receive, Settle, path, segment};
+use highwater_client::{Client, Options};
+use serde_json::{Value, json};
+use std::time::Duration;
+
+impl<C: Subcommand> Connection<C> {
+    pub fn run(self, run: fn(C, &Queues, bool) -> Result<()>) -> Result<()> {
+        crate::manage::check_url(&self.url)?;
+        self.inner.run(|command, nodes| {
+            let mut queues =
+                Queues::new(Client::new(Options::from_environment())?.with_nodes(nodes.clone()), &self.url);
+            queues.account = self.account;
+            run(command, &queues, self.json).map_err(with_status)
+        })
+    }
+}
+
+fn with_status(error: anyhow::Error) -> anyhow::Error {
+    let (status, hint) = match error.downcast_ref() {
+        Some(QueueError::NotSent(_)) => (Status::Later, ""),
+        Some(QueueError::Rejected(problem)) => match problem.status {
+            400 | 413 | 422 => (Status::Wrong, ""),
+            401 => (Status::Failed, "; set HIGHWATER_TOKEN"),
+            404 => (Status::NotFound, ""),
+            429 | 503 | 507 => (Status::Later, ""),
+            _ => (Status::Failed, ""),
+        },
+        // Not `Later`, which tells scripts that nothing was done.
+        Some(QueueError::Unconfirmed(_)) | None => return error,
+    };
+    exit::with(status, format!("{error:#}{hint}"))
+}
+
+pub fn run(command: Command, queues: &Queues, json: bool) -> Result<()> {
+    let request = |method, name: &str, rest: &str, body| queues.request(method, &path(name, rest), &body);
+    let settle = |name: &str, lease: String, how| {
+        ensure!(queues.settle(name, &[lease], &how)? == [true], "stale_token: the lease has ended");
+        Ok(Value::Null)
+    };
+    let result = match command {
+        Command::Create { name, spool, ordered, settings } => {
+            let mut body = json!(settings);
+            (body["spool"], body["ordered"]) = (spool.into(), ordered.into());
+            request(Method::PUT, &name, "", body)?
+        }
+        Command::Set { name, settings } => request(Method::PATCH, &name, "", json!(settings))?,
+        Command::Show { name } => queues.get(&path(&name, ""))?,
+        Command::Delete { name } => request(Method::DELETE, &name, "", Value::Null)?,
+        Command::List { prefix } => {
+            let target = format!("/v1/queues?prefix={}", segment(&prefix.unwrap_or_default()));
+            let columns =
+                ["name", "spool", "stats/ready", "stats/delayed", "stats/leased", "stats/dead", "stats/bytes"];
+            return print::list("queues", &pages(queues, &target, "queues", usize::MAX)?, &columns, json);
+        }
+        Command::Send(send) => return send::run(send, queues, json),
+        Command::Work(work) => return work::run(&work, queues),
+        Command::Receive { name, max, wait_seconds, lease } => {
+            let receive =
+                Receive { max: Some(max), wait_seconds, lease_seconds: lease.lease_seconds, groups: lease.group };
+            return print::list(
+                "messages",
+                &json!(queues.receive(&name, &receive)?),
+                &["id", "attempts", "lease", "body"],
+                json,
+            );
+        }
+        Command::Ack { name, lease } => settle(&name, lease, Settle::Ack)?,
+        Command::Nack { name, lease, delay_seconds, reason } => {
+            settle(&name, lease, Settle::Nack { delay_seconds, reason })?
+        }
+        Command::Release { name, lease } => settle(&name, lease, Settle::Release)?,
+        Command::Extend { name, lease, seconds } => settle(&name, lease, Settle::Extend { lease_seconds: seconds })?,
+        Command::DeadLetter { name, lease, reason } => settle(&name, lease, Settle::DeadLetter { reason })?,
+        Command::Browse { name, state, limit } => {
+            let target = path(&name, "/messages?") + &state.map(|state| format!("state={state}")).unwrap_or_default();
+            let columns = ["id", "state", "attempts", "sentAt", "reason", "body"];
+            return print::list("messages", &pages(queues, &target, "messages", limit)?, &columns, json);
+        }
+        Command::DeleteMessage { name, id } => request(Method::DELETE, &name, &format!("/messages/{id}"), Value::Null)?,
+        Command::Purge { name, clear_dedup } => {
+            request(Method::POST, &name, "/purge", json!({"clearDedup": clear_dedup}))?
+        }
+        Command::Redrive { name, to, max, rate_per_second } => {
+            let body = json!({"to": to, "max": max, "ratePerSecond": rate_per_second});
+            follow(queues, &name, request(Method::POST, &name, "/redrive", body)?)?
+        }
+        Command::Move { name, spool } => {
+            follow(queues, &name, request(Method::POST, &name, "/move", json!({"spool": spool}))?)?
+        }
+        Command::Task { id, cancel } => {
+            let method = if cancel { Method::DELETE } else { Method::GET };
+            queues.request(method, &format!("/v1/tasks/{}", segment(&id)), &Value::Null)?
+        }
+    };
+    print::fields(&result, json)
+}
+
+fn pages(queues: &Queues, target: &str, field: &str, limit: usize) -> Result<Value> {
+    let (mut all, mut cursor) = (Vec::new(), Some(String::new()));
+    while let Some(from) = cursor.filter(|_| all.len() < limit) {
+        let page = queues.get(&format!("{target}&limit={}{from}", (limit - all.len()).min(100)))?;
+        all.extend(page[field].as_array().into_iter().flatten().cloned());
+        cursor = page["cursor"].as_str().map(|next| format!("&cursor={}", segment(next)));
+    }
+    Ok(all.into())
+}
+
+/// Waits for a task, with progress every two seconds.
+fn follow(queues: &Queues, name: &str, mut task: Value) -> Result<Value> {
+    let (id, mut polls) = (segment(task["id"].as_str().unwrap_or_default()), 0);
+    eprintln!("The task continues if you interrupt this command. To cancel it: highwater queue task {id} --cancel");
+    while task["state"] != "done" {
+        ensure!(task["state"] != "cancelled", "the task was cancelled");
+        std::thread::sleep(Duration::from_millis(200));
+        (task, polls) = (queues.get(&format!("/v1/tasks/{id}"))?, polls + 1);
+        if polls % 10 == 0 && task["kind"] == "move" {
+            let stats = queues.get(&path(name, "/stats"))?;
+            let left = ["ready", "delayed", "leased", "dead"].map(|state| format!("{} {state}", stats[state]));
+            eprintln!("waiting for the queue to empty: {}", left.join(", "));
+        } else if polls % 10 == 0 {
+            eprintln!("{} messages redriven", task["moved"]);
+        }
+    }
+    Ok(task)
+}

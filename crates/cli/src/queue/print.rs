@@ -1,0 +1,36 @@
+//! Responses as tables.
+
+use crate::{manage, output};
+use anyhow::Result;
+use serde_json::{Value, json};
+
+const CELL_CHARS_MAX: usize = 200;
+
+/// Messages must not send control sequences to the terminal.
+fn cell(value: &Value) -> String {
+    let text = manage::text(value);
+    let escape = |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
+    let more = text.chars().nth(CELL_CHARS_MAX).map(|_| "... (see --json)".to_owned());
+    text.chars().take(CELL_CHARS_MAX).map(escape).chain(more).collect()
+}
+
+/// The fields of an object, then those of its `stats`. Lists are left to [`list`].
+pub fn fields(value: &Value, json: bool) -> Result<()> {
+    if json {
+        return output::json(value);
+    }
+    let all = [value, &value["stats"]].into_iter().filter_map(Value::as_object).flatten();
+    let shown = all.filter(|(name, value)| *name != "stats" && !value.is_array());
+    output::table(&Vec::from_iter(shown.map(|(name, value)| (name.as_str(), cell(value)))))
+}
+
+/// One row per item. A column is a path into the item, such as `stats/ready`.
+pub fn list(name: &str, items: &Value, columns: &[&str], json: bool) -> Result<()> {
+    if json {
+        return output::json(&json!({name: items}));
+    }
+    let row =
+        |item: &Value| columns.iter().map(|path| cell(path.split('/').fold(item, |at, name| &at[name]))).collect();
+    let heading = Vec::from_iter(columns.iter().filter_map(|path| path.rsplit('/').next()));
+    manage::columns(&heading, &Vec::from_iter(items.as_array().into_iter().flatten().map(row)))
+}

@@ -1,0 +1,77 @@
+//! `highwater spool`.
+
+use super::arguments::SpoolCommand as Command;
+use super::print;
+use crate::output;
+use anyhow::{Context as _, Result};
+use highwater_client::queue::{Body, Method, NewMessage, Queues, segment};
+use highwater_disk::OsDisk;
+use highwater_node::queues::DivergedCopy;
+use highwater_queue::Content;
+use serde_json::{Value, json};
+use std::path::Path;
+use std::sync::Arc;
+
+pub fn run(command: Command, queues: &Queues, json: bool) -> Result<()> {
+    let path = |name: &str| format!("/v1/spools/{}", segment(name));
+    let operate = |name: &str, action: &str, body| {
+        let started = queues.request(Method::POST, &format!("/v1/admin/spools/{}/{action}", segment(name)), &body);
+        started.inspect(|_| eprintln!("Started. Follow it with `highwater spool show {name}`."))
+    };
+    let spool = match command {
+        Command::Create { name, replicas, sync } => {
+            let body = json!({"name": name, "numReplicas": replicas, "numSync": sync});
+            queues
+                .request(Method::POST, "/v1/spools", &body)
+                .inspect(|_| eprintln!("If a node is lost, {}.", promise(replicas, sync)))?
+        }
+        Command::List => {
+            let columns = ["name", "numReplicas", "numSync", "state", "writable", "primary", "epoch"];
+            return print::list("spools", &queues.get("/v1/spools")?["spools"], &columns, json);
+        }
+        Command::Show { name } => queues.get(&path(&name))?,
+        Command::Delete { name } => {
+            return print::fields(&queues.request(Method::DELETE, &path(&name), &Value::Null)?, json);
+        }
+        Command::Handover { name, to } => operate(&name, "handover", json!({"to": to}))?,
+        Command::Promote { name, accept_loss } => operate(&name, "promote", json!({"acceptLoss": accept_loss}))?,
+        Command::ReplaceCopy { name, node, to } => {
+            operate(&name, &format!("copies/{node}/replace"), json!({"to": to}))?
+        }
+        Command::ExportLost { directory } => {
+            return export(&directory).with_context(|| directory.display().to_string());
+        }
+    };
+    print::fields(&spool, json)?;
+    let tables =
+        [("copies", ["node", "role", "state", "lag"]), ("history", ["epoch", "primary", "at", "possibleLoss"])];
+    tables.iter().filter(|_| !json).try_for_each(|(name, columns)| {
+        println!();
+        print::list(name, &spool[name], columns, false)
+    })
+}
+
+fn promise(replicas: u8, sync: u8) -> &'static str {
+    match (replicas, sync) {
+        (1, _) => "the spool waits for it to return; if its disk is lost, so is the data",
+        (_, 0) => "writes continue, but the latest acknowledged writes can be lost",
+        _ if replicas - sync >= 2 => "writes continue and no acknowledged write is lost",
+        _ => "no acknowledged write is lost, but sends and settles wait until it is back or replaced",
+    }
+}
+
+/// Each line's `message` is the body of a request that sends it again.
+fn export(directory: &Path) -> Result<()> {
+    let mut copy = DivergedCopy::open(Arc::new(OsDisk::new()), &directory.canonicalize()?)?;
+    while let Some((queue, page)) = copy.next_page()? {
+        for one in page {
+            let Content { sent_at, priority, key, group, attributes, body, binary } = one.content;
+            let body = if binary { Body::binary(&body) } else { Body::new(body) };
+            let message = NewMessage { body, key, group, priority, attributes, delay_seconds: None, ttl_seconds: None };
+            output::json(
+                &json!({"queue": queue, "id": one.id.to_string(), "sentAt": output::time(sent_at.0), "message": message}),
+            )?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,82 @@
+//! `highwater queue`.
+
+use super::{Api, column, string};
+use crate::bed::{Ran, Server, folder, program, signal, wait_for};
+use rustix::process::Signal;
+use serde_json::json;
+use std::process::Command;
+
+fn queue(server: &Server, words: &str) -> Command {
+    let mut command = program(env!("CARGO_BIN_EXE_highwater"));
+    command
+        .env("HIGHWATER_URL", Api::of(server).url)
+        .current_dir(server.data.join(".."))
+        .arg("queue")
+        .args(words.split(' '));
+    command
+}
+
+#[test]
+fn commands_send_lines_page_through_them_and_report_errors() {
+    let folder = folder();
+    let server = Server::start(folder.path());
+    let run = |words: &str, input: &[u8]| Ran::of(&mut queue(&server, words), input);
+    run("send q x", b"").fails(3, &["queue_not_found"]);
+    run("create q --lease-seconds 0", b"").fails(2, &["leaseSeconds"]);
+    run("create q --retry-delay 1,9 --max-bytes 5", b"").ok();
+    assert_eq!(run("set q --max-bytes none --json", b"").json()["retryDelay"], json!({"min": 1, "max": 9}));
+    let lines = Vec::from_iter((0..250).map(|n| format!("\x1b{n}")));
+    run("send q --lines", format!("\u{feff}{}", lines.join("\r\n\r\n")).as_bytes()).ok();
+    assert_eq!(column(&run("browse q --limit 999 --json", b"").json()["messages"], "body"), lines);
+    assert!(!run("browse q", b"").ok().contains('\x1b') && run("list", b"").ok().contains("250"));
+    let lease = run("receive q --json", b"").json()["messages"][0]["lease"].clone();
+    run(&format!("dead-letter q {}", string(&lease)), b"").ok();
+    run(&format!("ack q {}", string(&lease)), b"").fails(1, &["stale_token"]);
+    assert_eq!(run("redrive q --json", b"").json()["moved"], 1);
+    run("send q --lines", format!("a\n{}", "x".repeat((1 << 20) + 1)).as_bytes())
+        .fails(1, &["after 1 messages", "at most"]);
+}
+
+#[test]
+fn a_worker_extends_acks_nacks_and_stops_cleanly() {
+    let folder = folder();
+    let server = Server::start(folder.path());
+    let (api, file) = (Api::of(&server), |name| folder.path().join(name));
+    api.call("PUT queues/q", json!({"leaseSeconds": 2})).is(201);
+    Ran::of(&mut queue(&server, "send q"), b"\xff\0").ok();
+    Ran::of(&mut queue(&server, "work q -- ./missing"), b"").fails(1, &["cannot run"]);
+    let script = "cat >> seen; test $HIGHWATER_ATTEMPTS = 2";
+    Ran::of(queue(&server, "work q --until-empty -- sh -c").arg(script), b"").ok();
+    assert_eq!(std::fs::read(file("seen")).expect("written"), b"\xff\0\xff\0");
+
+    ["first", "second"].iter().for_each(|body| drop(api.send("q", body).is(201)));
+    let start = |script, body| {
+        let worker = queue(&server, "work q -- sh -c").arg(script).spawn().expect("it runs");
+        wait_for("the command", || file(body).exists().then_some(()));
+        signal(&worker, Signal::INT);
+        worker
+    };
+    let mut worker = start("touch $(cat); sleep 3; touch late; sleep 1", "first");
+    wait_for("the first lease to pass", || file("late").exists().then_some(()));
+    assert_eq!(api.get("queues/q/stats")["ready"], 1);
+    assert!(worker.wait().expect("it ends").success());
+    let mut worker = start("touch $(cat); sleep 20", "second");
+    signal(&worker, Signal::TERM);
+    assert!(worker.wait().expect("it ends").success());
+    assert!(api.bodies("q") == ["second"] && api.receive("q")["attempts"] == 1);
+}
+
+#[test]
+fn the_tutorial_runs_against_a_lab() {
+    let folder = folder();
+    let lab = crate::lab::Lab::start(folder.path());
+    let blocks = include_str!("../../../../../docs/queues/tutorial.md")
+        .split("```")
+        .filter_map(|block| block.strip_prefix("bash"));
+    let script = String::from_iter(blocks).replace("http://127.0.0.1:4437", lab.url(1));
+    let script = script.replace("highwater lab", "highwater lab --dir lab").replace("highwater ", "\"$0\" ");
+    let arguments = ["90", "bash", "-euxo", "pipefail", "-c", &script, env!("CARGO_BIN_EXE_highwater")];
+    assert!(
+        Ran::of(program("timeout").args(arguments).current_dir(folder.path()), b"").ok().contains("\"duplicate\":true")
+    );
+}

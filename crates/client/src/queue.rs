@@ -1,0 +1,358 @@
+//! Queues and spools. Unlike a stream request, a queue request is retried for as long as that is safe.
+
+use crate::exchange::{Client, Request, Unanswered, Why};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+pub use ureq::http::Method;
+
+const RESPONSE_BYTES_MAX: u64 = 64 << 20;
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// An error response.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct Problem {
+    /// The HTTP status.
+    pub status: u16,
+    /// What to match on, such as `stale_token`.
+    pub code: String,
+    /// The explanation.
+    pub detail: String,
+}
+
+/// Why a request failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum QueueError {
+    /// The server did not execute it.
+    #[error("{}: {}", .0.code, .0.detail)]
+    Rejected(Problem),
+    /// It did not reach a server.
+    #[error("{0}; nothing was sent")]
+    NotSent(String),
+    /// It may have taken effect.
+    #[error("the outcome is unknown: {0}")]
+    Unconfirmed(String),
+}
+
+impl QueueError {
+    /// Whether the cause may pass by itself. That does not make a retry safe.
+    #[must_use]
+    pub fn is_transient(&self) -> bool {
+        !matches!(self, Self::Rejected(problem) if !matches!(problem.status, 429 | 503 | 507))
+    }
+}
+
+/// A message body as it travels.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "encoding", content = "body", rename_all = "lowercase")]
+pub enum Body {
+    /// UTF-8 text.
+    Text(String),
+    /// Any bytes, encoded.
+    Base64(String),
+}
+
+impl Body {
+    /// Text if the bytes are UTF-8.
+    pub fn new(bytes: impl Into<Vec<u8>>) -> Self {
+        String::from_utf8(bytes.into()).map_or_else(|error| Self::binary(error.as_bytes()), Self::Text)
+    }
+
+    /// Base64, whatever the bytes are.
+    #[must_use]
+    pub fn binary(bytes: &[u8]) -> Self {
+        Self::Base64(STANDARD.encode(bytes))
+    }
+
+    /// The bytes; `None` if the base64 is malformed.
+    #[must_use]
+    pub fn to_bytes(&self) -> Option<Vec<u8>> {
+        match self {
+            Self::Text(text) => Some(text.clone().into_bytes()),
+            Self::Base64(text) => STANDARD.decode(text).ok(),
+        }
+    }
+}
+
+/// A message to send.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct NewMessage {
+    /// Its body.
+    #[serde(flatten)]
+    pub body: Body,
+    /// Its dedup key. Without one, an unconfirmed send is never repeated.
+    pub key: Option<String>,
+    /// Its group.
+    pub group: Option<String>,
+    /// 0 to 9, higher first.
+    pub priority: u8,
+    /// Its delay, in place of the queue's.
+    pub delay_seconds: Option<u64>,
+    /// It is dropped this long after it is due.
+    pub ttl_seconds: Option<u64>,
+    /// Its attributes.
+    pub attributes: BTreeMap<String, String>,
+}
+
+impl NewMessage {
+    /// A message with only a body.
+    pub fn new(body: impl Into<Vec<u8>>) -> Self {
+        Self {
+            body: Body::new(body),
+            key: None,
+            group: None,
+            priority: 0,
+            delay_seconds: None,
+            ttl_seconds: None,
+            attributes: BTreeMap::new(),
+        }
+    }
+}
+
+/// A stored message.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sent {
+    /// Its ID.
+    pub id: String,
+    /// Whether its key had been sent before.
+    pub duplicate: bool,
+}
+
+/// What to receive. The default is one message, without waiting.
+#[derive(Debug, Clone, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Receive {
+    /// How many at most.
+    pub max: Option<usize>,
+    /// How long to wait for the first. A long wait takes several requests.
+    pub wait_seconds: u64,
+    /// The lease, in place of the queue's.
+    pub lease_seconds: Option<u64>,
+    /// Only these groups, unless empty.
+    pub groups: Vec<String>,
+}
+
+/// A leased message.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Message {
+    /// Its ID.
+    pub id: String,
+    /// Its body.
+    #[serde(flatten)]
+    pub body: Body,
+    /// Its attributes.
+    pub attributes: BTreeMap<String, String>,
+    /// Its dedup key.
+    pub key: Option<String>,
+    /// Its group.
+    pub group: Option<String>,
+    /// A lower bound on its deliveries, including this one.
+    pub attempts: u64,
+    /// When it was sent, in RFC 3339.
+    pub sent_at: String,
+    /// The token that settles it.
+    pub lease: String,
+    /// When the lease ends, in RFC 3339.
+    pub lease_expires_at: String,
+}
+
+/// What to do with a lease.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(tag = "op", rename_all = "kebab-case", rename_all_fields = "camelCase")]
+pub enum Settle {
+    /// Delete the message.
+    Ack,
+    /// Count a failed attempt.
+    Nack {
+        /// In place of the queue's retry delay.
+        delay_seconds: Option<u64>,
+        /// Shown with the message.
+        reason: Option<String>,
+    },
+    /// Return it without counting an attempt.
+    Release,
+    /// Keep it longer.
+    Extend {
+        /// Counted from now.
+        lease_seconds: u64,
+    },
+    /// Give up on it.
+    DeadLetter {
+        /// Shown with the message.
+        reason: Option<String>,
+    },
+}
+
+/// Whether a request may be repeated after an unknown outcome.
+enum Repeat<'a> {
+    Never,
+    Always,
+    /// Within this queue's dedup window.
+    Keyed(&'a str),
+}
+
+/// The queues of a server or, with [`Client::with_nodes`], of a cluster.
+#[derive(Debug, Clone)]
+pub struct Queues {
+    client: Arc<Client>,
+    url: String,
+    /// The account that an admin key acts for.
+    pub account: Option<String>,
+    /// No retry starts later than this. Ten seconds by default.
+    pub retry_for: Duration,
+}
+
+/// Percent-encodes a path segment or a query value.
+#[must_use]
+pub fn segment(text: &str) -> String {
+    let clean = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.');
+    text.bytes().map(|b| if clean(b) { char::from(b).to_string() } else { format!("%{b:02X}") }).collect()
+}
+
+/// The path of a queue, followed by `rest`.
+#[must_use]
+pub fn path(queue: &str, rest: &str) -> String {
+    format!("/v1/queues/{}{rest}", segment(queue))
+}
+
+fn decode<T: DeserializeOwned>(value: &Value) -> Result<T, QueueError> {
+    T::deserialize(value).map_err(|error| QueueError::Unconfirmed(format!("unexpected response: {error}")))
+}
+
+impl Queues {
+    /// `url` is a server's, such as `http://127.0.0.1:4437`.
+    pub fn new(client: impl Into<Arc<Client>>, url: &str) -> Self {
+        Self {
+            client: client.into(),
+            url: url.trim_end_matches('/').to_owned(),
+            account: None,
+            retry_for: Duration::from_secs(10),
+        }
+    }
+
+    /// Sends up to 100 messages atomically.
+    /// # Errors
+    /// After `Unconfirmed`, sending again can create duplicates.
+    pub fn send(&self, queue: &str, messages: &[NewMessage]) -> Result<Vec<Sent>, QueueError> {
+        let repeat = if messages.iter().all(|one| one.key.is_some()) { Repeat::Keyed(queue) } else { Repeat::Never };
+        let sent =
+            self.retry(&Method::POST, &path(queue, "/messages/batch"), &json!({"messages": messages}), &repeat)?;
+        let (ids, duplicates): (Vec<_>, Vec<_>) = (decode(&sent["ids"])?, decode(&sent["duplicates"])?);
+        Ok(ids.into_iter().zip(duplicates).map(|(id, duplicate)| Sent { id, duplicate }).collect())
+    }
+
+    /// Leases messages. Empty if none came in time.
+    /// # Errors
+    /// [`QueueError`].
+    pub fn receive(&self, queue: &str, receive: &Receive) -> Result<Vec<Message>, QueueError> {
+        let (mut body, mut left) = (json!(receive), receive.wait_seconds);
+        body["receiveId"] = RandomState::new().hash_one(std::process::id()).to_string().into();
+        loop {
+            let wait = left.min(self.wait_seconds()).min(20);
+            (body["waitSeconds"], left) = (wait.into(), left - wait);
+            let received = self.retry(&Method::POST, &path(queue, "/receive"), &body, &Repeat::Always)?;
+            let messages: Vec<Message> = decode(&received["messages"])?;
+            if left == 0 || !messages.is_empty() {
+                return Ok(messages);
+            }
+        }
+    }
+
+    /// Settles up to 100 leases. `false` means that the lease had ended, so its message may be delivered again.
+    /// # Errors
+    /// [`QueueError`].
+    pub fn settle(&self, queue: &str, leases: &[impl AsRef<str>], how: &Settle) -> Result<Vec<bool>, QueueError> {
+        let mut operations = vec![json!(how); leases.len()];
+        operations.iter_mut().zip(leases).for_each(|(operation, lease)| operation["lease"] = lease.as_ref().into());
+        let body = json!({"operations": operations});
+        let results: Vec<Value> =
+            decode(&self.retry(&Method::POST, &path(queue, "/settle"), &body, &Repeat::Always)?["results"])?;
+        Ok(results.iter().map(|result| result["status"] == 204).collect())
+    }
+
+    /// Reads any resource of the queue API.
+    /// # Errors
+    /// [`QueueError`].
+    pub fn get(&self, path: &str) -> Result<Value, QueueError> {
+        self.request(Method::GET, path, &Value::Null)
+    }
+
+    /// Any other request of the queue API; null stands for no body. Only GET and PUT are repeated if unconfirmed.
+    /// # Errors
+    /// [`QueueError`].
+    pub fn request(&self, method: Method, path: &str, body: &Value) -> Result<Value, QueueError> {
+        let repeat = if matches!(method, Method::GET | Method::PUT) { Repeat::Always } else { Repeat::Never };
+        self.retry(&method, path, body, &repeat)
+    }
+
+    /// The server must respond before the connection times out.
+    fn wait_seconds(&self) -> u64 {
+        (self.client.patience().as_secs() / 2).max(1)
+    }
+
+    fn retry(&self, method: &Method, target: &str, body: &Value, repeat: &Repeat<'_>) -> Result<Value, QueueError> {
+        let (begun, mut unconfirmed) = (Instant::now(), None);
+        let may_repeat = || match repeat {
+            Repeat::Never => false,
+            Repeat::Always => true,
+            Repeat::Keyed(queue) => {
+                let window = self.get(&path(queue, "")).ok().and_then(|queue| queue["dedupWindowSeconds"].as_u64());
+                window > Some(begun.elapsed().as_secs() + self.wait_seconds() + 1)
+            }
+        };
+        loop {
+            let error = match self.attempt(method, target, body) {
+                Ok(value) => return Ok(value),
+                Err(error @ QueueError::Unconfirmed(_)) => unconfirmed.insert(error).clone(),
+                Err(error) => error,
+            };
+            if !error.is_transient() || begun.elapsed() >= self.retry_for || unconfirmed.is_some() && !may_repeat() {
+                // A later rejection says nothing about an earlier attempt.
+                return Err(unconfirmed.unwrap_or(error));
+            }
+            std::thread::sleep(RETRY_PAUSE);
+        }
+    }
+
+    fn attempt(&self, method: &Method, target: &str, body: &Value) -> Result<Value, QueueError> {
+        let (body, separator) =
+            ((!body.is_null()).then(|| body.to_string()), if target.contains('?') { '&' } else { '?' });
+        let account = self.account.as_ref().map(|name| format!("{separator}account={}", segment(name)));
+        let request = Request {
+            method: method.clone(),
+            url: format!("{}{target}{}", self.url, account.unwrap_or_default()),
+            headers: vec![
+                ("content-type", "application/json".to_owned()),
+                ("prefer", format!("wait={}", self.wait_seconds())),
+            ],
+            body: body.as_deref().map(str::as_bytes),
+            answer_bytes_max: RESPONSE_BYTES_MAX,
+        };
+        let reply = self.client.attempt(&request).1.map_err(|Unanswered { why, said }| match why {
+            Why::Unknown => QueueError::Unconfirmed(format!("{}: {said}", self.url)),
+            Why::Refused | Why::Token => QueueError::NotSent(format!("{}: {said}", self.url)),
+        })?;
+        let (status, value) = (reply.status, serde_json::from_slice::<Value>(&reply.body).unwrap_or_default());
+        if status == 204 || (200..300).contains(&status) && value.is_object() {
+            return Ok(value);
+        }
+        let foreign = || format!("status {status} is not from Highwater's queue API; check the URL");
+        Err(match (status, Problem::deserialize(&value)) {
+            (400..500 | 503 | 507, Ok(problem)) => QueueError::Rejected(problem),
+            (_, Ok(problem)) => QueueError::Unconfirmed(format!("{}: {}", problem.code, problem.detail)),
+            (400..500, Err(_)) if status != 408 => {
+                QueueError::Rejected(Problem { status, code: "unknown".to_owned(), detail: foreign() })
+            }
+            // A proxy's 503 proves nothing.
+            (_, Err(_)) => QueueError::Unconfirmed(foreign()),
+        })
+    }
+}

@@ -1,0 +1,63 @@
+//! Metrics of spools, and of the queues that this node serves. Names need no escaping in a label.
+
+use crate::core::metrics::{header_lines, line};
+use highwater_node::Handle;
+use highwater_node::queues::{CopyState, SpoolStatus};
+use highwater_queue::api::Description;
+
+/// A name, a type, a description and the value.
+type Family<T> = (&'static str, &'static str, &'static str, fn(&T) -> u64);
+
+const SPOOLS: &[Family<SpoolStatus>] = &[
+    ("highwater_spool_writable", "gauge", "Whether writes can be confirmed.", |status| {
+        (status.primary.is_some() && status.have_copies >= status.need_copies).into()
+    }),
+    ("highwater_spool_epoch", "gauge", "Rises with each election.", |status| status.spool.epoch),
+    ("highwater_spool_copies_missing", "gauge", "Copies that are not active.", |status| {
+        let active = status.copies.iter().filter(|copy| copy.state == CopyState::Active).count();
+        status.spool.replicas.saturating_sub(active) as u64
+    }),
+    ("highwater_spool_lag_entries", "gauge", "Lag of the slowest copy.", |status| {
+        status.copies.iter().map(|copy| copy.lag).max().unwrap_or(0)
+    }),
+    ("highwater_spool_possible_loss_epoch", "gauge", "The latest election that may have lost writes.", |status| {
+        status.spool.history.iter().rfind(|past| past.possible_loss).map_or(0, |past| past.epoch)
+    }),
+];
+
+const QUEUES: &[Family<Description>] = &[
+    ("highwater_queue_ready", "gauge", "Ready messages.", |queue| queue.ready),
+    ("highwater_queue_delayed", "gauge", "Delayed messages.", |queue| queue.delayed),
+    ("highwater_queue_leased", "gauge", "Leased messages.", |queue| queue.leased),
+    ("highwater_queue_dead", "gauge", "Dead messages.", |queue| queue.dead),
+    ("highwater_queue_bytes", "gauge", "Stored bytes.", |queue| queue.bytes),
+    ("highwater_queue_oldest_ready_seconds", "gauge", "Age of the backlog.", |queue| queue.oldest_ready_seconds),
+    ("highwater_queue_sent", "counter", "Messages sent.", |queue| queue.sent),
+    ("highwater_queue_acked", "counter", "Messages acknowledged.", |queue| queue.acked),
+];
+
+pub(super) async fn metrics(node: &Handle) -> String {
+    let spools = node.active_spools().await.unwrap_or_default();
+    let led = spools
+        .iter()
+        .filter(|(_, status)| status.primary == Some(node.identity().node_id))
+        .map(|(number, _)| *number)
+        .collect();
+    let (described, mut out) = (node.describe_queues(led).await, String::new());
+    let labels = |status: &SpoolStatus| format!("account=\"{}\",spool=\"{}\"", status.spool.account, status.spool.name);
+    render(SPOOLS, &Vec::from_iter(spools.values().map(|status| (labels(status), status))), &mut out);
+    let queues = described.iter().flat_map(|(number, queues)| {
+        let labels = labels(&spools[number]);
+        queues.iter().map(move |(name, queue)| (format!("{labels},queue=\"{name}\""), queue))
+    });
+    render(QUEUES, &Vec::from_iter(queues), &mut out);
+    out
+}
+
+fn render<T>(families: &[Family<T>], rows: &[(String, &T)], out: &mut String) {
+    for (name, kind, help, value) in families.iter().filter(|_| !rows.is_empty()) {
+        header_lines(out, name, kind, help);
+        let suffix = if *kind == "counter" { "_total" } else { "" };
+        rows.iter().for_each(|(labels, row)| line(out, &format!("{name}{suffix}{{{labels}}} {}", value(row))));
+    }
+}

@@ -18,6 +18,9 @@ const ASYNC_WAIT_MS: u64 = 5_000;
 /// How long an election that could end waits for further copies that are up.
 const STRAGGLER_MS: u64 = 500;
 
+/// The same for the successor of a handover, which is abandoned if another copy is elected.
+const SUCCESSOR_MS: u64 = 3_000;
+
 /// When this leader first saw things. It assumes that they happened no earlier.
 #[derive(Debug, Clone, Copy, Default)]
 struct Seen {
@@ -111,7 +114,9 @@ impl Case<'_> {
         let live = Vec::from_iter(counted.iter().filter_map(|id| self.live(*id)));
         let sealed = Vec::from_iter(live.iter().filter(|copy| copy.term == spool.epoch && copy.sealed.is_some()));
         let expected = if first { spool.nodes.iter().filter(|node| peers.is_up(**node)).count() } else { live.len() };
-        if sealed.len() < expected && now < seen.epoch_at + STRAGGLER_MS {
+        let mut successors = live.iter().filter_map(|copy| self.live(copy.successor?));
+        let awaited = successors.any(|successor| sealed.iter().all(|copy| copy.id != successor.id));
+        if sealed.len() < expected && now < seen.epoch_at + if awaited { SUCCESSOR_MS } else { STRAGGLER_MS } {
             return None;
         }
         let lost = |id: &&ReplicaId| {
@@ -166,5 +171,34 @@ impl Case<'_> {
         let replaced = |id: ReplicaId| self.hosted().any(|copy| copy.id.node() == id.node() && copy.id != id);
         let moved = |id: ReplicaId| !nodes.contains(&id.node()) && staying().count() > nodes.len();
         staying().copied().find(|id| *id != primary.id && (replaced(*id) || moved(*id))).map(Decision::Retire)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::NodeReport;
+
+    #[test]
+    fn a_handover_waits_a_bounded_time_for_a_slow_successor() {
+        let (old, new) = (ReplicaId(1), ReplicaId(2));
+        let history = vec![Elected { epoch: 1, primary: old, ..Elected::default() }];
+        let spool =
+            Spool { replicas: 2, nodes: vec![2, 1], copies: vec![old, new], epoch: 2, history, ..Spool::default() };
+        let winner = |now, sealed| {
+            let mut peers = Peers::default();
+            for (id, sealed, successor) in [(old, Some((1, 3)), Some(new)), (new, sealed, None)] {
+                let replicas =
+                    [(0, ReplicaReport { id, term: 2, sealed, successor, ..ReplicaReport::default() })].into();
+                peers.admit(id.node(), 1, Some(NodeReport { replicas, ..NodeReport::default() }), now);
+            }
+            let case = Case { spool: &spool, partition: 0, peers: &peers, seen: Seen::default(), now };
+            let Some(Decision::Elect(elected, _)) = case.elect(Millis(0)) else { return None };
+            Some(elected.primary)
+        };
+        assert_eq!(
+            [winner(900, None), winner(900, Some((1, 3))), winner(SUCCESSOR_MS, None)],
+            [None, Some(new), Some(old)]
+        );
     }
 }

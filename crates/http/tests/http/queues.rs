@@ -73,13 +73,13 @@ fn a_dead_long_poller_holds_no_message_and_a_live_one_gets_503_at_shutdown() {
 #[test]
 fn a_full_disk_rejects_sends_while_receives_and_acks_free_it() {
     let disk = SimDisk::new(1);
+    disk.set_capacity(Some(12 << 20));
     let (node, mut server) = open(&disk);
-    disk.set_capacity(Some(disk.used_bytes() + (6 << 20)));
     let send = |server: &Server| post(server, "messages", json!({"body": "x".repeat(50_000)})).status;
     let mut statuses = Vec::new();
     until(|| {
         statuses.push(send(&server));
-        statuses.ends_with(&[507; 20])
+        statuses.ends_with(&[507; 120])
     });
     statuses.retain(|status| *status != 507);
     assert!(statuses.len() > 10 && statuses.iter().all(|status| *status == 201), "{statuses:?}");

@@ -11,6 +11,7 @@ impl<T: Token> ShardCore<T> {
         if self.checkpoint_running.is_some() || self.failed.is_some() {
             return;
         }
+        let reclaim = std::mem::take(&mut self.reclaim_due);
         let ready = || self.going_on().filter(|g| g.checkpoint.may_begin(now.monotonic));
         let pinning = ready().filter_map(|g| g.checkpoint.segment_oldest().map(|s| (s, g.id))).min();
         let pinning = pinning.filter(|(segment, _)| {
@@ -37,7 +38,11 @@ impl<T: Token> ShardCore<T> {
             .map(|g| g.id)
             .or(pinning.map(|(_, id)| id))
             .or(due)
-            .or_else(pressed);
+            .or_else(pressed)
+            .or_else(|| {
+                let spools = reclaim.then(ready)?.filter(|g| g.id.0 > self.groups() && g.checkpoint.logged_bytes > 0);
+                spools.max_by_key(|g| g.checkpoint.logged_bytes).map(|g| g.id)
+            });
         // Only when nothing else is due: what it gives back waits better than the log does.
         let compacting = if urgent.is_none() { self.compaction_wanted(now) } else { None };
         let Some(id) = urgent.or(compacting) else { return };

@@ -2,6 +2,7 @@
 
 use super::{ShardCore, Token};
 use crate::api::Unavailable;
+use highwater_queue::Request;
 
 /// Bytes of the largest record that is proposed: it fits into a segment with its pages' checksums and all around it.
 #[must_use]
@@ -26,6 +27,32 @@ impl<T: Token> ShardCore<T> {
         }
         (self.uncommitted_bytes + bytes > self.options.uncommitted_bytes_max && self.uncommitted_bytes > 0)
             .then_some(Unavailable::RaftUncommittedBackpressure)
+    }
+
+    /// Makes sends stop while checkpoints and two more WAL segments still fit. Only a checkpoint frees acked messages,
+    /// and the WAL's reserve alone is too small to ack a backlog.
+    pub(crate) fn set_disk_free(&mut self, free: u64) {
+        let unmoved: u64 = self.going_on().map(|partition| partition.store.unmoved_bytes()).sum();
+        // A message is in the WAL and in a data file for a while.
+        self.send_room = free.saturating_sub(unmoved + 2 * self.options.wal_segment_bytes) / 2;
+        self.reclaim_due = self.send_room < self.options.wal_segment_bytes;
+    }
+
+    /// As [`Self::pressure`], for a request to a queue. All but a send may use the WAL's reserve, since they can free space.
+    pub(super) fn queue_pressure(&mut self, request: &Request) -> Option<Unavailable> {
+        match request {
+            _ if !request.is_write() => None,
+            Request::Send(batch) if batch.bytes() > self.send_room => Some(Unavailable::WalDiskPressure),
+            Request::Send(batch) => {
+                self.send_room -= batch.bytes();
+                self.pressure(batch.bytes() + 256, false)
+            }
+            // Acks leave enough for a purge.
+            Request::Settle(_) if self.log_refuses(self.reserve_bytes(true), true) => {
+                Some(Unavailable::WalDiskPressure)
+            }
+            _ => self.pressure(1_024, true),
+        }
     }
 
     /// Whether a follower takes more entries. It keeps the last of the log for votes and membership changes.

@@ -172,6 +172,8 @@ impl<T> ShardCore<T> {
             in_flight_since: 0,
             full: None,
             log_room: None,
+            send_room: u64::MAX,
+            reclaim_due: false,
             segment_newest,
             checkpoint_running: None,
             compaction: Default::default(),

@@ -92,11 +92,7 @@ impl<T: Token> ShardCore<T> {
         self.note();
         let (number, waiters_left) =
             (self.groups() + spool, &mut self.options.live_reads_max.saturating_sub(self.live_reads()));
-        // On a full disk everything but a send may use the WAL's reserve, since it can free space.
-        let pressure = match &request {
-            Request::Send(batch) => self.pressure(batch.bytes() + 256, false),
-            other => other.is_write().then(|| self.pressure(1_024, true)).flatten(),
-        };
+        let pressure = self.queue_pressure(&request);
         let why = match (self.refusal(number).or(pressure), self.slots.get_mut(&number)) {
             (None, Some(Slot::Queues(queues))) => {
                 let (uncommitted, waiting) = (&mut self.uncommitted_bytes, queues.waiting());

@@ -391,6 +391,9 @@ impl Engine {
             if core.log_room().is_some() && self.ticks.is_multiple_of(SPACE_TICKS) {
                 shard.writer.retry_space();
             }
+            if self.ticks.is_multiple_of(SPACE_TICKS) && core.spools().next().is_some() {
+                core.set_disk_free(shard.shared.disk.free_bytes(&shard.shared.data).unwrap_or(u64::MAX));
+            }
             if core.is_member() && self.ticks.is_multiple_of(5) {
                 for fault in shard.shared.storage.status().faults {
                     core.step(now, Input::Corrupt(GroupId(fault.group), fault.file.into()), out);

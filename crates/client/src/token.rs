@@ -70,7 +70,7 @@ impl TokenSource {
             return Ok(seen.token.clone());
         }
         let text = fs::read_to_string(path)?;
-        let token = Some(text.trim().to_owned()).filter(|token| !token.is_empty());
+        let token = Some(text.trim_start_matches('\u{feff}').trim().to_owned()).filter(|token| !token.is_empty());
         *seen = Some(Seen { modified, length, token: token.clone() });
         Ok(token)
     }
@@ -98,7 +98,7 @@ mod tests {
     #[test]
     fn a_replaced_file_is_read_again() {
         let path = std::env::temp_dir().join(format!("highwater-token-{}", std::process::id()));
-        fs::write(&path, "first\n").expect("a writable directory");
+        fs::write(&path, "\u{feff}first\r\n").expect("a writable directory");
         let source = TokenSource::file(&path);
         assert_eq!(source.current().expect("a file").as_deref(), Some("first"));
         fs::write(&path, "second, and longer\n").expect("a writable directory");

@@ -241,7 +241,8 @@ async fn fallback<S: Service>(app: &App<S>, request: Request) -> Response {
         if let Some(queues) = app.queues.as_ref().filter(|_| is_queue_api(head.uri.path())) {
             return queues::dispatch(queues, &head, body).await;
         }
-        return Error::new(Code::NotFound, "unknown path; streams are under /v1/stream/").into_response();
+        return Error::new(Code::NotFound, "unknown path; streams are under /v1/stream/ and queues under /v1/queues")
+            .into_response();
     }
     // Everything that needs no body drops it before its answer is made, so that what is left of it can follow.
     let answer = streams::dispatch(&app.streams, &mut head, body).await;

@@ -37,7 +37,7 @@ pub enum Error {
     #[error("{0} must name an existing queue in the same spool")]
     OtherSpool(String),
     /// The lease has ended.
-    #[error("the lease has ended: the message was delivered again, settled or removed, or the primary changed")]
+    #[error("not a current lease token: the message was delivered again, settled or removed, or the primary changed")]
     StaleToken,
     /// The queue has reached this limit.
     #[error("the queue has reached its limit on {0}")]

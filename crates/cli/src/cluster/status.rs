@@ -107,5 +107,15 @@ pub fn print(status: &ClusterStatus, json: bool) -> Result<()> {
     for error in members(status).filter_map(|node| node.error.as_ref()) {
         println!("{error}");
     }
+    for spool in &status.spools {
+        let account = if spool.account.is_empty() { String::new() } else { format!(" of account {}", spool.account) };
+        if !spool.healthy {
+            println!("spool {}{account} lacks a primary or a copy; see `highwater spool show`", spool.name);
+        } else if status.clustered
+            && let [node] = spool.copies[..]
+        {
+            println!("spool {}{account} is not replicated: its only copy is on node {node}", spool.name);
+        }
+    }
     Ok(())
 }

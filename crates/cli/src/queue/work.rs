@@ -123,6 +123,12 @@ impl Worker<'_> {
             Err(error) if error.kind() == ErrorKind::ArgumentListTooLong => {
                 return Ok(failed("its attributes are too large for the environment".to_owned()));
             }
+            Err(error) if error.kind() == ErrorKind::NotFound && std::path::Path::new(program).is_file() => {
+                anyhow::bail!(
+                    "cannot run {}: check its path, its #! line, and that it has no CRLF line endings",
+                    program.display()
+                );
+            }
             other => other.with_context(|| format!("cannot run {}", program.display()))?,
         };
         let (input, begun) = (child.stdin.take(), Instant::now());

@@ -26,7 +26,7 @@ use std::net::IpAddr;
 pub(crate) fn check(head: &Parts, arrival: &Arrival, pages: &Pages, open: bool) -> Result<(), Error> {
     let front = &arrival.front;
     if !front.offers(head.uri.path()) {
-        return Err(Error::new(Code::NotFound, "this listener does not serve this path"));
+        return Err(Error::new(Code::NotFound, "this listener does not serve this path; see its `services` setting"));
     }
     if !open {
         return closed(head, arrival);

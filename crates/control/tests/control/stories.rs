@@ -116,7 +116,7 @@ fn what_is_used_is_not_deleted_and_whoever_uses_it_is_named() {
         refused(&mut machine, &plan),
         "the plan p is still used: the accounts a use it; change their plan first"
     );
-    let buckets = "the account a is still used: it has the buckets app, logs; give it none first";
+    let buckets = "the account a is still used: it has the buckets app, logs; remove them from it first";
     assert_eq!(refused(&mut machine, &gone), buckets);
     assert_eq!(machine.fingerprint(), before, "a refusal changes nothing");
     let patch = PatchAccount { name: name("a"), plan: None, buckets: Some(Vec::new()), revoked: Some(true) };

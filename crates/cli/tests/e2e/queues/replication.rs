@@ -3,6 +3,8 @@
 use super::{Api, Reply, column, string};
 use crate::bed::{folder, highwater, program, text, wait_for};
 use crate::lab::Lab;
+use highwater_client::queue::NewMessage;
+use highwater_client::{Client, Options, Queues};
 use serde_json::{Value, json};
 use std::thread;
 
@@ -210,11 +212,15 @@ fn lost_asynchronous_writes_can_be_exported_and_the_client_repeats_only_keyed_se
     let api = Api::new(lab.url(3));
     let [lossy, safe] = [(2, 0), (2, 1)].map(|pair| Spool::new(&api, pair, &[2, 1]));
     lab.act("kill", 1);
-    api.retried("POST plans", json!({"name": "needs-a-control-leader"}));
-    let send = |words: &[&str]| lab.run(1, &[&["queue", "send", "--nodes", lab.url(3), &safe.name], words].concat());
+    // Returns once the control group has a leader again.
+    api.retried("POST plans", json!({"name": "p"}));
+    let mut client = Queues::new(Client::new(Options::default()).expect("a client"), lab.url(3));
+    // The retries must outlast a slow restart.
+    client.retry_for = 2 * crate::bed::SOON;
+    let keyed = NewMessage { key: Some("k".to_owned()), ..NewMessage::new("keyed") };
     thread::scope(|scope| {
-        scope.spawn(|| send(&["keyed", "--dedup-key", "k"]).ok());
-        send(&["plain"]).fails(1, &["outcome is unknown"]);
+        scope.spawn(|| client.send(&safe.name, &[keyed]).expect("a retry succeeds"));
+        lab.run(1, &["queue", "send", "--nodes", lab.url(3), &safe.name, "plain"]).fails(1, &["outcome is unknown"]);
         lab.act("start", 1);
     });
     let bodies = safe.bodies();

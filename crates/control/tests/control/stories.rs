@@ -123,7 +123,7 @@ fn what_is_used_is_not_deleted_and_whoever_uses_it_is_named() {
     apply(&mut machine, 2, Operation::PatchAccount(patch)).expect("changed");
     assert_eq!(
         refused(&mut machine, &gone),
-        format!("the account a is still used: the keys {reader} are its own; revoke them first")
+        format!("the account a is still used: the keys {reader} belong to it; revoke them first")
     );
     revoke(&mut machine, 2, false).expect("revoked");
     assert!(matches!(apply(&mut machine, 3, gone.clone()), Ok(Outcome::AccountDeleted(_))));

@@ -45,7 +45,6 @@ struct FoundListener {
     address: String,
     tls: bool,
     streams: bool,
-    queues: bool,
     admin: bool,
     xrpc: bool,
     keys_required: bool,
@@ -155,7 +154,6 @@ fn found_listener(planned: &Planned) -> FoundListener {
         address: planned.address.to_string(),
         tls: planned.tls.is_some(),
         streams: planned.settings.services.streams,
-        queues: planned.settings.services.queues,
         admin: planned.settings.services.admin,
         xrpc: planned.settings.services.xrpc,
         keys_required: !planned.is_open(),
@@ -168,12 +166,7 @@ fn print(found: &Found) -> Result<()> {
     let there = if found.data_exists { "exists" } else { "created at the first start" };
     let mut rows = vec![("data", format!("{} ({there})", found.data))];
     for listener in &found.listeners {
-        let services = [
-            ("streams", listener.streams),
-            ("queues", listener.queues),
-            ("admin", listener.admin),
-            ("xrpc", listener.xrpc),
-        ];
+        let services = [("streams", listener.streams), ("admin", listener.admin), ("xrpc", listener.xrpc)];
         let services: Vec<_> = services.into_iter().filter(|(_, served)| *served).map(|(name, _)| name).collect();
         let scheme = if listener.tls { "https" } else { "http" };
         // The directory is not opened, so whether it holds keys is not known.

@@ -118,14 +118,13 @@ fn services(text: &str) -> Result<Services> {
     for name in list(text) {
         match name {
             "streams" => services.streams = true,
-            "queues" => services.queues = true,
             "admin" => services.admin = true,
             "xrpc" => services.xrpc = true,
-            other => bail!("unknown service {other:?}; choose from streams, queues, admin and xrpc"),
+            other => bail!("unknown service {other:?}; choose from streams, admin and xrpc"),
         }
     }
     if services == Services::NONE {
-        bail!("services is empty; choose from streams, queues, admin and xrpc");
+        bail!("services is empty; choose from streams, admin and xrpc");
     }
     Ok(services)
 }
@@ -204,10 +203,7 @@ mod tests {
         refused("cors_origins = \"https://a.example.com/path\"", &["no path"]);
         refused("[[listener]]\nservices = [\"admin\"]", &["number 1", "no address"]);
         refused("[[listener]]\naddress = \"a:1\"\nadress = \"b\"", &["adress", "behind_proxy"]);
-        refused(
-            "[[listener]]\naddress = \"a:1\"\nservices = [\"console\"]",
-            &["console", "streams, queues, admin and xrpc"],
-        );
+        refused("[[listener]]\naddress = \"a:1\"\nservices = [\"console\"]", &["console", "streams, admin and xrpc"]);
         refused("[[listener]]\naddress = \"a:1\"\nservices = []", &["services is empty"]);
         refused(
             "listen = \"127.0.0.1:1\"\n[[listener]]\naddress = \"a:1\"",

@@ -55,7 +55,7 @@ fn beside<S>(app: &Admin<S>, arrival: &Arrival) -> Result<String, String> {
         return Ok("ready\n".to_owned());
     };
     let (services, why) = (arrival.front.services, reason(arrival, why));
-    if services.xrpc && !services.streams && !services.queues && !services.admin {
+    if services.xrpc && !services.streams && !services.admin {
         return Err(format!("{why}\n"));
     }
     Ok(format!("ready; the PDS is unavailable: {why}\n"))

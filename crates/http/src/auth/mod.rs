@@ -5,7 +5,7 @@
 //! before anything is asked of the node, so that a refusal tells nothing of what is there, and whoever asks in vain
 //! again and again is answered slowly.
 //!
-//! Source: DESIGN decisions 9 and 12; the stream contract, answers of other layers.
+//! Source: the stream contract, answers of other layers.
 
 mod live;
 mod patience;

@@ -6,8 +6,6 @@
 //! site in a browser of this machine (its browser says so in `Origin` or `Sec-Fetch-Site`); such a page neither reads nor
 //! writes, unless its origin is stated. A page that may use the streams may use nothing else: without a preflight it could
 //! make the first key, which nobody would ever see.
-//!
-//! Source: DESIGN decision 9.
 
 use crate::core::cors::Pages;
 use crate::core::front::{Arrival, Front};

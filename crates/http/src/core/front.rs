@@ -9,22 +9,20 @@ use std::sync::Arc;
 /// The services of a listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Services {
-    /// `/v1/stream`.
+    /// `/v1/stream` and the queue API.
     pub streams: bool,
     /// `/v1/admin`, `/v1/keys`, `/v1/accounts`, `/v1/plans`, `/v1/pds` and `/metrics`. Health and readiness are everywhere.
     pub admin: bool,
     /// `/xrpc` and `/.well-known`.
     pub xrpc: bool,
-    /// `/v1/queues`, `/v1/spools`, `/v1/tasks`, `/v1/limits`, `/v1/usage` and `/openapi.json`.
-    pub queues: bool,
 }
 
 impl Services {
     /// Everything.
-    pub const ALL: Self = Self { streams: true, admin: true, xrpc: true, queues: true };
+    pub const ALL: Self = Self { streams: true, admin: true, xrpc: true };
 
     /// Nothing but probes.
-    pub const NONE: Self = Self { streams: false, admin: false, xrpc: false, queues: false };
+    pub const NONE: Self = Self { streams: false, admin: false, xrpc: false };
 }
 
 /// What one listener offers and to whom.
@@ -58,7 +56,7 @@ impl Front {
             "/healthz" | "/readyz" => true,
             path if paths::below_streams(path).is_some() => self.services.streams,
             path if paths::is_xrpc(path) => self.services.xrpc,
-            path if paths::is_queues(path) => self.services.queues,
+            path if paths::is_queues(path) => self.services.streams,
             _ => self.services.admin,
         }
     }

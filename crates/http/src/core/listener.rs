@@ -97,9 +97,9 @@ pub(crate) async fn listen(
 ) -> Result<(), ServeError> {
     for listener in &listeners {
         let address = listener.check()?;
-        let Services { streams, admin, xrpc, queues } = listener.front.services;
+        let Services { streams, admin, xrpc } = listener.front.services;
         let (tls, open) = (listener.tls.is_some(), listener.front.open);
-        tracing::info!(event = "listening", %address, tls, open, streams, admin, xrpc, queues, "listening");
+        tracing::info!(event = "listening", %address, tls, open, streams, admin, xrpc, "listening");
     }
     let graceful = Arc::new(GracefulShutdown::new());
     let mut accepting = JoinSet::new();
@@ -139,23 +139,23 @@ async fn accept(
 ) -> JoinSet<()> {
     let mut connections = JoinSet::new();
     let front = Arc::new(listener.front);
-    let public = front.services.streams || front.services.xrpc || front.services.queues;
+    let public = front.services.streams || front.services.xrpc;
     let places = if public { &gate.places } else { &gate.places_admin };
     // A proxy's address stands for many clients, and this machine's own for all its processes.
     let spared: Vec<Network> = front.proxies.iter().copied().chain(Network::LOOPBACK).collect();
     loop {
         let (stream, peer) = tokio::select! {
-                    () = gate.closing.wait() => break,
-                    Some(_) = connections.join_next() => continue,
-                    accepted = listener.socket.accept() => match accepted {
-                        Ok(accepted) => accepted,
-        Err(error) => {
-                            tracing::warn!(event = "accept_failed", %error, "a connection could not be accepted");
-                            tokio::time::sleep(Duration::from_millis(ACCEPT_PAUSE_MS)).await;
-                            continue;
-                        }
-                    },
-                };
+            () = gate.closing.wait() => break,
+            Some(_) = connections.join_next() => continue,
+            accepted = listener.socket.accept() => match accepted {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    tracing::warn!(event = "accept_failed", %error, "a connection could not be accepted");
+                    tokio::time::sleep(Duration::from_millis(ACCEPT_PAUSE_MS)).await;
+                    continue;
+                }
+            },
+        };
         let Some(place) = places.take(peer.ip(), &spared) else {
             refuse(&gate.traffic, peer);
             continue;

@@ -97,7 +97,7 @@ pub(crate) async fn answer(mounted: Option<&Mounted>, arrival: &Arrival, mut req
 
 /// An error of this crate as the AT Protocol words errors.
 ///
-/// Source: DESIGN decision 15; XRPC specification, error responses.
+/// Source: XRPC specification, error responses.
 pub(crate) fn refusal(error: &Error) -> Response {
     let words = error.code().row().name.split('_').map(|word| {
         let (first, rest) = word.split_at(1);

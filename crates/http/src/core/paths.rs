@@ -19,7 +19,7 @@ pub(crate) fn is_operator(path: &str) -> bool {
     below(path, "/v1/pds")
 }
 
-/// Whether a path belongs to the `queues` listener service.
+/// Whether a path belongs to the queue API.
 pub(crate) fn is_queues(path: &str) -> bool {
     ["/v1/queues", "/v1/spools", "/v1/tasks", "/v1/limits", "/v1/usage", "/openapi.json"]
         .iter()

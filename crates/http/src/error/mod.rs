@@ -98,7 +98,7 @@ impl Error {
 impl IntoResponse for Error {
     /// The body of every error: `{"error":{"code","message"}}`.
     ///
-    /// Source: the stream contract, error body; DESIGN decision 15.
+    /// Source: the stream contract, error body.
     fn into_response(self) -> Response {
         if self.elsewhere.is_some() {
             let mut response = StatusCode::TEMPORARY_REDIRECT.into_response();

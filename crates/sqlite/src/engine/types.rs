@@ -280,8 +280,7 @@ pub struct Progress {
 /// Called after a commit was confirmed.
 pub type Wake = Box<dyn Fn() + Send + Sync>;
 
-/// What the owner of the stream's side adds to the status page: `(role, replication, ownership)` of
-/// `DESIGN.md`'s "extension status".
+/// What the owner of the stream's side adds to the status page: `(role, replication, ownership)`.
 pub type StatusSource = Arc<dyn Fn() -> StatusParts + Send + Sync>;
 
 /// The replicator's part of the status page.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use highwater_disk::{SimDisk, SystemClock, SystemRandom};
 use highwater_node::cluster::NodeInfo;
-use highwater_node::{Config, Durability, Handle, Node, ReadRequest};
+use highwater_node::{Config, Durability, Handle, Node, ReadRequest, Unavailable};
 use highwater_stream::{Append, Create, Operation, ReadFrom};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -92,7 +92,16 @@ impl Cluster {
                 0 => Operation::Create(Create::plain("text/plain", handle.issue_incarnation(), body)),
                 _ => Operation::Append(Append::plain("text/plain", body)),
             };
-            let answer = handle.write(format!("s{stream}"), operation).await.expect("a leader");
+            let mut attempts = 0..600;
+            let answer = loop {
+                match handle.write(format!("s{stream}"), operation.clone()).await {
+                    // The WAL is so small that a writer can outrun the checkpoints.
+                    Err(Unavailable::WalDiskPressure) if attempts.next().is_some() => {
+                        tokio::time::sleep(Duration::from_millis(50)).await;
+                    }
+                    other => break other.expect("a leader"),
+                }
+            };
             durability = Some(answer.result.map(|_| answer.durability).expect("applied"));
         }
         held.extend(body);

@@ -61,8 +61,8 @@ fn json_says_what_it_will_not_take() {
         ("18446744073709551615", "2^53"),
         ("1.5", "floats"),
         ("1e300", "floats"),
-        (r#"{"a":1,"a":2}"#, "twice"),
-        (r#"{"$link":"bafy","x":1}"#, "alone"),
+        (r#"{"a":1,"a":2}"#, "duplicate"),
+        (r#"{"$link":"bafy","x":1}"#, "only key"),
         (r#"{"$bytes":"*"}"#, "symbol"),
     ] {
         let error = parse(text).expect_err(text);

@@ -275,7 +275,7 @@ pub fn pds_records(data: &[u8]) {
     let data = Bytes::copy_from_slice(data);
     if let Ok(record) = highwater_pds::Record::decode(data.clone()) {
         let mut state = highwater_pds::State::default();
-        let row = Bytes::from_static(include_bytes!("../../crates/pds/golden/row-1.bin"));
+        let row = Bytes::from_static(include_bytes!("../../crates/atproto/pds/golden/row-1.bin"));
         state.load_row(row).expect("a golden file is a row");
         if state.apply(&record).is_ok() {
             pds_state(state);

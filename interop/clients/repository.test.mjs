@@ -1,4 +1,4 @@
-// Archives of repositories as the protocol's own library reads them: the golden files, which a test of crates/repo makes again.
+// Archives of repositories as the protocol's own library reads them: the golden files, which a test of crates/atproto/repo makes again.
 
 import assert from "node:assert/strict"
 import { readFileSync } from "node:fs"
@@ -11,7 +11,7 @@ const COLLECTION = "com.example.kind"
 const key = await Secp256k1Keypair.import(new Uint8Array(32).fill(9))
 const other = await Secp256k1Keypair.import(new Uint8Array(32).fill(8))
 
-const archive = (name) => new Uint8Array(readFileSync(new URL(`../../crates/repo/golden/${name}`, import.meta.url)))
+const archive = (name) => new Uint8Array(readFileSync(new URL(`../../crates/atproto/repo/golden/${name}`, import.meta.url)))
 
 /** The key of a record of the golden files: a TID of its number. */
 function recordKey(number) {

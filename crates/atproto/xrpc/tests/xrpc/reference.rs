@@ -3,12 +3,12 @@
 use highwater_xrpc::{error, methods};
 use std::fmt::Write;
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/xrpc.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/xrpc.md");
 
 fn page() -> String {
     let mut page = String::from(
         "# XRPC methods\n\n\
-         <!-- Made from the tables in crates/xrpc/src/methods.rs and error.rs; HIGHWATER_WRITE_DOCS=1 cargo test -p highwater-xrpc \
+         <!-- Made from the tables in crates/atproto/xrpc/src/methods.rs and error.rs; HIGHWATER_WRITE_DOCS=1 cargo test -p highwater-xrpc \
          writes it. -->\n\n\
          The PDS serves these methods under `/xrpc/`. See also [Conformance](pds-conformance.md).\n\n\
          | Method | Called with | By whom | What it does |\n| --- | --- | --- | --- |\n",

@@ -2,7 +2,7 @@
 //!
 //! Memory is counted for the whole process, so that this program has one test.
 
-#[path = "../../node/tests/bounds/counting.rs"]
+#[path = "../../../node/tests/bounds/counting.rs"]
 #[allow(dead_code)]
 mod counting;
 #[path = "host/support.rs"]

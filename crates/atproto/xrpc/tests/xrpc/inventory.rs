@@ -48,7 +48,7 @@ fn no_repository_of_another_did_comes_in_because_imports_are_not_served() {
 /// Source: the lexicons, and docs/reference/xrpc.md for what is left out.
 #[test]
 fn every_method_of_the_protocol_is_served_or_said_not_to_be() {
-    const PAGE: &str = include_str!("../../../../docs/reference/pds-conformance.md");
+    const PAGE: &str = include_str!("../../../../../docs/reference/pds-conformance.md");
     const METHODS_OF_THE_PROTOCOL: [(&str, &[&str]); 8] = [
         (
             "com.atproto.repo",

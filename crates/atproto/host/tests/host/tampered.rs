@@ -1,6 +1,6 @@
 //! A data directory that lost a part: the PDS serves everything it acknowledged, or reports an error.
 
-#[path = "../../../disk/tests/shared/tamper.rs"]
+#[path = "../../../../disk/tests/shared/tamper.rs"]
 mod tamper;
 
 use crate::support::{Server, SetClock, options, try_open};

@@ -30,6 +30,7 @@ pub mod limits;
 pub mod offset;
 pub mod planted;
 pub mod random;
+pub mod text;
 pub mod wire;
 
 pub use clock::{Clock, Millis};

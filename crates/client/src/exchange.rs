@@ -8,7 +8,6 @@ use crate::transport::{PatientConnector, probe};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use thiserror::Error;
 use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::RustlsConnector;
@@ -16,6 +15,7 @@ use ureq::{Agent, http};
 
 pub(crate) use crate::message::{Reply, Request};
 pub use crate::message::{Unanswered, Why};
+pub use crate::roots::SetupError;
 
 /// Time without progress after which a readiness probe fails.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -47,22 +47,6 @@ impl Options {
         let ca_file = std::env::var_os("HIGHWATER_CA_FILE").filter(|value| !value.is_empty()).map(PathBuf::from);
         Self { token: TokenSource::from_environment(), ca_file, ..Self::default() }
     }
-}
-
-/// Why a client cannot be made.
-#[derive(Debug, Error)]
-pub enum SetupError {
-    /// The file of certificates cannot be read.
-    #[error("cannot read the certificates in {path}: {source}")]
-    CaUnreadable {
-        /// The file.
-        path: PathBuf,
-        /// The system's word.
-        source: std::io::Error,
-    },
-    /// The file holds no certificate.
-    #[error("{0} contains no PEM certificate")]
-    CaEmpty(PathBuf),
 }
 
 impl Unanswered {

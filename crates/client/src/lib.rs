@@ -18,6 +18,7 @@
 //! - `transport`: giving up for want of progress
 //! - [`backup`]: taking a backup
 //! - [`websocket`]: streams of messages that a server sends over a WebSocket
+//! - `roots`: trusted certificate authorities
 //! - [`token`]: the bearer token, reread when its file changes
 //!
 //! # Invariants
@@ -43,6 +44,7 @@ pub mod nodes;
 pub mod producer;
 pub mod queue;
 pub mod retry_after;
+mod roots;
 pub mod stream;
 pub mod token;
 mod transport;
@@ -58,6 +60,7 @@ pub use manage::{Managed, Verb};
 pub use nodes::{Nodes, NodesError};
 pub use producer::{ClosedBy, ClosedEpoch, ProducerRefusal, Receipt};
 pub use queue::{QueueError, Queues};
+pub use roots::trusted_roots;
 pub use stream::{Append, Create, Expiry, From, HeadAnswer, Key, Piece, Read, Stream};
 pub use token::{TokenId, TokenSource};
 pub use url::{StreamUrl, UrlError};

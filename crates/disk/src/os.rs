@@ -246,7 +246,7 @@ impl File for OsFile {
 
     #[cfg(not(target_os = "linux"))]
     fn try_lock_range(&self, _offset: u64, _length: u64) -> io::Result<bool> {
-        Ok(true)
+        Err(io::Error::new(io::ErrorKind::Unsupported, "this platform has no open file description locks"))
     }
 
     #[cfg(target_os = "linux")]

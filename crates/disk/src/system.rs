@@ -71,10 +71,7 @@ impl Random for SystemRandom {
     /// If the kernel has no entropy to give, which it has from early boot on; going on with numbers that can be
     /// guessed would let two histories of a stream share a token.
     fn next_u64(&mut self) -> u64 {
-        let mut bytes = [0; 8];
-        let filled = rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty());
-        assert_eq!(filled, Ok(bytes.len()), "the kernel gives entropy");
-        u64::from_le_bytes(bytes)
+        getrandom::u64().expect("the operating system provides entropy")
     }
 }
 

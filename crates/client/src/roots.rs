@@ -1,0 +1,49 @@
+//! The certificate authorities that outgoing connections trust.
+
+use highwater_base::text::without_bom;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use std::path::{Path, PathBuf};
+use thiserror::Error;
+
+/// Why a client cannot be made.
+#[derive(Debug, Error)]
+pub enum SetupError {
+    /// The file of certificates cannot be read.
+    #[error("cannot read the certificates in {path}: {source}")]
+    CaUnreadable {
+        /// The file.
+        path: PathBuf,
+        /// The system's word.
+        source: std::io::Error,
+    },
+    /// The file holds no certificate.
+    #[error("{0} contains no PEM certificate")]
+    CaEmpty(PathBuf),
+}
+
+/// The system's roots, or those of `SSL_CERT_FILE` and `SSL_CERT_DIR`, and Mozilla's. Reads files, so keep the result.
+#[must_use]
+pub fn trusted_roots() -> rustls::RootCertStore {
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add_parsable_certificates(system().into_iter().chain(built_in()));
+    roots
+}
+
+pub(crate) fn system() -> Vec<CertificateDer<'static>> {
+    let mut roots = rustls_native_certs::load_native_certs().certs;
+    // The library skips a certificate that follows a byte-order mark.
+    roots.extend(std::env::var_os("SSL_CERT_FILE").and_then(|path| read(path.as_ref()).ok()).unwrap_or_default());
+    roots
+}
+
+/// For containers that have no CA bundle.
+pub(crate) fn built_in() -> impl Iterator<Item = CertificateDer<'static>> {
+    webpki_root_certs::TLS_SERVER_ROOT_CERTS.iter().cloned()
+}
+
+pub(crate) fn read(path: &Path) -> Result<Vec<CertificateDer<'static>>, SetupError> {
+    let pem = std::fs::read(path).map_err(|source| SetupError::CaUnreadable { path: path.to_owned(), source })?;
+    let roots = Vec::from_iter(CertificateDer::pem_slice_iter(&without_bom(pem)).flatten());
+    if roots.is_empty() { Err(SetupError::CaEmpty(path.to_owned())) } else { Ok(roots) }
+}

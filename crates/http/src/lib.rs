@@ -7,7 +7,7 @@
 //! # Modules
 //! From the bottom up. A module imports only those listed before it, and no service imports another.
 //! - `names`, [`error`]: header names, error codes and their mapping to responses
-//! - `core`: listeners, [`tls`], connections, request bodies, CORS and metrics
+//! - `core`: listeners, [`tls`], connections, [`bounded`] bodies, [`cors`], the rate [`limiter`], [`outbound`] requests and metrics
 //! - [`service`]: the node as a trait, so that tests can inject faults
 //! - `auth`: keys, scopes, rate limits and quotas
 //! - `context`: the state that all services share
@@ -41,7 +41,7 @@ pub mod server;
 pub mod service;
 mod streams;
 
-pub use crate::core::{closing, front, lanes, mount, network, options, tls};
+pub use crate::core::{bounded, closing, cors, front, lanes, limiter, mount, network, options, outbound, tls};
 pub use closing::Closing;
 pub use error::{Code, Error};
 pub use front::{Front, Services};

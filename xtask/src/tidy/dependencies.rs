@@ -14,10 +14,26 @@ const PURE: [(&str, &[&str]); 10] = [
     ("highwater-stream", &["serde", "bytes", "thiserror", "zerocopy", "blake3", "crc32c"]),
     ("highwater-control", &["serde", "bytes", "thiserror", "zerocopy", "blake3", "crc32c"]),
     ("highwater-consensus", &["bytes", "thiserror", "zerocopy", "blake3", "crc32c", "raft", "slog"]),
-    ("highwater-repo", &["bytes", "thiserror", "base64", "bs58", "k256", "p256", "primeorder", "serde", "sha2"]),
+    (
+        "highwater-repo",
+        &[
+            "bytes",
+            "thiserror",
+            "base64",
+            "bs58",
+            "k256",
+            "p256",
+            "primeorder",
+            "serde",
+            "sha2",
+            "chrono",
+            "data-encoding",
+            "unicode-segmentation",
+        ],
+    ),
     ("highwater-consumer", &["highwater-repo", "bytes", "thiserror"]),
     // What an account holds are repositories; it knows no other way to make one.
-    ("highwater-pds", &["highwater-repo", "bytes", "thiserror"]),
+    ("highwater-pds", &["highwater-repo", "bytes", "chrono", "thiserror"]),
 ];
 
 /// Lower to higher: a crate depends only on crates that stand before it.
@@ -40,8 +56,8 @@ const LAYERS: [&str; 25] = [
     "highwater-sqlite",
     "highwater-node",
     "highwater-host",
-    "highwater-xrpc",
     "highwater-http",
+    "highwater-xrpc",
     "highwater-sim",
     "highwater",
     "highwater-bench",

@@ -1,17 +1,17 @@
 //! Blobs: uploaded by their owners, read by everybody once a record refers to them.
 
 use crate::answer;
-use crate::body::{self, Arriving};
 use crate::call::{self, Call};
 use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::pieces::{self, Source};
 use crate::shares::Party;
-use axum::body::Body;
+use axum::body::HttpBody as _;
 use axum::http::{HeaderName, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use bytes::{Bytes, BytesMut};
 use highwater_host::blobs::{BlobError, BlobReader, KeepError, Upload};
+use highwater_http::bounded::Bounded;
 use highwater_pds::Account;
 use highwater_repo::{Cid, Tid};
 use serde_json::json;
@@ -62,7 +62,8 @@ pub async fn upload_blob(mut call: Call) -> Result {
     let access = call.access_or_service(UPLOAD)?;
     let context = Arc::clone(&call.context);
     let bytes_max = context.options.blob_bytes_max;
-    let declared = body::declared(&call.head)?;
+    call.check_uncompressed()?;
+    let declared = call.body.size_hint().exact();
     if declared.is_some_and(|declared| declared > bytes_max) {
         return Err(BlobError::TooLarge(bytes_max).into());
     }
@@ -70,7 +71,8 @@ pub async fn upload_blob(mut call: Call) -> Result {
     let host = context.host.clone();
     let upload =
         call::blocking(move || host.begin_blob(access.asker(), declared.unwrap_or(bytes_max).max(1))).await??;
-    let upload = receive(&mut call.body, upload, &context).await?;
+    // The upload enforces the size limit itself.
+    let upload = receive(call.take_body(u64::MAX, Duration::MAX)?, upload).await?;
     let said = call.media_type();
     let host = context.host.clone();
     let kept = call::blocking(move || host.keep_blob(upload, said.as_deref())).await??;
@@ -79,10 +81,9 @@ pub async fn upload_blob(mut call: Call) -> Result {
 }
 
 /// Writes a body into an upload as it comes.
-async fn receive(body: &mut Body, mut upload: Upload, context: &Context) -> Result<Upload> {
-    let mut arriving = Arriving::new(body, &context.options);
+async fn receive(mut body: Bounded, mut upload: Upload) -> Result<Upload> {
     let mut piece = BytesMut::with_capacity(PIECE_BYTES);
-    while let Some(data) = arriving.next().await? {
+    while let Some(data) = body.chunk().await? {
         piece.extend_from_slice(&data);
         if piece.len() >= PIECE_BYTES {
             upload = write(upload, piece.split().freeze()).await?;

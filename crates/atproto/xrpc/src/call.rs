@@ -1,7 +1,6 @@
 //! What a method is asked.
 
 use crate::auth::Access;
-use crate::body::{self, Arriving};
 use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::limits::network;
@@ -11,8 +10,9 @@ use axum::body::Body;
 use axum::extract::ConnectInfo;
 use axum::http::header;
 use axum::http::request::Parts;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use highwater_host::Host;
+use highwater_http::bounded::{BodyError, Bounded, Pace};
 use highwater_pds::{Account, AccountId};
 use serde::de::DeserializeOwned;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -149,27 +149,43 @@ impl Call {
     /// # Errors
     /// `UnsupportedMediaType` if it is compressed; `PayloadTooLarge`, `RequestTimeout`, `NotEnoughResources`.
     async fn bytes(&mut self, bytes_max: usize) -> Result<Read<Bytes>> {
-        let too_large =
-            || Error::new(Name::PayloadTooLarge, format!("the request body exceeds the limit of {bytes_max} bytes"));
-        let declared = body::declared(&self.head)?;
-        if declared.is_some_and(|declared| declared > bytes_max as u64) {
-            return Err(too_large());
-        }
+        self.check_uncompressed()?;
+        let body = self.take_body(bytes_max as u64, Duration::from_millis(self.context.options.body_ms_max))?;
         // Room is taken for what came, not for what is announced: whoever announces much and sends nothing would keep it from others.
         let step = STEP_BYTES.min(bytes_max.next_multiple_of(1 << 10));
         let mut room = self.context.bodies.take(self.party(), step >> 10)?;
-        let options = &self.context.options;
-        let mut arriving = Arriving::new(&mut self.body, options).within(options.body_ms_max);
-        let mut read = BytesMut::new();
-        while let Some(data) = arriving.next().await? {
-            let length = read.len() + data.len();
-            if length > bytes_max {
-                return Err(too_large());
-            }
-            room.grow(length.next_multiple_of(step) >> 10)?;
-            read.extend_from_slice(&data);
+        let what = body.read(|held| room.grow((held as usize).min(bytes_max).next_multiple_of(step) >> 10)).await?;
+        Ok(Read { what, room })
+    }
+
+    pub(crate) fn check_uncompressed(&self) -> Result<()> {
+        if self.head.headers.get(header::CONTENT_ENCODING).is_some_and(|encoding| encoding != "identity") {
+            return Err(Error::new(Name::UnsupportedMediaType, "the body must not be compressed"));
         }
-        Ok(Read { what: read.freeze(), room })
+        Ok(())
+    }
+
+    /// The request body, as a stream with limits.
+    pub(crate) fn take_body(&mut self, bytes_max: u64, total: Duration) -> Result<Bounded> {
+        let options = &self.context.options;
+        let pace = Pace {
+            idle: Duration::from_millis(options.body_idle_ms_max),
+            grace: Duration::from_millis(options.body_grace_ms),
+            bytes_per_second_min: options.body_bytes_per_second_min,
+            total,
+        };
+        Ok(Bounded::new(std::mem::take(&mut self.body), bytes_max, pace)?)
+    }
+}
+
+impl From<BodyError> for Error {
+    fn from(error: BodyError) -> Self {
+        let name = match error {
+            BodyError::TooLarge(_) => Name::PayloadTooLarge,
+            BodyError::Timeout => Name::RequestTimeout,
+            BodyError::Incomplete => Name::InvalidRequest,
+        };
+        Self::new(name, error.to_string())
     }
 }
 

@@ -13,31 +13,28 @@
 //! - [`sessions`]: who opens sessions and what their tokens are worth; `server`, `admin`: what accounts do with themselves, and
 //!   the operator with them; `blobs`: uploads, and reading them
 //! - [`jose`]: signed tokens, of sessions and for other services; [`passwords`]: what is kept of them
-//! - [`limits`]: how often an address or an account may ask; `shares`: how much of what all share it may hold, `held` of answers; `body`: how slowly it
-//!   may send
+//! - [`limits`]: how often an address or an account may ask; `shares`: how much of what all share it may hold, `held` of answers
 //! - `repo`, `sync`: records, as their owner writes them and anybody reads them; repositories, as relays read them
 //! - `firehose`: the stream's sockets
 //! - `names`, `pages`: DID documents and handles by the host that is asked; the pages beside the methods
 //! - [`anything`]: the readers of requests, for fuzzers
 //! - [`operator`]: what an operator asks, behind the keys of the server that mounts it
-//! - `answer`, `pieces`, `cors`: what answers have in common, those that are read while they are sent, what browsers are told
+//! - `answer`, `pieces`: common responses, and streamed ones
 //!
 //! # Invariants
 //! Every method and every error has a row in a table, from which the reference page is made. No body, wait or queue is without
 //! a bound. Every refusal has a body of JSON with its name.
 //!
 //! # Must not depend on
-//! `http`, which mounts these routes; `disk`, `wal`, `store`: the host is the only way to what is stored.
+//! `disk`, `wal`, `store`: the host is the only way to what is stored.
 
 mod admin;
 mod answer;
 pub mod anything;
 pub mod auth;
 mod blobs;
-mod body;
 pub mod call;
 pub mod context;
-mod cors;
 pub mod error;
 mod firehose;
 mod held;

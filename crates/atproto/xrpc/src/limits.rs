@@ -8,11 +8,10 @@ use crate::options::Rates;
 use crate::shares::Party;
 use axum::http::{HeaderName, HeaderValue, header};
 use highwater_base::Millis;
+use highwater_http::limiter::{Bucket, Limiter, Quota, Refill};
 use highwater_pds::AccountId;
-use std::collections::HashMap;
 use std::hash::Hash;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Mutex, PoisonError};
 
 const FIVE_MINUTES_MS: u64 = 300_000;
 const HOUR_MS: u64 = 3_600_000;
@@ -75,73 +74,27 @@ impl Rate {
 struct Windows<K> {
     limit: u64,
     window_ms: u64,
-    keys: Mutex<HashMap<K, Window>>,
-}
-
-#[derive(Debug, Clone, Copy)]
-struct Window {
-    begun: Millis,
-    spent: u64,
+    limiter: Limiter<K>,
 }
 
 impl<K: Hash + Eq> Windows<K> {
     fn new(limit: u64, window_ms: u64) -> Self {
-        Self { limit, window_ms, keys: Mutex::default() }
+        Self { limit, window_ms, limiter: Limiter::new(KEYS_MAX) }
     }
 
-    /// Spends, or says when it may again.
-    fn spend(&self, key: K, cost: u64, now: Millis) -> std::result::Result<Rate, Rate> {
-        let mut keys = self.keys.lock().unwrap_or_else(PoisonError::into_inner);
-        // A clock that was set back ends the window, so that nobody waits for the time that is to come again.
-        let over = |window: &Window| now < window.begun || now.since(window.begun) >= self.window_ms;
-        if keys.len() >= KEYS_MAX && !keys.contains_key(&key) {
-            keys.retain(|_, window| !over(window));
-            if keys.len() >= KEYS_MAX {
-                let mut spent: Vec<u64> = keys.values().map(|window| window.spent).collect();
-                let (_, median, _) = spent.select_nth_unstable(KEYS_MAX / 2);
-                let median = *median;
-                keys.retain(|_, window| window.spent > median);
-            }
-        }
-        let window = keys.entry(key).or_insert(Window { begun: now, spent: 0 });
-        if over(window) {
-            *window = Window { begun: now, spent: 0 };
-        }
-        let fits = window.spent.saturating_add(cost) <= self.limit;
-        if fits {
-            window.spent += cost;
-        }
-        let rate = Rate {
-            limit: self.limit,
-            remaining: self.limit - window.spent,
-            window_ms: self.window_ms,
-            reset: window.begun.plus(self.window_ms),
-        };
-        if fits { Ok(rate) } else { Err(rate) }
+    fn quota(&self) -> Quota {
+        Quota { limit: self.limit, refill: Refill::Window(self.window_ms) }
     }
 
-    /// Whether anything is left of a window.
-    fn may(&self, key: &K, now: Millis) -> std::result::Result<(), Rate> {
-        let keys = self.keys.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(window) = keys.get(key) else { return Ok(()) };
-        let over = now < window.begun || now.since(window.begun) >= self.window_ms;
-        if over || window.spent < self.limit {
-            return Ok(());
-        }
-        Err(Rate {
-            limit: self.limit,
-            remaining: 0,
-            window_ms: self.window_ms,
-            reset: window.begun.plus(self.window_ms),
-        })
+    fn spend(&self, key: K, cost: u64, now: Millis) -> Result<Rate> {
+        let Self { limit, window_ms, .. } = *self;
+        let rate =
+            |bucket: Bucket| Rate { limit, remaining: bucket.left as u64, window_ms, reset: Millis(bucket.ready_ms()) };
+        self.limiter.take(key, self.quota(), cost, now.0).map(rate).map_err(|bucket| rate(bucket).refuse(now))
     }
 
-    /// Gives back what was spent for nothing.
-    fn refund(&self, key: &K, cost: u64) {
-        let mut keys = self.keys.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(window) = keys.get_mut(key) {
-            window.spent = window.spent.saturating_sub(cost);
-        }
+    fn refund(&self, key: K, cost: u64, now: Millis) {
+        self.limiter.charge(key, self.quota(), -(cost as f64), now.0);
     }
 }
 
@@ -200,7 +153,7 @@ impl Limits {
         if !self.enabled {
             return Ok(None);
         }
-        self.requests.spend(who, 1, now).map(Some).map_err(|rate| rate.refuse(now))
+        self.requests.spend(who, 1, now).map(Some)
     }
 
     /// Writes of an account.
@@ -216,11 +169,8 @@ impl Limits {
             return Ok(None);
         }
         let cost = writes.into_iter().map(|points| points as u64).sum();
-        let hour = self.hour.spend(account, cost, now).map_err(|rate| rate.refuse(now))?;
-        let day = self.day.spend(account, cost, now).map_err(|rate| {
-            self.hour.refund(&account, cost);
-            rate.refuse(now)
-        })?;
+        let hour = self.hour.spend(account, cost, now)?;
+        let day = self.day.spend(account, cost, now).inspect_err(|_| self.hour.refund(account, cost, now))?;
         Ok(Some(if day.remaining < hour.remaining { day } else { hour }))
     }
 
@@ -232,11 +182,8 @@ impl Limits {
             return Ok(None);
         }
         let key = (network(address), whom);
-        let rate = self.sessions.spend(key.clone(), 1, now).map_err(|rate| rate.refuse(now))?;
-        self.logins.spend(key.0, 1, now).map_err(|all| {
-            self.sessions.refund(&key, 1);
-            all.refuse(now)
-        })?;
+        let rate = self.sessions.spend(key.clone(), 1, now)?;
+        self.logins.spend(key.0, 1, now).inspect_err(|_| self.sessions.refund(key, 1, now))?;
         Ok(Some(rate))
     }
 }
@@ -249,7 +196,8 @@ impl Limits {
         if !self.enabled {
             return Ok(());
         }
-        self.sessions.may(&(network(address), Whom::Administrator), now).map_err(|rate| rate.refuse(now))
+        let rate = self.sessions.spend((network(address), Whom::Administrator), 0, now)?;
+        if rate.remaining == 0 { Err(rate.refuse(now)) } else { Ok(()) }
     }
 
     /// An address gave a wrong password.
@@ -303,18 +251,10 @@ mod tests {
     }
 
     #[test]
-    fn a_network_of_ipv6_counts_as_one_and_memory_is_bounded() {
+    fn a_network_of_ipv6_counts_as_one() {
         let address = |text: &str| network(text.parse().expect("an address"));
         assert_eq!(address("2001:db8::1"), address("2001:db8::ffff:1"));
         assert_ne!(address("2001:db8::1"), address("2001:db8:0:1::1"));
         assert_eq!(address("::ffff:192.0.2.1"), address("192.0.2.1"));
-        let windows = Windows::new(10, 1_000);
-        windows.spend(u32::MAX, 5, Millis(0)).expect("fits");
-        for key in 0..(KEYS_MAX as u32 * 2) {
-            windows.spend(key, 1, Millis(0)).expect("fits");
-        }
-        let keys = windows.keys.lock().expect("no panic");
-        assert!(keys.len() <= KEYS_MAX, "{}", keys.len());
-        assert_eq!(keys[&u32::MAX].spent, 5, "whoever asked most is not forgotten");
     }
 }

@@ -4,14 +4,26 @@ use crate::call::Call;
 use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::methods::{self, Method, Verb};
-use crate::{cors, names, pages};
+use crate::{names, pages};
 use axum::Router;
 use axum::extract::{Path, Request, State};
 use axum::http::{self, HeaderName, HeaderValue, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get};
+use highwater_http::cors::Policy;
 use std::sync::Arc;
+
+/// Any page may call: requests are authenticated by bearer tokens, never by cookies.
+static CORS: Policy = Policy {
+    methods: "GET, HEAD, POST, OPTIONS",
+    request_headers: "Authorization, Content-Type, DPoP, Atproto-Proxy, Atproto-Accept-Labelers, If-None-Match",
+    exposed: HeaderValue::from_static(
+        "DPoP-Nonce, WWW-Authenticate, RateLimit-Limit, RateLimit-Remaining, RateLimit-Reset, RateLimit-Policy, \
+         Retry-After, ETag, Atproto-Repo-Rev, Atproto-Content-Labelers",
+    ),
+    preflight_seconds: 86_400,
+};
 
 /// The routes of the surface: `/xrpc/`, the well-known files, and a page or two.
 pub fn router(context: Arc<Context>) -> Router {
@@ -28,10 +40,10 @@ pub fn router(context: Arc<Context>) -> Router {
 /// Around every route.
 async fn around(request: Request, next: Next) -> Response {
     let mut response = match *request.method() {
-        http::Method::OPTIONS => cors::preflight(request.headers()),
+        http::Method::OPTIONS => CORS.preflight(request.headers().get(header::ACCESS_CONTROL_REQUEST_HEADERS)),
         _ => next.run(request).await,
     };
-    cors::mark(response.headers_mut());
+    CORS.allow_all(response.headers_mut());
     response
 }
 

@@ -5,13 +5,12 @@
 //!
 //! Source: rule X20 of the stream contract.
 
-use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use crate::core::limiter::{Limiter, Quota, Refill};
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 
 /// Refusals of one asker that are answered at once.
-const FREE: u32 = 3;
+const FREE: u64 = 3;
 
 /// The first wait; each further refusal doubles it.
 const WAIT_MS_MIN: u64 = 100;
@@ -22,7 +21,7 @@ const WAIT_MS_MAX: u64 = 1_000;
 /// Milliseconds of rest after which an asker is as good as new.
 const FORGET_MS: u64 = 10_000;
 
-/// Askers that are remembered, at 24 bytes each. Beyond them the one that asked longest ago is forgotten.
+/// Clients that are remembered.
 const ASKERS_MAX: usize = 1_024;
 
 /// Answers that are held at once. Further ones leave at once: holding is a courtesy, and must not become a way to fill
@@ -32,13 +31,14 @@ const HELD_MAX: usize = 256;
 /// Who was refused, by a hash of who asked with what.
 #[derive(Debug)]
 pub(super) struct Patience {
-    askers: Mutex<BTreeMap<u64, (u32, Instant)>>,
+    epoch: Instant,
+    askers: Limiter<u64>,
     places: Semaphore,
 }
 
 impl Default for Patience {
     fn default() -> Self {
-        Self { askers: Mutex::default(), places: Semaphore::new(HELD_MAX) }
+        Self { epoch: Instant::now(), askers: Limiter::new(ASKERS_MAX), places: Semaphore::new(HELD_MAX) }
     }
 }
 
@@ -55,17 +55,10 @@ impl Patience {
 
     /// Notes a refusal, and says how long its answer is held.
     fn note(&self, asker: u64, now: Instant) -> Duration {
-        let mut askers = self.askers.lock().unwrap_or_else(PoisonError::into_inner);
-        if askers.len() >= ASKERS_MAX && !askers.contains_key(&asker) {
-            let oldest = askers.iter().min_by_key(|(_, (_, last))| *last).map(|(asker, _)| *asker);
-            oldest.map(|oldest| askers.remove(&oldest));
-        }
-        let (refusals, last) = askers.entry(asker).or_insert((0, now));
-        if now.saturating_duration_since(*last) >= Duration::from_millis(FORGET_MS) {
-            *refusals = 0;
-        }
-        (*refusals, *last) = (refusals.saturating_add(1), now);
-        match refusals.checked_sub(FREE + 1) {
+        let quota = Quota { limit: FREE, refill: Refill::Idle(FORGET_MS) };
+        let now_ms = now.saturating_duration_since(self.epoch).as_millis() as u64;
+        let debt = -self.askers.charge(asker, quota, 1.0, now_ms).left as u64;
+        match debt.checked_sub(1) {
             None => Duration::ZERO,
             Some(further) => Duration::from_millis((WAIT_MS_MIN << further.min(8)).min(WAIT_MS_MAX)),
         }
@@ -83,14 +76,5 @@ mod tests {
         assert_eq!(waits, [0, 0, 0, 100, 200, 400, 800, 1000, 1000]);
         assert_eq!(patience.note(2, start), Duration::ZERO, "somebody else");
         assert_eq!(patience.note(1, start + Duration::from_millis(FORGET_MS)), Duration::ZERO);
-    }
-
-    #[test]
-    fn askers_without_end_take_no_memory_without_end() {
-        let (patience, start) = (Patience::default(), Instant::now());
-        for asker in 0..5_000 {
-            patience.note(asker, start + Duration::from_millis(asker));
-        }
-        assert_eq!(patience.askers.lock().expect("unpoisoned").len(), ASKERS_MAX);
     }
 }

@@ -1,5 +1,6 @@
 //! How fast an account may ask and append: two token buckets, filled as its plan says.
 
+use crate::core::limiter::{Bucket, Limiter, Quota, Refill};
 use axum::body::Body;
 use bytes::Bytes;
 use highwater_control::PlanLimits;
@@ -7,45 +8,37 @@ use highwater_node::usage::Spent;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use std::collections::BTreeMap;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-/// The buckets of every account that asked.
-#[derive(Debug, Default)]
-pub(super) struct Rates(Arc<Mutex<BTreeMap<String, Used>>>);
+/// The buckets of every account with a rate limit.
+#[derive(Debug, Clone)]
+pub(super) struct Rates(Arc<Shared>);
 
-/// What one account used: absent until its plan first bounded it.
-#[derive(Debug, Default)]
-struct Used {
-    requests: Option<Tokens>,
-    bytes: Option<Tokens>,
-    /// What the other nodes of a cluster have not been told yet.
-    unshared: Spent,
+#[derive(Debug)]
+struct Shared {
+    epoch: Instant,
+    requests: Limiter<String>,
+    bytes: Limiter<String>,
+    /// Usage not yet reported to the other nodes of a cluster.
+    unshared: Mutex<BTreeMap<String, Spent>>,
 }
 
-/// A bucket of tokens. It may go below nothing: a body is taken whole or not at all, so that a large one is paid for
-/// afterwards, and the average is what the plan says.
-#[derive(Debug, Clone, Copy)]
-struct Tokens {
-    left: f64,
-    at: Instant,
+impl Default for Rates {
+    fn default() -> Self {
+        // Only the operator creates accounts, so no key needs to be evicted.
+        let (requests, bytes) = (Limiter::new(usize::MAX), Limiter::new(usize::MAX));
+        Self(Arc::new(Shared { epoch: Instant::now(), requests, bytes, unshared: Mutex::default() }))
+    }
 }
 
-impl Tokens {
-    /// Fills up at `rate` a second to `burst` at the most. A new bucket is full.
-    fn fill(slot: &mut Option<Self>, rate: f64, burst: f64, now: Instant) -> &mut Self {
-        let tokens = slot.get_or_insert(Self { left: burst, at: now });
-        let gained = now.saturating_duration_since(tokens.at).as_secs_f64() * rate;
-        *tokens = Self { left: (tokens.left + gained).min(burst), at: now };
-        tokens
-    }
+fn quota(rate: Option<u64>, burst: Option<u64>) -> Option<Quota> {
+    rate.map(|rate| Quota { limit: burst.unwrap_or(rate), refill: Refill::PerSecond(rate) })
+}
 
-    /// Whole seconds until it holds `least`, at least one.
-    fn wait_s(self, least: f64, rate: f64) -> u64 {
-        // A rate of nothing is never met; a client then comes again after the hour that is the longest that is told.
-        ((least - self.left) / rate).ceil().clamp(1.0, 3_600.0) as u64
-    }
+fn request_quota(limits: &PlanLimits) -> Option<Quota> {
+    quota(limits.requests_per_second, limits.requests_burst).map(|quota| Quota { limit: quota.limit.max(1), ..quota })
 }
 
 impl Rates {
@@ -57,59 +50,51 @@ impl Rates {
     }
 
     pub(super) fn take_spent(&self) -> Vec<(String, Spent)> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let active = all.iter_mut().filter(|(_, used)| used.unshared != Spent::default());
-        active.map(|(account, used)| (account.clone(), std::mem::take(&mut used.unshared))).collect()
+        std::mem::take(&mut *self.unshared()).into_iter().collect()
     }
 
     /// Counts what another node allowed. Every node's buckets then drain at the rate of the whole cluster.
     pub(super) fn charge(&self, account: &str, limits: &PlanLimits, spent: Spent, now: Instant) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let used = all.entry(account.to_owned()).or_default();
-        if let Some(rate) = limits.requests_per_second {
-            let burst = limits.requests_burst.unwrap_or(rate).max(1) as f64;
-            Tokens::fill(&mut used.requests, rate as f64, burst, now).left -= spent.requests as f64;
+        if let Some(quota) = request_quota(limits) {
+            self.0.requests.charge(account.to_owned(), quota, spent.requests as f64, self.millis(now));
         }
-        if let Some(rate) = limits.append_bytes_per_second {
-            Tokens::fill(&mut used.bytes, rate as f64, rate as f64, now).left -= spent.bytes as f64;
+        if let Some(quota) = quota(limits.append_bytes_per_second, None) {
+            self.0.bytes.charge(account.to_owned(), quota, spent.bytes as f64, self.millis(now));
         }
     }
 
     fn take_at(&self, account: &str, limits: &PlanLimits, writes: bool, now: Instant) -> Result<Option<Meter>, u64> {
-        let bytes_rate = limits.append_bytes_per_second.filter(|_| writes);
-        if limits.requests_per_second.is_none() && bytes_rate.is_none() {
-            return Ok(None);
+        let now_ms = self.millis(now);
+        let wait_s = |bucket: Bucket| bucket.ready_ms().saturating_sub(now_ms).div_ceil(1_000).clamp(1, 3_600);
+        // A body is accepted whole and paid for afterwards, so any positive balance admits it.
+        let bytes = quota(limits.append_bytes_per_second.filter(|_| writes), None);
+        let balance = bytes.map(|quota| self.0.bytes.charge(account.to_owned(), quota, 0.0, now_ms));
+        if let Some(empty) = balance.filter(|bucket| bucket.left <= 0.0) {
+            return Err(wait_s(empty));
         }
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if !all.contains_key(account) {
-            all.insert(account.to_owned(), Used::default());
+        if let Some(quota) = request_quota(limits) {
+            self.0.requests.take(account.to_owned(), quota, 1, now_ms).map_err(wait_s)?;
+            self.unshared().entry(account.to_owned()).or_default().requests += 1;
         }
-        let Some(used) = all.get_mut(account) else { return Ok(None) };
-        if let Some(rate) = bytes_rate {
-            let rate = rate as f64;
-            let bytes = *Tokens::fill(&mut used.bytes, rate, rate, now);
-            if bytes.left <= 0.0 {
-                return Err(bytes.wait_s(1.0, rate));
-            }
-        }
-        if let Some(rate) = limits.requests_per_second {
-            let burst = limits.requests_burst.unwrap_or(rate).max(1) as f64;
-            let requests = Tokens::fill(&mut used.requests, rate as f64, burst, now);
-            if requests.left < 1.0 {
-                return Err(requests.wait_s(1.0, rate as f64));
-            }
-            requests.left -= 1.0;
-            used.unshared.requests += 1;
-        }
-        Ok(bytes_rate.map(|_| Meter { rates: Arc::clone(&self.0), account: account.to_owned() }))
+        Ok(bytes.map(|quota| Meter { rates: self.clone(), account: account.to_owned(), quota, now_ms }))
+    }
+
+    fn millis(&self, now: Instant) -> u64 {
+        now.saturating_duration_since(self.0.epoch).as_millis() as u64
+    }
+
+    fn unshared(&self) -> MutexGuard<'_, BTreeMap<String, Spent>> {
+        self.0.unshared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Takes the bytes of a body off an account.
 #[derive(Debug)]
 pub(super) struct Meter {
-    rates: Arc<Mutex<BTreeMap<String, Used>>>,
+    rates: Rates,
     account: String,
+    quota: Quota,
+    now_ms: u64,
 }
 
 impl Meter {
@@ -119,11 +104,8 @@ impl Meter {
     }
 
     fn count(&self, bytes: usize) {
-        let mut all = self.rates.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(Used { bytes: Some(tokens), unshared, .. }) = all.get_mut(&self.account) {
-            unshared.bytes += bytes as u64;
-            tokens.left -= bytes as f64;
-        }
+        self.rates.0.bytes.charge(self.account.clone(), self.quota, bytes as f64, self.now_ms);
+        self.rates.unshared().entry(self.account.clone()).or_default().bytes += bytes as u64;
     }
 }
 
@@ -211,7 +193,7 @@ mod tests {
     fn a_plan_without_rates_keeps_nothing() {
         let rates = Rates::default();
         assert!(rates.take("a", &limits(None, None, None), true).expect("unbounded").is_none());
-        assert!(rates.0.lock().expect("unpoisoned").is_empty());
+        assert!(rates.take_spent().is_empty());
     }
 
     #[test]

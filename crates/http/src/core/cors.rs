@@ -24,19 +24,53 @@ const EXPOSED: HeaderValue = HeaderValue::from_static(
     ETag, Location, Retry-After, Highwater-Durability",
 );
 
-/// Seconds that a browser may remember a preflight.
-const PREFLIGHT_S: &str = "600";
+/// The cross-origin rules of one service.
+#[derive(Debug)]
+pub struct Policy {
+    /// Allowed methods.
+    pub methods: &'static str,
+    /// Allowed request headers.
+    pub request_headers: &'static str,
+    /// Response headers that a page may read.
+    pub exposed: HeaderValue,
+    /// How long a browser may cache a preflight.
+    pub preflight_seconds: u32,
+}
+
+impl Policy {
+    /// The response to OPTIONS. `requested` replaces the list of request headers, for services that accept any.
+    #[must_use]
+    pub fn preflight(&self, requested: Option<&HeaderValue>) -> Response {
+        let text = HeaderValue::from_static;
+        let headers = [
+            (header::ALLOW, text(self.methods)),
+            (header::ACCESS_CONTROL_ALLOW_METHODS, text(self.methods)),
+            (header::ACCESS_CONTROL_ALLOW_HEADERS, requested.cloned().unwrap_or(text(self.request_headers))),
+            (header::ACCESS_CONTROL_MAX_AGE, self.preflight_seconds.into()),
+            (header::CACHE_CONTROL, names::NO_STORE),
+        ];
+        (StatusCode::NO_CONTENT, headers).into_response()
+    }
+
+    /// Lets every page read a response.
+    pub fn allow_all(&self, headers: &mut HeaderMap) {
+        self.allow(ANY_ORIGIN, headers);
+        mark(headers);
+    }
+
+    fn allow(&self, origin: HeaderValue, headers: &mut HeaderMap) {
+        headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+        headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, self.exposed.clone());
+        mark_shared(headers);
+    }
+}
+
+static STREAMS: Policy =
+    Policy { methods: METHODS, request_headers: REQUEST_HEADERS, exposed: EXPOSED, preflight_seconds: 600 };
 
 /// The answer to OPTIONS on a stream's path.
 pub(crate) fn preflight() -> Response {
-    let headers = [
-        (header::ALLOW, METHODS),
-        (header::ACCESS_CONTROL_ALLOW_METHODS, METHODS),
-        (header::ACCESS_CONTROL_ALLOW_HEADERS, REQUEST_HEADERS),
-        (header::ACCESS_CONTROL_MAX_AGE, PREFLIGHT_S),
-        (header::CACHE_CONTROL, "no-store"),
-    ];
-    (StatusCode::NO_CONTENT, headers).into_response()
+    STREAMS.preflight(None)
 }
 
 /// Which pages of browsers may read an answer.
@@ -68,9 +102,7 @@ pub(crate) fn mark_stream(headers: &mut HeaderMap, pages: &Pages) {
         Pages::Origin(origin) => origin.clone(),
         Pages::None => return,
     };
-    headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-    headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, EXPOSED);
-    headers.insert(names::CROSS_ORIGIN_RESOURCE_POLICY, CROSS_ORIGIN);
+    STREAMS.allow(origin, headers);
 }
 
 /// Marks an answer that any page may read: the AT Protocol's are, and their secrets travel in a header that pages must know.

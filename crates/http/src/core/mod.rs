@@ -2,22 +2,25 @@
 
 pub(crate) mod access;
 pub(crate) mod body;
+pub mod bounded;
 pub(crate) mod bounds;
 pub mod closing;
 pub(crate) mod connection;
-pub(crate) mod cors;
+pub mod cors;
 pub(crate) mod date;
 pub(crate) mod drain;
 pub mod front;
 mod head_timer;
 pub(crate) mod headers;
 pub mod lanes;
+pub mod limiter;
 pub(crate) mod listener;
 pub(crate) mod metrics;
 pub mod mount;
 pub mod network;
 pub(crate) mod observe;
 pub mod options;
+pub mod outbound;
 pub(crate) mod paths;
 pub(crate) mod places;
 pub(crate) mod routes;

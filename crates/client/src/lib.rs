@@ -7,6 +7,7 @@
 //!
 //! # Modules
 //! - [`stream`]: create, append, claim, close, head, read, delete
+//! - [`snapshot`]: snapshots and retention
 //! - [`queue`]: send, receive and settle; the one module that retries, where a repeat is harmless
 //! - [`mod@classify`]: what an answer proves, as a pure function
 //! - [`producer`]: receipts, and refusals that speak of a producer's key
@@ -45,6 +46,7 @@ pub mod producer;
 pub mod queue;
 pub mod retry_after;
 mod roots;
+pub mod snapshot;
 pub mod stream;
 pub mod token;
 mod transport;

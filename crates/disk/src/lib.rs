@@ -8,6 +8,7 @@
 //! - [`traits`]: [`Disk`], [`File`] and what each call promises
 //! - [`system`]: the machine's clocks and entropy, which are no files and have the same two lives
 //! - [`os`]: the operating system's files
+//! - [`memory`]: memory shared between processes
 //! - [`sim`]: the simulated disk and its faults
 //! - [`overlay`]: any disk, read alone: what is changed stays in memory
 //! - [`watched`]: any disk with somebody who watches its calls, for tests
@@ -20,6 +21,7 @@
 //! # Must not depend on
 //! Any crate of the workspace but `base`; it knows no format.
 
+pub mod memory;
 pub mod os;
 pub mod overlay;
 pub mod sim;

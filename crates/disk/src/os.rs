@@ -1,9 +1,11 @@
 //! The operating system's files.
 
+use crate::memory::{Mapped, Memory};
 use crate::traits::{Disk, File, OpenMode};
 use rustix::fs::OFlags;
 use std::fs;
 use std::io;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
@@ -68,7 +70,24 @@ impl OsDisk {
     }
 }
 
-struct OsFile(fs::File);
+struct OsFile(Arc<fs::File>);
+
+#[cfg(target_os = "linux")]
+impl OsFile {
+    fn range_lock(&self, command: libc::c_int, offset: u64, length: u64) -> io::Result<libc::flock> {
+        // SAFETY: all zeros is a valid `flock`.
+        let mut lock: libc::flock = unsafe { std::mem::zeroed() };
+        lock.l_type = libc::F_WRLCK as libc::c_short;
+        lock.l_whence = libc::SEEK_SET as libc::c_short;
+        lock.l_start = offset as libc::off_t;
+        lock.l_len = length as libc::off_t;
+        // SAFETY: the descriptor is open and `lock` outlives the call.
+        match unsafe { libc::fcntl(self.0.as_raw_fd(), command, &raw mut lock) } {
+            0 => Ok(lock),
+            _ => Err(io::Error::last_os_error()),
+        }
+    }
+}
 
 impl Disk for OsDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
@@ -83,7 +102,7 @@ impl Disk for OsDisk {
             },
             OpenMode::Create => self.options().write(true).create(true).truncate(false).open(path)?,
         };
-        let file: Arc<dyn File> = Arc::new(OsFile(file));
+        let file: Arc<dyn File> = Arc::new(OsFile(Arc::new(file)));
         Ok(file)
     }
 
@@ -227,21 +246,52 @@ impl File for OsFile {
 
     #[cfg(target_os = "linux")]
     fn try_lock_range(&self, offset: u64, length: u64) -> io::Result<bool> {
-        use std::os::fd::AsRawFd;
-        // SAFETY: `flock` is plain data, for which all zeros is a value.
-        let mut lock: libc::flock = unsafe { std::mem::zeroed() };
-        lock.l_type = libc::F_WRLCK as libc::c_short;
-        lock.l_whence = libc::SEEK_SET as libc::c_short;
-        lock.l_start = offset as libc::off_t;
-        lock.l_len = length as libc::off_t;
-        // SAFETY: the descriptor is open and `lock` outlives the call.
-        if unsafe { libc::fcntl(self.0.as_raw_fd(), libc::F_OFD_SETLK, &lock) } == 0 {
-            return Ok(true);
+        match self.range_lock(libc::F_OFD_SETLK, offset, length) {
+            Err(error) if matches!(error.raw_os_error(), Some(libc::EAGAIN | libc::EACCES)) => Ok(false),
+            other => other.map(|_| true),
         }
-        match io::Error::last_os_error() {
-            error if matches!(error.raw_os_error(), Some(libc::EAGAIN | libc::EACCES)) => Ok(false),
-            error => Err(error),
+    }
+
+    #[cfg(target_os = "linux")]
+    fn is_range_locked(&self, offset: u64, length: u64) -> io::Result<bool> {
+        Ok(self.range_lock(libc::F_OFD_GETLK, offset, length)?.l_type != libc::F_UNLCK as libc::c_short)
+    }
+
+    fn try_lock_shared(&self) -> io::Result<bool> {
+        match fs::File::try_lock_shared(&self.0) {
+            Ok(()) => Ok(true),
+            Err(fs::TryLockError::WouldBlock) => Ok(false),
+            Err(fs::TryLockError::Error(error)) => Err(error),
         }
+    }
+
+    fn disown(&self) {
+        let Ok(null) = fs::File::open("/dev/null") else { return };
+        // SAFETY: the descriptor number stays open and ours; only the file behind it changes.
+        unsafe {
+            libc::dup2(null.as_raw_fd(), self.0.as_raw_fd());
+            libc::fcntl(self.0.as_raw_fd(), libc::F_SETFD, libc::FD_CLOEXEC);
+        }
+    }
+
+    fn map(&self, offset: u64, bytes: usize) -> io::Result<Arc<dyn Memory>> {
+        // Writing to a mapped hole on a full disk raises SIGBUS.
+        if let Err(error) = rustix::fs::fallocate(&self.0, rustix::fs::FallocateFlags::empty(), offset, bytes as u64) {
+            if error == rustix::io::Errno::NOSPC {
+                return Err(error.into());
+            }
+            // Unlike truncation, an append cannot undo the growth by another process.
+            rustix::fs::fcntl_setfl(&self.0, OFlags::APPEND)?;
+            let missing = (offset + bytes as u64).saturating_sub(self.length()?);
+            io::copy(&mut io::Read::take(io::repeat(0), missing), &mut &*self.0)?;
+        }
+        Ok(Arc::new(Mapped::new(self.0.clone(), offset, bytes)?))
+    }
+
+    #[cfg(target_os = "linux")]
+    fn start_writeback(&self) {
+        // SAFETY: the descriptor is open. The next sync reports any error.
+        unsafe { libc::sync_file_range(self.0.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
     }
 
     #[cfg(not(target_os = "linux"))]

@@ -1,5 +1,6 @@
 //! What a disk promises.
 
+use crate::memory::Memory;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -144,6 +145,36 @@ pub trait File: Send + Sync + 'static {
     fn try_lock_range(&self, _offset: u64, _length: u64) -> io::Result<bool> {
         self.try_lock()
     }
+
+    /// Like `try_lock`, but shared with other callers of this method. Either call converts the handle's lock, and
+    /// a failed conversion loses it.
+    /// # Errors
+    /// The system's, or `Unsupported`.
+    fn try_lock_shared(&self) -> io::Result<bool> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Whether another handle has locked any byte of the range.
+    /// # Errors
+    /// The system's, or `Unsupported`.
+    fn is_range_locked(&self, _offset: u64, _length: u64) -> io::Result<bool> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Gives up this process's hold on the handle's locks while references to it remain, as a forked child must.
+    /// The handle is unusable afterwards.
+    fn disown(&self) {}
+
+    /// Allocates a range and maps it as shared memory. `offset` is a multiple of 64 KiB, and ranges are equal or
+    /// disjoint. The content is not durable and is accessible only through mappings.
+    /// # Errors
+    /// The system's, or `Unsupported`.
+    fn map(&self, _offset: u64, _bytes: usize) -> io::Result<Arc<dyn Memory>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Starts writing dirty pages to the device, so that a later sync takes less time. Only a hint.
+    fn start_writeback(&self) {}
 
     /// When the file's bytes were last changed, in nanoseconds since the Unix epoch; `None` on a disk without clock.
     ///

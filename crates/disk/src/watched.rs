@@ -1,6 +1,7 @@
 //! Another disk, and somebody who watches what is asked of it: for tests that count, that panic, or that do something
 //! while a call is under way.
 
+use crate::memory::Memory;
 use crate::traits::{Disk, File, OpenMode};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -29,6 +30,9 @@ pub trait Watcher: Send + Sync + 'static {
     /// A call was carried out, whether it succeeded or not, and its caller does not know yet; `bytes` are those that
     /// were read or written.
     fn after(&self, _call: Call, _path: &Path, _bytes: u64) {}
+
+    /// A file was opened.
+    fn opened(&self, _file: &Arc<dyn File>) {}
 }
 
 /// The watched disk.
@@ -65,7 +69,8 @@ impl Disk for WatchedDisk {
         self.watcher.before(Call::Open, path, 0);
         let opened = self.disk.open(path, mode);
         self.watcher.after(Call::Open, path, 0);
-        Ok(Arc::new(WatchedFile { file: opened?, path: path.to_owned(), watcher: Arc::clone(&self.watcher) }))
+        let file = opened.inspect(|file| self.watcher.opened(file))?;
+        Ok(Arc::new(WatchedFile { file, path: path.to_owned(), watcher: Arc::clone(&self.watcher) }))
     }
 
     fn create_directory(&self, path: &Path) -> io::Result<()> {
@@ -149,6 +154,22 @@ impl File for WatchedFile {
 
     fn try_lock_range(&self, offset: u64, length: u64) -> io::Result<bool> {
         self.file.try_lock_range(offset, length)
+    }
+
+    fn try_lock_shared(&self) -> io::Result<bool> {
+        self.file.try_lock_shared()
+    }
+
+    fn is_range_locked(&self, offset: u64, length: u64) -> io::Result<bool> {
+        self.file.is_range_locked(offset, length)
+    }
+
+    fn disown(&self) {
+        self.file.disown();
+    }
+
+    fn map(&self, offset: u64, bytes: usize) -> io::Result<Arc<dyn Memory>> {
+        self.file.map(offset, bytes)
     }
 
     fn modified_ns(&self) -> io::Result<Option<u64>> {

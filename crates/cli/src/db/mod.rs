@@ -1,13 +1,14 @@
 //! `highwater db …`: a database and its stream.
 
+pub mod arguments;
 mod bind;
 mod push;
 mod restore;
 mod status;
 mod verify;
 
-use crate::arguments::DbCommand;
 use anyhow::{Context as _, Result};
+use arguments::DbCommand;
 use highwater_client::{Nodes, Options};
 use highwater_disk::Disk;
 use highwater_sqlite::engine::Layout;

@@ -49,8 +49,7 @@ pub(super) struct Inode {
     pub links: u32,
     /// Handles of this life of the system.
     pub handles: u32,
-    /// The handle that holds the lock.
-    pub locked_by: Option<u64>,
+    pub sharing: super::sharing::Sharing,
     length: u64,
     pages: Vec<Option<Page>>,
     durable_length: u64,
@@ -67,7 +66,7 @@ impl Inode {
             path: path.to_path_buf(),
             links: 0,
             handles: 0,
-            locked_by: None,
+            sharing: Default::default(),
             length: 0,
             pages: Vec::new(),
             durable_length: 0,
@@ -271,7 +270,7 @@ impl Inode {
     /// No handle and no lock outlives the process that had it.
     pub(super) fn restart(&mut self) {
         self.handles = 0;
-        self.locked_by = None;
+        self.sharing = Default::default();
     }
 
     /// Turns one bit over, on the platter and in the cache; `false` beyond the end.

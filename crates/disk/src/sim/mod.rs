@@ -10,6 +10,7 @@ mod faults;
 mod inode;
 mod names;
 mod operations;
+mod sharing;
 #[cfg(test)]
 mod tests;
 

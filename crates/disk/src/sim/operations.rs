@@ -4,6 +4,7 @@ use super::faults::{Operation, dead};
 use super::inode::{Inode, SECTOR};
 use super::names::{Entry, Shared, normal};
 use super::{Course, ENDLESS, SimDisk, State, lock};
+use crate::memory::Memory;
 use crate::traits::{Disk, File, OpenMode};
 use highwater_base::Random;
 use std::io;
@@ -344,9 +345,31 @@ impl File for SimFile {
 
     fn try_lock(&self) -> io::Result<bool> {
         lock(&self.state).alive(self.life)?;
-        let mut inode = lock(&self.inode);
-        let holder = *inode.locked_by.get_or_insert(self.number);
-        Ok(holder == self.number)
+        Ok(lock(&self.inode).sharing.lock(self.number, true))
+    }
+
+    fn try_lock_shared(&self) -> io::Result<bool> {
+        lock(&self.state).alive(self.life)?;
+        Ok(lock(&self.inode).sharing.lock(self.number, false))
+    }
+
+    fn try_lock_range(&self, offset: u64, length: u64) -> io::Result<bool> {
+        lock(&self.state).alive(self.life)?;
+        Ok(lock(&self.inode).sharing.lock_range(self.number, offset..offset + length))
+    }
+
+    fn is_range_locked(&self, offset: u64, length: u64) -> io::Result<bool> {
+        lock(&self.state).alive(self.life)?;
+        Ok(lock(&self.inode).sharing.is_range_locked(self.number, &(offset..offset + length)))
+    }
+
+    fn disown(&self) {
+        lock(&self.inode).sharing.release(self.number);
+    }
+
+    fn map(&self, offset: u64, bytes: usize) -> io::Result<Arc<dyn Memory>> {
+        lock(&self.state).alive(self.life)?;
+        Ok(lock(&self.inode).sharing.map(offset, bytes))
     }
 }
 
@@ -358,9 +381,7 @@ impl Drop for SimFile {
         }
         let mut inode = lock(&self.inode);
         inode.handles = inode.handles.saturating_sub(1);
-        if inode.locked_by == Some(self.number) {
-            inode.locked_by = None;
-        }
+        inode.sharing.release(self.number);
         state.free_if_gone(&inode);
     }
 }

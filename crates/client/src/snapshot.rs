@@ -1,0 +1,127 @@
+//! A stream's snapshot and retention.
+
+use crate::classify::{Answer, WriteKind, Written, classify, read};
+use crate::error_body::ERROR_BODY_BYTES_MAX;
+use crate::head::{Head, head};
+use crate::headers::canonical_decimal;
+use crate::message::{Reply, Request};
+use crate::stream::Stream;
+use bytes::Bytes;
+use highwater_base::{Digest, Incarnation, Offset};
+use std::ops::Range;
+use ureq::http::Method;
+
+/// The content type of snapshots published here. It is part of their digest.
+pub const CONTENT_TYPE: &str = "application/octet-stream";
+
+/// A stream's head with its snapshot fields.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SnapshotHead {
+    /// The stream's state.
+    pub head: Head,
+    /// The offset of the latest snapshot.
+    pub offset: Option<Offset>,
+    /// The size limit of a snapshot sent in parts. `None` if the server takes no parts.
+    pub bytes_max: Option<u64>,
+}
+
+/// What a snapshot is published from.
+#[derive(Debug, Clone, Copy)]
+pub enum Content<'a> {
+    /// The snapshot itself.
+    Body(&'a [u8]),
+    /// IDs from [`Snapshots::stage`], in order.
+    Parts(&'a [String]),
+}
+
+/// Snapshot requests to one incarnation of a stream. Each is safe to repeat.
+#[derive(Debug, Clone, Copy)]
+pub struct Snapshots<'a> {
+    stream: &'a Stream,
+    incarnation: Incarnation,
+}
+
+impl<'a> Snapshots<'a> {
+    /// Requests fail with 412 once the stream has another incarnation.
+    #[must_use]
+    pub fn new(stream: &'a Stream, incarnation: Incarnation) -> Self {
+        Self { stream, incarnation }
+    }
+
+    /// Finds the latest snapshot.
+    #[must_use]
+    pub fn head(self) -> Answer<SnapshotHead> {
+        self.parsed(&self.request(Method::HEAD, "", None), |Reply { headers, .. }| {
+            Some(SnapshotHead {
+                head: head(headers)?,
+                offset: headers.offset("stream-snapshot-offset").ok()?,
+                bytes_max: headers.parsed("ursula-max-snapshot-bytes", canonical_decimal).ok()?,
+            })
+        })
+    }
+
+    /// Reads a non-empty range. The response is 404 once a later snapshot exists.
+    #[must_use]
+    pub fn read(self, offset: Offset, range: Range<u64>) -> Answer<Bytes> {
+        let mut request = self.request(Method::GET, &format!("/snapshot/{offset}"), None);
+        request.headers.push(("range", format!("bytes={}-{}", range.start, range.end - 1)));
+        request.answer_bytes_max += range.end - range.start;
+        self.parsed(&request, |reply| (reply.status == 206 && !reply.body.is_empty()).then(|| reply.body.clone()))
+    }
+
+    /// Uploads a part and returns its ID.
+    #[must_use]
+    pub fn stage(self, offset: Offset, part: &[u8]) -> Answer<String> {
+        let request = self.request(Method::POST, &format!("/snapshot/{offset}/parts"), Some(part));
+        self.parsed(&request, |reply| Some(reply.headers.text("stream-snapshot-part").ok()??.to_owned()))
+    }
+
+    /// Deletes parts that no snapshot uses.
+    #[must_use]
+    pub fn discard_parts(self) -> Answer<Written> {
+        self.write(WriteKind::PartsDiscard, &self.request(Method::DELETE, "/snapshot/parts", None))
+    }
+
+    /// Replaces the stream's snapshot.
+    #[must_use]
+    pub fn publish(self, offset: Offset, digest: Digest, content: Content<'_>) -> Answer<Written> {
+        let list;
+        let mut request = self.request(Method::PUT, &format!("/snapshot/{offset}"), Some(&[]));
+        request.headers.push(("stream-snapshot-digest", digest.to_string()));
+        request.body = Some(match content {
+            Content::Body(body) => body,
+            Content::Parts(parts) => {
+                request.headers.push(("stream-snapshot-parts", parts.len().to_string()));
+                list = parts.join("\n") + "\n";
+                list.as_bytes()
+            }
+        });
+        self.write(WriteKind::SnapshotPublish, &request)
+    }
+
+    /// Deletes the stream's bytes below `offset`, which must not be past the snapshot.
+    #[must_use]
+    pub fn retain(self, offset: Offset) -> Answer<Written> {
+        self.write(WriteKind::Retention, &self.request(Method::PUT, &format!("/retention/{offset}"), Some(&[])))
+    }
+
+    fn request<'b>(self, method: Method, path: &str, body: Option<&'b [u8]>) -> Request<'b> {
+        let mut headers = vec![("stream-incarnation", self.incarnation.to_string())];
+        headers.extend(body.map(|_| ("content-type", CONTENT_TYPE.to_owned())));
+        let url = format!("{}{path}", self.stream.url());
+        Request { method, url, headers, body, answer_bytes_max: ERROR_BODY_BYTES_MAX as u64 }
+    }
+
+    fn parsed<T>(self, request: &Request<'_>, parse: impl FnOnce(&Reply) -> Option<T>) -> Answer<T> {
+        self.send(request, |reply| read(reply.status, &reply.headers, &reply.body, |_| parse(&reply)))
+    }
+
+    fn write(self, kind: WriteKind, request: &Request<'_>) -> Answer<Written> {
+        self.send(request, |reply| classify(kind, reply.status, &reply.headers, &reply.body))
+    }
+
+    fn send<T>(self, request: &Request<'_>, parse: impl FnOnce(Reply) -> Answer<T>) -> Answer<T> {
+        self.stream.client().attempt(request).1.map_or_else(|failure| Answer::none(failure.said), parse)
+    }
+}

@@ -4,7 +4,7 @@ use crate::cluster::arguments::ClusterCommand;
 use crate::config;
 use crate::db::arguments::DbCommand;
 use crate::lab::arguments::LabArguments;
-use crate::manage::arguments::{AccountCommand, KeyCommand, PlanCommand};
+use crate::manage::arguments::{AccountCommand, KeyCommand, PlanCommand, Target};
 use crate::nodes::WithNodes;
 use crate::pds::arguments::PdsCommand;
 use crate::queue::arguments::{Connection, QueueCommand, SpoolCommand};
@@ -46,6 +46,14 @@ pub enum Tool {
         /// Print the result as JSON
         #[arg(long)]
         json: bool,
+    },
+    /// Show a server's state and its problems; exit with status 5 if it has any
+    Status {
+        /// Server URL, in place of --url
+        #[arg(value_name = "URL")]
+        server: Option<String>,
+        #[command(flatten)]
+        target: Target,
     },
     /// Write and read a stream
     Stream(WithNodes<StreamCommand>),
@@ -92,6 +100,23 @@ pub enum Tool {
     /// Run this once after each restore, before starting the server. Every stream gets a new incarnation ID, so clients
     /// can detect lost writes, and every PDS account is announced to relays again.
     MarkRestored(MarkRestoredArguments),
+    /// Locate the SQLite extension
+    #[command(subcommand)]
+    Extension(ExtensionCommand),
+    /// Print a shell completion script
+    Completions { shell: clap_complete::Shell },
+    /// Write the man pages into a directory
+    Man { directory: PathBuf },
+}
+
+#[derive(Debug, Subcommand)]
+pub enum ExtensionCommand {
+    /// Print the path of the loadable library
+    Path {
+        /// Print the result as JSON
+        #[arg(long)]
+        json: bool,
+    },
 }
 
 /// What a backup is taken of, and where it goes.
@@ -168,9 +193,9 @@ impl Args for ServeArguments {
         config::keys().fold(command.arg(file).arg(print), |command, key| {
             let default = if key.default.is_empty() { "none" } else { key.default };
             let help = format!("{} [default: {default}] [env: {}]", key.help, key.variable());
-            command.arg(
-                Arg::new(key.name).long(key.flag()).value_name(key.flag().replace('-', "_").to_uppercase()).help(help),
-            )
+            let arg =
+                Arg::new(key.name).long(key.flag()).value_name(key.flag().replace('-', "_").to_uppercase()).help(help);
+            command.arg(if key.is_boolean() { arg.num_args(0..=1).default_missing_value("true") } else { arg })
         })
     }
 
@@ -195,9 +220,25 @@ impl FromArgMatches for ServeArguments {
     }
 }
 
+fn offset(text: &str) -> Result<highwater_client::From, &'static str> {
+    use highwater_client::{From, Offset};
+    match text.trim() {
+        "-1" => Ok(From::Start),
+        "now" => Ok(From::Now),
+        number => number.parse().map(|at| From::At(Offset(at))).map_err(|_| "expected a whole number, -1 or now"),
+    }
+}
+
 /// What can be done with a stream.
 #[derive(Debug, Subcommand)]
 pub enum StreamCommand {
+    /// List streams; needs the admin scope
+    List {
+        /// Only paths that start with this; may be a URL
+        prefix: Option<String>,
+        #[command(flatten)]
+        target: Target,
+    },
     /// Create a stream
     Create {
         /// Stream URL
@@ -219,6 +260,8 @@ pub enum StreamCommand {
         json: bool,
     },
     /// Append standard input or a file to a stream; for a JSON stream, a sequence of JSON values
+    ///
+    /// Piped input is appended as it arrives. A file of up to 4 MiB is appended atomically.
     Append {
         /// Stream URL
         url: String,
@@ -238,9 +281,9 @@ pub enum StreamCommand {
     Read {
         /// Stream URL
         url: String,
-        /// Start offset; defaults to the first retained byte
-        #[arg(long)]
-        offset: Option<u64>,
+        /// Start offset, -1 or now; defaults to the first retained byte
+        #[arg(long, allow_negative_numbers = true, value_parser = offset)]
+        offset: Option<highwater_client::From>,
         /// Make the read linearizable by confirming leadership first
         #[arg(long)]
         leader: bool,
@@ -252,9 +295,9 @@ pub enum StreamCommand {
     Tail {
         /// Stream URL
         url: String,
-        /// Start offset; defaults to the end
-        #[arg(long)]
-        offset: Option<u64>,
+        /// Start offset, or -1 for the first retained byte; defaults to now
+        #[arg(long, allow_negative_numbers = true, value_parser = offset)]
+        offset: Option<highwater_client::From>,
         /// Print one JSON object per chunk, with offsets and either hex data or messages
         #[arg(long)]
         json: bool,

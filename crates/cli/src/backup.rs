@@ -115,6 +115,7 @@ fn wrong(words: impl Into<String>) -> anyhow::Error {
 
 /// Copies from a running server.
 fn of_server(url: &str, to: &Path, since: Option<&Path>, except_damaged: bool) -> Result<Taken> {
+    let url = &crate::values::url(url);
     if !url.starts_with("http://") && !url.starts_with("https://") {
         return Err(wrong(format!("{url} is not a server URL; use a form such as http://127.0.0.1:4437")));
     }

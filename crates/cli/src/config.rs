@@ -110,6 +110,19 @@ const KEYS: [Key; 19] = [
 const HOT_METADATA_BYTES_MIN: u64 = 4 << 20;
 
 impl Key {
+    pub fn is_boolean(&self) -> bool {
+        matches!(self.default, "true" | "false")
+    }
+
+    /// Maps the usual spellings of a boolean to `true` and `false`.
+    fn normalize(&self, value: String) -> String {
+        match value.trim().to_ascii_lowercase().as_str() {
+            "true" | "yes" | "on" | "1" if self.is_boolean() => "true".to_owned(),
+            "false" | "no" | "off" | "0" if self.is_boolean() => "false".to_owned(),
+            _ => value,
+        }
+    }
+
     /// The flag, without its hyphens in front.
     pub fn flag(&self) -> String {
         self.name.replace(['_', '.'], "-")
@@ -170,7 +183,8 @@ impl Settings {
                 (environment(&key.variable()), Origin::Environment),
                 (file.get(key.name).cloned(), Origin::File),
             ];
-            let set = candidates.into_iter().find_map(|(value, origin)| value.map(|value| (value, origin)));
+            let set =
+                candidates.into_iter().find_map(|(value, origin)| value.map(|value| (key.normalize(value), origin)));
             set.unwrap_or_else(|| (key.default.to_owned(), Origin::Default))
         };
         Ok(Self { values: keys().map(|key| (key.name, value(key))).collect(), tables })
@@ -181,7 +195,8 @@ impl Settings {
     /// # Errors
     /// If it cannot be read or is not TOML.
     pub fn load_file(path: &Path) -> Result<toml::Table> {
-        let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+        let text = std::fs::read(path).and_then(highwater_base::text::decode);
+        let text = text.with_context(|| format!("cannot read {}", path.display()))?;
         text.parse().with_context(|| format!("{} is not valid TOML", path.display()))
     }
 
@@ -189,12 +204,11 @@ impl Settings {
         self.values.get(name).map_or("", |(value, _)| value)
     }
 
-    fn number<T: std::str::FromStr>(&self, name: &str) -> Result<T> {
+    fn number<T: TryFrom<u64>>(&self, name: &str) -> Result<T> {
         let (value, origin) = self.values.get(name).with_context(|| format!("unknown setting {name}"))?;
-        value
-            .parse()
-            .ok()
-            .with_context(|| format!("{name} = {value:?} (from the {origin}) is not a whole number in range"))
+        let number = crate::values::number(name, value);
+        let number = number.and_then(|number| T::try_from(number).map_err(|_| "it is too large".to_owned()));
+        number.map_err(|why| anyhow::anyhow!("{name} = {value:?} (from the {origin}): {why}"))
     }
 
     /// The cluster that the data directory must belong to.

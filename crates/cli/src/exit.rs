@@ -1,6 +1,9 @@
 //! How the program ends.
 
+use highwater_client::{SetupError, UrlError};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::fmt;
+use std::io::ErrorKind;
 use std::process::ExitCode;
 
 /// What a caller can tell apart by the exit status alone. Clap ends with 2, too.
@@ -50,6 +53,7 @@ pub fn of<E: std::error::Error + Send + Sync + 'static>(code: fn(&E) -> &str) ->
     move |error| {
         let status = match code(&error) {
             "not_bound" | "not_found" | "database_missing" | "empty" | "empty_stream" => Status::NotFound,
+            "url" | "ca_file" | "invalid_option" => Status::Wrong,
             "busy" | "in_use" | "unreachable" | "unavailable" | "synced_timeout" => Status::Later,
             _ => Status::Failed,
         };
@@ -57,10 +61,35 @@ pub fn of<E: std::error::Error + Send + Sync + 'static>(code: fn(&E) -> &str) ->
     }
 }
 
+/// What a shell reports for SIGPIPE. The signal itself stays ignored, because sockets and child processes raise it too.
+const OUTPUT_CLOSED: u8 = 141;
+
+fn output_closed() -> bool {
+    let out = std::io::stdout();
+    let mut polled = [PollFd::new(&out, PollFlags::empty())];
+    poll(&mut polled, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
+}
+
+/// Makes `println!` exit quietly, instead of panicking, once the reader of standard output is gone.
+pub fn quiet_on_closed_output() {
+    let default = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        if panic.payload_as_str().is_some_and(|text| text.starts_with("failed printing to")) && output_closed() {
+            std::process::exit(OUTPUT_CLOSED.into());
+        }
+        default(panic);
+    }));
+}
+
 /// Prints the error and its causes on standard error and gives the exit status.
 pub fn report(error: &anyhow::Error) -> ExitCode {
+    let broken = error.downcast_ref::<std::io::Error>().is_some_and(|error| error.kind() == ErrorKind::BrokenPipe);
+    if broken && output_closed() {
+        return ExitCode::from(OUTPUT_CLOSED);
+    }
     eprintln!("highwater: {error:#}");
-    let status = error.downcast_ref::<WithStatus>().map_or(Status::Failed, |error| error.status);
+    let default = if error.is::<SetupError>() || error.is::<UrlError>() { Status::Wrong } else { Status::Failed };
+    let status = error.downcast_ref::<WithStatus>().map_or(default, |error| error.status);
     ExitCode::from(status as u8)
 }
 

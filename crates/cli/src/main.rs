@@ -8,6 +8,8 @@ mod config;
 mod db;
 mod exit;
 mod health;
+mod input;
+mod install;
 mod lab;
 mod manage;
 mod mark_restored;
@@ -17,17 +19,25 @@ mod output;
 mod pds;
 mod queue;
 mod serve;
+mod status;
 mod stream;
+mod values;
 
 use arguments::{Arguments, Tool};
-use clap::Parser as _;
+use clap::{CommandFactory as _, FromArgMatches as _};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+    exit::quiet_on_closed_output();
+    let matches = values::apply(Arguments::command()).get_matches();
+    let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let result = match arguments.tool {
         Tool::Serve(settings) => serve::run(&settings),
         Tool::Health { url, json } => health::run(&url, json),
+        Tool::Status { server, target } => status::run(server.as_deref(), target),
+        Tool::Extension(command) => install::extension(&command),
+        Tool::Completions { shell } => install::completions(shell),
+        Tool::Man { directory } => install::man(&directory),
         Tool::CheckConfig { settings, json } => check_config::run(&settings, json),
         Tool::Stream(command) => command.run(stream::run),
         Tool::Queue(command) => command.run(queue::run),

@@ -3,12 +3,14 @@
 use crate::failover::Failover;
 use crate::headers::Headers;
 use crate::nodes::Nodes;
+use crate::roots;
 use crate::token::{TokenId, TokenSource, token_id};
 use crate::transport::{PatientConnector, probe};
-use std::path::{Path, PathBuf};
+use rustls::pki_types::CertificateDer;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
+use ureq::tls::{Certificate, RootCerts, TlsConfig};
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::RustlsConnector;
 use ureq::{Agent, http};
@@ -70,13 +72,14 @@ struct Agents {
     requests: Agent,
     /// Only with further nodes.
     probes: Option<Agent>,
+    /// Whether they have roots. Loading those takes milliseconds, which plain HTTP is spared.
+    secure: bool,
 }
 
 #[derive(Debug)]
 struct Connect {
     patience: Duration,
-    roots: RootCerts,
-    tls: Arc<RustlsConnector>,
+    extra_roots: Vec<CertificateDer<'static>>,
 }
 
 impl Client {
@@ -84,11 +87,8 @@ impl Client {
     /// # Errors
     /// The file of certificates cannot be used.
     pub fn new(options: Options) -> Result<Self, SetupError> {
-        let (roots, tls) = match &options.ca_file {
-            None => (RootCerts::WebPki, shared_tls()),
-            Some(path) => (with_extra_roots(path)?, Arc::new(RustlsConnector::default())),
-        };
-        let connect = Connect { patience: options.patience, roots, tls };
+        let extra_roots = options.ca_file.as_deref().map(roots::read).transpose()?.unwrap_or_default();
+        let connect = Connect { patience: options.patience, extra_roots };
         Ok(Self { agent: Mutex::new(None), failover: Failover::default(), connect, token: options.token })
     }
 
@@ -151,7 +151,7 @@ impl Client {
             }
             Ok(token) => {
                 let id = token_id(token.as_deref());
-                let Agents { requests, probes } = self.agents();
+                let Agents { requests, probes, .. } = self.agents(&request.url);
                 let ready = |origin: &str| {
                     probe(probes.as_ref().unwrap_or(&requests), origin).map_err(|error| describe(&error))
                 };
@@ -180,19 +180,26 @@ impl Client {
         Ok(Reply { status: response.status().as_u16(), headers: Headers::new(headers), body: body.into() })
     }
 
-    fn agents(&self) -> Agents {
+    fn agents(&self, url: &str) -> Agents {
+        let (connect, nodes) = (&self.connect, self.failover.nodes.as_slice());
+        let secure = nodes.iter().map(String::as_str).chain([url]).any(|url| !url.starts_with("http:"));
         let make = || {
-            let (connect, clustered) = (&self.connect, !self.failover.nodes.as_slice().is_empty());
-            let probes = clustered.then(|| connect.agent(connect.patience.min(PROBE_TIMEOUT), None));
-            Agents { requests: connect.agent(connect.patience, probes.clone()), probes }
+            let trust = match &connect.extra_roots[..] {
+                _ if !secure => (RootCerts::new_with_certs(&[]), Arc::default()),
+                [] => shared_trust(),
+                extra => trust(extra),
+            };
+            let probes = (!nodes.is_empty()).then(|| connect.agent(connect.patience.min(PROBE_TIMEOUT), None, &trust));
+            Agents { requests: connect.agent(connect.patience, probes.clone(), &trust), probes, secure }
         };
         let mut agent = self.agent.lock().unwrap_or_else(PoisonError::into_inner);
+        agent.take_if(|agents| secure && !agents.secure);
         agent.get_or_insert_with(make).clone()
     }
 }
 
 impl Connect {
-    fn agent(&self, patience: Duration, probes: Option<Agent>) -> Agent {
+    fn agent(&self, patience: Duration, probes: Option<Agent>, (roots, tls): &Trust) -> Agent {
         let config = Agent::config_builder()
             .http_status_as_error(false)
             .max_redirects(0)
@@ -204,48 +211,29 @@ impl Connect {
             .max_idle_connections_per_host(1)
             .max_idle_age(Duration::from_secs(60))
             .user_agent(concat!("highwater/", env!("CARGO_PKG_VERSION")))
-            .tls_config(TlsConfig::builder().root_certs(self.roots.clone()).build())
+            .tls_config(TlsConfig::builder().root_certs(roots.clone()).build())
             .build();
-        let connector = PatientConnector::new(patience, Arc::clone(&self.tls), probes);
+        let connector = PatientConnector::new(patience, Arc::clone(tls), probes);
         Agent::with_parts(config, connector, DefaultResolver::default())
     }
 }
 
-/// The public roots, parsed once for all clients of the process.
-fn shared_tls() -> Arc<RustlsConnector> {
-    static SHARED: Mutex<Option<Arc<RustlsConnector>>> = Mutex::new(None);
+/// Roots, and the connector that caches their parsed form.
+type Trust = (RootCerts, Arc<RustlsConnector>);
+
+/// The default roots, parsed once for all clients of the process.
+fn shared_trust() -> Trust {
+    static SHARED: Mutex<Option<Trust>> = Mutex::new(None);
     // Never waited for: in a forked child the one who held the lock may not exist. Parsing them twice costs little.
     match SHARED.try_lock() {
-        Ok(mut shared) => Arc::clone(shared.get_or_insert_with(Default::default)),
-        Err(_) => Arc::default(),
+        Ok(mut shared) => shared.get_or_insert_with(|| trust(&[])).clone(),
+        Err(_) => trust(&[]),
     }
 }
 
-/// The certificates of the file, and those that the system trusts where it keeps them in one of the usual places.
-fn with_extra_roots(path: &Path) -> Result<RootCerts, SetupError> {
-    const SYSTEM: [&str; 4] = [
-        "/etc/ssl/certs/ca-certificates.crt",
-        "/etc/pki/tls/certs/ca-bundle.crt",
-        "/etc/ssl/ca-bundle.pem",
-        "/etc/ssl/cert.pem",
-    ];
-    let pem = std::fs::read(path).map_err(|source| SetupError::CaUnreadable { path: path.to_owned(), source })?;
-    let mut roots = certificates(&pem);
-    if roots.is_empty() {
-        return Err(SetupError::CaEmpty(path.to_owned()));
-    }
-    let system = SYSTEM.iter().find_map(|place| std::fs::read(place).ok());
-    roots.extend(system.as_deref().map(certificates).unwrap_or_default());
-    Ok(RootCerts::new_with_certs(&roots))
-}
-
-fn certificates(pem: &[u8]) -> Vec<Certificate<'static>> {
-    parse_pem(pem)
-        .filter_map(|item| match item {
-            Ok(PemItem::Certificate(certificate)) => Some(certificate),
-            _ => None,
-        })
-        .collect()
+fn trust(extra: &[CertificateDer<'static>]) -> Trust {
+    let all = roots::system().into_iter().chain(roots::built_in()).chain(extra.iter().cloned());
+    (RootCerts::from(all.map(|der| Certificate::from_der(&der).to_owned())), Arc::default())
 }
 
 /// The cause in plain words, down to the system's.
@@ -255,6 +243,10 @@ fn describe(error: &ureq::Error) -> String {
         ureq::Error::Timeout(ureq::Timeout::Resolve) => "DNS lookup timed out".to_owned(),
         error => error.to_string(),
     };
+    if said.contains("InvalidContentType") {
+        return "the server does not use TLS on this port; use an http:// URL, or give the server a certificate"
+            .to_owned();
+    }
     match certificate_advice(&said) {
         Some(advice) => format!("{said}: {advice}"),
         None => said,

@@ -3,6 +3,7 @@
 use crate::exchange::{Client, Request, Unanswered, Why};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -213,8 +214,8 @@ pub struct Queues {
 /// Percent-encodes a path segment or a query value.
 #[must_use]
 pub fn segment(text: &str) -> String {
-    let clean = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.');
-    text.bytes().map(|b| if clean(b) { char::from(b).to_string() } else { format!("%{b:02X}") }).collect()
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 /// The path of a queue, followed by `rest`.

@@ -51,7 +51,7 @@ impl TokenSource {
         let set = |name| std::env::var_os(name).filter(|value| !value.is_empty());
         match (set("HIGHWATER_TOKEN_FILE"), set("HIGHWATER_TOKEN")) {
             (Some(file), _) => Self::file(file),
-            (None, Some(token)) => Self::fixed(token.to_string_lossy()),
+            (None, Some(token)) => Self::fixed(token.to_string_lossy().trim_start_matches('\u{feff}').trim()),
             (None, None) => Self::none(),
         }
     }
@@ -69,8 +69,8 @@ impl TokenSource {
         {
             return Ok(seen.token.clone());
         }
-        let text = fs::read_to_string(path)?;
-        let token = Some(text.trim_start_matches('\u{feff}').trim().to_owned()).filter(|token| !token.is_empty());
+        let text = highwater_base::text::decode(fs::read(path)?)?;
+        let token = Some(text.trim().to_owned()).filter(|token| !token.is_empty());
         *seen = Some(Seen { modified, length, token: token.clone() });
         Ok(token)
     }

@@ -1,5 +1,6 @@
 //! The address of a stream.
 
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use std::fmt;
 use thiserror::Error;
 
@@ -25,7 +26,8 @@ pub enum UrlError {
 pub struct StreamUrl(String);
 
 impl StreamUrl {
-    /// Checks an address: `http(s)://host[:port]/…/name`, nothing behind the path.
+    /// Checks an address: `http(s)://host[:port]/…/name`, nothing behind the path. Drops a trailing slash, and
+    /// percent-encodes spaces and non-ASCII characters.
     ///
     /// Any path with a segment is taken, not only `/v1/stream/…`: other servers of the same contract choose their own.
     /// # Errors
@@ -36,21 +38,22 @@ impl StreamUrl {
             .strip_prefix("http://")
             .or_else(|| text.strip_prefix("https://"))
             .ok_or_else(|| UrlError::Scheme(given()))?;
-        if rest.contains(['?', '#']) || !rest.bytes().all(|b| b.is_ascii_graphic()) {
+        if rest.contains(['?', '#']) || rest.contains(char::is_control) || rest.ends_with(' ') {
             return Err(UrlError::Extra(given()));
         }
         let (authority, path) = rest.split_once('/').ok_or_else(|| UrlError::Path(given()))?;
-        if authority.contains('@') {
+        if authority.contains(['@', ' ']) || !authority.is_ascii() {
             return Err(UrlError::Extra(given()));
         }
         if authority.is_empty() || authority.starts_with(':') {
             return Err(UrlError::Host(given()));
         }
-        let segments = path.split('/');
+        let segments = path.strip_suffix('/').unwrap_or(path).split('/');
         if segments.clone().any(|segment| matches!(segment, "" | "." | "..")) {
             return Err(UrlError::Path(given()));
         }
-        Ok(Self(given()))
+        const ESCAPED: &AsciiSet = &CONTROLS.add(b' ');
+        Ok(Self(utf8_percent_encode(text.trim_end_matches('/'), ESCAPED).to_string()))
     }
 
     /// The address.
@@ -76,6 +79,7 @@ mod tests {
         {
             assert!(StreamUrl::parse(good).is_ok(), "{good}");
         }
+        assert_eq!(StreamUrl::parse("http://h/é b%20/").expect("valid").as_str(), "http://h/%C3%A9%20b%20");
         for bad in [
             "",
             "ftp://h/x",
@@ -83,13 +87,13 @@ mod tests {
             "http:///x",
             "http://h",
             "http://h/",
-            "http://h/a/",
+            "http://h/a//",
             "http://h//a",
             "http://h/../a",
             "http://u@h/a",
             "http://h/a?b",
             "http://h/a#b",
-            "http://h/a b",
+            "http://h/a\nb",
             "http://:1/a",
         ] {
             assert!(StreamUrl::parse(bad).is_err(), "{bad:?}");

@@ -159,6 +159,12 @@ impl Handle {
         group_of(path, self.groups()).0
     }
 
+    /// Whether this node rejects writes because its disk or its WAL is full.
+    #[must_use]
+    pub fn disk_pressure(&self) -> bool {
+        self.shared.log_full.load(Ordering::Relaxed)
+    }
+
     /// Asks for room for a body of `bytes`, before it is read. Hand the result to [`Self::write_admitted`].
     /// # Errors
     /// What a write would be refused with now: `GroupRestarting`, `WalDiskPressure`, `RaftUncommittedBackpressure`,

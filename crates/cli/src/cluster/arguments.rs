@@ -91,11 +91,16 @@ pub struct Addresses {
     #[arg(long, value_name = "HOST[:PORT]", value_parser = peer_address)]
     pub peer_address: String,
     /// The address that the peer listener binds, if it is not the peer address
-    #[arg(long, value_name = "HOST[:PORT]", value_parser = peer_address)]
+    #[arg(long, value_name = "HOST[:PORT]", value_parser = peer_listen)]
     pub peer_listen: Option<String>,
     /// Where clients reach this node; shown in the status
     #[arg(long, value_name = "URL")]
     pub advertise_url: Option<String>,
+}
+
+fn peer_listen(text: &str) -> Result<String, &'static str> {
+    peer_address(text)
+        .or_else(|why| if text.starts_with(':') { peer_address(&format!("0.0.0.0{text}")) } else { Err(why) })
 }
 
 fn peer_address(text: &str) -> Result<String, &'static str> {

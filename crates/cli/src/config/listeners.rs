@@ -104,7 +104,11 @@ impl ListenerSettings {
         let url_public = Some(setting("public_url")).filter(|url| !url.is_empty());
         let url_public = url_public.map(public_url).transpose().with_context(|| name.clone())?;
         let origins = list(setting("cors_origins")).map(origin).collect::<Result<_>>()?;
-        Ok(Self { name, address: address.to_owned(), services, tls, proxies, url_public, origins })
+        // A bare port listens as widely as the server allows: other machines need TLS or a proxy.
+        let host = if tls.is_some() || !proxies.is_empty() { "0.0.0.0" } else { "127.0.0.1" };
+        let bare = address.strip_prefix(':').is_some_and(|port| port.parse::<u16>().is_ok());
+        let address = if bare { format!("{host}{address}") } else { address.to_owned() };
+        Ok(Self { name, address, services, tls, proxies, url_public, origins })
     }
 }
 
@@ -141,6 +145,7 @@ fn public_url(text: &str) -> Result<String> {
 
 /// An origin as browsers send it, which is compared byte by byte.
 fn origin(text: &str) -> Result<String> {
+    let text = text.trim_end_matches('/');
     let host = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://")).unwrap_or_default();
     if host.is_empty() || host.contains(['/', '*', '?', '#', '@', ' ']) {
         bail!(
@@ -177,6 +182,8 @@ mod tests {
         assert_eq!(one.tls.unwrap().key, PathBuf::from("k.pem"));
         assert_eq!(one.url_public.as_deref(), Some("https://s.example.com"));
         assert_eq!(one.proxies.len(), 2);
+        assert_eq!(listeners("listen = ':1'").unwrap()[0].address, "127.0.0.1:1");
+        assert_eq!(listeners("listen = ':1'\nbehind_proxy = '10.0.0.7'").unwrap()[0].address, "0.0.0.0:1");
         assert_eq!(one.origins, ["https://app.example.com", "http://b.test:8080"]);
     }
 

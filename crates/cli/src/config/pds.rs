@@ -372,7 +372,7 @@ mod tests {
             refused(&format!("[pds]\n{rate} = 0"), &[rate, "pds.rate_limits = false"]);
             assert!(pds(&format!("[pds]\nrate_limits = false\n{rate} = 0")).is_ok(), "{rate} does not hold");
         }
-        refused("[pds]\nenabled = \"yes\"", &["pds.enabled", "neither true nor false"]);
+        refused("[pds]\nenabled = \"maybe\"", &["pds.enabled", "neither true nor false"]);
         refused("[pds]\nzones = \"a.b\"", &["pds.zones", "pds.zone"]);
         refused("pds = 1", &["[pds]"]);
     }

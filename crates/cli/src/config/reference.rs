@@ -10,6 +10,7 @@ const ABOVE: &str = "\
 
 `highwater serve` takes each setting from the first of: a flag, an environment variable, the TOML file given with
 `--config`, the default. A key such as `pds.zone` goes in the table `[pds]`. Unknown keys are rejected.
+Sizes and durations may have [units](cli.md#values).
 
 `highwater serve --print-config` prints every value and its source as a valid configuration file.
 

@@ -5,7 +5,7 @@ use super::{Server, columns, joined, segment, text};
 use crate::arguments::ServeArguments;
 use crate::exit::{self, Status};
 use crate::output;
-use crate::serve;
+use crate::{serve, values};
 use anyhow::{Context as _, Result, bail};
 use highwater_base::Random as _;
 use highwater_client::{Nodes, Verb};
@@ -189,17 +189,7 @@ const SECONDS_MAX: u64 = 100 * 366 * 86_400;
 
 /// A length of time, such as `90d`.
 fn seconds(text: &str) -> Result<u64> {
-    let wrong = || format!("{text:?} is not a duration such as 90d, 12h, 30m or 45s");
-    let (number, unit) = text.split_at(text.len().saturating_sub(1));
-    let unit = match unit {
-        "d" => 86_400,
-        "h" => 3_600,
-        "m" => 60,
-        "s" => 1,
-        _ => bail!(wrong()),
-    };
-    let number: u64 = number.parse().with_context(wrong)?;
-    match number.checked_mul(unit).with_context(wrong)? {
+    match values::duration(text, values::SECONDS).map_err(|why| anyhow::anyhow!("{text:?}: {why}"))? {
         0 => bail!("{text:?} would expire immediately; to disable a key now, revoke it"),
         seconds if seconds > SECONDS_MAX => bail!("{text:?} is longer than a hundred years; omit the expiry instead"),
         seconds => Ok(seconds),
@@ -223,7 +213,7 @@ mod tests {
         let told: Vec<_> = ["90d", "12h", "30m", "45s"].map(|text| seconds(text).ok()).into();
         assert_eq!(told, [Some(7_776_000), Some(43_200), Some(1_800), Some(45)]);
         for wrong in
-            ["", "d", "5", "5w", "-1d", "1.5h", "99999999999999999999s", "18446744073709551615d", "0s", "99999999d"]
+            ["", "d", "5", "5é", "-1d", "1.5s", "99999999999999999999s", "18446744073709551615d", "0s", "99999999d"]
         {
             assert!(seconds(wrong).is_err(), "{wrong}");
         }

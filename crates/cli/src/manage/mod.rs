@@ -102,6 +102,7 @@ fn without_answer(verb: Verb, url: &str, Unanswered { why, said }: &Unanswered) 
                 format!("{url}: no response for {waited_s} s ({said}); nothing was sent; is the server running?");
             exit::with(Status::Later, words)
         }
+        Why::Unknown if said.contains("certificate") => exit::with(Status::Later, format!("{url}: {said}")),
         Why::Unknown => {
             let known = if verb == Verb::Get { "" } else { "; the outcome is unknown, so check before retrying" };
             exit::with(Status::Later, format!("{url}: no response ({said}); is the server running?{known}"))

@@ -2,8 +2,9 @@
 
 use super::arguments::{Limits, PlanCommand};
 use super::{Server, columns, segment, text};
-use crate::output;
-use anyhow::{Context as _, Result};
+use crate::exit::{self, Status};
+use crate::{output, values};
+use anyhow::Result;
 use highwater_client::{Nodes, Verb};
 use serde_json::{Value, json};
 
@@ -52,9 +53,8 @@ impl Limits {
             let Some(text) = text else { continue };
             body[*name] = match text.as_str() {
                 "none" => Value::Null,
-                number => number
-                    .parse::<u64>()
-                    .with_context(|| format!("{name}: {number:?} is neither a number nor none"))?
+                number => values::number(name, number)
+                    .map_err(|why| exit::with(Status::Wrong, format!("{name} = {number:?}: {why}, or none")))?
                     .into(),
             };
         }

@@ -158,26 +158,30 @@ pub struct Settings {
     #[serde(skip_serializing_if = "Option::is_none")]
     retry_delay: Option<Value>,
     /// Reject sends above this many messages, or none
-    #[arg(long, value_parser = |text: &str| clearable(text, number))]
+    #[arg(long, value_parser = |text: &str| clearable(text, |text| number("messages", text)))]
     #[serde(skip_serializing_if = "Option::is_none")]
     max_messages: Option<Value>,
     /// Reject sends above this many bytes, or none
-    #[arg(long, value_parser = |text: &str| clearable(text, number))]
+    #[arg(long, value_parser = |text: &str| clearable(text, |text| number("bytes", text)))]
     #[serde(skip_serializing_if = "Option::is_none")]
     max_bytes: Option<Value>,
 }
 
 fn clearable(text: &str, parse: fn(&str) -> Option<Value>) -> Result<Value, &'static str> {
-    if text == "none" { Ok(Value::Null) } else { parse(text).ok_or("use whole numbers, or none") }
+    if text == "none" {
+        Ok(Value::Null)
+    } else {
+        parse(text).ok_or("use whole numbers, with a unit for sizes and durations, or none")
+    }
 }
 
-fn number(text: &str) -> Option<Value> {
-    text.trim().parse::<u64>().ok().map(Value::from)
+fn number(unit: &str, text: &str) -> Option<Value> {
+    crate::values::number(unit, text).ok().map(Value::from)
 }
 
 fn range(text: &str) -> Option<Value> {
     let (min, max) = text.split_once(',').unwrap_or((text, text));
-    Some(json!({"min": number(min)?, "max": number(max)?}))
+    Some(json!({"min": number("seconds", min)?, "max": number("seconds", max)?}))
 }
 
 fn attribute(text: &str) -> Result<(String, String), &'static str> {

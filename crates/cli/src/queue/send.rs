@@ -45,7 +45,8 @@ pub fn run(send: Send, queues: &Queues, json: bool) -> Result<()> {
 
 /// Batches the lines that have arrived, so that a slow pipe delays none.
 fn lines(attribute_bytes: usize, mut flush: impl FnMut(Vec<Vec<u8>>) -> Result<()>) -> Result<()> {
-    let (mut input, mut batch) = (BufReader::with_capacity(256 << 10, stdin()), Vec::<Vec<u8>>::new());
+    let (mut input, mut batch) =
+        (BufReader::with_capacity(256 << 10, crate::input::text(stdin())?), Vec::<Vec<u8>>::new());
     loop {
         let mut line = Vec::new();
         if input.by_ref().take(READ_BYTES_MAX).read_until(b'\n', &mut line)? == 0 {

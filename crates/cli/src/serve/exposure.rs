@@ -142,7 +142,16 @@ impl Planned {
 }
 
 async fn resolve(host_and_port: &str) -> Result<SocketAddr> {
-    tokio::net::lookup_host(host_and_port).await?.next().context("the host name did not resolve")
+    let found = tokio::net::lookup_host(host_and_port).await.map_err(|error| {
+        // DNS may not be up yet at boot, and status 2 would keep systemd from retrying.
+        let status = if error.kind() == ErrorKind::InvalidInput || host_and_port.contains('/') {
+            Status::Wrong
+        } else {
+            Status::Later
+        };
+        exit::with(status, error.to_string())
+    });
+    found?.next().context("the host name did not resolve")
 }
 
 /// How the first key is made where no server runs yet.

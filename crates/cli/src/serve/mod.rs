@@ -37,7 +37,7 @@ pub fn run(arguments: &ServeArguments) -> Result<()> {
 
 /// The settings of a command line.
 pub fn settings(arguments: &ServeArguments) -> Result<Settings> {
-    let file = arguments.config.as_deref().map(Settings::load_file).transpose()?;
+    let file = arguments.config.as_deref().map(Settings::load_file).transpose().map_err(exit::wrong)?;
     Settings::resolve(&arguments.flags, |name| std::env::var(name).ok(), file.as_ref()).map_err(exit::wrong)
 }
 
@@ -60,7 +60,7 @@ pub async fn plan(settings: &Settings) -> Result<Vec<Planned>> {
     let accounts_public = settings.pds().map_err(exit::wrong)?.is_some_and(|pds| pds.is_public());
     let mut planned = Vec::new();
     for listener in settings.listeners().map_err(exit::wrong)? {
-        let listener = Planned::new(listener, accounts_public).await?;
+        let listener = Planned::new(listener, accounts_public).await.map_err(exit::wrong)?;
         if let Some(other) = planned.iter().find(|other: &&Planned| other.collides(&listener)) {
             let (one, two) = (&other.settings.name, &listener.settings.name);
             return Err(exit::with(

@@ -30,7 +30,21 @@ pub async fn watch(handle: Handle) {
 
 /// Without a service manager this does nothing.
 fn tell(states: &[NotifyState<'_>]) {
-    if let Err(error) = sd_notify::notify(states) {
+    if let Err(error) = notify(states) {
         tracing::debug!(%error, "cannot notify the service manager");
     }
+}
+
+fn notify(states: &[NotifyState<'_>]) -> std::io::Result<()> {
+    // The library takes an abstract address for a path.
+    #[cfg(target_os = "linux")]
+    if let [b'@', name @ ..] = std::env::var_os("NOTIFY_SOCKET").unwrap_or_default().as_encoded_bytes() {
+        use std::os::linux::net::SocketAddrExt as _;
+        use std::os::unix::net::{SocketAddr, UnixDatagram};
+        let message: String = states.iter().map(|state| format!("{state}\n")).collect();
+        return UnixDatagram::unbound()?
+            .send_to_addr(message.as_bytes(), &SocketAddr::from_abstract_name(name)?)
+            .map(drop);
+    }
+    sd_notify::notify(states)
 }

@@ -1,6 +1,9 @@
 //! `highwater stream …`: one stream, by hand or from a script.
 
 mod append;
+mod batches;
+mod list;
+mod producer;
 mod read;
 
 use crate::arguments::StreamCommand;
@@ -17,6 +20,7 @@ use std::sync::Arc;
 pub fn run(command: StreamCommand, nodes: &Nodes) -> Result<()> {
     let open = |url: &str| open(url, nodes);
     match command {
+        StreamCommand::List { prefix, target } => list::run(&prefix.unwrap_or_default(), target, nodes),
         StreamCommand::Create { url, content_type, ttl, expires_at, closed, json } => {
             let expiry = ttl.map(Expiry::Ttl).or(expires_at.map(Expiry::At));
             create(&open(&url)?, &Create { content_type: &content_type, expiry, close: closed, body: None }, json)

@@ -14,8 +14,8 @@ const WAIT_MS: u64 = 5_000;
 
 /// Prints everything from `offset` to the end of the stream.
 /// Without one it begins at the first byte that is still there.
-pub fn all(stream: &Stream, offset: Option<u64>, leader: bool, json: bool) -> Result<()> {
-    let from = offset.map_or(From::Start, |offset| From::At(Offset(offset)));
+pub fn all(stream: &Stream, offset: Option<From>, leader: bool, json: bool) -> Result<()> {
+    let from = offset.unwrap_or(From::Start);
     let mut read = Read { from, bytes_max: None, leader, incarnation: None, wait_ms: None };
     loop {
         let (_, answer) = stream.read(&read);
@@ -33,13 +33,15 @@ pub fn all(stream: &Stream, offset: Option<u64>, leader: bool, json: bool) -> Re
 }
 
 /// Prints what comes, until the stream is closed.
-pub fn tail(stream: &Stream, offset: Option<u64>, json: bool) -> Result<()> {
-    let from = offset.map_or(From::Now, |offset| From::At(Offset(offset)));
+pub fn tail(stream: &Stream, offset: Option<From>, json: bool) -> Result<()> {
+    let from = offset.unwrap_or(From::Now);
     // The first read does not wait. It turns "now" into an offset, so that no retry skips anything.
     let mut read = Read { from, bytes_max: None, leader: false, incarnation: None, wait_ms: None };
     loop {
         let (_, answer) = stream.read(&read);
-        if is_transient(&answer) {
+        if let (From::Start, Some(retained)) = (read.from, gone_below(&answer)) {
+            read.from = From::At(retained);
+        } else if is_transient(&answer) {
             // A reader changes nothing, so it may retry for ever; the incarnation ID shows whether the stream is still the same.
             eprintln!("highwater: {}: {}; trying again", stream.url(), answer.describe());
             std::thread::sleep(Duration::from_secs(1));

@@ -125,6 +125,9 @@ fn a_backup_without_a_damaged_group_says_so_wherever_it_goes() {
     take(&[]).fails(1, &["g0 cannot be backed up", "--except-damaged"]);
     take(&["--except-damaged"]).fails(6, &["omits 1 corrupt groups", "g0: ", "Keep the corrupt data directory"]);
     highwater(["backup", "verify", text(&part)]).fails(6, &["g0: "]);
+    server.restart();
+    highwater(["status", &base(&server)]).fails(5, &["degraded", "group 0 is damaged"]);
+    server.kill();
     fs::rename(&server.data, folder.path().join("damaged")).expect("moved");
     let restore = |more: &[&str]| highwater([&["restore", text(&part), "--data", text(&server.data)], more].concat());
     restore(&[]).fails(1, &["omits corrupt groups: g0", "--except-damaged"]);

@@ -52,6 +52,7 @@ fn keys_and_quotas_hold_on_every_node() {
     let folder = folder();
     let mut lab = Lab::with(folder.path(), &["--nodes", "4", "--witnesses", "1"], &[]);
     append_to_all(&lab, 5, &"x".repeat(100));
+    (1..=5).for_each(|node| wait_for("a healthy status", || (lab.run(node, &["status"]).status == 0).then_some(())));
     lab.key = Some(create_key(&lab, 2, &["--scopes", "admin"]));
     lab.run(3, &["plan", "create", "small", "--storage-bytes-max", "400"]).ok();
     lab.run(4, &["account", "create", "acme", "--plan", "small", "--bucket", "a"]).ok();

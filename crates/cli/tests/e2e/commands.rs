@@ -136,7 +136,7 @@ fn without_a_server_a_command_says_so_and_may_be_tried_later() {
     let folder = folder();
     let url = &format!("http://127.0.0.1:{}/v1/stream/nobody/home", free_port());
     highwater(["stream", "head", url]).fails(5, &["no response", "is the server running?"]);
-    highwater(["stream", "head", "nonsense"]).fails(1, &["nonsense is not a stream URL"]);
+    highwater(["stream", "head", "nonsense"]).fails(2, &["nonsense is not a stream URL"]);
     let file = folder.path().join("app.db");
     highwater(["db", "bind", text(&file), url]).fails(5, &["unreachable"]);
     highwater(["db", "restore", url, text(&file)]).fails(5, &["unreachable"]);

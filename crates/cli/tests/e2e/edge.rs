@@ -186,7 +186,7 @@ fn settings_are_checked_without_a_start() {
     assert_eq!(found["listeners"][0]["address"], "127.0.0.1:4437");
     assert_eq!(found["listeners"][0]["keys_required"], false);
     check(&["--listen", "0.0.0.0:0"]).fails(2, &["without TLS"]);
-    check(&["--tls-certificate", "/no/such.pem", "--tls-key", "/no/such.key"]).fails(1, &["/no/such.pem"]);
+    check(&["--tls-certificate", "/no/such.pem", "--tls-key", "/no/such.key"]).fails(2, &["/no/such.pem"]);
     check(&["--log-format", "xml"]).fails(2, &["log_format"]);
     check(&["--log", "a=b=c"]).fails(2, &["log ="]);
     check(&["--log", "verbose"]).fails(2, &["unknown level \"verbose\""]);

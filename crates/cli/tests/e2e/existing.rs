@@ -72,7 +72,7 @@ fn a_new_file_has_the_page_size_and_vacuum_mode_that_were_asked_for() {
     let folder = folder();
     let server = Server::start(folder.path());
     let (url, file) = (&server.url("new/shaped"), &folder.path().join("new.db"));
-    highwater(["db", "bind", text(file), url, "--page-size", "1000"]).fails(1, &["invalid_option", "power of two"]);
+    highwater(["db", "bind", text(file), url, "--page-size", "1000"]).fails(2, &["invalid_option", "power of two"]);
     assert!(!file.exists(), "a refused bind makes no file");
     highwater(["db", "bind", text(file), url, "--page-size", "16384", "--auto-vacuum", "incremental"]).ok();
     let mut session = Session::on(file);

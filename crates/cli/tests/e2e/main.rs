@@ -15,6 +15,7 @@ mod edge;
 mod existing;
 mod failover;
 mod fencing;
+mod habits;
 mod hosts;
 mod interrupted;
 mod keyed;

@@ -2,6 +2,8 @@
 
 use crate::bed::{Ran, folder, highwater, program, text};
 use std::fs;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -34,7 +36,7 @@ fn the_packaged_settings_are_ones_that_the_server_takes() {
     let proposal: String = proposal.lines().map(|line| line.trim_start_matches('#').trim().to_owned() + "\n").collect();
     let file = folder.path().join("proposal.toml");
     fs::write(&file, format!("[[listener]]\n{proposal}")).expect("written");
-    check(&file).fails(1, &["/etc/highwater/tls.pem cannot be read"]);
+    check(&file).fails(2, &["/etc/highwater/tls.pem cannot be read"]);
 }
 
 #[test]
@@ -105,6 +107,8 @@ fn the_container_file_builds_in_stages_and_runs_nothing_as_root() {
     let toolchain = fs::read_to_string(packaged("../rust-toolchain.toml")).expect("readable");
     let version = stages[0].split(':').nth(1).and_then(|tag| tag.split('-').next()).expect("a version");
     assert!(toolchain.contains(version), "the image builds with {version}, the tree with {toolchain}");
+    assert_eq!(of("VOLUME"), ["/var/lib/highwater /var/lib/highwater-witness"]);
+    assert!(file.contains("--features s3") && file.contains("ca-certificates"));
     assert_eq!(of("USER"), ["10001:10001"]);
     let words = |line: &str| -> Vec<String> {
         let list = line.split_once('[').map(|(_, list)| format!("[{list}")).expect("a list of words");
@@ -126,13 +130,19 @@ fn the_container_file_builds_in_stages_and_runs_nothing_as_root() {
 /// What a service manager hears, played by a socket: ready once it serves, alive while it does, stopping at SIGTERM.
 #[test]
 fn a_service_manager_hears_that_the_server_is_ready_lives_and_stops() {
-    use std::os::unix::net::UnixDatagram;
     let folder = folder();
     let path = folder.path().join("notify");
-    let socket = UnixDatagram::bind(&path).expect("a socket");
+    notifies(text(&path), &SocketAddr::from_pathname(&path).expect("a path"));
+    let name = format!("highwater-test-{}", std::process::id());
+    notifies(&format!("@{name}"), &SocketAddr::from_abstract_name(&name).expect("a name"));
+}
+
+fn notifies(variable: &str, address: &SocketAddr) {
+    let folder = folder();
+    let socket = UnixDatagram::bind_addr(address).expect("a socket");
     socket.set_read_timeout(Some(crate::bed::SOON)).expect("a timeout");
     let mut command = crate::bed::Server::command(&folder.path().join("data"), crate::bed::free_port());
-    let mut process = command.env("NOTIFY_SOCKET", &path).env("WATCHDOG_USEC", "400000").spawn().expect("it runs");
+    let mut process = command.env("NOTIFY_SOCKET", variable).env("WATCHDOG_USEC", "400000").spawn().expect("it runs");
     let hear = |wanted: &str| loop {
         let mut bytes = [0; 4_096];
         let length = socket.recv(&mut bytes).unwrap_or_else(|error| panic!("never heard {wanted}: {error}"));

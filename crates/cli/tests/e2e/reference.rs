@@ -135,6 +135,9 @@ fn every_command_prints_the_members_that_the_page_names_and_no_others() {
     check.run("stream append", &[url], b"some bytes").ok();
     check.run("stream read", &[url], b"").ok();
     check.run("stream head", &[url], b"").ok();
+    check.run("stream list", &[url], b"").ok();
+    check.run("status", &[&format!(":{}", server.port)], b"").ok();
+    check.run("extension path", &[], b"").ok();
     check.run("stream close", &[url], b"").ok();
     check.run("stream tail", &[url, "--offset", "0"], b"").ok();
     check.run("health", &[&format!("http://127.0.0.1:{}", server.port)], b"").ok();
@@ -226,5 +229,5 @@ fn the_settings_that_the_server_prints_start_it_the_same() {
     assert!(set && !data.exists(), "{again}");
     fs::write(&file, "listen = \"127.0.0.1:1\"\ngruops = 4\n").expect("it can be written");
     highwater(["serve", "--config", text(&file)]).fails(2, &["gruops", "the settings are", "groups"]);
-    highwater(["serve", "--config", "/no/such/file"]).fails(1, &["cannot read /no/such/file"]);
+    highwater(["serve", "--config", "/no/such/file"]).fails(2, &["cannot read /no/such/file"]);
 }

@@ -2,7 +2,7 @@
 
 use crate::admin::manage::{answered, by, only, read};
 use crate::context::Context;
-use crate::core::metrics::{header_lines, line, number};
+use crate::core::metrics::{family, label, number};
 use crate::error::{Code, Error};
 use axum::Router;
 use axum::body::Body;
@@ -107,11 +107,8 @@ pub(super) fn render_metrics(status: &ClusterStatus, out: &mut String) {
     let terms = groups().map(|group| group.term).sum();
     number(out, "highwater_cluster_terms", "gauge", "Sum of all Raft terms. Rises with each election.", terms);
     let mut per_peer = |name, kind, help, value: &dyn Fn(&NodeStatus) -> u64| {
-        header_lines(out, name, kind, help);
-        let suffix = if kind == "counter" { "_total" } else { "" };
-        for node in nodes().filter(|node| node.id != status.node_id) {
-            line(out, &format!("{name}{suffix}{{node=\"{}\"}} {}", node.id, value(node)));
-        }
+        let peers = nodes().filter(|node| node.id != status.node_id);
+        family(out, name, kind, help, peers.map(|node| (label("node", node.id), value(node))));
     };
     per_peer("highwater_peer_up", "gauge", "Whether this node hears the peer.", &|node| node.up.into());
     per_peer("highwater_peer_lag_entries", "gauge", "Entries the peer has not applied.", &|node| status.lag(node.id));

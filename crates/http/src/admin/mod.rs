@@ -3,6 +3,7 @@
 mod backup;
 pub(crate) mod cluster;
 mod manage;
+mod process;
 mod queues;
 mod state;
 mod status;

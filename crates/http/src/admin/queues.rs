@@ -1,6 +1,6 @@
-//! Metrics of spools, and of the queues that this node serves. Names need no escaping in a label.
+//! Metrics of spools, and of the queues that this node serves.
 
-use crate::core::metrics::{header_lines, line};
+use crate::core::metrics::{Labels, family, label};
 use highwater_node::Handle;
 use highwater_node::queues::{CopyState, SpoolStatus};
 use highwater_queue::api::Description;
@@ -44,20 +44,19 @@ pub(super) async fn metrics(node: &Handle) -> String {
         .map(|(number, _)| *number)
         .collect();
     let (described, mut out) = (node.describe_queues(led).await, String::new());
-    let labels = |status: &SpoolStatus| format!("account=\"{}\",spool=\"{}\"", status.spool.account, status.spool.name);
+    let labels =
+        |status: &SpoolStatus| [label("account", &status.spool.account), label("spool", &status.spool.name)].concat();
     render(SPOOLS, &Vec::from_iter(spools.values().map(|status| (labels(status), status))), &mut out);
     let queues = described.iter().flat_map(|(number, queues)| {
         let labels = labels(&spools[number]);
-        queues.iter().map(move |(name, queue)| (format!("{labels},queue=\"{name}\""), queue))
+        queues.iter().map(move |(name, queue)| ([labels.clone(), label("queue", name)].concat(), queue))
     });
     render(QUEUES, &Vec::from_iter(queues), &mut out);
     out
 }
 
-fn render<T>(families: &[Family<T>], rows: &[(String, &T)], out: &mut String) {
+fn render<T>(families: &[Family<T>], rows: &[(Labels, &T)], out: &mut String) {
     for (name, kind, help, value) in families.iter().filter(|_| !rows.is_empty()) {
-        header_lines(out, name, kind, help);
-        let suffix = if *kind == "counter" { "_total" } else { "" };
-        rows.iter().for_each(|(labels, row)| line(out, &format!("{name}{suffix}{{{labels}}} {}", value(row))));
+        family(out, name, kind, help, rows.iter().map(|(labels, row)| (labels.clone(), value(row))));
     }
 }

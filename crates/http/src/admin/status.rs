@@ -2,7 +2,7 @@
 
 use crate::admin::state::Admin;
 use crate::core::front::Arrival;
-use crate::core::metrics::{self, header_lines, line, number};
+use crate::core::metrics::{self, family, label, number};
 use crate::core::mount::{Number, Told};
 use crate::core::tls::Tls;
 use crate::error::{Code, Error};
@@ -98,6 +98,7 @@ pub(crate) async fn status<S: Service>(State(app): State<Admin<S>>) -> Result<Re
     let now = app.service.wall();
     let status = json!({
         "node": ask(&app).await?,
+        "disk_pressure": app.of_node().is_some_and(|node| node.service.disk_pressure()),
         "pds": told(&app, |told| told.status()).await?,
         "http": {
             "mode": if app.guard.view()?.is_keyed() { "keyed" } else { "open" },
@@ -131,18 +132,11 @@ fn certificate(tls: &Tls, now: Millis) -> Value {
 
 /// The ends of the certificates in use; two listeners may share a file.
 fn render_certificates(certificates: &[Tls], out: &mut String) {
-    let mut ends = BTreeMap::new();
-    for tls in certificates {
-        let Some(validity) = tls.validity() else { continue };
-        let file = tls.certificate().display().to_string();
-        ends.insert(file.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"), validity.until.0 / 1_000);
-    }
+    let end = |tls: &Tls| Some((label("file", tls.certificate().display()), tls.validity()?.until.0 / 1_000));
+    let ends = BTreeMap::from_iter(certificates.iter().filter_map(end));
     if !ends.is_empty() {
         let help = "Expiry time of the current certificate, in Unix seconds.";
-        header_lines(out, "highwater_tls_certificate_expires_seconds", "gauge", help);
-    }
-    for (file, end) in ends {
-        line(out, &format!("highwater_tls_certificate_expires_seconds{{file=\"{file}\"}} {end}"));
+        family(out, "highwater_tls_certificate_expires_seconds", "gauge", help, ends);
     }
 }
 
@@ -174,7 +168,8 @@ pub(crate) async fn metrics<S: Service>(State(app): State<Admin<S>>) -> Result<R
     for Number { name, kind, help, value } in told(&app, |told| told.numbers()).await?.unwrap_or_default() {
         number(&mut out, name, kind, help, value);
     }
-    line(&mut out, "# EOF");
+    crate::admin::process::render(status.uptime_ms, app.service.wall(), &mut out);
+    out.push_str("# EOF\n");
     let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
     Ok(([(header::CONTENT_TYPE, kind), (header::CACHE_CONTROL, "no-store")], out).into_response())
 }

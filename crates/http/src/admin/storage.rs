@@ -1,6 +1,6 @@
 //! The metrics of what lies on disk, by group, and of the search for damage.
 
-use crate::core::metrics::{header_lines, line, number};
+use crate::core::metrics::{family, label, number};
 use highwater_node::{ColdStatus, GroupStatus, Status};
 
 /// A number that each group has.
@@ -28,26 +28,24 @@ const BY_GROUP: [(&str, &str, &str, Number); 12] = [
 /// Appends the lines of all of them.
 pub(crate) fn render(status: &Status, out: &mut String) {
     for (name, kind, help, of) in BY_GROUP {
-        header_lines(out, name, kind, help);
-        let suffix = if kind == "counter" { "_total" } else { "" };
-        for group in &status.groups {
-            line(out, &format!("{name}{suffix}{{group=\"{}\"}} {}", group.id, of(group)));
-        }
+        family(out, name, kind, help, status.groups.iter().map(|group| (label("group", group.id), of(group))));
     }
     if let Some(free) = status.disk_free_bytes {
-        header_lines(out, "highwater_disk_free_bytes", "gauge", "Free bytes on the data disk.");
-        line(out, &format!("highwater_disk_free_bytes {free}"));
+        number(out, "highwater_disk_free_bytes", "gauge", "Free bytes on the data disk.", free);
     }
     let scrub = &status.scrub;
-    header_lines(out, "highwater_scrub_bytes", "counter", "Bytes that the scrub has read.");
-    line(out, &format!("highwater_scrub_bytes_total {}", scrub.bytes));
+    number(out, "highwater_scrub_bytes", "counter", "Bytes that the scrub has read.", scrub.bytes);
     if let Some(ended_ms) = scrub.last.and_then(|pass| pass.ended_ms) {
-        header_lines(out, "highwater_scrub_ended_seconds", "gauge", "When the last scrub ended, since the Unix epoch.");
-        line(out, &format!("highwater_scrub_ended_seconds {}", ended_ms / 1_000));
+        number(
+            out,
+            "highwater_scrub_ended_seconds",
+            "gauge",
+            "When the last scrub ended, since the Unix epoch.",
+            ended_ms / 1_000,
+        );
     }
     let faults = scrub.faults.len() as u64 + scrub.faults_unlisted;
-    header_lines(out, "highwater_storage_faults", "gauge", "Known corrupt locations on disk.");
-    line(out, &format!("highwater_storage_faults {faults}"));
+    number(out, "highwater_storage_faults", "gauge", "Known corrupt locations on disk.", faults);
     if let Some(cold) = &status.object_store {
         render_cold(cold, out);
     }

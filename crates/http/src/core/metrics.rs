@@ -1,12 +1,13 @@
 //! What is counted and measured of requests and connections, and how metrics are written down.
 //!
-//! The text is OpenMetrics 1.0: a `TYPE` and a `HELP` line for each family, then its samples. `docs/reference/metrics.md`
-//! is made from it by a test.
+//! The text is OpenMetrics 1.0. `docs/reference/metrics.md` is made from it by a test.
 
 use crate::core::traffic::Traffic;
 use crate::error::{Code, TABLE};
 use axum::http::{Method, StatusCode};
-use std::fmt::Write;
+use prometheus_client::encoding::{EncodeMetric, MetricEncoder, text};
+use prometheus_client::metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge, histogram::Histogram};
+use prometheus_client::registry::{Metric, Registry};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -74,35 +75,6 @@ impl Work {
     }
 }
 
-/// How often something took how long.
-#[derive(Debug, Default)]
-struct Histogram {
-    /// By bucket; the last is for everything above.
-    counts: [AtomicU64; BUCKETS_S.len() + 1],
-    sum_us: AtomicU64,
-}
-
-impl Histogram {
-    fn observe(&self, took: Duration) {
-        let seconds = took.as_secs_f64();
-        let bucket = BUCKETS_S.iter().position(|end| seconds <= *end).unwrap_or(BUCKETS_S.len());
-        self.counts[bucket].fetch_add(1, Ordering::Relaxed);
-        self.sum_us.fetch_add(u64::try_from(took.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
-    }
-
-    fn render(&self, name: &str, label: &str, out: &mut String) {
-        let mut below = 0;
-        let ends = BUCKETS_S.iter().map(ToString::to_string).chain(["+Inf".to_owned()]);
-        for (end, count) in ends.zip(&self.counts) {
-            below += count.load(Ordering::Relaxed);
-            line(out, &format!("{name}_bucket{{{label},le=\"{end}\"}} {below}"));
-        }
-        let sum_s = self.sum_us.load(Ordering::Relaxed) as f64 / 1e6;
-        line(out, &format!("{name}_sum{{{label}}} {sum_s}"));
-        line(out, &format!("{name}_count{{{label}}} {below}"));
-    }
-}
-
 /// Answered requests: by method and class of status, by error code, by how long they took.
 #[derive(Debug)]
 pub(crate) struct Counts {
@@ -116,7 +88,7 @@ impl Default for Counts {
         Self {
             answered: Default::default(),
             errors: TABLE.iter().map(|_| AtomicU64::new(0)).collect(),
-            took: Default::default(),
+            took: MEASURED.map(|_| Histogram::new(BUCKETS_S)),
         }
     }
 }
@@ -131,34 +103,26 @@ impl Counts {
             count.fetch_add(1, Ordering::Relaxed);
         }
         if let Some(at) = MEASURED.iter().position(|(measured, _)| *measured == work) {
-            self.took[at].observe(took);
+            self.took[at].observe(took.as_secs_f64());
         }
     }
 
     /// Appends the lines of requests.
     pub(crate) fn render(&self, out: &mut String) {
-        header_lines(out, "highwater_http_requests", "counter", "Completed requests, by method and status class.");
-        for (method, classes) in METHODS.iter().zip(&self.answered) {
-            for (class, count) in (1..).zip(classes) {
-                let count = count.load(Ordering::Relaxed);
-                if count > 0 {
-                    let labels = format!("method=\"{method}\",status=\"{class}xx\"");
-                    line(out, &format!("highwater_http_requests_total{{{labels}}} {count}"));
-                }
-            }
-        }
-        header_lines(out, "highwater_http_errors", "counter", "Error responses, by code.");
-        for (row, count) in TABLE.iter().zip(&self.errors) {
-            let count = count.load(Ordering::Relaxed);
-            if count > 0 {
-                line(out, &format!("highwater_http_errors_total{{code=\"{}\"}} {count}", row.name));
-            }
-        }
+        let counted = |labels, count: &AtomicU64| Some((labels, count.load(Ordering::Relaxed))).filter(|(_, n)| *n > 0);
+        let requests = METHODS.iter().zip(&self.answered).flat_map(|(&method, classes)| {
+            let labels = move |class| vec![("method", method.to_owned()), ("status", format!("{class}xx"))];
+            (1..).zip(classes).filter_map(move |(class, count)| counted(labels(class), count))
+        });
+        family(out, "highwater_http_requests", "counter", "Completed requests, by method and status class.", requests);
+        let errors = TABLE.iter().zip(&self.errors).filter_map(|(row, count)| counted(label("code", row.name), count));
+        family(out, "highwater_http_errors", "counter", "Error responses, by code.", errors);
         let help = "Seconds from request headers to response headers, by operation. Excludes live reads.";
-        header_lines(out, "highwater_http_request_seconds", "histogram", help);
-        for ((_, name), took) in MEASURED.iter().zip(&self.took) {
-            took.render("highwater_http_request_seconds", &format!("work=\"{name}\""), out);
-        }
+        let took = MEASURED.iter().zip(&self.took).map(|((_, name), took)| (label("work", name), took.clone()));
+        let mut text = String::new();
+        encode(&mut text, "highwater_http_request_seconds", help, Samples(MetricType::Histogram, took.collect()));
+        // The released series have le="1" and le="10", and queries match label values as text.
+        out.push_str(&text.replace(".0\"", "\""));
     }
 }
 
@@ -188,19 +152,51 @@ pub(crate) fn render_traffic(traffic: &Traffic, out: &mut String) {
     }
 }
 
+pub(crate) type Labels = Vec<(&'static str, String)>;
+
+pub(crate) fn label(name: &'static str, value: impl ToString) -> Labels {
+    vec![(name, value.to_string())]
+}
+
 /// Appends a family of one sample without labels.
 pub(crate) fn number(out: &mut String, name: &str, kind: &str, help: &str, value: u64) {
-    header_lines(out, name, kind, help);
-    let suffix = if kind == "counter" { "_total" } else { "" };
-    line(out, &format!("{name}{suffix} {value}"));
+    family(out, name, kind, help, [(Vec::new(), value)]);
 }
 
-pub(crate) fn header_lines(out: &mut String, name: &str, kind: &str, help: &str) {
-    line(out, &format!("# TYPE {name} {kind}"));
-    line(out, &format!("# HELP {name} {help}"));
+/// Appends a family of the kind `counter` or `gauge`.
+pub(crate) fn family(
+    out: &mut String,
+    name: &str,
+    kind: &str,
+    help: &str,
+    samples: impl IntoIterator<Item = (Labels, u64)>,
+) {
+    if kind == "counter" {
+        let counters = samples.into_iter().map(|(labels, value)| (labels, ConstCounter::new(value)));
+        encode(out, name, help, Samples(MetricType::Counter, counters.collect()));
+    } else {
+        let gauges = samples.into_iter().map(|(labels, value)| (labels, ConstGauge::new(value)));
+        encode(out, name, help, Samples(MetricType::Gauge, gauges.collect()));
+    }
 }
 
-pub(crate) fn line(out: &mut String, text: &str) {
-    // Writing to a string cannot fail.
-    writeln!(out, "{text}").expect("a string takes every line");
+pub(crate) fn encode(out: &mut String, name: &str, help: &str, metric: impl Metric) {
+    let mut registry = Registry::default();
+    // The registry adds the full stop.
+    registry.register(name, help.trim_end_matches('.'), metric);
+    text::encode_registry(out, &registry).expect("writing to a string cannot fail");
+}
+
+/// Unlike the library's `Family`, this keeps its order and is described even when empty.
+#[derive(Debug)]
+struct Samples<M>(MetricType, Vec<(Labels, M)>);
+
+impl<M: EncodeMetric> EncodeMetric for Samples<M> {
+    fn encode(&self, mut encoder: MetricEncoder) -> std::fmt::Result {
+        self.1.iter().try_for_each(|(labels, metric)| metric.encode(encoder.encode_family(labels)?))
+    }
+
+    fn metric_type(&self) -> MetricType {
+        self.0
+    }
 }

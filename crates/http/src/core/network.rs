@@ -1,5 +1,6 @@
 //! Networks of addresses, as settings name them.
 
+use ipnet::IpNet;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
@@ -7,10 +8,7 @@ use thiserror::Error;
 
 /// One address, or all that share its first bits: `10.0.0.7`, `10.0.0.0/8`, `fd00::/8`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Network {
-    address: IpAddr,
-    prefix_bits: u8,
-}
+pub struct Network(IpNet);
 
 /// A text that names no network.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -20,42 +18,30 @@ pub struct NetworkError(String);
 impl Network {
     /// The addresses of this machine itself.
     pub const LOOPBACK: [Self; 2] = [
-        Self { address: IpAddr::V4(Ipv4Addr::new(127, 0, 0, 0)), prefix_bits: 8 },
-        Self { address: IpAddr::V6(Ipv6Addr::LOCALHOST), prefix_bits: 128 },
+        Self(IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(127, 0, 0, 0)), 8)),
+        Self(IpNet::new_assert(IpAddr::V6(Ipv6Addr::LOCALHOST), 128)),
     ];
 
     /// Whether `address` lies in it. An IPv4 address in IPv6 clothes counts as what it is.
     #[must_use]
     pub fn contains(&self, address: IpAddr) -> bool {
-        match (self.address, address.to_canonical()) {
-            (IpAddr::V4(own), IpAddr::V4(other)) => {
-                let differ = u32::from(own) ^ u32::from(other);
-                u32::from(self.prefix_bits) <= differ.leading_zeros()
-            }
-            (IpAddr::V6(own), IpAddr::V6(other)) => {
-                let differ = u128::from(own) ^ u128::from(other);
-                u32::from(self.prefix_bits) <= differ.leading_zeros()
-            }
-            _ => false,
-        }
+        self.0.contains(&address.to_canonical())
     }
-}
 
-impl Network {
     /// Whether it is everybody.
     #[must_use]
     pub fn is_everything(&self) -> bool {
-        self.prefix_bits == 0
+        self.0.prefix_len() == 0
     }
 
     /// Whether it has so many addresses that they hardly are one operator's machines: more than the largest private
     /// network, `10.0.0.0/8`, or than what one site gets of IPv6, 48 bits; private IPv6, `fc00::/7`, is narrow enough.
     #[must_use]
     pub fn is_wide(&self) -> bool {
-        match self.address {
-            IpAddr::V4(_) => self.prefix_bits < 8,
+        match self.0.addr() {
+            IpAddr::V4(_) => self.0.prefix_len() < 8,
             IpAddr::V6(address) => {
-                self.prefix_bits < 48 && (self.prefix_bits < 7 || address.octets()[0] & 0xfe != 0xfc)
+                self.0.prefix_len() < 48 && (self.0.prefix_len() < 7 || address.octets()[0] & 0xfe != 0xfc)
             }
         }
     }
@@ -68,15 +54,14 @@ impl FromStr for Network {
         let wrong = || NetworkError(text.to_owned());
         let (address, bits) = text.split_once('/').map_or((text, None), |(address, bits)| (address, Some(bits)));
         let address: IpAddr = address.trim().parse().map_err(|_| wrong())?;
-        let bits_max = if address.is_ipv4() { 32 } else { 128 };
-        let prefix_bits = bits.map_or(Ok(bits_max), |bits| bits.trim().parse().map_err(|_| wrong()))?;
-        if prefix_bits > bits_max { Err(wrong()) } else { Ok(Self { address, prefix_bits }) }
+        let Some(bits) = bits else { return Ok(Self(address.into())) };
+        bits.trim().parse().ok().and_then(|bits| IpNet::new(address, bits).ok()).map(Self).ok_or_else(wrong)
     }
 }
 
 impl fmt::Display for Network {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.address, self.prefix_bits)
+        self.0.fmt(f)
     }
 }
 

@@ -241,7 +241,7 @@ fn read_file(path: &Path) -> Result<Vec<u8>, TlsError> {
     if !found.is_file() || found.len() > FILE_BYTES_MAX {
         return Err(TlsError::NoFile(path.to_owned()));
     }
-    std::fs::read(path).map_err(unreadable)
+    std::fs::read(path).map(highwater_base::text::without_bom).map_err(unreadable)
 }
 
 /// A configuration of a pair, and when its certificate is in force.

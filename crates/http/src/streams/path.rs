@@ -125,26 +125,10 @@ fn immutable(segments: &[String]) -> Option<(usize, Part)> {
 
 /// Percent-decodes; `None` for a broken escape or bytes that are not UTF-8.
 pub(crate) fn decode(encoded: &str) -> Option<String> {
-    if !encoded.contains('%') {
-        return Some(encoded.to_owned());
-    }
-    let mut bytes = Vec::with_capacity(encoded.len());
-    let mut rest = encoded.as_bytes();
-    while let Some((&first, tail)) = rest.split_first() {
-        if first == b'%' {
-            let (pair, behind) = tail.split_at_checked(2)?;
-            bytes.push(nibble(pair[0])? << 4 | nibble(pair[1])?);
-            rest = behind;
-        } else {
-            bytes.push(first);
-            rest = tail;
-        }
-    }
-    String::from_utf8(bytes).ok()
-}
-
-fn nibble(digit: u8) -> Option<u8> {
-    char::from(digit).to_digit(16).and_then(|value| u8::try_from(value).ok())
+    // The library passes a broken escape through.
+    let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    let decoded = percent_encoding::percent_decode_str(encoded).decode_utf8().ok()?;
+    encoded.split('%').skip(1).all(is_escape).then(|| decoded.into_owned())
 }
 
 #[cfg(test)]

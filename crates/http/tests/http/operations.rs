@@ -32,6 +32,9 @@ fn metrics_are_openmetrics_with_counts_that_grow() {
         "highwater_http_requests_total{method=\"other\",status=\"4xx\"} 1",
         "highwater_wal_syncs_total 7",
         "highwater_ready 1",
+        "highwater_http_request_seconds_bucket{le=\"10\",work=\"append\"} 0",
+        "highwater_http_request_seconds_bucket{le=\"0.00025\",work=\"append\"} 0",
+        concat!("highwater_build_info{version=\"", env!("CARGO_PKG_VERSION"), "\"} 1"),
         "highwater_groups_serving 1",
         "highwater_uptime_seconds 2",
         "highwater_store_dead_bytes{group=\"0\"} 7",
@@ -95,23 +98,26 @@ fn parse(text: &str) -> Vec<(String, Family)> {
     let body = text.strip_suffix("# EOF\n").expect("it ends with # EOF");
     let mut families: Vec<(String, Family)> = Vec::new();
     for line in body.lines() {
-        if let Some(rest) = line.strip_prefix("# TYPE ") {
-            let (name, kind) = rest.split_once(' ').expect("a kind");
+        if let Some(rest) = line.strip_prefix("# HELP ") {
+            let (name, help) = rest.split_once(' ').expect("a help");
             assert!(families.iter().all(|(other, _)| other != name), "{name} is described twice");
             assert!(
                 name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_'),
                 "{name}"
             );
-            assert!(["counter", "gauge", "histogram"].contains(&kind), "{line}");
+            assert!(help.ends_with('.'), "{line}");
             assert!(!name.ends_with("_total"), "{name}: the suffix is its sample's");
-            families.push((name.to_owned(), Family { kind: kind.to_owned(), ..Family::default() }));
+            families.push((name.to_owned(), Family { help: help.to_owned(), ..Family::default() }));
             continue;
         }
-        let (name, family) = families.last_mut().expect("a type comes first");
-        if let Some(rest) = line.strip_prefix("# HELP ") {
-            let (of, help) = rest.split_once(' ').expect("a help");
-            assert!(of == name && family.help.is_empty() && help.ends_with('.'), "{line}");
-            family.help = help.to_owned();
+        let (name, family) = families.last_mut().expect("a help comes first");
+        if let Some(rest) = line.strip_prefix("# TYPE ") {
+            let (of, kind) = rest.split_once(' ').expect("a kind");
+            assert!(
+                of == name && family.kind.is_empty() && ["counter", "gauge", "histogram"].contains(&kind),
+                "{line}"
+            );
+            family.kind = kind.to_owned();
             continue;
         }
         let (series, value) = line.rsplit_once(' ').expect("a value");
@@ -142,9 +148,9 @@ fn metrics_follow_their_format_to_the_letter() {
     let families = parse(&text);
     assert!(families.len() > 25, "{}", families.len());
     for (name, family) in &families {
-        assert!(name.starts_with("highwater_") && !family.help.is_empty(), "{name}");
+        assert!((name.starts_with("highwater_") || name.starts_with("process_")) && !family.help.is_empty(), "{name}");
         for (sample, _, value) in &family.samples {
-            assert!(*value >= 0.0, "{sample} {value}");
+            assert!(*value > 0.0 || *value == 0.0 && !name.ends_with("_memory_bytes"), "{sample} {value}");
         }
         if family.kind == "histogram" {
             histogram(name, family);
@@ -161,8 +167,9 @@ fn metrics_follow_their_format_to_the_letter() {
 fn histogram(name: &str, family: &Family) {
     let of = |suffix: &str, work: &str| -> Vec<(String, f64)> {
         let sample = format!("{name}{suffix}");
-        let samples = family.samples.iter().filter(|(other, labels, _)| *other == sample && labels[0].1 == work);
-        samples.map(|(_, labels, value)| (labels.last().expect("a label").1.clone(), *value)).collect()
+        let samples =
+            family.samples.iter().filter(|(other, labels, _)| *other == sample && labels[labels.len() - 1].1 == work);
+        samples.map(|(_, labels, value)| (labels[0].1.clone(), *value)).collect()
     };
     for work in ["create", "append", "read", "head", "delete", "other"] {
         let buckets = of("_bucket", work);

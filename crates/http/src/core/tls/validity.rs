@@ -4,19 +4,13 @@
 //!
 //! Source: RFC 5280 section 4.1.
 
-use crate::core::date::{DAY_S, days, render};
+use crate::core::date::render;
 use highwater_base::Millis;
+use x509_parser::time::ASN1Time;
 
 /// Before its end a certificate is told of for so long, or for a quarter of its time if that is less: short ones are
 /// renewed late by design.
-const SOON_MS: u64 = 14 * DAY_S as u64 * 1_000;
-
-/// The tags that stand in front of the two times.
-const SEQUENCE: u8 = 0x30;
-const VERSION: u8 = 0xa0;
-const INTEGER: u8 = 0x02;
-const UTC_TIME: u8 = 0x17;
-const GENERALIZED_TIME: u8 = 0x18;
+const SOON_MS: u64 = 14 * 86_400_000;
 
 /// When a certificate is in force.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,18 +57,9 @@ impl Validity {
     /// Reads it from a certificate in DER form; `None` if it is none.
     #[must_use]
     pub fn of(der: &[u8]) -> Option<Self> {
-        let mut outer = der;
-        let mut certificate = take(&mut outer, SEQUENCE)?;
-        let mut fields = take(&mut certificate, SEQUENCE)?;
-        if fields.first() == Some(&VERSION) {
-            take(&mut fields, VERSION)?;
-        }
-        // The serial number, the algorithm of the signature, and who signed.
-        for tag in [INTEGER, SEQUENCE, SEQUENCE] {
-            take(&mut fields, tag)?;
-        }
-        let mut times = take(&mut fields, SEQUENCE)?;
-        Some(Self { from: time(&mut times)?, until: time(&mut times)? })
+        let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
+        let millis = |time: ASN1Time| Millis(u64::try_from(time.timestamp()).unwrap_or(0) * 1_000);
+        Some(Self { from: millis(certificate.validity.not_before), until: millis(certificate.validity.not_after) })
     }
 
     /// How it stands at `now`.
@@ -94,48 +79,6 @@ impl Validity {
     pub fn end(&self) -> String {
         render(self.until)
     }
-}
-
-/// The content of the element that comes next, if it has this tag.
-fn take<'a>(bytes: &mut &'a [u8], tag: u8) -> Option<&'a [u8]> {
-    let (&[found, first], rest) = bytes.split_first_chunk()?;
-    // Above 127 the byte says how many bytes of length follow; four are more than any certificate has.
-    let digits = usize::from(first & 0x7f);
-    let (length, rest) = match first {
-        0..=0x7f => (digits, rest),
-        _ if digits > 4 => return None,
-        _ => {
-            let (length, rest) = rest.split_at_checked(digits)?;
-            (length.iter().fold(0, |length, byte| length << 8 | usize::from(*byte)), rest)
-        }
-    };
-    let (content, rest) = rest.split_at_checked(length)?;
-    *bytes = rest;
-    (found == tag).then_some(content)
-}
-
-/// The time that comes next: two digits of the year, or four. One before 1970 counts as its beginning.
-fn time(bytes: &mut &[u8]) -> Option<Millis> {
-    let tag = *bytes.first()?;
-    let text = std::str::from_utf8(take(bytes, tag)?).ok()?.strip_suffix('Z')?;
-    let (year, rest) = match tag {
-        UTC_TIME => (text.get(..2)?, text.get(2..)?),
-        GENERALIZED_TIME => (text.get(..4)?, text.get(4..)?),
-        _ => return None,
-    };
-    if rest.len() != 10 || !text.bytes().all(|byte| byte.is_ascii_digit()) {
-        return None;
-    }
-    let number = |from: usize| rest[from..from + 2].parse::<i64>().ok();
-    let year: i64 = year.parse().ok()?;
-    // RFC 5280: below 50 is this century.
-    let year = if tag == GENERALIZED_TIME { year } else { year + if year < 50 { 2_000 } else { 1_900 } };
-    let (month, day, hour, minute, second) = (number(0)?, number(2)?, number(4)?, number(6)?, number(8)?);
-    if !(1..=12).contains(&month) || !(1..=31).contains(&day) || hour > 23 || minute > 59 || second > 60 {
-        return None;
-    }
-    let seconds = days(year, month, day) * DAY_S + hour * 3_600 + minute * 60 + second;
-    Some(Millis(u64::try_from(seconds).unwrap_or(0) * 1_000))
 }
 
 #[cfg(test)]
@@ -183,15 +126,6 @@ mod tests {
             }
         }
         assert!((1..1_200).contains(&read), "{read}: a bent byte is an answer, and no panic");
-        for text in [
-            &b"\x17\x0d260230250000Z"[..],
-            b"\x17\x0d2602302359x0Z",
-            b"\x18\x0f00000000000000Z",
-            b"\x17\x01Z",
-            b"\x05\x00",
-        ] {
-            assert_eq!(time(&mut &*text), None, "{text:?}");
-        }
     }
 
     #[test]

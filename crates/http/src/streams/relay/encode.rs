@@ -3,6 +3,8 @@
 //! Source: PROTOCOL.md section 5.8; the event stream format of the HTML standard (9.2.6).
 
 use crate::streams::json;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use highwater_base::Offset;
 use highwater_node::ReadAnswer;
 use highwater_node::json::is_json;
@@ -167,28 +169,11 @@ fn complete_bytes(text: &[u8]) -> usize {
     }
 }
 
-const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-
-/// Appends the standard base64 of `bytes`, with padding (RFC 4648 section 4).
+/// Appends padded base64, without a temporary buffer.
 fn base64(bytes: &[u8], out: &mut Vec<u8>) {
-    out.reserve(bytes.len().div_ceil(3) * 4);
-    let digit = |group: u32, shift: u32| DIGITS[(group >> shift & 63) as usize];
-    let (triples, rest) = bytes.as_chunks::<3>();
-    for [a, b, c] in triples {
-        let group = u32::from(*a) << 16 | u32::from(*b) << 8 | u32::from(*c);
-        out.extend_from_slice(&[digit(group, 18), digit(group, 12), digit(group, 6), digit(group, 0)]);
-    }
-    match rest {
-        [a] => {
-            let group = u32::from(*a) << 16;
-            out.extend_from_slice(&[digit(group, 18), digit(group, 12), b'=', b'=']);
-        }
-        [a, b] => {
-            let group = u32::from(*a) << 16 | u32::from(*b) << 8;
-            out.extend_from_slice(&[digit(group, 18), digit(group, 12), digit(group, 6), b'=']);
-        }
-        _ => {}
-    }
+    let start = out.len();
+    out.resize(start + bytes.len().div_ceil(3) * 4, 0);
+    STANDARD.encode_slice(bytes, &mut out[start..]).expect("the buffer has the encoded length");
 }
 
 #[cfg(test)]

@@ -1,0 +1,34 @@
+//! Build and process metrics, under the names that Prometheus clients share.
+
+use crate::core::metrics::{encode, family, label, number};
+use highwater_base::Millis;
+use prometheus_client::metrics::counter::ConstCounter;
+use rustix::process::{Resource, getrlimit};
+use rustix::time::{ClockId, clock_gettime};
+use std::sync::OnceLock;
+
+/// What the system does not report is left out.
+pub(super) fn render(uptime_ms: u64, now: Millis, out: &mut String) {
+    // Computed once: alerts take any change for a restart.
+    static STARTED: OnceLock<u64> = OnceLock::new();
+    let started = *STARTED.get_or_init(|| now.0.saturating_sub(uptime_ms) / 1_000);
+    let version = [(label("version", env!("CARGO_PKG_VERSION")), 1)];
+    family(out, "highwater_build_info", "gauge", "Always 1, labelled with the version.", version);
+    let cpu = std::time::Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
+    encode(out, "process_cpu_seconds", "User and system CPU time.", ConstCounter::new(cpu.as_secs_f64()));
+    let pages = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
+    let bytes = |field| Some(pages.split(' ').nth(field)?.parse::<u64>().ok()? * rustix::param::page_size() as u64);
+    let entries = |path| Some(std::fs::read_dir(path).ok()?.count() as u64);
+    for (name, help, value) in [
+        ("process_start_time_seconds", "When the node was opened, in Unix seconds.", Some(started)),
+        ("process_virtual_memory_bytes", "Virtual memory.", bytes(0)),
+        ("process_resident_memory_bytes", "Resident memory.", bytes(1)),
+        ("process_threads", "Threads.", entries("/proc/self/task")),
+        ("process_open_fds", "Open file descriptors.", entries("/dev/fd")),
+        ("process_max_fds", "Limit on file descriptors.", getrlimit(Resource::Nofile).current),
+    ] {
+        if let Some(value) = value {
+            number(out, name, "gauge", help, value);
+        }
+    }
+}

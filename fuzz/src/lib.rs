@@ -272,6 +272,7 @@ pub fn client_answer(data: &[u8]) {
 
 /// A record of a server of accounts, applied to one with an account; a stored row, a list of blobs, and the rest of what is stored.
 pub fn pds_records(data: &[u8]) {
+    highwater_pds::State::default().private.load(highwater_pds::AccountId(1), Bytes::copy_from_slice(data)).ok();
     let data = Bytes::copy_from_slice(data);
     if let Ok(record) = highwater_pds::Record::decode(data.clone()) {
         let mut state = highwater_pds::State::default();

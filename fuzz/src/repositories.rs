@@ -51,6 +51,11 @@ pub fn repo_data(data: &[u8]) {
 
 /// A value as clients write it.
 pub fn repo_json(data: &[u8]) {
+    if let Ok((lexicon, record)) = serde_json::from_slice::<(highwater_repo::lexicon::Document, Value)>(data) {
+        let (id, mut catalog) = (lexicon.id().to_owned(), highwater_repo::lexicon::Catalog::default());
+        catalog.add(lexicon);
+        std::hint::black_box((catalog.unresolved(), catalog.validate(&id, None, &record)));
+    }
     if let Ok(value) = serde_json::from_slice::<Value>(data) {
         assert_eq!(decode(encode(&value).into()).as_ref(), Ok(&value), "what clients write can be stored");
         let text = serde_json::to_string(&value).expect("every value has a text");

@@ -1,7 +1,8 @@
-//! The modules of the `http` crate form layers, so they cannot form an import cycle.
+//! The modules of the `http` and `host` crates form no import cycle.
 
 use crate::process::root;
 use crate::sizes::source_files;
+use std::collections::BTreeSet;
 
 /// From the bottom up. Every module that is not listed is a service.
 const LAYERS: [&str; 10] =
@@ -12,20 +13,35 @@ fn rank(module: &str) -> Option<usize> {
     LAYERS.iter().position(|layer| *layer == module).or_else(|| rank(SERVICES))
 }
 
-#[test]
-fn http_modules_import_only_lower_layers() {
-    let source = root().join("crates/http/src");
+/// Pairs of top-level modules of a crate where the first imports the second.
+fn imports(source: &str) -> BTreeSet<(String, String)> {
     let first_word = |text: &str| text.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect::<String>();
-    let mut imports = 0;
+    let mut imports = BTreeSet::new();
     for (path, _) in source_files().expect("readable sources") {
-        let Ok(relative) = path.strip_prefix(&source) else { continue };
+        let Ok(relative) = path.strip_prefix(root().join(source)) else { continue };
         let own = first_word(&relative.to_string_lossy());
         let text = std::fs::read_to_string(&path).expect("readable");
         let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
-        for used in code.flat_map(|line| line.split("crate::").skip(1)).map(first_word) {
-            assert!(used == own || rank(&used) < rank(&own), "{} must not import crate::{used}", path.display());
-            imports += 1;
-        }
+        let used = code.flat_map(|line| line.split("crate::").skip(1)).map(first_word);
+        imports.extend(used.filter(|used| *used != own).map(|used| (own.clone(), used)));
     }
-    assert!(imports > 0, "no sources in {}", source.display());
+    assert!(!imports.is_empty(), "no sources in {source}");
+    imports
+}
+
+#[test]
+fn http_modules_import_only_lower_layers() {
+    for (own, used) in imports("crates/http/src") {
+        assert!(rank(&used) < rank(&own), "{own} must not import crate::{used}");
+    }
+}
+
+#[test]
+fn the_pds_runtime_has_no_import_cycle() {
+    let mut left = imports("crates/atproto/host/src");
+    while !left.is_empty() {
+        let before = left.clone();
+        left.retain(|(_, used)| before.iter().any(|(own, _)| own == used));
+        assert!(left != before, "these imports contain a cycle: {left:?}");
+    }
 }

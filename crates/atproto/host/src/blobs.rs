@@ -4,21 +4,21 @@
 //! uploads what somebody else deletes: a name that an upload has taken is removed by nobody, and when the upload has ended the rows
 //! decide. So a row never names a file that is not there, and what a crash leaves over is removed at the next start.
 
-mod keep;
 mod reader;
 mod sweep;
 #[cfg(test)]
 mod tests;
 mod upload;
 
-pub use keep::{KeepError, Kept};
 pub use reader::BlobReader;
 pub use sweep::Swept;
 use upload::Room;
 pub use upload::{Stored, Upload};
 
+use crate::error::Refused;
 use highwater_disk::{Disk, create_directory_durably};
 use highwater_pds::AccountId;
+use highwater_pds::blob::TEMPORARY_MAX;
 use highwater_repo::Cid;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -63,6 +63,39 @@ impl From<io::Error> for BlobError {
             _ => Self::Io(error),
         }
     }
+}
+
+/// Why an upload was not kept.
+#[derive(Debug, Error)]
+pub enum KeepError {
+    /// Its file.
+    #[error(transparent)]
+    File(#[from] BlobError),
+    /// Its row.
+    #[error(transparent)]
+    Row(#[from] Refused),
+    /// Too many were uploaded and never referred to.
+    #[error(
+        "the account has {TEMPORARY_MAX} blobs that no record refers to: write the records, or wait until the blobs expire"
+    )]
+    Temporary,
+    /// The account has as many blobs, and records that refer to them, as are kept account of.
+    #[error("the account has reached its limit of blobs and blob references: delete records that refer to blobs")]
+    ListFull,
+    /// The blob would take the account over this many bytes.
+    #[error("the account's blobs would exceed its quota of {0} bytes: delete records that refer to blobs")]
+    Quota(u64),
+}
+
+/// A blob that was kept.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Kept {
+    /// Its name.
+    pub cid: Cid,
+    /// Its bytes.
+    pub bytes: u64,
+    /// Its media type.
+    pub media_type: String,
 }
 
 /// Names that must not be removed now.

@@ -1,9 +1,10 @@
 //! What a start does before anybody is served: what a restore leaves to do, and rule A2.
 
+mod restore;
+
 use crate::blocks::AccountBlocks;
 use crate::error::{OpenError, Unsettled};
 use crate::layout::read_floor;
-use crate::restore;
 use crate::worker::{BATCH_TURNS, Worker};
 use bytes::Bytes;
 use highwater_pds::boot::{self, Warning};
@@ -186,6 +187,6 @@ fn bear_witness(worker: &mut Worker) -> Result<(), OpenError> {
             Err(error) => return Err(error.into()),
         }
     }
-    shared.witnesses.write(&shared);
+    shared.write_witnesses();
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Accounts: made, changed, and told of.
 
-use crate::error::{Refused, Unsettled};
-use crate::host::{Host, stopped};
+use crate::error::{Refused, Unsettled, stopped};
+use crate::host::Host;
 use crate::pending::{Pending, pending};
 use crate::queue::Turn;
 use crate::shared::Shared;
@@ -157,11 +157,10 @@ impl Host {
     /// Has several facts of an account become durable together.
     pub fn facts(&self, asker: impl Into<Asker>, facts: Vec<Fact>) -> Answered<()> {
         let asker = asker.into();
-        let of_account =
-            |fact: &Fact| matches!(fact, Fact::Credentials(id, _) | Fact::Blob(id, _) if *id == asker.account);
+        let of_account = |fact: &Fact| matches!(fact, Fact::Credentials(id, _) | Fact::Blob(id, _) | Fact::Private(id, ..) if *id == asker.account);
         if !facts.iter().all(of_account) {
             return Pending::ready(Err(Refused::Invalid(
-                "this call can change only the account's own credentials and blobs".into(),
+                "this call can change only the account's own credentials, blobs and private values".into(),
             )));
         }
         take_turn(&self.shared, &asker, Refused::NoAccount, |building| {

@@ -1,22 +1,15 @@
 //! Checkpoints, spare files and everything else that is done beside the writing: by threads of their own, or by the writer itself
 //! where there are none.
 
-use crate::compaction;
-use crate::files;
-use crate::layout::encode_floor;
+use crate::helper::{Helper, Job, run};
 use crate::queue::Mail;
-use crate::shared::{EVENTS, Shared, blobs_object, row_object, with_object};
+use crate::shared::{EVENTS, blobs_object, private_object, row_object, with_object};
 use crate::slot::lock;
 use crate::worker::Worker;
 use highwater_base::OwnerId;
-use highwater_pds::AccountId;
-use highwater_repo::Cid;
-use highwater_store::{Checkpoint, CheckpointDone, CheckpointError, Reclaim};
-use highwater_wal::LogReader;
-use highwater_wal::log::{SpareDone, SpareJob};
+use highwater_store::{CheckpointDone, CheckpointError};
+use highwater_wal::log::SpareDone;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, mpsc};
-use std::thread::JoinHandle;
 
 /// Bytes that a checkpoint moves out of data files that are mostly dead.
 const COMPACTION_BYTES_MAX: u64 = 16 << 20;
@@ -25,124 +18,6 @@ const RETRY_MS: u64 = 5_000;
 
 /// Milliseconds between two looks at the memory that accounts take.
 const TRIM_MS: u64 = 1_000;
-
-/// What is done beside the writing.
-pub(crate) enum Job {
-    Spare(SpareJob),
-    /// A checkpoint, the log that it reads, and the floor to be written when it is durable.
-    Checkpoint(Box<Checkpoint>, LogReader, u64),
-    Reclaim(Reclaim),
-    /// Write an account's blocks together.
-    Compact(AccountId),
-    /// Remove a blob's file, if there is no row of it.
-    RemoveBlob(AccountId, Cid),
-}
-
-/// Without it no checkpoint ends and the log fills: a panic of it stops the server, which a restart recovers.
-struct Loud(Arc<Shared>);
-
-impl Drop for Loud {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            let why = "the PDS checkpoint thread panicked";
-            self.0.queue.end(why);
-            self.0.ring.close(why);
-        }
-    }
-}
-
-/// The threads for it. Compactions have one of their own: they wait for turns, which wait for room in the log, which waits for a
-/// checkpoint.
-pub(crate) struct Helper {
-    lanes: Option<[mpsc::Sender<Job>; 2]>,
-    threads: Vec<JoinHandle<()>>,
-}
-
-impl Helper {
-    pub fn spawn(shared: &Arc<Shared>) -> std::io::Result<Self> {
-        let (jobs, helper) = lane(shared, "pds-helper")?;
-        let (compactions, compactor) = lane(shared, "pds-compactor")?;
-        Ok(Self { lanes: Some([jobs, compactions]), threads: vec![helper, compactor] })
-    }
-
-    fn give(&self, job: Job) {
-        let Some([jobs, compactions]) = &self.lanes else { return };
-        let lane = if matches!(job, Job::Compact(_)) { compactions } else { jobs };
-        drop(lane.send(job));
-    }
-
-    /// Nothing more is given.
-    fn close(&mut self) {
-        self.lanes = None;
-    }
-
-    fn has_ended(&self) -> bool {
-        self.threads.iter().all(JoinHandle::is_finished)
-    }
-}
-
-/// A thread that does what it is given, in order.
-fn lane(shared: &Arc<Shared>, name: &str) -> std::io::Result<(mpsc::Sender<Job>, JoinHandle<()>)> {
-    let (jobs, queue) = mpsc::channel();
-    let shared = Arc::clone(shared);
-    let run = move || {
-        let _loud = Loud(Arc::clone(&shared));
-        while let Ok(job) = queue.recv() {
-            if let Some(mail) = run(&shared, job, true) {
-                shared.queue.tell(mail);
-            }
-        }
-    };
-    Ok((jobs, std::thread::Builder::new().name(name.into()).spawn(run)?))
-}
-
-impl Drop for Helper {
-    fn drop(&mut self) {
-        self.close();
-        for thread in self.threads.drain(..) {
-            if thread.join().is_err() {
-                tracing::error!(event = "thread_panicked", "a PDS background thread panicked");
-            }
-        }
-    }
-}
-
-/// Does a job; what the writer is to be told of it.
-fn run(shared: &Arc<Shared>, job: Job, may_wait: bool) -> Option<Mail> {
-    match job {
-        Job::Spare(job) => Some(Mail::Spare(job.run())),
-        Job::Checkpoint(checkpoint, log, floor) => {
-            let result = checkpoint.run(&log);
-            if result.is_ok() {
-                write_floor(shared, floor);
-                shared.witnesses.write(shared);
-            }
-            Some(Mail::Checkpointed(result))
-        }
-        Job::Reclaim(reclaim) => {
-            drop(reclaim);
-            None
-        }
-        Job::Compact(account) => {
-            compaction::compact(shared, account, may_wait);
-            None
-        }
-        Job::RemoveBlob(account, cid) => {
-            if let Err(error) = shared.blob_files.settle(account, cid, || shared.holds_blob(account, &cid)) {
-                tracing::warn!(event = "blob_not_removed", account = account.0, %cid, %error, "cannot remove unused blob files; the next start will retry");
-            }
-            None
-        }
-    }
-}
-
-/// The file beside the log is one source of several: the log and the checkpoint say the same.
-fn write_floor(shared: &Shared, floor: u64) {
-    let path = shared.paths.floor();
-    if let Err(error) = files::replace(&*shared.disk, &path, &encode_floor(floor)) {
-        tracing::warn!(event = "floor_not_written", path = %path.display(), %error, "cannot write the sequence floor file; the next checkpoint will retry");
-    }
-}
 
 impl Worker {
     /// Has something done beside the writing.
@@ -169,17 +44,18 @@ impl Worker {
         if self.shared.queue.ended().is_some() {
             return;
         }
+        let now = self.shared.clock.monotonic();
+        if now.saturating_sub(self.trimmed) >= TRIM_MS {
+            self.trimmed = now;
+            self.look_for_space();
+            let memory = self.shared.slots.trim(self.shared.options.memory_bytes_max);
+            lock(&self.shared.figures).memory_bytes = memory;
+        }
         if !self.making_spare
             && let Some(job) = self.log.prepare()
         {
             self.making_spare = true;
             self.give(Job::Spare(job));
-        }
-        let now = self.shared.clock.monotonic();
-        if now.saturating_sub(self.trimmed) >= TRIM_MS {
-            self.trimmed = now;
-            let memory = self.shared.slots.trim(self.shared.options.memory_bytes_max);
-            lock(&self.shared.figures).memory_bytes = memory;
         }
         for account in std::mem::take(&mut self.crowded) {
             self.give(Job::Compact(account));
@@ -187,6 +63,16 @@ impl Worker {
         self.shared.log_long.store(self.is_log_long(), Ordering::Release);
         if self.is_checkpoint_due() {
             self.begin_checkpoint();
+        }
+    }
+
+    /// Lets writes resume once a full disk has space for a WAL segment again.
+    fn look_for_space(&mut self) {
+        let (disk, options) = (&self.shared.disk, &self.shared.options);
+        // An attempt that must fail would take the remaining space from other services for a moment.
+        let too_little = || disk.free_bytes(&options.directory).is_ok_and(|free| free < options.log.segment_bytes);
+        if self.log.room().is_some() && !too_little() {
+            self.log.retry_space();
         }
     }
 
@@ -224,7 +110,9 @@ impl Worker {
         let changed = state.take_changed();
         let rows = changed.rows.into_iter().map(|(account, row)| (row_object(account), Some(row)));
         let lists = changed.blobs.into_iter().map(|(account, list)| (blobs_object(account), list));
-        let changed = rows.chain(lists).collect();
+        let private =
+            state.private.take_changed().into_iter().map(|(account, values)| (private_object(account), values));
+        let changed = rows.chain(lists).chain(private).collect();
         let (meta, floor) = (state.encode_rest(), state.sequence.ceiling());
         let checkpoint = store.begin_compaction(self.lsn, meta, changed, COMPACTION_BYTES_MAX);
         Job::Checkpoint(Box::new(checkpoint), self.log.reader(), floor)

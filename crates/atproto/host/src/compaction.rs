@@ -11,7 +11,6 @@ use crate::shared::Shared;
 use crate::slot::{Slot, lock};
 use crate::turn::row_now;
 use crate::windows::Windows;
-use crate::worker::is_crowded;
 use highwater_pds::{Account, AccountId, Draft, Part};
 use highwater_repo::mst::{Step, TreeError, Walk};
 use highwater_repo::{Blocks as _, car};
@@ -159,4 +158,11 @@ impl Copying<'_> {
         }
         Ok(waiting)
     }
+}
+
+/// Bytes of an account's blocks beyond twice what they were when they were last written together, before that is done again.
+const CROWDED_BYTES: u64 = 1 << 20;
+
+pub(crate) fn is_crowded(blocks: &highwater_pds::account::Extent) -> bool {
+    blocks.end - blocks.front > 2 * blocks.compacted_bytes + CROWDED_BYTES
 }

@@ -30,6 +30,10 @@ pub enum Unsettled {
     Stopped(String),
 }
 
+pub(crate) fn stopped<T, E: From<Unsettled>>() -> Result<T, E> {
+    Err(Unsettled::Stopped("the PDS writer has stopped".into()).into())
+}
+
 /// Why an account was not made, or not changed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Refused {

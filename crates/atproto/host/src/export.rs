@@ -5,8 +5,8 @@
 
 use crate::blocks::{AccountBlocks, tree};
 use crate::error::ReadError;
+use crate::export_registry::Key;
 use crate::host::Host;
-use crate::share::Shares;
 use crate::shared::Shared;
 use crate::slot::{Slot, lock};
 use crate::windows::Windows;
@@ -18,7 +18,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 /// Bytes of a chunk at the least, but for the last one.
@@ -35,29 +35,6 @@ pub struct Wanted {
 impl Default for Wanted {
     fn default() -> Self {
         Self { since: None, whose: Ipv4Addr::UNSPECIFIED.into() }
-    }
-}
-
-/// The exports that run.
-#[derive(Debug)]
-pub(crate) struct Exports {
-    running: Mutex<Running>,
-    freed: Condvar,
-}
-
-/// What makes exports identical: the commit, and since when.
-type Key = (AccountId, Cid, Option<Tid>);
-
-#[derive(Debug)]
-struct Running {
-    places: Shares<IpAddr>,
-    exports: BTreeMap<Key, Weak<Common>>,
-}
-
-impl Exports {
-    pub fn new(exports_max: usize) -> Self {
-        let running = Running { places: Shares::new(exports_max.max(1)), exports: BTreeMap::new() };
-        Self { running: Mutex::new(running), freed: Condvar::new() }
     }
 }
 
@@ -139,7 +116,7 @@ pub(crate) fn begin(host: &Host, id: AccountId, wanted: Wanted) -> Result<Export
         }
     };
     let common = Arc::new(Common { shared: Arc::clone(shared), slot, head, made: Mutex::new(made) });
-    lock(&shared.exports.running).exports.insert((id, head.commit, wanted.since), Arc::downgrade(&common));
+    lock(&shared.exports.running).exports.insert((id, head.commit, wanted.since), Arc::<Common>::downgrade(&common));
     Ok(Export { common, reader: 0, next: 0 })
 }
 
@@ -152,7 +129,7 @@ fn place(shared: &Shared, key: &Key, whose: IpAddr) -> Result<Option<Export>, Re
         if let Some(common) = running.exports.get(key).and_then(Weak::upgrade) {
             // Not under the lock: it may be the last one that holds it.
             drop(running);
-            if let Some(export) = join(common, whose) {
+            if let Some(export) = common.downcast().ok().and_then(|common| join(common, whose)) {
                 return Ok(Some(export));
             }
             running = lock(&exports.running);

@@ -1,6 +1,6 @@
 //! The handle of a running server.
 
-use crate::error::{CursorRefused, Unsettled};
+use crate::error::{CursorRefused, Unsettled, stopped};
 use crate::layout::Paths;
 use crate::options::Options;
 use crate::pending::{Pending, pending};
@@ -22,10 +22,6 @@ impl std::fmt::Debug for Host {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Host").field("directory", &self.shared.options.directory).finish_non_exhaustive()
     }
-}
-
-pub(crate) fn stopped<T, E: From<Unsettled>>() -> Result<T, E> {
-    Err(Unsettled::Stopped("the PDS writer has stopped".into()).into())
 }
 
 impl Host {
@@ -110,6 +106,12 @@ impl Host {
             Ok(()) => waiting,
             Err(why) => Pending::ready(Err(why)),
         }
+    }
+
+    /// Firehose events in the current hour, and the account that caused the most with its count.
+    #[must_use]
+    pub fn hourly_events(&self) -> (u64, Option<(highwater_pds::AccountId, u64)>) {
+        crate::slot::lock(&self.shared.figures).hourly.summary(self.shared.clock.monotonic())
     }
 
     /// Why nothing is written any more, once that is so.

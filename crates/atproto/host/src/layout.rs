@@ -2,7 +2,6 @@
 
 use crate::error::OpenError;
 use crate::files;
-use crate::witness::Witnesses;
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};
 use highwater_disk::{Disk, create_directory_durably};
@@ -189,11 +188,11 @@ pub(crate) fn enter(
     disk: &dyn Disk,
     paths: &Paths,
     key: Option<u64>,
-    witnesses: &Witnesses,
+    may_create: impl FnOnce() -> Result<(), OpenError>,
 ) -> Result<bool, OpenError> {
     let path = paths.layout();
     let Some(bytes) = files::read(disk, &path).map_err(OpenError::io(&path))? else {
-        return create(disk, paths, key, witnesses).map(|()| true);
+        return create(disk, paths, key, may_create).map(|()| true);
     };
     check_key(decode_layout(&bytes).map_err(damaged(path))?, key).map(|()| false)
 }
@@ -217,7 +216,12 @@ pub(crate) fn check_key(bound: Option<u64>, key: Option<u64>) -> Result<(), Open
     }
 }
 
-fn create(disk: &dyn Disk, paths: &Paths, key: Option<u64>, witnesses: &Witnesses) -> Result<(), OpenError> {
+fn create(
+    disk: &dyn Disk,
+    paths: &Paths,
+    key: Option<u64>,
+    may_create: impl FnOnce() -> Result<(), OpenError>,
+) -> Result<(), OpenError> {
     let directory = &paths.directory;
     let names = match disk.list(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -229,7 +233,7 @@ fn create(disk: &dyn Disk, paths: &Paths, key: Option<u64>, witnesses: &Witnesse
         return Err(OpenError::NoLayout { path: directory.clone(), name: name.clone() });
     }
     if !names.iter().any(|name| name == NAME_MARKER) {
-        witnesses.refuse_gone(directory)?;
+        may_create()?;
     }
     create_directory_durably(disk, directory).map_err(OpenError::io(directory))?;
     let path = paths.layout();
@@ -274,10 +278,7 @@ mod tests {
     fn a_directory_is_bound_to_what_it_was_made_with() {
         let disk = SimDisk::new(1);
         let paths = Paths::new(Path::new("/data/pds"));
-        let enter = |disk: &SimDisk, key| {
-            let witnesses = Witnesses::read(disk, &crate::options::Options::new("/data/pds", "pds.example"));
-            enter(disk, &paths, key, &witnesses)
-        };
+        let enter = |disk: &SimDisk, key| enter(disk, &paths, key, || Ok(()));
         assert!(enter(&disk, Some(7)).expect("made"));
         disk.power_loss();
         assert!(!enter(&disk, Some(7)).expect("known"));

@@ -7,16 +7,16 @@
 //!
 //! # Modules
 //! - [`options`], [`types`], [`error`]: how it is kept, what is asked, why not; [`pending`]: answers that are still to come
-//! - [`host`]: the handle; [`change`], [`mod@write`], [`read`], [`export`]: accounts, records, whole repositories
+//! - [`host`]: the handle; [`change`], [`mod@write`], [`read`], [`export`], `export_registry`: accounts, records, whole repositories
 //! - [`subscription`], `ring`: following the stream
 //! - [`worker`], `queue`, `turn`, `slot`: how a turn is built, becomes durable and is shown
 //! - `blocks`, `index`, `windows`, `compaction`: where blocks are, and keeping few that nobody needs
-//! - `checkpoint`: what is done beside the writing
-//! - [`open`], [`boot`], `restore`: a start; what it tells relays; what it does with a directory that was put back
+//! - `checkpoint`, `helper`: background work, and its threads
+//! - [`open`], [`boot`]: a start; what it tells relays; what it does with a directory that was put back
 //! - [`witness`]: what is remembered where it does not go back with the directory
 //! - [`backup`], [`mod@verify`]: copies of a running server, and whether a directory is whole; [`mark`]: the word that it was restored
 //! - [`snapshot`]: the files of a backup; [`scrub`]: background verification
-//! - [`blobs`]: files of blobs; [`seal`]: the key file, which encrypts secrets
+//! - [`blobs`], `account_blobs`: files of blobs, and their rows; [`seal`]: the key file, which encrypts secrets
 //! - [`files`], [`layout`]: the small files of the directory; [`status`]: figures
 //! - [`share`]: who holds how much of what all share
 //!
@@ -30,6 +30,7 @@
 //! # Must not depend on
 //! Any runtime of tasks; `node` and what stands above it; crates that speak HTTP.
 
+mod account_blobs;
 pub mod backup;
 pub mod blobs;
 mod blocks;
@@ -39,7 +40,9 @@ mod checkpoint;
 mod compaction;
 pub mod error;
 pub mod export;
+mod export_registry;
 pub mod files;
+mod helper;
 pub mod host;
 mod index;
 pub mod layout;
@@ -49,7 +52,6 @@ pub mod options;
 pub mod pending;
 mod queue;
 pub mod read;
-mod restore;
 mod ring;
 pub mod scrub;
 pub mod seal;

@@ -2,8 +2,9 @@
 
 use crate::blobs::BlobFiles;
 use crate::boot::{self, Boot};
-use crate::checkpoint::Helper;
+use crate::compaction::is_crowded;
 use crate::error::OpenError;
+use crate::helper::Helper;
 use crate::host::Host;
 use crate::layout::{self, Paths};
 use crate::options::{Options, Seams};
@@ -11,7 +12,7 @@ use crate::ring::Ring;
 use crate::shared::{EVENTS, Naming, Shared, row_object, with_object, zone};
 use crate::slot::{Slots, lock};
 use crate::witness::Witnesses;
-use crate::worker::{End, RECORD, Worker, is_crowded};
+use crate::worker::{End, RECORD, Worker};
 use highwater_base::OwnerId;
 use highwater_disk::Disk;
 use highwater_pds::names::Zone;
@@ -44,7 +45,9 @@ impl Host {
         let paths = Paths::new(&options.directory);
         let Seams { disk, clock, mut random, sealer } = seams;
         let witnesses = Witnesses::read(&*disk, &options);
-        layout::enter(&*disk, &paths, sealer.as_ref().map(|sealer| sealer.id()), &witnesses)?;
+        layout::enter(&*disk, &paths, sealer.as_ref().map(|sealer| sealer.id()), || {
+            witnesses.refuse_gone(&paths.directory)
+        })?;
         let identity = options.log.identity_new.unwrap_or_else(|| random.next_u64());
         let loaded = load(&disk, &paths, &options, identity)?;
         let Loaded { log, state, store, lsn, applied, replayed } = loaded;
@@ -125,7 +128,7 @@ pub(crate) fn share(
         queue: Default::default(),
         naming: Mutex::new(Naming::default()),
         naming_turn: Mutex::default(),
-        exports: crate::export::Exports::new(options.exports_max),
+        exports: crate::export_registry::Exports::new(options.exports_max),
         figures: Mutex::default(),
         log_long: AtomicBool::default(),
         instant: AtomicU64::new(0),
@@ -225,6 +228,7 @@ pub(crate) fn load_object(state: &mut State, visited: Visited) -> Result<Keep, S
             Ok(account) => return Err(format!("it contains the data of account {}", account.0)),
             Err(error) => Err(error),
         },
+        0 => state.private.load(AccountId(key >> 2), bytes),
         3 => state.load_blobs(AccountId(key >> 2), bytes),
         _ => return Err("unknown PDS object key".into()),
     };

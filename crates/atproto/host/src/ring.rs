@@ -1,7 +1,7 @@
 //! The newest frames in memory, shared by everybody who follows the stream.
 
 use crate::slot::lock;
-use crate::status::InMemory;
+use crate::types::InMemory;
 use bytes::Bytes;
 use highwater_pds::frame::Kind;
 use highwater_pds::{AccountId, Seq};

@@ -1,5 +1,7 @@
 //! Reads everything a running PDS stores, to find corruption while a good backup still exists.
 
+pub use crate::types::Scrub;
+
 use crate::blobs::BlobError;
 use crate::host::Host;
 use crate::slot::lock;
@@ -12,19 +14,6 @@ use highwater_store::ScrubCursor;
 const SLICE_BYTES: u64 = 4 << 20;
 /// Faults that the status lists; the log has all of them.
 const LISTED_MAX: usize = 256;
-
-/// The result of a complete scrub.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Scrub {
-    /// When it ended, in milliseconds since 1970.
-    pub ended_ms: u64,
-    /// Bytes read.
-    pub bytes: u64,
-    /// Faults found.
-    pub faults: u64,
-    /// The first of them, each with its file.
-    pub listed: Vec<String>,
-}
 
 impl Scrub {
     fn report(&mut self, fault: String) {

@@ -107,7 +107,8 @@ impl KeyFile {
     pub fn read(disk: &dyn Disk, path: &Path) -> Result<Self, KeyFileError> {
         let io = |error| KeyFileError::Io { path: path.to_path_buf(), error };
         let text = files::read(disk, path).map_err(io)?.ok_or_else(|| KeyFileError::Missing(path.to_path_buf()))?;
-        Self::parse(&text).ok_or_else(|| KeyFileError::Form(path.to_path_buf()))
+        Self::parse(highwater_base::text::without_bom(text.to_vec()).trim_ascii_end())
+            .ok_or_else(|| KeyFileError::Form(path.to_path_buf()))
     }
 
     /// Draws a key and writes it into a new file, durably.

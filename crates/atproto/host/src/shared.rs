@@ -2,7 +2,7 @@
 
 use crate::blobs::BlobFiles;
 use crate::error::{OpenError, ReadError};
-use crate::export::Exports;
+use crate::export_registry::Exports;
 use crate::layout::Paths;
 use crate::options::{Options, Sealer};
 use crate::queue::Queue;
@@ -39,6 +39,11 @@ pub(crate) fn blobs_object(account: AccountId) -> u64 {
     account.0 << 2 | 3
 }
 
+/// The object of an account's private values.
+pub(crate) fn private_object(account: AccountId) -> u64 {
+    account.0 << 2
+}
+
 /// The store, for what is done to an object of it. Every object of accounts is resident from its beginning on, so that one which is not does
 /// not exist: what the index's table says of it is said of another one.
 pub(crate) fn with_object(store: &mut Store, object: u64) -> &mut Store {
@@ -61,7 +66,8 @@ pub(crate) struct WriterFigures {
     pub log: highwater_wal::Metrics,
     pub lsn: u64,
     pub turns_refused: u64,
-    pub scrub: Option<crate::scrub::Scrub>,
+    pub scrub: Option<crate::types::Scrub>,
+    pub hourly: highwater_pds::relay::HourlyEvents,
     pub checkpoints: u64,
     pub checkpoint_error: Option<String>,
     pub memory_bytes: u64,
@@ -125,6 +131,10 @@ impl Shared {
 
     pub fn state_mut(&self) -> RwLockWriteGuard<'_, State> {
         self.state.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn write_witnesses(&self) {
+        self.witnesses.write(&*self.disk, || self.state());
     }
 
     /// Whether an account has a row of a blob.

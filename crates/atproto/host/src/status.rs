@@ -1,5 +1,7 @@
 //! How a server stands, in numbers.
 
+pub use crate::types::InMemory;
+
 use crate::host::Host;
 use crate::slot::lock;
 use highwater_pds::{Micros, Position, boot};
@@ -14,15 +16,6 @@ pub struct Oldest {
     pub seq: u64,
     /// Its time.
     pub at: Micros,
-}
-
-/// Frames that are in memory.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct InMemory {
-    /// How many.
-    pub frames: u64,
-    /// Their bytes.
-    pub bytes: u64,
 }
 
 /// A restore.

@@ -1,8 +1,7 @@
 //! Building a turn of an account, and handing it over.
 
 use crate::blocks::{AccountBlocks, tree};
-use crate::error::{ReadError, Unsettled};
-use crate::host::stopped;
+use crate::error::{ReadError, Unsettled, stopped};
 use crate::pending::{Answer, Pending, pending};
 use crate::queue::{Done, Turn};
 use crate::shared::Shared;
@@ -218,6 +217,13 @@ impl<'a> Building<'a> {
         let changes = self.ahead().blobs.iter().flat_map(|(_, changes)| changes);
         changes.for_each(|change| blobs.apply(change));
         blobs
+    }
+
+    /// Reads the account's durable blobs, their totals, and the changes that may not be durable yet, without a copy.
+    pub fn with_blobs<T>(&self, read: impl FnOnce(&blob::Blobs, blob::Usage, &[&blob::Change]) -> T) -> T {
+        let pending: Vec<_> = self.ahead().blobs.iter().flat_map(|(_, changes)| changes).collect();
+        let (state, id) = (self.shared.state(), self.slot.id);
+        read(state.blobs.get(&id).unwrap_or(&blob::Blobs::default()), state.blob_usage(id), &pending)
     }
 
     /// Whether the account has blobs at all.

@@ -109,3 +109,25 @@ pub struct List {
     /// From the smallest key on; else from the largest.
     pub ascending: bool,
 }
+
+/// The result of a complete scrub.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Scrub {
+    /// When it ended, in milliseconds since 1970.
+    pub ended_ms: u64,
+    /// Bytes read.
+    pub bytes: u64,
+    /// Faults found.
+    pub faults: u64,
+    /// The first of them, each with its file.
+    pub listed: Vec<String>,
+}
+
+/// Frames that are in memory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct InMemory {
+    /// How many.
+    pub frames: u64,
+    /// Their bytes.
+    pub bytes: u64,
+}

@@ -7,16 +7,15 @@ use crate::error::OpenError;
 use crate::files;
 use crate::layout::{sealed, unsealed};
 use crate::options::Options;
-use crate::shared::Shared;
 use crate::slot::lock;
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader};
 use highwater_disk::Disk;
-use highwater_pds::Witness;
+use highwater_pds::{State, Witness};
 use highwater_repo::Tid;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, RwLockReadGuard};
 
 /// The version of a witness file.
 pub const WITNESS_VERSION: u16 = 2;
@@ -159,20 +158,20 @@ impl Witnesses {
     }
 
     /// Writes down that there are accounts, before anybody is told of the first one.
-    pub fn write_first(&self, shared: &Shared) {
-        if self.is_new.load(Ordering::Relaxed) && !shared.state().accounts.is_empty() {
-            self.write(shared);
+    pub fn write_first<'a>(&self, disk: &dyn Disk, state: impl Fn() -> RwLockReadGuard<'a, State>) {
+        if self.is_new.load(Ordering::Relaxed) && !state().accounts.is_empty() {
+            self.write(disk, state);
         }
     }
 
     /// Writes down what is durable.
-    pub fn write(&self, shared: &Shared) {
-        self.is_new.store(shared.state().accounts.is_empty(), Ordering::Relaxed);
+    pub fn write<'a>(&self, disk: &dyn Disk, state: impl Fn() -> RwLockReadGuard<'a, State>) {
+        self.is_new.store(state().accounts.is_empty(), Ordering::Relaxed);
         for (file, is_beside) in [(&self.outside, false), (&self.beside, true)] {
             let Some(file) = file else { continue };
             let mut file = lock(file);
-            let witness = Witness::of(&shared.state(), file.witness());
-            file.write(&*shared.disk, witness, is_beside);
+            let witness = Witness::of(&state(), file.witness());
+            file.write(disk, witness, is_beside);
         }
     }
 }

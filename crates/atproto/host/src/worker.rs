@@ -1,7 +1,8 @@
 //! The one writer of the log: what was handed over becomes durable in batches, then visible in order.
 
-use crate::checkpoint::{Helper, Job};
+use crate::compaction::is_crowded;
 use crate::error::Unsettled;
+use crate::helper::{Helper, Job};
 use crate::queue::{Mail, Told, Turn};
 use crate::ring::Sent;
 use crate::shared::{EVENTS, Shared, row_object, with_object};
@@ -303,7 +304,7 @@ impl Worker {
             if fell_back {
                 raised.extend(slot_of(&turn));
             }
-            self.shared.witnesses.write_first(&self.shared);
+            self.shared.witnesses.write_first(&*self.shared.disk, || self.shared.state());
             settled(&turn);
             (turn.done)(Ok(()));
         }
@@ -371,11 +372,28 @@ impl Worker {
             }
             _ => None,
         });
-        self.shared.ring.push(sent.collect());
+        self.shared.ring.push(sent.inspect(|sent| self.count_event(sent.account)).collect());
         for (account, cid) in removed {
             self.give(Job::RemoveBlob(account, cid));
         }
         Ok(())
+    }
+
+    /// Warns at half the budget, so that the warning comes in time even if the relay's hour straddles two of ours.
+    fn count_event(&self, account: AccountId) {
+        let budget = highwater_pds::relay::events_per_hour(self.shared.options.account_limit);
+        let events = lock(&self.shared.figures).hourly.count(account, self.shared.clock.monotonic());
+        if events == budget / 2 {
+            let handle = self.shared.state().accounts.get(&account).map(|row| row.handle.to_string());
+            tracing::warn!(
+                event = "relay_budget",
+                handle,
+                events,
+                budget,
+                "one account has used half of the events that a relay reads from this host per hour; beyond that \
+             limit all accounts are delayed. Batch its writes or lower pds.points_per_hour"
+            );
+        }
     }
 
     /// Has drafts stand in the log and be seen, at a start, when nobody else hands over anything.
@@ -418,13 +436,6 @@ fn settled(turn: &Turn) {
     if let Some((slot, _)) = &turn.slot {
         slot.settled.fetch_add(1, Ordering::Release);
     }
-}
-
-/// Bytes of an account's blocks beyond twice what they were when they were last written together, before that is done again.
-const CROWDED_BYTES: u64 = 1 << 20;
-
-pub(crate) fn is_crowded(blocks: &highwater_pds::account::Extent) -> bool {
-    blocks.end - blocks.front > 2 * blocks.compacted_bytes + CROWDED_BYTES
 }
 
 /// Whatever ends the writer, a panic included: nobody may wait in vain.

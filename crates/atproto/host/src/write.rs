@@ -87,9 +87,11 @@ impl Host {
             };
             let path = format!("{collection}/{rkey}");
             let needs_current = swap_record.is_some() || matches!(action, Action::Put | Action::Remove);
-            let current = match needs_current && highwater_repo::mst::is_key(&path) {
-                true => tree.get(&path, blocks).map_err(|error| blocks.explain(error))?,
-                false => None,
+            let stored = || tree.get(&path, blocks).map_err(|error| blocks.explain(error));
+            let current = match judged.results.iter().rfind(|result| result.path == path) {
+                Some(earlier) => earlier.cid,
+                None if needs_current && highwater_repo::mst::is_key(&path) => stored()?,
+                None => None,
             };
             if let Some(swap) = swap_record
                 && swap != current
@@ -109,12 +111,37 @@ impl Host {
                 (_, None, _) => return Err(WriteRefused::Invalid("a record is required".into())),
             };
             if let Some(change) = change {
-                judged.writes.push(Write { path: path.clone(), change });
+                let earlier =
+                    judged.writes.iter().position(|write| write.path == path).map(|at| judged.writes.remove(at));
+                let change = match earlier {
+                    Some(earlier) => combine(earlier, change, stored)?,
+                    None => Some(change),
+                };
+                judged.writes.extend(change.map(|change| Write { path: path.clone(), change }));
             }
             judged.results.push(WriteResult { path, cid });
         }
         Ok(judged)
     }
+}
+
+/// The net effect of two writes to one key. A commit may list each key only once.
+fn combine(
+    earlier: Write,
+    later: Change,
+    stored: impl Fn() -> Result<Option<Cid>, ReadError>,
+) -> Result<Option<Change>, WriteRefused> {
+    let Write { path, change } = earlier;
+    let error = match (change, later) {
+        _ if !highwater_repo::mst::is_key(&path) => WriteError::Key(path),
+        (Change::Create(_), Change::Update(record)) => return Ok(Some(Change::Create(record))),
+        (Change::Create(_), Change::Delete) if stored()?.is_none() => return Ok(None),
+        (Change::Create(_), _) | (Change::Update(_), Change::Create(_)) => WriteError::Exists(path),
+        (Change::Update(_), later) => return Ok(Some(later)),
+        (Change::Delete, Change::Create(record)) => return Ok(Some(Change::Update(record))),
+        (Change::Delete, _) => WriteError::Absent(path),
+    };
+    Err(WriteRefused::Write(error))
 }
 
 /// Whether a record may refer to a blob: one that does says so in its text.
@@ -164,5 +191,7 @@ fn blob_changes(
             after: after.as_ref(),
         })
         .collect();
-    building.blobs().written(&written, prepared.commit.rev).map_err(WriteRefused::Blob)
+    building
+        .with_blobs(|blobs, usage, pending| blobs.written_after(usage, pending, &written, prepared.commit.rev))
+        .map_err(WriteRefused::Blob)
 }

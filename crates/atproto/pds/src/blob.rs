@@ -1,7 +1,7 @@
 //! The blobs that an account holds, and what writes of records mean for them.
 //!
 //! An uploaded blob is *temporary*: nobody sees it until a record refers to it, and it goes after a while. It goes for good with
-//! the last reference.
+//! the last reference, unless it was uploaded again since.
 //!
 //! Source: atproto blob specification; `com.atproto.repo.uploadBlob`.
 
@@ -110,6 +110,8 @@ pub enum ReferenceError {
     },
 }
 
+const TYPE_IS: &str = "its type is";
+
 /// What a record says of a blob that it refers to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Reference {
@@ -154,7 +156,55 @@ fn reference_bytes(path: &str) -> u64 {
     4 + path.len() as u64 + 8
 }
 
+/// Totals of an account's blobs, kept up to date so that no request has to count them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct Usage {
+    /// Size of all blobs, referenced or not.
+    pub stored_bytes: u64,
+    /// As [`Blobs::bytes`].
+    pub list_bytes: u64,
+    /// As [`Blobs::temporary`].
+    pub temporary: u64,
+}
+
+impl Usage {
+    pub(crate) fn of(blobs: &Blobs) -> Self {
+        let stored_bytes = blobs.0.values().map(|blob| blob.bytes).fold(0, u64::saturating_add);
+        Self { stored_bytes, list_bytes: blobs.bytes(), temporary: blobs.temporary() as u64 }
+    }
+
+    /// Applies a change to the blobs and to their totals.
+    pub(crate) fn apply(&mut self, blobs: &mut Blobs, change: &Change) {
+        let (cid, path) = change.subject();
+        let affected = |blobs: &Blobs| {
+            let Some(blob) = blobs.0.get(&cid) else { return [0; 3] };
+            let reference = path.filter(|path| blob.records.contains_key(*path)).map_or(0, reference_bytes);
+            [blob.bytes, BLOB_BYTES + blob.media_type.len() as u64 + reference, blob.records.is_empty().into()]
+        };
+        let before = affected(blobs);
+        blobs.apply(change);
+        let totals = [&mut self.stored_bytes, &mut self.list_bytes, &mut self.temporary];
+        for ((total, before), after) in totals.into_iter().zip(before).zip(affected(blobs)) {
+            *total = total.saturating_sub(before).saturating_add(after);
+        }
+    }
+}
+
 impl Blob {
+    /// A copy with only these references and one other, which shows that they are not the last.
+    fn excerpt(&self, paths: &BTreeSet<&str>) -> Self {
+        let other = self.records.iter().find(|(path, _)| !paths.contains(path.as_str()));
+        let records = paths.iter().filter_map(|path| self.records.get_key_value(*path)).chain(other);
+        let records = records.map(|(path, rev)| (path.clone(), *rev)).collect();
+        Self { media_type: self.media_type.clone(), records, ..*self }
+    }
+
+    /// An upload after the newest reference is meant for a record that is still to come.
+    fn was_uploaded_again(&self) -> bool {
+        self.records.values().all(|rev| rev.micros() < self.uploaded.0)
+    }
+
     fn check(&self, path: &str, cid: Cid, reference: &Reference) -> Result<(), ReferenceError> {
         let unlike = |said: String, found: String| ReferenceError::Unlike { path: path.to_owned(), cid, said, found };
         if reference.bytes.is_some_and(|said| u64::try_from(said) != Ok(self.bytes)) {
@@ -163,7 +213,7 @@ impl Blob {
         }
         match &reference.media_type {
             Some(said) if *said != self.media_type => {
-                Err(unlike(format!("its type is {said:?}"), format!("it is {:?}", self.media_type)))
+                Err(unlike(format!("{TYPE_IS} {said:?}"), format!("it is {:?}", self.media_type)))
             }
             _ => Ok(()),
         }
@@ -176,6 +226,43 @@ impl Blobs {
     /// # Errors
     /// [`ReferenceError`] for the first reference that must not be made; one that stood there before, word by word, is not judged again.
     pub fn written(&self, writes: &[Written], rev: Tid) -> Result<Vec<Change>, ReferenceError> {
+        self.changes(writes, rev, self.bytes())
+    }
+
+    /// As [`Self::written`], after the `pending` changes, in time that does not depend on the number of references.
+    /// # Errors
+    /// As [`Self::written`].
+    pub fn written_after(
+        &self,
+        usage: Usage,
+        pending: &[&Change],
+        writes: &[Written],
+        rev: Tid,
+    ) -> Result<Vec<Change>, ReferenceError> {
+        let mut touched = BTreeMap::<Cid, BTreeSet<&str>>::new();
+        for write in writes {
+            for cid in write.before.into_iter().chain(write.after).flat_map(|record| references(record).into_keys()) {
+                touched.entry(cid).or_default().insert(write.path);
+            }
+        }
+        let mut list_bytes = usage.list_bytes;
+        for change in pending {
+            let (cid, path) = change.subject();
+            touched.entry(cid).and_modify(|paths| paths.extend(path));
+            if let Change::Referenced(_, path, _) = change {
+                list_bytes += reference_bytes(path);
+            }
+        }
+        let mut excerpt =
+            Self(touched.iter().filter_map(|(cid, paths)| Some((*cid, self.0.get(cid)?.excerpt(paths)))).collect());
+        pending
+            .iter()
+            .filter(|change| touched.contains_key(&change.subject().0))
+            .for_each(|change| excerpt.apply(change));
+        excerpt.changes(writes, rev, list_bytes)
+    }
+
+    fn changes(&self, writes: &[Written], rev: Tid, list_bytes: u64) -> Result<Vec<Change>, ReferenceError> {
         let (mut changes, mut touched) = (Vec::new(), BTreeMap::new());
         let (mut added, mut added_bytes) = (0, 0);
         for write in writes {
@@ -204,10 +291,12 @@ impl Blobs {
         if added > REFERENCES_MAX {
             return Err(ReferenceError::TooMany);
         }
-        if added > 0 && self.bytes() + added_bytes > LIST_BYTES_MAX {
+        if added > 0 && list_bytes + added_bytes > LIST_BYTES_MAX {
             return Err(ReferenceError::ListFull);
         }
-        let last = touched.into_iter().filter(|(_, records)| records.is_empty());
+        let last = touched
+            .into_iter()
+            .filter(|(cid, records)| records.is_empty() && !self.0.get(cid).is_some_and(Blob::was_uploaded_again));
         changes.extend(last.map(|(cid, _)| Change::Removed(cid)));
         Ok(changes)
     }
@@ -317,7 +406,22 @@ impl Blobs {
     }
 }
 
+impl ReferenceError {
+    /// Whether the record states the wrong media type.
+    #[must_use]
+    pub fn is_media_type(&self) -> bool {
+        matches!(self, Self::Unlike { said, .. } if said.starts_with(TYPE_IS))
+    }
+}
+
 impl Change {
+    fn subject(&self) -> (Cid, Option<&str>) {
+        match self {
+            Self::Uploaded { cid, .. } | Self::Removed(cid) => (*cid, None),
+            Self::Referenced(cid, path, _) | Self::Dereferenced(cid, path) => (*cid, Some(path)),
+        }
+    }
+
     pub(crate) fn encode(&self, out: &mut Writer) {
         match self {
             Self::Uploaded { cid, bytes, media_type, at } => {

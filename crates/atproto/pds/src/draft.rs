@@ -97,6 +97,7 @@ impl Draft {
         let part = |part: &Part| match part {
             Part::Frame(_, frame) => frame.bytes_max() + 40,
             Part::Alone { sections, .. } | Part::Copied { sections, .. } => sections.len() + 200,
+            Part::Fact(Fact::Private(_, name, value)) => name.len() + value.len() + 200,
             Part::Fact(_) | Part::Sent { .. } => 200,
         };
         self.parts.iter().map(part).sum()

@@ -18,6 +18,7 @@
 //! - [`events`]: which frames are kept, and where they lie
 //! - [`state`]: everything, as the log made it
 //! - [`time`]: the clock's readings
+//! - [`private`]: unpublished values of accounts; [`relay`]: when to request a crawl, and the relays' event budget
 //!
 //! # Invariants
 //! A record of the log applies as a whole. A number is used once. What relays were told changes with the frame that tells
@@ -37,7 +38,9 @@ pub mod events;
 pub mod frame;
 pub mod lifecycle;
 pub mod names;
+pub mod private;
 pub mod record;
+pub mod relay;
 pub mod restore;
 pub mod sequence;
 pub mod state;

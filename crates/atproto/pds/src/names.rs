@@ -61,6 +61,20 @@ pub struct Names {
     pub handle: Handle,
 }
 
+const RESERVED: &str = "abuse admin administrator api atproto autoconfig autodiscover bluesky bsky cdn ftp help hostmaster \
+    imap localhost login mail moderation moderator mta-sts noreply ns1 ns2 oauth official pds postmaster relay root \
+    security smtp staff support webmaster wpad www xrpc";
+
+/// Whether this is a lowercase domain name under a top-level domain that the handle specification lets resolve.
+#[must_use]
+pub fn is_resolvable(name: &str) -> bool {
+    const DISALLOWED: [&str; 8] =
+        [".alt", ".arpa", ".example", ".internal", ".invalid", ".local", ".localhost", ".onion"];
+    highwater_repo::syntax::is_handle(name)
+        && name.split('.').all(is_label)
+        && !DISALLOWED.iter().any(|tld| name.ends_with(tld))
+}
+
 fn is_label(label: &str) -> bool {
     (1..=LABEL_BYTES_MAX).contains(&label.len())
         && label.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-')
@@ -152,6 +166,26 @@ impl Zone {
         handle.ok_or_else(|| NameError::Handle { handle: text.to_owned(), zone: self.host.clone() })
     }
 
+    /// Whether a name is the zone or lies below it.
+    #[must_use]
+    pub fn contains(&self, name: &str) -> bool {
+        name.strip_suffix(&self.host).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+    }
+
+    /// A handle on another domain. The caller must verify it before activating the account.
+    #[must_use]
+    pub fn custom_handle(&self, text: &str) -> Option<Handle> {
+        text.parse().ok().filter(|_| !self.contains(text) && is_resolvable(text))
+    }
+
+    /// Whether a handle of this zone could be mistaken for the operator or its infrastructure.
+    #[must_use]
+    pub fn is_reserved(&self, handle: &str) -> bool {
+        handle
+            .split_once('.')
+            .is_some_and(|(label, zone)| zone == self.host && RESERVED.split(' ').any(|name| name == label))
+    }
+
     /// Names for a new account: a DID that is drawn, and the handle that is asked for, or one of words that are drawn.
     ///
     /// `taken` says of a DID or a handle whether it was ever given, or is about to be: [`is_taken`], and what is on its way.
@@ -167,7 +201,7 @@ impl Zone {
         let host_taken = |host: &str| taken(host) || self.did_of_host(host).is_none_or(|did| taken(did.as_str()));
         let handle = match handle {
             Some(text) => {
-                let handle = self.handle(text)?;
+                let handle = self.custom_handle(text).map_or_else(|| self.handle(text), Ok)?;
                 if host_taken(handle.as_str()) {
                     return Err(NameError::Taken(handle.to_string()));
                 }

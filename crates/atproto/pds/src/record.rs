@@ -51,6 +51,8 @@ pub enum Fact {
         /// The secret, or what the encryption made of it.
         secret: Bytes,
     },
+    /// A named value of an account that is not part of its repository, such as preferences. Empty bytes delete it.
+    Private(AccountId, String, Bytes),
 }
 
 /// A step of a restore.
@@ -164,6 +166,9 @@ pub(crate) fn encode_fact(fact: &Fact, out: &mut Writer) {
             out.u8(13).u64(account.0).u64(rev.bits());
         }
         Fact::Blob(account, change) => change.encode(out.u8(5).u64(account.0)),
+        Fact::Private(account, name, value) => {
+            out.u8(14).u64(account.0).bytes(name.as_bytes()).bytes(value);
+        }
         Fact::Floor(floor) => {
             out.u8(6).u64(*floor);
         }
@@ -214,6 +219,7 @@ fn decode_fact(input: &mut Reader) -> Result<Fact, DecodeError> {
         11 => Fact::Booted(input.u64()?),
         12 => Fact::SessionSecret { sealed: input.bool()?, secret: input.bytes()? },
         13 => Fact::HeadSent(account(input)?, crate::account::decode_tid(input)?),
+        14 => Fact::Private(account(input)?, input.string()?, input.bytes()?),
         _ => return Err(DecodeError::Invalid("fact")),
     })
 }

@@ -1,9 +1,10 @@
 //! Everything, as the log made it.
 
 use crate::account::{Account, AccountId, Extent};
-use crate::blob::{Blobs, Change};
+use crate::blob::{Blobs, Change, Usage};
 use crate::events::Events;
 use crate::frame::Kind;
+use crate::private::PrivateValues;
 use crate::record::{Committed, Copied, Entry, Event, Fact, Record, Restore};
 use crate::sequence::{SEQ_MAX, Sequence};
 use crate::time::Micros;
@@ -39,6 +40,9 @@ pub struct State {
     pub accounts: BTreeMap<AccountId, Account>,
     /// Their blobs.
     pub blobs: BTreeMap<AccountId, Blobs>,
+    blob_usage: BTreeMap<AccountId, Usage>,
+    /// Their unpublished values.
+    pub private: PrivateValues,
     /// Accounts by their DIDs.
     dids: BTreeMap<String, AccountId>,
     /// Accounts by their handles.
@@ -111,6 +115,12 @@ pub struct Changed {
 pub struct Contradiction(pub String);
 
 impl State {
+    /// The totals of an account's blobs.
+    #[must_use]
+    pub fn blob_usage(&self, account: AccountId) -> Usage {
+        self.blob_usage.get(&account).copied().unwrap_or_default()
+    }
+
     /// An account by its DID.
     #[must_use]
     pub fn by_did(&self, did: &str) -> Option<&Account> {
@@ -204,12 +214,18 @@ impl State {
                 if standing.erased {
                     effects.push(Effect::BlocksReleased { account: *id, front: account.blocks.end });
                     self.erase_blobs(*id, effects);
+                    self.private.erase(*id);
                 }
             }
             Fact::Announced(id, position) => self.account(*id)?.announced = Some(*position),
             Fact::HeadSent(id, rev) => self.account(*id)?.note_sent(*rev),
             Fact::Credentials(id, change) => self.account(*id)?.credentials.apply(change),
             Fact::Blob(id, change) => self.change_blobs(*id, change, effects)?,
+            Fact::Private(id, name, value) => {
+                if !self.account(*id)?.standing.erased {
+                    self.private.set(*id, name, value);
+                }
+            }
             Fact::Floor(floor) if *floor > SEQ_MAX => {
                 return Err(Contradiction(format!("floor {floor} exceeds the maximum sequence number")));
             }
@@ -262,7 +278,7 @@ impl State {
         }
         self.blobs_changed.insert(id);
         let blobs = self.blobs.entry(id).or_default();
-        blobs.apply(change);
+        self.blob_usage.entry(id).or_default().apply(blobs, change);
         if let Change::Removed(cid) = change
             && !blobs.0.contains_key(cid)
         {
@@ -273,6 +289,7 @@ impl State {
 
     fn erase_blobs(&mut self, id: AccountId, effects: &mut Vec<Effect>) {
         if let Some(blobs) = self.blobs.remove(&id) {
+            self.blob_usage.remove(&id);
             self.blobs_changed.insert(id);
             effects.extend(blobs.0.into_keys().map(|cid| Effect::BlobRemoved(id, cid)));
         }
@@ -416,6 +433,7 @@ impl State {
         let mut input = Reader::new(list);
         let blobs = Blobs::decode(&mut input)?;
         input.finish()?;
+        self.blob_usage.insert(account, Usage::of(&blobs));
         self.blobs.insert(account, blobs);
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! The clock's readings, and how the protocol writes them.
 
+use chrono::{DateTime, SecondsFormat, Utc};
 use std::fmt;
 
 /// Microseconds since 1970.
@@ -23,36 +24,9 @@ impl Micros {
 /// As the protocol's datetime: `2026-01-31T12:00:00.000Z`, in milliseconds.
 impl fmt::Display for Micros {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let millis = self.0 / 1_000;
-        let (days, rest) = (millis / 86_400_000, millis % 86_400_000);
-        let (year, month, day) = civil(days);
-        let (hour, minute) = (rest / 3_600_000, rest / 60_000 % 60);
-        let (second, milli) = (rest / 1_000 % 60, rest % 1_000);
-        write!(f, "{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z")
+        let time = DateTime::from_timestamp_millis((self.0 / 1_000) as i64).unwrap_or(DateTime::<Utc>::MAX_UTC);
+        f.write_str(&time.to_rfc3339_opts(SecondsFormat::Millis, true))
     }
-}
-
-/// Year, month and day of a day counted from 1970.
-fn civil(days: u64) -> (u64, u64, u64) {
-    const DAYS_OF_400_YEARS: u64 = 146_097;
-    let (mut year, mut rest) = (1970 + days / DAYS_OF_400_YEARS * 400, days % DAYS_OF_400_YEARS);
-    while rest >= days_of(year) {
-        rest -= days_of(year);
-        year += 1;
-    }
-    let february = if days_of(year) == 366 { 29 } else { 28 };
-    let months = [31, february, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
-    let mut month = 0;
-    while rest >= months[month] {
-        rest -= months[month];
-        month += 1;
-    }
-    (year, month as u64 + 1, rest + 1)
-}
-
-fn days_of(year: u64) -> u64 {
-    let leap = year.is_multiple_of(4) && !year.is_multiple_of(100) || year.is_multiple_of(400);
-    if leap { 366 } else { 365 }
 }
 
 #[cfg(test)]

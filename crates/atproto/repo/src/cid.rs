@@ -1,14 +1,19 @@
 //! Content identifiers: the names of blocks.
 
+use data_encoding::{Encoding, Specification};
 use sha2::{Digest, Sha256};
 use std::fmt;
 use std::str::FromStr;
+use std::sync::LazyLock;
 use thiserror::Error;
 
 /// Bytes of an identifier.
 pub const CID_BYTES: usize = 36;
 
-const ALPHABET: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
+static BASE32: LazyLock<Encoding> = LazyLock::new(|| {
+    let specification = Specification { symbols: "abcdefghijklmnopqrstuvwxyz234567".into(), ..Specification::new() };
+    specification.encoding().expect("32 distinct symbols")
+});
 /// The multibase prefix of base32 in lower case.
 const PREFIX: char = 'b';
 const VERSION: u8 = 1;
@@ -94,20 +99,7 @@ impl Cid {
 
 impl fmt::Display for Cid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut text = String::with_capacity(1 + (CID_BYTES * 8).div_ceil(5));
-        text.push(PREFIX);
-        let (mut pending, mut bits) = (0u32, 0);
-        for byte in self.to_bytes() {
-            (pending, bits) = (pending << 8 | u32::from(byte), bits + 8);
-            while bits >= 5 {
-                bits -= 5;
-                text.push(char::from(ALPHABET[(pending >> bits & 31) as usize]));
-            }
-        }
-        if bits > 0 {
-            text.push(char::from(ALPHABET[(pending << (5 - bits) & 31) as usize]));
-        }
-        f.write_str(&text)
+        write!(f, "{PREFIX}{}", BASE32.encode_display(&self.to_bytes()))
     }
 }
 
@@ -122,26 +114,8 @@ impl FromStr for Cid {
 
     fn from_str(text: &str) -> Result<Self, CidError> {
         let digits = text.strip_prefix(PREFIX).ok_or(CidError::Text)?.as_bytes();
-        let mut bytes = Vec::with_capacity(CID_BYTES);
-        let (mut pending, mut bits) = (0u32, 0);
-        for digit in digits {
-            let value = match digit {
-                b'a'..=b'z' => digit - b'a',
-                b'2'..=b'7' => digit - b'2' + 26,
-                _ => return Err(CidError::Text),
-            };
-            (pending, bits) = (pending << 5 | u32::from(value), bits + 5);
-            if bits >= 8 {
-                bits -= 8;
-                bytes.push((pending >> bits) as u8);
-                pending &= (1 << bits) - 1;
-            }
-        }
-        // Bits that are left over must be zero: one identifier has one text.
-        if bits >= 5 || pending != 0 {
-            return Err(CidError::Text);
-        }
-        Self::from_bytes(&bytes)
+        // The decoder rejects non-zero trailing bits, so a CID has one text form.
+        Self::from_bytes(&BASE32.decode(digits).map_err(|_| CidError::Text)?)
     }
 }
 

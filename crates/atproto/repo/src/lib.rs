@@ -12,6 +12,7 @@
 //! - [`car`], [`export`]: archives of blocks; those of whole repositories, of one record, and what a repository consists of
 //! - [`tid`], [`syntax`]: revisions; the texts that call accounts, kinds and records
 //! - [`record`]: what makes a value a record
+//! - [`lexicon`]: schemas, and validation of records against them
 //!
 //! # Invariants
 //! The same records make the same tree, in whatever order they came. A value has one encoding, and no other is read. A tree
@@ -27,6 +28,7 @@ pub mod commit;
 pub mod data;
 pub mod export;
 pub mod key;
+pub mod lexicon;
 pub mod mst;
 pub mod record;
 pub mod syntax;

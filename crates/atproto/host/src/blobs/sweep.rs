@@ -39,7 +39,7 @@ impl BlobFiles {
     }
 
     /// Names of all files of an account.
-    pub(super) fn names_of(&self, account: AccountId) -> Result<BTreeSet<String>, BlobError> {
+    pub(crate) fn names_of(&self, account: AccountId) -> Result<BTreeSet<String>, BlobError> {
         Ok(self.names(&self.directory_of(account))?.into_iter().collect())
     }
 

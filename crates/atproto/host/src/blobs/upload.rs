@@ -102,7 +102,7 @@ impl Upload {
         Ok(())
     }
 
-    pub(super) fn asked_by(mut self, authority: Authority) -> Self {
+    pub(crate) fn asked_by(mut self, authority: Authority) -> Self {
         self.authority = authority;
         self
     }

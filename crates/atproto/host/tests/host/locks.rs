@@ -111,3 +111,17 @@ fn a_lock_is_handed_over_however_much_waits() {
     let pending = server.host.change(accounts[1], Change::Lock);
     assert_eq!(server.settle(pending), Ok(true));
 }
+
+#[test]
+fn writes_resume_a_second_after_disk_space_is_freed() {
+    let (mut server, accounts) = server(Room::DiskFull);
+    fill(&mut server, accounts[0], 2_000);
+    let write = |server: &mut Server| {
+        server.clock.advance(1_000);
+        server.worker.run_once();
+        server.try_write(accounts[0], vec![put("after", &"y".repeat(20_000))]).map(drop)
+    };
+    assert_eq!(write(&mut server), Err(WriteRefused::Unsettled(Unsettled::Full)));
+    server.disk.set_capacity(None);
+    assert_eq!(write(&mut server), Ok(()));
+}

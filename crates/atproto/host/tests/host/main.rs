@@ -2,6 +2,7 @@
 
 mod answers;
 mod authority;
+mod batches;
 mod blobs;
 mod copies;
 mod damage;
@@ -9,6 +10,7 @@ mod floors;
 mod formats;
 mod locks;
 mod power;
+mod private;
 mod restore;
 mod secrets;
 mod server;

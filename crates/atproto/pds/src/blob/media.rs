@@ -43,18 +43,36 @@ const TYPES: &[(&[Mark], &str)] = &[
     (&[(0, b"WEBVTT")], "text/vtt"),
 ];
 
-/// The media type of a blob that begins with these bytes, of which its sender said that it is of another type.
-///
-/// Bytes that carry the mark of a type are of that type whatever is said. Types without a mark, such as text, are what is said. What
-/// is said to be of a type that has a mark, and does not carry it, is of no known type.
+/// Types whose every file starts with a signature above, so a file without it is not of that type.
+const ALWAYS_SIGNED: [&str; 4] = ["image/png", "image/jpeg", "image/gif", "image/webp"];
+
+/// Prefixes of the declared types that a detected signature is consistent with. Most of these are container formats.
+fn refinements(detected: &str) -> &'static [&'static str] {
+    match detected {
+        "application/zip" | "application/gzip" => &["application/", "model/"],
+        "video/mp4" => &["audio/", "video/3gpp", "video/x-m4v", "image/hei", "image/avif", "image/x-"],
+        "video/webm" => &["audio/webm", "audio/x-matroska", "audio/matroska", "video/x-matroska", "video/matroska"],
+        "audio/ogg" => &["audio/opus", "video/ogg", "application/ogg"],
+        "audio/mpeg" => &["audio/aac", "audio/flac", "text/plain", "text/csv"],
+        "image/png" => &["image/apng"],
+        "image/tiff" => &["image/x-"],
+        "image/heif" => &["image/hei", "image/avif"],
+        _ => &[],
+    }
+}
+
+/// The media type of a blob that starts with `head`: the declared type `said`, unless the content contradicts it.
 #[must_use]
 pub fn media_type(head: &[u8], said: Option<&str>) -> String {
     let carries = |(at, mark): &Mark| head.get(*at..).is_some_and(|rest| rest.starts_with(mark));
-    if let Some((_, kind)) = TYPES.iter().find(|(marks, _)| marks.iter().all(carries)) {
-        return (*kind).to_owned();
-    }
-    let said = said.and_then(normal).filter(|said| TYPES.iter().all(|(_, kind)| kind != said));
-    said.unwrap_or_else(|| UNKNOWN.to_owned())
+    let detected = TYPES.iter().find(|(marks, _)| marks.iter().all(carries)).map(|(_, kind)| *kind);
+    let consistent = |said: &String| match detected {
+        // The second is what curl sends when no type is given.
+        Some(_) if [UNKNOWN, "application/x-www-form-urlencoded"].contains(&said.as_str()) => false,
+        Some(detected) => refinements(detected).iter().any(|prefix| said.starts_with(prefix)),
+        None => !ALWAYS_SIGNED.contains(&said.as_str()),
+    };
+    said.and_then(normal).filter(consistent).unwrap_or_else(|| detected.unwrap_or(UNKNOWN).to_owned())
 }
 
 /// A media type without its parameters and in lower case, if it is one.
@@ -72,6 +90,22 @@ fn normal(said: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_correctly_declared_type_is_kept() {
+        for (head, declared) in [
+            (&b"PK\x03\x04"[..], "application/epub+zip"),
+            (b"OggS", "video/ogg"),
+            (b"\x1aE\xdf\xa3", "audio/webm"),
+            (b"\0\0\0\x1cftypisom", "audio/mp4"),
+            (b"\xff\xf3\x40", "audio/mpeg"),
+            (b"\xef\xbb\xbfWEBVTT", "text/vtt"),
+            (b"\0\0\0\x08wide", "video/quicktime"),
+        ] {
+            assert_eq!(media_type(head, Some(declared)), declared);
+        }
+        assert_eq!(media_type(b"PK\x03\x04", Some(UNKNOWN)), "application/zip");
+    }
 
     #[test]
     fn bytes_say_what_they_are_whatever_is_said_of_them() {

@@ -1,44 +1,13 @@
 //! A blob's file and its row, together.
 
-use super::{BlobError, BlobReader, Stored, Upload};
+use crate::blobs::{BlobError, BlobReader, KeepError, Kept, Stored, Upload};
 use crate::error::Refused;
 use crate::host::Host;
-use crate::turn::{Built, Handed, take_turn};
+use crate::turn::{Building, Built, Handed, take_turn};
 use highwater_pds::blob::{Blobs, Change, LIST_BYTES_MAX, TEMPORARY_MAX, media_type};
 use highwater_pds::{AccountId, Asker, Draft, Fact, Micros};
 use highwater_repo::Cid;
-use std::collections::BTreeSet;
-use thiserror::Error;
-
-/// Why an upload was not kept.
-#[derive(Debug, Error)]
-pub enum KeepError {
-    /// Its file.
-    #[error(transparent)]
-    File(#[from] BlobError),
-    /// Its row.
-    #[error(transparent)]
-    Row(#[from] Refused),
-    /// Too many were uploaded and never referred to.
-    #[error(
-        "the account has {TEMPORARY_MAX} blobs that no record refers to: write the records, or wait until the blobs expire"
-    )]
-    Temporary,
-    /// The account has as many blobs, and records that refer to them, as are kept account of.
-    #[error("the account has reached its limit of blobs and blob references: delete records that refer to blobs")]
-    ListFull,
-}
-
-/// A blob that was kept.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Kept {
-    /// Its name.
-    pub cid: Cid,
-    /// Its bytes.
-    pub bytes: u64,
-    /// Its media type.
-    pub media_type: String,
-}
+use std::collections::{BTreeMap, BTreeSet};
 
 impl Host {
     /// Begins an upload of at most `bytes_max` bytes. What let the asker in is judged now by what is durable, and once more at its end.
@@ -47,15 +16,15 @@ impl Host {
     pub fn begin_blob(&self, asker: impl Into<Asker>, bytes_max: u64) -> Result<Upload, KeepError> {
         let asker = asker.into();
         let account = asker.account;
-        let (temporary, list_bytes) = self.state(|state| {
+        let usage = self.state(|state| {
             let row = state.accounts.get(&account).ok_or(Refused::NoAccount)?;
             asker.authority.judge(row).and_then(|()| row.may_act()).map_err(Refused::from)?;
-            Ok::<_, Refused>(state.blobs.get(&account).map_or((0, 0), |blobs| (blobs.temporary(), blobs.bytes())))
+            Ok::<_, Refused>(state.blob_usage(account))
         })?;
-        if list_bytes > LIST_BYTES_MAX {
+        if usage.list_bytes > LIST_BYTES_MAX {
             return Err(KeepError::ListFull);
         }
-        if temporary >= TEMPORARY_MAX {
+        if usage.temporary >= TEMPORARY_MAX as u64 {
             return Err(KeepError::Temporary);
         }
         Ok(self.blob_files().begin(account, bytes_max)?.asked_by(asker.authority))
@@ -65,15 +34,37 @@ impl Host {
     /// # Errors
     /// [`KeepError`]; nothing is kept then.
     pub fn keep_blob(&self, upload: Upload, said: Option<&str>) -> Result<Kept, KeepError> {
+        self.keep_blob_within(upload, said, u64::MAX)
+    }
+
+    /// As [`Self::keep_blob`], unless the account's blobs would then exceed `quota` bytes.
+    /// # Errors
+    /// [`KeepError`].
+    pub fn keep_blob_within(&self, upload: Upload, said: Option<&str>, quota: u64) -> Result<Kept, KeepError> {
         let authority = upload.authority().clone();
         let stored = self.blob_files().store(upload)?;
         let Stored { account, cid, bytes, .. } = stored;
-        let uploaded = Change::Uploaded { cid, bytes, media_type: media_type(&stored.head, said), at: self.now() };
-        let row = self.fact(Asker { account, authority }, Fact::Blob(account, uploaded)).wait();
+        let row = take_turn(&self.shared, &Asker { account, authority }, Refused::NoAccount, |building| {
+            if building.row().standing.erased {
+                return Err(highwater_pds::Refused::Erased.into());
+            }
+            building.row().may_act()?;
+            let (known, used) = stored_bytes(building, &cid);
+            if !known && used.saturating_add(bytes) > quota {
+                return Ok(Built::nothing(building, Err(KeepError::Quota(quota))));
+            }
+            // A repeated upload must sort after every reference so far, even if revisions are ahead of the clock.
+            let after_head = building.row().head.filter(|_| known).map_or(0, |head| head.rev.micros() + 1);
+            let (at, media_type) = (building.at.max(Micros(after_head)), media_type(&stored.head, said));
+            let draft =
+                Draft::new(building.at).fact(Fact::Blob(account, Change::Uploaded { cid, bytes, media_type, at }));
+            Ok(Built { draft, handed: Handed::default(), answer: Ok(()) })
+        });
+        let row = row.wait();
         // What records refer to already keeps the type that they name.
         let kept = self.state(|state| state.blobs.get(&account)?.0.get(&cid).map(|blob| blob.media_type.clone()));
         self.blob_files().landed(&stored, || self.shared.holds_blob(account, &cid))?;
-        row?;
+        row??;
         let media_type = kept.unwrap_or_else(|| media_type(&stored.head, said));
         Ok(Kept { cid, bytes, media_type })
     }
@@ -82,10 +73,12 @@ impl Host {
     /// # Errors
     /// [`BlobError`].
     pub fn open_blob(&self, account: AccountId, cid: &Cid) -> Result<Option<(BlobReader, u64, String)>, BlobError> {
-        let public = || self.state(|state| state.blobs.get(&account)?.public(cid).cloned());
-        let Some(blob) = public() else { return Ok(None) };
-        match self.blob_files().open(account, *cid, blob.bytes) {
-            Ok(reader) => Ok(Some((reader, blob.bytes, blob.media_type))),
+        let public = || {
+            self.state(|state| state.blobs.get(&account)?.public(cid).map(|blob| (blob.bytes, blob.media_type.clone())))
+        };
+        let Some((bytes, media_type)) = public() else { return Ok(None) };
+        match self.blob_files().open(account, *cid, bytes) {
+            Ok(reader) => Ok(Some((reader, bytes, media_type))),
             // Its last record may have gone meanwhile, and the file with it; a file that a row names is there.
             Err(BlobError::Missing) if public().is_none() => Ok(None),
             Err(BlobError::Missing) => Err(BlobError::Lost(*cid)),
@@ -142,4 +135,15 @@ impl Host {
         crate::slot::lock(&self.shared.figures).blobs_expired += count;
         result.map(|()| count)
     }
+}
+
+/// Whether the account has this blob, and the size of all its blobs. Uploads that are not durable yet count too.
+fn stored_bytes(building: &Building<'_>, wanted: &Cid) -> (bool, u64) {
+    building.with_blobs(|blobs, usage, pending| {
+        let new = BTreeMap::from_iter(pending.iter().filter_map(|change| match change {
+            Change::Uploaded { cid, bytes, .. } if !blobs.0.contains_key(cid) => Some((cid, *bytes)),
+            _ => None,
+        }));
+        (blobs.0.contains_key(wanted) || new.contains_key(wanted), usage.stored_bytes + new.values().sum::<u64>())
+    })
 }

@@ -80,7 +80,7 @@ fn begin(worker: &mut Worker, id: u64, floor: u64, rev_min: Option<Tid>) -> Resu
 fn remember(shared: &Shared) -> Result<(), OpenError> {
     let (floor, path) = (shared.state().sequence.ceiling(), shared.paths.floor());
     files::replace(&*shared.disk, &path, &encode_floor(floor)).map_err(OpenError::io(&path))?;
-    shared.witnesses.write(shared);
+    shared.write_witnesses();
     Ok(())
 }
 

@@ -1,0 +1,33 @@
+//! The repository exports in progress.
+
+use crate::share::Shares;
+use highwater_pds::AccountId;
+use highwater_repo::{Cid, Tid};
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Condvar, Mutex, Weak};
+
+/// The exports that run.
+#[derive(Debug)]
+pub(crate) struct Exports {
+    pub running: Mutex<Running>,
+    pub freed: Condvar,
+}
+
+/// What makes exports identical: the commit, and since when.
+pub(crate) type Key = (AccountId, Cid, Option<Tid>);
+
+#[derive(Debug)]
+pub(crate) struct Running {
+    pub places: Shares<IpAddr>,
+    /// Opaque, because an export refers to the shared state that contains this registry.
+    pub exports: BTreeMap<Key, Weak<dyn Any + Send + Sync>>,
+}
+
+impl Exports {
+    pub fn new(exports_max: usize) -> Self {
+        let running = Running { places: Shares::new(exports_max.max(1)), exports: BTreeMap::new() };
+        Self { running: Mutex::new(running), freed: Condvar::new() }
+    }
+}

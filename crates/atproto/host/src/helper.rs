@@ -1,0 +1,132 @@
+//! Background jobs of the writer, and the threads that run them.
+
+use crate::compaction;
+use crate::files;
+use crate::layout::encode_floor;
+use crate::queue::Mail;
+use crate::shared::Shared;
+use highwater_pds::AccountId;
+use highwater_repo::Cid;
+use highwater_store::{Checkpoint, Reclaim};
+use highwater_wal::LogReader;
+use highwater_wal::log::SpareJob;
+use std::sync::{Arc, mpsc};
+use std::thread::JoinHandle;
+
+/// What is done beside the writing.
+pub(crate) enum Job {
+    Spare(SpareJob),
+    /// A checkpoint, the log that it reads, and the floor to be written when it is durable.
+    Checkpoint(Box<Checkpoint>, LogReader, u64),
+    Reclaim(Reclaim),
+    /// Write an account's blocks together.
+    Compact(AccountId),
+    /// Remove a blob's file, if there is no row of it.
+    RemoveBlob(AccountId, Cid),
+}
+
+/// Without it no checkpoint ends and the log fills: a panic of it stops the server, which a restart recovers.
+struct Loud(Arc<Shared>);
+
+impl Drop for Loud {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let why = "the PDS checkpoint thread panicked";
+            self.0.queue.end(why);
+            self.0.ring.close(why);
+        }
+    }
+}
+
+/// The threads for it. Compactions have one of their own: they wait for turns, which wait for room in the log, which waits for a
+/// checkpoint.
+pub(crate) struct Helper {
+    lanes: Option<[mpsc::Sender<Job>; 2]>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+impl Helper {
+    pub fn spawn(shared: &Arc<Shared>) -> std::io::Result<Self> {
+        let (jobs, helper) = lane(shared, "pds-helper")?;
+        let (compactions, compactor) = lane(shared, "pds-compactor")?;
+        Ok(Self { lanes: Some([jobs, compactions]), threads: vec![helper, compactor] })
+    }
+
+    pub fn give(&self, job: Job) {
+        let Some([jobs, compactions]) = &self.lanes else { return };
+        let lane = if matches!(job, Job::Compact(_)) { compactions } else { jobs };
+        drop(lane.send(job));
+    }
+
+    /// Nothing more is given.
+    pub fn close(&mut self) {
+        self.lanes = None;
+    }
+
+    pub fn has_ended(&self) -> bool {
+        self.threads.iter().all(JoinHandle::is_finished)
+    }
+}
+
+/// A thread that does what it is given, in order.
+fn lane(shared: &Arc<Shared>, name: &str) -> std::io::Result<(mpsc::Sender<Job>, JoinHandle<()>)> {
+    let (jobs, queue) = mpsc::channel();
+    let shared = Arc::clone(shared);
+    let run = move || {
+        let _loud = Loud(Arc::clone(&shared));
+        while let Ok(job) = queue.recv() {
+            if let Some(mail) = run(&shared, job, true) {
+                shared.queue.tell(mail);
+            }
+        }
+    };
+    Ok((jobs, std::thread::Builder::new().name(name.into()).spawn(run)?))
+}
+
+impl Drop for Helper {
+    fn drop(&mut self) {
+        self.close();
+        for thread in self.threads.drain(..) {
+            if thread.join().is_err() {
+                tracing::error!(event = "thread_panicked", "a PDS background thread panicked");
+            }
+        }
+    }
+}
+
+/// Does a job; what the writer is to be told of it.
+pub(crate) fn run(shared: &Arc<Shared>, job: Job, may_wait: bool) -> Option<Mail> {
+    match job {
+        Job::Spare(job) => Some(Mail::Spare(job.run())),
+        Job::Checkpoint(checkpoint, log, floor) => {
+            let result = checkpoint.run(&log);
+            if result.is_ok() {
+                write_floor(shared, floor);
+                shared.write_witnesses();
+            }
+            Some(Mail::Checkpointed(result))
+        }
+        Job::Reclaim(reclaim) => {
+            drop(reclaim);
+            None
+        }
+        Job::Compact(account) => {
+            compaction::compact(shared, account, may_wait);
+            None
+        }
+        Job::RemoveBlob(account, cid) => {
+            if let Err(error) = shared.blob_files.settle(account, cid, || shared.holds_blob(account, &cid)) {
+                tracing::warn!(event = "blob_not_removed", account = account.0, %cid, %error, "cannot remove unused blob files; the next start will retry");
+            }
+            None
+        }
+    }
+}
+
+/// The file beside the log is one source of several: the log and the checkpoint say the same.
+fn write_floor(shared: &Shared, floor: u64) {
+    let path = shared.paths.floor();
+    if let Err(error) = files::replace(&*shared.disk, &path, &encode_floor(floor)) {
+        tracing::warn!(event = "floor_not_written", path = %path.display(), %error, "cannot write the sequence floor file; the next checkpoint will retry");
+    }
+}

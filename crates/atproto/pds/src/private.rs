@@ -1,0 +1,66 @@
+//! Named values of accounts that are never published, such as preferences.
+
+use crate::account::AccountId;
+use bytes::Bytes;
+use highwater_base::codec::{DecodeError, Reader, Writer};
+use std::collections::{BTreeMap, BTreeSet};
+
+const VERSION: u16 = 1;
+
+/// The private values of all accounts.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct PrivateValues {
+    values: BTreeMap<AccountId, BTreeMap<String, Bytes>>,
+    changed: BTreeSet<AccountId>,
+}
+
+impl PrivateValues {
+    /// A value; empty if it is not set.
+    #[must_use]
+    pub fn get(&self, account: AccountId, name: &str) -> Bytes {
+        self.values.get(&account).and_then(|values| values.get(name)).cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn set(&mut self, account: AccountId, name: &str, value: &[u8]) {
+        self.changed.insert(account);
+        let values = self.values.entry(account).or_default();
+        match value {
+            [] => values.remove(name),
+            // A slice would keep the whole WAL buffer in memory.
+            value => values.insert(name.to_owned(), Bytes::copy_from_slice(value)),
+        };
+    }
+
+    pub(crate) fn erase(&mut self, account: AccountId) {
+        self.changed.extend(self.values.remove(&account).map(|_| account));
+    }
+
+    /// The encoded values of each account that changed since the last call; `None` for an erased account.
+    pub fn take_changed(&mut self) -> Vec<(AccountId, Option<Bytes>)> {
+        let encode = |values: &BTreeMap<String, Bytes>| {
+            let mut out = Writer::new();
+            out.u16(VERSION).u32(values.len() as u32);
+            for (name, value) in values {
+                out.bytes(name.as_bytes()).bytes(value);
+            }
+            Bytes::from(out.into_vec())
+        };
+        std::mem::take(&mut self.changed).into_iter().map(|id| (id, self.values.get(&id).map(encode))).collect()
+    }
+
+    /// Loads what [`Self::take_changed`] encoded.
+    /// # Errors
+    /// If it is corrupt or of a later version.
+    pub fn load(&mut self, account: AccountId, stored: Bytes) -> Result<(), DecodeError> {
+        let mut input = Reader::new(stored);
+        match input.u16()? {
+            VERSION => {}
+            version => return Err(DecodeError::Version(version)),
+        }
+        let values =
+            (0..input.u32()?).map(|_| Ok((input.string()?, input.bytes()?))).collect::<Result<_, DecodeError>>()?;
+        input.finish()?;
+        self.values.insert(account, values);
+        Ok(())
+    }
+}

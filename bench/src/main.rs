@@ -75,6 +75,14 @@ enum What {
     Cluster(Table),
     /// Measure queues against the brokers that are on PATH
     Queues(Table),
+    /// Measure what lexicon validation, blob references and proxying cost the PDS
+    Pds {
+        #[command(flatten)]
+        options: Options,
+        /// Another highwater binary to write the unvalidated records to
+        #[arg(long)]
+        baseline: Option<PathBuf>,
+    },
     /// Run every cell for a moment, to see that it works
     Smoke,
     /// Measure the physical limits alone
@@ -112,6 +120,9 @@ fn main() -> Result<()> {
         What::All(options) => measure(cells(), options, Duration::from_secs(2)),
         What::Cluster(arguments) => table(&cluster::TABLE, arguments),
         What::Queues(arguments) => table(&queues::TABLE, arguments),
+        What::Pds { options, baseline } => {
+            measure(repositories::bots::cells(baseline), options, Duration::from_millis(500))
+        }
         What::Smoke => smoke(),
         What::Against(arguments) => against::run(&arguments),
         What::AgainstRepositories(arguments) => repositories::against(&arguments),

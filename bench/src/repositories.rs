@@ -2,6 +2,7 @@
 //! those of any server of the protocol, so that another can be measured beside this one.
 
 mod accounts;
+pub mod bots;
 mod followers;
 mod subject;
 mod writes;

@@ -22,8 +22,9 @@ pub fn suite(arguments: &[&str]) -> Result<()> {
 pub fn clients(words: &[&str]) -> Result<()> {
     install_packages(&folder())?;
     install_python(&folder().join("requirements.txt"), &target().join("interop-venv"))?;
+    run("npm", &["run", "--silent", "--prefix", &text(&folder())?, "lint"])?;
     let mut programs = Vec::new();
-    for entry in std::fs::read_dir(folder().join("clients"))? {
+    for entry in std::fs::read_dir(folder().join("clients"))?.chain(std::fs::read_dir(folder().join("pds"))?) {
         let path = entry?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         if name.ends_with(".test.mjs") && (words.is_empty() || words.iter().any(|word| name.contains(word))) {
@@ -36,6 +37,19 @@ pub fn clients(words: &[&str]) -> Result<()> {
     }
     let options = ["--test", "--test-force-exit", "--test-reporter=spec", CLIENTS_TIMEOUT];
     run("node", &options.into_iter().chain(programs.iter().map(String::as_str)).collect::<Vec<_>>())
+}
+
+/// Runs one script against `@atproto/pds` and Highwater, and compares the responses.
+pub fn compare_pds() -> Result<()> {
+    run("node", &["-e", "process.exit(parseInt(process.versions.node) < 22 ? 1 : 0)"])
+        .context("@atproto/pds needs Node.js 22 or later")?;
+    let reference = folder().join("pds/reference");
+    install_packages(&folder())?;
+    install_packages(&reference)?;
+    if !reference.join("node_modules/better-sqlite3/build/Release/better_sqlite3.node").exists() {
+        run("npm", &["run", "--prefix", &text(&reference.join("node_modules/better-sqlite3"))?, "build-release"])?;
+    }
+    run("node", &[&text(&folder().join("pds/compare.mjs"))?])
 }
 
 /// Installs exactly the packages that the lock file names.

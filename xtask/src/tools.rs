@@ -5,7 +5,7 @@ use anyhow::{Result, ensure};
 use std::process::Command;
 
 /// A command that must succeed, what provides it, and the steps that need it.
-const TOOLS: [(&[&str], &str, &[&str]); 11] = [
+const TOOLS: [(&[&str], &str, &[&str]); 12] = [
     (&["cargo", "fmt", "--version"], "rustup component add rustfmt", &["format"]),
     (&["cargo", "clippy", "--version"], "rustup component add clippy", &["lints"]),
     (&["curl", "--version"], "apt-get install curl", &["tests"]),
@@ -19,6 +19,7 @@ const TOOLS: [(&[&str], &str, &[&str]); 11] = [
         "apt-get install python3 python3-venv",
         &["tests"],
     ),
+    (&["/usr/sbin/nginx", "-v"], "apt-get install nginx-light", &["clients"]),
     (&["chromium", "--version"], "apt-get install chromium", &["console"]),
     (&["npm", "--version"], "apt-get install npm", &["suite", "clients", "console"]),
 ];

@@ -84,9 +84,15 @@ impl Host {
 
     /// Serves the directory `server` below this one at an address.
     pub fn start_at(directory: &Path, address: SocketAddr) -> Result<Self> {
-        let child = Command::new(program()?)
+        Self::start_with(&program()?, directory, address, &[])
+    }
+
+    /// As [`Self::start_at`], with another binary and more flags.
+    pub fn start_with(binary: &Path, directory: &Path, address: SocketAddr, flags: &[&str]) -> Result<Self> {
+        let child = Command::new(binary)
             .args(["serve", "--listen", &address.to_string(), "--pds-rate-limits", "false", "--data"])
             .arg(directory.join("server"))
+            .args(flags)
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
@@ -152,7 +158,7 @@ pub fn free_address() -> Result<SocketAddr> {
     Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?)
 }
 
-fn program() -> Result<std::path::PathBuf> {
+pub fn program() -> Result<std::path::PathBuf> {
     Ok(std::env::current_exe()?.with_file_name("highwater"))
 }
 

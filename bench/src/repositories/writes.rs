@@ -27,7 +27,7 @@ pub fn create_request(account: &Account, number: usize) -> Vec<u8> {
     procedure(account, "com.atproto.repo.createRecord", &body)
 }
 
-fn procedure(account: &Account, method: &str, body: &Value) -> Vec<u8> {
+pub fn procedure(account: &Account, method: &str, body: &Value) -> Vec<u8> {
     let headers = format!("Content-Type: application/json\r\n{}", account.authorization());
     request("POST", &format!("/xrpc/{method}"), &headers, body.to_string().as_bytes())
 }

@@ -4,12 +4,14 @@ use crate::answer;
 use crate::call::Call;
 use crate::error::{Error, Name, Result};
 use highwater_pds::lifecycle::Change;
-use highwater_pds::{Account, credentials};
+use highwater_pds::{Account, AccountId, credentials};
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
 /// The type of a subject that is an account.
 const REPO: &str = "com.atproto.admin.defs#repoRef";
+/// The private value that holds the moderator's reference for a takedown.
+pub(crate) const TAKEDOWN_REF: &str = "takedown.ref";
 /// Accounts of one question at the most: as many as a URL of a usual length names.
 const INFOS_MAX: usize = 100;
 
@@ -46,10 +48,18 @@ pub async fn get_account_infos(call: Call) -> Result {
     answer::json(&json!({ "infos": infos }))
 }
 
-fn status_of(account: &Account) -> Json {
+fn takedown_ref(call: &Call, account: AccountId) -> String {
+    String::from_utf8_lossy(&call.context.host.state(|state| state.private.get(account, TAKEDOWN_REF))).into_owned()
+}
+
+fn status_of(call: &Call, account: &Account) -> Json {
+    let (mut takedown, reference) = (json!({ "applied": account.standing.taken_down }), takedown_ref(call, account.id));
+    if account.standing.taken_down && !reference.is_empty() {
+        takedown["ref"] = reference.into();
+    }
     json!({
         "subject": { "$type": REPO, "did": account.did.as_str() },
-        "takedown": { "applied": account.standing.taken_down },
+        "takedown": takedown,
         "deactivated": { "applied": account.standing.deactivated },
     })
 }
@@ -60,8 +70,9 @@ pub async fn get_subject_status(call: Call) -> Result {
     let did = call
         .query
         .optional("did")?
-        .ok_or_else(|| Error::invalid("only account status is supported: pass the parameter did"))?;
-    answer::json(&status_of(&account(&call, did)?))
+        .filter(|_| call.query.all("uri").chain(call.query.all("blob")).next().is_none())
+        .ok_or_else(|| Error::invalid("only account status is supported: pass did, without uri or blob"))?;
+    answer::json(&status_of(&call, &account(&call, did)?))
 }
 
 #[derive(Deserialize)]
@@ -74,6 +85,7 @@ struct Subject {
 #[derive(Deserialize)]
 struct Applied {
     applied: bool,
+    r#ref: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -92,12 +104,22 @@ pub async fn update_subject_status(mut call: Call) -> Result {
     let did =
         did.ok_or_else(|| Error::invalid("only accounts can be taken down: the subject must be a repoRef with a did"))?;
     let id = account(&call, &did)?.id;
+    if matches!((&takedown, &deactivated), (Some(Applied { applied: true, .. }), Some(Applied { applied: false, .. })))
+    {
+        return Err(Error::invalid("one request cannot both take down and activate an account"));
+    }
+    let reference =
+        takedown.as_ref().map(|takedown| takedown.r#ref.clone().filter(|_| takedown.applied).unwrap_or_default());
     let takedown = takedown.map(|takedown| if takedown.applied { Change::TakeDown } else { Change::Restore });
     let deactivated = deactivated.map(|change| if change.applied { Change::Deactivate } else { Change::Reactivate });
     for change in [takedown, deactivated].into_iter().flatten() {
         call.context.change(id, change).await?;
     }
-    answer::json(&status_of(&account(&call, &did)?))
+    // Afterwards, so that a full disk cannot prevent the takedown.
+    if let Some(reference) = reference.filter(|reference| *reference != takedown_ref(&call, id)) {
+        call.context.store_private(id.into(), vec![(TAKEDOWN_REF, reference)]).await?;
+    }
+    answer::json(&status_of(&call, &account(&call, &did)?))
 }
 
 #[derive(Deserialize)]

@@ -155,6 +155,10 @@ impl From<WriteRefused> for Error {
             WriteRefused::Turn(refused) => refused.into(),
             // The lexicons name it so in the methods that read blobs; whoever writes gets it for a blob that is not there.
             WriteRefused::Blob(ReferenceError::Absent { .. }) => Self::new(Name::BlobNotFound, refused.to_string()),
+            WriteRefused::Blob(error @ ReferenceError::Unlike { .. }) => Self::new(
+                if error.is_media_type() { Name::InvalidMimeType } else { Name::InvalidSize },
+                error.to_string(),
+            ),
             WriteRefused::Write(_) | WriteRefused::Invalid(_) | WriteRefused::Blob(_) => {
                 Self::invalid(refused.to_string())
             }

@@ -48,6 +48,7 @@ impl From<KeepError> for Error {
         match error {
             KeepError::File(error) => error.into(),
             KeepError::Row(refused) => refused.into(),
+            KeepError::Quota(_) => Self::new(Name::BlobQuotaExceeded, error.to_string()),
             KeepError::Temporary | KeepError::ListFull => Self::invalid(error.to_string()),
         }
     }
@@ -75,7 +76,9 @@ pub async fn upload_blob(mut call: Call) -> Result {
     let upload = receive(call.take_body(u64::MAX, Duration::MAX)?, upload).await?;
     let said = call.media_type();
     let host = context.host.clone();
-    let kept = call::blocking(move || host.keep_blob(upload, said.as_deref())).await??;
+    let kept =
+        call::blocking(move || host.keep_blob_within(upload, said.as_deref(), context.services.blob_quota_bytes))
+            .await??;
     let reference = json!({ "$type": "blob", "ref": { "$link": kept.cid.to_string() }, "mimeType": kept.media_type, "size": kept.bytes });
     answer::json(&json!({ "blob": reference }))
 }

@@ -108,8 +108,12 @@ impl Call {
     /// `UnsupportedMediaType`, `PayloadTooLarge`, `RequestTimeout`, `NotEnoughResources`; `InvalidRequest` if it is not what
     /// the method reads.
     pub async fn json<T: DeserializeOwned>(&mut self) -> Result<T> {
+        self.json_up_to(self.context.options.fields_bytes_max).await
+    }
+
+    pub(crate) async fn json_up_to<T: DeserializeOwned>(&mut self, bytes_max: usize) -> Result<T> {
         self.check_json()?;
-        let body = self.bytes(self.context.options.fields_bytes_max).await?;
+        let body = self.bytes(bytes_max).await?;
         parse(&body.what)
     }
 

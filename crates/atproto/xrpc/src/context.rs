@@ -2,13 +2,19 @@
 
 use crate::auth::Gatekeeper;
 use crate::firehose::{Followers, Places};
+use crate::identity::Cache;
 use crate::limits::Limits;
 use crate::options::Options;
+use crate::services::Services;
 use crate::shares::Pool;
 use highwater_base::{Clock, Random};
 use highwater_host::Host;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{Semaphore, watch};
+
+/// Proxied requests at once, and anonymous lookups at once. Each holds a socket, and one client gets half.
+const UPSTREAM_MAX: usize = 256;
+const LOOKUPS_MAX: usize = 128;
 
 /// Where time and entropy come from, and who judges requests.
 pub struct Seams {
@@ -48,6 +54,10 @@ pub struct Context {
     pub(crate) exports: Pool,
     /// Room for uploads.
     pub(crate) uploads: Pool,
+    pub(crate) services: Services,
+    pub(crate) identities: Cache,
+    pub(crate) upstream: Pool,
+    pub(crate) lookups: Pool,
     random: Mutex<Box<dyn Random>>,
     closing: watch::Sender<bool>,
 }
@@ -67,12 +77,22 @@ impl Context {
             reads: Arc::new(Semaphore::new(options.reads_max)),
             answers: Pool::new(options.answers_bytes_max >> 10, "large responses"),
             exports: Pool::new(options.exports_begun_max, "exports"),
+            services: Services::default(),
+            identities: Cache::new(),
+            upstream: Pool::new(UPSTREAM_MAX, "proxied requests"),
+            lookups: Pool::new(LOOKUPS_MAX, "lookups"),
             options,
             clock: seams.clock,
             gatekeeper: seams.gatekeeper,
             random: Mutex::new(seams.random),
             closing: watch::Sender::new(false),
         }
+    }
+
+    /// Replaces the default [`Services`].
+    #[must_use]
+    pub fn with_services(self, services: Services) -> Self {
+        Self { services, ..self }
     }
 
     /// Random bits, good for secrets.

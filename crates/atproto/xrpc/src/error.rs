@@ -49,13 +49,13 @@ names! {
     HeadNotFound 400 "As `RepoNotFound`, in the deprecated `getHead`.";
     BlockNotFound 400 "A block is not part of the repository.";
     BlobNotFound 400 "The blob does not exist.";
-    BadExpiration 400 "The requested expiry is in the past or more than 60 seconds ahead.";
+    BadExpiration 400 "The requested expiry is in the past or too far ahead: 60 seconds, or an hour with `lxm`.";
     InvalidHandle 400 "The handle is malformed.";
     UnsupportedDomain 400 "The handle is outside this server's zone.";
-    HandleNotAvailable 400 "The handle is or was in use.";
+    HandleNotAvailable 400 "The handle is reserved, or is or was in use.";
     InvalidPassword 400 "The password must be 8 to 512 bytes.";
     IncompatibleDidDoc 400 "Existing DIDs are not accepted; the server assigns them.";
-    HandleNotFound 400 "No account on this server has the handle.";
+    HandleNotFound 400 "The handle does not resolve.";
     InvalidToken 400 "The token is from another server, has the wrong type, or lacks permission.";
     ExpiredToken 400 "The token or session has expired. Refresh the session or log in again.";
     AuthMissing 401 "The method requires authentication.";
@@ -75,6 +75,12 @@ names! {
     InternalServerError 500 "Internal error. A write may have been applied.";
     MethodNotImplemented 501 "The method is not implemented.";
     NotEnoughResources 503 "The server is overloaded, shutting down or out of disk space. Nothing was written; retry later.";
+    InvalidMimeType 400 "A record gives a blob another media type than `uploadBlob` returned.";
+    InvalidSize 400 "A record gives a blob another size than `uploadBlob` returned.";
+    UnknownFeed 400 "The feed's generator record cannot be fetched.";
+    BlobQuotaExceeded 413 "The account's blobs would exceed `pds.blob_quota_bytes`.";
+    UpstreamFailure 502 "The proxied service is unreachable, has a private address, or sent an unusable response.";
+    UpstreamTimeout 504 "The proxied service did not respond in time. It may have applied the request.";
 }
 
 /// A refusal.

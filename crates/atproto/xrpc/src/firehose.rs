@@ -1,8 +1,6 @@
 //! The stream's socket: `com.atproto.sync.subscribeRepos`.
 //!
-//! The frames of the WebSocket are written here and not by a library: one that copies each message into a buffer of its own
-//! socket would hold the largest ones as often as there are slow readers, where all of them can share the same bytes. Tests
-//! read them with a library.
+//! tungstenite parses what clients send. Sending bypasses its write buffer, which would copy each message for each subscriber.
 
 mod followers;
 mod handshake;

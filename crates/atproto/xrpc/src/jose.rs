@@ -12,8 +12,8 @@ mod session;
 mod tests;
 
 pub use service::{
-    SERVICE_SECONDS_MAX, SERVICE_SKEW_SECONDS, ServiceClaims, ServiceError, ServiceExpected, mint_service,
-    parse_service,
+    SERVICE_METHOD_SECONDS_MAX, SERVICE_SECONDS_MAX, SERVICE_SKEW_SECONDS, ServiceClaims, ServiceError,
+    ServiceExpected, mint_service, parse_service,
 };
 pub use session::{ACCESS_SECONDS, SessionClaims, SessionKey, TokenError, TokenScope};
 

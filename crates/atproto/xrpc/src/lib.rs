@@ -15,6 +15,8 @@
 //! - [`jose`]: signed tokens, of sessions and for other services; [`passwords`]: what is kept of them
 //! - [`limits`]: how often an address or an account may ask; `shares`: how much of what all share it may hold, `held` of answers
 //! - `repo`, `sync`: records, as their owner writes them and anybody reads them; repositories, as relays read them
+//! - `proxy`, `identity`, [`dns`]: requests to other servers; [`services`]: their settings; `bsky`: local `app.bsky` methods
+//! - [`lexicons`]: built-in and operator-supplied schemas
 //! - `firehose`: the stream's sockets
 //! - `names`, `pages`: DID documents and handles by the host that is asked; the pages beside the methods
 //! - [`anything`]: the readers of requests, for fuzzers
@@ -33,12 +35,16 @@ mod answer;
 pub mod anything;
 pub mod auth;
 mod blobs;
+mod bsky;
 pub mod call;
 pub mod context;
+pub mod dns;
 pub mod error;
 mod firehose;
 mod held;
+mod identity;
 pub mod jose;
+pub mod lexicons;
 pub mod limits;
 pub mod methods;
 mod names;
@@ -47,10 +53,12 @@ pub mod options;
 mod pages;
 pub mod passwords;
 mod pieces;
+mod proxy;
 pub mod query;
 mod repo;
 pub mod router;
 mod server;
+pub mod services;
 pub mod sessions;
 mod shares;
 mod sync;
@@ -62,5 +70,6 @@ pub use context::{Context, Seams};
 pub use error::{Error, Name};
 pub use options::Options;
 pub use router::router;
+pub use services::{AppView, Services};
 pub use sessions::{Auth, AuthError, AuthOptions};
 pub use shares::Party;

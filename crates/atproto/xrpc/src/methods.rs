@@ -71,7 +71,7 @@ methods! {
         "Deletes a record. A missing record is a no-op.";
     "com.atproto.repo.describeRepo" Query "anyone" crate::repo::describe_repo,
         "An account's handle, DID document and up to 1,000 collections.";
-    "com.atproto.repo.getRecord" Query "anyone" crate::repo::get_record, "One record.";
+    "com.atproto.repo.getRecord" Query "anyone" crate::repo::get_record, "One record. Records of other servers come from the AppView.";
     "com.atproto.repo.listMissingBlobs" Query "the account" crate::blobs::list_missing_blobs,
         "Referenced blobs whose files are missing. Upload them again.";
     "com.atproto.repo.listRecords" Query "anyone" crate::repo::list_records,
@@ -92,7 +92,7 @@ methods! {
         "All announced accounts and their status.";
     "com.atproto.sync.subscribeRepos" Subscription "anyone" crate::firehose::subscribe_repos,
         "The firehose, over a WebSocket.";
-    "com.atproto.identity.resolveHandle" Query "anyone" crate::names::resolve_handle, "Resolves a local handle to its DID.";
+    "com.atproto.identity.resolveHandle" Query "anyone" crate::names::resolve_handle, "Resolves a local or remote handle to its DID.";
     "com.atproto.identity.getRecommendedDidCredentials" Query "the account" crate::names::recommended_did_credentials,
         "Recommended contents of the account's DID document.";
     "com.atproto.server.describeServer" Query "anyone" crate::names::describe_server,
@@ -117,7 +117,7 @@ methods! {
     "com.atproto.server.deleteSession" Procedure "a refresh token" crate::server::delete_session,
         "Ends the session and invalidates its tokens.";
     "com.atproto.server.getServiceAuth" Query "the account" crate::server::get_service_auth,
-        "A token for another service, valid for up to 60 seconds.";
+        "A token for another service, valid for 60 seconds, or up to an hour with `lxm`.";
     "com.atproto.server.getSession" Query "the account" crate::server::get_session, "The session's account.";
     "com.atproto.server.listAppPasswords" Query "the account's password" crate::server::list_app_passwords,
         "Names of app passwords.";
@@ -135,6 +135,11 @@ methods! {
         "Sets an account's password and ends its sessions.";
     "com.atproto.admin.updateSubjectStatus" Procedure "the operator" crate::admin::update_subject_status,
         "Takes an account down or deactivates it, or undoes that.";
+    "app.bsky.actor.getPreferences" Query "the account" crate::bsky::get_preferences, "The account's private preferences.";
+    "app.bsky.actor.putPreferences" Procedure "the account" crate::bsky::put_preferences, "Replaces the preferences, up to 256 KiB.";
+    "app.bsky.actor.getProfile" Query "anyone" crate::bsky::get_profile, "Proxied. Without an AppView: a local account's profile record.";
+    "app.bsky.notification.listNotifications" Query "the account" crate::bsky::list_notifications,
+        "Proxied. Without an AppView: empty for `localhost` accounts.";
     "_health" Query "anyone" crate::pages::health, "Server health and version.";
 }
 
@@ -149,16 +154,14 @@ impl Method {
 
 /// Methods of the protocol's servers that are not here, each with the reason.
 pub static LEFT_OUT: &[(&str, &str)] = &[
-    ("app.bsky.actor.getPreferences", "Requires proxying to an application service."),
-    ("app.bsky.actor.putPreferences", "Requires proxying to an application service."),
-    ("com.atproto.identity.refreshIdentity", "Remote identities are not cached."),
+    ("com.atproto.identity.refreshIdentity", "Cached identities expire after ten minutes."),
     ("com.atproto.identity.requestPlcOperationSignature", "Accounts use did:web, not did:plc."),
     ("com.atproto.identity.resolveDid", "Clients resolve DID documents directly."),
     ("com.atproto.identity.resolveIdentity", "As `resolveDid`."),
     ("com.atproto.identity.signPlcOperation", "As `requestPlcOperationSignature`."),
     ("com.atproto.identity.submitPlcOperation", "As `requestPlcOperationSignature`."),
     ("com.atproto.identity.updateHandle", "Handles are permanent."),
-    ("com.atproto.moderation.createReport", "Requires proxying to another service."),
+    ("com.atproto.moderation.createReport", "Proxied when `atproto-proxy` names a moderation service."),
     ("com.atproto.repo.importRepo", "Account migration is not supported."),
     ("com.atproto.server.confirmEmail", "The server sends no email."),
     ("com.atproto.server.createInviteCode", "The operator creates accounts."),

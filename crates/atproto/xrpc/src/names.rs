@@ -4,8 +4,10 @@ use crate::answer;
 use crate::call::Call;
 use crate::context::Context;
 use crate::error::{Error, Name, Result};
+use crate::identity::{self, Resolved};
 use crate::options::Options;
 use crate::pages;
+use crate::shares::Party;
 use axum::extract::State;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, header};
@@ -84,7 +86,7 @@ fn is_zone(zone: &Zone, asked: &str) -> bool {
 
 /// `/.well-known/atproto-did`: the DID of the account whose handle is asked, while it is not erased.
 pub async fn handle_did(State(context): State<Arc<Context>>, head: Parts) -> Result {
-    let handle = host(&head).and_then(|host| context.host.zone().handle_at(host));
+    let handle = host(&head).and_then(|host| host.split(':').next()).map(str::to_ascii_lowercase);
     let did = handle.and_then(|handle| resolve(&context, handle.as_str()));
     did.map(pages::text).ok_or_else(|| Error::new(Name::NotFound, "no account on this server has this host name"))
 }
@@ -103,9 +105,22 @@ pub async fn resolve_handle(call: Call) -> Result {
     if !is_handle(&handle) {
         return Err(Error::invalid("the parameter handle is not a valid handle"));
     }
-    let did = resolve(&call.context, &handle);
-    let did = did.ok_or_else(|| Error::new(Name::HandleNotFound, "no account of this server has this handle"))?;
+    let host = &call.context.host;
+    // A custom handle is verified at activation, and its owner may reuse it once the account is gone.
+    let verified = |row: &Account| row.standing.activated && !row.standing.erased && !row.standing.decommissioned;
+    let did = if host.zone().contains(&handle) || host.state(|state| state.by_handle(&handle).is_some_and(verified)) {
+        resolve(&call.context, &handle).ok_or_else(|| "no account on this server has it".to_owned())
+    } else {
+        resolve_remote(&call.context, call.party(), &handle).await?
+    };
+    let did = did.map_err(|why| Error::new(Name::HandleNotFound, format!("cannot resolve {handle}: {why}")))?;
     answer::json(&json!({ "did": did }))
+}
+
+/// Resolves a handle outside the zone, through the cache.
+pub(crate) async fn resolve_remote(context: &Context, caller: Party, handle: &str) -> Result<Resolved> {
+    let _permit = context.lookups.take(caller, 1)?;
+    Ok(context.identities.get(handle, context.clock.monotonic(), identity::handle(&context.services, handle)).await)
 }
 
 /// `com.atproto.identity.getRecommendedDidCredentials`: without keys that rotate others, of which DIDs of the web have none.

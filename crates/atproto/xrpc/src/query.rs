@@ -33,7 +33,8 @@ impl Query {
         let mut values = self.0.iter().filter(|(key, _)| key == name).map(|(_, value)| value.as_str());
         let first = values.next();
         match values.next() {
-            None => Ok(first),
+            // Paging loops often start with an empty cursor.
+            None => Ok(first.filter(|value| !value.is_empty() || !["cursor", "since"].contains(&name))),
             Some(_) => Err(Error::invalid(format!("the parameter {name} is repeated"))),
         }
     }
@@ -88,22 +89,14 @@ fn parsed<T: FromStr<Err: std::fmt::Display>>(name: &str, text: &str) -> Result<
 
 /// Resolves percent signs and plus signs.
 fn decode(text: &str) -> Result<String> {
-    let mut bytes = text.bytes();
-    let mut out = Vec::with_capacity(text.len());
-    while let Some(byte) = bytes.next() {
-        out.push(match byte {
-            b'+' => b' ',
-            b'%' => {
-                let mut digit = || bytes.next().and_then(|byte| char::from(byte).to_digit(16));
-                match (digit(), digit()) {
-                    (Some(high), Some(low)) => (high << 4 | low) as u8,
-                    _ => return Err(Error::invalid("invalid percent-encoding in the query")),
-                }
-            }
-            byte => byte,
-        });
+    // The library passes malformed escapes through.
+    let is_escape =
+        |rest: &str| rest.as_bytes().get(..2).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit));
+    if !text.split('%').skip(1).all(is_escape) {
+        return Err(Error::invalid("invalid percent-encoding in the query"));
     }
-    String::from_utf8(out).map_err(|_| Error::invalid("the query is not valid UTF-8"))
+    let decoded = percent_encoding::percent_decode_str(&text.replace('+', " ")).decode_utf8().map(String::from);
+    decoded.map_err(|_| Error::invalid("the query is not valid UTF-8"))
 }
 
 #[cfg(test)]

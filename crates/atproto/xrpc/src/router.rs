@@ -4,7 +4,7 @@ use crate::call::Call;
 use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::methods::{self, Method, Verb};
-use crate::{names, pages};
+use crate::{names, pages, proxy};
 use axum::Router;
 use axum::extract::{Path, Request, State};
 use axum::http::{self, HeaderName, HeaderValue, header};
@@ -61,6 +61,9 @@ async fn dispatch(nsid: &str, call: Call) -> Result {
     let rate = call.context.limits.request(call.party(), call.context.clock.wall())?;
     let answer = async {
         operator.transpose()?;
+        if proxy::handles(&call, nsid, method.is_some())? {
+            return Box::pin(proxy::forward(call, nsid)).await;
+        }
         let method =
             method.ok_or_else(|| Error::new(Name::MethodNotImplemented, "this XRPC method is not implemented"))?;
         answer(method, call).await

@@ -8,6 +8,7 @@ mod session;
 pub use account::{activate_account, check_account_status, create_account, deactivate_account};
 pub use app_password::{create_app_password, list_app_passwords, revoke_app_password};
 pub use service_auth::get_service_auth;
+pub(crate) use service_auth::{is_audience, may_call, service_token};
 pub use session::{create_session, delete_session, get_session, refresh_session};
 
 use axum::response::{IntoResponse, Response};

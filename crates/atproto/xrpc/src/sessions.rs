@@ -300,6 +300,16 @@ impl Context {
         Ok(())
     }
 
+    /// Stores private values of an account, atomically and durably.
+    pub(crate) async fn store_private(&self, asker: Asker, values: Vec<(&str, String)>) -> Result<()> {
+        let facts = values
+            .into_iter()
+            .map(|(name, value)| Fact::Private(asker.account, name.to_owned(), value.into()))
+            .collect();
+        let host = self.host.clone();
+        Ok(call::blocking(move || host.facts(asker, facts)).await?.await?)
+    }
+
     /// Changes where an account stands. The turn signs, and may read the disk.
     pub(crate) async fn change(&self, asker: impl Into<Asker>, change: lifecycle::Change) -> Result<()> {
         let (host, asker) = (self.host.clone(), asker.into());

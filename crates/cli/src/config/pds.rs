@@ -2,12 +2,17 @@
 
 use super::{Key, Settings};
 use anyhow::{Context as _, Result, bail};
+use highwater_http::outbound::Outbound;
 use highwater_pds::names::Zone;
+use highwater_xrpc::dns::Dns;
+use highwater_xrpc::{AppView, Services, lexicons};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
 
 /// The settings of the table `[pds]`.
-pub const KEYS: [Key; 19] = [
+pub const KEYS: [Key; 28] = [
     Key { name: "pds.enabled", default: "true", help: "Enable the AT Protocol PDS: true or false" },
     Key {
         name: "pds.zone",
@@ -39,6 +44,35 @@ pub const KEYS: [Key; 19] = [
     },
     Key { name: "pds.blob_bytes_max", default: "52428800", help: "Maximum blob size in bytes" },
     Key {
+        name: "pds.blob_quota_bytes",
+        default: "0",
+        help: "Maximum total size of one account's blobs; 0 for no limit",
+    },
+    Key { name: "pds.lexicons", default: "", help: "Folder of additional lexicon files to validate records against" },
+    Key {
+        name: "pds.appview_url",
+        default: "",
+        help: "AppView that app.bsky requests are proxied to, such as https://api.bsky.app",
+    },
+    Key { name: "pds.appview_did", default: "", help: "DID of the AppView; defaults to did:web: followed by its host" },
+    Key { name: "pds.plc_url", default: "https://plc.directory", help: "Directory that resolves did:plc services" },
+    Key {
+        name: "pds.name_servers",
+        default: "",
+        help: "Comma-separated DNS servers for handles, did:web and proxied services; defaults to the system's",
+    },
+    Key {
+        name: "pds.outbound_allow",
+        default: "",
+        help: "Comma-separated private networks that lookups and proxied requests may reach, such as 10.1.0.0/16",
+    },
+    Key { name: "pds.proxy_timeout_seconds", default: "30", help: "Time limit of a proxied request" },
+    Key {
+        name: "pds.proxy_bytes_max",
+        default: "16777216",
+        help: "Maximum size of a proxied request or response body",
+    },
+    Key {
         name: "pds.encryption_file",
         default: "",
         help: "Key file for encrypting signing keys and secrets; keep it outside the data volume. Fixed when the data \
@@ -53,7 +87,7 @@ pub const KEYS: [Key; 19] = [
     Key {
         name: "pds.relays",
         default: "",
-        help: "Comma-separated relays to request a crawl from, such as https://bsky.network",
+        help: "Comma-separated relays to keep connected, such as https://bsky.network",
     },
     Key {
         name: "pds.check_on_boot",
@@ -121,6 +155,8 @@ pub struct PdsSettings {
     pub account_limit: u64,
     /// Requests in five minutes, points in an hour and in a day, sessions in five minutes, if they are limited.
     pub rates: Option<[u64; 4]>,
+    /// Proxying, identity resolution, lexicons and the blob quota.
+    pub services: Services,
 }
 
 impl PdsSettings {
@@ -239,6 +275,7 @@ impl Settings {
             },
             encryption_file: path("pds.encryption_file"),
             witness_path: path("pds.witness_path"),
+            services: self.pds_services()?,
             relays: self.pds_relays()?,
             check_on_boot: self.truth("pds.check_on_boot")?,
             account_limit: match self.number("pds.account_limit")? {
@@ -282,8 +319,61 @@ impl Settings {
             .with_context(|| format!("{name} = {text:?} is not a URL such as https://pds.example.com"))
     }
 
+    fn pds_list(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.text(name).split(',').map(str::trim).filter(|text| !text.is_empty())
+    }
+
+    fn pds_appview(&self) -> Result<Option<AppView>> {
+        let (url, did) = match (self.pds_url("pds.appview_url")?, self.text("pds.appview_did")) {
+            (None, "") => return Ok(None),
+            (None, _) => bail!("pds.appview_did is set, but pds.appview_url is not"),
+            (Some(url), "") => {
+                let did = format!("did:web:{}", url.rsplit('/').next().unwrap_or_default().replace(':', "%3A"));
+                (url, did)
+            }
+            (Some(url), did) => (url, did.trim_end_matches("#bsky_appview").to_owned()),
+        };
+        if !highwater_repo::syntax::is_did(&did) {
+            bail!("pds.appview_did = {did:?} is not a DID such as did:web:api.bsky.app");
+        }
+        Ok(Some(AppView { url, did }))
+    }
+
+    fn pds_services(&self) -> Result<Services> {
+        let mut services = Services::default();
+        (services.appview, services.plc_url) = (self.pds_appview()?, self.pds_url("pds.plc_url")?);
+        let allow = self
+            .pds_list("pds.outbound_allow")
+            .map(str::parse)
+            .collect::<Result<_, _>>()
+            .context("pds.outbound_allow")?;
+        let servers = self.pds_list("pds.name_servers").map(|text| {
+            let address = text.parse().or_else(|_| text.parse().map(|address| SocketAddr::new(address, 53)));
+            address.with_context(|| format!("pds.name_servers: {text:?} is not an IP address with an optional port"))
+        });
+        (services.dns, services.outbound) = match servers.collect::<Result<Vec<_>>>()? {
+            servers if servers.is_empty() => (Dns::system(), Outbound::new(allow)),
+            servers => (Dns::new(servers.clone()), Outbound::with_resolver(allow, Arc::new(Dns::new(servers)))),
+        };
+        services.proxy.timeout = match self.number("pds.proxy_timeout_seconds")? {
+            seconds @ 1..=3_600 => Duration::from_secs(seconds),
+            seconds => bail!("pds.proxy_timeout_seconds = {seconds} is not between 1 and 3600"),
+        };
+        services.proxy.response_bytes_max = match self.number("pds.proxy_bytes_max")? {
+            0 => bail!("pds.proxy_bytes_max = 0 would reject every response"),
+            bytes => bytes,
+        };
+        if let bytes @ 1.. = self.number("pds.blob_quota_bytes")? {
+            services.blob_quota_bytes = bytes;
+        }
+        if !self.text("pds.lexicons").is_empty() {
+            services.lexicons = lexicons::load(self.text("pds.lexicons").as_ref()).context("pds.lexicons")?;
+        }
+        Ok(services)
+    }
+
     fn pds_relays(&self) -> Result<Vec<String>> {
-        let texts = self.text("pds.relays").split(',').map(str::trim).filter(|text| !text.is_empty());
+        let texts = self.pds_list("pds.relays");
         let url = |text: &str| {
             let relay = origin(text);
             relay.with_context(|| format!("pds.relays: {text:?} is not a relay URL such as https://bsky.network"))
@@ -360,6 +450,18 @@ mod tests {
         refused("[pds]\nrelays = \"bsky.network\"", &["pds.relays", "https://bsky.network"]);
         refused("[pds]\nrelays = \"https://a.example/xrpc\"", &["pds.relays"]);
         refused("[pds]\nannounce = \"never\"", &["pds.announce", "on-first-write"]);
+        for name in [
+            "appview_url",
+            "appview_did",
+            "plc_url",
+            "name_servers",
+            "outbound_allow",
+            "proxy_timeout_seconds",
+            "proxy_bytes_max",
+            "lexicons",
+        ] {
+            refused(&format!("[pds]\n{name} = \"0\""), &[name]);
+        }
         refused("[pds]\nevents_hours = 0", &["pds.events_hours"]);
         refused("[pds]\nevents_bytes_max = 1", &["pds.events_bytes_max", "64 MiB"]);
         refused("[pds]\nblob_bytes_max = 2000000000", &["pds.blob_bytes_max", "1 GiB"]);

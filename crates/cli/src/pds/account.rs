@@ -31,8 +31,9 @@ pub fn run(command: PdsAccountCommand) -> Result<()> {
 
 /// The first line of standard input.
 fn read_password() -> Result<String> {
-    let mut input = String::new();
-    std::io::stdin().take(64 << 10).read_to_string(&mut input).context("cannot read standard input as UTF-8 text")?;
+    let mut input = Vec::new();
+    std::io::stdin().take(64 << 10).read_to_end(&mut input).context("cannot read standard input")?;
+    let input = highwater_base::text::decode(input).context("cannot read standard input as UTF-8 text")?;
     let password = input.lines().next().unwrap_or_default();
     if password.is_empty() {
         return Err(exit::with(Status::Wrong, "standard input has no password"));
@@ -54,6 +55,14 @@ fn create(handle: Option<String>, password: Option<String>, activate: bool, targ
     // Where clients find it, which need not be where its operator asks.
     let service = text(&made["service"]);
     eprintln!("highwater: the password is shown only once; use it to log in at {service}");
+    if made["verification"].is_object() {
+        let [name, value, url] = ["txt_name", "txt_value", "url"].map(|field| text(&made["verification"][field]));
+        eprintln!(
+            "highwater: the account is inactive until its handle is verified. Add the DNS record\n  {name} TXT \"{value}\"\n\
+         or serve the DID at {url}, then run\n  highwater pds account activate {}",
+            text(&made["handle"])
+        );
+    }
     Ok(())
 }
 
@@ -92,6 +101,7 @@ fn show(one: &One) -> Result<()> {
         ("announced", told(&account)),
         ("head", text(&account["head"])),
         ("rev", text(&account["rev"])),
+        ("blobs", output::bytes(account["blob_bytes"].as_u64().unwrap_or(0))),
         ("created", output::time(account["created_ms"].as_u64().unwrap_or(0))),
     ])
 }

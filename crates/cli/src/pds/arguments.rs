@@ -155,7 +155,7 @@ pub struct FollowArguments {
 pub enum PdsAccountCommand {
     /// Create an account and print its DID, handle and password; the password is shown only once
     Create {
-        /// Full handle, or its first label (letters, digits and hyphens); random by default
+        /// Full handle, or its first label; random by default. A handle on your own domain is verified by `activate`
         #[arg(long)]
         handle: Option<String>,
         /// Read the password from standard input instead of generating one

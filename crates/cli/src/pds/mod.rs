@@ -96,6 +96,7 @@ fn status(target: &Target) -> Result<()> {
         ("ceiling", text(&stream["ceiling"])),
         ("gaps", if gaps.is_empty() { "none".to_owned() } else { gaps.join(", ") }),
         ("events kept", format!("{} in {}", stream["events"], count(&stream["bytes"]))),
+        ("events this hour", budget_of(&status["relay_budget"])),
         ("log", count(&status["log"]["bytes"])),
         ("store", format!("{}, {} of it dead", count(&store["bytes"]), count(&store["dead_bytes"]))),
         (
@@ -130,9 +131,17 @@ fn lists(status: &Value) -> Result<()> {
         println!();
         columns(heads, &values.iter().map(row).collect::<Vec<_>>())
     };
-    list(&status["relays"], &["RELAY", "SAYS", "ACCOUNTS", "LAST ASKED", ""], &|relay| {
-        let at = relay["asked_ms"].as_u64().map_or_else(|| "-".to_owned(), output::time);
-        vec![text(&relay["url"]), text(&relay["status"]), text(&relay["accounts"]), at, text(&relay["message"])]
+    list(&status["relays"], &["RELAY", "SAYS", "CHECKED", "AT", "ACCOUNTS", "LAST ASKED", ""], &|relay| {
+        let time = |name: &str| relay[name].as_u64().map_or_else(|| "-".to_owned(), output::time);
+        vec![
+            text(&relay["url"]),
+            text(&relay["status"]),
+            time("checked_ms"),
+            text(&relay["seq"]),
+            text(&relay["accounts"]),
+            time("asked_ms"),
+            text(&relay["message"]),
+        ]
     })?;
     list(&status["accounts"]["unannounced_listed"], &["UNANNOUNCED ACCOUNT", "POSITION", "ANNOUNCED"], &|one| {
         vec![text(&one["handle"]), account::position(&one["position"]), account::position(&one["announced"])]
@@ -140,6 +149,12 @@ fn lists(status: &Value) -> Result<()> {
     list(&status["subscribers"], &["SUBSCRIBER", "AT", "BEHIND", "STATE"], &|one| {
         vec![text(&one["address"]), text(&one["at"]), text(&one["behind"]), text(&one["state"])]
     })
+}
+
+fn budget_of(budget: &Value) -> String {
+    let busiest = &budget["busiest"];
+    let share = busiest["handle"].as_str().map(|handle| format!(", {} by {handle}", busiest["events"]));
+    format!("{}{}; relay limit {}", text(&budget["events"]), share.unwrap_or_default(), text(&budget["limit"]))
 }
 
 fn restore_of(restore: &Value) -> String {

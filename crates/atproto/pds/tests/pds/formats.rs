@@ -237,16 +237,17 @@ fn an_erasure_amid_a_copy_of_blocks_leaves_none() {
 
 #[test]
 fn private_values_keep_their_format() {
-    let fact = Fact::Private(ID, "preferences".into(), Bytes::from_static(b"[]"));
+    let id = AccountId(1);
+    let fact = Fact::Private(id, "preferences".into(), Bytes::from_static(b"[]"));
     let record = Draft::new(BEGIN).fact(fact).number(&mut Sequence::default()).expect("no events");
     golden("record-private-1.bin", &record);
     let mut state = State::default();
-    assert_eq!(state.load_row(Bytes::from_static(include_bytes!("../../golden/row-1.bin"))), Ok(ID));
+    assert_eq!(state.load_row(Bytes::from_static(include_bytes!("../../golden/row-1.bin"))), Ok(id));
     state.apply(&Record::decode(record).expect("a record")).expect("it applies");
     let stored = state.private.take_changed().remove(0).1.expect("values");
     golden("private-1.bin", &stored);
     let mut loaded = State::default().private;
-    assert_eq!(loaded.load(ID, Bytes::from_static(&[2, 0])), Err(DecodeError::Version(2)));
-    assert_eq!(loaded.load(ID, stored), Ok(()));
-    assert_eq!(loaded.get(ID, "preferences"), "[]");
+    assert_eq!(loaded.load(id, Bytes::from_static(&[2, 0])), Err(DecodeError::Version(2)));
+    assert_eq!(loaded.load(id, stored), Ok(()));
+    assert_eq!(loaded.get(id, "preferences"), "[]");
 }

@@ -9,10 +9,6 @@ use axum::http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use hyper::upgrade::OnUpgrade;
-use sha1::{Digest, Sha1};
-
-/// What the answer's key is made with (RFC 6455, section 1.3).
-const KEY_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
 /// The version of the protocol.
 const VERSION: &str = "13";
@@ -39,7 +35,7 @@ pub fn accept(head: &mut Parts) -> Result<(OnUpgrade, Response<Body>)> {
     let key = head.headers.get(header::SEC_WEBSOCKET_KEY).map(HeaderValue::as_bytes);
     let sound = |key: &&[u8]| BASE64_STANDARD.decode(key).is_ok_and(|nonce| nonce.len() == 16);
     let key = key.filter(sound).ok_or_else(|| Error::invalid("Sec-WebSocket-Key must hold 16 bytes in base64"))?;
-    let accepted = BASE64_STANDARD.encode(Sha1::new().chain_update(key).chain_update(KEY_SUFFIX).finalize());
+    let accepted = tungstenite::handshake::derive_accept_key(key);
     let upgrade = head.extensions.remove::<OnUpgrade>();
     let upgrade =
         upgrade.ok_or_else(|| Error::new(Name::UpgradeRequired, "cannot upgrade this connection to a WebSocket"))?;

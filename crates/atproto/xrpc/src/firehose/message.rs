@@ -1,15 +1,15 @@
-//! Messages of a WebSocket, byte for byte, as a server that only sends needs them.
-//!
-//! What is sent is shared among all who read the stream, so it is never copied into a socket's own buffer; what clients send
-//! is passed over without being kept.
-//!
-//! Source: RFC 6455, sections 5 and 7.
+//! WebSocket frames, through tungstenite.
 
 use bytes::Bytes;
-use thiserror::Error;
+use std::io;
+use tungstenite::protocol::frame::FrameHeader;
+use tungstenite::protocol::{Role, WebSocketConfig, WebSocketContext};
+use tungstenite::{Error, Message};
 
 /// Bytes of a control message at the most.
 const CONTROL_BYTES_MAX: u64 = 125;
+/// Data messages of clients are ignored, but they are buffered first.
+const MESSAGE_BYTES_MAX: usize = 64 << 10;
 
 /// What a message is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,18 +28,8 @@ pub enum Kind {
 #[must_use]
 pub fn header(kind: Kind, bytes: usize) -> Vec<u8> {
     let mut out = Vec::with_capacity(10);
-    out.push(0x80 | kind as u8);
-    match bytes {
-        0..=125 => out.push(bytes as u8),
-        126..=0xffff => {
-            out.push(126);
-            out.extend((bytes as u16).to_be_bytes());
-        }
-        _ => {
-            out.push(127);
-            out.extend((bytes as u64).to_be_bytes());
-        }
-    }
+    let header = FrameHeader { opcode: (kind as u8).into(), ..FrameHeader::default() };
+    header.format(bytes as u64, &mut out).expect("a Vec accepts every write");
     out
 }
 
@@ -68,121 +58,61 @@ pub enum Asked {
     Close(Option<u16>),
 }
 
-/// A client that does not speak as clients do.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("the client violated the WebSocket protocol: {0}")]
-pub struct Violation(pub &'static str);
+/// The reason and close code for a client that broke the protocol.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Violation(pub &'static str, pub u16);
 
-/// What clients send, of which only what asks for an answer is kept.
-#[derive(Debug, Default)]
-pub struct Incoming {
-    /// Bytes of a header that is not complete.
-    head: Vec<u8>,
-    /// What is being passed over or collected.
-    body: Option<Body>,
-    /// Whether a message goes on in the next frame.
-    fragmented: bool,
-}
-
+/// Parses what a client sends.
 #[derive(Debug)]
-struct Body {
-    /// Bytes still to come.
-    left: u64,
-    mask: [u8; 4],
-    /// Which byte of the mask comes next.
-    turn: usize,
-    /// The control message that is collected.
-    control: Option<(u8, Vec<u8>)>,
+pub struct Incoming(WebSocketContext);
+
+impl Default for Incoming {
+    fn default() -> Self {
+        let limit = Some(MESSAGE_BYTES_MAX);
+        let config = WebSocketConfig::default().read_buffer_size(256).max_message_size(limit).max_frame_size(limit);
+        Self(WebSocketContext::new(Role::Server, Some(config)))
+    }
 }
 
 impl Incoming {
     /// Takes bytes in; adds what has to be answered.
     /// # Errors
     /// [`Violation`]; nothing more is to be read then.
-    pub fn take(&mut self, mut bytes: &[u8], asked: &mut Vec<Asked>) -> Result<(), Violation> {
-        loop {
-            if let Some(body) = &mut self.body {
-                let now = usize::try_from(body.left).unwrap_or(usize::MAX).min(bytes.len());
-                let (part, rest) = bytes.split_at(now);
-                if let Some((_, collected)) = &mut body.control {
-                    for byte in part {
-                        collected.push(byte ^ body.mask[body.turn % 4]);
-                        body.turn += 1;
-                    }
-                }
-                (bytes, body.left) = (rest, body.left - now as u64);
-                if body.left > 0 {
-                    return Ok(());
-                }
-                if let Some(Body { control: Some((kind, collected)), .. }) = self.body.take() {
-                    asked.extend(control(kind, collected)?);
-                }
+    pub fn take(&mut self, bytes: &[u8], asked: &mut Vec<Asked>) -> Result<(), Violation> {
+        let mut received = Received(bytes);
+        while self.0.can_read() {
+            match self.0.read(&mut received) {
+                Ok(Message::Ping(payload)) => asked.push(Asked::Ping(payload.into())),
+                // The library has replaced an illegal code with 1002.
+                Ok(Message::Close(frame)) => asked.push(Asked::Close(frame.map(|frame| frame.code.into()))),
+                Ok(_) => {}
+                Err(Error::Io(_)) => break,
+                Err(Error::Utf8(_)) => return Err(Violation("invalid UTF-8", 1007)),
+                Err(Error::Capacity(_)) => return Err(Violation("message too large", 1009)),
+                Err(_) => return Err(Violation("protocol error", 1002)),
             }
-            while self.head.len() < head_bytes(&self.head) {
-                let Some((first, rest)) = bytes.split_first() else { return Ok(()) };
-                self.head.push(*first);
-                bytes = rest;
-                // Before more is waited for: without a mask the head is shorter.
-                if self.head.len() == 2 && self.head[1] & 0x80 == 0 {
-                    return Err(Violation("a frame is not masked"));
-                }
-            }
-            self.begin()?;
         }
-    }
-
-    /// Begins a frame whose head is complete.
-    fn begin(&mut self) -> Result<(), Violation> {
-        let head = std::mem::take(&mut self.head);
-        let (first, second) = (head[0], head[1]);
-        let (last, kind) = (first & 0x80 != 0, first & 0x0f);
-        if first & 0x70 != 0 {
-            return Err(Violation("a reserved bit is set"));
-        }
-        let number = |bytes: &[u8]| bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
-        let (length, mask) = match second & 0x7f {
-            126 => (number(&head[2..4]), &head[4..]),
-            127 => (number(&head[2..10]), &head[10..]),
-            short => (u64::from(short), &head[2..]),
-        };
-        let control = match kind {
-            0x0 if !self.fragmented => return Err(Violation("unexpected continuation frame")),
-            0x1 | 0x2 if self.fragmented => return Err(Violation("a new message started inside a fragmented message")),
-            0x0..=0x2 => {
-                self.fragmented = !last;
-                None
-            }
-            0x8..=0xa if last && length <= CONTROL_BYTES_MAX => Some((kind, Vec::with_capacity(length as usize))),
-            0x8..=0xa => return Err(Violation("fragmented or oversized control frame")),
-            _ => return Err(Violation("unknown opcode")),
-        };
-        let mask = [mask[0], mask[1], mask[2], mask[3]];
-        self.body = Some(Body { left: length, mask, turn: 0, control });
         Ok(())
     }
 }
 
-/// Bytes of the head that begins so, as far as it can be told.
-fn head_bytes(head: &[u8]) -> usize {
-    match head.get(1).map(|second| second & 0x7f) {
-        None => 2,
-        Some(126) => 8,
-        Some(127) => 14,
-        Some(_) => 6,
+/// Bytes as a non-blocking stream. The library's own replies are discarded, because ours must be ordered with the events.
+struct Received<'a>(&'a [u8]);
+
+impl io::Read for Received<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.0.is_empty() { Err(io::ErrorKind::WouldBlock.into()) } else { self.0.read(buffer) }
     }
 }
 
-/// What a control message asks for; a pong, nothing.
-fn control(kind: u8, payload: Vec<u8>) -> Result<Option<Asked>, Violation> {
-    Ok(match kind {
-        0x9 => Some(Asked::Ping(payload)),
-        0x8 => match payload.as_slice() {
-            [] => Some(Asked::Close(None)),
-            [high, low, ..] => Some(Asked::Close(Some(u16::from_be_bytes([*high, *low])))),
-            [_] => return Err(Violation("truncated close code")),
-        },
-        _ => None,
-    })
+impl io::Write for Received<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 #[cfg(test)]
@@ -223,7 +153,7 @@ mod tests {
             masked(0x82, b"data"),
             masked(0x01, &[7; 300]),
             masked(0x89, b"are you there?"),
-            masked(0x80, &[7; 70_000]),
+            masked(0x80, &[7; 60_000]),
             masked(0x8a, b"pong"),
             masked(0x89, b""),
             masked(0x88, &[0x03, 0xe8, b'x']),
@@ -249,6 +179,7 @@ mod tests {
             masked(0x09, b"a ping in parts"),
             masked(0x89, &[0; 126]),
             masked(0x88, b"x"),
+            masked(0x82, &[0; 70_000]),
         ];
         for (number, bytes) in bad.iter().enumerate() {
             assert!(asked(bytes, bytes.len()).is_err(), "case {number}");

@@ -14,7 +14,6 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until, timeout
 const READ_BYTES: usize = 1_024;
 
 /// Codes with which a socket closes (RFC 6455, section 7.4.1).
-const PROTOCOL: u16 = 1002;
 const NORMAL: u16 = 1000;
 /// The error frame before it says why.
 pub const POLICY: u16 = 1008;
@@ -88,15 +87,15 @@ where
                 Ok(0) | Err(_) => return Ended::Gone,
                 Ok(bytes) => {
                     if let Err(violation) = incoming.take(&buffer[..bytes], &mut asked) {
-                        let last = (None, PROTOCOL, violation.0);
+                        let last = (None, violation.1, violation.0);
                         let _closed = end(&mut reader, &mut writer, (None, &mut outgoing), last, options).await;
                         return Ended::Violation(violation.0);
                     }
                     for asked in asked.drain(..) {
                         match asked {
                             Asked::Ping(payload) => outgoing.pong(&payload),
-                            Asked::Close(_) => {
-                                let last = (None, NORMAL, "");
+                            Asked::Close(code) => {
+                                let last = (None, code.unwrap_or(NORMAL), "");
                                 let _closed = end(&mut reader, &mut writer, (None, &mut outgoing), last, options).await;
                                 return Ended::Gone;
                             }

@@ -206,6 +206,18 @@ async fn a_subscriber_whose_frames_break_off_hears_no_goodbye_either() {
     assert_eq!((sent, ended), (Vec::new(), Ended::Closed("the firehose ended")));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_close_code_is_echoed_unless_the_frame_is_invalid() {
+    for (code, reason, expected) in
+        [(1001u16, b'a', 1001u16), (4000, b'a', 4000), (999, b'a', 1002), (1005, b'a', 1002), (1000, 0xff, 1007)]
+    {
+        let (_frames, mut peer, _serving) = start();
+        let [high, low] = code.to_be_bytes();
+        peer.write_all(&[0x88, 0x83, 0, 0, 0, 0, high, low, reason]).await.expect("taken");
+        assert_eq!(read(&mut peer).await.1[..2], expected.to_be_bytes(), "{code}");
+    }
+}
+
 proptest::proptest! {
     /// What a client sends is never trusted: nonsense is refused, however it is cut, and never more than once.
     #[test]

@@ -5,7 +5,10 @@ use highwater_repo::key::{Curve, PublicKey, SIGNATURE_BYTES, SigningKey};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// Seconds for which a token is good at the most. Nobody can call one back, not even a lock, so that is how long one outlives it.
+/// Maximum lifetime of a token for one method, in seconds. A token cannot be revoked, so it can outlive a lock by this long.
+pub const SERVICE_METHOD_SECONDS_MAX: u64 = 3_600;
+
+/// Maximum lifetime of a token for any method, and the default lifetime.
 pub const SERVICE_SECONDS_MAX: u64 = 60;
 
 /// Seconds by which another server's clock may be ahead.
@@ -60,8 +63,8 @@ pub enum ServiceError {
     /// Its time is over.
     #[error("the token has expired")]
     Expired,
-    /// It would be good for longer than a minute, or was issued in the time to come.
-    #[error("the token's lifetime exceeds {SERVICE_SECONDS_MAX} seconds")]
+    /// It would be good for longer than an hour, or was issued in the time to come.
+    #[error("the token's lifetime exceeds {SERVICE_METHOD_SECONDS_MAX} seconds")]
     Lifetime,
 }
 
@@ -157,7 +160,7 @@ impl Unjudged {
             return Err(ServiceError::Expired);
         }
         let latest = expected.now + SERVICE_SKEW_SECONDS;
-        if claims.iat > latest || claims.exp > latest + SERVICE_SECONDS_MAX {
+        if claims.iat > latest || claims.exp > latest + SERVICE_METHOD_SECONDS_MAX {
             return Err(ServiceError::Lifetime);
         }
         Ok(claims)

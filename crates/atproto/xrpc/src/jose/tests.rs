@@ -184,7 +184,7 @@ fn a_service_token_is_refused_for_each_thing_that_it_must_say() {
     assert_eq!(refused(&|claims| claims.lxm = Some("com.atproto.repo.deleteRecord".into())), ServiceError::Method);
     assert_eq!(refused(&|claims| claims.lxm = None), ServiceError::Method);
     assert_eq!(refused(&|claims| claims.exp = NOW), ServiceError::Expired);
-    assert_eq!(refused(&|claims| claims.exp = NOW + 66), ServiceError::Lifetime);
+    assert_eq!(refused(&|claims| claims.exp = NOW + 3_606), ServiceError::Lifetime);
     assert_eq!(refused(&|claims| claims.iat = NOW + 6), ServiceError::Lifetime);
     let other = SigningKey::from_secret(Curve::K256, &[10; 32]).expect("a secret");
     assert_eq!(judge(&mint_service(&other, &service_claims()), &key), Err(ServiceError::Signature));

@@ -1,6 +1,9 @@
 //! Accounts, as their operator makes, sees and stops them.
 
 use super::{Failure, Operator, Outcome, answer, blocking, read};
+use crate::admin::TAKEDOWN_REF;
+use crate::context::Context;
+use crate::identity;
 use crate::shares::Party;
 use axum::body::Body;
 use axum::extract::{Path, State};
@@ -69,7 +72,9 @@ fn find(host: &Host, name: &str) -> Outcome<AccountId> {
 
 fn row(host: &Host, id: AccountId) -> Outcome<Value> {
     let row = host.state(|state| state.accounts.get(&id).map(describe));
-    row.ok_or_else(|| Failure::new("ACCOUNT_NOT_FOUND", "account not found"))
+    let mut row = row.ok_or_else(|| Failure::new("ACCOUNT_NOT_FOUND", "account not found"))?;
+    row["blob_bytes"] = host.state(|state| state.blob_usage(id).stored_bytes).into();
+    Ok(row)
 }
 
 /// `GET /v1/pds/accounts/{account}`
@@ -92,13 +97,34 @@ pub(super) async fn change(State(operator): State<Operator>, Path((name, what)):
         other => return Err(Failure::new("NOT_FOUND", format!("unknown account action {other}"))),
     };
     let id = find(&host, &name)?;
+    if matches!(change, Change::Activate(_)) {
+        verify_handle(&operator.context, id).await?;
+    }
     // A turn is built where the disk may be waited for.
     let building = host.clone();
     let changed = blocking(move || building.change(id, change)).await?.await?;
+    if change == Change::Restore && host.state(|state| !state.private.get(id, TAKEDOWN_REF).is_empty()) {
+        operator.context.store_private(id.into(), vec![(TAKEDOWN_REF, String::new())]).await?;
+    }
     let mut row = row(&host, id)?;
     row["changed"] = changed.into();
     tracing::info!(event = "account_changed", did = row["did"].as_str(), what, changed, "PDS account changed");
     Ok(answer(&row))
+}
+
+/// Checks that the domain of a new account's custom handle names its DID. Neither the cache nor the AppView is trusted for that.
+async fn verify_handle(context: &Context, id: AccountId) -> Outcome<()> {
+    let row = context.host.state(|state| state.accounts.get(&id).cloned());
+    let unverified = |row: &Account| !row.standing.activated && !context.host.zone().contains(row.handle.as_str());
+    let Some(Account { handle, did, .. }) = row.filter(unverified) else { return Ok(()) };
+    context.identities.forget(handle.as_str());
+    let why = match identity::handle_at_domain(&context.services, handle.as_str()).await {
+        Ok(found) if found == did.as_str() => return Ok(()),
+        Ok(found) => format!("it resolves to {found}"),
+        Err(why) => why,
+    };
+    let advice = format!("Set the DNS TXT record _atproto.{handle} to did={did} and try again");
+    Err(Failure::new("ACCOUNT_STATE", format!("cannot verify the handle {handle} ({why}). {advice}")))
 }
 
 #[derive(Debug, Deserialize)]
@@ -116,9 +142,15 @@ fn yes() -> bool {
 
 /// A handle that is given whole, or as its first label.
 fn handle(host: &Host, text: &str) -> Outcome<Handle> {
-    let text = text.to_ascii_lowercase();
+    let text = text.trim().trim_start_matches('@').trim_end_matches('.').to_ascii_lowercase();
     let whole = if text.contains('.') { text } else { format!("{text}.{}", host.zone().host()) };
-    host.zone().handle(&whole).map_err(|error| Failure::new("INVALID_REQUEST", error.to_string()))
+    let zone = host.zone();
+    if zone.is_reserved(&whole) {
+        return Err(Failure::new("INVALID_REQUEST", format!("the handle {whole} is reserved; choose another")));
+    }
+    zone.custom_handle(&whole)
+        .map_or_else(|| zone.handle(&whole), Ok)
+        .map_err(|error| Failure::new("INVALID_REQUEST", error.to_string()))
 }
 
 /// A password of twenty letters and digits, in four groups: 100 random bits.
@@ -135,6 +167,9 @@ pub(super) async fn create(State(operator): State<Operator>, body: Body) -> Outc
     let context = &operator.context;
     let host = context.host.clone();
     let wanted = wanted.map(|text| handle(&host, &text)).transpose()?;
+    // The domain can name the DID only once it exists.
+    let custom = wanted.clone().filter(|handle| !host.zone().contains(handle.as_str()));
+    let activate = activate && custom.is_none();
     let password = password.unwrap_or_else(|| draw_password(&host));
     let hash = context.auth()?.passwords.hash(Party::Operator, &password, context.draw_16()).await?;
     let new = NewAccount { handle: wanted, password_hash: Some(hash), curve: Curve::K256, activate };
@@ -153,6 +188,11 @@ pub(super) async fn create(State(operator): State<Operator>, body: Body) -> Outc
         "password": password,
         "accessJwt": access,
         "refreshJwt": refresh,
+        "verification": custom.map(|handle| json!({
+            "txt_name": format!("_atproto.{handle}"),
+            "txt_value": format!("did={did}"),
+            "url": format!("https://{handle}/.well-known/atproto-did"),
+        })),
     })))
 }
 

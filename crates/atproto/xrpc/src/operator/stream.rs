@@ -32,6 +32,10 @@ pub fn status(context: &Context, announcer: &dyn Announcer) -> Value {
         .map(|word| ((*word).to_owned(), json!(status.accounts.get(word).copied().unwrap_or(0))))
         .collect::<serde_json::Map<_, _>>()
         .into();
+    let (hourly, busiest) = host.hourly_events();
+    let busiest = busiest.and_then(|(id, events)| {
+        host.state(|state| Some(json!({ "handle": state.accounts.get(&id)?.handle.as_str(), "events": events })))
+    });
     let scrub = host.last_scrub().unwrap_or_default();
     let report = status.restore.map(|restore| host.paths().report(restore.id).display().to_string());
     json!({
@@ -84,6 +88,9 @@ pub fn status(context: &Context, announcer: &dyn Announcer) -> Value {
             "ended_ms": Some(scrub.ended_ms).filter(|ms| *ms > 0), "bytes": scrub.bytes, "faults": scrub.faults, "listed": scrub.listed,
         },
         "witness": { "path": status.witness, "error": status.witness_error },
+        "relay_budget": {
+            "limit": highwater_pds::relay::events_per_hour(host.options().account_limit), "events": hourly, "busiest": busiest,
+        },
         "poke_pending": status.relay_poke_pending,
         "relays": announcer.relays(),
     })

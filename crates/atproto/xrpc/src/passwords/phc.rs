@@ -1,8 +1,7 @@
 //! A hash in the PHC string format: Argon2id, version 19, with parameters that are checked before they cost anything.
 
 use argon2::{Algorithm, Argon2, Block, Params, Version};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD_NO_PAD;
+use phc::{Output, PasswordHash, Salt};
 use std::fmt;
 use subtle::ConstantTimeEq as _;
 
@@ -89,28 +88,21 @@ impl Hash {
     /// Reads one, if it is one that this program would make, with a bounded cost.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        let mut fields = text.strip_prefix("$argon2id$v=19$")?.split('$');
-        let (cost, salt, hash) = (fields.next()?, fields.next()?, fields.next()?);
-        if fields.next().is_some() {
-            return None;
-        }
-        let mut numbers = cost.split(',');
-        let mut number = |name: &str| numbers.next()?.strip_prefix(name)?.parse().ok();
-        let cost = Cost { memory_kib: number("m=")?, passes: number("t=")?, lanes: number("p=")? };
-        if numbers.next().is_some() {
-            return None;
-        }
+        let parsed = PasswordHash::new(text).ok()?;
+        let number = |name| parsed.params.get_decimal(name);
+        let cost = Cost { memory_kib: number("m")?, passes: number("t")?, lanes: number("p")? };
         cost.params()?;
-        let salt = STANDARD_NO_PAD.decode(salt).ok()?.try_into().ok()?;
-        let hash = STANDARD_NO_PAD.decode(hash).ok()?.try_into().ok()?;
-        Some(Self { cost, salt, hash })
+        let hash =
+            Self { cost, salt: parsed.salt?.as_ref().try_into().ok()?, hash: parsed.hash?.as_bytes().try_into().ok()? };
+        // Rules out other algorithms, versions and parameters.
+        (hash.to_string() == text).then_some(hash)
     }
 }
 
 impl fmt::Display for Hash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Cost { memory_kib, passes, lanes } = self.cost;
-        let (salt, hash) = (STANDARD_NO_PAD.encode(self.salt), STANDARD_NO_PAD.encode(self.hash));
+        let (salt, hash) = Salt::new(&self.salt).ok().zip(Output::new(&self.hash).ok()).ok_or(fmt::Error)?;
         write!(f, "$argon2id$v=19$m={memory_kib},t={passes},p={lanes}${salt}${hash}")
     }
 }

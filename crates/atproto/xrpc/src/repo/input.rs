@@ -4,10 +4,12 @@ use crate::error::{Error, Name, Result};
 use bytes::Bytes;
 use highwater_host::{Action, RecordWrite};
 use highwater_repo::data::{Bounded, TooLarge};
+use highwater_repo::lexicon::Catalog;
 use highwater_repo::write::{OPERATIONS_MAX, RECORD_BYTES_MAX, WriteError};
 use highwater_repo::{Cid, Value, data, record};
 use serde::de::{DeserializeSeed as _, Error as _, IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
+use std::collections::BTreeSet;
 use std::fmt;
 
 /// What the types of `applyWrites` begin with.
@@ -24,6 +26,8 @@ pub struct Asked {
     pub writes: Vec<RecordWrite>,
     /// The commit that must be the newest.
     pub swap_commit: Option<Cid>,
+    /// Collections whose records passed lexicon validation.
+    pub validated: BTreeSet<String>,
 }
 
 /// A name, a key or a type.
@@ -52,7 +56,7 @@ impl<'de> Deserialize<'de> for Record {
 impl Record {
     /// The record's one encoding. The data model's rules hold whatever `validate` says; a record without a `$type` gets that of
     /// its collection.
-    fn encoded(self, collection: &str) -> Result<Bytes> {
+    fn encoded(self, collection: &str, rkey: Option<&Word>, validator: &mut Validator<'_>) -> Result<Bytes> {
         let too_large = |TooLarge| {
             let message = format!("a record of {collection} has more than {RECORD_BYTES_MAX} bytes");
             Error::new(Name::RecordTooLarge, message)
@@ -67,6 +71,7 @@ impl Record {
         }
         let value = Value::Map(map);
         record::check(&value, collection).map_err(|error| Error::invalid(error.to_string()))?;
+        validator.check(collection, rkey, &value)?;
         Ok(if untyped { data::encode(&value).into() } else { encoded })
     }
 }
@@ -93,16 +98,16 @@ impl CreateRecord {
     /// What it asks for.
     /// # Errors
     /// `InvalidRequest`, `RecordTooLarge`.
-    pub fn asked(self) -> Result<Asked> {
-        check_validate(self.validate)?;
+    pub fn asked(self, lexicons: &Catalog) -> Result<Asked> {
+        let mut validator = Validator::new(lexicons, self.validate);
         let write = RecordWrite {
             action: Action::Create,
-            record: Some(self.record.encoded(&self.collection.0)?),
+            record: Some(self.record.encoded(&self.collection.0, self.rkey.as_ref(), &mut validator)?),
             collection: self.collection.0,
             rkey: self.rkey.map(|rkey| rkey.0),
             swap_record: None,
         };
-        asked(self.repo, vec![write], self.swap_commit)
+        asked(self.repo, vec![write], self.swap_commit, validator)
     }
 }
 
@@ -123,17 +128,17 @@ impl PutRecord {
     /// What it asks for.
     /// # Errors
     /// `InvalidRequest`, `RecordTooLarge`.
-    pub fn asked(self) -> Result<Asked> {
-        check_validate(self.validate)?;
+    pub fn asked(self, lexicons: &Catalog) -> Result<Asked> {
+        let mut validator = Validator::new(lexicons, self.validate);
         let swap = |text: Word| cid("swapRecord", &text);
         let write = RecordWrite {
             action: Action::Put,
-            record: Some(self.record.encoded(&self.collection.0)?),
+            record: Some(self.record.encoded(&self.collection.0, Some(&self.rkey), &mut validator)?),
             collection: self.collection.0,
             rkey: Some(self.rkey.0),
             swap_record: self.swap_record.map(|record| record.map(swap).transpose()).transpose()?,
         };
-        asked(self.repo, vec![write], self.swap_commit)
+        asked(self.repo, vec![write], self.swap_commit, validator)
     }
 }
 
@@ -151,7 +156,8 @@ impl DeleteRecord {
     /// What it asks for.
     /// # Errors
     /// `InvalidRequest`.
-    pub fn asked(self) -> Result<Asked> {
+    pub fn asked(self, lexicons: &Catalog) -> Result<Asked> {
+        let validator = Validator::new(lexicons, None);
         let swap = self.swap_record.map(|text| cid("swapRecord", &text)).transpose()?;
         let write = RecordWrite {
             action: Action::Remove,
@@ -160,7 +166,7 @@ impl DeleteRecord {
             record: None,
             swap_record: swap.map(Some),
         };
-        asked(self.repo, vec![write], self.swap_commit)
+        asked(self.repo, vec![write], self.swap_commit, validator)
     }
 }
 
@@ -177,13 +183,13 @@ impl ApplyWrites {
     /// What it asks for.
     /// # Errors
     /// `InvalidRequest`, `RecordTooLarge`.
-    pub fn asked(self) -> Result<Asked> {
-        check_validate(self.validate)?;
+    pub fn asked(self, lexicons: &Catalog) -> Result<Asked> {
+        let mut validator = Validator::new(lexicons, self.validate);
         if self.writes.count > self.writes.kept.len() {
             return Err(Error::invalid(WriteError::Count(self.writes.count).to_string()));
         }
-        let writes = self.writes.kept.into_iter().map(OneWrite::asked).collect::<Result<_>>()?;
-        asked(self.repo, writes, self.swap_commit)
+        let writes = self.writes.kept.into_iter().map(|write| write.asked(&mut validator)).collect::<Result<_>>()?;
+        asked(self.repo, writes, self.swap_commit, validator)
     }
 }
 
@@ -232,7 +238,7 @@ struct OneWrite {
 }
 
 impl OneWrite {
-    fn asked(self) -> Result<RecordWrite> {
+    fn asked(self, validator: &mut Validator<'_>) -> Result<RecordWrite> {
         let Self { kind, collection, rkey, value } = self;
         let action = match kind.0.strip_prefix(APPLY_WRITES) {
             Some("create") => Action::Create,
@@ -248,7 +254,7 @@ impl OneWrite {
         }
         let record = match (action, value) {
             (Action::Delete, _) => None,
-            (_, Some(value)) => Some(value.encoded(&collection.0)?),
+            (_, Some(value)) => Some(value.encoded(&collection.0, rkey.as_ref(), validator)?),
             (_, None) => return Err(Error::invalid("a create or an update needs a value")),
         };
         let (collection, rkey) = (collection.0, rkey.map(|rkey| rkey.0));
@@ -256,29 +262,52 @@ impl OneWrite {
     }
 }
 
-fn asked(repo: Word, writes: Vec<RecordWrite>, swap_commit: Option<Word>) -> Result<Asked> {
+fn asked(repo: Word, writes: Vec<RecordWrite>, swap_commit: Option<Word>, validator: Validator<'_>) -> Result<Asked> {
     let swap_commit = swap_commit.map(|text| cid("swapCommit", &text)).transpose()?;
-    Ok(Asked { repo: repo.0, writes, swap_commit })
+    Ok(Asked { repo: repo.0, writes, swap_commit, validated: validator.validated })
 }
 
 fn cid(name: &str, text: &Word) -> Result<Cid> {
     text.0.parse().map_err(|error| Error::invalid(format!("{name}: {error}")))
 }
 
-/// Whoever wants a record held against its kind's rules must hear that this cannot be done.
-fn check_validate(validate: Option<bool>) -> Result<()> {
-    match validate {
-        Some(true) => Err(Error::invalid("lexicon validation is not supported: omit `validate` or set it to false")),
-        _ => Ok(()),
+/// Applies the parameter `validate`: true requires a lexicon, false skips validation, absent validates known types.
+struct Validator<'a> {
+    lexicons: &'a Catalog,
+    validate: Option<bool>,
+    validated: BTreeSet<String>,
+}
+
+impl<'a> Validator<'a> {
+    fn new(lexicons: &'a Catalog, validate: Option<bool>) -> Self {
+        Self { lexicons, validate, validated: BTreeSet::new() }
+    }
+
+    fn check(&mut self, collection: &str, rkey: Option<&Word>, record: &Value) -> Result<()> {
+        if self.validate == Some(false) {
+            return Ok(());
+        }
+        match self.lexicons.validate(collection, rkey.map(|rkey| rkey.0.as_str()), record) {
+            Some(Ok(())) => drop(self.validated.insert(collection.to_owned())),
+            Some(Err(error)) => return Err(Error::invalid(format!("invalid {collection}: {error}"))),
+            None if self.validate.is_none() => {}
+            None => {
+                return Err(Error::invalid(format!(
+                    "no lexicon for {collection}: omit `validate`, or add it to pds.lexicons"
+                )));
+            }
+        }
+        Ok(())
     }
 }
 
 /// Reads bytes as the input of each method; whether one of them took it.
 pub fn write_anything(data: &[u8]) -> bool {
-    let create = serde_json::from_slice(data).is_ok_and(|input: CreateRecord| taken(input.asked()));
-    let put = serde_json::from_slice(data).is_ok_and(|input: PutRecord| taken(input.asked()));
-    let delete = serde_json::from_slice(data).is_ok_and(|input: DeleteRecord| taken(input.asked()));
-    let apply = serde_json::from_slice(data).is_ok_and(|input: ApplyWrites| taken(input.asked()));
+    let lexicons = crate::lexicons::built_in();
+    let create = serde_json::from_slice(data).is_ok_and(|input: CreateRecord| taken(input.asked(&lexicons)));
+    let put = serde_json::from_slice(data).is_ok_and(|input: PutRecord| taken(input.asked(&lexicons)));
+    let delete = serde_json::from_slice(data).is_ok_and(|input: DeleteRecord| taken(input.asked(&lexicons)));
+    let apply = serde_json::from_slice(data).is_ok_and(|input: ApplyWrites| taken(input.asked(&lexicons)));
     create || put || delete || apply
 }
 
@@ -287,7 +316,9 @@ fn taken(asked: Result<Asked>) -> bool {
     let Ok(asked) = asked else { return false };
     for write in &asked.writes {
         let Some(record) = &write.record else { continue };
-        let again = Record(Ok(record.clone())).encoded(&write.collection).ok();
+        let again = Record(Ok(record.clone()))
+            .encoded(&write.collection, None, &mut Validator::new(&Catalog::default(), None))
+            .ok();
         assert_eq!(again.as_ref(), Some(record), "a record has one encoding");
         let value = data::decode(record.clone()).expect("what is taken is readable");
         assert_eq!(data::encode(&value), *record, "a record has one encoding");

@@ -70,6 +70,10 @@ fn written<T: Serialize>(what: &T) -> Result<Vec<u8>> {
 
 /// `com.atproto.repo.getRecord`
 pub async fn get_record(call: Call) -> Result {
+    let repo = call.query.required("repo")?;
+    if call.context.services.appview.is_some() && call.context.host.state(|state| state.named(repo).is_none()) {
+        return crate::proxy::forward_anonymously(call, "com.atproto.repo.getRecord").await;
+    }
     let ((host, account), collection) = (account(&call)?, collection(&call)?);
     let rkey = call.query.required("rkey")?;
     if !is_record_key(rkey) {
@@ -91,7 +95,7 @@ pub async fn get_record(call: Call) -> Result {
 pub async fn list_records(call: Call) -> Result {
     let ((host, account), collection) = (account(&call)?, collection(&call)?);
     let limit = call.query.integer("limit", 1..=LIMIT_MAX, LIMIT)? as usize;
-    let cursor = call.query.optional("cursor")?.filter(|cursor| !cursor.is_empty());
+    let cursor = call.query.optional("cursor")?;
     if cursor.is_some_and(|cursor| !is_record_key(cursor)) {
         return Err(Error::invalid("the parameter cursor is not valid for this list"));
     }
@@ -119,12 +123,17 @@ pub async fn describe_repo(call: Call) -> Result {
     let (host, account) = account(&call)?;
     let id = account.id;
     let collections = call::reading(&call.context, move || Ok(host.collections(id, COLLECTIONS_MAX)?)).await?;
+    let handle = account.handle.as_str();
+    let correct = call.context.host.zone().contains(handle)
+        || names::resolve_remote(&call.context, call.party(), handle)
+            .await?
+            .is_ok_and(|did| did == account.did.as_str());
     let told = json!({
         "handle": account.handle.as_str(),
         "did": account.did.as_str(),
         "didDoc": names::document(&account, &call.context.options),
         "collections": collections,
-        "handleIsCorrect": true,
+        "handleIsCorrect": correct,
     });
     held::answer(&call, JSON, written(&told)?)
 }

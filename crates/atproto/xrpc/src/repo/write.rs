@@ -8,18 +8,32 @@ use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::limits::{Points, Rate};
 use highwater_host::{Action, WriteBatch, Written};
+use highwater_repo::lexicon::Catalog;
 use highwater_repo::syntax::Did;
+use serde::de::DeserializeOwned;
 use serde_json::{Value as Json, json};
+use std::collections::BTreeSet;
 
-/// What is said of every record: no kind of record is known to this server, so none was held against its rules.
-const VALIDATION: &str = "unknown";
+/// What the results of a commit are rendered with.
+struct Repo {
+    did: Did,
+    validated: BTreeSet<String>,
+}
+
+async fn read<T: DeserializeOwned + 'static>(
+    call: &mut Call,
+    parse: fn(T, &Catalog) -> Result<Asked>,
+) -> Result<Read<Asked>> {
+    let lexicons = call.context.services.lexicons.clone();
+    call.large_json(move |input| parse(input, &lexicons)).await
+}
 
 /// `com.atproto.repo.createRecord`
 pub async fn create_record(mut call: Call) -> Result {
     let access = call.access()?;
-    let asked = call.large_json(CreateRecord::asked).await?;
-    let (did, written, rate) = commit(&call.context, &access, asked).await?;
-    let mut answer = result(&did, &written, 0);
+    let asked = read(&mut call, CreateRecord::asked).await?;
+    let (repo, written, rate) = commit(&call.context, &access, asked).await?;
+    let mut answer = result(&repo, &written, 0);
     answer["commit"] = told(&written);
     rated(&answer, rate)
 }
@@ -27,9 +41,9 @@ pub async fn create_record(mut call: Call) -> Result {
 /// `com.atproto.repo.putRecord`
 pub async fn put_record(mut call: Call) -> Result {
     let access = call.access()?;
-    let asked = call.large_json(PutRecord::asked).await?;
-    let (did, written, rate) = commit(&call.context, &access, asked).await?;
-    let mut answer = result(&did, &written, 0);
+    let asked = read(&mut call, PutRecord::asked).await?;
+    let (repo, written, rate) = commit(&call.context, &access, asked).await?;
+    let mut answer = result(&repo, &written, 0);
     if written.commit.is_some() {
         answer["commit"] = told(&written);
     }
@@ -39,7 +53,7 @@ pub async fn put_record(mut call: Call) -> Result {
 /// `com.atproto.repo.deleteRecord`
 pub async fn delete_record(mut call: Call) -> Result {
     let access = call.access()?;
-    let asked = call.large_json(DeleteRecord::asked).await?;
+    let asked = read(&mut call, DeleteRecord::asked).await?;
     let (_, written, rate) = commit(&call.context, &access, asked).await?;
     rated(&if written.commit.is_some() { json!({ "commit": told(&written) }) } else { json!({}) }, rate)
 }
@@ -47,13 +61,13 @@ pub async fn delete_record(mut call: Call) -> Result {
 /// `com.atproto.repo.applyWrites`
 pub async fn apply_writes(mut call: Call) -> Result {
     let access = call.access()?;
-    let asked = call.large_json(ApplyWrites::asked).await?;
+    let asked = read(&mut call, ApplyWrites::asked).await?;
     let actions: Vec<Action> = asked.what.writes.iter().map(|write| write.action).collect();
-    let (did, written, rate) = commit(&call.context, &access, asked).await?;
+    let (repo, written, rate) = commit(&call.context, &access, asked).await?;
     let results = actions.iter().enumerate().map(|(at, action)| {
         let (mut result, kind) = match action {
-            Action::Create | Action::Put => (result(&did, &written, at), "createResult"),
-            Action::Update => (result(&did, &written, at), "updateResult"),
+            Action::Create | Action::Put => (result(&repo, &written, at), "createResult"),
+            Action::Update => (result(&repo, &written, at), "updateResult"),
             Action::Delete | Action::Remove => (json!({}), "deleteResult"),
         };
         result["$type"] = format!("{APPLY_WRITES}{kind}").into();
@@ -67,8 +81,8 @@ pub async fn apply_writes(mut call: Call) -> Result {
 }
 
 /// Makes the writes of an account's owner one commit.
-async fn commit(context: &Context, access: &Access, asked: Read<Asked>) -> Result<(Did, Written, Option<Rate>)> {
-    let Read { what: Asked { repo, writes, swap_commit }, room } = asked;
+async fn commit(context: &Context, access: &Access, asked: Read<Asked>) -> Result<(Repo, Written, Option<Rate>)> {
+    let Read { what: Asked { repo, writes, swap_commit, validated }, room } = asked;
     let named = context.host.state(|state| {
         let row = state.accounts.get(&access.account);
         row.filter(|row| row.did.as_str() == repo || row.handle.as_str().eq_ignore_ascii_case(&repo))
@@ -86,7 +100,7 @@ async fn commit(context: &Context, access: &Access, asked: Read<Asked>) -> Resul
     // It signs, and may read nodes of the tree from the disk. The body's room goes with what was made of it, until that is written.
     let (writing, _room) = call::blocking(move || (host.write(asker, batch), room)).await?;
     let written = writing.await?;
-    Ok((did, written, rate))
+    Ok((Repo { did, validated }, written, rate))
 }
 
 /// An answer that tells how many points the account has left, rather than how many requests its address.
@@ -100,8 +114,10 @@ fn told(written: &Written) -> Json {
     written.commit.map_or(Json::Null, |(cid, rev)| json!({ "cid": cid.to_string(), "rev": rev.to_string() }))
 }
 
-fn result(did: &Did, written: &Written, at: usize) -> Json {
+fn result(Repo { did, validated }: &Repo, written: &Written, at: usize) -> Json {
     let Some(result) = written.results.get(at) else { return json!({}) };
     let cid = result.cid.map(|cid| cid.to_string());
-    json!({ "uri": format!("at://{did}/{}", result.path), "cid": cid, "validationStatus": VALIDATION })
+    let valid = result.path.split_once('/').is_some_and(|(collection, _)| validated.contains(collection));
+    let status = if valid { "valid" } else { "unknown" };
+    json!({ "uri": format!("at://{did}/{}", result.path), "cid": cid, "validationStatus": status })
 }

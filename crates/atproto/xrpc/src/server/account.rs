@@ -79,7 +79,12 @@ fn handle(call: &Call, text: &str) -> Result<Handle> {
     if text.parse::<Handle>().is_err() {
         return Err(Error::new(Name::InvalidHandle, "invalid handle"));
     }
-    call.context.host.zone().handle(&text).map_err(|error| Error::new(Name::UnsupportedDomain, error.to_string()))
+    let zone = call.context.host.zone();
+    if zone.is_reserved(&text) {
+        return Err(Error::new(Name::HandleNotAvailable, format!("the handle {text} is reserved")));
+    }
+    let hint = "for a handle on your own domain, use `highwater pds account create --handle`";
+    zone.handle(&text).map_err(|error| Error::new(Name::UnsupportedDomain, format!("{error}; {hint}")))
 }
 
 /// `com.atproto.server.createAccount`: the operator's, with the administrator's password.

@@ -4,7 +4,10 @@ use crate::answer;
 use crate::auth::{Access, Scope};
 use crate::call::Call;
 use crate::error::{Error, Name, Result};
-use crate::jose::{SERVICE_SECONDS_MAX, ServiceClaims, ServiceError, ServiceExpected, mint_service, parse_service};
+use crate::jose::{
+    SERVICE_METHOD_SECONDS_MAX, SERVICE_SECONDS_MAX, ServiceClaims, ServiceError, ServiceExpected, mint_service,
+    parse_service,
+};
 use crate::sessions::bearer;
 use highwater_pds::{Account, Authority};
 use highwater_repo::key::{PublicKey, SigningKey};
@@ -19,7 +22,7 @@ const MOVING: &str = "com.atproto.server.createAccount";
 const PRIVILEGED: &str = "chat.bsky.";
 
 /// Whether a session may have a token for a method.
-fn may_call(scope: Scope, method: Option<&str>) -> Result<()> {
+pub(crate) fn may_call(scope: Scope, method: Option<&str>) -> Result<()> {
     let Some(method) = method else {
         // A token for any method is one for those that the session may not call.
         return match scope {
@@ -42,7 +45,7 @@ fn may_call(scope: Scope, method: Option<&str>) -> Result<()> {
 }
 
 /// The audience is a DID, with the fragment of one of its services or without.
-fn is_audience(text: &str) -> bool {
+pub(crate) fn is_audience(text: &str) -> bool {
     let (did, fragment) = text.split_once('#').map_or((text, None), |(did, fragment)| (did, Some(fragment)));
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
     is_did(did) && fragment.is_none_or(|fragment| !fragment.is_empty() && fragment.bytes().all(fits))
@@ -60,22 +63,33 @@ pub async fn get_service_auth(call: Call) -> Result {
     let method = call.query.optional("lxm")?;
     may_call(access.scope, method)?;
     let now = call.context.clock.wall().0 / 1_000;
-    let latest = now + SERVICE_SECONDS_MAX;
-    let exp = call.query.integer("exp", 0..=u64::MAX, latest)?;
+    let latest = now + if method.is_some() { SERVICE_METHOD_SECONDS_MAX } else { SERVICE_SECONDS_MAX };
+    let exp = call.query.integer("exp", 0..=u64::MAX, now + SERVICE_SECONDS_MAX)?;
     if exp <= now || exp > latest {
-        let message = format!("exp must be within the next {SERVICE_SECONDS_MAX} seconds");
+        let message = format!(
+            "exp must be within the next {SERVICE_SECONDS_MAX} seconds, or {SERVICE_METHOD_SECONDS_MAX} with lxm"
+        );
         return Err(Error::new(Name::BadExpiration, message));
     }
+    answer::secret(&json!({ "token": service_token(&call, &row, audience, method, exp)? }))
+}
+
+pub(crate) fn service_token(
+    call: &Call,
+    row: &Account,
+    audience: &str,
+    method: Option<&str>,
+    exp: u64,
+) -> Result<String> {
     let claims = ServiceClaims {
-        iat: now,
+        iat: call.context.clock.wall().0 / 1_000,
         iss: row.did.to_string(),
         aud: audience.to_owned(),
         exp,
         lxm: method.map(str::to_owned),
         jti: format!("{:032x}", u128::from_be_bytes(call.context.draw_16())),
     };
-    let key = signing_key(&call, &row)?;
-    answer::secret(&json!({ "token": mint_service(&key, &claims) }))
+    Ok(mint_service(&signing_key(call, row)?, &claims))
 }
 
 fn signing_key(call: &Call, row: &Account) -> Result<SigningKey> {

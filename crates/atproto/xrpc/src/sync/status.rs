@@ -66,7 +66,7 @@ pub async fn get_repo_status(call: Call) -> Result {
 /// Accounts come in the order in which they were made, so that a new one never changes a page that was read.
 pub async fn list_repos(call: Call) -> Result {
     let limit = call.query.integer("limit", 1..=LIMIT_MAX, LIMIT)? as usize;
-    let behind = match call.query.optional("cursor")?.filter(|cursor| !cursor.is_empty()) {
+    let behind = match call.query.optional("cursor")? {
         None => 0,
         Some(_) => call.query.integer("cursor", 0..=u64::MAX, 0)?,
     };

@@ -141,3 +141,27 @@ fn an_account_is_taken_down_given_back_and_erased_by_the_protocols_own_methods()
     let unknown = json!({ "did": "did:web:none.pds.test" });
     assert_eq!(home.admin("com.atproto.admin.deleteAccount", Some(unknown)).refused(), refused(400, "RepoNotFound"));
 }
+
+#[test]
+fn a_takedown_keeps_its_reference_and_unsupported_parameters_are_rejected() {
+    let home = Home::new();
+    let did = home.account().did.to_string();
+    let update = |takedown, deactivated| {
+        let input = json!({ "subject": { "did": did }, "takedown": takedown, "deactivated": deactivated });
+        home.admin("com.atproto.admin.updateSubjectStatus", Some(input)).status
+    };
+    let status = |more| home.admin(&format!("com.atproto.admin.getSubjectStatus?did={did}{more}"), None);
+    for takedown in
+        [json!({ "applied": true, "ref": "case-7" }), json!({ "applied": false }), json!({ "applied": true })]
+    {
+        assert_eq!(update(takedown.clone(), None), 200);
+        assert_eq!(status("").ok()["takedown"], takedown);
+    }
+    assert_eq!(update(json!({ "applied": true }), Some(json!({ "applied": false }))), 400);
+    assert_eq!([status("&blob=a").status, status("&uri=a").status], [400, 400]);
+    let reserved = json!({ "handle": "Admin.pds.test", "password": "long enough" });
+    assert_eq!(
+        home.admin("com.atproto.server.createAccount", Some(reserved)).refused(),
+        refused(400, "HandleNotAvailable")
+    );
+}

@@ -101,10 +101,12 @@ fn a_record_with_a_blob_that_is_not_there_or_is_another_is_refused_and_nothing_i
     let mut picture = artist.upload("image/png", PNG);
     picture["ref"]["$link"] = "bafkreibm6jg3ux5qumhcn2b3flc3tyu6dmlb4xa7u5bf44yegnrjhc4yeq".into();
     assert_eq!(artist.put("one", &[&picture]).refused(), not_found());
-    for (field, value) in [("size", json!(1)), ("mimeType", json!("image/jpeg"))] {
+    for (field, value, name) in
+        [("size", json!(1), "InvalidSize"), ("mimeType", json!("image/jpeg"), "InvalidMimeType")]
+    {
         let mut picture = artist.upload("image/png", PNG);
         picture[field] = value;
-        assert_eq!(artist.put("one", &[&picture]).refused(), refused(400, "InvalidRequest"), "{field}");
+        assert_eq!(artist.put("one", &[&picture]).refused(), refused(400, name), "{field}");
     }
     let records = artist
         .home
@@ -369,4 +371,40 @@ fn uploads_that_nobody_refers_to_go_while_the_server_runs() {
     assert_eq!(artist.put("two", &[&lost]).refused(), not_found());
     assert_eq!(artist.get(&kept).body, b"kept");
     upkeep.abort();
+}
+
+#[test]
+fn a_repeated_upload_outlives_the_older_record_until_it_is_used_or_expires() {
+    let artist = Artist::new(Home::new());
+    let blob = artist.upload("image/png", PNG);
+    artist.put("a", &[&blob]).ok();
+    for _ in 0..2 {
+        artist.upload("image/png", PNG);
+        artist.delete("a");
+        assert_eq!(artist.get(&blob).refused(), not_found(), "private again");
+        artist.put("a", &[&blob]).ok();
+        assert_eq!(artist.get(&blob).body, PNG);
+    }
+    assert_eq!(artist.listed("&cursor=&since=").len(), 1);
+    artist.upload("image/png", PNG);
+    artist.delete("a");
+    let host = &artist.home.server.host;
+    assert_eq!([59, 61].map(|seconds| host.expire_blobs(host.now().plus_seconds(seconds), 60)), [Ok(0), Ok(1)]);
+}
+
+#[test]
+fn concurrent_uploads_stay_within_the_quota_and_deleting_frees_it() {
+    let artist = &Artist::new(Home::with_services(|services| services.blob_quota_bytes = 30));
+    artist.put("a", &[&artist.upload("text/plain", &[0; 10])]).ok();
+    let responses = std::thread::scope(|scope| {
+        [1, 2, 3, 4, 5, 6]
+            .map(|byte| scope.spawn(move || artist.send("text/plain", &[byte; 10])))
+            .map(|upload| upload.join().expect("sent"))
+    });
+    let rejected = responses.iter().filter(|response| response.status != 200).map(Answer::refused);
+    assert_eq!(rejected.collect::<Vec<_>>(), vec![refused(413, "BlobQuotaExceeded"); 4]);
+    let folder = artist.home.server.host.blob_files().directory().join(artist.account.id.0.to_string());
+    assert_eq!(std::fs::read_dir(folder).expect("a folder").count(), 3);
+    artist.delete("a");
+    assert_eq!([7, 7, 8].map(|byte| artist.send("text/plain", &[byte; 10]).status), [200, 200, 413]);
 }

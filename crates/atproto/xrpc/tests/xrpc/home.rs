@@ -8,7 +8,7 @@ use highwater_pds::Account;
 use highwater_pds::lifecycle::Change;
 use highwater_repo::key::Curve;
 use highwater_xrpc::passwords::{Cost, Hash, Memory};
-use highwater_xrpc::{Auth, AuthOptions, Gatekeeper, Options};
+use highwater_xrpc::{Auth, AuthOptions, Gatekeeper, Options, Services};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -81,6 +81,28 @@ impl Home {
         let server =
             Server::guarded(change, |_| (), Arc::clone(&clock) as Arc<dyn Clock>, |host| Arc::new(auth(host, cost)));
         Self { server, cost, clock }
+    }
+
+    pub fn with_services(change: impl FnOnce(&mut Services)) -> Self {
+        let (clock, mut services) = (SetClock::new(), Services::default());
+        change(&mut services);
+        let directory = tempfile::tempdir().expect("a directory");
+        let server =
+            Server::placed(directory, |_| (), |_| (), clock.clone(), |host| Arc::new(auth(host, CHEAP)), services);
+        Self { server, cost: CHEAP, clock }
+    }
+
+    /// A new account and its access token.
+    pub fn logged_in(&self) -> (Account, String) {
+        let account = self.account();
+        let token = self.login(account.did.as_str(), PASSWORD).access;
+        (account, token)
+    }
+
+    /// The access token of a new app password.
+    pub fn app_token(&self, account: &Account, token: &str) -> String {
+        let created = self.call("com.atproto.server.createAppPassword", token, Some(json!({ "name": "bot" }))).ok();
+        self.login(account.did.as_str(), created["password"].as_str().expect("a password")).access
     }
 
     /// With somebody before whoever judges requests.

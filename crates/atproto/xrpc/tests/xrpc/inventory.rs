@@ -132,7 +132,8 @@ fn every_method_of_the_protocol_is_served_or_said_not_to_be() {
 /// What servers of accounts serve: the tables of the protocol's surface, and what its other servers and relays have beside it.
 const PROTOCOL: &[(&str, &str)] = &[
     ("_health", ""),
-    ("app.bsky.actor", "getPreferences putPreferences"),
+    ("app.bsky.actor", "getPreferences getProfile putPreferences"),
+    ("app.bsky.notification", "listNotifications"),
     (
         "com.atproto.admin",
         "deleteAccount getAccountInfo getAccountInfos getSubjectStatus updateAccountPassword updateSubjectStatus",

@@ -3,14 +3,17 @@
 mod administration;
 mod blobs;
 mod bodies;
+mod bsky;
 mod damage;
 mod followed;
 mod home;
 mod inventory;
+mod lexicons;
 mod limits;
 mod meanwhile;
 mod names;
 mod positions;
+mod proxy;
 mod records;
 mod reference;
 mod repositories;

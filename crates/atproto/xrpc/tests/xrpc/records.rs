@@ -145,7 +145,7 @@ fn validation_that_cannot_be_done_is_refused_and_nothing_else_claims_it() {
     };
     let refused = create(json!(true));
     assert_eq!(refused.refused(), (400, "InvalidRequest".to_owned()));
-    assert!(refused.json()["message"].as_str().expect("text").contains("lexicon validation"));
+    assert!(refused.json()["message"].as_str().expect("text").contains("no lexicon"));
     for validate in [json!(false), json!(null)] {
         let made = create(validate).ok();
         assert_eq!(made["validationStatus"], "unknown");

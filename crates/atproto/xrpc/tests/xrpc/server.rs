@@ -10,7 +10,7 @@ use highwater_host::{Host, NewAccount};
 use highwater_pds::lifecycle::Change;
 use highwater_pds::{Account, AccountId, Authority, Position};
 use highwater_repo::key::Curve;
-use highwater_xrpc::{Access, Context, Error, Gatekeeper, Name, Options, Scope, Seams};
+use highwater_xrpc::{Access, Context, Error, Gatekeeper, Name, Options, Scope, Seams, Services};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -63,20 +63,28 @@ impl Server {
         gatekeeper: impl FnOnce(&Host) -> Arc<dyn Gatekeeper>,
     ) -> Self {
         let directory = tempfile::tempdir().expect("a directory");
-        Self::placed(directory, change, host, clock, gatekeeper)
+        Self::placed(directory, change, host, clock, gatekeeper, Services::default())
     }
 
     /// On a directory that a server left.
     pub fn at(directory: TempDir) -> Self {
-        Self::placed(directory, |_| (), |_| (), Arc::new(SystemClock::default()), |_| Arc::new(ByName))
+        Self::placed(
+            directory,
+            |_| (),
+            |_| (),
+            Arc::new(SystemClock::default()),
+            |_| Arc::new(ByName),
+            Services::default(),
+        )
     }
 
-    fn placed(
+    pub fn placed(
         directory: TempDir,
         change: impl FnOnce(&mut Options),
         host: impl FnOnce(&mut highwater_host::Options),
         clock: Arc<dyn Clock>,
         gatekeeper: impl FnOnce(&Host) -> Arc<dyn Gatekeeper>,
+        services: Services,
     ) -> Self {
         let mut hosting = highwater_host::Options::new(directory.path().join("pds"), ZONE);
         host(&mut hosting);
@@ -93,7 +101,7 @@ impl Server {
         options.rates.enabled = false;
         change(&mut options);
         let seams = Seams { clock, random: Box::new(SplitMix::new(1)), gatekeeper: gatekeeper(&host) };
-        let context = Arc::new(Context::new(host.clone(), options, seams));
+        let context = Arc::new(Context::new(host.clone(), options, seams).with_services(services));
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("a port");

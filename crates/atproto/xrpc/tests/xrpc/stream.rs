@@ -116,7 +116,7 @@ fn a_cursor_of_every_kind_starts_where_the_table_says() {
     }
     let huge = subscribe(&server, "?cursor=99999999999999999999999").next();
     assert!(matches!(huge, Some(Frame::Error(_))), "{huge:?}");
-    for bad in ["-1", "x", "1.5", "", "%2B1"] {
+    for bad in ["-1", "x", "1.5", "%2B1"] {
         let path = format!("/xrpc/com.atproto.sync.subscribeRepos?cursor={bad}");
         let upgrade = [
             ("connection", "Upgrade"),

@@ -108,9 +108,10 @@ fn a_token_for_another_service_says_who_for_whom_for_what_and_for_how_long() {
     let key = PublicKey::parse(&account.key.public).expect("a key");
     let claims = token.judge(&key, &expected).expect("it stands");
     assert_eq!((claims.aud.as_str(), claims.exp), ("did:web:video.example#video", now + 60));
-    for (exp, good) in
-        [(now, false), (now + 1, true), (now + 60, true), (now + 61, false), (now + 1_800, false), (0, false)]
-    {
+    let any_method =
+        |seconds| service_auth(&home, &session.access, &format!("aud=did:web:a.example&exp={}", now + seconds)).status;
+    assert_eq!([60, 61].map(any_method), [200, 400]);
+    for (exp, good) in [(now, false), (now + 1, true), (now + 3_600, true), (now + 3_601, false), (0, false)] {
         let answer = service_auth(&home, &session.access, &format!("{query}&exp={exp}"));
         match good {
             true => assert_eq!(answer.status, 200, "{exp}"),
@@ -175,7 +176,7 @@ fn a_service_uploads_for_an_account_with_a_token_for_just_that() {
         iat: now,
         iss: account.did.to_string(),
         aud: audience(),
-        exp: now + 60,
+        exp: now + 1_800,
         lxm: Some("com.atproto.repo.uploadBlob".into()),
         jti: "1".into(),
     };
@@ -197,7 +198,7 @@ fn a_service_uploads_for_an_account_with_a_token_for_just_that() {
         (bad(&|claims| claims.aud = "did:web:other.example".into()), "InvalidToken"),
         (bad(&|claims| claims.lxm = Some("com.atproto.repo.createRecord".into())), "InvalidToken"),
         (bad(&|claims| claims.lxm = None), "InvalidToken"),
-        (bad(&|claims| claims.exp = now + 3_600), "InvalidToken"),
+        (bad(&|claims| claims.exp = now + 3_700), "InvalidToken"),
         (bad(&|claims| claims.iss = "did:web:other.example".into()), "InvalidToken"),
         (bad(&|claims| claims.exp = now), "ExpiredToken"),
     ] {

@@ -101,7 +101,8 @@ pub async fn open(settings: &Settings, data: &Path, local: Option<SocketAddr>, n
         tracing::warn!(event = "pds_settings", "{note}");
     }
     let Some(zone) = pds.zone_at(local) else {
-        let why = "the PDS needs a loopback listener unless pds.zone is set";
+        let why =
+            "it is not configured. Set pds.zone to host AT Protocol accounts, or pds.enabled = false to turn it off";
         return Ok(Some(Accounts { mounted: told::refused(why.to_owned()), open: None }));
     };
     let (opening, data) = (pds.clone(), data.to_path_buf());
@@ -131,13 +132,15 @@ fn start(settings: &PdsSettings, data: &Path, zone: &Zone) -> Result<Accounts> {
     let running = worker.spawn().context("cannot start the PDS threads")?;
     let admin_password = settings.admin_password_file.as_deref().map(read_password).transpose()?;
     let auth = Auth::open(&host, AuthOptions { admin_password, ..AuthOptions::default() })?;
-    let relays = Arc::new(Relays::new(settings, xrpc_options(settings, zone).public_url));
+    let relays = Arc::new(Relays::new(settings, host.clone(), xrpc_options(settings, zone).public_url));
     let seams = highwater_xrpc::Seams {
         clock: Arc::new(SystemClock::new()),
         random: Box::new(SystemRandom),
         gatekeeper: Arc::new(auth),
     };
-    let context = Arc::new(Context::new(host.clone(), xrpc_options(settings, zone), seams));
+    let context = Arc::new(
+        Context::new(host.clone(), xrpc_options(settings, zone), seams).with_services(settings.services.clone()),
+    );
     let routers = Routers {
         xrpc: highwater_xrpc::router(context.clone()),
         operator: operator::router(context.clone(), relays.clone()),
@@ -148,8 +151,9 @@ fn start(settings: &PdsSettings, data: &Path, zone: &Zone) -> Result<Accounts> {
 
 /// The first line of the administrator's file.
 fn read_password(path: &Path) -> Result<String> {
-    let text =
-        std::fs::read_to_string(path).with_context(|| format!("pds.admin_password_file = {}", path.display()))?;
+    let text = std::fs::read(path)
+        .and_then(highwater_base::text::decode)
+        .with_context(|| format!("pds.admin_password_file = {}", path.display()))?;
     Ok(text.lines().next().unwrap_or_default().to_owned())
 }
 
@@ -159,18 +163,13 @@ impl Accounts {
     pub fn begin(&self) {
         let Some(open) = &self.open else { return };
         tokio::spawn(highwater_xrpc::upkeep(open.context.clone()));
-        if !open.relays.check_on_boot {
-            if open.boot.relay_poke_pending {
-                tracing::warn!(
-                    event = "relay_poke_pending",
-                    "relays may be out of sync with this server; run `highwater pds announce`"
-                );
-            }
-            return;
+        if !open.relays.check_on_boot && open.boot.relay_poke_pending {
+            tracing::warn!(
+                event = "relay_poke_pending",
+                "relays may be out of sync with this server; run `highwater pds announce`"
+            );
         }
-        let (relays, host) = (open.relays.clone(), open.context.host.clone());
-        let pending = open.boot.relay_poke_pending;
-        tokio::task::spawn_blocking(move || relays.watch(&host, pending));
+        open.relays.watch(&open.context);
     }
 
     /// Starts the background scrub, at the same rate and interval as the node's.
@@ -192,7 +191,6 @@ impl Accounts {
     /// Lets the subscribers of the stream go. What writes goes on.
     pub async fn part(&self) {
         let Some(open) = &self.open else { return };
-        open.relays.stop();
         if tokio::time::timeout(CLOSING_WITHIN, open.context.close()).await.is_err() {
             tracing::warn!(event = "sockets_cut", "firehose subscribers were disconnected at shutdown");
         }

@@ -1,234 +1,233 @@
-//! Relays: asked whether they still read this server, and to read it.
-//!
-//! Nothing about them delays or fails a start: everything here runs on a thread of its own, behind the listeners.
-//!
-//! Source: lexicons `com.atproto.sync.getHostStatus` and `com.atproto.sync.requestCrawl`.
+//! Keeps the configured relays connected, by making the requests that `highwater_pds::relay` schedules.
 
 use crate::config::PdsSettings;
-use highwater_base::{Clock as _, Millis};
+use highwater_base::Clock as _;
 use highwater_client::{Client, Options, TokenSource, Verb};
 use highwater_disk::SystemClock;
 use highwater_host::Host;
 use highwater_pds::Fact;
+use highwater_pds::relay::{CRAWL_MS, Crawl, Local, Monitor, Report, is_transient};
+use highwater_xrpc::Context;
 use highwater_xrpc::operator::{Announcer, Asked};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Milliseconds between two requests to crawl of one relay: what relays ask of hosts.
-const CRAWL_MS_MIN: u64 = 20 * 60_000;
+const TICK: Duration = Duration::from_secs(1);
+/// Characters that are kept of a relay's text, which reaches terminals and logs.
+const TEXT_CHARS_MAX: usize = 200;
 
-/// Milliseconds before the first repeat of what failed, doubled up to the last.
-const RETRY_MS: std::ops::RangeInclusive<u64> = 2_000..=15 * 60_000;
-
-/// What is known of a relay.
-#[derive(Debug, Clone, Default)]
+#[derive(Default)]
 struct Known {
-    asked: Option<Millis>,
-    outcome: Option<Asked>,
-    /// Accounts of this server that it counts, as it last said.
-    accounts: Option<u64>,
-    /// Whether it told that it reads this server, as of the last look.
-    status: Option<String>,
-    /// Why the last look came to nothing, if it did.
+    monitor: Monitor,
+    report: Report,
+    checked_ms: Option<u64>,
+    /// Why the last status check failed.
     unreachable: Option<String>,
+    accepted_ms: Option<u64>,
+    outcome: Option<Asked>,
 }
 
-/// Whether a relay was asked, now or a moment ago, and took it.
-fn was_asked(asked: &Asked) -> bool {
-    matches!(asked.outcome, "asked" | "recent")
+struct Relay {
+    url: String,
+    known: Mutex<Known>,
 }
 
-impl Known {
-    fn fails(&self) -> bool {
-        self.unreachable.is_some() || self.outcome.as_ref().is_some_and(|asked| !was_asked(asked))
+impl Relay {
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The relays of the settings.
+/// The configured relays.
 pub struct Relays {
-    urls: Vec<String>,
+    relays: Vec<Relay>,
+    host: Host,
     /// This server's host name, as relays know it.
     hostname: String,
     pub check_on_boot: bool,
-    account_limit: u64,
-    client: Option<Client>,
-    known: Mutex<BTreeMap<String, Known>>,
-    stopping: Mutex<bool>,
-    stopped: Condvar,
+    client: Result<Client, String>,
+    clock: SystemClock,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+fn text(value: &Value) -> Option<String> {
+    value.as_str().map(|text| text.chars().filter(|c| !c.is_control()).take(TEXT_CHARS_MAX).collect())
 }
 
 impl Relays {
-    /// Those of the settings; they are told of a server that is reached there.
-    pub fn new(settings: &PdsSettings, public_url: String) -> Self {
-        let hostname = public_url.split_once("://").map_or(public_url.clone(), |(_, host)| host.to_owned());
+    pub fn new(settings: &PdsSettings, host: Host, public_url: String) -> Self {
+        let monitor =
+            host.state(|state| Monitor::new(state.sequence.ceiling(), settings.check_on_boot, state.poke_pending));
+        let relay = |url: &String| Relay {
+            url: url.clone(),
+            known: Known { monitor: monitor.clone(), ..Known::default() }.into(),
+        };
         let options = Options { token: TokenSource::none(), ..Options::from_environment() };
         Self {
-            urls: settings.relays.clone(),
-            hostname,
+            relays: settings.relays.iter().map(relay).collect(),
+            host,
+            hostname: public_url.rsplit('/').next().unwrap_or_default().to_owned(),
             check_on_boot: settings.check_on_boot && !settings.relays.is_empty(),
-            account_limit: settings.account_limit,
-            client: Client::new(options).inspect_err(|error| tracing::warn!(event = "relays", %error)).ok(),
-            known: Mutex::default(),
-            stopping: Mutex::default(),
-            stopped: Condvar::new(),
+            client: Client::new(options).map_err(|error| error.to_string()),
+            clock: SystemClock::new(),
         }
     }
 
-    /// Asks every relay until each has answered, and notes that once they have. `pending` asks all of them to crawl, whatever
-    /// they say of themselves: what they hold may be ahead of this server.
-    pub fn watch(&self, host: &Host, pending: bool) {
-        let mut left = self.urls.clone();
-        let mut pause = *RETRY_MS.start();
-        loop {
-            left.retain(|url| !self.look(url, pending));
-            if left.is_empty() {
-                break;
+    /// Watches each relay on its own thread, so a slow one delays neither the others nor shutdown.
+    pub fn watch(self: &Arc<Self>, context: &Arc<Context>) {
+        for index in 0..self.relays.len() {
+            let (this, context) = (Arc::clone(self), Arc::clone(context));
+            std::thread::spawn(move || {
+                let relay = &this.relays[index];
+                while this.host.ended().is_none() {
+                    let local = this.local(context.subscribers() > 0);
+                    if relay.known().monitor.tick(local) && this.check(relay, local) {
+                        this.request_crawl(relay, local);
+                    }
+                    std::thread::sleep(TICK);
+                }
+            });
+        }
+    }
+
+    fn local(&self, subscribed: bool) -> Local {
+        Local { now: self.clock.monotonic(), seq: self.host.state(|state| state.sequence.ceiling()), subscribed }
+    }
+
+    fn call(&self, relay: &Relay, method: &str, body: Option<String>) -> Result<(u16, Value), String> {
+        let (verb, url) = (
+            if body.is_some() { Verb::Post } else { Verb::Get },
+            format!("{}/xrpc/com.atproto.sync.{method}", relay.url),
+        );
+        let response = self
+            .client
+            .as_ref()?
+            .manage(verb, &url, None, body.as_deref().map(str::as_bytes))
+            .map_err(|why| why.said)?;
+        Ok((response.status, serde_json::from_slice(&response.body).unwrap_or_default()))
+    }
+
+    /// Calls `getHostStatus`. Returns whether to request a crawl.
+    fn check(&self, relay: &Relay, local: Local) -> bool {
+        let method = format!("getHostStatus?hostname={}", self.hostname.replace(':', "%3A"));
+        let report = self.call(relay, &method, None).and_then(|(status, body)| match status {
+            200 => Ok(Report {
+                status: text(&body["status"]),
+                seq: body["seq"].as_u64(),
+                accounts: body["accountCount"].as_u64(),
+            }),
+            _ if is_transient(status) => Err(format!("status {status}")),
+            _ => Ok(Report::default()),
+        });
+        let mut known = relay.known();
+        match &report {
+            Ok(report) => self.log_changes(&relay.url, &known.report, report),
+            Err(why) => {
+                tracing::warn!(event = "relay_unreachable", relay = relay.url, why, "relay did not respond; retrying")
             }
-            if self.wait(Duration::from_millis(pause)) {
-                return;
+        }
+        let crawl = known.monitor.checked(local, report.as_ref().ok());
+        (known.unreachable, known.checked_ms) = (report.clone().err(), Some(self.clock.wall().0));
+        known.report = report.unwrap_or_default();
+        if !crawl && local.subscribed && known.report.status.as_deref() == Some("active") {
+            known.outcome.take_if(|last| last.outcome != "asked");
+        }
+        crawl
+    }
+
+    fn log_changes(&self, relay: &str, before: &Report, report: &Report) {
+        match report.status.as_deref().filter(|_| report.status != before.status) {
+            Some("active") => tracing::info!(event = "relay_active", relay, "relay is subscribed to this server"),
+            Some(status) => {
+                tracing::warn!(event = "relay_inactive", relay, status, "relay does not report this server as active")
             }
-            pause = (pause * 2).min(*RETRY_MS.end());
+            None => {}
         }
-        if pending && let Err(error) = host.note(Fact::PokePending(false)).wait() {
-            tracing::warn!(event = "relay_poke_pending", %error, "cannot record the crawl request; it will be repeated at the next start");
-        }
-    }
-
-    /// Asks one relay. Whether it answered.
-    fn look(&self, url: &str, pending: bool) -> bool {
-        let status = self.host_status(url);
-        lock(&self.known).entry(url.to_owned()).or_default().unreachable = status.clone().err();
-        if let Err(why) = &status {
-            tracing::warn!(event = "relay_unreachable", relay = url, why, "relay did not respond; retrying");
-            return false;
-        }
-        let active = status.is_ok_and(|status| status.as_deref() == Some("active"));
-        if active && !pending {
-            tracing::info!(event = "relay_active", relay = url, "relay is subscribed to this server");
-            return true;
-        }
-        let asked = self.ask(url, false);
-        tracing::info!(event = "relay_asked", relay = url, outcome = asked.outcome, message = asked.message.as_deref());
-        was_asked(&asked)
-    }
-
-    /// What a relay says of this server: its word for how it stands with it, none if it knows nothing of it.
-    fn host_status(&self, url: &str) -> Result<Option<String>, String> {
-        let client = self.client.as_ref().ok_or("cannot set up the HTTP client")?;
-        let target =
-            format!("{url}/xrpc/com.atproto.sync.getHostStatus?hostname={}", self.hostname.replace(':', "%3A"));
-        let answer = client.manage(Verb::Get, &target, None, None).map_err(|why| why.said)?;
-        let said: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
-        if answer.status >= 500 {
-            return Err(format!("status {}", answer.status));
-        }
-        let accounts = said["accountCount"].as_u64();
-        let status = (answer.status == 200).then(|| said["status"].as_str().unwrap_or("active").to_owned());
-        {
-            let mut known = lock(&self.known);
-            let known = known.entry(url.to_owned()).or_default();
-            (known.accounts, known.status) = (accounts, status.clone());
-        }
-        if let Some(accounts) = accounts.filter(|accounts| *accounts > self.account_limit) {
+        let limit = self.host.options().account_limit;
+        if report.accounts > Some(limit) && report.accounts != before.accounts {
             tracing::warn!(
                 event = "relay_account_limit",
-                relay = url,
-                accounts,
-                limit = self.account_limit,
+                relay,
+                accounts = report.accounts,
+                limit,
                 "the relay's account limit is exceeded, so it drops some accounts' commits; ask its operator to \
                  raise the limit"
             );
         }
-        Ok(status)
     }
 
-    /// Asks a relay to crawl, unless it was asked a moment ago.
-    fn ask(&self, url: &str, force: bool) -> Asked {
-        let now = SystemClock::new().wall();
-        let told = |outcome, message: Option<String>| Asked { url: url.to_owned(), outcome, message };
-        let recent = lock(&self.known).get(url).and_then(|known| known.asked).map(|at| now.since(at));
-        if let Some(ago) = recent.filter(|ago| *ago < CRAWL_MS_MIN && !force) {
-            let message = format!("crawl requested {} s ago; use --force to repeat", ago / 1_000);
-            return told("recent", Some(message));
-        }
-        let asked = self.client.as_ref().ok_or_else(|| "cannot set up the HTTP client".to_owned()).and_then(|client| {
-            let body = json!({ "hostname": self.hostname }).to_string();
-            let target = format!("{url}/xrpc/com.atproto.sync.requestCrawl");
-            client.manage(Verb::Post, &target, None, Some(body.as_bytes())).map_err(|why| why.said)
-        });
-        let asked = match asked {
-            Ok(answer) if (200..300).contains(&answer.status) => told("asked", None),
-            Ok(answer) => {
-                let said: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
-                let message =
-                    said["message"].as_str().or_else(|| said["error"].as_str()).unwrap_or_default().to_owned();
-                // What a client did wrong does not go away by itself, but for a limit of requests.
-                let refused = (400..500).contains(&answer.status) && answer.status != 429;
-                told(if refused { "refused" } else { "failed" }, Some(format!("status {}: {message}", answer.status)))
-            }
-            Err(why) => told("failed", Some(why)),
+    fn request_crawl(&self, relay: &Relay, local: Local) -> Asked {
+        let (result, message) =
+            match self.call(relay, "requestCrawl", Some(json!({ "hostname": self.hostname }).to_string())) {
+                Ok((status, body)) => {
+                    let why = text(&body["message"]).or_else(|| text(&body["error"])).unwrap_or_default();
+                    (Crawl::of(status, body["error"].as_str()), format!("status {status}: {why}"))
+                }
+                Err(why) => (Crawl::Failed, why),
+            };
+        let (outcome, message) = match result {
+            Crawl::Accepted => ("asked", None),
+            Crawl::Rejected => ("refused", Some(message)),
+            Crawl::Failed => ("failed", Some(message)),
         };
-        let mut known = lock(&self.known);
-        let known = known.entry(url.to_owned()).or_default();
-        if asked.outcome == "asked" {
-            known.asked = Some(now);
-        }
+        tracing::info!(event = "relay_asked", relay = relay.url, outcome, message);
+        let asked = Asked { url: relay.url.clone(), outcome, message };
+        let mut known = relay.known();
+        known.monitor.crawled(Local { now: self.clock.monotonic(), ..local }, result);
         (known.outcome, known.unreachable) = (Some(asked.clone()), None);
+        if result == Crawl::Accepted {
+            known.accepted_ms = Some(self.clock.wall().0);
+        }
+        drop(known);
+        if self.relays.iter().all(|relay| relay.known().accepted_ms.is_some())
+            && self.host.state(|state| state.poke_pending)
+            && let Err(error) = self.host.note(Fact::PokePending(false)).wait()
+        {
+            tracing::warn!(event = "relay_poke_pending", %error, "cannot record the crawl request; it stays pending");
+        }
         asked
     }
 
-    /// Waits, or until the server stops: whether it does.
-    fn wait(&self, pause: Duration) -> bool {
-        let stopping = lock(&self.stopping);
-        let waited = self.stopped.wait_timeout_while(stopping, pause, |stopping| !*stopping);
-        *waited.unwrap_or_else(PoisonError::into_inner).0
-    }
-
-    /// Relays that did not answer, or refused, when they were last asked.
+    /// Relays whose last request failed, or that have banned this server.
     pub fn failing(&self) -> u64 {
-        lock(&self.known).values().filter(|known| known.fails()).count() as u64
-    }
-
-    /// Ends what waits.
-    pub fn stop(&self) {
-        *lock(&self.stopping) = true;
-        self.stopped.notify_all();
+        let failing = self.relays.iter().map(Relay::known).filter(|known| {
+            known.unreachable.is_some()
+                || known.report.status.as_deref() == Some("banned")
+                || known.outcome.as_ref().is_some_and(|last| last.outcome != "asked")
+        });
+        failing.count() as u64
     }
 }
 
 impl Announcer for Relays {
     fn announce(&self, host: &Host, force: bool) -> Vec<Asked> {
-        let asked: Vec<Asked> = self.urls.iter().map(|url| self.ask(url, force)).collect();
-        let all = !asked.is_empty() && asked.iter().all(was_asked);
-        let pending = host.state(|state| state.poke_pending);
-        if all
-            && pending
-            && let Err(error) = host.note(Fact::PokePending(false)).wait()
-        {
-            tracing::warn!(event = "relay_poke_pending", %error, "cannot record the crawl request; the status will still show it as pending");
-        }
-        asked
+        let announce = |relay: &Relay| {
+            let ago = relay.known().accepted_ms.map(|at| self.clock.wall().0.saturating_sub(at));
+            let Some(ago) = ago.filter(|ago| *ago < CRAWL_MS && !force) else {
+                return self.request_crawl(relay, self.local(!host.status().subscribers.is_empty()));
+            };
+            let message = Some(format!("crawl requested {} s ago; use --force to repeat", ago / 1_000));
+            Asked { url: relay.url.clone(), outcome: "recent", message }
+        };
+        self.relays.iter().map(announce).collect()
     }
 
     fn relays(&self) -> Value {
-        let known = lock(&self.known);
-        let relay = |url: &String| {
-            let known = known.get(url).cloned().unwrap_or_default();
+        let describe = |relay: &Relay| {
+            let absent = self.host.status().subscribers.is_empty().then(|| "not connected".to_owned());
+            let known = relay.known();
+            let failure = known.outcome.as_ref().and_then(|last| last.message.clone());
             json!({
-                "url": url,
-                "status": known.status,
-                "accounts": known.accounts,
-                "asked_ms": known.asked.map(|at| at.0),
-                "outcome": known.outcome.as_ref().map(|asked| asked.outcome),
-                "message": known.outcome.and_then(|asked| asked.message).or(known.unreachable),
+                "url": relay.url,
+                "status": known.report.status,
+                "accounts": known.report.accounts,
+                "seq": known.report.seq,
+                "checked_ms": known.checked_ms,
+                "asked_ms": known.accepted_ms,
+                "outcome": known.outcome.as_ref().map(|last| last.outcome),
+                "message": failure.or(known.unreachable.clone()).or(absent),
             })
         };
-        self.urls.iter().map(relay).collect()
+        self.relays.iter().map(describe).collect()
     }
 }

@@ -23,6 +23,16 @@ impl Told for Page {
             help: "Faults that the last scrub found in PDS data.",
             value: self.0.last_scrub().map_or(0, |scrub| scrub.faults),
         });
+        let (events, busiest) = self.0.hourly_events();
+        let gauge = |name, help, value| Number { name, kind: "gauge", help, value };
+        numbers.extend([
+            gauge("highwater_pds_hourly_events", "Events in the current hour, which relays limit.", events),
+            gauge(
+                "highwater_pds_hourly_events_busiest",
+                "Events of the busiest account in the current hour.",
+                busiest.map_or(0, |(_, events)| events),
+            ),
+        ]);
         numbers
     }
 }

@@ -120,14 +120,17 @@ fn a_restore_has_every_relay_asked_once_and_announce_asks_when_told_to() {
     let relay = Relay::start();
     relay.say(200, r#"{"status":"active"}"#);
     let mut server = asking(folder.path(), &relay, false);
+    // Without the relay, which a write would otherwise have checked.
+    let options = std::mem::take(&mut server.options);
     server.restart();
     create(&server, &[]);
     server.terminate();
-    assert_eq!(relay.asked(0), Some(Vec::new()), "nobody said that relays are to be asked");
+    server.options = options;
     highwater(["pds", "mark-restored", "--data", text(&server.data)]).ok();
     server.restart();
     assert_eq!(operate(&server, &["status"])["poke_pending"], true);
     assert!(server.log().contains("highwater pds announce"), "{}", server.log());
+    assert_eq!(relay.asked(0), Some(Vec::new()), "nobody said that relays are to be asked");
     let outcome = |more: &[&str]| operate(&server, &[&["announce"], more].concat())["relays"][0]["outcome"].clone();
     assert_eq!(outcome(&[]), "asked");
     assert_eq!(operate(&server, &["status"])["poke_pending"], false);
@@ -185,4 +188,39 @@ fn announce_ends_as_it_says_whether_every_relay_was_asked() {
     let mut asked = program(env!("CARGO_BIN_EXE_highwater"));
     asked.env("HIGHWATER_TOKEN", key).args(["pds", "announce", "--url", &url]);
     Ran::of(&mut asked, b"").fails(2, &["pds.relays", "no crawl was requested"]);
+}
+
+#[test]
+fn a_write_reconnects_a_relay_that_gave_up_while_the_server_ran() {
+    let (folder, relay) = (folder(), Relay::start());
+    relay.say(200, r#"{"status":"active"}"#);
+    let mut server = asking(folder.path(), &relay, true);
+    server.restart();
+    wait_for("the check at startup", || relay.asked(1));
+    relay.say(200, r#"{"status":"offline","seq":-1}"#);
+    let account = create(&server, &[]);
+    wait_for("a crawl request", || (relay.crawls() == 1).then_some(()));
+    let status = operate(&server, &["status"]);
+    assert_eq!([&status["relays"][0]["status"], &status["relays"][0]["message"]], ["offline", "not connected"]);
+    let busiest = serde_json::json!({ "handle": account.handle, "events": 3 });
+    assert_eq!(status["relay_budget"], serde_json::json!({ "limit": 2_600, "events": 3, "busiest": busiest }));
+}
+
+#[test]
+fn an_account_that_uses_half_the_relay_budget_is_named_once() {
+    let folder = folder();
+    let mut server = Server::new(folder.path());
+    server.restart();
+    let account = create(&server, &[]);
+    // Two events each, and cheaper than signed commits.
+    let (agent, url) = (ureq::agent(), format!("{}/v1/pds/announce", super::base(&server)));
+    for (rounds, warnings) in [(648, 0), (3, 1)] {
+        for _ in 0..rounds {
+            assert_eq!(super::answer(agent.post(&url).send_json(serde_json::json!({ "resync": true }))).0, 200);
+        }
+        let count = || {
+            server.log().lines().filter(|line| line.contains("relay_budget") && line.contains(&account.handle)).count()
+        };
+        wait_for("the number of warnings", || (count() == warnings).then_some(()));
+    }
 }

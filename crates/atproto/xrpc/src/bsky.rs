@@ -1,0 +1,99 @@
+//! The `app.bsky` methods that are served here: preferences, and what a client needs to log in without an AppView.
+
+use crate::answer;
+use crate::auth::Scope;
+use crate::call::{self, Call};
+use crate::error::{Error, Name, Result};
+use highwater_repo::data::Encoded;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+/// Preferences stay in memory.
+const PREFERENCES_BYTES_MAX: usize = 256 << 10;
+/// Holds the birth date, so app passwords neither see nor replace it. It is stored separately for that reason.
+const PERSONAL_TYPE: &str = "app.bsky.actor.defs#personalDetailsPref";
+
+/// Names of the private values that a session may use.
+fn stores(scope: Scope) -> &'static [&'static str] {
+    if scope == Scope::Full { &["preferences", "preferences.personal"] } else { &["preferences"] }
+}
+
+/// `app.bsky.actor.getPreferences`
+pub async fn get_preferences(call: Call) -> Result {
+    let access = call.access()?;
+    let mut preferences = Vec::new();
+    for name in stores(access.scope) {
+        let stored = call.context.host.state(|state| state.private.get(access.account, name));
+        if !stored.is_empty() {
+            preferences.extend(serde_json::from_slice::<Vec<Value>>(&stored).map_err(|error| answer::damaged(&error))?);
+        }
+    }
+    answer::secret(&json!({ "preferences": preferences }))
+}
+
+/// `app.bsky.actor.putPreferences`
+pub async fn put_preferences(mut call: Call) -> Result {
+    #[derive(Deserialize)]
+    struct Input {
+        preferences: Vec<Value>,
+    }
+    let access = call.access()?;
+    let Input { preferences } = call.json_up_to(PREFERENCES_BYTES_MAX).await?;
+    if !preferences.iter().all(|one| one["$type"].as_str().is_some_and(|kind| kind.starts_with("app.bsky."))) {
+        return Err(Error::invalid("every preference needs a $type in the app.bsky namespace"));
+    }
+    let (personal, general): (Vec<_>, Vec<_>) = preferences.into_iter().partition(|one| one["$type"] == PERSONAL_TYPE);
+    if !personal.is_empty() && access.scope != Scope::Full {
+        return Err(Error::invalid(format!("an app password cannot set {PERSONAL_TYPE}")));
+    }
+    let values =
+        stores(access.scope).iter().copied().zip([general, personal].map(|list| Value::from(list).to_string()));
+    call.context.store_private(access.asker(), values.collect()).await?;
+    Ok(crate::server::nothing())
+}
+
+/// `app.bsky.actor.getProfile` of a local account, from its repository. Counts need an AppView and are omitted.
+pub async fn get_profile(call: Call) -> Result {
+    let actor = call.query.required("actor")?;
+    let row = call.context.host.state(|state| state.named(actor).cloned());
+    let row = row.ok_or_else(|| Error::invalid("profile not found; accounts on other servers need pds.appview_url"))?;
+    let (host, id) = (call.reads(&row), row.id);
+    let record = match host {
+        Ok(host) => call::reading(&call.context, move || Ok(host.record(id, "app.bsky.actor.profile/self")?)).await?,
+        // With `on-first-write` the repository is hidden, and clients fetch the profile before they can write.
+        Err(_) if row.may_act().is_ok() && call.access()?.account == id => None,
+        Err(error) => return Err(error),
+    };
+    let record =
+        serde_json::to_value(record.map(|(_, bytes)| Encoded(bytes))).map_err(|error| answer::damaged(&error))?;
+    let mut profile =
+        json!({ "did": row.did.as_str(), "handle": row.handle.as_str(), "createdAt": row.created.to_string() });
+    for field in ["displayName", "description", "pronouns", "website", "pinnedPost"] {
+        if !record[field].is_null() {
+            profile[field] = record[field].clone();
+        }
+    }
+    for field in ["avatar", "banner"] {
+        if let Some(cid) = record[field]["ref"]["$link"].as_str() {
+            let query = form_urlencoded::Serializer::new(String::new())
+                .extend_pairs([("did", row.did.as_str()), ("cid", cid)])
+                .finish();
+            profile[field] =
+                format!("{}/xrpc/com.atproto.sync.getBlob?{query}", call.context.options.public_url).into();
+        }
+    }
+    answer::json(&profile)
+}
+
+/// `app.bsky.notification.listNotifications` without an AppView. `@skyware/bot` polls it, and exits on an error.
+pub async fn list_notifications(call: Call) -> Result {
+    call.access()?;
+    // The network cannot see a `localhost` account. For any other, an empty list would hide real notifications.
+    if call.context.host.zone().host() != "localhost" {
+        return Err(Error::new(
+            Name::MethodNotImplemented,
+            "notifications need an AppView: set pds.appview_url on the server",
+        ));
+    }
+    answer::json(&json!({ "notifications": [] }))
+}

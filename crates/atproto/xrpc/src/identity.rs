@@ -1,0 +1,124 @@
+//! Resolves handles and DIDs of other servers.
+//!
+//! Source: atproto handle and DID specifications.
+
+use crate::services::Services;
+use axum::body::Body;
+use axum::http::Request;
+use bytes::Bytes;
+use highwater_http::outbound::{Limits, Outbound};
+use highwater_pds::names::is_resolvable;
+use highwater_repo::syntax::is_did;
+use lru::LruCache;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::num::NonZeroUsize;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::sync::OnceCell;
+
+const LOOKUP: Limits = Limits { timeout: Duration::from_secs(5), response_bytes_max: 64 << 10 };
+const ENTRIES_MAX: NonZeroUsize = NonZeroUsize::new(4_096).expect("not zero");
+const FOUND_MS: u64 = 10 * 60_000;
+/// Short, because the owner may be editing DNS records right now.
+const FAILED_MS: u64 = 10_000;
+const ENDPOINT_BYTES_MAX: usize = 512;
+
+/// What a name resolved to, or why it did not.
+pub(crate) type Resolved = Result<String, String>;
+/// When a lookup started, and its result.
+type Entry = Arc<(u64, OnceCell<Resolved>)>;
+
+/// Recent lookups. Concurrent requests for one name share a lookup.
+pub(crate) struct Cache(Mutex<LruCache<String, Entry>>);
+
+impl Cache {
+    pub fn new() -> Self {
+        Self(Mutex::new(LruCache::new(ENTRIES_MAX)))
+    }
+
+    pub async fn get(&self, name: &str, now_ms: u64, lookup: impl Future<Output = Resolved>) -> Resolved {
+        let entry = {
+            let fresh = || Arc::new((now_ms, OnceCell::new()));
+            let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let entry = entries.get_or_insert_mut(name.to_owned(), fresh);
+            if now_ms >= entry.0 + if matches!(entry.1.get(), Some(Ok(_))) { FOUND_MS } else { FAILED_MS } {
+                *entry = fresh();
+            }
+            Arc::clone(entry)
+        };
+        entry.1.get_or_init(|| lookup).await.clone()
+    }
+
+    pub fn forget(&self, name: &str) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).pop(name);
+    }
+}
+
+async fn get(client: &Outbound, url: &str) -> Result<Bytes, String> {
+    let request = Request::get(url).body(Body::empty()).map_err(|error| error.to_string())?;
+    let response = client.fetch(request, LOOKUP).await.map_err(|error| error.to_string())?;
+    if response.status().is_success() { Ok(response.into_body()) } else { Err(format!("status {}", response.status())) }
+}
+
+pub(crate) async fn get_json(client: &Outbound, url: &str) -> Result<Value, String> {
+    serde_json::from_slice(&get(client, url).await?).map_err(|_| "the response is not JSON".to_owned())
+}
+
+pub(crate) fn did(text: Option<&str>) -> Resolved {
+    text.filter(|text| is_did(text)).map(str::to_owned).ok_or_else(|| "the response is not a DID".to_owned())
+}
+
+/// The DID of a handle according to the AppView, or else to its domain.
+pub(crate) async fn handle(services: &Services, handle: &str) -> Resolved {
+    if let Some(appview) = &services.appview {
+        let url = format!("{}/xrpc/com.atproto.identity.resolveHandle?handle={handle}", appview.url);
+        if let Ok(did) = get_json(&services.configured, &url).await.and_then(|found| did(found["did"].as_str())) {
+            return Ok(did);
+        }
+    }
+    handle_at_domain(services, handle).await
+}
+
+/// The DID that a domain names in DNS, or else over HTTPS.
+pub(crate) async fn handle_at_domain(services: &Services, handle: &str) -> Resolved {
+    if !is_resolvable(handle) {
+        return Err("its top-level domain is reserved".to_owned());
+    }
+    let records = services.dns.txt(&format!("_atproto.{handle}")).await;
+    let dids: BTreeSet<&str> = records.iter().flatten().filter_map(|text| text.trim().strip_prefix("did=")).collect();
+    match dids.len() {
+        0 => {}
+        1 => return did(dids.first().copied()),
+        _ => return Err("its TXT records name several DIDs".to_owned()),
+    }
+    let dns = records.map_or_else(|error| error.to_string(), |_| "no TXT record".to_owned());
+    let file = get(&services.outbound, &format!("https://{handle}/.well-known/atproto-did")).await;
+    let found = file.and_then(|file| did(highwater_base::text::decode(file.into()).ok().as_deref().map(str::trim)));
+    found.map_err(|https| format!("DNS: {dns}; HTTPS: {https}"))
+}
+
+/// The URL of the service `#id` in a DID's document.
+pub(crate) async fn endpoint(services: &Services, did: &str, id: &str) -> Resolved {
+    let is_plc = |id: &str| id.len() == 24 && id.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'2'..=b'7'));
+    let (client, url) = if did.strip_prefix("did:plc:").is_some_and(is_plc) {
+        (&services.configured, format!("{}/{did}", services.plc_url.as_ref().ok_or("pds.plc_url is not set")?))
+    } else if let Some(port) = did.strip_prefix("did:web:localhost%3A").and_then(|port| port.parse::<u16>().ok()) {
+        (&services.outbound, format!("http://localhost:{port}/.well-known/did.json"))
+    } else if let Some(host) = did.strip_prefix("did:web:").filter(|host| is_resolvable(host)) {
+        (&services.outbound, format!("https://{host}/.well-known/did.json"))
+    } else {
+        return Err("it is neither a did:plc nor the did:web of a public host name".to_owned());
+    };
+    let document = get_json(client, &url).await?;
+    if document["id"] != did {
+        return Err("the document belongs to another DID".to_owned());
+    }
+    let mut listed = document["service"].as_array().into_iter().flatten();
+    let service = listed.find(|service| service["id"] == format!("#{id}") || service["id"] == format!("{did}#{id}"));
+    let url = service.ok_or("the DID document has no such service")?["serviceEndpoint"].as_str();
+    let uri = url.filter(|url| url.len() <= ENDPOINT_BYTES_MAX).and_then(|url| url.parse::<axum::http::Uri>().ok());
+    // Only the origin counts, so a document cannot steer requests to another path.
+    let origin = uri.and_then(|uri| Some(format!("{}://{}", uri.scheme()?, uri.authority()?)));
+    origin.ok_or_else(|| "the service endpoint is not a URL".to_owned())
+}

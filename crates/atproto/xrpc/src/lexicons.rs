@@ -1,0 +1,68 @@
+//! Loads the lexicons that records are validated against.
+
+use highwater_repo::lexicon::{Catalog, Document};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, LazyLock};
+use thiserror::Error;
+
+/// Deeper than any NSID, so only a loop of symbolic links gets here.
+const DEPTH_MAX: usize = 16;
+
+/// A file or folder of lexicons that cannot be used.
+#[derive(Debug, Error)]
+#[error("{}: {problem}", path.display())]
+pub struct LoadError {
+    path: PathBuf,
+    problem: String,
+}
+
+fn at<E: ToString>(path: &Path) -> impl Fn(E) -> LoadError {
+    |problem| LoadError { path: path.to_owned(), problem: problem.to_string() }
+}
+
+/// The record types of `app.bsky`, `chat.bsky` and `com.atproto`.
+#[must_use]
+pub fn built_in() -> Arc<Catalog> {
+    static CATALOG: LazyLock<Arc<Catalog>> = LazyLock::new(|| {
+        let documents = serde_json::from_str::<Vec<_>>(include_str!(concat!(env!("OUT_DIR"), "/lexicons.json")));
+        let mut catalog = Catalog::default();
+        documents.expect("the built-in lexicons are valid").into_iter().for_each(|document| catalog.add(document));
+        Arc::new(catalog)
+    });
+    Arc::clone(&CATALOG)
+}
+
+/// The built-in lexicons, overridden by every `.json` file in a folder and its subfolders.
+/// # Errors
+/// A file that is unreadable or invalid, two files with one ID, or a reference to an unknown lexicon.
+pub fn load(folder: &Path) -> Result<Arc<Catalog>, LoadError> {
+    let (mut catalog, mut sources) = (Catalog::clone(&built_in()), BTreeMap::new());
+    let mut open = vec![(folder.to_owned(), 0)];
+    while let Some((folder, depth)) = open.pop() {
+        if depth > DEPTH_MAX {
+            return Err(at(&folder)("folders are nested too deeply"));
+        }
+        for entry in std::fs::read_dir(&folder).map_err(at(&folder))? {
+            let path = entry.map_err(at(&folder))?.path();
+            if path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b".")) {
+                continue;
+            } else if path.is_dir() {
+                open.push((path, depth + 1));
+            } else if path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("json")) {
+                let text = std::fs::read(&path).and_then(highwater_base::text::decode).map_err(at(&path))?;
+                let document: Document = serde_json::from_str(&text).map_err(at(&path))?;
+                if let Some(other) = sources.insert(document.id().to_owned(), path.clone()) {
+                    return Err(at(&path)(format!("{} is also defined in {}", document.id(), other.display())));
+                }
+                catalog.add(document);
+            }
+        }
+    }
+    match catalog.unresolved() {
+        Some((target, source)) => {
+            Err(at(folder)(format!("{source} refers to {target}; add the lexicon that defines it")))
+        }
+        None => Ok(Arc::new(catalog)),
+    }
+}

@@ -1,0 +1,184 @@
+//! Forwards XRPC requests to other services, with a service token instead of the session token.
+//!
+//! Source: atproto XRPC specification, "Service Proxying".
+
+use crate::call::Call;
+use crate::error::{Error, Name, Result};
+use crate::identity;
+use crate::jose::SERVICE_SECONDS_MAX;
+use crate::server::{is_audience, may_call, service_token};
+use crate::services::{AppView, Services};
+use crate::shares::Share;
+use axum::body::Body;
+use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
+use axum::response::Response;
+use highwater_http::outbound::{Outbound, OutboundError};
+use highwater_repo::syntax::{is_at_uri, is_nsid};
+use http_body_util::BodyExt as _;
+use std::sync::Arc;
+
+const HEADER: &str = "atproto-proxy";
+const HEADER_BYTES_MAX: usize = 512;
+const APPVIEW: &str = "bsky_appview";
+
+/// Everything else is dropped, including cookies and the client's address.
+const REQUEST_HEADERS: [&str; 6] = [
+    "accept-encoding",
+    "accept-language",
+    "atproto-accept-labelers",
+    "content-encoding",
+    "content-type",
+    "x-bsky-topics",
+];
+const RESPONSE_HEADERS: [&str; 6] = [
+    "atproto-content-labelers",
+    "atproto-repo-rev",
+    "content-encoding",
+    "content-language",
+    "content-type",
+    "retry-after",
+];
+
+struct Target<'a> {
+    client: &'a Outbound,
+    url: String,
+    did: String,
+}
+
+impl<'a> Target<'a> {
+    fn appview(services: &'a Services) -> Result<Self> {
+        let absent = || {
+            Error::new(Name::MethodNotImplemented, "this method needs an AppView: set pds.appview_url on the server")
+        };
+        let AppView { url, did } = services.appview.clone().ok_or_else(absent)?;
+        Ok(Self { client: &services.configured, url, did })
+    }
+}
+
+/// The DID and service ID of the `atproto-proxy` header.
+fn requested(call: &Call) -> Result<Option<(&str, &str)>> {
+    let Some(value) = call.head.headers.get(HEADER) else { return Ok(None) };
+    let valid = value.to_str().ok().filter(|text| text.len() <= HEADER_BYTES_MAX && is_audience(text));
+    let parts = valid.and_then(|text| text.split_once('#'));
+    parts.map(Some).ok_or_else(|| Error::invalid("the atproto-proxy header must have the form <did>#<service>"))
+}
+
+/// Whether a request goes to another service. `local` says that this server implements the method.
+pub(crate) fn handles(call: &Call, nsid: &str, local: bool) -> Result<bool> {
+    let appview = call.context.services.appview.as_ref();
+    let named = call.head.headers.contains_key(HEADER);
+    Ok(match nsid {
+        // Apps send the header with every request, but their AppView stores no preferences.
+        "app.bsky.actor.getPreferences" | "app.bsky.actor.putPreferences" => {
+            requested(call)?.is_some_and(|(did, id)| id != APPVIEW || appview.is_some_and(|own| own.did != did))
+        }
+        _ if nsid.starts_with("app.bsky.") => is_nsid(nsid) && (named || appview.is_some() || !local),
+        _ => named && !local && is_nsid(nsid),
+    })
+}
+
+/// Forwards a request on behalf of its account.
+pub(crate) async fn forward(call: Call, nsid: &str) -> Result {
+    if ![Method::GET, Method::HEAD, Method::POST].contains(&call.head.method) {
+        let error = Error::new(Name::MethodNotAllowed, "XRPC methods use GET or POST");
+        return Err(error.with(header::ALLOW, HeaderValue::from_static("GET, HEAD, POST, OPTIONS")));
+    }
+    let context = Arc::clone(&call.context);
+    let services = &context.services;
+    let is_default =
+        |(did, id): &(&str, &str)| *id == APPVIEW && services.appview.as_ref().is_some_and(|own| own.did == *did);
+    let other = requested(&call)?.filter(|service| !is_default(service));
+    if other.is_none() {
+        Target::appview(services)?;
+    }
+    let scope = call.access()?.scope;
+    may_call(scope, Some(nsid)).map_err(|error| Error::new(Name::InvalidToken, error.message().to_owned()))?;
+    let permit = context.upstream.take(call.party(), 1)?;
+    let (names, now_ms) = (&context.identities, context.clock.monotonic());
+    let target = match other {
+        None => Target::appview(services)?,
+        Some((did, id)) => {
+            let service = format!("{did}#{id}");
+            let url = names.get(&service, now_ms, identity::endpoint(services, did, id)).await;
+            let url = url.map_err(|why| Error::invalid(format!("cannot resolve {service}: {why}")))?;
+            Target { client: &services.outbound, url, did: did.to_owned() }
+        }
+    };
+    // The AppView passes this token on to the feed generator.
+    let (audience, method) = match nsid {
+        "app.bsky.feed.getFeed" => {
+            (feed_generator(&target, call.query.required("feed")?).await?, "app.bsky.feed.getFeedSkeleton")
+        }
+        _ => (target.did.clone(), nsid),
+    };
+    // Checked again, because the account may have been locked during a lookup.
+    let row = call.row(&call.access()?)?;
+    row.may_act()?;
+    let expires = context.clock.wall().0 / 1_000 + SERVICE_SECONDS_MAX;
+    let token = service_token(&call, &row, &audience, Some(method), expires)?;
+    send(call, nsid, &target, Some(token), permit).await
+}
+
+/// Forwards a public read to the configured AppView, without a token.
+pub(crate) async fn forward_anonymously(call: Call, nsid: &str) -> Result {
+    let context = Arc::clone(&call.context);
+    let permit = context.lookups.take(call.party(), 1)?;
+    send(call, nsid, &Target::appview(&context.services)?, None, permit).await
+}
+
+async fn feed_generator(target: &Target<'_>, feed: &str) -> Result<String> {
+    let path = feed.strip_prefix("at://").filter(|_| is_at_uri(feed));
+    let path = path.ok_or_else(|| Error::invalid("the parameter feed is not an AT URI"))?;
+    let pairs = ["repo", "collection", "rkey"].into_iter().zip(path.split('/'));
+    let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish();
+    let record =
+        identity::get_json(target.client, &format!("{}/xrpc/com.atproto.repo.getRecord?{query}", target.url)).await;
+    let did = record.and_then(|record| identity::did(record["value"]["did"].as_str()));
+    did.map_err(|why| Error::new(Name::UnknownFeed, format!("cannot find the feed's generator: {why}")))
+}
+
+fn only(headers: &HeaderMap, keep: impl Fn(&str) -> bool) -> HeaderMap {
+    headers.iter().filter(|(name, _)| keep(name.as_str())).map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
+async fn send(mut call: Call, nsid: &str, target: &Target<'_>, token: Option<String>, permit: Share) -> Result {
+    let limits = call.context.services.proxy;
+    let body = match call.head.method {
+        Method::POST => Body::new(call.take_body(limits.response_bytes_max, limits.timeout)?),
+        _ => Body::empty(),
+    };
+    let query = call.head.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+    let mut request = Request::builder().method(&call.head.method).uri(format!("{}/xrpc/{nsid}{query}", target.url));
+    if let Some(token) = token {
+        request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
+    }
+    let mut request = request.body(body).map_err(|error| Error::invalid(error.to_string()))?;
+    let forwarded = |name: &str| REQUEST_HEADERS.contains(&name) || name.starts_with("x-atproto-");
+    request.headers_mut().extend(only(&call.head.headers, forwarded));
+    let failed = |name, why: String| Error::new(name, format!("cannot proxy to {}: {why}", target.did));
+    let (head, body) = match target.client.send(request, limits).await {
+        Ok(response) => response.into_parts(),
+        Err(error @ OutboundError::Timeout) => return Err(failed(Name::UpstreamTimeout, error.to_string())),
+        Err(error) => return Err(failed(Name::UpstreamFailure, error.to_string())),
+    };
+    let is_json =
+        head.headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/json"));
+    let status = match head.status.as_u16() {
+        // Our own 500 means that a write may have been applied here.
+        500 if is_json => StatusCode::BAD_GATEWAY,
+        400.. if is_json => head.status,
+        200..300 | 429 => head.status,
+        _ => return Err(failed(Name::UpstreamFailure, format!("status {}", head.status))),
+    };
+    let mut response = Response::new(Body::new(body.map_err(move |error| {
+        let _held_until_the_body_ends = &permit;
+        error
+    })));
+    *response.status_mut() = status;
+    *response.headers_mut() = only(&head.headers, |name| RESPONSE_HEADERS.contains(&name));
+    // Another server's HTML must not run with this origin.
+    response
+        .headers_mut()
+        .insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("default-src 'none'; sandbox"));
+    Ok(response)
+}

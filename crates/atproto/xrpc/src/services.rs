@@ -1,0 +1,53 @@
+//! Settings for proxying, identity resolution, validation and the blob quota.
+
+use crate::dns::Dns;
+use highwater_http::outbound::{Limits, Outbound};
+use highwater_repo::lexicon::Catalog;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The default destination of `app.bsky.*` requests.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AppView {
+    /// Its origin, without a trailing slash.
+    pub url: String,
+    /// The audience of its service tokens.
+    pub did: String,
+}
+
+/// What [`crate::Context::with_services`] takes. The default contacts no other host.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Services {
+    /// The AppView, which may have a private address.
+    pub appview: Option<AppView>,
+    /// The origin of the PLC directory, which may have a private address.
+    pub plc_url: Option<String>,
+    /// For TXT records of handles.
+    pub dns: Dns,
+    /// For hosts that users name.
+    pub outbound: Outbound,
+    /// For the AppView and the PLC directory.
+    pub(crate) configured: Outbound,
+    /// Limits of a proxied request. The size limit also applies to the request body.
+    pub proxy: Limits,
+    /// Schemas of records.
+    pub lexicons: Arc<Catalog>,
+    /// Total size of one account's blobs.
+    pub blob_quota_bytes: u64,
+}
+
+impl Default for Services {
+    fn default() -> Self {
+        Self {
+            appview: None,
+            plc_url: None,
+            dns: Dns::default(),
+            outbound: Outbound::with_resolver(Vec::new(), Arc::new(Dns::default())),
+            configured: Outbound::unrestricted(),
+            proxy: Limits { timeout: Duration::from_secs(30), response_bytes_max: 16 << 20 },
+            lexicons: crate::lexicons::built_in(),
+            blob_quota_bytes: u64::MAX,
+        }
+    }
+}

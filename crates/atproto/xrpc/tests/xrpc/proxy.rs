@@ -1,0 +1,190 @@
+//! Proxying and identity resolution. Every host name resolves to one HTTPS server of the test.
+
+use crate::home::{Home, refused};
+use crate::wire::{self, Answer};
+use highwater_http::Network;
+use highwater_http::outbound::{Outbound, Resolver, Resolving};
+use highwater_pds::Account;
+use highwater_pds::lifecycle::Change;
+use highwater_repo::key::PublicKey;
+use highwater_xrpc::jose::{ServiceExpected, parse_service};
+use serde_json::{Value, json};
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpListener};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+const SERVICE: &str = "did:web:service.test#main";
+const PATIENCE: Duration = Duration::from_secs(20);
+
+struct Fixed(SocketAddr);
+
+impl Resolver for Fixed {
+    fn resolve<'a>(&'a self, _: &'a str, _: u16) -> Resolving<'a> {
+        Box::pin(async { Ok(vec![self.0]) })
+    }
+}
+
+fn respond(stream: impl Read + Write, heads: &mpsc::Sender<String>) -> io::Result<()> {
+    let (mut stream, mut head) = (BufReader::new(stream), String::new());
+    while stream.read_line(&mut head)? > 2 {}
+    heads.send(head.clone()).ok();
+    let mut body = vec![0; field(&head, "content-length: ").parse().unwrap_or(0)];
+    stream.read_exact(&mut body)?;
+    let full = |status: &str, body: &str| {
+        format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len())
+    };
+    let service = json!({ "id": "#main", "serviceEndpoint": "https://service.test/ignored?" });
+    let response = match head.split([' ', '?']).nth(1).unwrap_or_default().trim_start_matches("/xrpc/com.example.") {
+        "/.well-known/did.json" => {
+            full("200 OK", &json!({ "id": "did:web:service.test", "service": [service] }).to_string())
+        }
+        "/.well-known/atproto-did" => full("200 OK", "\u{feff}did:web:service.test\r\n"),
+        "echo" => full("200 OK\r\nset-cookie: a=b\r\natproto-repo-rev: 7", &String::from_utf8_lossy(&body)),
+        "rejects" => full("400 Bad\r\ncontent-type: application/json", r#"{"error":"Theirs","message":"no"}"#),
+        "redirects" => full("307 Moved\r\nlocation: /xrpc/com.example.echo", ""),
+        "large" => full("200 OK", &"x".repeat(1_001)),
+        "partial" => "HTTP/1.1 200 OK\r\n\r\nfirst part\n".to_owned(),
+        "silent" => String::new(),
+        _ => full("404 Not Found", "<html>"),
+    };
+    stream.get_mut().write_all(response.as_bytes())?;
+    stream.read_to_end(&mut body).map(drop)
+}
+
+fn field<'a>(head: &'a str, prefix: &str) -> &'a str {
+    head.lines().find_map(|line| line.strip_prefix(prefix)).unwrap_or_default()
+}
+
+struct Fixture {
+    home: Home,
+    account: Account,
+    token: String,
+    /// The requests that reached the other server.
+    heads: mpsc::Receiver<String>,
+}
+
+impl Fixture {
+    fn new(allow: &[Network], timeout: Duration) -> Self {
+        let issued =
+            rcgen::generate_simple_self_signed(["service.test".into(), "impostor.test".into()]).expect("a certificate");
+        let mut roots = rustls::RootCertStore::empty();
+        roots.add(issued.cert.der().clone()).expect("a root");
+        let tls = rustls::ServerConfig::builder().with_no_client_auth();
+        let tls =
+            Arc::new(tls.with_single_cert(vec![issued.cert.der().clone()], issued.signing_key.into()).expect("TLS"));
+        let (listener, (sender, heads)) = (TcpListener::bind("127.0.0.1:0").expect("a port"), mpsc::channel());
+        let resolver = Arc::new(Fixed(listener.local_addr().expect("an address")));
+        std::thread::spawn(move || {
+            for tcp in listener.incoming().flatten() {
+                let (tls, sender) = (rustls::ServerConnection::new(tls.clone()).expect("TLS"), sender.clone());
+                std::thread::spawn(move || respond(rustls::StreamOwned::new(tls, tcp), &sender));
+            }
+        });
+        let home = Home::with_services(|services| {
+            services.outbound = Outbound::with_resolver(allow.to_vec(), resolver).trusting(roots);
+            (services.proxy.timeout, services.proxy.response_bytes_max) = (timeout, 1_000);
+        });
+        let (account, token) = home.logged_in();
+        Self { home, account, token, heads }
+    }
+
+    fn call(&self, service: &str, method: &str, body: Option<Value>) -> Answer {
+        let bearer = format!("Bearer {}", self.token);
+        let headers =
+            [("authorization", &*bearer), ("atproto-proxy", service), ("cookie", "secret"), ("accept-language", "nb")];
+        self.home.send(method, &headers, body)
+    }
+
+    fn resolve(&self, handle: &str) -> Answer {
+        self.home.server.query("com.atproto.identity.resolveHandle", &format!("handle={handle}"))
+    }
+}
+
+#[test]
+fn a_proxied_request_carries_a_service_token_and_no_credentials() {
+    let it = Fixture::new(&Network::LOOPBACK, PATIENCE);
+    let response = it.call(SERVICE, "com.example.echo?q=a%20b", Some(json!([1])));
+    assert_eq!(response.ok(), json!([1]));
+    assert_eq!((response.header("atproto-repo-rev"), response.header("set-cookie")), (Some("7"), None));
+    let head = it.heads.try_iter().last().expect("a request");
+    assert!(head.starts_with("POST /xrpc/com.example.echo?q=a%20b ") && head.contains("accept-language: nb"), "{head}");
+    assert!(!head.contains("secret") && !head.contains("atproto-proxy") && !head.contains(&it.token), "{head}");
+    let expected =
+        ServiceExpected { audience: "did:web:service.test", method: "com.example.echo", now: it.home.clock.seconds() };
+    let token = parse_service(field(&head, "authorization: Bearer ")).expect("a service token");
+    let claims = token.judge(&PublicKey::parse(&it.account.key.public).expect("a key"), &expected).expect("valid");
+    assert_eq!(claims.exp, expected.now + 60);
+}
+
+#[test]
+fn bodies_are_streamed_in_both_directions() {
+    let it = Fixture::new(&Network::LOOPBACK, PATIENCE);
+    let mut stream = wire::connect(it.home.server.address);
+    let headers = format!("host: pds.test\r\natproto-proxy: {SERVICE}\r\nauthorization: Bearer {}", it.token);
+    write!(stream, "POST /xrpc/com.example.partial HTTP/1.1\r\n{headers}\r\ncontent-length: 2\r\n\r\na").expect("sent");
+    while !it.heads.recv_timeout(PATIENCE).expect("forwarded before its end").starts_with("POST") {}
+    stream.write_all(b"b").expect("sent");
+    assert!(BufReader::new(stream).lines().any(|line| line.expect("in time") == "first part"));
+}
+
+#[test]
+fn upstream_faults_and_limits_become_xrpc_errors() {
+    let it = Fixture::new(&Network::LOOPBACK, PATIENCE);
+    assert_eq!(it.call(SERVICE, "com.example.rejects", None).refused(), refused(400, "Theirs"));
+    for method in ["com.example.redirects", "com.example.large", "com.example.html"] {
+        assert_eq!(it.call(SERVICE, method, None).refused(), refused(502, "UpstreamFailure"), "{method}");
+    }
+    assert_eq!(
+        it.call(SERVICE, "com.example.echo", Some("x".repeat(1_000).into())).refused(),
+        refused(413, "PayloadTooLarge")
+    );
+    let feed = it.call(SERVICE, "app.bsky.feed.getFeed?feed=at://a.test/app.bsky.feed.generator/a", None);
+    assert_eq!(feed.refused(), refused(400, "UnknownFeed"));
+    for service in
+        ["service.test", "service.test#other", "impostor.test#main", "uncertified.test#main", "service.test:path#main"]
+    {
+        let response = it.call(&format!("did:web:{service}"), "com.example.echo", None);
+        assert_eq!(response.refused(), refused(400, "InvalidRequest"), "{service}");
+    }
+    assert!(it.heads.try_iter().all(|head| !head.contains("echo")));
+    let hasty = Fixture::new(&Network::LOOPBACK, Duration::from_millis(100));
+    assert_eq!(hasty.call(SERVICE, "com.example.silent", None).refused(), refused(504, "UpstreamTimeout"));
+}
+
+#[test]
+fn nothing_is_proxied_without_permission() {
+    let mut it = Fixture::new(&Network::LOOPBACK, PATIENCE);
+    assert_eq!(
+        it.home.send("com.example.echo", &[("atproto-proxy", SERVICE)], None).refused(),
+        refused(401, "AuthMissing")
+    );
+    assert_eq!(it.call(SERVICE, "com.atproto.server.updateEmail", None).refused(), refused(400, "InvalidToken"));
+    assert_eq!(it.call(SERVICE, "com.example.a%2F..%2Fb", None).status, 501);
+    assert_eq!(it.call(SERVICE, "com.atproto.server.getSession", None).ok()["did"], it.account.did.as_str());
+    it.token = it.home.app_token(&it.account, &it.token);
+    assert_eq!(it.call(SERVICE, "Chat.Bsky.convo.getLog", None).refused(), refused(400, "InvalidToken"));
+    it.home.change(&it.account, Change::Lock);
+    assert_eq!(it.call(SERVICE, "com.example.echo", None).refused(), refused(401, "AccountTakedown"));
+    assert_eq!(it.heads.try_iter().count(), 0);
+}
+
+#[test]
+fn lookups_reach_no_private_address_unless_it_is_allowed() {
+    let it = Fixture::new(&[], PATIENCE);
+    for response in [it.resolve("service.test"), it.call(SERVICE, "com.example.echo", None)] {
+        assert!(response.json()["message"].to_string().contains("private or reserved"), "{}", response.json());
+    }
+    assert_eq!(it.heads.try_iter().count(), 0);
+}
+
+#[test]
+fn handles_and_dids_are_cached_for_ten_minutes() {
+    let it = Fixture::new(&Network::LOOPBACK, PATIENCE);
+    for (seconds, lookups) in [(0, 2), (599, 0), (1, 2)] {
+        it.home.clock.advance_seconds(seconds);
+        assert_eq!(it.resolve("Service.test").ok()["did"], "did:web:service.test");
+        assert_eq!(it.call(SERVICE, "com.example.echo", None).status, 200);
+        assert_eq!(it.heads.try_iter().filter(|head| head.contains(".well-known")).count(), lookups);
+    }
+}

@@ -24,7 +24,7 @@ async function startNginx({ folder, baseUrl }) {
   const certificate = `req -x509 -newkey ed25519 -nodes -keyout wildcard.key -out wildcard.pem -subj /CN=test -addext subjectAltName=DNS:${ZONE},DNS:*.${ZONE}`
   execFileSync("openssl", certificate.split(" "), { cwd: folder, stdio: "pipe" })
   const nginx = spawn("/usr/sbin/nginx", ["-e", "stderr", "-p", folder, "-c", "nginx.conf"], { cwd: folder, stdio: ["ignore", "ignore", "inherit"] })
-  atExit(() => nginx.kill())
+  atExit(() => nginx.kill("SIGKILL"))
   await until("nginx to start", () => existsSync(`${folder}/pid`))
   // A relative path, because socket paths are limited to about 100 bytes.
   process.chdir(folder)

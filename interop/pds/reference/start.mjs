@@ -20,7 +20,8 @@ export async function startReference(network, dataDirectory, adminPassword) {
     jwtSecret: randomBytes(16).toString("hex"),
     plcRotationKeyK256PrivateKeyHex: randomBytes(32).toString("hex"),
     enableDidDocWithSession: true,
-    didPlcUrl: network.plc,
+    // It takes a host name here, not an IP address.
+    didPlcUrl: network.plc.replace("127.0.0.1", "localhost"),
     bskyAppViewUrl: network.appview,
     bskyAppViewDid: APPVIEW,
     crawlers: [network.relay],

@@ -51,7 +51,7 @@ pub struct RecordWrite {
 /// Writes that become one commit, or none at all.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct WriteBatch {
-    /// The writes, 1 to 200.
+    /// The writes, up to 200.
     pub writes: Vec<RecordWrite>,
     /// What the newest commit must be.
     pub swap_commit: Option<Cid>,

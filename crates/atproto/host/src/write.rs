@@ -47,7 +47,7 @@ impl Host {
         {
             return Err(WriteRefused::SwapCommit { commit: head.map(|head| head.commit) });
         }
-        if !(1..=write::OPERATIONS_MAX).contains(&batch.writes.len()) {
+        if batch.writes.len() > write::OPERATIONS_MAX {
             return Err(WriteRefused::Write(WriteError::Count(batch.writes.len())));
         }
         let tree = building.tree()?;

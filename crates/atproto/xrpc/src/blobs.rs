@@ -68,6 +68,12 @@ pub async fn upload_blob(mut call: Call) -> Result {
     if declared.is_some_and(|declared| declared > bytes_max) {
         return Err(BlobError::TooLarge(bytes_max).into());
     }
+    // Anything smaller may be a blob that the account already has, which only its hash can tell.
+    let (quota, used) =
+        (context.services.blob_quota_bytes, context.host.state(|state| state.blob_usage(access.account).stored_bytes));
+    if declared.is_some_and(|declared| declared > quota.max(used)) {
+        return Err(KeepError::Quota(quota).into());
+    }
     let _place = context.uploads.take(Party::Account(access.account), 1)?;
     let host = context.host.clone();
     let upload =
@@ -76,9 +82,7 @@ pub async fn upload_blob(mut call: Call) -> Result {
     let upload = receive(call.take_body(u64::MAX, Duration::MAX)?, upload).await?;
     let said = call.media_type();
     let host = context.host.clone();
-    let kept =
-        call::blocking(move || host.keep_blob_within(upload, said.as_deref(), context.services.blob_quota_bytes))
-            .await??;
+    let kept = call::blocking(move || host.keep_blob_within(upload, said.as_deref(), quota)).await??;
     let reference = json!({ "$type": "blob", "ref": { "$link": kept.cid.to_string() }, "mimeType": kept.media_type, "size": kept.bytes });
     answer::json(&json!({ "blob": reference }))
 }

@@ -139,6 +139,7 @@ pub async fn describe_server(call: Call) -> Result {
     let mut told = json!({
         "did": server_did(call.context.host.zone()),
         "availableUserDomains": [format!(".{}", call.context.host.zone().host())],
+        "blobUploadLimit": options.blob_bytes_max,
         "inviteCodeRequired": true,
         "phoneVerificationRequired": false,
         "links": {},

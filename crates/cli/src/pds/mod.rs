@@ -152,8 +152,7 @@ fn lists(status: &Value) -> Result<()> {
 }
 
 fn budget_of(budget: &Value) -> String {
-    let busiest = &budget["busiest"];
-    let share = busiest["handle"].as_str().map(|handle| format!(", {} by {handle}", busiest["events"]));
+    let share = budget["busiest_handle"].as_str().map(|handle| format!(", {} by {handle}", budget["busiest_events"]));
     format!("{}{}; relay limit {}", text(&budget["events"]), share.unwrap_or_default(), text(&budget["limit"]))
 }
 

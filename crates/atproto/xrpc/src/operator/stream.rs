@@ -33,9 +33,7 @@ pub fn status(context: &Context, announcer: &dyn Announcer) -> Value {
         .collect::<serde_json::Map<_, _>>()
         .into();
     let (hourly, busiest) = host.hourly_events();
-    let busiest = busiest.and_then(|(id, events)| {
-        host.state(|state| Some(json!({ "handle": state.accounts.get(&id)?.handle.as_str(), "events": events })))
-    });
+    let handle = busiest.and_then(|(id, _)| host.state(|state| Some(state.accounts.get(&id)?.handle.to_string())));
     let scrub = host.last_scrub().unwrap_or_default();
     let report = status.restore.map(|restore| host.paths().report(restore.id).display().to_string());
     json!({
@@ -89,7 +87,10 @@ pub fn status(context: &Context, announcer: &dyn Announcer) -> Value {
         },
         "witness": { "path": status.witness, "error": status.witness_error },
         "relay_budget": {
-            "limit": highwater_pds::relay::events_per_hour(host.options().account_limit), "events": hourly, "busiest": busiest,
+            "limit": highwater_pds::relay::events_per_hour(host.options().account_limit),
+            "events": hourly,
+            "busiest_handle": handle,
+            "busiest_events": busiest.map(|(_, events)| events),
         },
         "poke_pending": status.relay_poke_pending,
         "relays": announcer.relays(),

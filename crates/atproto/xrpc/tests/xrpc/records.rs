@@ -225,6 +225,7 @@ fn two_hundred_writes_of_an_event_that_is_nearly_full_are_taken_and_one_more_is_
             .collect();
         server.write(&account, "applyWrites", &json!({ "repo": account.did.as_str(), "writes": writes }))
     };
+    assert_eq!(writes(0, 1).ok(), json!({ "results": [] }));
     assert_eq!(writes(201, 1).refused(), (400, "InvalidRequest".to_owned()));
     assert_eq!(writes(200, 10_000).refused(), (413, "PayloadTooLarge".to_owned()));
     assert_eq!(writes(1, 1_000_001).refused(), (413, "RecordTooLarge".to_owned()));

@@ -202,8 +202,9 @@ fn a_write_reconnects_a_relay_that_gave_up_while_the_server_ran() {
     wait_for("a crawl request", || (relay.crawls() == 1).then_some(()));
     let status = operate(&server, &["status"]);
     assert_eq!([&status["relays"][0]["status"], &status["relays"][0]["message"]], ["offline", "not connected"]);
-    let busiest = serde_json::json!({ "handle": account.handle, "events": 3 });
-    assert_eq!(status["relay_budget"], serde_json::json!({ "limit": 2_600, "events": 3, "busiest": busiest }));
+    let budget =
+        serde_json::json!({ "limit": 2_600, "events": 3, "busiest_handle": account.handle, "busiest_events": 3 });
+    assert_eq!(status["relay_budget"], budget);
 }
 
 #[test]

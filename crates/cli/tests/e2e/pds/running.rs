@@ -104,7 +104,7 @@ fn an_erasure_asks_first_and_is_for_good() {
     highwater(["pds", "account", "lift", &account.did, "--url", &url]).fails(1, &["ACCOUNT_STATE"]);
     highwater(["pds", "account", "create", "--handle", "gone", "--url", &url]).fails(1, &["ALREADY_EXISTS"]);
     highwater(["pds", "account", "lock", "nobody", "--url", &url]).fails(3, &["ACCOUNT_NOT_FOUND"]);
-    highwater(["pds", "account", "create", "--handle", "a.b.c", "--url", &url]).fails(1, &["INVALID_REQUEST"]);
+    highwater(["pds", "account", "create", "--handle", "a.b.localhost", "--url", &url]).fails(1, &["INVALID_REQUEST"]);
 }
 
 #[test]

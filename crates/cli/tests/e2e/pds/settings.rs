@@ -75,7 +75,7 @@ fn a_command_given_while_the_server_starts_waits_for_it_and_one_to_nobody_says_t
     let ran = Ran::of(&mut command(&format!("http://127.0.0.1:{}", free_port())), b"");
     ran.fails(5, &["nothing was sent", "is the server running?"]);
     assert!(!ran.stderr.contains("outcome is unknown"), "{}", ran.stderr);
-    Ran::of(&mut command("127.0.0.1:4437"), b"").fails(2, &["must start with http://"]);
+    Ran::of(&mut command(&base(&server).replace("http:", "ftp:")), b"").fails(2, &["must start with http://"]);
     let file = text(&folder.path().join("none")).to_owned();
     let mut without = command(&base(&server));
     Ran::of(without.env("HIGHWATER_TOKEN_FILE", &file), b"")

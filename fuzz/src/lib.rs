@@ -168,6 +168,16 @@ pub fn sqlite_meta(data: &[u8]) {
     }
 }
 
+/// A database snapshot's manifest, as it is and with a correct CRC.
+pub fn sqlite_snapshot(data: &[u8]) {
+    use highwater_sqlite::batch::manifest::{MANIFEST_BYTES, Manifest};
+    drop(Manifest::decode(data));
+    let body = &data[..data.len().min(MANIFEST_BYTES - 4)];
+    if let Ok(manifest) = Manifest::decode(&[body, &crc32c::crc32c(body).to_le_bytes()].concat()) {
+        assert_eq!(Manifest::decode(&manifest.encode()).ok(), Some(manifest));
+    }
+}
+
 /// A database's page checksum cache, as it is and with a correct CRC.
 pub fn sqlite_checksums(data: &[u8]) {
     let (header, entries) = data.split_at(data.len().min(22));

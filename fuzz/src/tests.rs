@@ -41,6 +41,7 @@ const TARGETS: &[Target] = &[
     ("host_secret", crate::host_secret, &[]),
     ("xrpc_token", crate::xrpc_token, &[]),
     ("xrpc_request", crate::xrpc_request, &[]),
+    ("sqlite_snapshot", crate::sqlite_snapshot, &["crates/sqlite/golden"]),
     ("sqlite_checksums", crate::sqlite_checksums, &[]),
     ("backup_pds_files", crate::backup_pds_files, &[]),
     ("peer_hello", crate::peer_hello, &[]),

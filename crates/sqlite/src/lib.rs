@@ -14,7 +14,11 @@
 //! - [`bind`]: how a database gets a stream
 //! - [`batch`], [`replicator`], [`push`]: what is sent, when, and what each answer means
 //! - [`restore`], [`verify`]: a database from its stream, and against it
+//! - [`snapshot`], [`follow`]: snapshots with retention, and read-only replicas
+//! - [`repair`]: adopting outside writes, exporting lost commits, changing the URL
+//! - [`settings`]: the point-in-time window
 //! - [`permissions`]: owner and mode of the files beside a database
+//! - `shared`: what the processes of one database share
 //! - `guard`: locks that outlive a panic
 //!
 //! # Invariants
@@ -32,6 +36,7 @@ pub mod batch;
 pub mod bind;
 pub mod engine;
 pub mod ffi;
+pub mod follow;
 pub mod functions;
 mod guard;
 pub mod host;
@@ -40,7 +45,11 @@ pub mod meta;
 pub mod permissions;
 pub mod push;
 pub mod record;
+pub mod repair;
 pub mod replicator;
 pub mod restore;
+pub mod settings;
+mod shared;
+pub mod snapshot;
 pub mod verify;
 pub mod vfs;

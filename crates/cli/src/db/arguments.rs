@@ -1,6 +1,8 @@
 //! The command line of `highwater db`.
 
+use super::times::{self, Window};
 use clap::Subcommand;
+use highwater_base::Millis;
 use std::path::PathBuf;
 
 /// What can be done with a database.
@@ -30,7 +32,7 @@ pub enum DbCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Send a closed database's pending commits
+    /// Send a database's pending commits
     Push {
         /// Database file
         file: PathBuf,
@@ -53,13 +55,93 @@ pub enum DbCommand {
         /// Restore the database as of this commit; implies --detached
         #[arg(long, value_name = "N")]
         commit: Option<std::num::NonZeroU64>,
+        /// Restore the last commit made by this time, such as "2026-03-01 14:30" (UTC), 2026-03-01T14:30:00+01:00 or "10m ago"; implies --detached
+        #[arg(long, value_name = "TIME", value_parser = times::time, conflicts_with = "commit")]
+        at: Option<Millis>,
         /// Print the result as JSON
         #[arg(long)]
         json: bool,
     },
     /// Compare a database with its stream, page by page
     Verify {
-        /// Database file; must not be open
+        /// Database file; must have no open connection
+        file: PathBuf,
+        /// Stream URL
+        url: String,
+        /// Print the result as JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// List the commits that can be restored
+    History {
+        /// Stream URL
+        url: String,
+        /// How many of the last commits to list
+        #[arg(long, default_value_t = 20)]
+        limit: usize,
+        /// End the list at this time
+        #[arg(long, value_name = "TIME", value_parser = times::time)]
+        until: Option<Millis>,
+        /// Print the result as JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Keep a read-only replica up to date until interrupted
+    Follow {
+        /// Stream URL
+        url: String,
+        /// Path for the replica, which any SQLite can read
+        file: PathBuf,
+        /// Print a JSON line for each update
+        #[arg(long)]
+        json: bool,
+    },
+    /// Show or set how far back a database can be restored
+    Retention {
+        /// Database file
+        file: PathBuf,
+        /// A duration such as 7d or 0, or "forever"; older history is deleted at the next snapshot
+        #[arg(value_parser = times::window)]
+        window: Option<Window>,
+        /// Print the result as JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Take a snapshot now and apply retention
+    Snapshot {
+        /// Database file
+        file: PathBuf,
+        /// Print the result as JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Replicate changes that another program made to a closed database
+    Adopt {
+        /// Database file
+        file: PathBuf,
+        /// Adopt the file even if it lacks commits from before a crash
+        #[arg(long)]
+        force: bool,
+        /// Timeout in seconds for sending; waits indefinitely by default
+        #[arg(long)]
+        timeout_s: Option<u64>,
+        /// Print the result as JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Copy a stopped database, with the commits that its stream lacks, to a plain SQLite file
+    ExportLost {
+        /// Database file
+        file: PathBuf,
+        /// Path for the copy [default: FILE with the extension .lost.db]
+        output: Option<PathBuf>,
+        /// Print the result as JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Point a database at its stream's new address
+    SetUrl {
+        /// Database file
         file: PathBuf,
         /// Stream URL
         url: String,

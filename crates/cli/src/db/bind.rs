@@ -47,7 +47,7 @@ pub fn run(
         Bound::Already => println!("{file} is already bound to {url}"),
         Bound::Created => println!("{file} is new and bound to {url}"),
         Bound::Existing { pages } => println!(
-            "{file} is bound to {url}; its {pages} pages will be sent with the next write, or by `highwater db push \
+            "{file} is bound to {url}; its {pages} pages will be sent when it is next opened, or by `highwater db push \
              {file}`"
         ),
     }

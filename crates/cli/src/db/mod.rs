@@ -2,9 +2,13 @@
 
 pub mod arguments;
 mod bind;
+mod follow;
+mod history;
 mod push;
+mod repair;
 mod restore;
 mod status;
+mod times;
 mod verify;
 
 use anyhow::{Context as _, Result};
@@ -27,10 +31,29 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
         }
         DbCommand::Status { file, json } => status::run(&absolute(&file)?, json),
         DbCommand::Push { file, timeout_s, json } => push::run(&absolute(&file)?, timeout_s, client, json),
-        DbCommand::Restore { url, file, detached, commit, json } => {
+        DbCommand::Restore { url, file, detached, commit, at, json } => {
             let latest = if detached { RestoreMode::Detached } else { RestoreMode::Bound };
-            restore::run(&url, &absolute(&file)?, commit.map_or(latest, RestoreMode::Commit), client, json)
+            restore::run(
+                &url,
+                &absolute(&file)?,
+                commit.map_or(at.map_or(latest, RestoreMode::At), RestoreMode::Commit),
+                client,
+                json,
+            )
         }
+        DbCommand::History { url, limit, until, json } => history::list(&url, limit, until, client, json),
+        DbCommand::Retention { file, window, json } => history::retention(&absolute(&file)?, window, json),
+        DbCommand::Snapshot { file, json } => history::snapshot(&absolute(&file)?, client, json),
+        DbCommand::Follow { url, file, json } => follow::run(&url, &absolute(&file)?, client, json),
+        DbCommand::Adopt { file, force, timeout_s, json } => {
+            repair::adopt(&absolute(&file)?, force, timeout_s, client, json)
+        }
+        DbCommand::ExportLost { file, output, json } => repair::export_lost(
+            &absolute(&file)?,
+            &absolute(&output.unwrap_or_else(|| file.with_extension("lost.db")))?,
+            json,
+        ),
+        DbCommand::SetUrl { file, url, json } => repair::set_url(&absolute(&file)?, &url, client, json),
         DbCommand::Verify { file, url, json } => verify::run(&absolute(&file)?, &url, client, json),
     }
 }

@@ -32,7 +32,14 @@ pub fn run(url: &str, file: &Path, mode: RestoreMode, client: ConnectOptions, js
     if restored.incomplete {
         println!("skipped an incomplete, unacknowledged commit at the end of the stream");
     }
+    if let RestoreMode::At(time) = mode {
+        println!("that is the last commit made by {}", super::times::show(Some(time)).unwrap_or_default());
+    }
     if mode == RestoreMode::Bound {
+        println!(
+            "retention is {}; change it with `highwater db retention`",
+            super::times::show_window(highwater_sqlite::settings::retention_ms(&*disk(), file))
+        );
         println!(
             "the first write or highwater_synced() on a read-write connection claims the stream and fences its owner"
         );

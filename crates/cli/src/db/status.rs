@@ -4,12 +4,12 @@ use super::disk;
 use crate::exit::{self, Status};
 use crate::output;
 use anyhow::{Context as _, Result};
-use highwater_sqlite::engine::{Engine, OpenError, OpenOptions, StatusRead, read_status};
+use highwater_sqlite::engine::{Engine, StatusRead, inspect};
 use serde_json::Value;
-use std::io;
+
 use std::path::Path;
 
-/// Prints what the owner of `file` last published.
+/// Prints the status of `file` without changing anything.
 pub fn run(file: &Path, json: bool) -> Result<()> {
     let disk = disk();
     if !Engine::is_bound(disk.as_ref(), file)? {
@@ -17,15 +17,7 @@ pub fn run(file: &Path, json: bool) -> Result<()> {
         let message = format!("{file} is not bound to a stream; bind it with `highwater db bind {file} URL`");
         return Err(exit::with(Status::NotFound, message));
     }
-    let read = match read_status(disk.as_ref(), file) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            // Nobody opened it since it was bound. Opening is local, and a database that is closed has a status.
-            Engine::open(disk.clone(), file, OpenOptions::default()).map_err(exit::of(OpenError::code))?.close();
-            read_status(disk.as_ref(), file)
-        }
-        read => read,
-    };
-    let read = read.context("cannot read the database's status file")?;
+    let read = inspect(disk.as_ref(), file, true).context("cannot read the database's status")?;
     if json { output::json(&page(read)) } else { print(&read) }
 }
 
@@ -50,7 +42,10 @@ fn print(read: &StatusRead) -> Result<()> {
     output::table(&[
         ("path", at("/path")),
         ("stream", at("/url")),
-        ("process", format!("{lives} {}", read.pid)),
+        (
+            "process",
+            if read.pid == 0 && !read.owner_lives { "not open".into() } else { format!("{lives} {}", read.pid) },
+        ),
         ("published", format!("{:.1} s ago", read.age_ms as f64 / 1000.0)),
         ("role", at("/role")),
         ("epoch", at("/epoch")),
@@ -59,6 +54,9 @@ fn print(read: &StatusRead) -> Result<()> {
         ("commits pending", format!("{} ({})", at("/commits/pending"), output::bytes(pending))),
         ("condition", at("/replication/condition")),
         ("last error", at("/replication/last_error")),
+        ("retention", super::times::show_window(read.status["retention_ms"].as_u64())),
+        ("snapshot commit", at("/snapshot/commit")),
+        ("snapshot error", at("/snapshot/last_error")),
         ("ownership", at("/ownership/state")),
         ("reason", at("/ownership/reason")),
         ("explanation", at("/ownership/text")),

@@ -179,7 +179,7 @@ fn a_database_is_bound_pushed_restored_and_verified() {
     let mut session = Session::on(file);
     session.all(&["CREATE TABLE t (n INTEGER)", "INSERT INTO t VALUES (1), (2), (3)"]);
     session.synced(file);
-    highwater(["db", "push", text(file)]).fails(5, &["busy", &format!("process {}", session.pid())]);
+    highwater(["db", "push", text(file)]).ok();
     highwater(["db", "verify", text(file), url]).fails(5, &["busy"]);
     session.finish();
 

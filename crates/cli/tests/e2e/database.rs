@@ -1,7 +1,7 @@
 //! What the owner of a bound database sees while the server dies, and what others see of the owner.
 
-use crate::bed::{Ran, Server, folder, highwater, program, text, wait_for};
-use crate::content::{SHELL, assert_same, stock, stock_write};
+use crate::bed::{Server, folder, highwater, text, wait_for};
+use crate::content::{assert_same, stock, stock_write};
 use crate::session::{Session, bound, published, uri};
 use serde_json::Value;
 use std::path::Path;
@@ -73,25 +73,6 @@ fn a_server_that_stands_still_stops_no_commit() {
     session.synced(file);
     session.finish();
     assert_same(file, &restored(folder.path(), url));
-}
-
-#[test]
-fn a_second_process_is_told_whose_the_database_is() {
-    let folder = folder();
-    let server = Server::start(folder.path());
-    let file = &bound(folder.path(), &server.url("apps/owned"));
-    let mut owner = Session::on(file);
-    owner.all(&["CREATE TABLE t (n INTEGER)"]);
-    let mut second = Session::python();
-    let refused = second.open("main", &uri(file)).expect_err("it is open elsewhere");
-    assert_eq!(refused.name, "SQLITE_BUSY", "{refused:?}");
-    assert!(refused.message.contains(&format!("is open in the process {}", owner.pid())), "{refused:?}");
-    let stock = Ran::of(program(SHELL).args([text(file), "INSERT INTO t VALUES (1)"]), b"");
-    assert!(stock.status != 0 && stock.stderr.contains("locked"), "{}", stock.stderr);
-    owner.all(&["INSERT INTO t VALUES (2)"]);
-    owner.finish();
-    second.open("main", &uri(file)).expect("the owner is gone");
-    assert_eq!(second.value("SELECT count(*) FROM t"), 1);
 }
 
 #[test]

@@ -124,7 +124,7 @@ fn bind_and_restore_reject_leftovers_and_follow_dangling_links() {
         Session::on(&link).finish();
     }
     stock_write(&at("persist.db"), "PRAGMA journal_mode=PERSIST; CREATE TABLE t (n)");
-    run("bind", &at("persist.db")).ok();
+    highwater(["db", "bind", text(&at("persist.db")), &server.url("apps/persist")]).ok();
     Session::on(&at("persist.db")).finish();
 }
 

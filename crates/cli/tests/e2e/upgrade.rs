@@ -127,6 +127,13 @@ fn a_killed_released_server_and_a_database_with_pending_commits_open_whole() {
     let copy = fixture.restore_database();
     assert_eq!(stock(&copy, "SELECT * FROM notes"), "checkpointed\nlogged\npending 1\npending 2\nnew\n");
     assert_same(file, &copy);
+
+    // Commits without a time stay restorable, and no history goes until a window is set.
+    let (url, old) = (&fixture.server.url("shop/db"), &fixture.path("old.db"));
+    let snapshot = fixture.run("admin", &["db", "snapshot", "--json", text(file)]).json();
+    assert!(snapshot["offset"] != 0 && snapshot["retained_offset"] == 0 && snapshot["retention_ms"].is_null());
+    fixture.run("admin", &["db", "restore", "--at", "1h ago", url, text(old)]).fails(2, &["--commit"]);
+    fixture.run("admin", &["db", "restore", "--commit", "2", url, text(old)]).ok();
 }
 
 #[test]

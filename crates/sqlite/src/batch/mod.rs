@@ -1,6 +1,7 @@
 //! Batches: what one append to a database's stream carries (`docs/formats/batch.md`).
 
 mod codec;
+pub mod manifest;
 mod splitter;
 mod stream;
 
@@ -9,7 +10,7 @@ pub use codec::{
     encode_claim, encode_data_header,
 };
 pub use splitter::{Opening, Splitter, opening};
-pub use stream::{Sink, StreamFault, StreamReader};
+pub use stream::{Boundary, Commit, Sink, StreamFault, StreamReader, Until};
 
 /// The content type of every database's stream.
 pub const CONTENT_TYPE: &str = "application/vnd.ursula.sqlite-vfs.v2";

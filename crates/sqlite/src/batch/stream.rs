@@ -4,7 +4,7 @@ use super::codec::{Batch, Body, Claim, Fault, Header};
 use super::splitter::Splitter;
 use crate::record::{Decoder, Event, RecordError};
 use bytes::Bytes;
-use highwater_base::Offset;
+use highwater_base::{Millis, Offset};
 use std::io;
 use thiserror::Error;
 
@@ -20,6 +20,59 @@ pub trait Sink {
     /// # Errors
     /// The sink's own.
     fn committed(&mut self, lsn: u64) -> io::Result<()>;
+
+    /// Describes a commit, just before [`Sink::committed`].
+    fn describe(&mut self, _commit: Commit) {}
+}
+
+/// One commit of a stream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Commit {
+    /// Its number.
+    pub lsn: u64,
+    /// When it was made, by the writer's clock. `None` in record version 1.
+    pub time: Option<Millis>,
+    /// Pages that it wrote.
+    pub pages: u32,
+    /// Bytes of its record.
+    pub bytes: u64,
+}
+
+/// The end of a commit in a stream, where a reader can resume.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Boundary {
+    /// The batch to read next.
+    pub offset: Offset,
+    /// Bytes of its payload that precede the boundary.
+    pub skip: u32,
+    /// The owner epoch there.
+    pub epoch: u64,
+    /// The commit.
+    pub lsn: u64,
+    /// The latest commit time so far, so that it never decreases.
+    pub time: Option<Millis>,
+}
+
+/// The last commit to read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Until {
+    /// No commit after this one.
+    pub lsn: u64,
+    /// Stop before the first commit made later than this.
+    pub time: Millis,
+}
+
+impl Until {
+    /// No limit.
+    pub const END: Self = Self::commit(u64::MAX);
+
+    /// Up to and including a commit.
+    #[must_use]
+    pub const fn commit(lsn: u64) -> Self {
+        Self { lsn, time: Millis(u64::MAX) }
+    }
 }
 
 /// What is wrong with a stream.
@@ -47,7 +100,12 @@ pub struct StreamReader {
     splitter: Splitter,
     decoder: Decoder,
     epoch: u64,
-    lsn: u64,
+    last: Boundary,
+    /// Payload bytes of the next batch to pass over.
+    skip: usize,
+    until: Until,
+    /// The time of the commit before which `until` stopped the reader.
+    stopped_at: Option<Millis>,
 }
 
 impl Default for StreamReader {
@@ -60,7 +118,35 @@ impl StreamReader {
     /// A reader for a stream's bytes from offset 0 on.
     #[must_use]
     pub fn new() -> Self {
-        Self { splitter: Splitter::at(0), decoder: Decoder::checking(), epoch: 0, lsn: 0 }
+        Self::resume(Boundary::default(), Until::END)
+    }
+
+    /// A reader for the bytes from `last.offset` on. It ignores everything after `until`.
+    #[must_use]
+    pub fn resume(last: Boundary, until: Until) -> Self {
+        Self {
+            splitter: Splitter::at(last.offset.0),
+            decoder: Decoder::checking(),
+            epoch: last.epoch,
+            last,
+            skip: last.skip as usize,
+            until,
+            stopped_at: None,
+        }
+    }
+
+    /// The end of the last whole commit.
+    #[must_use]
+    pub fn boundary(&self) -> Boundary {
+        self.last
+    }
+
+    pub(crate) fn stopped_at(&self) -> Option<Millis> {
+        self.stopped_at
+    }
+
+    pub(crate) fn is_done(&self) -> bool {
+        self.last.lsn >= self.until.lsn || self.stopped_at.is_some()
     }
 
     /// The offset of the batch that is not whole yet.
@@ -78,7 +164,7 @@ impl StreamReader {
     /// The last whole commit; 0 before the first.
     #[must_use]
     pub fn lsn(&self) -> u64 {
-        self.lsn
+        self.last.lsn
     }
 
     /// The owner epoch of the last claim; 0 before the first.
@@ -91,7 +177,7 @@ impl StreamReader {
     /// # Errors
     /// What is wrong at [`StreamReader::offset`]; the reader is of no more use.
     pub fn push(&mut self, mut bytes: &[u8], sink: &mut dyn Sink) -> Result<(), StreamFault> {
-        loop {
+        while !self.is_done() {
             let first = self.splitter.offset() == 0;
             match self.splitter.next(&mut bytes) {
                 Ok(None) => return Ok(()),
@@ -102,14 +188,15 @@ impl StreamReader {
                 Err(fault) => return Err(StreamFault::Batch(fault)),
             }
         }
+        Ok(())
     }
 
     fn claim(&mut self, claim: &Claim, sink: &mut dyn Sink) -> Result<(), StreamFault> {
         if claim.epoch <= self.epoch {
             return Err(StreamFault::Rule(format!("a claim of epoch {} follows epoch {}", claim.epoch, self.epoch)));
         }
-        if claim.base_lsn > self.lsn {
-            let text = format!("a claim refers to commit {}, but follows commit {}", claim.base_lsn, self.lsn);
+        if claim.base_lsn > self.last.lsn {
+            let text = format!("a claim refers to commit {}, but follows commit {}", claim.base_lsn, self.last.lsn);
             return Err(StreamFault::Rule(text));
         }
         self.epoch = claim.epoch;
@@ -125,24 +212,30 @@ impl StreamReader {
             let text = format!("commits of epoch {} follow a claim of epoch {}", header.epoch, self.epoch);
             return Err(StreamFault::Rule(text));
         }
-        let at = (self.lsn + 1, self.decoder.partial_bytes());
-        if (header.lsn, header.offset) != at {
+        let at = (self.last.lsn + 1, self.decoder.partial_bytes());
+        let mut given = std::mem::take(&mut self.skip).min(payload.len());
+        if given == 0 && (header.lsn, header.offset) != at {
             return Err(StreamFault::Rule(format!(
                 "commit {} continues at byte {} of its record, but the stream is at byte {} of commit {}",
                 header.lsn, header.offset, at.1, at.0
             )));
         }
-        let mut rest = payload.as_ref();
-        let mut given = 0;
-        loop {
+        let mut rest = &payload[given..];
+        while !self.is_done() {
             let event = self.decoder.next(&mut rest).map_err(StreamFault::Record)?;
-            let lsn = match event {
-                Some(Event::Begin(header)) if header.lsn != self.lsn + 1 => {
-                    let text = format!("commit {} follows commit {}", header.lsn, self.lsn);
+            let commit = match event {
+                Some(Event::Begin(header)) if header.lsn != self.last.lsn + 1 => {
+                    let text = format!("commit {} follows commit {}", header.lsn, self.last.lsn);
                     return Err(StreamFault::Rule(text));
                 }
-                Some(Event::Begin(_) | Event::Pages { .. }) => continue,
-                Some(Event::Commit { header, .. }) => Some(header.lsn),
+                Some(Event::Begin(_)) => {
+                    self.stopped_at = self.decoder.time().filter(|time| *time > self.until.time);
+                    continue;
+                }
+                Some(Event::Pages { .. }) => continue,
+                Some(Event::Commit { header, length, .. }) => {
+                    Some(Commit { lsn: header.lsn, time: self.decoder.time(), pages: header.page_count, bytes: length })
+                }
                 None => None,
             };
             let taken = payload.len() - rest.len();
@@ -150,13 +243,13 @@ impl StreamReader {
                 sink.record_bytes(&payload[given..taken])?;
             }
             given = taken;
-            match lsn {
-                Some(lsn) => {
-                    self.lsn = lsn;
-                    sink.committed(lsn)?;
-                }
-                None => return Ok(()),
-            }
+            let Some(commit) = commit else { break };
+            let (back, skip) = if rest.is_empty() { (0, 0) } else { (header.batch_bytes() as u64, taken as u32) };
+            let (offset, time) = (Offset(self.splitter.offset() - back), self.last.time.max(commit.time));
+            self.last = Boundary { offset, skip, epoch: self.epoch, lsn: commit.lsn, time };
+            sink.describe(commit);
+            sink.committed(commit.lsn)?;
         }
+        Ok(())
     }
 }

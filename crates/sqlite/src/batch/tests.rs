@@ -242,3 +242,27 @@ mod reading {
         }
     }
 }
+
+#[test]
+fn the_golden_snapshot_restores_both_images_and_another_version_is_refused() {
+    use super::manifest::Manifest;
+    let mut bytes = include_bytes!("../../golden/snapshot-1.bin").to_vec();
+    let manifest = Manifest::decode(&bytes).expect("version 1");
+    assert!(bytes.starts_with(&manifest.encode()));
+    assert_eq!(Vec::from_iter(manifest.images.iter().map(|image| image.boundary.lsn)), [3, 2]);
+    for image in manifest.images {
+        let record = &bytes[image.bytes.start as usize..image.bytes.end as usize];
+        let mut decoder = crate::record::Decoder::checking();
+        decoder.next(&mut &*record).expect("record version 2");
+        assert!(decoder.time().is_some() && decoder.time() == image.boundary.time);
+        let disk: std::sync::Arc<dyn highwater_disk::Disk> = std::sync::Arc::new(highwater_disk::SimDisk::new(1));
+        let mut restoring = crate::bind::Restoring::begin(&disk, "/a.db".as_ref()).expect("a free path");
+        restoring.start_at(image.boundary.lsn);
+        restoring.push(record).expect("an intact image");
+        assert_eq!((restoring.lsn(), restoring.pages()), (image.boundary.lsn, 2));
+    }
+    bytes[8] = 2;
+    let checksum = crc32c::crc32c(&bytes[..252]);
+    bytes[252..256].copy_from_slice(&checksum.to_le_bytes());
+    assert!(Manifest::decode(&bytes).is_err_and(|error| error.to_string().contains("version")));
+}

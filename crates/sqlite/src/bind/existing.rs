@@ -4,7 +4,8 @@ use super::{BindError, BindProgress, Bound, BoundStream, Lineage, laydown};
 use crate::engine::Layout;
 use crate::engine::open::{fingerprint, is_hot};
 use crate::meta::{Checkpoint, Meta};
-use crate::record::{Encoder, Header, is_page_size, lock_page};
+use crate::record::{Sink, encode_image, is_page_size};
+use highwater_base::Millis;
 use highwater_disk::{Disk, File};
 use std::io;
 use std::sync::Arc;
@@ -14,9 +15,9 @@ const PROGRESS_PAGES: u32 = 1024;
 
 /// What the file's header says.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Shape {
-    page_size: u32,
-    pages: u32,
+pub(crate) struct Shape {
+    pub page_size: u32,
+    pub pages: u32,
     /// The first 100 bytes as they are to be: in WAL mode.
     header: [u8; 100],
     /// Whether they are so already.
@@ -24,7 +25,7 @@ struct Shape {
 }
 
 /// Refuses a database whose last transactions lie in a file beside it.
-pub(super) fn refuse_journals(disk: &dyn Disk, layout: &Layout) -> Result<(), BindError> {
+pub(crate) fn refuse_journals(disk: &dyn Disk, layout: &Layout) -> Result<(), BindError> {
     for suffix in ["-wal", "-journal"] {
         let journal = layout.beside(suffix);
         if is_hot(disk, &journal).map_err(BindError::io(layout))? {
@@ -39,18 +40,14 @@ pub(super) fn bind(
     layout: &Layout,
     database: &dyn File,
     stream: &BoundStream,
-    lineage: Lineage,
+    (lineage, time): (Lineage, Option<Millis>),
     progress: BindProgress<'_>,
 ) -> Result<Bound, BindError> {
     let io_error = BindError::io(layout);
-    let length = database.length().map_err(&io_error)?;
-    let mut header = [0; 100];
-    let read = database.read_at(&mut header, 0).map_err(&io_error)?;
-    let shape = read_shape(header, read, length)
-        .map_err(|why| BindError::NotADatabase { path: layout.database.display().to_string(), why })?;
+    let shape = Shape::of(database, layout)?;
     let binding = laydown::new_binding(stream, shape.page_size, lineage);
     let mut segment = laydown::FirstSegment::create(&**disk, layout, binding.lineage, 1).map_err(&io_error)?;
-    let checksum = log_image(&mut segment, database, &shape, progress).map_err(&io_error)?;
+    let checksum = shape.encode(database, (1, time), &mut |bytes| segment.write(bytes), progress).map_err(&io_error)?;
     segment.sync(&**disk, layout).map_err(&io_error)?;
     if !shape.is_wal {
         // One sector, so it is written whole or not. A crash from here on leaves an unbound database in WAL mode,
@@ -64,36 +61,36 @@ pub(super) fn bind(
     Ok(Bound::Existing { pages: shape.pages })
 }
 
-/// Logs all pages as commit 1; answers the rolling checksum.
-fn log_image(
-    segment: &mut laydown::FirstSegment,
-    database: &dyn File,
-    shape: &Shape,
-    progress: BindProgress<'_>,
-) -> io::Result<u64> {
-    let lock = lock_page(shape.page_size);
-    let page_count = shape.pages - u32::from(lock <= shape.pages);
-    let mut encoder = Encoder::take()?;
-    encoder.begin(Header { lsn: 1, synced: 0, page_size: shape.page_size, pages_after: shape.pages, page_count });
-    let mut sink = |bytes: &[u8]| segment.write(bytes);
-    let mut checksum = 0;
-    for number in (1..=shape.pages).filter(|number| *number != lock) {
-        let mut fill = |buffer: &mut [u8]| {
-            database.read_exact_at(buffer, u64::from(number - 1) * u64::from(shape.page_size))?;
+impl Shape {
+    pub fn of(database: &dyn File, layout: &Layout) -> Result<Self, BindError> {
+        let io_error = BindError::io(layout);
+        let length = database.length().map_err(&io_error)?;
+        let mut header = [0; 100];
+        let read = database.read_at(&mut header, 0).map_err(&io_error)?;
+        read_shape(header, read, length)
+            .map_err(|why| BindError::NotADatabase { path: layout.database.display().to_string(), why })
+    }
+
+    /// Encodes all pages as one commit. Returns the database checksum.
+    pub fn encode(
+        &self,
+        database: &dyn File,
+        (lsn, time): (u64, Option<Millis>),
+        sink: Sink<'_>,
+        progress: BindProgress<'_>,
+    ) -> io::Result<u64> {
+        let mut read = |number: u32, page: &mut [u8]| {
+            database.read_exact_at(page, u64::from(number - 1) * u64::from(self.page_size))?;
             if number == 1 {
-                buffer[..100].copy_from_slice(&shape.header);
+                page[..100].copy_from_slice(&self.header);
+            }
+            if number.is_multiple_of(PROGRESS_PAGES) || number == self.pages {
+                progress(number.into(), self.pages.into());
             }
             Ok(())
         };
-        checksum ^= encoder.page(number, &mut fill, &mut sink)?;
-        if number % PROGRESS_PAGES == 0 {
-            progress(u64::from(number), u64::from(shape.pages));
-        }
+        encode_image(lsn, time, (self.page_size, self.pages), &mut read, sink)
     }
-    encoder.finish(checksum, &mut sink)?;
-    encoder.give_back();
-    progress(u64::from(shape.pages), u64::from(shape.pages));
-    Ok(checksum)
 }
 
 /// Reads the header of a database file.

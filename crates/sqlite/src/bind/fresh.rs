@@ -4,7 +4,8 @@ use super::{BindError, BindOptions, Bound, BoundStream, Lineage, laydown};
 use crate::engine::Layout;
 use crate::engine::open::fingerprint;
 use crate::meta::{Checkpoint, Meta};
-use crate::record::{Encoder, Header, is_page_size};
+use crate::record::{encode_image, is_page_size};
+use highwater_base::Millis;
 use highwater_disk::{Disk, OpenMode};
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ pub(super) fn bind(
     layout: &Layout,
     options: BindOptions,
     stream: &BoundStream,
-    lineage: Lineage,
+    (lineage, time): (Lineage, Option<Millis>),
 ) -> Result<Bound, BindError> {
     let io_error = BindError::io(layout);
     if !is_page_size(options.page_size) {
@@ -31,17 +32,12 @@ pub(super) fn bind(
     file.write_at(&page, 0).and_then(|()| file.sync_all()).map_err(&io_error)?;
     let binding = laydown::new_binding(stream, options.page_size, lineage);
     let mut segment = laydown::FirstSegment::create(&**disk, layout, binding.lineage, 1).map_err(&io_error)?;
-    let mut encoder = Encoder::take().map_err(&io_error)?;
-    let header = Header { lsn: 1, synced: 0, page_size: options.page_size, pages_after: 1, page_count: 1 };
-    encoder.begin(header);
-    let mut sink = |bytes: &[u8]| segment.write(bytes);
-    let mut fill = |buffer: &mut [u8]| {
+    let mut read = |_, buffer: &mut [u8]| {
         buffer.copy_from_slice(&page);
         Ok(())
     };
-    let checksum = encoder.page(1, &mut fill, &mut sink).map_err(&io_error)?;
-    encoder.finish(checksum, &mut sink).map_err(&io_error)?;
-    encoder.give_back();
+    let checksum = encode_image(1, time, (options.page_size, 1), &mut read, &mut |bytes| segment.write(bytes))
+        .map_err(&io_error)?;
     segment.sync(&**disk, layout).map_err(&io_error)?;
     let checkpoint = Checkpoint { position: segment.end, lsn: 1, pages: 1, checksum };
     let fingerprint = Some(fingerprint(&*file).map_err(&io_error)?);

@@ -39,7 +39,7 @@ pub(super) fn require_regular_file(layout: &Layout) -> Result<(), BindError> {
 }
 
 /// Rejects a path where a new database would replace data, or where SQLite would apply another database's journal to it.
-pub(super) fn require_vacant(disk: &dyn Disk, layout: &Layout) -> Result<(), BindError> {
+pub(crate) fn require_vacant(disk: &dyn Disk, layout: &Layout) -> Result<(), BindError> {
     let io_error = BindError::io(layout);
     require_regular_file(layout)?;
     if bytes_of(disk, &layout.database).map_err(&io_error)? > 0 {

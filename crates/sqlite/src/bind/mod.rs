@@ -3,19 +3,19 @@
 //! A database is bound once `meta` has its name. Everything before that step leaves the file unbound and usable as it
 //! was; everything after it is finished by the next open. A new or restored database file gets its own name last.
 
-mod existing;
+pub(crate) mod existing;
 mod fresh;
-mod laydown;
+pub(crate) mod laydown;
 mod restored;
 #[cfg(test)]
 mod tests;
 
 pub use restored::Restoring;
 
-use crate::engine::open::{lock_database, lock_process};
+use crate::engine::file_locks::{lock_database, lock_entrance, lock_process};
 use crate::engine::{Binding, Layout, OpenError};
 use crate::meta::{CLUSTER_ID_BYTES_MAX, MetaFile, URL_BYTES_MAX};
-use highwater_base::{Incarnation, Offset};
+use highwater_base::{Incarnation, Millis, Offset};
 use highwater_disk::{Disk, OpenMode};
 use std::io;
 use std::path::Path;
@@ -80,7 +80,8 @@ pub enum BindError {
     Open(#[from] OpenError),
     /// It is bound to another stream.
     #[error(
-        "bound_elsewhere: {path} is bound to {url}; to change that, copy it with `VACUUM INTO` and bind the copy to \
+        "bound_elsewhere: {path} is bound to {url}; if that stream moved, run `highwater db set-url`. \
+         Otherwise copy it with `VACUUM INTO` and bind the copy to \
          the new stream"
     )]
     Elsewhere {
@@ -147,7 +148,7 @@ impl BindError {
         }
     }
 
-    fn io(layout: &Layout) -> impl Fn(io::Error) -> Self + use<> {
+    pub(crate) fn io(layout: &Layout) -> impl Fn(io::Error) -> Self + use<> {
         let path = layout.database.display().to_string();
         move |error| Self::Io(io::Error::new(error.kind(), format!("{path}: {error}")))
     }
@@ -166,7 +167,7 @@ pub fn bind(
     stream: &BoundStream,
     progress: BindProgress<'_>,
 ) -> Result<Bound, BindError> {
-    bind_as(disk, path, options, stream, laydown::fresh_lineage()?, progress)
+    bind_at(disk, path, options, stream, (laydown::fresh_lineage()?, Some(crate::engine::wall())), progress)
 }
 
 /// As [`bind`], with the name that the new log gets; for simulations, which draw everything from one seed.
@@ -180,6 +181,17 @@ pub fn bind_as(
     lineage: Lineage,
     progress: BindProgress<'_>,
 ) -> Result<Bound, BindError> {
+    bind_at(disk, path, options, stream, (lineage, None), progress)
+}
+
+fn bind_at(
+    disk: &Arc<dyn Disk>,
+    path: &Path,
+    options: BindOptions,
+    stream: &BoundStream,
+    origin: (Lineage, Option<Millis>),
+    progress: BindProgress<'_>,
+) -> Result<Bound, BindError> {
     let layout = Layout::of(path);
     let io_error = BindError::io(&layout);
     check_stream(stream)?;
@@ -188,6 +200,11 @@ pub fn bind_as(
     }
     laydown::require_regular_file(&layout)?;
     disk.create_directory(&layout.log).map_err(&io_error)?;
+    // Workers that start together all bind.
+    let _entrance = lock_entrance(&**disk, &layout).map_err(&io_error)?;
+    if let Some(bound) = already_bound(&**disk, &layout, stream)? {
+        return Ok(bound);
+    }
     let _process = lock_process(&**disk, &layout)?;
     // The process that held the lock until now may have bound it.
     if let Some(bound) = already_bound(&**disk, &layout, stream)? {
@@ -195,15 +212,15 @@ pub fn bind_as(
     }
     laydown::clear(&**disk, &layout).map_err(&io_error)?;
     let exists = disk.exists(&layout.database).map_err(&io_error)?;
-    let guard = exists.then(|| lock_database(&**disk, &layout)).transpose()?;
+    let guard = exists.then(|| lock_database(&**disk, &layout)).transpose()?.map(|(file, _)| file);
     let populated = match &guard {
         Some(file) => file.length().map_err(&io_error)? > 0,
         None => false,
     };
     existing::refuse_journals(&**disk, &layout)?;
     match guard {
-        Some(file) if populated => existing::bind(disk, &layout, &*file, stream, lineage, progress),
-        _ => fresh::bind(disk, &layout, options, stream, lineage),
+        Some(file) if populated => existing::bind(disk, &layout, &*file, stream, origin, progress),
+        _ => fresh::bind(disk, &layout, options, stream, origin),
     }
 }
 
@@ -232,7 +249,7 @@ fn already_bound(disk: &dyn Disk, layout: &Layout, stream: &BoundStream) -> Resu
     }
 }
 
-fn check_stream(stream: &BoundStream) -> Result<(), BindError> {
+pub(crate) fn check_stream(stream: &BoundStream) -> Result<(), BindError> {
     if stream.url.is_empty() || stream.url.len() > URL_BYTES_MAX {
         return Err(BindError::Option("the stream URL must be 1 to 2,048 bytes long"));
     }

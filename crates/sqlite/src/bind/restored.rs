@@ -4,11 +4,13 @@ use super::{BindError, BoundStream, Lineage, laydown};
 use crate::engine::Layout;
 use crate::engine::PageNumber;
 use crate::engine::apply::Applier;
-use crate::engine::open::{fingerprint, lock_process};
+use crate::engine::file_locks::lock_process;
+use crate::engine::open::fingerprint;
 use crate::engine::pages::PageTable;
 use crate::meta::{Checkpoint, Meta};
 use crate::record::{Decoder, Event, page_hash};
 use highwater_disk::{Disk, File, OpenMode};
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -38,6 +40,10 @@ pub struct Restoring {
 /// The database so far.
 struct State {
     lsn: u64,
+    /// No record is complete yet.
+    first: bool,
+    /// Pages changed since they were last taken, once a replica asks for them.
+    changed: Option<BTreeSet<PageNumber>>,
     page_size: u32,
     table: PageTable,
     applier: Option<Applier>,
@@ -58,9 +64,42 @@ impl Restoring {
         laydown::clear(&**disk, &layout).map_err(&io_error)?;
         let file = disk.open(&layout.database_new, OpenMode::CreateNew).map_err(&io_error)?;
         let arriving = Decoder::new().map_err(&io_error)?;
-        let state = State { lsn: 0, page_size: 0, table: PageTable::new(0, 0, 0), applier: None, hashes: Vec::new() };
+        let state = State {
+            lsn: 0,
+            first: true,
+            changed: None,
+            page_size: 0,
+            table: PageTable::new(0, 0, 0),
+            applier: None,
+            hashes: Vec::new(),
+        };
         let record = Spool::new(disk.clone(), &layout);
         Ok(Self { disk: disk.clone(), layout, _process: process, file, arriving, record, state, emptied: true })
+    }
+
+    /// Makes the first record an image of the database after commit `lsn`.
+    pub fn start_at(&mut self, lsn: u64) {
+        self.state.lsn = lsn.saturating_sub(1);
+    }
+
+    pub(crate) fn page_size(&self) -> u32 {
+        self.state.page_size
+    }
+
+    pub(crate) fn checksum(&self) -> u64 {
+        self.state.table.checksum()
+    }
+
+    /// Reads a page as of the last complete commit.
+    pub(crate) fn read_page(&self, number: PageNumber, page: &mut [u8]) -> io::Result<()> {
+        let read = self.file.read_at(page, u64::from(number - 1) * page.len() as u64)?;
+        page[read..].fill(0);
+        Ok(())
+    }
+
+    /// The pages changed since the last call; all pages at the first.
+    pub(crate) fn take_changed(&mut self) -> BTreeSet<PageNumber> {
+        self.state.changed.replace(BTreeSet::new()).unwrap_or_else(|| (1..=self.pages()).collect())
     }
 
     /// Takes record bytes, in any pieces; each record is checked, and applied as it becomes whole.
@@ -73,11 +112,11 @@ impl Restoring {
             let before = input;
             let event = self.arriving.next(&mut input).map_err(|error| self.state.invalid(&error.to_string()))?;
             let taken = before.len() - input.len();
-            if self.state.lsn == 0 {
+            if self.state.first {
                 let Some(event) = event else { return Ok(()) };
                 self.state.event(&self.file, &event)?;
                 // From the second record on, the bytes are only checked as they arrive.
-                if self.state.lsn == 1 {
+                if !self.state.first {
                     self.arriving = Decoder::checking();
                 }
                 continue;
@@ -99,7 +138,7 @@ impl Restoring {
     pub fn void(&mut self) {
         self.arriving.reset();
         self.record.clear();
-        if self.state.lsn == 0 {
+        if self.state.first {
             self.state.applier = None;
             self.state.hashes.clear();
             self.emptied = false;
@@ -199,7 +238,7 @@ impl State {
         if lsn != self.lsn + 1 {
             return Err(self.invalid(&format!("commit {lsn} follows commit {}", self.lsn)));
         }
-        if self.lsn > 0 && page_size != self.page_size {
+        if !self.first && page_size != self.page_size {
             return Err(self.invalid(&format!("its pages have {page_size} bytes, not {}", self.page_size)));
         }
         Ok(())
@@ -226,8 +265,17 @@ impl State {
                 if change.checksum != *checksum {
                     return Err(self.invalid("database checksum mismatch after applying it"));
                 }
+                if let Some(changed) = &mut self.changed {
+                    changed.extend(
+                        change
+                            .hashes
+                            .iter()
+                            .map(|(number, _)| *number)
+                            .chain(self.table.pages() + 1..=header.pages_after),
+                    );
+                }
                 self.table.apply(change);
-                self.lsn = header.lsn;
+                (self.lsn, self.first) = (header.lsn, false);
             }
         }
         self.applier.as_mut().map_or(Ok(()), |applier| applier.event(event))
@@ -239,12 +287,13 @@ struct Spool {
     disk: Arc<dyn Disk>,
     path: std::path::PathBuf,
     memory: Vec<u8>,
+    decoder: Option<Decoder>,
     file: Option<(Arc<dyn File>, u64)>,
 }
 
 impl Spool {
     fn new(disk: Arc<dyn Disk>, layout: &Layout) -> Self {
-        Self { disk, path: layout.record_new.clone(), memory: Vec::new(), file: None }
+        Self { disk, path: layout.record_new.clone(), memory: Vec::new(), decoder: None, file: None }
     }
 
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -263,7 +312,7 @@ impl Spool {
 
     /// Gives the record's events to `each` and forgets it.
     fn drain(&mut self, each: &mut dyn FnMut(&Event<'_>) -> io::Result<()>) -> io::Result<()> {
-        let mut decoder = Decoder::new()?;
+        let mut decoder = self.decoder.take().map_or_else(Decoder::new, Ok)?;
         let mut decode = |mut input: &[u8]| -> io::Result<()> {
             while let Some(event) = decoder.next(&mut input)? {
                 each(&event)?;
@@ -281,6 +330,7 @@ impl Spool {
             }
         }
         decode(&self.memory)?;
+        self.decoder = Some(decoder);
         self.clear();
         Ok(())
     }

@@ -1,13 +1,14 @@
-//! A file whose pages are verified on every read against checksums held in memory.
+//! A file whose pages are verified on every read against checksums in shared memory.
 //!
 //! SQLite builds a commit from the pages it reads. A page that changed on disk must fail that read, or it reaches the stream.
 
-use crate::guard::lock;
+use crate::shared::{Shared, Table, Text, Word};
 use highwater_disk::File;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 
 /// The checksum of a page that was never written, or whose write failed. Such a page is not verified.
 pub(super) const UNKNOWN: u32 = 0;
@@ -48,15 +49,33 @@ pub(super) struct CheckedFile {
     file: Arc<dyn File>,
     path: PathBuf,
     geometry: Geometry,
-    /// Locked across writes, so that whoever holds it sees a page together with its checksum.
-    pub checksums: Mutex<Vec<u32>>,
-    /// The first corruption found in any file of the database.
-    pub corruption: Arc<OnceLock<String>>,
+    shared: Arc<Shared>,
+    /// Per page, the checksum in the low half and a change count in the high half.
+    table: Table,
+    /// No page from this one on has a checksum.
+    count: Word,
 }
 
 impl CheckedFile {
-    pub fn new(file: Arc<dyn File>, path: &Path, geometry: Geometry, corruption: Arc<OnceLock<String>>) -> Self {
-        Self { file, path: path.to_owned(), geometry, checksums: Mutex::default(), corruption }
+    pub fn new(
+        file: Arc<dyn File>,
+        path: &Path,
+        geometry: Geometry,
+        shared: Arc<Shared>,
+        (table, count): (Table, Word),
+    ) -> Self {
+        Self { file, path: path.to_owned(), geometry, shared, table, count }
+    }
+
+    pub fn checksum(&self, index: usize) -> io::Result<u32> {
+        Ok(self.shared.read(self.table, index)? as u32)
+    }
+
+    pub fn set_checksum(&self, index: usize, checksum: u32) -> io::Result<()> {
+        let entry = self.shared.entry(self.table, index)?;
+        self.shared.raise(self.count, index as u64 + 1);
+        entry.store(((entry.load(SeqCst) >> 32) + 1) << 32 | u64::from(checksum), SeqCst);
+        Ok(())
     }
 
     fn corrupt(&self, index: usize) -> io::Error {
@@ -66,18 +85,22 @@ impl CheckedFile {
             index + 1,
             self.path.display()
         );
-        self.corruption.get_or_init(|| text.clone());
+        self.shared.set_text_once(Text::Corruption, text.as_bytes());
         io::Error::new(io::ErrorKind::InvalidData, text)
     }
 
-    /// Reads and verifies a whole page while nothing can write it.
+    /// Reads and verifies a whole page. A mismatch is corruption only if no write overlapped the read.
     fn read_page(&self, index: usize) -> io::Result<Vec<u8>> {
-        let checksums = lock(&self.checksums);
         let mut page = vec![0; self.geometry.page as usize];
-        self.file.read_at(&mut page, self.geometry.start(index))?;
-        match checksums.get(index) {
-            Some(expected) if ![UNKNOWN, checksum(&page)].contains(expected) => Err(self.corrupt(index)),
-            _ => Ok(page),
+        loop {
+            let entry = self.shared.read(self.table, index)?;
+            self.file.read_at(&mut page, self.geometry.start(index))?;
+            if [UNKNOWN, checksum(&page)].contains(&(entry as u32)) {
+                return Ok(page);
+            }
+            if self.shared.read(self.table, index)? == entry {
+                return Err(self.corrupt(index));
+            }
         }
     }
 }
@@ -87,7 +110,7 @@ impl File for CheckedFile {
         let read = self.file.read_at(buffer, offset)?;
         buffer[read..].fill(0);
         for (index, range) in self.geometry.overlaps(offset, buffer.len()) {
-            let expected = lock(&self.checksums).get(index).copied().unwrap_or(UNKNOWN);
+            let expected = self.checksum(index)?;
             let within = (offset + range.start as u64 - self.geometry.start(index)) as usize;
             let part = &mut buffer[range];
             // A mismatch may also be a partial read, or one that raced with a checkpoint.
@@ -99,30 +122,29 @@ impl File for CheckedFile {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let mut checksums = lock(&self.checksums);
-        let written = self.file.write_at(bytes, offset);
-        for (index, range) in self.geometry.overlaps(offset, bytes.len()) {
-            if checksums.len() <= index {
-                checksums.resize(index + 1, UNKNOWN);
-            }
-            let complete = written.is_ok() && range.len() as u64 == self.geometry.page;
-            checksums[index] = if complete { checksum(&bytes[range]) } else { UNKNOWN };
-        }
-        written
+        let pages = || self.geometry.overlaps(offset, bytes.len());
+        pages().try_for_each(|(index, _)| self.set_checksum(index, UNKNOWN))?;
+        self.file.write_at(bytes, offset)?;
+        let mut complete = pages().filter(|(_, range)| range.len() as u64 == self.geometry.page);
+        complete.try_for_each(|(index, range)| self.set_checksum(index, checksum(&bytes[range])))
     }
 
     fn set_length(&self, length: u64) -> io::Result<()> {
-        let mut checksums = lock(&self.checksums);
-        checksums.truncate(self.geometry.pages_before(length));
+        let (kept, count) = (self.geometry.pages_before(length), self.shared.get(self.count) as usize);
+        (kept..count).try_for_each(|index| self.set_checksum(index, UNKNOWN))?;
+        self.shared.set(self.count, kept.min(count) as u64);
         self.file.set_length(length)
     }
 
     /// SQLite takes an emptied file for a new database without reading it, so truncation is caught here.
     fn length(&self) -> io::Result<u64> {
-        let checksums = lock(&self.checksums);
         let length = self.file.length()?;
-        let missing = (self.geometry.pages_before(length)..checksums.len()).find(|index| checksums[*index] != UNKNOWN);
-        missing.map_or(Ok(length), |index| Err(self.corrupt(index)))
+        for index in self.geometry.pages_before(length)..self.shared.get(self.count) as usize {
+            if self.checksum(index)? != UNKNOWN {
+                self.read_page(index)?;
+            }
+        }
+        Ok(length)
     }
 
     fn sync_data(&self) -> io::Result<()> {

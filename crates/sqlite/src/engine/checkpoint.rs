@@ -2,7 +2,7 @@
 
 use super::{Engine, LogPosition, StopCode, StopReason, lock};
 use crate::engine::open::{self, fingerprint};
-use crate::record::is_zero;
+use crate::shared::{Lock, Word};
 use highwater_disk::File;
 use std::io;
 use std::time::Duration;
@@ -19,11 +19,11 @@ impl Engine {
     /// `InvalidInput` if no record ends there; the system's. The log is kept then.
     pub fn checkpointed(&self, upto: LogPosition) -> io::Result<()> {
         // A connection's own checkpoint and the upkeep's end at different places, and the later one must stand.
-        let _one = lock(&self.checkpointing);
-        if lock(&self.meta).checkpoint.position >= upto {
+        let _one = self.shared.lock(Lock::Checkpoint);
+        if self.meta().checkpoint.position >= upto {
             return Ok(());
         }
-        let checkpoint = self.log.with_index(|index| index.checkpoint_at(upto)).ok_or_else(|| {
+        let checkpoint = self.with_index(|index| index.checkpoint_at(upto)).ok_or_else(|| {
             io::Error::new(io::ErrorKind::InvalidInput, format!("no retained commit record ends at {upto}"))
         })?;
         // A loss of power must not leave the file ahead of the log.
@@ -32,13 +32,13 @@ impl Engine {
             return Ok(());
         }
         let fingerprint = fingerprint(&*self.database)?;
-        lock(&self.commit).reserved_end = fingerprint.length;
+        self.shared.set(Word::Reserved, fingerprint.length);
         self.update_meta(false, |meta| {
             meta.checkpoint = checkpoint;
             meta.fingerprint = Some(fingerprint);
         })?;
         self.release()?;
-        self.status_changed();
+        self.counts_changed();
         Ok(())
     }
 
@@ -47,21 +47,18 @@ impl Engine {
     /// # Errors
     /// As [`Engine::checkpointed`].
     pub fn backfilled(&self, upto: LogPosition) -> io::Result<()> {
-        {
-            let mut backfilled = lock(&self.backfilled);
-            *backfilled = (*backfilled).max(upto);
-        }
+        self.shared.raise(Word::Backfilled, upto.0);
         // SQLite cut the file to size.
-        lock(&self.commit).reserved_end = self.database.length()?;
-        if upto.since(lock(&self.meta).checkpoint.position) < UNSYNCED_LOG_BYTES_MAX {
+        self.shared.set(Word::Reserved, self.database.length()?);
+        if upto.since(self.meta().checkpoint.position) < UNSYNCED_LOG_BYTES_MAX {
             return Ok(());
         }
         self.sync_backfilled()
     }
 
-    fn sync_backfilled(&self) -> io::Result<()> {
-        let upto = *lock(&self.backfilled);
-        if upto <= lock(&self.meta).checkpoint.position {
+    pub(crate) fn sync_backfilled(&self) -> io::Result<()> {
+        let upto = LogPosition(self.shared.get(Word::Backfilled));
+        if upto <= self.meta().checkpoint.position {
             return Ok(());
         }
         self.sync_log()?;
@@ -73,44 +70,32 @@ impl Engine {
     /// if the unconfirmed record writes one of them: whether a checkpoint copied that page already is not known here, so
     /// it is left alone, and the log is kept until a later checkpoint.
     fn zero_gaps(&self, upto: LogPosition) -> io::Result<bool> {
-        let mut state = lock(&self.commit);
-        if state.gaps.is_empty() {
+        if self.shared.get(Word::FirstGap) == 0 {
             return Ok(true);
         }
-        if state.staged_writes_gap() {
+        let _committing = self.shared.lock(Lock::Commit);
+        if self.log.has_unconfirmed() && self.shared.get(Word::WritesGap) != 0 {
             return Ok(false);
         }
-        let page_size = u64::from(self.binding.page_size);
-        let mut page = vec![0; page_size as usize];
-        let mut changed = false;
-        for number in state.gaps.iter().filter(|(_, end)| **end <= upto).map(|(number, _)| *number) {
-            let offset = u64::from(number - 1) * page_size;
-            let read = self.database.read_at(&mut page, offset)?;
-            if !is_zero(&page[..read]) {
-                page[..read].fill(0);
-                self.database.write_at(&page[..read], offset)?;
-                changed = true;
-            }
-        }
-        if changed {
-            self.database.sync_all().map_err(|error| self.fail("the database file cannot be synced", error))?;
-        }
-        state.gaps.retain(|_, end| *end > upto);
-        Ok(true)
+        let sync = || self.database.sync_all().map_err(|error| self.fail("the database file cannot be synced", error));
+        self.hashes().zero_gaps(upto, sync).map(|()| true)
     }
 
     /// Releases the log that neither recovery nor the stream needs.
     pub(super) fn release(&self) -> io::Result<()> {
         let needed = {
-            let meta = lock(&self.meta);
+            let meta = self.meta();
             meta.checkpoint.position.min(meta.acknowledged_record)
         };
-        if self.log.can_release(needed) {
+        self.refresh()?;
+        self.log.forget(needed);
+        if self.log.can_release(needed) && self.is_in_place() {
             // What says that a segment is not needed, and the segment after it, must be durable before it goes.
             self.sync_meta()?;
             self.sync_log()?;
+            self.log.release(needed)?;
         }
-        self.log.release(needed)
+        Ok(())
     }
 
     /// Drains for at most `sync_close_ms` through the hook, syncs, notes how the file was left, and unlocks. What is
@@ -125,35 +110,44 @@ impl Engine {
         *lock(&self.owned) = false;
         let Some(locks) = lock(&self.locks).take() else { return };
         let reset = self.stop_reason().is_some_and(|reason| reason.code.is_reset());
-        if reset || self.stop_reason().is_none() {
-            // A failure leaves work to the next open's recovery, nothing more.
-            drop(self.leave());
-            drop(self.save_cache());
+        // Failures from here on only leave work for the next recovery.
+        drop(self.cut().and_then(|()| self.sync_log()));
+        let (entrance, last) = self.begin_detach(&locks);
+        if last {
+            if self.writable().is_ok() {
+                drop(self.leave());
+                drop(self.save_cache());
+            }
+            for scratch in [self.layout.shared(), self.layout.wal.clone()] {
+                drop(self.disk.remove(&scratch));
+            }
         }
         self.stop(StopReason::new(StopCode::Closed, "the database was closed"));
-        if self.options.timer {
+        if last && self.options.timer {
             self.publish_now();
         }
         // The hooks belong to a replicator that holds this engine.
         *lock(&self.wake) = None;
         self.forget_status_source();
+        self.shared.members()[self.shared.slot].store(0, std::sync::atomic::Ordering::SeqCst);
         drop(locks);
-        if reset {
+        if reset && last {
             // SQLite's checkpoints ended with the stop. Recovery lays the rest of the log into the file, and then
             // refuses to open it, as it should.
             drop(open::open(&self.disk, &self.layout.database));
         }
+        drop(entrance);
     }
 
     fn leave(&self) -> io::Result<()> {
-        self.cut()?;
+        self.recover_commit(true)?;
         self.sync_log()?;
         self.sync_backfilled()?;
         let fingerprint = fingerprint(&*self.database)?;
-        let checkpoint = lock(&self.meta).checkpoint.position;
-        let unsynced = *lock(&self.backfilled) > checkpoint;
+        let checkpoint = self.meta().checkpoint.position;
+        let unsynced = LogPosition(self.shared.get(Word::Backfilled)) > checkpoint;
         let same = {
-            let meta = lock(&self.meta);
+            let meta = self.meta();
             meta.fingerprint == Some(fingerprint) && meta.unsynced == unsynced
         };
         if !same {

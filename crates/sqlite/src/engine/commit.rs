@@ -3,11 +3,13 @@
 use super::{
     AppendFailed, CommitShape, Engine, LogPosition, PageNumber, Refused, StopCode, StopReason, Synchronous, lock,
 };
-use crate::engine::pages::{Change, PageTable};
+use crate::engine::hashes::Hashes;
+use crate::engine::pages::Change;
 use crate::log::{Appending, Entry};
 use crate::record::{Encoder, Header, lock_page};
+use crate::shared::{Lock, Word};
 use highwater_disk::File;
-use std::collections::BTreeMap;
+
 use std::io;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
@@ -15,52 +17,12 @@ use std::sync::atomic::Ordering;
 /// The database file grows in steps of this many bytes at least, so that small commits reserve rarely.
 const RESERVE_BYTES: u64 = 256 << 10;
 
-/// What the writer of a database keeps between commits.
+/// This process's unconfirmed record.
+#[derive(Default)]
 pub(super) struct CommitState {
-    pub table: PageTable,
-    /// The change of the unconfirmed record.
-    staged: Option<Change>,
-    /// The host synced the unconfirmed record.
+    pub staged: Option<Change>,
+    /// SQLite asked for it to be synced.
     pub synced_by_host: bool,
-    /// The database file has space up to here.
-    pub reserved_end: u64,
-    /// Pages that a growth brought in unwritten, with the end of the record that did: they are zero whatever an
-    /// earlier shrink left there, which the next checkpoint sees to.
-    pub gaps: BTreeMap<PageNumber, LogPosition>,
-}
-
-impl CommitState {
-    pub fn new(table: PageTable, length: u64) -> Self {
-        Self { table, staged: None, synced_by_host: false, reserved_end: length, gaps: BTreeMap::new() }
-    }
-
-    /// Whether the unconfirmed record writes a page that came in unwritten.
-    pub fn staged_writes_gap(&self) -> bool {
-        let staged = self.staged.as_ref();
-        staged.is_some_and(|change| change.hashes.iter().any(|(number, _)| self.gaps.contains_key(number)))
-    }
-
-    /// Applies the staged change; its record ends at `end`.
-    fn confirm(&mut self, end: LogPosition) {
-        let Some(change) = self.staged.take() else { return };
-        let (before, after) = (self.table.pages(), change.pages_after);
-        drop(self.gaps.split_off(&after.saturating_add(1)));
-        let mut written = change.hashes.iter().map(|(number, _)| *number).peekable();
-        if after > before {
-            while written.next_if(|number| *number <= before).is_some() {}
-            let (lock, mut next) = (lock_page(self.table.page_size()), before + 1);
-            for number in written.by_ref().chain([after + 1]) {
-                self.gaps.extend((next..number).filter(|gap| *gap != lock).map(|gap| (gap, end)));
-                next = number + 1;
-            }
-        }
-        if !self.gaps.is_empty() {
-            for (number, _) in &change.hashes {
-                self.gaps.remove(number);
-            }
-        }
-        self.table.apply(change);
-    }
 }
 
 /// The numbers of a commit's pages that go into its record, as a range of the list and the one left out of it.
@@ -102,7 +64,7 @@ impl Engine {
             return Err(Refused::Stopped(reason));
         }
         let pending_bytes = self.backlog_bytes();
-        let max_pending_bytes = self.options.max_pending_bytes;
+        let max_pending_bytes = self.max_pending_bytes();
         if pending_bytes >= max_pending_bytes {
             return Err(Refused::BacklogFull { pending_bytes, max_pending_bytes });
         }
@@ -128,23 +90,21 @@ impl Engine {
             return Err(AppendFailed::PageSize { expected, found: commit.page_size });
         }
         let kept = Kept::of(&commit)?;
-        let mut state = lock(&self.commit);
+        let _committing = self.shared.lock(Lock::Commit);
         if self.log.has_unconfirmed() {
             return Err(AppendFailed::Unconfirmed);
         }
-        self.reserve(&mut state, &commit).map_err(full_or_io)?;
+        self.reserve(&commit).map_err(full_or_io)?;
         let mut record = self.log.begin().map_err(full_or_io)?;
-        match self.encode(&state.table, &commit, &kept, read_page, &mut record) {
+        match self.encode(&commit, &kept, read_page, &mut record) {
             Ok(change) => {
                 let entry = Entry { start: record.start, pages_after: change.pages_after, checksum: change.checksum };
                 self.log.finish(&record, entry);
-                state.staged = Some(change);
-                state.synced_by_host = false;
+                *lock(&self.commit) = CommitState { staged: Some(change), synced_by_host: false };
                 Ok(record.end)
             }
             Err(failed) => {
                 if let Err(error) = self.log.abandon(&record) {
-                    drop(state);
                     let error = self.fail("cannot remove a failed record from the commit log", error);
                     let reason = self.stop_reason();
                     return Err(reason.map_or(AppendFailed::Io(error), AppendFailed::Stopped));
@@ -154,18 +114,18 @@ impl Engine {
         }
     }
 
-    fn reserve(&self, state: &mut CommitState, commit: &CommitShape<'_>) -> io::Result<()> {
+    fn reserve(&self, commit: &CommitShape<'_>) -> io::Result<()> {
         let needed = u64::from(commit.pages_after) * u64::from(commit.page_size);
-        if needed <= state.reserved_end {
+        let from = self.shared.get(Word::Reserved);
+        if needed <= from {
             return Ok(());
         }
-        let from = state.reserved_end;
         let rounded = needed.next_multiple_of(RESERVE_BYTES);
         match self.database.reserve(from, rounded - from) {
-            Ok(()) => state.reserved_end = rounded,
+            Ok(()) => self.shared.set(Word::Reserved, rounded),
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                 self.database.reserve(from, needed - from)?;
-                state.reserved_end = needed;
+                self.shared.set(Word::Reserved, needed);
             }
             Err(error) => return Err(error),
         }
@@ -174,20 +134,18 @@ impl Engine {
 
     fn encode(
         &self,
-        table: &PageTable,
+
         commit: &CommitShape<'_>,
         kept: &Kept,
         read_page: &mut dyn FnMut(usize, &mut [u8]) -> io::Result<()>,
         record: &mut Appending,
     ) -> Result<Change, AppendFailed> {
         let mut encoder = Encoder::take()?;
-        encoder.begin(Header {
-            lsn: record.lsn,
-            synced: record.synced.0,
-            page_size: commit.page_size,
-            pages_after: commit.pages_after,
-            page_count: kept.count,
-        });
+        let CommitShape { page_size, pages_after, .. } = *commit;
+        let header =
+            Header { lsn: record.lsn, synced: record.synced.0, page_size, pages_after, page_count: kept.count };
+        // A simulation has no timer, and its bytes must not depend on the clock.
+        encoder.begin_at(header, self.options.timer.then(super::wall));
         let mut sink = |bytes: &[u8]| record.write(bytes);
         let mut hashes = Vec::with_capacity(kept.count as usize);
         let mut leaves_wal = false;
@@ -205,7 +163,7 @@ impl Engine {
                 return Err(AppendFailed::LeavesWal);
             }
         }
-        let change = table.change(commit.pages_after, hashes, &*self.database)?;
+        let change = self.hashes().stage(commit.pages_after, hashes).map_err(full_or_io)?;
         encoder.finish(change.checksum, &mut sink).map_err(full_or_io)?;
         encoder.give_back();
         Ok(change)
@@ -213,12 +171,30 @@ impl Engine {
 
     /// The unconfirmed record stands; nothing happens if there is none.
     pub fn confirm(&self) {
-        {
-            let mut state = lock(&self.commit);
-            let Some(end) = self.log.confirm() else { return };
-            state.confirm(end);
-            self.commits_synced.store(state.synced_by_host, Ordering::Release);
+        let CommitState { staged: Some(change), synced_by_host } = std::mem::take(&mut *lock(&self.commit)) else {
+            return;
+        };
+        self.commits_synced.store(synced_by_host, Ordering::Release);
+        let committing = self.shared.lock(Lock::Commit);
+        self.apply(&change);
+        drop(committing);
+        self.announce();
+    }
+
+    pub(super) fn hashes(&self) -> Hashes<'_> {
+        Hashes { shared: &self.shared, file: &*self.database, page_size: self.page_size(), at: self.log.confirmed() }
+    }
+
+    /// Confirms the unconfirmed record, under the commit lock.
+    pub(super) fn apply(&self, change: &Change) {
+        if let Err(error) = self.hashes().apply(change, self.log.written().position) {
+            self.fail("cannot map shared memory", error);
         }
+        self.log.confirm();
+    }
+
+    /// Starts the background work that follows a commit.
+    pub(super) fn announce(&self) {
         if self.synchronous() != Synchronous::Off && self.log.needs_sync() {
             self.schedule_sync();
         }
@@ -226,37 +202,43 @@ impl Engine {
         if let Some(wake) = wake {
             wake();
         }
-        self.status_changed();
+        self.counts_changed();
     }
 
     /// The unconfirmed record does not stand: cuts it off and syncs the cut; nothing happens if there is none.
     /// # Errors
     /// The system's; the database is stopped then.
     pub fn cut(&self) -> io::Result<()> {
-        let cut = {
-            let mut state = lock(&self.commit);
-            state.staged = None;
-            self.log.cut()
-        };
-        cut.map_err(|error| self.fail("cannot remove an uncommitted record from the commit log", error))
+        if lock(&self.commit).staged.take().is_none() {
+            return Ok(());
+        }
+        let _committing = self.shared.lock(Lock::Commit);
+        self.log.cut().map_err(|error| self.fail("cannot remove an uncommitted record from the commit log", error))
     }
 
     /// The end of the last confirmed record.
     #[must_use]
     pub fn confirmed_end(&self) -> LogPosition {
-        self.log.with_index(|index| index.end())
+        self.log.confirmed().position
+    }
+
+    pub(crate) fn max_pending_bytes(&self) -> u64 {
+        match self.shared.get(Word::BacklogMax) {
+            0 => self.options.max_pending_bytes,
+            bytes => bytes,
+        }
     }
 
     /// Bytes of commits that wait for the stream, what bind logged of a populated file included.
     #[must_use]
     pub fn pending_bytes(&self) -> u64 {
-        self.confirmed_end().since(lock(&self.meta).acknowledged)
+        self.confirmed_end().since(self.meta().acknowledged)
     }
 
     /// Bytes that a reset would discard: pending, without what bind logged.
     fn backlog_bytes(&self) -> u64 {
         let end = self.confirmed_end();
-        let meta = lock(&self.meta);
+        let meta = self.meta();
         end.since(meta.acknowledged.max(meta.image_end))
     }
 

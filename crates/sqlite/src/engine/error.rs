@@ -16,7 +16,9 @@ pub enum OpenError {
         path: String,
     },
     /// Another process, or another part of this one, has it open.
-    #[error("busy: {path} is open in the process {pid}; one process owns a bound database at a time")]
+    #[error(
+        "busy: {path} is open in the process {pid}; close it there first. Only connections of one extension release can share a database"
+    )]
     Busy {
         /// The database's path.
         path: String,
@@ -43,7 +45,8 @@ pub enum OpenError {
     /// Something else changed the file.
     #[error(
         "foreign_write: {path} was changed by another program while it was closed ({what}); nothing was touched. \
-         Restore to another path with `highwater db restore {url} FILE`, or rename this file and bind it to a new \
+         To keep and replicate the change, run `highwater db adopt {path}`. Otherwise \
+         restore to another path with `highwater db restore {url} FILE`, or rename this file and bind it to a new \
          stream"
     )]
     Foreign {

@@ -1,15 +1,15 @@
 //! Keeps local corruption out of the stream: the source of the page checksums, and the check of log bytes before they are sent.
 
-use super::checked::{CheckedFile, Geometry, UNKNOWN, checksum};
+use super::checked::{UNKNOWN, checksum};
 use super::open::remove_if_there;
+use super::pages::PageTable;
 use super::{Engine, LogPosition, OpenError, StopCode, StopReason, lock};
 use crate::meta::Checkpoint;
 use crate::record::Decoder;
-use highwater_disk::{File, OpenMode};
+use crate::shared::{Text, Word};
+use highwater_disk::OpenMode;
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 /// Magic and format version of the checksum cache.
 const CACHE_MAGIC: &[u8; 10] = b"HWPAGSUM\x01\x00";
@@ -35,27 +35,26 @@ pub fn decode_checksum_cache(bytes: &[u8], header: &[u8]) -> Option<Vec<u32>> {
 impl Engine {
     /// Turns on the verification of database pages. Called after open, before SQLite sees the file.
     pub(crate) fn verify_reads(&self) -> Result<(), OpenError> {
-        let at = lock(&self.meta).checkpoint;
+        let at = self.meta().checkpoint;
         let checksums = self.read_cache(at).map_or_else(|| self.scan_pages(at), Ok)?;
-        *lock(&self.database.checksums) = checksums;
-        self.verifying.store(true, Ordering::Release);
+        for (index, checksum) in checksums.into_iter().enumerate() {
+            self.database.set_checksum(index, checksum).map_err(OpenError::io(&self.layout))?;
+        }
+        self.shared.set(Word::Verifying, 1);
         Ok(())
-    }
-
-    /// Wraps the scratch `-wal`, from which SQLite reads recent pages.
-    pub(crate) fn checked_wal(&self, file: Arc<dyn File>, geometry: Geometry) -> Arc<dyn File> {
-        Arc::new(CheckedFile::new(file, &self.layout.wal, geometry, self.database.corruption.clone()))
     }
 
     /// Why writes are rejected, if a page was found corrupt. The engine does not stop: its logged commits are intact and
     /// must still reach the stream.
-    pub(super) fn corruption(&self) -> Option<StopReason> {
-        self.database.corruption.get().map(|text| StopReason::new(StopCode::ForeignWrite, text))
+    pub(crate) fn corruption(&self) -> Option<StopReason> {
+        let text = (self.shared.version(Text::Corruption) > 0).then(|| self.shared.text(Text::Corruption))?;
+        Some(StopReason::new(StopCode::ForeignWrite, String::from_utf8_lossy(&text)))
     }
 
     fn scan_pages(&self, at: Checkpoint) -> Result<Vec<u32>, OpenError> {
         let mut checksums = Vec::with_capacity(at.pages as usize);
-        let found = lock(&self.commit).table.scan(&*self.database, &mut |page| checksums.push(checksum(page)));
+        let found = PageTable::new(self.page_size(), at.pages, 0)
+            .scan(&*self.database, &mut |page| checksums.push(checksum(page)));
         if found.map_err(OpenError::io(&self.layout))? == at.checksum {
             return Ok(checksums);
         }
@@ -83,10 +82,10 @@ impl Engine {
         if self.corruption().is_some() {
             return remove_if_there(&*self.disk, &self.cache_path());
         }
-        let at = lock(&self.meta).checkpoint;
+        let at = self.meta().checkpoint;
         let small = u64::from(at.pages) * u64::from(self.page_size()) < CACHED_BYTES_MIN;
         if small
-            || !self.verifying.load(Ordering::Acquire)
+            || self.shared.get(Word::Verifying) == 0
             || at.position != self.confirmed_end()
             || self.read_cache(at).is_some()
         {
@@ -94,8 +93,8 @@ impl Engine {
         }
         // After a complete checkpoint, a page that was never written is zero.
         let zero = checksum(&vec![0; self.page_size() as usize]);
-        let mut checksums = lock(&self.database.checksums).clone();
-        checksums.resize(at.pages as usize, UNKNOWN);
+        let checksums =
+            (0..at.pages as usize).map(|index| self.database.checksum(index)).collect::<io::Result<Vec<_>>>()?;
         let mut bytes = cache_header(at);
         bytes.extend(checksums.into_iter().flat_map(|entry| if entry == UNKNOWN { zero } else { entry }.to_le_bytes()));
         bytes.extend(crc32fast::hash(&bytes).to_le_bytes());

@@ -53,6 +53,26 @@ impl Layout {
         }
     }
 
+    /// The memory that the database's processes share.
+    pub(crate) fn shared(&self) -> PathBuf {
+        self.folder.join("shm")
+    }
+
+    /// The owner's settings, as JSON.
+    pub(crate) fn settings(&self) -> PathBuf {
+        self.folder.join("settings.json")
+    }
+
+    /// The result of the last snapshot attempt, as JSON.
+    pub(crate) fn snapshot_state(&self) -> PathBuf {
+        self.folder.join("snapshot.json")
+    }
+
+    /// The path for which a snapshot or a replica rebuilds its working copy.
+    pub(crate) fn snapshot_copy(&self) -> PathBuf {
+        self.folder.join("copy")
+    }
+
     /// The segment that starts at `position`.
     #[must_use]
     pub fn segment(&self, position: LogPosition) -> PathBuf {

@@ -1,14 +1,17 @@
 //! The engine of one bound database: what happens at a commit, at a checkpoint, at open and at close.
 //!
-//! The VFS calls it under SQLite's locks, the replicator from its own thread, the timer from a third. Lock order:
-//! `checkpointing`, `commit`, then the log's, then `meta_file`, then `meta`; no lock is held while a hook runs, and `meta` never during
-//! I/O.
+//! The VFS calls it under SQLite's locks, the replicator from its own thread, the timer from a third. Each attached process
+//! has its own engine over the same shared state. `shared::Lock` gives the lock order. No lock is held while a hook runs.
 
 pub(crate) mod apply;
+mod attach;
 pub(crate) mod checked;
 mod checkpoint;
 mod commit;
 mod error;
+pub(crate) mod file_locks;
+mod hashes;
+pub(crate) mod inspect;
 mod integrity;
 pub mod layout;
 pub(crate) mod open;
@@ -19,24 +22,27 @@ mod status;
 mod tests;
 pub(crate) mod timer;
 pub mod types;
+pub(crate) mod wal;
 
 pub use error::OpenError;
+pub use inspect::{StatusRead, inspect, read_status};
 pub use integrity::decode_checksum_cache;
 pub use layout::Layout;
-pub use status::{StatusRead, read_status};
+pub(crate) use status::wall;
 pub use types::*;
 
 use crate::guard::lock;
 use crate::log::{Log, SEGMENT_BYTES};
 use crate::meta::{Meta, MetaFile};
 use crate::record::Decoder;
+use crate::shared::{Lock, Shared, Table, Text, Word};
 use checked::{CheckedFile, Geometry};
 use commit::CommitState;
 use highwater_disk::{Disk, File};
 use std::io;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
 
 /// Milliseconds after which the log of a `synchronous=NORMAL` database is synced in the background.
@@ -69,26 +75,23 @@ pub type Drain = Box<dyn Fn(Duration) -> bool + Send + Sync>;
 
 /// One bound database, open. Shared; every method takes `&self` and locks what it needs.
 pub struct Engine {
-    disk: Arc<dyn Disk>,
+    pub(crate) disk: Arc<dyn Disk>,
     layout: Layout,
     options: OpenOptions,
     binding: Binding,
-    boot_id: Option<[u8; 16]>,
+    pub(crate) shared: Arc<Shared>,
+    identity: attach::Identity,
     database: Arc<CheckedFile>,
-    /// `database` has the checksums of all pages.
-    verifying: AtomicBool,
+    wal: Mutex<Option<Arc<dyn File>>>,
     /// How far a record that spans several batches has been verified.
     partly_verified: Mutex<Option<(LogPosition, Decoder)>>,
     log: Log,
-    /// Held from the first to the last step of noting a checkpoint.
-    checkpointing: Mutex<()>,
     commit: Mutex<CommitState>,
-    meta_file: Mutex<MetaFile>,
+    meta_file: Arc<dyn File>,
+    /// A decoded copy of the shared `meta`, and its version.
     meta: Mutex<Meta>,
-    /// What the database file holds without being synced.
-    backfilled: Mutex<LogPosition>,
-    /// Held for an instant only, so that a forked child finds it free.
-    locks: Mutex<Option<open::Locks>>,
+    meta_version: AtomicU64,
+    locks: Mutex<Option<file_locks::Locks>>,
     /// Whether the database was not closed yet; held while a status page is published.
     owned: Mutex<bool>,
     stopped: AtomicBool,
@@ -98,41 +101,63 @@ pub struct Engine {
     drain: Mutex<Option<Drain>>,
     status: Mutex<status::Publishing>,
     scheduled: AtomicBool,
-    /// A commit since the last tick was promised a sync.
-    sync_due: AtomicBool,
+
     /// The host synced the last confirmed commit, as under `synchronous=FULL`.
     commits_synced: AtomicBool,
     this: Weak<Engine>,
 }
 
 impl Engine {
-    /// Opens a bound database; when it returns, the database file holds every whole record of the log, synced, and
+    /// Opens a bound database exclusively; when it returns, the database file holds every whole record of the log, synced, and
     /// SQLite's `-wal` is gone.
     /// # Errors
     /// See [`OpenError`]; refused databases are left as they were found.
     pub fn open(disk: Arc<dyn Disk>, path: &Path, options: OpenOptions) -> Result<Arc<Self>, OpenError> {
         let opened = open::open(&disk, path)?;
-        let io_error = OpenError::io(&opened.layout);
-        let commit = CommitState::new(opened.table, opened.database.length().map_err(io_error)?);
+        let process = opened.locks.process.clone();
+        let engine = Self::recovered(disk, opened, Shared::private(), options)?;
+        engine.register(&*process).map(|()| engine)
+    }
+
+    /// Initializes `shared` from a recovery.
+    fn recovered(
+        disk: Arc<dyn Disk>,
+        opened: open::Opened,
+        shared: Arc<Shared>,
+        options: OpenOptions,
+    ) -> Result<Arc<Self>, OpenError> {
+        shared.set(Word::Reserved, opened.database.length().map_err(OpenError::io(&opened.layout))?);
+        shared.set(Word::MetaFile, opened.meta_file.state());
+        shared.set_text(Text::Meta, &opened.meta.encode());
+        Ok(Self::new(disk, open::Opened { log: opened.log.share(shared.clone()), ..opened }, shared, options))
+    }
+
+    fn new(disk: Arc<dyn Disk>, opened: open::Opened, shared: Arc<Shared>, options: OpenOptions) -> Arc<Self> {
         let log = opened.log.with_segment_bytes(options.segment_bytes);
         let page = u64::from(opened.meta.binding.page_size);
         let geometry = Geometry { first: 0, stride: page, page };
-        let database = CheckedFile::new(opened.database, &opened.layout.database, geometry, Arc::default());
-        Ok(Arc::new_cyclic(|this| Self {
+        let database = CheckedFile::new(
+            opened.database,
+            &opened.layout.database,
+            geometry,
+            shared.clone(),
+            (Table::DatabaseChecksums, Word::DatabasePages),
+        );
+        Arc::new_cyclic(|this| Self {
             disk,
+            identity: attach::identity(&opened.layout),
             layout: opened.layout,
             options,
             binding: opened.meta.binding.clone(),
-            boot_id: opened.boot_id,
+            shared,
             database: Arc::new(database),
-            verifying: AtomicBool::new(false),
+            wal: Mutex::new(None),
             partly_verified: Mutex::new(None),
             log,
-            checkpointing: Mutex::new(()),
-            commit: Mutex::new(commit),
-            meta_file: Mutex::new(opened.meta_file),
+            commit: Mutex::default(),
+            meta_file: opened.meta_file.into_file(),
             meta: Mutex::new(opened.meta),
-            backfilled: Mutex::new(LogPosition::default()),
+            meta_version: AtomicU64::new(0),
             locks: Mutex::new(Some(opened.locks)),
             owned: Mutex::new(true),
             stopped: AtomicBool::new(false),
@@ -142,10 +167,10 @@ impl Engine {
             drain: Mutex::new(None),
             status: Mutex::new(status::Publishing::default()),
             scheduled: AtomicBool::new(false),
-            sync_due: AtomicBool::new(false),
+
             commits_synced: AtomicBool::new(false),
             this: this.clone(),
-        }))
+        })
     }
 
     /// Whether the database at `path` is bound.
@@ -171,6 +196,10 @@ impl Engine {
         self.database.clone()
     }
 
+    pub(crate) fn database_bytes(&self) -> u64 {
+        u64::from(self.log.confirmed().pages) * u64::from(self.page_size())
+    }
+
     /// Bytes of a page.
     #[must_use]
     pub fn page_size(&self) -> u32 {
@@ -186,23 +215,28 @@ impl Engine {
     /// Why the database serves nothing any more, if so.
     #[must_use]
     pub fn stop_reason(&self) -> Option<StopReason> {
-        if self.stopped.load(Ordering::Acquire) { lock(&self.stop).clone() } else { None }
+        if self.stopped.load(Ordering::Acquire) {
+            return lock(&self.stop).clone();
+        }
+        let text = (self.shared.version(Text::Stop) > 0).then(|| self.shared.text(Text::Stop))?;
+        let (code, text) = text.split_first()?;
+        Some(StopReason::new(StopCode::ALL[usize::from(*code)], String::from_utf8_lossy(text)))
     }
 
-    /// Stops the database; the first reason stays. A reset is noted in `meta` and refuses a later open too.
+    /// Stops the database in every process (`Closed`: in this one); the first reason stays. A reset is noted in `meta` and refuses a later open too.
     pub fn stop(&self, reason: StopReason) {
-        {
-            let mut stop = lock(&self.stop);
-            if stop.is_some() {
-                return;
-            }
-            *stop = Some(reason.clone());
+        if reason.code == StopCode::Closed {
+            let first = self.stop_reason().unwrap_or(reason);
+            *lock(&self.stop) = Some(first);
             self.stopped.store(true, Ordering::Release);
-        }
-        if reason.code.is_reset() {
-            // Where this fails the next open claims again and meets the same reset.
+        } else if self.stop_reason().is_none()
+            && self.shared.set_text_once(Text::Stop, &[&[reason.code as u8], reason.text.as_bytes()].concat())
+            && reason.code.is_reset()
+        {
+            // If this fails, the next open claims again and meets the same reset.
             drop(self.update_meta(true, |meta| meta.stop = Some(reason)));
         }
+        self.shared.notify();
         self.status_changed();
     }
 
@@ -214,34 +248,62 @@ impl Engine {
     }
 
     /// Changes `meta`, and makes the change durable if `sync` says so.
-    fn update_meta(&self, sync: bool, change: impl FnOnce(&mut Meta)) -> io::Result<()> {
-        let mut file = lock(&self.meta_file);
-        self.writable()?;
-        let mut next = lock(&self.meta).clone();
+    pub(crate) fn update_meta(&self, sync: bool, change: impl FnOnce(&mut Meta)) -> io::Result<()> {
+        let _saving = self.shared.lock(Lock::Meta);
+        let mut next = self.meta().clone();
         change(&mut next);
-        let saved = file.save(&next, sync);
-        match saved {
-            Ok(()) => {
-                *lock(&self.meta) = next;
-                Ok(())
-            }
-            Err(error) if error.kind() == io::ErrorKind::StorageFull => Err(error),
-            // Still under the lock: nobody writes between the failure and the stop.
-            Err(error) => Err(self.fail("cannot write the `meta` file", error)),
+        self.with_meta_file(|file| file.save(&next, false))?;
+        if sync {
+            self.with_meta_file(MetaFile::sync)?;
         }
+        self.shared.set_text(Text::Meta, &next.encode());
+        Ok(())
     }
 
-    fn sync_meta(&self) -> io::Result<()> {
-        let mut file = lock(&self.meta_file);
+    pub(crate) fn sync_meta(&self) -> io::Result<()> {
+        // Rewritten, because a process that died may have left another save in the file.
+
+        self.update_meta(true, |_| ())
+    }
+
+    /// Called under the lock, so that nobody writes between a failure and the stop.
+    fn with_meta_file(&self, write: impl FnOnce(&mut MetaFile) -> io::Result<()>) -> io::Result<()> {
         self.writable()?;
-        file.sync().map_err(|error| self.fail("cannot sync the `meta` file", error))
+        let mut file = MetaFile::resume(self.meta_file.clone(), self.shared.get(Word::MetaFile));
+        let written = write(&mut file);
+        self.shared.set(Word::MetaFile, file.state());
+        written.map_err(|error| match error.kind() {
+            io::ErrorKind::StorageFull => error,
+            _ => self.fail("cannot write the `meta` file", error),
+        })
+    }
+
+    /// The current `meta`. Do not hold it during I/O.
+    pub(crate) fn meta(&self) -> MutexGuard<'_, Meta> {
+        let mut meta = lock(&self.meta);
+        let version = self.shared.version(Text::Meta);
+        if self.meta_version.swap(version, Ordering::Relaxed) != version {
+            *meta =
+                Meta::decode(self.shared.text(Text::Meta).into()).expect("the shared copy was encoded by this format");
+        }
+        meta
+    }
+
+    fn refresh(&self) -> io::Result<()> {
+        self.log.refresh().map_err(|error| self.fail("cannot read the commit log", error))
+    }
+
+    fn with_index<T>(&self, ask: impl FnOnce(&crate::log::Index) -> Option<T>) -> Option<T> {
+        self.refresh().ok().and_then(|()| self.log.with_index(ask))
     }
 
     /// A failed write or sync is never tried again, for a second one would lie about the first. A reset leaves the files
     /// in order.
     fn writable(&self) -> io::Result<()> {
         match self.stop_reason() {
-            Some(reason) if !reason.code.is_reset() => Err(io::Error::other(reason.to_string())),
+            Some(reason) if !reason.code.is_reset() || self.stopped.load(Ordering::Acquire) => {
+                Err(io::Error::other(reason.to_string()))
+            }
             _ => Ok(()),
         }
     }
@@ -281,7 +343,7 @@ impl Engine {
     pub fn set_synchronous(&self, synchronous: Synchronous) -> io::Result<()> {
         let before = self.synchronous.swap(synchronous as u8, Ordering::AcqRel);
         if synchronous == Synchronous::Off && before != Synchronous::Off as u8 {
-            let boot_id = self.boot_id;
+            let boot_id = highwater_disk::system::boot_id(&*self.disk);
             self.update_meta(true, |meta| (meta.unsynced, meta.boot_id) = (true, boot_id))?;
         }
         Ok(())
@@ -311,7 +373,7 @@ impl Engine {
 
     /// Has what was just committed under another level than `Off` synced within [`BACKGROUND_SYNC_MS`].
     fn schedule_sync(&self) {
-        self.sync_due.store(true, Ordering::Release);
+        self.shared.set(Word::SyncDue, 1);
         if !self.schedule() {
             // Without a timer the commit pays for its sync. A failure has stopped the database with its reason.
             drop(self.sync_log());
@@ -322,7 +384,10 @@ impl Engine {
     pub fn tick(&self) {
         self.scheduled.store(false, Ordering::Release);
         // What is due does not depend on how the writers after it want their own commits.
-        if self.sync_due.swap(false, Ordering::AcqRel) && self.stop_reason().is_none() && self.log.needs_sync() {
+        if self.shared.word(Word::SyncDue).swap(0, Ordering::SeqCst) != 0
+            && self.stop_reason().is_none()
+            && self.log.needs_sync()
+        {
             // A failure has stopped the database with its reason.
             drop(self.sync_log());
         }
@@ -331,18 +396,18 @@ impl Engine {
         }
     }
 
-    /// In a forked child: gives up the descriptors of the parent's locks. They are the parent's as long as it has them
-    /// open itself, and otherwise nobody's.
-    pub(crate) fn disown(&self) {
-        // Were a thread of the parent closing the database right now, it would have them in hand, and they stay open.
-        if let Ok(mut locks) = self.locks.try_lock() {
-            drop(locks.take());
+    /// Takes over what a process that died left undone.
+    pub(crate) fn supervise(&self) {
+        // A failure has stopped the database with its reason.
+        drop(self.recover_commit(false));
+        if self.shared.get(Word::SyncDue) != 0 {
+            self.schedule();
         }
     }
 
     /// What `meta` says now.
     #[cfg(test)]
     pub(crate) fn meta_for_test(&self) -> Meta {
-        lock(&self.meta).clone()
+        self.meta().clone()
     }
 }

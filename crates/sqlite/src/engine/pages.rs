@@ -41,12 +41,6 @@ impl PageTable {
         Self { page_size, pages, base_pages: pages, checksum, hashes: BTreeMap::new() }
     }
 
-    /// Bytes of a page.
-    #[must_use]
-    pub fn page_size(&self) -> u32 {
-        self.page_size
-    }
-
     /// Pages of the database.
     #[must_use]
     pub fn pages(&self) -> PageNumber {

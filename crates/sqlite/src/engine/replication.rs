@@ -1,6 +1,6 @@
 //! What the replicator asks and tells.
 
-use super::{Acknowledgement, Binding, ClaimWon, Engine, LogPosition, Progress, Seal, lock};
+use super::{Acknowledgement, Binding, ClaimWon, Engine, LogPosition, Progress, Seal};
 use std::io;
 
 fn invalid(text: String) -> io::Error {
@@ -11,14 +11,14 @@ impl Engine {
     /// Whose stream it is.
     #[must_use]
     pub fn binding(&self) -> Binding {
-        self.binding.clone()
+        self.meta().binding.clone()
     }
 
     /// How far the log and the stream are.
     #[must_use]
     pub fn progress(&self) -> Progress {
         let mut progress = {
-            let meta = lock(&self.meta);
+            let meta = self.meta();
             Progress {
                 acknowledged: meta.acknowledged,
                 acknowledged_lsn: meta.acknowledged_lsn,
@@ -31,7 +31,8 @@ impl Engine {
             }
         };
         // After `meta`: what is acknowledged is never ahead of what is logged.
-        (progress.last_lsn, progress.confirmed_end) = self.log.with_index(|index| (index.last_lsn(), index.end()));
+        let last = self.log.confirmed();
+        (progress.last_lsn, progress.confirmed_end) = (last.lsn, last.position);
         progress
     }
 
@@ -46,19 +47,19 @@ impl Engine {
     /// `None` below what is kept.
     #[must_use]
     pub fn record_start(&self, position: LogPosition) -> Option<LogPosition> {
-        self.log.with_index(|index| index.record_start(position))
+        self.with_index(|index| index.record_start(position))
     }
 
     /// The last commit whose record ends at or below `position`; `None` below what is kept.
     #[must_use]
     pub fn lsn_below(&self, position: LogPosition) -> Option<u64> {
-        self.log.with_index(|index| index.lsn_below(position))
+        self.with_index(|index| index.lsn_below(position))
     }
 
     /// The end of the record of commit `lsn`; `None` if it is not in the log.
     #[must_use]
     pub fn record_end(&self, lsn: u64) -> Option<LogPosition> {
-        self.log.with_index(|index| index.record_end(lsn))
+        self.with_index(|index| index.record_end(lsn))
     }
 
     /// Writes down a sealed batch before its first byte leaves: the log is synced up to `seal.to`, then `meta`.
@@ -66,7 +67,7 @@ impl Engine {
     /// `InvalidInput` for a range that is not confirmed or does not follow what is acknowledged; the system's.
     pub fn save_seal(&self, seal: Seal) -> io::Result<()> {
         let end = self.confirmed_end();
-        if seal.from != lock(&self.meta).acknowledged || seal.to < seal.from || seal.to > end {
+        if seal.from != self.meta().acknowledged || seal.to < seal.from || seal.to > end {
             return Err(invalid(format!(
                 "cannot batch log range {}..{}: commits are confirmed only up to {end}",
                 seal.from, seal.to
@@ -84,7 +85,7 @@ impl Engine {
     /// `InvalidInput` for a position that is not confirmed or lies behind; the system's.
     pub fn save_acknowledged(&self, acknowledged: Acknowledgement) -> io::Result<()> {
         let Acknowledgement { upto, stream_end, next_seq } = acknowledged;
-        if upto < lock(&self.meta).acknowledged {
+        if upto < self.meta().acknowledged {
             return Err(invalid(format!("log position {upto} is before the acknowledged position")));
         }
         let (record, lsn) = self.record_at(upto)?;
@@ -93,7 +94,7 @@ impl Engine {
             (meta.stream_end, meta.next_seq, meta.in_flight) = (stream_end, next_seq, None);
         })?;
         self.release()?;
-        self.status_changed();
+        self.counts_changed();
         Ok(())
     }
 
@@ -113,7 +114,7 @@ impl Engine {
 
     /// The start of the record that holds `position`, and the lsn before it.
     fn record_at(&self, position: LogPosition) -> io::Result<(LogPosition, u64)> {
-        let found = self.log.with_index(|index| index.record_start(position).zip(index.lsn_below(position)));
+        let found = self.with_index(|index| index.record_start(position).zip(index.lsn_below(position)));
         found.ok_or_else(|| invalid(format!("{position} is not in the log")))
     }
 }

@@ -1,67 +1,29 @@
 //! The status page: what it says, and how it gets out of the process.
 
-use super::{Engine, Layout, StatusParts, StatusSource, StopCode, StopReason, Synchronous, lock};
-use crate::engine::open::read_pid;
+use super::inspect::page;
+use super::{Engine, StatusParts, StatusSource, StopCode, StopReason, Synchronous, lock};
+use crate::shared::Lock;
 use highwater_base::Millis;
-use highwater_disk::{Disk, OpenMode};
+use highwater_disk::OpenMode;
 use serde_json::{Value, json};
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{SystemTime, UNIX_EPOCH};
+
+/// Timer ticks for which new commit counts alone wait. Replacing the file costs a disk write, and `read_status`
+/// takes the counts from the log anyway.
+const COUNTS_TICKS: u8 = 10;
 
 /// What waits to be published. The timer's period is the rate limit.
 #[derive(Default)]
 pub(super) struct Publishing {
     source: Option<StatusSource>,
-    changed: bool,
+    /// Ticks until the page is due.
+    due_in: Option<u8>,
 }
 
-/// A published status page, read from outside.
-#[derive(Debug, Clone, PartialEq)]
-pub struct StatusRead {
-    /// The page.
-    pub status: Value,
-    /// Milliseconds since it was published, by this machine's clock.
-    pub age_ms: u64,
-    /// The process that published it.
-    pub pid: u32,
-    /// Whether the process that has the database open lives.
-    pub owner_lives: bool,
-}
-
-/// Reads the status page that the owner of the database at `path` published.
-/// # Errors
-/// `NotFound` if there is none; `InvalidData` if it is not JSON; the system's.
-pub fn read_status(disk: &dyn Disk, path: &Path) -> io::Result<StatusRead> {
-    let layout = Layout::of(path);
-    let file = disk.open(&layout.status, OpenMode::Read)?;
-    let mut bytes = vec![0; file.length()?.min(STATUS_BYTES_MAX) as usize];
-    file.read_exact_at(&mut bytes, 0)?;
-    let status: Value = serde_json::from_slice(&bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))?;
-    let number = |name: &str| status.get(name).and_then(Value::as_u64).unwrap_or(0);
-    let age_ms = wall().since(Millis(number("published_ms")));
-    let pid = u32::try_from(number("pid")).unwrap_or(0);
-    let owner = disk.open(&layout.lock, OpenMode::Read).map_or(0, |lock| read_pid(&*lock));
-    Ok(StatusRead { status, age_ms, pid, owner_lives: lives(owner) })
-}
-
-/// A page is a few hundred bytes; the limit keeps a strange file from being read whole.
-const STATUS_BYTES_MAX: u64 = 64 << 10;
-
-/// Whether a process has this id. Asked of the system, not of the lock, so that looking never disturbs an open.
-fn lives(pid: u32) -> bool {
-    let Ok(pid) = libc::pid_t::try_from(pid) else { return false };
-    if pid <= 0 {
-        return false;
-    }
-    // SAFETY: signal 0 is not delivered; the call only checks that the process exists.
-    let sent = unsafe { libc::kill(pid, 0) };
-    sent == 0 || io::Error::last_os_error().raw_os_error() == Some(libc::EPERM)
-}
-
-fn wall() -> Millis {
+pub(crate) fn wall() -> Millis {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Millis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
@@ -77,60 +39,55 @@ impl Engine {
     #[must_use]
     pub fn status(&self) -> Value {
         let source: Option<StatusSource> = lock(&self.status).source.as_ref().map(Arc::clone);
-        let parts = source.map_or_else(StatusParts::default, |source| source());
-        let progress = self.progress();
-        let (checkpoint, log_synced) = (lock(&self.meta).checkpoint.position, self.log.synced());
-        let role = if parts.role.is_empty() { "unclaimed" } else { &parts.role };
-        let mut ownership = parts.ownership;
+        let mut parts = source.map_or_else(StatusParts::default, |source| source());
         match self.corruption().or_else(|| self.stop_reason()) {
             Some(StopReason { code: StopCode::Closed, .. }) => {
-                ownership = json!({ "state": "closed", "reason": null, "text": null });
+                parts.ownership = json!({ "state": "closed", "reason": null, "text": null })
             }
             Some(StopReason { code, text }) => {
-                ownership = json!({ "state": "stopped", "reason": code.as_str(), "text": text });
+                parts.ownership = json!({ "state": "stopped", "reason": code.as_str(), "text": text })
             }
             None => {}
         }
-        json!({
-            "path": self.layout.database.display().to_string(),
-            "url": self.binding.url,
-            "role": role,
-            "epoch": progress.epoch,
-            "commits": {
-                "logged": progress.last_lsn,
-                "acknowledged": progress.acknowledged_lsn,
-                "pending": progress.last_lsn.saturating_sub(progress.acknowledged_lsn),
-                "pending_bytes": progress.confirmed_end.since(progress.acknowledged),
-                "max_pending_bytes": self.options.max_pending_bytes,
-            },
-            "replication": parts.replication,
-            "stream": { "offset": progress.stream_end.0, "incarnation": self.binding.incarnation.get() },
-            "ownership": ownership,
-            "log": {
-                "bytes": self.log.bytes(),
-                "unsynced_bytes": progress.confirmed_end.since(log_synced),
-                "checkpoint_lag_bytes": progress.confirmed_end.since(checkpoint),
-                "synchronous": match self.synchronous() {
-                    Synchronous::Off => "off",
-                    // SQLite's own default may be FULL, of which no PRAGMA tells.
-                    Synchronous::Normal if !self.commits_synced.load(Ordering::Acquire) => "normal",
-                    Synchronous::Normal | Synchronous::Full => "full",
-                },
-            },
-        })
+        // In this order, so that no more is acknowledged than logged.
+        let meta = self.meta().clone();
+        let last = self.log.confirmed();
+        let mut page = page(&*self.disk, &self.layout, &meta, (last.lsn, last.position), parts);
+        page["processes"] = self.shared.processes().into();
+        page["commits"]["max_pending_bytes"] = self.max_pending_bytes().into();
+        page["log"]["bytes"] = self.log.bytes().into();
+        page["log"]["unsynced_bytes"] = last.position.since(self.log.synced()).into();
+        page["log"]["synchronous"] = json!(match self.synchronous() {
+            Synchronous::Off => "off",
+            // SQLite's default may be FULL, which no PRAGMA reports.
+            Synchronous::Normal if !self.commits_synced.load(Ordering::Acquire) => "normal",
+            Synchronous::Normal | Synchronous::Full => "full",
+        });
+        page
     }
 
     /// Something worth showing changed: the status page is published soon.
     pub fn status_changed(&self) {
-        lock(&self.status).changed = true;
+        lock(&self.status).due_in = Some(0);
         // Without a timer the page is published by a later change, or at close.
+        self.schedule();
+    }
+
+    pub(crate) fn counts_changed(&self) {
+        lock(&self.status).due_in.get_or_insert(COUNTS_TICKS);
         self.schedule();
     }
 
     /// Publishes the status page if something changed since the last time, and this process still owns it.
     pub(super) fn publish_if_changed(&self) {
         let owned = lock(&self.owned);
-        if *owned && std::mem::take(&mut lock(&self.status).changed) {
+        let mut status = lock(&self.status);
+        let Some(ticks) = status.due_in.filter(|_| *owned) else { return };
+        status.due_in = ticks.checked_sub(1);
+        drop(status);
+        if ticks > 0 {
+            self.schedule();
+        } else if self.is_in_place() {
             self.publish_now();
         }
     }
@@ -149,6 +106,7 @@ impl Engine {
     /// # Errors
     /// The system's.
     pub fn publish_status(&self, at: Millis) -> io::Result<()> {
+        let _publishing = self.shared.lock(Lock::Status);
         let mut page = self.status();
         page["pid"] = json!(std::process::id());
         page["published_ms"] = json!(at.0);

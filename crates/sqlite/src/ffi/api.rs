@@ -38,6 +38,7 @@ mod index {
     pub const VFS_UNREGISTER: usize = 143;
     pub const THREADSAFE: usize = 144;
     pub const RESULT_ERROR_CODE: usize = 146;
+    pub const CONTEXT_DB_HANDLE: usize = 149;
     pub const CREATE_FUNCTION_V2: usize = 162;
     pub const LOG: usize = 167;
     pub const CLOSE_V2: usize = 179;
@@ -241,6 +242,19 @@ impl Api {
             }
             Some(routine!(self, index::VALUE_INT64, fn(*mut Value) -> i64)(value))
         }
+    }
+
+    /// Whether `sqlite3_interrupt` was called on a function's connection.
+    ///
+    /// # Safety
+    /// `context` is that of a running function.
+    #[must_use]
+    pub unsafe fn is_interrupted(self, context: *mut Context) -> bool {
+        // SAFETY: the caller's promise.
+        let connection =
+            unsafe { routine!(self, index::CONTEXT_DB_HANDLE, fn(*mut Context) -> *mut Connection)(context) };
+        // `sqlite3_is_interrupted` needs 3.41, but the tokenizer checks the same flag.
+        std::mem::ManuallyDrop::new(OwnConnection { api: self, connection }).run(c" ") == code::INTERRUPT
     }
 
     /// Answers a function with text.

@@ -12,6 +12,8 @@ pub const BUSY: c_int = 5;
 pub const NOMEM: c_int = 7;
 /// A write to what may only be read.
 pub const READONLY: c_int = 8;
+/// `sqlite3_interrupt` was called.
+pub const INTERRUPT: c_int = 9;
 /// An I/O error; the reason is in the status.
 pub const IOERR: c_int = 10;
 /// A file control, name or operation is not known.

@@ -3,18 +3,18 @@
 //! All are `SQLITE_DIRECTONLY`: a schema that came from elsewhere cannot bind or wait by being read.
 
 mod bind;
+mod synced;
 
-use crate::engine::{Engine, Layout};
+use crate::engine::{Engine, Layout, inspect};
 use crate::ffi::{Api, Connection, Context, ScalarFunction, Value, code};
 use crate::host::{self, Host};
 use crate::vfs::failure::Failure;
-use crate::vfs::registry::{Settings, Use};
-use highwater_disk::OpenMode;
+
 use std::ffi::{CStr, c_int};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::sync::atomic::Ordering;
+
 use std::time::Duration;
 
 /// A function's answer.
@@ -40,6 +40,11 @@ impl Arguments<'_> {
         self.values.get(at).and_then(|value| unsafe { self.api.value_integer(*value) })
     }
 
+    fn timeout(&self, at: usize) -> Result<Duration, Failure> {
+        let negative = |_| Failure::new(code::ERROR, "usage: the timeout must not be negative");
+        self.integer(at).map_or(Ok(Duration::MAX), |ms| u64::try_from(ms).map(Duration::from_millis).map_err(negative))
+    }
+
     fn required(&self, at: usize, what: &str) -> Result<String, Failure> {
         let missing = || Failure::new(code::ERROR, format!("usage: {what} must not be NULL"));
         self.text(at).filter(|text| !text.is_empty()).ok_or_else(missing)
@@ -47,7 +52,7 @@ impl Arguments<'_> {
 }
 
 /// SQL functions: name, number of arguments, implementation.
-type Functions = [(&'static CStr, c_int, ScalarFunction); 6];
+type Functions = [(&'static CStr, c_int, ScalarFunction); 9];
 
 /// The functions of the host with the number `HOST`.
 ///
@@ -60,6 +65,9 @@ fn functions_of<const HOST: usize>() -> Functions {
         (c"highwater_status", 1, x_status::<HOST>),
         (c"highwater_synced", 1, x_synced::<HOST>),
         (c"highwater_synced", 2, x_synced::<HOST>),
+        (c"highwater_sync_point", 1, x_sync_point::<HOST>),
+        (c"highwater_sync_wait", 3, x_sync_wait::<HOST>),
+        (c"highwater_detach", 1, x_detach::<HOST>),
         (c"highwater_default_vfs", 1, x_default_vfs::<HOST>),
     ]
 }
@@ -137,14 +145,37 @@ unsafe extern "C" fn x_synced<const HOST: usize>(context: *mut Context, count: c
     unsafe {
         answer::<HOST>(context, count, values, |_, arguments| {
             let path = arguments.required(0, "the path")?;
-            let timeout = match arguments.integer(1) {
-                None => None,
-                Some(ms) => {
-                    let negative = |_| Failure::new(code::ERROR, "usage: the timeout must not be negative");
-                    Some(Duration::from_millis(u64::try_from(ms).map_err(negative)?))
-                }
-            };
-            synced(Path::new(&path), timeout).map(|()| Answer::Integer(1))
+            synced::synced(Path::new(&path), arguments.timeout(1)?, &|| arguments.api.is_interrupted(context))?;
+            Ok(Answer::Integer(1))
+        });
+    }
+}
+
+unsafe extern "C" fn x_sync_point<const HOST: usize>(context: *mut Context, count: c_int, values: *mut *mut Value) {
+    unsafe {
+        answer::<HOST>(context, count, values, |_, arguments| {
+            let path = arguments.required(0, "the path")?;
+            synced::point(Path::new(&path)).map(Answer::Text)
+        });
+    }
+}
+
+unsafe extern "C" fn x_sync_wait<const HOST: usize>(context: *mut Context, count: c_int, values: *mut *mut Value) {
+    unsafe {
+        answer::<HOST>(context, count, values, |_, arguments| {
+            let path = arguments.required(0, "the path")?;
+            let (point, timeout) = (arguments.required(1, "the sync point")?, arguments.timeout(2)?);
+            let reached = synced::wait(Path::new(&path), &point, timeout, &|| arguments.api.is_interrupted(context))?;
+            Ok(Answer::Integer(reached.into()))
+        });
+    }
+}
+
+unsafe extern "C" fn x_detach<const HOST: usize>(context: *mut Context, count: c_int, values: *mut *mut Value) {
+    unsafe {
+        answer::<HOST>(context, count, values, |_, arguments| {
+            let path = arguments.required(0, "the path")?;
+            Ok(Answer::Integer(host::registry().detach(Path::new(&path), true).into()))
         });
     }
 }
@@ -168,34 +199,10 @@ unsafe extern "C" fn x_default_vfs<const HOST: usize>(context: *mut Context, cou
     }
 }
 
-/// Waits until the stream holds every commit of a database, which need not be open otherwise.
-fn synced(path: &Path, timeout: Option<Duration>) -> Result<(), Failure> {
-    let registry = host::registry();
-    let path = Layout::of(path).database;
-    let database = registry.open(&path, &Settings::default())?;
-    // Waiting claims the stream and fences its owner, which a reader or an untouched restored copy must never do.
-    let progress = database.engine.progress();
-    let pending = progress.acknowledged < progress.confirmed_end;
-    let no_writer = !database.opened_for_writing.load(Ordering::Acquire);
-    let read_only = no_writer && database.is_connected();
-    let result = match registry.replication(&path) {
-        _ if !pending && (read_only || (no_writer && progress.epoch == 0)) => Ok(()),
-        _ if read_only => Err(Failure::new(
-            code::ERROR,
-            "read_only: commits are pending, and a read-only connection does not claim the stream; open the database for \
-             writing, or close it and run `highwater db push`",
-        )),
-        Some(replication) => replication.synced(timeout).map_err(|error| Failure::new(code::ERROR, error.to_string())),
-        None => Err(Failure::new(code::ERROR, "closed: replication is not running for this database")),
-    };
-    registry.close(&database, Use::Application);
-    result
-}
-
 /// The status page of a database: its own words if it is open here, else what its owner published last.
 fn status(host: &Host, path: &Path) -> Result<String, Failure> {
     let layout = Layout::of(path);
-    if let Some(database) = host::registry().find(&layout.database) {
+    if let Some(database) = host::registry().find(&layout.database).filter(|database| database.engine.is_in_place()) {
         return Ok(host::status(host.api, &database.engine));
     }
     let disk = &**host::registry().disk();
@@ -204,8 +211,5 @@ fn status(host: &Host, path: &Path) -> Result<String, Failure> {
         let text = format!("not_bound: {} is not bound to a stream", layout.database.display());
         return Err(Failure::new(code::ERROR, text));
     }
-    let file = disk.open(&layout.status, OpenMode::Read).map_err(failed)?;
-    let mut page = vec![0; usize::try_from(file.length().map_err(failed)?).unwrap_or(0)];
-    file.read_exact_at(&mut page, 0).map_err(failed)?;
-    Ok(String::from_utf8_lossy(&page).into_owned())
+    Ok(inspect(disk, path, false).map_err(failed)?.status.to_string())
 }

@@ -1,6 +1,6 @@
 //! What a fork leaves behind: a child that must not touch its parent's databases.
 
-use crate::engine::{open, timer};
+use crate::engine::{file_locks, timer};
 use crate::host::{self, Host, upkeep};
 use crate::vfs::registry::Frozen;
 use std::cell::UnsafeCell;
@@ -22,7 +22,7 @@ struct Held(UnsafeCell<Option<Locks>>);
 struct Locks {
     _hosts: MutexGuard<'static, Vec<&'static Host>>,
     registry: Frozen<'static>,
-    _probed: open::Frozen,
+    handles: MutexGuard<'static, file_locks::Handles>,
     _upkeep: upkeep::Frozen,
     _timer: timer::Frozen,
 }
@@ -39,16 +39,21 @@ pub fn install() {
         // SAFETY: the handlers are never unloaded, because the library stays mapped.
         unsafe {
             libc::pthread_atfork(Some(before), Some(after_in_parent), Some(after_in_child));
+            libc::atexit(at_exit);
         }
     });
+}
+
+extern "C" fn at_exit() {
+    drop(std::panic::catch_unwind(|| host::registry().exit()));
 }
 
 unsafe extern "C" fn before() {
     // In the order in which they are taken elsewhere, so that no one waits for one of them with another in hand.
     let hosts = host::hosts();
     let (registry, upkeep) = (host::registry().freeze(), upkeep::freeze());
-    let (timer, probed) = (timer::freeze(), open::freeze());
-    let held = Locks { _hosts: hosts, registry, _probed: probed, _upkeep: upkeep, _timer: timer };
+    let (timer, handles) = (timer::freeze(), file_locks::handles());
+    let held = Locks { _hosts: hosts, registry, handles, _upkeep: upkeep, _timer: timer };
     // SAFETY: the locks were just taken, so no other fork is between its handlers.
     unsafe { *HELD.0.get() = Some(held) };
 }
@@ -62,7 +67,8 @@ unsafe extern "C" fn after_in_child() {
     GENERATION.fetch_add(1, Ordering::Relaxed);
     // SAFETY: as in the parent; the child has this one thread only.
     let held = unsafe { (*HELD.0.get()).take() };
-    if let Some(held) = &held {
+    if let Some(mut held) = held {
+        held.handles.disown();
         held.registry.disown();
     }
 }

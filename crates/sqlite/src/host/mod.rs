@@ -1,7 +1,7 @@
 //! The SQLite library the extension was loaded into, and what the process keeps for it.
 //!
 //! Every library in a process has its own list of VFSs: Python's, Node's and a bundled one each load the extension for
-//! themselves. They share the open databases, because one process owns a database, not one library.
+//! themselves. They share the open databases.
 
 pub mod entry;
 pub mod fork;

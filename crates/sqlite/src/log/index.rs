@@ -40,6 +40,11 @@ impl Index {
         self.end = end;
     }
 
+    /// The boundary before the first record.
+    pub(crate) fn base(&self) -> Checkpoint {
+        self.base
+    }
+
     /// The end of the last record.
     #[must_use]
     pub fn end(&self) -> LogPosition {

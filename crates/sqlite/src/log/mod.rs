@@ -7,6 +7,7 @@
 mod index;
 mod scan;
 mod segment;
+mod view;
 
 pub use index::{Entry, Index};
 pub use scan::{Damage, Scanned, read_records, scan};
@@ -14,12 +15,14 @@ pub use segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
 
 use crate::engine::{Layout, LogPosition};
 use crate::guard::lock;
+use crate::meta::Checkpoint;
+use crate::shared::{Lock, Position, Shared, Word};
 use highwater_base::planted::{Bug, active};
 use highwater_disk::{Disk, File, OpenMode};
-use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
+use view::View;
 
 /// Bytes after which a segment takes no further record.
 ///
@@ -35,49 +38,14 @@ const ZEROS_BYTES: std::ops::RangeInclusive<u64> = 64 << 10..=1 << 20;
 /// Bytes of one read and write while the end of a log is written anew.
 const REWRITE_BYTES: u64 = 1 << 20;
 
-/// A log that is open for appending.
+/// A log that is open for appending. Its positions are shared with the database's other processes.
 pub struct Log {
     disk: Arc<dyn Disk>,
     layout: Layout,
     lineage: [u8; 16],
     segment_bytes: u64,
-    state: Mutex<State>,
-    /// Held during a sync, so that one that begins while another runs covers what that one missed; whether one failed.
-    syncing: Mutex<bool>,
-}
-
-struct State {
-    /// Where the kept segments start, ascending; the last one is the tail.
-    segments: VecDeque<LogPosition>,
-    tail: Arc<dyn File>,
-    /// Where the zeros ahead of the end stop, in bytes from the start of the tail's file.
-    zeroed: u64,
-    /// Bytes of zeros that are written ahead next time.
-    zeros_bytes: u64,
-    /// The segment last read that is not the tail.
-    read_last: Option<(LogPosition, Arc<dyn File>)>,
-    index: Index,
-    written: LogPosition,
-    synced: LogPosition,
-    /// Segments with bytes that may not be on the disk, ascending.
-    unsynced: Vec<(LogPosition, Arc<dyn File>)>,
-    directory_unsynced: bool,
-    unconfirmed: Option<(LogPosition, Entry)>,
-}
-
-impl State {
-    /// Keeps zeros ahead of `end`, in bytes from the start of the tail's file. Only the one writer gets here.
-    fn write_zeros(&mut self, end: u64) {
-        if end < self.zeroed {
-            return;
-        }
-        let zeros = vec![0; self.zeros_bytes as usize];
-        // They only make syncs cheaper: the record that was just written stands without them, and where they find no
-        // space they are not tried again in this segment. Any other trouble meets the next record or sync as well.
-        let written = self.tail.write_at(&zeros, end);
-        self.zeroed = if written.is_ok() { end + self.zeros_bytes } else { u64::MAX };
-        self.zeros_bytes = (self.zeros_bytes * 2).min(*ZEROS_BYTES.end());
-    }
+    shared: Arc<Shared>,
+    view: Mutex<View>,
 }
 
 /// A record that is being written at the end of the log.
@@ -161,21 +129,49 @@ impl Log {
         for start in &scanned.obsolete {
             disk.remove(&layout.segment(*start))?;
         }
-        let state = State {
-            segments: scanned.segments,
-            tail,
-            zeroed: 0,
-            zeros_bytes: *ZEROS_BYTES.start(),
-            read_last: None,
-            index: scanned.index,
-            written: end,
-            synced: end,
-            unsynced: Vec::new(),
-            directory_unsynced: false,
-            unconfirmed: None,
-        };
-        let (layout, state) = (layout.clone(), Mutex::new(state));
-        Ok(Self { disk, layout, lineage, segment_bytes: SEGMENT_BYTES, state, syncing: Mutex::new(false) })
+        let mut log = Self::join(disk, layout, lineage, Shared::private());
+        let view = log.view.get_mut().unwrap_or_else(std::sync::PoisonError::into_inner);
+        (view.index, view.segments) = (scanned.index, scanned.segments);
+        view.tail = Some((tail_start, tail));
+        let shared = log.shared.clone();
+        Ok(log.share(shared))
+    }
+
+    /// Moves the positions of a log that was just opened into `shared`.
+    pub(crate) fn share(mut self, shared: Arc<Shared>) -> Self {
+        let view = lock(&self.view);
+        let end = view.index.checkpoint_at(view.index.end()).unwrap_or(view.index.base());
+        let tail = view.segments.back().map_or(0, |start| start.0);
+        shared.set_position(Position::Released, view.index.base());
+        shared.set_position(Position::Written, end);
+        shared.set_position(Position::Confirmed, end);
+        shared.set(Word::Synced, end.position.0);
+        shared.set(Word::Segment, tail);
+        shared.set(Word::SyncedSegment, tail);
+        drop(view);
+        self.shared = shared;
+        self
+    }
+
+    /// Opens a log that another process has recovered.
+    pub(crate) fn join(disk: Arc<dyn Disk>, layout: &Layout, lineage: [u8; 16], shared: Arc<Shared>) -> Self {
+        let view = Mutex::new(View::new(disk.clone(), layout.clone(), shared.position(Position::Released)));
+        Self { disk, layout: layout.clone(), lineage, segment_bytes: SEGMENT_BYTES, shared, view }
+    }
+
+    /// The database after the last confirmed record.
+    pub(crate) fn confirmed(&self) -> Checkpoint {
+        self.shared.position(Position::Confirmed)
+    }
+
+    /// The same, including an unconfirmed record.
+    pub(crate) fn written(&self) -> Checkpoint {
+        self.shared.position(Position::Written)
+    }
+
+    fn tail(&self) -> io::Result<(LogPosition, Arc<dyn File>)> {
+        let start = LogPosition(self.shared.get(Word::Segment));
+        Ok((start, lock(&self.view).file(&self.shared, start)?))
     }
 
     /// Lets segments end after `bytes`.
@@ -188,75 +184,85 @@ impl Log {
     /// # Errors
     /// The system's; nothing is begun then. `InvalidInput` while a record is unconfirmed.
     pub fn begin(&self) -> io::Result<Appending> {
-        let mut state = lock(&self.state);
-        if state.unconfirmed.is_some() {
+        if self.has_unconfirmed() {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "the previous record is unconfirmed"));
         }
-        let lsn = state.index.last_lsn() + 1;
-        let mut segment = *state.segments.back().ok_or(io::ErrorKind::NotFound)?;
-        if state.written.since(segment) >= self.segment_bytes {
-            let header = SegmentHeader { lineage: self.lineage, position: state.written, first_lsn: lsn };
-            // The failure is that of a full disk: recovery removes a segment without a whole header.
-            state.tail = create_segment(&*self.disk, &self.layout, &header)?;
-            segment = state.written;
-            state.zeroed = 0;
-            state.segments.push_back(segment);
-            let file = state.tail.clone();
-            state.unsynced.push((segment, file));
-            state.directory_unsynced = true;
+        let last = self.confirmed();
+        let (start, lsn) = (last.position, last.lsn + 1);
+        if start.0 - self.shared.get(Word::Segment) >= self.segment_bytes {
+            // On a full disk this fails, and recovery removes a segment without a complete header.
+            create_segment(
+                &*self.disk,
+                &self.layout,
+                &SegmentHeader { lineage: self.lineage, position: start, first_lsn: lsn },
+            )?;
+            self.shared.set(Word::Zeroed, 0);
+            self.shared.set(Word::Segment, start.0);
         }
-        let (file, start, synced) = (state.tail.clone(), state.written, state.synced);
-        Ok(Appending { file, segment, start, end: start, synced, lsn })
+        let (segment, file) = self.tail()?;
+        Ok(Appending { file, segment, start, end: start, synced: self.synced(), lsn })
     }
 
     /// The record is written; it stays unconfirmed until [`Log::confirm`].
     pub fn finish(&self, record: &Appending, entry: Entry) {
-        let mut state = lock(&self.state);
-        state.written = record.end;
-        state.write_zeros(SEGMENT_HEADER_BYTES + record.end.since(record.segment));
-        if state.unsynced.last().is_none_or(|(start, _)| *start != record.segment) {
-            state.unsynced.push((record.segment, record.file.clone()));
+        let end = SEGMENT_HEADER_BYTES + record.end.since(record.segment);
+        let zeroed = self.shared.get(Word::Zeroed);
+        if end >= zeroed {
+            // Zeros only make syncs cheaper. If they do not fit, the rest of the segment does without.
+            let length = zeroed.clamp(*ZEROS_BYTES.start(), *ZEROS_BYTES.end());
+            let written = record.file.write_at(&vec![0; length as usize], end);
+            self.shared.set(Word::Zeroed, if written.is_ok() { end + length } else { u64::MAX });
         }
-        state.unconfirmed = Some((record.end, entry));
+        let written =
+            Checkpoint { position: record.end, lsn: record.lsn, pages: entry.pages_after, checksum: entry.checksum };
+        self.shared.set_position(Position::Written, written);
     }
 
     /// Cuts off what was written of a record that failed.
     /// # Errors
     /// The system's; where the log ends is then unknown.
     pub fn abandon(&self, record: &Appending) -> io::Result<()> {
-        lock(&self.state).zeroed = 0;
+        self.shared.set(Word::Zeroed, 0);
         record.file.set_length(SEGMENT_HEADER_BYTES + record.start.since(record.segment))
     }
 
     /// Lets the unconfirmed record stand; its end, or `None` if there is none.
     pub fn confirm(&self) -> Option<LogPosition> {
-        let mut state = lock(&self.state);
-        let (end, entry) = state.unconfirmed.take()?;
-        state.index.push(entry, end);
-        Some(end)
+        let (start, written) = (self.confirmed().position, self.written());
+        if written.position == start {
+            return None;
+        }
+        let mut view = lock(&self.view);
+        if view.index.end() == start {
+            view.index.push(Entry { start, pages_after: written.pages, checksum: written.checksum }, written.position);
+        }
+        self.shared.set_position(Position::Confirmed, written);
+        Some(written.position)
     }
 
     /// Whether a record is unconfirmed.
     #[must_use]
     pub fn has_unconfirmed(&self) -> bool {
-        lock(&self.state).unconfirmed.is_some()
+        self.written().position > self.confirmed().position
     }
 
     /// Cuts the unconfirmed record off and makes the cut durable.
     /// # Errors
     /// The system's; the record may come back then, and the caller must stop.
     pub fn cut(&self) -> io::Result<()> {
-        let mut failed = lock(&self.syncing);
-        let mut state = lock(&self.state);
-        let Some((_, entry)) = state.unconfirmed.take() else { return Ok(()) };
-        let tail = *state.segments.back().ok_or(io::ErrorKind::NotFound)?;
-        state.written = entry.start;
-        state.synced = state.synced.min(entry.start);
-        state.zeroed = 0;
-        state.tail.set_length(SEGMENT_HEADER_BYTES + entry.start.since(tail))?;
-        let synced = state.tail.sync_data();
-        *failed |= synced.is_err();
-        synced
+        if self.has_unconfirmed() { self.truncate() } else { Ok(()) }
+    }
+
+    /// Durably removes everything after the last confirmed record, including part of a record.
+    pub(crate) fn truncate(&self) -> io::Result<()> {
+        let _syncing = self.shared.lock(Lock::Sync);
+        let last = self.confirmed();
+        self.shared.set(Word::Synced, self.synced().min(last.position).0);
+        self.shared.set_position(Position::Written, last);
+        self.shared.set(Word::Zeroed, 0);
+        let (segment, file) = self.tail()?;
+        file.set_length(SEGMENT_HEADER_BYTES + last.position.since(segment))?;
+        file.sync_data().inspect_err(|_| self.shared.set(Word::SyncFailed, 1))
     }
 
     /// Makes everything written durable; free if it is.
@@ -264,103 +270,91 @@ impl Log {
     /// The system's; what is durable is then unknown, and the caller must stop. Any later sync fails too: the system
     /// would call it a success, for what it could not write it has given up.
     pub fn sync(&self) -> io::Result<()> {
-        let mut failed = lock(&self.syncing);
-        if *failed {
+        let _syncing = self.shared.lock(Lock::Sync);
+        if self.shared.get(Word::SyncFailed) != 0 {
             return Err(io::Error::other("an earlier sync failed"));
         }
-        let synced = self.sync_written();
-        *failed = synced.is_err();
-        synced
+        self.sync_written().inspect_err(|_| self.shared.set(Word::SyncFailed, 1))
     }
 
     /// What [`Log::sync`] does under its lock.
     fn sync_written(&self) -> io::Result<()> {
-        let (files, directory, tail, upto) = {
-            let state = lock(&self.state);
-            if state.synced == state.written && state.unsynced.is_empty() && !state.directory_unsynced {
-                return Ok(());
-            }
-            (state.unsynced.clone(), state.directory_unsynced, state.segments.back().copied(), state.written)
-        };
-        for (_, file) in &files {
+        let upto = self.written().position;
+        let (first, tail) = (self.shared.get(Word::SyncedSegment), self.shared.get(Word::Segment));
+        if self.synced() == upto && first == tail {
+            return Ok(());
+        }
+        let segments = lock(&self.view).segments(&self.shared)?.clone();
+        for start in segments.into_iter().filter(|start| (first..=tail).contains(&start.0)) {
+            let file = lock(&self.view).file(&self.shared, start)?;
             file.sync_data()?;
         }
-        if directory && !active(Bug::SkipDirectorySync) {
+        if first < tail && !active(Bug::SkipDirectorySync) {
             self.disk.sync_directory(&self.layout.log)?;
         }
-        let mut state = lock(&self.state);
-        // A cut takes the same lock, so `upto` still stands; what was finished meanwhile waits for the next sync.
-        state.synced = state.synced.max(upto);
-        let done = files.last().map(|(start, _)| *start);
-        let more = state.written > upto;
-        state.unsynced.retain(|(start, _)| Some(*start) > done || (more && Some(*start) == done));
-        if directory {
-            // A segment begun meanwhile may have been named too late for this sync, whether or not it holds a record.
-            state.directory_unsynced = state.segments.back().copied() > tail;
-        }
+        // A cut takes the same lock, so `upto` is still valid.
+        self.shared.set(Word::SyncedSegment, tail);
+        self.shared.set(Word::Synced, upto.0);
         Ok(())
     }
 
     /// Whether something written waits for a sync.
     #[must_use]
     pub fn needs_sync(&self) -> bool {
-        let state = lock(&self.state);
-        state.synced < state.written
+        self.synced() < self.written().position
     }
 
     /// Every log byte below is durable.
     #[must_use]
     pub fn synced(&self) -> LogPosition {
-        lock(&self.state).synced
+        LogPosition(self.shared.get(Word::Synced))
     }
 
     /// Runs `ask` on the index of confirmed records.
     pub fn with_index<T>(&self, ask: impl FnOnce(&Index) -> T) -> T {
-        ask(&lock(&self.state).index)
+        ask(&lock(&self.view).index)
+    }
+
+    /// Adds the records of other processes to the index.
+    pub(crate) fn refresh(&self) -> io::Result<()> {
+        lock(&self.view).refresh(&self.shared)
     }
 
     /// Appends exactly `length` confirmed bytes from `from` on to `into`.
     /// # Errors
     /// `InvalidInput` for a range that is not in the log; the system's.
     pub fn read(&self, from: LogPosition, length: usize, into: &mut Vec<u8>) -> io::Result<()> {
-        let mut at = from;
         let end = from.plus(length as u64);
+        if end > self.confirmed().position {
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{from}..{end} is not in the log")));
+        }
         let filled = into.len();
         into.resize(filled + length, 0);
-        let mut rest = &mut into[filled..];
+        let (mut at, mut rest) = (from, &mut into[filled..]);
         while at < end {
-            let (file, segment, until) = self.segment_of(at, end)?;
-            let (now, later) = rest.split_at_mut(until.since(at) as usize);
-            file.read_exact_at(now, SEGMENT_HEADER_BYTES + at.since(segment))?;
-            (at, rest) = (until, later);
+            let (file, offset, length) = lock(&self.view).locate(&self.shared, at, end)?;
+            let (now, later) = rest.split_at_mut(length as usize);
+            file.read_exact_at(now, offset)?;
+            (at, rest) = (at.plus(length), later);
         }
         Ok(())
     }
 
-    /// The open segment that holds `at`, where it starts, and how far it goes towards `end`.
-    fn segment_of(&self, at: LogPosition, end: LogPosition) -> io::Result<(Arc<dyn File>, LogPosition, LogPosition)> {
-        let mut state = lock(&self.state);
-        let after = state.segments.partition_point(|start| *start <= at);
-        if after == 0 || end > state.index.end() {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{at}..{end} is not in the log")));
-        }
-        let segment = state.segments[after - 1];
-        let until = state.segments.get(after).map_or(end, |next| end.min(*next));
-        let file = match &state.read_last {
-            _ if after == state.segments.len() => state.tail.clone(),
-            Some((start, file)) if *start == segment => file.clone(),
-            _ => self.disk.open(&self.layout.segment(segment), OpenMode::Read)?,
-        };
-        if after < state.segments.len() {
-            state.read_last = Some((segment, file.clone()));
-        }
-        Ok((file, segment, until))
+    /// Decodes the unconfirmed record.
+    pub(crate) fn read_unconfirmed(
+        &self,
+        each: &mut dyn FnMut(crate::record::Event<'_>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let segments = [LogPosition(self.shared.get(Word::Segment))].into();
+        read_records(&*self.disk, &self.layout, &segments, (self.confirmed().position, self.written().position), each)
     }
 
     /// Whether a segment lies wholly below `needed`, so that [`Log::release`] would remove it.
     #[must_use]
     pub fn can_release(&self, needed: LogPosition) -> bool {
-        lock(&self.state).segments.get(1).is_some_and(|next| *next <= needed)
+        lock(&self.view)
+            .segments(&self.shared)
+            .is_ok_and(|segments| segments.get(1).is_some_and(|next| *next <= needed))
     }
 
     /// Forgets records and removes segments below `needed`, which `meta` no longer needs durably. If
@@ -368,29 +362,44 @@ impl Log {
     /// # Errors
     /// The system's; left-overs are removed at the next open.
     pub fn release(&self, needed: LogPosition) -> io::Result<()> {
-        let mut state = lock(&self.state);
-        state.index.trim(needed);
-        while state.segments.get(1).is_some_and(|next| *next <= needed) {
-            let start = state.segments[0];
-            self.disk.remove(&self.layout.segment(start))?;
-            state.segments.pop_front();
-            if state.read_last.as_ref().is_some_and(|(read, _)| *read == start) {
-                state.read_last = None;
+        self.forget(needed);
+        loop {
+            let mut view = lock(&self.view);
+            let Some(start) = view.pop_segment_below(needed.min(LogPosition(self.shared.get(Word::SyncedSegment))))
+            else {
+                return Ok(());
+            };
+            drop(view);
+            match self.disk.remove(&self.layout.segment(start)) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => {}
             }
         }
-        Ok(())
+    }
+
+    /// Drops the records below `needed` from the index of every process.
+    pub(crate) fn forget(&self, needed: LogPosition) {
+        let _releasing = self.shared.lock(Lock::Release);
+        let mut view = lock(&self.view);
+        view.index.trim(needed);
+        if view.index.base().position > self.shared.position(Position::Released).position {
+            self.shared.set_position(Position::Released, view.index.base());
+        }
     }
 
     /// Bytes that the kept segments hold, headers aside.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        let state = lock(&self.state);
-        state.segments.front().map_or(0, |first| state.written.since(*first))
+        let released = self.shared.position(Position::Released).position;
+        let mut view = lock(&self.view);
+        let first =
+            view.segments(&self.shared).ok().and_then(|segments| segments.iter().rfind(|start| **start <= released));
+        self.written().position.since(first.copied().unwrap_or(released))
     }
 
     /// Where the newest segment starts.
     #[cfg(test)]
     pub(crate) fn tail_for_test(&self) -> LogPosition {
-        *lock(&self.state).segments.back().expect("there is always one")
+        LogPosition(self.shared.get(Word::Segment))
     }
 }

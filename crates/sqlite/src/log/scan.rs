@@ -220,7 +220,7 @@ fn find_proof(file: &dyn File, offset: u64, bad: LogPosition, lsn: u64) -> io::R
 }
 
 /// Where segments start, ascending.
-fn segments(disk: &dyn Disk, layout: &Layout) -> io::Result<Vec<LogPosition>> {
+pub(super) fn segments(disk: &dyn Disk, layout: &Layout) -> io::Result<Vec<LogPosition>> {
     let names = match disk.list(&layout.log) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         names => names?,

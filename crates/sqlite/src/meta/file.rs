@@ -114,6 +114,28 @@ impl MetaFile {
         Ok(())
     }
 
+    /// Everything but the handle, for the next process that saves.
+    pub(crate) fn state(&self) -> u64 {
+        self.generation << 3
+            | (self.synced_slot as u64) << 2
+            | u64::from(self.unsynced) << 1
+            | u64::from(self.unsettled)
+    }
+
+    pub(crate) fn resume(file: Arc<dyn File>, state: u64) -> Self {
+        Self {
+            file,
+            generation: state >> 3,
+            synced_slot: (state >> 2 & 1) as usize,
+            unsynced: state & 2 != 0,
+            unsettled: state & 1 != 0,
+        }
+    }
+
+    pub(crate) fn into_file(self) -> Arc<dyn File> {
+        self.file
+    }
+
     fn settle(&mut self) -> io::Result<()> {
         if self.unsettled {
             self.file.sync_data()?;

@@ -1,6 +1,6 @@
 //! Sending what an earlier process left pending.
 
-use crate::engine::{Engine, Layout, OpenError, OpenOptions};
+use crate::engine::{Engine, Layout, OpenError};
 use crate::replicator::connect::Remote;
 use crate::replicator::machine::Snapshot;
 use crate::replicator::nodes::ConnectOptions;
@@ -117,7 +117,7 @@ pub fn push_with(
     progress: &mut dyn FnMut(&PushProgress),
 ) -> Result<Pushed, PushError> {
     let client = client.or_remembered(disk.as_ref(), &Layout::of(path))?;
-    let engine = Engine::open(disk, path, OpenOptions::default())?;
+    let engine = Engine::attach_for_command(&disk, path)?;
     let result = push_open(&engine, client, timeout, progress);
     engine.close();
     result
@@ -139,9 +139,10 @@ fn push_open(
     }
     let pushed = Pushed { commits, bytes, lsn: before.last_lsn, followed: false };
     let replication = Replication::start_with(Arc::clone(engine), client)?;
+    let point = replication.sync_point()?;
     loop {
         let left = timeout.map(|timeout| timeout.saturating_sub(started.elapsed()));
-        match replication.synced(Some(left.map_or(REPORT, |left| left.min(REPORT)))) {
+        match replication.wait(point, Some(left.map_or(REPORT, |left| left.min(REPORT)))) {
             Err(SyncedError::Timeout { commits, trouble, .. }) => {
                 let waited = started.elapsed();
                 if timeout.is_some_and(|timeout| waited >= timeout) {

@@ -2,6 +2,7 @@
 
 use super::{CHECKSUM_BYTES, CHUNK_HEAD_BYTES, HEADER_BYTES, Header, TRAILER_BYTES, TRAILER_MAGIC, lock_page};
 use crate::engine::PageNumber;
+use highwater_base::Millis;
 use std::io;
 use thiserror::Error;
 use zstd::bulk::Decompressor;
@@ -76,6 +77,7 @@ pub struct Decoder {
     decompressor: Option<Decompressor<'static>>,
     expect: Expect,
     header: Header,
+    time: Option<Millis>,
     buffer: Vec<u8>,
     numbers: Vec<PageNumber>,
     images: Vec<u8>,
@@ -102,6 +104,7 @@ impl Decoder {
             decompressor: None,
             expect: Expect::Header,
             header: Header { lsn: 0, synced: 0, page_size: 512, pages_after: 1, page_count: 0 },
+            time: None,
             buffer: Vec::new(),
             numbers: Vec::new(),
             images: Vec::new(),
@@ -111,6 +114,12 @@ impl Decoder {
             length: 0,
             done: false,
         }
+    }
+
+    /// The commit time of the last record begun, if it has one.
+    #[must_use]
+    pub fn time(&self) -> Option<Millis> {
+        self.time
     }
 
     /// Whether the bytes taken so far end with a whole record.
@@ -179,6 +188,7 @@ impl Decoder {
         let mut bytes = [0; HEADER_BYTES];
         bytes.copy_from_slice(&self.buffer);
         self.header = Header::decode(&bytes)?;
+        self.time = Some(Millis(field_u64(&bytes, 36))).filter(|time| time.0 != 0);
         self.checksum = crc32c::crc32c(&bytes[..HEADER_BYTES - CHECKSUM_BYTES]);
         self.length = HEADER_BYTES as u64;
         self.pages_left = self.header.page_count;

@@ -1,7 +1,8 @@
 //! From pages to record bytes, a chunk at a time.
 
-use super::{CHUNK_BYTES_MAX, COMPRESSION_LEVEL, Header, TRAILER_MAGIC, page_hash};
+use super::{CHUNK_BYTES_MAX, COMPRESSION_LEVEL, Header, TRAILER_MAGIC, lock_page, page_hash};
 use crate::engine::PageNumber;
+use highwater_base::Millis;
 use std::io;
 use std::sync::Mutex;
 use zstd::bulk::Compressor;
@@ -67,12 +68,17 @@ impl Encoder {
 
     /// Begins a record; one that was begun before and not finished is forgotten.
     pub fn begin(&mut self, header: Header) {
+        self.begin_at(header, None);
+    }
+
+    /// Like [`Encoder::begin`], with the commit time.
+    pub fn begin_at(&mut self, header: Header, time: Option<Millis>) {
         self.header = header;
         self.numbers.clear();
         self.raw.clear();
         self.out.clear();
         (self.checksum, self.length, self.pages) = (0, 0, 0);
-        let bytes = header.encode();
+        let bytes = header.encode_at(time);
         let (covered, checksum) = bytes.split_at(super::HEADER_BYTES - super::CHECKSUM_BYTES);
         self.put(covered);
         self.put_uncovered(checksum);
@@ -161,4 +167,25 @@ impl Encoder {
         self.out.clear();
         Ok(())
     }
+}
+
+/// Encodes a whole database as the record of commit `lsn`. `read` fills in each page. Returns the database checksum.
+pub(crate) fn encode_image(
+    lsn: u64,
+    time: Option<Millis>,
+    (page_size, pages): (u32, PageNumber),
+    read: &mut dyn FnMut(PageNumber, &mut [u8]) -> io::Result<()>,
+    sink: Sink<'_>,
+) -> io::Result<u64> {
+    let (lock, mut encoder, mut checksum) = (lock_page(page_size), Encoder::take()?, 0);
+    encoder.begin_at(
+        Header { lsn, synced: 0, page_size, pages_after: pages, page_count: pages - u32::from(lock <= pages) },
+        time,
+    );
+    for number in (1..=pages).filter(|number| *number != lock) {
+        checksum ^= encoder.page(number, &mut |page| read(number, page), sink)?;
+    }
+    encoder.finish(checksum, sink)?;
+    encoder.give_back();
+    Ok(checksum)
 }

@@ -12,14 +12,19 @@ mod tests;
 
 pub use checksum::{is_zero, lock_page, page_hash};
 pub use decode::{Decoder, Event, RecordError};
+pub(crate) use encode::encode_image;
 pub use encode::{Encoder, Sink};
 
 use crate::engine::PageNumber;
 use crate::record::decode::field_u32 as u32_at;
 use crate::record::decode::field_u64 as u64_at;
+use highwater_base::Millis;
 
-/// The version this program writes and the only one it reads.
+/// The version of a record without a commit time.
 pub const VERSION: u16 = 1;
+
+/// The version of a record with a commit time.
+pub const VERSION_TIMED: u16 = 2;
 /// Bytes of a record's header.
 pub const HEADER_BYTES: usize = 48;
 /// Bytes of a record's trailer.
@@ -62,14 +67,19 @@ impl Header {
     /// The header's bytes.
     #[must_use]
     pub fn encode(&self) -> [u8; HEADER_BYTES] {
+        self.encode_at(None)
+    }
+
+    fn encode_at(&self, time: Option<Millis>) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         bytes[..4].copy_from_slice(&MAGIC);
-        bytes[4..6].copy_from_slice(&VERSION.to_le_bytes());
+        bytes[4..6].copy_from_slice(&time.map_or(VERSION, |_| VERSION_TIMED).to_le_bytes());
         bytes[8..16].copy_from_slice(&self.lsn.to_le_bytes());
         bytes[16..24].copy_from_slice(&self.synced.to_le_bytes());
         bytes[24..28].copy_from_slice(&self.page_size.to_le_bytes());
         bytes[28..32].copy_from_slice(&self.pages_after.to_le_bytes());
         bytes[32..36].copy_from_slice(&self.page_count.to_le_bytes());
+        bytes[36..44].copy_from_slice(&time.map_or(0, |time| time.0).to_le_bytes());
         let checksum = crc32c::crc32c(&bytes[..44]);
         bytes[44..].copy_from_slice(&checksum.to_le_bytes());
         bytes
@@ -86,7 +96,7 @@ impl Header {
             return Err(RecordError::HeaderChecksum);
         }
         let version = u16::from_le_bytes([bytes[4], bytes[5]]);
-        if version != VERSION {
+        if version != VERSION && version != VERSION_TIMED {
             return Err(RecordError::Version(version));
         }
         let header = Self {
@@ -99,7 +109,7 @@ impl Header {
         if bytes[6..8] != [0; 2] {
             return Err(RecordError::Field("flags"));
         }
-        if bytes[36..44] != [0; 8] {
+        if version == VERSION && bytes[36..44] != [0; 8] {
             return Err(RecordError::Field("reserved"));
         }
         if !is_page_size(header.page_size) {

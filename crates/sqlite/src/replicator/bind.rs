@@ -5,6 +5,7 @@ use super::errors::StreamError;
 use crate::bind::{self, BindError, BindOptions, BindProgress, Bound};
 use crate::engine::Layout;
 use crate::replicator::nodes::{ConnectOptions, remember};
+use crate::settings::{RETENTION_MS_DEFAULT, set_retention_ms};
 use highwater_base::Offset;
 use highwater_client::StreamUrl;
 use highwater_disk::Disk;
@@ -56,10 +57,14 @@ pub fn bind_with(
     if found.head.closed {
         return Err(StreamError::Closed { url: url.to_owned() });
     }
-    if remote.holds_database(&found.head)? {
+    // Another worker may have bound this file, and written, since the check above.
+    if remote.holds_database(&found.head)? && bind::bound_to(disk.as_ref(), path)?.is_none() {
         return Err(StreamError::NotEmpty { url: url.to_owned() });
     }
     let bound = bind::bind(disk, path, options, &remote.bound(&found, Offset(0)), progress)?;
     remember(disk.as_ref(), path, &nodes.unwrap_or_default())?;
+    if bound != Bound::Already {
+        set_retention_ms(disk.as_ref(), path, Some(RETENTION_MS_DEFAULT)).map_err(BindError::Io)?;
+    }
     Ok(bound)
 }

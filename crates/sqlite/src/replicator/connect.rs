@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 const ATTEMPTS_MAX: u32 = 12;
 
 /// A stream that a command talks to.
+#[derive(Clone)]
 pub(crate) struct Remote {
     pub(crate) stream: Stream,
     attempts_max: u32,
@@ -40,7 +41,7 @@ impl Remote {
         Self { deadline, ..self }
     }
 
-    fn url(&self) -> String {
+    pub(crate) fn url(&self) -> String {
         self.stream.url().to_string()
     }
 
@@ -53,7 +54,8 @@ impl Remote {
             answer.answer
         })?;
         let missing = matches!(&answer.outcome, Outcome::Refused(refusal) if refusal.status == 404);
-        if !missing && !matches!(answer.outcome, Outcome::Done(_)) {
+        let anonymous = identity.is_none() && (200..300).contains(&answer.status);
+        if !missing && !anonymous && !matches!(answer.outcome, Outcome::Done(_)) {
             return Err(self.refusal(&answer));
         }
         let Some(identity) = identity else {
@@ -85,12 +87,16 @@ impl Remote {
             return Err(StreamError::Foreign { url: self.url(), found });
         }
         if head.retained > Offset(0) {
-            return Err(StreamError::Retained { url: self.url(), retained: head.retained.0 });
+            // Its snapshot identifies it.
+            return Ok(true);
         }
         if head.next == Offset(0) {
             return Ok(false);
         }
-        let piece = self.read(Offset(0), 4 << 10, head.incarnation)?;
+        let piece = match self.read(Offset(0), 4 << 10, head.incarnation) {
+            Err(StreamError::Retained { .. }) => return Ok(true),
+            piece => piece?,
+        };
         match opening(&piece.body) {
             Opening::Ours(_) => Ok(true),
             Opening::Empty => Ok(false),
@@ -105,13 +111,18 @@ impl Remote {
     pub(crate) fn read(&self, at: Offset, bytes_max: u64, incarnation: Incarnation) -> Result<Piece, StreamError> {
         let (from, bytes_max) = (From::At(at), Some(bytes_max));
         let request = Read { from, bytes_max, leader: true, incarnation: Some(incarnation), wait_ms: None };
-        let answer = self.patiently(|| self.stream.read(&request).1)?;
-        match &answer.outcome {
-            Outcome::Done(piece) if piece.incarnation == incarnation => Ok(piece.clone()),
-            Outcome::Done(_) => Err(StreamError::Replaced { url: self.url() }),
-            Outcome::Refused(refusal) if refusal.status == 412 => Err(StreamError::Replaced { url: self.url() }),
-            Outcome::Refused(Refusal { status: 410, next, .. }) => {
-                Err(StreamError::Retained { url: self.url(), retained: next.map_or(0, |next| next.0) })
+        let piece = self.request(|| self.stream.read(&request).1)?;
+        if piece.incarnation == incarnation { Ok(piece) } else { Err(StreamError::Replaced { url: self.url() }) }
+    }
+
+    /// Sends a request that is safe to repeat, with retries.
+    pub(crate) fn request<T>(&self, attempt: impl FnMut() -> Answer<T>) -> Result<T, StreamError> {
+        let answer = self.patiently(attempt)?;
+        match answer.outcome {
+            Outcome::Done(done) => Ok(done),
+            Outcome::Refused(Refusal { status: 412, .. }) => Err(StreamError::Replaced { url: self.url() }),
+            Outcome::Refused(Refusal { status: 410, next: Some(next), .. }) => {
+                Err(StreamError::Retained { url: self.url(), retained: next.0 })
             }
             _ => Err(self.refusal(&answer)),
         }
@@ -134,7 +145,8 @@ impl Remote {
         for attempts in 1.. {
             let answer = attempt();
             let may_pass = match &answer.outcome {
-                Outcome::Unknown => true,
+                // A web page at the URL does not go away.
+                Outcome::Unknown => !(200..300).contains(&answer.status) || attempts < 3,
                 Outcome::Refused(refusal) => matches!(refusal.status, 408 | 429 | 500..=599),
                 _ => false,
             };
@@ -161,7 +173,7 @@ impl Remote {
             (_, 401) => "unauthorized",
             (_, 402) => "payment_required",
             (_, 403) => "forbidden",
-            (_, 404) => return StreamError::NotFound { url: self.url() },
+            (_, 404 | 410) => return StreamError::NotFound { url: self.url() },
             (_, 408 | 429 | 500..=599) => "unavailable",
             _ => "rejected",
         };

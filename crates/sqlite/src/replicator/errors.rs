@@ -116,8 +116,8 @@ pub enum StreamError {
     },
     /// The stream's beginning was dropped, and it can be read from a snapshot only.
     #[error(
-        "retained: {url} starts at offset {retained}; this release cannot read a database whose earlier data was \
-         removed by retention"
+        "retained: retention has removed that part of {url}, which starts at offset {retained}; `highwater db history` \
+         shows what can be restored"
     )]
     Retained {
         /// The address.

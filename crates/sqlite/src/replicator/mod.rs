@@ -5,18 +5,20 @@
 
 mod bind;
 pub(crate) mod connect;
+mod driver;
 pub mod errors;
 pub mod machine;
 pub(crate) mod nodes;
 mod perform;
 mod replication;
+mod report;
 mod threads;
 
 pub use bind::{bind, bind_with};
 pub use errors::{StreamError, SyncedError};
 pub use nodes::ConnectOptions;
 pub use perform::batch_bytes;
-pub use replication::Replication;
+pub use replication::{Replication, SyncPoint};
 
 #[cfg(test)]
 mod testing;

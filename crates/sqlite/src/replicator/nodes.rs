@@ -5,9 +5,9 @@
 use super::errors::StreamError;
 use crate::bind::BindError;
 use crate::engine::Layout;
-use highwater_base::Random as _;
+use crate::settings::replace;
 use highwater_client::{Client, Nodes, Options};
-use highwater_disk::{Disk, OpenMode, SystemRandom};
+use highwater_disk::{Disk, OpenMode};
 use std::fmt::Display;
 use std::io;
 use std::path::Path;
@@ -57,17 +57,7 @@ pub(crate) fn remember(disk: &dyn Disk, database: &Path, nodes: &Nodes) -> Resul
     if read(disk, &path).is_ok_and(|stored| stored == *nodes) {
         return Ok(());
     }
-    // Several processes may bind at once, without a lock.
-    let temporary = path.with_extension(format!("{:016x}.new", SystemRandom.next_u64()));
-    let write = || {
-        let file = disk.open(&temporary, OpenMode::CreateNew)?;
-        file.write_at(format!("{nodes}\n").as_bytes(), 0)?;
-        file.sync_all()?;
-        disk.rename(&temporary, &path)?;
-        disk.sync_directory(&folder)
-    };
-    write().map_err(|error| {
-        drop(disk.remove(&temporary));
+    replace(disk, &path, &format!("{nodes}\n")).map_err(|error| {
         failure(format!("the database is bound, but {} was not saved; bind it again", path.display()), &error)
     })
 }
@@ -83,7 +73,7 @@ fn read(disk: &dyn Disk, path: &Path) -> io::Result<Nodes> {
     }
     let mut bytes = vec![0; length as usize];
     file.read_exact_at(&mut bytes, 0)?;
-    String::from_utf8_lossy(&bytes).parse().map_err(io::Error::other)
+    String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').parse().map_err(io::Error::other)
 }
 
 fn failure(source: impl Display, error: &io::Error) -> StreamError {

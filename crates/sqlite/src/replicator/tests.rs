@@ -423,3 +423,29 @@ fn a_caller_who_waits_without_a_timeout_is_told_that_the_disk_failed() {
     assert_eq!(refused.code(), "log_failed");
     database.engine.close();
 }
+
+#[test]
+fn another_process_continues_the_epoch_whether_or_not_the_batch_in_flight_applied() {
+    for fault in [Fault::Stall(Duration::from_secs(2)), Fault::Refuse(Raw::plain(403, "FORBIDDEN"))] {
+        let (server, disk, path) = (TestServer::start(), disk(), Path::new("/a.db"));
+        bound(&disk, path, &server).expect("a new stream");
+        let [first, second] = [(); 2].map(|()| {
+            let engine = Engine::attach(disk.clone(), path, OpenOptions { timer: false, ..OpenOptions::default() })
+                .expect("attached");
+            Open { replication: Replication::start(engine.clone(), client()).expect("started"), engine }
+        });
+        first.synced();
+        let stalls = matches!(fault, Fault::Stall(_));
+        server.lock().faults.push_back(fault);
+        first.commit(3, 1);
+        first.eventually("the append to meet the fault", |_| server.lock().faults.is_empty());
+        // A blocked process stays attached and must not hold up the other.
+        if stalls {
+            first.replication.stop();
+        }
+        second.commit(3, 2);
+        second.replication.synced(Some(Duration::from_secs(20))).expect("taken over");
+        let restored = restore(&disk, &server.url, Path::new("/b.db"), client(), &mut |_| {}).expect("restored");
+        assert_eq!((restored.lsn, restored.epoch), (3, 1));
+    }
+}

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 /// Threads at the most. Each is blocked on one request nearly all of its time: at 5 ms a round trip, sixteen carry 3,200
 /// appends a second, so that 128 busy databases wait 40 ms for their turns. A server that does not answer holds one for ten
-/// seconds, so a handful of such databases leaves the others alone. An idle process has none.
+/// seconds, so a handful of such databases leaves the others alone. An idle process keeps one.
 const THREADS_MAX: usize = 16;
 
 /// Time after which a thread with nothing to do ends.
@@ -165,6 +165,14 @@ impl Pool {
                 standing.queued = false;
                 standing.running = true;
                 drop(standing);
+                // This thread may have been minding the timers, and its request may block.
+                if !state.minded && !state.timers.is_empty() {
+                    if state.waiting > 0 {
+                        self.changed.notify_one();
+                    } else if state.threads < THREADS_MAX {
+                        self.spawn(&mut state);
+                    }
+                }
                 return (state, Some(task));
             }
             // One thread minds the timers; the others end when they have been idle for a while.
@@ -207,7 +215,9 @@ impl Pool {
                 standing.timer = Some(timer);
                 state.timers.insert(timer, Arc::downgrade(task));
                 // Whoever minds the timers may be waiting for a later one, and nobody may be minding them yet.
-                self.changed.notify_all();
+                if !state.minded || state.timers.keys().next() == Some(&timer) {
+                    self.changed.notify_all();
+                }
             }
             Next::Idle if !again => {}
             _ => {

@@ -2,12 +2,14 @@
 
 mod stopped;
 
-use crate::bind::BindError;
+use crate::batch::Until;
+use crate::bind::{BindError, Restoring};
 use crate::engine::{Engine, Layout, OpenError, OpenOptions, StopReason};
 use crate::replicator::StreamError;
 use crate::replicator::connect::Remote;
 use crate::replicator::nodes::ConnectOptions;
-use crate::restore::{RestoreProgress, Target, find, replay};
+use crate::restore::RestoreProgress;
+use crate::restore::source::{Rebuilt, Source};
 use highwater_disk::{Disk, File, OpenMode};
 use std::io;
 use std::path::Path;
@@ -96,7 +98,7 @@ impl VerifyError {
 /// Replays the stream at `url` beside the database at `path`, up to the last commit that it acknowledged, lays the pending
 /// commits over that, and compares the result with the database page by page.
 ///
-/// The database is opened as any process would, so nobody else may have it open; nothing is claimed or sent. It needs as
+/// The database must be checkpointed and must not be written meanwhile; nothing is claimed or sent. It needs as
 /// much space again as the database has. A database that stopped is compared with all that the stream holds.
 /// # Errors
 /// See [`VerifyError`]. Pages that differ are no error but a finding.
@@ -125,11 +127,33 @@ pub fn verify_with(
         Err(OpenError::Reset { reason, url: bound }) if bound == url => {
             return stopped::verify(disk, path, reason, url, client, progress);
         }
+        Err(busy @ OpenError::Busy { .. }) => {
+            return verify_attached(disk, path, url, client, progress)?.ok_or(busy.into());
+        }
         engine => engine?,
     };
     let result = verify_open(disk, &engine, url, client, progress);
     engine.close();
     result
+}
+
+/// Compares beside other processes. `None` unless the file holds every commit throughout.
+fn verify_attached(
+    disk: &Arc<dyn Disk>,
+    path: &Path,
+    url: &str,
+    client: ConnectOptions,
+    progress: &mut dyn FnMut(RestoreProgress),
+) -> Result<Option<Verified>, VerifyError> {
+    let engine = Engine::attach_for_command(disk, path)?;
+    let snapshots = engine.shared.lock(crate::shared::Lock::Snapshot);
+    drop(engine.sync_backfilled());
+    let in_file = engine.meta().checkpoint.lsn;
+    let result = (engine.visible_lsn() == in_file).then(|| verify_open(disk, &engine, url, client, progress));
+    let result = result.filter(|_| engine.visible_lsn() == in_file);
+    drop(snapshots);
+    engine.close();
+    result.transpose()
 }
 
 fn verify_open(
@@ -160,20 +184,16 @@ fn compare(
 ) -> Result<Verified, VerifyError> {
     clear(disk.as_ref(), beside)?;
     let remote = Remote::new(url, client)?;
-    let found = find(&remote, url)?;
-    let begun = crate::bind::Restoring::begin(disk, beside).map_err(StreamError::Files)?;
-    let mut target = Target { restoring: begun, incomplete: false };
     let local = engine.progress();
-    // Before the first acknowledgement nothing of the stream counts.
-    if local.acknowledged_lsn > 0 {
-        let reader = replay(&remote, &found, local.acknowledged_lsn, &mut target, progress)?;
-        if reader.lsn() < local.acknowledged_lsn {
-            return Err(VerifyError::Lost { found: reader.lsn(), acknowledged: local.acknowledged_lsn });
-        }
+    let mut source = Source::open(&remote)?;
+    let Rebuilt { mut restoring, reader } =
+        source.rebuild(disk, beside, Until::commit(local.acknowledged_lsn), progress)?;
+    if reader.lsn() < local.acknowledged_lsn {
+        return Err(VerifyError::Lost { found: reader.lsn(), acknowledged: local.acknowledged_lsn });
     }
-    target.restoring.void();
-    overlay(engine, &mut target)?;
-    target.restoring.finish(&remote.bound(&found, found.head.next)).map_err(StreamError::Files)?;
+    restoring.void();
+    overlay(engine, local, &mut restoring)?;
+    restoring.finish_detached()?;
     let replayed = disk.open(beside, OpenMode::Read)?;
     let page_bytes = u64::from(engine.page_size());
     let (pages, different, different_pages) = differences(engine.database().as_ref(), replayed.as_ref(), page_bytes)?;
@@ -182,14 +202,13 @@ fn compare(
 }
 
 /// Lays the commits that the stream does not hold yet over those that it does.
-fn overlay(engine: &Engine, target: &mut Target) -> io::Result<()> {
-    let local = engine.progress();
+fn overlay(engine: &Engine, local: crate::engine::Progress, restoring: &mut Restoring) -> io::Result<()> {
     let mut at = engine.record_start(local.acknowledged).unwrap_or(local.acknowledged);
     while at < local.confirmed_end {
         let length = usize::try_from(local.confirmed_end.since(at)).unwrap_or(usize::MAX).min(COMPARE_BYTES);
         let mut bytes = Vec::with_capacity(length);
         engine.read_log(at, length, &mut bytes)?;
-        target.restoring.push(&bytes)?;
+        restoring.push(&bytes)?;
         at = at.plus(length as u64);
     }
     Ok(())

@@ -4,12 +4,14 @@
 //! replayed and laid beside the file, which holds every commit that was made here.
 
 use super::{Stopped, Verified, VerifyError, clear, differences, fill};
-use crate::engine::open::lock_process;
+use crate::batch::Until;
+use crate::engine::file_locks::lock_process;
 use crate::engine::{Layout, StopReason};
 use crate::replicator::StreamError;
 use crate::replicator::connect::Remote;
 use crate::replicator::nodes::ConnectOptions;
-use crate::restore::{RestoreProgress, Target, find, replay};
+use crate::restore::RestoreProgress;
+use crate::restore::source::{Rebuilt, Source};
 use highwater_disk::{Disk, OpenMode};
 use std::io;
 use std::path::Path;
@@ -49,15 +51,11 @@ fn compare(
 ) -> Result<Compared, VerifyError> {
     clear(disk.as_ref(), beside)?;
     let remote = Remote::new(url, client)?;
-    let found = find(&remote, url)?;
-    let begun = crate::bind::Restoring::begin(disk, beside).map_err(StreamError::Files)?;
-    let mut target = Target { restoring: begun, incomplete: false };
-    let reader = replay(&remote, &found, u64::MAX, &mut target, progress)?;
+    let Rebuilt { restoring, reader } = Source::open(&remote)?.rebuild(disk, beside, Until::END, progress)?;
     if reader.lsn() == 0 {
         return Err(StreamError::Empty { url: url.to_owned() }.into());
     }
-    target.restoring.void();
-    target.restoring.finish(&remote.bound(&found, reader.offset())).map_err(StreamError::Files)?;
+    restoring.finish_detached()?;
     let (ours, theirs) = (disk.open(&layout.database, OpenMode::Read)?, disk.open(beside, OpenMode::Read)?);
     let mut header = [0; 100];
     fill(&*theirs, &mut header, 0)?;

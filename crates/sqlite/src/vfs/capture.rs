@@ -9,10 +9,7 @@ use crate::engine::{LogPosition, PageNumber};
 use crate::vfs::locks::ConnectionId;
 use thiserror::Error;
 
-/// Bytes of the header of a `-wal`.
-pub const HEADER_BYTES: u64 = 32;
-/// Bytes of the header of a frame.
-pub const FRAME_HEADER_BYTES: u64 = 24;
+pub use crate::engine::wal::{FRAME_HEADER_BYTES, HEADER_BYTES};
 /// Where SQLite's lock bytes lie; the page around them holds nothing.
 const LOCK_BYTES_OFFSET: u32 = 0x4000_0000;
 /// Confirmed commits of which positions are kept before those that are in the database file are dropped: 16 KiB.
@@ -123,6 +120,11 @@ impl Capture {
         self.frames.truncate(published as usize);
         self.transaction = Some(Transaction { connection, base: published, announced: None, logged: None });
         Ok(())
+    }
+
+    /// Accounts for frames that other processes have published.
+    pub(crate) fn skip_to(&mut self, published: u32) {
+        self.frames.resize(published as usize, 0);
     }
 
     /// Takes note of a write to the `-wal` and says what it is.

@@ -1,29 +1,32 @@
 //! One bound database that is open in this process, shared by all its connections.
 
-use crate::engine::checked::Geometry;
-use crate::engine::{
-    AppendFailed, CommitShape, Engine, LogPosition, PageNumber, Refused, StopCode, StopReason, Synchronous,
-};
+use crate::engine::{AppendFailed, CommitShape, Engine, PageNumber, Refused, StopCode, StopReason, Synchronous};
 use crate::ffi::code;
+use crate::guard::lock;
 use crate::host::fork;
+use crate::shared::{Lock, Table, Word};
 use crate::vfs::capture::{Capture, Commit, FRAME_HEADER_BYTES, HEADER_BYTES, Logged, Piece, Unexpected};
 use crate::vfs::failure::Failure;
+use crate::vfs::frames::Frames;
 use crate::vfs::index::Index;
-use crate::vfs::locks::{ConnectionId, Level, LockTable, SLOT_CHECKPOINT, SLOT_WRITE, Slots};
-use highwater_disk::{Disk, File, OpenMode};
+use crate::vfs::locks::{ConnectionId, Level, SLOT_CHECKPOINT, SLOT_WRITE, Slots};
+use crate::vfs::process_locks::ProcessLocks;
+use highwater_disk::{Disk, File};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 /// How long a writer waits while a checkpoint catches up with a `-wal` that grew past all bounds.
 const HOLD: Duration = Duration::from_secs(2);
 
 /// What a child is told about the databases that its parent had open.
-const FORKED: &str = "forked: this process inherited the open database from its parent, which still owns it; open it in \
-                      one process only, after the fork";
+const FORKED: &str = "forked: this connection was inherited from the parent process; open a new one after the fork";
+
+/// A larger `-wal` is truncated when the last connection closes. A smaller one is reused.
+const WAL_KEPT_BYTES: u64 = 8 << 20;
 
 /// One bound database.
 ///
@@ -31,56 +34,44 @@ const FORKED: &str = "forked: this process inherited the open database from its 
 pub struct Database {
     /// The engine behind it.
     pub engine: Arc<Engine>,
-    disk: Arc<dyn Disk>,
     path: PathBuf,
-    wal_path: PathBuf,
     file: Arc<dyn File>,
-    /// The `-wal`, while any connection has it open. One handle serves all.
-    wal: Mutex<Option<Arc<dyn File>>>,
+    frames: Mutex<Frames>,
+    /// The connection whose frames may be buffered.
+    buffering: AtomicU64,
     /// The wal-index.
     pub index: Index,
     capture: Mutex<Capture>,
-    locks: Mutex<LockTable>,
-    /// Signalled when the writer's slot is given back or writers are let go on.
-    writer_left: Condvar,
-    /// Writers wait at their slot, so that a checkpoint reaches the end of the `-wal`.
-    held: AtomicBool,
-    /// The log below was given up, or may be: the database file holds it, synced.
-    durable: AtomicU64,
+    locks: ProcessLocks,
     next_connection: AtomicU64,
     /// The address of each open connection's file name, by which its `-wal` finds it.
     names: Mutex<BTreeMap<ConnectionId, usize>>,
     /// The writer's `PRAGMA synchronous`, as the engine was told last.
     synchronous: Mutex<Synchronous>,
-    /// A read-write connection has had it open.
-    pub(crate) opened_for_writing: AtomicBool,
+
     generation: u64,
     refusal: Mutex<String>,
 }
 
 impl Database {
-    /// Wraps an engine that has just recovered the database file.
+    /// Wraps an engine that was just opened.
     #[must_use]
-    pub fn new(disk: Arc<dyn Disk>, engine: Arc<Engine>) -> Self {
+    pub fn new(_disk: Arc<dyn Disk>, engine: Arc<Engine>) -> Self {
         let file = engine.database();
         let end = engine.confirmed_end();
         let layout = engine.layout();
         Self {
             path: layout.database.clone(),
-            wal_path: layout.wal.clone(),
-            disk,
             file,
-            wal: Mutex::new(None),
-            index: Index::default(),
+            frames: Mutex::default(),
+            buffering: AtomicU64::new(u64::MAX),
+            index: Index(engine.shared.clone()),
             capture: Mutex::new(Capture::new(engine.page_size(), end)),
-            locks: Mutex::new(LockTable::default()),
-            writer_left: Condvar::new(),
-            held: AtomicBool::new(false),
-            durable: AtomicU64::new(end.0),
+            locks: ProcessLocks::new(engine.shared.clone()),
             next_connection: AtomicU64::new(0),
             names: Mutex::default(),
             synchronous: Mutex::default(),
-            opened_for_writing: AtomicBool::new(false),
+
             generation: fork::generation(),
             refusal: Mutex::new(String::new()),
             engine,
@@ -120,12 +111,11 @@ impl Database {
 
     /// Forgets a connection with its locks.
     pub fn disconnect(&self, connection: ConnectionId) {
-        if self.locks().holds(connection, SLOT_WRITE) {
+        if self.holds(connection, SLOT_WRITE) {
             self.end_write();
         }
-        self.locks().forget(connection);
+        self.locks.release(|locks| locks.forget(connection));
         self.names().remove(&connection);
-        self.writer_left.notify_all();
     }
 
     /// Whether this process opened it, or only inherited it from the process that did.
@@ -203,61 +193,52 @@ impl Database {
     /// Whether this connection is in a checkpoint: it holds the slot, or as the last one it holds the whole file.
     #[must_use]
     pub fn checkpoints(&self, connection: ConnectionId) -> bool {
-        let locks = self.locks();
-        locks.holds(connection, SLOT_CHECKPOINT) || locks.level(connection) == Level::Exclusive
+        self.locks.read(|locks| locks.holds(connection, SLOT_CHECKPOINT) || locks.level(connection) == Level::Exclusive)
     }
 
     /// Ends a checkpoint that reached the end of the `-wal`: syncs the database file, and lets the log go up to there.
     /// # Errors
     /// The system's; the log is kept.
     pub fn sync_checkpoint(&self) -> Result<(), Failure> {
-        // The log position is read before the sync: what commits meanwhile is not yet in the file.
-        let end = self.capture().backfill(self.index.backfill_attempted());
-        self.sync_file(end)
+        let failed = |error: io::Error| Failure::io(code::IOERR_FSYNC, "cannot sync the database file", &error);
+        let end = self.engine.frame_end(self.index.backfill_attempted()).map_err(failed)?;
+        if let Err(error) = self.file.sync_data() {
+            // A second sync would not report the lost writes. Recovery repeats them.
+            self.stop(format!("the database file cannot be synced: {error}; close the database and open it again"));
+            return Err(failed(error));
+        }
+        self.engine.checkpointed(end).map_err(failed)
     }
 
     /// Makes what is backfilled durable and lets the log go up to there, whether or not the `-wal` was copied whole.
     /// # Errors
     /// The system's; the log is kept.
     pub fn sync_backfilled(&self) -> Result<(), Failure> {
-        // Both are read under the capture's lock: a restart of the -wal, which counts frames anew, passes through it.
-        let mut capture = self.capture();
-        let end = capture.backfill(self.index.backfilled());
-        drop(capture);
-        if end.0 > self.durable.load(Ordering::Acquire) { self.sync_file(end) } else { Ok(()) }
-    }
-
-    fn sync_file(&self, end: LogPosition) -> Result<(), Failure> {
-        let failed = |error: io::Error| Failure::io(code::IOERR_FSYNC, "cannot sync the database file", &error);
-        if let Err(error) = self.file.sync_data() {
-            // What is on the disk is unknown now, and a second sync would not tell: recovery writes it anew.
-            self.stop(format!("the database file cannot be synced: {error}; close the database and open it again"));
-            return Err(failed(error));
-        }
-        self.engine.checkpointed(end).map_err(failed)?;
-        self.durable.fetch_max(end.0, Ordering::AcqRel);
-        Ok(())
+        self.engine
+            .sync_backfilled()
+            .map_err(|error| Failure::io(code::IOERR_FSYNC, "cannot sync the database file", &error))
     }
 
     /// Log bytes that the database file is not known to hold durably.
     #[must_use]
     pub fn undurable_bytes(&self) -> u64 {
-        self.engine.confirmed_end().0.saturating_sub(self.durable.load(Ordering::Acquire))
+        self.engine.confirmed_end().since(self.engine.meta().checkpoint.position)
     }
 
     /// Bytes of the `-wal` that no checkpoint has copied yet.
     #[must_use]
     pub fn unbackfilled_bytes(&self) -> u64 {
-        let capture = self.capture();
-        let frames = capture.frames().saturating_sub(self.index.backfilled());
-        u64::from(frames) * (FRAME_HEADER_BYTES + u64::from(capture.page_size()))
+        self.frame_bytes(self.index.frame_max().unwrap_or(0).saturating_sub(self.index.backfilled()))
     }
 
     /// Bytes of the `-wal`.
     #[must_use]
     pub fn wal_bytes(&self) -> u64 {
-        let capture = self.capture();
-        capture.frame_offset(capture.frames().saturating_add(1))
+        HEADER_BYTES + self.frame_bytes(self.index.frame_max().unwrap_or(0))
+    }
+
+    fn frame_bytes(&self, frames: u32) -> u64 {
+        u64::from(frames) * (FRAME_HEADER_BYTES + u64::from(self.engine.page_size()))
     }
 
     // The -wal.
@@ -267,39 +248,30 @@ impl Database {
     /// The system's.
     pub fn open_wal(&self) -> Result<Arc<dyn File>, Failure> {
         self.usable()?;
-        let mut wal = self.wal.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(wal) = &*wal {
-            return Ok(wal.clone());
-        }
-        let opened = self.disk.open(&self.wal_path, OpenMode::Create);
-        let opened = opened.map_err(|error| Failure::io(code::CANTOPEN, "cannot open the -wal file", &error))?;
-        let page = u64::from(self.engine.page_size());
-        let geometry = Geometry { first: HEADER_BYTES + FRAME_HEADER_BYTES, stride: FRAME_HEADER_BYTES + page, page };
-        Ok(wal.insert(self.engine.checked_wal(opened, geometry)).clone())
+        self.engine.wal().map_err(|error| Failure::io(code::CANTOPEN, "cannot open the -wal file", &error))
     }
 
     /// Whether there is a `-wal` with something in it.
     #[must_use]
     pub fn has_wal(&self) -> bool {
-        if !self.is_ours() {
-            return false;
-        }
-        let wal = self.wal.lock().unwrap_or_else(PoisonError::into_inner);
-        wal.as_ref().is_some_and(|wal| !matches!(wal.length(), Ok(0)))
+        self.is_ours() && self.engine.shared.get(Word::WalPages) > 0
     }
 
-    /// Deletes the `-wal`; all of it is in the database file.
+    /// The last connection has copied all of the `-wal` into the database file. Other processes keep it open, so it stays.
     /// # Errors
     /// The system's.
     pub fn delete_wal(&self) -> Result<(), Failure> {
-        let end = self.engine.confirmed_end();
-        let removed = match self.wal.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            Some(_) => self.disk.remove(&self.wal_path),
-            None => Ok(()),
-        };
-        self.capture().deleted(end);
-        let removed = removed.and_then(|()| self.engine.backfilled(end));
-        removed.map_err(|error| Failure::io(code::IOERR_DELETE, "cannot delete the -wal file", &error))
+        self.usable()?;
+        let failed = |error: io::Error| Failure::io(code::IOERR_DELETE, "cannot delete the -wal file", &error);
+        // SQLite also deletes the -wal beside a database file that it finds empty.
+        if self.index.frame_max() != Some(self.index.backfilled()) {
+            return Ok(());
+        }
+        if self.frame_bytes(self.engine.shared.get(Word::WalPages) as u32) > WAL_KEPT_BYTES {
+            self.index.clear();
+            self.engine.wal().and_then(|wal| wal.set_length(0)).map_err(failed)?;
+        }
+        self.engine.backfilled(self.engine.confirmed_end()).map_err(failed)
     }
 
     /// Cuts the `-wal`.
@@ -327,41 +299,51 @@ impl Database {
         self.usable()?;
         let mut capture = self.capture();
         let piece = capture.write(connection, bytes, offset).map_err(unexpected)?;
-        wal.write_at(bytes, offset)
-            .map_err(|error| Failure::io(code::IOERR_WRITE, "cannot write the -wal file", &error))?;
+        if offset == 0 {
+            // The -wal restarts only once all of it is in the database file.
+            self.engine.shared.raise(Word::Backfilled, self.engine.confirmed_end().0);
+        }
+        if offset == 0 || capture.record().is_some() {
+            return wal.write_at(bytes, offset).map_err(write_failure);
+        }
+        let mut frames = lock(&self.frames);
+        self.buffering.store(connection.0, Ordering::Relaxed);
+        frames.write(&**wal, bytes, offset).map_err(write_failure)?;
         match piece {
             Piece::Plain => Ok(()),
-            Piece::CommitPage(commit) => self.log_commit(&mut capture, wal, commit),
+            Piece::CommitPage(commit) => self.log_commit(&mut capture, &std::mem::take(&mut *frames), &**wal, commit),
         }
     }
 
-    fn log_commit(&self, capture: &mut Capture, wal: &Arc<dyn File>, commit: Commit) -> Result<(), Failure> {
+    /// Lets a writer read its own frames.
+    pub(super) fn flush_wal(&self, wal: &dyn File, connection: ConnectionId) -> Result<(), Failure> {
+        if self.buffering.load(Ordering::Relaxed) != connection.0 {
+            return Ok(());
+        }
+        lock(&self.frames).flush(wal).map_err(write_failure)
+    }
+
+    fn log_commit(
+        &self,
+        capture: &mut Capture,
+        frames: &Frames,
+        wal: &dyn File,
+        commit: Commit,
+    ) -> Result<(), Failure> {
+        let frame_end = self.engine.shared.entry(Table::FrameEnds, commit.frame as usize).map_err(write_failure)?;
+        self.engine.begin_commit(commit.frame);
+        frames.write_through(wal).map_err(write_failure)?;
         let images = capture.images(commit);
         let pages: Vec<PageNumber> = images.iter().map(|(page, _)| *page).collect();
         let shape = CommitShape { page_size: capture.page_size(), pages_after: commit.pages_after, pages: &pages };
         let mut read_page = |at: usize, image: &mut [u8]| {
             let (_, frame) = images.get(at).ok_or(io::ErrorKind::InvalidInput)?;
-            wal.read_exact_at(image, capture.frame_offset(*frame) + FRAME_HEADER_BYTES)
+            frames.read(wal, image, capture.frame_offset(*frame) + FRAME_HEADER_BYTES)
         };
-        match self.engine.append_commit(shape, &mut read_page) {
-            Ok(end) => {
-                capture.logged(Logged { commit, end });
-                Ok(())
-            }
-            Err(error) => {
-                self.void_frame(capture, wal, commit.frame);
-                Err(append_failure(&error))
-            }
-        }
-    }
-
-    /// Spoils the header of a commit frame whose record is not in the log, so that no recovery of the wal-index can
-    /// bring the commit back.
-    fn void_frame(&self, capture: &Capture, wal: &Arc<dyn File>, frame: u32) {
-        let zeros = [0; FRAME_HEADER_BYTES as usize];
-        if let Err(error) = wal.write_at(&zeros, capture.frame_offset(frame)) {
-            self.stop(format!("cannot remove a failed commit from the -wal file: {error}"));
-        }
+        let end = self.engine.append_commit(shape, &mut read_page).map_err(|error| append_failure(&error))?;
+        frame_end.store(end.0, Ordering::SeqCst);
+        capture.logged(Logged { commit, end });
+        Ok(())
     }
 
     /// What SQLite's sync of the `-wal` means here: the log's, after a commit (`synchronous=FULL`) and before a
@@ -370,7 +352,7 @@ impl Database {
     /// The system's; the commit is rolled back.
     pub fn sync_wal(&self, connection: ConnectionId) -> Result<(), Failure> {
         self.usable()?;
-        let commits = self.locks().holds(connection, SLOT_WRITE) && self.capture().record().is_some();
+        let commits = self.holds(connection, SLOT_WRITE) && self.capture().record().is_some();
         if commits || self.checkpoints(connection) {
             let synced = if commits { self.engine.sync_commit() } else { self.engine.sync_log() };
             synced.map_err(|error| Failure::io(code::IOERR_FSYNC, "cannot sync the commit log", &error))?;
@@ -385,7 +367,13 @@ impl Database {
     /// `SQLITE_BUSY`, or why the database is stopped.
     pub fn lock(&self, connection: ConnectionId, level: Level) -> Result<(), Failure> {
         self.usable()?;
-        self.locks().lock(connection, level).map_err(|_| Failure::code(code::BUSY))
+        self.locks.acquire(connection, |locks| locks.lock(connection, level)).map_err(|_| Failure::code(code::BUSY))?;
+        // With this lock, SQLite checkpoints and rebuilds the wal-index without the write slot.
+        if level == Level::Exclusive { self.recover_commit() } else { Ok(()) }
+    }
+
+    fn recover_commit(&self) -> Result<(), Failure> {
+        self.engine.recover_commit(true).map_err(|error| Failure::io(code::IOERR, "cannot recover a commit", &error))
     }
 
     /// Lowers the lock on the database file.
@@ -393,7 +381,7 @@ impl Database {
         if !self.is_ours() {
             return;
         }
-        self.locks().unlock(connection, level);
+        self.locks.release(|locks| locks.unlock(connection, level));
     }
 
     /// The lock of a connection on the database file.
@@ -402,13 +390,13 @@ impl Database {
         if !self.is_ours() {
             return Level::None;
         }
-        self.locks().level(connection)
+        self.locks.read(|locks| locks.level(connection))
     }
 
     /// Whether a connection is about to write without the `-wal`.
     #[must_use]
     pub fn is_reserved(&self) -> bool {
-        self.locks().is_reserved()
+        self.locks.read(|locks| locks.is_reserved())
     }
 
     /// Takes slots of the wal-index for reading.
@@ -416,7 +404,7 @@ impl Database {
     /// `SQLITE_BUSY`, or why the database is stopped.
     pub fn share(&self, connection: ConnectionId, slots: Slots) -> Result<(), Failure> {
         self.usable()?;
-        self.locks().share(connection, slots).map_err(|_| Failure::code(code::BUSY))
+        self.locks.acquire(connection, |locks| locks.share(connection, slots)).map_err(|_| Failure::code(code::BUSY))
     }
 
     /// Takes slots of the wal-index for itself; with the writer's slot a transaction begins.
@@ -424,31 +412,41 @@ impl Database {
     /// `SQLITE_BUSY`; `SQLITE_FULL` while the backlog is full; why the database is stopped.
     pub fn seize(&self, connection: ConnectionId, slots: Slots, synchronous: Synchronous) -> Result<(), Failure> {
         self.usable()?;
-        let mut locks = self.locks();
-        if slots.has(SLOT_WRITE) && self.held.load(Ordering::Acquire) {
-            let held = |_: &mut LockTable| self.held.load(Ordering::Acquire);
-            let waited = self.writer_left.wait_timeout_while(locks, HOLD, held);
-            locks = waited.unwrap_or_else(PoisonError::into_inner).0;
+        let writes = slots.has(SLOT_WRITE);
+        if writes {
+            wait_until(|| !self.engine.shared.is_locked(Lock::PauseWriters));
         }
-        let checkpoints = locks.holds(connection, SLOT_CHECKPOINT);
-        locks.seize(connection, slots).map_err(|_| Failure::code(code::BUSY))?;
-        drop(locks);
-        if !slots.has(SLOT_WRITE) {
+        self.locks
+            .acquire(connection, |locks| locks.seize(connection, slots))
+            .map_err(|_| Failure::code(code::BUSY))?;
+        if !writes {
             return Ok(());
         }
-        // Without a published header this is SQLite's recovery of the wal-index, which writes no frame.
+        self.begin_write(connection, synchronous)
+            .inspect_err(|_| self.locks.release(|locks| locks.release(connection, slots)))
+    }
+
+    fn begin_write(&self, connection: ConnectionId, synchronous: Synchronous) -> Result<(), Failure> {
+        self.recover_commit()?;
+        // Without a valid header, SQLite is about to rebuild the wal-index, which writes no frame.
         let Some(published) = self.index.frame_max() else { return Ok(()) };
-        // A checkpoint takes the slot to keep writers out, not to write.
-        let admitted =
-            if checkpoints { Ok(()) } else { self.engine.admit_write().map_err(|refused| refusal(&refused)) };
-        let begun = admitted
-            .and_then(|()| self.tell_synchronous(synchronous))
-            .and_then(|()| self.capture().begin(connection, published).map_err(unexpected));
-        if begun.is_err() {
-            self.locks().release(connection, slots);
-            self.writer_left.notify_all();
+        if self.index.backfilled() > published {
+            // A process died while it restarted the -wal.
+            self.index.clear();
+            return Err(Failure::code(code::BUSY));
         }
-        begun
+        if published > 0 && self.engine.frame_end(published).map_err(write_failure)? != self.engine.confirmed_end() {
+            self.stop("the -wal file lacks logged commits; reopen the database to recover");
+            return self.usable();
+        }
+        // A checkpoint takes the slot to keep writers out, and a reader without a read mark to reread a torn header.
+        if self.locks.read(|locks| locks.is_reading(connection)) {
+            self.engine.admit_write().map_err(|refused| refusal(&refused))?;
+        }
+        self.tell_synchronous(synchronous)?;
+        let mut capture = self.capture();
+        capture.skip_to(published);
+        capture.begin(connection, published).map_err(unexpected)
     }
 
     /// Gives slots of the wal-index back; with the writer's slot its transaction is decided.
@@ -456,54 +454,37 @@ impl Database {
         if !self.is_ours() {
             return;
         }
-        let writes = slots.has(SLOT_WRITE) && self.locks().holds(connection, SLOT_WRITE);
-        if writes {
+        if slots.has(SLOT_WRITE) && self.holds(connection, SLOT_WRITE) {
             self.end_write();
         }
-        self.locks().release(connection, slots);
-        if writes {
-            self.writer_left.notify_all();
+        // While the slot is held the -wal cannot restart, so the frame number is valid.
+        if slots.has(SLOT_CHECKPOINT)
+            && self.holds(connection, SLOT_CHECKPOINT)
+            && let Ok(end) = self.engine.frame_end(self.index.backfilled())
+        {
+            self.engine.shared.raise(Word::Backfilled, end.0);
         }
+        self.locks.release(|locks| locks.release(connection, slots));
     }
 
     /// Decides the transaction whose writer leaves: its record stands if the published wal-index covers its commit.
     fn end_write(&self) {
-        let mut capture = self.capture();
-        let Some(logged) = capture.record() else {
-            capture.abandon();
-            return;
-        };
-        if self.index.frame_max().is_some_and(|published| published >= logged.commit.frame) {
-            // The engine first: a checkpoint takes the log's position from the capture, and it must be confirmed.
-            self.engine.confirm();
-            capture.confirm(logged, self.index.backfilled());
-            return;
-        }
-        let wal = self.wal.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        if let Some(wal) = wal {
-            self.void_frame(&capture, &wal, logged.commit.frame);
-        }
-        capture.abandon();
-        // On failure the engine stops the database itself; SQLite has reported the commit's error already.
-        if let Err(error) = self.engine.cut() {
-            self.refused(&format!("io: cannot remove a failed commit from the commit log: {error}"));
+        self.capture().abandon();
+        self.buffering.store(u64::MAX, Ordering::Relaxed);
+        *lock(&self.frames) = Frames::default();
+        // The engine stops the database on failure, and SQLite has already reported the commit's error.
+        if let Err(error) = self.engine.end_commit() {
+            self.refused(&format!("io: cannot remove a failed commit: {error}"));
         }
     }
 
     /// Runs `body` while no writer is in its slot and none enters; not at all if one does not leave in time.
     pub fn without_writers(&self, body: impl FnOnce()) {
-        self.held.store(true, Ordering::Release);
-        let locks = self.locks();
-        let waited = self.writer_left.wait_timeout_while(locks, HOLD, |locks| locks.is_slot_taken(SLOT_WRITE));
-        let (locks, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
-        drop(locks);
-        if !timeout.timed_out() {
+        let Some(_paused) = self.engine.shared.try_lock(Lock::PauseWriters) else { return };
+        self.locks.remove_dead();
+        if wait_until(|| !self.locks.read(|locks| locks.is_slot_taken(SLOT_WRITE))) {
             body();
         }
-        self.held.store(false, Ordering::Release);
-        // The lock is taken so that no writer tests the flag before and waits after this.
-        drop(self.locks());
-        self.writer_left.notify_all();
     }
 
     fn names(&self) -> MutexGuard<'_, BTreeMap<ConnectionId, usize>> {
@@ -514,9 +495,25 @@ impl Database {
         self.capture.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn locks(&self) -> MutexGuard<'_, LockTable> {
-        self.locks.lock().unwrap_or_else(PoisonError::into_inner)
+    fn holds(&self, connection: ConnectionId, slot: usize) -> bool {
+        self.locks.read(|locks| locks.holds(connection, slot))
     }
+}
+
+/// Polls for at most [`HOLD`].
+fn wait_until(done: impl Fn() -> bool) -> bool {
+    let mut started = None;
+    while !done() {
+        if started.get_or_insert_with(Instant::now).elapsed() > HOLD {
+            return false;
+        }
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    true
+}
+
+fn write_failure(error: io::Error) -> Failure {
+    Failure::io(code::IOERR_WRITE, "cannot write the -wal file", &error)
 }
 
 fn unexpected(unexpected: Unexpected) -> Failure {

@@ -1,6 +1,6 @@
-//! Who holds which lock of one database, within this process.
+//! Who holds which lock of one database.
 //!
-//! One process owns a bound database, so its connections need no locks of the operating system among themselves. Every
+//! Other processes appear as one more connection. Every
 //! request is answered at once; waiting is the business of SQLite's busy handler.
 
 use crate::ffi::code::SHM_SLOTS;
@@ -81,11 +81,28 @@ impl Slots {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Busy;
 
+/// The locks of one connection.
 #[derive(Debug, Clone, Copy, Default)]
-struct Held {
+pub(super) struct Held {
     level: Level,
     shared: Slots,
     exclusive: Slots,
+}
+
+/// All connections of other processes.
+const OTHERS: ConnectionId = ConnectionId(u64::MAX);
+
+impl Held {
+    /// An encoding in which bitwise OR combines connections.
+    fn bits(&self) -> u32 {
+        u32::from_le_bytes([self.shared.0, self.exclusive.0, (1 << self.level as u8) - 1, 0])
+    }
+
+    fn from_bits(bits: u32) -> Self {
+        let [shared, exclusive, level, _] = bits.to_le_bytes();
+        let levels = [Level::None, Level::Shared, Level::Reserved, Level::Pending, Level::Exclusive];
+        Self { level: levels[level.count_ones() as usize], shared: Slots(shared), exclusive: Slots(exclusive) }
+    }
 }
 
 /// All locks of one database.
@@ -194,6 +211,24 @@ impl LockTable {
     /// Forgets a connection and all its locks.
     pub fn forget(&mut self, connection: ConnectionId) {
         self.held.remove(&connection);
+    }
+
+    /// Whether the connection holds a read mark, as every transaction does.
+    pub(super) fn is_reading(&self, connection: ConnectionId) -> bool {
+        self.held.get(&connection).is_some_and(|held| held.shared.0 != 0)
+    }
+
+    /// This process's locks.
+    pub(super) fn bits(&self) -> u32 {
+        self.others(OTHERS).fold(0, |all, held| all | held.bits())
+    }
+
+    pub(super) fn set_others(&mut self, bits: u32) {
+        self.held.insert(OTHERS, Held::from_bits(bits));
+    }
+
+    pub(super) fn held(&mut self, connection: ConnectionId) -> &mut Held {
+        self.held.entry(connection).or_default()
     }
 
     fn others(&self, connection: ConnectionId) -> impl Iterator<Item = &Held> {

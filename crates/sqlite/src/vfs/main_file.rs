@@ -3,6 +3,7 @@
 use crate::engine::Synchronous;
 use crate::ffi::{Api, code};
 use crate::host::{self, upkeep};
+use crate::shared::Word;
 use crate::vfs::database::Database;
 use crate::vfs::failure::Failure;
 use crate::vfs::file::VfsFile;
@@ -62,7 +63,7 @@ impl MainFile {
     fn after_write(&self, slots: Slots) {
         // Without timers of our own, as in simulations, there is no thread of our own either.
         let looked_after = self.usage == Use::Application && self.database.engine.options().timer;
-        if slots.has(SLOT_WRITE) && looked_after && upkeep::lags(&self.database) {
+        if slots.has(SLOT_WRITE) && self.database.is_ours() && looked_after && upkeep::lags(&self.database) {
             upkeep::look_after(self.api, self.vfs_name, &self.registry, self.database.path());
         }
     }
@@ -77,13 +78,20 @@ impl MainFile {
             self.database.ours()?;
             return Ok(Some(host::status(self.api, &self.database.engine)));
         }
+        if is("highwater_max_pending_bytes") {
+            self.database.ours()?;
+            if let Some(value) = value {
+                let usage = |_| Failure::new(code::ERROR, "usage: highwater_max_pending_bytes takes a number of bytes");
+                self.database.engine.shared.set(Word::BacklogMax, value.parse().map_err(usage)?);
+            }
+            return Ok(Some(self.database.engine.max_pending_bytes().to_string()));
+        }
         if is("journal_mode") && value.is_some() && !set("wal") {
             let text = "journal_mode: a bound database must stay in WAL mode; other modes bypass the commit log";
             return Err(Failure::new(code::ERROR, text));
         }
         if is("locking_mode") && set("exclusive") {
-            let text = "locking_mode: EXCLUSIVE is not supported for a bound database; other processes are kept out \
-                        of it anyway";
+            let text = "locking_mode: EXCLUSIVE is not supported for a bound database";
             return Err(Failure::new(code::ERROR, text));
         }
         if is("synchronous")
@@ -221,13 +229,9 @@ impl VfsFile for MainFile {
         }
     }
 
-    fn unmap_index(&self, delete: bool) {
+    fn unmap_index(&self, _delete: bool) {
+        // The wal-index stays valid for the next connection.
         self.mapped.store(false, Ordering::Release);
-        // Kept otherwise, unlike a file's: what it says of the -wal stays true, and building it anew from the -wal is
-        // never needed.
-        if delete && self.database.is_ours() {
-            self.database.index.clear();
-        }
     }
 
     fn report(&self, failure: &Failure) {

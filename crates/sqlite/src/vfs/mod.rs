@@ -7,13 +7,15 @@ pub mod capture;
 pub mod database;
 pub mod failure;
 pub mod file;
-pub mod index;
+mod frames;
 pub mod locks;
 pub mod main_file;
+mod process_locks;
 pub mod refused_file;
 pub mod registry;
 pub mod wal_file;
 
+pub use crate::shared::wal_index as index;
 pub use main_file::MainFile;
 pub use wal_file::WalFile;
 
@@ -29,7 +31,6 @@ use std::os::unix::ffi::OsStrExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 /// What happens to a database that is not bound.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -209,8 +210,12 @@ impl Scope {
                 }
             }
         };
-        if let Ok(database) = &database {
-            database.opened_for_writing.fetch_or(flags & code::OPEN_READWRITE != 0, Ordering::AcqRel);
+        if let Ok(database) = &database
+            && flags & code::OPEN_READWRITE != 0
+            && !upkeep
+        {
+            database.engine.shared.set(crate::shared::Word::Writable, 1);
+            self.registry.replication(database.path()).inspect(|replication| replication.activate());
         }
         Opened::Ours(match database {
             // SAFETY: the pointer is compared, never followed.

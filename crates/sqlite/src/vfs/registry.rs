@@ -1,18 +1,30 @@
-//! The databases that are open in this process.
+//! The databases that this process is attached to.
+//!
+//! A replicated database stays attached after its last connection closes. The next connection is then cheap, commits
+//! keep replicating, and stock SQLite stays locked out.
 
 use crate::engine::{Engine, Layout, OpenError, OpenOptions};
 use crate::ffi::code;
 use crate::guard::lock;
-use crate::host::fork;
+use crate::host::{fork, threads};
 use crate::replicator::Replication;
+use crate::snapshot::Scheduler;
 use crate::vfs::database::Database;
 use crate::vfs::failure::Failure;
 use highwater_client::{Options as ClientOptions, TokenSource};
 use highwater_disk::Disk;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::{Duration, Instant};
+
+/// Databases kept attached without a connection. Each holds up to eight file descriptors.
+const IDLE_MAX: usize = 32;
+
+/// Time for syncing and closing files at exit, after the drain.
+const EXIT_MARGIN: Duration = Duration::from_secs(5);
 
 /// Who opens a database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,7 +36,7 @@ pub enum Use {
 }
 
 /// How a database is opened, beside its path; the first of those who open it decides.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Settings {
     /// `max_pending_bytes`, instead of the registry's.
     pub max_pending_bytes: Option<u64>,
@@ -74,12 +86,36 @@ type Key = (u64, PathBuf);
 struct Open {
     database: Arc<Database>,
     replication: Option<Arc<Replication>>,
-    drain_ms: u64,
+    snapshots: Option<Arc<Scheduler>>,
+    settings: Settings,
+    environment: Environment,
+    /// How long to wait for replication before detaching.
+    drain: Duration,
+}
+
+/// The variables that configure the client.
+type Environment = [Option<OsString>; 4];
+
+fn environment() -> Environment {
+    ["HIGHWATER_TOKEN", "HIGHWATER_TOKEN_FILE", "HIGHWATER_CA_FILE", "HIGHWATER_NODES"].map(std::env::var_os)
+}
+
+impl Open {
+    /// A database that has failed is recovered, or refused, by a fresh open.
+    fn is_reusable(&self) -> bool {
+        let engine = &self.database.engine;
+        engine.stop_reason().is_none() && engine.corruption().is_none() && engine.is_in_place()
+    }
+
+    /// What is left stays in the log.
+    fn drain(&self, at_most: Duration) -> bool {
+        self.replication.as_ref().is_some_and(|replication| replication.drain(at_most))
+    }
 }
 
 #[derive(Default)]
 struct State {
-    open: Option<Open>,
+    open: Option<Arc<Open>>,
     applications: usize,
     upkeep: usize,
 }
@@ -89,6 +125,29 @@ struct State {
 struct Slot {
     state: Mutex<State>,
     left: Condvar,
+    maps: Weak<Mutex<Maps>>,
+}
+
+impl Slot {
+    fn attached(&self) -> Option<Arc<Open>> {
+        lock(&self.state).open.clone()
+    }
+
+    /// Detaches if no connection is open and `condition` holds.
+    fn detach_if(&self, condition: impl FnOnce(&Open) -> bool) -> MutexGuard<'_, State> {
+        let busy = |state: &mut State| state.applications == 0 && state.upkeep > 0;
+        let mut state = self.left.wait_while(lock(&self.state), busy).unwrap_or_else(PoisonError::into_inner);
+        if state.applications == 0
+            && let Some(open) = state.open.take_if(|open| condition(open))
+        {
+            if let Some(maps) = self.maps.upgrade() {
+                lock(&maps).open.remove(&(fork::generation(), open.database.path().to_owned()));
+            }
+            open.replication.as_ref().inspect(|replication| replication.stop());
+            open.database.engine.close();
+        }
+        state
+    }
 }
 
 #[derive(Default)]
@@ -96,6 +155,8 @@ struct Maps {
     slots: BTreeMap<Key, Arc<Slot>>,
     /// Those that are open, to be found without waiting for a slot.
     open: BTreeMap<Key, Arc<Database>>,
+    /// Those whose last connection has closed, oldest first.
+    idle: VecDeque<Key>,
 }
 
 /// The open databases of one disk.
@@ -103,17 +164,19 @@ pub struct Registry {
     disk: Arc<dyn Disk>,
     options: OpenOptions,
     sending: Sending,
-    maps: Mutex<Maps>,
+    maps: Arc<Mutex<Maps>>,
+    exiting: AtomicBool,
+    /// The longest drain of any database opened so far.
+    drain_ms_max: AtomicU64,
 }
 
 /// The registry's lock, held across a fork so that the child finds it free.
 pub struct Frozen<'a>(MutexGuard<'a, Maps>);
 
 impl Frozen<'_> {
-    /// In the child: gives up the descriptors of the locks on the parent's databases, which the child would otherwise
-    /// keep locked after the parent has gone.
+    /// In the child: keeps inherited connections from changing the parent's shared memory.
     pub fn disown(&self) {
-        self.0.open.values().for_each(|database| database.engine.disown());
+        self.0.open.values().for_each(|database| database.engine.shared.unshare());
     }
 }
 
@@ -121,7 +184,14 @@ impl Registry {
     /// The databases of `disk`, opened with `options`.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>, options: OpenOptions, sending: Sending) -> Self {
-        Self { disk, options, sending, maps: Mutex::default() }
+        Self {
+            disk,
+            options,
+            sending,
+            maps: Arc::default(),
+            exiting: AtomicBool::new(false),
+            drain_ms_max: AtomicU64::new(0),
+        }
     }
 
     /// The disk.
@@ -132,38 +202,59 @@ impl Registry {
 
     /// Opens the bound database at `path`, or joins those who have it open. Never waits for the network.
     /// # Errors
-    /// `SQLITE_BUSY` where another process owns it, with its process id; what recovery found; the system's.
+    /// `SQLITE_BUSY` if another process has it open exclusively, with its process id; what recovery found; the system's.
     pub fn open(&self, path: &Path, settings: &Settings) -> Result<Arc<Database>, Failure> {
+        self.open_with(path, Some(settings))
+    }
+
+    /// Without `settings`, an attached database keeps those it has.
+    pub(crate) fn open_with(&self, path: &Path, settings: Option<&Settings>) -> Result<Arc<Database>, Failure> {
         let slot = self.slot(path);
-        let mut state = lock(&slot.state);
-        if let Some(open) = &state.open {
-            let database = open.database.clone();
-            state.applications += 1;
-            return Ok(database);
-        }
-        let engine = Engine::open(self.disk.clone(), path, settings.options(&self.options));
-        let engine = engine.map_err(|error| open_failure(&error))?;
-        let open = self.complete(&engine, settings).inspect_err(|_| engine.close())?;
+        let differs = |open: &Open| {
+            settings.is_some_and(|settings| *settings != open.settings || environment() != open.environment)
+        };
+        let mut state = slot.detach_if(|open| differs(open) || !open.is_reusable());
+        let open = match &state.open {
+            Some(open) => open,
+            None => {
+                let settings = settings.cloned().unwrap_or_default();
+                let engine = Engine::attach(self.disk.clone(), path, settings.options(&self.options));
+                let engine = engine.map_err(|error| open_failure(&error))?;
+                let open = self.complete(&slot, &engine, settings).inspect_err(|_| engine.close())?;
+                lock(&self.maps)
+                    .open
+                    .insert((fork::generation(), open.database.path().to_owned()), open.database.clone());
+                state.open.insert(Arc::new(open))
+            }
+        };
         let database = open.database.clone();
-        let key = key(path);
-        lock(&self.maps).open.insert(key, database.clone());
-        state.open = Some(open);
         state.applications += 1;
         Ok(database)
     }
 
-    fn complete(&self, engine: &Arc<Engine>, settings: &Settings) -> Result<Open, Failure> {
-        engine.verify_reads().map_err(|error| open_failure(&error))?;
+    fn complete(&self, slot: &Arc<Slot>, engine: &Arc<Engine>, settings: Settings) -> Result<Open, Failure> {
         let database = Arc::new(Database::new(self.disk.clone(), engine.clone()));
-        let replication = match self.sending {
-            Sending::ToStream => {
-                let started = Replication::start(engine.clone(), settings.client());
-                Some(started.map_err(|error| Failure::new(code::CANTOPEN, error.to_string()))?)
-            }
-            Sending::Nowhere => None,
-        };
         let drain_ms = settings.sync_close_ms.unwrap_or(self.options.sync_close_ms);
-        Ok(Open { database, replication, drain_ms })
+        self.drain_ms_max.fetch_max(drain_ms, Ordering::Relaxed);
+        let (drain, environment) = (Duration::from_millis(drain_ms), environment());
+        let mut open =
+            Open { database, replication: None, snapshots: None, settings: settings.clone(), environment, drain };
+        if self.sending == Sending::ToStream {
+            let started = Replication::start(engine.clone(), settings.client());
+            let replication = started.map_err(|error| Failure::new(code::CANTOPEN, error.to_string()))?;
+            let snapshots = Scheduler::new(engine.clone(), Box::new(move || settings.client()));
+            let (slot, engine, scheduler) = (Arc::downgrade(slot), engine.clone(), snapshots.clone());
+            replication.on_poll(Box::new(move |has_sent| {
+                // An idle process must not keep the others from recovering.
+                if engine.stop_reason().or_else(|| engine.corruption()).is_some() {
+                    slot.upgrade().inspect(|slot| drop(slot.detach_if(|open| !open.is_reusable())));
+                } else if has_sent {
+                    scheduler.poll();
+                }
+            }));
+            (open.replication, open.snapshots) = (Some(replication), Some(snapshots));
+        }
+        Ok(open)
     }
 
     /// Joins a database that is open, for a use that is not the application's.
@@ -186,7 +277,7 @@ impl Registry {
             // Every journal and `-wal` of other databases is asked about here, too.
             return None;
         }
-        let key = key(path);
+        let key = self.key(path);
         lock(&self.maps).open.get(&key).cloned()
     }
 
@@ -198,8 +289,7 @@ impl Registry {
         state.open.as_ref().and_then(|open| open.replication.clone())
     }
 
-    /// Ends a use. The last one drains what is pending for a bounded time, unless someone opens the database again
-    /// meanwhile, and closes it.
+    /// Ends a use. The last one waits for replication only if `sync_close_ms` was given or the database must detach.
     pub fn close(&self, database: &Arc<Database>, usage: Use) {
         let slot = self.slot(database.path());
         let mut state = lock(&slot.state);
@@ -209,31 +299,69 @@ impl Registry {
             return;
         }
         state.applications -= 1;
-        let busy = |state: &mut State| state.applications == 0 && state.upkeep > 0;
-        state = slot.left.wait_while(state, busy).unwrap_or_else(PoisonError::into_inner);
-        if state.applications > 0 {
-            return;
-        }
-        let drain = state.open.as_ref().map(|open| (open.replication.clone(), Duration::from_millis(open.drain_ms)));
+        let Some(open) = state.open.clone().filter(|_| state.applications == 0) else { return };
         drop(state);
-        // Whoever opens the database meanwhile need not wait for this.
-        if let Some((Some(replication), at_most)) = drain {
-            // What is left stays in the log, and the status page says so.
-            let _drained: bool = replication.drain(at_most);
+        let stays = open.replication.is_some()
+            && !database.engine.shared.is_private()
+            && !self.exiting.load(Ordering::Relaxed)
+            && open.is_reusable();
+        if !stays || open.settings.sync_close_ms.is_some() {
+            open.drain(open.drain);
         }
+        drop(slot.detach_if(|_| !stays));
+        if stays && let Some(oldest) = self.note_idle(database.path()) {
+            // During an outage, waiting would stall this request for nothing.
+            let healthy = self.replication(&oldest).is_some_and(|replication| replication.trouble().is_empty());
+            self.detach(&oldest, healthy);
+        }
+    }
 
-        let mut state = lock(&slot.state);
-        if state.applications > 0 || state.upkeep > 0 {
+    /// Returns the database that has been idle longest, if there are too many.
+    fn note_idle(&self, path: &Path) -> Option<PathBuf> {
+        let (key, idle) = (self.key(path), &mut lock(&self.maps).idle);
+        idle.retain(|other| *other != key && other.0 == key.0);
+        idle.push_back(key);
+        (idle.len() > IDLE_MAX).then(|| idle.pop_front()).flatten().map(|(_, path)| path)
+    }
+
+    /// Detaches a database without connections. Returns `false` if it has some.
+    pub(crate) fn detach(&self, path: &Path, drain: bool) -> bool {
+        let slot = self.slot(path);
+        if let Some(open) = slot.attached().filter(|open| drain && !open.database.is_connected()) {
+            open.drain(open.drain);
+        }
+        slot.detach_if(|_| true).open.is_none()
+    }
+
+    /// At process exit: drains and detaches every database.
+    pub(crate) fn exit(&'static self) {
+        self.exiting.store(true, Ordering::Relaxed);
+        if self.maps.try_lock().is_ok_and(|maps| maps.open.keys().all(|key| key.0 != fork::generation())) {
             return;
         }
-        // Whoever drained longest finds it closed, or opened anew, by another.
-        let Some(open) = state.open.take_if(|open| Arc::ptr_eq(&open.database, database)) else { return };
-        let key = key(database.path());
-        lock(&self.maps).open.remove(&key);
-        if let Some(replication) = open.replication {
-            replication.stop();
+        let started = Instant::now();
+        // On another thread, because a signal handler may call exit() while this one holds a lock.
+        let Ok(thread) = threads::spawn("highwater-exit", move || self.detach_all(started)) else { return };
+        let limit = Duration::from_millis(self.drain_ms_max.load(Ordering::Relaxed)) + EXIT_MARGIN;
+        while !thread.is_finished() && started.elapsed() < limit {
+            std::thread::sleep(Duration::from_micros(500));
         }
-        open.database.engine.close();
+    }
+
+    fn detach_all(&self, started: Instant) {
+        let ours = |(key, slot): (&Key, &Arc<Slot>)| (key.0 == fork::generation()).then(|| slot.clone());
+        let slots: Vec<_> = lock(&self.maps).slots.iter().filter_map(ours).collect();
+        for (slot, open) in slots.iter().filter_map(|slot| Some((slot, slot.attached()?))) {
+            let left = || open.drain.saturating_sub(started.elapsed());
+            // With `sync_close_ms`, the last close has already waited.
+            let waited = open.settings.sync_close_ms.is_some() && !open.database.is_connected();
+            let drained = open.drain(if waited { Duration::ZERO } else { left() });
+            open.database.engine.tick();
+            if drained && open.replication.as_ref().is_some_and(|replication| replication.has_sent()) {
+                open.snapshots.as_ref().inspect(|snapshots| snapshots.finish(left()));
+            }
+            drop(slot.detach_if(|_| true));
+        }
     }
 
     /// Takes the registry's lock across a fork.
@@ -243,13 +371,19 @@ impl Registry {
     }
 
     fn slot(&self, path: &Path) -> Arc<Slot> {
-        let key = key(path);
-        lock(&self.maps).slots.entry(key).or_default().clone()
+        let key = self.key(path);
+        lock(&self.maps)
+            .slots
+            .entry(key)
+            .or_insert_with(|| Arc::new(Slot { maps: Arc::downgrade(&self.maps), ..Slot::default() }))
+            .clone()
     }
-}
 
-fn key(path: &Path) -> Key {
-    (fork::generation(), Layout::of(path).database)
+    fn key(&self, path: &Path) -> Key {
+        // SQLite passes resolved paths, and resolving costs a system call per component.
+        let key = (fork::generation(), path.to_owned());
+        if lock(&self.maps).open.contains_key(&key) { key } else { (key.0, Layout::of(path).database) }
+    }
 }
 
 fn open_failure(error: &OpenError) -> Failure {

@@ -32,6 +32,7 @@ impl WalFile {
 impl VfsFile for WalFile {
     fn read(&self, buffer: &mut [u8], offset: u64) -> Result<(), Failure> {
         self.database.usable()?;
+        self.database.flush_wal(&*self.file, self.connection)?;
         read_zero_filled(&*self.file, buffer, offset)
     }
 

@@ -103,6 +103,17 @@ impl Bed {
         self.counts.syncs.load(Ordering::Relaxed)
     }
 
+    /// Releases this process's file locks, as its death would.
+    pub fn kill(&self) {
+        self.counts
+            .files
+            .lock()
+            .expect("no panic")
+            .iter()
+            .filter_map(|file| file.upgrade())
+            .for_each(|file| file.disown());
+    }
+
     /// The next write of a file panics.
     pub fn panic_at_next_write(&self) {
         self.counts.panics.store(true, Ordering::Relaxed);

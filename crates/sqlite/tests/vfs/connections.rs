@@ -24,7 +24,8 @@ fn threads_that_write_and_read_see_whole_commits_only() {
         .map(|writer| {
             let bed = bed.clone();
             std::thread::spawn(move || {
-                let connection = patient(&bed);
+                let process = Bed::on(&bed.disk);
+                let connection = patient(if writer == 0 { &bed } else { &process });
                 for n in 0..COMMITS {
                     connection.execute_batch("BEGIN IMMEDIATE").expect("begin");
                     connection.execute("INSERT INTO t VALUES (?1, ?2, randomblob(600))", [writer, n]).expect("insert");
@@ -75,7 +76,8 @@ fn checkpoints_and_restarts_of_the_wal_at_full_speed_lose_no_page() {
         .map(|mode| {
             let (bed, over) = (bed.clone(), over.clone());
             std::thread::spawn(move || {
-                let connection = bed.open();
+                let process = Bed::on(&bed.disk);
+                let connection = if mode == "RESTART" { bed.open() } else { process.open() };
                 while !over.load(Ordering::Relaxed) {
                     // BUSY is an answer; pages that go missing are not.
                     drop(connection.execute_batch(&format!("PRAGMA wal_checkpoint({mode})")));

@@ -9,6 +9,7 @@ mod crashes;
 mod hosts;
 mod mirror;
 mod model;
+mod processes;
 mod refusals;
 mod reports;
 mod script;

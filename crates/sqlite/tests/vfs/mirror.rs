@@ -4,12 +4,12 @@ use crate::bed::{path, stream};
 use crate::script::Random;
 use highwater_base::Offset;
 use highwater_disk::{Disk, SimDisk};
-use highwater_sqlite::batch::{BATCH_BYTES_MAX, Claim, HEADER_BYTES, Sink, StreamReader, encode_claim};
+use highwater_sqlite::batch::{BATCH_BYTES_MAX, Boundary, Claim, HEADER_BYTES, StreamReader, Until, encode_claim};
 use highwater_sqlite::bind::Restoring;
 use highwater_sqlite::engine::{Acknowledgement, ClaimWon, Engine, LogPosition, Seal};
+use highwater_sqlite::record::{Encoder, Header};
 use highwater_sqlite::replicator::batch_bytes;
 use highwater_sqlite::replicator::machine::Sealed;
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -126,14 +126,26 @@ impl Mirror {
     }
 
     /// Rebuilds the database from the stream, as it arrives in any pieces; its last commit and its bytes.
+    /// A snapshot at a random commit, with the rest of the stream, must give the same.
     pub fn restore(&mut self) -> (u64, Vec<u8>) {
+        let (last, whole) = self.rebuild(None, Until::END);
+        let until = Until::commit(1 + self.random.below(last.lsn));
+        let snapshot = self.rebuild(None, until);
+        assert_eq!(snapshot.0.lsn, until.lsn);
+        let (resumed_last, resumed) = self.rebuild(Some(snapshot), Until::END);
+        assert!(resumed_last == last && resumed == whole, "the snapshot at {until:?} differs");
+        (last.lsn, whole)
+    }
+
+    fn rebuild(&mut self, snapshot: Option<(Boundary, Vec<u8>)>, until: Until) -> (Boundary, Vec<u8>) {
         let memory = SimDisk::new(self.random.next());
         memory.create_directory(Path::new("/sim")).expect("a directory");
         let disk: Arc<dyn Disk> = Arc::new(memory.clone());
         let path = path("restored.db");
-        let mut target = Target(Restoring::begin(&disk, &path).expect("nothing is there"));
-        let mut reader = StreamReader::new();
-        let mut rest = self.bytes.as_slice();
+        let mut target = Restoring::begin(&disk, &path).expect("nothing is there");
+        let start =
+            snapshot.inspect(|(at, file)| load(&mut target, at.lsn, file)).map(|(at, _)| at).unwrap_or_default();
+        let (mut reader, mut rest) = (StreamReader::resume(start, until), &self.bytes[start.offset.0 as usize..]);
         while !rest.is_empty() {
             let most = [100, 10_000, 1 << 20][self.random.below(3) as usize];
             let (piece, later) = rest.split_at((1 + self.random.below(most)).min(rest.len() as u64) as usize);
@@ -141,25 +153,22 @@ impl Mirror {
             rest = later;
         }
         assert_eq!(reader.next(), reader.offset(), "it ends with a whole batch");
-        assert_eq!(reader.lsn(), target.0.lsn());
-        target.0.finish(&stream()).expect("a database");
+        assert_eq!(reader.lsn(), target.lsn());
+        target.finish(&stream()).expect("a database");
         let file = memory.files().into_iter().find(|(name, _)| *name == path);
-        (reader.lsn(), file.expect("it lies at its path").1)
+        (reader.boundary(), file.expect("it lies at its path").1)
     }
 }
 
-struct Target(Restoring);
-
-impl Sink for Target {
-    fn record_bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.0.push(bytes)
+fn load(target: &mut Restoring, lsn: u64, file: &[u8]) {
+    let page_size = u32::from_le_bytes([0, file[16], file[17], 0]);
+    let (mut encoder, pages, mut checksum) = (Encoder::take().expect("an encoder"), file.len() as u32 / page_size, 0);
+    target.start_at(lsn);
+    encoder.begin(Header { lsn, synced: 0, page_size, pages_after: pages, page_count: pages });
+    for (number, mut page) in (1..).zip(file.chunks(page_size as usize)) {
+        checksum ^= encoder
+            .page(number, &mut |buffer| std::io::Read::read_exact(&mut page, buffer), &mut |bytes| target.push(bytes))
+            .expect("a page");
     }
-
-    fn void(&mut self) {
-        self.0.void();
-    }
-
-    fn committed(&mut self, _lsn: u64) -> io::Result<()> {
-        Ok(())
-    }
+    encoder.finish(checksum, &mut |bytes| target.push(bytes)).expect("an image");
 }

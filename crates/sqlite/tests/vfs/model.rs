@@ -15,6 +15,8 @@ const NAMES: [&str; 2] = ["app.db", "other.db"];
 /// The database and a second one that is attached, under the VFS and as copies under stock SQLite.
 struct Pair {
     bed: Bed,
+    /// Every second connection belongs to this other process.
+    peer: Bed,
     folder: tempfile::TempDir,
     ours: Vec<Connection>,
     stock: Vec<Connection>,
@@ -42,7 +44,7 @@ impl Pair {
             std::fs::write(folder.path().join(name), bed.bytes(name)).expect("write");
         }
         let mirrors = [Mirror::new(seed), Mirror::new(seed + 1)];
-        let mut pair = Self { bed, folder, ours: Vec::new(), stock: Vec::new(), mirrors };
+        let mut pair = Self { peer: Bed::on(&bed.disk), bed, folder, ours: Vec::new(), stock: Vec::new(), mirrors };
         pair.open(1);
         pair.replicate(Mirror::claim);
         pair
@@ -50,8 +52,9 @@ impl Pair {
 
     fn open(&mut self, connections: usize) {
         for _ in 0..connections {
-            let ours = self.bed.open();
-            ours.execute("ATTACH ?1 AS other", [self.bed.uri("other.db")]).expect("attach");
+            let process = [&self.bed, &self.peer][self.ours.len() % 2];
+            let ours = process.open();
+            ours.execute("ATTACH ?1 AS other", [process.uri("other.db")]).expect("attach");
             self.ours.push(ours);
             self.stock.push(stock_open(self.folder.path()));
         }
@@ -112,6 +115,7 @@ impl Pair {
         self.stock[0].execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").expect("checkpoint");
         self.stock.clear();
         self.bed = Bed::on(&self.bed.disk.clone());
+        self.peer = Bed::on(&self.bed.disk);
         self.open(connections);
     }
 }
@@ -194,7 +198,7 @@ fn random_sql_gives_the_file_that_stock_sqlite_gives() {
 }
 
 #[test]
-fn random_sql_on_several_connections_gives_the_same_file_too() {
+fn random_sql_on_several_connections_and_processes_gives_the_same_file_too() {
     for round in 0..seeds() {
         for (seed, page_size) in (100..).zip([2_048, 4_096, 8_192, 16_384, 32_768]) {
             play(1_000 * round + seed, page_size, (seed % 3) as u8, 3, 150);

@@ -114,16 +114,17 @@ fn one_commit_may_be_larger_than_the_backlog() {
 }
 
 #[test]
-fn a_second_process_is_told_who_has_the_database() {
-    let first = Bed::bound(8, 4_096, 0);
-    let connection = first.open();
-    connection.execute_batch("CREATE TABLE t(a)").expect("create");
-    let second = Bed::on(&first.disk);
-    let error = second.try_open("app.db").expect_err("refused");
+fn a_process_that_locks_exclusively_as_the_first_release_did_shares_with_nobody() {
+    use highwater_sqlite::engine::{Engine, OpenOptions};
+    let bed = Bed::bound(8, 4_096, 0);
+    let exclusive = || Engine::open(std::sync::Arc::new(bed.disk.clone()), &path("app.db"), OpenOptions::default());
+    let engine = exclusive().expect("nobody has it open");
+    let error = bed.try_open("app.db").expect_err("refused");
     assert_eq!(error.sqlite_error_code(), Some(ErrorCode::DatabaseBusy));
     assert!(error.to_string().contains(&format!("process {}", std::process::id())), "{error}");
-    drop(connection);
-    second.try_open("app.db").expect("once the first is closed");
+    engine.close();
+    let _connection = bed.open();
+    assert_eq!(exclusive().err().map(|error| error.code()), Some("busy"));
 }
 
 #[test]

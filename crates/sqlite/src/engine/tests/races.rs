@@ -3,7 +3,7 @@
 use super::hooked::Hooks;
 use super::host::*;
 use crate::engine::timer::own;
-use crate::engine::{Acknowledgement, CommitShape, Engine, Layout, OpenOptions, Seal, StopCode, Synchronous, lock};
+use crate::engine::{Acknowledgement, CommitShape, Engine, Layout, OpenOptions, Seal, StopCode, Synchronous};
 use crate::host::threads::refusals;
 use highwater_base::random::SplitMix;
 use highwater_base::{Digest, Offset, Random};
@@ -299,7 +299,7 @@ fn what_is_acknowledged_is_never_more_than_what_is_logged() {
     let disk = disk(1);
     bind_new(&disk);
     let (engine, _) = open_hooked(&disk);
-    let mut meta = lock(&engine.meta);
+    let mut meta = engine.meta();
     let watched = engine.clone();
     let watcher = thread::spawn(move || watched.progress());
     // Time for it to read whatever it reads without `meta`.

@@ -8,6 +8,9 @@ use highwater_client::{Answer, Head, HeadAnswer, Outcome, PROTOCOL, Piece, Refus
 /// Redirects in a row after which it is said that something answers with them.
 const REDIRECTS_MAX: u32 = 3;
 
+/// Failed attempts after which a 2xx without a receipt leads to an identity check.
+const UNPROVEN_MAX: u32 = 2;
+
 impl Machine {
     pub(super) fn answered(
         &mut self,
@@ -47,11 +50,12 @@ impl Machine {
     ) {
         let speaks_for_a_stream = match &answer.outcome {
             Outcome::Done(_) => true,
-            Outcome::Refused(refusal) => refusal.status == 404,
-            _ => false,
+            Outcome::Refused(refusal) => matches!(refusal.status, 404 | 410),
+            // A web page, for example.
+            _ => identity.is_none() && (200..300).contains(&answer.status),
         };
         if speaks_for_a_stream {
-            let missing = !matches!(answer.outcome, Outcome::Done(_));
+            let missing = answer.status >= 400;
             match identity {
                 // Bound here before: a private stream is concealed from those who may not see it.
                 None if missing => return self.block_after_probe(Condition::Forbidden, answer, environment),
@@ -142,6 +146,11 @@ impl Machine {
     pub(super) fn unknown<T>(&mut self, answer: &Answer<T>, environment: &mut Environment<'_>) {
         match answer.status {
             301..=303 => self.redirected(answer, environment),
+            // Repeated success without a receipt may come from something that is not the server.
+            200..=299 if self.trouble.attempts >= UNPROVEN_MAX => {
+                self.retry(answer.describe(), answer.retry_after_ms, environment);
+                self.probe.get_or_insert(Probe { verdict: None });
+            }
             _ => self.retry(answer.describe(), answer.retry_after_ms, environment),
         }
     }
@@ -188,8 +197,12 @@ impl Machine {
     }
 
     fn block_after_probe(&mut self, condition: Condition, answer: &Answer<Head>, environment: &mut Environment<'_>) {
-        let text = match answer.outcome {
-            Outcome::Done(_) => "the server belongs to a different cluster than this database was bound to".to_owned(),
+        // The probe explained the rejection, so the first healthy one ends the block.
+        self.probe = self.probe.take().map(|_| Probe { verdict: None });
+        let text = match condition {
+            Condition::WrongCluster => {
+                "the server belongs to a different cluster than this database was bound to".to_owned()
+            }
             _ => answer.describe(),
         };
         self.block(condition, text, answer.retry_after_ms, environment);

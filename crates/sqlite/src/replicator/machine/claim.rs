@@ -106,10 +106,17 @@ impl Machine {
             );
             return self.block(Condition::Rejected, text, None, environment);
         }
+        if head.retained > self.stream_end {
+            let text = format!("another owner has written to the stream, which now starts at {}", head.retained);
+            return self.stop(self.reset(StopCode::Fenced, &text), out);
+        }
+        // Retention removed the first bytes, but this incarnation holds our commits.
+        self.opening_seen |= head.retained > Offset(0);
         if let Some(probe) = self.probe.take() {
             match probe.verdict {
                 Some(verdict) => self.block(Condition::Rejected, verdict, None, environment),
-                None => self.retry(self.trouble.last_error.clone(), None, environment),
+                // The backoff came before the probe.
+                None => self.trouble.retry_at = None,
             }
             return;
         }

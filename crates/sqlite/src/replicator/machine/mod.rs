@@ -143,6 +143,35 @@ impl Machine {
         self.advance(environment, out);
     }
 
+    /// Continues from what another process saved. With `next_seq` its epoch is continued; otherwise a claim comes
+    /// first. No request may be outstanding.
+    pub fn resume(&mut self, start: Start, next_seq: Option<u64>) {
+        (self.acknowledged, self.acknowledged_lsn) = (start.acknowledged, start.acknowledged_lsn);
+        (self.stream_end, self.epoch, self.next_seq) = (start.stream_end, start.epoch, next_seq.unwrap_or(0));
+        self.in_flight = start.in_flight.map(InFlight::of_earlier_process);
+        match (&self.state, next_seq) {
+            (State::Stopped(_), _) => {}
+            (_, Some(_)) => self.state = State::Owner,
+            (State::Claiming(_), None) => self.look_again(),
+            (_, None) => self.state = State::Unclaimed,
+        }
+    }
+
+    /// Ends the backoff, because the stream is known to be reachable.
+    pub(crate) fn retry_now(&mut self) {
+        self.succeeded();
+        self.probe = None;
+    }
+
+    /// Like [`Event::Synced`], for a call made before the first byte of the outstanding request was sent.
+    pub(crate) fn synced_before_send(&mut self, id: WaiterId, target_lsn: u64) {
+        self.waiters.add(id, target_lsn, self.round - 1);
+    }
+
+    pub(crate) fn forget_waiters(&mut self) {
+        self.waiters.drain();
+    }
+
     /// When to step with [`Event::Timer`], in monotonic milliseconds.
     #[must_use]
     pub fn deadline(&self) -> Option<u64> {

@@ -269,7 +269,8 @@ impl Machine {
                  verify`, then bind a copy to a new stream or run `highwater db restore` to another path"
             }
             _ => {
-                "unreplicated commits are kept in the local files; run `highwater db restore` to another path to \
+                "unreplicated commits are kept in the local files (`highwater db export-lost`); \
+                 run `highwater db restore` to another path to \
                  continue from the stream"
             }
         };

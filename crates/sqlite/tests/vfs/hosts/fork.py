@@ -23,13 +23,7 @@ def child():
             raise AssertionError(f"{sql} worked in the child")
     reason = db.execute("PRAGMA highwater_error").fetchone()[0]
     assert reason.startswith("forked: "), reason
-    # The parent owns the database as long as it lives.
-    try:
-        sqlite3.connect(uri, uri=True)
-    except sqlite3.OperationalError as error:
-        assert f"process {os.getppid()}" in str(error), error
-    else:
-        raise AssertionError("opened in the child")
+    assert sqlite3.connect(uri, uri=True).execute("SELECT a FROM t").fetchall() == [(1,)]
     # The extension itself goes on: in memory, and with its functions.
     assert sqlite3.connect(":memory:").execute("SELECT highwater_default_vfs(0)").fetchone() == (0,)
     db.close()

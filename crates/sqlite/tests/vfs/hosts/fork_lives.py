@@ -14,6 +14,7 @@ if parent == 0:
     db.execute("CREATE TABLE t(a)")
     db.execute("INSERT INTO t VALUES (1)")
     db.commit()
+    db.execute("BEGIN IMMEDIATE")
     if os.fork() == 0:
         os.close(done)
         try:
@@ -28,16 +29,10 @@ os.close(wait_child)
 said = os.read(ready, 200).decode()
 assert "forked" in said, said
 
-# While the parent lives it owns the database; once it is killed nobody does.
-try:
-    sqlite3.connect(uri, uri=True)
-except sqlite3.OperationalError as error:
-    assert f"process {parent}" in str(error), error
-else:
-    raise AssertionError("opened beside its owner")
+db = sqlite3.connect(uri, uri=True)
 os.kill(parent, signal.SIGKILL)
 os.waitpid(parent, 0)
-db = sqlite3.connect(uri, uri=True)
+db.execute("BEGIN IMMEDIATE")
 assert db.execute("SELECT a FROM t").fetchone() == (1,)
 db.close()
 os.close(done)

@@ -1,5 +1,5 @@
 """What an application is told. Arguments: library, database, its URI."""
-import json, os, sqlite3, subprocess, sys
+import json, os, sqlite3, sys
 
 library, path, uri = sys.argv[1:4]
 loader = sqlite3.connect(":memory:")
@@ -27,20 +27,6 @@ db.commit()
 refused(lambda: db.execute("PRAGMA journal_mode=MEMORY"), "journal_mode", "must stay in WAL mode")
 refused(lambda: db.execute("PRAGMA locking_mode=EXCLUSIVE"), "locking_mode")
 assert db.execute("PRAGMA journal_mode").fetchone() == ("wal",)
-
-# A second process.
-second = f"""
-import sqlite3
-loader = sqlite3.connect(":memory:")
-loader.enable_load_extension(True)
-loader.load_extension({library!r})
-try:
-    sqlite3.connect({uri!r}, uri=True)
-except sqlite3.OperationalError as error:
-    print(error)
-"""
-told = subprocess.run([sys.executable, "-c", second], capture_output=True, text=True).stdout
-assert "busy" in told and f"process {os.getpid()}" in told, told
 
 refused(lambda: db.execute("SELECT highwater_synced(?, 50)", [path]), "synced_timeout")
 refused(lambda: db.execute("SELECT highwater_bind(?, 'nonsense')", [path + ".new"]), "url")

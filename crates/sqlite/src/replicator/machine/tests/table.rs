@@ -290,3 +290,41 @@ fn the_wait_grows_to_five_seconds_and_the_retries_never_end() {
     assert!(times.windows(2).all(|pair| pair[1] - pair[0] <= 5_001));
     assert!(times.windows(2).skip(10).any(|pair| pair[1] - pair[0] > 4_000));
 }
+
+fn anonymous(status: u16) -> highwater_client::HeadAnswer {
+    use highwater_client::{WriteKind, classify, headers::Headers};
+    let answer = classify(WriteKind::Keyed, status, &Headers::new([("content-type", "text/html")]), b"");
+    highwater_client::HeadAnswer { identity: None, answer: answer.map(|_| unreachable!("there is no receipt")) }
+}
+
+#[test]
+fn a_web_page_or_a_proxys_404_is_named_and_replication_resumes_at_the_first_healthy_probe() {
+    for (status, writes, condition) in [(200, 3, "no_server_identity"), (404, 1, "forbidden")] {
+        let mut owner = Owner::settled();
+        owner.writes_meet((0..writes).map(|_| refused(status, "")));
+        owner.heads_answer([anonymous(status)]);
+        owner.commit(1);
+        owner.wait(1_000);
+        assert_eq!(owner.condition(), Some(condition));
+        owner.wait(owner.retry_in());
+        assert_eq!((owner.condition(), owner.machine.snapshot().acknowledged_lsn), (None, 2));
+    }
+}
+
+#[test]
+fn an_append_is_the_round_trip_only_of_calls_made_before_it_was_sent() {
+    use crate::replicator::machine::{Event, WaiterId};
+    for before in [true, false] {
+        let mut owner = Owner::settled();
+        let target_lsn = owner.log.commit(1, &mut owner.random);
+        let append = owner.step_once(Event::Wanted).expect("an append");
+        if before {
+            owner.machine.synced_before_send(WaiterId(1), target_lsn);
+        } else {
+            owner.synced(1);
+        }
+        let response = owner.answer(&append);
+        owner.step(response);
+        assert_eq!((owner.resolved.len(), owner.tails()), (1, usize::from(!before)));
+    }
+}

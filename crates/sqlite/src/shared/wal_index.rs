@@ -1,12 +1,12 @@
-//! The wal-index in heap memory.
+//! The wal-index in shared memory.
 //!
 //! SQLite maps it in regions of 32 KiB and keeps their addresses, so a region never moves and is freed only with the
 //! database. Its header is two copies of 48 bytes, followed by the checkpoint's counters.
 
+use super::memory::{Shared, Table};
 use crate::ffi::code;
 use std::ffi::c_int;
-use std::sync::Mutex;
-use std::sync::PoisonError;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// Bytes of a region: the only size SQLite asks for.
@@ -26,13 +26,14 @@ mod word {
     pub const BACKFILL_ATTEMPTED: usize = 32;
 }
 
-/// A region as SQLite sees it: memory that several connections read and write at once, ordered by their locks.
-struct Region(Box<[AtomicU32; REGION_WORDS]>);
-
 /// All regions of one database.
-#[derive(Default)]
-pub struct Index {
-    regions: Mutex<Vec<Region>>,
+#[derive(Clone)]
+pub struct Index(pub(crate) Arc<Shared>);
+
+impl Default for Index {
+    fn default() -> Self {
+        Self(Shared::private())
+    }
 }
 
 impl Index {
@@ -43,29 +44,27 @@ impl Index {
         if bytes != REGION_BYTES || number >= REGIONS_MAX {
             return Err(code::IOERR_SHMMAP);
         }
-        let mut regions = self.regions.lock().unwrap_or_else(PoisonError::into_inner);
-        if extend {
-            while regions.len() <= number {
-                regions.push(Region(zeros()));
-            }
+        let first = number * REGION_BYTES / 8;
+        if !extend && !self.0.is_allocated(Table::WalIndex, first) {
+            return Ok(std::ptr::null_mut());
         }
-        Ok(regions.get(number).map_or(std::ptr::null_mut(), |region| region.0.as_ptr().cast_mut()))
+        match self.0.entries(Table::WalIndex, first) {
+            Ok(region) => Ok(region.as_ptr().cast_mut().cast()),
+            Err(error) if error.kind() == std::io::ErrorKind::StorageFull => Err(code::FULL),
+            Err(_) => Err(code::IOERR_SHMMAP),
+        }
     }
 
-    /// Empties the wal-index, as deleting its file would: the next connection builds it again.
+    /// Invalidates the wal-index: the next connection rebuilds it from the `-wal`.
     pub fn clear(&self) {
-        let regions = self.regions.lock().unwrap_or_else(PoisonError::into_inner);
-        for word in regions.iter().flat_map(|region| region.0.iter()) {
-            word.store(0, Ordering::SeqCst);
-        }
+        self.first_region().iter().take(word::BACKFILL_ATTEMPTED + 1).for_each(|word| word.store(0, Ordering::SeqCst));
     }
 
     /// The last frame of the published header; `None` while no valid header is published, as before a recovery.
     /// Exact only for a caller under the writer's slot.
     #[must_use]
     pub fn frame_max(&self) -> Option<u32> {
-        let regions = self.regions.lock().unwrap_or_else(PoisonError::into_inner);
-        let words = &regions.first()?.0;
+        let words = self.first_region();
         let load = |at: usize| words.get(at).map(|word| word.load(Ordering::SeqCst));
         let initialised = load(word::INITIALISED)?.to_ne_bytes().first() == Some(&1);
         let whole = (0..word::HEADER).all(|at| load(at) == load(at + word::HEADER));
@@ -85,13 +84,14 @@ impl Index {
     }
 
     fn word(&self, at: usize) -> u32 {
-        let regions = self.regions.lock().unwrap_or_else(PoisonError::into_inner);
-        regions.first().and_then(|region| region.0.get(at)).map_or(0, |word| word.load(Ordering::SeqCst))
+        self.first_region().get(at).map_or(0, |word| word.load(Ordering::SeqCst))
     }
-}
 
-fn zeros() -> Box<[AtomicU32; REGION_WORDS]> {
-    Box::new([const { AtomicU32::new(0) }; REGION_WORDS])
+    fn first_region(&self) -> &[AtomicU32] {
+        let region = self.map(0, REGION_BYTES, false).ok().filter(|region| !region.is_null());
+        // SAFETY: a region has this many words and lives as long as `self`.
+        region.map_or(&[], |region| unsafe { std::slice::from_raw_parts(region, REGION_WORDS) })
+    }
 }
 
 #[cfg(test)]

@@ -1,0 +1,32 @@
+//! Keeping a read-only replica.
+
+use super::{disk, times};
+use crate::exit;
+use crate::output::Progress;
+use anyhow::Result;
+use highwater_sqlite::follow::{Event, follow};
+use highwater_sqlite::replicator::{ConnectOptions, StreamError};
+use serde_json::json;
+use std::path::Path;
+
+pub fn run(url: &str, file: &Path, client: ConnectOptions, json: bool) -> Result<()> {
+    let (mut progress, mut healthy) = (None, None);
+    let Err(error) = follow(&disk(), url, file, client, &mut |event| match event {
+        Event::Loading(at) => progress.get_or_insert_with(|| Progress::new("loading")).set(at.bytes, at.bytes_total),
+        Event::Retrying(error) => {
+            if healthy.replace(false) != Some(false) {
+                eprintln!("retrying: {error}");
+            }
+        }
+        Event::Applied(at) => {
+            progress = None;
+            if healthy.replace(true) != Some(true) {
+                eprintln!("{} holds commit {}; following {url}", file.display(), at.lsn);
+            }
+            if json {
+                println!("{}", json!({ "commit": at.lsn, "time": times::show(at.time) }));
+            }
+        }
+    });
+    Err(exit::of(StreamError::code)(error))
+}

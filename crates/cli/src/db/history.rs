@@ -1,0 +1,76 @@
+//! A database's history: listing it, limiting it, and taking snapshots.
+
+use super::disk;
+use super::times::{Window, show, show_window};
+use crate::exit;
+use crate::output::{self, Progress};
+use anyhow::Result;
+use highwater_base::Millis;
+use highwater_sqlite::batch::{Commit, Until};
+use highwater_sqlite::engine::{Engine, OpenError};
+use highwater_sqlite::replicator::{ConnectOptions, StreamError};
+use highwater_sqlite::{restore, settings, snapshot};
+use serde_json::json;
+use std::path::Path;
+
+pub fn list(url: &str, limit: usize, until: Option<Millis>, client: ConnectOptions, json: bool) -> Result<()> {
+    let (mut progress, until) =
+        (Progress::new("reading"), until.map_or(Until::END, |time| Until { time, ..Until::END }));
+    let history = restore::history(url, client, until, limit, &mut |at| progress.set(at.bytes, at.bytes_total))
+        .map_err(exit::of(StreamError::code))?;
+    drop(progress);
+    let points = [
+        ("oldest", history.oldest),
+        ("snapshot", history.snapshot.map(|at| (at.lsn, at.time))),
+        ("last", history.oldest.map(|_| (history.last.lsn, history.last.time))),
+    ];
+    if json {
+        let entry = |commit: &Commit| json!({ "commit": commit.lsn, "time": show(commit.time), "pages": commit.pages, "bytes": commit.bytes });
+        let mut page = json!({ "url": url, "commits": Vec::from_iter(history.commits.iter().map(entry)) });
+        for (name, point) in points {
+            page[name] = point.map(|(lsn, time)| json!({ "commit": lsn, "time": show(time) })).into();
+        }
+        return output::json(&page);
+    }
+    let time = |time| show(time).unwrap_or_else(|| "no time".into());
+    output::table(
+        &points
+            .map(|(name, point)| (name, point.map_or("-".into(), |(lsn, at)| format!("commit {lsn}, {}", time(at))))),
+    )?;
+    println!("\n{:>10}  {:24}  {:>7}  SIZE", "COMMIT", "TIME", "PAGES");
+    for commit in history.commits {
+        println!("{:>10}  {:24}  {:>7}  {}", commit.lsn, time(commit.time), commit.pages, output::bytes(commit.bytes));
+    }
+    Ok(())
+}
+
+pub fn retention(file: &Path, window: Option<Window>, json: bool) -> Result<()> {
+    if !Engine::is_bound(&*disk(), file)? {
+        return Err(exit::of(OpenError::code)(OpenError::NotBound { path: file.display().to_string() }));
+    }
+    if let Some(Window(window)) = window {
+        settings::set_retention_ms(&*disk(), file, window)?;
+    }
+    let window = settings::retention_ms(&*disk(), file);
+    if json {
+        output::json(&json!({ "path": file, "retention_ms": window }))
+    } else {
+        output::table(&[("retention", show_window(window))])
+    }
+}
+
+pub fn snapshot(file: &Path, client: ConnectOptions, json: bool) -> Result<()> {
+    let mut progress = Progress::new("building the snapshot");
+    let state = snapshot::snapshot(&disk(), file, client, &mut |at| progress.set(at.bytes, at.bytes_total))
+        .map_err(exit::of(StreamError::code))?;
+    drop(progress);
+    if json {
+        return output::json(&state);
+    }
+    let (size, removed) = (output::bytes(state.bytes), output::bytes(state.retained_offset));
+    println!(
+        "the snapshot holds commit {} in {size}; retention has removed the stream's first {removed}",
+        state.commit
+    );
+    Ok(())
+}

@@ -1,0 +1,56 @@
+//! `db adopt`, `db export-lost` and `db set-url`.
+
+use super::{disk, push};
+use crate::exit;
+use crate::output::{self, Progress};
+use anyhow::Result;
+use highwater_sqlite::repair::{self, RepairError};
+use highwater_sqlite::replicator::ConnectOptions;
+use serde_json::json;
+use std::path::Path;
+
+/// Shows pages of `file` as bytes.
+fn progress(what: &'static str, file: &Path) -> impl FnMut(u64, u64) {
+    let (mut progress, bytes) = (Progress::new(what), file.metadata().map_or(0, |file| file.len()));
+    move |done, pages| progress.set(bytes / pages * done, bytes)
+}
+
+pub fn adopt(file: &Path, force: bool, timeout_s: Option<u64>, client: ConnectOptions, json: bool) -> Result<()> {
+    let adopted =
+        repair::adopt(&disk(), file, force, &mut progress("logging", file)).map_err(exit::of(RepairError::code))?;
+    match adopted {
+        Some(commit) => eprintln!("adopted as commit {commit}; the application can start while it is sent"),
+        None => eprintln!("no other program has changed {}", file.display()),
+    }
+    push::run(file, timeout_s, client, json)
+}
+
+pub fn export_lost(file: &Path, target: &Path, json: bool) -> Result<()> {
+    let lost = repair::export_lost(&disk(), file, target, &mut progress("exporting", file))
+        .map_err(exit::of(RepairError::code))?;
+    let (acknowledged, count, reason) =
+        (lost.acknowledged_lsn, lost.lsn - lost.acknowledged_lsn, lost.reason.code.as_str());
+    if json {
+        return output::json(
+            &json!({ "path": target, "reason": reason, "acknowledged": acknowledged, "commit": lost.lsn, "lost": count }),
+        );
+    }
+    let target = target.display();
+    println!("{target} holds commit {}; unacknowledged commits at the reset ({reason}): {count}", lost.lsn);
+    if acknowledged > 0 {
+        println!(
+            "to see them as SQL: highwater db restore --commit {acknowledged} {} base.db && sqldiff base.db {target}",
+            lost.url
+        );
+    }
+    Ok(())
+}
+
+pub fn set_url(file: &Path, url: &str, client: ConnectOptions, json: bool) -> Result<()> {
+    repair::set_url(&disk(), file, url, client).map_err(exit::of(RepairError::code))?;
+    if json {
+        return output::json(&json!({ "path": file, "url": url }));
+    }
+    println!("{} is bound to {url}", file.display());
+    Ok(())
+}

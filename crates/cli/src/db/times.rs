@@ -1,0 +1,74 @@
+//! Points in time and retention windows, as people type and read them.
+
+use crate::values;
+use chrono::{DateTime, NaiveDateTime, SecondsFormat};
+use highwater_base::{Clock, Millis};
+use highwater_disk::SystemClock;
+use std::time::Duration;
+
+const MILLISECONDS: (&str, u128) = ("milliseconds", 1);
+
+/// Milliseconds, or `None` for ever.
+#[derive(Debug, Clone, Copy)]
+pub struct Window(pub Option<u64>);
+
+pub fn window(text: &str) -> Result<Window, String> {
+    match text.trim() {
+        "0" => Ok(Window(Some(0))),
+        text if text.eq_ignore_ascii_case("forever") => Ok(Window(None)),
+        text => values::duration(text, MILLISECONDS).map(|ms| Window(Some(ms))).map_err(|error| error + ", or forever"),
+    }
+}
+
+pub fn show_window(ms: Option<u64>) -> String {
+    ms.map_or("forever".into(), |ms| humantime::format_duration(Duration::from_millis(ms)).to_string())
+}
+
+/// A time without a zone is UTC.
+pub fn time(text: &str) -> Result<Millis, String> {
+    if let Some(ago) = text.trim().strip_suffix("ago") {
+        return Ok(Millis(SystemClock::new().wall().0.saturating_sub(values::duration(ago, MILLISECONDS)?)));
+    }
+    let text = text.trim().to_uppercase().replace("UTC", "Z").replace('T', " ").replace(',', ".");
+    let text = if text.contains(':') { text } else { text + " 00:00" };
+    let parse = |format: &str| {
+        let zoned = DateTime::parse_from_str(&text, &format!("{format} %#z")).map(|time| time.naive_utc());
+        zoned
+            .or_else(|_| NaiveDateTime::parse_from_str(&text, format))
+            .ok()?
+            .and_utc()
+            .timestamp_millis()
+            .try_into()
+            .ok()
+    };
+    let expected = "expected a time such as \"2026-03-01 14:30\" (UTC), 2026-03-01T14:30:00+01:00 or \"10m ago\"";
+    ["%F %T%.f", "%F %R"].into_iter().find_map(parse).map(Millis).ok_or_else(|| expected.into())
+}
+
+pub fn show(time: Option<Millis>) -> Option<String> {
+    Some(DateTime::from_timestamp_millis(time?.0.try_into().ok()?)?.to_rfc3339_opts(SecondsFormat::Millis, true))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_read_as_people_and_tools_write_them() {
+        for text in [
+            "2026-03-01",
+            "2026-03-01 00:00",
+            " 2026-03-01 00:00:00 UTC",
+            "2026-03-01t00:00:00.000z",
+            "2026-03-01T01:00+01:00",
+            "2026-02-28 19:00:00,0 -0500",
+        ] {
+            assert_eq!(show(time(text).ok()).as_deref(), Some("2026-03-01T00:00:00.000Z"), "{text}");
+        }
+        assert!(time("1h30m ago") < time("10 minutes ago"));
+        for text in ["", "14:30", "03/01/2026", "2026-02-30", "2026-03-01 00:00 CET", "1969-01-01", "ago"] {
+            assert!(time(text).is_err(), "{text}");
+        }
+        assert!(window("7").is_err(), "a guessed unit could delete history");
+    }
+}

@@ -1,0 +1,152 @@
+//! A database's status, read from its files without opening or changing it.
+
+use super::error::OpenError;
+use super::file_locks::{has_member, read_pid};
+use super::layout::Layout;
+use super::open::Recovery;
+use super::types::{LogPosition, StatusParts};
+use crate::meta::{Meta, MetaFile};
+use highwater_base::{Clock, Millis};
+use highwater_disk::{Disk, OpenMode, SystemClock};
+use serde_json::{Value, json};
+use std::io;
+use std::path::Path;
+
+/// Larger files are not ours, and are not read.
+const JSON_BYTES_MAX: u64 = 64 << 10;
+
+/// A published status page, read from outside.
+#[derive(Debug, Clone, PartialEq)]
+pub struct StatusRead {
+    /// The page.
+    pub status: Value,
+    /// Milliseconds since it was published, by this machine's clock.
+    pub age_ms: u64,
+    /// The process that published it.
+    pub pid: u32,
+    /// Whether the process that has the database open lives.
+    pub owner_lives: bool,
+}
+
+/// Reads the status page that was published last, with current commit counts.
+/// # Errors
+/// `NotFound` if there is none; `InvalidData` if it is not JSON; the system's.
+pub fn read_status(disk: &dyn Disk, path: &Path) -> io::Result<StatusRead> {
+    let layout = Layout::of(path);
+    current(disk, &layout, read_json(disk, &layout.status)?, false)
+}
+
+/// Like [`read_status`], but needs no published page. With `check_file` it also reports a write by another
+/// program; that opens the database file, which drops any lock that stock SQLite holds on it in this process.
+/// # Errors
+/// The system's, or a corrupt `meta`.
+pub fn inspect(disk: &dyn Disk, path: &Path, check_file: bool) -> io::Result<StatusRead> {
+    let layout = Layout::of(path);
+    current(disk, &layout, read_json(disk, &layout.status).unwrap_or_default(), check_file)
+}
+
+pub(crate) fn read_json(disk: &dyn Disk, path: &Path) -> io::Result<Value> {
+    let file = disk.open(path, OpenMode::Read)?;
+    let mut bytes = vec![0; file.length()?.min(JSON_BYTES_MAX) as usize];
+    file.read_exact_at(&mut bytes, 0)?;
+    let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
+    serde_json::from_slice(text).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+}
+
+/// The fields that follow from the files, and defaults for the others.
+pub(super) fn page(
+    disk: &dyn Disk,
+    layout: &Layout,
+    meta: &Meta,
+    (lsn, end): (u64, LogPosition),
+    parts: StatusParts,
+) -> Value {
+    json!({
+        "path": layout.database.display().to_string(),
+        "url": meta.binding.url,
+        "role": if parts.role.is_empty() { "unclaimed" } else { &parts.role },
+        "epoch": meta.epoch,
+        "commits": {
+            "logged": lsn,
+            "acknowledged": meta.acknowledged_lsn,
+            "pending": lsn.saturating_sub(meta.acknowledged_lsn),
+            "pending_bytes": end.since(meta.acknowledged),
+            "max_pending_bytes": 64 << 20,
+        },
+        "replication": parts.replication,
+        "stream": { "offset": meta.stream_end.0, "incarnation": meta.binding.incarnation.get() },
+        "ownership": parts.ownership,
+        "log": {
+            "bytes": end.since(meta.scan_start().0),
+            "unsynced_bytes": 0,
+            "checkpoint_lag_bytes": end.since(meta.checkpoint.position),
+            "synchronous": "normal",
+        },
+        "processes": 0,
+        "retention_ms": read_json(disk, &layout.settings()).unwrap_or_default()["retention_ms"],
+        "snapshot": read_json(disk, &layout.snapshot_state()).unwrap_or_default(),
+    })
+}
+
+fn current(disk: &dyn Disk, layout: &Layout, published: Value, check_file: bool) -> io::Result<StatusRead> {
+    let read_meta =
+        || MetaFile::open(disk.open(&layout.meta, OpenMode::Read)?).map(|(_, meta)| meta).map_err(io::Error::other);
+    let is_open = || {
+        disk.open(&layout.lock, OpenMode::Read).is_ok_and(|lock| {
+            // Releases that do not count processes hold no byte lock.
+            let earlier = published["processes"].is_null() && published["ownership"]["state"] != "closed";
+            has_member(&*lock).unwrap_or(false) || (earlier && published.is_object() && lives(read_pid(&*lock)))
+        })
+    };
+    let (owner_lives, meta, recovery) = (is_open(), read_meta()?, Recovery { disk, layout });
+    let mut scanned = recovery.scan(&meta);
+    // A scan beside a writer can see a record half written.
+    for _ in 0..5 {
+        scanned = scanned.or_else(|_| recovery.scan(&read_meta().map_err(OpenError::io(layout))?));
+    }
+    let known = (meta.checkpoint.lsn, meta.checkpoint.position).max((meta.acknowledged_lsn, meta.acknowledged));
+    let last = scanned.as_ref().map_or(known, |scanned| (scanned.index.last_lsn(), scanned.index.end()));
+    let mut status = page(disk, layout, &meta, last, StatusParts::default());
+    let kept = ["/replication", "/commits/max_pending_bytes", "/log/bytes", "/log/synchronous"];
+    let live = ["/role", "/ownership", "/processes", "/log/unsynced_bytes"].into_iter().filter(|_| owner_lives);
+    for pointer in kept.into_iter().chain(live) {
+        if let Some((field, value)) = status.pointer_mut(pointer).zip(published.pointer(pointer)) {
+            field.clone_from(value);
+        }
+    }
+    let stopped = |reason: &str, text: String| json!({ "state": "stopped", "reason": reason, "text": text });
+    if !owner_lives {
+        let checked =
+            scanned.and_then(|scanned| match check_file.then(|| disk.open(&layout.database, OpenMode::Read)) {
+                Some(Ok(file)) => recovery.check(&*file, &meta, &scanned),
+                _ => Ok(false),
+            });
+        status["ownership"] = match checked {
+            // A process that opened it meanwhile explains any difference.
+            Err(error) if !is_open() && read_meta()? == meta => stopped(error.code(), error.to_string()),
+            _ if published["ownership"]["state"] == "stopped" => published["ownership"].clone(),
+            _ => json!({ "state": "closed", "reason": null, "text": null }),
+        };
+        status["replication"]["retry_in_ms"] = Value::Null;
+        status["replication"]["synced_waiting"] = 0.into();
+    }
+    if let Some(reason) = meta.stop {
+        status["ownership"] = stopped(reason.code.as_str(), reason.text);
+    }
+    let now = SystemClock::new().wall();
+    let (pid, published_ms) =
+        (published["pid"].as_u64().unwrap_or(0) as u32, published["published_ms"].as_u64().unwrap_or(now.0));
+    (status["pid"], status["published_ms"]) = (pid.into(), published_ms.into());
+    Ok(StatusRead { status, age_ms: now.since(Millis(published_ms)), pid, owner_lives })
+}
+
+/// Whether a process has this id. Asked of the system, not of the lock, so that looking never disturbs an open.
+fn lives(pid: u32) -> bool {
+    let Ok(pid) = libc::pid_t::try_from(pid) else { return false };
+    if pid <= 0 {
+        return false;
+    }
+    // SAFETY: signal 0 is not delivered; the call only checks that the process exists.
+    let sent = unsafe { libc::kill(pid, 0) };
+    sent == 0 || io::Error::last_os_error().raw_os_error() == Some(libc::EPERM)
+}

@@ -1,0 +1,90 @@
+//! `highwater_synced`, and its two halves for language bindings.
+
+use crate::ffi::code;
+use crate::host;
+use crate::replicator::{Replication, SyncPoint, SyncedError};
+use crate::shared::Word;
+use crate::vfs::database::Database;
+use crate::vfs::failure::Failure;
+use crate::vfs::registry::Use;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+/// How often a wait checks for `sqlite3_interrupt`.
+const INTERRUPT_CHECK: Duration = Duration::from_millis(50);
+
+type Interrupted<'a> = &'a dyn Fn() -> bool;
+
+pub fn synced(path: &Path, timeout: Duration, interrupted: Interrupted<'_>) -> Result<(), Failure> {
+    with(path, |database, replication| match begin(database, replication)? {
+        Some(point) => finish(replication, point, timeout, interrupted)?.map_err(failure),
+        None => Ok(()),
+    })
+}
+
+pub fn point(path: &Path) -> Result<String, Failure> {
+    Ok(serde_json::json!(with(path, begin)?).to_string())
+}
+
+/// Returns `false` on timeout.
+pub fn wait(path: &Path, point: &str, timeout: Duration, interrupted: Interrupted<'_>) -> Result<bool, Failure> {
+    let invalid = |_| Failure::new(code::ERROR, "usage: the sync point must come from highwater_sync_point()");
+    let Some(point) = serde_json::from_str(point).map_err(invalid)? else { return Ok(true) };
+    match with(path, |_, replication| finish(replication, point, timeout, interrupted))? {
+        Err(SyncedError::Timeout { .. }) => Ok(false),
+        result => result.map(|()| true).map_err(failure),
+    }
+}
+
+/// The database need not have a connection.
+fn with<T>(path: &Path, body: impl FnOnce(&Database, &Replication) -> Result<T, Failure>) -> Result<T, Failure> {
+    let registry = host::registry();
+    let database = registry.open_with(path, None)?;
+    let closed = || Failure::new(code::ERROR, "closed: replication is not running for this database");
+    let result =
+        registry.replication(database.path()).ok_or_else(closed).and_then(|replication| body(&database, &replication));
+    registry.close(&database, Use::Application);
+    result
+}
+
+/// Waiting claims the stream and fences its owner, which a reader or an untouched restored copy must never do.
+fn begin(database: &Database, replication: &Replication) -> Result<Option<SyncPoint>, Failure> {
+    let progress = database.engine.progress();
+    let pending = progress.acknowledged < progress.confirmed_end;
+    let no_writer = database.engine.shared.get(Word::Writable) == 0;
+    let read_only = no_writer && database.is_connected();
+    if !pending && (read_only || (no_writer && progress.epoch == 0)) {
+        return Ok(None);
+    }
+    if read_only {
+        let text = "read_only: commits are pending, and a read-only connection does not claim the stream; open the \
+                    database for writing, or run `highwater db push`";
+        return Err(Failure::new(code::ERROR, text));
+    }
+    replication.sync_point().map(Some).map_err(failure)
+}
+
+fn finish(
+    replication: &Replication,
+    point: SyncPoint,
+    timeout: Duration,
+    interrupted: Interrupted<'_>,
+) -> Result<Result<(), SyncedError>, Failure> {
+    let started = Instant::now();
+    loop {
+        let left = timeout.saturating_sub(started.elapsed());
+        let mut result = replication.wait(point, Some(left.min(INTERRUPT_CHECK)));
+        let Err(SyncedError::Timeout { waited_ms, .. }) = &mut result else { return Ok(result) };
+        *waited_ms = started.elapsed().as_millis() as u64;
+        if left <= INTERRUPT_CHECK {
+            return Ok(result);
+        }
+        if interrupted() {
+            return Err(Failure::new(code::INTERRUPT, "interrupted: replication continues"));
+        }
+    }
+}
+
+fn failure(error: SyncedError) -> Failure {
+    Failure::new(code::ERROR, error.to_string())
+}

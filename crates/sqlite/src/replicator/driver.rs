@@ -1,0 +1,394 @@
+//! Drives one process's replicator machine on the sender threads.
+//!
+//! Only the holder of the replicator lock sends. It releases the lock when it is idle or faces a long backoff, so a
+//! suspended or misconfigured process does not block the others. The next holder continues the same epoch from `meta`.
+
+use super::machine::{Action, Environment, Event, LogView, Machine, Reply, Request, Snapshot, Start, WaiterId};
+use super::perform::Performer;
+use super::report::Report;
+use super::threads::{Next, Pool, Schedule, Task};
+use crate::engine::{Engine, LogPosition, StopCode, StopReason};
+use crate::guard::lock;
+use crate::shared::{Lock, Word};
+use highwater_base::{Clock, Offset};
+use highwater_client::{Stream, StreamUrl, TokenId};
+use highwater_disk::{SystemClock, SystemRandom};
+use std::collections::VecDeque;
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, Instant};
+
+/// Idle time after which the connection is closed.
+const REST_MS: u64 = 10_000;
+/// Wait before a failed write of the local files is retried.
+const LOCAL_RETRY_MS: u64 = 1_000;
+/// How often a process looks for work that a dead one left.
+const POLL_MS: u64 = 500;
+/// The same while another process holds the lock.
+const TAKEOVER_MS: u64 = 25;
+/// Wait after a commit, so that the append can serve as the round trip of a `synced()` that follows it.
+const LINGER_MS: u64 = 2;
+/// Time between appends that nobody waits for. Each costs three syncs, which compete with commits.
+const INTERVAL_MS: u64 = 25;
+/// Pending bytes that are sent without waiting.
+const EAGER_BYTES: u64 = 2 << 20;
+
+/// Called about every [`POLL_MS`], with whether this process has written to the stream.
+pub(crate) type Poll = Box<dyn Fn(bool) + Send + Sync>;
+
+pub(super) struct Driver {
+    pub engine: Arc<Engine>,
+    /// This process may claim and send.
+    pub active: AtomicBool,
+    /// Send without lingering.
+    pub urgent: AtomicBool,
+    pub has_sent: AtomicBool,
+    pub poll: OnceLock<Poll>,
+    pub shown: Mutex<Snapshot>,
+    pub closed: AtomicBool,
+    /// A turn is scheduled for pending commits, so further ones need not wake a thread.
+    armed: AtomicBool,
+    /// Whether this process holds the replicator lock. Locked while the database's files are written.
+    leading: Mutex<bool>,
+    core: Mutex<Core>,
+    clock: SystemClock,
+    schedule: Schedule,
+}
+
+struct Core {
+    machine: Machine,
+    performer: Performer,
+    todo: VecDeque<Action>,
+    /// The machine sees the log up to here.
+    limit: LogPosition,
+    /// The last `synced()` call given to the machine.
+    requested: u64,
+    /// `Word::ReplicationSteps` as the machine knows it.
+    steps: Option<u64>,
+    /// [`Driver::successes`] when the lock was released.
+    successes: (Offset, u64),
+    pending_since: Option<u64>,
+    sent_at: Option<u64>,
+    polled_at: u64,
+    local_retry_at: u64,
+}
+
+struct Limited<'a>(&'a Engine, LogPosition);
+
+impl LogView for Limited<'_> {
+    fn confirmed_end(&self) -> LogPosition {
+        self.1
+    }
+
+    fn record_start(&self, position: LogPosition) -> Option<LogPosition> {
+        self.0.record_start(position)
+    }
+
+    fn lsn_below(&self, position: LogPosition) -> Option<u64> {
+        self.0.lsn_below(position)
+    }
+}
+
+fn start(engine: &Engine) -> Start {
+    let meta = engine.meta();
+    Start {
+        incarnation: meta.binding.incarnation,
+        cluster_id: meta.binding.cluster_id.clone(),
+        lineage: meta.binding.lineage,
+        acknowledged: meta.acknowledged,
+        acknowledged_lsn: meta.acknowledged_lsn,
+        stream_end: meta.stream_end,
+        epoch: meta.epoch,
+        in_flight: meta.in_flight,
+    }
+}
+
+impl Driver {
+    pub fn new(engine: Arc<Engine>, stream: Stream) -> Arc<Self> {
+        let machine = Machine::new(start(&engine));
+        let shown = Mutex::new(machine.snapshot());
+        let performer = Performer { stream, incarnation: engine.binding().incarnation };
+        let core = Core {
+            machine,
+            performer,
+            todo: VecDeque::new(),
+            limit: LogPosition(0),
+            requested: 0,
+            steps: None,
+            successes: Default::default(),
+            pending_since: None,
+            sent_at: None,
+            polled_at: 0,
+            local_retry_at: 0,
+        };
+        let [active, urgent, has_sent, closed, armed] = Default::default();
+        Arc::new(Self {
+            engine,
+            active,
+            urgent,
+            has_sent,
+            poll: OnceLock::new(),
+            shown,
+            closed,
+            armed,
+            leading: Mutex::new(false),
+            core: Mutex::new(core),
+            clock: SystemClock::new(),
+            schedule: Schedule::default(),
+        })
+    }
+
+    pub fn wake(self: &Arc<Self>) {
+        Pool::shared().wake(&(self.clone() as Arc<dyn Task>));
+    }
+
+    pub fn committed(self: &Arc<Self>) {
+        if !self.armed.swap(true, SeqCst) || (self.is_eager() && !self.urgent.swap(true, SeqCst)) {
+            self.wake();
+        }
+    }
+
+    /// When this returns, nothing writes the database's files. The next sender repeats a request in flight.
+    pub fn close(&self) {
+        self.closed.store(true, SeqCst);
+        self.resign();
+        self.engine.shared.notify();
+    }
+
+    fn resign(&self) {
+        if std::mem::take(&mut *lock(&self.leading)) {
+            self.engine.shared.unlock(Lock::Replicator);
+        }
+    }
+
+    fn is_eager(&self) -> bool {
+        self.engine.pending_bytes() >= EAGER_BYTES.min(self.engine.max_pending_bytes() / 8).max(1)
+    }
+
+    /// Changes when any process gets through to the stream.
+    fn successes(&self) -> (Offset, u64) {
+        (self.engine.meta().stream_end, self.engine.shared.get(Word::SyncResolved))
+    }
+
+    /// Sends at most one request. Returns the time of the next turn.
+    fn round(&self, core: &mut Core, now: u64) -> u64 {
+        if let Some(reason) = self.engine.stop_reason() {
+            self.step(core, Event::Stopped(reason));
+            core.todo.clear();
+            *lock(&self.shown) = core.machine.snapshot();
+            self.resign();
+            return u64::MAX;
+        }
+        self.engine.supervise();
+        if !*lock(&self.leading) {
+            let due = self.due(core, now);
+            if due > now {
+                return due;
+            }
+            if !self.lead(core) {
+                return now + TAKEOVER_MS;
+            }
+        }
+        if core.local_retry_at > now {
+            return core.local_retry_at;
+        }
+        if core.todo.is_empty() {
+            core.limit = self.engine.confirmed_end();
+            let event =
+                self.next_request(core).map_or(Event::Wanted, |(id, target_lsn)| Event::Synced { id, target_lsn });
+            self.step(core, event);
+        }
+        let sends = !core.todo.is_empty();
+        self.carry_out(core);
+        let now = self.clock.monotonic();
+        match core.machine.deadline() {
+            _ if !core.todo.is_empty() => now,
+            Some(at) if at < now + POLL_MS => at,
+            _ => {
+                core.successes = self.successes();
+                self.resign();
+                // Another process may have added work and found the lock taken.
+                self.due(core, now).max(now + u64::from(!sends))
+            }
+        }
+    }
+
+    /// When this process should take the lock.
+    fn due(&self, core: &mut Core, now: u64) -> u64 {
+        let shared = &self.engine.shared;
+        self.follow_address(core);
+        if core.successes != self.successes() {
+            core.machine.retry_now();
+        }
+        self.armed.store(false, SeqCst);
+        let awaited = shared.get(Word::SyncRequested) > shared.get(Word::SyncResolved) || self.urgent.load(SeqCst);
+        if !self.active.load(SeqCst) || (!awaited && self.engine.pending_bytes() == 0) {
+            core.pending_since = None;
+            if core.sent_at.take_if(|at| *at + REST_MS <= now).is_some() {
+                core.performer.stream.client().rest();
+            }
+            return u64::MAX;
+        }
+        self.armed.store(true, SeqCst);
+        let batched =
+            (*core.pending_since.get_or_insert(now) + LINGER_MS).max(core.sent_at.map_or(0, |at| at + INTERVAL_MS));
+        core.machine.deadline().unwrap_or(if awaited || self.is_eager() { now } else { batched })
+    }
+
+    fn follow_address(&self, core: &mut Core) {
+        let (stream, meta) = (&mut core.performer.stream, self.engine.meta());
+        if stream.url().as_str() != meta.binding.url
+            && let Ok(url) = StreamUrl::parse(&meta.binding.url)
+            && url.as_str() != stream.url().as_str()
+        {
+            *stream = Stream::new(stream.client().clone(), url);
+            core.machine.retry_now();
+        }
+    }
+
+    fn lead(&self, core: &mut Core) -> bool {
+        let (shared, mut leading) = (&self.engine.shared, lock(&self.leading));
+        *leading = !self.closed.load(SeqCst) && shared.try_acquire(Lock::Replicator);
+        if *leading {
+            let steps = shared.get(Word::ReplicationSteps);
+            if core.steps.replace(steps) != Some(steps) {
+                let next_seq = (shared.get(Word::Claimed) != 0).then(|| self.engine.progress().next_seq);
+                core.machine.resume(start(&self.engine), next_seq);
+            }
+            core.machine.forget_waiters();
+            (core.requested, core.pending_since) = (shared.get(Word::SyncResolved), None);
+            self.urgent.store(false, SeqCst);
+        }
+        *leading
+    }
+
+    /// All new `synced()` calls as one waiter, once their commits are confirmed.
+    fn next_request(&self, core: &mut Core) -> Option<(WaiterId, u64)> {
+        let requested = self.engine.shared.get(Word::SyncRequested);
+        let (target_lsn, progress) = (self.engine.shared.get(Word::SyncTarget), self.engine.progress());
+        (requested > core.requested && target_lsn <= progress.last_lsn).then(|| {
+            (core.requested, core.limit) = (requested, progress.confirmed_end);
+            (WaiterId(requested), target_lsn)
+        })
+    }
+
+    fn step(&self, core: &mut Core, event: Event) {
+        let (mut out, log) = (Vec::new(), Limited(&self.engine, core.limit));
+        core.machine.step(
+            event,
+            &mut Environment { now_ms: self.clock.monotonic(), log: &log, random: &mut SystemRandom },
+            &mut out,
+        );
+        core.todo.extend(out);
+    }
+
+    /// Performs actions in order, and stops before a second request.
+    fn carry_out(&self, core: &mut Core) {
+        let mut sent = false;
+        while let Some(action) = core.todo.pop_front_if(|action| !sent || !matches!(action, Action::Send(_))) {
+            let leading = lock(&self.leading);
+            if !*leading || self.engine.stop_reason().is_some() {
+                return;
+            }
+            if !matches!(action, Action::Send(Request::Head | Request::Opening | Request::Tail { .. })) {
+                core.steps = Some(self.engine.shared.increment(Word::ReplicationSteps));
+            }
+            if let Action::Send(request) = &action {
+                if matches!(request, Request::Claim(_)) {
+                    self.engine.shared.set(Word::Claimed, 0);
+                }
+                let prepared = core.performer.prepare(request, &self.engine);
+                drop(leading);
+                self.send(core, request, prepared);
+                sent = true;
+            } else if let Err(error) = self.save(core, &action) {
+                core.todo.push_front(action);
+                core.local_retry_at = self.clock.monotonic() + LOCAL_RETRY_MS;
+                drop(leading);
+                return self.show(Snapshot { last_error: format!("local: {error}"), ..core.machine.snapshot() });
+            }
+        }
+        self.engine.shared.notify();
+    }
+
+    fn send(&self, core: &mut Core, request: &Request, prepared: io::Result<super::perform::Body>) {
+        // Calls made during the syncs before an append can still use it as their round trip.
+        if let Some((id, target_lsn)) = self.next_request(core) {
+            core.machine.synced_before_send(id, target_lsn);
+        }
+        core.sent_at = Some(self.clock.monotonic());
+        let (token, reply) = match prepared {
+            Ok(body) => core.performer.perform(request, body, &|| self.clock.monotonic()),
+            Err(error) => (TokenId::default(), Reply::Local(error.to_string())),
+        };
+        self.step(core, Event::Answered { token, reply: Box::new(reply) });
+        // A stop is shown only once it is in force.
+        if !core.todo.iter().any(|action| matches!(action, Action::Stop(_))) {
+            self.show(core.machine.snapshot());
+        }
+    }
+
+    fn save(&self, core: &Core, action: &Action) -> io::Result<()> {
+        match action {
+            Action::SaveClaim(claim) => {
+                self.engine.save_epoch(*claim)?;
+                self.engine.shared.set(Word::Claimed, 1);
+            }
+            Action::SaveAcknowledged(acknowledged) => {
+                self.has_sent.store(true, SeqCst);
+                self.engine.save_acknowledged(*acknowledged)?;
+            }
+            Action::Stop(reason) => {
+                self.engine.stop(reason.clone());
+                *lock(&self.shown) = core.machine.snapshot();
+            }
+            Action::RereadToken => core.performer.stream.client().reread_token(),
+            Action::Resolve { id, result: Ok(()) } => self.engine.shared.raise(Word::SyncResolved, id.0),
+            Action::Resolve { .. } | Action::Send(_) => {}
+        }
+        Ok(())
+    }
+
+    fn show(&self, snapshot: Snapshot) {
+        let leading = lock(&self.leading);
+        if *leading && Report::store(&self.engine.shared, &snapshot, self.clock.monotonic()) {
+            self.engine.status_changed();
+        }
+        *lock(&self.shown) = snapshot;
+    }
+}
+
+impl Task for Driver {
+    fn turn(&self) -> Next {
+        if self.closed.load(SeqCst) {
+            return Next::Idle;
+        }
+        let outcome = catch_unwind(AssertUnwindSafe(|| {
+            let (mut core, now) = (lock(&self.core), self.clock.monotonic());
+            if now >= core.polled_at + POLL_MS {
+                core.polled_at = now;
+                self.poll.get().inspect(|poll| poll(self.has_sent.load(SeqCst)));
+            }
+            self.round(&mut core, now).min(now + POLL_MS)
+        }));
+        match outcome.map(|at| at.saturating_sub(self.clock.monotonic())) {
+            Ok(0) => Next::Again,
+            Ok(wait) => Next::At(Instant::now() + Duration::from_millis(wait)),
+            Err(_) => {
+                self.engine.stop(StopReason::new(
+                    StopCode::LogFailed,
+                    "an internal error ended replication; reopen the database",
+                ));
+                self.close();
+                Next::Idle
+            }
+        }
+    }
+
+    fn schedule(&self) -> &Schedule {
+        &self.schedule
+    }
+}

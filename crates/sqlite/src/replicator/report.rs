@@ -1,0 +1,76 @@
+//! The replicator's status, shared so that every process reports the last attempt, whoever made it.
+
+use super::machine::Snapshot;
+use crate::engine::{StatusParts, wall};
+use crate::shared::{Shared, Text};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+/// Characters of an error that fit into shared memory after JSON escaping.
+const ERROR_CHARACTERS_MAX: usize = 600;
+
+/// Times are Unix milliseconds.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Report {
+    state: Option<String>,
+    condition: Option<String>,
+    since: Option<u64>,
+    attempts: u32,
+    retry_at: Option<u64>,
+    last_error: Option<String>,
+    batch_bytes: Option<u64>,
+}
+
+impl Report {
+    pub fn load(shared: &Shared) -> Self {
+        serde_json::from_slice(&shared.text(Text::Replication)).unwrap_or_default()
+    }
+
+    /// Stores `shown`, whose clock reads `now`. Returns whether more than the batch size changed.
+    pub fn store(shared: &Shared, shown: &Snapshot, now: u64) -> bool {
+        let to_wall = |at: u64| (wall().0 + at).saturating_sub(now);
+        let (before, condition) =
+            (Self::load(shared), shown.condition.map(|(condition, _)| condition.as_str().to_owned()));
+        let report = Self {
+            state: Some(shown.state.to_owned()),
+            since: before
+                .since
+                .filter(|_| before.condition == condition)
+                .or(shown.condition.map(|(_, since)| to_wall(since))),
+            condition,
+            attempts: shown.attempts,
+            retry_at: shown.retry_at.map(to_wall),
+            last_error: (!shown.last_error.is_empty())
+                .then(|| shown.last_error.chars().take(ERROR_CHARACTERS_MAX).collect()),
+            batch_bytes: Some(shown.batch_bytes),
+        };
+        shared.set_text(Text::Replication, &serde_json::to_vec(&report).unwrap_or_default());
+        report != Self { batch_bytes: report.batch_bytes, ..before }
+    }
+
+    pub fn retry_in_ms(&self) -> Option<u64> {
+        self.retry_at.map(|at| at.saturating_sub(wall().0))
+    }
+
+    /// The condition and the last error; empty while replication is healthy.
+    pub fn trouble(self) -> String {
+        self.condition.into_iter().chain(self.last_error).collect::<Vec<_>>().join(": ")
+    }
+
+    pub fn parts(&self, stopped: bool, waiting: usize) -> StatusParts {
+        let state = if stopped { "stopped" } else { self.state.as_deref().unwrap_or("unclaimed") };
+        StatusParts {
+            role: state.to_owned(),
+            replication: json!({
+                "condition": self.condition,
+                "since": self.since,
+                "attempts": self.attempts,
+                "retry_in_ms": self.retry_in_ms(),
+                "last_error": self.last_error,
+                "batch_bytes_max": self.batch_bytes,
+                "synced_waiting": waiting,
+            }),
+            ownership: json!({ "state": state, "reason": null, "text": null }),
+        }
+    }
+}

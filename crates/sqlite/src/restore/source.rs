@@ -1,0 +1,267 @@
+//! Rebuilding a database from a snapshot image and the commits after it.
+
+use crate::batch::manifest::{Image, MANIFEST_BYTES, Manifest};
+use crate::batch::{Boundary, Sink, StreamFault, StreamReader, Until};
+use crate::bind::{BindError, Restoring};
+use crate::replicator::StreamError;
+use crate::replicator::connect::{Found, Remote};
+use bytes::Bytes;
+use highwater_base::Offset;
+use highwater_client::snapshot::{SnapshotHead, Snapshots};
+use highwater_disk::Disk;
+use std::io;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::mpsc::sync_channel;
+
+/// Bytes per request. Up to three responses are in memory.
+const READ_BYTES: u64 = 4 << 20;
+
+/// How often a read starts over because a new snapshot replaced what it was reading.
+const RESTARTS_MAX: u32 = 5;
+
+/// How far a restore is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RestoreProgress {
+    /// Bytes of the stream that were read.
+    pub bytes: u64,
+    /// Bytes that the stream had when the restore began; it may have grown since.
+    pub bytes_total: u64,
+    /// The last commit that was applied.
+    pub lsn: u64,
+}
+
+pub(crate) type Report<'a> = &'a mut dyn FnMut(RestoreProgress);
+
+/// A database's stream and its snapshot.
+pub(crate) struct Source<'a> {
+    pub remote: &'a Remote,
+    pub found: Found,
+    pub snapshot: SnapshotHead,
+    /// Lists only the images that the retained stream continues.
+    pub manifest: Manifest,
+}
+
+pub(crate) struct Rebuilt {
+    pub restoring: Restoring,
+    pub reader: StreamReader,
+}
+
+impl<'a> Source<'a> {
+    pub fn open(remote: &'a Remote) -> Result<Self, StreamError> {
+        match Self::look(remote) {
+            // The snapshot may have been replaced between two requests.
+            Err(StreamError::NotFound { .. }) => Self::look(remote),
+            source => source,
+        }
+    }
+
+    fn look(remote: &'a Remote) -> Result<Self, StreamError> {
+        let found = remote.look()?.ok_or_else(|| StreamError::NotFound { url: remote.url() })?;
+        if !remote.holds_database(&found.head)? {
+            return Err(StreamError::Empty { url: remote.url() });
+        }
+        let snapshots = Snapshots::new(&remote.stream, found.head.incarnation);
+        let snapshot = remote.request(|| snapshots.head())?;
+        let read = |offset| {
+            let bytes = remote.request(|| snapshots.read(offset, 0..MANIFEST_BYTES as u64))?;
+            Manifest::decode(&bytes).map_err(|error| damaged_snapshot(remote, offset, error))
+        };
+        let mut manifest = match snapshot.offset.map(read) {
+            Some(Err(error)) if snapshot.head.retained > Offset(0) => return Err(error),
+            Some(Ok(manifest)) => manifest,
+            _ => Manifest::default(),
+        };
+        manifest.images.retain(|image| image.boundary.offset >= snapshot.head.retained);
+        Ok(Self { remote, found, snapshot, manifest })
+    }
+
+    pub fn snapshots(&self) -> Snapshots<'a> {
+        Snapshots::new(&self.remote.stream, self.found.head.incarnation)
+    }
+
+    /// The oldest state that can be rebuilt.
+    pub fn oldest(&self) -> Boundary {
+        self.manifest
+            .images
+            .last()
+            .filter(|_| self.snapshot.head.retained > Offset(0))
+            .map(|image| image.boundary)
+            .unwrap_or_default()
+    }
+
+    /// Rebuilds the database for `path`, starting over if a new snapshot gets in the way.
+    pub fn rebuild(
+        &mut self,
+        disk: &Arc<dyn Disk>,
+        path: &Path,
+        until: Until,
+        report: Report<'_>,
+    ) -> Result<Rebuilt, StreamError> {
+        for _ in 0..RESTARTS_MAX {
+            match self.rebuild_once(disk, path, until, report) {
+                Err(StreamError::NotFound { .. } | StreamError::Retained { .. }) => *self = Self::open(self.remote)?,
+                result => return result,
+            }
+        }
+        self.rebuild_once(disk, path, until, report)
+    }
+
+    /// Starts from the latest image that fits, or from an older state if that image is unreadable.
+    pub fn rebuild_once(
+        &self,
+        disk: &Arc<dyn Disk>,
+        path: &Path,
+        until: Until,
+        report: Report<'_>,
+    ) -> Result<Rebuilt, StreamError> {
+        let retained = self.snapshot.head.retained.0;
+        let fits = |image: &&Image| image.boundary.lsn <= until.lsn && image.boundary.time <= Some(until.time);
+        let mut failure = StreamError::Retained { url: self.remote.url(), retained };
+        for image in self.manifest.images.iter().filter(fits).map(Some).chain((retained == 0).then_some(None)) {
+            let mut restoring = Restoring::begin(disk, path)?;
+            let (start, range) = image.map(|image| (image.boundary, image.bytes.clone())).unwrap_or_default();
+            let (total, mut bytes) = (range.end - range.start + self.snapshot.head.next.since(start.offset), 0);
+            let mut count = |more: usize, lsn| {
+                bytes += more as u64;
+                report(RestoreProgress { bytes, bytes_total: total.max(bytes), lsn });
+            };
+            let loaded = image.map_or(Ok(()), |image| self.load(image, &mut restoring, &mut count));
+            let try_older = matches!(
+                loaded,
+                Err(StreamError::Damaged { .. } | StreamError::Refused { .. } | StreamError::Unreachable { .. })
+            );
+            let mut reader = StreamReader::resume(start, until);
+            match loaded.and_then(|()| self.replay(&mut reader, &mut restoring, &mut count)) {
+                Ok(()) => return Ok(Rebuilt { restoring, reader }),
+                Err(error) => failure = error,
+            }
+            // The next attempt clears whatever this leaves.
+            drop(restoring.abandon());
+            if !try_older {
+                break;
+            }
+        }
+        Err(failure)
+    }
+
+    fn load(
+        &self,
+        image: &Image,
+        restoring: &mut Restoring,
+        count: &mut dyn FnMut(usize, u64),
+    ) -> Result<(), StreamError> {
+        restoring.start_at(image.boundary.lsn);
+        self.read_snapshot(image.bytes.clone(), &mut |bytes| restoring.push(bytes).map(|()| count(bytes.len(), 0)))?;
+        if restoring.lsn() != image.boundary.lsn || restoring.partial_bytes() > 0 {
+            return Err(damaged_snapshot(self.remote, image.boundary.offset, "an image has the wrong length"));
+        }
+        Ok(())
+    }
+
+    /// Passes a range of the snapshot to `each`, which reports corruption as `InvalidData`.
+    pub fn read_snapshot(
+        &self,
+        mut range: Range<u64>,
+        each: &mut dyn FnMut(&[u8]) -> io::Result<()>,
+    ) -> Result<(), StreamError> {
+        let offset = self.snapshot.offset.unwrap_or_default();
+        let fetch = || {
+            let part = range.start..range.end.min(range.start.saturating_add(READ_BYTES));
+            let bytes = self.remote.request(|| self.snapshots().read(offset, part.clone()))?;
+            range.start += bytes.len() as u64;
+            Ok((bytes, range.is_empty()))
+        };
+        prefetched(fetch, |bytes| match each(bytes) {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                Err(damaged_snapshot(self.remote, offset, error))
+            }
+            result => Ok(result.map(|()| false).map_err(BindError::Io)?),
+        })
+    }
+
+    /// Feeds `reader` until it is done or the stream ends.
+    pub fn replay(
+        &self,
+        reader: &mut StreamReader,
+        sink: &mut dyn Sink,
+        count: &mut dyn FnMut(usize, u64),
+    ) -> Result<(), StreamError> {
+        let mut at = reader.next();
+        let fetch = || {
+            let piece = self.remote.read(at, READ_BYTES, self.found.head.incarnation)?;
+            at = piece.next;
+            Ok((piece.body.clone(), piece.body.is_empty() || piece.up_to_date))
+        };
+        prefetched(fetch, |bytes| {
+            self.push(reader, bytes, sink)?;
+            count(bytes.len(), reader.lsn());
+            Ok(reader.is_done())
+        })?;
+        if !reader.is_done() && reader.next() != reader.offset() {
+            return Err(damaged(&self.remote.url(), reader, "it ends inside a batch"));
+        }
+        Ok(())
+    }
+
+    pub fn push(&self, reader: &mut StreamReader, bytes: &[u8], sink: &mut dyn Sink) -> Result<(), StreamError> {
+        reader.push(bytes, sink).map_err(|fault| match fault {
+            StreamFault::Sink(error) if error.kind() != io::ErrorKind::InvalidData => BindError::Io(error).into(),
+            fault => damaged(&self.remote.url(), reader, fault),
+        })
+    }
+}
+
+/// Fetches the next response while `apply` handles the current one. Either returns `true` to finish.
+fn prefetched(
+    mut fetch: impl FnMut() -> Result<(Bytes, bool), StreamError> + Send,
+    mut apply: impl FnMut(&[u8]) -> Result<bool, StreamError>,
+) -> Result<(), StreamError> {
+    std::thread::scope(|scope| {
+        let (sender, responses) = sync_channel(1);
+        let fetch_all = move || loop {
+            let response = fetch();
+            let last = !matches!(response, Ok((_, false)));
+            if sender.send(response).is_err() || last {
+                return;
+            }
+        };
+        std::thread::Builder::new().spawn_scoped(scope, fetch_all).map_err(BindError::Io)?;
+        for response in responses {
+            if apply(&response?.0)? {
+                break;
+            }
+        }
+        Ok(())
+    })
+}
+
+fn damaged_snapshot(remote: &Remote, offset: Offset, fault: impl std::fmt::Display) -> StreamError {
+    StreamError::Damaged { url: remote.url(), offset: offset.0, found: format!("its snapshot is unreadable: {fault}") }
+}
+
+/// The error for a stream that cannot be applied any further, with the way to recover what precedes the fault.
+fn damaged(url: &str, reader: &StreamReader, fault: impl std::fmt::Display) -> StreamError {
+    let found = match reader.lsn() {
+        0 => fault.to_string(),
+        good => format!(
+            "{fault}. The last good commit is {good}; recover it with `highwater db restore --commit {good} {url} FILE`"
+        ),
+    };
+    StreamError::Damaged { url: url.to_owned(), offset: reader.offset().0, found }
+}
+
+impl Sink for Restoring {
+    fn record_bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.push(bytes)
+    }
+
+    fn void(&mut self) {
+        Restoring::void(self);
+    }
+
+    fn committed(&mut self, _lsn: u64) -> io::Result<()> {
+        Ok(())
+    }
+}

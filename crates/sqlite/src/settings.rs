@@ -1,0 +1,33 @@
+//! A database's own settings, in `settings.json` beside its log.
+
+use crate::engine::Layout;
+use crate::engine::inspect::read_json;
+use highwater_base::Random;
+use highwater_disk::{Disk, OpenMode, SystemRandom};
+use std::io;
+use std::path::Path;
+
+/// The point-in-time window of a newly bound database: one day.
+pub const RETENTION_MS_DEFAULT: u64 = 24 * 3_600_000;
+
+/// The point-in-time window. `None` keeps all history, as does a missing or unreadable setting.
+#[must_use]
+pub fn retention_ms(disk: &dyn Disk, database: &Path) -> Option<u64> {
+    read_json(disk, &Layout::of(database).settings()).ok()?["retention_ms"].as_u64()
+}
+
+/// Sets the point-in-time window. Running processes use it for their next snapshot.
+/// # Errors
+/// The system's.
+pub fn set_retention_ms(disk: &dyn Disk, database: &Path, window: Option<u64>) -> io::Result<()> {
+    replace(disk, &Layout::of(database).settings(), &serde_json::json!({ "retention_ms": window }).to_string())
+}
+
+/// Replaces a small file atomically and durably. Several processes may do so at once.
+pub(crate) fn replace(disk: &dyn Disk, path: &Path, text: &str) -> io::Result<()> {
+    let temporary = path.with_extension(format!("{:016x}.new", SystemRandom.next_u64()));
+    let file = disk.open(&temporary, OpenMode::CreateNew)?;
+    let written = file.write_at(text.as_bytes(), 0).and_then(|()| file.sync_all());
+    written.and_then(|()| disk.rename(&temporary, path)).inspect_err(|_| drop(disk.remove(&temporary)))?;
+    disk.sync_directory(path.parent().unwrap_or(path))
+}

@@ -1,0 +1,232 @@
+//! The layout of the shared memory: a header, and tables that grow without moving.
+
+use highwater_disk::File;
+use highwater_disk::memory::{self, Memory};
+use std::io;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, OnceLock, Weak};
+
+/// Each process locks one of SQLite's 510 reader bytes.
+pub(crate) const PROCESSES_MAX: usize = 510;
+
+/// Change the last byte with any change of layout or meaning: other versions then refuse to attach.
+const MAGIC: u64 = u64::from_le_bytes(*b"HWSHARE1");
+
+/// Words in the header and in a table's first chunk. Each further chunk is twice as large.
+const CHUNK_WORDS: usize = 8 << 10;
+/// Enough for two words for each of 2^32 pages.
+const CHUNKS_MAX: usize = 21;
+const TABLES: usize = Table::PageHashes as usize + 1;
+
+// Sections of the header, in words.
+const ALLOCATED: usize = 40;
+pub(super) const LOCKS: usize = 48;
+pub(super) const POSITIONS: usize = 64;
+const MEMBERS: usize = 128;
+pub(super) const TEXTS: usize = MEMBERS + PROCESSES_MAX;
+const _: () = assert!((Word::Progress as usize) < ALLOCATED && ALLOCATED + TABLES <= LOCKS);
+
+/// A single shared value.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Word {
+    Magic,
+    /// The last member ID issued. IDs are not reused.
+    LastMember,
+    /// Entries of the member table that were ever used.
+    Slots,
+    /// Start of the newest log segment.
+    Segment,
+    /// Start of the newest segment whose name and header are durable.
+    SyncedSegment,
+    /// The log below this position is durable.
+    Synced,
+    SyncFailed,
+    /// A commit is waiting for the background sync.
+    SyncDue,
+    /// File offset at which the zeros ahead of the log end.
+    Zeroed,
+    /// The member whose commit is undecided, or 0.
+    Writer,
+    /// That commit's last `-wal` frame.
+    CommitFrame,
+    /// That commit writes a gap page.
+    WritesGap,
+    /// No page below this one is a gap; 0 if there are none.
+    FirstGap,
+    /// The database file has disk space up to here.
+    Reserved,
+    /// The database file holds the log below this position, perhaps unsynced.
+    Backfilled,
+    /// Every page of the database file has a checksum.
+    Verifying,
+    DatabasePages,
+    WalPages,
+    /// `MetaFile::state`.
+    MetaFile,
+    /// Overrides `max_pending_bytes` unless 0.
+    BacklogMax,
+    /// Some process has had a read-write connection.
+    Writable,
+    /// The epoch in `meta` was won by these processes and can be continued.
+    Claimed,
+    /// Counts replication steps that make another process's replicator state stale.
+    ReplicationSteps,
+    /// The highest commit that a `synced()` call waits for.
+    SyncTarget,
+    /// `synced()` calls made, and how many of them have resolved.
+    SyncRequested,
+    SyncResolved,
+    /// Changes whenever a waiting `synced()` should look again.
+    Progress,
+}
+
+/// An array of words, initially zero.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Table {
+    WalIndex,
+    DatabaseChecksums,
+    WalChecksums,
+    /// For each commit frame, the end of its log record.
+    FrameEnds,
+    PageHashes,
+}
+
+/// One process's view of the shared state.
+pub(crate) struct Shared {
+    /// This member's ID, which is also the byte it holds in the lock file.
+    pub id: u64,
+    /// Its index in the member table.
+    pub slot: usize,
+    /// `shm` and the lock file. `None` if no other process can attach.
+    files: Option<(Arc<dyn File>, Weak<dyn File>)>,
+    header: Arc<dyn Memory>,
+    chunks: [[OnceLock<Arc<dyn Memory>>; CHUNKS_MAX]; TABLES],
+}
+
+impl Shared {
+    /// State for a database that one process has opened exclusively.
+    pub fn private() -> Arc<Self> {
+        Self::enter(None, memory::private(CHUNK_WORDS * 8), 0)
+    }
+
+    /// Maps `file`, which is empty for the first process.
+    pub fn map(file: Arc<dyn File>, lock: &Arc<dyn File>, slot: usize) -> io::Result<Arc<Self>> {
+        let header = file.map(0, CHUNK_WORDS * 8)?;
+        if ![0, MAGIC].contains(&header.words()[Word::Magic as usize].load(SeqCst)) {
+            return Err(io::Error::other("it is open in another release of the extension; restart all its processes"));
+        }
+        Ok(Self::enter(Some((file, Arc::downgrade(lock))), header, slot))
+    }
+
+    fn enter(files: Option<(Arc<dyn File>, Weak<dyn File>)>, header: Arc<dyn Memory>, slot: usize) -> Arc<Self> {
+        let mut shared = Self { id: 0, slot, files, header, chunks: Default::default() };
+        shared.set(Word::Magic, MAGIC);
+        shared.id = shared.increment(Word::LastMember);
+        shared.raise(Word::Slots, slot as u64 + 1);
+        shared.members()[slot].store(shared.id << 32, SeqCst);
+        Arc::new(shared)
+    }
+
+    pub fn is_private(&self) -> bool {
+        self.files.is_none()
+    }
+
+    /// Whether a member is still attached. In doubt it is, so that its locks stay.
+    pub fn is_alive(&self, id: u64) -> bool {
+        let lock = self.files.as_ref().filter(|_| id != self.id).and_then(|(_, lock)| lock.upgrade());
+        lock.is_none_or(|lock| lock.is_range_locked(id, 1).unwrap_or(true))
+    }
+
+    /// A word per process: its ID in the high half, its SQLite locks in the low half.
+    pub fn members(&self) -> &[AtomicU64] {
+        &self.header()[MEMBERS..][..self.get(Word::Slots) as usize]
+    }
+
+    pub fn processes(&self) -> usize {
+        self.members()
+            .iter()
+            .map(|member| member.load(SeqCst) >> 32)
+            .filter(|id| *id != 0 && self.is_alive(*id))
+            .count()
+    }
+
+    pub(super) fn header(&self) -> &[AtomicU64] {
+        self.header.words()
+    }
+
+    pub fn word(&self, word: Word) -> &AtomicU64 {
+        &self.header()[word as usize]
+    }
+
+    pub fn get(&self, word: Word) -> u64 {
+        self.word(word).load(SeqCst)
+    }
+
+    pub fn set(&self, word: Word, value: u64) {
+        self.word(word).store(value, SeqCst);
+    }
+
+    pub fn raise(&self, word: Word, value: u64) {
+        self.word(word).fetch_max(value, SeqCst);
+    }
+
+    /// Returns the new value.
+    pub fn increment(&self, word: Word) -> u64 {
+        self.word(word).fetch_add(1, SeqCst) + 1
+    }
+
+    /// Wakes the callers of `synced()` in all processes.
+    pub fn notify(&self) {
+        self.increment(Word::Progress);
+        memory::wake(self.word(Word::Progress));
+    }
+
+    /// The table from `index` to the end of its chunk, which is allocated if necessary.
+    pub fn entries(&self, table: Table, index: usize) -> io::Result<&[AtomicU64]> {
+        let chunk = chunk_of(index);
+        let (words, before) = (CHUNK_WORDS << chunk, (CHUNK_WORDS << chunk) - CHUNK_WORDS);
+        let cell = &self.chunks[table as usize][chunk];
+        let memory = match cell.get() {
+            Some(memory) => memory,
+            None => {
+                let offset = (CHUNK_WORDS + before * TABLES + words * table as usize) as u64 * 8;
+                let memory = match &self.files {
+                    Some((file, _)) => file.map(offset, words * 8)?,
+                    None => memory::private(words * 8),
+                };
+                self.header()[ALLOCATED + table as usize].fetch_or(1 << chunk, SeqCst);
+                cell.get_or_init(|| memory)
+            }
+        };
+        Ok(&memory.words()[index - before..])
+    }
+
+    pub fn entry(&self, table: Table, index: usize) -> io::Result<&AtomicU64> {
+        Ok(&self.entries(table, index)?[0])
+    }
+
+    /// Allocates the entries below `end`, so that using them cannot fail in this process.
+    pub fn allocate(&self, table: Table, end: usize) -> io::Result<()> {
+        (0..=chunk_of(end)).try_for_each(|chunk| self.entry(table, (CHUNK_WORDS << chunk) - CHUNK_WORDS).map(drop))
+    }
+
+    pub fn is_allocated(&self, table: Table, index: usize) -> bool {
+        self.header()[ALLOCATED + table as usize].load(SeqCst) >> chunk_of(index) & 1 == 1
+    }
+
+    /// Reads an entry without needing disk space.
+    pub fn read(&self, table: Table, index: usize) -> io::Result<u64> {
+        if self.is_allocated(table, index) { Ok(self.entry(table, index)?.load(SeqCst)) } else { Ok(0) }
+    }
+
+    /// In a forked child: SQLite writes to the wal-index when it rolls back an inherited transaction.
+    pub fn unshare(&self) {
+        self.header.unshare();
+        self.chunks.iter().flatten().filter_map(OnceLock::get).for_each(|memory| memory.unshare());
+    }
+}
+
+fn chunk_of(index: usize) -> usize {
+    (index / CHUNK_WORDS + 1).ilog2() as usize
+}

@@ -1,0 +1,146 @@
+//! One attempt: build and publish a snapshot, read it back, then move retention.
+
+use super::policy::{Facts, State};
+use super::upload::{Verifier, bytes_max, upload};
+use crate::batch::Until;
+use crate::batch::manifest::{Image, MANIFEST_BYTES, Manifest};
+use crate::bind::BindError;
+use crate::engine::Layout;
+use crate::meta::Meta;
+use crate::record::encode_image;
+use crate::replicator::StreamError;
+use crate::replicator::connect::Remote;
+use crate::restore::source::{Rebuilt, Report, Source};
+use highwater_base::Millis;
+use highwater_disk::{Disk, File, OpenMode};
+use std::io;
+use std::sync::Arc;
+
+pub(super) struct Attempt<'a> {
+    pub disk: &'a Arc<dyn Disk>,
+    pub layout: &'a Layout,
+    pub remote: &'a Remote,
+    /// Durable, so that after a power loss the owner never has to read what retention removed.
+    pub meta: &'a Meta,
+    pub facts: Facts,
+}
+
+impl Attempt<'_> {
+    pub fn run(&self, state: &mut State, force: bool, report: Report<'_>) -> Result<(), StreamError> {
+        let mut source = self.look(state)?;
+        let publishes = self.meta.acknowledged_lsn > state.commit && (force || state.is_outdated(self.facts));
+        if publishes {
+            self.publish(&source, report)?;
+            source = self.look(state)?;
+        }
+        let images = &source.manifest.images;
+        let expired = images
+            .iter()
+            .map(|image| image.boundary)
+            .find(|at| self.facts.has_expired(*at) && at.offset.0 > state.retained_offset);
+        for image in images.iter().filter(|_| publishes || expired.is_some()) {
+            let mut verifier = Verifier::new(image.bytes.end - image.bytes.start).map_err(BindError::Io)?;
+            source.read_snapshot(image.bytes.clone(), &mut |bytes| verifier.push(bytes))?;
+        }
+        if let Some(at) = expired {
+            self.remote.request(|| source.snapshots().retain(at.offset))?;
+            state.retained_offset = at.offset.0;
+        }
+        Ok(())
+    }
+
+    fn look(&self, state: &mut State) -> Result<Source<'_>, StreamError> {
+        let (source, binding) = (Source::open(self.remote)?, &self.meta.binding);
+        if source.found.head.incarnation != binding.incarnation
+            || source.found.identity.cluster_id != binding.cluster_id
+        {
+            return Err(StreamError::Replaced { url: self.remote.url() });
+        }
+        let latest = source.manifest.images.first().map(|image| image.boundary).unwrap_or_default();
+        (state.offset, state.commit, state.commit_ms) = (latest.offset.0, latest.lsn, latest.time.map(|time| time.0));
+        state.bytes = source.manifest.images.last().map_or(0, |image| image.bytes.end);
+        (state.retained_offset, state.retention_ms) = (source.snapshot.head.retained.0, source.manifest.retention_ms);
+        Ok(source)
+    }
+
+    fn publish(&self, source: &Source<'_>, report: Report<'_>) -> Result<(), StreamError> {
+        // Also shows a missing permission before the expensive part.
+        if source.snapshot.bytes_max.is_some() {
+            self.remote.request(|| source.snapshots().discard_parts())?;
+        }
+        let (io_error, path) = (BindError::io(self.layout), self.layout.folder.join("snapshot.new"));
+        // The copies must not take the space that commits need.
+        let needed = 3 * self.facts.database_bytes;
+        if self.disk.free_bytes(&self.layout.folder).map_err(&io_error)? < needed {
+            return Err(io_error(io::Error::new(
+                io::ErrorKind::StorageFull,
+                format!("a snapshot needs {needed} bytes of free space"),
+            ))
+            .into());
+        }
+        let file = self.disk.open(&path, OpenMode::Create).map_err(&io_error)?;
+        self.disk.remove(&path).map_err(&io_error)?;
+
+        let mut manifest = Manifest {
+            retention_ms: self.facts.retention_ms,
+            window_start: source.manifest.window_start,
+            images: Vec::new(),
+        };
+        let mut add = |manifest: &mut Manifest, until, keep: &dyn Fn(&Rebuilt) -> bool| {
+            let rebuilt = source.rebuild_once(self.disk, &self.layout.snapshot_copy(), until, report)?;
+            manifest.window_start = rebuilt.reader.stopped_at().or(manifest.window_start);
+            let written =
+                if keep(&rebuilt) { append_image(manifest, &*file, &rebuilt, bytes_max(source)) } else { Ok(()) };
+            written.and(rebuilt.restoring.abandon()).map_err(&io_error)?;
+            Ok::<_, StreamError>(rebuilt.reader.boundary())
+        };
+        let commit = self.meta.acknowledged_lsn;
+        let latest = add(&mut manifest, Until::commit(commit), &|rebuilt| rebuilt.reader.lsn() == commit)?;
+        if latest.lsn != commit {
+            return Err(StreamError::NoCommit { url: self.remote.url(), commit, last: latest.lsn });
+        }
+        let oldest = source.oldest();
+        let cutoff =
+            self.facts.cutoff().map(Millis).filter(|cutoff| Some(*cutoff) >= manifest.window_start.max(oldest.time));
+        if !self.facts.has_expired(latest) {
+            if let Some(time) = cutoff {
+                add(&mut manifest, Until { lsn: commit, time }, &|rebuilt| {
+                    self.facts.has_expired(rebuilt.reader.boundary())
+                })?;
+            }
+            if manifest.images.len() == 1 && oldest.lsn > 0 {
+                add(&mut manifest, Until::commit(oldest.lsn), &|_| true)?;
+            }
+        }
+        upload(source, &manifest, &*file)
+    }
+}
+
+fn append_image(
+    manifest: &mut Manifest,
+    file: &dyn File,
+    Rebuilt { restoring, reader }: &Rebuilt,
+    bytes_max: u64,
+) -> io::Result<()> {
+    let start = manifest.images.last().map_or(MANIFEST_BYTES as u64, |image| image.bytes.end);
+    let (boundary, mut end) = (reader.boundary(), start);
+    let mut write = |bytes: &[u8]| {
+        file.write_at(bytes, end)?;
+        end += bytes.len() as u64;
+        let too_large = || format!("snapshot_too_large: the server takes {bytes_max} bytes; all history is kept");
+        if end > bytes_max { Err(io::Error::other(too_large())) } else { Ok(()) }
+    };
+    let shape = (restoring.page_size(), restoring.pages());
+    if encode_image(
+        boundary.lsn,
+        boundary.time,
+        shape,
+        &mut |number, page| restoring.read_page(number, page),
+        &mut write,
+    )? != restoring.checksum()
+    {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot's working copy is corrupt"));
+    }
+    manifest.images.push(Image { boundary, bytes: start..end });
+    Ok(())
+}

@@ -1,0 +1,134 @@
+//! When a snapshot is due and what has expired. No I/O and no clock.
+
+use crate::batch::Boundary;
+use serde::{Deserialize, Serialize};
+
+/// Less than this replays in a few milliseconds.
+pub(super) const TAIL_BYTES_MIN: u64 = 1 << 20;
+const PAUSE_MS_MIN: u64 = 10_000;
+const PAUSE_MS_MAX: u64 = 3_600_000;
+/// Snapshots pause this many times as long as they took.
+const PAUSE_FACTOR: u64 = 4;
+
+/// The stream's snapshot as last seen, and the result of the last attempt. Times are Unix milliseconds.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct State {
+    /// The stream offset of the snapshot; 0 if there is none.
+    pub offset: u64,
+    /// Its commit.
+    pub commit: u64,
+    /// That commit's time.
+    pub commit_ms: Option<u64>,
+    /// Its size.
+    pub bytes: u64,
+    /// The first byte that the stream retains.
+    pub retained_offset: u64,
+    /// The point-in-time window that the snapshot records.
+    pub retention_ms: Option<u64>,
+    /// Consecutive failed attempts.
+    pub failures: u32,
+    /// Why the last one failed.
+    pub last_error: Option<String>,
+    /// No background attempt starts before this time.
+    pub next_attempt_ms: u64,
+}
+
+/// What the decisions depend on.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Facts {
+    pub now_ms: u64,
+    pub retention_ms: Option<u64>,
+    pub stream_end: u64,
+    pub database_bytes: u64,
+}
+
+impl Facts {
+    /// Commits before this time are outside the window.
+    pub fn cutoff(self) -> Option<u64> {
+        self.retention_ms.map(|window| self.now_ms.saturating_sub(window))
+    }
+
+    /// A commit without a time may be recent, so only a window of zero expires it.
+    fn is_old(self, time: Option<u64>) -> bool {
+        self.retention_ms == Some(0) || (time.is_some() && time <= self.cutoff())
+    }
+
+    /// Whether the history before `at` may be deleted.
+    pub fn has_expired(self, at: Boundary) -> bool {
+        at.offset.0 <= self.stream_end && self.is_old(at.time.map(|time| time.0))
+    }
+}
+
+impl State {
+    /// Whether a new snapshot would about halve what a restore reads, or must record a new window.
+    pub(super) fn is_outdated(&self, facts: Facts) -> bool {
+        let tail = facts.stream_end.saturating_sub(self.offset);
+        match self.offset {
+            0 => tail >= TAIL_BYTES_MIN.max(2 * facts.database_bytes),
+            _ => {
+                tail >= TAIL_BYTES_MIN.max(facts.database_bytes)
+                    || (tail > 0 && self.retention_ms != facts.retention_ms)
+            }
+        }
+    }
+
+    /// `quiet` says that writing has stopped, so that there is no load to make way for.
+    pub(super) fn is_due(&self, facts: Facts, quiet: bool) -> bool {
+        // A longer pause means that the clock was set back.
+        let paused = (1..=PAUSE_MS_MAX).contains(&self.next_attempt_ms.saturating_sub(facts.now_ms));
+        let expired = self.retained_offset < self.offset && facts.is_old(self.commit_ms);
+        (!paused || (quiet && self.failures == 0)) && (expired || self.is_outdated(facts))
+    }
+
+    pub(super) fn finish(&mut self, error: Option<String>, now_ms: u64, took_ms: u64) {
+        self.failures = if error.is_some() { self.failures.saturating_add(1) } else { 0 };
+        self.last_error = error;
+        self.next_attempt_ms =
+            now_ms + (PAUSE_MS_MIN.max(took_ms * PAUSE_FACTOR) << self.failures.min(10)).min(PAUSE_MS_MAX);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use highwater_base::{Millis, Offset};
+
+    const FACTS: Facts =
+        Facts { now_ms: 100_000, retention_ms: Some(1_000), stream_end: 9 << 20, database_bytes: 4 << 20 };
+
+    #[test]
+    fn only_acknowledged_history_known_to_be_outside_a_set_window_expires() {
+        let at = |offset, time: Option<u64>| Boundary {
+            offset: Offset(offset),
+            time: time.map(Millis),
+            ..Boundary::default()
+        };
+        assert!(FACTS.has_expired(at(5, Some(99_000))));
+        assert!(!FACTS.has_expired(at(5, Some(99_001))));
+        assert!(!FACTS.has_expired(at(10 << 20, Some(1))));
+        assert!(!FACTS.has_expired(at(5, None)));
+        assert!(Facts { retention_ms: Some(0), ..FACTS }.has_expired(at(5, None)));
+        assert!(!Facts { retention_ms: None, ..FACTS }.has_expired(at(5, Some(1))));
+    }
+
+    #[test]
+    fn attempts_pause_under_load_and_back_off_after_failures() {
+        let mut state = State::default();
+        assert!(state.is_due(FACTS, false));
+        state.finish(None, FACTS.now_ms, 1);
+        assert!(!state.is_due(FACTS, false) && state.is_due(FACTS, true));
+        state.finish(Some("forbidden".into()), FACTS.now_ms, 1);
+        assert!(!state.is_due(Facts { now_ms: 119_999, ..FACTS }, true));
+        assert!(state.is_due(Facts { now_ms: 120_000, ..FACTS }, false));
+    }
+
+    #[test]
+    fn an_idle_database_is_due_once_when_its_snapshot_leaves_the_window() {
+        let state = State { offset: FACTS.stream_end, commit_ms: Some(100_000), ..State::default() };
+        let later = Facts { now_ms: 101_000, ..FACTS };
+        assert!(!state.is_due(FACTS, true) && state.is_due(later, true));
+        assert!(!State { retained_offset: state.offset, ..state }.is_due(later, true));
+    }
+}

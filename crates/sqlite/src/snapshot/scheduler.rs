@@ -1,0 +1,147 @@
+//! Runs snapshot attempts: in the background, at process exit, or on request.
+
+use super::build::Attempt;
+use super::policy::{Facts, State, TAIL_BYTES_MIN};
+use crate::bind::BindError;
+use crate::engine::inspect::read_json;
+use crate::engine::{Engine, wall};
+use crate::host::threads;
+use crate::replicator::connect::Remote;
+use crate::replicator::{ConnectOptions, StreamError};
+use crate::restore::RestoreProgress;
+use crate::settings;
+use crate::shared::Lock;
+use highwater_disk::Disk;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::time::{Duration, Instant};
+
+/// A process waits at exit for the snapshot of a database up to this size, so that short jobs get snapshots too.
+const EXIT_BYTES_MAX: u64 = 64 << 20;
+
+/// An idle database is checked at every this many polls.
+const IDLE_POLLS: u64 = 10;
+
+/// This process's ID while it runs an attempt: one at a time bounds its memory and disk use.
+static RUNNING: AtomicU32 = AtomicU32::new(0);
+
+type Client = Box<dyn Fn() -> highwater_client::Options + Send + Sync>;
+
+pub(crate) struct Scheduler {
+    engine: Arc<Engine>,
+    client: Client,
+    /// The stream's end at the last poll, and the polls since it changed.
+    stream_end: AtomicU64,
+    idle_polls: AtomicU64,
+}
+
+impl Scheduler {
+    pub fn new(engine: Arc<Engine>, client: Client) -> Arc<Self> {
+        Arc::new(Self { engine, client, stream_end: AtomicU64::new(0), idle_polls: AtomicU64::new(0) })
+    }
+
+    pub fn poll(self: &Arc<Self>) {
+        let end = self.engine.progress().stream_end.0;
+        if self.stream_end.swap(end, SeqCst) != end {
+            self.idle_polls.store(0, SeqCst);
+        }
+        let idle = self.idle_polls.fetch_add(1, SeqCst);
+        if (idle == 0 || idle % IDLE_POLLS == 2) && self.is_due(idle > 0) {
+            self.start();
+        }
+    }
+
+    /// At exit.
+    pub fn finish(self: &Arc<Self>, at_most: Duration) {
+        let started = Instant::now();
+        let wait = || {
+            while RUNNING.load(SeqCst) == std::process::id() && started.elapsed() < at_most {
+                std::thread::sleep(Duration::from_millis(2));
+            }
+            started.elapsed() < at_most
+        };
+        if self.engine.database_bytes() <= EXIT_BYTES_MAX && wait() && self.is_due(true) {
+            self.start();
+            wait();
+        }
+    }
+
+    fn is_due(&self, quiet: bool) -> bool {
+        let engine = &self.engine;
+        let end = engine.progress().stream_end.0;
+        end >= TAIL_BYTES_MIN
+            && !engine.shared.is_locked(Lock::Snapshot)
+            && engine.is_in_place()
+            && state(engine).is_due(facts(engine, end), quiet)
+    }
+
+    fn start(self: &Arc<Self>) {
+        if RUNNING.swap(std::process::id(), SeqCst) == std::process::id() {
+            return;
+        }
+        let this = self.clone();
+        let run = move || {
+            if let Some(_only) = this.engine.shared.try_lock(Lock::Snapshot) {
+                // The status shows a failure.
+                let attempt = || attempt(&this.engine, (this.client)().into(), false, &mut |_| ());
+                drop(std::panic::catch_unwind(std::panic::AssertUnwindSafe(attempt)));
+            }
+            RUNNING.store(0, SeqCst);
+        };
+        if threads::spawn("highwater-snapshot", run).is_err() {
+            RUNNING.store(0, SeqCst);
+        }
+    }
+}
+
+/// Takes a snapshot of the replicated commits now and applies retention. The application may be running.
+/// # Errors
+/// See [`StreamError`]. Retention has not moved then.
+pub fn snapshot(
+    disk: &Arc<dyn Disk>,
+    path: &Path,
+    client: ConnectOptions,
+    progress: &mut dyn FnMut(RestoreProgress),
+) -> Result<State, StreamError> {
+    let engine = Engine::attach_for_command(disk, path).map_err(BindError::Open)?;
+    let only = engine.shared.lock(Lock::Snapshot);
+    let result = attempt(&engine, client, true, progress);
+    drop(only);
+    engine.close();
+    result
+}
+
+fn attempt(
+    engine: &Engine,
+    client: ConnectOptions,
+    force: bool,
+    progress: &mut dyn FnMut(RestoreProgress),
+) -> Result<State, StreamError> {
+    let (disk, layout, started, mut state) = (&engine.disk, engine.layout(), Instant::now(), state(engine));
+    let meta = engine.meta().clone();
+    let result = client.or_remembered(&**disk, layout).and_then(|client| {
+        engine.sync_meta().map_err(BindError::Io)?;
+        let remote = Remote::new(&meta.binding.url, client)?;
+        Attempt { disk, layout, remote: &remote, meta: &meta, facts: facts(engine, meta.stream_end.0) }
+            .run(&mut state, force, progress)
+    });
+    state.finish(result.as_ref().err().map(ToString::to_string), wall().0, started.elapsed().as_millis() as u64);
+    if engine.is_in_place() {
+        // The state is only a cache of what the stream says.
+        drop(settings::replace(&**disk, &layout.snapshot_state(), &serde_json::json!(state).to_string()));
+        engine.status_changed();
+    }
+    result.map(|()| state)
+}
+
+fn state(engine: &Engine) -> State {
+    serde_json::from_value(read_json(engine.disk(), &engine.layout().snapshot_state()).unwrap_or_default())
+        .unwrap_or_default()
+}
+
+fn facts(engine: &Engine, stream_end: u64) -> Facts {
+    let retention_ms = settings::retention_ms(engine.disk(), &engine.layout().database);
+    Facts { now_ms: wall().0, retention_ms, stream_end, database_bytes: engine.database_bytes() }
+}

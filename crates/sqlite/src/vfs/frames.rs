@@ -1,0 +1,43 @@
+//! Buffers a transaction's `-wal` frames, so that a small commit is one write and is logged without reading it back.
+
+use highwater_disk::File;
+use std::io;
+
+const BYTES_MAX: usize = 96 << 10;
+
+/// Consecutive bytes that are not in the file yet.
+#[derive(Default)]
+pub(super) struct Frames {
+    offset: u64,
+    bytes: Vec<u8>,
+}
+
+impl Frames {
+    pub fn write(&mut self, wal: &dyn File, bytes: &[u8], offset: u64) -> io::Result<()> {
+        if offset != self.offset + self.bytes.len() as u64 || self.bytes.len() + bytes.len() > BYTES_MAX {
+            self.flush(wal)?;
+            self.offset = offset;
+        }
+        self.bytes.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    /// Writes the buffer and keeps it for [`Self::read`].
+    pub fn write_through(&self, wal: &dyn File) -> io::Result<()> {
+        if self.bytes.is_empty() { Ok(()) } else { wal.write_at(&self.bytes, self.offset) }
+    }
+
+    /// On failure the bytes stay buffered, because SQLite was told that they are written.
+    pub fn flush(&mut self, wal: &dyn File) -> io::Result<()> {
+        self.write_through(wal).map(|()| self.bytes.clear())
+    }
+
+    /// Reads a page after [`Self::write_through`].
+    pub fn read(&self, wal: &dyn File, page: &mut [u8], offset: u64) -> io::Result<()> {
+        match offset.checked_sub(self.offset).and_then(|at| self.bytes.get(at as usize..)?.get(..page.len())) {
+            Some(buffered) => page.copy_from_slice(buffered),
+            None => wal.read_exact_at(page, offset)?,
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,113 @@
+//! One of two processes is killed at each step of attaching, committing, checkpointing and detaching.
+//!
+//! The victim is a thread that freezes while its file locks are released, so it runs no cleanup.
+
+use crate::bed::{Bed, integrity, number, path};
+use crate::counting::{STEP, step};
+use crate::mirror::Mirror;
+use highwater_disk::SimDisk;
+use highwater_sqlite::engine::OpenOptions;
+use rusqlite::{Connection, ffi};
+use std::ffi::c_int;
+use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
+use std::sync::mpsc::channel;
+use std::sync::{Arc, OnceLock};
+
+const INSERT: &str = "INSERT INTO t VALUES (randomblob(700)), (randomblob(700)), (randomblob(700))";
+
+fn process(disk: &SimDisk) -> Bed {
+    Bed::with(disk, OpenOptions { timer: false, segment_bytes: 4_000, ..OpenOptions::default() })
+}
+
+/// Adds steps that touch no file: before each wal-index lock change, and between the two copies of its header.
+fn intercept(connection: &Connection) {
+    static METHODS: OnceLock<[ffi::sqlite3_io_methods; 2]> = OnceLock::new();
+    unsafe extern "C" fn lock(file: *mut ffi::sqlite3_file, first: c_int, count: c_int, flags: c_int) -> c_int {
+        step();
+        // SAFETY: forwards SQLite's call.
+        unsafe { METHODS.wait()[0].xShmLock.expect("set")(file, first, count, flags) }
+    }
+    unsafe extern "C" fn barrier(_: *mut ffi::sqlite3_file) {
+        step();
+    }
+    let mut file: *mut ffi::sqlite3_file = std::ptr::null_mut();
+    // SAFETY: the connection is open, and the new table behaves like the old one.
+    unsafe {
+        ffi::sqlite3_file_control(
+            connection.handle(),
+            c"main".as_ptr(),
+            ffi::SQLITE_FCNTL_FILE_POINTER,
+            (&raw mut file).cast(),
+        );
+        let plain = *(*file).pMethods;
+        (*file).pMethods = &METHODS.get_or_init(|| {
+            [plain, ffi::sqlite3_io_methods { xShmLock: Some(lock), xShmBarrier: Some(barrier), ..plain }]
+        })[1];
+    }
+}
+
+fn work(victim: &Bed, committed: &AtomicI64) -> rusqlite::Result<()> {
+    let connection = victim.try_open("app.db")?;
+    intercept(&connection);
+    for then in ["PRAGMA wal_checkpoint", "DELETE FROM pad; PRAGMA wal_checkpoint(TRUNCATE); PRAGMA cache_size=2", ""] {
+        connection.execute_batch(INSERT)?;
+        committed.fetch_add(3, SeqCst);
+        connection.execute_batch(then)?;
+    }
+    Ok(())
+}
+
+/// Returns `false` once `at` is past the victim's last step.
+fn kill_at(base: &SimDisk, at: u64, survivor_attached: bool) -> bool {
+    let (disk, committed) = (base.fork(at), Arc::new(AtomicI64::new(0)));
+    let (victim, survivor) = (Arc::new(process(&disk)), process(&disk));
+    // It has read nothing, so the victim's close is the last one and checkpoints.
+    let early = survivor_attached.then(|| survivor.open());
+    let ((frozen, is_frozen), (_thaw, thawed)) = (channel(), channel::<()>());
+    let (process_of_thread, count) = (victim.clone(), committed.clone());
+    std::thread::spawn(move || {
+        let mut steps = 0;
+        STEP.set(Some(Box::new(move || {
+            steps += 1;
+            if steps == at {
+                frozen.send(()).expect("the test");
+                thawed.recv().expect_err("only dropped");
+            }
+        })));
+        drop(work(&process_of_thread, &count));
+    });
+    let killed = is_frozen.recv().is_ok();
+    victim.kill();
+
+    let (connection, committed) = (early.unwrap_or_else(|| survivor.open()), committed.load(SeqCst));
+    let seen = number(&connection, "SELECT count(*) FROM t");
+    assert!([committed, committed + 3].contains(&seen) && (killed || seen == 9), "step {at}: {seen} of {committed}");
+    connection.execute_batch(INSERT).unwrap_or_else(|error| panic!("step {at}: {error}"));
+    let power_lost = disk.fork(at);
+    power_lost.power_loss();
+    for connection in [&connection, &process(&power_lost).open()] {
+        assert_eq!(
+            (number(connection, "SELECT count(*) FROM t"), &*integrity(connection)),
+            (seen + 3, "ok"),
+            "step {at}"
+        );
+    }
+    assert_eq!(number(&connection, "PRAGMA wal_checkpoint(TRUNCATE)"), 0, "step {at}: a dead process holds a lock");
+    let (engine, mut mirror) = (survivor.registry.find(&path("app.db")).expect("open").engine.clone(), Mirror::new(at));
+    mirror.claim(&engine);
+    mirror.send_all(&engine);
+    assert!(mirror.restore().1 == survivor.bytes("app.db"), "step {at}: the restore differs from the file");
+    drop(connection);
+    disk.crash_process();
+    killed
+}
+
+#[test]
+fn a_process_killed_at_any_step_leaves_whole_commits_and_a_log_that_matches_the_file() {
+    let bed = Bed::bound(1, 1_024, 1);
+    bed.open().execute_batch("CREATE TABLE t(b); CREATE TABLE pad AS SELECT randomblob(5000)").expect("schema");
+    for survivor_attached in [true, false] {
+        let steps = (1..).take_while(|at| kill_at(&bed.disk, *at, survivor_attached)).count();
+        assert!(steps > 150, "{steps}");
+    }
+}

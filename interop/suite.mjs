@@ -1,13 +1,11 @@
-// Runs the published conformance suite against a server of this tree and judges it by `expected-failures.txt`: a test
-// that is listed and passes fails the run, and so does one that is not listed and fails.
+// Runs the published conformance suite against a server of this tree. Every test must pass.
 //
 //   node suite.mjs [PATTERN]   only the tests whose names match the regular expression
-//   node suite.mjs --prune     first takes the tests that pass off the list
-//   node suite.mjs --cluster   through each of three nodes, judged by the same list
+//   node suite.mjs --cluster   through each of three nodes
 
 import { spawn } from "node:child_process"
 import { once } from "node:events"
-import { existsSync, readFileSync, writeFileSync } from "node:fs"
+import { existsSync, readFileSync } from "node:fs"
 import { join } from "node:path"
 import { fileURLToPath } from "node:url"
 import { Server, atExit } from "./server.mjs"
@@ -19,14 +17,6 @@ const TESTS = 338
 const SLOWEST = 5
 
 const here = fileURLToPath(new URL(".", import.meta.url))
-
-const LIST = join(here, "expected-failures.txt")
-
-/** The lines of the list that are not comments. */
-function expectedFailures() {
-  const lines = readFileSync(LIST, "utf8").split("\n")
-  return new Set(lines.map((line) => line.trim()).filter((line) => line !== "" && !line.startsWith("#")))
-}
 
 /** The first lines of a failure, and where in the suite's source it arose. */
 function explain(messages) {
@@ -88,46 +78,26 @@ function printSlowest(tests) {
   console.log(`slowest: ${slowest.map((test) => `${test.name} (${(test.ms / 1000).toFixed(1)} s)`).join("; ")}`)
 }
 
-/** Prints what went as it should not, and returns how many tests did. */
-function judge(tests, expected, whole) {
-  const failed = tests.filter((test) => test.state !== "passed" && !expected.has(test.name))
-  const unexpected = tests.filter((test) => test.state === "passed" && expected.has(test.name))
-  const names = new Set(tests.map((test) => test.name))
-  const unknown = whole ? [...expected].filter((name) => !names.has(name)) : []
+/** Prints the tests that failed, and returns how many did. */
+function judge(tests) {
+  const failed = tests.filter((test) => test.state !== "passed")
   for (const test of failed) {
     console.log(`FAILED ${test.name}\n    ${test.message}`)
   }
-  for (const test of unexpected) {
-    console.log(`PASSED, take it off expected-failures.txt: ${test.name}`)
-  }
-  for (const name of unknown) {
-    console.log(`UNKNOWN to the suite, in expected-failures.txt: ${name}`)
-  }
-  return failed.length + unexpected.length + unknown.length
-}
-
-/** Takes what passes off the list. Nothing puts a test on it but a hand. */
-function prune(tests) {
-  const passed = new Set(tests.filter((test) => test.state === "passed").map((test) => test.name))
-  const kept = readFileSync(LIST, "utf8").split("\n").filter((line) => !passed.has(line.trim()))
-  writeFileSync(LIST, kept.join("\n"))
+  return failed.length
 }
 
 const words = process.argv.slice(2)
-const pruning = words.includes("--prune")
-const pattern = words.find((word) => !["--prune", "--cluster"].includes(word))
+const pattern = words.find((word) => word !== "--cluster")
 for (const node of words.includes("--cluster") ? [1, 2, 3] : [undefined]) {
   const begun = Date.now()
   const through = node === undefined ? "" : ` through node ${node}`
   const server = await (node === undefined ? Server.start() : Server.startLab(node))
   try {
-    const tests = (await results(server, pattern)).filter((test) => !["pending", "skipped", "todo"].includes(test.state))
+    const tests = (await results(server, pattern)).filter((test) => pattern === undefined || !["pending", "skipped", "todo"].includes(test.state))
     printGroups(tests)
     printSlowest(tests)
-    if (pruning) {
-      prune(tests)
-    }
-    const wrong = judge(tests, expectedFailures(), pattern === undefined)
+    const wrong = judge(tests)
     const passed = tests.filter((test) => test.state === "passed").length
     console.log(`${passed} of ${tests.length} tests of the suite pass${through}, in ${((Date.now() - begun) / 1000).toFixed(0)} s`)
     console.log(`${tests.length - wrong} passed, ${wrong} failed`)

@@ -11,7 +11,7 @@ const NODE_MIN: (u32, u32) = (20, 19);
 /// A program that takes longer is stuck.
 const CLIENTS_TIMEOUT: &str = "--test-timeout=100000";
 
-/// Runs the published suite and judges it by `interop/expected-failures.txt`.
+/// Runs the published suite.
 pub fn suite(arguments: &[&str]) -> Result<()> {
     install_packages(&folder())?;
     let script = text(&folder().join("suite.mjs"))?;

@@ -22,7 +22,7 @@ usage: cargo xtask <command>
 
   demo    a Django project's database is replicated, lost and restored
   test    the gate: format, lints, tests, end to end, published suite and clients, docs, benchmarks
-  suite   the published conformance suite; a pattern selects tests by name, --prune takes passing ones off the list,
+  suite   the published conformance suite; a pattern selects tests by name,
           --cluster runs it through each of three nodes
   clients the programs on published clients, all or those whose names contain a word
   chaos   check histories of a cluster under faults; --minutes N, 20 by default

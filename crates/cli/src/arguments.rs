@@ -57,6 +57,8 @@ pub enum Tool {
     },
     /// Write and read a stream
     Stream(WithNodes<StreamCommand>),
+    /// Manage subscriptions, which notify a webhook or workers of new stream data
+    Subscription(WithNodes<crate::subscription::Command>),
     /// Replicate, restore and verify an SQLite database
     Db(WithNodes<DbCommand>),
     /// Create queues, and send, receive and process messages
@@ -255,6 +257,28 @@ pub enum StreamCommand {
         /// Create it closed
         #[arg(long)]
         closed: bool,
+        /// Print the result as JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Create a stream that begins with the data of another, without copying it
+    Fork {
+        /// URL of the stream to fork
+        source: String,
+        /// URL of the new stream, or its path on the same server
+        fork: String,
+        /// Inherit only the data before this offset; defaults to the source's end
+        #[arg(long)]
+        offset: Option<u64>,
+        /// Also inherit this many JSON messages, or bytes, after --offset
+        #[arg(long, value_name = "COUNT", requires = "offset")]
+        sub_offset: Option<u64>,
+        /// Delete the fork after this long without a read or write; defaults to the source's expiry
+        #[arg(long, value_name = "SECONDS", conflicts_with = "expires_at")]
+        ttl: Option<u64>,
+        /// Delete the fork at this time, such as 2027-01-31T18:30:00Z
+        #[arg(long, value_name = "TIME")]
+        expires_at: Option<String>,
         /// Print the result as JSON
         #[arg(long)]
         json: bool,

@@ -69,6 +69,7 @@ pub fn run(arguments: &ServeArguments, json: bool) -> Result<()> {
     serve::log::filter(&settings).map_err(exit::wrong)?;
     settings.log_is_json().map_err(exit::wrong)?;
     settings.log_requests().map_err(exit::wrong)?;
+    settings.webhook_allow().map_err(exit::wrong)?;
     let config = serve::config(&settings).map_err(exit::wrong)?;
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start the runtime")?;

@@ -30,7 +30,7 @@ pub fn keys() -> impl Iterator<Item = &'static Key> {
 }
 
 /// The settings of no table.
-const KEYS: [Key; 19] = [
+const KEYS: [Key; 20] = [
     Key { name: "data", default: "./highwater-data", help: "Data directory" },
     Key {
         name: "listen",
@@ -58,6 +58,11 @@ const KEYS: [Key; 19] = [
         name: "cors_origins",
         default: "",
         help: "Comma-separated web origins, in addition to localhost, that may use a server without API keys",
+    },
+    Key {
+        name: "webhook_allow",
+        default: "",
+        help: "Comma-separated private addresses or networks that subscription webhooks may reach, also without TLS",
     },
     Key {
         name: "cluster_id",
@@ -167,6 +172,11 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// The private networks that webhooks may reach.
+    pub fn webhook_allow(&self) -> Result<Vec<highwater_http::Network>> {
+        listeners::list(self.text("webhook_allow")).map(|network| network.parse().context("webhook_allow")).collect()
+    }
+
     /// Brings the sources together: flag, then environment, then file, then default.
     ///
     /// # Errors

@@ -21,6 +21,7 @@ mod queue;
 mod serve;
 mod status;
 mod stream;
+mod subscription;
 mod values;
 
 use arguments::{Arguments, Tool};
@@ -40,6 +41,7 @@ fn main() -> ExitCode {
         Tool::Man { directory } => install::man(&directory),
         Tool::CheckConfig { settings, json } => check_config::run(&settings, json),
         Tool::Stream(command) => command.run(stream::run),
+        Tool::Subscription(command) => command.run(subscription::run),
         Tool::Queue(command) => command.run(queue::run),
         Tool::Spool(command) => command.run(queue::spool::run),
         Tool::Db(db) => db::run(db.command, db.nodes),

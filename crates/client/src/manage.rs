@@ -18,6 +18,8 @@ pub enum Verb {
     Patch,
     /// Revokes.
     Delete,
+    /// Creates under a given name.
+    Put,
 }
 
 /// An answer, whatever it is.
@@ -53,6 +55,7 @@ impl Client {
         let method = match verb {
             Verb::Get => Method::GET,
             Verb::Post => Method::POST,
+            Verb::Put => Method::PUT,
             Verb::Patch => Method::PATCH,
             Verb::Delete => Method::DELETE,
         };

@@ -47,6 +47,15 @@ pub enum Expiry {
     At(String),
 }
 
+impl Expiry {
+    fn header(&self) -> (&'static str, String) {
+        match self {
+            Self::Ttl(ttl_s) => ("stream-ttl", ttl_s.to_string()),
+            Self::At(at) => ("stream-expires-at", at.clone()),
+        }
+    }
+}
+
 /// The settings of a stream to make.
 #[derive(Debug, Clone)]
 pub struct Create<'a> {
@@ -162,16 +171,30 @@ impl Stream {
     #[must_use]
     pub fn create_with(&self, create: &Create<'_>) -> (TokenId, Answer<Written>) {
         let mut headers = vec![("content-type", create.content_type.to_owned())];
-        match &create.expiry {
-            None => {}
-            Some(Expiry::Ttl(ttl_s)) => headers.push(("stream-ttl", ttl_s.to_string())),
-            Some(Expiry::At(at)) => headers.push(("stream-expires-at", at.clone())),
-        }
+        headers.extend(create.expiry.as_ref().map(Expiry::header));
         if create.close {
             headers.push(("stream-closed", "true".to_owned()));
         }
         // A body of no bytes, rather than none, makes the client send a length.
         self.write(WriteKind::Create, Method::PUT, headers, Some(create.body.unwrap_or_default()))
+    }
+
+    /// Creates this stream as a fork of the one at the URL path `source`, such as `/v1/stream/app/events`.
+    ///
+    /// `at` is an offset and a count of bytes or JSON messages after it. The defaults are the source's end and expiry.
+    #[must_use]
+    pub fn fork_from(
+        &self,
+        source: &str,
+        at: Option<(Offset, u64)>,
+        expiry: Option<&Expiry>,
+    ) -> (TokenId, Answer<Written>) {
+        let mut headers = vec![("stream-forked-from", source.to_owned())];
+        if let Some((offset, count)) = at {
+            headers.extend([("stream-fork-offset", offset.to_string()), ("stream-fork-sub-offset", count.to_string())]);
+        }
+        headers.extend(expiry.map(Expiry::header));
+        self.write(WriteKind::Create, Method::PUT, headers, Some(&[]))
     }
 
     /// Appends, claims or closes. Done: a receipt with a key, the stream's new end without.

@@ -67,11 +67,11 @@ names! {
     STREAM_TTL = "stream-ttl";
     /// When the stream ends.
     STREAM_EXPIRES_AT = "stream-expires-at";
-    /// Forks; request, not offered yet.
+    /// The URL path of the stream to fork; request.
     STREAM_FORKED_FROM = "stream-forked-from";
-    /// Forks; request, not offered yet.
+    /// Where a fork leaves its source; request.
     STREAM_FORK_OFFSET = "stream-fork-offset";
-    /// Forks; request, not offered yet.
+    /// Bytes or JSON messages after that offset; request.
     STREAM_FORK_SUB_OFFSET = "stream-fork-sub-offset";
     /// The release line of the contract.
     URSULA_PROTOCOL = "ursula-protocol";

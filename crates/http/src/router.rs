@@ -9,6 +9,7 @@ use crate::core::front::Arrival;
 use crate::core::mount::{self, Mounted};
 use crate::core::observe::Observed;
 use crate::core::options::HttpOptions;
+use crate::core::outbound::Outbound;
 use crate::core::paths::{below_streams, is_operator, is_queue_api, is_queues, is_xrpc};
 use crate::core::routes::{Answering, Routes};
 use crate::core::tls::Tls;
@@ -40,7 +41,7 @@ const NODE_SERVICES: &[NodeRoutes] = &[admin::cluster::routes, admin::streams::r
 #[derive(Clone)]
 pub(crate) struct App<S> {
     context: Context<S>,
-    streams: Streams<S>,
+    pub(crate) streams: Streams<S>,
     /// Needs a real node.
     queues: Option<Queues>,
     admin: Admin<S>,
@@ -48,8 +49,13 @@ pub(crate) struct App<S> {
 }
 
 impl<S: Service> App<S> {
-    pub(crate) fn new(context: Context<S>, certificates: Vec<Tls>, mounted: Option<Arc<Mounted>>) -> Self {
-        let streams = Streams::new(context.clone());
+    pub(crate) fn new(
+        context: Context<S>,
+        certificates: Vec<Tls>,
+        mounted: Option<Arc<Mounted>>,
+        webhooks: Outbound,
+    ) -> Self {
+        let streams = Streams::new(context.clone(), webhooks);
         let admin = Admin {
             context: context.clone(),
             certificates,
@@ -76,9 +82,10 @@ impl<S: Service> App<S> {
 
 /// The routes.
 ///
-/// [`crate::serve`] refuses to serve them on any but a loopback listener.
+/// [`crate::serve`] refuses to serve them on any but a loopback listener. Only [`crate::Server`] also delivers
+/// subscriptions and cleans up after expired forks.
 pub fn router<S: Service>(service: S, options: HttpOptions) -> Router {
-    routes(App::new(Context::new(service, options), Vec::new(), None))
+    routes(App::new(Context::new(service, options), Vec::new(), None, Outbound::new(Vec::new())))
 }
 
 fn routes<S: Service>(app: App<S>) -> Router {
@@ -203,6 +210,7 @@ fn is_public(head: &Parts) -> bool {
     let path = head.uri.path();
     matches!(path, "/healthz" | "/readyz" | "/openapi.json")
         || console::serves(head)
+        || streams::subscriptions::is_public(path)
         || is_xrpc(path)
         || head.method == Method::OPTIONS && below_streams(path).is_some()
 }

@@ -9,6 +9,7 @@ use crate::core::lanes::Lanes;
 use crate::core::listener::{listen, watch};
 use crate::core::mount::Mounted;
 use crate::core::options::HttpOptions;
+use crate::core::outbound::Outbound;
 use crate::router::App;
 use crate::service::Service;
 use std::sync::Arc;
@@ -20,12 +21,24 @@ pub struct Server<S> {
     context: Context<S>,
     mounted: Option<Arc<Mounted>>,
     lanes: Lanes,
+    webhooks: Outbound,
 }
 
 impl<S: Service> Server<S> {
     /// A server that does not listen yet.
     pub fn new(service: S, options: HttpOptions) -> Self {
-        Self { context: Context::new(service, options), mounted: None, lanes: Lanes::default() }
+        Self {
+            context: Context::new(service, options),
+            mounted: None,
+            lanes: Lanes::default(),
+            webhooks: Outbound::new(Vec::new()),
+        }
+    }
+
+    /// Sends webhooks through this client. The default reaches only public addresses, and loopback in open mode.
+    #[must_use]
+    pub fn with_webhooks(self, webhooks: Outbound) -> Self {
+        Self { webhooks, ..self }
     }
 
     /// Serves what lives beside the node too.
@@ -53,7 +66,7 @@ impl<S: Service> Server<S> {
     /// # Errors
     /// `NotLoopback` and `Unprotected` before anything is accepted; `Listener` if an address cannot be told.
     pub async fn serve(self, listeners: Vec<Listener>, shutdown: impl Future<Output = ()>) -> Result<(), ServeError> {
-        let Self { context, mounted, lanes } = self;
+        let Self { context, mounted, lanes, webhooks } = self;
         let gate = Arc::new(Gate::new((*context.options).clone(), context.closing.clone(), context.traffic.clone()));
         let certificates: Vec<_> = listeners.iter().filter_map(|listener| listener.tls.clone()).collect();
         let mut watching = JoinSet::new();
@@ -61,7 +74,9 @@ impl<S: Service> Server<S> {
             let service = context.service.clone();
             watching.spawn(watch(tls.clone(), move || service.wall(), gate.clone()));
         }
-        let routes = App::new(context, certificates, mounted).routes();
+        let app = App::new(context, certificates, mounted, webhooks);
+        app.streams.spawn(&mut watching);
+        let routes = app.routes();
         let served = listen(gate, Arc::new(lanes), listeners, routes, shutdown).await;
         watching.shutdown().await;
         served

@@ -1,6 +1,8 @@
 //! The front ends' way in.
 
+mod fork;
 pub(crate) mod forward;
+mod inherited;
 mod list;
 pub(crate) mod read;
 
@@ -151,11 +153,20 @@ impl Handle {
     }
 
     /// The number of stream groups.
-    pub(crate) fn groups(&self) -> u32 {
+    #[must_use]
+    pub fn groups(&self) -> u32 {
         self.shared.refusals.len() as u32
     }
 
-    pub(crate) fn group(&self, path: &str) -> u32 {
+    /// Whether this node believes that it leads the group of a stream.
+    #[must_use]
+    pub fn leads(&self, path: &str) -> bool {
+        self.shared.refusal(GroupId(self.group(path))).is_none()
+    }
+
+    /// The group of a stream.
+    #[must_use]
+    pub fn group(&self, path: &str) -> u32 {
         group_of(path, self.groups()).0
     }
 

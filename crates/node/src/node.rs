@@ -19,7 +19,7 @@ use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock, mpsc};
 use std::thread::JoinHandle;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, broadcast, watch};
 
 /// The protocol's release line that this server speaks.
 const PROTOCOL: u32 = 11;
@@ -92,6 +92,7 @@ impl Node {
             control: watch::Sender::new(None),
             storage: Faults::new(config.scrub_bytes_per_second),
             backups: Default::default(),
+            cleanups: broadcast::Sender::new(64),
             cold: config.cold.as_ref().zip(cold.as_ref()).map(|(options, cold)| {
                 Arc::new(Standing::new(options.store.0.place(), cold.life, options.local_bytes_max))
             }),

@@ -189,6 +189,12 @@ impl Handle {
             let group = located.group.0;
             let read = tokio::task::spawn_blocking(move || reader.read(&located.plan)).await;
             drop(place);
+            // Forks read streams' own objects this way too.
+            let of_stream = move |core: &crate::shard::ShardCore<Reply>| {
+                core.led_streams(group)
+                    .is_ok_and(|(machine, _)| machine.holder_of(object).is_some_and(|holder| !holder.snapshot))
+            };
+            let snapshot = matches!(read, Ok(Ok(_))) || !self.ask(of_stream).await?;
             match read.unwrap_or_else(|error| Err(ReadError::Log(error.to_string()))) {
                 Ok(bytes) => return Ok(Some(Chunk(bytes))),
                 Err(ReadError::Moved) => {}
@@ -201,14 +207,14 @@ impl Handle {
                         position,
                         what: fault.to_string(),
                         stream: Some(path.to_owned()),
-                        snapshot: true,
+                        snapshot,
                         from: Some(range.start),
                         to: Some(range.end),
                     });
                     return Err(Unavailable::StoredBytesDamaged(why));
                 }
                 Err(ReadError::LogDamaged(why)) => {
-                    self.note_log_damage(group, &why, path.to_owned(), true, range);
+                    self.note_log_damage(group, &why, path.to_owned(), snapshot, range);
                     return Err(Unavailable::StoredBytesDamaged(why));
                 }
                 Err(error) => return Err(self.read_failed(&error)),

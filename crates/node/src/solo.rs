@@ -13,6 +13,7 @@ use highwater_base::{GroupId, Millis, Random};
 use highwater_control::View;
 use highwater_disk::{Disk, File};
 use highwater_store::{Checkpoint, ReadError, StoreReader};
+use highwater_stream::fork::Cleanup;
 use highwater_wal::{Frame, Log};
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -33,6 +34,7 @@ pub struct Solo<T> {
     loads_held: bool,
     packets: Vec<(u64, Packet)>,
     jobs: VecDeque<Job>,
+    cleanups: Vec<Cleanup>,
     answers: Vec<(T, Answer)>,
     control: Option<Arc<View>>,
     failed: Option<String>,
@@ -72,6 +74,7 @@ impl<T: Token> Solo<T> {
             loads_held: false,
             packets: Vec::new(),
             jobs: VecDeque::new(),
+            cleanups: Vec::new(),
             answers: Vec::new(),
             control: None,
             failed: None,
@@ -197,6 +200,11 @@ impl<T: Token> Solo<T> {
         succeeded
     }
 
+    /// Fork cleanup steps that became due since the last call.
+    pub fn cleanups(&mut self) -> Vec<Cleanup> {
+        std::mem::take(&mut self.cleanups)
+    }
+
     /// Packets for other nodes since the last call.
     pub fn packets(&mut self) -> Vec<(u64, Packet)> {
         std::mem::take(&mut self.packets)
@@ -304,6 +312,7 @@ impl<T: Token> Solo<T> {
                 }
                 Output::Send(node, packet) => self.packets.push((node, packet)),
                 Output::Job(job) => self.jobs.push_back(job),
+                Output::Cleanup(steps) => self.cleanups.extend(steps),
                 Output::Routes(_) => {}
                 Output::Unpublish => self.control = None,
                 Output::Reader(GroupId(number), reader) => {

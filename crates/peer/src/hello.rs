@@ -7,7 +7,7 @@ const MAGIC: &[u8; 6] = b"HWPEER";
 const CLUSTER_ID_BYTES: usize = 64;
 
 /// The version of the peer protocol, including what the frames contain.
-pub const VERSION: u16 = 1;
+pub const VERSION: u16 = 2;
 
 /// A connection's traffic. Large responses must not delay heartbeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

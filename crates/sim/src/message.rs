@@ -128,6 +128,7 @@ impl Ask {
                     | Operation::DiscardParts { .. }
                     | Operation::Retain { .. }
                     | Operation::History { .. }
+                    | Operation::Fork { .. }
                     | Operation::Lead => format!("{operation:?}"),
                     Operation::Append(append) => match &append.producer {
                         Some(key) => format!("append {}/{}/{}", key.id, key.epoch, key.seq),

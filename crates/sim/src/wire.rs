@@ -123,6 +123,7 @@ fn failed<T>(wire: Wire) -> Answer<T> {
 
 fn done(outcome: &Applied) -> Wire {
     match outcome {
+        Applied::Fork(_) => unreachable!("this workload has no forks"),
         Applied::Created(stream) => Wire::new(201).with("stream-incarnation", stream.incarnation),
         Applied::Matched(stream) => Wire::new(200).with("stream-incarnation", stream.incarnation),
         Applied::Appended { next, incarnation, closed, .. } => {
@@ -227,6 +228,7 @@ fn refused(refusal: &Refusal) -> Wire {
         Refusal::SnapshotTooLarge { bytes_max } => {
             Wire::refusal(413, "SNAPSHOT_TOO_LARGE").with("ursula-max-snapshot-bytes", bytes_max)
         }
+        Refusal::SoftDeleted | Refusal::Fork(_) | Refusal::Inherited(_) => unreachable!("this workload has no forks"),
         Refusal::StagedPartsLimit { incarnation, .. } => {
             Wire::refusal(429, "STAGED_PARTS_LIMIT").with("stream-incarnation", incarnation)
         }

@@ -1,12 +1,14 @@
 //! What can be asked of a stream.
 
+use crate::fork::Step;
 use bytes::Bytes;
 use highwater_base::{Digest, Incarnation, Millis, Offset};
 use serde::{Deserialize, Serialize};
 
 mod codec;
 
-pub(crate) use codec::take_token;
+pub use crate::expiry::Expiry;
+pub(crate) use codec::{take_postcard, take_token};
 
 /// One write, as it is proposed, ordered and applied. The time and every random choice were made by the proposer.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,18 +77,13 @@ pub enum Operation {
     /// A leader begins: expiries that slide get one whole window from the command's time, because touches of the leader
     /// before may be missing.
     Lead,
-}
-
-/// When a stream ends by itself. Compared as a whole when a create meets an existing stream.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Expiry {
-    /// `Stream-TTL`: so long after it was last read or written.
-    Sliding {
-        /// The window, in seconds.
-        ttl_s: u64,
+    /// A step in creating or removing a fork.
+    Fork {
+        /// The step.
+        step: Box<Step>,
+        /// The fork's first own bytes; empty except in a commit.
+        body: Bytes,
     },
-    /// `Stream-Expires-At`: at a time that never moves.
-    At(Millis),
 }
 
 /// The settings of a new stream.
@@ -205,6 +202,12 @@ pub struct ProducerKey {
     pub digest: Option<Digest>,
 }
 
+impl From<Step> for Operation {
+    fn from(step: Step) -> Self {
+        Self::Fork { step: Box::new(step), body: Bytes::new() }
+    }
+}
+
 impl Operation {
     /// The bytes that are to be kept; empty for what carries none.
     #[must_use]
@@ -214,6 +217,7 @@ impl Operation {
             Self::Create(Create { body, .. })
             | Self::Append(Append { body, .. })
             | Self::StagePart { body, .. }
+            | Self::Fork { body, .. }
             | Self::PublishSnapshot(PublishSnapshot { source: SnapshotSource::Body { body, .. }, .. }) => body,
             _ => &NONE,
         }
@@ -231,7 +235,7 @@ impl Operation {
             | Self::DiscardParts { incarnation }
             | Self::Retain { incarnation, .. } => *incarnation,
             Self::Touch { incarnation } | Self::Expire { incarnation } => Some(*incarnation),
-            Self::History { .. } | Self::Lead => None,
+            Self::History { .. } | Self::Lead | Self::Fork { .. } => None,
         }
     }
 }

@@ -63,12 +63,14 @@ pub enum Effect {
     HistoryBegun,
     /// Every sliding expiry has a whole window from here.
     Led,
+    /// The stream is deleted, and its record stays until fork cleanup is done.
+    Hidden,
 }
 
 impl Effect {
     /// Whether a reader at the tail of the stream may have an answer now.
     #[must_use]
     pub fn wakes(&self) -> bool {
-        matches!(self, Self::Created { .. } | Self::Append { .. } | Self::Removed { .. })
+        matches!(self, Self::Created { .. } | Self::Append { .. } | Self::Removed { .. } | Self::Hidden)
     }
 }

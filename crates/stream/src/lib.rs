@@ -8,6 +8,8 @@
 //! - [`command`]: what can be asked, one enum, with its codec
 //! - [`outcome`], [`effect`]: what can be answered, refusals included; what changed for the keeper of the bytes
 //! - [`machine`]: the streams of one group, and what each command does to them
+//! - [`fork`]: the steps that create and remove a fork
+//! - [`subscription`], [`tail`]: the state machine of all subscriptions, and what it observes of streams
 //! - [`usage`]: what each bucket holds
 //! - `append`: the order in which an append is judged
 //! - `producer`: the record of one producer and the key table
@@ -26,12 +28,16 @@
 mod append;
 pub mod command;
 pub mod effect;
+mod expiry;
+pub mod fork;
 mod history;
 pub mod machine;
 pub mod outcome;
 mod producer;
 mod record;
 mod state;
+pub mod subscription;
+pub mod tail;
 pub mod usage;
 
 pub use command::{
@@ -40,8 +46,8 @@ pub use command::{
 pub use effect::Effect;
 pub use machine::{Due, Holder, Loading, Machine, Options, Resident, Swept};
 pub use outcome::{
-    Applied, ClosedEpoch, Created, Head, Outcome, ReadFrom, ReadScope, Receipt, Refusal, SnapshotHead, SnapshotPart,
-    SnapshotScope, StagedLimit,
+    Applied, ClosedEpoch, Created, ForkError, Head, Outcome, ReadFrom, ReadScope, Receipt, Refusal, SnapshotHead,
+    SnapshotPart, SnapshotScope, StagedLimit,
 };
 pub use record::links;
 pub use usage::{Usage, bucket_of};

@@ -3,9 +3,9 @@
 use crate::append;
 use crate::command::{Append, Command, Create, Operation};
 use crate::effect::Effect;
+use crate::fork::{Cleanup, Phase, Progress};
 use crate::history::Group;
-use crate::outcome::{Applied, Created, Outcome, Refusal, SnapshotPart};
-use crate::producer::Producers;
+use crate::outcome::{Applied, Created, ForkError, Outcome, Refusal, SnapshotPart};
 use crate::record;
 use crate::state::{Lifetime, Stream};
 use crate::usage::{Usage, Usages};
@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 mod expiry;
+mod fork;
 mod load;
 mod lookup;
 mod read;
@@ -24,7 +25,7 @@ mod snapshot;
 
 pub use expiry::Due;
 pub use load::Loading;
-pub use lookup::{Holder, Listed};
+pub use lookup::{Holder, Listed, Summary};
 pub use residence::{Resident, Swept};
 
 use residence::Residence;
@@ -94,6 +95,8 @@ pub struct Machine {
     /// Objects whose stored state is no longer the present one.
     changed: BTreeSet<u64>,
     residence: Residence,
+    /// Fork cleanup that the last sweep found due; not part of the state.
+    cleanups: Vec<Cleanup>,
 }
 
 /// What is counted of all streams, in memory or not.
@@ -137,6 +140,12 @@ impl Machine {
         self.watch(object, stream);
     }
 
+    fn uncount(&mut self, stream: &Stream) {
+        self.totals.streams -= 1;
+        self.totals.sliding -= u64::from(stream.slides());
+        self.usages.change(&stream.path, Some(stream.held_bytes()), None);
+    }
+
     /// Applies one command, the only way in which the state moves. A refusal changes nothing.
     pub fn apply(&mut self, command: &Command) -> Applied {
         let Command { at, path, operation } = command;
@@ -155,6 +164,7 @@ impl Machine {
             Operation::Retain { incarnation, offset } => self.retain(path, at, *incarnation, *offset),
             Operation::History { nonce } => Ok(self.begin_history(*nonce)),
             Operation::Lead => Ok(self.lead(at)),
+            Operation::Fork { step, body } => self.fork(path, at, step, body.len() as u64),
         };
         match done {
             Ok((outcome, effects)) => Applied { result: Ok(outcome), effects },
@@ -180,37 +190,37 @@ impl Machine {
         }
         let incarnation = self.unused(create.new_incarnation);
         let object = incarnation.get();
-        // One that is over and that nobody has removed yet.
-        let over = self.object_at(path);
-        let mut effects = over.map(|over| self.remove(over)).unwrap_or_default();
+        let mut effects = self.free_path(path, at)?;
         let length = create.body.len() as u64;
-        let mut stream = Stream {
-            path: path.into(),
-            incarnation,
-            content_type: self.shared_content_type(&create.content_type),
-            next: Offset(length),
-            retained: Offset(0),
-            closed: create.closed,
-            history: self.group.events,
-            rare: None,
-            producers: Producers::default(),
-            residence: Default::default(),
-        };
+        let mut stream = Stream::new(path, incarnation, &create.content_type, self.group.events);
+        (stream.next, stream.closed) = (Offset(length), create.closed);
         if let Some(expiry) = create.expiry {
             stream.rare_mut().lifetime = Some(Lifetime::begun(expiry, at));
         }
         let outcome = Outcome::Created(self.created(&stream));
-        self.count(object, &stream);
-        let name = record::name_key(path);
-        self.names.insert((name, object));
-        self.changed.extend([object, name]);
-        self.put(object, Box::new(stream));
+        self.insert(object, stream);
         effects.push(Effect::Created { object, length });
         Ok((outcome, effects))
     }
 
+    fn insert(&mut self, object: u64, stream: Stream) {
+        self.count(object, &stream);
+        let name = record::name_key(&stream.path);
+        self.names.insert((name, object));
+        self.changed.extend([object, name]);
+        self.put(object, Box::new(stream));
+    }
+
+    /// Deletes an expired stream that the sweep has not reached.
+    fn free_path(&mut self, path: &str, at: Millis) -> Result<Vec<Effect>, Refusal> {
+        if self.absent(path) == Refusal::SoftDeleted {
+            return Err(ForkError::PathReserved.into());
+        }
+        Ok(self.object_at(path).map(|expired| self.retire(expired, at)).unwrap_or_default())
+    }
+
     fn append(&mut self, path: &str, at: Millis, append: &Append) -> Result<Done, Refusal> {
-        let object = self.find(path, at).ok_or(Refusal::StreamNotFound)?.0;
+        let object = self.find(path, at).ok_or_else(|| self.absent(path))?.0;
         let stream = self.streams.get_mut(&object).ok_or(Refusal::StreamNotFound)?;
         let start = stream.next;
         let (outcome, changed) = append::append(stream, &self.group, &self.options, at, append)?;
@@ -226,7 +236,9 @@ impl Machine {
 
     fn delete(&mut self, path: &str, at: Millis, asked: Option<Incarnation>) -> Result<Done, Refusal> {
         let (object, _) = self.checked(path, at, asked)?;
-        Ok((Outcome::Deleted, self.remove(object)))
+        let effects = self.retire(object, at);
+        let cleanup = self.release_step(object).map(|step| Outcome::Fork(Progress::Cleanup(vec![step])));
+        Ok((cleanup.unwrap_or(Outcome::Deleted), effects))
     }
 
     /// Every token changes at once, without a look at any stream. The nonce of the newest event again is that event.
@@ -250,9 +262,7 @@ impl Machine {
     /// Takes a stream out of every index, and out of the store.
     fn remove(&mut self, object: u64) -> Vec<Effect> {
         let Some(stream) = self.take_out(object) else { return Vec::new() };
-        self.totals.streams -= 1;
-        self.totals.sliding -= u64::from(stream.slides());
-        self.usages.change(&stream.path, Some(stream.held_bytes()), None);
+        self.uncount(&stream);
         let name = record::name_key(&stream.path);
         self.names.remove(&(name, object));
         self.changed.extend([object, name]);
@@ -360,7 +370,8 @@ impl Machine {
 
     /// The object of the stream at a path, over or not.
     fn object_at(&self, path: &str) -> Option<u64> {
-        let at_path = |object: &u64| self.streams.get(object).is_some_and(|stream| *stream.path == *path);
+        let at_path =
+            |object: &u64| self.streams.get(object).is_some_and(|stream| *stream.path == *path && stream.owns_path());
         self.named(record::name_key(path)).find(at_path)
     }
 
@@ -369,13 +380,19 @@ impl Machine {
         let object = self.object_at(path)?;
         let stream = self.streams.get(&object)?;
         stream.residence.note_use();
-        (!stream.ended(at, self.group.lead)).then_some((object, stream.as_ref()))
+        (stream.phase() == Phase::Live && !stream.ended(at, self.group.lead)).then_some((object, stream.as_ref()))
     }
 
     /// The same, held against a precondition.
     fn checked(&self, path: &str, at: Millis, asked: Option<Incarnation>) -> Result<(u64, Incarnation), Refusal> {
-        let (object, stream) = self.find(path, at).ok_or(Refusal::StreamNotFound)?;
+        let (object, stream) = self.find(path, at).ok_or_else(|| self.absent(path))?;
         Ok((object, append::check_token(stream, &self.group, asked)?))
+    }
+
+    /// The error for a path at which no live stream was found.
+    fn absent(&self, path: &str) -> Refusal {
+        let kept = self.object_at(path).is_some_and(|object| self.streams[&object].forks() > 0);
+        if kept { Refusal::SoftDeleted } else { Refusal::StreamNotFound }
     }
 
     /// The first number from `drawn` on that is no object. Two equal draws are rare, and would join the bytes of two

@@ -2,6 +2,7 @@
 
 use crate::command::Expiry;
 use crate::effect::Effect;
+use crate::fork::{DEPTH_MAX, FORKS_MAX, Origin, Progress};
 use highwater_base::{Digest, Incarnation, Offset};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -78,6 +79,8 @@ pub enum Outcome {
     HistoryBegun,
     /// Sliding expiries have a whole window from here.
     Led,
+    /// A fork step was applied, or a fork was deleted.
+    Fork(Progress),
 }
 
 /// What names a snapshot.
@@ -292,6 +295,47 @@ pub enum Refusal {
         /// The stream's token.
         incarnation: Incarnation,
     },
+    /// `STREAM_GONE`, 410, without an offset.
+    #[error("the stream was deleted; its path stays reserved until its forks are deleted too")]
+    SoftDeleted,
+    /// A fork cannot be created, or is in the way.
+    #[error(transparent)]
+    Fork(ForkError),
+    /// The read begins in bytes that a fork inherits. The node completes it from the source; clients never see this.
+    #[error("the bytes are stored with the fork's source")]
+    Inherited(Box<(ReadScope, Origin)>),
+}
+
+/// Why a fork was not created, or prevented the creation of a stream.
+#[derive(Debug, Clone, PartialEq, Eq, Error, Serialize, Deserialize)]
+pub enum ForkError {
+    /// `STREAM_NOT_FOUND`, 404.
+    #[error("the stream to fork does not exist")]
+    SourceNotFound,
+    /// `FORK_CONFLICT`, 409.
+    #[error("the stream to fork was deleted")]
+    SourceDeleted,
+    /// `STREAM_ALREADY_EXISTS_CONFLICT`, 409.
+    #[error("this path belongs to a deleted stream that still has forks; delete them or choose another path")]
+    PathReserved,
+    /// `INVALID_OFFSET`, 400.
+    #[error("the fork offset is past the end of the source")]
+    PastEnd,
+    /// `INVALID_OFFSET`, 400.
+    #[error("the sub-offset spans more data than one append can hold; use a later fork offset")]
+    SubOffsetTooLarge,
+    /// `LIMIT_REACHED`, 409.
+    #[error("a stream can have at most {FORKS_MAX} direct forks, and a fork at most {DEPTH_MAX} ancestors")]
+    Limit,
+    /// `FORK_CONFLICT`, 409.
+    #[error("creating the fork was interrupted and has been rolled back; try again")]
+    Aborted,
+}
+
+impl From<ForkError> for Refusal {
+    fn from(error: ForkError) -> Self {
+        Self::Fork(error)
+    }
 }
 
 /// The bounds of what is staged for one stream and not used.
@@ -345,7 +389,7 @@ pub enum ReadFrom {
 }
 
 /// What a read may take, as the stream is now.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadScope {
     /// The stream's token.
     pub incarnation: Incarnation,

@@ -3,9 +3,11 @@
 //! A stream lies under its object, which a path does not tell. A *name* is the way from one to the other: it lies under
 //! a key that follows from the path, and lists the streams whose paths have that key: normally one.
 
+use crate::command::take_postcard;
 use crate::state::{self, Stream};
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};
+use highwater_base::wire;
 
 /// The only version of the encoding that there is.
 const VERSION: u16 = 3;
@@ -13,6 +15,8 @@ const VERSION: u16 = 3;
 const KIND_STREAM: u8 = 1;
 const KIND_PART: u8 = 2;
 const KIND_NAME: u8 = 3;
+/// A stream that is a fork or has forks.
+const KIND_LINKED: u8 = 4;
 
 /// The bit that a name's key has and no object's.
 const NAME: u64 = 1 << 63;
@@ -56,7 +60,10 @@ fn begun(kind: u8) -> Writer {
 }
 
 pub(crate) fn encode_stream(stream: &Stream) -> Bytes {
-    let mut w = begun(KIND_STREAM);
+    let mut w = begun(if stream.lineage().is_some() { KIND_LINKED } else { KIND_STREAM });
+    if let Some(lineage) = stream.lineage() {
+        w.bytes(&wire::encode(&[], lineage));
+    }
     state::encode(&mut w, stream);
     w.into_vec().into()
 }
@@ -86,7 +93,11 @@ impl Record {
         }
         let kind = r.u8()?;
         let decoded = match kind {
-            KIND_STREAM => Self::Stream(Box::new(state::decode(&mut r)?)),
+            KIND_STREAM => Self::Stream(Box::new(state::decode(&mut r, None)?)),
+            KIND_LINKED => {
+                let lineage = take_postcard(&mut r)?;
+                Self::Stream(Box::new(state::decode(&mut r, Some(lineage))?))
+            }
             KIND_PART => Self::Part(r.u64()?),
             KIND_NAME => Self::Name(take_objects(&mut r)?),
             _ => return Err(DecodeError::Invalid("record kind")),

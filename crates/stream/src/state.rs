@@ -1,6 +1,7 @@
 //! One stream.
 
 use crate::command::Expiry;
+use crate::fork::{Lineage, Origin, Phase};
 use crate::history::Group;
 use crate::outcome::{SnapshotHead, SnapshotPart};
 use crate::producer::Producers;
@@ -86,6 +87,7 @@ pub(crate) struct Rare {
     pub stream_seq: Option<Box<str>>,
     /// The highest epoch among the producers that were forgotten.
     pub floor: Option<u64>,
+    pub lineage: Option<Box<Lineage>>,
 }
 
 /// When a stream ends by itself.
@@ -125,6 +127,8 @@ const STREAM_BYTES: usize = size_of::<Stream>() + 64;
 const PRODUCER_BYTES: usize = size_of::<crate::producer::Producer>() + 48;
 const PART_BYTES: usize = size_of::<SnapshotPart>();
 const STAGED_BYTES: usize = 40;
+/// A hold with a typical path.
+const HOLD_BYTES: usize = 128;
 
 /// Milliseconds by which a sliding deadline lies behind the window: only a touch that moves it by so much is proposed,
 /// so that a stream that is read all the time costs eight entries a window.
@@ -164,13 +168,58 @@ pub(crate) fn sliding_deadline(ttl_s: u64, at: Millis) -> Millis {
 }
 
 impl Stream {
+    /// An empty, open stream.
+    pub fn new(path: &str, incarnation: Incarnation, content_type: &str, history: u64) -> Self {
+        let (next, retained, closed, rare, producers, residence) = Default::default();
+        let (path, content_type) = (path.into(), content_type.into());
+        Self { path, incarnation, content_type, next, retained, closed, history, rare, producers, residence }
+    }
+
+    pub fn lineage(&self) -> Option<&Lineage> {
+        self.rare.as_deref()?.lineage.as_deref()
+    }
+
+    pub fn lineage_mut(&mut self) -> &mut Lineage {
+        self.rare_mut().lineage.get_or_insert_default()
+    }
+
+    pub fn origin(&self) -> Option<&Origin> {
+        self.lineage()?.origin.as_ref()
+    }
+
+    pub fn phase(&self) -> Phase {
+        self.lineage().map_or(Phase::Live, |lineage| lineage.phase)
+    }
+
+    pub fn forks(&self) -> usize {
+        self.lineage().map_or(0, |lineage| lineage.holds.len())
+    }
+
+    /// Whether no other stream can have its path.
+    pub fn owns_path(&self) -> bool {
+        matches!(self.phase(), Phase::Live | Phase::Deleted)
+    }
+
+    /// The first offset that its own object must keep, for its readers or its forks.
+    pub fn stored_from(&self) -> Offset {
+        let own = self.origin().map_or(Offset(0), |origin| origin.offset);
+        let holds = self.lineage().into_iter().flat_map(|lineage| lineage.holds.values());
+        holds
+            .filter(|held| held.end > held.start.max(own))
+            .map(|held| held.start)
+            .fold(self.retained, Offset::min)
+            .max(own)
+    }
+
     /// Whether `asked` names this stream's content type: as a whole, or by type and subtype only.
     ///
     /// Browsers add a charset to what they send as text, so a plain request is held to the type and subtype. Both
     /// values are normalised.
     pub fn content_type_is(&self, asked: &str, whole: bool) -> bool {
-        let essence = |value: &'_ str| value.split(';').next().unwrap_or_default().trim().to_owned();
-        if whole { *self.content_type == *asked } else { essence(&self.content_type) == essence(asked) }
+        fn essence(value: &str) -> &str {
+            value.split(';').next().unwrap_or_default().trim()
+        }
+        *self.content_type == *asked || !whole && essence(&self.content_type) == essence(asked)
     }
 
     /// Its token in the group's present history. One that was not written since an event has another token, and keeps
@@ -235,7 +284,7 @@ impl Stream {
 
     /// Bytes that it holds: those that can be read, its snapshot's, and its parts'.
     pub fn held_bytes(&self) -> u64 {
-        self.next.since(self.retained) + self.parts().map(|part| part.length).sum::<u64>()
+        self.next.since(self.stored_from()) + self.parts().map(|part| part.length).sum::<u64>()
     }
 
     pub fn stream_seq(&self) -> Option<&str> {
@@ -258,7 +307,8 @@ impl Stream {
         let rare = self.rare.as_deref().map_or(0, |rare| {
             let parts = rare.snapshot.as_ref().map_or(0, |snapshot| 64 + PART_BYTES * snapshot.parts.len());
             let seq = rare.stream_seq.as_deref().map_or(0, str::len);
-            size_of::<Rare>() + parts + STAGED_BYTES * rare.staged.len() + seq
+            let lineage = rare.lineage.as_ref().map_or(0, |lineage| HOLD_BYTES * (1 + lineage.holds.len()));
+            size_of::<Rare>() + parts + lineage + STAGED_BYTES * rare.staged.len() + seq
         });
         let bytes = STREAM_BYTES + self.path.len() + rare + PRODUCER_BYTES * self.producers.len();
         u32::try_from(bytes).unwrap_or(u32::MAX)
@@ -270,6 +320,9 @@ impl Stream {
 
     /// Drops what was made room for and is not needed: equal streams must be equal.
     pub fn tidy(&mut self) {
+        if let Some(rare) = &mut self.rare {
+            rare.lineage.take_if(|lineage| **lineage == Lineage::default());
+        }
         if self.rare.as_deref().is_some_and(|rare| *rare == Rare::default()) {
             self.rare = None;
         }

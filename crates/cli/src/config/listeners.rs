@@ -113,7 +113,7 @@ impl ListenerSettings {
 }
 
 /// The parts of a list with commas.
-fn list(text: &str) -> impl Iterator<Item = &str> {
+pub(super) fn list(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
 

@@ -66,6 +66,9 @@ impl Server {
             std::thread::sleep(PAUSE);
         };
         let answer = answer.map_err(|unanswered| without_answer(verb, &url, &unanswered))?;
+        if answer.status == 204 {
+            return Ok(Value::Null);
+        }
         if (200..300).contains(&answer.status) {
             return serde_json::from_slice(&answer.body)
                 .with_context(|| format!("{url}: the response is not JSON; check that this is a Highwater server"));

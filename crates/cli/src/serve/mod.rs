@@ -92,6 +92,7 @@ async fn serve(settings: &Settings) -> Result<()> {
     let options =
         HttpOptions { requests_logged: settings.log_requests().map_err(exit::wrong)?, ..HttpOptions::default() };
     let options = descriptors::fit(options, &config);
+    let webhooks = highwater_http::outbound::Outbound::new(settings.webhook_allow().map_err(exit::wrong)?);
     let planned = plan(settings).await?;
     if let Some(pds) = settings.pds().map_err(exit::wrong)? {
         // Before anything else is asked for: whoever makes a key first would learn of the next mistake only then.
@@ -135,7 +136,7 @@ async fn serve(settings: &Settings) -> Result<()> {
 
     let (stop_now, stopped) = tokio::sync::oneshot::channel::<()>();
     let lanes = Lanes::start().context("cannot start the connection threads")?;
-    let mut server = Server::new(handle.clone(), options).over(lanes);
+    let mut server = Server::new(handle.clone(), options).over(lanes).with_webhooks(webhooks);
     if let Some(accounts) = &accounts {
         server = server.beside(accounts.mounted.clone());
     }

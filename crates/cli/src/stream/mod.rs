@@ -2,6 +2,7 @@
 
 mod append;
 mod batches;
+mod fork;
 mod list;
 mod producer;
 mod read;
@@ -24,6 +25,12 @@ pub fn run(command: StreamCommand, nodes: &Nodes) -> Result<()> {
         StreamCommand::Create { url, content_type, ttl, expires_at, closed, json } => {
             let expiry = ttl.map(Expiry::Ttl).or(expires_at.map(Expiry::At));
             create(&open(&url)?, &Create { content_type: &content_type, expiry, close: closed, body: None }, json)
+        }
+        StreamCommand::Fork { source, fork, offset, sub_offset, ttl, expires_at, json } => {
+            let (source, url) = fork::locate(open(&source)?.url().as_str(), &fork)?;
+            let (stream, expiry) = (open(&url)?, ttl.map(Expiry::Ttl).or(expires_at.map(Expiry::At)));
+            let at = offset.map(|offset| (highwater_base::Offset(offset), sub_offset.unwrap_or(0)));
+            report_created(&stream, stream.fork_from(&source, at, expiry.as_ref()).1, json)
         }
         StreamCommand::Append { url, file, content_type, close, json } => {
             append::run(&open(&url)?, file.as_deref(), content_type, close, json)
@@ -92,13 +99,17 @@ fn advice(url: &str, refusal: &Refusal) -> String {
         (410, Some(retained)) => {
             format!("; data before offset {0} is no longer retained; continue with --offset {0}", retained.0)
         }
+        (410, None) => "; deleted streams are kept only for their forks".to_owned(),
         (429, _) => "; the account has reached a limit of its plan".to_owned(),
         _ => String::new(),
     }
 }
 
 fn create(stream: &Stream, create: &Create<'_>, json: bool) -> Result<()> {
-    let (_, answer) = stream.create_with(create);
+    report_created(stream, stream.create_with(create).1, json)
+}
+
+fn report_created<T>(stream: &Stream, answer: Answer<T>, json: bool) -> Result<()> {
     let made = answer.status == 201;
     done(stream, answer)?;
     let head = look(stream)?;

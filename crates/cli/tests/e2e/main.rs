@@ -32,6 +32,7 @@ mod restored;
 mod server;
 mod session;
 mod stress;
+mod subscriptions;
 mod switched;
 mod unreachable;
 mod upgrade;

@@ -107,6 +107,16 @@ impl Guard {
         key.map(|key| Authority { view, key: Some(key), permitted: None }).map_err(denied)
     }
 
+    /// The current authority of a key that started background work; `None` stands for open mode.
+    pub(crate) fn resume(&self, key: Option<&str>, at: Millis) -> Result<Authority, Error> {
+        let view = self.view()?;
+        let key = key
+            .map(|id| KeyId::parse(id).and_then(|id| view.key(id).cloned()).ok_or_else(|| denied(Denied::Invalid)))
+            .transpose()?;
+        let authority = Authority { view, key, permitted: None };
+        authority.recheck(&authority.view, at).map(|()| authority)
+    }
+
     /// Takes a request of an account's key off what its plan allows; the body of one that is metered by bytes counts
     /// what it delivers.
     /// # Errors
@@ -170,6 +180,13 @@ pub(crate) fn room_of(head: &Parts) -> Asker {
 }
 
 impl Authority {
+    /// The authority that the router gave a request.
+    pub(crate) fn of(head: &Parts) -> Result<&Self, Error> {
+        head.extensions
+            .get()
+            .ok_or_else(|| Error::new(Code::Internal, "internal error: the request was not authorized"))
+    }
+
     /// Whether nobody needed a key.
     pub(crate) fn is_open(&self) -> bool {
         self.key.is_none()
@@ -203,7 +220,7 @@ impl Authority {
     }
 
     /// Whether what was permitted before still is.
-    fn recheck(&self, view: &View, at: Millis) -> Result<(), Error> {
+    pub(crate) fn recheck(&self, view: &View, at: Millis) -> Result<(), Error> {
         match &self.key {
             None if view.is_keyed() => Err(denied(Denied::Invalid)),
             None => Ok(()),
@@ -233,10 +250,7 @@ fn judge(key: &Key, view: &View, scopes: &[Scope], path: &str) -> Result<(), Err
 /// # Errors
 /// Why it is refused from now on.
 pub(crate) fn still<S: Service>(guard: &Guard, service: &S, head: &Parts) -> Result<(), Error> {
-    match head.extensions.get::<Authority>() {
-        Some(authority) => authority.recheck(&*guard.view()?, service.wall()),
-        None => Err(Error::new(Code::Internal, "internal error: the request was not authorized")),
-    }
+    Authority::of(head)?.recheck(&*guard.view()?, service.wall())
 }
 
 /// The key of an `Authorization` header.

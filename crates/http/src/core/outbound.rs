@@ -74,6 +74,11 @@ impl Outbound {
         Self::new(guard::networks("0.0.0.0/0 ::/0"))
     }
 
+    /// A client with the same resolver that may also reach `more`. It shares no connections with this one.
+    pub(crate) fn allowing(&self, more: &[Network]) -> Self {
+        Self::with_resolver([&self.guard.allow, more].concat(), Arc::clone(&self.guard.resolver))
+    }
+
     /// Trusts these certificate authorities instead of the system's.
     #[must_use]
     pub fn trusting(self, roots: RootCertStore) -> Self {

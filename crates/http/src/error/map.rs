@@ -4,7 +4,8 @@ use super::{Code, Error};
 use crate::names;
 use axum::http::header;
 use highwater_node::Unavailable;
-use highwater_stream::{ClosedEpoch, Refusal, StagedLimit};
+use highwater_stream::subscription::Rejection;
+use highwater_stream::{ClosedEpoch, ForkError, Refusal, StagedLimit};
 
 impl From<Refusal> for Error {
     /// Source: the stream contract, answers to a keyed append.
@@ -62,6 +63,9 @@ impl From<Refusal> for Error {
             Refusal::StreamNotFound
             | Refusal::SnapshotDigestMismatch
             | Refusal::InvalidJson
+            | Refusal::SoftDeleted
+            | Refusal::Fork(_)
+            | Refusal::Inherited(_)
             | Refusal::EmptyArray
             | Refusal::NotJsonBoundary
             | Refusal::IncarnationMismatch { current: None }
@@ -76,9 +80,9 @@ impl From<Refusal> for Error {
 
 fn code(refusal: &Refusal) -> Code {
     match refusal {
-        Refusal::StreamNotFound => Code::StreamNotFound,
+        Refusal::StreamNotFound | Refusal::Fork(ForkError::SourceNotFound) => Code::StreamNotFound,
         Refusal::IncarnationMismatch { .. } => Code::IncarnationMismatch,
-        Refusal::AlreadyExists => Code::StreamAlreadyExistsConflict,
+        Refusal::AlreadyExists | Refusal::Fork(ForkError::PathReserved) => Code::StreamAlreadyExistsConflict,
         Refusal::EpochClosedByClaim { .. } | Refusal::EpochClosedByHistory { .. } => Code::ProducerEpochClosed,
         Refusal::EpochStale { .. } => Code::ProducerEpochStale,
         Refusal::KeyConflict { .. } => Code::ProducerKeyConflict,
@@ -95,7 +99,11 @@ fn code(refusal: &Refusal) -> Code {
         Refusal::ContentTypeMismatch { .. } => Code::ContentTypeMismatch,
         Refusal::StreamSeqConflict { .. } => Code::StreamSeqConflict,
         Refusal::OffsetOutOfRange { .. } => Code::OffsetOutOfRange,
-        Refusal::Gone { .. } => Code::StreamGone,
+        Refusal::Gone { .. } | Refusal::SoftDeleted => Code::StreamGone,
+        Refusal::Fork(ForkError::SourceDeleted | ForkError::Aborted) => Code::ForkConflict,
+        Refusal::Fork(ForkError::PastEnd | ForkError::SubOffsetTooLarge) => Code::InvalidOffset,
+        Refusal::Fork(ForkError::Limit) => Code::LimitReached,
+        Refusal::Inherited(_) => Code::Internal,
         Refusal::SnapshotConflict { .. } | Refusal::SnapshotBeyondEnd { .. } => Code::SnapshotConflict,
         Refusal::SnapshotNotFound { .. } => Code::SnapshotNotFound,
         Refusal::SnapshotDigestMismatch => Code::SnapshotDigestMismatch,
@@ -172,5 +180,23 @@ impl From<highwater_control::Refusal> for Error {
             Refusal::Full(_) => Code::LimitReached,
         };
         Self::new(code, refusal.to_string())
+    }
+}
+
+impl From<Rejection> for Error {
+    fn from(rejection: Rejection) -> Self {
+        let error = |code| Self::new(code, rejection.to_string());
+        match &rejection {
+            Rejection::NotFound => error(Code::SubscriptionNotFound),
+            Rejection::Exists => error(Code::SubscriptionAlreadyExists),
+            Rejection::Limit(..) => error(Code::LimitReached),
+            Rejection::Fenced => error(Code::Fenced),
+            Rejection::NoPendingWork => error(Code::NoPendingWork),
+            Rejection::PastEnd(_) => error(Code::InvalidOffset),
+            Rejection::AlreadyClaimed(holder, generation) => {
+                let details = serde_json::json!({ "current_holder": holder, "generation": generation });
+                Self { details: Some(Box::new(details)), ..error(Code::AlreadyClaimed) }
+            }
+        }
     }
 }

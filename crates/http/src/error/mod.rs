@@ -23,13 +23,22 @@ pub struct Error {
     headers: Vec<(HeaderName, HeaderValue)>,
     /// Where another server answers; the answer is a redirect to it then, and says nothing else.
     elsewhere: Option<String>,
+    /// Further members of the body's `error` object.
+    details: Option<Box<serde_json::Value>>,
 }
 
 impl Error {
     /// `code`, with its status, its `Retry-After` and a sentence for the person who reads it.
     #[must_use]
     pub fn new(code: Code, message: impl Into<Cow<'static, str>>) -> Self {
-        Self { code, status: code.row().status, message: message.into(), headers: Vec::new(), elsewhere: None }
+        Self {
+            code,
+            status: code.row().status,
+            message: message.into(),
+            headers: Vec::new(),
+            elsewhere: None,
+            details: None,
+        }
     }
 
     /// Adds a header. A value that HTTP cannot carry is left out: nothing rendered here holds one.
@@ -107,7 +116,10 @@ impl IntoResponse for Error {
             return response;
         }
         let row = self.code.row();
-        let body = serde_json::json!({ "error": { "code": row.name, "message": self.message } }).to_string();
+        let mut error = self.details.map(|details| *details).unwrap_or_default();
+        error["code"] = row.name.into();
+        error["message"] = self.message.into();
+        let body = serde_json::json!({ "error": error }).to_string();
         let mut response = Response::new(Body::from(body));
         *response.status_mut() = StatusCode::from_u16(self.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let headers = response.headers_mut();

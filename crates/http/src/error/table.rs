@@ -51,7 +51,7 @@ codes! {
         "A query parameter is malformed, repeated, or conflicts with another.",
         "Correct the parameter that the message names.";
     InvalidOffset "INVALID_OFFSET" 400 None, "",
-        "The offset is empty, repeated or malformed.",
+        "The offset is empty, repeated or malformed, or a fork offset or ack is past the end.",
         "Use an offset from a response, or `-1` or `now` for reads.";
     InvalidStreamId "INVALID_STREAM_ID" 400 None, "",
         "The path is too long or reserved, or has a control character or an empty, `.` or `..` segment.",
@@ -97,7 +97,7 @@ codes! {
         "The append has a body but no `Content-Type`.",
         "Send the stream's content type.";
     InvalidRequest "INVALID_REQUEST" 400 None, "",
-        "The body of an admin request is invalid.",
+        "The body of an admin or subscription request is invalid.",
         "Correct the request as the message says.";
     InvalidCredential "INVALID_CREDENTIAL" 401 None, "`WWW-Authenticate`",
         "The API key is missing, unknown or revoked. Nothing was done.",
@@ -202,10 +202,10 @@ codes! {
         "The membership change conflicts with the state of the cluster. Nothing changed.",
         "Do what the message says.";
     LimitReached "LIMIT_REACHED" 409 None, "",
-        "The limit on keys, accounts or plans is reached.",
+        "The limit on keys, accounts, plans, forks or subscriptions is reached.",
         "Revoke or delete unused ones.";
     StreamGone "STREAM_GONE" 410 None, "`Stream-Next-Offset` (the first offset that can be read), `Stream-Incarnation`",
-        "Retention removed the data at this offset.",
+        "Retention removed the data at this offset. Without the headers: the stream was deleted and still has forks.",
         "Continue from `Stream-Next-Offset` or a snapshot.";
     IncarnationMismatch "INCARNATION_MISMATCH" 412 None, "`Stream-Incarnation`, absent where there is no stream",
         "`Stream-Incarnation` does not match: the stream was recreated or the server was restored.",
@@ -302,4 +302,28 @@ codes! {
     OutcomeUnknown "OUTCOME_UNKNOWN" 503 None, "`Retry-After: 1` where leadership was lost",
         "The write may have been applied, or may be applied later.",
         "Retry the same keyed write to get its receipt.";
+    ForkConflict "FORK_CONFLICT" 409 None, "",
+        "The stream to fork was deleted, or the request was interrupted and rolled back.",
+        "Retry if the source exists.";
+    WebhookUrlRejected "WEBHOOK_URL_REJECTED" 400 None, "",
+        "The webhook URL is malformed, does not resolve, is not HTTPS, or has a private address.",
+        "Use a public HTTPS URL, or list the network in `webhook_allow`.";
+    TokenInvalid "TOKEN_INVALID" 401 None, "",
+        "A callback, ack or release has no valid token for this subscription.",
+        "Send the token from the webhook or the claim, not an API key.";
+    SubscriptionNotFound "SUBSCRIPTION_NOT_FOUND" 404 None, "",
+        "There is no subscription with this ID.",
+        "Create it.";
+    SubscriptionAlreadyExists "SUBSCRIPTION_ALREADY_EXISTS" 409 None, "",
+        "The subscription exists with different settings.",
+        "Delete it first, or choose another ID.";
+    AlreadyClaimed "ALREADY_CLAIMED" 409 None, "",
+        "Another worker holds the lease. The error has `current_holder` and `generation`.",
+        "Wait for the next wake.";
+    NoPendingWork "NO_PENDING_WORK" 409 None, "",
+        "The subscription has no unacknowledged data.",
+        "Wait for the next wake.";
+    Fenced "FENCED" 409 None, "",
+        "The wake has ended: its lease expired or was released. No cursor moved.",
+        "Stop working on it. Pending data causes another wake.";
 }

@@ -74,9 +74,12 @@ pub(crate) fn write(answer: WriteAnswer, head: &Parts) -> Result<Response, Error
             StatusCode::NO_CONTENT
         }
         // Nobody asks for the others from outside.
-        Outcome::Deleted | Outcome::Touched | Outcome::Expired { .. } | Outcome::HistoryBegun | Outcome::Led => {
-            StatusCode::NO_CONTENT
-        }
+        Outcome::Deleted
+        | Outcome::Fork(_)
+        | Outcome::Touched
+        | Outcome::Expired { .. }
+        | Outcome::HistoryBegun
+        | Outcome::Led => StatusCode::NO_CONTENT,
     };
     *response.status_mut() = status;
     Ok(response)
@@ -89,21 +92,21 @@ fn created(headers: &mut HeaderMap, stream: &Created, head: &Parts) {
     if stream.closed {
         headers.insert(names::STREAM_CLOSED, names::TRUE);
     }
-    if let Some(location) = location(head) {
+    if let Some(location) = url(head, head.uri.path()) {
         set(headers, header::LOCATION, location);
     }
 }
 
-/// The stream's absolute URL: below the public one, or else by the name under which the client reached this server.
-fn location(head: &Parts) -> Option<String> {
+/// A path's absolute URL: below the public one, or else by the name under which the client reached this server.
+pub(crate) fn url(head: &Parts, path: &str) -> Option<String> {
     let Arrival { secure, front, .. } = Arrival::of(&head.extensions);
     if let Some(url) = &front.url_public {
-        return Some(format!("{url}{}", head.uri.path()));
+        return Some(format!("{url}{path}"));
     }
     let scheme = if secure { "https" } else { "http" };
     let authority = head.uri.authority().map(|authority| authority.as_str());
     let host = authority.or_else(|| head.headers.get(header::HOST).and_then(|host| host.to_str().ok()))?;
-    Some(format!("{scheme}://{host}{}", head.uri.path()))
+    Some(format!("{scheme}://{host}{path}"))
 }
 
 fn receipt(headers: &mut HeaderMap, written: &Receipt) {

@@ -1,7 +1,7 @@
 //! A way in for fuzzers.
 
 use crate::core::headers;
-use crate::streams::{expiry, fields, json, path, query};
+use crate::streams::{expiry, fields, fork, json, path, query, subscriptions};
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 
 /// Reads a request's target and header fields as the handlers read them, and forgets what they say.
@@ -22,6 +22,7 @@ pub fn parse_anything(target: &str, header: &[(&str, &[u8])]) {
     drop(fields::content_type(&headers));
     drop(fields::stream_seq(&headers));
     drop(fields::producer(&headers));
+    drop(fork::parse(&headers));
     drop(expiry::parse(&headers));
     let _matches = fields::none_match(&headers, "\"tag\"");
     let _waits = headers::expects_continue(&headers);
@@ -30,5 +31,6 @@ pub fn parse_anything(target: &str, header: &[(&str, &[u8])]) {
 /// Takes the messages out of a JSON body, and answers a read with them: `None` for a body that holds none.
 #[must_use]
 pub fn json_anything(body: &[u8]) -> Option<Vec<u8>> {
+    subscriptions::parse_anything(body);
     json::split(body).ok().map(|messages| json::array(&messages))
 }

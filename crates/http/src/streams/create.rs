@@ -1,19 +1,23 @@
 //! PUT: makes a stream, or finds one with the same settings.
 
+use crate::auth::Authority;
+use crate::context::Context;
 use crate::error::{Code, Error};
-use crate::names;
 use crate::service::Service;
 use crate::streams::answer;
 use crate::streams::expiry;
 use crate::streams::fields;
+use crate::streams::fork;
 use crate::streams::json::{self, Fault};
 use crate::streams::state::Streams;
 use axum::body::Body;
-use axum::http::HeaderMap;
 use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
+use highwater_control::Scope;
+use highwater_node::Handle;
 use highwater_node::json::is_json;
+use highwater_stream::fork::Request;
 use highwater_stream::{Create, Operation};
 
 /// The content type of a stream whose creator named none.
@@ -32,10 +36,16 @@ pub(crate) async fn create<S: Service>(
     }
     let incarnation = fields::incarnation(headers)?;
     let closed = fields::closes(headers)?;
-    let content_type = fields::content_type(headers)?.unwrap_or_else(|| CONTENT_TYPE_DEFAULT.to_owned());
-    offered(headers)?;
+    let content_type = fields::content_type(headers)?;
+    let fork = fork::parse(headers)?;
     let expiry = expiry::parse(headers)?;
     app.service.route(&path)?;
+    if let Some(fork) = fork {
+        let node = app.of_node().ok_or_else(|| Error::unsupported("forks"))?;
+        return create_fork(node, path, Request { content_type, expiry, closed, incarnation, ..fork }, head, body)
+            .await;
+    }
+    let content_type = content_type.unwrap_or_else(|| CONTENT_TYPE_DEFAULT.to_owned());
     let whole = app.read_body(body, head).await?;
     let body = if is_json(&content_type) { messages(whole.bytes).await? } else { whole.bytes };
     let operation = Operation::Create(Create {
@@ -62,11 +72,25 @@ async fn messages(body: Bytes) -> Result<Bytes, Error> {
     }
 }
 
-/// Refuses settings that would otherwise be dropped in silence.
-fn offered(headers: &HeaderMap) -> Result<(), Error> {
-    let has = |names: &[_]| names.iter().any(|name| headers.contains_key(name));
-    if has(&[names::STREAM_FORKED_FROM, names::STREAM_FORK_OFFSET, names::STREAM_FORK_SUB_OFFSET]) {
-        return Err(Error::unsupported("forks"));
+async fn create_fork(
+    app: &Context<Handle>,
+    path: String,
+    mut request: Request,
+    head: &Parts,
+    body: Body,
+) -> Result<Response, Error> {
+    let reader = Authority::of(head)?.permit(&[Scope::Read], &request.source)?;
+    let whole = app.read_body(body, head).await?;
+    reader.recheck(&*app.guard.view()?, app.service.wall())?;
+    if request.content_type.is_none() && !whole.bytes.is_empty() {
+        // The body is parsed by the source's type, which then must not change. A repeat may find only the fork.
+        let known = match app.service.head(&request.source).await? {
+            Err(_) => app.service.head(&path).await?,
+            source => source,
+        };
+        request.content_type = Some(known.map_or(CONTENT_TYPE_DEFAULT.to_owned(), |stream| stream.content_type));
     }
-    Ok(())
+    let body =
+        if request.content_type.as_deref().is_some_and(is_json) { messages(whole.bytes).await? } else { whole.bytes };
+    answer::write(app.service.fork(path, request, body, whole.admission).await?, head)
 }

@@ -7,7 +7,8 @@ use crate::streams::fields;
 use crate::streams::state::Streams;
 use axum::http::request::Parts;
 use axum::response::Response;
-use highwater_stream::Operation;
+use highwater_stream::fork::Progress;
+use highwater_stream::{Operation, Outcome};
 
 /// Does DELETE on a stream's path.
 pub(crate) async fn delete<S: Service>(app: &Streams<S>, path: String, head: &Parts) -> Result<Response, Error> {
@@ -15,5 +16,9 @@ pub(crate) async fn delete<S: Service>(app: &Streams<S>, path: String, head: &Pa
     app.service.route(&path)?;
     let admission = app.service.admit(0)?;
     let answer = app.service.write(path, Operation::Delete { incarnation }, admission).await?;
+    // Waiting for this lets the client delete and recreate the fork's source right away.
+    if let (Ok(Outcome::Fork(Progress::Cleanup(steps))), Some(node)) = (&answer.result, app.of_node()) {
+        node.service.clean_up(steps.clone()).await;
+    }
     answer::write(answer, head)
 }

@@ -7,12 +7,13 @@ use crate::error::{Code, Error};
 use crate::service::Service;
 use crate::streams::path::{self, Part, Target};
 use crate::streams::state::Streams;
-use crate::streams::{append, create, delete, head, immutable, read, retention, snapshot};
+use crate::streams::{append, create, delete, head, immutable, read, retention, snapshot, subscriptions};
 use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{Method, header};
 use axum::response::Response;
 use highwater_control::Scope;
+use highwater_stream::tail::INTERNAL;
 
 /// Serves an authenticated request below `/v1/stream`.
 pub(crate) async fn dispatch<S: Service>(app: &Streams<S>, head: &mut Parts, body: Body) -> Result<Response, Error> {
@@ -20,10 +21,12 @@ pub(crate) async fn dispatch<S: Service>(app: &Streams<S>, head: &mut Parts, bod
         return Ok(cors::preflight());
     }
     body::check_length(&body, &app.options)?;
-    let target = path::parse(below_streams(head.uri.path()).unwrap_or_default())?;
-    let unjudged = || Error::new(Code::Internal, "internal error: the request was not authorized");
-    let authority = head.extensions.get::<Authority>().ok_or_else(unjudged)?;
-    let authority = authority.permit(scopes(&target, &head.method), target.stream())?;
+    let encoded = below_streams(head.uri.path()).unwrap_or_default();
+    if let Some(app) = app.subscriptions.as_ref().filter(|_| encoded.starts_with(INTERNAL)) {
+        return Box::pin(subscriptions::serve(app, head, body)).await;
+    }
+    let target = path::parse(encoded)?;
+    let authority = Authority::of(head)?.permit(scopes(&target, &head.method), target.stream())?;
     head.extensions.insert(authority.clone());
     auth::check_quota(&app.service, &authority.view, target.stream(), &head.method, &body)?;
     let mut response = serve(app, target, &authority, head, body).await?;

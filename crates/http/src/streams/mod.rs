@@ -12,6 +12,7 @@ mod delete;
 mod dispatch;
 mod expiry;
 mod fields;
+mod fork;
 mod head;
 mod immutable;
 mod json;
@@ -24,6 +25,7 @@ mod retention;
 mod snapshot;
 mod sse;
 mod state;
+pub(crate) mod subscriptions;
 
 pub use anything::{json_anything, parse_anything};
 pub(crate) use dispatch::dispatch;

@@ -2,11 +2,14 @@
 
 use crate::context::Context;
 use crate::core::metrics::{Source, number};
+use crate::core::outbound::Outbound;
 use crate::service::Service;
 use crate::streams::relay::Relays;
+use crate::streams::subscriptions::Subscriptions;
 use highwater_node::rooms::Rooms;
 use std::ops::Deref;
 use std::sync::Arc;
+use tokio::task::JoinSet;
 
 /// What stream handlers need.
 #[derive(Debug, Clone)]
@@ -16,12 +19,23 @@ pub(crate) struct Streams<S> {
     pub(super) shared: Rooms,
     /// Events that SSE readers of one stream share.
     pub(super) relays: Arc<Relays>,
+    /// Needs a real node.
+    pub(super) subscriptions: Option<Arc<Subscriptions>>,
 }
 
-impl<S> Streams<S> {
-    pub(crate) fn new(context: Context<S>) -> Self {
+impl<S: Service> Streams<S> {
+    pub(crate) fn new(context: Context<S>, webhooks: Outbound) -> Self {
         let shared = Rooms::new(context.options.answer_bytes_held_max, context.options.answer_room_wait_ms_max);
-        Self { context, shared, relays: Arc::default() }
+        let subscriptions = context.of_node().map(|node| Subscriptions::new(node, webhooks));
+        Self { context, shared, relays: Arc::default(), subscriptions }
+    }
+
+    /// Starts fork cleanup and subscription delivery.
+    pub(crate) fn spawn(&self, tasks: &mut JoinSet<()>) {
+        if let Some((node, subscriptions)) = self.of_node().zip(self.subscriptions.clone()) {
+            tasks.spawn(node.service.clone().sweep_forks());
+            tasks.spawn(subscriptions.dispatch());
+        }
     }
 }
 

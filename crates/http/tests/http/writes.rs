@@ -49,10 +49,12 @@ fn a_stream_deleted_and_created_again_has_another_token() {
 #[test]
 fn settings_that_are_not_offered_create_nothing() {
     let server = Server::start(Fake::new());
-    for setting in
-        [("stream-forked-from", "/v1/stream/x"), ("stream-fork-offset", "0"), ("stream-fork-sub-offset", "0")]
-    {
-        assert_eq!(server.ask("PUT", PATH, &[setting], b"").told(), (400, "UNSUPPORTED".to_owned()), "{setting:?}");
+    for (setting, code) in [
+        (("stream-forked-from", "/v1/stream/x"), "UNSUPPORTED"),
+        (("stream-fork-offset", "0"), "INVALID_HEADER"),
+        (("stream-fork-sub-offset", "0"), "INVALID_HEADER"),
+    ] {
+        assert_eq!(server.ask("PUT", PATH, &[setting], b"").told(), (400, code.to_owned()), "{setting:?}");
     }
     let producer = server.ask("PUT", PATH, &[TEXT, ("producer-id", "w")], b"");
     assert_eq!(producer.told(), (400, "INVALID_PRODUCER".to_owned()));

@@ -1,7 +1,9 @@
-//! Queries about stream snapshots.
+//! Queries about the objects that hold a stream: its snapshot, its source and its own.
 
 use highwater_base::{GroupId, Incarnation, Offset};
 use highwater_store::ReadPlan;
+use highwater_stream::fork::{ForkId, Layer};
+use highwater_stream::tail::{Position, Tail};
 use highwater_stream::{Outcome, SnapshotHead, SnapshotPart, SnapshotScope};
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +27,10 @@ pub enum SnapshotAbout {
     Parts(Vec<Incarnation>),
     /// The latest one, if it is at this offset.
     Latest(Offset),
+    /// The bytes that the stream keeps for this fork.
+    SourceOf(ForkId),
+    /// The stream's extent. The group records its changes from then on.
+    Tail,
 }
 
 /// The answer, each to its own question.
@@ -36,6 +42,10 @@ pub enum SnapshotAnswer {
     Parts(Vec<SnapshotPart>),
     /// The snapshot.
     Latest(SnapshotScope),
+    /// The fork's source.
+    SourceOf(Layer),
+    /// The extent at this position, if there is a stream.
+    Tail(Position, Option<Tail>),
 }
 
 /// Where bytes of an object lie.

@@ -202,6 +202,7 @@ async fn serve(handle: Arc<Handle>, network: Arc<Network>, call: CallId, request
             network.respond(call, &handle.ask(move |core| core.stored_in(group, &buckets)).await)
         }
         Request::List(group, from, limit) => network.respond(call, &handle.list_here(group, from, limit).await),
+        Request::Changes(group, since) => network.respond(call, &handle.changes(group, since).await),
         Request::Head(path) => network.respond(call, &handle.head(&path).await),
         Request::Read(request, bytes) => network.respond(call, &handle.read_here(request, bytes, Asker::NOBODY).await),
         Request::Early(path, incarnation, key) => network.respond(call, &handle.early(&path, incarnation, &key).await),

@@ -8,6 +8,7 @@ use crate::usage::Spent;
 use bytes::Bytes;
 use highwater_base::Incarnation;
 use highwater_cluster::Change;
+use highwater_stream::tail::Position;
 use highwater_stream::{ProducerKey, SnapshotHead};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -58,6 +59,7 @@ pub(crate) enum Request {
         offset: u64,
         length: u64,
     },
+    Changes(u32, Option<Position>),
 }
 
 /// A byte string in a response.

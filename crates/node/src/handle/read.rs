@@ -102,6 +102,29 @@ impl Handle {
 
     async fn read_piece(
         &self,
+        request: ReadRequest,
+        bytes: u64,
+        asker: Asker,
+    ) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
+        for _ in 0..RELOCATIONS_MAX {
+            match self.read_own(request.clone(), bytes, asker).await? {
+                Err(Refusal::Inherited(found)) => {
+                    // If bytes are missing, the fork was probably deleted or trimmed meanwhile; the next attempt says so.
+                    if let Some(answer) = Box::pin(self.read_inherited(&request, *found, bytes, asker)).await? {
+                        return Ok(Ok(answer));
+                    }
+                }
+                other => return Ok(other),
+            }
+        }
+        let path = request.path;
+        Err(Unavailable::StoredBytesDamaged(format!(
+            "the source of the fork {path} is missing; see docs/streams/forks.md"
+        )))
+    }
+
+    async fn read_own(
+        &self,
         mut request: ReadRequest,
         bytes: u64,
         asker: Asker,

@@ -13,6 +13,7 @@ use highwater_consensus::entry::ENTRY_HEADER_BYTES;
 use highwater_store::{
     Checkpoint, CheckpointDone, CheckpointError, Found, LookupError, Pin, ReadError, ReadPlan, Reclaim, StoreReader,
 };
+use highwater_stream::fork::{Cleanup, Step};
 use highwater_stream::{Command, Head, Operation, ProducerKey, Refusal};
 use highwater_wal::{AppendError, Frame, Location};
 use serde::{Deserialize, Serialize};
@@ -71,7 +72,7 @@ impl Proposal {
                 | Operation::DiscardParts { .. }
                 | Operation::Retain { .. }
                 | Operation::Expire { .. }
-        );
+        ) || matches!(&operation, Operation::Fork { step, .. } if matches!(**step, Step::Resolve(..) | Step::Release(_) | Step::Forget(_)));
         let command = Command { at, path, operation };
         let record = command.encode_behind(&[0; ENTRY_HEADER_BYTES]);
         Self { place: Place::Stream(command.path), record, makes_room }
@@ -307,6 +308,8 @@ pub enum Output<T> {
     Reader(GroupId, Option<StoreReader>),
     /// Run a job away from the shard's thread, and report it with [`Input::JobDone`].
     Job(Job),
+    /// Send these fork steps, and those that their results name. Dropped ones are issued again.
+    Cleanup(Vec<Cleanup>),
 }
 
 /// An answer to a request.

@@ -39,8 +39,12 @@ impl<T: Token> ShardCore<T> {
 
     /// The machine and the store of a stream group that this node leads.
     pub(crate) fn led_streams(&self, number: u32) -> Result<(&highwater_stream::Machine, &Store), Unavailable> {
+        self.led(number).map(|streams| (&streams.state.machine, &streams.partition.store))
+    }
+
+    pub(crate) fn led(&self, number: u32) -> Result<&Streams<T>, Unavailable> {
         match (self.refusal(number), self.slots.get(&number).and_then(Slot::streams)) {
-            (None, Some(streams)) => Ok((&streams.state.machine, &streams.partition.store)),
+            (None, Some(streams)) => Ok(streams),
             (refusal, _) => Err(refusal.unwrap_or(Unavailable::ApplyStopped)),
         }
     }

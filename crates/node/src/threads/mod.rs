@@ -32,12 +32,13 @@ use highwater_base::{Clock, GroupId, Random};
 use highwater_control::View;
 use highwater_disk::Disk;
 use highwater_store::StoreReader;
+use highwater_stream::fork::Cleanup;
 use highwater_wal::WriterHandle;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, mpsc};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, broadcast, watch};
 
 /// Something that somebody wants to know of the core.
 pub(crate) type Question = Box<dyn FnOnce(&ShardCore<Reply>) + Send>;
@@ -109,6 +110,8 @@ pub(crate) struct Shared {
     pub control: watch::Sender<Option<Arc<View>>>,
     pub storage: Faults,
     pub backups: Backups,
+    /// Fork cleanup that is due. The oldest batches are dropped when it is full.
+    pub cleanups: broadcast::Sender<Vec<Cleanup>>,
     pub cold: Option<Arc<Standing>>,
     /// Places of reads that wait for the object store.
     pub cold_reads: Semaphore,

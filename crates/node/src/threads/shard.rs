@@ -288,6 +288,7 @@ impl Shard {
                     }
                 }
                 Output::Routes(routes) => drop(self.shared.routes.send_replace(routes)),
+                Output::Cleanup(steps) => drop(self.shared.cleanups.send(steps)),
                 Output::Unpublish => drop(self.shared.control.send_replace(None)),
                 Output::Job(job) => self.background(&engine.jobs, job),
                 Output::Reader(group, reader) => {

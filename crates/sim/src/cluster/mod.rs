@@ -4,10 +4,12 @@
 //! [`Workload`] runs. At the end the power fails everywhere, and the workload checks what it was promised.
 
 mod faults;
+mod forks;
 mod queues;
 mod streams;
 mod world;
 
+pub use forks::Forks;
 pub use queues::Queues;
 pub use streams::Streams;
 pub use world::{Cluster, Workload};

@@ -25,7 +25,7 @@ pub struct Streams {
     stopped: bool,
 }
 
-fn read(token: u64, path: &str, from: u64, leader: bool) -> Input<u64> {
+pub(super) fn read(token: u64, path: &str, from: u64, leader: bool) -> Input<u64> {
     let (path, from) = (path.to_owned(), ReadFrom::At(Offset(from)));
     Input::Read {
         token,

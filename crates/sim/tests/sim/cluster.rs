@@ -4,7 +4,7 @@
 use crate::worlds::Run;
 use highwater_base::planted::{Bug, plant};
 use highwater_sim::Invariant::{self, *};
-use highwater_sim::cluster::{Queues, Streams, run};
+use highwater_sim::cluster::{Forks, Queues, Streams, run};
 use std::collections::BTreeMap;
 
 const FAULTS: [&str; 12] = [
@@ -22,14 +22,14 @@ const FAULTS: [&str; 12] = [
     "snapshot fetched",
 ];
 
-fn random(run: Run, expected: &[&str]) {
+fn random(run: Run, seeds: u64, expected: &[&str]) {
     let number = |name| std::env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
     let clean = |seed, print| run(seed, print).unwrap_or_else(|failure| panic!("{failure}"));
     if let Some(seed) = number("HIGHWATER_SIM_CLUSTER_SEED") {
         return println!("{:#?}", clean(seed, true));
     }
     let (first, mut met) = (number("HIGHWATER_SIM_FIRST").unwrap_or(1), BTreeMap::<_, u64>::new());
-    for seed in first..first + number("HIGHWATER_SIM_CLUSTER_SEEDS").unwrap_or(36) {
+    for seed in first..first + number("HIGHWATER_SIM_CLUSTER_SEEDS").unwrap_or(seeds) {
         print!("{seed} ");
         clean(seed, false).met.into_iter().for_each(|(what, times)| *met.entry(what).or_default() += times);
     }
@@ -51,7 +51,16 @@ fn found(run: Run, bug: Bug, first: u64, by: &[Invariant]) {
 
 #[test]
 fn random_faults_lose_no_acknowledged_append() {
-    random(run::<Streams>, &["append acknowledged", "outcome unknown"]);
+    random(run::<Streams>, 36, &["append acknowledged", "outcome unknown"]);
+}
+
+#[test]
+fn random_faults_neither_break_nor_leak_a_fork() {
+    random(
+        run::<Forks>,
+        12,
+        &["inherited bytes read", "cleanup by the sweep", "late commit rejected", "deleted source kept"],
+    );
 }
 
 #[test]
@@ -73,6 +82,7 @@ fn a_stale_leader_read_is_found() {
 fn random_faults_keep_the_promises_of_spools() {
     random(
         run::<Queues>,
+        36,
         &["send acknowledged", "duplicate send", "stale token", "divergent tail kept", "received while a send waited"],
     );
 }

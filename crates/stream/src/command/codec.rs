@@ -3,7 +3,9 @@
 use super::{Append, BodyFault, Command, Create, Expiry, Operation, ProducerKey, PublishSnapshot, SnapshotSource};
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};
-use highwater_base::{Digest, Incarnation, Millis, Offset};
+use highwater_base::{Digest, Incarnation, Millis, Offset, wire};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use std::ops::Range;
 
 /// The only version of the encoding that there is.
@@ -20,6 +22,7 @@ const KIND_PUBLISH_SNAPSHOT: u8 = 8;
 const KIND_RETAIN: u8 = 9;
 const KIND_HISTORY: u8 = 10;
 const KIND_LEAD: u8 = 11;
+const KIND_FORK: u8 = 12;
 
 const SOURCE_BODY: u8 = 1;
 const SOURCE_PARTS: u8 = 2;
@@ -117,6 +120,9 @@ fn put_operation(w: &mut Writer, operation: &Operation) {
         Operation::History { nonce } => {
             w.u8(KIND_HISTORY).u64(*nonce);
         }
+        Operation::Fork { step, body } => {
+            w.u8(KIND_FORK).bytes(&wire::encode(&[], step)).bytes(body);
+        }
         Operation::Lead => {
             w.u8(KIND_LEAD);
         }
@@ -153,6 +159,7 @@ fn take_operation(r: &mut Reader) -> Result<Operation, DecodeError> {
         KIND_RETAIN => Operation::Retain { incarnation: r.option(take_token)?, offset: Offset(r.u64()?) },
         KIND_HISTORY => Operation::History { nonce: r.u64()? },
         KIND_LEAD => Operation::Lead,
+        KIND_FORK => Operation::Fork { step: take_postcard(r)?, body: r.bytes()? },
         _ => return Err(DecodeError::Invalid("operation")),
     })
 }
@@ -201,6 +208,13 @@ pub(crate) fn put_token(w: &mut Writer, token: Incarnation) {
 
 pub(crate) fn take_token(r: &mut Reader) -> Result<Incarnation, DecodeError> {
     Incarnation::new(r.u64()?).ok_or(DecodeError::Invalid("token"))
+}
+
+/// Reads a length-prefixed postcard value in its canonical encoding.
+pub(crate) fn take_postcard<T: Serialize + DeserializeOwned>(r: &mut Reader) -> Result<T, DecodeError> {
+    let bytes = r.bytes()?;
+    let value = wire::decode(&bytes)?;
+    if wire::encode(&[], &value) == bytes { Ok(value) } else { Err(DecodeError::Invalid("value")) }
 }
 
 fn put_text(w: &mut Writer, text: &str) {

@@ -32,7 +32,8 @@ impl Machine {
         missing: &mut Vec<u64>,
     ) -> Vec<Due> {
         let (mut due, mut unseen) = (Vec::new(), Vec::new());
-        while due.len() + unseen.len() < count_max {
+        self.cleanups.clear();
+        while due.len() + unseen.len() + self.cleanups.len() < count_max {
             let Some(&(time, object)) = self.due.first().filter(|(time, _)| *time <= at) else { break };
             self.due.remove(&(time, object));
             let Some(stream) = self.streams.get(&object) else {
@@ -48,6 +49,11 @@ impl Machine {
                 continue;
             }
             self.due.insert((at.plus(AGAIN_MS), object));
+            let cleanups = self.cleanups_due(object, at);
+            self.cleanups.extend(cleanups);
+            if !stream.owns_path() {
+                continue;
+            }
             let incarnation = stream.identity(&self.group).incarnation;
             due.push(Due { path: stream.path.as_ref().to_owned(), incarnation });
         }
@@ -89,11 +95,12 @@ impl Machine {
         let stream = self.streams.get(&object).ok_or(Refusal::StreamNotFound)?;
         crate::append::check_token(stream, &self.group, Some(asked))?;
         if stream.ended(at, self.group.lead) {
-            return Ok((Outcome::Expired { stream: true }, self.remove(object)));
+            return Ok((Outcome::Expired { stream: true }, self.retire(object, at)));
         }
         let staged_ms_max = self.options.staged_ms_max;
         let old = stream.staged().filter(|(_, staged)| at.since(staged.at) >= staged_ms_max).map(|(part, _)| part);
         let effects = self.unstage(object, old.collect());
+        self.postpone_audit(object, at);
         Ok((Outcome::Expired { stream: false }, effects))
     }
 
@@ -108,6 +115,7 @@ impl Machine {
         let ends = stream.lifetime().map(|lifetime| lifetime.deadline(self.group.lead));
         let oldest = stream.staged().map(|(_, staged)| staged.at).min();
         let parts_end = oldest.map(|oldest| oldest.plus(self.options.staged_ms_max));
-        ends.into_iter().chain(parts_end).min()
+        let cleanup = stream.lineage().and_then(|lineage| lineage.waiting).map(|(_, next)| next);
+        ends.into_iter().chain(parts_end).chain(cleanup).min()
     }
 }

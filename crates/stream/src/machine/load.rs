@@ -116,7 +116,8 @@ impl Loading {
         }
         // Of one name there are hardly ever two streams: those that are in memory are compared.
         let pairs = machine.names.iter().zip(machine.names.iter().skip(1));
-        let path = |object: &u64| machine.streams.get(object).map(|stream| &stream.path);
+        let path =
+            |object: &u64| machine.streams.get(object).filter(|stream| stream.owns_path()).map(|stream| &stream.path);
         let twice = |((one, first), (other, second)): (&(u64, u64), &(u64, u64))| {
             one == other && path(first).is_some_and(|path_first| path(second) == Some(path_first))
         };

@@ -1,8 +1,10 @@
 //! From an object back to its stream, for corruption reports and listings.
 
 use super::Machine;
+use crate::fork::Phase;
 use crate::record::{Record, is_name};
 use crate::state::Stream;
+use crate::tail::{INTERNAL, Tail};
 use serde::{Deserialize, Serialize};
 
 /// A stream in a listing.
@@ -18,20 +20,36 @@ pub struct Listed {
     pub closed: bool,
 }
 
-impl Listed {
-    fn of(stream: &Stream) -> Self {
-        Self {
+/// A stream as a scan finds it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Summary {
+    /// What a listing shows.
+    pub listed: Listed,
+    /// What subscriptions observe.
+    pub tail: Tail,
+}
+
+fn tail(object: u64, stream: &Stream) -> Option<Tail> {
+    let visible = stream.phase() == Phase::Live && !stream.path.starts_with(INTERNAL);
+    let restored = stream.rare.as_ref().and_then(|rare| rare.previous).map(|(_, end)| (stream.history, end));
+    visible.then_some(Tail { object, retained: stream.retained, next: stream.next, restored })
+}
+
+impl Summary {
+    fn of(object: u64, stream: &Stream) -> Option<Self> {
+        let listed = Listed {
             path: stream.path.to_string(),
             content_type: stream.content_type.to_string(),
             bytes: stream.next.since(stream.retained),
             closed: stream.closed,
-        }
+        };
+        Some(Self { listed, tail: tail(object, stream)? })
     }
 
-    /// The streams among stored records that come in the order of their keys.
-    pub fn among(records: impl Iterator<Item = (u64, bytes::Bytes)>) -> impl Iterator<Item = (u64, Self)> {
+    /// The streams among stored records that come in the order of their keys; `None` for a hidden one.
+    pub fn among(records: impl Iterator<Item = (u64, bytes::Bytes)>) -> impl Iterator<Item = (u64, Option<Self>)> {
         records.take_while(|(key, _)| !is_name(*key)).filter_map(|(key, record)| match Record::decode(key, record) {
-            Ok(Record::Stream(stream)) => Some((key, Self::of(&stream))),
+            Ok(Record::Stream(stream)) => Some((key, Self::of(key, &stream))),
             _ => None,
         })
     }
@@ -47,9 +65,15 @@ pub struct Holder<'a> {
 }
 
 impl Machine {
-    /// The streams in memory, from an object key on.
-    pub fn list(&self, from: u64) -> impl Iterator<Item = (u64, Listed)> {
-        self.streams.range(from..).map(|(key, stream)| (*key, Listed::of(stream)))
+    /// The stream at a path, until it is deleted or the expiry sweep removes it.
+    #[must_use]
+    pub fn tail(&self, path: &str) -> Option<Tail> {
+        self.object_at(path).and_then(|object| tail(object, &self.streams[&object]))
+    }
+
+    /// The streams in memory, from an object key on; `None` for a hidden one.
+    pub fn list(&self, from: u64) -> impl Iterator<Item = (u64, Option<Summary>)> {
+        self.streams.range(from..).map(|(key, stream)| (*key, Summary::of(*key, stream)))
     }
 
     /// Whose bytes are stored under this object key, if the stream is in memory.

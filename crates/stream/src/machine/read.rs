@@ -13,7 +13,7 @@ impl Machine {
     /// # Errors
     /// `StreamNotFound`.
     pub fn head(&self, path: &str, at: Millis) -> Result<Head, Refusal> {
-        let (_, stream) = self.find(path, at).ok_or(Refusal::StreamNotFound)?;
+        let (_, stream) = self.find(path, at).ok_or_else(|| self.absent(path))?;
         let identity = stream.identity(&self.group);
         Ok(Head {
             incarnation: identity.incarnation,
@@ -30,7 +30,8 @@ impl Machine {
     /// What a read may take at a time. The start of a stream is its first byte, so that a read from the start never
     /// passes over bytes that are gone.
     /// # Errors
-    /// `StreamNotFound`, then `Gone` or `OffsetOutOfRange`, and only then `IncarnationMismatch`.
+    /// `StreamNotFound`, then `Gone` or `OffsetOutOfRange`, and only then `IncarnationMismatch`. `Inherited` for a valid
+    /// read that begins before a fork's own bytes.
     pub fn check_read(
         &self,
         path: &str,
@@ -38,7 +39,7 @@ impl Machine {
         incarnation: Option<Incarnation>,
         from: ReadFrom,
     ) -> Result<ReadScope, Refusal> {
-        let (object, stream) = self.find(path, at).ok_or(Refusal::StreamNotFound)?;
+        let (object, stream) = self.find(path, at).ok_or_else(|| self.absent(path))?;
         let current = stream.identity(&self.group).incarnation;
         let start = match from {
             ReadFrom::Start => Offset(0),
@@ -52,7 +53,7 @@ impl Machine {
             return Err(Refusal::OffsetOutOfRange { next: stream.next, incarnation: current });
         }
         check_token(stream, &self.group, incarnation)?;
-        Ok(ReadScope {
+        let scope = ReadScope {
             incarnation: current,
             object,
             start,
@@ -60,7 +61,11 @@ impl Machine {
             next: stream.next,
             closed: stream.closed,
             content_type: stream.content_type.as_ref().to_owned(),
-        })
+        };
+        match stream.origin() {
+            Some(origin) if start < origin.offset => Err(Refusal::Inherited(Box::new((scope, origin.clone())))),
+            _ => Ok(scope),
+        }
     }
 
     /// The answer to a tokened keyed write that its head alone proves: a repeat, or a key that holds other bytes.

@@ -5,6 +5,7 @@
 
 use super::{Machine, following};
 use crate::command::{Command, Create, Operation, PublishSnapshot, SnapshotSource};
+use crate::fork::Step;
 use crate::outcome::SnapshotPart;
 use crate::record::{self, Record};
 use crate::state::Stream;
@@ -82,7 +83,10 @@ impl Machine {
         match &command.operation {
             Operation::History { .. } | Operation::Lead => return Vec::new(),
             // Of a drawn number the store must be certain even if everything is in memory.
-            Operation::Create(_) | Operation::StagePart { .. } | Operation::PublishSnapshot(_) => {}
+            Operation::Create(_)
+            | Operation::StagePart { .. }
+            | Operation::PublishSnapshot(_)
+            | Operation::Fork { .. } => {}
             _ if self.is_whole() => return Vec::new(),
             _ => {}
         }
@@ -128,7 +132,7 @@ impl Machine {
             Operation::Delete { .. } | Operation::Expire { .. } | Operation::DiscardParts { .. } => {
                 stream.into_iter().flat_map(|stream| stream.parts()).for_each(&mut lacks);
             }
-            Operation::Create(_) if over => {
+            Operation::Create(_) | Operation::Fork { .. } if over => {
                 stream.into_iter().flat_map(|stream| stream.parts()).for_each(&mut lacks);
             }
             Operation::PublishSnapshot(_) => {
@@ -139,6 +143,10 @@ impl Machine {
         }
         let drawn = match &command.operation {
             Operation::Create(Create { new_incarnation, .. }) if stream.is_none() || over => Some(*new_incarnation),
+            Operation::Fork { step, .. } => match **step {
+                Step::Begin(drawn, _) => Some(drawn),
+                _ => None,
+            },
             Operation::StagePart { part, .. }
             | Operation::PublishSnapshot(PublishSnapshot { source: SnapshotSource::Body { part, .. }, .. }) => {
                 Some(*part)

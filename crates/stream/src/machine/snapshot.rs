@@ -198,10 +198,7 @@ impl Machine {
         if latest.is_none_or(|latest| latest.offset < offset) {
             return Err(Refusal::SnapshotConflict { latest, incarnation });
         }
-        stream.retained = offset;
-        self.usages.change(path, Some(offset.since(before)), Some(0));
-        self.note_change(object);
-        Ok((Outcome::Retained { offset, incarnation }, vec![Effect::Retained { object, offset }]))
+        Ok((Outcome::Retained { offset, incarnation }, self.update(object, at, |stream| stream.retained = offset)))
     }
 
     /// The latest snapshot, if it is the one at `offset`.

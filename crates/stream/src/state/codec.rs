@@ -2,6 +2,7 @@
 
 use super::{Lifetime, Rare, Residence, Snapshot, Staged, Stream};
 use crate::command::take_token;
+use crate::fork::Lineage;
 use crate::outcome::{ClosedEpoch, SnapshotHead, SnapshotPart};
 use crate::producer::{Producer, Producers};
 use highwater_base::codec::{DecodeError, Reader, Writer};
@@ -75,14 +76,19 @@ fn encode_producer(w: &mut Writer, producer: &Producer) {
 
 /// Reads a stored stream back. What the machine relies on is checked: the order of producers, that offsets leave
 /// room for appends, and that ends lie behind starts.
-pub(crate) fn decode(r: &mut Reader) -> Result<Stream, DecodeError> {
+pub(crate) fn decode(r: &mut Reader, mut lineage: Option<Box<Lineage>>) -> Result<Stream, DecodeError> {
     let incarnation = take_token(r)?;
     let path = r.string()?.into_boxed_str();
     let content_type = Arc::from(r.string()?);
     let (next, retained) = (take_offset(r)?, take_offset(r)?);
     let closed = r.bool()?;
     let history = r.u64()?;
-    let rare = r.option(take_rare)?.map(Box::new);
+    let linked = lineage.is_some();
+    let rare = r.option(|r| take_rare(r, lineage.take()))?.map(Box::new);
+    let origin = rare.as_deref().and_then(|rare| rare.lineage.as_ref()?.origin.as_ref());
+    if lineage.is_some() || origin.is_some_and(|origin| origin.offset > next) {
+        return Err(DecodeError::Invalid("lineage"));
+    }
     let mut producers = Producers::default();
     for _ in 0..r.u32()? {
         let producer = decode_producer(r)?;
@@ -95,7 +101,7 @@ pub(crate) fn decode(r: &mut Reader) -> Result<Stream, DecodeError> {
     }
     let snapshot = rare.as_deref().and_then(|rare| rare.snapshot.as_ref()).map(|snapshot| snapshot.head.offset);
     if snapshot.is_some_and(|offset| offset > next)
-        || (retained > Offset(0) && snapshot.is_none_or(|offset| offset < retained))
+        || (!linked && retained > Offset(0) && snapshot.is_none_or(|offset| offset < retained))
     {
         return Err(DecodeError::Invalid("snapshot offset"));
     }
@@ -103,7 +109,7 @@ pub(crate) fn decode(r: &mut Reader) -> Result<Stream, DecodeError> {
     Ok(Stream { path, incarnation, content_type, next, retained, closed, history, rare, producers, residence })
 }
 
-fn take_rare(r: &mut Reader) -> Result<Rare, DecodeError> {
+fn take_rare(r: &mut Reader, lineage: Option<Box<Lineage>>) -> Result<Rare, DecodeError> {
     let previous = r.option(|r| Ok((take_token(r)?, take_offset(r)?)))?;
     let lifetime = r.option(|r| match r.u8()? {
         LIFETIME_SLIDING => Ok(Lifetime::Sliding { ttl_s: r.u64()?, deadline: Millis(r.u64()?) }),
@@ -130,7 +136,7 @@ fn take_rare(r: &mut Reader) -> Result<Rare, DecodeError> {
     }
     let stream_seq = r.option(Reader::string)?.map(String::into_boxed_str);
     let floor = r.option(Reader::u64)?;
-    let rare = Rare { previous, lifetime, snapshot, staged, stream_seq, floor };
+    let rare = Rare { previous, lifetime, snapshot, staged, stream_seq, floor, lineage };
     // One stream has one spelling.
     if rare == Rare::default() { Err(DecodeError::Invalid("flag")) } else { Ok(rare) }
 }

@@ -2,8 +2,10 @@
 
 mod decoding;
 mod exhaustive;
+mod forks;
 mod model;
 mod reports;
 mod residence;
 mod script;
+mod subscriptions;
 mod transcripts;

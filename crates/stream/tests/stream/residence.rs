@@ -146,6 +146,7 @@ fn operation() -> impl Strategy<Value = Operation> {
     let retain = (0..12u64).prop_map(|offset| Operation::Retain { incarnation: None, offset: Offset(offset) });
     prop_oneof![
         4 => create,
+        10 => fork_step().prop_map(Operation::from),
         8 => append,
         3 => stage,
         3 => publish,
@@ -157,6 +158,29 @@ fn operation() -> impl Strategy<Value = Operation> {
         1 => (0..3u64).prop_map(|nonce| Operation::History { nonce }),
         1 => Just(Operation::Lead),
     ]
+}
+
+/// Steps in any order, which a correct driver would not send.
+fn fork_step() -> impl Strategy<Value = fork::Step> {
+    (0..8, (0..3u64).prop_map(token), 0..PATHS.len()).prop_map(|(kind, drawn, other)| {
+        let (object, path) = (drawn.get(), PATHS[other].to_owned());
+        let request = fork::Request { source: path.clone(), ..Default::default() };
+        let grant =
+            fork::Grant { range: Offset(0)..Offset(3), content_type: "text/plain".into(), expiry: None, depth: 1 };
+        match kind {
+            0 => fork::Step::Begin(drawn, request),
+            1 => fork::Step::Hold {
+                fork: fork::ForkId { path, object },
+                offset: None,
+                incarnation: None,
+                content_type: None,
+            },
+            2 | 3 => fork::Step::Commit(object, request, grant),
+            4 => fork::Step::Resolve(object, path),
+            5 => fork::Step::Forget(object),
+            _ => fork::Step::Release(fork::ForkId { path, object }),
+        }
+    })
 }
 
 fn steps(count: usize) -> impl Strategy<Value = Vec<Step>> {

@@ -322,6 +322,7 @@ pub fn show(result: &Result<Outcome, Refusal>) -> String {
         Outcome::Expired { stream: false } => "not over".to_owned(),
         Outcome::HistoryBegun => "a history begins".to_owned(),
         Outcome::Led => "led".to_owned(),
+        Outcome::Fork(progress) => format!("{progress:?}"),
     }
 }
 
@@ -427,6 +428,7 @@ fn show_refusal(refusal: &Refusal) -> String {
         Refusal::SnapshotDigestMismatch => text.push_str("snapshot-digest-mismatch"),
         Refusal::SnapshotTooLarge { bytes_max } => text.push_str(&format!("snapshot-too-large max={bytes_max}")),
         Refusal::UnknownPart { incarnation } => text.push_str(&format!("unknown-part {}", name(*incarnation))),
+        Refusal::SoftDeleted | Refusal::Fork(_) | Refusal::Inherited(_) => text.push_str(&format!("{refusal:?}")),
         Refusal::StagedPartsLimit { limit, incarnation } => {
             let limit = match limit {
                 StagedLimit::Parts(parts) => format!("parts={parts}"),

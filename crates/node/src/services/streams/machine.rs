@@ -138,6 +138,7 @@ pub(super) fn keep(
             | Effect::Published { .. }
             | Effect::Touched { .. }
             | Effect::HistoryBegun
+            | Effect::Hidden
             | Effect::Led => {}
         }
     }

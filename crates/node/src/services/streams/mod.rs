@@ -1,5 +1,6 @@
 //! The stream service: one group's streams, their readers and their expiry.
 
+mod feed;
 mod hot;
 mod machine;
 mod own;
@@ -7,6 +8,7 @@ mod read;
 mod snapshot;
 mod wait;
 
+pub use feed::Changes;
 pub(crate) use machine::StreamState;
 pub(crate) use read::{Question, ReadAsked};
 
@@ -19,6 +21,7 @@ use crate::runtime::service::{Applied, Context, Service};
 use highwater_base::Millis;
 use highwater_consensus::entry::ENTRY_HEADER_BYTES;
 use highwater_consensus::{Entry, ReadConfirmed};
+use highwater_stream::tail::Position;
 use highwater_stream::{Command, Effect};
 use highwater_wal::Location;
 
@@ -32,6 +35,7 @@ pub(crate) struct Streams<T> {
     waiters: wait::Waiters<T>,
     own: own::Own,
     hot: hot::Hot<T>,
+    feed: feed::Feed,
     /// The latest time that a command carried.
     clock: Millis,
     /// Streams whose readers are woken at the end of the turn.
@@ -48,6 +52,7 @@ impl<T> Streams<T> {
             own: own::Own::new(mark),
             hot: hot::Hot::new(state.hot_bytes_max),
             state,
+            feed: feed::Feed::default(),
             clock: Millis(0),
             changed: Vec::new(),
             history_changed: false,
@@ -71,6 +76,15 @@ impl<T> Streams<T> {
             _ => self.ask(asked),
         }
         self.is_due(now)
+    }
+
+    /// The current position, and the streams that changed after `since`.
+    pub fn changes(&self, since: Option<Position>) -> Changes {
+        let now = Position {
+            history: self.state.machine.history_events(),
+            index: self.partition.replication.standing().applied,
+        };
+        (now, self.feed.read(now, since))
     }
 
     fn ask(&mut self, asked: ReadAsked<T>) {
@@ -108,6 +122,11 @@ impl<T: Token> Service<T> for Streams<T> {
         machine::keep(&command, &applied, location, store);
         self.note_applied(&command.path, &applied);
         self.history_changed |= applied.effects.contains(&Effect::HistoryBegun);
+        let machine = &self.state.machine;
+        if self.feed.is_on() && !applied.effects.is_empty() {
+            let position = Position { history: machine.history_events(), index: entry.index };
+            self.feed.record(position, &command.path, machine.tail(&command.path));
+        }
         if self.waiters.len() > 0 && applied.effects.iter().any(Effect::wakes) {
             self.changed.push(command.path);
         }
@@ -130,7 +149,7 @@ impl<T: Token> Service<T> for Streams<T> {
     fn begin_turn(&mut self, cx: &mut Context<'_, T>) {
         self.resume_parked(cx.now, cx.waiters_left, cx.out);
         if self.hot.take_sweep_due() && cx.may_free {
-            self.sweep(cx.now, cx.uncommitted);
+            self.sweep(cx.now, cx.uncommitted, cx.out);
         }
         self.confirm_asked(cx.out);
     }
@@ -155,8 +174,9 @@ impl<T: Token> Service<T> for Streams<T> {
 
     fn tick(&mut self, ticks: u64, cx: &mut Context<'_, T>) -> bool {
         if cx.may_free {
-            self.sweep(cx.now, cx.uncommitted);
+            self.sweep(cx.now, cx.uncommitted, cx.out);
         }
+        self.feed.tick();
         if ticks.is_multiple_of(ABANDONED_TICKS) {
             self.waiters.drop_where(T::abandoned);
         }

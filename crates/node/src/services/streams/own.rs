@@ -106,7 +106,7 @@ impl<T> Streams<T> {
     }
 
     /// Proposes what expiry asks for: touches for those who wait, and the end of what is over.
-    pub fn sweep(&mut self, now: Now, uncommitted: &mut u64) {
+    pub fn sweep(&mut self, now: Now, uncommitted: &mut u64, out: &mut Vec<Output<T>>) {
         // Followers sweep too, which drops their entries for deleted streams. They cannot propose.
         let prepares = self.partition.serving.is_none()
             && self.partition.replication.standing().role == highwater_consensus::Role::Leader;
@@ -121,6 +121,10 @@ impl<T> Streams<T> {
         let due = self.state.machine.take_due(now.wall, SWEEP_STREAMS_MAX, &stored, &mut missing);
         self.hot.sweep_waits |= !missing.is_empty();
         self.hot.want(missing);
+        let cleanups = self.state.machine.take_cleanups();
+        if self.partition.serving.is_some() && !cleanups.is_empty() {
+            out.push(Output::Cleanup(cleanups));
+        }
         for Due { path, incarnation } in due {
             self.propose_own(path, Operation::Expire { incarnation }, now.wall, uncommitted);
         }
@@ -160,7 +164,10 @@ fn reached_only(applied: &Applied) -> bool {
             }
             Err(refusal) => !matches!(
                 refusal,
-                Refusal::StreamNotFound | Refusal::AlreadyExists | Refusal::IncarnationMismatch { .. }
+                Refusal::StreamNotFound
+                    | Refusal::AlreadyExists
+                    | Refusal::Fork(_)
+                    | Refusal::IncarnationMismatch { .. }
             ),
         }
 }
@@ -180,8 +187,12 @@ impl<T> Streams<T> {
 
     /// Whether an answer to a read means that the read reached its stream.
     pub(super) fn note_read(&mut self, path: &str, answer: &Answer, at: Millis) {
-        let found =
-            matches!(answer, Answer::Read(Ok(Ok(_) | Err(Refusal::Gone { .. } | Refusal::OffsetOutOfRange { .. }))));
+        let found = matches!(
+            answer,
+            Answer::Read(Ok(
+                Ok(_) | Err(Refusal::Gone { .. } | Refusal::Inherited(_) | Refusal::OffsetOutOfRange { .. })
+            ))
+        );
         if found && self.state.machine.streams_sliding() > 0 {
             let due = self.state.machine.touch_due(path, at).is_some();
             if due {

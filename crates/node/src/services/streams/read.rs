@@ -222,6 +222,8 @@ impl<T> Streams<T> {
         let length = scope.next.since(scope.start).min(length_max).min(limits::READ_BYTES_MAX);
         // The first byte of a stream, and the first that retention left, have none in front of them.
         let led = length > 0 && scope.start > scope.retained && json::is_json(&scope.content_type);
+        // A fork's own bytes begin at a message boundary, and the byte before them is in another object.
+        let led = led && self.state.machine.fork_offset(scope.object) != Some(scope.start);
         let (from, length) = if led { (scope.start.0 - 1, length + 1) } else { (scope.start.0, length) };
         let plan = (length > 0).then(|| self.partition.store.plan_read(scope.object, from, length));
         // A plan of very many small pieces ends early.
@@ -267,9 +269,12 @@ impl<T> Streams<T> {
     /// not there, or is another one.
     fn read_local(&self, request: &ReadRequest, at: Millis) -> Option<Answer> {
         match self.state.machine.check_read(&request.path, at, request.incarnation, request.from) {
-            Err(Refusal::StreamNotFound | Refusal::IncarnationMismatch { .. } | Refusal::OffsetOutOfRange { .. }) => {
-                None
-            }
+            Err(
+                Refusal::StreamNotFound
+                | Refusal::SoftDeleted
+                | Refusal::IncarnationMismatch { .. }
+                | Refusal::OffsetOutOfRange { .. },
+            ) => None,
             Err(refusal) => Some(Answer::Read(Ok(Err(refusal)))),
             Ok(scope) => Some(Answer::Read(Ok(Ok(self.located(scope, request.length_max))))),
         }

@@ -14,6 +14,8 @@ impl<T> Streams<T> {
         let streams = &self.state.machine;
         let (path, asked) = (&question.path, question.incarnation);
         match &question.about {
+            SnapshotAbout::SourceOf(fork) => streams.source_of(path, fork).map(SnapshotAnswer::SourceOf),
+            SnapshotAbout::Tail => Ok(SnapshotAnswer::Tail(self.changes(None).0, streams.tail(path))),
             SnapshotAbout::Publish(named) => {
                 streams.check_publish(path, at, asked, *named).map(SnapshotAnswer::Publish)
             }

@@ -59,6 +59,7 @@ fn full() -> Stream {
             staged: BTreeMap::from([(11, Staged { length: 110, at: Millis(1_700_000_000_000) })]),
             stream_seq: Some("0009".into()),
             floor: Some(5),
+            lineage: None,
         })),
         producers,
         residence: Residence::default(),

@@ -1,0 +1,179 @@
+//! The dispatcher: on the node that leads the subscription log, observes streams and delivers wakes.
+//!
+//! Every attempt is logged before it is made, so a deposed leader cannot start one.
+
+use super::state::Subscriptions;
+use super::{log, signing, wire};
+use crate::auth;
+use crate::core::outbound::Limits;
+use crate::error::Error;
+use axum::body::Body;
+use axum::http::{Request, header};
+use highwater_base::{Millis, Offset};
+use highwater_stream::subscription::{Action, Command, Delivery, Owner, Rejection, Reply, Target};
+use highwater_stream::{Append, Operation};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::task::{AbortHandle, JoinSet};
+
+/// Appends within one period share a log entry and a wake.
+const PERIOD: Duration = Duration::from_millis(100);
+
+/// The period on other nodes, and without subscriptions.
+const IDLE_PERIOD: Duration = Duration::from_millis(500);
+
+const RESPONSE_BYTES_MAX: u64 = 64 << 10;
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Job {
+    Observe(u32),
+    /// By the subscription's nonce.
+    Deliver(u64),
+    Compact,
+}
+
+/// Runs at most one task for each job, so that a slow group or receiver delays only itself.
+#[derive(Default)]
+struct Jobs {
+    tasks: JoinSet<Result<(), Error>>,
+    running: BTreeMap<Job, AbortHandle>,
+    warned: Option<Instant>,
+}
+
+impl Jobs {
+    fn start(&mut self, job: Job, task: impl Future<Output = Result<(), Error>> + Send + 'static) {
+        self.running.entry(job).or_insert_with(|| self.tasks.spawn(task));
+    }
+
+    fn reap(&mut self) {
+        self.running.retain(|_, task| !task.is_finished());
+        while let Some(result) = self.tasks.try_join_next() {
+            if let Ok(Err(error)) = result
+                && error.status() >= 500
+                && self.warned.is_none_or(|at| at.elapsed().as_secs() >= 60)
+            {
+                tracing::warn!(error = error.message(), "subscriptions are delayed; retrying");
+                self.warned = Some(Instant::now());
+            }
+        }
+    }
+}
+
+impl Subscriptions {
+    /// Runs until dropped.
+    pub(crate) async fn dispatch(self: Arc<Self>) {
+        let (node, mut jobs, mut tick) = (&self.context.service, Jobs::default(), tokio::time::Instant::now());
+        // The log offset at which deliveries were last examined, and when the next one was due then.
+        let mut examined = (Offset(0), Millis(0));
+        loop {
+            let early = tokio::time::timeout_at(tick, self.changed.notified()).await.is_ok();
+            jobs.reap();
+            if !node.leads(log::PATH)
+                || self.log.catch_up(false).await.is_err()
+                || self.log.replica().registry.subscriptions().is_empty()
+            {
+                tick = tokio::time::Instant::now() + IDLE_PERIOD;
+                continue;
+            }
+            let now = tokio::time::Instant::now();
+            if !early || !(now..=now + PERIOD).contains(&tick) {
+                tick = now + PERIOD;
+                (0..node.groups()).for_each(|group| jobs.start(Job::Observe(group), Arc::clone(&self).observe(group)));
+                let app = Arc::clone(&self);
+                jobs.start(Job::Compact, async move { app.log.compact().await });
+            }
+            let (replica, now) = (self.log.replica(), node.wall());
+            if examined.0 == replica.applied && now < examined.1 {
+                continue;
+            }
+            examined = (replica.applied, Millis(u64::MAX));
+            for (id, subscription) in replica.registry.subscriptions() {
+                let Some(due) = subscription.due() else { continue };
+                examined.1 = examined.1.min(due);
+                if due <= now {
+                    jobs.start(
+                        Job::Deliver(subscription.nonce),
+                        Arc::clone(&self).deliver(id.clone(), subscription.nonce),
+                    );
+                }
+            }
+        }
+    }
+
+    async fn deliver(self: Arc<Self>, id: String, nonce: u64) -> Result<(), Error> {
+        let act = |action| self.log.propose(Command::To(id.clone(), nonce, action));
+        let Reply::Wake { wake, generation, streams } = act(Action::Attempt).await? else { return Ok(()) };
+        let (permitted, target, owner, timeout) = self.with(&id, |found| {
+            if found.nonce != nonce {
+                return Err(Rejection::NotFound.into());
+            }
+            Ok((
+                self.check_owner(found),
+                found.settings.target.clone(),
+                found.owner.clone(),
+                Duration::from_millis(found.delivery_ms()),
+            ))
+        })?;
+        let result = match (permitted, target, self.keys().first()) {
+            (Err(error), ..) => Err(format!("{}; repeat the subscription's PUT with a valid key", error.message())),
+            (_, _, None) => Err("there is no signing key".to_owned()),
+            (_, Target::Webhook(url), Some(seed)) => {
+                let body = json!({
+                    "subscription_id": id,
+                    "wake_id": wire::wake_id(wake),
+                    "generation": generation,
+                    "streams": wire::cursors(streams),
+                    "callback_url": format!("{}{}subscriptions/{id}/callback", owner.server, wire::ROOT),
+                    "callback_token": signing::token(seed, &id, wake),
+                });
+                self.post(&url, &owner, seed, body.to_string(), timeout).await
+            }
+            (_, Target::WakeStream(path), _) => {
+                let event = json!({
+                    "type": "wake",
+                    "subscription_id": id,
+                    "stream": streams.first().map(|cursor| &cursor.path),
+                    "generation": generation,
+                    "ts": self.context.service.wall().0,
+                });
+                self.announce(path, format!("{event}\n"))
+                    .await
+                    .map_err(|error| format!("cannot append to the wake stream: {}", error.message()))
+            }
+        };
+        act(Action::Delivered(generation, result.unwrap_or_else(Delivery::Failed))).await.map(drop)
+    }
+
+    async fn post(
+        &self,
+        url: &str,
+        owner: &Owner,
+        seed: &[u8; 32],
+        body: String,
+        timeout: Duration,
+    ) -> Result<Delivery, String> {
+        let request = Request::post(url)
+            .header(header::CONTENT_TYPE, "application/json")
+            .header("webhook-signature", signing::signature(seed, self.context.service.wall(), &body))
+            .body(Body::from(body))
+            .map_err(|error| error.to_string())?;
+        let limits = Limits { timeout, response_bytes_max: RESPONSE_BYTES_MAX };
+        let response = self.outbound(owner).fetch(request, limits).await.map_err(|error| error.to_string())?;
+        if !response.status().is_success() {
+            return Err(format!("the webhook responded with {}", response.status()));
+        }
+        let done = wire::parse(response.body()).is_ok_and(|body: Value| body["done"] == true);
+        Ok(if done { Delivery::Done } else { Delivery::Accepted })
+    }
+
+    async fn announce(&self, path: String, event: String) -> Result<Delivery, Error> {
+        let (node, view) = (&self.context.service, self.context.guard.view()?);
+        if let Some(account) = view.owner_of(&path) {
+            auth::check_storage(node, &view, account, event.len() as u64)?;
+        }
+        node.write(path, Operation::Append(Append::plain("application/json", event.into()))).await?.result?;
+        Ok(Delivery::Accepted)
+    }
+}

@@ -1,0 +1,16 @@
+//! Subscriptions, below `/v1/stream/__ds`.
+//!
+//! `log` replicates the state machine, `observer` feeds it stream changes, `delivery` sends its wakes, and `api` serves
+//! requests. `wire` has the JSON bodies and `signing` the signatures and tokens.
+
+mod api;
+mod delivery;
+mod log;
+mod observer;
+mod signing;
+mod state;
+mod wire;
+
+pub(crate) use api::{is_public, serve};
+pub(crate) use state::Subscriptions;
+pub(crate) use wire::parse_anything;

@@ -1,0 +1,136 @@
+//! Carries the steps of [`highwater_stream::fork`] between the groups of a fork and its source.
+
+use super::{Admission, Handle};
+use crate::api::{ReadRequest, Unavailable, WriteAnswer};
+use crate::json;
+use bytes::Bytes;
+use highwater_base::{Incarnation, Offset};
+use highwater_stream::fork::{Cleanup, ForkId, Grant, Progress, Request, Step};
+use highwater_stream::{ForkError, Operation, Outcome, ReadFrom, Refusal};
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+/// How long cleanup may delay a response. The sweep finishes the rest.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Background cleanups in flight: enough to share WAL syncs.
+const CLEANUPS_MAX: usize = 256;
+
+/// Bytes read at a time while JSON messages are counted.
+const SCAN_BYTES: u64 = 256 << 10;
+
+impl Handle {
+    /// Creates a fork at `path`, or finds one with the same settings. `body` follows the inherited bytes.
+    /// # Errors
+    /// [`Unavailable`]. The request can always be repeated.
+    pub async fn fork(
+        &self,
+        path: String,
+        request: Request,
+        body: Bytes,
+        admission: Admission,
+    ) -> Result<WriteAnswer, Unavailable> {
+        let begun = self.write(path.clone(), Step::Begin(self.issue_incarnation(), request.clone()).into()).await?;
+        let Ok(Outcome::Fork(Progress::Pending(object))) = begun.result else { return Ok(begun) };
+        let rollback = (path.clone(), Step::Resolve(object, request.source.clone()));
+        let answer = match self.hold(ForkId { path: path.clone(), object }, &request).await {
+            Ok(Ok(grant)) => {
+                let step = Box::new(Step::Commit(object, request, grant));
+                self.write_admitted(path, Operation::Fork { step, body }, admission).await
+            }
+            Ok(Err(refusal)) => Ok(WriteAnswer { result: Err(about_source(refusal)), ..begun }),
+            Err(why) => Err(why),
+        };
+        if !matches!(answer, Ok(WriteAnswer { result: Ok(Outcome::Created(_)), .. })) {
+            self.clean_up(vec![rollback]).await;
+        }
+        answer
+    }
+
+    async fn hold(&self, fork: ForkId, request: &Request) -> Result<Result<Grant, Refusal>, Unavailable> {
+        let resolved = match request.anchor {
+            Some(anchor) => self.fork_offset(&request.source, anchor).await?.map(Some),
+            None => Ok(None),
+        };
+        let (offset, incarnation) = match resolved {
+            Ok(resolved) => resolved.unzip(),
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+        let step = Step::Hold { fork, offset, incarnation, content_type: request.content_type.clone() };
+        match self.write(request.source.clone(), step.into()).await?.result {
+            Ok(Outcome::Fork(Progress::Held(grant))) => Ok(Ok(grant)),
+            Ok(other) => Err(Unavailable::Internal(format!("unexpected result of a hold: {other:?}"))),
+            Err(refusal) => Ok(Err(refusal)),
+        }
+    }
+
+    /// The offset `count` bytes or JSON messages after `anchor`.
+    async fn fork_offset(
+        &self,
+        source: &str,
+        (anchor, mut count): (Offset, u64),
+    ) -> Result<Result<(Offset, Incarnation), Refusal>, Unavailable> {
+        let incarnation = match self.head(source).await? {
+            Ok(head) if json::is_json(&head.content_type) => Some(head.incarnation),
+            other => return Ok(other.map(|head| (Offset(anchor.0.saturating_add(count)), head.incarnation))),
+        };
+        let mut offset = anchor;
+        while offset.since(anchor) <= json::MESSAGE_BYTES_MAX {
+            // Read even for a count of 0, which checks that the anchor is a message boundary.
+            let (path, from) = (source.to_owned(), ReadFrom::At(offset));
+            let request = ReadRequest { path, incarnation, from, length_max: SCAN_BYTES, leader: true, wait_ms: None };
+            let read = match self.read(request).await? {
+                Ok(read) => read,
+                Err(refusal) => return Ok(Err(refusal)),
+            };
+            for (message, _) in read.body.split_inclusive(|byte| *byte == json::BOUNDARY).zip(0..count) {
+                offset.0 += message.len() as u64;
+                count -= 1;
+            }
+            if count == 0 {
+                return Ok(Ok((offset, read.incarnation)));
+            }
+            if read.up_to_date {
+                return Ok(Err(ForkError::PastEnd.into()));
+            }
+        }
+        Ok(Err(ForkError::SubOffsetTooLarge.into()))
+    }
+
+    /// Sends cleanup steps and those that follow from them. The sweep repeats any that fail.
+    pub async fn clean_up(&self, mut steps: Vec<Cleanup>) {
+        let all = async {
+            while let Some((path, step)) = steps.pop() {
+                match self.write(path, step.into()).await.map(|answer| answer.result) {
+                    Ok(Ok(Outcome::Fork(Progress::Cleanup(next)))) => steps.extend(next),
+                    result => tracing::debug!(?result, "fork cleanup failed and will be retried"),
+                }
+            }
+        };
+        tokio::time::timeout(CLEANUP_TIMEOUT, all).await.unwrap_or_default();
+    }
+
+    /// Cleans up after expired forks and interrupted requests, until dropped. A server runs this once.
+    pub async fn sweep_forks(self) {
+        let (mut due, mut running) = (self.shared.cleanups.subscribe(), JoinSet::new());
+        loop {
+            for step in due.recv().await.unwrap_or_default() {
+                if running.len() >= CLEANUPS_MAX {
+                    running.join_next().await;
+                }
+                let handle = self.clone();
+                running.spawn(async move { handle.clean_up(vec![step]).await });
+            }
+        }
+    }
+}
+
+/// Rewords an error of the source, which a client would otherwise attribute to the fork's path.
+fn about_source(refusal: Refusal) -> Refusal {
+    match refusal {
+        Refusal::StreamNotFound => ForkError::SourceNotFound.into(),
+        Refusal::SoftDeleted | Refusal::IncarnationMismatch { .. } => ForkError::SourceDeleted.into(),
+        Refusal::OffsetOutOfRange { .. } => ForkError::PastEnd.into(),
+        other => other,
+    }
+}

@@ -1,0 +1,61 @@
+//! Reads of a fork that begin in the bytes of its ancestors.
+
+use super::Handle;
+use crate::api::snapshot::{SnapshotAbout, SnapshotAnswer};
+use crate::api::{ReadAnswer, ReadRequest, Unavailable};
+use crate::json;
+use crate::rooms::Asker;
+use bytes::Bytes;
+use highwater_base::{Offset, limits};
+use highwater_stream::ReadScope;
+use highwater_stream::fork::{ForkId, Origin};
+
+impl Handle {
+    /// Joins the bytes of a chain of forks, as [`Self::read_begun`] returns them. `None` if some are gone.
+    pub(super) async fn read_inherited(
+        &self,
+        request: &ReadRequest,
+        (scope, origin): (ReadScope, Origin),
+        bytes: u64,
+        asker: Asker,
+    ) -> Result<Option<ReadAnswer>, Unavailable> {
+        let (is_json, start) = (json::is_json(&scope.content_type), scope.start.0);
+        let length = scope.next.since(scope.start).min(request.length_max).min(limits::READ_BYTES_MAX);
+        // The byte before a JSON read shows whether it begins at a message boundary.
+        let lead = usize::from(is_json && scope.start > scope.retained);
+        let (from, to) = (start - lead as u64, start + if is_json { length } else { length.min(bytes) });
+
+        // Each stream of the chain, newest first, with the offset at which its share ends.
+        let mut chain = vec![(ForkId { path: request.path.clone(), object: scope.object }, to)];
+        let mut parent = Some(origin);
+        while let Some((origin, (fork, end))) = parent.filter(|origin| from < origin.offset.0).zip(chain.last()) {
+            let source = self.ask_snapshot(&origin.source, None, SnapshotAbout::SourceOf(fork.clone())).await?;
+            let Ok(SnapshotAnswer::SourceOf(layer)) = source else { return Ok(None) };
+            chain.push((ForkId { path: origin.source, object: layer.object }, origin.offset.0.min(*end)));
+            parent = layer.origin;
+        }
+
+        let room = self.shared.rooms.wait(to - from, asker).await.ok_or(Unavailable::ReadBytesExhausted)?;
+        let (mut chunks, mut at) = (Vec::new(), from);
+        for (stream, end) in chain.into_iter().rev() {
+            while at < end {
+                let Some(chunk) = self.read_part(&stream.path, stream.object, at..end).await? else { return Ok(None) };
+                at += chunk.len() as u64;
+                chunks.push(chunk);
+            }
+        }
+        let body: Bytes = if let [only] = &chunks[..] { only.clone() } else { chunks.concat().into() };
+        let next = Offset(start + length);
+        Ok(Some(ReadAnswer {
+            start: scope.start,
+            next,
+            incarnation: scope.incarnation,
+            content_type: scope.content_type,
+            up_to_date: next == scope.next,
+            closed: scope.closed && next == scope.next,
+            boundary: lead == 0 || body[0] == json::BOUNDARY,
+            body: room.around(body.slice(lead..)),
+            timed_out: false,
+        }))
+    }
+}

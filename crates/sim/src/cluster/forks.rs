@@ -1,0 +1,215 @@
+//! Forks are created and deleted by drivers that stall, die and repeat themselves, on top of the cluster's faults.
+//!
+//! At the end every surviving fork must read back whole, and deleting all streams must leave no record.
+
+use super::streams::read;
+use super::world::{Cluster, GROUPS, Workload};
+use crate::invariants::{Checked, Invariant, Violation, hold};
+use bytes::Bytes;
+use highwater_base::{Incarnation, Millis, Offset, Random as _};
+use highwater_node::route::group_of;
+use highwater_node::shard::{Answer, Input, Proposal, SnapshotAbout, SnapshotAnswer, SnapshotQuestion};
+use highwater_stream::fork::{ForkId, Layer, Progress, Request, Step};
+use highwater_stream::{Create, ForkError, Operation, Outcome, Refusal};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Few enough that paths are reused while their cleanup is in flight.
+const PATHS: u64 = 64;
+
+/// A stream that a client tried to create. Its own bytes are the eight of its object key.
+#[derive(Clone)]
+struct Planned {
+    path: String,
+    source: Option<u64>,
+    bytes: Vec<u8>,
+}
+
+/// The fork workload.
+#[derive(Default)]
+pub struct Forks {
+    planned: BTreeMap<u64, Planned>,
+    /// Acknowledged, and no delete was sent.
+    alive: BTreeSet<u64>,
+    /// Writes to send: when, and for which stream's creation.
+    outbox: Vec<(u64, Option<u64>, String, Operation)>,
+    in_flight: BTreeMap<u64, u64>,
+    stopped: bool,
+}
+
+fn write(token: u64, path: &str, operation: Operation) -> Input<u64> {
+    Input::Write { token, proposal: Proposal::new(Millis(0), path.to_owned(), operation) }
+}
+
+fn own_bytes(object: u64) -> Bytes {
+    object.to_le_bytes().to_vec().into()
+}
+
+impl Forks {
+    fn post(&mut self, cluster: &mut Cluster, stream: Option<u64>, path: &str, operation: Operation) {
+        let delays: &[u64] = match cluster.random.below(20) {
+            _ if self.stopped => &[0],
+            0 | 1 => &[],
+            2 => &[30_000],
+            3 if stream.is_none() => &[0, 3_000],
+            _ => &[0],
+        };
+        self.outbox
+            .extend(delays.iter().map(|delay| (cluster.now() + delay, stream, path.to_owned(), operation.clone())));
+    }
+
+    fn request(&self, source: u64) -> Request {
+        Request { source: self.planned[&source].path.clone(), ..Request::default() }
+    }
+
+    fn start(&mut self, cluster: &mut Cluster) {
+        let chosen = cluster.pick(Vec::from_iter(self.alive.iter().copied())).filter(|_| cluster.chance(90));
+        let (path, incarnation) =
+            (format!("b/{}", cluster.random.below(PATHS)), Incarnation::issue(&mut cluster.random));
+        let (object, mut bytes) = (incarnation.get(), Vec::new());
+        let operation = match chosen {
+            Some(victim) if self.alive.len() > 5 && cluster.chance(40) => {
+                self.alive.remove(&victim);
+                let delete = Operation::Delete { incarnation: Incarnation::new(victim) };
+                return self.outbox.push((0, None, self.planned[&victim].path.clone(), delete));
+            }
+            Some(source) => {
+                bytes = self.planned[&source].bytes.clone();
+                bytes.truncate(bytes.len().saturating_sub(cluster.random.below(12) as usize));
+                Step::Begin(incarnation, self.request(source)).into()
+            }
+            None => Operation::Create(Create::plain("text/plain", incarnation, own_bytes(object))),
+        };
+        bytes.extend(own_bytes(object));
+        self.post(cluster, Some(object), &path, operation);
+        self.planned.insert(object, Planned { path, source: chosen, bytes });
+    }
+
+    /// The first `end` bytes of a stream, through the holds of its ancestors.
+    fn fetch(
+        &mut self,
+        cluster: &mut Cluster,
+        path: &str,
+        Layer { object, origin }: Layer,
+        end: u64,
+    ) -> Result<Vec<u8>, Violation> {
+        let mut bytes = Vec::new();
+        if let Some(origin) = origin {
+            let about = SnapshotAbout::SourceOf(ForkId { path: path.to_owned(), object });
+            let question = SnapshotQuestion { path: origin.source.clone(), incarnation: None, about };
+            let source = cluster.call(
+                self,
+                group_of(&origin.source, GROUPS).0,
+                |token| Input::Snapshot { token, question: question.clone() },
+                |_, answer| match answer {
+                    Answer::Snapshot(found) => found.ok(),
+                    _ => None,
+                },
+            )?;
+            let Ok(SnapshotAnswer::SourceOf(layer)) = source else {
+                return Err(Invariant::AcknowledgedIsThere.broken(format!("{path} lost its source")));
+            };
+            bytes = self.fetch(cluster, &origin.source, layer, end.min(origin.offset.0))?;
+            cluster.trace.count("inherited bytes read");
+        }
+        let from = bytes.len() as u64;
+        bytes.extend(cluster.call(
+            self,
+            group_of(path, GROUPS).0,
+            |token| Input::Locate { token, path: path.to_owned(), object, range: from..end },
+            |solo, answer| match answer {
+                Answer::Located(Ok(located)) => solo.fetch_object(&located).ok(),
+                _ => None,
+            },
+        )?);
+        Ok(bytes)
+    }
+
+    fn verify_and_delete(&mut self, cluster: &mut Cluster, path: &str) -> Checked {
+        let group = group_of(path, GROUPS).0;
+        let found = cluster.call(
+            self,
+            group,
+            |token| read(token, path, 0, true),
+            |_, answer| match answer {
+                Answer::Read(found) => found.ok(),
+                _ => None,
+            },
+        )?;
+        let (object, origin, end) = match found {
+            Ok(located) => (located.incarnation.get(), None, located.next),
+            Err(Refusal::Inherited(found)) => (found.0.object, Some(found.1), found.0.next),
+            Err(_) => return Ok(()),
+        };
+        let bytes = self.fetch(cluster, path, Layer { object, origin }, end.0)?;
+        hold(Invariant::AcknowledgedIsThere, bytes == self.planned[&object].bytes, || {
+            format!("{path} reads {bytes:?}")
+        })?;
+        self.alive.remove(&object);
+        let delete = |token| write(token, path, Operation::Delete { incarnation: None });
+        cluster.call(self, group, delete, |_, answer| matches!(answer, Answer::Write(Ok(_))).then_some(()))
+    }
+}
+
+impl Workload for Forks {
+    fn act(&mut self, cluster: &mut Cluster) -> Checked {
+        for (path, step) in Vec::from_iter(cluster.up.values_mut().flat_map(|process| process.solo.cleanups())) {
+            cluster.trace.count("cleanup by the sweep");
+            self.post(cluster, None, &path, step.into());
+        }
+        if !self.stopped && cluster.chance(25) {
+            self.start(cluster);
+        }
+        let now = cluster.now();
+        for (_, stream, path, operation) in self.outbox.extract_if(.., |(at, ..)| *at <= now || self.stopped) {
+            if let Some(node) = cluster.leader(group_of(&path, GROUPS).0) {
+                let token = cluster.request(node, |token| write(token, &path, operation));
+                self.in_flight.extend(stream.map(|stream| (token, stream)));
+            }
+        }
+        Ok(())
+    }
+
+    fn response(&mut self, cluster: &mut Cluster, _: u64, token: u64, answer: Answer) -> Checked {
+        let stream = self.in_flight.remove(&token).map(|object| (object, self.planned[&object].clone()));
+        let Answer::Write(Ok(written)) = answer else { return Ok(()) };
+        match (written.result, stream) {
+            (Ok(Outcome::Fork(Progress::Cleanup(steps))), _) => {
+                steps.into_iter().for_each(|(path, step)| self.post(cluster, None, &path, step.into()))
+            }
+            (
+                Ok(Outcome::Fork(Progress::Pending(_))),
+                Some((object, Planned { path, source: Some(source), bytes })),
+            ) => {
+                let (offset, incarnation) = (Some(Offset(bytes.len() as u64 - 8)), Incarnation::new(source));
+                let step = Step::Hold { fork: ForkId { path, object }, offset, incarnation, content_type: None };
+                self.post(cluster, Some(object), &self.request(source).source, step.into());
+            }
+            (Ok(Outcome::Fork(Progress::Held(grant))), Some((object, Planned { path, source: Some(source), .. }))) => {
+                let step = Box::new(Step::Commit(object, self.request(source), grant));
+                self.post(cluster, Some(object), &path, Operation::Fork { step, body: own_bytes(object) });
+            }
+            (Ok(Outcome::Created(_)), Some((object, _))) => _ = self.alive.insert(object),
+            (Err(Refusal::Fork(ForkError::Aborted)), _) => cluster.trace.count("late commit rejected"),
+            (Err(Refusal::Fork(ForkError::PathReserved)), _) => cluster.trace.count("deleted source kept"),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self, cluster: &mut Cluster) -> Checked {
+        // Long enough for pending forks to time out and for deleted sources to audit their holds.
+        cluster.run_for(32_000, self)?;
+        self.stopped = true;
+        cluster.run_for(2_000, self)?;
+        (0..PATHS).try_for_each(|number| self.verify_and_delete(cluster, &format!("b/{number}")))?;
+        hold(Invariant::AcknowledgedIsThere, self.alive.is_empty(), || format!("missing: {:?}", self.alive))?;
+        for _ in 0..600 {
+            let mut cores = cluster.up.values().map(|process| process.solo.core());
+            if cores.all(|core| core.stored_bytes("b") == 0 && core.status().iter().all(|group| group.streams == 0)) {
+                return Ok(());
+            }
+            cluster.run_for(1_000, self)?;
+        }
+        Err(Invariant::Heals.broken("records of deleted forks or sources remain".to_owned()))
+    }
+}

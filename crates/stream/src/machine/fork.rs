@@ -1,0 +1,260 @@
+//! Forks: each group's side of the protocol in [`crate::fork`].
+
+use super::{Done, Machine};
+use crate::append::check_token;
+use crate::effect::Effect;
+use crate::fork::{Cleanup, DEPTH_MAX, FORKS_MAX, ForkId, Grant, Layer, Origin, Phase, Progress, Request, Step};
+use crate::outcome::{ForkError, Outcome, Refusal};
+use crate::record::name_key;
+use crate::state::{Lifetime, Rare, Stream};
+use highwater_base::{Incarnation, Millis, Offset};
+
+/// How long a fork may stay pending, and the first delay before a source audits its holds. Several elections fit in it.
+const WAIT_MS: u64 = 20_000;
+
+/// Audits only find holds that a restore or a very late command left, so they back off to one a day.
+const AUDIT_MS_MAX: u64 = 86_400_000;
+
+fn then(steps: impl IntoIterator<Item = Cleanup>) -> Outcome {
+    Outcome::Fork(Progress::Cleanup(steps.into_iter().collect()))
+}
+
+impl Machine {
+    /// The cleanup steps that the last [`Self::take_due`] found. The leader sends them.
+    pub fn take_cleanups(&mut self) -> Vec<Cleanup> {
+        std::mem::take(&mut self.cleanups)
+    }
+
+    /// Where the own bytes of a fork in memory begin.
+    #[must_use]
+    pub fn fork_offset(&self, object: u64) -> Option<Offset> {
+        Some(self.streams.get(&object)?.origin()?.offset)
+    }
+
+    /// The stream at `path`, even if deleted, provided that it keeps its bytes for `fork`.
+    /// # Errors
+    /// `StreamNotFound`.
+    pub fn source_of(&self, path: &str, fork: &ForkId) -> Result<Layer, Refusal> {
+        let layer = self.object_at(path).and_then(|object| {
+            let stream = self.streams.get(&object)?;
+            stream.residence.note_use();
+            stream.lineage()?.holds.contains_key(fork).then(|| Layer { object, origin: stream.origin().cloned() })
+        });
+        layer.ok_or(Refusal::StreamNotFound)
+    }
+
+    pub(super) fn fork(&mut self, path: &str, at: Millis, step: &Step, length: u64) -> Result<Done, Refusal> {
+        if let Step::Begin(_, request) | Step::Commit(_, request, _) = step
+            && let Some(matched) = self.existing_fork(path, at, request)?
+        {
+            return Ok((matched, Vec::new()));
+        }
+        match step {
+            Step::Begin(drawn, request) => Ok(self.begin_fork(path, at, *drawn, request)),
+            Step::Hold { fork, offset, incarnation, content_type } => {
+                let (object, grant) = self.grant(path, at, *offset, *incarnation, content_type.as_deref())?;
+                let hold =
+                    |stream: &mut Stream| _ = stream.lineage_mut().holds.insert(fork.clone(), grant.range.clone());
+                if self.source_of(path, fork).is_ok() {
+                    // A repeat must not narrow the range that was promised.
+                    return Err(ForkError::Aborted.into());
+                }
+                let effects = self.update(object, at, hold);
+                Ok((Outcome::Fork(Progress::Held(grant)), effects))
+            }
+            Step::Commit(object, request, grant) => self.commit_fork(path, at, *object, (request, grant), length),
+            Step::Resolve(object, source) => {
+                let effects = match self.phase_of(path, *object) {
+                    Some(Phase::Live | Phase::Deleted) => return Ok((then([]), Vec::new())),
+                    Some(Phase::Pending) => self.retire(*object, at),
+                    // The record precedes the hold, so a fork without a record will never be committed.
+                    Some(Phase::Dropped) | None => Vec::new(),
+                };
+                Ok((
+                    then([(source.clone(), Step::Release(ForkId { path: path.to_owned(), object: *object }))]),
+                    effects,
+                ))
+            }
+            Step::Release(fork) => Ok(self.release(path, at, fork)),
+            Step::Forget(object) => {
+                let dropped = self.phase_of(path, *object) == Some(Phase::Dropped);
+                Ok((then([]), if dropped { self.remove(*object) } else { Vec::new() }))
+            }
+        }
+    }
+
+    /// Searches by path, because only the records of the command's path are certain to be in memory.
+    fn phase_of(&self, path: &str, object: u64) -> Option<Phase> {
+        self.streams
+            .get(&object)
+            .filter(|_| self.names.contains(&(name_key(path), object)))
+            .map(|stream| stream.phase())
+    }
+
+    /// The result of a repeated request; `None` if the path is free.
+    fn existing_fork(&self, path: &str, at: Millis, request: &Request) -> Result<Option<Outcome>, Refusal> {
+        let Some((_, stream)) = self.find(path, at) else {
+            return match (self.absent(path), request.incarnation) {
+                (Refusal::SoftDeleted, _) => Err(ForkError::PathReserved.into()),
+                (_, Some(_)) => Err(Refusal::IncarnationMismatch { current: None }),
+                (_, None) => Ok(None),
+            };
+        };
+        check_token(stream, &self.group, request.incarnation)?;
+        let same_origin = |origin: &Origin| {
+            origin.source == request.source && request.anchor.is_none_or(|anchor| anchor == origin.anchor)
+        };
+        let same = stream.origin().is_some_and(same_origin)
+            && request.content_type.as_ref().is_none_or(|wanted| stream.content_type_is(wanted, false))
+            && request.expiry.is_none_or(|wanted| stream.lifetime().map(Lifetime::expiry) == Some(wanted))
+            && request.closed == stream.closed;
+        if same { Ok(Some(Outcome::Matched(self.created(stream)))) } else { Err(Refusal::AlreadyExists) }
+    }
+
+    fn begin_fork(&mut self, path: &str, at: Millis, drawn: Incarnation, request: &Request) -> Done {
+        let mut stream = Stream::new(path, self.unused(drawn), "", self.group.events);
+        let (object, lineage) = (stream.incarnation.get(), stream.lineage_mut());
+        (lineage.phase, lineage.waiting) = (Phase::Pending, Some((at, at.plus(WAIT_MS))));
+        lineage.origin = Some(Origin { source: request.source.clone(), ..Origin::default() });
+        self.insert(object, stream);
+        (Outcome::Fork(Progress::Pending(object)), vec![Effect::Created { object, length: 0 }])
+    }
+
+    fn grant(
+        &self,
+        path: &str,
+        at: Millis,
+        offset: Option<Offset>,
+        expected: Option<Incarnation>,
+        content_type: Option<&str>,
+    ) -> Result<(u64, Grant), Refusal> {
+        let (object, stream) = self.find(path, at).ok_or_else(|| self.absent(path))?;
+        let incarnation = check_token(stream, &self.group, expected)?;
+        let grant = Grant {
+            range: stream.retained..offset.unwrap_or(stream.next),
+            content_type: stream.content_type.to_string(),
+            expiry: stream.lifetime().map(Lifetime::expiry),
+            depth: stream.origin().map_or(1, |origin| origin.depth.saturating_add(1)),
+        };
+        if content_type.is_some_and(|wanted| !stream.content_type_is(wanted, false)) {
+            Err(Refusal::ContentTypeMismatch { expected: grant.content_type, next: stream.next })
+        } else if grant.range.end > stream.next {
+            Err(ForkError::PastEnd.into())
+        } else if grant.range.end < stream.retained {
+            Err(Refusal::Gone { retained: stream.retained, incarnation })
+        } else if grant.depth > DEPTH_MAX || stream.forks() >= FORKS_MAX {
+            Err(ForkError::Limit.into())
+        } else {
+            Ok((object, grant))
+        }
+    }
+
+    fn commit_fork(
+        &mut self,
+        path: &str,
+        at: Millis,
+        object: u64,
+        (request, grant): (&Request, &Grant),
+        length: u64,
+    ) -> Result<Done, Refusal> {
+        if self.phase_of(path, object) != Some(Phase::Pending) {
+            return Err(ForkError::Aborted.into());
+        }
+        let (mut effects, offset) = (self.free_path(path, at)?, grant.range.end);
+        let mut fork = Stream::new(path, self.streams[&object].incarnation, &grant.content_type, self.group.events);
+        (fork.retained, fork.next, fork.closed) =
+            (grant.range.start, Offset(offset.0.saturating_add(length)), request.closed);
+        fork.rare_mut().lifetime = request.expiry.or(grant.expiry).map(|expiry| Lifetime::begun(expiry, at));
+        let anchor = request.anchor.unwrap_or((offset, 0));
+        fork.lineage_mut().origin = Some(Origin { source: request.source.clone(), offset, anchor, depth: grant.depth });
+        let outcome = Outcome::Created(self.created(&fork));
+        // The object has no bytes yet, so there are none to release.
+        self.update(object, at, |pending| *pending = fork);
+        effects.push(Effect::Append { object, start: offset, length, closed: request.closed });
+        Ok((outcome, effects))
+    }
+
+    fn release(&mut self, path: &str, at: Millis, fork: &ForkId) -> Done {
+        let (mut steps, mut effects) = (vec![(fork.path.clone(), Step::Forget(fork.object))], Vec::new());
+        if let Ok(Layer { object, .. }) = self.source_of(path, fork) {
+            effects = self.update(object, at, |stream| _ = stream.lineage_mut().holds.remove(fork));
+            if self.streams[&object].phase() == Phase::Deleted {
+                effects.extend(self.retire(object, at));
+                steps.extend(self.release_step(object));
+            }
+        }
+        (then(steps), effects)
+    }
+
+    /// Deletes a stream, except for what its forks and its source still need.
+    pub(super) fn retire(&mut self, object: u64, at: Millis) -> Vec<Effect> {
+        let stream = &self.streams[&object];
+        let phase = match (stream.forks(), stream.origin()) {
+            (0, None) => return self.remove(object),
+            (0, Some(_)) => Phase::Dropped,
+            _ => Phase::Deleted,
+        };
+        let parts = Vec::from_iter(stream.parts().map(|part| part.object));
+        parts.iter().for_each(|part| self.drop_part(*part));
+        let mut effects = self.update(object, at, |stream| {
+            (stream.retained, stream.producers) = (stream.next, Default::default());
+            *stream.rare_mut() = Rare { lineage: stream.rare_mut().lineage.take(), ..Rare::default() };
+            stream.lineage_mut().phase = phase;
+        });
+        effects.extend(parts.into_iter().map(|object| Effect::PartRemoved { object }).chain([Effect::Hidden]));
+        effects
+    }
+
+    /// Changes a stream's holds, phase or retention, with the accounting and the timer that depend on them.
+    pub(super) fn update(&mut self, object: u64, at: Millis, change: impl FnOnce(&mut Stream)) -> Vec<Effect> {
+        let Some(mut stream) = self.take_out(object) else { return Vec::new() };
+        self.uncount(&stream);
+        let before = stream.stored_from();
+        change(&mut stream);
+        let (offset, retained) = (stream.stored_from(), stream.retained);
+        if let Some(lineage) = stream.rare.as_mut().and_then(|rare| rare.lineage.as_mut()) {
+            lineage.waiting = match lineage.phase {
+                Phase::Live if offset >= retained => None,
+                // The deleting request normally finishes the cleanup before this.
+                Phase::Dropped => Some((at, at.plus(500))),
+                _ => lineage.waiting.or(Some((at, at.plus(WAIT_MS)))),
+            };
+        }
+        stream.tidy();
+        self.count(object, &stream);
+        self.put(object, stream);
+        self.changed.insert(object);
+        Vec::from_iter((offset > before).then_some(Effect::Retained { object, offset }))
+    }
+
+    /// The step that ends the hold of a dropped fork.
+    pub(super) fn release_step(&self, object: u64) -> Option<Cleanup> {
+        let stream = self.streams.get(&object).filter(|stream| stream.phase() == Phase::Dropped)?;
+        Some((stream.origin()?.source.clone(), Step::Release(ForkId { path: stream.path.to_string(), object })))
+    }
+
+    pub(super) fn cleanups_due(&self, object: u64, at: Millis) -> Vec<Cleanup> {
+        let stream = &self.streams[&object];
+        let due = stream.lineage().filter(|lineage| lineage.waiting.is_some_and(|(_, next)| next <= at));
+        match (due, stream.origin()) {
+            (Some(_), Some(origin)) if !stream.owns_path() => {
+                vec![(stream.path.to_string(), Step::Resolve(object, origin.source.clone()))]
+            }
+            (Some(lineage), _) => lineage
+                .holds
+                .keys()
+                .map(|fork| (fork.path.clone(), Step::Resolve(fork.object, stream.path.to_string())))
+                .collect(),
+            (None, _) => Vec::new(),
+        }
+    }
+
+    pub(super) fn postpone_audit(&mut self, object: u64, at: Millis) {
+        if let Some((since, next)) = self.streams[&object].lineage().and_then(|lineage| lineage.waiting)
+            && next <= at
+        {
+            let next = at.plus(at.since(since).clamp(WAIT_MS, AUDIT_MS_MAX));
+            self.update(object, at, |stream| stream.lineage_mut().waiting = Some((since, next)));
+        }
+    }
+}

@@ -1,0 +1,15 @@
+//! The state machine of all subscriptions (docs/adr/0014-subscriptions-on-a-stream.md).
+//!
+//! Commands are stored as JSON and the state in postcard form, so names and order are part of the format.
+
+mod command;
+mod links;
+mod pattern;
+mod registry;
+mod wake;
+
+pub use command::{Action, Command, Delivery, Entry, Observation, Owner, Rejection, Reply, Settings, Target};
+pub use links::{Cursor, LINKS_MAX};
+pub use pattern::Pattern;
+pub use registry::Registry;
+pub use wake::Subscription;

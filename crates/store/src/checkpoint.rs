@@ -16,6 +16,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use thiserror::Error;
 
+/// A lookup checks a filter of each delta, and a scan holds a block of each.
+const DELTAS_MAX: usize = 128;
+
 /// Why a checkpoint came to nothing.
 #[derive(Debug, Error)]
 pub enum CheckpointFault {
@@ -168,7 +171,7 @@ impl Checkpoint {
     /// What failed. The store is as before on disk, and whatever was written is taken away or never named.
     pub fn run(self, log: &dyn LogSource) -> Result<CheckpointDone, CheckpointError> {
         let mut writer = RunWriter::new(&self.files, self.options.file_bytes_max, self.active, self.next_file);
-        let Moved { records, placed, copied_bytes, stuck, swept } = match self.move_payload(log, &mut writer) {
+        let Moved { records, placed, copied_bytes, stuck } = match self.move_payload(log, &mut writer) {
             Ok(moved) => moved,
             Err((fault, sound)) => {
                 let next_file = writer.next_file();
@@ -178,7 +181,7 @@ impl Checkpoint {
             }
         };
         let head = Head { applied: self.applied, meta: self.meta.clone(), file_next: writer.next_file() };
-        match self.write_index(records, &head, swept) {
+        match self.write_index(records, &head) {
             Ok(index) => {
                 let (active, next_file, grown) = (writer.active(), writer.next_file(), writer.grown());
                 let after = After { index, active, next_file, orphans: Vec::new(), grown };
@@ -199,14 +202,14 @@ impl Checkpoint {
         }
     }
 
-    /// Appends a delta, or writes a new base when the deltas would outgrow the old one.
-    ///
-    /// What was `swept` always needs a new base: of objects that are not in memory, the base says the newest.
-    fn write_index(&self, records: Vec<Record>, head: &Head, swept: bool) -> Result<Position, IndexFault> {
-        let added: usize = records.iter().map(Record::encoded_bytes).sum();
-        let bounds = (self.options.index_delta_bytes_min, self.options.index_delta_bytes_max);
-        let allowed = (self.index.base.bytes / 2).clamp(bounds.0, bounds.1);
-        if !swept && self.index.appendable && self.index.delta_bytes(added as u64) <= allowed {
+    /// Appends a delta, or writes a new base once the deltas would be as large as the old one. Rewriting thus costs a
+    /// constant amount per record, however many objects there are.
+    fn write_index(&self, mut records: Vec<Record>, head: &Head) -> Result<Position, IndexFault> {
+        // Stable, so that a removal stays before the record that creates its key again.
+        records.sort_by_key(Record::key);
+        let (view, added) = (&self.index.view, records.iter().map(Record::encoded_bytes).sum::<usize>());
+        let allowed = view.base_bytes.clamp(self.options.index_delta_bytes_min, self.options.index_delta_bytes_max);
+        if self.index.appendable && view.layers.len() <= DELTAS_MAX && self.index.delta_bytes(added as u64) <= allowed {
             self.append(&records, head)
         } else {
             self.fold(records, head)
@@ -215,10 +218,17 @@ impl Checkpoint {
 
     fn append(&self, records: &[Record], head: &Head) -> Result<Position, IndexFault> {
         let files = &self.files;
-        let result = index::append_delta(&*files.disk, &files.directory, &self.index, records, head);
+        let result = index::append_delta(
+            &*files.disk,
+            &files.directory,
+            &self.index,
+            records,
+            head,
+            self.options.index_block_bytes as usize,
+        );
         let path = || index::path(&files.directory, self.index.generation());
         match result {
-            Ok(end) => Ok(Position { checkpoint: self.index.checkpoint + 1, end, ..self.index.clone() }),
+            Ok(position) => Ok(position),
             Err(AppendFault::Clean(error)) => Err(IndexFault { fault: io_fault(path(), error), index: None }),
             Err(AppendFault::Unknown(error)) => {
                 let index = Position { appendable: false, ..self.index.clone() };
@@ -255,7 +265,7 @@ impl Checkpoint {
                 Err(error) => error.kind() != io::ErrorKind::NotFound,
             });
         }
-        Ok(Position::of(Arc::new(base), stale))
+        Ok(Position::of(base, stale))
     }
 }
 

@@ -25,7 +25,7 @@
 //! when a synced index no longer names it, and its object in an object store likewise. No checkpoint, and nothing that a
 //! command waits for, asks an object store for anything. A file whose sync failed is not written again.
 //!
-//! An object may be evicted only when the base index holds its latest state. Lookups read only the base and discard
+//! An object may be evicted only when the index holds its latest state. Lookups read the base and its deltas, and discard
 //! results from an older one. A corrupt block is never copied, which would give it a valid checksum. A marker is synced
 //! before a file is offloaded, and one generation of a directory never modifies another's objects.
 //!

@@ -32,8 +32,6 @@ pub(crate) struct Moved {
     pub copied_bytes: u64,
     /// Files with an extent that could not be copied.
     pub stuck: Vec<u32>,
-    /// Whether something moved of objects that are not in memory.
-    pub swept: bool,
 }
 
 impl Checkpoint {

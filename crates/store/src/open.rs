@@ -163,11 +163,11 @@ impl Opening {
     pub fn load(self, visit: &mut dyn FnMut(Visited) -> Result<Keep, String>) -> Result<Store, OpenError> {
         let Self { disk, directory, owner, options, listing, index, opened } = self;
         let (head, mut residents, mut laid) = (opened.head.clone(), Residents::default(), Laid::default());
-        let loaded = opened.read(&mut |key, image, evictable| {
+        let loaded = opened.read(&mut |key, image| {
             image.extents.iter().for_each(|extent| laid.add(extent));
-            let visited = Visited { key, state: image.state, evictable };
+            let visited = Visited { key, state: image.state, evictable: true };
             let keep = visit(visited).map_err(|what| ScanError::Refused { key, what })?;
-            if keep == Keep::Resident || !evictable {
+            if keep == Keep::Resident {
                 residents.insert(key, image.extents);
             }
             Ok(())

@@ -1,20 +1,19 @@
 //! Which objects are in memory, and how others get there.
 //!
 //! The store knows of every object, and has the places of some in memory: those are *resident*. The newest that is known of
-//! any other stands in the index's base on disk. The caller's own bytes of an object (its state) are the caller's: it keeps
+//! any other stands in the index on disk. The caller's own bytes of an object (its state) are the caller's: it keeps
 //! them for as long as the object is resident, and gets them with it.
 //!
 //! # What the caller does
 //! Before it asks for an object or changes it, it asks [`Store::residence`]. For a [`Residence::Stored`] one it takes a
 //! [`Store::lookup`], lets it [`Lookup::find`] the object on a thread for I/O, and gives what that found to
-//! [`Store::admit`]; if that is `false`, the index was written anew meanwhile, and it asks again. An object that comes into
+//! [`Store::admit`]; if that is `false`, the index has changed meanwhile, and it asks again. An object that comes into
 //! being is told to [`Store::create`] when it does. What is not needed any more goes by [`Store::evict`], which never does I/O.
 //!
 //! # What may be evicted
-//! An object of which base and memory say the same. One that changed since the base was written, also one that has records in
-//! a delta, stays until the next base: so deltas bound what must be in memory, and one read of the base finds an object.
+//! An object that has not changed since the last checkpoint.
 
-use crate::index::{Base, Identity, Image, ScanError};
+use crate::index::{Identity, Image, ScanError, View};
 use crate::store::Store;
 use bytes::Bytes;
 use std::collections::{BTreeSet, VecDeque};
@@ -39,7 +38,7 @@ pub enum Residence {
 pub enum Keep {
     /// It is resident.
     Resident,
-    /// It is left on disk. One that is not [`Visited::evictable`] is resident all the same.
+    /// It is left on disk.
     Stored,
 }
 
@@ -50,15 +49,15 @@ pub struct Visited {
     pub key: u64,
     /// Its state; empty if it was never given one. A slice of a block: whoever keeps it for long copies it.
     pub state: Bytes,
-    /// Whether it may be left on disk.
+    /// Whether it may be left on disk; always true.
     pub evictable: bool,
 }
 
 /// What a lookup found out about one object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found {
-    /// The index whose base said so.
-    identity: Identity,
+    /// The index that said so.
+    version: (Identity, usize),
     key: u64,
     image: Option<Image>,
 }
@@ -110,20 +109,20 @@ impl LookupError {
     }
 }
 
-/// Finds objects on disk, in the index's base as it was when this was taken; for any thread.
+/// Finds objects on disk, in the index as it was when this was taken; for any thread.
 #[derive(Debug, Clone)]
 pub struct Lookup {
-    base: Arc<Base>,
+    view: Arc<View>,
 }
 
 impl Lookup {
-    /// The keys and states in the index's base, in order, from a key on. [`Store::residence`] says which are current.
+    /// The keys and states in the index, in order, from a key on. [`Store::residence`] says which are current.
     pub fn scan(&self, from: u64) -> impl Iterator<Item = Result<(u64, Bytes), LookupError>> {
-        let objects = self.base.objects_from(from);
+        let objects = self.view.objects_from(from);
         objects.map(|object| {
             object
                 .map(|(key, image)| (key, image.state))
-                .map_err(|error| LookupError::new(self.base.path.clone(), error))
+                .map_err(|error| LookupError::new(self.view.path.clone(), error))
         })
     }
 
@@ -131,8 +130,8 @@ impl Lookup {
     /// # Errors
     /// A damaged index, by its place, or the disk's error; nothing was found out about any of them then.
     pub fn find(&self, keys: &[u64]) -> Result<Vec<Found>, LookupError> {
-        let images = self.base.find(keys).map_err(|error| LookupError::new(self.base.path.clone(), error))?;
-        let found = |(key, image)| Found { identity: self.base.identity, key, image };
+        let images = self.view.find(keys).map_err(|error| LookupError::new(self.view.path.clone(), error))?;
+        let found = |(key, image)| Found { version: self.view.version(), key, image };
         Ok(keys.iter().copied().zip(images).map(found).collect())
     }
 }
@@ -140,7 +139,7 @@ impl Lookup {
 /// Objects that are remembered as absent at the most, the last ones: they are used at once, or looked up again.
 const KNOWN_ABSENT_MAX: usize = 4096;
 
-/// Absent objects of which the base's table could not tell.
+/// Absent objects of which the index's table could not tell.
 #[derive(Debug, Default)]
 pub(crate) struct KnownAbsent {
     keys: BTreeSet<u64>,
@@ -160,7 +159,7 @@ impl KnownAbsent {
         }
     }
 
-    /// Another base says something else.
+    /// Another index says something else.
     pub fn clear(&mut self) {
         *self = Self::default();
     }
@@ -173,8 +172,8 @@ impl Store {
         if self.is_resident(key) {
             return Residence::Resident;
         }
-        // Memory knows of every change since the base: what changed and is not here was removed.
-        let stored = !self.is_changed(key) && !self.known_absent.keys.contains(&key) && self.index.base.may_hold(key);
+        // Memory knows of every change since the view: what changed and is not here was removed.
+        let stored = !self.is_changed(key) && !self.known_absent.keys.contains(&key) && self.index.view.may_hold(key);
         if stored { Residence::Stored } else { Residence::Absent }
     }
 
@@ -185,16 +184,16 @@ impl Store {
     /// What finds the objects that are not resident. Cheap, and does no I/O.
     #[must_use]
     pub fn lookup(&self) -> Lookup {
-        Lookup { base: Arc::clone(&self.index.base) }
+        Lookup { view: Arc::clone(&self.index.view) }
     }
 
     /// Takes in what a lookup found: the object is resident then, or, if there is none, known to be absent.
     ///
-    /// `false` if it changed nothing: the object is not (or no more) one that is only stored, or the index was written anew
+    /// `false` if it changed nothing: the object is not (or no more) one that is only stored, or the index has changed
     /// since the lookup was taken. [`Self::residence`] tells which; a stored one is looked up again.
     pub fn admit(&mut self, found: &Found) -> bool {
-        // What an older base said may be what an object was before it changed, moved or went.
-        if found.identity != self.index.base.identity || self.residence(found.key) != Residence::Stored {
+        // What an older index said may be what an object was before it changed, moved or went.
+        if found.version != self.index.view.version() || self.residence(found.key) != Residence::Stored {
             return false;
         }
         match &found.image {
@@ -204,7 +203,7 @@ impl Store {
         true
     }
 
-    /// Takes note that there is no such object unless it is resident, whatever the base's table says of it: for a caller that keeps every
+    /// Takes note that there is no such object unless it is resident, whatever the index's table says of it: for a caller that keeps every
     /// object in memory, and so knows of all that there are. Does no I/O.
     pub fn note_absent(&mut self, key: u64) {
         if self.residence(key) == Residence::Stored {
@@ -229,15 +228,15 @@ impl Store {
         self.residents.ensure(key);
     }
 
-    /// Lets an object leave memory. `false` if it must stay: it is not resident, or changed since the index's base was
+    /// Lets an object leave memory. `false` if it must stay: it is not resident, or changed since the index was
     /// written. A change that only the caller knows of yet counts: it does not evict what the next checkpoint is to be told.
     pub fn evict(&mut self, key: u64) -> bool {
         if !self.residents.contains(key) || self.is_changed(key) {
             return false;
         }
         assert!(
-            self.index.base.may_hold(key),
-            "object {key} did not change since the base, and the base does not hold it"
+            self.index.view.may_hold(key),
+            "object {key} did not change since the index, and the index does not hold it"
         );
         self.residents.remove(key);
         true
@@ -252,6 +251,6 @@ impl Store {
     /// Bytes of memory that all other objects take: the index's table.
     #[must_use]
     pub fn table_bytes(&self) -> u64 {
-        self.index.base.table.bytes()
+        self.index.view.layers.iter().map(|layer| layer.bytes()).sum()
     }
 }

@@ -7,7 +7,7 @@
 
 use crate::extent::{FileExtent, find};
 use crate::files::Files;
-use crate::index::{self, Base, Position};
+use crate::index::{self, Position, View};
 use crate::reader::StoreReader;
 use crate::store::Store;
 use highwater_disk::OpenMode;
@@ -30,7 +30,7 @@ pub struct ScrubCursor {
 /// A part of what a scrub reads.
 #[derive(Debug)]
 pub struct ScrubSlice {
-    base: Arc<Base>,
+    view: Arc<View>,
     from: ScrubCursor,
     /// Where it ends at the latest; `None` if it may reach the last object.
     until: Option<ScrubCursor>,
@@ -77,7 +77,7 @@ impl ScrubSlice {
     fn gather(&self, path: &Path, faults: &mut Vec<Fault>) -> Gathered {
         let mut gathered = Gathered { extents: Vec::new(), payload_bytes: 0, index_bytes: 0, next: self.until };
         let mut known = self.extents.iter().copied().peekable();
-        let mut objects = self.base.objects_from(self.from.object);
+        let mut objects = self.view.objects_from(self.from.object);
         let behind = |key: u64| self.until.is_some_and(|until| key >= until.object);
         while let Some(object) = objects.next() {
             gathered.index_bytes = objects.bytes_read;
@@ -143,8 +143,8 @@ impl Store {
     pub fn plan_scrub(&self, from: ScrubCursor, bytes_max: u64) -> ScrubSlice {
         let (known, until) = self.known_from(from.object);
         let until = until.map(|object| ScrubCursor { object, offset: 0 });
-        let base = Arc::clone(&self.index.base);
-        let mut slice = ScrubSlice { base, from, until, bytes_max, known, extents: Vec::new() };
+        let view = Arc::clone(&self.index.view);
+        let mut slice = ScrubSlice { view, from, until, bytes_max, known, extents: Vec::new() };
         let mut bytes = 0;
         'slice: for key in &slice.known {
             let offset = if *key == from.object { from.offset } else { 0 };
@@ -166,8 +166,7 @@ impl Store {
         let some = SLICE_EXTENTS_MAX + 1;
         let placed = self.residents.placed_from(key).map(|(key, _)| key).take(some);
         let bare = self.residents.bare_from(key).take(some);
-        let touched = self.touched.range(key..).copied().take(some);
-        let mut known: Vec<u64> = placed.chain(bare).chain(touched).collect();
+        let mut known: Vec<u64> = placed.chain(bare).collect();
         known.sort_unstable();
         known.dedup();
         let next = known.get(SLICE_EXTENTS_MAX).copied();
@@ -187,7 +186,7 @@ impl StoreReader {
     ///
     /// What was deleted since the slice was made is passed over.
     pub fn scrub(&self, slice: &ScrubSlice, pace: Pace<'_>, faults: &mut Vec<Fault>) -> Scrubbed {
-        let Gathered { extents, payload_bytes, index_bytes, next } = slice.gather(&slice.base.path, faults);
+        let Gathered { extents, payload_bytes, index_bytes, next } = slice.gather(&slice.view.path, faults);
         let read = if pace(index_bytes) { check_extents(&self.files, &extents, pace, faults) } else { 0 };
         Scrubbed { bytes: read + index_bytes, payload_bytes, next }
     }
@@ -198,7 +197,7 @@ impl StoreReader {
         if !pace(position.end) {
             return 0;
         }
-        let path = position.base.path.clone();
+        let path = position.view.path.clone();
         let opened = self.files.disk.open(&path, OpenMode::Read);
         let checked = opened.map_err(Into::into).and_then(|file| {
             file.forget_cached(0, position.end)?;

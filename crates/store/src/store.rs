@@ -23,9 +23,9 @@ use std::sync::Arc;
 
 /// Where the payload of one owner's objects lies.
 ///
-/// Memory holds places, never payload, and of resident objects alone: for each 24 bytes an extent and about 50 more, and 10
-/// for one that has records in a delta; for each append that was not moved yet about 40 bytes. Any other object takes about
-/// one and a half bytes ([`crate::residence`]).
+/// Memory holds places, never payload, and of resident objects alone: for each 24 bytes an extent and about 50 more;
+/// for each append that was not moved yet about 40 bytes. Any other object takes about
+/// two bytes ([`crate::residence`]).
 pub struct Store {
     pub(crate) files: Arc<Files>,
     pub(crate) options: Options,
@@ -42,9 +42,7 @@ pub struct Store {
     carried: BTreeMap<u64, Option<Bytes>>,
     /// Objects that came into being and have no record in the index yet.
     pub(crate) created: BTreeSet<u64>,
-    /// Objects with records in deltas: the base does not say the newest of them.
-    pub(crate) touched: BTreeSet<u64>,
-    /// Objects that a lookup did not find in this base, although its table could not tell.
+    /// Objects that a lookup did not find in this index, although its table could not tell.
     pub(crate) known_absent: KnownAbsent,
     /// What each data file holds that memory or the index on disk names.
     pub(crate) usage: Usage,
@@ -168,7 +166,6 @@ impl Store {
             fronts: BTreeMap::new(),
             carried: BTreeMap::new(),
             created: BTreeSet::new(),
-            touched: index.touched,
             known_absent: KnownAbsent::default(),
             usage,
             stuck: BTreeSet::new(),
@@ -307,13 +304,13 @@ impl Store {
         self.residents.contains(object) || self.fresh.contains_key(&object) || !self.moving(object).is_empty()
     }
 
-    /// Whether an object changed since the index's base was written, so that the base does not say the newest.
+    /// Whether an object changed since the last checkpoint, so that the index does not say the newest.
     pub(crate) fn is_changed(&self, object: u64) -> bool {
         let since = self.fresh.contains_key(&object) || self.fronts.contains_key(&object);
         let whole =
             self.created.contains(&object) || self.removed.contains(&object) || self.carried.contains_key(&object);
         let recorded = |flight: &InFlight| flight.recorded.binary_search_by_key(&object, |(key, _)| *key).is_ok();
-        since || whole || self.in_flight.as_ref().is_some_and(recorded) || self.touched.contains(&object)
+        since || whole || self.in_flight.as_ref().is_some_and(recorded)
     }
 
     /// A reader of this store's payload; clones of one reader share their open files.
@@ -377,11 +374,8 @@ impl Store {
         let work =
             self.work(Changes { states: &all, removed: &removed, fronts: &fronts, moving: &moving }, &compaction);
         let recorded = recorded(&work);
-        let sweep = more.then(|| {
-            let except: BTreeSet<u64> =
-                recorded.iter().map(|(key, _)| *key).chain(self.touched.iter().copied()).collect();
-            Box::new(Sweep { plan: compaction, except: except.into_iter().collect() })
-        });
+        let sweep =
+            more.then(|| Box::new(Sweep { plan: compaction, except: recorded.iter().map(|(key, _)| *key).collect() }));
         self.in_flight = Some(InFlight {
             moving: moving.clone(),
             moving_bytes: std::mem::take(&mut self.fresh_bytes),
@@ -489,9 +483,8 @@ impl Store {
             });
         }
         self.applied = done.applied;
-        let folded = !Arc::ptr_eq(&self.index.base, &done.after.index.base);
         self.take_in(done.after);
-        self.note_recorded(&flight.recorded, folded);
+        self.note_recorded(&flight.recorded);
         released.iter().for_each(|extent| self.usage.release(extent));
         // The file that is written on goes too once nothing lives in it: a deleted stream gives all its bytes back.
         self.active = self.active.filter(|active| self.usage.get(active.file).is_some_and(|file| file.payload > 0));
@@ -507,16 +500,11 @@ impl Store {
     }
 
     /// Takes note of the objects that the index has records of now, in a delta or in a new base.
-    fn note_recorded(&mut self, recorded: &[(u64, bool)], folded: bool) {
+    fn note_recorded(&mut self, recorded: &[(u64, bool)]) {
         for (key, _) in recorded.iter().filter(|(_, alive)| *alive) {
             self.created.remove(key);
         }
-        if folded {
-            self.touched.clear();
-            self.known_absent.clear();
-        } else {
-            self.touched.extend(recorded.iter().map(|(key, _)| *key));
-        }
+        self.known_absent.clear();
     }
 
     /// Takes a failed checkpoint back: everything is as before it was begun, and the next one does its work too.

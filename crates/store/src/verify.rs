@@ -48,7 +48,7 @@ pub fn verify(disk: Arc<dyn Disk>, directory: &Path, owner: OwnerId, pace: Pace<
         verified.faults.push(Fault { path: path.clone(), position: opened.end, what, object: None });
     }
     let files = Arc::new(Files::new(disk, directory.into(), owner, 1));
-    let read = opened.read(&mut |key, image, _| {
+    let read = opened.read(&mut |key, image| {
         let extents: Vec<_> = image.extents.iter().map(|extent| (key, *extent)).collect();
         extents.iter().for_each(|(_, extent)| files.name(extent.file));
         verified.bytes += check_extents(&files, &extents, pace, &mut verified.faults);

@@ -44,20 +44,12 @@ impl Recovery<'_> {
     pub(crate) fn opener(&self, log: &LogReader) -> Opener {
         Opener {
             stores: Stores { disk: Arc::clone(&self.disk), root: self.directory.to_owned(), groups: self.groups },
-            options: self.store_options(),
+            options: self.store.clone(),
             log: log.clone(),
             node: self.node,
             hot_bytes_max: self.hot_bytes_max(),
             load: crate::services::load,
         }
-    }
-
-    /// How a group's store is kept: what has records in a delta cannot leave memory, and must leave room for others.
-    fn store_options(&self) -> highwater_store::Options {
-        let mut store = self.store.clone();
-        store.index_delta_bytes_max = store.index_delta_bytes_max.min(self.hot_bytes_max() / 2);
-        store.index_delta_bytes_min = store.index_delta_bytes_min.min(store.index_delta_bytes_max);
-        store
     }
 
     /// One group's share.

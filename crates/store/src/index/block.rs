@@ -17,8 +17,8 @@ pub(crate) const ALIGNMENT: u64 = 4096;
 /// A body never asks for more memory than this; it is checked before anything is allocated. Sixteen times the largest
 /// record that any caller makes (a stream with 4,096 producers, below 4 MiB).
 pub(crate) const BODY_BYTES_MAX: usize = 64 << 20;
-/// Records of a delta are collected up to about this much for one write.
-pub(crate) const DELTA_BODY_BYTES: usize = 1 << 20;
+/// Blocks are collected up to about this much for one write.
+const WRITE_BYTES: usize = 256 << 10;
 
 const MAGIC: [u8; 4] = *b"HWIX";
 const LAST: u8 = 1;
@@ -118,6 +118,8 @@ pub(crate) struct BlockWriter<'a> {
     /// A body ends before it would outgrow this, unless one record does.
     body_bytes: usize,
     table: TableBuilder,
+    /// Finished blocks that end at `position`.
+    unwritten: Vec<u8>,
 }
 
 /// Which checkpoint's blocks are written, and how large they become.
@@ -132,8 +134,8 @@ pub(crate) struct Layout {
 impl<'a> BlockWriter<'a> {
     pub fn new(file: &'a dyn File, position: u64, layout: Layout) -> Self {
         let Layout { kind, identity, checkpoint, body_bytes } = layout;
-        let (body, table) = (Writer::new(), TableBuilder::default());
-        Self { file, position, kind, identity, checkpoint, number: 0, body, body_bytes, table }
+        let (body, table) = (Writer::new(), TableBuilder::new(kind == Kind::Delta));
+        Self { file, position, kind, identity, checkpoint, number: 0, body, body_bytes, table, unwritten: Vec::new() }
     }
 
     /// Adds a record.
@@ -148,20 +150,17 @@ impl<'a> BlockWriter<'a> {
             self.flush(false)?;
         }
         record.encode(&mut self.body);
-        if let (Kind::Base, Some(key)) = (self.kind, record.key()) {
-            self.table.key(key);
-        }
-        Ok(())
+        self.table.record(record).map_err(io::Error::other)
     }
 
     /// Adds the checkpoint record and writes what is left; returns the position behind the last block, and where the
-    /// objects of a base lie. Syncs nothing.
+    /// records lie. Syncs nothing.
     /// # Errors
     /// As [`BlockWriter::record`].
     pub fn finish(mut self, head: &super::Head) -> io::Result<(u64, Table)> {
         self.record(&Record::Checkpoint(head.clone()))?;
         self.flush(true)?;
-        Ok((self.position, self.table.finish()))
+        Ok((self.position, self.table.finish(self.checkpoint)))
     }
 
     fn flush(&mut self, last: bool) -> io::Result<()> {
@@ -175,13 +174,16 @@ impl<'a> BlockWriter<'a> {
             body_bytes: body.len() as u32,
             body_sum: crc32c::crc32c(&body),
         };
-        let mut block = Vec::with_capacity(HEADER_BYTES + body.len());
-        block.extend_from_slice(&header.encode());
-        block.extend_from_slice(&body);
-        self.file.write_at(&block, self.position)?;
-        self.table.block(self.position, block.len() as u32);
-        self.position += block.len() as u64;
+        let length = HEADER_BYTES as u32 + header.body_bytes;
+        self.unwritten.extend_from_slice(&header.encode());
+        self.unwritten.extend_from_slice(&body);
+        self.table.block(self.position, length);
+        self.position += u64::from(length);
         self.number += 1;
+        if last || self.unwritten.len() >= WRITE_BYTES {
+            self.file.write_at(&self.unwritten, self.position - self.unwritten.len() as u64)?;
+            self.unwritten.clear();
+        }
         Ok(())
     }
 }

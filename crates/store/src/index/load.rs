@@ -1,14 +1,13 @@
 //! Reading an index file from start to end, object by object.
 
 use super::Position;
-use super::base::Base;
 use super::block::Identity;
-use super::fold::{Changes, Each, merge, take_in};
-use super::record::Head;
+use super::record::{Head, Image};
 use super::scan::{Scan, ScanError};
+use super::table::Table;
+use super::view::View;
 use highwater_base::OwnerId;
 use highwater_disk::File;
-use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,9 +17,7 @@ pub(crate) struct Opened {
     file: Arc<dyn File>,
     path: PathBuf,
     identity: Identity,
-    changes: Changes,
-    base_checkpoint: u64,
-    base_bytes: u64,
+    deltas: Vec<Table>,
     pub head: Head,
     /// Number of the last whole checkpoint.
     pub checkpoint: u64,
@@ -32,23 +29,18 @@ pub(crate) struct Opened {
     pub torn_bytes: u64,
 }
 
-/// Looks through an index file: where its base ends, and all that stands behind it, which is bounded.
+/// Looks through an index file: where its base ends, and all that stands behind it.
 /// # Errors
 /// As [`Scan`] says.
 pub(crate) fn open(file: Arc<dyn File>, path: PathBuf, owner: OwnerId, generation: u64) -> Result<Opened, ScanError> {
     let identity = Identity { owner, generation };
     let scan = Scan::new(&*file, identity)?;
-    let base = scan.base_end()?;
-    let (base_checkpoint, base_bytes) = (base.checkpoint, base.end);
-    let mut changes = Changes::new();
-    let reached = scan.deltas(base, &mut |record| take_in(&mut changes, record))?;
+    let (reached, deltas) = scan.deltas(scan.base_end()?)?;
     let torn_bytes = scan.file_bytes() - reached.end;
     Ok(Opened {
         path,
         identity,
-        changes,
-        base_checkpoint,
-        base_bytes,
+        deltas,
         head: reached.head,
         checkpoint: reached.checkpoint,
         end: reached.end,
@@ -61,8 +53,6 @@ pub(crate) fn open(file: Arc<dyn File>, path: PathBuf, owner: OwnerId, generatio
 /// What an index file was found to be.
 pub(crate) struct Loaded {
     pub position: Position,
-    /// Objects of which the deltas have records.
-    pub touched: BTreeSet<u64>,
     last_start: u64,
     /// Bytes behind the last whole checkpoint, which are no part of the index.
     pub torn_bytes: u64,
@@ -71,23 +61,15 @@ pub(crate) struct Loaded {
 impl Opened {
     /// Reads the base, and hands over every object in order of the keys: the base's with the deltas laid over it.
     ///
-    /// Memory holds the deltas and one object.
     /// # Errors
-    /// As [`merge`].
-    pub fn read(self, each: Each<'_>) -> Result<Loaded, ScanError> {
-        let touched = self.changes.keys().copied().collect();
-        let table = merge(&Scan::new(&*self.file, self.identity)?, self.changes, each)?;
-        let base = Base {
-            identity: self.identity,
-            checkpoint: self.base_checkpoint,
-            bytes: self.base_bytes,
-            path: self.path,
-            file: self.file,
-            table,
-        };
-        let position =
-            Position { checkpoint: self.checkpoint, end: self.end, ..Position::of(Arc::new(base), Vec::new()) };
-        Ok(Loaded { position, touched, last_start: self.last_start, torn_bytes: self.torn_bytes })
+    /// Corruption, the disk's error, or what `each` returns.
+    pub fn read(self, each: &mut dyn FnMut(u64, Image) -> Result<(), ScanError>) -> Result<Loaded, ScanError> {
+        let (base, table) = Scan::new(&*self.file, self.identity)?.base()?;
+        let layers = std::iter::once(table).chain(self.deltas).map(Arc::new).collect();
+        let view = View { identity: self.identity, base_bytes: base.end, path: self.path, file: self.file, layers };
+        view.objects_from(0).try_for_each(|object| object.and_then(|(key, image)| each(key, image)))?;
+        let position = Position { checkpoint: self.checkpoint, end: self.end, ..Position::of(view, Vec::new()) };
+        Ok(Loaded { position, last_start: self.last_start, torn_bytes: self.torn_bytes })
     }
 }
 
@@ -100,7 +82,7 @@ impl Loaded {
     /// # Errors
     /// The disk's.
     pub fn settle(&self) -> io::Result<()> {
-        let (file, end) = (&self.position.base.file, self.position.end);
+        let (file, end) = (&self.position.view.file, self.position.end);
         if self.torn_bytes > 0 {
             file.set_length(end)?;
         }

@@ -1,24 +1,23 @@
 //! The index file: which objects there are, their state, and where their payload lies.
 
-mod base;
 mod block;
-mod fold;
 mod load;
+mod merge;
 mod record;
 mod scan;
 mod table;
 #[cfg(test)]
 mod tests;
+mod view;
 
-pub(crate) use base::Base;
 pub(crate) use block::Identity;
 pub use block::VERSION;
-pub(crate) use fold::fold;
 pub(crate) use load::{Loaded, Opened, open};
 pub(crate) use record::{Head, Image, Record};
 pub(crate) use scan::ScanError;
+pub(crate) use view::View;
 
-use block::{ALIGNMENT, BlockWriter, DELTA_BODY_BYTES, Kind, Layout};
+use block::{ALIGNMENT, BlockWriter, Kind, Layout};
 use highwater_base::OwnerId;
 use highwater_disk::{Disk, File, OpenMode};
 use scan::Scan;
@@ -62,7 +61,7 @@ pub(crate) fn name(text: &str) -> Name {
 /// Which index file counts, and how far it is known to be whole and synced.
 #[derive(Debug, Clone)]
 pub(crate) struct Position {
-    pub base: Arc<Base>,
+    pub view: Arc<View>,
     /// Number of the last checkpoint in it.
     pub checkpoint: u64,
     /// Position behind the last whole delta.
@@ -75,17 +74,23 @@ pub(crate) struct Position {
 
 impl Position {
     /// A new base's.
-    pub fn of(base: Arc<Base>, stale: Vec<u64>) -> Self {
-        Self { checkpoint: base.checkpoint, end: base.bytes, base, appendable: true, stale }
+    pub fn of(view: View, stale: Vec<u64>) -> Self {
+        Self {
+            checkpoint: view.layers[0].checkpoint,
+            end: view.base_bytes,
+            view: Arc::new(view),
+            appendable: true,
+            stale,
+        }
     }
 
     pub fn generation(&self) -> u64 {
-        self.base.identity.generation
+        self.view.identity.generation
     }
 
     /// Bytes of deltas after one more of `added` bytes.
     pub fn delta_bytes(&self, added: u64) -> u64 {
-        self.end.next_multiple_of(ALIGNMENT) + added - self.base.bytes
+        self.end.next_multiple_of(ALIGNMENT) + added - self.view.base_bytes
     }
 }
 
@@ -93,9 +98,8 @@ impl Position {
 /// # Errors
 /// As [`Scan`] says.
 pub(crate) fn check(file: &dyn File, position: &Position) -> Result<(), ScanError> {
-    let scan = Scan::new(file, position.base.identity)?.up_to(position.end)?;
-    let base = scan.base(&mut |_| Ok(()), &mut |_, _| ())?;
-    let reached = scan.deltas(base, &mut |_| Ok(()))?;
+    let scan = Scan::new(file, position.view.identity)?.up_to(position.end)?;
+    let (reached, _) = scan.deltas(scan.base()?.0)?;
     if (reached.checkpoint, reached.end) != (position.checkpoint, position.end) {
         let what = format!("the index delta of checkpoint {} is corrupt", reached.checkpoint + 1);
         return Err(ScanError::Damaged { position: reached.end, what });
@@ -115,7 +119,7 @@ pub(crate) fn write_base(
     (generation, checkpoint): (u64, u64),
     body_bytes: usize,
     fill: impl FnOnce(&mut dyn FnMut(&Record) -> Result<(), ScanError>) -> Result<Head, ScanError>,
-) -> Result<Base, ScanError> {
+) -> Result<View, ScanError> {
     let temporary = temporary_path(directory, generation);
     // Whatever an earlier attempt left: a file whose sync failed is not written again.
     match disk.remove(&temporary) {
@@ -128,7 +132,29 @@ pub(crate) fn write_base(
     let head = fill(&mut |record| Ok(writer.record(record)?))?;
     let (bytes, table) = writer.finish(&head)?;
     file.sync_all()?;
-    Ok(Base { identity, checkpoint, bytes, path: path(directory, generation), file, table })
+    Ok(View { identity, base_bytes: bytes, path: path(directory, generation), file, layers: vec![Arc::new(table)] })
+}
+
+/// Writes the base of `generation` under its temporary name: the index at `old`, with sorted `records` and `head` as one
+/// more checkpoint.
+/// # Errors
+/// The disk's, or what is wrong with the old index.
+pub(crate) fn fold(
+    disk: &dyn Disk,
+    directory: &Path,
+    owner: OwnerId,
+    old: &Position,
+    (generation, body_bytes): (u64, usize),
+    records: Vec<Record>,
+    head: &Head,
+) -> Result<View, ScanError> {
+    write_base(disk, directory, owner, (generation, old.checkpoint + 1), body_bytes, |emit| {
+        for object in old.view.objects_with(0, records) {
+            let (key, image) = object?;
+            image.records(key).try_for_each(|record| emit(&record))?;
+        }
+        Ok(head.clone())
+    })
 }
 
 /// Where appending a delta stopped.
@@ -140,7 +166,7 @@ pub(crate) enum AppendFault {
     Unknown(io::Error),
 }
 
-/// Appends a delta behind `position` and syncs it; returns the position behind it.
+/// Appends sorted records as a delta behind `position` and syncs it; returns the position behind it.
 ///
 /// A failed write is cut off again, and the cut synced. After a failed sync the file must not be written again.
 /// # Errors
@@ -151,15 +177,23 @@ pub(crate) fn append_delta(
     position: &Position,
     records: &[Record],
     head: &Head,
-) -> Result<u64, AppendFault> {
+    body_bytes: usize,
+) -> Result<Position, AppendFault> {
     let file = disk.open(&path(directory, position.generation()), OpenMode::Write).map_err(AppendFault::Clean)?;
-    let (identity, checkpoint) = (position.base.identity, position.checkpoint + 1);
+    let (identity, checkpoint) = (position.view.identity, position.checkpoint + 1);
     let start = position.end.next_multiple_of(ALIGNMENT);
-    let layout = Layout { kind: Kind::Delta, identity, checkpoint, body_bytes: DELTA_BODY_BYTES };
+    let layout = Layout { kind: Kind::Delta, identity, checkpoint, body_bytes };
     let mut writer = BlockWriter::new(&*file, start, layout);
     let written = records.iter().try_for_each(|record| writer.record(record)).and_then(|()| writer.finish(head));
     match written {
-        Ok((end, _)) => file.sync_data().map(|()| end).map_err(AppendFault::Unknown),
+        Ok((end, table)) => {
+            file.sync_data().map_err(AppendFault::Unknown)?;
+            let mut after = Position { checkpoint, end, ..position.clone() };
+            if table.blocks() > 0 {
+                Arc::make_mut(&mut after.view).layers.push(Arc::new(table));
+            }
+            Ok(after)
+        }
         Err(error) => match file.set_length(position.end).and_then(|()| file.sync_all()) {
             Ok(()) => Err(AppendFault::Clean(error)),
             Err(_) => Err(AppendFault::Unknown(error)),

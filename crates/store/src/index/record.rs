@@ -4,6 +4,7 @@ use crate::data;
 use crate::extent::{self, FileExtent};
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};
+use std::cmp::Ordering;
 
 /// Extents of one record at the most, so that a record of a huge object stays far below a block's limit.
 const EXTENTS_PER_RECORD_MAX: usize = 32 << 10;
@@ -75,6 +76,48 @@ impl Record {
                 22 + state.as_ref().map_or(0, |state| 4 + state.len()) + added.len() * EXTENT_BYTES
             }
         }
+    }
+
+    /// Changes its object.
+    /// # Errors
+    /// `Invalid` if it contradicts the earlier records.
+    pub fn apply(self, image: &mut Option<Image>) -> Result<(), DecodeError> {
+        match self {
+            Self::Object { state, front, added, .. } => {
+                return image.get_or_insert_default().apply(state, front, &added);
+            }
+            Self::Removed { .. } => *image = None,
+            Self::Checkpoint(_) => {}
+        }
+        Ok(())
+    }
+
+    /// Applies the records of one key in a block's body. The others are skipped, because decoding them dominates a lookup.
+    /// # Errors
+    /// As [`Self::decode`] and [`Self::apply`].
+    pub fn apply_all(mut body: &[u8], key: u64, image: &mut Option<Image>) -> Result<(), DecodeError> {
+        while body.first().is_some_and(|kind| *kind != CHECKPOINT) {
+            let (found, record) = Self::split_off(&mut body).ok_or(DecodeError::Short)?;
+            match found.cmp(&key) {
+                Ordering::Less => {}
+                // Copied, so that a state does not keep its whole block in memory.
+                Ordering::Equal => Self::decode(&mut Reader::new(Bytes::copy_from_slice(record)))?.apply(image)?,
+                Ordering::Greater => break,
+            }
+        }
+        Ok(())
+    }
+
+    fn split_off<'a>(body: &mut &'a [u8]) -> Option<(u64, &'a [u8])> {
+        let count = |at: usize| Some(u32::from_le_bytes(*body.get(at..)?.first_chunk()?) as usize);
+        let key = u64::from_le_bytes(*body.get(1..)?.first_chunk()?);
+        let length = if body[0] == REMOVED {
+            9
+        } else {
+            let state = if *body.get(9)? == 0 { 0 } else { 4 + count(10)? };
+            22 + state + count(18 + state)? * EXTENT_BYTES
+        };
+        Some((key, body.split_off(..length)?))
     }
 
     /// Takes one record off the front.
@@ -162,69 +205,6 @@ impl Image {
     }
 }
 
-/// Several records of one object, one after the other, as one change of what the base says.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Change {
-    /// Whether the object is there in the end.
-    pub alive: bool,
-    /// Whether the base's object goes on; otherwise it was removed, and this is another.
-    pub continues: bool,
-    state: Option<Bytes>,
-    front: u64,
-    /// The object offset from which on the base's extents are gone, if any were added.
-    from: Option<u64>,
-    added: Vec<FileExtent>,
-}
-
-impl Change {
-    /// The change that changes nothing.
-    pub fn none() -> Self {
-        Self { alive: true, continues: true, state: None, front: 0, from: None, added: Vec::new() }
-    }
-
-    /// The object goes.
-    pub fn remove(&mut self) {
-        *self = Self { alive: false, continues: false, ..Self::none() };
-    }
-
-    /// Takes an object record in.
-    /// # Errors
-    /// `Invalid` if the record contradicts those before it.
-    pub fn apply(&mut self, state: Option<Bytes>, front: u64, added: &[FileExtent]) -> Result<(), DecodeError> {
-        self.front = self.front.max(front);
-        extent::release(&mut self.added, front, |_| ());
-        if let Some(first) = added.first() {
-            self.from = Some(self.from.map_or(first.start, |from| from.min(first.start)));
-            extent::truncate(&mut self.added, first.start);
-            extend(&mut self.added, added)?;
-        }
-        self.alive = true;
-        self.state = state.or(self.state.take());
-        Ok(())
-    }
-
-    /// The object after the change, if it is there; `base` is what it was before.
-    /// # Errors
-    /// `Invalid` if the change contradicts what was.
-    pub fn over(self, base: Option<Image>) -> Result<Option<Image>, DecodeError> {
-        if !self.alive {
-            return Ok(None);
-        }
-        let mut image = base.filter(|_| self.continues).unwrap_or_default();
-        // A front moves where extents begin and never where they end, so that this order is as good as that of the records.
-        extent::release(&mut image.extents, self.front, |_| ());
-        if let Some(from) = self.from {
-            if image.extents.iter().any(|extent| extent.start < from && from < extent.end()) {
-                return Err(DecodeError::Invalid("extents in order"));
-            }
-            extent::truncate(&mut image.extents, from);
-        }
-        extend(&mut image.extents, &self.added)?;
-        image.state = self.state.unwrap_or(image.state);
-        Ok(Some(image))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -274,15 +254,6 @@ mod tests {
         assert_eq!(back, image);
     }
 
-    type Steps = Vec<Option<(bool, u64, usize, usize)>>;
-
-    /// Object records (`Some`: with a state, how far the front moves, kept, added) and removals, valid in order for an object
-    /// that starts with some extents.
-    fn history() -> impl Strategy<Value = (usize, Steps)> {
-        let step = prop::option::weighted(0.8, (any::<bool>(), 0u64..25, 0usize..6, 0usize..4));
-        (0usize..5, prop::collection::vec(step, 0..8))
-    }
-
     /// What is left of an extent begins where a block does, and what moved from there on takes its place.
     #[test]
     fn an_extent_released_in_part_and_then_moved_is_no_contradiction() {
@@ -291,47 +262,16 @@ mod tests {
         extent::release(&mut left, 70_000, |_| ());
         let moved = FileExtent { file: 2, position: 4096, ..left[0] };
         let base = Image { state: Bytes::from_static(b"state"), extents: vec![whole] };
-        let (mut direct, mut change) = (base.clone(), Change::none());
-        for (front, added) in [(70_000, vec![moved]), (200_000, Vec::new())] {
-            direct.apply(None, front, &added).expect("valid");
-            change.apply(None, front, &added).expect("valid");
-            assert_eq!(change.clone().over(Some(base.clone())), Ok(Some(direct.clone())));
-        }
-        let mut straddling = Change::none();
-        straddling.apply(None, 0, &[FileExtent { start: 5000, ..moved }]).expect("alone it is valid");
-        assert!(straddling.over(Some(base)).is_err());
+        let mut image = base.clone();
+        assert_eq!((image.apply(None, 70_000, &[moved]), &image.extents[..]), (Ok(()), &[moved][..]));
+        assert_eq!(image.apply(None, 200_000, &[]), Ok(()));
+        assert!({ base }.apply(None, 0, &[FileExtent { start: 5000, ..moved }]).is_err());
     }
 
     proptest! {
         #[test]
-        fn folding_records_first_equals_applying_them_one_by_one((base, steps) in history()) {
-            let base = Image { state: Bytes::from_static(b"base"), extents: (0..base as u64).map(|i| extent(i * 10)).collect() };
-            let (mut direct, mut change) = (Some(base.clone()), Change::none());
-            for (number, step) in steps.into_iter().enumerate() {
-                let Some((with_state, moved, kept, count)) = step else {
-                    direct = None;
-                    change.remove();
-                    continue;
-                };
-                let image = direct.get_or_insert_with(Image::default);
-                let end = image.extents.last().map_or(0, FileExtent::end);
-                let front = image.extents.first().map_or(0, |first| (first.start + moved).min(end));
-                let mut left = image.extents.clone();
-                extent::release(&mut left, front, |_| ());
-                let kept = kept.min(left.len());
-                // An object that gave up everything goes on where it ended.
-                let first = left.first().map_or(end, |first| first.start);
-                let from = left[..kept].last().map_or(first, FileExtent::end);
-                let added: Vec<_> = (0..count as u64).map(|i| extent(from + i * 10)).collect();
-                let state = with_state.then(|| Bytes::from(format!("state {number}")));
-                image.apply(state.clone(), front, &added).expect("valid");
-                change.apply(state, front, &added).expect("valid");
-            }
-            prop_assert_eq!(change.over(Some(base)), Ok(direct));
-        }
-
-        #[test]
         fn random_bytes_never_panic_the_decoder(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+            Record::apply_all(&bytes, u64::MAX, &mut None).ok();
             let mut reader = Reader::new(bytes.into());
             while reader.remaining() > 0 && Record::decode(&mut reader).is_ok() {}
         }

@@ -2,6 +2,7 @@
 
 use super::block::{self, ALIGNMENT, BlockHeader, HEADER_BYTES, HeaderFault, Identity, Kind};
 use super::record::{Head, Record};
+use super::table::{Table, TableBuilder};
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader};
 use highwater_disk::File;
@@ -103,23 +104,25 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Reads the base, and hands over its records but the last, and behind each block's where that lies and its bytes.
+    /// Verifies the base and builds its table.
     /// # Errors
-    /// Any fault of the base, each of which is damage; or what `each` returns, with the record's block as its place.
-    pub fn base(
-        &self,
-        each: &mut dyn FnMut(Record) -> Result<(), ScanError>,
-        block: &mut dyn FnMut(u64, u32),
-    ) -> Result<Reached, ScanError> {
+    /// Any fault of the base, each of which is corruption.
+    pub fn base(&self) -> Result<(Reached, Table), ScanError> {
+        let mut table = TableBuilder::new(false);
         let mut at = At::default();
         loop {
             let header = self.base_header(&mut at)?;
-            let head = deliver(self.base_body(at.position, &header)?, at.position, header.last, each)?;
+            let head = deliver(self.base_body(at.position, &header)?, at.position, header.last, &mut |record| {
+                Ok(table.record(&record)?)
+            })?;
             let length = HEADER_BYTES as u32 + header.body_bytes;
-            block(at.position, length);
+            table.block(at.position, length);
             (at.position, at.number) = (at.position + u64::from(length), at.number + 1);
             if let Some(head) = head {
-                return Ok(Reached { checkpoint: at.checkpoint, start: 0, end: at.position, head });
+                return Ok((
+                    Reached { checkpoint: at.checkpoint, start: 0, end: at.position, head },
+                    table.finish(at.checkpoint),
+                ));
             }
         }
     }
@@ -151,36 +154,38 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Reads the deltas behind `reached`, and hands over the records of every whole one but their last.
+    /// Reads the deltas behind `reached`, and builds a table for each complete one that has records.
     ///
     /// What follows the last whole delta is a torn tail, unless a block of a later checkpoint stands behind it: that one
     /// was begun after the bad one was synced.
     /// # Errors
-    /// Damage before the tail; the disk's; or what `each` returns.
-    pub fn deltas(
-        &self,
-        mut reached: Reached,
-        each: &mut dyn FnMut(Record) -> Result<(), ScanError>,
-    ) -> Result<Reached, ScanError> {
+    /// Corruption before the tail, or the disk's error.
+    pub fn deltas(&self, mut reached: Reached) -> Result<(Reached, Vec<Table>), ScanError> {
+        let mut tables = Vec::new();
         loop {
             let position = reached.end.next_multiple_of(ALIGNMENT);
             if position >= self.file_bytes {
-                return Ok(reached);
+                return Ok((reached, tables));
             }
             match self.delta(position, reached.checkpoint + 1)? {
                 Delta::Whole { bodies, end } => {
-                    let blocks = bodies.len();
+                    let (blocks, mut table) = (bodies.len(), TableBuilder::new(true));
                     for (index, (at, body)) in bodies.into_iter().enumerate() {
-                        if let Some(head) = deliver(body, at, index + 1 == blocks, each)? {
+                        let length = (HEADER_BYTES + body.len()) as u32;
+                        if let Some(head) =
+                            deliver(body, at, index + 1 == blocks, &mut |record| Ok(table.record(&record)?))?
+                        {
                             reached.head = head;
                         }
+                        table.block(at, length);
                     }
+                    tables.extend(Some(table.finish(reached.checkpoint + 1)).filter(|table| table.blocks() > 0));
                     (reached.checkpoint, reached.start, reached.end) = (reached.checkpoint + 1, position, end);
                 }
                 Delta::Bad if self.later_block(position, reached.checkpoint + 1)? => {
                     return damaged(position, "an index delta before the latest checkpoint is corrupt");
                 }
-                Delta::Bad => return Ok(reached),
+                Delta::Bad => return Ok((reached, tables)),
             }
         }
     }

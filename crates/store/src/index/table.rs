@@ -1,12 +1,15 @@
-//! Where the blocks of a base lie, and which keys may be in them: what memory holds of everything that is not resident.
+//! Where the blocks of a base or a delta are, and which keys may be in them: all that memory holds of evicted objects.
 //!
-//! A block takes 24 bytes, and each key in it 10 bits of the block's filter: an object of which a block holds 160 takes
-//! about one and a half bytes. Measured with states of 200 bytes: 1.47 bytes of table for each of 20,000 objects.
+//! A block takes 24 bytes and each key 10 bits of its filter, so an object of a base takes about two bytes.
 
+use super::record::Record;
+use highwater_base::codec::DecodeError;
 use std::ops::Range;
 
 /// Bits of a filter for each key, of which a key sets [`HASHES`]: of keys that are not there it lets one in 120 pass.
 const BITS_PER_KEY: usize = 10;
+/// A lookup tries every delta, so their filters let only one in 5,000 pass.
+const DELTA_BITS_PER_KEY: usize = 20;
 const HASHES: u64 = 7;
 const WORD_BITS: usize = u64::BITS as usize;
 
@@ -23,10 +26,13 @@ struct Entry {
     filter: u32,
 }
 
-/// The blocks of a base that hold objects, in order; an entry's index is its block's number.
+/// The blocks of one checkpoint that hold objects, in order; an entry's index is its block's number.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Table {
+    pub checkpoint: u64,
     entries: Vec<Entry>,
+    /// Keys whose last record here removes them, in order.
+    removed: Vec<u64>,
     filters: Vec<u64>,
 }
 
@@ -39,7 +45,9 @@ fn bits(key: u64, words: usize) -> impl Iterator<Item = usize> {
     mixed ^= mixed >> 31;
     let (first, step) = (mixed & 0xffff_ffff, mixed >> 32 | 1);
     let bits = (words * WORD_BITS) as u64;
-    (0..HASHES).map(move |number| ((first + number * step) % bits) as usize)
+    (0..HASHES).map(move |number| {
+        (((first + number * step + number * number * (mixed >> 16 & 0xffff_ffff)) % (1 << 32) * bits) >> 32) as usize
+    })
 }
 
 impl Table {
@@ -71,6 +79,10 @@ impl Table {
         (self.start(key).min(end)..end).filter(move |number| self.passes(*number, key))
     }
 
+    pub fn removes(&self, key: u64) -> bool {
+        self.removed.binary_search(&key).is_ok()
+    }
+
     fn passes(&self, number: usize, key: u64) -> bool {
         let filter = &self.filters[self.words(number)];
         bits(key, filter.len()).all(|bit| filter[bit / WORD_BITS] >> (bit % WORD_BITS) & 1 == 1)
@@ -83,21 +95,42 @@ impl Table {
 
     /// Bytes of memory.
     pub fn bytes(&self) -> u64 {
-        (self.entries.capacity() * size_of::<Entry>() + self.filters.capacity() * size_of::<u64>()) as u64
+        (self.entries.capacity() * size_of::<Entry>()
+            + (self.filters.capacity() + self.removed.capacity()) * size_of::<u64>()) as u64
     }
 }
 
-/// Learns of a base's blocks as they are written or read.
+/// Learns of blocks as they are written or read.
 #[derive(Debug, Default)]
 pub(crate) struct TableBuilder {
     table: Table,
+    delta: bool,
+    previous: Option<u64>,
     /// Keys of the block under way, each once.
     keys: Vec<u64>,
 }
 
 impl TableBuilder {
+    pub fn new(delta: bool) -> Self {
+        Self { delta, ..Self::default() }
+    }
+
+    /// Adds a record of the current block, and checks what searches and merges rely on.
+    pub fn record(&mut self, record: &Record) -> Result<(), DecodeError> {
+        let Some(key) = record.key() else { return Ok(()) };
+        let previous = self.previous.replace(key);
+        let fits_base = matches!(record, Record::Object { state, .. } if state.is_some() || previous == Some(key));
+        if previous > Some(key) || !(self.delta || fits_base) {
+            return Err(DecodeError::Invalid("objects in order"));
+        }
+        self.table.removed.pop_if(|removed| *removed == key);
+        self.table.removed.extend(matches!(record, Record::Removed { .. }).then_some(key));
+        self.key(key);
+        Ok(())
+    }
+
     /// The block under way holds a record of this key.
-    pub fn key(&mut self, key: u64) {
+    fn key(&mut self, key: u64) {
         if self.keys.last() != Some(&key) {
             self.keys.push(key);
         }
@@ -107,7 +140,7 @@ impl TableBuilder {
     pub fn block(&mut self, position: u64, length: u32) {
         let Some(first) = self.keys.first().copied() else { return };
         let filter = self.table.filters.len();
-        let words = (self.keys.len() * BITS_PER_KEY).div_ceil(WORD_BITS);
+        let words = (self.keys.len() * if self.delta { DELTA_BITS_PER_KEY } else { BITS_PER_KEY }).div_ceil(WORD_BITS);
         self.table.filters.resize(filter + words, 0);
         for key in self.keys.drain(..) {
             for bit in bits(key, words) {
@@ -118,10 +151,10 @@ impl TableBuilder {
     }
 
     /// What was learnt.
-    pub fn finish(mut self) -> Table {
+    pub fn finish(mut self, checkpoint: u64) -> Table {
         self.table.entries.shrink_to_fit();
         self.table.filters.shrink_to_fit();
-        self.table
+        Table { checkpoint, ..self.table }
     }
 }
 
@@ -136,7 +169,7 @@ mod tests {
             (0..keys).for_each(|key| builder.key((block * keys + key) * 3));
             builder.block(block * 1000, 1000);
         }
-        builder.finish()
+        builder.finish(0)
     }
 
     #[test]
@@ -166,7 +199,7 @@ mod tests {
         }
         // Its end holds no object.
         builder.block(400, 100);
-        let table = builder.finish();
+        let table = builder.finish(0);
         assert_eq!(table.blocks(), 4);
         assert_eq!(table.candidates(5).collect::<Vec<_>>(), [0, 1, 2]);
         assert!([2, 3].iter().all(|number| table.candidates(9).any(|found| found == *number)));

@@ -33,7 +33,7 @@ fn new_index(disk: &SimDisk, records: &[Record]) -> Position {
         Ok(head(1))
     });
     disk.rename(&temporary_path(directory(), 1), &path(directory(), 1)).expect("rename");
-    Position::of(Arc::new(base.expect("written")), Vec::new())
+    Position::of(base.expect("written"), Vec::new())
 }
 
 const BLOCK_BYTES: usize = 1 << 20;
@@ -50,7 +50,7 @@ fn open(disk: &SimDisk, generation: u64) -> Contents {
     let file = disk.open(&path, OpenMode::Write).expect("open");
     let opened = super::open(file, path, owner(), generation).expect("sound");
     let (head, mut objects) = (opened.head.clone(), BTreeMap::new());
-    let loaded = opened.read(&mut |key, image, _| {
+    let loaded = opened.read(&mut |key, image| {
         objects.insert(key, image);
         Ok(())
     });
@@ -59,10 +59,8 @@ fn open(disk: &SimDisk, generation: u64) -> Contents {
 
 /// The same index on another disk.
 fn position_on(disk: &SimDisk, position: &Position) -> Position {
-    let file = disk.open(&position.base.path, OpenMode::Write).expect("open");
-    let Base { identity, checkpoint, bytes, .. } = *position.base;
-    let base = Base { identity, checkpoint, bytes, path: position.base.path.clone(), file, table: Default::default() };
-    Position { base: Arc::new(base), ..position.clone() }
+    let file = disk.open(&position.view.path, OpenMode::Write).expect("open");
+    Position { view: Arc::new(View { file, ..(*position.view).clone() }), ..position.clone() }
 }
 
 #[test]
@@ -70,8 +68,8 @@ fn a_checkpoint_of_several_blocks_is_there_whole_or_not_at_all() {
     let disk = SimDisk::new(1);
     let base: Vec<_> = (0..10).map(|key| record(key, 1)).collect();
     let position = new_index(&disk, &base);
-    let delta: Vec<_> = (5..15).map(|key| record(key, 2)).chain([Record::Removed { key: 0 }]).collect();
-    let end = append_delta(&disk, directory(), &position, &delta, &head(2)).expect("written");
+    let delta: Vec<_> = [Record::Removed { key: 0 }].into_iter().chain((5..15).map(|key| record(key, 2))).collect();
+    let end = append_delta(&disk, directory(), &position, &delta, &head(2), BLOCK_BYTES).expect("written").end;
     let whole = open(&disk, 1);
     assert_eq!((whole.head.applied, whole.loaded.position.end, whole.loaded.torn_bytes), (2, end, 0));
     assert_eq!(whole.objects.len(), 14);
@@ -83,7 +81,7 @@ fn a_checkpoint_of_several_blocks_is_there_whole_or_not_at_all() {
         assert_eq!((torn.head.applied, torn.loaded.position.end), (1, position.end), "cut at {cut}");
         assert!(torn.objects.values().all(|image| image.state[0] == 1), "nothing of the torn delta");
         torn.loaded.settle().expect("cut");
-        assert_eq!(torn.loaded.position.base.file.length().expect("length"), position.end);
+        assert_eq!(torn.loaded.position.view.file.length().expect("length"), position.end);
     }
 }
 
@@ -93,16 +91,15 @@ fn a_fold_holds_what_base_and_deltas_held_in_order_of_the_keys() {
     let base: Vec<_> = (10..14).map(|key| record(key, 1)).collect();
     let mut position = new_index(&disk, &base);
     let delta = [record(3, 2), record(12, 2), Record::Removed { key: 13 }, record(99, 2)];
-    position.end = append_delta(&disk, directory(), &position, &delta, &head(2)).expect("written");
-    position.checkpoint = 1;
+    position = append_delta(&disk, directory(), &position, &delta, &head(2), BLOCK_BYTES).expect("written");
     let last = vec![Record::Removed { key: 3 }, record(13, 3), record(50, 3)];
     let base = fold(&disk, directory(), owner(), &position, (2, BLOCK_BYTES), last, &head(3)).expect("folded");
     disk.rename(&temporary_path(directory(), 2), &path(directory(), 2)).expect("rename");
     let folded = open(&disk, 2);
     let position = &folded.loaded.position;
-    assert_eq!((&folded.head, position.checkpoint, position.end), (&head(3), 2, base.bytes));
+    assert_eq!((&folded.head, position.checkpoint, position.end), (&head(3), 2, base.base_bytes));
     assert_eq!(
-        position.base.table, base.table,
+        position.view.layers, base.layers,
         "what is learnt of a base is the same when it is written and when it is read"
     );
     let found: Vec<_> = folded.objects.iter().map(|(key, image)| (*key, image.state[0])).collect();
@@ -114,8 +111,7 @@ fn a_fold_of_a_damaged_index_fails_and_names_the_place() {
     let disk = SimDisk::new(1);
     let mut position = new_index(&disk, &[record(1, 1)]);
     let start = position.end.next_multiple_of(ALIGNMENT);
-    position.end = append_delta(&disk, directory(), &position, &[record(2, 2)], &head(2)).expect("written");
-    position.checkpoint = 1;
+    position = append_delta(&disk, directory(), &position, &[record(2, 2)], &head(2), BLOCK_BYTES).expect("written");
     for offset in [100, start + 100] {
         let disk = disk.fork(offset);
         disk.flip_bit(&path(directory(), 1), offset).expect("a byte");
@@ -145,11 +141,11 @@ fn a_delta_whose_write_failed_is_cut_off_durably_before_it_is_called_gone() {
         let position = new_index(&disk, &[record(1, 1)]);
         disk.sync_directory(directory()).expect("sync");
         disk.fail(Operation::Write, "index-", 0, 1, ENOSPC);
-        let result = append_delta(&disk, directory(), &position, &[Record::Removed { key: 1 }], &head(2));
+        let result = append_delta(&disk, directory(), &position, &[Record::Removed { key: 1 }], &head(2), BLOCK_BYTES);
         assert!(matches!(result, Err(AppendFault::Clean(_))), "{result:?}");
         disk.power_loss();
         let Contents { loaded, .. } = open(&disk, 1);
         assert_eq!((loaded.position.checkpoint, loaded.torn_bytes), (0, 0));
-        assert_eq!(loaded.position.base.file.length().expect("length"), position.end);
+        assert_eq!(loaded.position.view.file.length().expect("length"), position.end);
     }
 }

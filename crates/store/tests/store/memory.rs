@@ -75,7 +75,7 @@ fn payload_is_not_kept_in_memory() {
 /// What stays of an object that is on disk alone: the table of the index's base. Beside it the store has nothing that grows
 /// with the objects, and what a start takes meanwhile is a block and the table.
 #[test]
-fn an_object_on_disk_alone_costs_less_than_two_bytes() {
+fn an_object_on_disk_alone_costs_less_than_three_bytes() {
     let disk = new_disk(1);
     let mut world = World::new(&disk, Options { index_delta_bytes_min: 0, ..Options::default() });
     let objects = 20_000u64;
@@ -106,6 +106,6 @@ fn an_object_on_disk_alone_costs_less_than_two_bytes() {
     assert_eq!((seen, store.resident()), (objects, (0, 0)));
     let each = (held - bare) as f64 / objects as f64;
     println!("{each:.2} bytes for each object, {} of them in the table", store.table_bytes());
-    assert!((1.2..2.0).contains(&each), "{each} bytes for each object");
+    assert!((1.2..3.0).contains(&each), "{each} bytes for each object");
     assert!(most < bare + (1 << 20), "{most} bytes while it was opened");
 }

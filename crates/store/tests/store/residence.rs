@@ -46,26 +46,35 @@ fn an_object_that_left_memory_comes_back_as_it_was() {
     world.check_payload();
 }
 
-/// A checkpoint that wrote a delta has told the base nothing.
 #[test]
-fn what_changed_since_the_base_was_written_stays_in_memory_until_the_next_base() {
+fn what_changed_may_leave_memory_after_the_next_checkpoint() {
     let mut world = folded(&new_disk(1));
+    let (generation, stale) = (base_generation(&world), world.store.lookup().find(&[7]).expect("sound"));
     world.append(7, 10);
+    world.remove(8);
     assert!(!world.store.evict(7), "it was appended to");
     world.checkpoint().expect("a delta");
-    assert!(!world.store.evict(7), "the delta says more than the base");
-    world.remove(8);
-    assert_eq!(world.store.residence(8), Residence::Absent);
-    world.checkpoint().expect("a delta");
-    assert_eq!(world.store.residence(8), Residence::Absent, "the base still has it, and memory knows better");
-    let generation = base_generation(&world);
-    while base_generation(&world) == generation {
-        (20..90).for_each(|object| world.append(object, 10));
-        world.checkpoint().expect("sound");
-    }
-    assert!(world.store.evict(7));
+    assert!(world.store.evict(7) && !world.store.admit(&stale[0]) && base_generation(&world) == generation);
     assert_eq!((world.store.residence(7), world.store.residence(8)), (Residence::Stored, Residence::Absent));
     world.check_payload();
+}
+
+#[test]
+fn index_bytes_per_change_do_not_grow_with_the_number_of_objects() {
+    let written = |objects: u64| {
+        let mut world = World::new(&new_disk(1), Options { index_delta_bytes_min: 0, ..Options::default() });
+        let mut rewrite = |keys: std::ops::Range<u64>| {
+            let before = (base_generation(&world), world.store.status().index_bytes);
+            let states = keys.map(|key| (key % objects, Some(vec![0; 1_000].into()))).collect();
+            let done = world.store.begin_checkpoint(0, Default::default(), states).run(&*world.log).expect("sound");
+            drop(world.store.finish_checkpoint(done));
+            world.store.status().index_bytes - if base_generation(&world) == before.0 { before.1 } else { 0 }
+        };
+        rewrite(0..objects);
+        (0..80).map(|round| rewrite(round * 250..(round + 1) * 250)).sum::<u64>()
+    };
+    let (few, many) = (written(1_000), written(10_000));
+    assert!(many < few * 3 / 2, "{few} bytes, then {many}");
 }
 
 fn base_generation(world: &World) -> String {
@@ -88,12 +97,12 @@ fn what_an_older_base_said_is_not_taken_in() {
         (20..90).for_each(|object| world.append(object, 10));
         world.checkpoint().expect("sound");
     }
-    assert!(world.store.evict(5) && world.store.evict(6));
+    evict_all(&mut world);
     assert_eq!((world.store.residence(5), world.store.residence(6)), (Residence::Stored, Residence::Stored));
     assert!(stale.iter().all(|found| !world.store.admit(found)), "it is of an older base");
     world.check_payload();
     // In the base that counts, twice is no harm.
-    assert!(world.store.evict(5));
+    world.store.evict(5);
     let found = world.store.lookup().find(&[5]).expect("sound");
     assert!(world.store.admit(&found[0]) && !world.store.admit(&found[0]));
     world.append(5, 10);
@@ -106,8 +115,10 @@ fn what_an_older_base_said_is_not_taken_in() {
 /// A table lets a few keys pass that are not there; looking one up must end the asking.
 #[test]
 fn an_object_that_only_seems_to_be_stored_is_absent_once_it_was_looked_up() {
-    let mut world = folded(&new_disk(1));
-    let seeming = (1000..20_000).find(|key| world.store.residence(*key) == Residence::Stored);
+    let mut world = World::new(&new_disk(1), small());
+    (0..100).for_each(|object| world.append(object * 200, 10));
+    world.checkpoint().expect("a fold");
+    let seeming = (1..20_000).step_by(2).find(|key| world.store.residence(*key) == Residence::Stored);
     let seeming = seeming.expect("one in a hundred");
     let found = world.store.lookup().find(&[seeming]).expect("sound");
     assert!(found[0].state().is_none() && world.store.admit(&found[0]));
@@ -196,7 +207,7 @@ fn files_whose_objects_are_on_disk_alone_give_their_space_back() {
         for object in 0..200 {
             world.store.evict(object);
         }
-        assert_eq!(world.store.resident().0, 0, "a checkpoint that moved what is on disk alone wrote a new base");
+        assert_eq!(world.store.resident().0, 0, "the index has the latest state of everything");
         copied += world.compact(100_000).expect("sound");
         rounds += 1;
         assert!(rounds < 100, "it comes to an end");
@@ -290,7 +301,8 @@ fn an_object_larger_than_a_block_is_found_whole() {
     }
     (100..180).for_each(|object| world.append(object, 1));
     world.checkpoint().expect("a fold");
-    assert!(world.store.evict(5));
+    world.store.evict(5);
+    assert_eq!(world.store.residence(5), Residence::Stored);
     let end = world.model.objects[&5].end;
     let bytes = world.read(5, end - 100, 100).expect("sound");
     assert_eq!(bytes, payload(5 ^ world.model.objects[&5].salt << 8, end - 100..end));

@@ -97,8 +97,9 @@ fn a_damaged_index_is_found_while_the_store_still_serves() {
     let mut world = world(&disk);
     disk.flip_bit(&file("index-0000000000000001"), 4096 + 60).expect("a byte of the first delta");
     let (_, faults) = scrub(&world, 1 << 30);
-    let [fault] = &faults[..] else { panic!("{faults:?}") };
-    assert_eq!((&fault.path, fault.position, &fault.object), (&file("index-0000000000000001"), 4096, &None));
+    let mut places = Vec::from_iter(faults.iter().map(|fault| (&fault.path, fault.position, &fault.object)));
+    places.dedup();
+    assert_eq!(places, [(&file("index-0000000000000001"), 4096, &None)]);
     world.check_payload();
 }
 

@@ -16,7 +16,7 @@ use highwater_store::{Found, LookupError};
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-/// Keys of one trip to the index. At a block of 32 KiB each, it reads 32 MiB at the most.
+/// Keys of one trip to the index. Each costs a block of 8 KiB in every layer that has it.
 const KEYS_MAX: usize = 1_024;
 
 /// Trips that may fail in a row before the group stops, and milliseconds by which each is made later than the one before: a
@@ -24,7 +24,7 @@ const KEYS_MAX: usize = 1_024;
 const FAILURES_MAX: u32 = 5;
 const RETRY_MS: u64 = 200;
 
-/// About what a record that changed takes in memory until the next base of the index.
+/// About what a record that changed takes in memory until the next checkpoint.
 const CHANGED_BYTES: u64 = 256;
 
 /// What waits for its stream to be in memory.

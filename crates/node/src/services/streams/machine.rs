@@ -25,15 +25,14 @@ impl StreamState {
         let unopened = |error| format!("cannot open its store: {error}");
         let mut loading = Loading::new(highwater_stream::Options::default());
         let mut visit = |visited: Visited| {
-            let Visited { key, state, evictable } = visited;
+            let Visited { key, state, .. } = visited;
             // A name stays with its streams, and comes behind them.
             let named = highwater_stream::links(key, &state);
-            let room = if named.is_empty() {
+            let keep = if named.is_empty() {
                 loading.resident_bytes() < hot_bytes_max / 3 * 2
             } else {
                 named.iter().any(|object| loading.holds(*object))
             };
-            let keep = room || !evictable;
             loading.take(key, state, keep).map_err(|error| format!("a corrupt record: {error}"))?;
             Ok(if keep { Keep::Resident } else { Keep::Stored })
         };

@@ -1,0 +1,95 @@
+//! The objects of an index in key order: a merge of its layers that holds one block of each.
+
+use super::record::{Image, Record};
+use super::scan::{ScanError, damaged, deliver};
+use super::view::View;
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, VecDeque};
+
+/// After an error it continues, without the objects that may have records in the unreadable block.
+pub(crate) struct Objects<'a> {
+    view: &'a View,
+    from: u64,
+    /// For each layer: the number of its next block, and what is left of the one before.
+    cursors: Vec<(usize, VecDeque<Record>)>,
+    /// The next key of each unfinished layer. Among equal keys the oldest layer comes first.
+    heads: BinaryHeap<Reverse<(u64, usize)>>,
+    /// For each layer, its latest unreadable block.
+    unreadable: Vec<(usize, usize)>,
+    /// Bytes read, apart from the blocks in which the scan begins.
+    pub bytes_read: u64,
+}
+
+impl View {
+    /// Its objects from a key on.
+    pub fn objects_from(&self, from: u64) -> Objects<'_> {
+        self.objects_with(from, Vec::new())
+    }
+
+    /// The same with sorted `records` as one more layer.
+    pub(super) fn objects_with(&self, from: u64, records: Vec<Record>) -> Objects<'_> {
+        let cursors =
+            self.layers.iter().map(|layer| (layer.start(from), VecDeque::new())).chain([(0, records.into())]).collect();
+        let mut objects =
+            Objects { view: self, from, cursors, heads: BinaryHeap::new(), unreadable: Vec::new(), bytes_read: 0 };
+        (0..=self.layers.len()).for_each(|layer| objects.enqueue(layer));
+        objects
+    }
+}
+
+impl Objects<'_> {
+    fn enqueue(&mut self, layer: usize) {
+        let (number, records) = &self.cursors[layer];
+        let unread =
+            || self.view.layers.get(layer).filter(|table| *number < table.blocks()).map(|table| table.first(*number));
+        self.heads.extend(records.front().and_then(Record::key).or_else(unread).map(|key| Reverse((key, layer))));
+    }
+
+    /// Applies a layer's next record, or reads its next block.
+    fn advance(&mut self, layer: usize, image: &mut Option<Image>, skip: bool) -> Result<(), ScanError> {
+        let (view, from, (next, records)) = (self.view, self.from, &mut self.cursors[layer]);
+        match records.pop_front() {
+            Some(_) if skip => Ok(()),
+            Some(record) => record.apply(image).or_else(|error| {
+                damaged(view.layers.get(layer).map_or(0, |table| table.place(*next - 1).0), error.to_string())
+            }),
+            None => {
+                let (number, table) = (std::mem::replace(next, *next + 1), &view.layers[layer]);
+                let (position, length) = table.place(number);
+                self.bytes_read += if table.first(number) < from { 0 } else { u64::from(length) };
+                let mut keep = |record: Record| {
+                    records.extend((record.key() >= Some(from)).then_some(record));
+                    Ok(())
+                };
+                let read = view.block(layer, number).and_then(|(body, last)| deliver(body, position, last, &mut keep));
+                read.map(drop).inspect_err(|_| {
+                    self.unreadable.retain(|(other, _)| *other != layer);
+                    self.unreadable.push((layer, number));
+                })
+            }
+        }
+    }
+}
+
+impl Iterator for Objects<'_> {
+    type Item = Result<(u64, Image), ScanError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            let Reverse((key, _)) = *self.heads.peek()?;
+            let skip = self
+                .unreadable
+                .iter()
+                .any(|(layer, bad)| self.view.layers[*layer].candidates(key).any(|number| number == *bad));
+            let (mut image, mut result) = (None, Ok(()));
+            while let Some(Reverse((_, layer))) = self.heads.peek().copied().filter(|Reverse((head, _))| *head == key) {
+                self.heads.pop();
+                result = result.and(self.advance(layer, &mut image, skip));
+                self.enqueue(layer);
+            }
+            if let Some(found) = result.map(|()| image.map(|image| (key, image))).transpose() {
+                return Some(found);
+            }
+        }
+    }
+}

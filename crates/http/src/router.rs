@@ -124,11 +124,12 @@ where
     let streams = below_streams(request.uri().path()).is_some();
     let xrpc = is_xrpc(request.uri().path());
     let method = request.method().clone();
+    let plain_post = method == Method::POST && !request.headers().contains_key(header::ORIGIN);
     let (request, leftover) = drain::watch(request);
     let (mut head, body) = request.into_parts();
     let arrival = arrive(&mut head);
     let observed = Observed::begin(&head, &arrival);
-    let asker = auth::asker(&head, &arrival);
+    let credential = head.headers.get(header::AUTHORIZATION).cloned();
     let Judged { open, pages, body } = judge(context, &mut head, &arrival, body);
     let mut response = match body {
         Ok(body) => answer(Request::from_parts(head, body)).await,
@@ -147,7 +148,11 @@ where
         if method == Method::HEAD && (open || auth::may_name(response.status())) {
             identify(response.headers_mut(), context.service.identity());
         }
-        cors::mark_stream(response.headers_mut(), &pages);
+        if plain_post && response.status().is_success() && response.body().is_end_stream() {
+            cors::mark_plain_append(response.headers_mut());
+        } else {
+            cors::mark_stream(response.headers_mut(), &pages);
+        }
     }
     if xrpc {
         cors::mark_shared(response.headers_mut());
@@ -160,7 +165,7 @@ where
     };
     // Whoever asks below `/xrpc` in vain is judged, and limited, by whoever answers there.
     if !open && !xrpc && auth::refuses(&response) {
-        context.guard.hold(asker).await;
+        Box::pin(context.guard.hold(auth::asker(credential.as_ref(), &arrival))).await;
     }
     response
 }
@@ -242,12 +247,12 @@ async fn fallback<S: Service>(app: &App<S>, request: Request) -> Response {
     let path = request.uri().path();
     if is_xrpc(path) || is_operator(path) {
         let arrival = Arrival::of(request.extensions());
-        return mount::answer(app.mounted.as_deref(), &arrival, request).await;
+        return Box::pin(mount::answer(app.mounted.as_deref(), &arrival, request)).await;
     }
     let (mut head, body) = request.into_parts();
     if below_streams(head.uri.path()).is_none() {
         if let Some(queues) = app.queues.as_ref().filter(|_| is_queue_api(head.uri.path())) {
-            return queues::dispatch(queues, &head, body).await;
+            return Box::pin(queues::dispatch(queues, &head, body)).await;
         }
         return Error::new(Code::NotFound, "unknown path; streams are under /v1/stream/ and queues under /v1/queues")
             .into_response();

@@ -227,7 +227,7 @@ impl Handle {
         }
         let proposal = || Proposal::new(self.wall(), path.clone(), operation.clone());
         let local = || self.propose(|sender| Reply::Write(sender, None), proposal());
-        self.routed(self.group(&path), Retry::WRITE, || Request::Write(proposal()), local).await
+        Box::pin(self.routed(self.group(&path), Retry::WRITE, || Request::Write(proposal()), local)).await
     }
 
     /// What `HEAD` tells, as of now at the earliest (linearizable).

@@ -36,10 +36,10 @@ impl Usages {
             return;
         }
         let bucket = bucket_of(path);
-        if !self.0.contains_key(bucket) {
-            self.0.insert(bucket.into(), Usage::default());
-        }
-        let Some(usage) = self.0.get_mut(bucket) else { return };
+        let usage = match self.0.get_mut(bucket) {
+            Some(usage) => usage,
+            None => self.0.entry(bucket.into()).or_default(),
+        };
         usage.streams = usage.streams + u64::from(after.is_some()) - u64::from(before.is_some());
         usage.bytes = usage.bytes + after.unwrap_or(0) - before.unwrap_or(0);
         if *usage == Usage::default() {

@@ -8,6 +8,7 @@
 //! Source: report S15 of the stream contract.
 
 use super::Authority;
+use crate::core::wakeups::rarely;
 use crate::error::{Code, Error};
 use crate::service::Service;
 use axum::body::Body;
@@ -42,7 +43,7 @@ pub(crate) fn until<S: Service>(service: &S, authority: &Authority, response: Re
     if body.is_end_stream() || body.size_hint().exact().is_some_and(|bytes| bytes <= SLICE_BYTES as u64) {
         return response;
     }
-    let ended = Box::pin(ended(service.clone(), authority.clone()));
+    let ended = Box::pin(rarely(ended(service.clone(), authority.clone())));
     response.map(|body| Body::new(Until { body, slices: Bytes::new(), ended }))
 }
 

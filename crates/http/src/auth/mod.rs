@@ -163,9 +163,9 @@ pub(crate) fn refuses(response: &Response) -> bool {
 }
 
 /// Who asks, for telling repeats: from where, and with what.
-pub(crate) fn asker(head: &Parts, arrival: &Arrival) -> u64 {
+pub(crate) fn asker(credential: Option<&HeaderValue>, arrival: &Arrival) -> u64 {
     let mut asker = DefaultHasher::new();
-    (arrival.client, head.headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes)).hash(&mut asker);
+    (arrival.client, credential.map(HeaderValue::as_bytes)).hash(&mut asker);
     asker.finish()
 }
 

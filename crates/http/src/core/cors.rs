@@ -105,6 +105,13 @@ pub(crate) fn mark_stream(headers: &mut HeaderMap, pages: &Pages) {
     STREAMS.allow(origin, headers);
 }
 
+/// Marks a successful append that has no `Origin`. Browsers send that header with every POST, and the response has no body
+/// and is not cached, so the rest of [`mark_stream`], two thirds of its bytes, would have no reader.
+pub(crate) fn mark_plain_append(headers: &mut HeaderMap) {
+    headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, ANY_ORIGIN);
+    mark_shared(headers);
+}
+
 /// Marks an answer that any page may read: the AT Protocol's are, and their secrets travel in a header that pages must know.
 pub(crate) fn mark_shared(headers: &mut HeaderMap) {
     headers.insert(names::CROSS_ORIGIN_RESOURCE_POLICY, CROSS_ORIGIN);

@@ -3,6 +3,7 @@
 use crate::error::{Code, Error};
 use crate::names;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
+use highwater_base::Offset;
 use highwater_node::Durability;
 use std::fmt::Display;
 use std::io::Write as _;
@@ -23,8 +24,22 @@ pub(crate) fn set(headers: &mut HeaderMap, name: HeaderName, value: impl Display
     }
 }
 
+/// As [`set`], without the formatter, which pads one character at a time.
+pub(crate) fn set_offset(headers: &mut HeaderMap, name: HeaderName, Offset(mut rest): Offset) {
+    let mut digits = [b'0'; 20];
+    for digit in digits.iter_mut().rev() {
+        *digit += (rest % 10) as u8;
+        rest /= 10;
+    }
+    headers.insert(name, HeaderValue::from_bytes(&digits).expect("digits are a header value"));
+}
+
 /// On how many copies the write was on disk when it was answered, out of how many (an RFC 9651 dictionary).
 pub(crate) fn durability(headers: &mut HeaderMap, durability: Durability) {
+    const SINGLE: HeaderValue = HeaderValue::from_static("synced=1, of=1");
+    if durability == (Durability { synced: 1, of: 1 }) {
+        return drop(headers.insert(names::HIGHWATER_DURABILITY, SINGLE));
+    }
     set(headers, names::HIGHWATER_DURABILITY, format_args!("synced={}, of={}", durability.synced, durability.of));
 }
 

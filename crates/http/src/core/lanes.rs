@@ -4,6 +4,7 @@
 //! reads it, and a task that is woken while it runs is offered to others. On a small machine that wake-up costs more than
 //! what is done for the request. A connection that stays on one thread wakes nobody else.
 
+use crate::core::wakeups::Wakeups;
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
@@ -23,6 +24,7 @@ pub struct Lanes(Vec<Lane>);
 #[derive(Debug)]
 struct Lane {
     runtime: Handle,
+    wakeups: Arc<Wakeups>,
     connections: Arc<AtomicUsize>,
     /// The thread ends when this is dropped.
     _open: oneshot::Sender<()>,
@@ -62,11 +64,12 @@ impl Lanes {
         lane.connections.fetch_add(1, Ordering::Relaxed);
         let place = Place(Arc::clone(&lane.connections));
         let stream = stream.into_std()?;
+        let wakeups = Arc::clone(&lane.wakeups);
         let task = async move {
             let _place = place;
             // Only here does the lane's own thread hear of it.
             match TcpStream::from_std(stream) {
-                Ok(stream) => serve(stream).await,
+                Ok(stream) => wakeups.run(std::pin::pin!(serve(stream))).await,
                 Err(error) => tracing::warn!(event = "accept_failed", %error, "a connection could not be served"),
             }
         };
@@ -80,12 +83,15 @@ impl Lane {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let (open, closed) = oneshot::channel::<()>();
         let handle = runtime.handle().clone();
+        let wakeups = Arc::<Wakeups>::default();
+        let own = Arc::clone(&wakeups);
+        runtime.spawn(async move { own.deliver().await });
         thread::Builder::new().name(format!("http-{number}")).spawn(move || {
             // Either way it ends, nothing is served here any more.
             drop(runtime.block_on(closed));
             runtime.shutdown_background();
         })?;
-        Ok(Self { runtime: handle, connections: Arc::default(), _open: open })
+        Ok(Self { runtime: handle, wakeups, connections: Arc::default(), _open: open })
     }
 }
 

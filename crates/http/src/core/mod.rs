@@ -27,3 +27,4 @@ pub(crate) mod routes;
 mod timed;
 pub mod tls;
 pub(crate) mod traffic;
+pub(crate) mod wakeups;

@@ -1,7 +1,7 @@
 //! What the answers of writes have in common.
 
 use crate::core::front::Arrival;
-use crate::core::headers::{durability, set};
+use crate::core::headers::{durability, set, set_offset};
 use crate::error::Error;
 use crate::names;
 use axum::http::request::Parts;
@@ -33,7 +33,7 @@ pub(crate) fn write(answer: WriteAnswer, head: &Parts) -> Result<Response, Error
             StatusCode::OK
         }
         Outcome::Appended { next, incarnation, closed, .. } => {
-            set(headers, names::STREAM_NEXT_OFFSET, next);
+            set_offset(headers, names::STREAM_NEXT_OFFSET, next);
             set(headers, names::STREAM_INCARNATION, incarnation);
             if closed {
                 headers.insert(names::STREAM_CLOSED, names::TRUE);
@@ -63,13 +63,13 @@ pub(crate) fn write(answer: WriteAnswer, head: &Parts) -> Result<Response, Error
             StatusCode::NO_CONTENT
         }
         Outcome::Published { snapshot, incarnation } => {
-            set(headers, names::STREAM_SNAPSHOT_OFFSET, snapshot.offset);
+            set_offset(headers, names::STREAM_SNAPSHOT_OFFSET, snapshot.offset);
             set(headers, names::STREAM_SNAPSHOT_DIGEST, snapshot.digest);
             set(headers, names::STREAM_INCARNATION, incarnation);
             StatusCode::NO_CONTENT
         }
         Outcome::Retained { offset, incarnation } => {
-            set(headers, names::STREAM_RETAINED_OFFSET, offset);
+            set_offset(headers, names::STREAM_RETAINED_OFFSET, offset);
             set(headers, names::STREAM_INCARNATION, incarnation);
             StatusCode::NO_CONTENT
         }
@@ -87,7 +87,7 @@ pub(crate) fn write(answer: WriteAnswer, head: &Parts) -> Result<Response, Error
 
 fn created(headers: &mut HeaderMap, stream: &Created, head: &Parts) {
     set(headers, header::CONTENT_TYPE, &stream.content_type);
-    set(headers, names::STREAM_NEXT_OFFSET, stream.next);
+    set_offset(headers, names::STREAM_NEXT_OFFSET, stream.next);
     set(headers, names::STREAM_INCARNATION, stream.incarnation);
     if stream.closed {
         headers.insert(names::STREAM_CLOSED, names::TRUE);
@@ -111,8 +111,8 @@ pub(crate) fn url(head: &Parts, path: &str) -> Option<String> {
 
 fn receipt(headers: &mut HeaderMap, written: &Receipt) {
     progress(headers, written.epoch, written.seq, written.incarnation, written.closed_epoch);
-    set(headers, names::STREAM_OFFSET, written.start);
-    set(headers, names::STREAM_NEXT_OFFSET, written.next);
+    set_offset(headers, names::STREAM_OFFSET, written.start);
+    set_offset(headers, names::STREAM_NEXT_OFFSET, written.next);
     if written.closed_stream {
         headers.insert(names::STREAM_CLOSED, names::TRUE);
     }

@@ -58,7 +58,7 @@ pub(crate) async fn append<S: Service>(
     let worth_asking =
         headers::expects_continue(&head.headers) || body.size_hint().exact().is_some_and(|n| n >= EARLY_BYTES_MIN);
     if let (true, Some(incarnation), Some(key)) = (worth_asking, asked.incarnation, &asked.producer)
-        && let Some(earlier) = app.service.early(&path, incarnation, key).await?
+        && let Some(earlier) = Box::pin(app.service.early(&path, incarnation, key)).await?
     {
         return answer::write(earlier, head);
     }

@@ -27,7 +27,9 @@ pub(crate) async fn dispatch<S: Service>(app: &Streams<S>, head: &mut Parts, bod
     }
     let target = path::parse(encoded)?;
     let authority = Authority::of(head)?.permit(scopes(&target, &head.method), target.stream())?;
-    head.extensions.insert(authority.clone());
+    if let Some(stored) = head.extensions.get_mut() {
+        authority.clone_into(stored);
+    }
     auth::check_quota(&app.service, &authority.view, target.stream(), &head.method, &body)?;
     let mut response = serve(app, target, &authority, head, body).await?;
     if !authority.is_open() {
@@ -36,6 +38,7 @@ pub(crate) async fn dispatch<S: Service>(app: &Streams<S>, head: &mut Parts, bod
     Ok(response)
 }
 
+/// All but the append are boxed: every request allocates and copies the largest inline future.
 async fn serve<S: Service>(
     app: &Streams<S>,
     target: Target,
@@ -46,7 +49,7 @@ async fn serve<S: Service>(
     let path = match target {
         Target::Stream(path) => path,
         Target::Part(path, named) => {
-            let response = part(app, path, named, head, body).await?;
+            let response = Box::pin(part(app, path, named, head, body)).await?;
             return Ok(if head.method == Method::GET {
                 auth::until(&app.service, authority, response)
             } else {
@@ -55,11 +58,11 @@ async fn serve<S: Service>(
         }
     };
     match head.method {
-        Method::GET => auth::guarded(&app.service, authority, read::read(app, path, head)).await,
-        Method::HEAD => head::head(app, &path, head).await,
-        Method::PUT => create::create(app, path, head, body).await,
+        Method::GET => Box::pin(auth::guarded(&app.service, authority, read::read(app, path, head))).await,
+        Method::HEAD => Box::pin(head::head(app, &path, head)).await,
+        Method::PUT => Box::pin(create::create(app, path, head, body)).await,
         Method::POST => append::append(app, path, head, body).await,
-        Method::DELETE => delete::delete(app, path, head).await,
+        Method::DELETE => Box::pin(delete::delete(app, path, head)).await,
         _ => Err(Error::method_not_allowed(cors::METHODS)),
     }
 }

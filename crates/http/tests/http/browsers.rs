@@ -257,3 +257,12 @@ fn a_server_that_stops_cuts_what_takes_too_long() {
     writer.read_to_end(&mut rest).ok();
     assert_eq!(rest, b"", "no answer is better than a wrong one");
 }
+
+#[test]
+fn an_append_exposes_its_headers_when_a_page_sent_it() {
+    let (server, text) = (Server::start(Fake::new()), ("content-type", "text/plain"));
+    server.ask("PUT", PATH, &[text], b"");
+    let exposes = |headers| server.ask("POST", PATH, headers, b"x").header("access-control-expose-headers").is_some();
+    let headers = [text, ("origin", "http://localhost:5173")];
+    assert!(exposes(&headers[..]) && !exposes(&headers[..1]));
+}

@@ -1,0 +1,89 @@
+//! Cheaper wake-ups for connection tasks.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Wake, Waker};
+use std::thread::{self, ThreadId};
+use tokio::sync::Notify;
+
+thread_local! {
+    static THREAD: ThreadId = thread::current().id();
+}
+
+/// Collects the wake-ups that other threads have for one connection thread.
+///
+/// Tokio makes a system call for each task that another thread wakes, and one WAL sync or stream event wakes many.
+#[derive(Debug, Default)]
+pub(crate) struct Wakeups {
+    queued: Mutex<Vec<Waker>>,
+    ready: Notify,
+}
+
+struct Batched {
+    wakeups: Arc<Wakeups>,
+    thread: ThreadId,
+    task: Waker,
+}
+
+impl Wake for Batched {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        if THREAD.try_with(|thread| *thread == self.thread).unwrap_or(true) {
+            return self.task.wake_by_ref();
+        }
+        self.wakeups.queued().push(self.task.clone());
+        self.wakeups.ready.notify_one();
+    }
+}
+
+impl Wakeups {
+    fn queued(&self) -> MutexGuard<'_, Vec<Waker>> {
+        self.queued.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Delivers wake-ups on the connection thread, until dropped.
+    pub async fn deliver(&self) {
+        let mut batch = Vec::new();
+        loop {
+            self.ready.notified().await;
+            std::mem::swap(&mut batch, &mut self.queued());
+            batch.drain(..).for_each(Waker::wake);
+        }
+    }
+
+    /// Runs the whole body of a task on that thread.
+    pub async fn run(self: Arc<Self>, mut body: Pin<&mut impl Future<Output = ()>>) {
+        let task = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
+        let waker = Waker::from(Arc::new(Batched { wakeups: self, thread: thread::current().id(), task }));
+        poll_fn(|_| body.as_mut().poll(&mut Context::from_waker(&waker))).await;
+    }
+}
+
+struct Flagged {
+    woken: AtomicBool,
+    task: Waker,
+}
+
+impl Wake for Flagged {
+    fn wake(self: Arc<Self>) {
+        self.woken.store(true, Ordering::Release);
+        self.task.wake_by_ref();
+    }
+}
+
+/// Polls a future only after its own wake-ups. For rare signals whose poll takes a lock that many busy tasks share.
+pub(crate) fn rarely<F: Future>(future: F) -> impl Future<Output = F::Output> {
+    let (mut future, mut flag) = (Box::pin(future), None::<Arc<Flagged>>);
+    poll_fn(move |cx| {
+        if flag.as_ref().is_some_and(|flag| !flag.woken.load(Ordering::Acquire) && flag.task.will_wake(cx.waker())) {
+            return Poll::Pending;
+        }
+        let flag = flag.insert(Arc::new(Flagged { woken: AtomicBool::new(false), task: cx.waker().clone() }));
+        future.as_mut().poll(&mut Context::from_waker(&Arc::clone(flag).into()))
+    })
+}

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures Highwater beside other servers of streams, with the same requests, in turns, in one run.
 
-    cargo build --release -p highwater-bench
+    cargo build --release -p highwater -p highwater-bench
     python3 bench/peers/run.py install --root ~/peers          # once; ursula takes half an hour of processor time
     python3 bench/peers/run.py measure --root ~/peers --seconds 5 --json peers.json
 
@@ -55,11 +55,9 @@ def quiet(command):
     return subprocess.Popen(command, stdout=subprocess.DEVNULL)
 
 
-def highwater(_root, data, _port):
-    process = subprocess.Popen(
-        [BENCH, "serve-child", data], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
-    )
-    return process, process.stdout.readline().strip(), "/v1/stream/bench", "durable-streams"
+def highwater(_root, data, port):
+    command = [BENCH.with_name("highwater"), "serve", "--data", data, "--listen", f"127.0.0.1:{port}"]
+    return quiet(command), None, "/v1/stream/bench", "durable-streams"
 
 
 def durable_streams(root, data, port):

@@ -11,6 +11,7 @@ mod cell;
 mod cluster;
 mod daemon;
 mod database;
+mod growth;
 mod load;
 mod nodes;
 mod peers;
@@ -20,6 +21,7 @@ mod queues;
 mod reads;
 mod repositories;
 mod server;
+mod streams;
 mod subject;
 mod wire;
 
@@ -71,6 +73,15 @@ fn seconds(text: &str) -> Result<Duration> {
 enum What {
     /// Measure streams, databases and the PDS on one node
     All(Options),
+    /// Measure `highwater serve` against the durable-streams server, in alternating runs
+    Streams {
+        #[command(flatten)]
+        options: Options,
+        #[command(flatten)]
+        servers: streams::Servers,
+    },
+    /// Measure the cost of an append at 100,000 and at 1,000,000 streams
+    Growth(Table),
     /// Measure three nodes against one
     Cluster(Table),
     /// Measure queues against the brokers that are on PATH
@@ -118,6 +129,17 @@ enum What {
 fn main() -> Result<()> {
     match Arguments::parse().what {
         What::All(options) => measure(cells(), options, Duration::from_secs(2)),
+        What::Streams { options: Options { seconds, only, json, directory }, servers } => {
+            let directory = directory.unwrap_or_else(std::env::temp_dir);
+            let rows = serde_json::to_string_pretty(&streams::compare(
+                servers,
+                &only.unwrap_or_default(),
+                &directory,
+                seconds,
+            )?)?;
+            json.map_or(Ok(()), |path| std::fs::write(path, rows).context("cannot write the results"))
+        }
+        What::Growth(arguments) => table(&growth::TABLE, arguments),
         What::Cluster(arguments) => table(&cluster::TABLE, arguments),
         What::Queues(arguments) => table(&queues::TABLE, arguments),
         What::Pds { options, baseline } => {

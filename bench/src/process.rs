@@ -41,6 +41,13 @@ pub fn peak_mib(pid: u32) -> Result<f64> {
     Ok(number(&std::fs::read_to_string(format!("/proc/{pid}/status"))?, "VmHWM:") as f64 / 1024.0)
 }
 
+/// Bytes that a process's thread of this name has passed to write calls.
+pub fn thread_bytes_written(pid: u32, name: &str) -> Result<u64> {
+    let mut tasks = std::fs::read_dir(format!("/proc/{pid}/task"))?.flatten().map(|task| task.path());
+    let task = tasks.find(|task| std::fs::read_to_string(task.join("comm")).is_ok_and(|comm| comm.trim() == name));
+    Ok(number(&std::fs::read_to_string(task.context("no such thread")?.join("io"))?, "wchar:"))
+}
+
 fn number(status: &str, name: &str) -> u64 {
     let line = status.lines().find_map(|line| line.strip_prefix(name));
     line.and_then(|line| line.split_whitespace().next()).and_then(|number| number.parse().ok()).unwrap_or(0)

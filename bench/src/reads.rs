@@ -181,10 +181,10 @@ pub fn fan_out(subject: &Subject, readers: usize, duration: Duration) -> Result<
         let latency_us = all.await.context("not every event arrived within half a minute")??;
         let mut rows =
             vec![Row::figure("events received", latency_us.count as f64, ""), Row::figure("p50", latency_us.p50, "µs")];
-        rows.push(match readers {
-            1_000 => Row::at_most("p99 / 10 ms", latency_us.p99 / 10_000.0, 1.0, "≤ 1 (10 ms)"),
-            _ => Row::figure("p99", latency_us.p99, "µs"),
-        });
+        rows.push(Row::figure("p99", latency_us.p99, "µs"));
+        rows.extend(
+            (readers == 1_000).then(|| Row::at_most("p99 / 10 ms", latency_us.p99 / 10_000.0, 1.0, "≤ 1 (10 ms)")),
+        );
         rows.extend(memory.map(|bytes| Row::figure("memory for each reader", bytes as f64 / readers as f64, "B")));
         if let Some((after, before)) = subject.usage().zip(waiting) {
             let each = |used: u64| used as f64 / (events as f64 * readers as f64);

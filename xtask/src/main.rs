@@ -26,7 +26,7 @@ usage: cargo xtask <command>
           --cluster runs it through each of three nodes
   clients the programs on published clients, all or those whose names contain a word
   chaos   check histories of a cluster under faults; --minutes N, 20 by default
-  bench   all|cluster|queues|pds [--only ROW] [--seconds N], on release builds
+  bench   all|streams|growth|cluster|queues|pds [--only ROW] [--seconds N], on release builds
   openapi check the queue API against its OpenAPI document with Schemathesis
   compare-pds  compare responses with those of @atproto/pds
   fix     format and apply the lints' suggestions
@@ -46,7 +46,9 @@ fn main() -> Result<()> {
         }
         ["chaos"] => process::chaos("20"),
         ["chaos", "--minutes", minutes] if minutes.parse::<u32>().is_ok() => process::chaos(minutes),
-        ["bench", rest @ ..] if matches!(rest, ["all" | "cluster" | "queues" | "pds", ..]) => process::bench(rest),
+        ["bench", rest @ ..] if matches!(rest, ["all" | "streams" | "growth" | "cluster" | "queues" | "pds", ..]) => {
+            process::bench(rest)
+        }
         ["openapi"] => process::build().and_then(|()| openapi::check()),
         ["compare-pds"] => process::build().and_then(|()| interop::compare_pds()),
         ["fix"] => gate::fix(),

@@ -1,0 +1,96 @@
+//! `highwater serve` against the `durable-streams` server, in alternating runs.
+
+use crate::daemon::Daemon;
+use crate::load::Load;
+use crate::nodes::{Nodes, PREFIX, Setup};
+use crate::subject::{Dialect, Subject};
+use crate::{appends, reads};
+use anyhow::{Context as _, Result, ensure};
+use clap::Args;
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+/// The servers to compare.
+#[derive(Debug, Args)]
+pub struct Servers {
+    /// A highwater binary; repeat to compare builds [default: the one next to this program]
+    #[arg(long, env = "HIGHWATER_BINARY")]
+    binary: Vec<PathBuf>,
+    /// The peer, from `cargo install durable-streams --version 0.1.5`
+    #[arg(long, default_value = "durable-streams-server")]
+    peer: PathBuf,
+    /// Runs of each server for each row
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
+    runs: u8,
+}
+
+/// Each row's name, its appends (`None` for SSE), and how many times better than the peer it should be.
+fn rows() -> [(&'static str, Option<Load>, f64); 7] {
+    let writers = |writers| Load { writers, streams: writers, ..Load::default() };
+    [
+        ("1 writer", Some(writers(1)), 1.0),
+        ("64 writers, 256 B", Some(writers(64)), 1.25),
+        ("256 writers", Some(writers(256)), 1.25),
+        ("64 writers on one stream", Some(Load { streams: 1, ..writers(64) }), 1.25),
+        ("64 keyed producers", Some(Load { keyed: true, ..writers(64) }), 1.25),
+        ("64 writers, 16 KiB", Some(Load { bytes: 16 << 10, ..writers(64) }), 1.5),
+        ("SSE to 1,000 readers, p99", None, 6.0),
+    ]
+}
+
+/// Appends per second, or the SSE latency in microseconds, of a fresh server.
+fn measure(setup: Setup<'_>, peer: bool, load: Option<Load>) -> Result<f64> {
+    let server = if peer {
+        let mut daemon = Daemon::new(setup.directory)?;
+        let (port, data) = (daemon.address.port().to_string(), daemon.path("data"));
+        daemon.start(Command::new(setup.binary).args(["--port", &port, "--data-dir"]).arg(data))?;
+        daemon
+    } else {
+        Nodes::start(setup, 1)?.all.remove(0)
+    };
+    let subject =
+        Subject { address: server.address, dialect: Dialect::DurableStreams, prefix: PREFIX.to_owned(), pid: None };
+    if let Some(load) = load {
+        return Ok(appends::run(&subject, &load, setup.duration)?.per_second);
+    }
+    let figures = reads::fan_out(&subject, setup.scaled(1_000), setup.duration)?;
+    Ok(figures.iter().find(|row| row.what == "p99").context("no p99")?.value)
+}
+
+fn median(runs: &[f64]) -> f64 {
+    let mut sorted = runs.to_vec();
+    sorted.sort_by(f64::total_cmp);
+    sorted[(runs.len() - 1) / 2].midpoint(sorted[runs.len() / 2])
+}
+
+/// Prints a Markdown table and returns its rows.
+pub fn compare(mut servers: Servers, only: &str, directory: &Path, duration: Duration) -> Result<Vec<Value>> {
+    ensure!(
+        rows().iter().any(|(name, ..)| name.contains(only)),
+        "--only matches none of {:?}",
+        rows().map(|row| row.0)
+    );
+    if servers.binary.is_empty() {
+        servers.binary.push(std::env::current_exe()?.with_file_name("highwater"));
+    }
+    let (programs, mut results) = ([vec![servers.peer], servers.binary].concat(), Vec::new());
+    println!("| workload | server | median | runs | times better than the peer | target |\n{}|", "| --- ".repeat(6));
+    for (name, load, target) in rows().into_iter().filter(|(name, ..)| name.contains(only)) {
+        let mut runs = vec![Vec::new(); programs.len()];
+        for _ in 0..servers.runs {
+            for (index, binary) in programs.iter().enumerate() {
+                runs[index].push(measure(Setup { binary, directory, duration }, index == 0, load)?);
+            }
+        }
+        let peer = median(&runs[0]);
+        for (program, runs) in programs.iter().zip(runs) {
+            let own = median(&runs);
+            let (unit, ratio) = if load.is_some() { ("/s", own / peer) } else { ("µs", peer / own) };
+            println!("| {name} | {} | {own:.0} {unit} | {runs:.0?} | {ratio:.2} | {target} |", program.display());
+            results.push(json!({ "workload": name, "server": program, "unit": unit, "runs": runs, "ratio": ratio, "target": target }));
+        }
+    }
+    Ok(results)
+}

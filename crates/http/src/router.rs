@@ -215,7 +215,8 @@ fn is_public(head: &Parts) -> bool {
     let path = head.uri.path();
     matches!(path, "/healthz" | "/readyz" | "/openapi.json")
         || console::serves(head)
-        || streams::subscriptions::is_public(path)
+        // A HEAD response would name the cluster.
+        || head.method != Method::HEAD && streams::subscriptions::is_public(path)
         || is_xrpc(path)
         || head.method == Method::OPTIONS && below_streams(path).is_some()
 }

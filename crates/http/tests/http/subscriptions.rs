@@ -106,6 +106,7 @@ fn a_subscription_has_the_permissions_of_its_key_and_a_callback_needs_only_its_t
     assert_eq!(real.send("POST", &format!("{SUBSCRIPTION}/streams"), &[], json!({ "streams": ["b/x"] })).status, 403);
     real.send("PUT", "a/x", &[TEXT], "data");
     let wake = receiver.take(&real, 200, "");
+    assert_eq!(real.server.ask("HEAD", "/v1/stream/__ds/jwks.json", &[], b"").status, 401);
     real.token = other;
     assert_eq!(
         [("GET", SUBSCRIPTION), ("DELETE", SUBSCRIPTION), ("POST", "__ds/keys")]

@@ -92,15 +92,17 @@ fn a_sector_that_cannot_be_read_is_a_fault_of_its_block_alone() {
 }
 
 #[test]
-fn a_damaged_index_is_found_while_the_store_still_serves() {
+fn a_damaged_index_is_found_while_resident_objects_are_still_served() {
     let disk = new_disk(1);
     let mut world = world(&disk);
+    let from = world.model.objects[&1].end - 100;
+    let before = world.read(1, from, 100).expect("sound");
     disk.flip_bit(&file("index-0000000000000001"), 4096 + 60).expect("a byte of the first delta");
     let (_, faults) = scrub(&world, 1 << 30);
     let mut places = Vec::from_iter(faults.iter().map(|fault| (&fault.path, fault.position, &fault.object)));
     places.dedup();
     assert_eq!(places, [(&file("index-0000000000000001"), 4096, &None)]);
-    world.check_payload();
+    assert_eq!((before.len(), world.read(1, from, 100).expect("served")), (100, before));
 }
 
 #[test]

@@ -49,7 +49,6 @@ fn validation(baseline: Option<PathBuf>, directory: &Path, duration: Duration) -
     let subjects = [(plain.subject()?, false), (validating.subject()?, true)];
     let mention = json!({ "$type": "app.bsky.richtext.facet#mention", "did": "did:web:friend.example.com" });
     let facet = json!({ "index": { "byteStart": 0, "byteEnd": 5 }, "features": [mention] });
-    // Over 300 bytes, so graphemes have to be counted.
     let post = json!({ "text": "wörd ".repeat(55), "langs": ["en"], "facets": [facet], "createdAt": "2026-01-31T12:00:00.000Z" });
     let mut rows = Vec::new();
     for clients in [1, 64] {

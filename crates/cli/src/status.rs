@@ -84,7 +84,7 @@ fn problems(status: &Value) -> Vec<String> {
     // A PDS that runs on another member, or has no zone, is absent by configuration.
     let reason = text(&pds["reason"]);
     if pds["serving"] == false
-        && !["the PDS runs on node", "unless pds.zone is set"].iter().any(|why| reason.contains(why))
+        && !["the PDS runs on node", crate::serve::pds::NO_ZONE].iter().any(|why| reason.contains(why))
     {
         problems.push(format!("the PDS is unavailable: {reason}"));
     }

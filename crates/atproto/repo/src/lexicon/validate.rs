@@ -133,8 +133,8 @@ fn blob(map: &Map, accept: Option<&[String]>, max_size: Option<i64>) -> Checked 
 fn string(rules: &Text, text: &String) -> Checked {
     one_of(text, &rules.r#const, &rules.r#enum)?;
     between(text.len(), rules.min_length, rules.max_length, " bytes")?;
-    // A grapheme takes at least one byte, so most text needs no segmentation.
-    if rules.min_graphemes.is_some() || rules.max_graphemes.is_some_and(|max| text.len() > max) {
+    // A grapheme has at least one character, so most text needs no segmentation.
+    if rules.min_graphemes.is_some() || rules.max_graphemes.is_some_and(|max| text.chars().count() > max) {
         between(text.graphemes(true).count(), rules.min_graphemes, rules.max_graphemes, " graphemes")?;
     }
     let Some(format) = rules.format else { return Ok(()) };

@@ -27,6 +27,10 @@ pub const DIRECTORY: &str = "pds";
 /// What remembers them in the data directory, when that directory alone goes back or is gone.
 const WITNESS_BESIDE: &str = "pds.known";
 
+/// Why there is no PDS when no zone is set and no listener is for this machine alone.
+pub const NO_ZONE: &str =
+    "it is not configured. Set pds.zone to host AT Protocol accounts, or pds.enabled = false to turn it off";
+
 /// How long sockets get to say goodbye: the surface bounds each by itself, and this is for all of them.
 const CLOSING_WITHIN: Duration = Duration::from_secs(8);
 
@@ -101,9 +105,7 @@ pub async fn open(settings: &Settings, data: &Path, local: Option<SocketAddr>, n
         tracing::warn!(event = "pds_settings", "{note}");
     }
     let Some(zone) = pds.zone_at(local) else {
-        let why =
-            "it is not configured. Set pds.zone to host AT Protocol accounts, or pds.enabled = false to turn it off";
-        return Ok(Some(Accounts { mounted: told::refused(why.to_owned()), open: None }));
+        return Ok(Some(Accounts { mounted: told::refused(NO_ZONE.to_owned()), open: None }));
     };
     let (opening, data) = (pds.clone(), data.to_path_buf());
     let opened = tokio::task::spawn_blocking(move || start(&opening, &data, &zone)).await?;

@@ -98,3 +98,16 @@ fn an_account_is_decommissioned_only_by_whoever_types_its_name() {
     run(b"first.localhost\n").ok();
     assert_eq!(operate(&server, &["account", "show", "first"])["state"], "decommissioned");
 }
+
+#[test]
+fn health_behind_a_proxy_names_the_missing_zone_and_not_the_listener() {
+    let folder = folder();
+    let mut server = Server::new(folder.path());
+    let key = highwater(["key", "create", "--data", text(&server.data), "--scopes", "admin"]).ok().trim().to_owned();
+    server.options = ["--behind-proxy", "127.0.0.1"].map(str::to_owned).to_vec();
+    server.restart();
+    let printed = highwater(["health", &base(&server)]).ok().to_owned();
+    assert!(printed.contains("Set pds.zone") && !printed.contains("loopback"), "{printed}");
+    let mut status = program(env!("CARGO_BIN_EXE_highwater"));
+    Ran::of(status.env("HIGHWATER_TOKEN", key).args(["status", "--url", &base(&server)]), b"").ok();
+}

@@ -122,7 +122,7 @@ class Cluster:
 
 
 def environment() -> Path:
-    """A virtual environment with Django and the `.pth` file that loads the extension; returns its Python."""
+    """A virtual environment with Django and the checkout's `highwater_db`; returns its Python."""
     venv = DATA / "venv"
     python = venv / "bin/python"
     # One that was left half made, or whose Python is gone, is made again.
@@ -133,8 +133,7 @@ def environment() -> Path:
     hint = "demo: Django comes from PyPI, which must be reachable for the first run"
     run(python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", DJANGO, hint=hint)
     site = Path(run(python, "-c", "import sysconfig; print(sysconfig.get_path('purelib'))").strip())
-    shutil.copy(ROOT / "demo/autoload.py", site / "highwater_autoload.py")
-    (site / "highwater.pth").write_text("import highwater_autoload\n")
+    (site / "highwater.pth").write_text(f"{ROOT / 'clients/python'}\n")
     return python
 
 
@@ -145,8 +144,8 @@ def project(python: Path, database: Path) -> tuple[Path, dict[str, str]]:
     run(python, "-m", "django", "startproject", "shop", folder)
     with (folder / "shop/settings.py").open("a") as settings:
         settings.write(
-            "\nimport os\n\nDATABASES = {'default': {'ENGINE': 'django.db.backends.sqlite3', "
-            "'NAME': os.environ['SHOP_DATABASE']}}\n"
+            "\nimport os\n\nDATABASES = {'default': {'ENGINE': 'highwater_db.django', "
+            "'NAME': os.environ['SHOP_DATABASE'], 'OPTIONS': {'url': os.environ['SHOP_URL']}}}\n"
         )
     inherited = {name: value for name, value in os.environ.items() if not name.startswith(("HIGHWATER_", "PYTHON"))}
     variables = dict(
@@ -161,9 +160,9 @@ def project(python: Path, database: Path) -> tuple[Path, dict[str, str]]:
 class Writer:
     """The application, for the time of a `with` block: what it said before it was killed."""
 
-    def __init__(self, python: Path, folder: Path, variables: dict[str, str], database: Path, writes: int) -> None:
+    def __init__(self, python: Path, folder: Path, variables: dict[str, str], writes: int) -> None:
         self.committed = self.synced = 0
-        command = [python, ROOT / "demo/writer.py", database, str(sys.maxsize)]
+        command = [python, ROOT / "demo/writer.py", str(sys.maxsize)]
         variables = dict(variables, PYTHONPATH=str(folder))
         self.errors = (DATA / "writer.log").open("w")
         self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=self.errors, text=True, env=variables)
@@ -254,15 +253,15 @@ def main() -> int:
 def demonstrate(python: Path, cluster: Cluster, database: Path, restored: Path, writes: int) -> int:
     url, nodes = f"{cluster.urls[0]}/v1/stream/demo/shop", ",".join(cluster.urls)
     folder, variables = project(python, database)
+    variables.update(SHOP_URL=url, HIGHWATER_NODES=nodes)
     say(f"binding {database.relative_to(ROOT)} to {url}")
-    run(BINARY, "db", "bind", database, url, "--nodes", nodes)
 
     begun = time.monotonic()
     run(python, "manage.py", "migrate", cwd=folder, env=variables)
     say(f"Django's migrations ran in {time.monotonic() - begun:.1f} s")
 
     say(f"writing {writes} commits through the ORM, then SIGKILL")
-    with Writer(python, folder, variables, database, writes) as writer:
+    with Writer(python, folder, variables, writes) as writer:
         seconds = writer.run_until(writes, cluster.wipe_leader)
     say("the writer is dead; deleting the database, its log and everything else it left")
     delete(database)
@@ -291,7 +290,7 @@ def report(writer: Writer, seconds: float, present: list[int], restore_seconds: 
     took = f"{seconds:.1f} s, {writer.committed / seconds:.0f} a second"
     rows = [
         ("committed", writer.committed, f"COMMIT had returned when the writer was killed; {took}"),
-        ("acknowledged", writer.synced, "of these highwater_synced() had answered for"),
+        ("acknowledged", writer.synced, "of these synced() had answered for"),
         ("restored", len(present), f"in {restore_seconds:.2f} s, PRAGMA integrity_check ok"),
         ("lost", lost_acknowledged, "acknowledged commits"),
         ("", lost_unacknowledged, "commits that were not acknowledged yet"),
@@ -309,8 +308,7 @@ def continue_from(
     """The application goes on at the new place, and its database equals its stream again."""
     script = (
         "from django.contrib.auth.models import User; from django.db import connection; "
-        "User.objects.create(username='after-restore'); c = connection.cursor(); "
-        "c.execute('SELECT highwater_synced(%s, 20000)', [connection.settings_dict['NAME']]); "
+        "User.objects.create(username='after-restore'); connection.synced(20); "
         "print(User.objects.count())"
     )
     variables = dict(variables, SHOP_DATABASE=str(restored))

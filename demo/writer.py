@@ -1,8 +1,8 @@
 """Writes through Django's ORM until it is killed, and says on standard output what it committed and what is synced.
 
-    writer.py DATABASE COUNT
+    writer.py COUNT
 
-A line `committed N` follows the commit of the N-th user; `synced N` says that `highwater_synced` answered for it.
+A line `committed N` follows the commit of the N-th user; `synced N` says that `synced()` answered for it.
 """
 
 import os
@@ -19,12 +19,6 @@ from django.db import connection, transaction  # noqa: E402
 SYNCED_EVERY = 50
 
 
-def synced(database: str) -> None:
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT highwater_synced(%s, 20000)", [database])
-        cursor.fetchone()
-
-
 def write_one(number: int) -> None:
     """One commit: a user, now and then with a group, a change and a deletion in the same transaction."""
     with transaction.atomic():
@@ -36,13 +30,13 @@ def write_one(number: int) -> None:
             User.objects.filter(username=f"user{number - 5}").update(first_name=f"changed by {number}")
 
 
-def main(database: str, count: int) -> None:
+def main(count: int) -> None:
     for number in range(1, count + 1):
         write_one(number)
         print(f"committed {number}", flush=True)
         if number % SYNCED_EVERY == 0:
-            synced(database)
+            connection.synced(20)
             print(f"synced {number}", flush=True)
 
 
-main(sys.argv[1], int(sys.argv[2]))
+main(int(sys.argv[1]))

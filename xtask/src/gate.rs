@@ -16,7 +16,7 @@ struct Step {
 }
 
 /// Cheap and decisive steps come first.
-const STEPS: [Step; 10] = [
+const STEPS: [Step; 11] = [
     Step { name: "format", minutes_planned: 1, run: || run("cargo", &["fmt", "--all", "--check"]) },
     Step { name: "lints", minutes_planned: 6, run: lints },
     Step { name: "build", minutes_planned: 8, run: || workspace::build().map(drop) },
@@ -25,12 +25,13 @@ const STEPS: [Step; 10] = [
     Step { name: "suite", minutes_planned: 5, run: || interop::suite(&[]) },
     Step { name: "clients", minutes_planned: 2, run: || interop::clients(&[]) },
     Step { name: "console", minutes_planned: 1, run: crate::console::test },
+    Step { name: "packages", minutes_planned: 2, run: crate::packages::test },
     Step { name: "docs", minutes_planned: 2, run: docs },
     Step { name: "bench", minutes_planned: 2, run: bench },
 ];
 
 /// Steps that run what the step `build` produces.
-const NEED_BUILD: [&str; 6] = ["tests", "demo", "suite", "clients", "console", "bench"];
+const NEED_BUILD: [&str; 7] = ["tests", "demo", "suite", "clients", "console", "packages", "bench"];
 
 /// Runs every step, or those named.
 pub fn test(names: &[&str]) -> Result<()> {

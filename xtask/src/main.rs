@@ -5,9 +5,11 @@
 //! writes what the gate would complain of; `cargo xtask sizes` lists the longest files.
 
 mod console;
+mod dist;
 mod gate;
 mod interop;
 mod openapi;
+mod packages;
 mod process;
 mod sizes;
 #[cfg(test)]
@@ -27,6 +29,10 @@ usage: cargo xtask <command>
   clients the programs on published clients, all or those whose names contain a word
   chaos   check histories of a cluster under faults; --minutes N, 20 by default
   bench   all|streams|growth|cluster|queues|pds [--only ROW] [--seconds N], on release builds
+          bindings [--from DIRECTORY]: what the Python and Node.js packages add to a commit and to synced()
+  dist    build the tarball, the wheel and the npm package; --from DIRECTORY packages an existing build
+  packages      test the wheel and the npm package of the last debug build
+  install-test  install this commit from a git URL with pip and cargo, and test both; --debug for a debug build
   openapi check the queue API against its OpenAPI document with Schemathesis
   compare-pds  compare responses with those of @atproto/pds
   fix     format and apply the lints' suggestions
@@ -46,6 +52,11 @@ fn main() -> Result<()> {
         }
         ["chaos"] => process::chaos("20"),
         ["chaos", "--minutes", minutes] if minutes.parse::<u32>().is_ok() => process::chaos(minutes),
+        ["dist", rest @ ..] => dist::release(rest),
+        ["packages"] => tools::check(&["packages"]).and_then(|()| packages::test()),
+        ["install-test"] => packages::install_from_git("release"),
+        ["install-test", "--debug"] => packages::install_from_git("dev"),
+        ["bench", "bindings", rest @ ..] => packages::bench(rest),
         ["bench", rest @ ..] if matches!(rest, ["all" | "streams" | "growth" | "cluster" | "queues" | "pds", ..]) => {
             process::bench(rest)
         }

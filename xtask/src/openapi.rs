@@ -2,8 +2,7 @@
 
 use crate::interop::{install_python, target};
 use crate::process::root;
-use anyhow::{Context as _, Result, ensure};
-use std::io::{BufRead as _, BufReader};
+use anyhow::{Result, ensure};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
@@ -27,10 +26,7 @@ fn highwater(words: &str) -> Command {
 }
 
 fn run(server: &mut Child, environment: &Path, scratch: &Path) -> Result<()> {
-    let mut log = BufReader::new(server.stderr.take().context("no log")?).lines().map_while(Result::ok);
-    let url = log.find_map(|line| Some(line.strip_prefix("highwater: serving ")?.split(' ').next()?.to_owned()));
-    let url = url.context("the server did not start")?;
-    std::thread::spawn(move || log.count());
+    let url = crate::packages::served_url(server)?;
     let cli = |words| {
         let ran = highwater(words).env("HIGHWATER_URL", &url).output()?;
         ensure!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));

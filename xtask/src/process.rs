@@ -39,6 +39,16 @@ pub fn run(program: &str, arguments: &[&str]) -> Result<()> {
     Ok(())
 }
 
+/// Runs a command and returns its standard output, which a failure includes.
+pub fn checked(command: &mut Command) -> Result<String> {
+    let line = format!("{} {:?}", command.get_program().display(), Vec::from_iter(command.get_args()));
+    let ran =
+        command.stderr(std::process::Stdio::inherit()).output().with_context(|| format!("cannot start {line}"))?;
+    let output = String::from_utf8_lossy(&ran.stdout).into_owned();
+    anyhow::ensure!(ran.status.success(), "{line} ended with {}\n{output}", ran.status);
+    Ok(output)
+}
+
 /// Builds only the server and the extension.
 pub fn build() -> Result<()> {
     run("cargo", &["build", "--locked", "--package", "highwater", "--package", "highwater-sqlite"])

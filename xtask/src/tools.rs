@@ -13,7 +13,7 @@ const TOOLS: [(&[&str], &str, &[&str]); 12] = [
     (&["/usr/bin/systemd-analyze", "--version"], "apt-get install systemd", &["tests"]),
     (&["tar", "--version"], "apt-get install tar", &["tests"]),
     (&["openssl", "version"], "apt-get install openssl", &["tests", "clients"]),
-    (&["/usr/bin/sqlite3", "--version"], "apt-get install sqlite3", &["tests"]),
+    (&["/usr/bin/sqlite3", "--version"], "apt-get install sqlite3", &["tests", "packages"]),
     (
         &["/usr/bin/python3", "-c", "import sqlite3, venv, ensurepip"],
         "apt-get install python3 python3-venv",
@@ -21,7 +21,7 @@ const TOOLS: [(&[&str], &str, &[&str]); 12] = [
     ),
     (&["/usr/sbin/nginx", "-v"], "apt-get install nginx-light", &["clients"]),
     (&["chromium", "--version"], "apt-get install chromium", &["console"]),
-    (&["npm", "--version"], "apt-get install npm", &["suite", "clients", "console"]),
+    (&["npm", "--version"], "apt-get install npm", &["suite", "clients", "console", "packages", "dist"]),
 ];
 
 /// Fails with a list of everything that is missing for these steps.
@@ -33,10 +33,10 @@ pub fn check(steps: &[&str]) -> Result<()> {
             missing.push(format!("`{}` failed: {remedy}", probe.join(" ")));
         }
     }
-    if needed(&["demo", "clients"]) {
+    if needed(&["demo", "clients", "packages", "dist"]) {
         missing.extend(process::python().err().map(|error| error.to_string()));
     }
-    if needed(&["suite", "clients", "console"]) {
+    if needed(&["suite", "clients", "console", "packages", "dist"]) {
         missing.extend(interop::check_node().err().map(|error| error.to_string()));
     }
     ensure!(

@@ -247,6 +247,9 @@ fn describe(error: &ureq::Error) -> String {
         return "the server does not use TLS on this port; use an http:// URL, or give the server a certificate"
             .to_owned();
     }
+    if said.contains("invalid HTTP version") {
+        return "the response is not HTTP; if this port has a certificate, use an https:// URL".to_owned();
+    }
     match certificate_advice(&said) {
         Some(advice) => format!("{said}: {advice}"),
         None => said,

@@ -34,7 +34,7 @@ fn calls_cargo(line: &str) -> bool {
 fn translate(line: &str, port: u16) -> String {
     let line = line.replace("127.0.0.1:4437", &format!("127.0.0.1:{port}"));
     let line = line.replace("target/release/highwater", "highwater");
-    let line = line.replace("target/release/libhighwater_sqlite", "$HIGHWATER_EXTENSION");
+    let line = if line.starts_with("python3 ") { format!("/usr/bin/{line}") } else { line };
     let line = line.replace("<<'SQL'", "<<SQL");
     match line.strip_suffix(" &") {
         Some(server) => {
@@ -65,6 +65,7 @@ fn run_page(page: &str) {
         .args(["-c", &format!("{script}\ntrap - EXIT\n")])
         .current_dir(folder.path())
         .env("PATH", path)
+        .env("PYTHONPATH", root().join("clients/python"))
         .env("HIGHWATER_EXTENSION", built.join("libhighwater_sqlite"))
         .stdin(Stdio::null())
         .stdout(file.try_clone().expect("the log can be shared"))

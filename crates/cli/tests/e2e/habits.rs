@@ -136,6 +136,7 @@ fn files_may_have_byte_order_marks_and_the_system_names_trusted_roots() {
     let roots = folder.path().join("roots");
     fs::create_dir(&roots).and_then(|()| fs::write(roots.join("00000000.0"), pair.cert.pem())).expect("written");
     let read = || command(&server, &format!("stream read https://127.0.0.1:{secure}/v1/stream/j"));
+    run(&server, &format!("status :{secure}"), "").fails(5, &["use an https:// URL"]);
     Ran::of(&mut read(), b"").fails(5, &["not trusted"]);
     for trust in [("SSL_CERT_FILE", &certificate), ("SSL_CERT_DIR", &roots), ("HIGHWATER_CA_FILE", &certificate)] {
         assert_eq!(Ran::of(read().envs([trust, ("HIGHWATER_TOKEN_FILE", &token)]), b"").ok(), "\"é\"\n");

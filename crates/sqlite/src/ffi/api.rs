@@ -42,6 +42,7 @@ mod index {
     pub const CREATE_FUNCTION_V2: usize = 162;
     pub const LOG: usize = 167;
     pub const CLOSE_V2: usize = 179;
+    pub const DB_FILENAME: usize = 180;
     pub const URI_PARAMETER: usize = 189;
     pub const WAL_CHECKPOINT_V2: usize = 191;
     pub const AUTO_EXTENSION: usize = 192;
@@ -350,6 +351,19 @@ impl Api {
     pub unsafe fn filename_database(self, name: *const c_char) -> *const c_char {
         // SAFETY: the caller's promise.
         unsafe { routine!(self, index::FILENAME_DATABASE, fn(*const c_char) -> *const c_char)(name) }
+    }
+
+    /// The path of a connection's main database; empty if it has no file.
+    ///
+    /// # Safety
+    /// `connection` is open.
+    pub(crate) unsafe fn main_path(self, connection: *mut Connection) -> String {
+        // SAFETY: the caller's promise; the result is null or ends in NUL.
+        unsafe {
+            let db_filename = routine!(self, index::DB_FILENAME, fn(*mut Connection, *const c_char) -> *const c_char);
+            let path = db_filename(connection, c"main".as_ptr());
+            if path.is_null() { String::new() } else { CStr::from_ptr(path).to_string_lossy().into_owned() }
+        }
     }
 
     /// Opens a connection of our own.

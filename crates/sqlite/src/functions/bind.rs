@@ -1,23 +1,26 @@
 //! `highwater_bind(path, url[, options])`.
 
-use crate::bind::{BindOptions, Bound};
+use crate::bind::{BindError, BindOptions, Bound, bound_to};
 use crate::ffi::code;
 use crate::host;
-use crate::replicator::{self, ConnectOptions};
+use crate::replicator::{self, ConnectOptions, StreamError};
+use crate::restore::{RestoreMode, restore_as};
 use crate::vfs::failure::Failure;
+use crate::vfs::registry::Settings;
 use highwater_client::{Nodes, Options as ClientOptions, TokenSource};
 use serde::{Deserialize, Deserializer};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// The options, a JSON object. What is not given is as by default, for tokens and certificates as the environment says.
-#[derive(Debug, Default, Deserialize, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, Deserialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields, default)]
 pub struct Options {
     /// Bytes of a page of a new database.
     page_size: Option<u32>,
     /// 0 none, 1 full, 2 incremental; for a new database.
     auto_vacuum: Option<u8>,
-    /// The token of this call; connections opened later take theirs from the environment or their URI.
+    /// The token of this call. Without `open`, connections opened later take theirs from the environment or their URI.
     token: Option<String>,
     /// A file with the token.
     token_file: Option<PathBuf>,
@@ -26,6 +29,10 @@ pub struct Options {
     /// Further nodes of the cluster, remembered with the binding.
     #[serde(deserialize_with = "nodes")]
     nodes: Option<Nodes>,
+    /// Prepare an open: restore a missing file, and keep these options for the process's later connections.
+    open: bool,
+    /// With `open`, the backlog limit of those connections.
+    max_pending_bytes: Option<u64>,
 }
 
 fn nodes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Nodes>, D::Error> {
@@ -80,13 +87,51 @@ impl Options {
 /// # Errors
 /// `SQLITE_ERROR` with the reason; the file is as it was.
 pub fn bind(path: &Path, url: &str, options: Options) -> Result<String, Failure> {
-    let (disk, bound) = (host::registry().disk(), options.bind());
-    let result = replicator::bind_with(disk, path, url, bound, options.client(), &mut |_, _| {});
-    match result.map_err(|error| Failure::new(code::ERROR, error.to_string()))? {
-        Bound::Already => Ok("already".into()),
-        Bound::Created => Ok("created".into()),
-        Bound::Existing { .. } => Ok("existing".into()),
+    let result = if options.open { prepare(path, url, options) } else { bind_file(path, url, options) };
+    result.map(str::to_owned).map_err(|error| Failure::new(code::ERROR, error.to_string()))
+}
+
+fn bind_file(path: &Path, url: &str, options: Options) -> Result<&'static str, StreamError> {
+    Ok(
+        match replicator::bind_with(
+            host::registry().disk(),
+            path,
+            url,
+            options.bind(),
+            options.client(),
+            &mut |_, _| {},
+        )? {
+            Bound::Already => "already",
+            Bound::Created => "created",
+            Bound::Existing { .. } => "existing",
+        },
+    )
+}
+
+/// Binds or restores. Of several processes that start together, one does it and the others wait.
+fn prepare(path: &Path, url: &str, options: Options) -> Result<&'static str, StreamError> {
+    let disk = host::registry().disk();
+    if let Some(parent) = path.parent() {
+        std::fs::create_dir_all(parent).map_err(BindError::Io)?;
     }
+    let done = loop {
+        let was_bound = bound_to(&**disk, path)?.is_some();
+        let result = match bind_file(path, url, options.clone()) {
+            Err(StreamError::NotEmpty { .. }) if !path.metadata().is_ok_and(|file| file.len() > 0) => {
+                restore_as(disk, url, path, RestoreMode::Bound, options.clone().client(), &mut |_| {})
+                    .map(|_| "restored")
+            }
+            result => result,
+        };
+        match result {
+            Err(error) if error.code() == "busy" => std::thread::sleep(Duration::from_millis(100)),
+            Err(_) if !was_bound && bound_to(&**disk, path)?.is_some() => {}
+            result => break result?,
+        }
+    };
+    let Options { token, token_file, ca_file, max_pending_bytes, .. } = options;
+    host::registry().preset(path, Settings { max_pending_bytes, token_file, ca_file, ..Settings::default() }, token);
+    Ok(done)
 }
 
 #[cfg(test)]

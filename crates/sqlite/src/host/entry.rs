@@ -108,6 +108,14 @@ unsafe fn load(connection: *mut Connection, error: *mut *mut c_char, routines: *
 fn connected(host: &'static Host, connection: *mut Connection) -> Result<(), Failure> {
     // SAFETY: SQLite runs entry points on an open connection.
     unsafe {
+        let path = host.api.main_path(connection);
+        if path.contains("/file:") && path.contains("vfs=highwater") {
+            let text = format!(
+                "usage: SQLite took the URI for a file name, so {path} is not replicated; enable URI file names, or \
+                 call highwater_default_vfs(1) and open the plain path"
+            );
+            return Err(Failure::new(code::CANTOPEN, text));
+        }
         let main = host.api.main_file(connection);
         if file::is_ours(main) {
             let mut reason: *const Failure = std::ptr::null();

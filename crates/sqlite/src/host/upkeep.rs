@@ -132,15 +132,8 @@ fn settle(work: &Work) -> bool {
 
 /// The URI of a database that tells our VFS that it is the upkeep who opens it.
 fn uri(path: &Path) -> CString {
-    let mut uri = String::from("file:");
-    for byte in path.as_os_str().as_bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'/' | b'.' | b'_' | b'-' => uri.push(char::from(*byte)),
-            _ => uri.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    uri.push_str("?highwater_upkeep=1");
-    CString::new(uri).unwrap_or_default()
+    let path = percent_encoding::percent_encode(path.as_os_str().as_bytes(), percent_encoding::NON_ALPHANUMERIC);
+    CString::new(format!("file:{path}?highwater_upkeep=1")).unwrap_or_default()
 }
 
 /// The parameter of `uri`.

@@ -73,7 +73,7 @@ fn read(disk: &dyn Disk, path: &Path) -> io::Result<Nodes> {
     }
     let mut bytes = vec![0; length as usize];
     file.read_exact_at(&mut bytes, 0)?;
-    String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').parse().map_err(io::Error::other)
+    highwater_base::text::decode(bytes)?.parse().map_err(io::Error::other)
 }
 
 fn failure(source: impl Display, error: &io::Error) -> StreamError {

@@ -58,8 +58,18 @@ impl Settings {
         }
     }
 
-    fn client(&self) -> ClientOptions {
+    fn or(self, defaults: Self) -> Self {
+        Self {
+            max_pending_bytes: self.max_pending_bytes.or(defaults.max_pending_bytes),
+            sync_close_ms: self.sync_close_ms.or(defaults.sync_close_ms),
+            token_file: self.token_file.or(defaults.token_file),
+            ca_file: self.ca_file.or(defaults.ca_file),
+        }
+    }
+
+    fn client(&self, token: Option<&str>) -> ClientOptions {
         let mut options = ClientOptions::from_environment();
+        options.token = token.map_or(options.token, TokenSource::fixed);
         if let Some(file) = &self.token_file {
             options.token = TokenSource::file(file);
         }
@@ -88,6 +98,7 @@ struct Open {
     replication: Option<Arc<Replication>>,
     snapshots: Option<Arc<Scheduler>>,
     settings: Settings,
+    token: Option<String>,
     environment: Environment,
     /// How long to wait for replication before detaching.
     drain: Duration,
@@ -157,6 +168,8 @@ struct Maps {
     open: BTreeMap<Key, Arc<Database>>,
     /// Those whose last connection has closed, oldest first.
     idle: VecDeque<Key>,
+    /// Default settings and token by real path. A forked child inherits them.
+    presets: BTreeMap<PathBuf, (Settings, Option<String>)>,
 }
 
 /// The open databases of one disk.
@@ -207,20 +220,28 @@ impl Registry {
         self.open_with(path, Some(settings))
     }
 
+    /// Sets defaults for later opens of `path`, for hosts that cannot pass URI parameters.
+    pub(crate) fn preset(&self, path: &Path, settings: Settings, token: Option<String>) {
+        let (_, path) = self.key(path);
+        lock(&self.maps).presets.insert(path, (settings, token));
+    }
+
     /// Without `settings`, an attached database keeps those it has.
     pub(crate) fn open_with(&self, path: &Path, settings: Option<&Settings>) -> Result<Arc<Database>, Failure> {
         let slot = self.slot(path);
+        let (_, real) = self.key(path);
+        let (preset, token) = lock(&self.maps).presets.get(&real).cloned().unwrap_or_default();
+        let (given, settings) = (settings.is_some(), settings.cloned().unwrap_or_default().or(preset));
         let differs = |open: &Open| {
-            settings.is_some_and(|settings| *settings != open.settings || environment() != open.environment)
+            given && (settings != open.settings || token != open.token || environment() != open.environment)
         };
         let mut state = slot.detach_if(|open| differs(open) || !open.is_reusable());
         let open = match &state.open {
             Some(open) => open,
             None => {
-                let settings = settings.cloned().unwrap_or_default();
                 let engine = Engine::attach(self.disk.clone(), path, settings.options(&self.options));
                 let engine = engine.map_err(|error| open_failure(&error))?;
-                let open = self.complete(&slot, &engine, settings).inspect_err(|_| engine.close())?;
+                let open = self.complete(&slot, &engine, settings, token).inspect_err(|_| engine.close())?;
                 lock(&self.maps)
                     .open
                     .insert((fork::generation(), open.database.path().to_owned()), open.database.clone());
@@ -232,17 +253,30 @@ impl Registry {
         Ok(database)
     }
 
-    fn complete(&self, slot: &Arc<Slot>, engine: &Arc<Engine>, settings: Settings) -> Result<Open, Failure> {
+    fn complete(
+        &self,
+        slot: &Arc<Slot>,
+        engine: &Arc<Engine>,
+        settings: Settings,
+        token: Option<String>,
+    ) -> Result<Open, Failure> {
         let database = Arc::new(Database::new(self.disk.clone(), engine.clone()));
         let drain_ms = settings.sync_close_ms.unwrap_or(self.options.sync_close_ms);
         self.drain_ms_max.fetch_max(drain_ms, Ordering::Relaxed);
         let (drain, environment) = (Duration::from_millis(drain_ms), environment());
-        let mut open =
-            Open { database, replication: None, snapshots: None, settings: settings.clone(), environment, drain };
+        let mut open = Open {
+            database,
+            replication: None,
+            snapshots: None,
+            settings: settings.clone(),
+            token: token.clone(),
+            environment,
+            drain,
+        };
         if self.sending == Sending::ToStream {
-            let started = Replication::start(engine.clone(), settings.client());
+            let started = Replication::start(engine.clone(), settings.client(token.as_deref()));
             let replication = started.map_err(|error| Failure::new(code::CANTOPEN, error.to_string()))?;
-            let snapshots = Scheduler::new(engine.clone(), Box::new(move || settings.client()));
+            let snapshots = Scheduler::new(engine.clone(), Box::new(move || settings.client(token.as_deref())));
             let (slot, engine, scheduler) = (Arc::downgrade(slot), engine.clone(), snapshots.clone());
             replication.on_poll(Box::new(move |has_sent| {
                 // An idle process must not keep the others from recovering.

@@ -1,0 +1,143 @@
+// Opens replicated databases.
+
+import { basename, resolve } from "node:path";
+import { coded, HighwaterError, loadDriver, type Connection, type DriverName } from "./driver.js";
+import { waitFor } from "./waiter.js";
+
+export interface OpenOptions {
+  /** The local file. Defaults to the URL's last segment plus `.db`. */
+  path?: string;
+  /** The API key. Defaults to HIGHWATER_TOKEN_FILE, then HIGHWATER_TOKEN. */
+  token?: string;
+  tokenFile?: string;
+  caFile?: string;
+  /** Further nodes of the cluster, for failover. */
+  nodes?: string[];
+  /** The backlog at which writes fail with `backlog_full`. Defaults to 64 MiB. */
+  maxPendingBytes?: number;
+  /** Defaults to better-sqlite3 if it is installed. */
+  driver?: DriverName;
+  /** Passed to the driver's constructor. */
+  driverOptions?: object;
+}
+
+export interface Status {
+  path: string;
+  url: string;
+  role: string;
+  epoch: number;
+  commits: { logged: number; acknowledged: number; pending: number; pending_bytes: number; max_pending_bytes: number };
+  replication: { condition: string | null; attempts: number; retry_in_ms: number | null; last_error: string | null };
+  ownership: { state: string; reason: string | null; text: string | null };
+  [field: string]: unknown;
+}
+
+export interface Replicated {
+  /** The replication status, without a request to the server. */
+  status(): Status;
+  /**
+   * Resolves once the server has every earlier commit and confirms ownership. It waits through network failures, and
+   * rejects only if the database has stopped, or with `signal.reason`.
+   */
+  synced(options?: { signal?: AbortSignal }): Promise<void>;
+}
+
+/** Opens the database of the stream at `url`, after binding or restoring the file if that is needed. */
+export function open<C = Connection>(url: string | URL, options: OpenOptions = {}): C & Replicated {
+  const { path: given, driver: name, driverOptions, token, tokenFile, caFile, nodes, maxPendingBytes, ...rest } = options;
+  if (Object.keys(rest).length) throw new TypeError(`unknown options: ${Object.keys(rest).join(", ")}`);
+  const file = given ?? `${basename(decodeURIComponent(new URL(url).pathname))}.db`;
+  // better-sqlite3 trims the name, and would open another file.
+  if (/^(:memory:|file:.*|.*\s|)$/s.test(file)) throw new TypeError(`path must be a file name, not "${file}"`);
+  const path = resolve(file);
+  const driver = loadDriver(name);
+  const settings = { open: true, token, nodes, token_file: tokenFile, ca_file: caFile, max_pending_bytes: maxPendingBytes };
+  driver.call("highwater_bind(?, ?, ?)", path, String(url), JSON.stringify(settings));
+
+  const connect = (): Connection => {
+    // better-sqlite3 takes neither a URI nor a VFS name. Unbound files work as usual under this VFS.
+    driver.call("highwater_default_vfs(1)");
+    try {
+      return new driver.Database(path, { timeout: 5000, ...driverOptions });
+    } catch (error) {
+      throw coded(error);
+    }
+  };
+  const db = connect();
+  if (!db.prepare("PRAGMA highwater_status").get()) {
+    db.close();
+    throw new HighwaterError(`not_bound: ${driver.name} opened ${path} without the extension`);
+  }
+  explainErrors(db);
+
+  const close = db.close.bind(db);
+  let waits = 0;
+  let closed = false;
+  // Keeps replication running for the waits that outlive `close`.
+  let holder: Connection | undefined;
+  const added: Replicated & Pick<Connection, "close"> = {
+    status: () => JSON.parse(driver.call("highwater_status(?)", path) as string),
+    async synced({ signal } = {}) {
+      signal?.throwIfAborted();
+      if (closed) throw new HighwaterError("closed: the connection is closed");
+      const point = driver.call("highwater_sync_point(?)", path) as string;
+      waits++;
+      try {
+        await waitFor(driver.name, path, point, signal);
+      } finally {
+        if (--waits === 0) holder?.close();
+      }
+    },
+    close() {
+      if (waits && added.status().ownership.state !== "stopped") holder ??= connect();
+      const result = close();
+      closed = true;
+      return result;
+    },
+  };
+  return Object.assign(db, added) as Replicated as C & Replicated;
+}
+
+type Method = (...parameters: unknown[]) => unknown;
+
+/** SQLite reports a VFS failure in generic words. This makes a connection and its statements fetch the cause. */
+function explainErrors(db: Connection): void {
+  const prepare = db.prepare.bind(db);
+  const explain = (error: unknown): unknown => {
+    const { code, errcode = 0 } = Object(error) as { code?: unknown; errcode?: number };
+    const full = code === "SQLITE_FULL" || errcode === 13;
+    if (!full && !String(code).startsWith("SQLITE_IOERR") && (errcode & 0xff) !== 10) return error;
+    const cause = String(Object.values(prepare("PRAGMA highwater_error").get() ?? {})[0]);
+    // The last error may be an older one of another kind.
+    return /^(backlog|disk)_full/.test(cause) === full ? coded(error, cause) : error;
+  };
+  const wrap = (method: Method, after?: (result: never) => unknown): Method =>
+    function (this: unknown, ...parameters) {
+      try {
+        const result = method.apply(this, parameters);
+        return after ? after(result as never) : result;
+      } catch (error) {
+        throw explain(error);
+      }
+    };
+  const patch = (target: object, names: string[], after?: (result: never) => unknown): object => {
+    const methods = target as Record<string, Method | undefined>;
+    for (const name of names) if (methods[name]) methods[name] = wrap(methods[name], after);
+    return target;
+  };
+  patch(db, ["exec", "pragma"]);
+  patch(db, ["prepare"], (statement: object) =>
+    patch(patch(statement, ["run", "get", "all"]), ["iterate"], (rows: object) => {
+      // Delegation, because better-sqlite3 freezes its iterators.
+      const inner = rows as Record<"next" | "return", Method>;
+      const own = { next: wrap(inner.next.bind(rows)), return: inner.return.bind(rows), [Symbol.iterator]: () => outer };
+      const outer: object = Object.setPrototypeOf(own, Object.getPrototypeOf(rows));
+      return outer;
+    }),
+  );
+  patch(db, ["transaction"], (plain: Record<string, Method>) => {
+    const modes = Object.fromEntries(["default", "deferred", "immediate", "exclusive"].map((mode) => [mode, wrap(plain[mode])]));
+    for (const run of Object.values(modes)) Object.assign(run, modes, { database: db });
+    return modes.default;
+  });
+}

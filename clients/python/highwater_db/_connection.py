@@ -1,0 +1,177 @@
+"""Connections to replicated databases."""
+
+import asyncio
+import functools
+import json
+import math
+import os
+import sqlite3
+import threading
+import time
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from concurrent.futures import Future
+from contextlib import asynccontextmanager, contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+from urllib.parse import unquote, urlsplit
+
+from ._extension import SyncedTimeout, call, raise_coded
+
+StrPath = str | os.PathLike[str]
+
+# Python runs signal handlers only between native calls, so no wait takes longer than this.
+_SLICE_SECONDS = 0.1
+
+
+def _explained(method: Callable[..., Any]) -> Callable[..., Any]:
+    """SQLite reports a VFS failure in generic words. This fetches the cause."""
+
+    @functools.wraps(method)
+    def wrapper(self: Any, *arguments: Any) -> Any:
+        try:
+            return method(self, *arguments)
+        except sqlite3.OperationalError as error:
+            result = getattr(error, "sqlite_errorcode", 0) & 0xFF
+            if result in (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR):
+                cursor = sqlite3.Cursor(getattr(self, "connection", self))
+                cause = os.fsdecode((cursor.execute("PRAGMA highwater_error").fetchone() or [""])[0])
+                # The last error may be an older one of another kind.
+                if cause.startswith(("backlog_full", "disk_full")) == (result == sqlite3.SQLITE_FULL):
+                    raise_coded(error, cause)
+            raise
+
+    return wrapper
+
+
+class Cursor(sqlite3.Cursor):
+    """A cursor whose replication errors have a `code`."""
+
+    if not TYPE_CHECKING:
+        execute = _explained(sqlite3.Cursor.execute)
+        executemany = _explained(sqlite3.Cursor.executemany)
+        executescript = _explained(sqlite3.Cursor.executescript)
+
+
+class Connection(sqlite3.Connection):
+    """What `open` returns. The methods it adds work from any thread."""
+
+    def __init__(self, database: StrPath, **options: Any) -> None:
+        self.path = os.path.realpath(database)
+        try:
+            super().__init__(uri(self.path), **{**options, "uri": True})
+        except sqlite3.Error as error:
+            raise_coded(error, str(error))
+            raise
+
+    # Type checkers keep the inherited signatures.
+    if not TYPE_CHECKING:
+        execute = _explained(sqlite3.Connection.execute)
+        executemany = _explained(sqlite3.Connection.executemany)
+        executescript = _explained(sqlite3.Connection.executescript)
+        commit = _explained(sqlite3.Connection.commit)
+        __exit__ = _explained(sqlite3.Connection.__exit__)
+
+        def cursor(self, factory: type[sqlite3.Cursor] = Cursor) -> sqlite3.Cursor:
+            return super().cursor(factory)
+
+    def status(self) -> dict[str, Any]:
+        """The replication status, without a request to the server."""
+        return dict(json.loads(call("SELECT highwater_status(?)", self.path)))
+
+    def synced(self, timeout: float | None = None) -> None:
+        """Waits until the server has every earlier commit and confirms ownership. It does not commit.
+
+        Raises `SyncedTimeout` after `timeout` seconds, and `Error` if the database has stopped.
+        """
+        wait = _Wait(self, timeout)
+        while not wait.until(time.monotonic() + _SLICE_SECONDS):
+            pass
+
+    async def asynced(self, timeout: float | None = None) -> None:
+        """Like `synced`, without blocking the event loop. It can be cancelled."""
+        wait = _Wait(self, timeout)
+        if await asyncio.get_running_loop().run_in_executor(None, wait.until, time.monotonic() + _SLICE_SECONDS):
+            return
+        # Polling keeps an outage from occupying the executor's threads.
+        while not wait.until(0):
+            await asyncio.sleep(0.02)
+
+
+class _Wait:
+    def __init__(self, db: Connection, timeout: float | None) -> None:
+        if timeout is not None and not timeout >= 0:
+            raise ValueError(f"the timeout must be None or at least 0 seconds, not {timeout}")
+        self.db = db
+        self.deadline = math.inf if timeout is None else time.monotonic() + timeout
+        self.point = call("SELECT highwater_sync_point(?)", self.path())
+
+    def path(self) -> str:
+        # Raises on a closed connection, whose database the extension would reopen for each call.
+        _ = self.db.total_changes
+        return self.db.path
+
+    def until(self, moment: float) -> bool:
+        milliseconds = max(0, math.ceil((min(moment, self.deadline) - time.monotonic()) * 1000))
+        if call("SELECT highwater_sync_wait(?, ?, ?)", self.path(), self.point, milliseconds):
+            return True
+        if time.monotonic() >= self.deadline:
+            state = self.db.status()["replication"]
+            why = f" ({state['condition']}: {state['last_error']})" if state["condition"] else ""
+            raise SyncedTimeout(f"synced_timeout: the server has not confirmed yet; replication continues{why}")
+        return False
+
+
+def uri(path: StrPath) -> str:
+    return Path(path).resolve().as_uri() + "?vfs=highwater"
+
+
+def open(
+    url: str,
+    path: StrPath | None = None,
+    *,
+    token: str | None = None,
+    token_file: StrPath | None = None,
+    ca_file: StrPath | None = None,
+    nodes: Sequence[str] | None = None,
+    max_pending_bytes: int | None = None,
+    **options: Any,
+) -> Connection:
+    """Opens the database of the stream at `url`, after binding or restoring `path` if that is needed.
+
+    `path` defaults to the URL's last segment plus `.db`. Other options go to `sqlite3.connect`.
+    """
+    if path is None:
+        path = Path(unquote(urlsplit(url).path)).name + ".db"
+    if os.fspath(path) in ("", ":memory:") or os.fspath(path).startswith("file:"):
+        raise ValueError(f"path must be a file name, not {path!r}")
+    path = os.path.realpath(path)
+    settings = dict(token=token, token_file=token_file, ca_file=ca_file, max_pending_bytes=max_pending_bytes)
+    encoded = json.dumps({**settings, "nodes": nodes, "open": True}, default=os.fspath)
+    bound: Future[str] = Future()
+
+    def bind() -> None:
+        try:
+            bound.set_result(call("SELECT highwater_bind(?, ?, ?)", path, url, encoded))
+        except Exception as error:
+            bound.set_exception(error)
+
+    # On a thread, so that Ctrl-C works during a long restore.
+    threading.Thread(target=bind, daemon=True).start()
+    bound.result()
+    return Connection(path, **options)
+
+
+@contextmanager
+def gate(db: Connection, timeout: float | None = None) -> Iterator[Connection]:
+    """Commits at the end of the block and waits for `synced`. An exception rolls back."""
+    with db:
+        yield db
+    db.synced(timeout)
+
+
+@asynccontextmanager
+async def agate(db: Connection, timeout: float | None = None) -> AsyncIterator[Connection]:
+    """Like `gate`, with `asynced`."""
+    with db:
+        yield db
+    await db.asynced(timeout)

@@ -1,0 +1,32 @@
+"""One connection per database that lasts as long as the process.
+
+Django's own connections belong to one thread or task, so the middleware waits on these.
+"""
+
+import os
+from typing import Any
+
+from django.core.exceptions import ImproperlyConfigured
+
+from .._connection import Connection, open
+
+OPTIONS = ("url", "token", "token_file", "ca_file", "nodes", "max_pending_bytes")
+
+_held: dict[tuple[int, str, str], Connection] = {}
+
+
+def connect(settings: dict[str, Any]) -> Connection:
+    options = {name: value for name, value in settings["OPTIONS"].items() if name in OPTIONS}
+    if not options.get("url"):
+        raise ImproperlyConfigured("The engine highwater_db.django needs the stream's URL in OPTIONS['url'].")
+    return open(path=settings["NAME"], check_same_thread=False, **options)
+
+
+def hold(settings: dict[str, Any]) -> Connection:
+    key = (os.getpid(), str(settings["NAME"]), settings["OPTIONS"].get("url"))
+    return _held.get(key) or _held.setdefault(key, connect(settings))
+
+
+def held() -> list[Connection]:
+    """Those of this process. A connection cannot be used after a fork."""
+    return [db for (pid, _, _), db in _held.copy().items() if pid == os.getpid()]

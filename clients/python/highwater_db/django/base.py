@@ -1,0 +1,72 @@
+"""Django's SQLite backend on a replicated database."""
+
+import os
+from typing import Any
+
+from django.db.backends.sqlite3 import base, client, creation
+
+from .._connection import Connection, Cursor, uri
+from .._extension import loadable_path
+from ._databases import OPTIONS, connect, hold
+
+# Marks the settings of a test database, which must never reach the real stream.
+_UNDER_TEST = "HIGHWATER_UNDER_TEST"
+
+
+class DatabaseCreation(creation.DatabaseCreation):
+    def create_test_db(self, *arguments: Any, **options: Any) -> Any:
+        self.connection.settings_dict[_UNDER_TEST] = True
+        return super().create_test_db(*arguments, **options)
+
+    def set_as_test_mirror(self, primary_settings_dict: dict[str, Any]) -> None:
+        self.connection.settings_dict[_UNDER_TEST] = True
+        super().set_as_test_mirror(primary_settings_dict)
+
+    def destroy_test_db(self, *arguments: Any, **options: Any) -> None:
+        super().destroy_test_db(*arguments, **options)
+        if self.connection.settings_dict["NAME"] != self._get_test_db_name():
+            self.connection.settings_dict.pop(_UNDER_TEST, None)
+
+
+class DatabaseClient(client.DatabaseClient):
+    def runshell(self, parameters: list[str]) -> None:
+        connect(self.connection.settings_dict).close()
+        super().runshell(parameters)
+
+    @classmethod
+    def settings_to_cmd_args_env(
+        cls, settings_dict: dict[str, Any], parameters: list[str]
+    ) -> tuple[list[str], dict[str, str]]:
+        options = settings_dict["OPTIONS"]
+        # The environment keeps the key out of the process list.
+        names = [name for name in ("token", "token_file", "ca_file") if options.get(name)]
+        environment = {f"HIGHWATER_{name.upper()}": os.fspath(options[name]) for name in names}
+        if "token" in names:
+            environment.setdefault("HIGHWATER_TOKEN_FILE", "")
+        library = loadable_path().replace("\\", "\\\\").replace('"', '\\"')
+        commands = ["-cmd", f'.load "{library}"', "-cmd", f".open {uri(settings_dict['NAME'])}"]
+        return [cls.executable_name, *commands, ":memory:", *parameters], environment
+
+
+class _Cursor(base.SQLiteCursorWrapper, Cursor):
+    pass
+
+
+class DatabaseWrapper(base.DatabaseWrapper):
+    client_class = DatabaseClient
+    creation_class = DatabaseCreation
+
+    def get_connection_params(self) -> dict[str, Any]:
+        params = {name: value for name, value in super().get_connection_params().items() if name not in OPTIONS}
+        if self.settings_dict.get(_UNDER_TEST) or self.is_in_memory_db():
+            return params
+        return {**params, "database": hold(self.settings_dict).path, "factory": Connection}
+
+    def create_cursor(self, name: str | None = None) -> Any:
+        return self.connection.cursor(factory=_Cursor)
+
+    def synced(self, timeout: float | None = None) -> None:
+        """`Connection.synced`. Returns at once on a test database."""
+        self.ensure_connection()
+        if isinstance(self.connection, Connection):
+            self.connection.synced(timeout)

@@ -1,0 +1,76 @@
+"""Holds each response until what it may reveal is on the server."""
+
+import logging
+from collections.abc import AsyncIterator, Callable, Iterator
+from typing import Any
+
+from asgiref.sync import iscoroutinefunction, markcoroutinefunction
+from django.conf import settings
+from django.http import HttpRequest, HttpResponse
+
+from .._extension import Error, SyncedTimeout
+from ._databases import held
+
+
+class SyncedMiddleware:
+    """List it first in MIDDLEWARE, so that it covers the writes of other middleware."""
+
+    sync_capable = async_capable = True
+
+    def __init__(self, get_response: Callable[[HttpRequest], Any]) -> None:
+        self.get_response = get_response
+        self.timeout = getattr(settings, "HIGHWATER_SYNCED_TIMEOUT", 20)
+        self.is_async = iscoroutinefunction(get_response)
+        if self.is_async:
+            markcoroutinefunction(self)
+
+    def __call__(self, request: HttpRequest) -> Any:
+        if self.is_async:
+            return self._acall(request)
+        response = self.get_response(request)
+        try:
+            self._wait()
+        except Error as error:
+            return _failure(error)
+        return self._gate_chunks(response)
+
+    async def _acall(self, request: HttpRequest) -> HttpResponse:
+        response = await self.get_response(request)
+        try:
+            await self._await()
+        except Error as error:
+            return _failure(error)
+        return self._gate_chunks(response)
+
+    def _wait(self) -> None:
+        for db in held():
+            db.synced(self.timeout)
+
+    async def _await(self) -> None:
+        for db in held():
+            await db.asynced(self.timeout)
+
+    def _gate_chunks(self, response: HttpResponse) -> HttpResponse:
+        """A generator can use the database after the view has returned. A file cannot."""
+        if response.streaming and getattr(response, "file_to_stream", None) is None:
+            gate = self._achunks if response.is_async else self._chunks
+            response.streaming_content = gate(response.streaming_content)
+        return response
+
+    def _chunks(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
+        for chunk in chunks:
+            self._wait()
+            yield chunk
+        self._wait()
+
+    async def _achunks(self, chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+        async for chunk in chunks:
+            await self._await()
+            yield chunk
+        await self._await()
+
+
+def _failure(error: Error) -> HttpResponse:
+    logging.getLogger("highwater_db").error("response withheld: %s", error)
+    status = 504 if isinstance(error, SyncedTimeout) else 500
+    return HttpResponse("The outcome of this request is unknown.\n", status=status, content_type="text/plain")

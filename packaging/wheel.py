@@ -1,0 +1,34 @@
+"""Adds the executable and the extension to the wheel.
+
+HIGHWATER_ARTIFACTS names a directory that holds both. Otherwise cargo builds them, in HIGHWATER_PROFILE or `release`.
+"""
+
+import json
+import os
+import shutil
+import subprocess
+import sysconfig
+from pathlib import Path
+from typing import Any
+
+from hatchling.builders.hooks.plugin.interface import BuildHookInterface
+
+LIBRARY = "libhighwater_sqlite.so"
+
+
+class Hook(BuildHookInterface):  # type: ignore[type-arg]
+    def initialize(self, version: str, build_data: dict[str, Any]) -> None:
+        built = Path(os.environ.get("HIGHWATER_ARTIFACTS") or self.compile())
+        build_data["shared_scripts"][str(built / "highwater")] = "highwater"
+        build_data["force_include"][str(built / LIBRARY)] = f"highwater_db/{LIBRARY}"
+        build_data["pure_python"] = False
+        build_data["tag"] = "py3-none-" + sysconfig.get_platform().replace("-", "_").replace(".", "_")
+
+    def compile(self) -> Path:
+        if not shutil.which("cargo"):
+            raise SystemExit("Building Highwater needs Rust (https://rustup.rs) and a C compiler.")
+        command = ["cargo", "build", "--locked", "--package=highwater", "--package=highwater-sqlite"]
+        command += ["--profile", os.environ.get("HIGHWATER_PROFILE", "release")]
+        output = subprocess.check_output([*command, "--message-format=json-render-diagnostics"], cwd=self.root)
+        executables = (json.loads(line).get("executable") for line in output.splitlines())
+        return next(Path(path).parent for path in executables if path)

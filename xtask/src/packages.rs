@@ -1,0 +1,177 @@
+//! Installs the packages outside the checkout, and tests or measures them there.
+
+use crate::dist::{self, Packages};
+use crate::interop::{install_packages, target};
+use crate::process::{self, checked, command, root, run};
+use anyhow::{Context as _, Result, ensure};
+use std::io::{BufRead as _, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+/// The gate's step, on the debug build.
+pub fn test() -> Result<()> {
+    let (site, packages) = Site::with_packages(&target().join("debug"))?;
+    check_tarball(&packages.tarball)?;
+    std::thread::scope(|scope| {
+        let lints = scope.spawn(lint);
+        let node = scope.spawn(|| {
+            let options = ["--test", "--test-concurrency=1", "--test-reporter=spec", "--test-timeout=180000"];
+            site.with_server(&mut site.node()?, |node, _| node.args(options))
+        });
+        site.test_python(None)?;
+        [lints, node].into_iter().try_for_each(|thread| thread.join().ok().context("a step panicked")?)
+    })?;
+    site.measure("2")
+}
+
+pub fn bench(arguments: &[&str]) -> Result<()> {
+    Site::with_packages(&dist::artifacts(arguments)?)?.0.measure("1000")
+}
+
+/// Installs the current commit from a git URL, with pip and with cargo. Both honour `CARGO_TARGET_DIR`.
+pub fn install_from_git(profile: &str) -> Result<()> {
+    let url = format!("file://{}", root().display());
+    let commit = checked(command("git").args(["rev-parse", "HEAD"]))?;
+    let site = Site::new()?;
+    print!("{}", checked(site.pip()?.arg(format!("git+{url}@{}", commit.trim())).env("HIGHWATER_PROFILE", profile))?);
+    site.test_python(None)?;
+
+    let site = Site::new()?;
+    let install = ["install", "--locked", "--profile", profile, "--git", &url, "--rev", commit.trim(), "highwater"];
+    checked(command("cargo").args(install).arg("--root").arg(site.path("")))?;
+    let library = checked(site.command("highwater").args(["extension", "path"]))?;
+    // Cargo installs no Python code, so the tests get it from the checkout.
+    checked(command("cp").args(["-R", "clients/python/highwater_db"]).arg(site.path("tests")))?;
+    site.test_python(Some(library.trim()))
+}
+
+fn lint() -> Result<()> {
+    run(&dist::python()?, &["-m", "ruff", "check"])?;
+    run(&dist::python()?, &["-m", "mypy"])?;
+    run("npm", &["run", "--silent", "--prefix", "clients/node", "lint"])
+}
+
+fn check_tarball(tarball: &Path) -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let prefix = folder.path().canonicalize()?;
+    checked(command("tar").args(["--strip-components=1", "-xf"]).arg(tarball).current_dir(&prefix))?;
+    let library = checked(Command::new(prefix.join("bin/highwater")).args(["extension", "path"]))?;
+    ensure!(Path::new(library.trim()).starts_with(&prefix), "the extension is at {library}");
+    checked(command("sqlite3").args([
+        ":memory:",
+        &format!(".load '{}'", library.trim()),
+        "SELECT highwater_default_vfs(1)",
+    ]))?;
+    ensure!(prefix.join("share/man/man1/highwater-db-restore.1").is_file(), "a man page is missing");
+    let complete = ". share/bash-completion/completions/highwater; COMP_WORDS=(highwater stream li); COMP_CWORD=2
+        _highwater highwater li stream; echo $COMPREPLY";
+    let completed = checked(command("bash").args(["-c", complete]).current_dir(prefix))?;
+    ensure!(completed == "list\n", "`highwater stream li` completes to {completed}");
+    Ok(())
+}
+
+/// A temporary directory that is both a Python environment and a Node.js project.
+struct Site(tempfile::TempDir);
+
+struct Server(Child);
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        drop((self.0.kill(), self.0.wait()));
+    }
+}
+
+impl Site {
+    fn new() -> Result<Self> {
+        let site = Self(tempfile::tempdir()?);
+        checked(command(&process::python()?).args(["-m", "venv", "--without-pip"]).arg(site.path("")))?;
+        checked(command("cp").args(["-R", "clients/python/tests", "clients/python/bench.py"]).arg(site.path("")))?;
+        Ok(site)
+    }
+
+    fn with_packages(built: &Path) -> Result<(Self, Packages)> {
+        let site = Self::new()?;
+        checked(command("cp").args(["-R", "clients/node/test/."]).arg(site.path("")))?;
+        let packages = std::thread::scope(|scope| {
+            let drivers = scope.spawn(|| install_packages(site.0.path()));
+            let packages = dist::build(built, &site.path("dist"));
+            drivers.join().ok().context("the installation panicked")?.and(packages)
+        })?;
+        checked(site.pip()?.arg("--no-index").arg(&packages.wheel))?;
+        let install =
+            ["install", "--prefer-offline", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"];
+        checked(command("npm").args(install).arg(&packages.npm).current_dir(site.path("")))?;
+        Ok((site, packages))
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn pip(&self) -> Result<Command> {
+        let mut pip = command(&dist::python()?);
+        pip.args(["-m", "pip", "--disable-pip-version-check", "--python"]).arg(self.path("bin/python")).arg("install");
+        Ok(pip)
+    }
+
+    fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
+        let path = format!("{}:{}", self.path("bin").display(), std::env::var("PATH").unwrap_or_default());
+        let mut command = Command::new(program);
+        command.env_clear().env("PATH", path).env("HOME", self.path("")).current_dir(self.path(""));
+        command
+    }
+
+    /// The tests bring a Node.js that has `node:sqlite`.
+    fn node(&self) -> Result<Command> {
+        let builds = ["x64", "arm64"].map(|cpu| self.path(&format!("node_modules/node-linux-{cpu}/bin/node")));
+        let mut node = self.command(builds.iter().find(|path| path.exists()).context("npm installed no Node.js")?);
+        node.env("NODE_NO_WARNINGS", "1");
+        Ok(node)
+    }
+
+    /// Runs a program beside a new server, which it may pause. `prepare` gets the admin key.
+    fn with_server(
+        &self,
+        program: &mut Command,
+        prepare: impl for<'a> FnOnce(&'a mut Command, &str) -> &'a mut Command,
+    ) -> Result<()> {
+        let (data, mut serve) = (tempfile::tempdir()?, self.command("highwater"));
+        serve.args(["serve", "--listen", "127.0.0.1:0", "--groups", "2", "--data"]).arg(data.path());
+        let mut server = Server(serve.stderr(Stdio::piped()).spawn()?);
+        let url = served_url(&mut server.0)?;
+        let key = checked(self.command("highwater").args(["key", "create", "--scopes", "admin", "--url", &url]))?;
+        program.envs([
+            ("HIGHWATER_URL", &*url),
+            ("TEST_TOKEN", key.trim()),
+            ("TEST_SERVER_PID", &server.0.id().to_string()),
+        ]);
+        print!("{}", checked(prepare(program, key.trim()))?);
+        Ok(())
+    }
+
+    fn test_python(&self, library: Option<&str>) -> Result<()> {
+        let frameworks =
+            checked(command(&dist::python()?).args(["-c", "import site; print(site.getsitepackages()[0])"]))?;
+        let mut python = self.command("python");
+        python.env("PYTHONPATH", frameworks.trim()).envs(library.map(|path| ("HIGHWATER_EXTENSION", path)));
+        if library.is_some() {
+            python.env("PYTHONPATH", format!("{}:{}", frameworks.trim(), self.path("tests").display()));
+        }
+        self.with_server(&mut python, |python, _| python.args(["-m", "unittest", "discover", "-v", "-s", "tests"]))
+    }
+
+    fn measure(&self, rounds: &str) -> Result<()> {
+        for (mut program, script) in [(self.command("python"), "bench.py"), (self.node()?, "bench.js")] {
+            self.with_server(&mut program, |program, key| program.args([script, rounds]).env("HIGHWATER_TOKEN", key))?;
+        }
+        Ok(())
+    }
+}
+
+/// Reads a starting server's URL from its piped log, and discards the rest.
+pub fn served_url(server: &mut Child) -> Result<String> {
+    let mut log = BufReader::new(server.stderr.take().context("no log")?).lines().map_while(Result::ok);
+    let url = log.find_map(|line| Some(line.strip_prefix("highwater: serving ")?.split(' ').next()?.to_owned()));
+    std::thread::spawn(move || log.count());
+    url.context("the server did not start")
+}

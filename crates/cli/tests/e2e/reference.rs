@@ -186,6 +186,12 @@ fn databases(check: &mut Check, folder: &Path, server: &mut Server) {
     check.run("db restore", &[url, text(&folder.join("copy.db"))], b"").ok();
     check.run("db verify", &[text(old), url], b"").ok();
     statuses(check, &folder.join("copy.db"), old, server);
+    for command in ["db retention", "db snapshot"] {
+        check.run(command, &[text(old)], b"").ok();
+    }
+    check.run("db history", &[url], b"").ok();
+    check.run("db set-url", &[text(old), url], b"").ok();
+    check.run("db export-lost", &[text(&folder.join("copy.db"))], b"").ok();
 }
 
 /// The page of an owner, of one that is cut off, of one that is fenced, and of one that is closed.

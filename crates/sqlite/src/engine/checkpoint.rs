@@ -113,8 +113,9 @@ impl Engine {
         // Failures from here on only leave work for the next recovery.
         drop(self.cut().and_then(|()| self.sync_log()));
         let (entrance, last) = self.begin_detach(&locks);
+        let healthy = self.writable().is_ok();
         if last {
-            if self.writable().is_ok() {
+            if healthy {
                 drop(self.leave());
                 drop(self.save_cache());
             }
@@ -131,9 +132,10 @@ impl Engine {
         self.forget_status_source();
         self.shared.members()[self.shared.slot].store(0, std::sync::atomic::Ordering::SeqCst);
         drop(locks);
-        if reset && last {
-            // SQLite's checkpoints ended with the stop. Recovery lays the rest of the log into the file, and then
-            // refuses to open it, as it should.
+        // A killed or read-only process leaves commits that no connection has checkpointed.
+        let behind = healthy && !self.shared.is_private() && self.meta().checkpoint.position < self.confirmed_end();
+        if last && (reset || behind) {
+            // Recovery writes the rest of the log into the file.
             drop(open::open(&self.disk, &self.layout.database));
         }
         drop(entrance);

@@ -1,12 +1,14 @@
 //! From pages to record bytes, a chunk at a time.
 
-use super::{CHUNK_BYTES_MAX, COMPRESSION_LEVEL, Header, TRAILER_MAGIC, lock_page, page_hash};
+use super::{
+    CHUNK_BYTES_MAX, COMPRESSION_LEVEL, FAST_LEVEL, FAST_PAGES_MAX, Header, TRAILER_MAGIC, lock_page, page_hash,
+};
 use crate::engine::PageNumber;
 use highwater_base::Millis;
 use std::io;
 use std::sync::Mutex;
 use zstd::bulk::Compressor;
-use zstd::zstd_safe::compress_bound;
+use zstd::zstd_safe::{CParameter, compress_bound};
 
 /// Where finished bytes go, in order.
 pub type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
@@ -133,6 +135,11 @@ impl Encoder {
     fn end_chunk(&mut self, sink: Sink<'_>) -> io::Result<()> {
         self.packed.clear();
         self.packed.reserve(compress_bound(self.raw.len()));
+        self.compressor.set_parameter(CParameter::CompressionLevel(if self.header.page_count <= FAST_PAGES_MAX {
+            FAST_LEVEL
+        } else {
+            COMPRESSION_LEVEL
+        }))?;
         self.compressor.compress_to_buffer(&self.raw, &mut self.packed)?;
         let mut head = Vec::with_capacity(super::CHUNK_HEAD_BYTES + 4 * self.numbers.len());
         head.extend_from_slice(&(self.numbers.len() as u32).to_le_bytes());

@@ -39,8 +39,13 @@ pub const CHUNK_PAGES_MAX: usize = 64;
 ///
 /// Compression gains nothing from more, and an encoder and a decoder hold a small multiple of it.
 pub const CHUNK_BYTES_MAX: usize = 256 << 10;
-/// zstd's level: of those that keep a commit of 7 pages near 0.1 ms, the one with the best ratio.
+/// zstd's level for large commits and snapshots.
 const COMPRESSION_LEVEL: i32 = 1;
+
+/// The level for commits of up to [`FAST_PAGES_MAX`] pages, where building entropy tables would cost as much as the
+/// rest of the commit. Their records are about a quarter larger.
+const FAST_LEVEL: i32 = -2;
+const FAST_PAGES_MAX: u32 = 16;
 
 const MAGIC: [u8; 4] = *b"HWCR";
 const TRAILER_MAGIC: [u8; 4] = *b"HWCE";

@@ -6,6 +6,9 @@ use highwater_disk::File;
 use std::io;
 use std::sync::Arc;
 
+/// The device starts writing each time the file has grown by this much, instead of at the final sync.
+const WRITEBACK_BYTES: u64 = 16 << 20;
+
 /// Writes the pages of records into a database file.
 ///
 /// The file is cut to size only at the end, so that a shrink in the middle gives up no space that a later growth
@@ -60,7 +63,11 @@ impl Applier {
             }
             let offset = self.offset(numbers[at]);
             self.file.write_at(&images[at * page_bytes..(at + run) * page_bytes], offset)?;
-            self.length = self.length.max(offset + (run * page_bytes) as u64);
+            let end = offset + (run * page_bytes) as u64;
+            if end / WRITEBACK_BYTES > self.length / WRITEBACK_BYTES {
+                self.file.start_writeback();
+            }
+            self.length = self.length.max(end);
             at += run;
         }
         Ok(())

@@ -27,10 +27,9 @@ pub fn page_hash(number: PageNumber, page: &[u8]) -> u64 {
     if is_zero(page) {
         return 0;
     }
-    let mut hasher = blake3::Hasher::new();
-    hasher.update(&number.to_le_bytes());
-    hasher.update(page);
+    // BLAKE3 hashes 1 KiB chunks in parallel only if it gets them aligned, in one call.
+    let hash = blake3::hash(&[&number.to_le_bytes(), page].concat());
     let mut bytes = [0; 8];
-    bytes.copy_from_slice(&hasher.finalize().as_bytes()[..8]);
+    bytes.copy_from_slice(&hash.as_bytes()[..8]);
     u64::from_le_bytes(bytes)
 }

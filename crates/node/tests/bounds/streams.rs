@@ -55,7 +55,8 @@ fn a_hundred_thousand_idle_streams_cost_300_bytes_each_and_a_restart_reads_no_pa
     println!("{each} bytes a stream with payload, {payload} bytes of payload and {index} of index read at the restart");
     assert!(each <= 400, "{each} bytes a stream");
     assert_eq!(payload, 0, "a restart reads the index alone");
-    assert!(index < STREAMS * 400, "{index} bytes of index");
+    // Two passes: one builds the filters, the other merges the base and its deltas.
+    assert!(index < STREAMS * 2 * 350, "{index} bytes of index");
     assert_eq!(host.node.core().status().iter().map(|group| group.streams).sum::<u64>(), STREAMS);
 }
 

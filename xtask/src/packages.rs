@@ -37,6 +37,10 @@ pub fn install_from_git(profile: &str) -> Result<()> {
     site.test_python(None)?;
 
     let site = Site::new()?;
+    if std::env::var_os("CARGO_TARGET_DIR").is_some() {
+        // Cargo assumes that its git checkouts never change, and would reuse pip's run of the build script.
+        run("cargo", &["clean", "--profile", profile, "--package", "highwater"])?;
+    }
     let install = ["install", "--locked", "--profile", profile, "--git", &url, "--rev", commit.trim(), "highwater"];
     checked(command("cargo").args(install).arg("--root").arg(site.path("")))?;
     let library = checked(site.command("highwater").args(["extension", "path"]))?;
@@ -110,7 +114,9 @@ impl Site {
 
     fn pip(&self) -> Result<Command> {
         let mut pip = command(&dist::python()?);
-        pip.args(["-m", "pip", "--disable-pip-version-check", "--python"]).arg(self.path("bin/python")).arg("install");
+        pip.args(["-m", "pip", "--disable-pip-version-check", "--python"])
+            .arg(self.path("bin/python"))
+            .args(["install", "--no-cache-dir"]);
         Ok(pip)
     }
 

@@ -29,6 +29,7 @@ usage: cargo xtask <command>
   clients the programs on published clients, all or those whose names contain a word
   chaos   check histories of a cluster under faults; --minutes N, 20 by default
   bench   all|streams|growth|cluster|queues|pds [--only ROW] [--seconds N], on release builds
+          databases [--from DIRECTORY]: the extension beside stock SQLite and Litestream
           bindings [--from DIRECTORY]: what the Python and Node.js packages add to a commit and to synced()
   dist    build the tarball, the wheel and the npm package; --from DIRECTORY packages an existing build
   packages      test the wheel and the npm package of the last debug build
@@ -56,6 +57,9 @@ fn main() -> Result<()> {
         ["packages"] => tools::check(&["packages"]).and_then(|()| packages::test()),
         ["install-test"] => packages::install_from_git("release"),
         ["install-test", "--debug"] => packages::install_from_git("dev"),
+        ["bench", "databases", rest @ ..] => {
+            process::run(&process::python()?, &["bench/peers/databases.py", &dist::artifacts(rest)?.to_string_lossy()])
+        }
         ["bench", "bindings", rest @ ..] => packages::bench(rest),
         ["bench", rest @ ..] if matches!(rest, ["all" | "streams" | "growth" | "cluster" | "queues" | "pds", ..]) => {
             process::bench(rest)

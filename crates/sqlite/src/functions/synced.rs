@@ -3,7 +3,7 @@
 use crate::ffi::code;
 use crate::host;
 use crate::replicator::{Replication, SyncPoint, SyncedError};
-use crate::shared::Word;
+
 use crate::vfs::database::Database;
 use crate::vfs::failure::Failure;
 use crate::vfs::registry::Use;
@@ -51,7 +51,7 @@ fn with<T>(path: &Path, body: impl FnOnce(&Database, &Replication) -> Result<T, 
 fn begin(database: &Database, replication: &Replication) -> Result<Option<SyncPoint>, Failure> {
     let progress = database.engine.progress();
     let pending = progress.acknowledged < progress.confirmed_end;
-    let no_writer = database.engine.shared.get(Word::Writable) == 0;
+    let no_writer = !database.has_writer();
     let read_only = no_writer && database.is_connected();
     if !pending && (read_only || (no_writer && progress.epoch == 0)) {
         return Ok(None);

@@ -66,8 +66,7 @@ pub(crate) enum Word {
     MetaFile,
     /// Overrides `max_pending_bytes` unless 0.
     BacklogMax,
-    /// Some process has had a read-write connection.
-    Writable,
+
     /// The epoch in `meta` was won by these processes and can be continued.
     Claimed,
     /// Counts replication steps that make another process's replicator state stale.

@@ -15,7 +15,7 @@ use highwater_disk::{Disk, File};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -49,6 +49,8 @@ pub struct Database {
     /// The writer's `PRAGMA synchronous`, as the engine was told last.
     synchronous: Mutex<Synchronous>,
 
+    /// A read-write connection has been open since the last time there was no connection.
+    writable: AtomicBool,
     generation: u64,
     refusal: Mutex<String>,
 }
@@ -72,6 +74,7 @@ impl Database {
             names: Mutex::default(),
             synchronous: Mutex::default(),
 
+            writable: AtomicBool::new(false),
             generation: fork::generation(),
             refusal: Mutex::new(String::new()),
             engine,
@@ -102,6 +105,18 @@ impl Database {
     #[must_use]
     pub fn connection_of(&self, name: usize) -> Option<ConnectionId> {
         self.names().iter().find(|(_, known)| **known == name).map(|(connection, _)| *connection)
+    }
+
+    pub(crate) fn note_open(&self, writable: bool) {
+        if writable || !self.is_connected() {
+            self.writable.store(writable, Ordering::Release);
+        }
+    }
+
+    /// Whether this process may write, or any attached process has committed or claimed the stream.
+    pub(crate) fn has_writer(&self) -> bool {
+        self.writable.load(Ordering::Acquire)
+            || [Word::CommitFrame, Word::Claimed].into_iter().any(|word| self.engine.shared.get(word) != 0)
     }
 
     /// Whether any connection has it open.

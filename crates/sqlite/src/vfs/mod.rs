@@ -211,10 +211,14 @@ impl Scope {
             }
         };
         if let Ok(database) = &database
+            && !upkeep
+        {
+            database.note_open(flags & code::OPEN_READWRITE != 0);
+        }
+        if let Ok(database) = &database
             && flags & code::OPEN_READWRITE != 0
             && !upkeep
         {
-            database.engine.shared.set(crate::shared::Word::Writable, 1);
             self.registry.replication(database.path()).inspect(|replication| replication.activate());
         }
         Opened::Ours(match database {

@@ -3,7 +3,7 @@
 use crate::bind::existing::{Shape, refuse_journals};
 use crate::bind::{BindError, BindProgress, Restoring, check_stream};
 use crate::engine::file_locks::{lock_database, lock_process};
-use crate::engine::open::{Recovery, bound, open_meta};
+use crate::engine::open::{Recovery, bound, fingerprint, open_meta, remove_if_there};
 use crate::engine::{Engine, OpenError, OpenOptions, StopReason, wall};
 use crate::log::{Entry, Log};
 use crate::meta::Meta;
@@ -63,10 +63,13 @@ pub fn adopt(
         return Err(OpenError::Reset { reason, url: meta.binding.url }.into());
     }
     let scanned = recovery.scan(&meta)?;
+    // Replaying the log could hide the change, or undo it.
+    let maybe_hidden = scanned.index.last_lsn() > meta.checkpoint.lsn && meta.fingerprint != Some(fingerprint(&*file)?);
     // Without a fingerprint the content is always compared.
     let meta = Meta { fingerprint: None, ..meta };
     match recovery.check(&*file, &meta, &scanned) {
         Err(OpenError::Foreign { .. }) => {}
+        Ok(_) if maybe_hidden => {}
         other => return Ok(other.map(|_| None)?),
     }
     let (shape, last) = (Shape::of(&*file, &layout)?, scanned.index.last_lsn());
@@ -92,6 +95,7 @@ pub fn adopt(
     let checksum = shape.encode(&*file, (last + 1, Some(wall())), &mut |bytes| record.write(bytes), progress)?;
     log.finish(&record, Entry { start: record.start, pages_after: shape.pages, checksum });
     log.sync()?;
+    remove_if_there(&**disk, &layout.shared())?;
     // The next open recovers as after any crash, and the new record covers every page.
     meta_file.save(&Meta { image_end: record.end, ..meta }, true)?;
     Ok(Some(last + 1))

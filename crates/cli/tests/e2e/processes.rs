@@ -105,6 +105,22 @@ fn a_stock_write_is_reported_and_adopted_on_the_same_stream() {
     highwater(["db", "adopt", text(file)]).fails(1, &["commits_missing", "--commit 4"]);
     assert_eq!(highwater(["db", "adopt", "--force", "--json", text(file)]).json()["commit"], 5);
     assert_replicated(file, url);
+
+    // These two changes touch only a page that the log would overwrite.
+    for rolled_back in [false, true] {
+        let mut session = Session::on(file);
+        session.all(&["INSERT INTO t VALUES ('unwanted')"]);
+        session.kill();
+        if rolled_back {
+            std::fs::write(file, std::fs::read(file).expect("the state before")).expect("copied back");
+        } else {
+            stock_write(file, "INSERT INTO t VALUES ('stock')");
+            assert!(Session::python().open("main", &uri(file)).expect_err("changed").message.contains("foreign_write"));
+        }
+        highwater(["db", "adopt", "--force", text(file)]).ok();
+        assert_eq!(stock(file, "SELECT n FROM t WHERE typeof(n) = 'text'"), "stock\n");
+        assert_replicated(file, url);
+    }
 }
 
 #[test]

@@ -79,6 +79,7 @@ def kills():
     assert endings == {signal.SIGKILL}, "a worker failed"
     wait_until_replicated()
     assert value("PRAGMA integrity_check") == "ok"
+    assert value("SELECT count(*) - count(DISTINCT b) FROM t") == 0, "workers drew the same random bytes"
 
 
 def requests():

@@ -1,11 +1,11 @@
 //! Opening a database beside other processes. The first one recovers it, and the last one cleans up.
 
 use super::file_locks::{Locks, busy, lock_database, lock_entrance, lock_folder, lock_process};
-use super::open::{self, Opened, remove_if_there};
+use super::open::{self, Opened};
 use super::{Engine, Layout, OpenError, OpenOptions};
 use crate::log::Log;
 use crate::meta::{Meta, MetaFile};
-use crate::shared::{Shared, Table, Text};
+use crate::shared::{Shared, Table, Text, Word, origin};
 use highwater_disk::{Disk, File, OpenMode};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
@@ -124,8 +124,10 @@ impl Engine {
 /// Allocates everything that reading needs.
 fn create_shared(disk: &dyn Disk, opened: &Opened) -> io::Result<Arc<Shared>> {
     let path = opened.layout.shared();
-    remove_if_there(disk, &path)?;
-    let shared = Shared::map(disk.open(&path, OpenMode::CreateNew)?, &opened.locks.process, opened.locks.slot)?;
+    let file = disk.open(&path, OpenMode::CreateNew)?;
+    let shared = Shared::map(file.clone(), &opened.locks.process, opened.locks.slot)?;
+    shared.set(Word::Origin, origin(disk, &*file).unwrap_or(0));
+    shared.set(Word::Checkpoint, opened.meta.checkpoint.lsn);
     shared.allocate(Table::WalIndex, 0)?;
     shared.allocate(Table::DatabaseChecksums, opened.meta.checkpoint.pages as usize)?;
     Ok(shared)

@@ -23,7 +23,7 @@ impl Engine {
         if self.meta().checkpoint.position >= upto {
             return Ok(());
         }
-        let checkpoint = self.with_index(|index| index.checkpoint_at(upto)).ok_or_else(|| {
+        let checkpoint = self.with_index(upto, |index| index.checkpoint_at(upto)).ok_or_else(|| {
             io::Error::new(io::ErrorKind::InvalidInput, format!("no retained commit record ends at {upto}"))
         })?;
         // A loss of power must not leave the file ahead of the log.
@@ -130,6 +130,10 @@ impl Engine {
         // The hooks belong to a replicator that holds this engine.
         *lock(&self.wake) = None;
         self.forget_status_source();
+        // Once the file locks are gone, other processes take over any mutex that a thread of this one still holds.
+        for lock in [Lock::Commit, Lock::Sync, Lock::Meta] {
+            drop(self.shared.lock(lock));
+        }
         self.shared.members()[self.shared.slot].store(0, std::sync::atomic::Ordering::SeqCst);
         drop(locks);
         // A killed or read-only process leaves commits that no connection has checkpointed.

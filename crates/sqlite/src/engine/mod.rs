@@ -32,7 +32,7 @@ pub(crate) use status::wall;
 pub use types::*;
 
 use crate::guard::lock;
-use crate::log::{Log, SEGMENT_BYTES};
+use crate::log::{Log, SEGMENT_BYTES, is_out_of_descriptors};
 use crate::meta::{Meta, MetaFile};
 use crate::record::Decoder;
 use crate::shared::{Lock, Shared, Table, Text, Word};
@@ -242,6 +242,9 @@ impl Engine {
 
     /// Stops with `log_failed` and hands the error on: after a failed write or sync nobody knows what is on the disk.
     fn fail(&self, what: &str, error: io::Error) -> io::Error {
+        if is_out_of_descriptors(&error) {
+            return error;
+        }
         let text = format!("{what}: {error}; reopen the database to recover");
         self.stop(StopReason::new(StopCode::LogFailed, text));
         error
@@ -257,6 +260,7 @@ impl Engine {
             self.with_meta_file(MetaFile::sync)?;
         }
         self.shared.set_text(Text::Meta, &next.encode());
+        self.shared.set(Word::Checkpoint, next.checkpoint.lsn);
         Ok(())
     }
 
@@ -289,12 +293,16 @@ impl Engine {
         meta
     }
 
-    fn refresh(&self) -> io::Result<()> {
+    pub(crate) fn refresh(&self) -> io::Result<()> {
         self.log.refresh().map_err(|error| self.fail("cannot read the commit log", error))
     }
 
-    fn with_index<T>(&self, ask: impl FnOnce(&crate::log::Index) -> Option<T>) -> Option<T> {
-        self.refresh().ok().and_then(|()| self.log.with_index(ask))
+    /// Queries the index once it reaches `upto`.
+    fn with_index<T>(&self, upto: LogPosition, ask: impl FnOnce(&crate::log::Index) -> Option<T>) -> Option<T> {
+        if self.log.with_index(|index| index.end()) < upto {
+            self.refresh().ok()?;
+        }
+        self.log.with_index(ask)
     }
 
     /// A failed write or sync is never tried again, for a second one would lie about the first. A reset leaves the files
@@ -373,21 +381,22 @@ impl Engine {
 
     /// Has what was just committed under another level than `Off` synced within [`BACKGROUND_SYNC_MS`].
     fn schedule_sync(&self) {
-        self.shared.set(Word::SyncDue, 1);
+        self.shared.raise(Word::SyncDue, self.confirmed_end().0);
         if !self.schedule() {
             // Without a timer the commit pays for its sync. A failure has stopped the database with its reason.
             drop(self.sync_log());
         }
     }
 
+    fn is_sync_due(&self) -> bool {
+        self.shared.get(Word::SyncDue) > self.log.synced().0
+    }
+
     /// What the timer does: syncs a log that waits for it and publishes the status page.
     pub fn tick(&self) {
         self.scheduled.store(false, Ordering::Release);
         // What is due does not depend on how the writers after it want their own commits.
-        if self.shared.word(Word::SyncDue).swap(0, Ordering::SeqCst) != 0
-            && self.stop_reason().is_none()
-            && self.log.needs_sync()
-        {
+        if self.is_sync_due() && self.stop_reason().is_none() {
             // A failure has stopped the database with its reason.
             drop(self.sync_log());
         }
@@ -400,7 +409,7 @@ impl Engine {
     pub(crate) fn supervise(&self) {
         // A failure has stopped the database with its reason.
         drop(self.recover_commit(false));
-        if self.shared.get(Word::SyncDue) != 0 {
+        if self.is_sync_due() {
             self.schedule();
         }
     }

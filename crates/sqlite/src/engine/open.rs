@@ -4,12 +4,14 @@
 //! log is made durable before the file is written from it; `meta` moves last. A crash anywhere starts over.
 
 use crate::engine::apply::Applier;
+use crate::engine::checked::{UNKNOWN, checksum};
 use crate::engine::file_locks::{Locks, lock_database, lock_process};
 use crate::engine::pages::{Change, PageTable};
 use crate::engine::{Layout, LogPosition, OpenError};
 use crate::log::{Damage, Log, Scanned, read_records, scan};
 use crate::meta::{Checkpoint, FINGERPRINT_HEADER_BYTES, Fingerprint, Meta, MetaError, MetaFile};
 use crate::record::{Event, page_hash};
+use crate::shared::leftover_checksums;
 use highwater_disk::{Disk, File, OpenMode};
 use std::io;
 use std::path::Path;
@@ -153,6 +155,7 @@ impl Recovery<'_> {
         let target = scanned.index.checkpoint_at(end).unwrap_or(from);
         let target = if end == from.position { from } else { target };
         let changed = self.check(&**database, &meta, &scanned)?;
+        remove_if_there(self.disk, &self.layout.shared()).map_err(&io_error)?;
         let (segments, replay) = (scanned.segments.clone(), end > from.position);
         if !scanned.obsolete.is_empty() {
             // What calls them obsolete may be a save that was not synced by the process that died.
@@ -241,10 +244,21 @@ impl Recovery<'_> {
             Ok(())
         };
         self.each(&scanned.segments, meta.checkpoint.position, scanned.index.end(), &mut fold).map_err(&io_error)?;
-        if table.compute(database).map_err(&io_error)? == table.checksum() {
+        // The log would silently overwrite a change to one of its own pages.
+        let (expected, mut index, mut overwritten) =
+            (leftover_checksums(self.disk, &self.layout.shared(), meta.checkpoint.lsn), 0, false);
+        let found = table.scan(database, &mut |page| {
+            overwritten |=
+                expected.as_ref().is_some_and(|expected| ![UNKNOWN, checksum(page)].contains(&expected(index)));
+            index += 1;
+        });
+        let repairable = found.map_err(&io_error)? == table.checksum();
+        if repairable && !overwritten {
             return Ok(());
         }
-        let what = if lost_power {
+        let what = if repairable {
+            "after the application was killed; to discard the change, delete the file shm in its -highwater directory"
+        } else if lost_power {
             "its checksum differs from the log's: the power failed while synchronous was OFF, or another program wrote it"
         } else {
             "its checksum differs from the log's"

@@ -101,11 +101,12 @@ impl PageTable {
     /// The rolling checksum computed anew: known hashes from the table, the others from the file.
     /// # Errors
     /// The system's.
+    #[cfg(test)]
     pub fn compute(&self, file: &dyn File) -> io::Result<u64> {
         self.scan(file, &mut |_| ())
     }
 
-    /// Like [`PageTable::compute`], and passes every page read from the file to `each`, in order.
+    /// Recomputes the rolling checksum, and passes every page read from the file to `each`, in order.
     pub(crate) fn scan(&self, file: &dyn File, each: &mut dyn FnMut(&[u8])) -> io::Result<u64> {
         let page_bytes = self.page_size as usize;
         let block_pages = (BLOCK_BYTES / page_bytes).max(1) as u32;

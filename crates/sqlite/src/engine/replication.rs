@@ -47,19 +47,19 @@ impl Engine {
     /// `None` below what is kept.
     #[must_use]
     pub fn record_start(&self, position: LogPosition) -> Option<LogPosition> {
-        self.with_index(|index| index.record_start(position))
+        self.with_index(position, |index| index.record_start(position))
     }
 
     /// The last commit whose record ends at or below `position`; `None` below what is kept.
     #[must_use]
     pub fn lsn_below(&self, position: LogPosition) -> Option<u64> {
-        self.with_index(|index| index.lsn_below(position))
+        self.with_index(position, |index| index.lsn_below(position))
     }
 
     /// The end of the record of commit `lsn`; `None` if it is not in the log.
     #[must_use]
     pub fn record_end(&self, lsn: u64) -> Option<LogPosition> {
-        self.with_index(|index| index.record_end(lsn))
+        self.with_index(self.confirmed_end(), |index| index.record_end(lsn))
     }
 
     /// Writes down a sealed batch before its first byte leaves: the log is synced up to `seal.to`, then `meta`.
@@ -73,6 +73,7 @@ impl Engine {
                 seal.from, seal.to
             )));
         }
+        self.refresh()?;
         if self.log.synced() < seal.to {
             self.sync_log()?;
         }
@@ -114,7 +115,7 @@ impl Engine {
 
     /// The start of the record that holds `position`, and the lsn before it.
     fn record_at(&self, position: LogPosition) -> io::Result<(LogPosition, u64)> {
-        let found = self.with_index(|index| index.record_start(position).zip(index.lsn_below(position)));
+        let found = self.with_index(position, |index| index.record_start(position).zip(index.lsn_below(position)));
         found.ok_or_else(|| invalid(format!("{position} is not in the log")))
     }
 }

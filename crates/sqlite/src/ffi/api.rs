@@ -38,6 +38,7 @@ mod index {
     pub const VFS_UNREGISTER: usize = 143;
     pub const THREADSAFE: usize = 144;
     pub const RESULT_ERROR_CODE: usize = 146;
+    pub const RANDOMNESS: usize = 148;
     pub const CONTEXT_DB_HANDLE: usize = 149;
     pub const CREATE_FUNCTION_V2: usize = 162;
     pub const LOG: usize = 167;
@@ -106,6 +107,12 @@ impl Api {
     pub fn is_threadsafe(self) -> bool {
         // SAFETY: takes nothing and reads a constant.
         unsafe { routine!(self, index::THREADSAFE, fn() -> c_int)() != 0 }
+    }
+
+    /// Makes SQLite reseed `random()` at its next use.
+    pub fn reseed(self) {
+        // SAFETY: with a length of zero the pointer is not used.
+        unsafe { routine!(self, index::RANDOMNESS, fn(c_int, *mut c_void))(0, std::ptr::null_mut()) }
     }
 
     /// A copy of `text` in the host's memory, null if there is none left. The host frees it.

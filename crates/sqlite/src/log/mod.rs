@@ -73,6 +73,11 @@ impl Appending {
     }
 }
 
+/// Such a failure to open a file lost no write, so the operation can be repeated.
+pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
+}
+
 /// Makes a segment that is to begin at `header.position`, not synced; what an attempt before left there is lost.
 pub(crate) fn create_segment(disk: &dyn Disk, layout: &Layout, header: &SegmentHeader) -> io::Result<Arc<dyn File>> {
     let file = disk.open(&layout.segment(header.position), OpenMode::Create)?;
@@ -274,7 +279,8 @@ impl Log {
         if self.shared.get(Word::SyncFailed) != 0 {
             return Err(io::Error::other("an earlier sync failed"));
         }
-        self.sync_written().inspect_err(|_| self.shared.set(Word::SyncFailed, 1))
+        self.sync_written()
+            .inspect_err(|error| self.shared.set(Word::SyncFailed, (!is_out_of_descriptors(error)).into()))
     }
 
     /// What [`Log::sync`] does under its lock.

@@ -252,6 +252,10 @@ impl Driver {
     fn lead(&self, core: &mut Core) -> bool {
         let (shared, mut leading) = (&self.engine.shared, lock(&self.leading));
         *leading = !self.closed.load(SeqCst) && shared.try_acquire(Lock::Replicator);
+        if *leading && self.engine.refresh().is_err() {
+            *leading = false;
+            shared.unlock(Lock::Replicator);
+        }
         if *leading {
             let steps = shared.get(Word::ReplicationSteps);
             if core.steps.replace(steps) != Some(steps) {
@@ -354,6 +358,10 @@ impl Driver {
 
     fn show(&self, snapshot: Snapshot) {
         let leading = lock(&self.leading);
+        // The next sender must not continue an epoch that this one gave up.
+        if *leading && snapshot.state == "claiming" {
+            self.engine.shared.set(Word::Claimed, 0);
+        }
         if *leading && Report::store(&self.engine.shared, &snapshot, self.clock.monotonic()) {
             self.engine.status_changed();
         }

@@ -19,6 +19,9 @@ use std::num::NonZeroU64;
 use std::path::Path;
 use std::sync::Arc;
 
+/// A commit dated further ahead hides the times of those after it.
+const CLOCK_SKEW_MS_MAX: u64 = 600_000;
+
 /// What a restore brought back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Restored {
@@ -95,6 +98,11 @@ pub fn restore_as(
             "no commit is known to be that old. `highwater db history` lists commit times; restore a commit without \
              one with --commit",
         ))),
+        RestoreMode::At(_) if reader.stopped_at() > Some(Millis(crate::engine::wall().0 + CLOCK_SKEW_MS_MAX)) => {
+            Some(StreamError::Files(BindError::Option(
+                "a commit is dated in the future, so a clock is or was wrong; choose from `highwater db history` and use --commit",
+            )))
+        }
         _ if lsn == 0 => Some(StreamError::Empty { url }),
         RestoreMode::Commit(_) if lsn < until.lsn => Some(StreamError::NoCommit { url, commit: until.lsn, last: lsn }),
         _ => None,

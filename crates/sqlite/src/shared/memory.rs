@@ -1,8 +1,9 @@
 //! The layout of the shared memory: a header, and tables that grow without moving.
 
-use highwater_disk::File;
 use highwater_disk::memory::{self, Memory};
+use highwater_disk::{Disk, File, OpenMode};
 use std::io;
+use std::path::Path;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, OnceLock, Weak};
@@ -31,6 +32,10 @@ const _: () = assert!((Word::Progress as usize) < ALLOCATED && ALLOCATED + TABLE
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Word {
     Magic,
+    /// Identifies the boot and this very file, so that a copy or a file from before a power loss is not trusted.
+    Origin,
+    /// The commit of the checkpoint in `meta`.
+    Checkpoint,
     /// The last member ID issued. IDs are not reused.
     LastMember,
     /// Entries of the member table that were ever used.
@@ -42,7 +47,7 @@ pub(crate) enum Word {
     /// The log below this position is durable.
     Synced,
     SyncFailed,
-    /// A commit is waiting for the background sync.
+    /// The log below this position was promised a background sync.
     SyncDue,
     /// File offset at which the zeros ahead of the log end.
     Zeroed,
@@ -189,7 +194,7 @@ impl Shared {
         let memory = match cell.get() {
             Some(memory) => memory,
             None => {
-                let offset = (CHUNK_WORDS + before * TABLES + words * table as usize) as u64 * 8;
+                let offset = offset_of(table, before);
                 let memory = match &self.files {
                     Some((file, _)) => file.map(offset, words * 8)?,
                     None => memory::private(words * 8),
@@ -228,4 +233,31 @@ impl Shared {
 
 fn chunk_of(index: usize) -> usize {
     (index / CHUNK_WORDS + 1).ilog2() as usize
+}
+
+/// Where the file stores an entry.
+fn offset_of(table: Table, index: usize) -> u64 {
+    let words = CHUNK_WORDS << chunk_of(index);
+    let before = words - CHUNK_WORDS;
+    (CHUNK_WORDS + before * TABLES + words * table as usize + index - before) as u64 * 8
+}
+
+pub(crate) fn origin(disk: &dyn Disk, file: &dyn File) -> Option<u64> {
+    Some(u128::from_le_bytes(highwater_disk::system::boot_id(disk)?) as u64 ^ file.identity().ok()??)
+}
+
+/// The page checksums, by page index, that killed processes left in `path`. `None` unless they are still exact.
+pub(crate) fn leftover_checksums(
+    disk: &dyn Disk,
+    path: &Path,
+    checkpoint_lsn: u64,
+) -> Option<impl Fn(usize) -> u32 + use<>> {
+    let file = disk.open(path, OpenMode::Read).ok()?;
+    let expected = [(Word::Magic, MAGIC), (Word::Origin, origin(disk, &*file)?), (Word::Checkpoint, checkpoint_lsn)];
+    let read = move |offset| {
+        let mut bytes = [0; 8];
+        file.read_exact_at(&mut bytes, offset).map_or(0, |()| u64::from_ne_bytes(bytes))
+    };
+    let exact = expected.into_iter().all(|(word, value)| read(word as u64 * 8) == value);
+    exact.then_some(move |index| read(offset_of(Table::DatabaseChecksums, index)) as u32)
 }

@@ -43,10 +43,20 @@ impl Attempt<'_> {
             source.read_snapshot(image.bytes.clone(), &mut |bytes| verifier.push(bytes))?;
         }
         if let Some(at) = expired {
+            self.check_window()?;
             self.remote.request(|| source.snapshots().retain(at.offset))?;
             state.retained_offset = at.offset.0;
         }
         Ok(())
+    }
+
+    /// The owner may have extended the window during the attempt.
+    fn check_window(&self) -> Result<(), StreamError> {
+        if crate::settings::retention_ms(&**self.disk, &self.layout.database) == self.facts.retention_ms {
+            return Ok(());
+        }
+        Err(BindError::Io(io::Error::other("the retention window changed during the snapshot; nothing was deleted"))
+            .into())
     }
 
     fn look(&self, state: &mut State) -> Result<Source<'_>, StreamError> {
@@ -112,7 +122,7 @@ impl Attempt<'_> {
                 add(&mut manifest, Until::commit(oldest.lsn), &|_| true)?;
             }
         }
-        upload(source, &manifest, &*file)
+        upload(source, &manifest, &*file, || self.check_window())
     }
 }
 

@@ -23,7 +23,12 @@ pub(super) fn bytes_max(source: &Source<'_>) -> u64 {
 }
 
 /// Publishing deletes the previous snapshot, so the very bytes that the digest covers are verified first.
-pub(super) fn upload(source: &Source<'_>, manifest: &Manifest, file: &dyn File) -> Result<(), StreamError> {
+pub(super) fn upload(
+    source: &Source<'_>,
+    manifest: &Manifest,
+    file: &dyn File,
+    last_check: impl FnOnce() -> Result<(), StreamError>,
+) -> Result<(), StreamError> {
     let (remote, snapshots) = (source.remote, source.snapshots());
     let (offset, length) = (manifest.images[0].boundary.offset, manifest.images[manifest.images.len() - 1].bytes.end);
     let part_bytes = source.snapshot.bytes_max.map_or(length, |_| PART_BYTES.min(request_bytes_max(source)));
@@ -46,6 +51,7 @@ pub(super) fn upload(source: &Source<'_>, manifest: &Manifest, file: &dyn File) 
     if remote.request(|| snapshots.head())?.offset != source.snapshot.offset {
         return Err(StreamError::Replaced { url: remote.url() });
     }
+    last_check()?;
     let content = if ids.is_empty() { Content::Body(&part) } else { Content::Parts(&ids) };
     remote.request(|| snapshots.publish(offset, Digest(hasher.finalize().into()), content)).map(drop)
 }

@@ -443,8 +443,12 @@ impl Database {
 
     fn begin_write(&self, connection: ConnectionId, synchronous: Synchronous) -> Result<(), Failure> {
         self.recover_commit()?;
-        // Without a valid header, SQLite is about to rebuild the wal-index, which writes no frame.
-        let Some(published) = self.index.frame_max() else { return Ok(()) };
+        // Without a valid header, SQLite is about to rebuild the wal-index, which writes no frame. A transaction
+        // must start over, because a writer died between the header's two copies.
+        let in_transaction = self.locks.read(|locks| locks.is_reading(connection));
+        let Some(published) = self.index.frame_max() else {
+            return if in_transaction { Err(Failure::code(code::BUSY)) } else { Ok(()) };
+        };
         if self.index.backfilled() > published {
             // A process died while it restarted the -wal.
             self.index.clear();
@@ -455,7 +459,7 @@ impl Database {
             return self.usable();
         }
         // A checkpoint takes the slot to keep writers out, and a reader without a read mark to reread a torn header.
-        if self.locks.read(|locks| locks.is_reading(connection)) {
+        if in_transaction {
             self.engine.admit_write().map_err(|refused| refusal(&refused))?;
         }
         self.tell_synchronous(synchronous)?;

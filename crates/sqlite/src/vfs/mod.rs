@@ -21,6 +21,7 @@ pub use wal_file::WalFile;
 
 use crate::engine::Engine;
 use crate::ffi::{Api, FileBase, Vfs, code};
+use crate::host::fork;
 use crate::host::upkeep;
 use failure::Failure;
 use file::VfsFile;
@@ -31,6 +32,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// What happens to a database that is not bound.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,6 +50,8 @@ struct Scope {
     registry: Arc<Registry>,
     unbound: Unbound,
     name: CString,
+    /// The fork generation in which `random()` was seeded.
+    seeded: AtomicU64,
 }
 
 /// A VFS in one SQLite library's list.
@@ -76,7 +80,14 @@ impl Registered {
         unbound: Unbound,
         registry: Arc<Registry>,
     ) -> Result<Self, c_int> {
-        let scope: &'static Scope = Box::leak(Box::new(Scope { api, below, registry, unbound, name: name.to_owned() }));
+        let scope: &'static Scope = Box::leak(Box::new(Scope {
+            api,
+            below,
+            registry,
+            unbound,
+            name: name.to_owned(),
+            seeded: AtomicU64::new(u64::MAX),
+        }));
         // SAFETY: the caller's promise.
         let (path_bytes_max, below_file_bytes, below_version) =
             unsafe { ((*below).path_bytes_max, (*below).file_bytes, (*below).version) };
@@ -195,6 +206,10 @@ impl Scope {
         // SAFETY: the caller's promise.
         let (path, upkeep) = unsafe { (path(name), self.api.uri_parameter(name, upkeep::PARAMETER).is_some()) };
         let refused = |failure: Failure| -> Box<dyn VfsFile> { Box::new(RefusedFile::new(self.api, failure)) };
+        // As the unix VFS does, or forked workers would all draw the same numbers.
+        if self.seeded.swap(fork::generation(), Ordering::Relaxed) != fork::generation() {
+            self.api.reseed();
+        }
         let usage = if upkeep { Use::Upkeep } else { Use::Application };
         let database = if upkeep {
             let closed = || Failure::new(code::CANTOPEN, "closed: the application closed the database");

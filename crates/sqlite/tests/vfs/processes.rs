@@ -111,3 +111,32 @@ fn a_process_killed_at_any_step_leaves_whole_commits_and_a_log_that_matches_the_
         assert!(steps > 150, "{steps}");
     }
 }
+
+#[test]
+fn a_transaction_that_meets_a_half_published_header_is_busy_and_succeeds_when_repeated() {
+    let bed = Bed::bound(2, 1_024, 0);
+    let connection = bed.open();
+    connection.execute_batch("CREATE TABLE t(b); BEGIN; SELECT * FROM t").expect("reading");
+    let header = bed.registry.find(&path("app.db")).expect("open").index.map(0, 32 << 10, false).expect("mapped");
+    // SAFETY: the change counter of the header's second copy is inside the region.
+    unsafe { (*header.add(14)).fetch_add(1, SeqCst) };
+    assert_eq!(
+        connection.execute_batch(INSERT).expect_err("torn").sqlite_error_code(),
+        Some(rusqlite::ErrorCode::DatabaseBusy)
+    );
+    connection.execute_batch(&format!("ROLLBACK; {INSERT}")).expect("repeated");
+}
+
+#[test]
+fn a_process_without_free_descriptors_stops_nobody_and_a_survivor_makes_the_promised_sync() {
+    let disk = Bed::bound(3, 1_024, 0).disk.clone();
+    let (first, second) = (process(&disk), process(&disk));
+    let (writer, _reader) = (first.open(), second.open());
+    writer.execute_batch(&format!("PRAGMA synchronous=NORMAL; CREATE TABLE t(b); {INSERT}")).expect("written");
+    let engine = second.registry.find(&path("app.db")).expect("open").engine.clone();
+    disk.fail(highwater_disk::sim::Operation::Open, ".log", 0, 1, libc::EMFILE);
+    engine.tick();
+    assert!(engine.stop_reason().is_none() && engine.status()["log"]["unsynced_bytes"] != 0);
+    engine.tick();
+    assert_eq!(engine.status()["log"]["unsynced_bytes"], 0);
+}

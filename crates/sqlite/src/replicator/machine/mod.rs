@@ -148,7 +148,12 @@ impl Machine {
     pub fn resume(&mut self, start: Start, next_seq: Option<u64>) {
         (self.acknowledged, self.acknowledged_lsn) = (start.acknowledged, start.acknowledged_lsn);
         (self.stream_end, self.epoch, self.next_seq) = (start.stream_end, start.epoch, next_seq.unwrap_or(0));
-        self.in_flight = start.in_flight.map(InFlight::of_earlier_process);
+        let before = std::mem::replace(&mut self.in_flight, start.in_flight.map(InFlight::of_earlier_process));
+        if let Some((now, before)) =
+            self.in_flight.as_mut().zip(before).filter(|(now, before)| now.sealed == before.sealed)
+        {
+            now.hopeless = before.hopeless;
+        }
         match (&self.state, next_seq) {
             (State::Stopped(_), _) => {}
             (_, Some(_)) => self.state = State::Owner,

@@ -21,7 +21,7 @@ pub(super) struct InFlight {
     pub(super) sealed: Sealed,
     /// Some attempt ended without a definite refusal.
     pub(super) maybe_applied: bool,
-    hopeless: u32,
+    pub(super) hopeless: u32,
 }
 
 impl InFlight {

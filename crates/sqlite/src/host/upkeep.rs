@@ -146,6 +146,6 @@ mod tests {
     #[test]
     fn a_path_survives_its_uri() {
         let uri = uri(Path::new("/tmp/ö ?#%&.db"));
-        assert_eq!(uri.to_str(), Ok("file:/tmp/%C3%B6%20%3F%23%25%26.db?highwater_upkeep=1"));
+        assert_eq!(uri.to_str(), Ok("file:%2Ftmp%2F%C3%B6%20%3F%23%25%26%2Edb?highwater_upkeep=1"));
     }
 }

@@ -69,7 +69,8 @@ def database(side: str, server_up: bool = True) -> Iterator[tuple[str, str]]:
             db.executescript("CREATE INDEX by_n ON t (n)")
         if side == "litestream":
             processes.enter_context(running("litestream", "replicate", path, url))
-            time.sleep(1.2)
+        # Both servers do start-up work in the background.
+        time.sleep(1.2)
         if not server_up:
             processes.close()
         os.sync()

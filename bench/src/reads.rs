@@ -208,7 +208,10 @@ async fn follow(wire: &mut Wire, epoch: Instant, events: u64) -> Result<Recorder
         while let Some(at) = rest.windows(2).position(|window| window == b"t=") {
             let Some(digits) = rest.get(at + 2..at + MARK_BYTES) else { break };
             if let Some(sent) = std::str::from_utf8(digits).ok().and_then(|text| u64::from_str_radix(text, 16).ok()) {
-                latencies.record(now.saturating_sub(Duration::from_nanos(sent)));
+                // The first events measure page faults on new connections.
+                if seen >= 2 {
+                    latencies.record(now.saturating_sub(Duration::from_nanos(sent)));
+                }
                 seen += 1;
             }
             drop(rest.drain(..at + MARK_BYTES.min(rest.len() - at)));

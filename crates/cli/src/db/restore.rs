@@ -44,7 +44,9 @@ pub fn run(url: &str, file: &Path, mode: RestoreMode, client: ConnectOptions, js
             "the first write or highwater_synced() on a read-write connection claims the stream and fences its owner"
         );
     } else {
-        println!("it is a plain SQLite file; to replicate it, bind it to a new stream with `highwater db bind`");
+        println!(
+            "it is a plain SQLite file; copy it over the closed database and run `highwater db adopt`, or bind it to a new stream"
+        );
     }
     Ok(())
 }

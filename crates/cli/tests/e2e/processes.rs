@@ -64,6 +64,12 @@ fn processes_share_locks_status_the_backlog_limit_and_a_new_address() {
     second.synced(file);
     assert_eq!((&first.status(file)["processes"], &first.status(file)["role"]), (&2.into(), &"owner".into()));
 
+    first.all(&["PRAGMA wal_checkpoint"]);
+    highwater(["db", "verify", text(file), url]).ok();
+    for command in ["push", "snapshot"] {
+        highwater(["db", command, text(file)]).ok();
+    }
+
     server.kill();
     first.all(&["PRAGMA highwater_max_pending_bytes = 10", "VACUUM"]);
     assert_eq!(second.run("INSERT INTO t VALUES (2)").expect_err("the backlog is full").name, "SQLITE_FULL");

@@ -11,8 +11,8 @@ use std::sync::{Arc, OnceLock, Weak};
 /// Each process locks one of SQLite's 510 reader bytes.
 pub(crate) const PROCESSES_MAX: usize = 510;
 
-/// Change the last byte with any change of layout or meaning: other versions then refuse to attach.
-const MAGIC: u64 = u64::from_le_bytes(*b"HWSHARE1");
+/// Builds with another value refuse to attach. It follows the number of fields; change the digit with their order or meaning.
+const MAGIC: u64 = u64::from_le_bytes([b'H', b'W', b'S', b'H', b'M', b'1', Word::Progress as u8, TABLES as u8]);
 
 /// Words in the header and in a table's first chunk. Each further chunk is twice as large.
 const CHUNK_WORDS: usize = 8 << 10;
@@ -118,7 +118,9 @@ impl Shared {
     pub fn map(file: Arc<dyn File>, lock: &Arc<dyn File>, slot: usize) -> io::Result<Arc<Self>> {
         let header = file.map(0, CHUNK_WORDS * 8)?;
         if ![0, MAGIC].contains(&header.words()[Word::Magic as usize].load(SeqCst)) {
-            return Err(io::Error::other("it is open in another release of the extension; restart all its processes"));
+            return Err(io::Error::other(
+                "another release of Highwater has it open; use one release for the command and all processes",
+            ));
         }
         Ok(Self::enter(Some((file, Arc::downgrade(lock))), header, slot))
     }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 /// Less than this replays in a few milliseconds.
 pub(super) const TAIL_BYTES_MIN: u64 = 1 << 20;
-const PAUSE_MS_MIN: u64 = 10_000;
+const PAUSE_MS_MIN: u64 = 2_000;
 const PAUSE_MS_MAX: u64 = 3_600_000;
 /// Snapshots pause this many times as long as they took.
 const PAUSE_FACTOR: u64 = 4;
@@ -86,7 +86,7 @@ impl State {
         self.failures = if error.is_some() { self.failures.saturating_add(1) } else { 0 };
         self.last_error = error;
         self.next_attempt_ms =
-            now_ms + (PAUSE_MS_MIN.max(took_ms * PAUSE_FACTOR) << self.failures.min(10)).min(PAUSE_MS_MAX);
+            now_ms + (PAUSE_MS_MIN.max(took_ms * PAUSE_FACTOR) << self.failures.min(12)).min(PAUSE_MS_MAX);
     }
 }
 
@@ -120,8 +120,8 @@ mod tests {
         state.finish(None, FACTS.now_ms, 1);
         assert!(!state.is_due(FACTS, false) && state.is_due(FACTS, true));
         state.finish(Some("forbidden".into()), FACTS.now_ms, 1);
-        assert!(!state.is_due(Facts { now_ms: 119_999, ..FACTS }, true));
-        assert!(state.is_due(Facts { now_ms: 120_000, ..FACTS }, false));
+        assert!(!state.is_due(Facts { now_ms: 103_999, ..FACTS }, true));
+        assert!(state.is_due(Facts { now_ms: 104_000, ..FACTS }, false));
     }
 
     #[test]

@@ -140,3 +140,14 @@ fn a_process_without_free_descriptors_stops_nobody_and_a_survivor_makes_the_prom
     engine.tick();
     assert_eq!(engine.status()["log"]["unsynced_bytes"], 0);
 }
+
+#[test]
+fn a_build_with_another_memory_layout_is_refused_and_changes_nothing() {
+    use highwater_disk::{Disk, OpenMode};
+    let bed = Bed::bound(4, 1_024, 0);
+    let connection = bed.open();
+    let header = bed.disk.open(&path("app.db-highwater/shm"), OpenMode::Write).and_then(|file| file.map(0, 64 << 10));
+    header.expect("mapped").words()[0].fetch_add(1 << 48, SeqCst);
+    assert!(process(&bed.disk).try_open("app.db").expect_err("refused").to_string().contains("another release"));
+    connection.execute_batch("CREATE TABLE t(b)").expect("unaffected");
+}

@@ -13,15 +13,18 @@ for (const driver of ["better-sqlite3", "node:sqlite"]) {
   const [inserts, synced, { path }] = [[plain(sql), db.prepare(sql)], plain("SELECT highwater_synced(?)"), db.status()];
   const times = { commit: [[], []], synced: [[], []] };
   // All variants alternate on one connection, so that drift and caches affect them alike.
-  for (let number = 0; number < rounds * 4; number++) {
-    const [insert, wait] = [number & 1, (number >> 1) & 1];
+  for (let number = 0; number < rounds * 20; number++) {
     const begun = performance.now();
-    inserts[insert].run();
-    const committed = performance.now();
-    if (wait) await db.synced();
+    inserts[number & 1].run();
+    times.commit[number & 1].push(performance.now() - begun);
+  }
+  // A separate loop, because a commit's time depends on the kind of wait before it.
+  for (let number = 0; number < rounds * 4; number++) {
+    inserts[0].run();
+    const begun = performance.now();
+    if (number & 1) await db.synced();
     else synced.get(path);
-    times.synced[wait].push(performance.now() - committed);
-    times.commit[insert].push(committed - begun);
+    times.synced[number & 1].push(performance.now() - begun);
   }
   db.close();
   for (const [name, pair] of Object.entries(times)) {

@@ -1,6 +1,6 @@
 //! The hash of a page, of which the database checksum is made.
 
-use crate::engine::PageNumber;
+use crate::engine::types::PageNumber;
 
 /// The byte of a database file at which SQLite locks; the page around it is never written.
 const LOCK_BYTE: u32 = 0x4000_0000;

@@ -1,7 +1,7 @@
 //! From record bytes to pages, whatever pieces the bytes come in.
 
 use super::{CHECKSUM_BYTES, CHUNK_HEAD_BYTES, HEADER_BYTES, Header, TRAILER_BYTES, TRAILER_MAGIC, lock_page};
-use crate::engine::PageNumber;
+use crate::engine::types::PageNumber;
 use highwater_base::Millis;
 use std::io;
 use thiserror::Error;

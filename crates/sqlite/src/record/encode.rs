@@ -3,7 +3,7 @@
 use super::{
     CHUNK_BYTES_MAX, COMPRESSION_LEVEL, FAST_LEVEL, FAST_PAGES_MAX, Header, TRAILER_MAGIC, lock_page, page_hash,
 };
-use crate::engine::PageNumber;
+use crate::engine::types::PageNumber;
 use highwater_base::Millis;
 use std::io;
 use std::sync::Mutex;

@@ -15,7 +15,7 @@ pub use decode::{Decoder, Event, RecordError};
 pub(crate) use encode::encode_image;
 pub use encode::{Encoder, Sink};
 
-use crate::engine::PageNumber;
+use crate::engine::types::PageNumber;
 use crate::record::decode::field_u32 as u32_at;
 use crate::record::decode::field_u64 as u64_at;
 use highwater_base::Millis;

@@ -85,7 +85,7 @@ impl Replication {
         engine.set_status_source(Arc::new(move || weak.upgrade().map(|this| this.parts()).unwrap_or_default()));
     }
 
-    /// Lets this process send whatever is or becomes pending, whoever committed it.
+    /// Lets this process send whatever is or becomes pending, from any process.
     pub(crate) fn activate(&self) {
         if !self.driver.active.swap(true, SeqCst) {
             self.driver.wake();

@@ -1,4 +1,4 @@
-//! The replicator's status, shared so that every process reports the last attempt, whoever made it.
+//! The replicator's status, shared so that every process reports the last attempt of any.
 
 use super::machine::Snapshot;
 use crate::engine::{StatusParts, wall};

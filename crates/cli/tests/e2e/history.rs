@@ -175,7 +175,7 @@ fn a_snapshot_that_reads_back_corrupt_or_is_killed_after_any_request_loses_nothi
         });
         drop(command);
         assert_eq!(restore(url, &[]).1, 3 + request as u64, "request {request}");
-        if let Some(status) = ended {
+        if let Some(status) = ended.filter(|_| left.load(SeqCst) > 0) {
             assert!(status.success() && request > 12, "{status} at request {request}");
             break;
         }

@@ -43,7 +43,7 @@ pub const CHUNK_BYTES_MAX: usize = 256 << 10;
 const COMPRESSION_LEVEL: i32 = 1;
 
 /// The level for commits of up to [`FAST_PAGES_MAX`] pages, where building entropy tables would cost as much as the
-/// rest of the commit. Their records are about a quarter larger.
+/// rest of the commit. Their records are about a fifth larger.
 const FAST_LEVEL: i32 = -2;
 const FAST_PAGES_MAX: u32 = 16;
 

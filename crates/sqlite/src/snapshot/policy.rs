@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 pub(super) const TAIL_BYTES_MIN: u64 = 1 << 20;
 const PAUSE_MS_MIN: u64 = 2_000;
 const PAUSE_MS_MAX: u64 = 3_600_000;
-/// Snapshots pause this many times as long as they took.
+/// A failed attempt pauses this many times as long as it took. After a success that would make each snapshot longer
+/// than the last under steady load.
 const PAUSE_FACTOR: u64 = 4;
 
 /// The stream's snapshot as last seen, and the result of the last attempt. Times are Unix milliseconds.
@@ -85,8 +86,9 @@ impl State {
     pub(super) fn finish(&mut self, error: Option<String>, now_ms: u64, took_ms: u64) {
         self.failures = if error.is_some() { self.failures.saturating_add(1) } else { 0 };
         self.last_error = error;
+        let wasted_ms = if self.failures > 0 { took_ms } else { 0 };
         self.next_attempt_ms =
-            now_ms + (PAUSE_MS_MIN.max(took_ms * PAUSE_FACTOR) << self.failures.min(12)).min(PAUSE_MS_MAX);
+            now_ms + (PAUSE_MS_MIN.max(wasted_ms * PAUSE_FACTOR) << self.failures.min(12)).min(PAUSE_MS_MAX);
     }
 }
 
@@ -117,7 +119,8 @@ mod tests {
     fn attempts_pause_under_load_and_back_off_after_failures() {
         let mut state = State::default();
         assert!(state.is_due(FACTS, false));
-        state.finish(None, FACTS.now_ms, 1);
+        state.finish(None, FACTS.now_ms, 60_000);
+        assert!(state.is_due(Facts { now_ms: 102_000, ..FACTS }, false));
         assert!(!state.is_due(FACTS, false) && state.is_due(FACTS, true));
         state.finish(Some("forbidden".into()), FACTS.now_ms, 1);
         assert!(!state.is_due(Facts { now_ms: 103_999, ..FACTS }, true));

@@ -9,7 +9,7 @@ pub(crate) mod read;
 use crate::api::{ControlAnswer, Identity, Status, Unavailable, WriteAnswer};
 use crate::route::group_of;
 use crate::shard::{Input, Proposal, ShardCore};
-use crate::threads::{Mail, Reply, Shard, Shared};
+use crate::threads::{Mail, Reply, Shard, Shared, post_batched};
 use forward::{Request, Retry};
 use highwater_base::{GroupId, Incarnation, Millis};
 use highwater_control::View;
@@ -245,7 +245,8 @@ impl Handle {
     /// `NoLeader`, `GroupRestarting`, `HistoryPending`, `ApplyStopped`; nothing was proposed.
     pub fn route(&self, path: &str) -> Result<(), Unavailable> {
         self.check_running()?;
-        if self.forwarding().is_some() {
+        // Hashing the path is needless while every group serves.
+        if self.forwarding().is_some() || self.shared.refusals.iter().all(|code| code.load(Ordering::Relaxed) == 0) {
             return Ok(());
         }
         self.shared.refusal(GroupId(self.group(path))).map_or(Ok(()), Err)
@@ -312,7 +313,7 @@ impl Handle {
     }
 
     pub(crate) fn send(&self, input: Input<Reply>) -> Result<(), Unavailable> {
-        self.check_running().map(|()| self.shard.post(Mail::Input(input)))
+        self.check_running().map(|()| post_batched(&self.shard, input))
     }
 
     fn check_running(&self) -> Result<(), Unavailable> {

@@ -76,3 +76,4 @@ pub use node::Node;
 pub use open::OpenError;
 pub use snapshot::{PartsCommit, SnapshotHasher};
 pub use storage::{ScrubPass, ScrubStatus, StorageFault};
+pub use threads::batch_requests;

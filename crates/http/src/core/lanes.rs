@@ -86,6 +86,7 @@ impl Lane {
         let wakeups = Arc::<Wakeups>::default();
         let own = Arc::clone(&wakeups);
         runtime.spawn(async move { own.deliver().await });
+        runtime.spawn(highwater_node::batch_requests());
         thread::Builder::new().name(format!("http-{number}")).spawn(move || {
             // Either way it ends, nothing is served here any more.
             drop(runtime.block_on(closed));

@@ -275,6 +275,16 @@ pub enum Input<T> {
     JobDone(Box<JobDone>),
 }
 
+impl<T> Input<T> {
+    /// Whether it adds to the next WAL batch, and so can wait for the one in flight.
+    pub(crate) fn is_write(&self) -> bool {
+        match self {
+            Self::Queue { request, .. } => request.is_write(),
+            other => matches!(other, Self::Write { .. }),
+        }
+    }
+}
+
 /// What a shard's core wants done.
 pub enum Output<T> {
     /// Answer a request.

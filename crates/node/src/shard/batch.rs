@@ -8,6 +8,12 @@ use highwater_wal::{AppendError, Location};
 /// seconds, half of what a client waits without progress.
 const FULL_TICKS_MAX: u64 = 50;
 
+/// A batch of this many frames is applied while the disk syncs the next one. For a smaller one, a second pass over the
+/// groups and a thread wake-up cost more than that saves.
+const OVERLAP_FRAMES_MIN: usize = 256;
+/// So is a batch that fills this fraction of a segment, where the disk is the bottleneck.
+const OVERLAP_SEGMENT_DIVISOR: u64 = 256;
+
 impl<T: Token> ShardCore<T> {
     pub(super) fn submit(&mut self, out: &mut Vec<Output<T>>) {
         // Packets first, so that followers write while this node syncs.
@@ -22,11 +28,17 @@ impl<T: Token> ShardCore<T> {
     pub(super) fn appended(&mut self, result: Result<Vec<Location>, AppendError>, now: Now, out: &mut Vec<Output<T>>) {
         match result {
             Ok(locations) => {
-                // The next batch first: the disk works while this one is applied and answered.
-                self.turn_groups(now, out);
+                let bytes: u64 = locations.iter().map(|location| u64::from(location.length)).sum();
+                let overlap = locations.len() >= OVERLAP_FRAMES_MIN
+                    || bytes >= self.options.wal_segment_bytes / OVERLAP_SEGMENT_DIVISOR;
+                if overlap {
+                    self.turn_groups(now, out);
+                }
                 let Some(batch) = self.in_flight.take() else { return };
                 self.full = None;
-                self.submit(out);
+                if overlap {
+                    self.submit(out);
+                }
                 self.persisted(&batch, &locations);
             }
             Err(AppendError::Full { bytes }) => {

@@ -123,10 +123,7 @@ impl<T: Token> ShardCore<T> {
 
     /// Takes one input. What it leads to may come out now or from [`Self::turn`].
     pub fn step(&mut self, now: Now, input: Input<T>, out: &mut Vec<Output<T>>) {
-        self.turn_due |= match &input {
-            Input::Queue { request, .. } => !request.is_write(),
-            other => !matches!(other, Input::Write { .. } | Input::LogRoom(_)),
-        };
+        self.turn_due |= !input.is_write() && !matches!(input, Input::LogRoom(_));
         if matches!(
             input,
             Input::Checkpointed { .. } | Input::Pin { .. } | Input::Export { .. } | Input::Failed(_) | Input::Tick

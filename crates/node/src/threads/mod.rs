@@ -1,11 +1,10 @@
 //! What drives the core in production: its callers, one thread each for the shard, the log, checkpoints, the scrub and
 //! the moves to an object store, and a few for what is not in memory.
 //!
-//! A write's way: its task encodes it and posts it to the shard. If nobody else is there, the task's thread proposes it,
-//! writes it to the log, syncs, applies and goes on with the answer: no other thread is woken. If others are there,
-//! whoever has the core proposes everything that has come; the log's thread takes it as one batch, applies it after the
-//! sync, and wakes the tasks. Nobody waits for a clock.
+//! An event loop posts the requests that it has read together. A lone write is synced and applied on that thread. A batch
+//! goes to the WAL thread, which syncs and applies it, wakes its tasks, and takes the writes that arrived meanwhile.
 
+mod batching;
 mod checkpointer;
 mod loader;
 mod mover;
@@ -13,6 +12,8 @@ mod reply;
 mod scrubber;
 mod shard;
 
+pub use batching::batch_requests;
+pub(crate) use batching::post_batched;
 pub(crate) use checkpointer::{Work, checkpointer};
 pub(crate) use loader::{loaders, pool};
 pub(crate) use mover::Mover;

@@ -11,7 +11,7 @@ use highwater_base::{GroupId, wire};
 use highwater_peer::Channel;
 use highwater_wal::{Frame, WriterHandle};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, TryLockError};
 use std::thread::Thread;
@@ -47,6 +47,8 @@ pub(crate) struct Shard {
     engine: Mutex<Option<Engine>>,
     /// Monotonic milliseconds at which the shard's thread looks in by itself.
     wakes_at: AtomicU64,
+    /// The WAL thread has a batch and takes the inbox afterwards. Writes wait there, which keeps the core in one CPU cache.
+    syncing: AtomicBool,
     thread: OnceLock<Thread>,
 }
 
@@ -110,7 +112,15 @@ impl Shard {
         };
         let writer = shared.writer.clone();
         let (inbox, engine) = (Mutex::default(), Mutex::new(Some(engine)));
-        Arc::new(Self { shared, writer, inbox, engine, wakes_at: AtomicU64::new(0), thread: OnceLock::new() })
+        Arc::new(Self {
+            shared,
+            writer,
+            inbox,
+            engine,
+            wakes_at: AtomicU64::new(0),
+            syncing: AtomicBool::new(false),
+            thread: OnceLock::new(),
+        })
     }
 
     /// What the threads of the node share.
@@ -125,10 +135,20 @@ impl Shard {
 
     /// As [`Self::post`], for inputs that share a turn.
     pub fn post_all(self: &Arc<Self>, inputs: Vec<Input<Reply>>) {
-        if !inputs.is_empty() {
-            self.inbox().extend(inputs.into_iter().map(Mail::Input));
+        if inputs.is_empty() {
+            return;
+        }
+        let only_writes = inputs.iter().all(Input::is_write);
+        self.inbox().extend(inputs.into_iter().map(Mail::Input));
+        if !(only_writes && self.syncing.load(Ordering::SeqCst)) {
             self.drive(Driver::Caller);
         }
+    }
+
+    fn inbox_may_wait(&self) -> bool {
+        let inbox = self.inbox();
+        let syncing = self.syncing.load(Ordering::SeqCst);
+        inbox.iter().all(|mail| syncing && matches!(mail, Mail::Input(input) if input.is_write()))
     }
 
     fn flush(&self, channel: Channel) {
@@ -160,7 +180,7 @@ impl Shard {
                 return;
             }
             let wait_ms = self.wakes_at.load(Ordering::Relaxed).saturating_sub(self.now().monotonic);
-            if self.inbox().is_empty() && wait_ms > 0 {
+            if self.inbox_may_wait() && wait_ms > 0 {
                 std::thread::park_timeout(Duration::from_millis(wait_ms));
             }
         }
@@ -200,7 +220,7 @@ impl Shard {
             self.flush(Channel::Replication);
             // The disk works while the others are answered.
             if let Some(frames) = due.frames {
-                self.append(frames, std::mem::take(&mut writes_here));
+                self.append(frames, std::mem::take(&mut writes_here) && due.answers.is_empty());
             }
             let forwarded = due.answers.iter().any(|(reply, _)| matches!(reply, Reply::Forwarded(..)));
             for (reply, answer) in due.answers {
@@ -212,14 +232,14 @@ impl Shard {
             if due.unfinished {
                 break;
             }
-            if self.inbox().is_empty() {
+            if self.inbox_may_wait() {
                 return;
             }
         }
         self.wake();
     }
 
-    /// One turn with everything that was posted. The log's thread stops where it gets its next batch.
+    /// One turn with everything that was posted. The WAL thread leaves it unfinished if the next batch is ready early.
     fn turn(&self, slot: &mut MutexGuard<'_, Option<Engine>>, driver: Driver) -> Due {
         let Some(engine) = slot.as_mut() else {
             drop(std::mem::take(&mut *self.inbox()));
@@ -319,7 +339,11 @@ impl Shard {
             Ok(result) => self.inbox().push(Mail::Input(Input::Appended(result))),
             Err(frames) => {
                 let shard = Arc::clone(self);
-                let done = move |result| shard.post_as(Mail::Input(Input::Appended(result)), Driver::Log);
+                self.syncing.store(true, Ordering::SeqCst);
+                let done = move |result| {
+                    shard.syncing.store(false, Ordering::SeqCst);
+                    shard.post_as(Mail::Input(Input::Appended(result)), Driver::Log);
+                };
                 self.writer.submit(frames, Box::new(done));
             }
         }

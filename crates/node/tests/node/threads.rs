@@ -142,6 +142,37 @@ fn parallel_writers_get_distinct_offsets_and_share_syncs() {
 }
 
 #[test]
+fn writers_on_one_thread_share_syncs_in_small_and_large_batches() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let node = open(directory.path()).expect("opens");
+    let handle = node.handle();
+    let event_loop = Builder::new_current_thread().enable_all().build().expect("a runtime");
+    event_loop.spawn(highwater_node::batch_requests());
+    for writers in [20u16, 600] {
+        let path = format!("s{writers}");
+        event_loop.block_on(create(&handle, &path));
+        let before = handle.status().wal_syncs;
+        let tasks = Vec::from_iter((0..writers).map(|writer| {
+            let (handle, path) = (handle.clone(), path.clone());
+            event_loop.spawn(async move { handle.write(path, append(&writer.to_le_bytes(), None)).await })
+        }));
+        for task in tasks {
+            event_loop.block_on(task).expect("ends").expect("serves").result.expect("taken");
+        }
+        let syncs = handle.status().wal_syncs - before;
+        assert!(syncs * 4 <= u64::from(writers), "{syncs} syncs for {writers} writes");
+        assert_eq!(
+            event_loop.block_on(content(&handle, &path)),
+            Vec::from_iter((0..writers).flat_map(u16::to_le_bytes))
+        );
+    }
+    // Without its batching task, the thread posts directly again.
+    drop(event_loop);
+    runtime().block_on(create(&handle, "later"));
+    node.shutdown().expect("a clean end");
+}
+
+#[test]
 fn a_second_server_on_the_directory_is_refused_in_words() {
     let directory = tempfile::tempdir().expect("a directory");
     let node = open(directory.path()).expect("opens");

@@ -39,7 +39,6 @@ pub(crate) fn serves(head: &Parts) -> bool {
 }
 
 /// Sends a browser from `/` to the console.
-pub(crate) fn redirect(request: &axum::extract::Request) -> Option<Response> {
-    is_browser_at_root(request.method(), request.uri().path(), request.headers())
-        .then(|| Redirect::to("/console").into_response())
+pub(crate) fn redirect(head: &Parts) -> Option<Response> {
+    is_browser_at_root(&head.method, head.uri.path(), &head.headers).then(|| Redirect::to("/console").into_response())
 }

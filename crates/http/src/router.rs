@@ -22,12 +22,13 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
-use axum::http::{Method, header};
+use axum::http::{HeaderValue, Method, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use highwater_control::Scope;
 use highwater_node::Handle;
 use hyper::body::Body as _;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 /// Builds the routes of a service that calls the node's `Handle` directly.
@@ -70,10 +71,14 @@ impl<S: Service> App<S> {
         let app = Arc::new(self.clone());
         let direct = move |request: Request| -> Answering {
             let app = Arc::clone(&app);
+            let (exchange, mut head, body) = Exchange::begin(&app.context, request);
             Box::pin(async move {
-                let head = *request.method() == Method::HEAD;
-                let response = around(&app.context, request, |request| fallback(&app, request)).await;
-                Ok(if head { without_body(response) } else { response })
+                let response = match body {
+                    Ok(body) => fallback(&app, &mut head, body).await,
+                    Err(rejection) => *rejection,
+                };
+                let response = exchange.end(&app.context, response).await;
+                Ok(if head.method == Method::HEAD { without_body(response) } else { response })
             })
         };
         Routes { others: routes(self), direct: Some(Arc::new(direct)) }
@@ -97,12 +102,20 @@ fn routes<S: Service>(app: App<S>) -> Router {
     let app = Arc::new(app);
     router
         .method_not_allowed_fallback(async || Error::method_not_allowed("GET, HEAD"))
-        .fallback(move |request: Request| async move { fallback(&app, request).await })
+        .fallback(move |request: Request| async move {
+            let (mut head, body) = request.into_parts();
+            fallback(&app, &mut head, body).await
+        })
         .layer(layer)
 }
 
 async fn layer<S: Service>(State(context): State<Context<S>>, request: Request, next: Next) -> Response {
-    around(&context, request, |request| next.run(request)).await
+    let (exchange, head, body) = Exchange::begin(&context, request);
+    let response = match body {
+        Ok(body) => next.run(Request::from_parts(head, body)).await,
+        Err(rejection) => *rejection,
+    };
+    exchange.end(&context, response).await
 }
 
 /// The answer to HEAD: how long the body would be, and none.
@@ -116,58 +129,79 @@ fn without_body(mut response: Response) -> Response {
     response
 }
 
-/// Around every request: whether it may be answered, its body's end, and what browsers are told.
-async fn around<S: Service, F>(context: &Context<S>, request: Request, answer: impl FnOnce(Request) -> F) -> Response
-where
-    F: Future<Output = Response>,
-{
-    let streams = below_streams(request.uri().path()).is_some();
-    let xrpc = is_xrpc(request.uri().path());
-    let method = request.method().clone();
-    let plain_post = method == Method::POST && !request.headers().contains_key(header::ORIGIN);
-    let (request, leftover) = drain::watch(request);
-    let (mut head, body) = request.into_parts();
-    let arrival = arrive(&mut head);
-    let observed = Observed::begin(&head, &arrival);
-    let credential = head.headers.get(header::AUTHORIZATION).cloned();
-    let Judged { open, pages, body } = judge(context, &mut head, &arrival, body);
-    let mut response = match body {
-        Ok(body) => answer(Request::from_parts(head, body)).await,
-        Err((error, body)) => {
-            drop(body);
-            if xrpc {
+/// What happens before and after every handler. Two calls rather than one wrapper, whose future would hold several
+/// copies of the request.
+struct Exchange {
+    streams: bool,
+    xrpc: bool,
+    is_head: bool,
+    plain_post: bool,
+    open: bool,
+    pages: Pages,
+    leftover: Option<drain::Leftover>,
+    observed: Observed,
+    client: IpAddr,
+    credential: Option<HeaderValue>,
+}
+
+impl Exchange {
+    /// Authorizes a request. Returns its body, or the response that rejects it.
+    fn begin<S: Service>(context: &Context<S>, request: Request) -> (Self, Parts, Result<Body, Box<Response>>) {
+        let (request, leftover) = drain::watch(request);
+        let (mut head, body) = request.into_parts();
+        let arrival = arrive(&mut head);
+        let observed = Observed::begin(&head, &arrival);
+        let Judged { open, pages, body } = judge(context, &mut head, &arrival, body);
+        let exchange = Self {
+            streams: below_streams(head.uri.path()).is_some(),
+            xrpc: is_xrpc(head.uri.path()),
+            is_head: head.method == Method::HEAD,
+            plain_post: head.method == Method::POST && !head.headers.contains_key(header::ORIGIN),
+            open,
+            pages,
+            leftover,
+            observed,
+            client: arrival.client,
+            credential: head.headers.get(header::AUTHORIZATION).cloned(),
+        };
+        let body = body.map_err(|(error, _)| {
+            Box::new(if exchange.xrpc {
                 mount::refusal(&error)
             } else if is_queue_api(head.uri.path()) {
                 queues::rejection(&head, error)
             } else {
                 error.into_response()
+            })
+        });
+        (exchange, head, body)
+    }
+
+    /// Adds the shared headers, counts the response, and drains an unread body.
+    async fn end<S: Service>(self, context: &Context<S>, mut response: Response) -> Response {
+        if self.streams {
+            if self.is_head && (self.open || auth::may_name(response.status())) {
+                identify(response.headers_mut(), context.service.identity());
+            }
+            if self.plain_post && response.status().is_success() && response.body().is_end_stream() {
+                cors::mark_plain_append(response.headers_mut());
+            } else {
+                cors::mark_stream(response.headers_mut(), &self.pages);
             }
         }
-    };
-    if streams {
-        if method == Method::HEAD && (open || auth::may_name(response.status())) {
-            identify(response.headers_mut(), context.service.identity());
+        if self.xrpc {
+            cors::mark_shared(response.headers_mut());
         }
-        if plain_post && response.status().is_success() && response.body().is_end_stream() {
-            cors::mark_plain_append(response.headers_mut());
-        } else {
-            cors::mark_stream(response.headers_mut(), &pages);
+        cors::mark(response.headers_mut());
+        self.observed.end(&context.counts, &context.traffic, &context.options, &response);
+        if let Some(leftover) = self.leftover {
+            response = leftover.follow(response, &context.options);
         }
+        // The PDS limits failed requests itself.
+        if !self.open && !self.xrpc && auth::refuses(&response) {
+            Box::pin(context.guard.hold(auth::asker(self.credential.as_ref(), self.client))).await;
+        }
+        response
     }
-    if xrpc {
-        cors::mark_shared(response.headers_mut());
-    }
-    cors::mark(response.headers_mut());
-    observed.end(&context.counts, &context.traffic, &context.options, &response);
-    let response = match leftover {
-        Some(leftover) => leftover.follow(response, &context.options),
-        None => response,
-    };
-    // Whoever asks below `/xrpc` in vain is judged, and limited, by whoever answers there.
-    if !open && !xrpc && auth::refuses(&response) {
-        Box::pin(context.guard.hold(auth::asker(credential.as_ref(), &arrival))).await;
-    }
-    response
 }
 
 /// What was found of a request's head.
@@ -241,24 +275,24 @@ fn arrive(head: &mut Parts) -> Arrival {
 }
 
 /// Streams have paths of any depth in any spelling, so they are told apart here rather than by the router.
-async fn fallback<S: Service>(app: &App<S>, request: Request) -> Response {
-    if let Some(redirect) = console::redirect(&request) {
+async fn fallback<S: Service>(app: &App<S>, head: &mut Parts, body: Body) -> Response {
+    if let Some(redirect) = console::redirect(head) {
         return redirect;
     }
-    let path = request.uri().path();
+    let path = head.uri.path();
     if is_xrpc(path) || is_operator(path) {
-        let arrival = Arrival::of(request.extensions());
-        return Box::pin(mount::answer(app.mounted.as_deref(), &arrival, request)).await;
+        let arrival = Arrival::of(&head.extensions);
+        return Box::pin(mount::answer(app.mounted.as_deref(), &arrival, Request::from_parts(head.clone(), body)))
+            .await;
     }
-    let (mut head, body) = request.into_parts();
     if below_streams(head.uri.path()).is_none() {
         if let Some(queues) = app.queues.as_ref().filter(|_| is_queue_api(head.uri.path())) {
-            return Box::pin(queues::dispatch(queues, &head, body)).await;
+            return Box::pin(queues::dispatch(queues, head, body)).await;
         }
         return Error::new(Code::NotFound, "unknown path; streams are under /v1/stream/ and queues under /v1/queues")
             .into_response();
     }
     // Everything that needs no body drops it before its answer is made, so that what is left of it can follow.
-    let answer = streams::dispatch(&app.streams, &mut head, body).await;
+    let answer = streams::dispatch(&app.streams, head, body).await;
     answer.unwrap_or_else(|error| error.towards(&head.uri).into_response())
 }

@@ -252,13 +252,14 @@ impl Service for Handle {
         Self::early(self, path, incarnation, key).await
     }
 
-    async fn write(
+    // Not `async`, which would keep a second copy of the arguments in every append's future.
+    fn write(
         &self,
         path: String,
         operation: Operation,
         admission: Admission,
-    ) -> Result<WriteAnswer, Unavailable> {
-        self.write_admitted(path, operation, admission).await
+    ) -> impl Future<Output = Result<WriteAnswer, Unavailable>> {
+        self.write_admitted(path, operation, admission)
     }
 
     async fn head(&self, path: &str) -> Result<Result<Head, Refusal>, Unavailable> {

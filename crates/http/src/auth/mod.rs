@@ -31,6 +31,7 @@ use highwater_node::usage::{RateLimiter, Spent};
 use patience::Patience;
 use rates::Rates;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::watch;
@@ -163,9 +164,9 @@ pub(crate) fn refuses(response: &Response) -> bool {
 }
 
 /// Who asks, for telling repeats: from where, and with what.
-pub(crate) fn asker(credential: Option<&HeaderValue>, arrival: &Arrival) -> u64 {
+pub(crate) fn asker(credential: Option<&HeaderValue>, client: IpAddr) -> u64 {
     let mut asker = DefaultHasher::new();
-    (arrival.client, credential.map(HeaderValue::as_bytes)).hash(&mut asker);
+    (client, credential.map(HeaderValue::as_bytes)).hash(&mut asker);
     asker.finish()
 }
 

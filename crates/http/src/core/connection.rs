@@ -9,12 +9,12 @@ use crate::core::places::Places;
 use crate::core::routes::{Answering, Routes};
 use crate::core::timed::{Held, Timed};
 use crate::core::traffic::{self, Traffic};
+use crate::core::wakeups::rarely;
 use axum::body::Body;
 use axum::http::{StatusCode, header};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
-use hyper_util::server::graceful::Watcher;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -66,20 +66,19 @@ impl Gate {
         tls: Option<TlsAcceptor>,
         front: Arc<Front>,
         routes: Routes,
-        watcher: Watcher,
     ) {
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%error, "cannot set TCP_NODELAY");
         }
         let arrival = Arrival::new(peer, tls.is_some(), front);
-        let Some(tls) = tls else { return self.speak(stream, held, (routes, arrival), watcher).await };
+        let Some(tls) = tls else { return self.speak(stream, held, (routes, arrival)).await };
         let patience = Duration::from_millis(self.options.handshake_ms_max);
         let shaken = tokio::select! {
             () = self.closing.wait() => return,
             shaken = tokio::time::timeout(patience, tls.accept(stream)) => shaken,
         };
         let reason = match shaken {
-            Ok(Ok(stream)) => return self.speak(stream, held, (routes, arrival), watcher).await,
+            Ok(Ok(stream)) => return self.speak(stream, held, (routes, arrival)).await,
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("timed out after {} ms", self.options.handshake_ms_max),
         };
@@ -89,7 +88,7 @@ impl Gate {
         }
     }
 
-    async fn speak<T>(&self, io: T, held: Held, (routes, arrival): (Routes, Arrival), watcher: Watcher)
+    async fn speak<T>(&self, io: T, held: Held, (routes, arrival): (Routes, Arrival))
     where
         T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
@@ -98,7 +97,16 @@ impl Gate {
         let mut builder = self.builder.clone();
         builder.http1().timer(HeadTimer::default());
         let connection = builder.serve_connection_with_upgrades(TokioIo::new(timed), service).into_owned();
-        if let Err(error) = watcher.watch(connection).await {
+        let mut connection = std::pin::pin!(connection);
+        let ended = tokio::select! {
+            biased;
+            () = rarely(self.closing.wait()) => {
+                connection.as_mut().graceful_shutdown();
+                connection.await
+            }
+            ended = connection.as_mut() => ended,
+        };
+        if let Err(error) = ended {
             if is_stall(&*error) {
                 traffic::count(&self.traffic.readers_cut);
             }

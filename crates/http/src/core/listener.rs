@@ -12,7 +12,6 @@ use crate::core::tls::{Reloaded, Standing, Tls};
 use crate::core::traffic::{self, Traffic};
 use axum::Router;
 use highwater_base::Millis;
-use hyper_util::server::graceful::GracefulShutdown;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
@@ -101,20 +100,15 @@ pub(crate) async fn listen(
         let (tls, open) = (listener.tls.is_some(), listener.front.open);
         tracing::info!(event = "listening", %address, tls, open, streams, admin, xrpc, "listening");
     }
-    let graceful = Arc::new(GracefulShutdown::new());
     let mut accepting = JoinSet::new();
     for listener in listeners {
-        accepting.spawn(accept(gate.clone(), lanes.clone(), listener, routes.clone(), graceful.clone()));
+        accepting.spawn(accept(gate.clone(), lanes.clone(), listener, routes.clone()));
     }
     shutdown.await;
     gate.closing.begin();
     let mut connections = accepting.join_all().await;
     let end = Duration::from_millis(gate.options.shutdown_ms_max);
-    // Whoever accepted held the only others.
-    let graceful = Arc::into_inner(graceful).unwrap_or_default();
     let ended = async {
-        graceful.shutdown().await;
-        // A connection that became a socket is not among those that are watched; it has its place until it ends.
         while gate.traffic.open.load(Ordering::Relaxed) > 0 {
             tokio::time::sleep(Duration::from_millis(SOCKETS_LOOK_MS)).await;
         }
@@ -130,13 +124,7 @@ pub(crate) async fn listen(
 }
 
 /// Accepts connections until the server stops, and gives those that are left.
-async fn accept(
-    gate: Arc<Gate>,
-    lanes: Arc<Lanes>,
-    listener: Listener,
-    routes: Routes,
-    graceful: Arc<GracefulShutdown>,
-) -> JoinSet<()> {
+async fn accept(gate: Arc<Gate>, lanes: Arc<Lanes>, listener: Listener, routes: Routes) -> JoinSet<()> {
     let mut connections = JoinSet::new();
     let front = Arc::new(listener.front);
     let public = front.services.streams || front.services.xrpc;
@@ -162,9 +150,9 @@ async fn accept(
         };
         let present = gate.traffic.enter();
         let (gate, tls) = (gate.clone(), listener.tls.as_ref().map(Tls::acceptor));
-        let (front, routes, watcher) = (front.clone(), routes.clone(), graceful.watcher());
+        let (front, routes) = (front.clone(), routes.clone());
         let held = Held::new((place, present));
-        let serve = move |stream| async move { gate.serve(stream, (peer, held), tls, front, routes, watcher).await };
+        let serve = move |stream| async move { gate.serve(stream, (peer, held), tls, front, routes).await };
         if let Err(error) = lanes.spawn(&mut connections, stream, serve) {
             tracing::warn!(event = "accept_failed", %error, "a connection could not be served");
         }

@@ -184,6 +184,12 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Timed<T> {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        // `send` skips the file system layer that `writev` passes, which costs more than a short copy.
+        let mut short = [0; 1_024];
+        if slices.iter().map(|slice| slice.len()).sum::<usize>() <= short.len() {
+            let length = io::Write::write_vectored(&mut &mut short[..], slices)?;
+            return self.poll_write(cx, &short[..length]);
+        }
         let this = self.get_mut();
         let written = Pin::new(&mut this.io).poll_write_vectored(cx, slices);
         this.bound(cx, written, |taken| *taken)

@@ -12,7 +12,7 @@ use highwater_node::WriteAnswer;
 use highwater_stream::{ClosedEpoch, Created, Outcome, Receipt};
 
 /// Headers of an answer to a write, with those that every answer of a stream gets.
-const HEADERS_USUAL: usize = 16;
+const HEADERS_USUAL: usize = 12;
 
 /// Renders the answer to a write.
 ///

@@ -23,6 +23,7 @@ use hyper::body::Body as _;
 const EARLY_BYTES_MIN: u64 = 64 << 10;
 
 /// What the head of an append says.
+#[derive(Default)]
 struct AppendHead {
     incarnation: Option<Incarnation>,
     producer: Option<ProducerKey>,
@@ -33,6 +34,10 @@ struct AppendHead {
 
 impl AppendHead {
     fn parse(headers: &HeaderMap) -> Result<Self, Error> {
+        // One pass over the names is cheaper than seven lookups that usually miss.
+        if !headers.keys().any(|name| ["stream-", "producer-"].iter().any(|prefix| name.as_str().starts_with(prefix))) {
+            return Ok(Self { content_type: fields::content_type(headers)?, ..Self::default() });
+        }
         Ok(Self {
             incarnation: fields::incarnation(headers)?,
             producer: fields::producer(headers)?,
@@ -66,7 +71,7 @@ pub(crate) async fn append<S: Service>(
     let digest = asked.producer.as_ref().and_then(|key| key.digest);
     let digest_matches = body::digest_matches(&whole.bytes, digest).await;
     let is_json = asked.content_type.as_deref().is_some_and(is_json);
-    let (body, fault) = if is_json { messages(whole.bytes).await } else { (whole.bytes, None) };
+    let (body, fault) = if is_json { Box::pin(messages(whole.bytes)).await } else { (whole.bytes, None) };
     let body_fault = if digest_matches { fault.map(Fault::kind) } else { Some(BodyFault::DigestMismatch) };
     let operation = Operation::Append(Append {
         incarnation: asked.incarnation,

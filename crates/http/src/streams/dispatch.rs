@@ -26,12 +26,12 @@ pub(crate) async fn dispatch<S: Service>(app: &Streams<S>, head: &mut Parts, bod
         return Box::pin(subscriptions::serve(app, head, body)).await;
     }
     let target = path::parse(encoded)?;
-    let authority = Authority::of(head)?.permit(scopes(&target, &head.method), target.stream())?;
-    if let Some(stored) = head.extensions.get_mut() {
-        authority.clone_into(stored);
+    if let Some(authority) = head.extensions.get_mut::<Authority>().filter(|authority| !authority.is_open()) {
+        *authority = authority.permit(scopes(&target, &head.method), target.stream())?;
     }
+    let authority = Authority::of(head)?;
     auth::check_quota(&app.service, &authority.view, target.stream(), &head.method, &body)?;
-    let mut response = serve(app, target, &authority, head, body).await?;
+    let mut response = serve(app, target, authority, head, body).await?;
     if !authority.is_open() {
         auth::make_private(response.headers_mut());
     }

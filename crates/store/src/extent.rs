@@ -17,6 +17,12 @@ pub(crate) const SETTLED_BYTES: u64 = 4 << 20;
 /// Trailing extents of one size class that a run of that class leaves alone.
 pub(crate) const CLASS_EXTENTS_MAX: usize = 3;
 
+/// Runs of the two largest classes wait until they add up to a settled extent, which saves a busy stream a copy.
+const LARGE_BYTES: u64 = 256 << 10;
+
+/// Unsettled extents that may wait for that.
+const LARGE_EXTENTS_MAX: usize = 2 * CLASS_EXTENTS_MAX;
+
 /// A contiguous part of an object, laid down by one checkpoint as one run of blocks of a data file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FileExtent {
@@ -94,8 +100,8 @@ fn class(length: u64) -> u32 {
 
 /// How many of an object's extents stay when `added` bytes are moved behind them; the others go into the new run.
 ///
-/// Afterwards an object has at most [`CLASS_EXTENTS_MAX`] extents of each class between small and settled, and one small
-/// one, behind its last settled extent; a byte moves at most once for each class.
+/// Afterwards at most 16 extents follow the last settled one: [`LARGE_EXTENTS_MAX`] up to the last large one,
+/// [`CLASS_EXTENTS_MAX`] of each lower class, and one small one.
 pub(crate) fn kept(extents: &[FileExtent], added: u64) -> usize {
     let (mut keep, mut run) = (extents.len(), added);
     loop {
@@ -103,7 +109,18 @@ pub(crate) fn kept(extents: &[FileExtent], added: u64) -> usize {
         let trailing = extents[..keep].iter().rev().map(|extent| class(u64::from(extent.length)));
         let small = trailing.clone().take_while(|class| *class == 0).count();
         let alike = trailing.take_while(|class| *class <= own && *class < 6).count();
-        let take = if own == 6 || alike >= CLASS_EXTENTS_MAX { alike } else { small };
+        let open = extents[..keep]
+            .iter()
+            .rev()
+            .map(|extent| u64::from(extent.length))
+            .take_while(|length| *length < SETTLED_BYTES);
+        let take = match open.fold((0, run), |(count, bytes), length| (count + 1, bytes + length)) {
+            _ if run < LARGE_BYTES && alike >= CLASS_EXTENTS_MAX => alike,
+            _ if run < LARGE_BYTES => small,
+            (count, SETTLED_BYTES..) => count,
+            (count @ LARGE_EXTENTS_MAX.., _) => alike.max(count + 1 - LARGE_EXTENTS_MAX),
+            _ => small,
+        };
         if take == 0 {
             return keep;
         }
@@ -185,6 +202,22 @@ mod tests {
         }
         let (worst, _) = grow(30_000, || 100);
         assert!(worst <= 16, "{worst}");
+    }
+
+    #[test]
+    fn a_busy_stream_is_copied_once_at_most() {
+        for added in [700 << 10, 900 << 10, 1 << 20, 3 << 20] {
+            let (_, written) = grow(300, || added);
+            assert!(written < 2.0, "{added}: each byte written {written} times");
+        }
+    }
+
+    #[test]
+    fn bursts_between_trickles_keep_few_extents() {
+        let mut random = SplitMix::new(5);
+        let sizes = [100, 5_000, 5_000, 5_000, 20_000, 20_000, 70_000, 300_000, 1 << 20];
+        let (worst, written) = grow(200_000, || sizes[random.below(sizes.len() as u64) as usize]);
+        assert!(worst <= 16 && written < 7.0, "{worst} {written}");
     }
 
     #[test]

@@ -160,9 +160,11 @@ impl Checkpoint {
         let taken_in = taken_in.unwrap_or_default();
         writer.begin(key, first.start - taken_in.len() as u64, last.end());
         writer.push(&taken_in).map_err(write_fault)?;
+        let (mut payload, mut scratch) = (Vec::new(), Vec::new());
         for extent in moving {
-            let payload =
-                log.read(extent.source).map_err(|source| (CheckpointFault::Log { object: key, source }, true))?;
+            payload.clear();
+            log.read_into(extent.source, &mut payload, &mut scratch)
+                .map_err(|source| (CheckpointFault::Log { object: key, source }, true))?;
             let Some(part) = payload.get(extent.within.start as usize..extent.within.end as usize) else {
                 let source = LogError::Failed("the WAL frame is shorter than its payload range".into());
                 return Err((CheckpointFault::Log { object: key, source }, true));
@@ -178,7 +180,7 @@ impl Checkpoint {
     /// If one is damaged, all stay where they are: whoever reads them hears of it, and the log is not held up. So they do if
     /// one has moved to the object store since.
     fn take_in(&self, key: u64, absorbed: &[FileExtent]) -> Result<Option<Vec<u8>>, Failure> {
-        let mut bytes = Vec::new();
+        let mut bytes = Vec::with_capacity(absorbed.iter().map(|extent| extent.length as usize).sum());
         for extent in absorbed {
             match self.files.read_local(key, extent, extent.start..extent.end(), &mut bytes) {
                 Ok(()) => {}

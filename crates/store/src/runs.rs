@@ -227,6 +227,8 @@ impl<'a> RunWriter<'a> {
         output.position += output.buffer.len() as u32;
         output.unsynced += output.buffer.len() as u64;
         output.buffer.clear();
+        // Keeps the disk busy while the next buffer is filled.
+        output.file.start_writeback();
         if output.unsynced >= SYNC_BYTES { self.settle() } else { Ok(()) }
     }
 

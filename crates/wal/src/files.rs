@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const RESERVE_BYTES: usize = 64 << 10;
-/// Bytes of one write while a file is zeroed: large enough to be cheap, small enough for a buffer.
-const ZEROS_BYTES: u64 = 1 << 20;
-/// Bytes of zeros that are synced at once: about four milliseconds of a disk that syncs of batches share.
-const ZEROS_SYNCED_BYTES: u64 = 8 << 20;
+/// Bytes of one write while a file is zeroed. Linux sizes its cache folios by it, and a small append to a large folio is slow.
+const ZEROS_BYTES: u64 = 128 << 10;
+/// Bytes of zeros that are synced at once. An append may have to wait for them.
+const ZEROS_SYNCED_BYTES: u64 = 1 << 20;
 
 /// What failed, and how.
 #[derive(Debug)]

@@ -258,8 +258,8 @@ impl Store {
 
     /// Object offset behind an object's last byte, if it has bytes.
     fn end(&self, object: u64) -> Option<u64> {
-        let (stored, moving, fresh) = self.parts(object);
-        let end = fresh.last().or(moving.last()).map(LogExtent::end).or(stored.last().map(FileExtent::end))?;
+        let logged = self.fresh.get(&object).and_then(|fresh| fresh.last()).or_else(|| self.moving(object).last());
+        let end = logged.map(LogExtent::end).or_else(|| self.residents.extents(object).last().map(FileExtent::end))?;
         // What a checkpoint is moving stays although all of it, and what was behind it, was given up.
         Some(self.fronts.get(&object).map_or(end, |front| end.max(*front)))
     }

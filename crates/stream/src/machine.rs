@@ -365,7 +365,8 @@ impl Machine {
 
     /// The streams of a name in memory.
     fn named(&self, name: u64) -> impl Iterator<Item = u64> + '_ {
-        self.names.range((name, 0)..=(name, u64::MAX)).map(|(_, object)| *object)
+        // An open range searches the tree once.
+        self.names.range((name, 0)..).take_while(move |(key, _)| *key == name).map(|(_, object)| *object)
     }
 
     /// The object of the stream at a path, over or not.

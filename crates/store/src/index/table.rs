@@ -76,7 +76,9 @@ impl Table {
     /// The blocks in which a key may be, in order: none if it is certainly nowhere.
     pub fn candidates(&self, key: u64) -> impl Iterator<Item = usize> {
         let end = self.entries.partition_point(|entry| entry.first <= key);
-        (self.start(key).min(end)..end).filter(move |number| self.passes(*number, key))
+        // An object may begin in the block before the first one that begins with it.
+        let start = self.entries[..end].iter().rposition(|entry| entry.first < key).unwrap_or(0);
+        (start..end).filter(move |number| self.passes(*number, key))
     }
 
     pub fn removes(&self, key: u64) -> bool {

@@ -34,11 +34,9 @@ impl View {
 
     /// Whether it may hold an object; `false` is certain.
     pub fn may_hold(&self, key: u64) -> bool {
-        self.layers
-            .iter()
-            .rev()
-            .find(|layer| layer.candidates(key).next().is_some())
-            .is_some_and(|layer| !layer.removes(key))
+        // Oldest first, because most objects are in the base.
+        let removed = self.layers.iter().rposition(|layer| layer.removes(key));
+        self.layers[removed.map_or(0, |layer| layer + 1)..].iter().any(|layer| layer.candidates(key).next().is_some())
     }
 
     /// What it says of these objects, in the order of `keys`. A block that holds several is read once.
@@ -47,15 +45,15 @@ impl View {
     pub fn find(&self, keys: &[u64]) -> Result<Vec<Option<Image>>, ScanError> {
         let mut order = Vec::from_iter(keys.iter().copied().zip(0..));
         order.sort_unstable();
-        let mut images = vec![None; keys.len()];
+        let (mut images, mut block) = (vec![None; keys.len()], Vec::new());
         for (layer, table) in self.layers.iter().enumerate() {
-            let (mut loaded, mut body) = (None, Bytes::new());
+            let mut loaded = None;
             for (key, index) in &order {
                 for number in table.candidates(*key) {
                     if loaded.replace(number) != Some(number) {
-                        body = self.block(layer, number)?.0;
+                        self.read_block(layer, number, &mut block)?;
                     }
-                    Record::apply_all(&body, *key, &mut images[*index])
+                    Record::apply_all(&block[HEADER_BYTES..], *key, &mut images[*index])
                         .or_else(|error| damaged(table.place(number).0, error.to_string()))?;
                 }
             }
@@ -65,10 +63,17 @@ impl View {
 
     /// The verified body of a block, and whether it is its layer's last.
     pub(super) fn block(&self, layer: usize, number: usize) -> Result<(Bytes, bool), ScanError> {
+        let mut bytes = Vec::new();
+        let last = self.read_block(layer, number, &mut bytes)?;
+        Ok((Bytes::from(bytes).slice(HEADER_BYTES..), last))
+    }
+
+    /// The same with its header, into a reused buffer.
+    fn read_block(&self, layer: usize, number: usize, bytes: &mut Vec<u8>) -> Result<bool, ScanError> {
         let table = &self.layers[layer];
         let (position, length) = table.place(number);
-        let mut bytes = vec![0; length as usize];
-        if self.file.read_at(&mut bytes, position)? < bytes.len() {
+        bytes.resize(length as usize, 0);
+        if self.file.read_at(bytes, position)? < bytes.len() {
             return damaged(position, "an index block is truncated");
         }
         let header = bytes.first_chunk::<HEADER_BYTES>().map(BlockHeader::decode);
@@ -79,11 +84,11 @@ impl View {
         {
             return damaged(position, "the block belongs to another position or index");
         }
-        let body = Bytes::from(bytes).slice(HEADER_BYTES..);
-        if body.len() != header.body_bytes as usize || crc32c::crc32c(&body) != header.body_sum {
+        let body = &bytes[HEADER_BYTES..];
+        if body.len() != header.body_bytes as usize || crc32c::crc32c(body) != header.body_sum {
             return damaged(position, "checksum mismatch in an index block");
         }
-        Ok((body, header.last))
+        Ok(header.last)
     }
 }
 

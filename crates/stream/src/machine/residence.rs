@@ -91,7 +91,7 @@ impl Machine {
             _ => {}
         }
         let mut missing = self.missing_at(&command.path, stored);
-        if missing.is_empty() {
+        if missing.is_empty() && !matches!(command.operation, Operation::Append(_)) {
             self.missing_beside(command, stored, &mut missing);
         }
         missing

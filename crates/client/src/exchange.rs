@@ -5,13 +5,12 @@ use crate::headers::Headers;
 use crate::nodes::Nodes;
 use crate::roots;
 use crate::token::{TokenId, TokenSource, token_id};
-use crate::transport::{PatientConnector, probe};
+use crate::transport::{PatientConnector, ResolveOnConnect, probe};
 use rustls::pki_types::CertificateDer;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
-use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::RustlsConnector;
 use ureq::{Agent, http};
 
@@ -206,7 +205,6 @@ impl Connect {
             .max_redirects_will_error(false)
             // A proxy named by the host program's environment was not meant for us, least of all on loopback.
             .proxy(None)
-            .timeout_resolve(Some(patience))
             .max_idle_connections(1)
             .max_idle_connections_per_host(1)
             .max_idle_age(Duration::from_secs(60))
@@ -214,7 +212,7 @@ impl Connect {
             .tls_config(TlsConfig::builder().root_certs(roots.clone()).build())
             .build();
         let connector = PatientConnector::new(patience, Arc::clone(tls), probes);
-        Agent::with_parts(config, connector, DefaultResolver::default())
+        Agent::with_parts(config, connector, ResolveOnConnect)
     }
 }
 

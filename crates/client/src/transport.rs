@@ -6,10 +6,13 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use ureq::config::Config;
+use ureq::http::Uri;
+use ureq::unversioned::resolver::{DefaultResolver, ResolvedSocketAddrs, Resolver};
 use ureq::unversioned::transport::{
     Buffers, ConnectionDetails, Connector, LazyBuffers, NextTimeout, RustlsConnector, Transport,
 };
-use ureq::{Agent, Error};
+use ureq::{Agent, Error, Timeout};
 
 /// Bytes of a connection's buffer in each direction; large bodies pass through in pieces of it.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -29,6 +32,17 @@ pub(crate) fn probe(agent: &Agent, origin: &str) -> Result<bool, Error> {
     // Read only so that the connection can be reused.
     drop(response.body_mut().with_config().limit(BUFFER_BYTES as u64).read_to_vec());
     Ok(!response.status().is_server_error())
+}
+
+/// Leaves DNS to the connector. ureq calls its resolver for every request, even on a pooled connection, and the default
+/// one starts a thread each time.
+#[derive(Debug)]
+pub(crate) struct ResolveOnConnect;
+
+impl Resolver for ResolveOnConnect {
+    fn resolve(&self, _: &Uri, _: &Config, _: NextTimeout) -> Result<ResolvedSocketAddrs, Error> {
+        Ok(self.empty())
+    }
 }
 
 /// Opens TCP connections whose every wait ends after `patience` without progress, and wraps them in TLS for `https`.
@@ -57,7 +71,8 @@ impl Connector for PatientConnector {
         let mut failure = io::Error::from(io::ErrorKind::AddrNotAvailable);
         let probed = self.probes.clone().map(|agent| (agent, split_origin(&details.uri.to_string()).0.to_owned()));
         let timeout = if probed.is_some() { self.patience.min(FAILOVER_CONNECT_TIMEOUT) } else { self.patience };
-        for address in &details.addrs {
+        let lookup = NextTimeout { after: self.patience.into(), reason: Timeout::Resolve, ..details.timeout };
+        for address in &DefaultResolver::default().resolve(details.uri, details.config, lookup)? {
             match TcpStream::connect_timeout(address, timeout) {
                 Ok(stream) => {
                     stream.set_nodelay(true)?;

@@ -6,10 +6,9 @@ use std::sync::atomic::{AtomicPtr, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-/// Threads at the most. Each is blocked on one request nearly all of its time: at 5 ms a round trip, sixteen carry 3,200
-/// appends a second, so that 128 busy databases wait 40 ms for their turns. A server that does not answer holds one for ten
-/// seconds, so a handful of such databases leaves the others alone. An idle process keeps one.
-const THREADS_MAX: usize = 16;
+/// Sender threads are started on demand and block on a sync or a request most of the time. With many in flight, the disk
+/// and the server batch their syncs. An idle process keeps one.
+const THREADS_MAX: usize = 64;
 
 /// Time after which a thread with nothing to do ends.
 const THREAD_IDLE: Duration = Duration::from_secs(5);
@@ -326,7 +325,7 @@ mod tests {
 
     #[test]
     fn timers_fire_and_threads_are_few() {
-        let tasks: Vec<Arc<Counting>> = (0..50).map(|_| Arc::default()).collect();
+        let tasks: Vec<Arc<Counting>> = (0..3 * THREADS_MAX).map(|_| Arc::default()).collect();
         for task in &tasks {
             task.timed.store(3, Ordering::SeqCst);
             Pool::shared().wake(&(Arc::clone(task) as Arc<dyn Task>));

@@ -1,5 +1,6 @@
 //! The `highwater` binary: the server, and the tools around it.
 
+mod allocator;
 mod arguments;
 mod backup;
 mod check_config;

@@ -1,0 +1,75 @@
+//! The global allocator: mimalloc for small blocks, the system's for large ones.
+//!
+//! A request makes dozens of small allocations and frees some on another thread, which glibc handles slowly. mimalloc
+//! keeps freed memory for a while, so large buffers would push the process past its memory budgets.
+
+use mimalloc::MiMalloc;
+use std::alloc::{GlobalAlloc, Layout, System};
+
+const SMALL_BYTES_MAX: usize = 64 << 10;
+
+struct BySize;
+
+#[global_allocator]
+static ALLOCATOR: BySize = BySize;
+
+// SAFETY: callers pass a block's own layout, so every block goes back to the allocator that it came from.
+unsafe impl GlobalAlloc for BySize {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: the caller's contract is passed on.
+        unsafe { if layout.size() <= SMALL_BYTES_MAX { MiMalloc.alloc(layout) } else { System.alloc(layout) } }
+    }
+
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: as above.
+        unsafe {
+            if layout.size() <= SMALL_BYTES_MAX { MiMalloc.alloc_zeroed(layout) } else { System.alloc_zeroed(layout) }
+        }
+    }
+
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        // SAFETY: as above.
+        unsafe {
+            if layout.size() <= SMALL_BYTES_MAX {
+                MiMalloc.dealloc(block, layout)
+            } else {
+                System.dealloc(block, layout)
+            }
+        }
+    }
+
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        // SAFETY: as above. The caller guarantees that `size` is valid for the alignment, and a new block is disjoint.
+        unsafe {
+            match (layout.size() <= SMALL_BYTES_MAX, size <= SMALL_BYTES_MAX) {
+                (true, true) => MiMalloc.realloc(block, layout, size),
+                (false, false) => System.realloc(block, layout, size),
+                _ => {
+                    let moved = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
+                    if !moved.is_null() {
+                        moved.copy_from_nonoverlapping(block, layout.size().min(size));
+                        self.dealloc(block, layout);
+                    }
+                    moved
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_block_keeps_its_bytes_when_it_changes_allocator() {
+        let mut bytes = Vec::new();
+        for size in [1, SMALL_BYTES_MAX, SMALL_BYTES_MAX + 1, 1 << 20, SMALL_BYTES_MAX, 7] {
+            bytes.reserve_exact(size.saturating_sub(bytes.len()));
+            bytes.extend((bytes.len()..size).map(|at| (at % 251) as u8));
+            bytes.truncate(size);
+            bytes.shrink_to_fit();
+            assert!(bytes.iter().copied().eq((0..size).map(|at| (at % 251) as u8)), "{size}");
+        }
+    }
+}

@@ -17,6 +17,9 @@ const WRITERS: usize = 250;
 /// Enough for each group to rewrite its index at a million streams.
 const APPENDS: usize = 1_500_000;
 
+/// The two servers take turns, so that a change in the speed of the machine affects both.
+const ROUNDS: usize = 30;
+
 /// Sends one method to the streams that an iterator names.
 struct Writer<I>(&'static str, usize, I);
 
@@ -28,27 +31,41 @@ impl<I: Iterator<Item = u64> + Send + 'static> Client for Writer<I> {
     }
 }
 
-/// Per append: the server's CPU time, the elapsed time, and the bytes that checkpoints wrote.
-fn costs(setup: Setup<'_>, streams: usize) -> Result<[f64; 3]> {
+fn start(setup: Setup<'_>, streams: usize) -> Result<(Nodes<'_>, u64)> {
     let (nodes, streams) = (Nodes::start(setup, 1)?, setup.scaled(streams));
     eprintln!("creating {streams} streams");
     let creators = (0..WRITERS as u64).map(|first| Writer("PUT", 0, (first..).step_by(WRITERS)));
     load::drive(&nodes.addresses(), creators.collect(), Until::Operations(streams / WRITERS))?;
-    eprintln!("appending");
+    Ok((nodes, streams as u64))
+}
+
+/// The server's CPU time, and the bytes that its checkpoints wrote.
+fn used(nodes: &Nodes) -> Result<[u64; 2]> {
     let pid = nodes.all[0].pid();
-    let used = || anyhow::Ok((Usage::of(pid)?.cpu_us, thread_bytes_written(pid, "checkpointer")?));
-    let writers = (0..WRITERS as u64)
-        .map(SplitMix::new)
-        .map(|mut random| Writer("POST", 256, std::iter::repeat_with(move || random.below(streams as u64))));
-    let before = used()?;
-    let report =
-        load::drive(&nodes.addresses(), writers.collect(), Until::Operations(setup.scaled(APPENDS) / WRITERS))?;
-    let (after, count) = (used()?, report.latency_us.count as f64);
-    Ok([(after.0 - before.0) as f64 / count, 1e6 / report.per_second, (after.1 - before.1) as f64 / count])
+    Ok([Usage::of(pid)?.cpu_us, thread_bytes_written(pid, "checkpointer")?])
 }
 
 fn growth(setup: Setup<'_>) -> Result<Vec<Row>> {
-    let (few, many) = (costs(setup, 100_000)?, costs(setup, 1_000_000)?);
+    let servers = [start(setup, 100_000)?, start(setup, 1_000_000)?];
+    let (before, mut elapsed_us) = ([used(&servers[0].0)?, used(&servers[1].0)?], [0.0; 2]);
+    let (each, mut seeds) = (setup.scaled(APPENDS) / ROUNDS / WRITERS, SplitMix::new(0));
+    for round in 1..=ROUNDS {
+        eprintln!("appending, round {round} of {ROUNDS}");
+        for (&(ref nodes, streams), elapsed_us) in servers.iter().zip(&mut elapsed_us) {
+            let writers = (0..WRITERS)
+                .map(|_| SplitMix::new(seeds.next_u64()))
+                .map(|mut random| Writer("POST", 256, std::iter::repeat_with(move || random.below(streams))));
+            let report = load::drive(&nodes.addresses(), writers.collect(), Until::Operations(each))?;
+            *elapsed_us += 1e6 / report.per_second / ROUNDS as f64;
+        }
+    }
+    let costs = |server: usize| {
+        let after = used(&servers[server].0)?;
+        let [cpu_us, bytes] =
+            [0, 1].map(|at| (after[at] - before[server][at]) as f64 / (each * ROUNDS * WRITERS) as f64);
+        anyhow::Ok([cpu_us, elapsed_us[server], bytes])
+    };
+    let (few, many) = (costs(0)?, costs(1)?);
     let figures =
         [("server CPU", "µs"), ("elapsed time", "µs"), ("checkpoint bytes", "B")].into_iter().zip(few).zip(many);
     let rows = figures.flat_map(|(((what, unit), few), many)| {

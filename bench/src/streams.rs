@@ -8,6 +8,7 @@ use crate::{appends, reads};
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -24,6 +25,9 @@ pub struct Servers {
     /// Runs of each server for each row
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
     runs: u8,
+    /// Keep the servers between runs; with many short runs, this resolves small differences on a noisy machine
+    #[arg(long)]
+    reuse: bool,
 }
 
 /// Each row's name, its appends (`None` for SSE), and how many times better than the peer it should be.
@@ -40,18 +44,24 @@ fn rows() -> [(&'static str, Option<Load>, f64); 7] {
     ]
 }
 
-/// Appends per second, or the SSE latency in microseconds, of a fresh server.
-fn measure(setup: Setup<'_>, peer: bool, load: Option<Load>) -> Result<f64> {
-    let server = if peer {
-        let mut daemon = Daemon::new(setup.directory)?;
-        let (port, data) = (daemon.address.port().to_string(), daemon.path("data"));
-        daemon.start(Command::new(setup.binary).args(["--port", &port, "--data-dir"]).arg(data))?;
-        daemon
-    } else {
-        Nodes::start(setup, 1)?.all.remove(0)
+fn start(setup: Setup<'_>, peer: bool) -> Result<Daemon> {
+    if !peer {
+        return Ok(Nodes::start(setup, 1)?.all.remove(0));
+    }
+    let mut daemon = Daemon::new(setup.directory)?;
+    let (port, data) = (daemon.address.port().to_string(), daemon.path("data"));
+    daemon.start(Command::new(setup.binary).args(["--port", &port, "--data-dir"]).arg(data))?;
+    Ok(daemon)
+}
+
+/// Appends per second, or the SSE latency in microseconds, on new streams.
+fn measure(setup: Setup<'_>, server: &Daemon, run: u8, load: Option<Load>) -> Result<f64> {
+    let subject = Subject {
+        address: server.address,
+        dialect: Dialect::DurableStreams,
+        prefix: format!("{PREFIX}{run}"),
+        pid: None,
     };
-    let subject =
-        Subject { address: server.address, dialect: Dialect::DurableStreams, prefix: PREFIX.to_owned(), pid: None };
     if let Some(load) = load {
         return Ok(appends::run(&subject, &load, setup.duration)?.per_second);
     }
@@ -79,9 +89,13 @@ pub fn compare(mut servers: Servers, only: &str, directory: &Path, duration: Dur
     println!("| workload | server | median | runs | times better than the peer | target |\n{}|", "| --- ".repeat(6));
     for (name, load, target) in rows().into_iter().filter(|(name, ..)| name.contains(only)) {
         let mut runs = vec![Vec::new(); programs.len()];
-        for _ in 0..servers.runs {
+        let mut kept = BTreeMap::new();
+        for run in 0..servers.runs {
             for (index, binary) in programs.iter().enumerate() {
-                runs[index].push(measure(Setup { binary, directory, duration }, index == 0, load)?);
+                let setup = Setup { binary, directory, duration };
+                let server = kept.remove(&index).map_or_else(|| start(setup, index == 0), Ok)?;
+                runs[index].push(measure(setup, &server, run, load)?);
+                kept.extend(servers.reuse.then_some((index, server)));
             }
         }
         let peer = median(&runs[0]);

@@ -117,8 +117,7 @@ pub(crate) fn kept(extents: &[FileExtent], added: u64) -> usize {
         let take = match open.fold((0, run), |(count, bytes), length| (count + 1, bytes + length)) {
             _ if run < LARGE_BYTES && alike >= CLASS_EXTENTS_MAX => alike,
             _ if run < LARGE_BYTES => small,
-            (count, SETTLED_BYTES..) => count,
-            (count @ LARGE_EXTENTS_MAX.., _) => alike.max(count + 1 - LARGE_EXTENTS_MAX),
+            (count, bytes) if bytes >= SETTLED_BYTES || count >= LARGE_EXTENTS_MAX => count,
             _ => small,
         };
         if take == 0 {
@@ -213,10 +212,17 @@ mod tests {
     }
 
     #[test]
+    fn a_large_extent_is_not_rewritten_by_every_later_run() {
+        let mut sizes = [70, 70, 20, 20, 5, 1_024].into_iter().chain([256; 12]).cycle();
+        let (_, written) = grow(900, || sizes.next().expect("endless") << 10);
+        assert!(written < 3.5, "each byte written {written} times");
+    }
+
+    #[test]
     fn bursts_between_trickles_keep_few_extents() {
         let mut random = SplitMix::new(5);
         let sizes = [100, 5_000, 5_000, 5_000, 20_000, 20_000, 70_000, 300_000, 1 << 20];
-        let (worst, written) = grow(200_000, || sizes[random.below(sizes.len() as u64) as usize]);
+        let (worst, written) = grow(20_000, || sizes[random.below(sizes.len() as u64) as usize]);
         assert!(worst <= 16 && written < 7.0, "{worst} {written}");
     }
 

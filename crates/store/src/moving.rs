@@ -174,8 +174,7 @@ impl Checkpoint {
         Ok((joined, writer.end()))
     }
 
-    /// The bytes of the extents that a run takes in. They are at most three unsettled ones of each size class, so that
-    /// this is a buffer of at most 20 MiB.
+    /// The bytes of the extents that a run takes in. They are unsettled, so that this is a buffer of at most 20 MiB.
     ///
     /// If one is damaged, all stay where they are: whoever reads them hears of it, and the log is not held up. So they do if
     /// one has moved to the object store since.

@@ -35,6 +35,8 @@ const LINGER_MS: u64 = 2;
 const INTERVAL_MS: u64 = 25;
 /// Pending bytes that are sent without waiting.
 const EAGER_BYTES: u64 = 2 << 20;
+/// Pending bytes above which a batch counts as large.
+const BULK_BYTES: u64 = 64 << 10;
 
 /// Called about every [`POLL_MS`], with whether this process has written to the stream.
 pub(crate) type Poll = Box<dyn Fn(bool) + Send + Sync>;
@@ -394,6 +396,12 @@ impl Task for Driver {
                 Next::Idle
             }
         }
+    }
+
+    fn is_bulk(&self) -> bool {
+        // The turn meets the same panic, and stops the database.
+        !self.closed.load(SeqCst)
+            && catch_unwind(AssertUnwindSafe(|| self.engine.pending_bytes() > BULK_BYTES)).unwrap_or(false)
     }
 
     fn schedule(&self) -> &Schedule {

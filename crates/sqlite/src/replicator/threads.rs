@@ -10,6 +10,9 @@ use std::time::{Duration, Instant};
 /// and the server batch their syncs. An idle process keeps one.
 const THREADS_MAX: usize = 64;
 
+/// Concurrent turns that may hold a large batch. This bounds memory when many databases catch up after an outage.
+const BULK_TURNS_MAX: u64 = 16;
+
 /// Time after which a thread with nothing to do ends.
 const THREAD_IDLE: Duration = Duration::from_secs(5);
 
@@ -28,6 +31,10 @@ pub(super) enum Next {
 pub(super) trait Task: Send + Sync + 'static {
     /// Takes a turn. Does not panic.
     fn turn(&self) -> Next;
+    /// Whether the next turn may hold a large batch.
+    fn is_bulk(&self) -> bool {
+        false
+    }
     /// The task's place in the pool's books.
     fn schedule(&self) -> &Schedule;
 }
@@ -57,6 +64,7 @@ pub(super) struct Pool {
     process: u32,
     state: Mutex<State>,
     changed: Condvar,
+    bulk_ended: Condvar,
 }
 
 #[derive(Default)]
@@ -64,6 +72,9 @@ struct State {
     ready: VecDeque<Arc<dyn Task>>,
     timers: BTreeMap<(Instant, u64), Weak<dyn Task>>,
     timers_made: u64,
+    /// Bulk turns requested and finished, as tickets of a fair queue.
+    bulk_requested: u64,
+    bulk_finished: u64,
     threads: usize,
     /// Threads that wait.
     waiting: usize,
@@ -83,7 +94,12 @@ impl Pool {
                 Some(pool) if pool.process == std::process::id() => return pool,
                 _ => {}
             }
-            let pool = Box::new(Pool { process: std::process::id(), state: Mutex::default(), changed: Condvar::new() });
+            let pool = Box::new(Pool {
+                process: std::process::id(),
+                state: Mutex::default(),
+                changed: Condvar::new(),
+                bulk_ended: Condvar::new(),
+            });
             let fresh = Box::into_raw(pool);
             if SHARED.compare_exchange(seen, fresh, Ordering::AcqRel, Ordering::Acquire).is_err() {
                 // SAFETY: `fresh` came from `Box::into_raw` above and was given to nobody.
@@ -148,8 +164,19 @@ impl Pool {
             state = now;
             let Some(task) = task else { break };
             drop(state);
+            let bulk = task.is_bulk();
+            if bulk {
+                let mut state = self.lock();
+                state.bulk_requested += 1;
+                let ticket = state.bulk_requested;
+                drop(self.bulk_ended.wait_while(state, |state| ticket > state.bulk_finished + BULK_TURNS_MAX));
+            }
             let next = task.turn();
             state = self.lock();
+            if bulk {
+                state.bulk_finished += 1;
+                self.bulk_ended.notify_all();
+            }
             self.settle(&mut state, &task, next);
         }
         state.threads -= 1;
@@ -293,7 +320,12 @@ mod tests {
     #[test]
     fn a_thread_that_the_system_refused_is_asked_for_again_at_the_next_wake() {
         for again in [Pool::wake as fn(&'static Pool, &Arc<dyn Task>), |pool, _| pool.retry()] {
-            let pool = Pool { process: std::process::id(), state: Mutex::default(), changed: Condvar::new() };
+            let pool = Pool {
+                process: std::process::id(),
+                state: Mutex::default(),
+                changed: Condvar::new(),
+                bulk_ended: Condvar::new(),
+            };
             let pool: &'static Pool = Box::leak(Box::new(pool));
             let counting: Arc<Counting> = Arc::default();
             let task = Arc::clone(&counting) as Arc<dyn Task>;
@@ -321,6 +353,39 @@ mod tests {
             eventually("the turn that the timer asks for", || timed.turns.load(Ordering::SeqCst) >= 2);
             assert!(started.elapsed() < THREAD_IDLE / 2, "{:?}", started.elapsed());
         }
+    }
+
+    #[test]
+    fn few_bulk_turns_run_at_once_and_all_finish() {
+        static RUNNING: Mutex<(u64, Vec<u64>)> = Mutex::new((0, Vec::new()));
+        struct Bulk(Schedule);
+        impl Task for Bulk {
+            fn turn(&self) -> Next {
+                RUNNING.lock().unwrap().0 += 1;
+                thread::sleep(Duration::from_millis(30));
+                let (running, seen) = &mut *RUNNING.lock().unwrap();
+                seen.push(*running);
+                *running -= 1;
+                Next::Idle
+            }
+            fn is_bulk(&self) -> bool {
+                true
+            }
+            fn schedule(&self) -> &Schedule {
+                &self.0
+            }
+        }
+        let pool = Box::leak(Box::new(Pool {
+            process: 0,
+            state: Mutex::default(),
+            changed: Condvar::new(),
+            bulk_ended: Condvar::new(),
+        }));
+        for _ in 0..THREADS_MAX {
+            pool.wake(&(Arc::new(Bulk(Schedule::default())) as Arc<dyn Task>));
+        }
+        eventually("every turn", || RUNNING.lock().unwrap().1.len() == THREADS_MAX);
+        assert!(RUNNING.lock().unwrap().1.iter().all(|running| *running <= BULK_TURNS_MAX));
     }
 
     #[test]

@@ -218,7 +218,8 @@ impl Shard {
             let due = self.turn(&mut guard, driver);
             drop(guard);
             self.flush(Channel::Replication);
-            // The disk works while the others are answered.
+            // The WAL thread must return to sync the batch that it has just queued.
+            let must_sync = driver == Driver::Log && due.frames.is_some();
             if let Some(frames) = due.frames {
                 self.append(frames, std::mem::take(&mut writes_here) && due.answers.is_empty());
             }
@@ -234,6 +235,9 @@ impl Shard {
             }
             if self.inbox_may_wait() {
                 return;
+            }
+            if must_sync {
+                break;
             }
         }
         self.wake();

@@ -41,7 +41,10 @@ pub(crate) struct ResolveOnConnect;
 
 impl Resolver for ResolveOnConnect {
     fn resolve(&self, _: &Uri, _: &Config, _: NextTimeout) -> Result<ResolvedSocketAddrs, Error> {
-        Ok(self.empty())
+        // ureq requires one address. The connector ignores it.
+        let mut addresses = self.empty();
+        addresses.push(([0u8; 4], 0).into());
+        Ok(addresses)
     }
 }
 

@@ -13,6 +13,15 @@ struct BySize;
 #[global_allocator]
 static ALLOCATOR: BySize = BySize;
 
+/// Where transparent huge pages are always on, they would multiply the memory of mimalloc's sparse arenas.
+pub(crate) fn disable_huge_pages() {
+    #[cfg(target_os = "linux")]
+    // SAFETY: the call takes only integers. If it fails, nothing changes.
+    unsafe {
+        libc::prctl(libc::PR_SET_THP_DISABLE, 1usize, 0usize, 0usize, 0usize);
+    }
+}
+
 // SAFETY: callers pass a block's own layout, so every block goes back to the allocator that it came from.
 unsafe impl GlobalAlloc for BySize {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {

@@ -30,6 +30,7 @@ use clap::{CommandFactory as _, FromArgMatches as _};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    allocator::disable_huge_pages();
     exit::quiet_on_closed_output();
     let matches = values::apply(Arguments::command()).get_matches();
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());

@@ -58,7 +58,7 @@ fn random_faults_lose_no_acknowledged_append() {
 fn random_faults_neither_break_nor_leak_a_fork() {
     random(
         run::<Forks>,
-        12,
+        24,
         &["inherited bytes read", "cleanup by the sweep", "late commit rejected", "deleted source kept"],
     );
 }
@@ -89,7 +89,7 @@ fn random_faults_keep_the_promises_of_spools() {
 
 #[test]
 fn weakened_seal_count_is_found() {
-    found(run::<Queues>, Bug::TooFewSeals, 1, &[AcknowledgedIsThere, AckIsFinal, DeliveryInOrder]);
+    found(run::<Queues>, Bug::TooFewSeals, 1, &[OneLeader, AcknowledgedIsThere, AckIsFinal, DeliveryInOrder]);
 }
 
 #[test]

@@ -28,7 +28,7 @@ impl Default for Options {
             file_bytes_max: FILE_BYTES_MAX,
             index_delta_bytes_min: 1 << 20,
             index_delta_bytes_max: 1 << 30,
-            index_block_bytes: 4 << 10,
+            index_block_bytes: 8 << 10,
             handles_max: 16,
             cold: None,
         }

@@ -16,7 +16,7 @@ use highwater_store::{Found, LookupError};
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-/// Keys of one trip to the index. Each costs a block of 4 KiB in every layer that has it.
+/// Keys of one trip to the index. Each costs a block of 8 KiB in every layer that has it.
 const KEYS_MAX: usize = 1_024;
 
 /// Trips that may fail in a row before the group stops, and milliseconds by which each is made later than the one before: a

@@ -147,20 +147,23 @@ fn writers_on_one_thread_share_syncs_in_small_and_large_batches() {
     let node = open(directory.path()).expect("opens");
     let handle = node.handle();
     let event_loop = Builder::new_current_thread().enable_all().build().expect("a runtime");
-    event_loop.spawn(highwater_node::batch_requests());
+    event_loop.block_on(async { drop(tokio::spawn(highwater_node::batch_requests())) });
     for writers in [20u16, 600] {
         let path = format!("s{writers}");
         event_loop.block_on(create(&handle, &path));
         let before = handle.status().wal_syncs;
-        let tasks = Vec::from_iter((0..writers).map(|writer| {
-            let (handle, path) = (handle.clone(), path.clone());
-            event_loop.spawn(async move { handle.write(path, append(&writer.to_le_bytes(), None)).await })
-        }));
-        for task in tasks {
-            event_loop.block_on(task).expect("ends").expect("serves").result.expect("taken");
-        }
+        // Spawned on the event loop, where socket events also wake tasks. Tokio takes tasks from outside one at a time.
+        event_loop.block_on(async {
+            let tasks = Vec::from_iter((0..writers).map(|writer| {
+                let (handle, path) = (handle.clone(), path.clone());
+                tokio::spawn(async move { handle.write(path, append(&writer.to_le_bytes(), None)).await })
+            }));
+            for task in tasks {
+                task.await.expect("ends").expect("serves").result.expect("taken");
+            }
+        });
         let syncs = handle.status().wal_syncs - before;
-        assert!(syncs * 4 <= u64::from(writers), "{syncs} syncs for {writers} writes");
+        assert_eq!(syncs, 1, "{writers} writes");
         assert_eq!(
             event_loop.block_on(content(&handle, &path)),
             Vec::from_iter((0..writers).flat_map(u16::to_le_bytes))

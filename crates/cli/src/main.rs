@@ -30,12 +30,14 @@ use clap::{CommandFactory as _, FromArgMatches as _};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    allocator::disable_huge_pages();
     exit::quiet_on_closed_output();
     let matches = values::apply(Arguments::command()).get_matches();
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let result = match arguments.tool {
-        Tool::Serve(settings) => serve::run(&settings),
+        Tool::Serve(settings) => {
+            allocator::disable_huge_pages();
+            serve::run(&settings)
+        }
         Tool::Health { url, json } => health::run(&url, json),
         Tool::Status { server, target } => status::run(server.as_deref(), target),
         Tool::Extension(command) => install::extension(&command),

@@ -316,7 +316,7 @@ impl Handle {
         self.check_running().map(|()| post_batched(&self.shard, input))
     }
 
-    fn check_running(&self) -> Result<(), Unavailable> {
+    pub(crate) fn check_running(&self) -> Result<(), Unavailable> {
         if self.shared.closing.load(Ordering::Relaxed) {
             return Err(Unavailable::GroupRestarting);
         }

@@ -13,7 +13,7 @@ use crate::handle::Handle;
 use crate::handle::forward::{Request, Retry};
 use crate::member::{Invitation, Member};
 use crate::shard::{Input, Proposal, Routes};
-use crate::threads::Reply;
+use crate::threads::{Mail, Reply};
 use crate::usage::RateLimiter;
 use highwater_cluster::{Change, topology};
 use std::sync::Arc;
@@ -106,7 +106,9 @@ impl Handle {
         self.change_topology(Change::Init { id, node, groups: self.groups() }).await??;
         let failed = |error| Unavailable::Internal(format!("cannot create the cluster: {error}"));
         member.write(&*shared.disk, &shared.data).map_err(failed)?;
-        self.send(Input::Member(member.addresses.clone()))?;
+        self.check_running()?;
+        // Not batched, so that it precedes the first packet.
+        self.shard.post(Mail::Input(Input::Member(member.addresses.clone())));
         *runtime = Some(peering::start(self, member, listener).map_err(failed)?);
         Ok(())
     }

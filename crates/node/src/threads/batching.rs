@@ -51,8 +51,7 @@ pub async fn batch_requests() {
 /// Adds an input to this thread's batch, or posts it at once if there is none.
 pub(crate) fn post_batched(shard: &Arc<Shard>, input: Input<Reply>) {
     let unbatched = BATCH.with_borrow_mut(|batch| {
-        // Joining a cluster takes effect before the caller starts the transport.
-        let Some(batch) = batch.as_mut().filter(|_| !matches!(input, Input::Member(_))) else { return Some(input) };
+        let Some(batch) = batch else { return Some(input) };
         if !Arc::ptr_eq(batch.shard.get_or_insert_with(|| Arc::clone(shard)), shard) {
             return Some(input);
         }

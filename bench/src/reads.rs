@@ -151,9 +151,11 @@ pub fn fan_out(subject: &Subject, readers: usize, duration: Duration) -> Result<
         let before = subject.usage();
         let (path, epoch) = (subject.path(&format!("{name}0")), Instant::now());
         let events = (duration.as_secs_f64() * EVENTS_PER_SECOND).ceil().max(3.0) as u64;
+        let finished = Arc::new(Barrier::new(readers));
         let connected = Arc::new(Barrier::new(readers + 1));
         let mut tasks: JoinSet<Result<Recorder>> = JoinSet::new();
         for _ in 0..readers {
+            let finished = finished.clone();
             let (address, path, connected) = (subject.address, path.clone(), connected.clone());
             tasks.spawn(async move {
                 let mut wire = Wire::connect(address).await?;
@@ -161,7 +163,10 @@ pub fn fan_out(subject: &Subject, readers: usize, duration: Duration) -> Result<
                 let head = wire.head().await?;
                 ensure!(head.status == 200, "{}", head.status);
                 connected.wait().await;
-                follow(&mut wire, epoch, events).await
+                let latencies = follow(&mut wire, epoch, events).await?;
+                // Closing now would delay the last event for the other readers.
+                finished.wait().await;
+                Ok(latencies)
             });
         }
         connected.wait().await;

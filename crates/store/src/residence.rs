@@ -172,9 +172,13 @@ impl Store {
         if self.is_resident(key) {
             return Residence::Resident;
         }
-        // Memory knows of every change since the view: what changed and is not here was removed.
-        let stored = !self.is_changed(key) && !self.known_absent.keys.contains(&key) && self.index.view.may_hold(key);
+        let stored = !self.is_known_absent(key) && self.index.view.may_hold(key);
         if stored { Residence::Stored } else { Residence::Absent }
+    }
+
+    /// For an object that is not resident. Memory knows every change since the index, so a changed one was removed.
+    fn is_known_absent(&self, key: u64) -> bool {
+        self.is_changed(key) || self.known_absent.keys.contains(&key)
     }
 
     pub(crate) fn assert_in_memory(&self, key: u64) {
@@ -193,7 +197,15 @@ impl Store {
     /// since the lookup was taken. [`Self::residence`] tells which; a stored one is looked up again.
     pub fn admit(&mut self, found: &Found) -> bool {
         // What an older index said may be what an object was before it changed, moved or went.
-        if found.version != self.index.view.version() || self.residence(found.key) != Residence::Stored {
+        if found.version != self.index.view.version() {
+            return false;
+        }
+        // The filters need not be asked about what was just found.
+        let stored = match found.image {
+            Some(_) => !self.is_resident(found.key) && !self.is_known_absent(found.key),
+            None => self.residence(found.key) == Residence::Stored,
+        };
+        if !stored {
             return false;
         }
         match &found.image {

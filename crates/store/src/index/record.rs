@@ -92,16 +92,25 @@ impl Record {
         Ok(())
     }
 
-    /// Applies the records of one key in a block's body. The others are skipped, because decoding them dominates a lookup.
+    /// Whether the earlier records of its object make no difference.
+    pub fn replaces_all(&self) -> bool {
+        match self {
+            Self::Object { state, added, .. } => state.is_some() && added.first().is_some_and(|first| first.start == 0),
+            Self::Removed { .. } => true,
+            Self::Checkpoint(_) => false,
+        }
+    }
+
+    /// Decodes the records of one key in a block's body. The others are skipped, because decoding them dominates a lookup.
     /// # Errors
-    /// As [`Self::decode`] and [`Self::apply`].
-    pub fn apply_all(mut body: &[u8], key: u64, image: &mut Option<Image>) -> Result<(), DecodeError> {
+    /// As [`Self::decode`].
+    pub fn find_all(mut body: &[u8], key: u64, mut each: impl FnMut(Self)) -> Result<(), DecodeError> {
         while body.first().is_some_and(|kind| *kind != CHECKPOINT) {
             let (found, record) = Self::split_off(&mut body).ok_or(DecodeError::Short)?;
             match found.cmp(&key) {
                 Ordering::Less => {}
                 // Copied, so that a state does not keep its whole block in memory.
-                Ordering::Equal => Self::decode(&mut Reader::new(Bytes::copy_from_slice(record)))?.apply(image)?,
+                Ordering::Equal => each(Self::decode(&mut Reader::new(Bytes::copy_from_slice(record)))?),
                 Ordering::Greater => break,
             }
         }
@@ -271,7 +280,7 @@ mod tests {
     proptest! {
         #[test]
         fn random_bytes_never_panic_the_decoder(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-            Record::apply_all(&bytes, u64::MAX, &mut None).ok();
+            Record::find_all(&bytes, u64::MAX, drop).ok();
             let mut reader = Reader::new(bytes.into());
             while reader.remaining() > 0 && Record::decode(&mut reader).is_ok() {}
         }

@@ -45,18 +45,34 @@ impl View {
     pub fn find(&self, keys: &[u64]) -> Result<Vec<Option<Image>>, ScanError> {
         let mut order = Vec::from_iter(keys.iter().copied().zip(0..));
         order.sort_unstable();
-        let (mut images, mut block) = (vec![None; keys.len()], Vec::new());
-        for (layer, table) in self.layers.iter().enumerate() {
-            let mut loaded = None;
-            for (key, index) in &order {
-                for number in table.candidates(*key) {
+        let (mut found, mut block) = (Vec::with_capacity(keys.len()), Vec::new());
+        // Newest first, so that the search for a key can end at a record that replaces all earlier ones.
+        for (layer, table) in self.layers.iter().enumerate().rev() {
+            let (mut loaded, mut unfinished) = (None, 0);
+            for at in 0..order.len() {
+                let ((key, index), mut whole) = (order[at], false);
+                for number in table.candidates(key) {
                     if loaded.replace(number) != Some(number) {
                         self.read_block(layer, number, &mut block)?;
                     }
-                    Record::apply_all(&block[HEADER_BYTES..], *key, &mut images[*index])
-                        .or_else(|error| damaged(table.place(number).0, error.to_string()))?;
+                    let position = table.place(number).0;
+                    let keep = |record: Record| {
+                        whole |= record.replaces_all();
+                        found.push((layer, position, index, record));
+                    };
+                    Record::find_all(&block[HEADER_BYTES..], key, keep)
+                        .or_else(|error| damaged(position, error.to_string()))?;
                 }
+                order[unfinished] = order[at];
+                unfinished += usize::from(!whole);
             }
+            order.truncate(unfinished);
+        }
+        // Stable, because the records of one layer are in order.
+        found.sort_by_key(|(layer, ..)| *layer);
+        let mut images = vec![None; keys.len()];
+        for (_, position, index, record) in found {
+            record.apply(&mut images[index]).or_else(|error| damaged(position, error.to_string()))?;
         }
         Ok(images)
     }

@@ -1,7 +1,9 @@
 //! Cheaper wake-ups for connection tasks.
 
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::ptr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
@@ -10,6 +12,8 @@ use tokio::sync::Notify;
 
 thread_local! {
     static THREAD: ThreadId = thread::current().id();
+    /// The waker that [`intercept`] watches, until it is woken.
+    static INTERCEPTED: Cell<*const ()> = const { Cell::new(ptr::null()) };
 }
 
 /// Collects the wake-ups that other threads have for one connection thread.
@@ -33,6 +37,9 @@ impl Wake for Batched {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
+        if INTERCEPTED.get() == Arc::as_ptr(self).cast() {
+            return INTERCEPTED.set(ptr::null());
+        }
         if THREAD.try_with(|thread| *thread == self.thread).unwrap_or(true) {
             return self.task.wake_by_ref();
         }
@@ -62,6 +69,14 @@ impl Wakeups {
         let waker = Waker::from(Arc::new(Batched { wakeups: self, thread: thread::current().id(), task }));
         poll_fn(|_| body.as_mut().poll(&mut Context::from_waker(&waker))).await;
     }
+}
+
+/// Runs `poll` and returns whether it woke the current connection task. That wake-up is left to the caller.
+pub(crate) fn intercept<R>(cx: &mut Context<'_>, poll: impl FnOnce(&mut Context<'_>) -> R) -> (R, bool) {
+    let waker = cx.waker().data();
+    let outer = INTERCEPTED.replace(waker);
+    let result = poll(cx);
+    (result, INTERCEPTED.replace(outer) != waker)
 }
 
 struct Flagged {

@@ -18,7 +18,8 @@ pub struct Config {
     pub wal_bytes_max: u64,
     /// Bytes written to the log since the last checkpoints that start the next one.
     ///
-    /// Bounds what a restart replays: 32 MiB are read and applied in well under a second.
+    /// Bounds what a restart replays: 32 MiB are read and applied in well under a second. Six times as much may
+    /// accumulate during a fast run of large appends.
     pub checkpoint_bytes: u64,
     /// Bytes of request bodies in memory, from their arrival to their answer.
     ///

@@ -67,6 +67,8 @@ impl<T: Token> ShardCore<T> {
         for (number, handed) in &batch.handed {
             let (own, others) = rest.split_at(handed.frames);
             rest = others;
+            let stream = *number < self.groups();
+            own.iter().for_each(|location| self.bulk.logged(location.length.into(), stream));
             if let Some(partition) = self.running_mut(*number) {
                 own.iter().for_each(|location| partition.checkpoint.logged(*location));
                 partition.journal.persisted(handed, own);

@@ -5,13 +5,14 @@ use highwater_consensus::Batch;
 use highwater_store::{CheckpointDone, CheckpointError};
 
 impl<T: Token> ShardCore<T> {
-    /// Begins at most one checkpoint: of the group that pins the oldest segment if the log has moved two segments on
+    /// Begins at most one checkpoint: of the group that pins the oldest segment if the log has moved far enough
     /// or is half full, else of the one with most in the log once all have enough.
     pub(super) fn begin_checkpoint(&mut self, now: Now, out: &mut Vec<Output<T>>) {
         if self.checkpoint_running.is_some() || self.failed.is_some() {
             return;
         }
         let reclaim = std::mem::take(&mut self.reclaim_due);
+        let (segments_max, bytes_max) = self.checkpoint_limits();
         let ready = || self.going_on().filter(|g| g.checkpoint.may_begin(now.monotonic));
         let pinning = ready().filter_map(|g| g.checkpoint.segment_oldest().map(|s| (s, g.id))).min();
         let pinning = pinning.filter(|(segment, _)| {
@@ -19,12 +20,14 @@ impl<T: Token> ShardCore<T> {
                 return false;
             }
             let span = self.segment_newest.saturating_sub(*segment);
-            span >= 2 || self.full.is_some() || span * self.options.wal_segment_bytes > self.options.wal_bytes_max / 2
+            span >= segments_max
+                || self.full.is_some()
+                || span * self.options.wal_segment_bytes > self.options.wal_bytes_max / 2
         });
         // Only of those that may begin: one whose checkpoint just failed does not make the others hurry.
         let logged: u64 = ready().map(|g| g.checkpoint.logged_bytes).sum();
         let largest = ready().filter(|g| g.checkpoint.logged_bytes > 0).max_by_key(|g| g.checkpoint.logged_bytes);
-        let due = if logged >= self.options.checkpoint_bytes { largest.map(|g| g.id) } else { None };
+        let due = if logged >= bytes_max { largest.map(|g| g.id) } else { None };
         // A full disk has room for the smallest one first: what was deleted is given back by it.
         let smallest = ready().filter(|g| g.checkpoint.logged_bytes > 0).min_by_key(|g| g.store.unmoved_bytes());
         let due = if self.log_room.is_some() { smallest.map(|g| g.id) } else { due };
@@ -51,6 +54,18 @@ impl<T: Token> ShardCore<T> {
             let changes = service.machine().checkpoint();
             out.push(service.partition_mut().begin_checkpoint(changes, bytes_max));
             self.checkpoint_running = Some(id.0);
+        }
+    }
+
+    /// How many segments one group, and how many bytes all groups, may be behind before a checkpoint begins.
+    fn checkpoint_limits(&self) -> (u64, u64) {
+        let options = &self.options;
+        // The rest of the WAL absorbs writes while checkpoints are slow.
+        let segments = options.wal_bytes_max / options.wal_segment_bytes * 3 / 8;
+        if self.bulk.is_active() && segments > 2 && self.send_room > options.wal_bytes_max {
+            (segments.min(6), options.checkpoint_bytes.saturating_mul(6))
+        } else {
+            (2, options.checkpoint_bytes)
         }
     }
 

@@ -5,6 +5,7 @@
 //! simulator can drive it from one seed.
 
 mod batch;
+mod bulk;
 mod checkpoints;
 mod cluster;
 mod compaction;
@@ -97,6 +98,7 @@ pub struct ShardCore<T> {
     segment_newest: u64,
     checkpoint_running: Option<u32>,
     compaction: compaction::Pace,
+    bulk: bulk::Bulk,
     uncommitted_bytes: u64,
     noted: Noted,
     ticks: u64,
@@ -244,6 +246,7 @@ impl<T: Token> ShardCore<T> {
 
     fn tick(&mut self, now: Now, out: &mut Vec<Output<T>>) {
         self.ticks += 1;
+        self.bulk.tick();
         let [may_write, may_free] = self.own_writes_allowed();
         let mut cx =
             Context { now, uncommitted: &mut self.uncommitted_bytes, waiters_left: &mut 0, may_write, may_free, out };

@@ -165,6 +165,7 @@ impl<T> ShardCore<T> {
             full: None,
             log_room: None,
             send_room: u64::MAX,
+            bulk: Default::default(),
             reclaim_due: false,
             segment_newest,
             checkpoint_running: None,

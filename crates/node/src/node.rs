@@ -109,7 +109,10 @@ impl Node {
         let checkpointer = checkpointer(log_reader, queue, Arc::clone(&shard)).map_err(spawn_failed)?;
         let mut loaders = loaders(load_queue, &shard).map_err(spawn_failed)?;
         // Two may be busy with long snapshot transfers.
-        loaders.extend(pool("rebuilder", 3, job_queue, &shard, peering::run_job).map_err(spawn_failed)?);
+        loaders.extend(
+            pool("rebuilder", 3, job_queue, &shard, |shared, job| vec![peering::run_job(shared, job)])
+                .map_err(spawn_failed)?,
+        );
         let scrub =
             ScrubOptions { bytes_per_second: config.scrub_bytes_per_second, interval_ms: config.scrub_interval_ms };
         let scrubber = Scrubber::spawn(scrub, Arc::clone(&shared), Arc::clone(&shard)).map_err(spawn_failed)?;

@@ -15,6 +15,7 @@ use highwater_base::{Digest, Incarnation, Millis, Offset, limits};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+mod eviction;
 mod expiry;
 mod fork;
 mod load;
@@ -23,10 +24,11 @@ mod read;
 mod residence;
 mod snapshot;
 
+pub use eviction::Swept;
 pub use expiry::Due;
 pub use load::Loading;
 pub use lookup::{Holder, Listed, Summary};
-pub use residence::{Resident, Swept};
+pub use residence::Resident;
 
 use residence::Residence;
 
@@ -95,6 +97,7 @@ pub struct Machine {
     /// Objects whose stored state is no longer the present one.
     changed: BTreeSet<u64>,
     residence: Residence,
+    hands: eviction::Hands,
     /// Fork cleanup that the last sweep found due; not part of the state.
     cleanups: Vec<Cleanup>,
 }

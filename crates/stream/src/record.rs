@@ -47,14 +47,14 @@ pub(crate) fn is_name(key: u64) -> bool {
 /// name.
 #[must_use]
 pub fn links(key: u64, record: &Bytes) -> Vec<u64> {
-    match Record::decode(key, record.clone()) {
-        Ok(Record::Name(objects)) if is_name(key) => objects,
+    match is_name(key).then(|| Record::decode(key, record.clone())) {
+        Some(Ok(Record::Name(objects))) => objects,
         _ => Vec::new(),
     }
 }
 
 fn begun(kind: u8) -> Writer {
-    let mut w = Writer::new();
+    let mut w = Writer::with_capacity(if kind == KIND_STREAM { 128 } else { 16 });
     w.u16(VERSION).u8(kind);
     w
 }

@@ -58,7 +58,7 @@ impl<T: Token> ShardCore<T> {
         {
             if let (Slot::Streams(streams), Place::Stream(path)) = (&mut *slot, &proposal.place) {
                 // The stream is loaded while the WAL is synced.
-                streams.lacks(path);
+                streams.prefetch(path);
                 if member {
                     streams.stamp(&mut proposal.record, now);
                 }

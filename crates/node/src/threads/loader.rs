@@ -1,6 +1,6 @@
 //! The threads that look up in the indexes what is not in memory.
 
-use super::{Loud, Mail, Reply, Shard, Shared};
+use super::{Loud, Reply, Shard, Shared};
 use crate::shard::{Input, Load};
 use highwater_base::GroupId;
 use std::io;
@@ -12,12 +12,17 @@ use std::time::Instant;
 const LOADERS: usize = 4;
 
 /// Starts the threads. They end when the last sender of their work is gone.
-pub(crate) fn loaders(queue: mpsc::Receiver<(GroupId, Load)>, shard: &Arc<Shard>) -> io::Result<Vec<JoinHandle<()>>> {
-    pool("loader", LOADERS, queue, shard, |_, (group, load)| {
-        let begun = Instant::now();
-        let result = load.run();
-        Input::Loaded { group, result, took_us: u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX) }
-    })
+pub(crate) fn loaders(
+    queue: mpsc::Receiver<Vec<(GroupId, Load)>>,
+    shard: &Arc<Shard>,
+) -> io::Result<Vec<JoinHandle<()>>> {
+    pool("loader", LOADERS, queue, shard, |_, loads| loads.into_iter().map(run).collect())
+}
+
+fn run((group, load): (GroupId, Load)) -> Input<Reply> {
+    let begun = Instant::now();
+    let result = load.run();
+    Input::Loaded { group, result, took_us: u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX) }
 }
 
 /// Starts threads that share a queue and give each result to the shard.
@@ -26,7 +31,7 @@ pub(crate) fn pool<W: Send + 'static>(
     threads: usize,
     queue: mpsc::Receiver<W>,
     shard: &Arc<Shard>,
-    perform: fn(&Shared, W) -> Input<Reply>,
+    perform: fn(&Shared, W) -> Vec<Input<Reply>>,
 ) -> io::Result<Vec<JoinHandle<()>>> {
     let queue = Arc::new(Mutex::new(queue));
     let start = |_| {
@@ -35,7 +40,7 @@ pub(crate) fn pool<W: Send + 'static>(
             let _loud = Loud { shard: Arc::clone(&shard), name };
             let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).recv().ok();
             while let Some(work) = next() {
-                shard.post(Mail::Input(perform(shard.shared(), work)));
+                shard.post_all(perform(shard.shared(), work));
             }
         };
         std::thread::Builder::new().name(name.to_owned()).spawn(run)

@@ -35,6 +35,9 @@ const TURNS_MAX: u32 = 4;
 /// is looked up in every group, which takes a few microseconds.
 const BUCKETS_COUNTED: usize = 500;
 
+/// An index lookup that takes longer probably read the disk.
+const CACHED_LOOKUP_US: u64 = 60;
+
 /// Milliseconds that a shutdown waits for what is under way.
 const DRAIN_MS_MAX: u64 = 10_000;
 
@@ -56,7 +59,9 @@ pub(crate) struct Shard {
 struct Engine {
     core: ShardCore<Reply>,
     work: Sender<Work>,
-    loads: Sender<(GroupId, Load)>,
+    loads: Sender<Vec<(GroupId, Load)>>,
+    /// The last lookup was as fast as the page cache. One thread then does all of a turn, which saves wake-ups and turns.
+    loads_cached: bool,
     jobs: Sender<Job>,
     /// Told once, when every group serves or the log failed.
     started: Sender<Result<(), String>>,
@@ -94,7 +99,7 @@ impl Shard {
     pub fn new(
         core: ShardCore<Reply>,
         shared: Arc<Shared>,
-        (work, loads, jobs): (Sender<Work>, Sender<(GroupId, Load)>, Sender<Job>),
+        (work, loads, jobs): (Sender<Work>, Sender<Vec<(GroupId, Load)>>, Sender<Job>),
         started: Sender<Result<(), String>>,
     ) -> Arc<Self> {
         let engine = Engine {
@@ -103,6 +108,7 @@ impl Shard {
             loads,
             jobs,
             started,
+            loads_cached: false,
             tick_at: 0,
             ticks: 0,
             stop_at: None,
@@ -292,7 +298,7 @@ impl Shard {
 
     /// Does what came out, but for what others should not wait for: answers cost wake-ups, and the log a sync.
     fn perform(&self, engine: &mut Engine) -> Due {
-        let mut due = Due::default();
+        let (mut due, mut loads) = (Due::default(), Vec::new());
         for output in engine.out.drain(..) {
             match output {
                 Output::Answer(reply, answer) => due.answers.push((reply, answer)),
@@ -300,7 +306,8 @@ impl Shard {
                 Output::Checkpoint(group, checkpoint) => {
                     self.background(&engine.work, Work::Checkpoint(group, checkpoint));
                 }
-                Output::Load(group, load) => self.background(&engine.loads, (group, load)),
+                Output::Load(group, load) if engine.loads_cached => loads.push((group, load)),
+                Output::Load(group, load) => self.background(&engine.loads, vec![(group, load)]),
                 Output::Publish(view) => drop(self.shared.control.send_replace(Some(view))),
                 Output::Reclaim(reclaim) => self.background(&engine.work, Work::Reclaim(reclaim)),
                 Output::HistoryRecorded => self.background(&engine.work, Work::Unmark),
@@ -324,6 +331,9 @@ impl Shard {
                 Output::Abandon(owner) => self.writer.abandon(owner),
                 Output::Failed(reason) => self.shared.fail(reason),
             }
+        }
+        if !loads.is_empty() {
+            self.background(&engine.loads, loads);
         }
         due
     }
@@ -403,7 +413,12 @@ impl Engine {
         core.step(now, Input::LogRoom(shard.writer.metrics().room), out);
         for mail in self.mails.drain(..) {
             match mail {
-                Mail::Input(input) => core.step(now, input, out),
+                Mail::Input(input) => {
+                    if let Input::Loaded { result: Ok(found), took_us, .. } = &input {
+                        self.loads_cached = *took_us < CACHED_LOOKUP_US * found.len() as u64;
+                    }
+                    core.step(now, input, out);
+                }
                 Mail::Status(sender) => drop(sender.send((core.status(), core.control_status()))),
                 Mail::Ask(question) => question(core),
                 Mail::Stop => {
@@ -420,7 +435,7 @@ impl Engine {
             if core.log_room().is_some() && self.ticks.is_multiple_of(SPACE_TICKS) {
                 shard.writer.retry_space();
             }
-            if self.ticks.is_multiple_of(SPACE_TICKS) && core.spools().next().is_some() {
+            if self.ticks.is_multiple_of(SPACE_TICKS) {
                 core.set_disk_free(shard.shared.disk.free_bytes(&shard.shared.data).unwrap_or(u64::MAX));
             }
             if core.is_member() && self.ticks.is_multiple_of(5) {

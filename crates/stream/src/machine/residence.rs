@@ -1,4 +1,4 @@
-//! What of a machine is in memory, what must be for a command or a question, and what leaves.
+//! What of a machine is in memory, and what must be for a command or a question.
 //!
 //! Streams, parts and names come and go one by one, each under its key. Nothing here changes what is answered: a command
 //! is applied only once nothing is missing for it, and what leaves was stored as it is.
@@ -14,7 +14,7 @@ use highwater_base::Incarnation;
 use highwater_base::codec::DecodeError;
 
 /// Bytes that a name or a part in memory takes: two numbers, at the usual filling of a tree.
-const PAIR_BYTES: u64 = 24;
+pub(super) const PAIR_BYTES: u64 = 24;
 
 /// What eviction goes by.
 #[derive(Debug, Clone, Copy, Default)]
@@ -23,8 +23,6 @@ pub(super) struct Residence {
     stream_bytes: u64,
     /// Whether something may be stored and not in memory.
     partial: bool,
-    /// The key at which the next sweep goes on.
-    hand: u64,
 }
 
 /// What is in memory.
@@ -36,17 +34,6 @@ pub struct Resident {
     pub records: u64,
     /// Bytes that these, their parts and their names take, about.
     pub bytes: u64,
-}
-
-/// What a sweep did.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Swept {
-    /// Records that it looked at.
-    pub looked_at: u64,
-    /// Records that left memory.
-    pub records: u64,
-    /// Streams among them.
-    pub streams: u64,
 }
 
 impl Machine {
@@ -100,6 +87,14 @@ impl Machine {
     /// The same for a question about the stream at a path.
     #[must_use]
     pub fn missing_at(&self, path: &str, stored: &dyn Fn(u64) -> bool) -> Vec<u64> {
+        let mut missing = self.prefetch_at(path, stored);
+        missing.retain(|key| record::is_name(*key) || stored(*key));
+        missing
+    }
+
+    /// As [`Self::missing_at`], but assumes that the streams of a name are stored. Cheaper, and enough to load ahead.
+    #[must_use]
+    pub fn prefetch_at(&self, path: &str, stored: &dyn Fn(u64) -> bool) -> Vec<u64> {
         if self.is_whole() {
             return Vec::new();
         }
@@ -109,7 +104,7 @@ impl Machine {
             return vec![name];
         }
         // All of them: which one has the path only they can tell.
-        named.filter(|object| !self.streams.contains_key(object) && stored(*object)).collect()
+        named.filter(|object| !self.streams.contains_key(object)).collect()
     }
 
     /// Whether an object must be admitted before its bytes are asked for.
@@ -214,58 +209,5 @@ impl Machine {
             self.residence.stream_bytes =
                 self.residence.stream_bytes - u64::from(before) + u64::from(stream.residence.bytes());
         }
-    }
-
-    /// Lets records leave memory until what is left takes at most `bytes_max`, or `looks_max` of them were looked at. `let_go` is
-    /// asked for each, and says whether the store has it as it is, and will give it back.
-    ///
-    /// In the order of the keys, round and round, each stream that was used since the last round stays for one more
-    /// (second chance). A name stays as long as a stream of its.
-    pub fn evict(&mut self, bytes_max: u64, looks_max: u64, let_go: &mut dyn FnMut(u64) -> bool) -> Swept {
-        let mut swept = Swept::default();
-        while self.resident().bytes > bytes_max && swept.looked_at < looks_max {
-            swept.looked_at += 1;
-            let Some(key) = self.next_resident() else {
-                self.residence.hand = 0;
-                continue;
-            };
-            self.residence.hand = key.saturating_add(1);
-            if self.stays(key) || !let_go(key) {
-                continue;
-            }
-            self.note_partial();
-            swept.records += 1;
-            if record::is_name(key) {
-                let objects: Vec<u64> = self.named(key).collect();
-                for object in objects {
-                    self.names.remove(&(key, object));
-                }
-            } else if let Some(stream) = self.take_out(key) {
-                self.forget_content_type(stream.content_type);
-                swept.streams += 1;
-            } else {
-                self.parts.remove(&key);
-            }
-        }
-        swept
-    }
-
-    /// The first key from the hand on of what is in memory.
-    fn next_resident(&self) -> Option<u64> {
-        let hand = self.residence.hand;
-        let stream = self.streams.range(hand..).next().map(|(key, _)| *key);
-        let part = self.parts.range(hand..).next().map(|(key, _)| *key);
-        let object = stream.into_iter().chain(part).min();
-        object.or_else(|| self.names.range((hand, 0)..).next().map(|(key, _)| *key))
-    }
-
-    fn stays(&self, key: u64) -> bool {
-        if self.changed.contains(&key) {
-            return true;
-        }
-        if record::is_name(key) {
-            return self.named(key).any(|object| self.streams.contains_key(&object));
-        }
-        self.streams.get(&key).is_some_and(|stream| stream.residence.take_used())
     }
 }

@@ -159,6 +159,12 @@ impl<T> Streams<T> {
         lacks
     }
 
+    /// Wants what a write to a path will need.
+    pub fn prefetch(&mut self, path: &str) {
+        let store = &self.partition.store;
+        self.hot.want(self.state.machine.prefetch_at(path, &|key| is_stored(store, key)));
+    }
+
     /// Wants what the bytes of an object need; whether whoever asks must wait for that.
     pub fn lacks_object(&mut self, object: u64) -> bool {
         let store = &self.partition.store;
@@ -173,25 +179,9 @@ impl<T> Streams<T> {
         if self.hot.loading || self.hot.wanted.is_empty() || now.monotonic < self.hot.not_before {
             return;
         }
-        let mut keys: Vec<u64> = Vec::new();
-        while keys.len() < KEYS_MAX
-            && let Some(key) = self.hot.wanted.pop_first()
-        {
-            if is_stored(&self.partition.store, key) {
-                keys.push(key);
-            }
-        }
-        if keys.is_empty() {
-            // What was wanted has come meanwhile.
-            self.resume();
-            return;
-        }
+        let keys = std::iter::from_fn(|| self.hot.wanted.pop_first()).take(KEYS_MAX).collect();
         self.hot.loading = true;
         out.push(Output::Load(self.partition.id, lookup(keys, &self.partition.store)));
-    }
-
-    fn resume(&mut self) {
-        self.hot.resumed.append(&mut self.hot.parked);
     }
 
     /// Takes what a trip to the index found. An error says why the group must stop.
@@ -205,11 +195,14 @@ impl<T> Streams<T> {
         self.hot.figures.loads += 1;
         self.hot.figures.loads_us += took_us;
         // Whoever lacks something still wants it again.
-        self.resume();
+        self.hot.resumed.append(&mut self.hot.parked);
         self.hot.sweep_due |= std::mem::take(&mut self.hot.sweep_waits) && result.is_ok();
         match result {
             Ok(found) => {
                 self.hot.failures = 0;
+                for found in &found {
+                    self.hot.wanted.remove(&found.key());
+                }
                 if !self.partition.committed.is_empty() {
                     self.hot.held.extend(found.iter().map(Found::key));
                 }
@@ -250,7 +243,8 @@ impl<T> Streams<T> {
         self.hot.figures.evictions += swept.streams;
         self.hot.idle_looks = if swept.records > 0 { 0 } else { self.hot.idle_looks + swept.looked_at };
         let records = self.state.machine.resident().records;
-        self.hot.stuck = self.hot.idle_looks > 2 * (records + 1);
+        // Two rounds of the objects, which may get only every other look.
+        self.hot.stuck = self.hot.idle_looks > 4 * (records + 64);
     }
 
     /// A checkpoint has ended: what it stored may leave memory.
@@ -258,10 +252,12 @@ impl<T> Streams<T> {
         (self.hot.stuck, self.hot.idle_looks) = (false, 0);
     }
 
-    /// Whether only a checkpoint lets more streams leave memory, and it would.
+    /// Whether eviction needs a checkpoint, or soon will.
     pub fn is_pressed(&self) -> bool {
-        let changed = self.state.machine.changed_records();
-        self.hot.stuck && changed * CHANGED_BYTES > self.hot.bytes_max / 8
+        let (machine, bytes_max) = (&self.state.machine, self.hot.bytes_max);
+        let changed = machine.changed_records();
+        let crowded = changed > machine.resident().streams / 4 * 3 && self.resident_bytes() > bytes_max - bytes_max / 8;
+        (self.hot.stuck || crowded) && changed * CHANGED_BYTES > bytes_max / 8
     }
 
     /// Bytes that streams and the places of their bytes take, about.

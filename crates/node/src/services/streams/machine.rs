@@ -83,8 +83,7 @@ pub(super) fn is_stored(store: &Store, key: u64) -> bool {
 pub(super) fn admit(streams: &mut Machine, store: &mut Store, found: Vec<Found>) -> Result<(), String> {
     for found in found.iter().filter(|found| store.admit(found)) {
         let Some(state) = found.state() else { continue };
-        // A slice of a block, which would stay for as long as the longest-lived of its records.
-        let admitted = streams.admit(found.key(), Bytes::copy_from_slice(state));
+        let admitted = streams.admit(found.key(), state.clone());
         admitted.map_err(|error| format!("its index holds a corrupt record: {error}"))?;
     }
     Ok(())

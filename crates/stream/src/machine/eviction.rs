@@ -1,0 +1,94 @@
+//! Chooses the records that leave memory.
+//!
+//! Streams follow the CLOCK policy. A name outlives its stream, because it saves one of the two index lookups of a later
+//! request for a seventh of the memory.
+
+use super::Machine;
+use super::residence::PAIR_BYTES;
+
+/// One look in this many is at a name, so unused names leave too.
+const NAME_PERIOD: u64 = 64;
+
+/// Where the next sweep continues.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Hands {
+    object: u64,
+    name: u64,
+    looks: u64,
+    /// Looks since the last object that did not have to wait for a checkpoint.
+    blocked: u64,
+}
+
+/// What a sweep did.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Swept {
+    /// Records that it looked at.
+    pub looked_at: u64,
+    /// Records that left memory.
+    pub records: u64,
+    /// Streams among them.
+    pub streams: u64,
+}
+
+impl Machine {
+    /// Evicts records until the rest takes at most `bytes_max`, or `looks_max` were looked at. `let_go` says whether the
+    /// store holds a record as it is.
+    pub fn evict(&mut self, bytes_max: u64, looks_max: u64, let_go: &mut dyn FnMut(u64) -> bool) -> Swept {
+        let mut swept = Swept::default();
+        while self.resident().bytes > bytes_max && swept.looked_at < looks_max {
+            swept.looked_at += 1;
+            self.hands.looks += 1;
+            let streams = self.streams.len();
+            let evicted = if self.name_is_due(bytes_max) { self.evict_name(let_go) } else { self.evict_object(let_go) };
+            if evicted {
+                self.note_partial();
+                swept.records += 1;
+                swept.streams += (streams - self.streams.len()) as u64;
+            }
+        }
+        swept
+    }
+
+    /// Names get every other look while they take over half of the budget, or while no object can leave.
+    fn name_is_due(&self, bytes_max: u64) -> bool {
+        let urgent = PAIR_BYTES * self.names.len() as u64 > bytes_max / 2 || self.hands.blocked >= NAME_PERIOD;
+        self.hands.looks.is_multiple_of(if urgent { 2 } else { NAME_PERIOD })
+    }
+
+    fn evict_name(&mut self, let_go: &mut dyn FnMut(u64) -> bool) -> bool {
+        let Some(&(key, _)) = self.names.range((self.hands.name, 0)..).next().or(self.names.first()) else {
+            return false;
+        };
+        self.hands.name = key.wrapping_add(1);
+        let needed = self.changed.contains(&key) || self.named(key).any(|object| self.streams.contains_key(&object));
+        if needed || !let_go(key) {
+            return false;
+        }
+        self.names.extract_if((key, 0)..=(key, u64::MAX), |_| true).for_each(drop);
+        true
+    }
+
+    fn evict_object(&mut self, let_go: &mut dyn FnMut(u64) -> bool) -> bool {
+        self.hands.blocked += 1;
+        let Some(key) = self.object_from(self.hands.object).or_else(|| self.object_from(0)) else { return false };
+        self.hands.object = key + 1;
+        let used = self.streams.get(&key).is_some_and(|stream| stream.residence.take_used());
+        if self.changed.contains(&key) || !(used || let_go(key)) {
+            return false;
+        }
+        self.hands.blocked = 0;
+        if used {
+            return false;
+        }
+        match self.take_out(key) {
+            Some(stream) => self.forget_content_type(stream.content_type),
+            None => drop(self.parts.remove(&key)),
+        }
+        true
+    }
+
+    fn object_from(&self, from: u64) -> Option<u64> {
+        let stream = self.streams.range(from..).next().map(|(key, _)| *key);
+        stream.into_iter().chain(self.parts.range(from..).next().map(|(key, _)| *key)).min()
+    }
+}

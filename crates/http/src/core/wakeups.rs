@@ -73,10 +73,9 @@ impl Wakeups {
 
 /// Runs `poll` and returns whether it woke the current connection task. That wake-up is left to the caller.
 pub(crate) fn intercept<R>(cx: &mut Context<'_>, poll: impl FnOnce(&mut Context<'_>) -> R) -> (R, bool) {
-    let waker = cx.waker().data();
-    let outer = INTERCEPTED.replace(waker);
+    INTERCEPTED.set(cx.waker().data());
     let result = poll(cx);
-    (result, INTERCEPTED.replace(outer) != waker)
+    (result, INTERCEPTED.replace(ptr::null()) != cx.waker().data())
 }
 
 struct Flagged {
@@ -101,4 +100,28 @@ pub(crate) fn rarely<F: Future>(future: F) -> impl Future<Output = F::Output> {
         let flag = flag.insert(Arc::new(Flagged { woken: AtomicBool::new(false), task: cx.waker().clone() }));
         future.as_mut().poll(&mut Context::from_waker(&Arc::clone(flag).into()))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A connection's waker, and the flag that its task sets.
+    fn connection() -> (Waker, Arc<Flagged>) {
+        let flag = Arc::new(Flagged { woken: AtomicBool::new(false), task: Waker::noop().clone() });
+        let batched =
+            Batched { wakeups: Arc::default(), thread: thread::current().id(), task: Arc::clone(&flag).into() };
+        (Arc::new(batched).into(), flag)
+    }
+
+    #[test]
+    fn only_the_current_connection_is_intercepted_and_only_during_the_poll() {
+        let ((own, own_flag), (other, other_flag)) = (connection(), connection());
+        let cx = &mut Context::from_waker(&own);
+        assert!(intercept(cx, |cx| cx.waker().wake_by_ref()).1);
+        assert!(!intercept(cx, |_| other.wake_by_ref()).1);
+        assert!(other_flag.woken.load(Ordering::Acquire) && !own_flag.woken.load(Ordering::Acquire));
+        own.wake_by_ref();
+        assert!(own_flag.woken.load(Ordering::Acquire));
+    }
 }

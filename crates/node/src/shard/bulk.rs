@@ -25,3 +25,25 @@ impl Bulk {
         self.0 >= LEVEL_MIN
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_fast_large_stream_appends_count() {
+        let active = |large: u64, small: u64, stream: bool| {
+            let mut bulk = Bulk::default();
+            for _ in 0..50 {
+                bulk.tick();
+                (0..large).for_each(|_| bulk.logged(16 << 10, stream));
+                (0..small).for_each(|_| bulk.logged(256, stream));
+            }
+            bulk.is_active()
+        };
+        assert!(active(500, 500, true));
+        assert!(!active(100, 0, true), "slow");
+        assert!(!active(500, 5_000, true), "mixed with small appends");
+        assert!(!active(500, 0, false), "queues");
+    }
+}

@@ -139,3 +139,40 @@ fn log_and_journal_never_shrink_is_not_our_story() {
         assert_eq!(host.content(&path).map(|content| content.len() as u64), Some(bytes), "{path}");
     }
 }
+
+#[test]
+fn fast_large_appends_delay_checkpoints_within_a_limit_and_survive_a_power_failure() {
+    const MIB: u64 = 1 << 20;
+    let mut host = Host::with(
+        1,
+        Config { wal_segment_bytes: 2 * MIB, wal_bytes_max: 32 * MIB, checkpoint_bytes: MIB, ..config() },
+    );
+    host.open().expect("opens");
+    host.create("s");
+    let unmoved = |host: &mut Host| {
+        host.node().checkpoint();
+        host.node().core().status().iter().map(|group| group.unmoved_bytes).sum::<u64>()
+    };
+    let (mut expected, mut peak) = (Vec::new(), 0);
+    // Ends while a checkpoint is delayed.
+    let mut write = |host: &mut Host, appends: u8| {
+        for fill in 0..u8::MAX {
+            let body = vec![fill; MIB as usize / 2];
+            host.append("s", &body);
+            expected.extend(body);
+            peak = peak.max(unmoved(host));
+            if fill >= appends && unmoved(host) > 2 * MIB {
+                return;
+            }
+        }
+        panic!("no checkpoint was delayed");
+    };
+    write(&mut host, 64);
+    (0..10).for_each(|_| host.pass(100));
+    assert_eq!(unmoved(&mut host), 0, "the delay ends with the load");
+    write(&mut host, 0);
+    assert!((4 * MIB..=6 * MIB).contains(&peak), "{peak}");
+    host.power_off();
+    host.open().expect("recovers");
+    assert!(host.content("s") == Some(expected));
+}

@@ -269,6 +269,31 @@ fn a_stream_in_use_stays_in_memory() {
     assert!(loads >= 40, "the others were not: {loads}");
 }
 
+#[test]
+fn names_outlive_their_streams_and_then_make_room_for_a_working_set() {
+    let mut partial = Partial::new();
+    for n in 0..1_000 {
+        assert!(partial.apply(&create(&format!("bucket/{n}"), n)).result.is_ok());
+    }
+    partial.checkpoint();
+    let budget = partial.machine.resident().bytes / 3;
+    partial.evict(budget, u64::MAX);
+    let resident = partial.machine.resident();
+    assert!(resident.streams < 280 && resident.records - resident.streams > 950, "{resident:?}");
+
+    // These streams fit only once unused names have left.
+    let fits = (0..500).any(|_| {
+        let loads = partial.loads;
+        for path in (0..300).map(|n| format!("bucket/{n}")) {
+            partial.ready(|machine, stored| machine.missing_at(&path, stored));
+            assert!(partial.machine.head(&path, Millis(1_000)).is_ok());
+            partial.evict(budget, u64::MAX);
+        }
+        partial.loads == loads
+    });
+    assert!(fits, "{:?}", partial.machine.resident());
+}
+
 /// A command is never applied over a hole: what changed since it was stored does not leave, and is not taken back.
 #[test]
 fn what_changed_since_it_was_stored_stays() {

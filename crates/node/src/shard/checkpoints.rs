@@ -12,7 +12,7 @@ impl<T: Token> ShardCore<T> {
             return;
         }
         let reclaim = std::mem::take(&mut self.reclaim_due);
-        let (segments_max, bytes_max) = self.checkpoint_limits();
+        let (segments_max, bytes_max) = self.bulk.checkpoint_limits(&self.options, self.send_room);
         let ready = || self.going_on().filter(|g| g.checkpoint.may_begin(now.monotonic));
         let pinning = ready().filter_map(|g| g.checkpoint.segment_oldest().map(|s| (s, g.id))).min();
         let pinning = pinning.filter(|(segment, _)| {
@@ -54,18 +54,6 @@ impl<T: Token> ShardCore<T> {
             let changes = service.machine().checkpoint();
             out.push(service.partition_mut().begin_checkpoint(changes, bytes_max));
             self.checkpoint_running = Some(id.0);
-        }
-    }
-
-    /// How many segments one group, and how many bytes all groups, may be behind before a checkpoint begins.
-    fn checkpoint_limits(&self) -> (u64, u64) {
-        let options = &self.options;
-        // The rest of the WAL absorbs writes while checkpoints are slow.
-        let segments = options.wal_bytes_max / options.wal_segment_bytes * 3 / 8;
-        if self.bulk.is_active() && segments > 2 && self.send_room > options.wal_bytes_max {
-            (segments.min(6), options.checkpoint_bytes.saturating_mul(6))
-        } else {
-            (2, options.checkpoint_bytes)
         }
     }
 

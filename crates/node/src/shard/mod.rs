@@ -91,7 +91,8 @@ pub struct ShardCore<T> {
     full: Option<Full>,
     /// Bytes of file that the log can still take, if the disk has no space for a further segment.
     log_room: Option<u64>,
-    /// Bytes that queues may store until the disk's free space is measured again.
+    /// Bytes that queues may store until the disk's free space is measured again. Checkpoints are delayed only
+    /// while it is large.
     send_room: u64,
     /// The disk is nearly full, so a spool should give back the space of its settled messages.
     reclaim_due: bool,

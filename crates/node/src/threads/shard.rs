@@ -60,7 +60,7 @@ struct Engine {
     core: ShardCore<Reply>,
     work: Sender<Work>,
     loads: Sender<Vec<(GroupId, Load)>>,
-    /// The last lookup was as fast as the page cache. One thread then does all of a turn, which saves wake-ups and turns.
+    /// The last lookup was as fast as the page cache. One thread then does a turn's lookups, which saves wake-ups.
     loads_cached: bool,
     jobs: Sender<Job>,
     /// Told once, when every group serves or the log failed.

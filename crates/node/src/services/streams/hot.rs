@@ -16,7 +16,7 @@ use highwater_store::{Found, LookupError};
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-/// Keys of one trip to the index. Each costs a block of 8 KiB in every layer that has it.
+/// Keys of one trip to the index. Each costs at least one block of 8 KiB.
 const KEYS_MAX: usize = 1_024;
 
 /// Trips that may fail in a row before the group stops, and milliseconds by which each is made later than the one before: a
@@ -85,6 +85,8 @@ pub(super) struct Hot<T> {
     idle_looks: u64,
     /// Nothing more can leave memory before a checkpoint has ended.
     stuck: bool,
+    /// Streams were evicted since the last checkpoint.
+    evicting: bool,
     pub figures: Figures,
 }
 
@@ -104,6 +106,7 @@ impl<T> Hot<T> {
             not_before: 0,
             idle_looks: 0,
             stuck: false,
+            evicting: false,
             figures: Figures::default(),
         }
     }
@@ -241,6 +244,7 @@ impl<T> Streams<T> {
         }
         let swept = evict(&mut self.state.machine, &mut self.partition.store, self.hot.bytes_max, &self.hot.held);
         self.hot.figures.evictions += swept.streams;
+        self.hot.evicting |= swept.streams > 0;
         self.hot.idle_looks = if swept.records > 0 { 0 } else { self.hot.idle_looks + swept.looked_at };
         let records = self.state.machine.resident().records;
         // Two rounds of the objects, which may get only every other look.
@@ -249,14 +253,14 @@ impl<T> Streams<T> {
 
     /// A checkpoint has ended: what it stored may leave memory.
     pub fn note_stored(&mut self) {
-        (self.hot.stuck, self.hot.idle_looks) = (false, 0);
+        (self.hot.stuck, self.hot.evicting, self.hot.idle_looks) = (false, false, 0);
     }
 
     /// Whether eviction needs a checkpoint, or soon will.
     pub fn is_pressed(&self) -> bool {
         let (machine, bytes_max) = (&self.state.machine, self.hot.bytes_max);
         let changed = machine.changed_records();
-        let crowded = changed > machine.resident().streams / 4 * 3 && self.resident_bytes() > bytes_max - bytes_max / 8;
+        let crowded = self.hot.evicting && changed > machine.resident().streams / 4 * 3;
         (self.hot.stuck || crowded) && changed * CHANGED_BYTES > bytes_max / 8
     }
 

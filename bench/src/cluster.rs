@@ -26,8 +26,12 @@ pub const TABLE: [Workload; 6] = [
 /// Creates streams `s0` and so on, and returns an append to each.
 fn appends(subject: &Subject, count: usize, bytes: usize) -> Result<Vec<Vec<u8>>> {
     retry(|| block_on(subject.create("s", count, "application/octet-stream")))?;
+    Ok(requests(subject, count, bytes))
+}
+
+fn requests(subject: &Subject, count: usize, bytes: usize) -> Vec<Vec<u8>> {
     let (headers, body) = ("Content-Type: application/octet-stream\r\n", vec![b'x'; bytes]);
-    Ok((0..count).map(|number| request("POST", &subject.path(&format!("s{number}")), headers, &body)).collect())
+    (0..count).map(|number| request("POST", &subject.path(&format!("s{number}")), headers, &body)).collect()
 }
 
 fn write(setup: Setup, subject: &Subject, through: &[SocketAddr], writers: usize) -> Result<Report> {
@@ -70,9 +74,21 @@ fn throughput(setup: Setup) -> Result<Vec<Row>> {
     }
     for (fsync, least, target) in [("always", 3.0, "≥ 3"), ("never", 1.0, "≥ 1")] {
         let rate = ursula::start(setup.directory, fsync).and_then(|(nodes, subject)| {
-            Ok(write(setup, &subject, &nodes.each_ref().map(|node| node.address), 64)?.per_second)
+            // A run fails if a leader moves, as they do after the start.
+            retry(|| {
+                let leader = |number| block_on(ursula::create(&nodes, &subject, &format!("s{number}")));
+                let leaders = (0..64).map(leader).collect::<Result<Vec<_>>>()?;
+                Ok(load::drive(&leaders, requests(&subject, 64, 256).into_iter().map(Repeat).collect(), setup.timed())?
+                    .per_second)
+            })
         });
-        rows.extend(Row::against(&format!("Ursula, writers spread, fsync = {fsync}"), spread, rate, least, target));
+        rows.extend(Row::against(
+            &format!("Ursula, each writer at its leader, fsync = {fsync}"),
+            direct,
+            rate,
+            least,
+            target,
+        ));
     }
     Ok(rows)
 }

@@ -2,7 +2,9 @@
 
 use crate::daemon::{Daemon, free_address};
 use crate::subject::{Dialect, Subject};
-use anyhow::Result;
+use crate::wire::Wire;
+use anyhow::{Result, bail};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
@@ -27,4 +29,15 @@ pub fn start(directory: &Path, fsync: &str) -> Result<([Daemon; 3], Subject)> {
     }
     let address = nodes[0].address;
     Ok((nodes, Subject { address, dialect: Dialect::DurableStreams, prefix: "/bench".into(), pid: None }))
+}
+
+/// Creates a stream and returns its leader. The other nodes redirect requests instead of forwarding them.
+pub async fn create(nodes: &[Daemon], subject: &Subject, stream: &str) -> Result<SocketAddr> {
+    let request = subject.create_request(stream, "application/octet-stream");
+    for node in nodes {
+        if Wire::connect(node.address).await?.ask(&request).await.is_ok() {
+            return Ok(node.address);
+        }
+    }
+    bail!("no node creates {stream}")
 }

@@ -12,8 +12,7 @@ pub struct Options {
     pub index_delta_bytes_min: u64,
     /// Bytes of deltas that always do. Between the two limits, deltas may grow as large as the base.
     pub index_delta_bytes_max: u64,
-    /// Bytes of a block of the index: what is read to find one object that is not in memory. Smaller ones are for
-    /// tests.
+    /// Bytes of an index block, which a lookup reads whole. Blocks of small records end earlier.
     pub index_block_bytes: u32,
     /// Data files that are kept open for reads. With 16 groups on a node, 16 each are 256 of the 1,024 descriptors that a
     /// process may have by default.

@@ -146,7 +146,9 @@ impl<'a> BlockWriter<'a> {
         if length > BODY_BYTES_MAX {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "an object's state exceeds 64 MiB"));
         }
-        if !self.body.is_empty() && self.body.len() + length > self.body_bytes {
+        // A lookup reads a whole block, so small records get small blocks.
+        let bytes_max = if self.table.has_enough_keys() { self.body_bytes / 4 } else { self.body_bytes };
+        if !self.body.is_empty() && self.body.len() + length > bytes_max {
             self.flush(false)?;
         }
         record.encode(&mut self.body);

@@ -131,6 +131,11 @@ impl TableBuilder {
         Ok(())
     }
 
+    /// Whether the current block's entry takes less than a byte of memory per key.
+    pub fn has_enough_keys(&self) -> bool {
+        self.keys.len() >= 32
+    }
+
     /// The block under way holds a record of this key.
     fn key(&mut self, key: u64) {
         if self.keys.last() != Some(&key) {

@@ -79,7 +79,7 @@ fn encode_producer(w: &mut Writer, producer: &Producer) {
 pub(crate) fn decode(r: &mut Reader, mut lineage: Option<Box<Lineage>>) -> Result<Stream, DecodeError> {
     let incarnation = take_token(r)?;
     let path = r.string()?.into_boxed_str();
-    let content_type = Arc::from(r.string()?);
+    let content_type = Arc::from(str::from_utf8(&r.bytes()?).map_err(|_| DecodeError::Invalid("text"))?);
     let (next, retained) = (take_offset(r)?, take_offset(r)?);
     let closed = r.bool()?;
     let history = r.u64()?;

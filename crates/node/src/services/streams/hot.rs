@@ -16,7 +16,7 @@ use highwater_store::{Found, LookupError};
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-/// Keys of one trip to the index. Each costs at least one block of 8 KiB.
+/// Keys of one trip to the index. Each costs at least one block read.
 const KEYS_MAX: usize = 1_024;
 
 /// Trips that may fail in a row before the group stops, and milliseconds by which each is made later than the one before: a

@@ -166,7 +166,7 @@ impl<'a> BlockWriter<'a> {
     }
 
     fn flush(&mut self, last: bool) -> io::Result<()> {
-        let body = std::mem::take(&mut self.body).into_vec();
+        let body = std::mem::replace(&mut self.body, Writer::with_capacity(self.body_bytes)).into_vec();
         let header = BlockHeader {
             kind: self.kind,
             last,

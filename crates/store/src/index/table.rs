@@ -16,8 +16,6 @@ const WORD_BITS: usize = u64::BITS as usize;
 /// A block that holds objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Entry {
-    /// The first key in it.
-    first: u64,
     /// Its position in the file.
     position: u64,
     /// Its bytes, with the header.
@@ -31,6 +29,8 @@ struct Entry {
 pub(crate) struct Table {
     pub checkpoint: u64,
     entries: Vec<Entry>,
+    /// The first key of each block, kept apart so that a search touches few cache lines.
+    firsts: Vec<u64>,
     /// Keys whose last record here removes them, in order.
     removed: Vec<u64>,
     filters: Vec<u64>,
@@ -64,20 +64,20 @@ impl Table {
 
     /// The first key of a block.
     pub fn first(&self, number: usize) -> u64 {
-        self.entries[number].first
+        self.firsts[number]
     }
 
     /// The blocks that hold all keys from this one on begin here.
     pub fn start(&self, key: u64) -> usize {
         // An object may begin at the end of the block before the first one that begins with it.
-        self.entries.partition_point(|entry| entry.first < key).saturating_sub(1)
+        self.firsts.partition_point(|first| *first < key).saturating_sub(1)
     }
 
     /// The blocks in which a key may be, in order: none if it is certainly nowhere.
     pub fn candidates(&self, key: u64) -> impl Iterator<Item = usize> {
-        let end = self.entries.partition_point(|entry| entry.first <= key);
+        let end = self.firsts.partition_point(|first| *first <= key);
         // An object may begin in the block before the first one that begins with it.
-        let start = self.entries[..end].iter().rposition(|entry| entry.first < key).unwrap_or(0);
+        let start = self.firsts[..end].iter().rposition(|first| *first < key).unwrap_or(0);
         (start..end).filter(move |number| self.passes(*number, key))
     }
 
@@ -98,7 +98,8 @@ impl Table {
     /// Bytes of memory.
     pub fn bytes(&self) -> u64 {
         (self.entries.capacity() * size_of::<Entry>()
-            + (self.filters.capacity() + self.removed.capacity()) * size_of::<u64>()) as u64
+            + (self.filters.capacity() + self.firsts.capacity() + self.removed.capacity()) * size_of::<u64>())
+            as u64
     }
 }
 
@@ -154,12 +155,14 @@ impl TableBuilder {
                 self.table.filters[filter + bit / WORD_BITS] |= 1 << (bit % WORD_BITS);
             }
         }
-        self.table.entries.push(Entry { first, position, length, filter: filter as u32 });
+        self.table.firsts.push(first);
+        self.table.entries.push(Entry { position, length, filter: filter as u32 });
     }
 
     /// What was learnt.
     pub fn finish(mut self, checkpoint: u64) -> Table {
         self.table.entries.shrink_to_fit();
+        self.table.firsts.shrink_to_fit();
         self.table.filters.shrink_to_fit();
         Table { checkpoint, ..self.table }
     }

@@ -49,9 +49,9 @@ impl Machine {
         swept
     }
 
-    /// Names get every other look while they take over half of the budget, or while no object can leave.
+    /// Names get every other look while they take over two thirds of the budget, or while no object can leave.
     fn name_is_due(&self, bytes_max: u64) -> bool {
-        let urgent = PAIR_BYTES * self.names.len() as u64 > bytes_max / 2 || self.hands.blocked >= NAME_PERIOD;
+        let urgent = PAIR_BYTES * self.names.len() as u64 > bytes_max / 3 * 2 || self.hands.blocked >= NAME_PERIOD;
         self.hands.looks.is_multiple_of(if urgent { 2 } else { NAME_PERIOD })
     }
 

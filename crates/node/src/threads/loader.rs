@@ -1,5 +1,6 @@
 //! The threads that look up in the indexes what is not in memory.
 
+use super::shard::Loads;
 use super::{Loud, Reply, Shard, Shared};
 use crate::shard::{Input, Load};
 use highwater_base::GroupId;
@@ -12,10 +13,7 @@ use std::time::Instant;
 const LOADERS: usize = 4;
 
 /// Starts the threads. They end when the last sender of their work is gone.
-pub(crate) fn loaders(
-    queue: mpsc::Receiver<Vec<(GroupId, Load)>>,
-    shard: &Arc<Shard>,
-) -> io::Result<Vec<JoinHandle<()>>> {
+pub(crate) fn loaders(queue: mpsc::Receiver<Loads>, shard: &Arc<Shard>) -> io::Result<Vec<JoinHandle<()>>> {
     pool("loader", LOADERS, queue, shard, |_, loads| loads.into_iter().map(run).collect())
 }
 

@@ -41,6 +41,9 @@ const CACHED_LOOKUP_US: u64 = 60;
 /// Milliseconds that a shutdown waits for what is under way.
 const DRAIN_MS_MAX: u64 = 10_000;
 
+/// Index lookups that one thread does together.
+pub(crate) type Loads = Vec<(GroupId, Load)>;
+
 /// One shard of a running node.
 pub(crate) struct Shard {
     shared: Arc<Shared>,
@@ -59,7 +62,7 @@ pub(crate) struct Shard {
 struct Engine {
     core: ShardCore<Reply>,
     work: Sender<Work>,
-    loads: Sender<Vec<(GroupId, Load)>>,
+    loads: Sender<Loads>,
     /// The last lookup was as fast as the page cache. One thread then does a turn's lookups, which saves wake-ups.
     loads_cached: bool,
     jobs: Sender<Job>,
@@ -99,7 +102,7 @@ impl Shard {
     pub fn new(
         core: ShardCore<Reply>,
         shared: Arc<Shared>,
-        (work, loads, jobs): (Sender<Work>, Sender<Vec<(GroupId, Load)>>, Sender<Job>),
+        (work, loads, jobs): (Sender<Work>, Sender<Loads>, Sender<Job>),
         started: Sender<Result<(), String>>,
     ) -> Arc<Self> {
         let engine = Engine {

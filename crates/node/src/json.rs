@@ -18,8 +18,7 @@ pub const MESSAGE_BYTES_MAX: u64 = REQUEST_BYTES_MAX + 1;
 /// Whether a normalised content type asks for JSON mode.
 #[must_use]
 pub fn is_json(content_type: &str) -> bool {
-    let rest = content_type.trim_start().strip_prefix("application/json");
-    rest.is_some_and(|rest| matches!(rest.trim_start().chars().next(), None | Some(';')))
+    content_type.split(';').next().is_some_and(|kind| kind.trim() == "application/json")
 }
 
 /// Bytes of the first message, if all of it is there.

@@ -140,13 +140,11 @@ fn is_loopback(host: &str) -> bool {
     };
     let port_is_one = port.is_empty() || port.strip_prefix(':').is_some_and(|p| p.bytes().all(|b| b.is_ascii_digit()));
     let name = name.strip_suffix('.').unwrap_or(name);
-    // The usual names need no parsing.
     port_is_one
-        && (matches!(name, "127.0.0.1" | "localhost")
-            || match name.parse::<IpAddr>() {
-                Ok(address) => address.to_canonical().is_loopback(),
-                Err(_) => name.rsplit('.').next().is_some_and(|last| last.eq_ignore_ascii_case("localhost")),
-            })
+        && match name.parse::<IpAddr>() {
+            Ok(address) => address.to_canonical().is_loopback(),
+            Err(_) => name.rsplit('.').next().is_some_and(|last| last.eq_ignore_ascii_case("localhost")),
+        }
 }
 
 #[cfg(test)]

@@ -70,8 +70,7 @@ impl Gate {
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%error, "cannot set TCP_NODELAY");
         }
-        // A copy, because every request clones it and a shared count moves between CPU caches.
-        let arrival = Arrival::new(peer, tls.is_some(), Arc::new(Front::clone(&front)));
+        let arrival = Arrival::new(peer, tls.is_some(), front);
         let Some(tls) = tls else { return self.speak(stream, held, (routes, arrival)).await };
         let patience = Duration::from_millis(self.options.handshake_ms_max);
         let shaken = tokio::select! {

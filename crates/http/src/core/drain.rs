@@ -8,8 +8,8 @@
 //!
 //! Source: the stream contract, order of evaluation.
 
+use crate::core::headers;
 use crate::core::options::HttpOptions;
-use crate::core::{headers, wakeups};
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{HeaderValue, Version, header};
@@ -77,11 +77,7 @@ impl HttpBody for Watched {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let Some(body) = &mut self.body else { return Poll::Ready(None) };
-        let (frame, woken) = wakeups::intercept(cx, |cx| Pin::new(&mut *body).poll_frame(cx));
-        // Taking a frame wakes the connection to read the next, which after the last one is a wasted poll.
-        if woken && !body.is_end_stream() {
-            cx.waker().wake_by_ref();
-        }
+        let frame = Pin::new(body).poll_frame(cx);
         if let Poll::Ready(None | Some(Err(_))) = frame {
             // Nothing is left to drain, whatever the decoder thinks of its state.
             self.body = None;

@@ -25,23 +25,13 @@ pub(crate) fn set(headers: &mut HeaderMap, name: HeaderName, value: impl Display
 }
 
 /// As [`set`], without the formatter, which pads one character at a time.
-pub(crate) fn set_offset(headers: &mut HeaderMap, name: HeaderName, Offset(offset): Offset) {
-    set_digits(headers, name, offset, 20);
-}
-
-/// As [`set`], without the formatter.
-pub(crate) fn set_number(headers: &mut HeaderMap, name: HeaderName, number: u64) {
-    set_digits(headers, name, number, 1);
-}
-
-fn set_digits(headers: &mut HeaderMap, name: HeaderName, mut rest: u64, width: usize) {
-    let (mut digits, mut first) = ([b'0'; 20], 20);
-    while rest > 0 {
-        first -= 1;
-        digits[first] += (rest % 10) as u8;
+pub(crate) fn set_offset(headers: &mut HeaderMap, name: HeaderName, Offset(mut rest): Offset) {
+    let mut digits = [b'0'; 20];
+    for digit in digits.iter_mut().rev() {
+        *digit += (rest % 10) as u8;
         rest /= 10;
     }
-    headers.insert(name, HeaderValue::from_bytes(&digits[first.min(20 - width)..]).expect("digits are a header value"));
+    headers.insert(name, HeaderValue::from_bytes(&digits).expect("digits are a header value"));
 }
 
 /// On how many copies the write was on disk when it was answered, out of how many (an RFC 9651 dictionary).

@@ -1,9 +1,7 @@
 //! Cheaper wake-ups for connection tasks.
 
-use std::cell::Cell;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::ptr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
@@ -12,8 +10,6 @@ use tokio::sync::Notify;
 
 thread_local! {
     static THREAD: ThreadId = thread::current().id();
-    /// The waker that [`intercept`] watches, until it is woken.
-    static INTERCEPTED: Cell<*const ()> = const { Cell::new(ptr::null()) };
 }
 
 /// Collects the wake-ups that other threads have for one connection thread.
@@ -37,9 +33,6 @@ impl Wake for Batched {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        if INTERCEPTED.get() == Arc::as_ptr(self).cast() {
-            return INTERCEPTED.set(ptr::null());
-        }
         if THREAD.try_with(|thread| *thread == self.thread).unwrap_or(true) {
             return self.task.wake_by_ref();
         }
@@ -71,13 +64,6 @@ impl Wakeups {
     }
 }
 
-/// Runs `poll` and returns whether it woke the current connection task. That wake-up is left to the caller.
-pub(crate) fn intercept<R>(cx: &mut Context<'_>, poll: impl FnOnce(&mut Context<'_>) -> R) -> (R, bool) {
-    INTERCEPTED.set(cx.waker().data());
-    let result = poll(cx);
-    (result, INTERCEPTED.replace(ptr::null()) != cx.waker().data())
-}
-
 struct Flagged {
     woken: AtomicBool,
     task: Waker,
@@ -100,28 +86,4 @@ pub(crate) fn rarely<F: Future>(future: F) -> impl Future<Output = F::Output> {
         let flag = flag.insert(Arc::new(Flagged { woken: AtomicBool::new(false), task: cx.waker().clone() }));
         future.as_mut().poll(&mut Context::from_waker(&Arc::clone(flag).into()))
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A connection's waker, and the flag that its task sets.
-    fn connection() -> (Waker, Arc<Flagged>) {
-        let flag = Arc::new(Flagged { woken: AtomicBool::new(false), task: Waker::noop().clone() });
-        let batched =
-            Batched { wakeups: Arc::default(), thread: thread::current().id(), task: Arc::clone(&flag).into() };
-        (Arc::new(batched).into(), flag)
-    }
-
-    #[test]
-    fn only_the_current_connection_is_intercepted_and_only_during_the_poll() {
-        let ((own, own_flag), (other, other_flag)) = (connection(), connection());
-        let cx = &mut Context::from_waker(&own);
-        assert!(intercept(cx, |cx| cx.waker().wake_by_ref()).1);
-        assert!(!intercept(cx, |_| other.wake_by_ref()).1);
-        assert!(other_flag.woken.load(Ordering::Acquire) && !own_flag.woken.load(Ordering::Acquire));
-        own.wake_by_ref();
-        assert!(own_flag.woken.load(Ordering::Acquire));
-    }
 }

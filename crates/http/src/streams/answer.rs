@@ -1,7 +1,7 @@
 //! What the answers of writes have in common.
 
 use crate::core::front::Arrival;
-use crate::core::headers::{durability, set, set_number, set_offset};
+use crate::core::headers::{durability, set, set_offset};
 use crate::error::Error;
 use crate::names;
 use axum::http::request::Parts;
@@ -34,7 +34,7 @@ pub(crate) fn write(answer: WriteAnswer, head: &Parts) -> Result<Response, Error
         }
         Outcome::Appended { next, incarnation, closed, .. } => {
             set_offset(headers, names::STREAM_NEXT_OFFSET, next);
-            set_number(headers, names::STREAM_INCARNATION, incarnation.get());
+            set(headers, names::STREAM_INCARNATION, incarnation);
             if closed {
                 headers.insert(names::STREAM_CLOSED, names::TRUE);
             }
@@ -55,22 +55,22 @@ pub(crate) fn write(answer: WriteAnswer, head: &Parts) -> Result<Response, Error
         }
         Outcome::PartStaged { part, incarnation } => {
             set(headers, names::STREAM_SNAPSHOT_PART, part);
-            set_number(headers, names::STREAM_INCARNATION, incarnation.get());
+            set(headers, names::STREAM_INCARNATION, incarnation);
             StatusCode::CREATED
         }
         Outcome::PartsDiscarded { incarnation } => {
-            set_number(headers, names::STREAM_INCARNATION, incarnation.get());
+            set(headers, names::STREAM_INCARNATION, incarnation);
             StatusCode::NO_CONTENT
         }
         Outcome::Published { snapshot, incarnation } => {
             set_offset(headers, names::STREAM_SNAPSHOT_OFFSET, snapshot.offset);
             set(headers, names::STREAM_SNAPSHOT_DIGEST, snapshot.digest);
-            set_number(headers, names::STREAM_INCARNATION, incarnation.get());
+            set(headers, names::STREAM_INCARNATION, incarnation);
             StatusCode::NO_CONTENT
         }
         Outcome::Retained { offset, incarnation } => {
             set_offset(headers, names::STREAM_RETAINED_OFFSET, offset);
-            set_number(headers, names::STREAM_INCARNATION, incarnation.get());
+            set(headers, names::STREAM_INCARNATION, incarnation);
             StatusCode::NO_CONTENT
         }
         // Nobody asks for the others from outside.
@@ -88,7 +88,7 @@ pub(crate) fn write(answer: WriteAnswer, head: &Parts) -> Result<Response, Error
 fn created(headers: &mut HeaderMap, stream: &Created, head: &Parts) {
     set(headers, header::CONTENT_TYPE, &stream.content_type);
     set_offset(headers, names::STREAM_NEXT_OFFSET, stream.next);
-    set_number(headers, names::STREAM_INCARNATION, stream.incarnation.get());
+    set(headers, names::STREAM_INCARNATION, stream.incarnation);
     if stream.closed {
         headers.insert(names::STREAM_CLOSED, names::TRUE);
     }
@@ -119,11 +119,11 @@ fn receipt(headers: &mut HeaderMap, written: &Receipt) {
 }
 
 fn progress(headers: &mut HeaderMap, epoch: u64, seq: u64, incarnation: Incarnation, closed: Option<ClosedEpoch>) {
-    set_number(headers, names::PRODUCER_EPOCH, epoch);
-    set_number(headers, names::PRODUCER_SEQ, seq);
-    set_number(headers, names::STREAM_INCARNATION, incarnation.get());
+    set(headers, names::PRODUCER_EPOCH, epoch);
+    set(headers, names::PRODUCER_SEQ, seq);
+    set(headers, names::STREAM_INCARNATION, incarnation);
     if let Some(closed) = closed {
-        set_number(headers, names::PRODUCER_CLOSED_EPOCH, closed.epoch);
-        set_number(headers, names::PRODUCER_CLOSED_SEQ, closed.last_seq);
+        set(headers, names::PRODUCER_CLOSED_EPOCH, closed.epoch);
+        set(headers, names::PRODUCER_CLOSED_SEQ, closed.last_seq);
     }
 }

@@ -60,9 +60,9 @@ pub(crate) async fn append<S: Service>(
 ) -> Result<Response, Error> {
     let asked = AppendHead::parse(&head.headers)?;
     app.service.route(&path)?;
-
-    if let (Some(incarnation), Some(key)) = (asked.incarnation, &asked.producer)
-        && (headers::expects_continue(&head.headers) || body.size_hint().exact().is_some_and(|n| n >= EARLY_BYTES_MIN))
+    let worth_asking =
+        headers::expects_continue(&head.headers) || body.size_hint().exact().is_some_and(|n| n >= EARLY_BYTES_MIN);
+    if let (true, Some(incarnation), Some(key)) = (worth_asking, asked.incarnation, &asked.producer)
         && let Some(earlier) = Box::pin(app.service.early(&path, incarnation, key)).await?
     {
         return answer::write(earlier, head);

@@ -1,6 +1,5 @@
 //! Latencies as quantiles.
 
-use hdrhistogram::Histogram;
 use serde::Serialize;
 use std::time::Duration;
 
@@ -19,36 +18,35 @@ pub struct Quantiles {
     pub max: f64,
 }
 
-/// Collects latencies.
-pub struct Recorder(Histogram<u64>);
+/// Collects latencies. A plain list, because a histogram for each connection adds its page faults to what is measured.
+pub struct Recorder(Vec<Duration>);
 
 impl Quantiles {
     /// An empty collection.
     pub fn recorder() -> Recorder {
-        Recorder(Histogram::new_with_bounds(1, 600_000_000_000, 3).expect("the bounds are in order"))
+        Recorder(Vec::new())
     }
 }
 
 impl Recorder {
     /// Adds one latency.
     pub fn record(&mut self, latency: Duration) {
-        self.0.saturating_record(u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX));
+        self.0.push(latency);
     }
 
     /// Adds all of another collection.
     pub fn merge(&mut self, other: &Self) {
-        self.0.add(&other.0).expect("both have the same bounds");
+        self.0.extend(&other.0);
     }
 
-    /// The quantiles of what was added.
+    /// The quantiles of what was added, by nearest rank.
     pub fn finish(&self) -> Quantiles {
-        let at = |quantile| self.0.value_at_quantile(quantile) as f64 / 1000.0;
-        Quantiles {
-            count: self.0.len(),
-            p50: at(0.5),
-            p99: at(0.99),
-            p999: at(0.999),
-            max: self.0.max() as f64 / 1000.0,
-        }
+        let mut sorted = self.0.clone();
+        sorted.sort_unstable();
+        let at = |per_mille: usize| {
+            let rank = (sorted.len() * per_mille).div_ceil(1_000);
+            sorted[..rank].last().map_or(0.0, |latency| latency.as_secs_f64() * 1e6)
+        };
+        Quantiles { count: sorted.len() as u64, p50: at(500), p99: at(990), p999: at(999), max: at(1_000) }
     }
 }

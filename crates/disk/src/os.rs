@@ -74,6 +74,21 @@ struct OsFile(Arc<fs::File>);
 
 #[cfg(target_os = "linux")]
 impl OsFile {
+    /// Returns whether the file system supports the call.
+    fn fallocate(&self, flags: rustix::fs::FallocateFlags, offset: u64, length: u64) -> io::Result<bool> {
+        use rustix::io::Errno;
+        if length == 0 {
+            return Ok(true);
+        }
+        loop {
+            match rustix::fs::fallocate(&self.0, flags, offset, length) {
+                Err(Errno::INTR) => {}
+                Err(Errno::OPNOTSUPP | Errno::NOSYS) => return Ok(false),
+                other => return other.map(|()| true).map_err(io::Error::from),
+            }
+        }
+    }
+
     fn range_lock(&self, command: libc::c_int, offset: u64, length: u64) -> io::Result<libc::flock> {
         // SAFETY: all zeros is a valid `flock`.
         let mut lock: libc::flock = unsafe { std::mem::zeroed() };
@@ -214,18 +229,12 @@ impl File for OsFile {
 
     #[cfg(target_os = "linux")]
     fn reserve(&self, offset: u64, length: u64) -> io::Result<()> {
-        use rustix::fs::{FallocateFlags, fallocate};
-        use rustix::io::Errno;
-        if length == 0 {
-            return Ok(());
-        }
-        loop {
-            match fallocate(&self.0, FallocateFlags::KEEP_SIZE, offset, length) {
-                Err(Errno::INTR) => {}
-                Err(Errno::OPNOTSUPP | Errno::NOSYS) => return Ok(()),
-                other => return other.map_err(io::Error::from),
-            }
-        }
+        self.fallocate(rustix::fs::FallocateFlags::KEEP_SIZE, offset, length).map(drop)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn allocate(&self, length: u64) -> io::Result<bool> {
+        self.fallocate(rustix::fs::FallocateFlags::empty(), 0, length)
     }
 
     #[cfg(not(target_os = "linux"))]
@@ -334,6 +343,16 @@ mod tests {
         assert_eq!(&buffer[..read], b"\0\0\0\0\0water");
         assert_eq!(disk.list(folder.path()).expect("list"), ["a"]);
         assert!(disk.free_bytes(&path).expect("space") > 0);
+    }
+
+    #[test]
+    fn an_allocated_file_has_its_length_and_its_blocks_and_reads_as_zeros() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("a");
+        let file = OsDisk::new().open(&path, OpenMode::CreateNew).expect("new");
+        let length = if file.allocate(1 << 20).expect("allocate") { 1 << 20 } else { 0 };
+        assert!(fs::metadata(&path).expect("metadata").blocks() * 512 >= length as u64);
+        assert!(fs::read(&path).expect("read") == vec![0; length]);
     }
 
     /// The mode of a path, as `chmod` takes it.

@@ -132,6 +132,14 @@ pub trait File: Send + Sync + 'static {
     /// `StorageFull` if there is none. A file system that cannot reserve succeeds without a promise.
     fn reserve(&self, offset: u64, length: u64) -> io::Result<()>;
 
+    /// Claims space for the first `length` bytes and grows the file to them. They read as zeros but are not written.
+    /// Returns `false`, and changes nothing, on a file system that cannot promise the space.
+    /// # Errors
+    /// `StorageFull` if there is none.
+    fn allocate(&self, _length: u64) -> io::Result<bool> {
+        Ok(false)
+    }
+
     /// Takes the exclusive lock on this file, held until the last handle of this `open` is dropped; `false` if
     /// another handle, of this process or another, holds it.
     /// # Errors

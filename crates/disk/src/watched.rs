@@ -148,6 +148,10 @@ impl File for WatchedFile {
         self.file.reserve(offset, length)
     }
 
+    fn allocate(&self, length: u64) -> io::Result<bool> {
+        self.file.allocate(length)
+    }
+
     fn try_lock(&self) -> io::Result<bool> {
         self.file.try_lock()
     }

@@ -173,21 +173,13 @@ impl Files {
         }
     }
 
-    /// Makes a file of zeros, all of it written and synced, so that no later write needs space.
-    pub(crate) fn make_spare(&self, name: &str, bytes: u64) -> Result<Spare, Failure> {
+    /// Creates a synced file of zeros, so that no later write needs space. Unless `zeroed` is set, the zeros are
+    /// written only if the file system cannot allocate the space without them.
+    pub(crate) fn make_spare(&self, name: &str, bytes: u64, zeroed: bool) -> Result<Spare, Failure> {
         let unfinished = self.path(&format!("{name}.new"));
         let made = self.open(&unfinished, OpenMode::Create).and_then(|file| {
-            tried(file.reserve(0, bytes), "reserving", &unfinished)?;
-            let zeros = vec![0; ZEROS_BYTES.min(bytes) as usize];
-            let mut offset = 0;
-            while offset < bytes {
-                let length = ZEROS_BYTES.min(bytes - offset);
-                tried(file.write_at(&zeros[..length as usize], offset), "zeroing", &unfinished)?;
-                offset += length;
-                // In pieces, so that no batch's sync waits for the whole of it.
-                if offset.is_multiple_of(ZEROS_SYNCED_BYTES) {
-                    tried(file.sync_data(), "syncing", &unfinished)?;
-                }
+            if zeroed || !tried(file.allocate(bytes), "allocating", &unfinished)? {
+                write_zeros(&*file, bytes, &unfinished)?;
             }
             tried(file.sync_all(), "syncing", &unfinished)?;
             Ok(file)
@@ -216,4 +208,20 @@ impl Files {
         }
         self.sync_directory()
     }
+}
+
+fn write_zeros(file: &dyn File, bytes: u64, path: &Path) -> Result<(), Failure> {
+    tried(file.reserve(0, bytes), "reserving", path)?;
+    let zeros = vec![0; ZEROS_BYTES.min(bytes) as usize];
+    let mut offset = 0;
+    while offset < bytes {
+        let length = ZEROS_BYTES.min(bytes - offset);
+        tried(file.write_at(&zeros[..length as usize], offset), "zeroing", path)?;
+        offset += length;
+        // In pieces, so that no batch's sync waits for the whole of it.
+        if offset.is_multiple_of(ZEROS_SYNCED_BYTES) {
+            tried(file.sync_data(), "syncing", path)?;
+        }
+    }
+    Ok(())
 }

@@ -343,6 +343,11 @@ impl File for SimFile {
         result
     }
 
+    fn allocate(&self, length: u64) -> io::Result<bool> {
+        self.reserve(0, length)?;
+        self.set_length(length.max(self.length()?)).map(|()| true)
+    }
+
     fn try_lock(&self) -> io::Result<bool> {
         lock(&self.state).alive(self.life)?;
         Ok(lock(&self.inode).sharing.lock(self.number, true))

@@ -10,11 +10,16 @@ use crate::format::{PAGE, Place};
 use crate::types::{AppendError, Frame, Location, Poisoned, ReleaseError};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// While batches are this large on average, new segments are not zeroed. The first write to an unwritten extent adds a
+/// metadata update to its sync, which doubles the time of a small batch but costs a large one less than its zeros would.
+const LARGE_BATCH_BYTES: u64 = 128 << 10;
+
 /// A file that should be made before it is needed, away from the thread that appends.
 pub struct SpareJob {
     files: Files,
     name: String,
     bytes: u64,
+    zeroed: bool,
 }
 
 /// A file that [`SpareJob`] made, or why it could not.
@@ -24,7 +29,7 @@ impl SpareJob {
     /// Makes the file.
     #[must_use]
     pub fn run(self) -> SpareDone {
-        SpareDone(self.files.make_spare(&self.name, self.bytes))
+        SpareDone(self.files.make_spare(&self.name, self.bytes, self.zeroed))
     }
 }
 
@@ -126,7 +131,8 @@ impl Log {
     fn spare_job(&mut self) -> SpareJob {
         self.next_spare += 1;
         let name = format!("spare-{:016x}", self.next_spare);
-        SpareJob { files: self.files.clone(), name, bytes: self.options.segment_bytes }
+        let zeroed = self.batch_bytes_mean < LARGE_BATCH_BYTES;
+        SpareJob { files: self.files.clone(), name, bytes: self.options.segment_bytes, zeroed }
     }
 
     /// The file that should be made now, so that the next segment is there when this one is full; `None` if there is
@@ -260,6 +266,9 @@ impl Log {
         self.tail.write_pos = start + self.buffer.len() as u64;
         self.tail.record_pos = self.tail.write_pos;
         self.metrics.batches += 1;
+        // Capped, so that one huge batch among small ones does not decide.
+        let bytes = (self.buffer.len() as u64).min(4 * LARGE_BATCH_BYTES);
+        self.batch_bytes_mean = (self.batch_bytes_mean * 15 + bytes) / 16;
         Ok(())
     }
 }

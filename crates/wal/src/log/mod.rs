@@ -50,6 +50,8 @@ pub struct Log {
     poisoned: Option<Poisoned>,
     /// Batches are laid out here, one after another in the same memory: fresh memory costs more than the copy.
     buffer: Vec<u8>,
+    /// A moving average of the size of batches.
+    batch_bytes_mean: u64,
     metrics: Metrics,
     anchor: Option<(Arc<dyn File>, PathBuf)>,
     /// Held as long as the log is open.

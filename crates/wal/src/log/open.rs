@@ -329,6 +329,7 @@ fn assemble(
         reader: LogReader::new(state.identity),
         poisoned: None,
         buffer: Vec::new(),
+        batch_bytes_mean: 0,
         metrics: Metrics::default(),
         anchor: None,
         _lock: lock,

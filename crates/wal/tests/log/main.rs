@@ -7,4 +7,5 @@ mod faults;
 mod golden;
 mod reclaim;
 mod rollback;
+mod unzeroed;
 mod writer;

@@ -3,12 +3,15 @@
 //! A request makes dozens of small allocations and frees some on another thread, which glibc handles slowly. mimalloc
 //! keeps freed memory for a while, so large buffers would push the process past its memory budgets.
 
-use mimalloc::MiMalloc;
+use libmimalloc_sys as mi;
 use std::alloc::{GlobalAlloc, Layout, System};
 
 const SMALL_BYTES_MAX: usize = 64 << 10;
 
 struct BySize;
+
+/// mimalloc aligns every block to a word. Its calls that take an alignment are slower.
+const WORD_BYTES: usize = align_of::<usize>();
 
 #[global_allocator]
 static ALLOCATOR: BySize = BySize;
@@ -26,24 +29,29 @@ pub(crate) fn disable_huge_pages() {
 unsafe impl GlobalAlloc for BySize {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller's contract is passed on.
-        unsafe { if layout.size() <= SMALL_BYTES_MAX { MiMalloc.alloc(layout) } else { System.alloc(layout) } }
+        unsafe {
+            match (layout.size(), layout.align()) {
+                (size @ ..=SMALL_BYTES_MAX, ..=WORD_BYTES) => mi::mi_malloc(size).cast(),
+                (size @ ..=SMALL_BYTES_MAX, align) => mi::mi_malloc_aligned(size, align).cast(),
+                _ => System.alloc(layout),
+            }
+        }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: as above.
         unsafe {
-            if layout.size() <= SMALL_BYTES_MAX { MiMalloc.alloc_zeroed(layout) } else { System.alloc_zeroed(layout) }
+            match layout.size() {
+                size @ ..=SMALL_BYTES_MAX => mi::mi_zalloc_aligned(size, layout.align()).cast(),
+                _ => System.alloc_zeroed(layout),
+            }
         }
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         // SAFETY: as above.
         unsafe {
-            if layout.size() <= SMALL_BYTES_MAX {
-                MiMalloc.dealloc(block, layout)
-            } else {
-                System.dealloc(block, layout)
-            }
+            if layout.size() <= SMALL_BYTES_MAX { mi::mi_free(block.cast()) } else { System.dealloc(block, layout) }
         }
     }
 
@@ -51,7 +59,7 @@ unsafe impl GlobalAlloc for BySize {
         // SAFETY: as above. The caller guarantees that `size` is valid for the alignment, and a new block is disjoint.
         unsafe {
             match (layout.size() <= SMALL_BYTES_MAX, size <= SMALL_BYTES_MAX) {
-                (true, true) => MiMalloc.realloc(block, layout, size),
+                (true, true) => mi::mi_realloc_aligned(block.cast(), size, layout.align()).cast(),
                 (false, false) => System.realloc(block, layout, size),
                 _ => {
                     let moved = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
@@ -69,6 +77,20 @@ unsafe impl GlobalAlloc for BySize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn blocks_have_the_alignment_that_was_asked_for() {
+        for (size, align) in [1, 8, 24, 1_000].into_iter().flat_map(|size| [1, 8, 16, 128].map(|align| (size, align))) {
+            let layout = Layout::from_size_align(size, align).expect("a layout");
+            // SAFETY: the size is not zero, and each block is freed once with its layout.
+            unsafe {
+                for block in [(); 8].map(|()| BySize.alloc(layout)) {
+                    assert!(!block.is_null() && block.addr().is_multiple_of(align), "{layout:?}");
+                    BySize.dealloc(block, layout);
+                }
+            }
+        }
+    }
 
     #[test]
     fn a_block_keeps_its_bytes_when_it_changes_allocator() {

@@ -134,7 +134,8 @@ impl HardState {
     /// The stored form.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut writer = Writer::new();
+        // Exact, because most batches store one for each group.
+        let mut writer = Writer::with_capacity(1 + 3 * size_of::<u64>());
         writer.u8(FORMAT_VERSION);
         self.write(&mut writer);
         writer.into_vec().into()

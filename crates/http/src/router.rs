@@ -22,7 +22,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, Method, header};
+use axum::http::{HeaderValue, Method, Uri, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use highwater_control::Scope;
@@ -149,11 +149,17 @@ impl Exchange {
     fn begin<S: Service>(context: &Context<S>, request: Request) -> (Self, Parts, Result<Body, Box<Response>>) {
         let (request, leftover) = drain::watch(request);
         let (mut head, body) = request.into_parts();
-        let arrival = arrive(&mut head);
+        let (arrival, streams) = (arrive(&mut head), below_streams(head.uri.path()).is_some());
+        let mut credential = head.headers.get(header::AUTHORIZATION).cloned();
+        if streams && head.method == Method::POST {
+            // An append that waits for its sync must not hold the read buffer, or hyper allocates a new one.
+            head.uri = copy_uri(&head.uri);
+            credential = credential.and_then(|value| HeaderValue::from_bytes(value.as_bytes()).ok());
+        }
         let observed = Observed::begin(&head, &arrival);
         let Judged { open, pages, body } = judge(context, &mut head, &arrival, body);
         let exchange = Self {
-            streams: below_streams(head.uri.path()).is_some(),
+            streams,
             xrpc: is_xrpc(head.uri.path()),
             is_head: head.method == Method::HEAD,
             plain_post: head.method == Method::POST && !head.headers.contains_key(header::ORIGIN),
@@ -162,7 +168,7 @@ impl Exchange {
             leftover,
             observed,
             client: arrival.client,
-            credential: head.headers.get(header::AUTHORIZATION).cloned(),
+            credential,
         };
         let body = body.map_err(|(error, _)| {
             Box::new(if exchange.xrpc {
@@ -202,6 +208,12 @@ impl Exchange {
         }
         response
     }
+}
+
+/// A copy that shares no memory with the original, if that has only a path and a query.
+fn copy_uri(uri: &Uri) -> Uri {
+    let target = uri.path_and_query().filter(|_| uri.authority().is_none());
+    target.and_then(|target| target.as_str().parse().ok()).unwrap_or_else(|| uri.clone())
 }
 
 /// What was found of a request's head.

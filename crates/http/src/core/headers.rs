@@ -10,7 +10,7 @@ use std::io::Write as _;
 
 /// Sets a header to what HTTP can carry; every value that comes here is ASCII.
 pub(crate) fn set(headers: &mut HeaderMap, name: HeaderName, value: impl Display) {
-    // Numbers and tokens, which are most, go through no string.
+    // Short values, which are most, go through no string.
     let mut short = [0; 64];
     let mut rest = &mut short[..];
     let fits = write!(rest, "{value}").is_ok();
@@ -25,13 +25,24 @@ pub(crate) fn set(headers: &mut HeaderMap, name: HeaderName, value: impl Display
 }
 
 /// As [`set`], without the formatter, which pads one character at a time.
-pub(crate) fn set_offset(headers: &mut HeaderMap, name: HeaderName, Offset(mut rest): Offset) {
-    let mut digits = [b'0'; 20];
-    for digit in digits.iter_mut().rev() {
-        *digit += (rest % 10) as u8;
+pub(crate) fn set_offset(headers: &mut HeaderMap, name: HeaderName, offset: Offset) {
+    headers.insert(name, decimal(offset.0, 20));
+}
+
+/// Sets a header to a number, faster than [`set`].
+pub(crate) fn set_number(headers: &mut HeaderMap, name: HeaderName, number: u64) {
+    headers.insert(name, decimal(number, 1));
+}
+
+/// Pads with zeros to `width` digits.
+fn decimal(mut rest: u64, width: usize) -> HeaderValue {
+    let (mut digits, mut start) = ([b'0'; 20], 20);
+    while rest > 0 {
+        start -= 1;
+        digits[start] += (rest % 10) as u8;
         rest /= 10;
     }
-    headers.insert(name, HeaderValue::from_bytes(&digits).expect("digits are a header value"));
+    HeaderValue::from_bytes(&digits[start.min(20 - width)..]).expect("digits are a header value")
 }
 
 /// On how many copies the write was on disk when it was answered, out of how many (an RFC 9651 dictionary).
@@ -60,4 +71,17 @@ pub(crate) fn single<'a>(headers: &'a HeaderMap, name: &HeaderName, code: Code) 
 /// Whether the client waits for `100 Continue` before it sends the body.
 pub(crate) fn expects_continue(headers: &HeaderMap) -> bool {
     headers.get(header::EXPECT).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_are_written_as_the_formatter_writes_them() {
+        for number in [0, 7, 10, 1 << 53, u64::MAX] {
+            assert_eq!(decimal(number, 1), number.to_string());
+            assert_eq!(decimal(number, 20), Offset(number).to_string());
+        }
+    }
 }

@@ -1,7 +1,7 @@
 //! What the answers of writes have in common.
 
 use crate::core::front::Arrival;
-use crate::core::headers::{durability, set, set_offset};
+use crate::core::headers::{durability, set, set_number, set_offset};
 use crate::error::Error;
 use crate::names;
 use axum::http::request::Parts;
@@ -18,8 +18,15 @@ const HEADERS_USUAL: usize = 12;
 ///
 /// Source: the stream contract, answers to a keyed append; rule X2 for a close alone.
 pub(crate) fn write(answer: WriteAnswer, head: &Parts) -> Result<Response, Error> {
+    write_with(HeaderMap::new(), answer, head)
+}
+
+/// As [`write()`], in the memory of an empty map.
+pub(crate) fn write_with(empty: HeaderMap, answer: WriteAnswer, head: &Parts) -> Result<Response, Error> {
     let mut response = StatusCode::NO_CONTENT.into_response();
     let headers = response.headers_mut();
+    debug_assert!(empty.is_empty(), "request headers must not be echoed");
+    *headers = empty;
     headers.reserve(HEADERS_USUAL);
     headers.insert(header::CACHE_CONTROL, names::NO_STORE);
     durability(headers, answer.durability);
@@ -34,7 +41,7 @@ pub(crate) fn write(answer: WriteAnswer, head: &Parts) -> Result<Response, Error
         }
         Outcome::Appended { next, incarnation, closed, .. } => {
             set_offset(headers, names::STREAM_NEXT_OFFSET, next);
-            set(headers, names::STREAM_INCARNATION, incarnation);
+            set_number(headers, names::STREAM_INCARNATION, incarnation.get());
             if closed {
                 headers.insert(names::STREAM_CLOSED, names::TRUE);
             }
@@ -55,22 +62,22 @@ pub(crate) fn write(answer: WriteAnswer, head: &Parts) -> Result<Response, Error
         }
         Outcome::PartStaged { part, incarnation } => {
             set(headers, names::STREAM_SNAPSHOT_PART, part);
-            set(headers, names::STREAM_INCARNATION, incarnation);
+            set_number(headers, names::STREAM_INCARNATION, incarnation.get());
             StatusCode::CREATED
         }
         Outcome::PartsDiscarded { incarnation } => {
-            set(headers, names::STREAM_INCARNATION, incarnation);
+            set_number(headers, names::STREAM_INCARNATION, incarnation.get());
             StatusCode::NO_CONTENT
         }
         Outcome::Published { snapshot, incarnation } => {
             set_offset(headers, names::STREAM_SNAPSHOT_OFFSET, snapshot.offset);
             set(headers, names::STREAM_SNAPSHOT_DIGEST, snapshot.digest);
-            set(headers, names::STREAM_INCARNATION, incarnation);
+            set_number(headers, names::STREAM_INCARNATION, incarnation.get());
             StatusCode::NO_CONTENT
         }
         Outcome::Retained { offset, incarnation } => {
             set_offset(headers, names::STREAM_RETAINED_OFFSET, offset);
-            set(headers, names::STREAM_INCARNATION, incarnation);
+            set_number(headers, names::STREAM_INCARNATION, incarnation.get());
             StatusCode::NO_CONTENT
         }
         // Nobody asks for the others from outside.
@@ -88,7 +95,7 @@ pub(crate) fn write(answer: WriteAnswer, head: &Parts) -> Result<Response, Error
 fn created(headers: &mut HeaderMap, stream: &Created, head: &Parts) {
     set(headers, header::CONTENT_TYPE, &stream.content_type);
     set_offset(headers, names::STREAM_NEXT_OFFSET, stream.next);
-    set(headers, names::STREAM_INCARNATION, stream.incarnation);
+    set_number(headers, names::STREAM_INCARNATION, stream.incarnation.get());
     if stream.closed {
         headers.insert(names::STREAM_CLOSED, names::TRUE);
     }
@@ -119,11 +126,11 @@ fn receipt(headers: &mut HeaderMap, written: &Receipt) {
 }
 
 fn progress(headers: &mut HeaderMap, epoch: u64, seq: u64, incarnation: Incarnation, closed: Option<ClosedEpoch>) {
-    set(headers, names::PRODUCER_EPOCH, epoch);
-    set(headers, names::PRODUCER_SEQ, seq);
-    set(headers, names::STREAM_INCARNATION, incarnation);
+    set_number(headers, names::PRODUCER_EPOCH, epoch);
+    set_number(headers, names::PRODUCER_SEQ, seq);
+    set_number(headers, names::STREAM_INCARNATION, incarnation.get());
     if let Some(closed) = closed {
-        set(headers, names::PRODUCER_CLOSED_EPOCH, closed.epoch);
-        set(headers, names::PRODUCER_CLOSED_SEQ, closed.last_seq);
+        set_number(headers, names::PRODUCER_CLOSED_EPOCH, closed.epoch);
+        set_number(headers, names::PRODUCER_CLOSED_SEQ, closed.last_seq);
     }
 }

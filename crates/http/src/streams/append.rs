@@ -55,7 +55,7 @@ impl AppendHead {
 pub(crate) async fn append<S: Service>(
     app: &Streams<S>,
     path: String,
-    head: &Parts,
+    head: &mut Parts,
     body: Body,
 ) -> Result<Response, Error> {
     let asked = AppendHead::parse(&head.headers)?;
@@ -68,6 +68,8 @@ pub(crate) async fn append<S: Service>(
         return answer::write(earlier, head);
     }
     let whole = app.read_body(body, head).await?;
+    // The values point into the connection's read buffer, which hyper can reuse only once they are gone.
+    head.headers.clear();
     let digest = asked.producer.as_ref().and_then(|key| key.digest);
     let digest_matches = body::digest_matches(&whole.bytes, digest).await;
     let is_json = asked.content_type.as_deref().is_some_and(is_json);
@@ -86,7 +88,7 @@ pub(crate) async fn append<S: Service>(
     if let (Err(Refusal::InvalidJson), Some(fault)) = (&answer.result, fault) {
         return Err(Error::new(Code::InvalidJson, fault.to_string()));
     }
-    answer::write(answer, head)
+    answer::write_with(std::mem::take(&mut head.headers), answer, head)
 }
 
 /// The messages of a JSON body, or what is wrong with it. Whether that matters, the stream knows: nothing of such a body

@@ -31,14 +31,18 @@ pub(crate) async fn dispatch<S: Service>(app: &Streams<S>, head: &mut Parts, bod
     }
     let authority = Authority::of(head)?;
     auth::check_quota(&app.service, &authority.view, target.stream(), &head.method, &body)?;
-    let mut response = serve(app, target, authority, head, body).await?;
-    if !authority.is_open() {
+    let open = authority.is_open();
+    let mut response = match target {
+        Target::Stream(path) if head.method == Method::POST => append::append(app, path, head, body).await?,
+        target => serve(app, target, authority, head, body).await?,
+    };
+    if !open {
         auth::make_private(response.headers_mut());
     }
     Ok(response)
 }
 
-/// All but the append are boxed: every request allocates and copies the largest inline future.
+/// Serves all but appends. Each handler is boxed: every request allocates and copies the largest inline future.
 async fn serve<S: Service>(
     app: &Streams<S>,
     target: Target,
@@ -61,7 +65,6 @@ async fn serve<S: Service>(
         Method::GET => Box::pin(auth::guarded(&app.service, authority, read::read(app, path, head))).await,
         Method::HEAD => Box::pin(head::head(app, &path, head)).await,
         Method::PUT => Box::pin(create::create(app, path, head, body)).await,
-        Method::POST => append::append(app, path, head, body).await,
         Method::DELETE => Box::pin(delete::delete(app, path, head)).await,
         _ => Err(Error::method_not_allowed(cors::METHODS)),
     }

@@ -350,9 +350,9 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("a");
         let file = OsDisk::new().open(&path, OpenMode::CreateNew).expect("new");
-        let length = if file.allocate(1 << 20).expect("allocate") { 1 << 20 } else { 0 };
-        assert!(fs::metadata(&path).expect("metadata").blocks() * 512 >= length as u64);
-        assert!(fs::read(&path).expect("read") == vec![0; length]);
+        assert!(file.allocate(1 << 20).expect("allocate"), "TMPDIR must be on a file system with fallocate");
+        assert!(fs::metadata(&path).expect("metadata").blocks() * 512 >= 1 << 20);
+        assert!(fs::read(&path).expect("read") == vec![0; 1 << 20]);
     }
 
     /// The mode of a path, as `chmod` takes it.

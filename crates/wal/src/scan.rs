@@ -1,7 +1,7 @@
 //! Walks one segment and finds out what of it stands.
 
 use crate::format::batch::{BATCH_HEADER, BatchHeader, BatchKind, FRAME_HEADER, FrameHeader, Table};
-use crate::format::sector::{Class, DATA, PAGE_DATA, SECTOR, classify, file_offset};
+use crate::format::sector::{Class, DATA, PAGE_DATA, SECTOR, classify, file_offset, mark};
 use crate::format::{PAGE, Place};
 use crate::types::Location;
 use highwater_base::OwnerId;
@@ -78,6 +78,13 @@ impl Image {
         (1..self.pages).rev().find(touched).map_or(PAGE, |page| (page + 1) * PAGE)
     }
 
+    /// Whether a page is all zeros under a first mark that is nearly zero. Released logs skip such a page if it followed
+    /// the last batch at a restart, so there it is padding and not a hole.
+    fn is_padding(&self, page: u64) -> bool {
+        let data = &self.data[(page * PAGE_DATA) as usize..][..PAGE_DATA as usize];
+        mark(self.place, page * SECTORS).count_ones() <= 2 && data.iter().all(|byte| *byte == 0)
+    }
+
     fn batch_at(&self, page: u64) -> Option<(BatchHeader, u64)> {
         let data = self.data.get((page * PAGE_DATA) as usize..)?;
         let header = BatchHeader::decode(data, self.place, page * PAGE)?;
@@ -148,7 +155,7 @@ enum Stretch {
         end: u64,
         header: BatchHeader,
     },
-    /// Touched, and no batch's header.
+    /// Touched or padding, and no batch's header.
     Bad {
         page: u64,
     },
@@ -180,8 +187,8 @@ fn stretches(image: &Image) -> Vec<Stretch> {
         let unwritten = image.classes[(page * SECTORS) as usize] == Class::Unwritten;
         match (found.last(), unwritten) {
             (Some(Stretch::Unwritten { .. }), true) | (Some(Stretch::Bad { .. }), false) => {}
-            (_, true) => found.push(Stretch::Unwritten { page }),
-            (_, false) => found.push(Stretch::Bad { page }),
+            (_, true) if !image.is_padding(page) => found.push(Stretch::Unwritten { page }),
+            _ => found.push(Stretch::Bad { page }),
         }
         page += 1;
     }

@@ -60,10 +60,12 @@ pub(crate) fn mark(place: Place, sector: u64) -> u32 {
 /// What became of a sector, given its 512 bytes.
 pub(crate) fn classify(place: Place, sector: u64, bytes: &[u8]) -> Class {
     let found = super::u32_at(bytes, DATA as usize);
-    if (found ^ mark(place, sector)).count_ones() <= 2 {
+    let set = |bytes: &[u8]| bytes.iter().map(|byte| byte.count_ones()).sum::<u32>();
+    // A mark can be nearly zero, so the sector must also be closer to it than to an unused one.
+    let off = (found ^ mark(place, sector)).count_ones();
+    if off <= 2 && (off < found.count_ones() || off < set(bytes)) {
         return Class::Written;
     }
-    let set = |bytes: &[u8]| bytes.iter().map(|byte| byte.count_ones()).sum::<u32>();
     // A write that failed within the sector left its end as it was: with an earlier life's mark, or with none in a new file.
     let cut_short = found.count_ones() <= 1 || is_earlier(place, sector, found);
     if set(bytes) <= 2 || cut_short { Class::Unwritten } else { Class::Garbage }

@@ -5,6 +5,7 @@ mod crash;
 mod damage;
 mod faults;
 mod golden;
+mod marks;
 mod reclaim;
 mod rollback;
 mod unzeroed;

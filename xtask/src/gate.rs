@@ -15,23 +15,38 @@ struct Step {
     run: fn() -> Result<()>,
 }
 
+impl Step {
+    fn run_timed(&self) -> Result<()> {
+        println!("== {} (planned: {} min)", self.name, self.minutes_planned);
+        let begun = Instant::now();
+        (self.run)().with_context(|| format!("the step {} failed", self.name))?;
+        let seconds = begun.elapsed().as_secs();
+        let late = if seconds > self.minutes_planned * 60 { ", over its plan" } else { "" };
+        println!("== {} passed in {seconds} s{late}", self.name);
+        Ok(())
+    }
+}
+
 /// Cheap and decisive steps come first.
 const STEPS: [Step; 11] = [
     Step { name: "format", minutes_planned: 1, run: || run("cargo", &["fmt", "--all", "--check"]) },
     Step { name: "lints", minutes_planned: 6, run: lints },
-    Step { name: "build", minutes_planned: 8, run: || workspace::build().map(drop) },
-    Step { name: "tests", minutes_planned: 6, run: workspace::test },
+    Step { name: "build", minutes_planned: 10, run: || workspace::build().map(drop) },
+    Step { name: "tests", minutes_planned: 9, run: workspace::test },
+    Step { name: "docs", minutes_planned: 2, run: docs },
     Step { name: "demo", minutes_planned: 4, run: || process::demo(&["--quick"]) },
     Step { name: "suite", minutes_planned: 5, run: || interop::suite(&[]) },
     Step { name: "clients", minutes_planned: 2, run: || interop::clients(&[]) },
     Step { name: "console", minutes_planned: 1, run: crate::console::test },
     Step { name: "packages", minutes_planned: 2, run: crate::packages::test },
-    Step { name: "docs", minutes_planned: 2, run: docs },
     Step { name: "bench", minutes_planned: 2, run: bench },
 ];
 
 /// Steps that run what the step `build` produces.
 const NEED_BUILD: [&str; 7] = ["tests", "demo", "suite", "clients", "console", "packages", "bench"];
+
+/// Runs beside the steps after it, which leave a core idle.
+const BACKGROUND: &str = "docs";
 
 /// Runs every step, or those named.
 pub fn test(names: &[&str]) -> Result<()> {
@@ -44,16 +59,23 @@ pub fn test(names: &[&str]) -> Result<()> {
     }
     tools::check(&names)?;
     let start = Instant::now();
-    for step in STEPS.iter().filter(|step| names.contains(&step.name)) {
-        println!("== {} (planned: {} min)", step.name, step.minutes_planned);
-        let begun = Instant::now();
-        (step.run)().with_context(|| format!("the step {} failed", step.name))?;
-        let seconds = begun.elapsed().as_secs();
-        let late = if seconds > step.minutes_planned * 60 { ", over its plan" } else { "" };
-        println!("== {} passed in {seconds} s{late}", step.name);
-    }
+    run_steps(STEPS.iter().filter(|step| names.contains(&step.name)))?;
     println!("== all passed in {} s", start.elapsed().as_secs());
     Ok(())
+}
+
+fn run_steps<'a>(steps: impl Iterator<Item = &'a Step>) -> Result<()> {
+    std::thread::scope(|scope| {
+        let mut background = None;
+        for step in steps {
+            if step.name == BACKGROUND {
+                background = Some(scope.spawn(|| step.run_timed()));
+            } else {
+                step.run_timed()?;
+            }
+        }
+        background.map_or(Ok(()), |thread| thread.join().expect("a step does not panic"))
+    })
 }
 
 /// Writes what the gate would complain of.
@@ -69,7 +91,7 @@ fn lints() -> Result<()> {
 }
 
 fn docs() -> Result<()> {
-    let arguments = ["doc", "--workspace", "--no-deps", "--locked", "--keep-going"];
+    let arguments = ["doc", "--workspace", "--no-deps", "--locked", "--keep-going", "--quiet"];
     let status = process::command("cargo").args(arguments).env("RUSTDOCFLAGS", "-D warnings").status()?;
     ensure!(status.success(), "cargo doc ended with {status}");
     Ok(())
@@ -77,4 +99,19 @@ fn docs() -> Result<()> {
 
 fn bench() -> Result<()> {
     run(&interop::target().join("debug/highwater-bench").to_string_lossy(), &["smoke"])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_in_the_background_fails_the_gate() {
+        let steps = [
+            Step { name: BACKGROUND, minutes_planned: 1, run: || bail!("broken link") },
+            Step { name: "next", minutes_planned: 1, run: || Ok(()) },
+        ];
+        let error = run_steps(steps.iter()).expect_err("one step failed");
+        assert_eq!(format!("{error:#}"), "the step docs failed: broken link");
+    }
 }

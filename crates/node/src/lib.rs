@@ -5,27 +5,23 @@
 //! answer back. [`Node`] is the production shape, [`shard::ShardCore`] what it drives.
 //!
 //! # Modules
-//! - [`api`]: what front ends ask and are answered
-//! - [`config`]: the node's settings and limits
-//! - [`handle`]: the front ends' way in
-//! - [`json`]: where a read of a JSON stream begins and ends
-//! - [`rooms`]: memory for what reads answer
-//! - [`restored`]: what a data directory says about having been put back from an older copy
-//! - [`route`]: which group a stream belongs to
-//! - [`snapshot`]: snapshots, whose bytes pass through and are never whole in memory
+//! Each module imports only those above it in this list.
+//! - [`api`]: requests, replies, configuration, status and error types
+//! - [`data_dir`]: the cluster file, the member file and the restore marker
+//! - [`offload`]: the object store that takes old data files
+//! - [`read_budget`]: limits the memory held by unsent read responses
+//! - `network`: calls between nodes
+//! - `replication`: Raft and primary-copy, behind one trait
 //! - `runtime`: a partition's log, store, checkpoints, replay and snapshots, for every service
-//! - `replication`: how a partition's log is ordered and copied
-//! - `services`: what the partitions run
-//! - [`member`], [`cluster`], `network`: cluster membership, its administration, and calls between nodes
-//! - [`queues`]: spools and queues, for the front ends
-//! - [`shard`]: all groups of the node, without threads
-//! - [`cold`]: the object store, where data files go that the disk is not to keep
-//! - [`cluster_file`], [`open`]: the data directory
-//! - [`backup`]: taking, checking and restoring backups
-//! - [`storage`]: what is known of damage on disk
-//! - [`usage`]: what accounts use on other nodes
-//! - [`solo`]: a node that a simulator drives step by step
-//! - [`node`], `threads`: a node in production
+//! - `services`: the state machines that partitions run
+//! - [`shard`]: all partitions of the node, without threads
+//! - `scrub`: finds and records corruption on disk
+//! - [`open`]: creates, locks and recovers a data directory
+//! - [`disaster_recovery`]: turns a member into a single node after the loss of a majority
+//! - `threads`: the threads that drive the shard in production, and their shared state
+//! - [`handle`]: what front ends call: streams, snapshots, queues, cluster administration, forwarding
+//! - [`backup`]: taking, verifying and restoring backups
+//! - [`node`]: a running node; [`threadless`]: a node that a simulator drives step by step
 //!
 //! # Invariants
 //! An answer to a write leaves after its entry is durable on the voters that it counts. Memory is bounded: bodies in
@@ -40,40 +36,32 @@
 
 pub mod api;
 pub mod backup;
-pub mod cluster;
-pub mod cluster_file;
-pub mod cold;
-pub mod config;
+mod compat;
+pub mod data_dir;
+pub mod disaster_recovery;
 pub mod handle;
-pub mod json;
-pub mod member;
 mod network;
 pub mod node;
+pub mod offload;
 pub mod open;
-pub mod queues;
+pub mod read_budget;
 mod replication;
-pub mod restored;
-pub mod rooms;
-pub mod route;
 mod runtime;
+mod scrub;
 mod services;
 pub mod shard;
-mod small_file;
-pub mod snapshot;
-pub mod solo;
-pub mod storage;
+pub mod threadless;
 mod threads;
-pub mod usage;
 
+pub use api::config::Config;
 pub use api::{
-    ControlAnswer, Durability, GroupState, GroupStatus, HotStatus, Identity, ReadAnswer, ReadRequest, Status,
-    StorageBytes, Unavailable, WriteAnswer,
+    ColdOptions, ColdStatus, ControlAnswer, Durability, GroupState, GroupStatus, HotStatus, Identity, ReadAnswer,
+    ReadRequest, ScrubPass, ScrubStatus, Status, StorageBytes, StorageFault, Unavailable, WriteAnswer,
 };
-pub use cold::{ColdOptions, ColdStatus};
-pub use config::Config;
+#[doc(hidden)]
+pub use compat::*;
+pub use data_dir::OpenError;
+pub use handle::snapshots::{PartsCommit, SnapshotHasher};
 pub use handle::{Admission, Handle};
 pub use node::Node;
-pub use open::OpenError;
-pub use snapshot::{PartsCommit, SnapshotHasher};
-pub use storage::{ScrubPass, ScrubStatus, StorageFault};
 pub use threads::batch_requests;

@@ -1,16 +1,15 @@
 //! A node with its threads.
 
+use crate::api::config::Config;
 use crate::api::{GroupState, GroupStatus, Identity, Unavailable};
-use crate::cluster::peering;
-use crate::cold::Standing;
-use crate::config::Config;
 use crate::handle::Handle;
+use crate::handle::cluster::peering;
+use crate::offload::Standing;
 use crate::open::{OpenError, Opened, open};
-use crate::rooms::Rooms;
-use crate::snapshot::Commits;
-use crate::storage::Faults;
+use crate::read_budget::Rooms;
+use crate::scrub::Faults;
 use crate::threads::{
-    Mail, Mover, Reply, ScrubOptions, Scrubber, Shard, Shared, checkpointer, loaders, pool, refusal_code,
+    Commits, Mail, Mover, Reply, ScrubOptions, Scrubber, Shard, Shared, checkpointer, loaders, pool, refusal_code,
 };
 use highwater_base::{Clock, GroupId, Random};
 use highwater_disk::{Disk, File};

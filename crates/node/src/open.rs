@@ -1,79 +1,21 @@
 //! A data directory: made once, opened by one server at a time, recovered.
 
-use crate::cluster_file::{self, ClusterFile, ClusterFileError};
-use crate::cold::{self, Cold};
-use crate::config::Config;
-use crate::member::{self, Invitation, Member};
-use crate::restored::{self, Mark, Place, RestoredError};
+pub use crate::data_dir::OpenError;
+
+use crate::api::config::Config;
+use crate::data_dir::cluster_file::{self, ClusterFile};
+use crate::data_dir::member::{self, Invitation, Member};
+use crate::data_dir::restore_marker::{self, Mark, Place};
+use crate::offload::{self, Cold};
 use crate::runtime::stores::Stores;
 use crate::shard::{self, Recovery, ShardCore, ShardOptions};
 use highwater_base::{NodeId, Random};
 use highwater_disk::{Disk, File, OpenMode};
 use highwater_store::{ColdStore, StoreReader};
-use highwater_wal::{AppendError, LastRun, Log, Recovered, Rollback};
+use highwater_wal::{LastRun, Log, Recovered, Rollback};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
-use thiserror::Error;
-
-/// Why a node did not open. What was on disk stays as it was.
-#[derive(Debug, Error)]
-pub enum OpenError {
-    /// Another process has the directory open.
-    #[error("{} is in use: another highwater server has it open. Stop that one, or choose another directory", .0.display())]
-    InUse(PathBuf),
-    /// Data without the file that says whose it is.
-    #[error(
-        "{} holds data and no file named `cluster`: it was not made by this program, or is an incomplete copy. \
-         Restore the file, or choose an empty directory",
-        .0.display()
-    )]
-    NoClusterFile(PathBuf),
-    /// A directory of something else.
-    #[error("{} is not empty (it holds `{name}`) and is not a data directory: choose an empty one", directory.display())]
-    NotEmpty {
-        /// The directory.
-        directory: PathBuf,
-        /// A name in it.
-        name: String,
-    },
-    /// A directory whose log is gone.
-    #[error(
-        "{} has lost its log: what was acknowledged since the last checkpoints is missing. Restore the directory `wal` \
-         with the rest of the copy",
-        .0.display()
-    )]
-    LogMissing(PathBuf),
-    /// The settings contradict themselves or the directory.
-    #[error("{0}")]
-    Settings(String),
-    /// The cluster file.
-    #[error(transparent)]
-    ClusterFile(#[from] ClusterFileError),
-    /// The log does not open.
-    #[error("cannot open the WAL: {0}")]
-    Log(#[from] highwater_wal::OpenError),
-    /// The log, or a thread that the node cannot do without, failed after it had opened.
-    #[error("the node failed: {0}")]
-    LogFailed(String),
-    /// The first records could not be written.
-    #[error("cannot create the data directory: {0}")]
-    Bootstrap(AppendError),
-    /// The mark of a restore does not read.
-    #[error(transparent)]
-    Restored(#[from] RestoredError),
-    /// The object store is another cluster's, or is needed and not set.
-    #[error("{0}")]
-    ObjectStore(String),
-    /// The system failed.
-    #[error("{}: {error}", path.display())]
-    Io {
-        /// What was tried on.
-        path: PathBuf,
-        /// The system's error.
-        error: io::Error,
-    },
-}
 
 /// An opened directory, before anything runs.
 pub struct Opened<T> {
@@ -107,8 +49,8 @@ const HARMLESS: [&str; 11] = [
     "pds.known",
     "pds.known.new",
     member::NAME_PDS_LOST,
-    restored::NAME_PLACE,
-    restored::NAME_MARK_TEMPORARY,
+    restore_marker::NAME_PLACE,
+    restore_marker::NAME_MARK_TEMPORARY,
 ];
 
 /// Opens a data directory, or makes one of an empty directory.
@@ -159,7 +101,7 @@ pub fn open<T: shard::Token>(
         }
         Some(_) => {}
     }
-    let cold = cold::open(config, disk, &cluster, mark, random)?;
+    let cold = offload::open(config, disk, &cluster, mark, random)?;
     let rollback = if mark.is_some() { Rollback::Accept } else { Rollback::Reject };
     let options = log_options(config, random);
     let open_log =

@@ -1,11 +1,12 @@
 //! The file that says what a backup consists of (`docs/formats/backup.md`).
 
+pub use crate::api::backup::AbsentGroup;
+
 use super::{owner_of, pds};
 use bytes::Bytes;
 use highwater_base::Digest;
 use highwater_base::codec::{DecodeError, Reader, Writer};
 use highwater_disk::{Disk, OpenMode};
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -61,15 +62,6 @@ pub enum ManifestError {
 
 /// The shortest entry of a group that is not in a backup: the lengths of its two texts.
 const ABSENT_BYTES_MIN: usize = 4 + 2 + 4;
-
-/// A group that a backup does not hold, because it is damaged where the backup was taken.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AbsentGroup {
-    /// Its folder below `store/`: `g3`, or `control`.
-    pub group: String,
-    /// What is wrong with it.
-    pub why: String,
-}
 
 /// One file of a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -243,7 +235,7 @@ fn is_path(path: &str) -> bool {
             owner_of(folder).is_some() && (name(file, "index-", 16) || name(file, "data-", 8))
         }
         Some(None) => false,
-        None => path == crate::cluster_file::NAME || pds::is_path(path),
+        None => path == crate::data_dir::cluster_file::NAME || pds::is_path(path),
     }
 }
 

@@ -2,8 +2,8 @@
 
 use super::PIECE_BYTES;
 use super::manifest::{Entry, Manifest, ManifestError};
-use crate::cluster_file::{self, ClusterFile, ClusterFileError};
-use crate::restored;
+use crate::data_dir::cluster_file::{self, ClusterFile, ClusterFileError};
+use crate::data_dir::restore_marker;
 use highwater_base::{Digest, NodeId, OwnerId, Random};
 use highwater_disk::{Disk, OpenMode, create_directory_durably};
 use highwater_wal::Log;
@@ -141,7 +141,7 @@ pub fn restore(
     let control = OwnerId::CONTROL.to_string();
     let anew = manifest.absent.iter().any(|absent| absent.group == control).then_some(cluster.node);
     make_log(disk, &data.join("wal"), anew, random)?;
-    restored::write_mark(&**disk, data, random).map_err(failed(data))?;
+    restore_marker::write_mark(&**disk, data, random).map_err(failed(data))?;
     cluster.bootstrapped = true;
     cluster.write(&**disk, data).map_err(failed(&data.join(cluster_file::NAME)))?;
     Ok(Restored { manifest })

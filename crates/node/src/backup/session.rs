@@ -3,167 +3,30 @@
 //! Every group makes a checkpoint, whose files are then kept as they are until the backup ends; the node goes on. What
 //! would have been deleted meanwhile is deleted then. A backup that nobody reads from for a while ends by itself.
 
-use super::{AbsentGroup, PIECE_BYTES, pds};
+pub use crate::api::backup::{BackupError, BackupFile, BackupPlan, IDLE_MS_MAX};
+
+use super::PIECE_BYTES;
+use crate::api::backup::{AbsentGroup, LISTING, PREFIX, Provider};
 use crate::api::{GroupState, Unavailable};
-use crate::cluster_file;
+use crate::data_dir::cluster_file;
 use crate::handle::Handle;
-use crate::shard::Export;
 use crate::threads::Shared;
+use crate::threads::backups::{Part, Session};
 use bytes::Bytes;
-use highwater_base::{Digest, OwnerId};
+use highwater_base::Digest;
 use highwater_disk::OpenMode;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
-use thiserror::Error;
-
-/// Milliseconds without a read after which a backup ends: whoever took it has gone.
-pub const IDLE_MS_MAX: u64 = 300_000;
 
 /// Backups at one time: each keeps deleted bytes on the disk.
 const BACKUPS_MAX: usize = 4;
 
-/// Why a backup cannot be taken or read.
-#[derive(Debug, Error)]
-pub enum BackupError {
-    /// A group has no sound checkpoint now.
-    #[error("{group} cannot be backed up: {why}. Pass --except-damaged to back up the other groups")]
-    Group {
-        /// The group.
-        group: OwnerId,
-        /// Why.
-        why: Unavailable,
-    },
-    /// There is no such backup, or no such file in it; it may have ended for want of reads.
-    #[error("no such backup or backup file. A backup expires after five idle minutes; start a new one")]
-    Unknown,
-    /// As many are under way as may be.
-    #[error("four backups are already running; wait for one to finish")]
-    TooMany,
-    /// The system failed.
-    #[error("{path}: {error}")]
-    Io {
-        /// The file.
-        path: String,
-        /// The system's error.
-        error: io::Error,
-    },
-}
-
-/// One file of a backup being taken.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BackupFile {
-    /// Its path in the data directory.
-    pub path: String,
-    /// Bytes of it that belong to the backup.
-    pub bytes: u64,
-}
-
-/// What a backup consists of.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BackupPlan {
-    /// Names the backup until it ends.
-    pub id: String,
-    /// The cluster whose it is.
-    pub cluster_id: String,
-    /// The node that it is taken from.
-    pub node: u64,
-    /// Raft groups of streams.
-    pub groups: u32,
-    /// Milliseconds since the Unix epoch when it began.
-    pub began_ms: u64,
-    /// Groups that are damaged and left out, as was asked for.
-    #[serde(default)]
-    pub absent: Vec<AbsentGroup>,
-    /// Its files, in order of their paths.
-    pub files: Vec<BackupFile>,
-}
-
-/// One backup under way.
-struct Session {
-    cluster: Bytes,
-    /// By the store's folder.
-    pins: BTreeMap<String, Box<dyn Export>>,
-    pds: OnceLock<Result<pds::Part, String>>,
-    /// Monotonic milliseconds of the last read.
-    used_at: Mutex<u64>,
-}
-
-/// The backups under way, by id.
-#[derive(Default)]
-pub(crate) struct Backups {
-    sessions: Mutex<BTreeMap<String, Arc<Session>>>,
-    pds: OnceLock<pds::Provider>,
-}
-
-impl Backups {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Session>>> {
-        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub fn count(&self) -> u64 {
-        self.all().len() as u64
-    }
-
-    fn get(&self, id: &str, now: u64) -> Option<Arc<Session>> {
-        let session = self.all().get(id).cloned()?;
-        *session.used_at.lock().unwrap_or_else(PoisonError::into_inner) = now;
-        Some(session)
-    }
-
-    /// Ends those that nobody has read from for too long; whether any is left.
-    fn expire(&self, now: u64) -> bool {
-        let mut all = self.all();
-        let idle = |session: &Session| {
-            now.saturating_sub(*session.used_at.lock().unwrap_or_else(PoisonError::into_inner)) > IDLE_MS_MAX
-        };
-        let gone: Vec<_> = all.extract_if(.., |_, session| idle(session)).collect();
-        let left = !all.is_empty();
-        drop(all);
-        for (id, _) in &gone {
-            tracing::warn!(id, "idle backup expired");
-        }
-        left
-    }
-}
-
-impl Session {
-    fn files(&self) -> Vec<BackupFile> {
-        let cluster = BackupFile { path: cluster_file::NAME.to_owned(), bytes: self.cluster.len() as u64 };
-        let mut files = vec![cluster];
-        for (folder, pin) in &self.pins {
-            let of_store = pin.list().into_iter();
-            files.extend(of_store.map(|(name, bytes)| BackupFile { path: format!("store/{folder}/{name}"), bytes }));
-        }
-        files.sort_by(|a, b| a.path.cmp(&b.path));
-        files
-    }
-
-    fn read(&self, path: &str, offset: u64, length: u64) -> Result<Bytes, BackupError> {
-        if path == cluster_file::NAME {
-            return Ok(range(&self.cluster, offset, length));
-        }
-        let (folder, name) =
-            path.strip_prefix("store/").and_then(|rest| rest.split_once('/')).ok_or(BackupError::Unknown)?;
-        let pin = self.pins.get(folder).ok_or(BackupError::Unknown)?;
-        pin.read(name, offset, length).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound if !pin.list().iter().any(|(file, _)| file == name) => BackupError::Unknown,
-            _ => BackupError::Io { path: path.to_owned(), error },
-        })
-    }
-}
-
-pub(super) fn range(bytes: &Bytes, offset: u64, length: u64) -> Bytes {
-    let from = (offset as usize).min(bytes.len());
-    bytes.slice(from..bytes.len().min(from.saturating_add(length as usize)))
-}
-
 impl Handle {
     /// Sets where backups get their PDS files. Only the first call has an effect.
-    pub fn back_up_pds_with(&self, provider: pds::Provider) {
+    pub fn back_up_pds_with(&self, provider: Provider) {
         self.shared().backups.pds.get_or_init(|| provider);
     }
 
@@ -243,10 +106,10 @@ impl Handle {
     pub fn read_backup(&self, id: &str, path: &str, offset: u64, length: u64) -> Result<Bytes, BackupError> {
         let shared = self.shared();
         let session = shared.backups.get(id, shared.clock.monotonic()).ok_or(BackupError::Unknown)?;
-        if path != pds::LISTING && !path.starts_with(pds::PREFIX) {
+        if path != LISTING && !path.starts_with(PREFIX) {
             return session.read(path, offset, length);
         }
-        match session.pds.get_or_init(|| pds::Part::take(shared.backups.pds.get())) {
+        match session.pds.get_or_init(|| Part::take(shared.backups.pds.get())) {
             Ok(part) => part.read(path, offset, length),
             Err(why) => Err(BackupError::Io { path: path.to_owned(), error: io::Error::other(why.clone()) }),
         }

@@ -1,8 +1,8 @@
 //! Carries the steps of [`highwater_stream::fork`] between the groups of a fork and its source.
 
 use super::{Admission, Handle};
+use crate::api::json;
 use crate::api::{ReadRequest, Unavailable, WriteAnswer};
-use crate::json;
 use bytes::Bytes;
 use highwater_base::{Incarnation, Offset};
 use highwater_stream::fork::{Cleanup, ForkId, Grant, Progress, Request, Step};

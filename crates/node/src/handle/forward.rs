@@ -1,10 +1,10 @@
 //! Takes a request to the node that leads its partition, and retries while that is certainly safe.
 
 use super::Handle;
+use crate::api::usage::Spent;
 use crate::api::{ReadRequest, Unavailable};
 use crate::network::{CallError, CallId, Network};
 use crate::shard::{Export, Proposal, SnapshotQuestion};
-use crate::usage::Spent;
 use bytes::Bytes;
 use highwater_base::Incarnation;
 use highwater_cluster::Change;

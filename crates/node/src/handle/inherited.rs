@@ -1,10 +1,10 @@
 //! Reads of a fork that begin in the bytes of its ancestors.
 
 use super::Handle;
+use crate::api::json;
 use crate::api::snapshot::{SnapshotAbout, SnapshotAnswer};
 use crate::api::{ReadAnswer, ReadRequest, Unavailable};
-use crate::json;
-use crate::rooms::Asker;
+use crate::read_budget::Asker;
 use bytes::Bytes;
 use highwater_base::{Offset, limits};
 use highwater_stream::ReadScope;

@@ -2,11 +2,11 @@
 
 use super::Handle;
 use super::forward::{Request, Retry};
+use crate::api::StorageFault;
+use crate::api::json;
 use crate::api::{ReadAnswer, ReadRequest, Unavailable};
-use crate::json;
-use crate::rooms::Asker;
+use crate::read_budget::Asker;
 use crate::shard::{Input, ReadLocated};
-use crate::storage::StorageFault;
 use crate::threads::Reply;
 use bytes::BytesMut;
 use highwater_base::{GroupId, Offset, limits};

@@ -2,9 +2,9 @@
 
 use super::job::{Job, JobDone};
 use super::load::Load;
+use crate::api::json;
 use crate::api::snapshot::{ObjectLocated, SnapshotAnswer, SnapshotQuestion};
 use crate::api::{ControlAnswer, ReadAnswer, ReadRequest, Unavailable, WriteAnswer};
-use crate::json;
 use bytes::{Buf, Bytes};
 use highwater_base::wire;
 use highwater_base::{GroupId, Incarnation, Millis, Offset, OwnerId};
@@ -97,7 +97,7 @@ impl Proposal {
     #[must_use]
     pub fn partition(&self, groups: u32) -> u32 {
         match &self.place {
-            Place::Stream(path) => crate::route::group_of(path, groups).0,
+            Place::Stream(path) => crate::api::route::group_of(path, groups).0,
             Place::Control => groups,
         }
     }

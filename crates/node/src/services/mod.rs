@@ -5,10 +5,10 @@ pub(crate) mod queues;
 pub(crate) mod streams;
 
 use crate::api::GroupState;
+use crate::data_dir::restore_marker::Mark;
 use crate::replication::Replication;
 use crate::replication::primary_copy::PrimaryCopy;
 use crate::replication::raft::Raft;
-use crate::restored::Mark;
 use crate::runtime::input::Token;
 use crate::runtime::partition::Partition;
 use crate::runtime::replay::{Replay, StateMachine};

@@ -4,39 +4,39 @@
 //! out is for the host to do. The core writes no file, reads no clock and draws no entropy while it runs, so that a
 //! simulator can drive it from one seed.
 
+mod aggregates;
+mod backpressure;
 mod batch;
 mod bulk;
 mod checkpoints;
 mod cluster;
 mod compaction;
 mod history;
-mod noted;
-mod pressure;
 mod rebuild;
 mod recover;
 mod requests;
 mod scrub;
 mod status;
 
+pub use crate::api::config::frame_bytes_max;
 pub use crate::api::queue::QueueLocated;
 pub use crate::api::snapshot::{ObjectLocated, SnapshotAbout, SnapshotAnswer, SnapshotQuestion};
 pub use crate::runtime::input::{Answer, Input, Now, Output, Packet, Place, Proposal, ReadLocated, Routes, Token};
 pub use crate::runtime::job::{Export, Job, JobDone, OpenExport};
 pub use crate::runtime::load::Load;
 pub(crate) use crate::runtime::stores::owner;
-pub use pressure::frame_bytes_max;
 pub use recover::{Recovery, bootstrap};
 pub(crate) use recover::{begin_group, open_group, replay};
 
 use crate::api::{GroupState, Unavailable};
-use crate::restored::Mark;
+use crate::data_dir::restore_marker::Mark;
 use crate::runtime::partition::Partition;
 use crate::runtime::replay::Opener;
 use crate::runtime::service::{Context, Pending};
 use crate::services::Slot;
 use crate::services::streams::Question;
+use aggregates::Noted;
 use highwater_base::limits;
-use noted::Noted;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -4,7 +4,7 @@ use super::cluster::Cluster;
 use super::rebuild::Rebuilds;
 use super::{Pending, ShardCore, ShardOptions, Slot};
 use crate::api::GroupState;
-use crate::restored::Mark;
+use crate::data_dir::restore_marker::Mark;
 use crate::runtime::journal::FRAME_BASE;
 use crate::runtime::replay::{Opener, Replay};
 use crate::runtime::stores::{Stores, owner};
@@ -171,7 +171,7 @@ impl<T> ShardCore<T> {
             checkpoint_running: None,
             compaction: Default::default(),
             uncommitted_bytes: 0,
-            noted: super::noted::Noted::default(),
+            noted: super::aggregates::Noted::default(),
             ticks: 0,
             turn_due: false,
             failed: None,

@@ -3,7 +3,7 @@
 use super::{Answer, Now, Output, Place, Proposal, ShardCore, Slot, Token};
 use crate::api::GroupState;
 use crate::api::Unavailable;
-use crate::route::group_of;
+use crate::api::route::group_of;
 use crate::runtime::service::{Context, Service as _};
 use crate::services::streams::{Question, ReadAsked, Streams};
 use highwater_queue::{Machine, Request};

@@ -1,9 +1,9 @@
 //! The thread that moves bytes from the log into data files.
 
 use super::{Loud, Mail, Shard, Shared};
-use crate::restored::Mark;
+use crate::api::StorageFault;
+use crate::data_dir::restore_marker::Mark;
 use crate::shard::Input;
-use crate::storage::StorageFault;
 use highwater_base::GroupId;
 use highwater_store::{Checkpoint, CheckpointError, Reclaim};
 use highwater_wal::LogReader;

@@ -4,31 +4,35 @@
 //! An event loop posts the requests that it has read together. A lone write is synced and applied on that thread. A batch
 //! goes to the WAL thread, which syncs and applies it, wakes its tasks, and takes the writes that arrived meanwhile.
 
+mod admission;
+pub(crate) mod backups;
 mod batching;
 mod checkpointer;
 mod loader;
-mod mover;
+mod offloader;
 mod reply;
 mod scrubber;
 mod shard;
+mod snapshot_commits;
 
+pub use admission::Admission;
 pub use batching::batch_requests;
 pub(crate) use batching::post_batched;
 pub(crate) use checkpointer::{Work, checkpointer};
 pub(crate) use loader::{loaders, pool};
-pub(crate) use mover::Mover;
+pub(crate) use offloader::Mover;
 pub(crate) use reply::Reply;
 pub(crate) use scrubber::{ScrubOptions, Scrubber};
 pub(crate) use shard::Shard;
+pub(crate) use snapshot_commits::Commits;
 
 use crate::api::{GroupStatus, Identity, Status, Unavailable};
-use crate::backup::session::Backups;
-use crate::cold::Standing;
 use crate::network::Network;
-use crate::rooms::Rooms;
+use crate::offload::Standing;
+use crate::read_budget::Rooms;
+use crate::scrub::Faults;
 use crate::shard::{Input, Routes, ShardCore};
-use crate::snapshot::Commits;
-use crate::storage::Faults;
+use backups::Backups;
 use highwater_base::{Clock, GroupId, Random};
 use highwater_control::View;
 use highwater_disk::Disk;
@@ -102,7 +106,7 @@ pub(crate) struct Shared {
     pub groups: Mutex<(Vec<GroupStatus>, GroupStatus)>,
     /// Bytes of every bucket that some account has, as the shard last counted them.
     pub stored_bytes: RwLock<BTreeMap<String, u64>>,
-    pub usage: crate::usage::Usage,
+    pub usage: crate::api::usage::Usage,
     /// Why each group takes no request now; 0 if it does.
     pub refusals: Vec<AtomicU8>,
     pub looks_restored: bool,

@@ -1,7 +1,7 @@
 //! Where an answer goes.
 
+use super::Admission;
 use crate::api::{ControlAnswer, Unavailable, WriteAnswer};
-use crate::handle::Admission;
 use crate::network::{CallId, Network};
 use crate::shard::{Answer, ObjectLocated, QueueLocated, ReadLocated, SnapshotAnswer, Token};
 use highwater_cluster::Rejection;

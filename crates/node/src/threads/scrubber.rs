@@ -1,8 +1,8 @@
 //! The thread that reads everything that is stored, slowly, to find damage before somebody needs the bytes.
 
 use super::{Loud, Mail, Reply, Shard, Shared};
+use crate::scrub::{ScrubSource, scrub_group};
 use crate::shard::ShardCore;
-use crate::storage::{ScrubSource, scrub_group};
 use highwater_base::GroupId;
 use highwater_store::{IndexSlice, ScrubCursor, ScrubSlice};
 use std::io;

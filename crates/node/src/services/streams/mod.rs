@@ -1,9 +1,9 @@
 //! The stream service: one group's streams, their readers and their expiry.
 
+mod cache;
 mod feed;
-mod hot;
+mod housekeeping;
 mod machine;
-mod own;
 mod read;
 mod snapshot;
 mod wait;
@@ -13,7 +13,7 @@ pub(crate) use machine::StreamState;
 pub(crate) use read::{Question, ReadAsked};
 
 use crate::api::{GroupState, GroupStatus, HotStatus, Unavailable, WriteAnswer};
-use crate::restored::Mark;
+use crate::data_dir::restore_marker::Mark;
 use crate::runtime::input::{Answer, Now, Output, Token};
 use crate::runtime::partition::Partition;
 use crate::runtime::replay::StateMachine;
@@ -33,8 +33,8 @@ pub(crate) struct Streams<T> {
     pub state: StreamState,
     reads: read::Reads<T>,
     waiters: wait::Waiters<T>,
-    own: own::Own,
-    hot: hot::Hot<T>,
+    own: housekeeping::Own,
+    hot: cache::Hot<T>,
     feed: feed::Feed,
     /// The latest time that a command carried.
     clock: Millis,
@@ -49,8 +49,8 @@ impl<T> Streams<T> {
             partition,
             reads: read::Reads::new(),
             waiters: wait::Waiters::new(),
-            own: own::Own::new(mark),
-            hot: hot::Hot::new(state.hot_bytes_max),
+            own: housekeeping::Own::new(mark),
+            hot: cache::Hot::new(state.hot_bytes_max),
             state,
             feed: feed::Feed::default(),
             clock: Millis(0),
@@ -196,7 +196,7 @@ impl<T: Token> Service<T> for Streams<T> {
     }
 
     fn status(&self) -> GroupStatus {
-        let (machine, hot::Figures { loads, loads_us, evictions }) = (&self.state.machine, self.hot.figures);
+        let (machine, cache::Figures { loads, loads_us, evictions }) = (&self.state.machine, self.hot.figures);
         let hot =
             HotStatus { streams: machine.resident().streams, bytes: self.resident_bytes(), loads, loads_us, evictions };
         GroupStatus {

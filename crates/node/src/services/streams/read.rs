@@ -5,11 +5,11 @@
 //! one confirmation. A lone voter's majority is itself, so that its reads are confirmed in the same turn.
 
 use super::Streams;
-use super::hot::Parked;
+use super::cache::Parked;
 use super::wait::Waiter;
+use crate::api::json;
 use crate::api::snapshot::SnapshotQuestion;
 use crate::api::{ReadRequest, Unavailable, WriteAnswer};
-use crate::json;
 use crate::runtime::input::{Answer, Now, Output, ReadLocated};
 use highwater_base::{Incarnation, Millis, Offset, limits};
 use highwater_consensus::ReadConfirmed;

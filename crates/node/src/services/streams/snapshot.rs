@@ -1,7 +1,7 @@
 //! What is asked about snapshots, and where the bytes of an object lie.
 
 use super::Streams;
-use super::hot::Parked;
+use super::cache::Parked;
 use crate::api::snapshot::{ObjectLocated, SnapshotAbout, SnapshotAnswer, SnapshotQuestion};
 use crate::runtime::input::{Answer, Output};
 use highwater_base::Millis;

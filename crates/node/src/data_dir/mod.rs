@@ -1,0 +1,9 @@
+//! The small files that identify a data directory: cluster file, member file and restore marker.
+
+pub mod cluster_file;
+mod error;
+pub mod member;
+pub mod restore_marker;
+pub(crate) mod small_file;
+
+pub use error::OpenError;

@@ -1,0 +1,147 @@
+//! Creating a cluster, changing its nodes, and its status.
+
+pub(crate) mod peering;
+mod quotas;
+mod status;
+
+pub use highwater_cluster::{Node as NodeInfo, NodeState, Rejection, Spool, SpoolChange};
+pub use status::{ClusterStatus, NodeStatus, PartitionStatus, ReplicaStatus, SpoolSummary};
+
+use crate::api::usage::RateLimiter;
+use crate::api::{Durability, GroupState, Unavailable};
+use crate::data_dir::member::{Invitation, Member};
+use crate::handle::Handle;
+use crate::handle::forward::{Request, Retry};
+use crate::shard::{Input, Proposal, Routes};
+use crate::threads::{Mail, Reply};
+use highwater_cluster::{Change, topology};
+use std::sync::Arc;
+use thiserror::Error;
+
+/// Why the cluster was not changed.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum ClusterError {
+    /// The request is invalid, or conflicts with the cluster's state.
+    #[error(transparent)]
+    Rejected(#[from] Rejection),
+    /// The control group did not respond. The request can be repeated.
+    #[error(transparent)]
+    Unavailable(#[from] Unavailable),
+}
+
+fn conflict<T>(message: impl Into<String>) -> Result<T, ClusterError> {
+    Err(Rejection::Conflict(message.into()).into())
+}
+
+impl Handle {
+    /// Whether this node belongs to a cluster.
+    #[must_use]
+    pub fn is_member(&self) -> bool {
+        self.shared.network.get().is_some()
+    }
+
+    /// The topology, the leaders and the nodes that are up, as this node sees them.
+    #[must_use]
+    pub fn routes(&self) -> Arc<Routes> {
+        Arc::clone(&self.shared.routes.borrow())
+    }
+
+    /// Makes a limiter count what accounts spend on other nodes too. Only the first call has an effect.
+    pub fn share_rates(&self, limiter: Arc<dyn RateLimiter>) {
+        self.shared.usage.limiter.get_or_init(|| limiter);
+    }
+
+    /// The least that holds for every committed write to a stream: a majority of its voters has it.
+    /// # Errors
+    /// `GroupRestarting` after a shutdown.
+    pub async fn committed_durability(&self, path: &str) -> Result<Durability, Unavailable> {
+        let group = self.group(path);
+        let voters = self.ask(move |core| core.partition_status(group).voters.len().max(1)).await?;
+        Ok(Durability { synced: (voters / 2 + 1) as _, of: voters as _ })
+    }
+
+    pub(crate) async fn change_topology(&self, change: Change) -> Result<Result<u64, Rejection>, Unavailable> {
+        let local = || self.control_here(Reply::Topology, Proposal::topology(&change));
+        self.routed(self.groups(), Retry::WRITE, || Request::Topology(change.clone()), local).await
+    }
+
+    /// Changes a spool or the place of a queue, and returns the spool's number. Every node that is up knows of it then.
+    /// # Errors
+    /// [`ClusterError`].
+    pub async fn change_spool(&self, change: SpoolChange) -> Result<u32, ClusterError> {
+        Ok(self.change_topology(Change::Spool(change)).await?? as u32)
+    }
+
+    /// Makes this single node the first member of a cluster, while it serves. `listen` defaults to the peer address.
+    /// # Errors
+    /// [`ClusterError`]. Repeating a successful call changes nothing.
+    pub async fn init_cluster(&self, node: NodeInfo, listen: Option<String>) -> Result<(), ClusterError> {
+        let (shared, id, node) = (&self.shared, self.identity().node_id, NodeInfo { witness: false, ..node });
+        let mut runtime = shared.peer_runtime.lock().await;
+        if self.is_member() {
+            let same = self.routes().topology.nodes.get(&id) == Some(&node);
+            return if same {
+                Ok(())
+            } else {
+                conflict("this node is already a cluster member. See `highwater cluster status`")
+            };
+        }
+        if !self
+            .ask(|core| !core.history_pending() && core.status().iter().all(|group| group.state == GroupState::Serving))
+            .await?
+        {
+            return conflict("not every group is serving. Check /v1/admin/status before creating a cluster");
+        }
+        if shared.looks_restored {
+            return conflict(
+                "the data directory looks like a copy. Stop the server and run `highwater mark-restored` first",
+            );
+        }
+        topology::check_node(&node)?;
+        let listen = listen.unwrap_or_else(|| node.peer_address.clone());
+        let listener = peering::bind(&listen).map_err(Rejection::Conflict)?;
+        let secret = std::array::from_fn(|_| self.draw() as u8);
+        let member = Member { secret, listen, addresses: [(id, node.peer_address.clone())].into(), pds_node: id };
+        self.change_topology(Change::Init { id, node, groups: self.groups() }).await??;
+        let failed = |error| Unavailable::Internal(format!("cannot create the cluster: {error}"));
+        member.write(&*shared.disk, &shared.data).map_err(failed)?;
+        self.check_running()?;
+        // Not batched, so that it precedes the first packet.
+        self.shard.post(Mail::Input(Input::Member(member.addresses.clone())));
+        *runtime = Some(peering::start(self, member, listener).map_err(failed)?);
+        Ok(())
+    }
+
+    /// Admits a new node, or one that `replaces` a node that is down. [`crate::open::join`] takes the result.
+    /// # Errors
+    /// [`ClusterError`].
+    pub async fn invite(&self, node: NodeInfo, replaces: Option<u64>) -> Result<Invitation, ClusterError> {
+        let secret = self.shared.network.get().ok_or(Rejection::NotInitialized)?.secret;
+        let (routes, listen) = (self.routes(), node.peer_address.clone());
+        let known = routes.topology.members().find(|(_, known)| known.peer_address == listen).map(|(id, _)| id);
+        if let Some(id) = replaces.or(known).filter(|id| routes.up.contains(id)) {
+            return conflict(format!(
+                "node {id} is running. Stop it before another node takes its ID or its peer address"
+            ));
+        }
+        let id =
+            self.change_topology(replaces.map_or(Change::Join(node.clone()), |id| Change::Replace(id, node))).await??;
+        let others = routes.topology.members().map(|(id, node)| (id, node.peer_address.clone()));
+        let addresses = others.chain([(id, listen.clone())]).collect();
+        let member = Member { secret, listen, addresses, pds_node: routes.topology.pds_node };
+        Ok(Invitation { cluster_id: self.identity().cluster_id.clone(), node: id, groups: self.groups(), member })
+    }
+
+    /// Begins to move every replica off a node, up or down. Its state becomes `removed` when that is done.
+    /// # Errors
+    /// [`ClusterError`]. Without `force`, also if too few nodes would remain, or if the node runs the PDS.
+    pub async fn drain(&self, id: u64, force: bool) -> Result<(), ClusterError> {
+        self.shared.network.get().ok_or(Rejection::NotInitialized)?;
+        if !force && self.routes().topology.pds_node == id {
+            return conflict(format!(
+                "node {id} runs the PDS, which is not replicated. Back it up and use `highwater cluster replace`, or pass --force"
+            ));
+        }
+        Ok(self.change_topology(Change::Drain { id, force }).await?.map(drop)?)
+    }
+}

@@ -1,0 +1,249 @@
+//! A member's side of the network: starts and stops the transport, and serves what other nodes send.
+
+use super::quotas;
+use crate::api::Unavailable;
+use crate::data_dir::member::Member;
+use crate::handle::Handle;
+use crate::handle::forward::{Chunk, RemoteExport, Request};
+use crate::handle::snapshots::PartsCommit;
+use crate::network::{CANCEL, CallId, Network, REQUEST, RESPONSE};
+use crate::read_budget::Asker;
+use crate::shard::{Export as _, Input, Job, Place, ShardCore};
+use crate::threads::{Mail, Reply, Shared};
+use bytes::Bytes;
+use highwater_base::{GroupId, wire};
+use highwater_peer::{Channel, Receiver, Transport};
+use std::io;
+use std::net::TcpListener;
+use std::sync::{Arc, Weak, mpsc};
+use std::time::{Duration, Instant};
+use tokio::runtime::Runtime;
+
+/// How long a shutdown waits for other nodes to take over.
+const HANDOVER_WAIT: Duration = Duration::from_secs(5);
+
+pub(crate) fn bind(address: &str) -> Result<TcpListener, String> {
+    TcpListener::bind(address).map_err(|error| format!("cannot listen for peers on {address}: {error}"))
+}
+
+/// Connects this node to its peers.
+pub(crate) fn start(handle: &Handle, member: Member, listener: TcpListener) -> io::Result<Runtime> {
+    let (identity, local) = (handle.identity(), Arc::new(Handle { forwards: false, ..handle.clone() }));
+    let inbox = Arc::new(Inbox(Arc::downgrade(&local)));
+    let transport = Transport::start(listener, &identity.cluster_id, identity.node_id, &member.secret, inbox)?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .thread_name("peer-calls")
+        .enable_time()
+        .build()?;
+    let network = handle.shared.network.get_or_init(|| {
+        let (runtime, next_id, (flush_due, calls)) =
+            (runtime.handle().clone(), handle.draw().into(), Default::default());
+        Arc::new(Network { transport, runtime, secret: member.secret, next_id, flush_due, calls })
+    });
+    runtime.spawn(quotas::share_rates(Arc::clone(&local), Arc::clone(network)));
+    runtime.spawn(quotas::count_stored(Arc::clone(&local), Arc::clone(network)));
+    runtime.spawn(follow_routes(local, Arc::clone(network), member));
+    Ok(runtime)
+}
+
+/// Keeps the connections and the member file in line with the cluster.
+async fn follow_routes(handle: Arc<Handle>, network: Arc<Network>, mut member: Member) {
+    let (shared, mut watch) = (&handle.shared, handle.shared.routes.subscribe());
+    loop {
+        let routes = Arc::clone(&watch.borrow_and_update());
+        network.fail_calls(|node| !routes.up.contains(&node));
+        let mut addresses = routes.addresses.clone();
+        let mut result = network.transport.set_peers(&addresses);
+        addresses.extend(member.addresses.get_key_value(&shared.identity.node_id).map(|(id, own)| (*id, own.clone())));
+        if addresses != member.addresses && !routes.up.is_empty() {
+            member.addresses = addresses;
+            result = result.and(tokio::task::block_in_place(|| member.write(&*shared.disk, &shared.data)));
+        }
+        if let Err(error) = result {
+            tracing::warn!(event = "peers_not_updated", %error, "cannot update the list of peers");
+        }
+        if watch.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Gives this node's leaderships to others before it shuts down. Blocks.
+pub(crate) fn hand_over(handle: &Handle) {
+    if handle.shared.network.get().is_none() || handle.send(Input::Leave).is_err() {
+        return;
+    }
+    let (began, own) = (Instant::now(), handle.identity().node_id);
+    let unfinished = move |core: &ShardCore<Reply>| {
+        let willing = |node| core.peers().up().any(|(id, peer)| id == node && !peer.report.yielding);
+        let mut replicas = core.peers().get(own).into_iter().flat_map(|peer| &peer.report.replicas);
+        replicas.any(|(number, replica)| {
+            let elsewhere = core.routes().leaders.get(number).is_some_and(|node| *node != own);
+            !elsewhere && replica.voters.iter().any(|id| willing(id.node()))
+        })
+    };
+    while began.elapsed() < HANDOVER_WAIT {
+        let (sender, receiver) = mpsc::channel();
+        handle.shard.post(Mail::Ask(Box::new(move |core| sender.send(unfinished(core)).unwrap_or_default())));
+        let done = receiver.recv_timeout(HANDOVER_WAIT) != Ok(true);
+        // Also at the end: requests that were already on their way here get a definite response.
+        std::thread::sleep(Duration::from_millis(150));
+        if done {
+            return;
+        }
+    }
+}
+
+pub(crate) fn stop(shared: &Shared) {
+    if let Some(network) = shared.network.get() {
+        network.transport.stop();
+        network.fail_calls(|_| true);
+        network.end_served(..);
+    }
+    if let Some(runtime) = shared.peer_runtime.try_lock().ok().and_then(|mut runtime| runtime.take()) {
+        runtime.shutdown_background();
+    }
+}
+
+pub(crate) fn run_job(shared: &Shared, job: Job) -> Input<Reply> {
+    let mut export = |node, GroupId(number)| {
+        RemoteExport::fetch(shared.network.get().ok_or(io::ErrorKind::NotConnected)?, node, number)
+    };
+    Input::JobDone(job.run(&mut export, &mut |owner| {
+        let (sender, receiver) = mpsc::channel();
+        shared.writer.forget(owner, Box::new(move |done| sender.send(done).unwrap_or_default()));
+        receiver.recv().unwrap_or(false)
+    }))
+}
+
+/// Weak, because the node owns the transport that owns this.
+struct Inbox(Weak<Handle>);
+
+impl Receiver for Inbox {
+    fn frames(&self, from: u64, channel: Channel, frames: Vec<Bytes>) {
+        let Some(handle) = self.0.upgrade() else { return };
+        let Some(network) = handle.shared.network.get() else { return };
+        let input = |frame: &Bytes| match channel {
+            Channel::Replication => wire::decode(frame).ok().map(|packet| Input::Peer(from, packet)),
+            Channel::Calls => take_call(&handle, network, from, frame),
+        };
+        handle.shard.post_all(frames.iter().filter_map(input).collect());
+    }
+
+    fn closed(&self, node: u64, channel: Channel) {
+        let Some(handle) = self.0.upgrade() else { return };
+        match (channel, handle.shared.network.get()) {
+            (Channel::Calls, Some(network)) => {
+                network.fail_calls(|other| other == node);
+                network.end_served((node, 0)..=(node, u64::MAX));
+            }
+            _ => drop(handle.send(Input::Disconnected(node))),
+        }
+    }
+}
+
+/// Handles a frame of the call channel. Writes go straight to the shard, without a task.
+fn take_call(handle: &Arc<Handle>, network: &Arc<Network>, from: u64, frame: &Bytes) -> Option<Input<Reply>> {
+    let (kind, id, body) = Network::parse(frame)?;
+    let call = (from, id);
+    match kind {
+        RESPONSE => {
+            let caller = network.calls().waiting.remove(&call)?;
+            drop(caller.send(body));
+        }
+        CANCEL => network.end_served(call..=call),
+        REQUEST => match wire::decode(&body).ok()? {
+            Request::Write(proposal) if proposal.place != Place::Control => {
+                return Some(Input::Write { token: Reply::Forwarded(Arc::clone(network), call), proposal });
+            }
+            Request::Queue(spool, queue, request) if request.is_write() => {
+                return Some(Input::Queue {
+                    token: Reply::Forwarded(Arc::clone(network), call),
+                    spool,
+                    queue,
+                    request,
+                });
+            }
+            request => {
+                let mut calls = network.calls();
+                let task = network.runtime.spawn(serve(Arc::clone(handle), Arc::clone(network), call, request));
+                calls.serving.insert(call, task.abort_handle());
+            }
+        },
+        _ => {}
+    }
+    None
+}
+
+async fn serve(handle: Arc<Handle>, network: Arc<Network>, call: CallId, request: Request) {
+    match request {
+        Request::Write(proposal) | Request::Control(proposal) => {
+            network.respond(call, &handle.control_here(Reply::Control, proposal).await)
+        }
+        Request::Topology(change) => network.respond(call, &handle.change_topology(change).await),
+        Request::AwaitControl(index) => {
+            // A node without a control replica accepts no key at all.
+            if handle.shared.control.borrow().is_some() {
+                handle.await_control(index).await;
+            }
+            network.respond(call, &Ok(()));
+        }
+        Request::Queue(spool, queue, request) => {
+            network.respond(call, &handle.queue_here(spool, &queue, &request).await)
+        }
+        Request::Spent(accounts) => {
+            if let Some(limiter) = handle.shared.usage.limiter.get() {
+                accounts.iter().for_each(|(account, spent)| limiter.charge(account, *spent));
+            }
+            network.respond(call, &Ok(()));
+        }
+        Request::StoredBytes(group, buckets) => {
+            network.respond(call, &handle.ask(move |core| core.stored_in(group, &buckets)).await)
+        }
+        Request::List(group, from, limit) => network.respond(call, &handle.list_here(group, from, limit).await),
+        Request::Changes(group, since) => network.respond(call, &handle.changes(group, since).await),
+        Request::Head(path) => network.respond(call, &handle.head(&path).await),
+        Request::Read(request, bytes) => network.respond(call, &handle.read_here(request, bytes, Asker::NOBODY).await),
+        Request::Early(path, incarnation, key) => network.respond(call, &handle.early(&path, incarnation, &key).await),
+        Request::Snapshot(asked) => {
+            network.respond(call, &handle.ask_snapshot(&asked.path, asked.incarnation, asked.about).await)
+        }
+        Request::ReadPart(path, object, range) => {
+            network.respond(call, &handle.read_part_here(&path, object, range).await)
+        }
+        Request::CommitParts(path, incarnation, head, content_type, parts) => {
+            network.respond(
+                call,
+                &handle.commit_parts(PartsCommit { path, incarnation, head, content_type, parts }).await,
+            );
+        }
+        Request::DiscardParts(path, incarnation) => {
+            network.respond(call, &handle.discard_parts(path, incarnation).await)
+        }
+        Request::Export { partition, backup } => {
+            let export = |sender| Input::Export { token: Reply::Pin(sender), group: GroupId(partition) };
+            let pin = if backup { handle.pin(partition).await } else { handle.query(export).await };
+            let opened = pin.map(|pin| {
+                let (files, mut calls) = (pin.list(), network.calls());
+                if calls.serving.contains_key(&call) {
+                    calls.exports.insert(call, Arc::new(pin));
+                }
+                (call.1, files)
+            });
+            network.respond(call, &opened);
+        }
+        Request::ReadExport { call: id, name, offset, length } => {
+            let pin = network
+                .calls()
+                .exports
+                .get(&(call.0, id))
+                .cloned()
+                .ok_or_else(|| io::Error::other("the transfer was interrupted"));
+            let read = tokio::task::block_in_place(|| pin?.read(&name, offset, length.min(32 << 20)));
+            network.respond(call, &read.map(Chunk).map_err(|error| Unavailable::Internal(error.to_string())));
+        }
+    }
+    network.calls().serving.remove(&call);
+    network.transport.flush(Channel::Calls);
+}

@@ -1,0 +1,72 @@
+//! Exchanges [`crate::api::usage`] between nodes. Nothing is sent while no plan sets a limit.
+
+use crate::handle::Handle;
+use crate::handle::forward::Request;
+use crate::network::Network;
+use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+const RATES_INTERVAL: Duration = Duration::from_millis(200);
+const STORED_INTERVAL: Duration = Duration::from_millis(500);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Buckets per call, and the pause after it: the leader's shard counts them between writes.
+const PAGE: (usize, Duration) = (2_000, Duration::from_millis(20));
+
+/// Tells the other nodes what was spent here. A lost message only lets an account spend that amount twice.
+pub(super) async fn share_rates(handle: Arc<Handle>, network: Arc<Network>) {
+    let take = || handle.shared.usage.limiter.get().map(|limiter| limiter.take_spent()).unwrap_or_default();
+    // What was spent before `cluster init` is long paid for.
+    take();
+    loop {
+        sleep(RATES_INTERVAL).await;
+        let (spent, routes) = (take(), handle.routes());
+        for node in routes.up.iter().copied().filter(|node| !spent.is_empty() && *node != handle.identity().node_id) {
+            let (network, request) = (Arc::clone(&network), Request::Spent(spent.clone()));
+            tokio::spawn(timeout(CALL_TIMEOUT, async move { network.call::<()>(node, &request).await }));
+        }
+    }
+}
+
+/// Asks the leaders of groups that this node does not hold. While one is unreachable, its last count stands.
+pub(super) async fn count_stored(handle: Arc<Handle>, network: Arc<Network>) {
+    let counts = || handle.shared.usage.stored_elsewhere.write().unwrap_or_else(PoisonError::into_inner);
+    let groups = handle.groups();
+    loop {
+        sleep(STORED_INTERVAL).await;
+        let absent =
+            handle.ask(move |core| Vec::from_iter((0..groups).filter(|id| core.stored_in(*id, &[]).is_none())));
+        let Ok(absent) = absent.await else { return };
+        counts().retain(|group, _| absent.contains(group));
+        let Some(view) = handle.shared.control.borrow().clone().filter(|_| !absent.is_empty()) else { continue };
+        let limited = view
+            .accounts()
+            .filter(|account| view.plan_of(account).is_some_and(|plan| plan.limits.storage_bytes_max.is_some()));
+        let buckets = Vec::from_iter(limited.flat_map(|account| account.buckets.iter().cloned()));
+        for group in absent {
+            if let Some(counted) = count_group(&handle, &network, group, &buckets).await {
+                counts().insert(group, counted);
+            }
+        }
+    }
+}
+
+async fn count_group(
+    handle: &Handle,
+    network: &Network,
+    group: u32,
+    buckets: &[String],
+) -> Option<BTreeMap<String, u64>> {
+    let (leader, mut counted) = (*handle.routes().leaders.get(&group)?, BTreeMap::new());
+    for page in buckets.chunks(PAGE.0) {
+        let request = Request::StoredBytes(group, page.to_vec());
+        let Ok(Ok(Ok(Some::<Vec<u64>>(bytes)))) = timeout(CALL_TIMEOUT, network.call(leader, &request)).await else {
+            return None;
+        };
+        counted.extend(page.iter().cloned().zip(bytes).filter(|(_, bytes)| *bytes > 0));
+        sleep(PAGE.1).await;
+    }
+    Some(counted)
+}

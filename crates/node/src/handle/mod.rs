@@ -1,0 +1,316 @@
+//! The front ends' way in.
+
+pub mod cluster;
+mod fork;
+pub(crate) mod forward;
+mod inherited;
+mod list;
+pub mod queues;
+pub(crate) mod read;
+pub mod snapshots;
+
+pub use crate::threads::Admission;
+
+use crate::api::route::group_of;
+use crate::api::{ControlAnswer, Identity, Status, Unavailable, WriteAnswer};
+use crate::shard::{Input, Proposal, ShardCore};
+use crate::threads::{Mail, Reply, Shard, Shared, post_batched};
+use forward::{Request, Retry};
+use highwater_base::{GroupId, Incarnation, Millis};
+use highwater_control::View;
+use highwater_store::Pin;
+use highwater_stream::{Head, Operation, ProducerKey, Refusal};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError, mpsc};
+use tokio::sync::{oneshot, watch};
+
+/// The front ends' way to a node. Cheap to clone. It outlives the node, and then refuses with `GroupRestarting`.
+#[derive(Clone)]
+pub struct Handle {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) shard: Arc<Shard>,
+    /// False while serving a request that another node forwarded: a request travels one hop.
+    pub(crate) forwards: bool,
+}
+
+impl std::fmt::Debug for Handle {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Handle").field("identity", self.identity()).finish_non_exhaustive()
+    }
+}
+
+impl Handle {
+    pub(crate) fn new(shared: Arc<Shared>, shard: Arc<Shard>) -> Self {
+        Self { shared, shard, forwards: true }
+    }
+
+    pub(crate) fn shared(&self) -> &Arc<Shared> {
+        &self.shared
+    }
+
+    /// Who this server is.
+    #[must_use]
+    pub fn identity(&self) -> &Identity {
+        &self.shared.identity
+    }
+
+    /// A token for a stream that is about to be created.
+    #[must_use]
+    pub fn issue_incarnation(&self) -> Incarnation {
+        let mut random = self.shared.random.lock().unwrap_or_else(PoisonError::into_inner);
+        Incarnation::issue(random.as_mut())
+    }
+
+    /// Random bits of the operating system's, good for secrets in production.
+    #[must_use]
+    pub fn draw(&self) -> u64 {
+        self.shared.random.lock().unwrap_or_else(PoisonError::into_inner).next_u64()
+    }
+
+    /// The node's wall clock, which its commands carry.
+    #[must_use]
+    pub fn wall(&self) -> Millis {
+        self.shared.clock.wall()
+    }
+
+    /// What the control plane knows: every key, account and plan. Absent until the control group is known to be current;
+    /// after an acknowledged change never older than that.
+    #[must_use]
+    pub fn control_view(&self) -> watch::Receiver<Option<Arc<View>>> {
+        self.shared.control.subscribe()
+    }
+
+    /// Bytes that these buckets hold together, as they were a moment ago.
+    #[must_use]
+    pub fn stored_bytes(&self, buckets: &[String]) -> u64 {
+        let stored = self.shared.stored_bytes.read().unwrap_or_else(PoisonError::into_inner);
+        let elsewhere = self.shared.usage.stored_elsewhere.read().unwrap_or_else(PoisonError::into_inner);
+        let counts = elsewhere.values().chain([&*stored]);
+        counts.flat_map(|count| buckets.iter().filter_map(|bucket| count.get(bucket))).sum()
+    }
+
+    /// Orders a change of the control plane and applies it. The node's clock gives it its time.
+    /// # Errors
+    /// [`Unavailable`]: whether it applied, its variants say.
+    pub async fn control(&self, operation: highwater_control::Operation) -> Result<ControlAnswer, Unavailable> {
+        let proposal = Proposal::control(self.shared.clock.wall(), operation);
+        let local = || self.control_here(Reply::Control, proposal.clone());
+        self.routed(self.groups(), Retry::WRITE, || Request::Control(proposal.clone()), local).await
+    }
+
+    pub(crate) async fn control_here<R>(
+        &self,
+        reply: fn(oneshot::Sender<Result<R, Unavailable>>) -> Reply,
+        proposal: Proposal,
+    ) -> Result<R, Unavailable> {
+        let answer = self.propose(reply, proposal).await?;
+        self.spread_control().await;
+        Ok(answer)
+    }
+
+    async fn propose<R>(
+        &self,
+        reply: impl FnOnce(oneshot::Sender<Result<R, Unavailable>>) -> Reply,
+        proposal: Proposal,
+    ) -> Result<R, Unavailable> {
+        let (sender, receiver) = oneshot::channel();
+        self.send(Input::Write { token: reply(sender), proposal })?;
+        // A channel that closed without an answer: the node went away with the write inside.
+        receiver.await.unwrap_or(Err(Unavailable::OutcomeUnknown { leadership_lost: false }))
+    }
+
+    /// Gives the shard an input that changes nothing, and waits for the result.
+    pub(crate) async fn query<R>(
+        &self,
+        input: impl FnOnce(oneshot::Sender<Result<R, Unavailable>>) -> Input<Reply>,
+    ) -> Result<R, Unavailable> {
+        let (sender, receiver) = oneshot::channel();
+        self.send(input(sender))?;
+        receiver.await.unwrap_or(Err(Unavailable::GroupRestarting))
+    }
+
+    /// Looks something up in the shard.
+    pub(crate) async fn ask<R: Send + 'static>(
+        &self,
+        question: impl FnOnce(&ShardCore<Reply>) -> R + Send + 'static,
+    ) -> Result<R, Unavailable> {
+        let (sender, receiver) = oneshot::channel();
+        self.shard.post(Mail::Ask(Box::new(move |core| drop(sender.send(question(core))))));
+        receiver.await.map_err(|_| Unavailable::GroupRestarting)
+    }
+
+    /// The number of stream groups.
+    #[must_use]
+    pub fn groups(&self) -> u32 {
+        self.shared.refusals.len() as u32
+    }
+
+    /// Whether this node believes that it leads the group of a stream.
+    #[must_use]
+    pub fn leads(&self, path: &str) -> bool {
+        self.shared.refusal(GroupId(self.group(path))).is_none()
+    }
+
+    /// The group of a stream.
+    #[must_use]
+    pub fn group(&self, path: &str) -> u32 {
+        group_of(path, self.groups()).0
+    }
+
+    /// Whether this node rejects writes because its disk or its WAL is full.
+    #[must_use]
+    pub fn disk_pressure(&self) -> bool {
+        self.shared.log_full.load(Ordering::Relaxed)
+    }
+
+    /// Asks for room for a body of `bytes`, before it is read. Hand the result to [`Self::write_admitted`].
+    /// # Errors
+    /// What a write would be refused with now: `GroupRestarting`, `WalDiskPressure`, `RaftUncommittedBackpressure`,
+    /// `IngressBodyBytesLimit`.
+    pub fn admit(&self, bytes: u64) -> Result<Admission, Unavailable> {
+        let shared = &self.shared;
+        if shared.closing.load(Ordering::Relaxed) {
+            return Err(Unavailable::GroupRestarting);
+        }
+        // One without a body may be a delete, which makes room: that is judged where it is known.
+        let full = shared.log_full.load(Ordering::Relaxed) || bytes > shared.log_room.load(Ordering::Relaxed);
+        // In a cluster the leader decides, which may be another node.
+        if bytes > 0 && full && self.forwarding().is_none() {
+            return Err(Unavailable::WalDiskPressure);
+        }
+        let uncommitted = shared.uncommitted_bytes.load(Ordering::Relaxed);
+        if uncommitted > 0 && uncommitted.saturating_add(bytes) > shared.uncommitted_bytes_max {
+            return Err(Unavailable::RaftUncommittedBackpressure);
+        }
+        let held = shared.ingress_bytes.fetch_add(bytes, Ordering::Relaxed);
+        let admission = Admission { shared: Arc::clone(shared), bytes };
+        if held.saturating_add(bytes) > shared.ingress_bytes_max {
+            return Err(Unavailable::IngressBodyBytesLimit);
+        }
+        Ok(admission)
+    }
+
+    /// Orders a write and applies it. The node's clock gives it its time.
+    /// # Errors
+    /// [`Unavailable`]: whether it applied, its variants say.
+    pub async fn write(&self, path: String, operation: Operation) -> Result<WriteAnswer, Unavailable> {
+        let admission = self.admit(operation.body().len() as u64)?;
+        self.write_admitted(path, operation, admission).await
+    }
+
+    /// As [`Self::write`], for a body that was admitted before it was read.
+    /// # Errors
+    /// As [`Self::write`].
+    pub async fn write_admitted(
+        &self,
+        path: String,
+        operation: Operation,
+        admission: Admission,
+    ) -> Result<WriteAnswer, Unavailable> {
+        if self.forwarding().is_none() {
+            return self
+                .propose(|sender| Reply::Write(sender, Some(admission)), Proposal::new(self.wall(), path, operation))
+                .await;
+        }
+        let proposal = || Proposal::new(self.wall(), path.clone(), operation.clone());
+        let local = || self.propose(|sender| Reply::Write(sender, None), proposal());
+        Box::pin(self.routed(self.group(&path), Retry::WRITE, || Request::Write(proposal()), local)).await
+    }
+
+    /// What `HEAD` tells, as of now at the earliest (linearizable).
+    /// # Errors
+    /// `NoLeader` or that of a stopped group.
+    pub async fn head(&self, path: &str) -> Result<Result<Head, Refusal>, Unavailable> {
+        let local =
+            || self.query(|sender| Input::Head { token: Reply::Head(sender), path: path.to_owned(), at: self.wall() });
+        self.routed(self.group(path), Retry::READ, || Request::Head(path.to_owned()), local).await
+    }
+
+    /// Whether the group of a stream takes requests, as the shard's thread last said: asked before a body is read, so
+    /// that nobody sends one in vain.
+    /// # Errors
+    /// `NoLeader`, `GroupRestarting`, `HistoryPending`, `ApplyStopped`; nothing was proposed.
+    pub fn route(&self, path: &str) -> Result<(), Unavailable> {
+        self.check_running()?;
+        // Hashing the path is needless while every group serves.
+        if self.forwarding().is_some() || self.shared.refusals.iter().all(|code| code.load(Ordering::Relaxed) == 0) {
+            return Ok(());
+        }
+        self.shared.refusal(GroupId(self.group(path))).map_or(Ok(()), Err)
+    }
+
+    /// The answer to a tokened keyed write that its head alone proves: a repeat or a key conflict.
+    /// # Errors
+    /// `NoLeader` or that of a stopped group.
+    pub async fn early(
+        &self,
+        path: &str,
+        incarnation: Incarnation,
+        key: &ProducerKey,
+    ) -> Result<Option<WriteAnswer>, Unavailable> {
+        let input =
+            |sender| Input::Early { token: Reply::Early(sender), path: path.to_owned(), incarnation, key: key.clone() };
+        let request = || Request::Early(path.to_owned(), incarnation, key.clone());
+        self.routed(self.group(path), Retry::READ, request, || self.query(input)).await
+    }
+
+    /// Makes a checkpoint of a group that holds everything acknowledged before this call, and keeps its files until the
+    /// result is dropped.
+    /// # Errors
+    /// That of a stopped or starting group; `Internal` if the checkpoint failed.
+    pub async fn pin(&self, group: u32) -> Result<Pin, Unavailable> {
+        self.query(|sender| Input::Pin { token: Reply::Pin(sender), group: GroupId(group) }).await
+    }
+
+    /// The node, for the status page. Asks the shard and waits for it for a moment; if it is stuck,
+    /// what it last said.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        let (sender, receiver) = mpsc::channel();
+        self.shard.post(Mail::Status(sender));
+        if let Ok(groups) = receiver.recv_timeout(std::time::Duration::from_millis(500)) {
+            *self.shared.groups.lock().unwrap_or_else(PoisonError::into_inner) = groups;
+        }
+        self.shared.status()
+    }
+
+    /// Whether the shard answers within `patience`; blocks for that long at the most.
+    #[must_use]
+    pub fn answers(&self, patience: std::time::Duration) -> bool {
+        let (sender, receiver) = mpsc::channel();
+        self.shard.post(Mail::Status(sender));
+        receiver.recv_timeout(patience).is_ok()
+    }
+
+    /// Whether the node serves.
+    #[must_use]
+    pub fn ready(&self) -> bool {
+        self.shared.is_ready()
+    }
+
+    /// Waits until the node has stopped for good because its log or one of its threads failed, and says why. The process should end then:
+    /// only a restart, which recovers the log, can serve again.
+    pub async fn failed(&self) -> String {
+        let mut failed = self.shared.failed.subscribe();
+        let reason = failed.wait_for(Option::is_some).await.map(|reason| reason.clone());
+        match reason {
+            Ok(Some(reason)) => reason,
+            _ => std::future::pending().await,
+        }
+    }
+
+    pub(crate) fn send(&self, input: Input<Reply>) -> Result<(), Unavailable> {
+        self.check_running().map(|()| post_batched(&self.shard, input))
+    }
+
+    pub(crate) fn check_running(&self) -> Result<(), Unavailable> {
+        if self.shared.closing.load(Ordering::Relaxed) {
+            return Err(Unavailable::GroupRestarting);
+        }
+        if self.shared.has_failed() {
+            return Err(Unavailable::ApplyStopped);
+        }
+
+        Ok(())
+    }
+}

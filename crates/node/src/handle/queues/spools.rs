@@ -1,0 +1,200 @@
+//! Creating spools, and their status.
+
+use super::{QueueError, check_name};
+use crate::handle::Handle;
+use crate::handle::cluster::ClusterError;
+use crate::shard::{ShardCore, Token};
+use highwater_cluster::spool::REPLICAS_MAX;
+use highwater_cluster::{Rejection, Spool, SpoolChange};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// The spool that every account has.
+pub const DEFAULT_SPOOL: &str = "default";
+
+/// A spool across the cluster, from the nodes' latest reports.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SpoolStatus {
+    /// Its record. Its epoch is 0 until its first queue is created.
+    pub spool: Spool,
+    /// The node that serves it.
+    pub primary: Option<u64>,
+    /// The copies that must be up for writes or, without a primary, for an election.
+    pub need_copies: usize,
+    /// The counted copies that are up.
+    pub have_copies: usize,
+    /// Its copies.
+    pub copies: Vec<CopyStatus>,
+}
+
+/// One copy of a spool.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CopyStatus {
+    /// Its node.
+    pub node: u64,
+    /// Its state.
+    pub state: CopyState,
+    /// The last LSN that the primary knows it to hold.
+    pub confirmed_lsn: u64,
+    /// Acknowledged entries that it has not confirmed.
+    pub lag: u64,
+}
+
+/// The state of a copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CopyState {
+    /// It confirms writes.
+    Active,
+    /// It is being copied from the primary, and does not count yet.
+    Rebuilding,
+    /// Corruption was found in its files.
+    Corrupt,
+    /// Its node is down or cut off.
+    Unreachable,
+}
+
+impl<T: Token> ShardCore<T> {
+    pub(super) fn spool_status(&self, partition: u32, spool: Spool) -> SpoolStatus {
+        let (peers, primary) = (self.peers(), self.routes().leaders.get(&partition).copied());
+        let copy = |node: u64| {
+            let (known, leader) = (
+                peers.last_known(node, partition).filter(|copy| spool.copies.contains(&copy.id)),
+                peers.leader(partition),
+            );
+            let confirmed_lsn = known.map_or(0, |copy| {
+                leader.and_then(|leader| leader.confirmed.get(&copy.id)).map_or(copy.commit, |lsn| *lsn)
+            });
+            let state = match known {
+                _ if !peers.is_up(node) => CopyState::Unreachable,
+                None => CopyState::Rebuilding,
+                Some(copy) if copy.corrupt => CopyState::Corrupt,
+                Some(_) => CopyState::Active,
+            };
+            CopyStatus {
+                node,
+                state,
+                confirmed_lsn,
+                lag: leader.map_or(0, |leader| leader.commit.saturating_sub(confirmed_lsn)),
+            }
+        };
+        let nodes = BTreeSet::from_iter(spool.copies.iter().map(|id| id.node()).chain(spool.nodes.iter().copied()));
+        let have_copies = spool.copies.iter().filter(|id| peers.live(**id, partition).is_some()).count();
+        let need_copies = if primary.is_some() { spool.sync + 1 } else { spool.seals_needed() };
+        SpoolStatus { copies: nodes.into_iter().map(copy).collect(), spool, primary, need_copies, have_copies }
+    }
+}
+
+impl Handle {
+    /// The `replicas` limit of an account's plan, if it has one.
+    #[must_use]
+    pub fn plan_replicas(&self, account: &str) -> Option<usize> {
+        let view = self.shared.control.borrow().clone()?;
+        Some(view.plan_of(view.account(account)?)?.limits.replicas?.clamp(1, REPLICAS_MAX as u64) as usize)
+    }
+
+    /// How many nodes can hold spools.
+    #[must_use]
+    pub fn data_nodes(&self) -> usize {
+        self.routes().topology.data_nodes().len().max(1)
+    }
+
+    /// The default spool that an account gets now: its plan's replicas, or three, as far as there are nodes.
+    fn default_spool(&self, account: &str) -> Spool {
+        let replicas = self.plan_replicas(account).unwrap_or(3).min(self.data_nodes());
+        Spool {
+            account: account.to_owned(),
+            name: DEFAULT_SPOOL.to_owned(),
+            replicas,
+            sync: replicas.saturating_sub(2),
+            ..Spool::default()
+        }
+    }
+
+    async fn record_spool(&self, Spool { account, name, replicas, sync, .. }: Spool) -> Result<u32, ClusterError> {
+        self.change_spool(SpoolChange::Create { account, name, replicas, sync }).await
+    }
+
+    /// The number of a spool. Asking for the default spool fixes its two numbers, if they were not yet.
+    /// # Errors
+    /// `SpoolNotFound`, or the control group's.
+    pub async fn spool_number(&self, account: &str, name: &str) -> Result<u32, QueueError> {
+        let found = self
+            .routes()
+            .topology
+            .spools
+            .of_account(account)
+            .find(|(_, spool)| spool.name == name)
+            .map(|(number, _)| number);
+        match found {
+            Some(number) => Ok(number),
+            None if name != DEFAULT_SPOOL => Err(Rejection::SpoolNotFound.into()),
+            None => match self.record_spool(self.default_spool(account)).await {
+                Ok(number) | Err(ClusterError::Rejected(Rejection::SpoolExists(number))) => Ok(number),
+                Err(error) => Err(error.into()),
+            },
+        }
+    }
+
+    /// The same, after giving the spool its copies if it had none.
+    pub(super) async fn active_spool(&self, account: &str, name: &str) -> Result<u32, QueueError> {
+        let (number, routes) = (self.spool_number(account, name).await?, self.routes());
+        if routes.topology.spools.by_number.get(&number).is_none_or(|spool| spool.epoch == 0) {
+            self.change_spool(SpoolChange::Activate(number, routes.up.iter().copied().collect())).await?;
+            let (mut routes, partition) = (self.shared.routes.subscribe(), self.groups() + number);
+            drop(
+                tokio::time::timeout(
+                    Duration::from_secs(3),
+                    routes.wait_for(|routes| routes.leaders.contains_key(&partition)),
+                )
+                .await,
+            );
+        }
+        Ok(number)
+    }
+
+    /// Creates a spool and returns its number.
+    /// # Errors
+    /// [`QueueError`].
+    pub async fn create_spool(
+        &self,
+        account: &str,
+        name: &str,
+        replicas: usize,
+        sync: usize,
+    ) -> Result<u32, QueueError> {
+        check_name("name", name)?;
+        if name == DEFAULT_SPOOL {
+            return Err(Rejection::SpoolExists(self.spool_number(account, name).await?).into());
+        }
+        if let Some(limit) = self.plan_replicas(account).filter(|limit| replicas > *limit) {
+            return Err(QueueError::PlanLimit(limit));
+        }
+        self.record_spool(Spool {
+            account: account.to_owned(),
+            name: name.to_owned(),
+            replicas,
+            sync,
+            ..Spool::default()
+        })
+        .await?;
+        self.active_spool(account, name).await
+    }
+
+    /// An account's spools, by name. Needs no quorum.
+    /// # Errors
+    /// `Spool` after a shutdown.
+    pub async fn spools(&self, account: &str) -> Result<Vec<SpoolStatus>, QueueError> {
+        let (groups, default) = (self.groups(), self.default_spool(account));
+        let listed = self.ask(move |core| {
+            let spools = core.routes().topology.spools.of_account(&default.account);
+            let mut spools =
+                Vec::from_iter(spools.map(|(number, spool)| core.spool_status(groups + number, spool.clone())));
+            if spools.iter().all(|status| status.spool.name != DEFAULT_SPOOL) {
+                spools.push(core.spool_status(u32::MAX, default));
+            }
+            spools.sort_by(|a, b| a.spool.name.cmp(&b.spool.name));
+            spools
+        });
+        Ok(listed.await?)
+    }
+}

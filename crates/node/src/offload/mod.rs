@@ -1,0 +1,124 @@
+//! The object store of a node: whose it is, what of the data directory may go there, and how it does.
+//!
+//! The stores know how a file moves (`highwater_store::cold`); here is what belongs to the directory as a whole: the life
+//! under whose name it writes, the object that says whose the place is, and what the status tells.
+
+mod claim;
+mod generation;
+mod status;
+
+pub(crate) use claim::Claimed;
+pub(crate) use generation::LifeFile;
+pub(crate) use status::Standing;
+
+use crate::api::ColdOptions;
+use crate::api::config::Config;
+use crate::data_dir::OpenError;
+use crate::data_dir::cluster_file::ClusterFile;
+use crate::data_dir::restore_marker::Mark;
+use highwater_base::Random;
+use highwater_disk::Disk;
+use highwater_store::{Life, moved_files};
+use std::path::Path;
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+/// How long a start waits to hear whose the object store is. One that does not say so keeps no server from starting.
+const CLAIM_PATIENCE: Duration = Duration::from_secs(5);
+
+/// The object store of an open directory.
+#[derive(Clone)]
+pub(crate) struct Cold {
+    /// Asks the object store, and knows whether it is the one that it was.
+    pub tier: Arc<Claimed>,
+    /// Under which this directory writes now.
+    pub life: Life,
+}
+
+/// Whose an object store is, found without opening a data directory; for `check-config`.
+/// # Errors
+/// That of another cluster, or that it does not answer.
+pub fn probe(options: &ColdOptions, disk: &dyn Disk, data: &Path) -> Result<Option<String>, String> {
+    let found = claim::owner(&*options.store.0).map_err(|error| error.to_string())?;
+    let cluster = ClusterFile::read(disk, data).ok().flatten();
+    match (found, cluster) {
+        (Some(found), Some(cluster)) if found != cluster.cluster_id => {
+            let place = options.store.0.place();
+            Err(claim::Foreign { place, found, ours: cluster.cluster_id }.to_string())
+        }
+        (found, _) => Ok(found),
+    }
+}
+
+/// Finds whose the object store is, and under which life the directory writes. The caller holds the directory's lock.
+/// # Errors
+/// `ObjectStore` if it is another cluster's, or if none is set and files are there; the life file's, or the system's.
+pub(crate) fn open(
+    config: &Config,
+    disk: &Arc<dyn Disk>,
+    cluster: &ClusterFile,
+    mark: Option<Mark>,
+    random: &mut dyn Random,
+) -> Result<Option<Cold>, OpenError> {
+    let data = &config.data;
+    let failed = |error| OpenError::Io { path: data.join(generation::NAME), error };
+    let Some(options) = &config.cold else {
+        return check_none_away(&**disk, data).map(|()| None);
+    };
+    let known = LifeFile::read(&**disk, data)?;
+    let mark = mark.map_or(0, |mark| mark.nonce);
+    let mut file = known.clone().unwrap_or_else(|| LifeFile::draw(mark, false, random));
+    if mark != 0 && file.mark != mark {
+        // The newer life may have written there since: from here on the two have nothing in common.
+        file = LifeFile::draw(mark, file.established, random);
+    }
+    let tier = Arc::new(Claimed::new(Arc::clone(&options.store.0), cluster.cluster_id.clone(), file.established));
+    if known.as_ref() != Some(&file) {
+        file.write(&**disk, data).map_err(failed)?;
+    }
+    if claim_patiently(&tier)? && !file.established {
+        LifeFile { established: true, ..file.clone() }.write(&**disk, data).map_err(failed)?;
+    }
+    Ok(Some(Cold { tier, life: file.life }))
+}
+
+/// Claims the object store, without waiting for long; whether it answered.
+fn claim_patiently(tier: &Arc<Claimed>) -> Result<bool, OpenError> {
+    let (sender, receiver) = mpsc::channel();
+    let asked = Arc::clone(tier);
+    let ask = move || {
+        // Whoever asked may have gone on.
+        drop(sender.send(asked.claim()));
+    };
+    let spawned = std::thread::Builder::new().name("object-store".to_owned()).spawn(ask);
+    spawned.map_err(|error| OpenError::LogFailed(format!("cannot start a thread: {error}")))?;
+    match receiver.recv_timeout(CLAIM_PATIENCE) {
+        Ok(Ok(())) => Ok(true),
+        Ok(Err(claim::ClaimError::Foreign(foreign))) => Err(OpenError::ObjectStore(foreign.to_string())),
+        Ok(Err(error)) => {
+            tracing::warn!(event = "object_store_unreachable", place = tier.place(), %error, "the object store is unavailable; offloading and reads of offloaded data resume when it responds");
+            Ok(false)
+        }
+        Err(_) => {
+            tracing::warn!(event = "object_store_unreachable", place = tier.place(), "the object store timed out");
+            Ok(false)
+        }
+    }
+}
+
+/// Without an object store, no file may be in one.
+pub(crate) fn check_none_away(disk: &dyn Disk, data: &Path) -> Result<(), OpenError> {
+    let root = data.join("store");
+    let names = disk.list(&root).map_err(|error| OpenError::Io { path: root.clone(), error })?;
+    for folder in names.iter().map(|name| root.join(name)).filter(|folder| disk.list(folder).is_ok()) {
+        let files = moved_files(disk, &folder).map_err(|error| OpenError::Io { path: folder.clone(), error })?;
+        if files > 0 {
+            return Err(OpenError::ObjectStore(format!(
+                "{} has {files} data files in an object store, but none is configured; set `object_store` to its \
+                 previous value",
+                folder.display()
+            )));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,46 @@
+//! What a node tells of its object store.
+
+use crate::api::ColdStatus;
+use highwater_store::Life;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// The current [`ColdStatus`], shared between threads.
+#[derive(Debug)]
+pub(crate) struct Standing(Mutex<ColdStatus>);
+
+impl Standing {
+    pub fn new(place: String, life: Life, local_bytes_max: u64) -> Self {
+        let life = format!("life-{:016x}", life.0);
+        Self(Mutex::new(ColdStatus { place, life, local_bytes_max, ..ColdStatus::default() }))
+    }
+
+    pub fn lock(&self) -> MutexGuard<'_, ColdStatus> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn status(&self) -> ColdStatus {
+        self.lock().clone()
+    }
+
+    /// A look at all files ended, and did all that it wanted to; whether something had failed before.
+    pub fn succeeded(&self) -> bool {
+        self.lock().failing_since_ms.take().is_some()
+    }
+
+    /// Something failed; whether nothing had before.
+    pub fn failed(&self, wall_ms: u64, error: &str) -> bool {
+        let mut status = self.lock();
+        status.moves_failed += 1;
+        status.last_error = Some(error.to_owned());
+        let first = status.failing_since_ms.is_none();
+        status.failing_since_ms.get_or_insert(wall_ms);
+        first
+    }
+
+    /// A read of it failed.
+    pub fn read_failed(&self, error: &str) {
+        let mut status = self.lock();
+        status.reads_failed += 1;
+        status.last_error = Some(error.to_owned());
+    }
+}

@@ -1,0 +1,113 @@
+//! The backups in progress, and the checkpoints that they pin.
+
+use crate::api::backup::{BackupError, BackupFile, Files, IDLE_MS_MAX, PREFIX, Provider};
+use crate::data_dir::cluster_file;
+use crate::shard::Export;
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+/// One backup under way.
+pub(crate) struct Session {
+    pub cluster: Bytes,
+    /// By the store's folder.
+    pub pins: BTreeMap<String, Box<dyn Export>>,
+    pub pds: OnceLock<Result<Part, String>>,
+    /// Monotonic milliseconds of the last read.
+    pub used_at: Mutex<u64>,
+}
+
+/// The backups under way, by id.
+#[derive(Default)]
+pub(crate) struct Backups {
+    sessions: Mutex<BTreeMap<String, Arc<Session>>>,
+    pub pds: OnceLock<Provider>,
+}
+
+impl Backups {
+    pub fn all(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Session>>> {
+        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn count(&self) -> u64 {
+        self.all().len() as u64
+    }
+
+    pub fn get(&self, id: &str, now: u64) -> Option<Arc<Session>> {
+        let session = self.all().get(id).cloned()?;
+        *session.used_at.lock().unwrap_or_else(PoisonError::into_inner) = now;
+        Some(session)
+    }
+
+    /// Ends those that nobody has read from for too long; whether any is left.
+    pub fn expire(&self, now: u64) -> bool {
+        let mut all = self.all();
+        let idle = |session: &Session| {
+            now.saturating_sub(*session.used_at.lock().unwrap_or_else(PoisonError::into_inner)) > IDLE_MS_MAX
+        };
+        let gone: Vec<_> = all.extract_if(.., |_, session| idle(session)).collect();
+        let left = !all.is_empty();
+        drop(all);
+        for (id, _) in &gone {
+            tracing::warn!(id, "idle backup expired");
+        }
+        left
+    }
+}
+
+impl Session {
+    pub fn files(&self) -> Vec<BackupFile> {
+        let cluster = BackupFile { path: cluster_file::NAME.to_owned(), bytes: self.cluster.len() as u64 };
+        let mut files = vec![cluster];
+        for (folder, pin) in &self.pins {
+            let of_store = pin.list().into_iter();
+            files.extend(of_store.map(|(name, bytes)| BackupFile { path: format!("store/{folder}/{name}"), bytes }));
+        }
+        files.sort_by(|a, b| a.path.cmp(&b.path));
+        files
+    }
+
+    pub fn read(&self, path: &str, offset: u64, length: u64) -> Result<Bytes, BackupError> {
+        if path == cluster_file::NAME {
+            return Ok(range(&self.cluster, offset, length));
+        }
+        let (folder, name) =
+            path.strip_prefix("store/").and_then(|rest| rest.split_once('/')).ok_or(BackupError::Unknown)?;
+        let pin = self.pins.get(folder).ok_or(BackupError::Unknown)?;
+        pin.read(name, offset, length).map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound if !pin.list().iter().any(|(file, _)| file == name) => BackupError::Unknown,
+            _ => BackupError::Io { path: path.to_owned(), error },
+        })
+    }
+}
+
+fn range(bytes: &Bytes, offset: u64, length: u64) -> Bytes {
+    let from = (offset as usize).min(bytes.len());
+    bytes.slice(from..bytes.len().min(from.saturating_add(length as usize)))
+}
+
+/// The PDS snapshot of one backup.
+pub(crate) struct Part {
+    listing: Bytes,
+    files: Option<Box<dyn Files>>,
+}
+
+impl Part {
+    pub fn take(provider: Option<&Provider>) -> Result<Self, String> {
+        let files = provider.map_or(Ok(None), |provider| provider())?;
+        let listed = files.iter().flat_map(|files| files.list());
+        let listing: String = listed.map(|(path, bytes)| format!("{bytes} {PREFIX}{path}\n")).collect();
+        Ok(Self { listing: listing.into(), files })
+    }
+
+    pub fn read(&self, path: &str, offset: u64, length: u64) -> Result<Bytes, BackupError> {
+        let Some(name) = path.strip_prefix(PREFIX) else { return Ok(range(&self.listing, offset, length)) };
+        self.files.as_ref().ok_or(BackupError::Unknown)?.read(name, offset, length).map_err(|error| {
+            match error.kind() {
+                io::ErrorKind::NotFound => BackupError::Unknown,
+                _ => BackupError::Io { path: path.to_owned(), error },
+            }
+        })
+    }
+}

@@ -1,0 +1,51 @@
+//! Limits how many snapshot commits run at once.
+
+use crate::api::Unavailable;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// The commits that read their parts now: so many at a time, and one of a stream.
+#[derive(Debug)]
+pub(crate) struct Commits {
+    max: usize,
+    running: Mutex<BTreeSet<String>>,
+}
+
+/// One of them, until it is dropped.
+pub(crate) struct Running {
+    commits: Arc<Commits>,
+    path: String,
+}
+
+impl Commits {
+    pub fn new(max: usize) -> Arc<Self> {
+        Arc::new(Self { max, running: Mutex::default() })
+    }
+
+    /// How many run.
+    pub fn running(&self) -> u64 {
+        self.lock().len() as u64
+    }
+
+    pub fn lock(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn begin(self: &Arc<Self>, path: &str) -> Result<Running, Unavailable> {
+        let mut running = self.lock();
+        if running.contains(path) {
+            return Err(Unavailable::SnapshotCommitInProgress);
+        }
+        if running.len() >= self.max {
+            return Err(Unavailable::SnapshotCommitsBusy);
+        }
+        running.insert(path.to_owned());
+        Ok(Running { commits: Arc::clone(self), path: path.to_owned() })
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.commits.lock().remove(&self.path);
+    }
+}

@@ -2,8 +2,6 @@
 //!
 //! Each message is stored as its text without insignificant white space and a line feed behind it, and no such text
 //! holds a line feed. So a read may begin behind a line feed, and ends behind one.
-//!
-//! Source: the stream contract, JSON mode.
 
 use crate::api::ReadAnswer;
 use highwater_base::Offset;

@@ -18,8 +18,6 @@ use std::ops::Range;
 use tokio::sync::oneshot;
 
 /// The digest of a snapshot: of the length of its content type, that, and its bytes.
-///
-/// Source: the stream contract, snapshots.
 #[derive(Debug, Clone)]
 pub struct SnapshotHasher(blake3::Hasher);
 

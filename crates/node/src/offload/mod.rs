@@ -18,7 +18,7 @@ use crate::data_dir::cluster_file::ClusterFile;
 use crate::data_dir::restore_marker::Mark;
 use highwater_base::Random;
 use highwater_disk::Disk;
-use highwater_store::{Life, moved_files};
+use highwater_store::{ColdTier as _, Life, moved_files};
 use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;

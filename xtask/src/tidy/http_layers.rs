@@ -1,4 +1,4 @@
-//! The modules of the `http` and `host` crates form no import cycle.
+//! The modules of the `http` crate import only lower layers.
 
 use crate::process::root;
 use crate::sizes::source_files;
@@ -33,15 +33,5 @@ fn imports(source: &str) -> BTreeSet<(String, String)> {
 fn http_modules_import_only_lower_layers() {
     for (own, used) in imports("crates/http/src") {
         assert!(rank(&used) < rank(&own), "{own} must not import crate::{used}");
-    }
-}
-
-#[test]
-fn the_pds_runtime_has_no_import_cycle() {
-    let mut left = imports("crates/atproto/host/src");
-    while !left.is_empty() {
-        let before = left.clone();
-        left.retain(|(_, used)| before.iter().any(|(own, _)| own == used));
-        assert!(left != before, "these imports contain a cycle: {left:?}");
     }
 }

@@ -1,0 +1,135 @@
+//! No import cycle spans more than one module and its own children.
+
+use super::imports::{Graph, ItemPath, graph};
+use crate::process::root;
+use crate::sizes::source_files;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Imports that still close a cycle: crate directory, importing module, imported module.
+const EXCEPTIONS: &[(&str, &str, &str)] = &[
+    ("crates/atproto/pds", "account", "draft"),
+    ("crates/atproto/pds", "account", "record"),
+    ("crates/atproto/xrpc", "auth", "context"),
+    ("crates/atproto/xrpc", "auth", "sessions"),
+    ("crates/client", "head", "stream"),
+    ("crates/sqlite", "engine::timer", "host::fork"),
+    ("crates/sqlite", "host", "vfs"),
+    ("crates/sqlite", "vfs::database", "host::fork"),
+    ("crates/sqlite", "vfs::registry", "host::fork"),
+    ("crates/store", "files", "cold"),
+    ("crates/store", "cold::file", "cold"),
+    ("crates/store", "checkpoint", "sweep"),
+    ("crates/store", "compaction", "store"),
+    ("crates/store", "moving", "checkpoint"),
+    ("crates/store", "residence", "store"),
+    ("crates/stream", "append", "machine"),
+    ("crates/wal", "log", "log::open"),
+    ("crates/wal", "log", "writer"),
+    ("crates/wal", "recovered", "reader"),
+];
+
+/// Each crate's modules with their text, by the crate's directory. Test files and `compat.rs` are left out.
+fn crates() -> BTreeMap<String, BTreeMap<ItemPath, String>> {
+    let mut crates = BTreeMap::<_, BTreeMap<_, _>>::new();
+    for (path, _) in source_files().expect("readable sources") {
+        let relative = path.strip_prefix(root()).expect("a path in the tree").with_extension("");
+        let Some((directory, file)) = relative.to_str().and_then(|text| text.split_once("/src/")) else { continue };
+        let names = file.split('/').filter(|name| *name != "mod" && !["lib", "main"].contains(&file));
+        let module: ItemPath = names.map(str::to_owned).collect();
+        if !module.iter().any(|name| name == "tests" || name == "compat") {
+            let text = std::fs::read_to_string(&path).expect("a readable file");
+            crates.entry(directory.to_owned()).or_default().insert(module, text);
+        }
+    }
+    crates
+}
+
+/// For each module that `start` imports, directly or not, the previous module on a shortest path to it.
+fn reachable<'a>(graph: &'a Graph, start: &'a ItemPath) -> BTreeMap<&'a ItemPath, &'a ItemPath> {
+    let mut previous = BTreeMap::new();
+    let mut queue = std::collections::VecDeque::from([start]);
+    while let Some(module) = queue.pop_front() {
+        for next in graph[module].keys() {
+            if !previous.contains_key(next) {
+                previous.insert(next, module);
+                queue.push_back(next);
+            }
+        }
+    }
+    previous
+}
+
+/// Whether two modules may be in one cycle: parent and child, or siblings. The crate root is nobody's parent here.
+fn are_family(a: &ItemPath, b: &ItemPath) -> bool {
+    let parent = |module: &ItemPath| module.split_last().map(|(_, parent)| parent.to_vec()).filter(|p| !p.is_empty());
+    a == b || parent(a).is_some_and(|p| p == *b || Some(p) == parent(b)) || parent(b).is_some_and(|p| p == *a)
+}
+
+/// Describes each forbidden cycle by a shortest round trip between two of its modules, one import per line.
+fn forbidden_cycles(graph: &Graph) -> BTreeSet<String> {
+    let paths: BTreeMap<_, _> = graph.keys().map(|module| (module, reachable(graph, module))).collect();
+    let imports = |from: &ItemPath, to: &ItemPath| {
+        let mut lines = Vec::new();
+        let mut module = to;
+        while module != from {
+            let importer = paths[from][module];
+            let name = |module: &ItemPath| if module.is_empty() { "crate".to_owned() } else { module.join("::") };
+            lines.insert(0, format!("  {} imports {} ({})\n", name(importer), name(module), graph[importer][module]));
+            module = importer;
+        }
+        lines
+    };
+    let mut cycles = BTreeSet::new();
+    for a in graph.keys() {
+        let in_cycle = |b: &&ItemPath| paths[a].contains_key(b) && paths[b].contains_key(a);
+        let outsiders = graph.keys().filter(in_cycle).filter(|b| !are_family(a, b));
+        let round_trips = outsiders.map(|b| [imports(a, b), imports(b, a)].concat());
+        if let Some(mut lines) = round_trips.min_by_key(Vec::len) {
+            // Start at the same import, whichever module the cycle was found from.
+            let first = (0..lines.len()).min_by_key(|index| &lines[*index]).unwrap_or_default();
+            lines.rotate_left(first);
+            cycles.insert(lines.concat());
+        }
+    }
+    cycles
+}
+
+#[test]
+fn import_cycles_stay_within_a_module_and_its_children() {
+    let crates = crates();
+    assert!(crates.contains_key("crates/node"), "no sources were found");
+    let mut report = String::new();
+    for (directory, sources) in crates {
+        let mut graph = graph(&sources);
+        for (_, from, to) in EXCEPTIONS.iter().filter(|(own, ..)| *own == directory) {
+            let path = |module: &str| module.split("::").map(str::to_owned).collect::<ItemPath>();
+            graph.entry(path(from)).or_default().remove(&path(to));
+        }
+        let mut cycles = Vec::from_iter(forbidden_cycles(&graph));
+        // One import usually closes many cycles, and the shortest show it best.
+        cycles.sort_by_key(|cycle| cycle.lines().count());
+        for cycle in cycles.iter().take(3) {
+            report += &format!("in {directory}:\n{cycle}");
+        }
+    }
+    assert!(report.is_empty(), "import cycles; move what both sides need into a lower module\n{report}");
+}
+
+#[test]
+fn cycle_through_a_reexport_is_reported_with_its_imports() {
+    let cycles = |files: &[(&str, &str)]| {
+        let path = |module: &str| module.split_terminator("::").map(str::to_owned).collect();
+        let sources = files.iter().map(|(module, text)| (path(module), (*text).to_owned())).collect();
+        Vec::from_iter(forbidden_cycles(&graph(&sources)))
+    };
+    let mut files = vec![
+        ("", "pub use a::{inner::Inner as Renamed, A};"),
+        ("a", "fn f() { inner::g() }"),
+        ("a::inner", "use super::A; use crate::{b::B}; // crate::c::C"),
+        ("b", "const S: &str = \"crate::a::A\";"),
+    ];
+    assert_eq!(cycles(&files), [""; 0]);
+    files[3].1 = "fn f() { crate::Renamed::new() }";
+    let expected = "  a::inner imports b (crate::b::B)\n  b imports a::inner (crate::Renamed::new)\n";
+    assert!(cycles(&files).contains(&expected.to_owned()), "{:?}", cycles(&files));
+}

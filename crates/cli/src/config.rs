@@ -4,7 +4,7 @@ mod listeners;
 mod pds;
 
 pub use listeners::{ListenerSettings, TlsFiles};
-pub use pds::PdsSettings;
+pub use pds::{PdsSettings, sealer};
 
 use crate::object_store;
 use anyhow::{Context as _, Result, bail};

@@ -2,6 +2,9 @@
 
 use super::{Key, Settings};
 use anyhow::{Context as _, Result, bail};
+use highwater_disk::OsDisk;
+use highwater_host::Sealer;
+use highwater_host::seal::KeyFile;
 use highwater_http::outbound::Outbound;
 use highwater_pds::names::Zone;
 use highwater_xrpc::dns::Dns;
@@ -10,6 +13,12 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+
+/// Reads the key that encrypts the signing keys, from the file that `pds.encryption_file` names.
+pub fn sealer(path: &Path) -> Result<Arc<dyn Sealer>> {
+    let key = KeyFile::read(&OsDisk::new(), path).context("pds.encryption_file")?;
+    Ok(Arc::new(key))
+}
 
 /// The settings of the table `[pds]`.
 pub const KEYS: [Key; 28] = [
@@ -188,7 +197,7 @@ impl PdsSettings {
             }
         }
         if let Some(path) = &self.encryption_file {
-            crate::serve::pds::sealer(path)?;
+            sealer(path)?;
         }
         let folder = |path: &Path| path.parent().filter(|parent| !parent.as_os_str().is_empty()).map(Path::to_path_buf);
         if let Some(path) = &self.witness_path

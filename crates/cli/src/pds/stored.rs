@@ -142,7 +142,7 @@ fn copy(disk: &OsDisk, from: &Path, to: &Path) -> std::io::Result<u64> {
 
 /// Reads all of a directory; nothing of it changes.
 pub fn check(directory: &Path, encryption_file: Option<&Path>) -> Result<Verified> {
-    let sealer = encryption_file.map(crate::serve::pds::sealer).transpose()?;
+    let sealer = encryption_file.map(crate::config::sealer).transpose()?;
     // Which zone it gives names in is no matter of what it holds.
     let options = highwater_host::Options::new(directory, "localhost:1");
     let seams = Seams {

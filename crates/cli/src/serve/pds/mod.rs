@@ -6,12 +6,11 @@ mod relays;
 mod scrub;
 mod told;
 
-use crate::config::{PdsSettings, Settings};
+use crate::config::{PdsSettings, Settings, sealer};
 use crate::exit;
 use anyhow::{Context as _, Result};
 use highwater_disk::{OsDisk, SystemClock, SystemRandom};
-use highwater_host::seal::KeyFile;
-use highwater_host::{Boot, Host, Running, Sealer, Seams};
+use highwater_host::{Boot, Host, Running, Seams};
 use highwater_http::mount::{Mounted, Routers};
 use highwater_pds::lifecycle::Announce;
 use highwater_pds::names::Zone;
@@ -46,15 +45,6 @@ struct Open {
     running: Running,
     relays: Arc<Relays>,
     boot: Boot,
-}
-
-/// The key under which secrets are stored.
-///
-/// # Errors
-/// If the file is not there, or is none.
-pub fn sealer(path: &Path) -> Result<Arc<dyn Sealer>> {
-    let key = KeyFile::read(&OsDisk::new(), path).context("pds.encryption_file")?;
-    Ok(Arc::new(key))
 }
 
 /// How the accounts are kept.

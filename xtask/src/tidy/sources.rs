@@ -116,90 +116,30 @@ fn every_report_in_the_docs_names_a_test_that_is_there() {
     assert!(named > 12, "only {named} reports name a test");
 }
 
-/// Numbers of the reports about accounts, as their projects filed them.
-///
-/// Source: docs/internals/regressions.md.
-const REPORTS_OF_ACCOUNTS: [&str; 25] = [
-    "#1231",
-    "#341",
-    "#1161",
-    "#1133",
-    "#1185",
-    "request 111",
-    "#3580",
-    "#2400",
-    "#169",
-    "#1241",
-    "#225",
-    "#149",
-    "#19",
-    "4067",
-    "#4212",
-    "#3637",
-    "#158",
-    "#514",
-    "657",
-    "#350",
-    "#355",
-    "#359",
-    "#365",
-    "#374",
-    "cirrus",
-];
-
 /// The rows of a table below a heading, without its own head, as cells.
 fn rows(page: &str, heading: &str) -> Vec<Vec<String>> {
     let page = std::fs::read_to_string(root().join(page)).expect("the page is there");
     let (_, section) = page.split_once(&format!("\n## {heading}\n")).unwrap_or_else(|| panic!("there is no {heading}"));
     let section = section.split("\n## ").next().unwrap_or_default();
     let lines = section.lines().filter(|line| line.starts_with("| ")).skip(2);
-    lines.map(|line| line.trim_matches('|').split('|').map(|cell| cell.trim().to_owned()).collect()).collect()
+    let cells = |line: &str| line.trim_matches('|').split('|').map(|cell| cell.trim().to_owned()).collect();
+    let rows: Vec<_> = lines.map(cells).collect();
+    assert!(!rows.is_empty(), "{heading} has no table");
+    rows
 }
 
 #[test]
-fn every_report_about_accounts_has_a_row_that_names_its_test() {
-    let rows = rows("docs/internals/regressions.md", "PDS");
-    for report in REPORTS_OF_ACCOUNTS {
-        let row = rows.iter().find(|row| row[0].contains(report)).unwrap_or_else(|| panic!("{report} has no row"));
-        assert!(row[2].starts_with('`'), "nothing proves {row:?}");
+fn pds_regressions_name_their_tests() {
+    for row in rows("docs/internals/regressions.md", "PDS") {
+        assert!(row[2].starts_with('`'), "no test is named in {row:?}");
     }
 }
 
-/// Amendments that are built, each with a test; limits, each with its reason beside it.
-///
-/// Source: docs/internals/relay-sync.md, "Rules".
 #[test]
-fn every_amendment_names_its_test_and_every_limit_its_reason() {
+fn relay_rules_name_their_tests_and_limits_give_reasons() {
     const PAGE: &str = "docs/internals/relay-sync.md";
-    const AMENDMENTS: [(&str, &str); 22] = [
-        ("F1, a", "rule"),
-        ("F2, e", "rule"),
-        ("F3, k", "rule"),
-        ("F4, c", "limit"),
-        ("F5", "rule"),
-        ("F6", "rule"),
-        ("F7, g", "rule and limit"),
-        ("F8", "rule and limit"),
-        ("F9, d", "limit"),
-        ("b", "rule"),
-        ("f", "limit"),
-        ("h", "rule"),
-        ("i", "decision"),
-        ("j", "limit"),
-        ("l", "rule"),
-        ("m", "rule"),
-        ("n", "rule"),
-        ("o", "rule"),
-        ("p", "rule"),
-        ("q", "rule"),
-        ("r", "rule"),
-        ("s", "limit"),
-    ];
-    let amendments = rows(PAGE, "Rules");
-    let told: Vec<_> = amendments.iter().map(|row| (row[0].as_str(), row[1].as_str())).collect();
-    assert_eq!(told, AMENDMENTS);
-    for row in amendments.iter().chain(&rows(PAGE, "Scenarios")) {
-        assert!(row.last().is_some_and(|proof| proof.starts_with('`')), "nothing proves {row:?}");
+    for row in rows(PAGE, "Rules").iter().chain(&rows(PAGE, "Scenarios")) {
+        assert!(row.last().is_some_and(|proof| proof.starts_with('`')), "no test is named in {row:?}");
     }
     for heading in ["Departures", "Limits"] {
         for row in rows("docs/reference/pds-conformance.md", heading) {

@@ -75,13 +75,11 @@ fn a_body_over_http_2_that_nobody_reads_is_given_up_when_nothing_more_comes_or_t
     assert!(kinds(&mut stream).contains(&RST_STREAM), "twice the limit came");
 }
 
-/// Where curl is installed. It gives up on a stream that is reset, whatever came before.
+/// curl abandons a stream that is reset, whatever it received before.
 #[test]
 fn curl_sees_every_refusal_over_http_2() {
-    let speaks = Command::new("curl").arg("--version").output();
-    if !speaks.is_ok_and(|said| String::from_utf8_lossy(&said.stdout).contains("HTTP2")) {
-        return;
-    }
+    let version = Command::new("curl").arg("--version").output().expect("curl is installed");
+    assert!(String::from_utf8_lossy(&version.stdout).contains("HTTP2"), "this test needs a curl with HTTP/2");
     let server = Server::with(Fake::new(), HttpOptions { request_bytes_max: 4 << 20, ..HttpOptions::default() });
     let ask = |header: &str, body: &[u8]| {
         let mut curl = Command::new("curl")

@@ -62,10 +62,12 @@ proptest! {
             let mut loaded = Machine::load(Options::default(), machine.meta(), Vec::new()).expect("nothing is stored");
             if loaded.admit(object, record).is_ok() {
                 // Whatever was let in can be written to without a panic.
+                let mut twin = loaded.clone();
                 for command in &commands {
                     loaded.apply(command);
+                    twin.apply(command);
                 }
-                prop_assert_eq!(loaded.fingerprint(), loaded.clone().fingerprint());
+                prop_assert_eq!(loaded.fingerprint(), twin.fingerprint(), "the same commands give the same state");
             }
         }
     }
@@ -76,9 +78,12 @@ proptest! {
         with_version.extend_from_slice(&noise);
         for record in [noise, with_version] {
             let record = Bytes::from(record);
-            let _refused = Command::decode(record.clone()).is_err();
-            let _refused = Machine::load(Options::default(), Bytes::new(), vec![(1, record.clone())]).is_err();
-            let _refused = Machine::new(Options::default()).admit(1 << 63, record).is_err();
+            // Noise can be a valid command, but then it must be that command's only encoding.
+            if let Ok(command) = Command::decode(record.clone()) {
+                prop_assert_eq!(command.encode(), record.clone());
+            }
+            prop_assert!(Machine::load(Options::default(), Bytes::new(), vec![(1, record.clone())]).is_err());
+            prop_assert!(Machine::new(Options::default()).admit(1 << 63, record).is_err());
         }
     }
 }

@@ -19,9 +19,10 @@ pub struct Servers {
     /// A highwater binary; repeat to compare builds [default: the one next to this program]
     #[arg(long, env = "HIGHWATER_BINARY")]
     binary: Vec<PathBuf>,
-    /// The peer, from `cargo install durable-streams --version 0.1.5`
-    #[arg(long, default_value = "durable-streams-server")]
-    peer: PathBuf,
+    /// The peer, from `cargo install durable-streams --version 0.1.5` [default: durable-streams-server, or none if
+    /// builds are compared]
+    #[arg(long)]
+    peer: Option<PathBuf>,
     /// Runs of each server for each row
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
     runs: u8,
@@ -85,23 +86,28 @@ pub fn compare(mut servers: Servers, only: &str, directory: &Path, duration: Dur
     if servers.binary.is_empty() {
         servers.binary.push(std::env::current_exe()?.with_file_name("highwater"));
     }
-    let (programs, mut results) = ([vec![servers.peer], servers.binary].concat(), Vec::new());
-    println!("| workload | server | median | runs | times better than the peer | target |\n{}|", "| --- ".repeat(6));
+    let default_peer = (servers.binary.len() == 1).then(|| PathBuf::from("durable-streams-server"));
+    let peer = servers.peer.or(default_peer);
+    let has_peer = peer.is_some();
+    let programs: Vec<_> = peer.into_iter().chain(servers.binary).collect();
+    let mut results = Vec::new();
+    println!("| workload | server | median | runs | times better than the first | target |\n{}|", "| --- ".repeat(6));
     for (name, load, target) in rows().into_iter().filter(|(name, ..)| name.contains(only)) {
         let mut runs = vec![Vec::new(); programs.len()];
         let mut kept = BTreeMap::new();
         for run in 0..servers.runs {
             for (index, binary) in programs.iter().enumerate() {
                 let setup = Setup { binary, directory, duration };
-                let server = kept.remove(&index).map_or_else(|| start(setup, index == 0), Ok)?;
+                let server = kept.remove(&index).map_or_else(|| start(setup, has_peer && index == 0), Ok)?;
                 runs[index].push(measure(setup, &server, run, load)?);
                 kept.extend(servers.reuse.then_some((index, server)));
             }
         }
-        let peer = median(&runs[0]);
+        let target = if has_peer { target } else { 1.0 };
+        let first = median(&runs[0]);
         for (program, runs) in programs.iter().zip(runs) {
             let own = median(&runs);
-            let (unit, ratio) = if load.is_some() { ("/s", own / peer) } else { ("µs", peer / own) };
+            let (unit, ratio) = if load.is_some() { ("/s", own / first) } else { ("µs", first / own) };
             println!("| {name} | {} | {own:.0} {unit} | {runs:.0?} | {ratio:.2} | {target} |", program.display());
             results.push(json!({ "workload": name, "server": program, "unit": unit, "runs": runs, "ratio": ratio, "target": target }));
         }

@@ -28,7 +28,7 @@ class Hook(BuildHookInterface):  # type: ignore[type-arg]
         if not shutil.which("cargo"):
             raise SystemExit("Building Highwater needs Rust (https://rustup.rs) and a C compiler.")
         command = ["cargo", "build", "--locked", "--package=highwater", "--package=highwater-sqlite"]
-        command += ["--profile", os.environ.get("HIGHWATER_PROFILE", "release")]
+        command += ["--features=highwater/s3", "--profile", os.environ.get("HIGHWATER_PROFILE", "release")]
         output = subprocess.check_output([*command, "--message-format=json-render-diagnostics"], cwd=self.root)
         executables = (json.loads(line).get("executable") for line in output.splitlines())
         return next(Path(path).parent for path in executables if path)

@@ -12,6 +12,7 @@ use crate::core::options::HttpOptions;
 use crate::core::outbound::Outbound;
 use crate::router::App;
 use crate::service::Service;
+use std::pin::Pin;
 use std::sync::Arc;
 use tokio::task::JoinSet;
 
@@ -80,5 +81,18 @@ impl<S: Service> Server<S> {
         let served = listen(gate, Arc::new(lanes), listeners, routes, shutdown).await;
         watching.shutdown().await;
         served
+    }
+}
+
+impl Server<highwater_node::Handle> {
+    /// [`Self::serve`], compiled in this crate. Generic code is compiled in the caller's crate, and the command line is
+    /// built with little optimization.
+    #[inline(never)]
+    pub fn serve_boxed(
+        self,
+        listeners: Vec<Listener>,
+        shutdown: Pin<Box<dyn Future<Output = ()> + Send>>,
+    ) -> Pin<Box<dyn Future<Output = Result<(), ServeError>> + Send>> {
+        Box::pin(self.serve(listeners, shutdown))
     }
 }

@@ -140,11 +140,11 @@ async fn serve(settings: &Settings) -> Result<()> {
     if let Some(accounts) = &accounts {
         server = server.beside(accounts.mounted.clone());
     }
-    let server = server.serve(listeners, async {
+    let shutdown = Box::pin(async {
         // Either end of the channel going away means the same: stop.
         let _ended = stopped.await;
     });
-    let server = tokio::spawn(server);
+    let server = tokio::spawn(server.serve_boxed(listeners, shutdown));
     tokio::spawn(handle.clone().run_moves());
     tokio::spawn(handle.clone().count_queue_bytes());
     if let Some(accounts) = &accounts {

@@ -20,14 +20,21 @@ pub struct Packages {
     executable_bytes: u64,
 }
 
-/// The directory of `--from`, or that of a new release build.
+/// The directory of `--from`, or that of a new build with the `dist` profile.
 pub fn artifacts(arguments: &[&str]) -> Result<PathBuf> {
     if let ["--from", built] = arguments {
         return fs::canonicalize(built).context(built.to_string());
     }
     ensure!(arguments.is_empty(), "the only option is --from DIRECTORY");
-    run("cargo", &["build", "--release", "--locked", "--package", "highwater", "--package", "highwater-sqlite"])?;
-    Ok(target().join("release"))
+    let selection = ["--package=highwater", "--package=highwater-sqlite", "--features=highwater/s3"];
+    run("cargo", &[&["build", "--profile=dist", "--locked"], &selection[..]].concat())?;
+    Ok(target().join("dist"))
+}
+
+/// Builds the server on its own, so that it has the features of a release, and runs a benchmark.
+pub fn bench(arguments: &[&str]) -> Result<()> {
+    artifacts(&[])?;
+    run("cargo", &[&["run", "--profile=dist", "--locked", "--package", "highwater-bench", "--"], arguments].concat())
 }
 
 pub fn release(arguments: &[&str]) -> Result<()> {
@@ -48,15 +55,20 @@ pub fn python() -> Result<String> {
     Ok(environment.join("bin/python").display().to_string())
 }
 
-/// Replaces the directory `out`.
+/// Replaces the packages in `out`, which may also be the directory of the `dist` profile.
 pub fn build(built: &Path, out: &Path) -> Result<Packages> {
     let (out, stage) = (root().join(out), tempfile::tempdir()?);
     let stage = stage.path();
     for name in ["highwater", LIBRARY] {
         checked(command("strip").arg("-o").arg(stage.join(name)).arg(built.join(name)))?;
     }
-    drop(fs::remove_dir_all(&out));
     fs::create_dir_all(&out)?;
+    for file in fs::read_dir(&out)? {
+        let path = file?.path();
+        if path.extension().is_some_and(|extension| ["whl", "tgz", "gz"].iter().any(|known| extension == *known)) {
+            fs::remove_file(path)?;
+        }
+    }
     let executable_bytes = stage.join("highwater").metadata()?.len();
     std::thread::scope(|scope| {
         let npm = scope.spawn(|| npm(stage, &out));

@@ -1,100 +1,164 @@
-//! The gate: one command that checks everything and changes nothing.
+//! The gate: one command that checks everything and changes no source file.
 
 use crate::process::{self, run};
-use crate::{interop, tools, workspace};
+use crate::schedule::Lane::{Background, Exclusive, Shared};
+use crate::schedule::{self, State, Step};
+use crate::{console, dist, interop, packages, tools, workspace};
 use anyhow::{Context as _, Result, bail, ensure};
-use std::time::Instant;
+use std::io::{BufRead as _, BufReader};
+use std::path::Path;
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
 
-/// One step of the gate.
-struct Step {
-    /// How it is named on the command line and in the report.
-    name: &'static str,
-    /// What it may take on a machine with two cores, in minutes; more is reported, not failed.
-    minutes_planned: u64,
-    /// What it does.
-    run: fn() -> Result<()>,
-}
+/// Marks the error in a step's output, so that the gate can repeat it at the end.
+pub const ERROR_PREFIX: &str = "xtask: ";
 
-impl Step {
-    fn run_timed(&self) -> Result<()> {
-        println!("== {} (planned: {} min)", self.name, self.minutes_planned);
-        let begun = Instant::now();
-        (self.run)().with_context(|| format!("the step {} failed", self.name))?;
-        let seconds = begun.elapsed().as_secs();
-        let late = if seconds > self.minutes_planned * 60 { ", over its plan" } else { "" };
-        println!("== {} passed in {seconds} s{late}", self.name);
-        Ok(())
-    }
-}
+/// Lines of a step's error that the final report repeats.
+const ERROR_LINES_MAX: usize = 40;
 
-/// Cheap and decisive steps come first.
-const STEPS: [Step; 11] = [
-    Step { name: "format", minutes_planned: 1, run: || run("cargo", &["fmt", "--all", "--check"]) },
-    Step { name: "lints", minutes_planned: 6, run: lints },
-    Step { name: "build", minutes_planned: 10, run: || workspace::build().map(drop) },
-    Step { name: "tests", minutes_planned: 9, run: workspace::test },
-    Step { name: "docs", minutes_planned: 2, run: docs },
-    Step { name: "demo", minutes_planned: 4, run: || process::demo(&["--quick"]) },
-    Step { name: "suite", minutes_planned: 5, run: || interop::suite(&[]) },
-    Step { name: "clients", minutes_planned: 2, run: || interop::clients(&[]) },
-    Step { name: "console", minutes_planned: 1, run: crate::console::test },
-    Step { name: "packages", minutes_planned: 2, run: crate::packages::test },
-    Step { name: "bench", minutes_planned: 2, run: bench },
+const BUILD: &[&str] = &["build"];
+
+/// Within a lane, steps start in this order, so the long ones come first. `lints`, `doctests` and `docs` wait for the
+/// build because cargo locks its target directory.
+const STEPS: &[Step] = &[
+    Step { name: "build", lane: Exclusive, needs: &[], run: workspace::build },
+    Step { name: "tests", lane: Exclusive, needs: BUILD, run: workspace::test },
+    Step { name: "suite", lane: Shared, needs: BUILD, run: || interop::suite(&[]) },
+    Step { name: "packages", lane: Shared, needs: BUILD, run: packages::test },
+    Step { name: "clients", lane: Shared, needs: BUILD, run: || interop::clients(&[]) },
+    Step { name: "demo", lane: Shared, needs: BUILD, run: || process::demo(&["--quick"]) },
+    Step { name: "console", lane: Shared, needs: BUILD, run: console::test },
+    Step { name: "bench", lane: Shared, needs: BUILD, run: bench },
+    Step { name: "format", lane: Background, needs: &[], run: || run("cargo", &["fmt", "--all", "--check"]) },
+    Step { name: "downloads", lane: Background, needs: &[], run: downloads },
+    Step { name: "lints", lane: Background, needs: BUILD, run: lints },
+    Step { name: "docs", lane: Background, needs: BUILD, run: docs },
+    Step { name: "doctests", lane: Background, needs: BUILD, run: doctests },
 ];
 
-/// Steps that run what the step `build` produces.
-const NEED_BUILD: [&str; 7] = ["tests", "demo", "suite", "clients", "console", "packages", "bench"];
+/// The fuzz targets are behind a feature because they have no `main`. Here they only have to compile.
+const FUZZ_TARGETS: &str = "--features=highwater-fuzz/targets";
 
-/// Runs beside the steps after it, which leave a core idle.
-const BACKGROUND: &str = "docs";
-
-/// Runs every step, or those named.
-pub fn test(names: &[&str]) -> Result<()> {
-    if let Some(unknown) = names.iter().find(|name| STEPS.iter().all(|step| step.name != **name)) {
-        bail!("there is no step {unknown}; there are {}", STEPS.map(|step| step.name).join(", "));
-    }
-    let mut names = if names.is_empty() { STEPS.map(|step| step.name).to_vec() } else { names.to_vec() };
-    if names.iter().any(|name| NEED_BUILD.contains(name)) {
-        names.push("build");
+/// Runs every step, or those named. `--install` first installs the system packages that are missing.
+pub fn test(arguments: &[&str]) -> Result<()> {
+    let names: Vec<_> = arguments.iter().copied().filter(|word| *word != "--install").collect();
+    let steps = select(&names)?;
+    let names: Vec<_> = steps.iter().map(|step| step.name).collect();
+    if arguments.contains(&"--install") {
+        tools::install(&names)?;
     }
     tools::check(&names)?;
-    let start = Instant::now();
-    run_steps(STEPS.iter().filter(|step| names.contains(&step.name)))?;
-    println!("== all passed in {} s", start.elapsed().as_secs());
+    // Read now, because the build replaces this executable.
+    let xtask = std::env::current_exe()?;
+    let started = Instant::now();
+    let results = schedule::run(&steps, |step| run_in_child(&xtask, step));
+    let mut failures = Vec::new();
+    for (step, (state, seconds)) in steps.iter().zip(results) {
+        match state {
+            State::Passed => println!("== {:<10} passed in {seconds} s", step.name),
+            State::Failed(why) => failures.push(format!("{} failed after {seconds} s: {why}", step.name)),
+            _ => failures.push(format!("{} did not run: it needs {}", step.name, step.needs.join(" and "))),
+        }
+    }
+    let seconds = started.elapsed().as_secs();
+    ensure!(failures.is_empty(), "the gate failed after {seconds} s\n== {}", failures.join("\n== "));
+    println!("== all passed in {seconds} s");
     Ok(())
 }
 
-fn run_steps<'a>(steps: impl Iterator<Item = &'a Step>) -> Result<()> {
-    std::thread::scope(|scope| {
-        let mut background = None;
-        for step in steps {
-            if step.name == BACKGROUND {
-                background = Some(scope.spawn(|| step.run_timed()));
-            } else {
-                step.run_timed()?;
-            }
-        }
-        background.map_or(Ok(()), |thread| thread.join().expect("a step does not panic"))
-    })
+/// Runs one step in this process, without the steps that it needs.
+pub fn step(name: &str) -> Result<()> {
+    (find(name)?.run)()
 }
 
-/// Writes what the gate would complain of.
+fn find(name: &str) -> Result<&'static Step> {
+    let Some(step) = STEPS.iter().find(|step| step.name == name) else {
+        let names: Vec<_> = STEPS.iter().map(|step| step.name).collect();
+        bail!("there is no step {name}; there are {}", names.join(", "));
+    };
+    Ok(step)
+}
+
+/// The named steps and those whose output they run; all steps if none is named.
+fn select(names: &[&str]) -> Result<Vec<&'static Step>> {
+    let mut wanted = names.to_vec();
+    for name in names {
+        let step = find(name)?;
+        if step.lane != Background {
+            wanted.extend(step.needs);
+        }
+    }
+    Ok(STEPS.iter().filter(|step| names.is_empty() || wanted.contains(&step.name)).collect())
+}
+
+/// Runs a step as a process, so that it has its own priority and its output can be labelled.
+fn run_in_child(xtask: &Path, step: &Step) -> Result<()> {
+    let name = step.name;
+    println!("== {name} started");
+    let started = Instant::now();
+    let (output, input) = std::io::pipe()?;
+    let mut child = process::command("nice")
+        .args(["-n", if step.lane == Background { "19" } else { "0" }])
+        .arg(xtask)
+        .args(["step", name])
+        .stdout(input.try_clone()?)
+        .stderr(input)
+        .spawn()
+        .context("cannot start nice")?;
+    let (sender, errors) = mpsc::channel();
+    std::thread::spawn(move || {
+        let mut error = Vec::new();
+        for line in BufReader::new(output).split(b'\n').map_while(Result::ok) {
+            let line = String::from_utf8_lossy(&line).into_owned();
+            println!("[{name}] {line}");
+            // `main` prints its error last.
+            if let Some(first) = line.strip_prefix(ERROR_PREFIX) {
+                error = vec![first.to_owned()];
+            } else if (1..ERROR_LINES_MAX).contains(&error.len()) {
+                error.push(line);
+            }
+        }
+        drop(sender.send(error.join("\n   ")));
+    });
+    let status = child.wait()?;
+    // A process that the step left running keeps the pipe open, and must not block the gate.
+    let error = errors.recv_timeout(Duration::from_secs(5)).unwrap_or_default();
+    let verdict = if status.success() { "passed" } else { "FAILED" };
+    println!("== {name} {verdict} in {} s", started.elapsed().as_secs());
+    ensure!(status.success(), "{}", if error.is_empty() { status.to_string() } else { error });
+    Ok(())
+}
+
+/// Applies the formatter and the lints' suggestions.
 pub fn fix() -> Result<()> {
     run("cargo", &["clippy", "--workspace", "--all-targets", "--fix", "--allow-dirty", "--allow-staged"])?;
     run("cargo", &["fmt", "--all"])
 }
 
-/// The fuzz targets are behind a feature, because they have no `main` of their own; here they must only compile.
-fn lints() -> Result<()> {
-    let fuzz = "--features=highwater-fuzz/targets";
-    run("cargo", &["clippy", "--workspace", "--all-targets", fuzz, "--locked", "--", "-D", "warnings"])
+/// Fetches npm and Python packages during the build. The steps that use them also install what is missing.
+fn downloads() -> Result<()> {
+    interop::install_all()?;
+    for folder in ["console", "clients/node"] {
+        interop::install_packages(&process::root().join(folder))?;
+    }
+    dist::python().map(drop)
 }
 
+fn lints() -> Result<()> {
+    let selection = ["--workspace", "--all-targets", FUZZ_TARGETS, "--locked", "--keep-going", "--quiet"];
+    run("cargo", &[&["clippy"], &selection[..], &["--", "-D", "warnings"]].concat())
+}
+
+/// `--examples` turns on the dev-dependencies' features, so cargo reuses the dependencies that `lints` checked.
 fn docs() -> Result<()> {
-    let arguments = ["doc", "--workspace", "--no-deps", "--locked", "--keep-going", "--quiet"];
+    let arguments = "doc --workspace --lib --bins --examples --no-deps --locked --keep-going --quiet".split(' ');
     let status = process::command("cargo").args(arguments).env("RUSTDOCFLAGS", "-D warnings").status()?;
     ensure!(status.success(), "cargo doc ended with {status}");
     Ok(())
+}
+
+fn doctests() -> Result<()> {
+    run("cargo", &["test", "--locked", "--workspace", "--doc", "--quiet"])
 }
 
 fn bench() -> Result<()> {
@@ -105,13 +169,24 @@ fn bench() -> Result<()> {
 mod tests {
     use super::*;
 
+    fn selected(names: &[&str]) -> Vec<&'static str> {
+        select(names).expect("known steps").iter().map(|step| step.name).collect()
+    }
+
     #[test]
-    fn a_failure_in_the_background_fails_the_gate() {
-        let steps = [
-            Step { name: BACKGROUND, minutes_planned: 1, run: || bail!("broken link") },
-            Step { name: "next", minutes_planned: 1, run: || Ok(()) },
-        ];
-        let error = run_steps(steps.iter()).expect_err("one step failed");
-        assert_eq!(format!("{error:#}"), "the step docs failed: broken link");
+    fn build_is_added_only_for_steps_that_run_its_output() {
+        assert_eq!(selected(&["demo"]), ["build", "demo"]);
+        assert_eq!(selected(&["lints", "format"]), ["format", "lints"]);
+        assert_eq!(selected(&[]).len(), STEPS.len());
+        assert!(select(&["typo"]).is_err());
+    }
+
+    #[test]
+    fn steps_need_only_earlier_steps() {
+        for (index, step) in STEPS.iter().enumerate() {
+            for needed in step.needs {
+                assert!(STEPS[..index].iter().any(|earlier| earlier.name == *needed), "{} needs {needed}", step.name);
+            }
+        }
     }
 }

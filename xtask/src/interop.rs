@@ -1,12 +1,8 @@
-//! The server judged by software of others: the published conformance suite and the published clients, unmodified.
+//! Tests the server with the published conformance suite and the published clients, unmodified.
 
 use crate::process::{self, root, run};
 use anyhow::{Context as _, Result, bail};
 use std::path::{Path, PathBuf};
-use std::process::Command;
-
-/// The first release of Node.js that the suite's runner works with: major and minor.
-const NODE_MIN: (u32, u32) = (20, 19);
 
 /// A program that takes longer is stuck.
 const CLIENTS_TIMEOUT: &str = "--test-timeout=100000";
@@ -20,8 +16,7 @@ pub fn suite(arguments: &[&str]) -> Result<()> {
 
 /// Runs the programs that use the published clients, all of them or those whose file names contain a word.
 pub fn clients(words: &[&str]) -> Result<()> {
-    install_packages(&folder())?;
-    install_python(&folder().join("requirements.txt"), &target().join("interop-venv"))?;
+    install_all()?;
     run("npm", &["run", "--silent", "--prefix", &text(&folder())?, "lint"])?;
     let mut programs = Vec::new();
     for entry in std::fs::read_dir(folder().join("clients"))?.chain(std::fs::read_dir(folder().join("pds"))?) {
@@ -52,6 +47,12 @@ pub fn compare_pds() -> Result<()> {
     run("node", &[&text(&folder().join("pds/compare.mjs"))?])
 }
 
+/// Installs the npm and Python packages of the suite and the clients.
+pub fn install_all() -> Result<()> {
+    install_packages(&folder())?;
+    install_python(&folder().join("requirements.txt"), &target().join("interop-venv"))
+}
+
 /// Installs exactly the packages that the lock file names.
 pub fn install_packages(folder: &Path) -> Result<()> {
     unless_installed(&folder.join("package-lock.json"), &folder.join("node_modules"), || {
@@ -75,25 +76,15 @@ pub fn install_python(wanted: &Path, environment: &Path) -> Result<()> {
 /// Installs into `folder` unless what `list` says now is there already.
 fn unless_installed(list: &Path, folder: &Path, install: impl FnOnce() -> Result<()>) -> Result<()> {
     let wanted = std::fs::read(list).with_context(|| list.display().to_string())?;
+    // Steps that run side by side may need the same packages.
+    let lock = std::fs::File::open(list)?;
+    lock.lock()?;
     let installed = folder.join("highwater-installed");
     if std::fs::read(&installed).is_ok_and(|list| list == wanted) {
         return Ok(());
     }
     install()?;
     Ok(std::fs::write(installed, wanted)?)
-}
-
-pub fn check_node() -> Result<()> {
-    let (major, minor) = NODE_MIN;
-    let asked = Command::new("node").arg("--version").output();
-    let version = asked.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned()).unwrap_or_default();
-    let mut numbers = version.trim_start_matches('v').split('.').map_while(|number| number.parse::<u32>().ok());
-    let found = (numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default());
-    if found < NODE_MIN {
-        let found = if version.is_empty() { "none was found" } else { version.as_str() };
-        bail!("Node.js {major}.{minor} or later is needed with its npm; {found}. `.ci/run` installs it on Debian");
-    }
-    Ok(())
 }
 
 fn folder() -> PathBuf {

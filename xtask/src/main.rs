@@ -1,9 +1,6 @@
-//! The project's automation: the demonstration, the gate, and what keeps the tree tidy.
-//!
-//! `cargo xtask demo` runs the main job on real input; `cargo xtask test` is the gate, the same one that CI calls;
-//! `cargo xtask suite` and `cargo xtask clients` run the two steps of it that are software of others; `cargo xtask fix`
-//! writes what the gate would complain of; `cargo xtask sizes` lists the longest files.
+//! The project's automation: the demo, the gate, packages and benchmarks. `cargo xtask` lists the commands.
 
+mod changed;
 mod console;
 mod dist;
 mod gate;
@@ -11,6 +8,8 @@ mod interop;
 mod openapi;
 mod packages;
 mod process;
+mod schedule;
+mod semver;
 mod sizes;
 #[cfg(test)]
 mod tidy;
@@ -18,17 +17,20 @@ mod tools;
 mod workspace;
 
 use anyhow::{Result, bail};
+use std::process::ExitCode;
 
 const USAGE: &str = "\
 usage: cargo xtask <command>
 
-  demo    a Django project's database is replicated, lost and restored
-  test    the gate: format, lints, tests, end to end, published suite and clients, docs, benchmarks
+  demo    a Django project's database is replicated, lost and restored; --install first installs Python
+  test    the gate: format, lints, tests, end to end, published suite and clients, docs, benchmarks;
+          --install first installs missing system packages; step names select steps
+  check   format, lint and test only the crates that differ from a revision, HEAD by default
   suite   the published conformance suite; a pattern selects tests by name,
           --cluster runs it through each of three nodes
   clients the programs on published clients, all or those whose names contain a word
   chaos   check histories of a cluster under faults; --minutes N, 20 by default
-  bench   all|streams|growth|cluster|queues|pds [--only ROW] [--seconds N], on release builds
+  bench   all|streams|growth|cluster|queues|pds [--only ROW] [--seconds N], on builds with the dist profile
           databases [--from DIRECTORY]: the extension beside stock SQLite and Litestream
           bindings [--from DIRECTORY]: what the Python and Node.js packages add to a commit and to synced()
   dist    build the tarball, the wheel and the npm package; --from DIRECTORY packages an existing build
@@ -36,15 +38,27 @@ usage: cargo xtask <command>
   install-test  install this commit from a git URL with pip and cargo, and test both; --debug for a debug build
   openapi check the queue API against its OpenAPI document with Schemathesis
   compare-pds  compare responses with those of @atproto/pds
+  semver  compare the Rust API of the library crates with a revision, the latest release by default
   fix     format and apply the lints' suggestions
   sizes   the longest source files (a report, never a failure)
 ";
 
-fn main() -> Result<()> {
+fn main() -> ExitCode {
+    let Err(error) = run() else { return ExitCode::SUCCESS };
+    eprintln!("{}{error:#}", gate::ERROR_PREFIX);
+    ExitCode::FAILURE
+}
+
+fn run() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match arguments.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
-        ["demo", rest @ ..] => process::python().and_then(|_| process::build()).and_then(|()| process::demo(rest)),
+        ["demo", "--install", rest @ ..] => tools::install(&["demo"]).and_then(|()| demo(rest)),
+        ["demo", rest @ ..] => demo(rest),
         ["test", rest @ ..] => gate::test(rest),
+        ["step", name] => gate::step(name),
+        ["check", rest @ ..] => changed::check(rest),
+        ["semver"] => semver::check(None),
+        ["semver", baseline] => semver::check(Some(baseline)),
         ["suite", rest @ ..] => {
             tools::check(&["suite"]).and_then(|()| process::build()).and_then(|()| interop::suite(rest))
         }
@@ -62,7 +76,7 @@ fn main() -> Result<()> {
         }
         ["bench", "bindings", rest @ ..] => packages::bench(rest),
         ["bench", rest @ ..] if matches!(rest, ["all" | "streams" | "growth" | "cluster" | "queues" | "pds", ..]) => {
-            process::bench(rest)
+            dist::bench(rest)
         }
         ["openapi"] => process::build().and_then(|()| openapi::check()),
         ["compare-pds"] => process::build().and_then(|()| interop::compare_pds()),
@@ -70,4 +84,10 @@ fn main() -> Result<()> {
         ["sizes"] => sizes::report(),
         _ => bail!("{USAGE}"),
     }
+}
+
+fn demo(arguments: &[&str]) -> Result<()> {
+    tools::check(&["demo"])?;
+    process::build()?;
+    process::demo(arguments)
 }

@@ -42,7 +42,7 @@ pub fn install_from_git(profile: &str) -> Result<()> {
         run("cargo", &["clean", "--profile", profile, "--package", "highwater"])?;
     }
     let install = ["install", "--locked", "--profile", profile, "--git", &url, "--rev", commit.trim(), "highwater"];
-    checked(command("cargo").args(install).arg("--root").arg(site.path("")))?;
+    checked(command("cargo").args(install).args(["--features=s3", "--root"]).arg(site.path("")))?;
     let library = checked(site.command("highwater").args(["extension", "path"]))?;
     // Cargo installs no Python code, so the tests get it from the checkout.
     checked(command("cp").args(["-R", "clients/python/highwater_db"]).arg(site.path("tests")))?;

@@ -23,10 +23,28 @@ pub fn command(program: &str) -> Command {
             command.env_remove(name);
         }
     }
+    if let Some(node) = installed_node() {
+        command.env("PATH", format!("{}:{}", node.display(), std::env::var("PATH").unwrap_or_default()));
+    }
     if std::env::var_os(RANDOM_SEED).is_none() {
         command.env(RANDOM_SEED, "1");
     }
     command
+}
+
+/// Where `--install` puts a newer Node.js.
+pub fn node_prefix() -> PathBuf {
+    root().join("target/node")
+}
+
+/// The npm package of that Node.js.
+pub fn node_package() -> String {
+    format!("node-linux-{}", std::env::consts::ARCH.replace("x86_64", "x64").replace("aarch64", "arm64"))
+}
+
+fn installed_node() -> Option<PathBuf> {
+    let directory = node_prefix().join("node_modules").join(node_package()).join("bin");
+    directory.is_dir().then_some(directory)
 }
 
 /// Runs a program in the work tree's root and fails unless it succeeds.
@@ -60,12 +78,6 @@ pub fn chaos(minutes: &str) -> Result<()> {
     let status = command("cargo").args(arguments.split(' ')).env("HIGHWATER_CHAOS_MINUTES", minutes).status()?;
     anyhow::ensure!(status.success(), "the history check ended with {status}");
     Ok(())
-}
-
-/// Builds the server on its own, so that it has the features of a release, and runs a benchmark.
-pub fn bench(arguments: &[&str]) -> Result<()> {
-    run("cargo", &["build", "--release", "--locked", "--package", "highwater"])?;
-    run("cargo", &[&["run", "--release", "--locked", "--package", "highwater-bench", "--"], arguments].concat())
 }
 
 /// Runs the demo on the built server and extension.

@@ -1,48 +1,122 @@
-//! The system tools that the gate needs, checked before anything is built.
+//! The system tools that the gate needs. They are checked, or installed, before anything is built.
 
-use crate::{interop, process};
-use anyhow::{Result, ensure};
-use std::process::Command;
+use crate::process::{self, checked, command, node_package, node_prefix, run};
+use anyhow::{Context as _, Result, bail, ensure};
+
+/// The oldest Node.js that the conformance suite's runner supports: major and minor.
+const NODE_MIN: (u32, u32) = (20, 19);
+
+/// Installed from npm into the target directory when the system's Node.js is too old.
+const NODE_FALLBACK: &str = "22.23.5";
+
+const NEED_NODE: &[&str] = &["downloads", "suite", "clients", "console", "packages", "dist"];
+const NEED_PYTHON: &[&str] = &["downloads", "demo", "clients", "packages", "dist"];
+
+/// What provides a tool.
+enum Source {
+    Debian(&'static str),
+    Rustup(&'static str),
+}
+
+use Source::{Debian, Rustup};
 
 /// A command that must succeed, what provides it, and the steps that need it.
-const TOOLS: [(&[&str], &str, &[&str]); 12] = [
-    (&["cargo", "fmt", "--version"], "rustup component add rustfmt", &["format"]),
-    (&["cargo", "clippy", "--version"], "rustup component add clippy", &["lints"]),
-    (&["curl", "--version"], "apt-get install curl", &["tests"]),
-    (&["kill", "-l"], "apt-get install procps", &["tests"]),
-    (&["/usr/bin/systemd-analyze", "--version"], "apt-get install systemd", &["tests"]),
-    (&["tar", "--version"], "apt-get install tar", &["tests"]),
-    (&["openssl", "version"], "apt-get install openssl", &["tests", "clients"]),
-    (&["/usr/bin/sqlite3", "--version"], "apt-get install sqlite3", &["tests", "packages"]),
-    (
-        &["/usr/bin/python3", "-c", "import sqlite3, venv, ensurepip"],
-        "apt-get install python3 python3-venv",
-        &["tests"],
-    ),
-    (&["/usr/sbin/nginx", "-v"], "apt-get install nginx-light", &["clients"]),
-    (&["chromium", "--version"], "apt-get install chromium", &["console"]),
-    (&["npm", "--version"], "apt-get install npm", &["suite", "clients", "console", "packages", "dist"]),
+const TOOLS: &[(&[&str], Source, &[&str])] = &[
+    (&["cargo", "fmt", "--version"], Rustup("rustfmt"), &["format"]),
+    (&["cargo", "clippy", "--version"], Rustup("clippy"), &["lints"]),
+    (&["test", "-f", "/usr/include/sqlite3.h"], Debian("libsqlite3-dev"), &["build", "lints"]),
+    (&["curl", "--version"], Debian("curl"), &["tests"]),
+    (&["git", "--version"], Debian("git"), &["tests"]),
+    (&["kill", "-l"], Debian("procps"), &["tests"]),
+    (&["/usr/bin/systemd-analyze", "--version"], Debian("systemd"), &["tests"]),
+    (&["tar", "--version"], Debian("tar"), &["tests"]),
+    (&["openssl", "version"], Debian("openssl"), &["tests", "clients"]),
+    (&["/usr/bin/sqlite3", "--version"], Debian("sqlite3"), &["tests", "packages"]),
+    (&["/usr/bin/python3", "-c", "import sqlite3, venv, ensurepip"], Debian("python3 python3-venv"), &["tests"]),
+    (&["/usr/sbin/nginx", "-v"], Debian("nginx-light"), &["clients"]),
+    (&["chromium", "--version"], Debian("chromium"), &["console"]),
+    (&["npm", "--version"], Debian("nodejs npm"), NEED_NODE),
 ];
+
+fn needed(by: &[&str], steps: &[&str]) -> bool {
+    by.iter().any(|step| steps.contains(step))
+}
+
+/// The probes that fail, each with what provides its tool.
+fn missing(steps: &[&str]) -> Vec<(String, &'static Source)> {
+    let works = |probe: &[&str]| command(probe[0]).args(&probe[1..]).output().is_ok_and(|ran| ran.status.success());
+    let failed = TOOLS.iter().filter(|(probe, _, by)| needed(by, steps) && !works(probe));
+    failed.map(|(probe, source, _)| (probe.join(" "), source)).collect()
+}
 
 /// Fails with a list of everything that is missing for these steps.
 pub fn check(steps: &[&str]) -> Result<()> {
-    let needed = |by: &[&str]| by.iter().any(|step| steps.contains(step));
-    let mut missing = Vec::new();
-    for (probe, remedy, by) in TOOLS {
-        if needed(by) && !Command::new(probe[0]).args(&probe[1..]).output().is_ok_and(|ran| ran.status.success()) {
-            missing.push(format!("`{}` failed: {remedy}", probe.join(" ")));
-        }
+    let mut problems = Vec::new();
+    for (probe, source) in missing(steps) {
+        problems.push(match source {
+            Debian(packages) => format!("`{probe}` failed: apt-get install {packages}"),
+            Rustup(component) => format!("`{probe}` failed: rustup component add {component}"),
+        });
     }
-    if needed(&["demo", "clients", "packages", "dist"]) {
-        missing.extend(process::python().err().map(|error| error.to_string()));
+    if needed(NEED_PYTHON, steps)
+        && let Err(error) = process::python()
+    {
+        problems.push(error.to_string());
     }
-    if needed(&["suite", "clients", "console", "packages", "dist"]) {
-        missing.extend(interop::check_node().err().map(|error| error.to_string()));
+    if needed(NEED_NODE, steps)
+        && let Err(error) = check_node()
+    {
+        problems.push(error.to_string());
     }
     ensure!(
-        missing.is_empty(),
-        "tools are missing. On Debian, `.ci/run` installs the system packages and runs the gate.\n- {}",
-        missing.join("\n- ")
+        problems.is_empty(),
+        "tools are missing. On Debian or Ubuntu, `cargo xtask test --install` installs them.\n- {}",
+        problems.join("\n- ")
     );
+    Ok(())
+}
+
+/// Installs what is missing for these steps.
+pub fn install(steps: &[&str]) -> Result<()> {
+    let mut packages = Vec::new();
+    for (_, source) in missing(steps) {
+        match source {
+            Debian(names) => packages.extend(names.split(' ')),
+            Rustup(component) => run("rustup", &["component", "add", component])?,
+        }
+    }
+    if needed(NEED_PYTHON, steps) && process::python().is_err() {
+        packages.extend(["python3", "python3-venv"]);
+    }
+    if !packages.is_empty() {
+        println!("== installing {}", packages.join(" "));
+        apt_get(&["update", "-q"])?;
+        apt_get(&[&["install", "-qy", "--no-install-recommends"], &packages[..]].concat())?;
+    }
+    if needed(NEED_NODE, steps) && check_node().is_err() {
+        let prefix = node_prefix().display().to_string();
+        let package = format!("{}@{NODE_FALLBACK}", node_package());
+        run("npm", &["install", "--prefix", &prefix, "--no-audit", "--no-fund", "--no-save", &package])?;
+    }
+    Ok(())
+}
+
+fn apt_get(arguments: &[&str]) -> Result<()> {
+    let line = [&["env", "DEBIAN_FRONTEND=noninteractive", "apt-get"], arguments].concat();
+    let is_root = checked(command("id").arg("-u"))?.trim() == "0";
+    let result = if is_root { run(line[0], &line[1..]) } else { run("sudo", &line) };
+    result.context("--install needs apt-get, and root or sudo. Without the flag, the missing tools are listed")
+}
+
+fn check_node() -> Result<()> {
+    let output = command("node").arg("--version").output();
+    let version = output.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned()).unwrap_or_default();
+    let mut numbers = version.trim_start_matches('v').split('.').map_while(|number| number.parse::<u32>().ok());
+    let found = (numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default());
+    if found < NODE_MIN {
+        let (major, minor) = NODE_MIN;
+        let found = if version.is_empty() { "none" } else { version.as_str() };
+        bail!("Node.js {major}.{minor} or later is needed; found {found}");
+    }
     Ok(())
 }

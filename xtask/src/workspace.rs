@@ -1,6 +1,7 @@
 //! One build of the workspace for all steps of the gate, and the runner of its test binaries.
 
-use crate::process::{command, run};
+use crate::interop::target;
+use crate::process::{command, root};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
@@ -12,7 +13,7 @@ use std::time::Instant;
 const PARALLEL_BINARIES: usize = 2;
 
 /// A compiled test harness.
-pub struct TestBinary {
+struct TestBinary {
     name: String,
     executable: String,
     package: PathBuf,
@@ -37,32 +38,52 @@ impl TestBinary {
         let output = command(&self.executable).current_dir(&self.package).output().context(name.clone())?;
         let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
         println!("-- finished {name} in {} s{stdout}{stderr}", begun.elapsed().as_secs());
-        ensure!(output.status.success(), "{name}: {}", output.status);
+        let failed = stdout.lines().filter_map(|line| line.strip_prefix("test ")?.strip_suffix(" ... FAILED"));
+        ensure!(output.status.success(), "{name}: {} {:?}", output.status, Vec::from_iter(failed));
         Ok(())
     }
 }
 
 /// Builds programs, extension and tests together. Any other selection resolves other features and compiles again.
-pub fn build() -> Result<Vec<TestBinary>> {
+pub fn build() -> Result<()> {
+    let messages = compile(&["--locked", "--workspace", "--lib"])?;
+    Ok(std::fs::write(messages_path(), messages)?)
+}
+
+/// Runs the test binaries of the last [`build`]. It does not call cargo, which another step may have locked.
+pub fn test() -> Result<()> {
+    run_tests(&std::fs::read(messages_path()).context("run the step `build` first")?)
+}
+
+/// Builds and runs the tests of the crates that these cargo arguments select.
+pub fn test_selection(selection: &[&str]) -> Result<()> {
+    run_tests(&compile(selection)?)
+}
+
+fn messages_path() -> PathBuf {
+    root().join(target()).join("debug/build-messages.json")
+}
+
+/// Returns cargo's JSON messages, which name the test binaries.
+fn compile(selection: &[&str]) -> Result<Vec<u8>> {
     let output = command("cargo")
-        .args(["build", "--locked", "--workspace", "--lib", "--bins", "--tests"])
-        .arg("--message-format=json-render-diagnostics")
+        .args(["build", "--bins", "--tests", "--message-format=json-render-diagnostics"])
+        .args(selection)
         .stderr(Stdio::inherit())
         .output()
         .context("cargo could not be started")?;
     ensure!(output.status.success(), "the build failed");
-    let messages: Result<Vec<Value>, _> = serde_json::Deserializer::from_slice(&output.stdout).into_iter().collect();
-    Ok(messages?.iter().filter_map(TestBinary::of).collect())
+    Ok(output.stdout)
 }
 
-/// Runs all test binaries and doc tests, even after a failure.
-pub fn test() -> Result<()> {
-    let mut binaries = build()?;
+/// Runs all test binaries, even after a failure.
+fn run_tests(messages: &[u8]) -> Result<()> {
+    let messages: Result<Vec<Value>, _> = serde_json::Deserializer::from_slice(messages).into_iter().collect();
+    let mut binaries: Vec<_> = messages?.iter().filter_map(TestBinary::of).collect();
     ensure!(!binaries.is_empty(), "cargo reported no test binaries");
     // The slowest start first.
     binaries.sort_by_key(|binary| (binary.name != "e2e", !binary.integration, binary.name.clone()));
-    let mut failures = run_all(&binaries);
-    failures.extend(run("cargo", &["test", "--locked", "--workspace", "--doc"]).err().map(|error| error.to_string()));
+    let failures = run_all(&binaries);
     ensure!(failures.is_empty(), "tests failed:\n{}", failures.join("\n"));
     Ok(())
 }

@@ -1,0 +1,21 @@
+//! Checks that the crates meant for other programs keep their released Rust API.
+
+use crate::process::{command, run};
+use anyhow::{Result, ensure};
+
+/// The commit of the latest release.
+const RELEASED: &str = "fb1ec17";
+
+const LIBRARIES: [&str; 4] = ["highwater-client", "highwater-sqlite", "highwater-repo", "highwater-consumer"];
+
+/// Compares with `baseline`, or with the latest release.
+pub fn check(baseline: Option<&str>) -> Result<()> {
+    let installed = command("cargo").args(["semver-checks", "--version"]).output()?.status.success();
+    ensure!(installed, "cargo-semver-checks is missing: cargo install --locked cargo-semver-checks");
+    // Without a release type, version 0.x would permit any break.
+    let mut arguments = vec!["semver-checks", "--release-type=minor", "--baseline-rev", baseline.unwrap_or(RELEASED)];
+    for name in LIBRARIES {
+        arguments.extend(["--package", name]);
+    }
+    run("cargo", &arguments)
+}

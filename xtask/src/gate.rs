@@ -5,8 +5,11 @@ use crate::schedule::Lane::{Background, Exclusive, Shared};
 use crate::schedule::{self, State, Step};
 use crate::{console, dist, interop, packages, tools, workspace};
 use anyhow::{Context as _, Result, bail, ensure};
+use serde_json::Value;
+use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
+use std::process::Stdio;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
@@ -144,15 +147,37 @@ fn downloads() -> Result<()> {
     dist::python().map(drop)
 }
 
+/// Fails on any warning. `-D warnings` would stop at the first crate that has one, and hide those of its dependents.
 fn lints() -> Result<()> {
-    let selection = ["--workspace", "--all-targets", FUZZ_TARGETS, "--locked", "--keep-going", "--quiet"];
-    run("cargo", &[&["clippy"], &selection[..], &["--", "-D", "warnings"]].concat())
+    let arguments = ["clippy", "--workspace", "--all-targets", FUZZ_TARGETS, "--locked", "--keep-going", "--quiet"];
+    let output =
+        process::command("cargo").args(arguments).arg("--message-format=json").stderr(Stdio::inherit()).output()?;
+    let findings = diagnostics(&output.stdout)?;
+    ensure!(findings.is_empty(), "clippy has {} findings\n{}", findings.len(), String::from_iter(findings));
+    ensure!(output.status.success(), "cargo clippy ended with {}", output.status);
+    Ok(())
 }
 
-/// `--examples` turns on the dev-dependencies' features, so cargo reuses the dependencies that `lints` checked.
+/// The distinct warnings and errors in cargo's JSON messages.
+fn diagnostics(messages: &[u8]) -> Result<BTreeSet<String>> {
+    let mut found = BTreeSet::new();
+    for message in serde_json::Deserializer::from_slice(messages).into_iter::<Value>() {
+        found.extend(message?["message"]["rendered"].as_str().map(str::to_owned));
+    }
+    Ok(found)
+}
+
+/// Rustdoc needs every crate checked first. With the features (`--examples` adds those of the tests) and the compiler
+/// wrapper of `lints`, cargo reuses that step's work.
 fn docs() -> Result<()> {
-    let arguments = "doc --workspace --lib --bins --examples --no-deps --locked --keep-going --quiet".split(' ');
-    let status = process::command("cargo").args(arguments).env("RUSTDOCFLAGS", "-D warnings").status()?;
+    let sysroot = process::checked(process::command("rustc").arg("--print=sysroot"))?;
+    let clippy = Path::new(sysroot.trim()).join("bin/clippy-driver");
+    let mut cargo = process::command("cargo");
+    cargo.args("doc --workspace --lib --bins --examples --no-deps --locked --keep-going --quiet".split(' '));
+    if clippy.exists() {
+        cargo.env("RUSTC_WORKSPACE_WRAPPER", clippy).env("CLIPPY_ARGS", "");
+    }
+    let status = cargo.env("RUSTDOCFLAGS", "-D warnings").status()?;
     ensure!(status.success(), "cargo doc ended with {status}");
     Ok(())
 }
@@ -179,6 +204,13 @@ mod tests {
         assert_eq!(selected(&["lints", "format"]), ["format", "lints"]);
         assert_eq!(selected(&[]).len(), STEPS.len());
         assert!(select(&["typo"]).is_err());
+    }
+
+    #[test]
+    fn warning_of_two_targets_is_one_finding() {
+        let warning = r#"{"reason": "compiler-message", "message": {"level": "warning", "rendered": "unused"}}"#;
+        let messages = [warning, r#"{"reason": "compiler-artifact"}"#, warning].join("\n");
+        assert_eq!(diagnostics(messages.as_bytes()).expect("JSON"), BTreeSet::from(["unused".to_owned()]));
     }
 
     #[test]

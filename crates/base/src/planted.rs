@@ -65,6 +65,12 @@ pub enum Bug {
     EmptyCopyVotes,
     /// A restarted primary resumes its epoch.
     ResumeEpoch,
+    /// A Raft replica applies a membership change without storing that it is committed.
+    UnpersistedMembership,
+    /// `cluster recover` lists the spools from the control entries that are known to be committed, and no others.
+    RecoverOmitsSpools,
+    /// Replicas do not compare their histories.
+    UncheckedHistory,
 }
 
 #[cfg(feature = "planted")]

@@ -137,6 +137,10 @@ pub struct Group {
     queued: Vec<eraftpb::Entry>,
     /// The leader's log begins after this index, which this replica does not have.
     snapshot_needed: Option<u64>,
+    /// Committed entries from a membership change on. They are handed out once their commit index is durable.
+    withheld: Vec<Entry>,
+    /// The batch that stores that commit index.
+    batch_membership: u64,
 }
 
 impl Group {
@@ -208,6 +212,8 @@ impl Group {
             batch_vote: 0,
             queued: Vec::new(),
             snapshot_needed: None,
+            withheld: Vec::new(),
+            batch_membership: 0,
         };
         group.settle();
         Ok(group)
@@ -317,6 +323,11 @@ impl Group {
             || self.raw.has_ready()
             || !self.reads_lost.is_empty()
             || !self.proposals_lost.is_empty()
+            || !self.withheld.is_empty() && self.membership_is_durable()
+    }
+
+    fn membership_is_durable(&self) -> bool {
+        self.batches.front().is_none_or(|first| *first > self.batch_membership)
     }
 
     /// Takes what the host has to do. Call it until [`Self::has_ready`] is false.
@@ -327,9 +338,39 @@ impl Group {
             proposals_lost: std::mem::take(&mut self.proposals_lost),
             ..Ready::default()
         };
-        if !self.raw.has_ready() {
-            return ready;
+        if self.membership_is_durable() {
+            ready.committed = std::mem::take(&mut self.withheld);
         }
+        if self.raw.has_ready() {
+            self.take_raw_ready(&mut ready);
+        }
+        for entry in &ready.committed {
+            match self.proposals.remove(&entry.index) {
+                Some(term) if term != entry.term => ready.proposals_lost.push(entry.index),
+                _ => {}
+            }
+        }
+        ready
+    }
+
+    /// Hands out or withholds committed entries, and returns whether they include a membership change.
+    ///
+    /// A replica that restarts without the commit index of such a change goes back to the members before it, and a majority
+    /// of the new members may then be unable to elect a leader.
+    fn sort_committed(&mut self, entries: Vec<eraftpb::Entry>, ready: &mut Ready) -> bool {
+        let mut membership = false;
+        for entry in entries.into_iter().map(Entry::from_raft) {
+            membership |= entry.kind == EntryKind::Membership && !active(Bug::UnpersistedMembership);
+            if membership || !self.withheld.is_empty() {
+                self.withheld.push(entry);
+            } else {
+                ready.committed.push(entry);
+            }
+        }
+        membership
+    }
+
+    fn take_raw_ready(&mut self, ready: &mut Ready) {
         let mut raw = self.raw.ready();
         self.batch_latest = raw.number();
         if let Some(state) = raw.hs() {
@@ -340,7 +381,10 @@ impl Group {
         }
         // The library reads entries back from the log before they are durable, so they go there first.
         self.raw.mut_store().append(raw.entries());
-        ready.committed = raw.take_committed_entries().into_iter().map(Entry::from_raft).collect();
+        let membership = self.sort_committed(raw.take_committed_entries(), ready);
+        if membership {
+            (self.batch_membership, self.hard_state_owed) = (self.batch_latest, true);
+        }
         let notices = raw.messages().iter().filter(|message| message.get_msg_type() == MessageType::MsgSnapshot);
         let notified: Vec<u64> = notices.map(|message| message.to).collect();
         ready.messages = raw.take_messages().into_iter().map(Message::from_raft).collect();
@@ -352,9 +396,9 @@ impl Group {
                 ready.reads.push(ReadConfirmed { context, index: state.index });
             }
         }
-        if raw.must_sync() && !(active(Bug::UnsyncedVote) && raw.entries().is_empty()) {
+        if membership || raw.must_sync() && !(active(Bug::UnsyncedVote) && raw.entries().is_empty()) {
             let entries: Vec<_> = raw.take_entries().into_iter().map(Entry::from_raft).collect();
-            // A commit index alone is not worth a write: it goes with the next batch. There it stays below the batch's
+            // Any other commit index is not worth a write: it goes with the next batch. There it stays below the batch's
             // own entries, which a crash may tear off behind it.
             let owed = std::mem::take(&mut self.hard_state_owed);
             let commit_max = entries.first().map_or(u64::MAX, |first| first.index - 1);
@@ -377,13 +421,6 @@ impl Group {
             ready.messages.append(&mut ready.messages_persisted);
             self.raw.on_persist_ready(self.batch_latest);
         }
-        for entry in &ready.committed {
-            match self.proposals.remove(&entry.index) {
-                Some(term) if term != entry.term => ready.proposals_lost.push(entry.index),
-                _ => {}
-            }
-        }
-        ready
     }
 
     /// Notes that the batch `number`, and every one before it, is durable.

@@ -244,3 +244,24 @@ fn a_noop_keeps_its_kind_on_the_wire() {
     assert_eq!(Entry::decode(9, record).map(|e| e.kind), Ok(EntryKind::Noop));
     assert!(Entry::decode(9, Entry::record(EntryKind::Noop, 3, b"x")).is_err());
 }
+
+#[test]
+fn a_membership_change_is_applied_only_after_its_commit_index_is_durable() {
+    let log = RecoveredLog::new(Base::bootstrap(NodeId(1)));
+    let group = Group::open(NodeId(1), log, GroupOptions::default(), &mut SplitMix::new(1)).expect("valid");
+    let node = Node { group, applied: vec![], lost: vec![], reads: vec![], reads_lost: vec![] };
+    let mut cluster = Cluster { nodes: [(1, node)].into(), cut: vec![] };
+    cluster.tick_until(|c| c.leader().is_some());
+    let group = cluster.group(1);
+    group.propose_membership(highwater_consensus::MembershipChange::Learner(NodeId(2))).expect("leads");
+    let stored = group.ready().batch.expect("the entry");
+    group.persisted(stored.number);
+
+    let ready = group.ready();
+    let commit = ready.batch.expect("the commit index");
+    assert_eq!(commit.hard_state.map(|state| state.commit), Some(stored.entries[0].index));
+    assert!(ready.committed.is_empty() && !group.has_ready());
+    group.persisted(commit.number);
+    assert!(group.has_ready());
+    assert_eq!(group.ready().committed, stored.entries);
+}

@@ -14,6 +14,7 @@ mod sizes;
 #[cfg(test)]
 mod tidy;
 mod tools;
+mod upgrade;
 mod workspace;
 
 use anyhow::{Result, bail};
@@ -30,6 +31,7 @@ usage: cargo xtask <command>
           --cluster runs it through each of three nodes
   clients the programs on published clients, all or those whose names contain a word
   chaos   check histories of a cluster under faults; --minutes N, 20 by default
+  upgrade upgrade a cluster of the previous release under load; --from DIRECTORY holds a build of it
   bench   all|streams|growth|cluster|queues|pds [--only ROW] [--seconds N], on builds with the dist profile
           databases [--from DIRECTORY]: the extension beside stock SQLite and Litestream
           bindings [--from DIRECTORY]: what the Python and Node.js packages add to a commit and to synced()
@@ -67,6 +69,7 @@ fn run() -> Result<()> {
         }
         ["chaos"] => process::chaos("20"),
         ["chaos", "--minutes", minutes] if minutes.parse::<u32>().is_ok() => process::chaos(minutes),
+        ["upgrade", rest @ ..] => upgrade::check(rest),
         ["dist", rest @ ..] => dist::release(rest),
         ["packages"] => tools::check(&["packages"]).and_then(|()| packages::test()),
         ["install-test"] => packages::install_from_git("release"),

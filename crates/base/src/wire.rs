@@ -21,9 +21,18 @@ pub fn encode<T: Serialize + ?Sized>(prefix: &[u8], value: &T) -> Vec<u8> {
 /// # Errors
 /// `Short`, `Trailing` or `Invalid`.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
+    match decode_prefix(bytes)? {
+        (value, []) => Ok(value),
+        (_, rest) => Err(DecodeError::Trailing(rest.len())),
+    }
+}
+
+/// Decodes one value, and returns it with the bytes after it.
+/// # Errors
+/// `Short` or `Invalid`.
+pub fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), DecodeError> {
     match postcard::take_from_bytes(bytes) {
-        Ok((value, [])) => Ok(value),
-        Ok((_, rest)) => Err(DecodeError::Trailing(rest.len())),
+        Ok(decoded) => Ok(decoded),
         Err(postcard::Error::DeserializeUnexpectedEnd) => Err(DecodeError::Short),
         Err(_) => Err(DecodeError::Invalid("value")),
     }

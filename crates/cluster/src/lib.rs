@@ -13,6 +13,7 @@
 //! - [`election`]: how the control leader elects primaries and replaces copies
 //! - [`lease`]: a node's time-limited right to act as a primary
 //! - [`membership`]: the next membership change or leadership transfer of a Raft group
+//! - [`version`]: versions of the peer protocol
 //!
 //! # Invariants
 //! A replica ID names one continuous history of votes and entries. Storage that is lost or rolled back gets a new ID.
@@ -29,6 +30,7 @@ mod rejection;
 pub mod report;
 pub mod spool;
 pub mod topology;
+pub mod version;
 
 pub use peers::Peers;
 pub use rejection::Rejection;

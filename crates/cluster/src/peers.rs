@@ -1,6 +1,7 @@
 //! Liveness, leader routing and rollback detection, from the nodes' reports.
 
 use crate::report::{NodeReport, ReplicaId, ReplicaReport};
+use crate::version::OLDEST;
 use std::collections::BTreeMap;
 
 /// Milliseconds of silence after which a node counts as down.
@@ -90,6 +91,12 @@ impl Peers {
     #[must_use]
     pub fn is_up(&self, node: u64) -> bool {
         self.get(node).is_some_and(|peer| peer.up_since.is_some())
+    }
+
+    /// Whether a node is up and supports a protocol version.
+    #[must_use]
+    pub fn supports(&self, node: u64, version: u16) -> bool {
+        self.is_up(node) && self.get(node).is_some_and(|peer| version <= peer.report.v3.version.max(OLDEST))
     }
 
     /// The nodes that are up.

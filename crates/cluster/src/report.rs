@@ -1,5 +1,7 @@
 //! What each node tells the others, several times a second.
 
+use highwater_base::codec::DecodeError;
+use highwater_base::wire;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -59,7 +61,14 @@ pub struct ReplicaReport {
     pub successor: Option<ReplicaId>,
     /// Retiring copies on which, a primary knows, no acknowledged write depends.
     pub dispensable: Vec<ReplicaId>,
+    /// Fields of protocol version 3.
+    #[serde(skip)]
+    pub v3: ReplicaReportV3,
 }
+
+/// What protocol version 3 adds to a [`ReplicaReport`]. The default for an older peer.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaReportV3 {}
 
 impl ReplicaReport {
     /// Voters and learners.
@@ -83,6 +92,40 @@ pub struct NodeReport {
     pub rolled_back: Vec<(u64, u32, ReplicaId)>,
     /// From the control leader: the latest lease renewals.
     pub grants: Grants,
+    /// Fields of protocol version 3.
+    #[serde(skip)]
+    pub v3: NodeReportV3,
+}
+
+/// What protocol version 3 adds to a [`NodeReport`]. The default for an older peer.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeReportV3 {
+    /// The newest protocol version that the node supports.
+    pub version: u16,
+}
+
+impl NodeReport {
+    /// Encodes the fields of version 3, which the report's own encoding omits, after `prefix`.
+    #[must_use]
+    pub fn encode_v3(&self, prefix: &[u8]) -> Vec<u8> {
+        let replicas = Vec::from_iter(self.replicas.values().map(|replica| &replica.v3));
+        wire::encode(prefix, &(&self.v3, replicas))
+    }
+
+    /// Reads what [`Self::encode_v3`] wrote.
+    /// # Errors
+    /// The decoder's, or `Invalid` if the fields belong to another report.
+    pub fn decode_v3(&mut self, bytes: &[u8]) -> Result<(), DecodeError> {
+        let (node, replicas): (NodeReportV3, Vec<ReplicaReportV3>) = wire::decode(bytes)?;
+        if replicas.len() != self.replicas.len() {
+            return Err(DecodeError::Invalid("replica count"));
+        }
+        self.v3 = node;
+        for (replica, v3) in self.replicas.values_mut().zip(replicas) {
+            replica.v3 = v3;
+        }
+        Ok(())
+    }
 }
 
 /// Lease renewals that a majority of the control group has confirmed.

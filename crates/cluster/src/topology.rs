@@ -1,9 +1,11 @@
 //! The nodes of a cluster and the placement of its groups: a state machine of the control group.
 
+use crate::peers::Peers;
 use crate::placement::{REPLICAS, rebalance};
 use crate::rejection::Rejection;
 use crate::report::ReplicaId;
 use crate::spool::{SpoolChange, Spools};
+use crate::version::{NEWEST, OLDEST, V3};
 use highwater_base::codec::DecodeError;
 use highwater_base::wire;
 use serde::{Deserialize, Serialize};
@@ -14,6 +16,9 @@ pub const NODES_MAX: usize = 32;
 
 /// The format version, with a high bit that tells these records from commands about keys and accounts.
 pub const TAG: [u8; 2] = 0x8001_u16.to_le_bytes();
+
+/// The tag of a stored topology that includes [`TopologyV3`].
+const TAG_V3: [u8; 2] = 0x8002_u16.to_le_bytes();
 
 /// A node's part in the cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,6 +73,24 @@ pub enum Change {
     Drained(u64),
     /// Changes a spool or the place of a queue.
     Spool(SpoolChange),
+    /// Records that every member supports this protocol version. It cannot be undone.
+    RaiseVersion(u16),
+}
+
+impl Change {
+    /// The protocol version that every node must support before this is proposed.
+    #[must_use]
+    pub fn version(&self) -> u16 {
+        match self {
+            Self::Init { .. }
+            | Self::Join(_)
+            | Self::Replace(..)
+            | Self::Drain { .. }
+            | Self::Drained(_)
+            | Self::Spool(_) => OLDEST,
+            _ => V3,
+        }
+    }
 }
 
 /// The nodes that should hold a partition.
@@ -103,6 +126,16 @@ pub struct Topology {
     pub pds_node: u64,
     /// Spools and their queues.
     pub spools: Spools,
+    /// Fields of protocol version 3.
+    #[serde(skip)]
+    pub v3: TopologyV3,
+}
+
+/// What protocol version 3 adds to the [`Topology`]. It stays at its default until every node supports that version.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopologyV3 {
+    /// The protocol version that every member supports; 0 until it is first raised.
+    pub version: u16,
 }
 
 /// Decodes a [`Topology`] or a [`Change`] that was encoded after [`TAG`].
@@ -116,6 +149,53 @@ pub fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeE
 }
 
 impl Topology {
+    /// What a member assumes until its control replica is open.
+    #[must_use]
+    pub fn unknown() -> Self {
+        let mut topology = Self::default();
+        topology.v3.version = OLDEST;
+        topology
+    }
+
+    /// The stored form, in the oldest format that holds it.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        if self.v3 == TopologyV3::default() {
+            wire::encode(&TAG, self)
+        } else {
+            wire::encode(&TAG_V3, &(self, &self.v3))
+        }
+    }
+
+    /// Reads the stored form.
+    /// # Errors
+    /// As [`decode`].
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let Some(rest) = bytes.strip_prefix(&TAG_V3) else { return decode(bytes) };
+        let (topology, v3): (Self, TopologyV3) = wire::decode(rest)?;
+        Ok(Self { v3, ..topology })
+    }
+
+    /// The protocol version that every node supports, whether it is up or not.
+    #[must_use]
+    pub fn version(&self) -> u16 {
+        let single_node = self.nodes.is_empty() && self.v3.version == 0;
+        if single_node { NEWEST } else { self.v3.version.max(OLDEST) }
+    }
+
+    /// Whether records and stored fields of a protocol version may be used.
+    #[must_use]
+    pub fn supports(&self, version: u16) -> bool {
+        version <= self.version()
+    }
+
+    /// The change that ends a rolling upgrade, once every member is up and runs this release or a later one.
+    #[must_use]
+    pub fn upgrade(&self, peers: &Peers) -> Option<Change> {
+        let due = !self.supports(NEWEST) && self.members().all(|(id, _)| peers.supports(id, NEWEST));
+        due.then_some(Change::RaiseVersion(NEWEST))
+    }
+
     /// Applies a change and returns the ID of what it changed.
     /// # Errors
     /// [`Rejection`].
@@ -128,6 +208,10 @@ impl Topology {
                 id
             }
             Change::Spool(change) => return self.spools.apply(change, &self.data_nodes()),
+            Change::RaiseVersion(version) => {
+                self.v3.version = self.v3.version.max(version);
+                return Ok(version.into());
+            }
             Change::Join(node) => self.join(node)?,
             Change::Replace(id, node) => {
                 let Node { witness, state, .. } = *self.member(id)?;
@@ -238,7 +322,32 @@ pub fn check_node(node: &Node) -> Result<(), Rejection> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::report::NodeReport;
     use crate::spool::{Decision, Elected};
+
+    #[test]
+    fn the_version_rises_only_when_every_member_is_up_and_upgraded() {
+        let node = |id: u64| Node { peer_address: format!("n{id}:4439"), ..Node::default() };
+        let report = |version| {
+            let mut report = NodeReport::default();
+            report.v3.version = version;
+            Some(report)
+        };
+        let (mut topology, mut peers) = (Topology::default(), Peers::default());
+        assert!(topology.supports(NEWEST) && !Topology::unknown().supports(V3));
+        topology.apply(Change::Init { id: 1, node: node(1), groups: 1 }).expect("accepted");
+        topology.apply(Change::Join(node(2))).expect("accepted");
+        peers.admit(1, 1, report(NEWEST), 0);
+        assert_eq!(topology.upgrade(&peers), None, "node 2 is down");
+        peers.admit(2, 1, report(0), 0);
+        assert_eq!(topology.upgrade(&peers), None, "node 2 runs 0.1.0");
+        assert!(!topology.supports(V3) && topology.encode().starts_with(&TAG));
+
+        peers.admit(2, 1, report(NEWEST), 0);
+        topology.apply(topology.upgrade(&peers).expect("due")).expect("accepted");
+        assert!(topology.supports(NEWEST) && topology.upgrade(&peers).is_none());
+        assert_eq!(Topology::decode(&topology.encode()), Ok(topology));
+    }
 
     #[test]
     fn changes_and_their_result_keep_the_bytes_of_version_1() {

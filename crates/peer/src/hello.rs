@@ -6,8 +6,14 @@ use std::io::{self, Read};
 const MAGIC: &[u8; 6] = b"HWPEER";
 const CLUSTER_ID_BYTES: usize = 64;
 
-/// The version of the peer protocol, including what the frames contain.
-pub const VERSION: u16 = 2;
+/// The newest version of the peer protocol, including what the frames contain.
+pub const VERSION: u16 = 3;
+
+/// The oldest version that this release accepts.
+pub const VERSION_OLDEST: u16 = 2;
+
+/// The cluster ID's padding ends with a zero byte and the newest version. Version 2 ignores what follows the zero.
+const NEWEST_AT: usize = Hello::BYTES - 2;
 
 /// A connection's traffic. Large responses must not delay heartbeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,8 +27,10 @@ pub enum Channel {
 /// Who is speaking to whom.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hello {
-    /// The sender's protocol version.
+    /// The oldest protocol version that the sender accepts. A node of version 2 requires that this equals its own.
     pub version: u16,
+    /// The newest version that the sender supports.
+    pub newest: u16,
     /// The sender's cluster.
     pub cluster_id: String,
     /// The sending node.
@@ -44,6 +52,10 @@ impl Hello {
         writer.raw(MAGIC).u16(self.version).u64(self.from).u64(self.to).bool(self.channel == Channel::Calls);
         writer.raw(self.cluster_id.as_bytes());
         let mut bytes = writer.into_vec();
+        if bytes.len() < NEWEST_AT {
+            bytes.resize(NEWEST_AT, 0);
+            bytes.extend_from_slice(&self.newest.to_le_bytes());
+        }
         bytes.resize(Self::BYTES, 0);
         bytes
     }
@@ -70,13 +82,21 @@ impl Hello {
         let channel = if reader.bool()? { Channel::Calls } else { Channel::Replication };
         let id = reader.raw(CLUSTER_ID_BYTES)?;
         let cluster_id = id.iter().copied().take_while(u8::is_ascii_graphic).map(char::from).collect();
-        Ok(Self { version, cluster_id, from, to, channel })
+        let newest = match id[..] {
+            [.., 0, low, high] => u16::from_le_bytes([low, high]).max(version),
+            _ => version,
+        };
+        Ok(Self { version, newest, cluster_id, from, to, channel })
     }
 
-    /// Checks the other side's greeting against this one.
-    pub(crate) fn check(&self, other: &Self) -> io::Result<()> {
-        let mismatch = if other.version != self.version {
-            format!("wrong version: it speaks peer protocol {}, and this node speaks {}", other.version, self.version)
+    /// Checks the other side's greeting against this one, and returns the newest version that both support.
+    pub(crate) fn check(&self, other: &Self) -> io::Result<u16> {
+        let common = self.newest.min(other.newest);
+        let mismatch = if common < self.version.max(other.version) {
+            format!(
+                "wrong version: it supports peer protocol {} to {}, and this node {} to {}. Upgrade the older node",
+                other.version, other.newest, self.version, self.newest
+            )
         } else if other.cluster_id != self.cluster_id {
             format!("wrong cluster id: it belongs to {}, and this node to {}", other.cluster_id, self.cluster_id)
         } else if other.from != self.to || other.from == self.from {
@@ -84,8 +104,34 @@ impl Hello {
         } else if other.to != self.from {
             format!("wrong node id: it expects node {} here, and this is node {}", other.to, self.from)
         } else {
-            return Ok(());
+            return Ok(common);
         };
         Err(io::Error::other(mismatch))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hello(from: u64, version: u16, newest: u16) -> Hello {
+        Hello { version, newest, cluster_id: "hw-1".into(), from, to: 3 - from, channel: Channel::Calls }
+    }
+
+    #[test]
+    fn peers_use_the_newest_common_version() {
+        for (own, other, expected) in [((2, 3), (2, 2), Some(2)), ((2, 3), (3, 4), Some(3)), ((3, 3), (2, 2), None)] {
+            let (own, other) = (hello(1, own.0, own.1), hello(2, other.0, other.1));
+            let received = Hello::read(&mut &other.encode()[..]).expect("a greeting");
+            assert_eq!((own.check(&received).ok(), other.check(&own).ok()), (expected, expected));
+        }
+    }
+
+    #[test]
+    fn the_greeting_differs_from_version_2_only_in_its_padding() {
+        let mut old = b"HWPEER\x02\0\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x01hw-1".to_vec();
+        old.resize(89, 0);
+        assert_eq!(Hello::read(&mut &old[..]).expect("a greeting"), hello(1, 2, 2));
+        assert_eq!(hello(1, 2, 3).encode(), [&old[..87], &[3, 0]].concat());
     }
 }

@@ -5,7 +5,8 @@
 //! connection per peer and [`Channel`], and only sends on it.
 //!
 //! # Modules
-//! - [`hello`]: the greeting that names version, cluster and nodes
+//! - [`hello`]: the greeting that names the cluster and nodes, and negotiates the version
+//! - `identity`: this node's greeting and certificates
 //! - `tls`: certificates derived from the cluster secret
 //! - `outbound`: a reconnecting sender with a bounded buffer
 //! - `inbound`: the receiver of one connection
@@ -19,6 +20,7 @@
 //! What the frames contain.
 
 pub mod hello;
+mod identity;
 mod inbound;
 mod outbound;
 mod tls;

@@ -3,10 +3,11 @@
 //! A caller writes small amounts itself, without blocking, which saves a thread wake-up. The link's thread writes the rest.
 
 use crate::hello::{Channel, Hello};
+use crate::identity::{Identity, SharedIdentity};
 use crate::inbound::{FRAME_BYTES_MAX, Receiver};
 use crate::tls::{self, TIMEOUT};
 use bytes::{Buf as _, Bytes};
-use rustls::{ClientConfig, ClientConnection, Stream};
+use rustls::{ClientConnection, Stream};
 use socket2::SockRef;
 use std::collections::VecDeque;
 use std::io::{self, Read as _, Write as _};
@@ -31,6 +32,7 @@ pub struct LinkStatus {
 /// An established connection. The thread that writes takes it out of the link's state.
 struct Session {
     socket: Arc<TcpStream>,
+    version: u16,
     tls: ClientConnection,
     plain: Vec<u8>,
     encrypted: Vec<u8>,
@@ -59,6 +61,8 @@ impl Session {
 struct State {
     /// Present while connected.
     socket: Option<Arc<TcpStream>>,
+    /// The protocol version of the latest connection.
+    version: u16,
     session: Option<Box<Session>>,
     queue: VecDeque<Bytes>,
     queued_bytes: usize,
@@ -99,7 +103,8 @@ impl State {
 
 pub(crate) struct Link {
     pub address: String,
-    hello: Hello,
+    node: u64,
+    channel: Channel,
     state: Mutex<State>,
     wake: Condvar,
 }
@@ -107,13 +112,13 @@ pub(crate) struct Link {
 impl Link {
     pub fn start(
         address: String,
-        hello: Hello,
-        config: Arc<ClientConfig>,
+        (node, channel): (u64, Channel),
+        identity: SharedIdentity,
         receiver: Arc<dyn Receiver>,
     ) -> io::Result<Arc<Self>> {
-        let link = Arc::new(Self { address, hello, state: Mutex::default(), wake: Condvar::new() });
+        let link = Arc::new(Self { address, node, channel, state: Mutex::default(), wake: Condvar::new() });
         let of_thread = Arc::clone(&link);
-        std::thread::Builder::new().name("peer-send".to_owned()).spawn(move || of_thread.run(&config, &*receiver))?;
+        std::thread::Builder::new().name("peer-send".to_owned()).spawn(move || of_thread.run(&identity, &*receiver))?;
         Ok(link)
     }
 
@@ -123,6 +128,11 @@ impl Link {
 
     pub fn status(&self) -> LinkStatus {
         self.state().status.clone()
+    }
+
+    pub fn version(&self) -> Option<u16> {
+        let state = self.state();
+        state.socket.is_some().then_some(state.version)
     }
 
     pub fn stop(&self) {
@@ -137,7 +147,7 @@ impl Link {
     }
 
     pub fn send(&self, frame: Bytes) -> bool {
-        let limit = if self.hello.channel == Channel::Calls { 128 << 20 } else { 32 << 20 };
+        let limit = if self.channel == Channel::Calls { 128 << 20 } else { 32 << 20 };
         // Heartbeats and error responses still fit after bulk data has filled the buffer.
         let limit = if frame.len() <= 4 << 10 { limit + FRAME_BYTES_MAX } else { limit };
         let mut state = self.state();
@@ -177,20 +187,21 @@ impl Link {
         state
     }
 
-    fn run(&self, config: &Arc<ClientConfig>, receiver: &dyn Receiver) {
+    fn run(&self, identity: &SharedIdentity, receiver: &dyn Receiver) {
         let mut pause_ms = 0;
         while !self.state().stopped {
-            match self.connect(config) {
+            let identity = identity.lock().clone();
+            match self.connect(identity) {
                 Ok(session) => {
                     self.serve(session);
-                    receiver.closed(self.hello.to, self.hello.channel);
+                    receiver.closed(self.node, self.channel);
                     pause_ms = 0;
                 }
                 Err(error) => {
-                    let (node, address) = (self.hello.to, &self.address);
+                    let (node, address) = (self.node, &self.address);
                     let error = format!("cannot connect to node {node} at {address}: {error}");
                     let before = self.state().status.error.replace(error.clone());
-                    if before.as_ref() != Some(&error) && self.hello.channel == Channel::Replication {
+                    if before.as_ref() != Some(&error) && self.channel == Channel::Replication {
                         tracing::warn!(event = "peer_unreachable", node, "{error}");
                     }
                 }
@@ -200,7 +211,8 @@ impl Link {
         }
     }
 
-    fn connect(&self, config: &Arc<ClientConfig>) -> io::Result<Session> {
+    fn connect(&self, identity: Identity) -> io::Result<Session> {
+        let hello = Hello { to: self.node, channel: self.channel, ..identity.hello };
         let mut connected = Err(io::Error::other("the name has no address"));
         for address in self.address.to_socket_addrs()? {
             connected = connected.or_else(|_| TcpStream::connect_timeout(&address, Duration::from_secs(2)));
@@ -210,16 +222,16 @@ impl Link {
         socket.set_read_timeout(Some(TIMEOUT))?;
         socket.set_write_timeout(Some(TIMEOUT))?;
         SockRef::from(&socket).set_tcp_user_timeout(Some(TIMEOUT))?;
-        socket.write_all(&self.hello.encode())?;
-        self.hello.check(&Hello::read(&mut socket)?)?;
+        socket.write_all(&hello.encode())?;
+        hello.check(&Hello::read(&mut socket)?)?;
         let name = tls::NAME.try_into().map_err(io::Error::other)?;
-        let mut tls = ClientConnection::new(Arc::clone(config), name).map_err(io::Error::other)?;
+        let mut tls = ClientConnection::new(identity.client, name).map_err(io::Error::other)?;
         tls.set_buffer_limit(None);
         let mut stream = Stream::new(&mut tls, &mut socket);
-        stream.write_all(&self.hello.encode()).map_err(tls::explain)?;
-        self.hello.check(&Hello::read(&mut stream).map_err(tls::explain)?)?;
+        stream.write_all(&hello.encode()).map_err(tls::explain)?;
+        let version = hello.check(&Hello::read(&mut stream).map_err(tls::explain)?)?;
         socket.set_read_timeout(None)?;
-        Ok(Session { socket: Arc::new(socket), tls, plain: Vec::new(), encrypted: Vec::new() })
+        Ok(Session { socket: Arc::new(socket), version, tls, plain: Vec::new(), encrypted: Vec::new() })
     }
 
     /// Writes what callers leave, until the connection ends.
@@ -227,6 +239,7 @@ impl Link {
         let socket = Arc::clone(&session.socket);
         std::thread::scope(|scope| {
             let mut state = self.state();
+            state.version = session.version;
             (state.socket, state.session) = (Some(Arc::clone(&socket)), Some(Box::new(session)));
             state.status.error = None;
             // The peer sends nothing more, so the end of a read is the end of the connection.

@@ -1,11 +1,11 @@
 //! One node's listener and its links to the other nodes.
 
-use crate::hello::{Channel, Hello, VERSION};
+use crate::hello::{Channel, Hello, VERSION, VERSION_OLDEST};
+use crate::identity::{Identity, SharedIdentity};
 use crate::inbound::{self, Receiver};
 use crate::outbound::{Link, LinkStatus};
 use crate::tls;
 use bytes::Bytes;
-use rustls::{ClientConfig, ServerConfig};
 use socket2::SockRef;
 use std::collections::BTreeMap;
 use std::io;
@@ -28,10 +28,8 @@ struct Connections {
 
 /// A node's connections. They run until [`Transport::stop`].
 pub struct Transport {
-    own: Hello,
+    identity: SharedIdentity,
     listener: TcpListener,
-    client: Arc<ClientConfig>,
-    server: Arc<ServerConfig>,
     receiver: Arc<dyn Receiver>,
     connections: RwLock<Connections>,
     rejection_logged: Mutex<Option<Instant>>,
@@ -49,10 +47,17 @@ impl Transport {
         receiver: Arc<dyn Receiver>,
     ) -> io::Result<Arc<Self>> {
         let (client, server) = tls::configs(secret).map_err(io::Error::other)?;
-        let own =
-            Hello { version: VERSION, cluster_id: cluster_id.to_owned(), from: node, to: 0, channel: Channel::Calls };
+        let hello = Hello {
+            version: VERSION_OLDEST,
+            newest: VERSION,
+            cluster_id: cluster_id.to_owned(),
+            from: node,
+            to: 0,
+            channel: Channel::Calls,
+        };
+        let identity = SharedIdentity::new(Identity { hello, client, server });
         let (connections, rejection_logged) = Default::default();
-        let transport = Arc::new(Self { own, listener, client, server, receiver, connections, rejection_logged });
+        let transport = Arc::new(Self { identity, listener, receiver, connections, rejection_logged });
         let of_thread = Arc::clone(&transport);
         std::thread::Builder::new().name("peer-accept".to_owned()).spawn(move || of_thread.listen())?;
         Ok(transport)
@@ -77,17 +82,31 @@ impl Transport {
         for (&to, address) in addresses.iter().filter(|_| !*stopped) {
             for channel in [Channel::Replication, Channel::Calls] {
                 if let std::collections::btree_map::Entry::Vacant(entry) = links.entry((to, channel)) {
-                    let hello = Hello { to, channel, ..self.own.clone() };
                     entry.insert(Link::start(
                         address.clone(),
-                        hello,
-                        Arc::clone(&self.client),
+                        (to, channel),
+                        self.identity.clone(),
                         Arc::clone(&self.receiver),
                     )?);
                 }
             }
         }
         Ok(())
+    }
+
+    /// Rejects new connections of nodes that do not support this protocol version.
+    pub fn require_version(&self, version: u16) {
+        self.identity.lock().hello.version = version;
+    }
+
+    /// The protocol version negotiated with a node, while it is connected.
+    #[must_use]
+    pub fn version(&self, node: u64) -> Option<u16> {
+        let connections = self.read();
+        connections
+            .links
+            .range((node, Channel::Replication)..=(node, Channel::Calls))
+            .find_map(|(_, link)| link.version())
     }
 
     /// Queues a frame for the next flush. `false` means that it will never be sent.
@@ -156,7 +175,8 @@ impl Transport {
 
     fn serve(&self, socket: &Arc<TcpStream>) {
         let forget = || self.write().accepted.retain(|(other, _)| !Arc::ptr_eq(other, socket));
-        let (hello, tls) = match inbound::accept(socket, &self.own, Arc::clone(&self.server)) {
+        let identity = self.identity.lock().clone();
+        let (hello, tls) = match inbound::accept(socket, &identity.hello, identity.server) {
             Ok(accepted) => accepted,
             Err(error) => {
                 let mut logged = self.rejection_logged.lock().unwrap_or_else(PoisonError::into_inner);
@@ -226,6 +246,7 @@ mod tests {
             sent
         };
         until(|| send(&0).then_some(()));
+        assert_eq!(pair[0].version(2), Some(VERSION));
         let accepted = (1..200).take_while(send).count();
         assert!((31..100).contains(&accepted), "{accepted} MiB were accepted");
         assert!((0..=accepted).all(|number| inbox.recv_timeout(Duration::from_secs(30)) == Ok(frame(number))));
@@ -241,8 +262,9 @@ mod tests {
             let error = until(|| pair[0].status().remove(&2)?.error);
             assert!(error.contains(expected), "{error}");
             assert!(!pair[0].send(2, Channel::Calls, Bytes::from_static(b"x")) && !pair[1].hears(1, Channel::Calls));
-            let later = Hello { version: VERSION + 1, ..pair[1].own.clone() };
-            assert!(pair[0].own.check(&later).expect_err("differs").to_string().contains("wrong version"));
+            let own = pair[0].identity.lock().hello.clone();
+            let later = Hello { version: VERSION + 1, newest: VERSION + 1, ..own.clone() };
+            assert!(own.check(&later).expect_err("differs").to_string().contains("wrong version"));
             pair.iter().for_each(|transport| transport.stop());
         }
     }

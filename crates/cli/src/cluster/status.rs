@@ -84,6 +84,7 @@ pub fn print(status: &ClusterStatus, json: bool) -> Result<()> {
     output::table(&[
         ("cluster", format!("{} ({view})", status.cluster_id)),
         ("health", problem(status).unwrap_or_else(|| "healthy".into())),
+        ("protocol", status.protocol.to_string()),
         ("groups", status.groups.len().to_string()),
         ("voters", format!("{voters} per group{tolerance}")),
         ("spools", status.spools.len().to_string()),

@@ -24,7 +24,12 @@ impl Lab {
 
     /// With further flags for `lab up` and for `serve`.
     pub fn with(folder: &Path, up: &[&str], serve: &[&str]) -> Self {
-        let (dir, mut command) = (folder.join("lab"), program(env!("CARGO_BIN_EXE_highwater")));
+        Self::of(Path::new(env!("CARGO_BIN_EXE_highwater")), folder, up, serve)
+    }
+
+    /// Runs the lab with another executable. Each node starts from the file that is at that path then.
+    pub fn of(executable: &Path, folder: &Path, up: &[&str], serve: &[&str]) -> Self {
+        let (dir, mut command) = (folder.join("lab"), program(executable));
         command.args(["lab", "up", "--port", "0", "--dir", text(&dir)]).args(up).arg("--").args(serve);
         let log = std::fs::File::create(dir.with_extension("log")).expect("a log file");
         let process = command.env("HIGHWATER_GROUPS", "4").stdout(Stdio::piped()).stderr(log).spawn().expect("it runs");

@@ -6,8 +6,10 @@ use crate::api::json;
 use crate::api::snapshot::{ObjectLocated, SnapshotAnswer, SnapshotQuestion};
 use crate::api::{ControlAnswer, ReadAnswer, ReadRequest, Unavailable, WriteAnswer};
 use bytes::{Buf, Bytes};
+use highwater_base::codec::DecodeError;
 use highwater_base::wire;
 use highwater_base::{GroupId, Incarnation, Millis, Offset, OwnerId};
+use highwater_cluster::version::V3;
 use highwater_cluster::{Change, NodeReport, Rejection, ReplicaId, Topology, topology};
 use highwater_consensus::entry::ENTRY_HEADER_BYTES;
 use highwater_store::{
@@ -126,6 +128,29 @@ pub struct Packet {
 }
 
 impl Packet {
+    /// Encodes it for a peer. `version` gives the protocol version of the connection; only a report depends on it.
+    #[must_use]
+    pub fn encode(&self, version: impl FnOnce() -> Option<u16>) -> Vec<u8> {
+        let bytes = wire::encode(&[], self);
+        match &self.report {
+            Some(report) if version() >= Some(V3) => report.encode_v3(&bytes),
+            _ => bytes,
+        }
+    }
+
+    /// Reads a packet of any supported version.
+    /// # Errors
+    /// The decoder's.
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let (mut packet, rest): (Self, _) = wire::decode_prefix(bytes)?;
+        match &mut packet.report {
+            _ if rest.is_empty() => {}
+            Some(report) => report.decode_v3(rest)?,
+            None => return Err(DecodeError::Trailing(rest.len())),
+        }
+        Ok(packet)
+    }
+
     /// Its encoded replication messages, each with its partition.
     pub fn messages(&self) -> impl Iterator<Item = (u32, &Bytes)> {
         self.messages.iter().map(|envelope| (envelope.partition, &envelope.message))

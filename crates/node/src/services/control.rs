@@ -6,7 +6,7 @@ use crate::runtime::partition::Partition;
 use crate::runtime::replay::{Changes, StateMachine};
 use crate::runtime::service::{Applied, Context, Service};
 use bytes::Bytes;
-use highwater_base::{NodeId, wire};
+use highwater_base::NodeId;
 use highwater_cluster::election::Elections;
 use highwater_cluster::lease::Granter;
 use highwater_cluster::topology::{self, TAG, Topology};
@@ -33,7 +33,8 @@ impl ControlState {
             Ok(Keep::Resident)
         });
         let store = store.map_err(|error| format!("cannot open its store: {error}"))?;
-        let topology = if meta.is_empty() { Arc::default() } else { topology::decode(meta).map_err(corrupt)? };
+        let topology =
+            if meta.is_empty() { Arc::default() } else { Arc::new(Topology::decode(meta).map_err(corrupt)?) };
         Ok((Self { keys: Machine::load(objects).map_err(corrupt)?, topology, unpublished: true }, store))
     }
 
@@ -56,7 +57,7 @@ impl StateMachine for ControlState {
 
     fn checkpoint(&mut self) -> Changes {
         let unused = *self.topology == Topology::default();
-        (if unused { Bytes::new() } else { wire::encode(&TAG, &self.topology).into() }, self.keys.take_changed())
+        (if unused { Bytes::new() } else { self.topology.encode().into() }, self.keys.take_changed())
     }
 
     fn names_replicas(&self) -> bool {
@@ -112,7 +113,8 @@ impl<T> Control<T> {
         };
         let drained = topology.members().filter(|(id, node)| node.state == NodeState::Draining && empty(*id));
         let decisions = self.elections.decide(&topology.spools, groups, peers, now.monotonic, now.wall);
-        for change in drained.map(|(id, _)| Change::Drained(id)).chain(decisions.into_iter().map(Change::Spool)) {
+        let changes = drained.map(|(id, _)| Change::Drained(id)).chain(topology.upgrade(peers));
+        for change in changes.chain(decisions.into_iter().map(Change::Spool)) {
             partition.propose(Proposal::topology(&change).record, &mut None, uncommitted);
         }
     }

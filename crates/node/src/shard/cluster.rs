@@ -3,7 +3,8 @@
 use super::{Now, Output, Packet, Partition, Routes, ShardCore, Slot, Token};
 use crate::replication::Surroundings;
 use crate::runtime::input::Envelope;
-use highwater_cluster::{NodeReport, NodeState, Peers, Placement, Spool, Topology, lease};
+use highwater_cluster::report::NodeReportV3;
+use highwater_cluster::{NodeReport, NodeState, Peers, Placement, Spool, Topology, lease, version};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -48,7 +49,9 @@ pub(super) struct Cluster {
 impl Cluster {
     pub fn new(node: u64, process: u64, mut addresses: BTreeMap<u64, String>) -> Self {
         let address = addresses.remove(&node);
-        Self { node, process, address, addresses, report_due: true, reconcile_due: true, ..Self::default() }
+        let topology = Arc::new(if address.is_some() { Topology::unknown() } else { Topology::default() });
+        let routes = Arc::new(Routes { topology, ..Routes::default() });
+        Self { node, process, address, addresses, routes, report_due: true, reconcile_due: true, ..Self::default() }
     }
 
     /// Something changed that other nodes should hear at once.
@@ -206,6 +209,7 @@ impl<T: Token> ShardCore<T> {
             yielding,
             replicas: self.going_on().map(|partition| (partition.id.0, partition.report())).collect(),
             rolled_back: self.cluster.peers.rolled_back(),
+            v3: NodeReportV3 { version: version::NEWEST },
         };
         let cluster = &mut self.cluster;
         if std::mem::take(&mut cluster.report_due) && !cluster.addresses.is_empty() {

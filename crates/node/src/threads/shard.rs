@@ -7,7 +7,7 @@
 
 use super::{Loud, Mail, Reply, Shared, Work, refusal_code};
 use crate::shard::{Answer, Input, Job, Load, Now, Output, ShardCore};
-use highwater_base::{GroupId, wire};
+use highwater_base::GroupId;
 use highwater_peer::Channel;
 use highwater_wal::{Frame, WriterHandle};
 use std::collections::BTreeMap;
@@ -318,7 +318,8 @@ impl Shard {
                 // Queued under the core's lock, so that packets keep their order.
                 Output::Send(node, packet) => {
                     if let Some(network) = self.shared.network.get() {
-                        network.transport.send(node, Channel::Replication, wire::encode(&[], &packet).into());
+                        let frame = packet.encode(|| network.transport.version(node));
+                        network.transport.send(node, Channel::Replication, frame.into());
                     }
                 }
                 Output::Routes(routes) => drop(self.shared.routes.send_replace(routes)),

@@ -4,10 +4,11 @@ use crate::invariants::{Checked, Invariant, Violation, hold};
 use crate::schedule::Schedule;
 use crate::trace::Trace;
 use highwater_base::random::SplitMix;
-use highwater_base::{Millis, Random as _, wire};
+use highwater_base::{Millis, Random as _};
+use highwater_cluster::version;
 use highwater_consensus::Message;
 use highwater_disk::{Disk, SimDisk};
-use highwater_node::shard::{Answer, Export, Input};
+use highwater_node::shard::{Answer, Export, Input, Packet};
 use highwater_node::solo::Solo;
 use highwater_node::{Config, GroupState};
 use std::collections::{BTreeMap, BTreeSet};
@@ -228,7 +229,7 @@ impl Cluster {
                 }
                 Event::Start(node) => self.start(node)?,
                 Event::Packet { from, to, bytes } => {
-                    let packet = wire::decode(&bytes).expect("a packet that a node encoded");
+                    let packet = Packet::decode(&bytes).expect("a packet that a node encoded");
                     self.step(to, Local::Input(Box::new(Input::Peer(from, packet))), workload)?;
                 }
                 Event::Local(node, id, event) if self.up.get(&node).is_some_and(|process| process.id == id) => {
@@ -323,7 +324,7 @@ impl Cluster {
             }
             let lost = self.cuts.contains(&(node, to)) || self.chance(self.chaos);
             for _ in 0..if lost { 0 } else { 1 + u32::from(self.chance(self.chaos / 2)) } {
-                let (delay_ms, bytes) = (self.delay(2, 800), wire::encode(&[], &packet));
+                let (delay_ms, bytes) = (self.delay(2, 800), packet.encode(|| Some(version::NEWEST)));
                 self.trace.mix(bytes.len() as u64);
                 self.schedule.after(delay_ms, Event::Packet { from: node, to, bytes });
             }

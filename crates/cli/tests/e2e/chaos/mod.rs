@@ -6,6 +6,7 @@ mod disk;
 mod faults;
 mod queues;
 mod streams;
+mod upgrade;
 
 use crate::bed::folder;
 use crate::lab::Lab;

@@ -61,6 +61,11 @@ impl Handle {
     }
 
     pub(crate) async fn change_topology(&self, change: Change) -> Result<Result<u64, Rejection>, Unavailable> {
+        if !self.routes().topology.supports(change.version()) {
+            let advice =
+                "this needs a newer release on every node. Finish the upgrade first; see docs/operations/upgrades.md";
+            return Ok(Err(Rejection::Conflict(advice.to_owned())));
+        }
         let local = || self.control_here(Reply::Topology, Proposal::topology(&change));
         self.routed(self.groups(), Retry::WRITE, || Request::Topology(change.clone()), local).await
     }

@@ -8,11 +8,12 @@ use crate::handle::forward::{Chunk, RemoteExport, Request};
 use crate::handle::snapshots::PartsCommit;
 use crate::network::{CANCEL, CallId, Network, REQUEST, RESPONSE};
 use crate::read_budget::Asker;
-use crate::shard::{Export as _, Input, Job, Place, ShardCore};
+use crate::shard::{Export as _, Input, Job, Packet, Place, ShardCore};
 use crate::threads::{Mail, Reply, Shared};
 use bytes::Bytes;
 use highwater_base::{GroupId, wire};
-use highwater_peer::{Channel, Receiver, Transport};
+use highwater_cluster::version;
+use highwater_peer::{Channel, Receiver, Transport, hello};
 use std::io;
 use std::net::TcpListener;
 use std::sync::{Arc, Weak, mpsc};
@@ -21,6 +22,8 @@ use tokio::runtime::Runtime;
 
 /// How long a shutdown waits for other nodes to take over.
 const HANDOVER_WAIT: Duration = Duration::from_secs(5);
+
+const _: () = assert!(hello::VERSION == version::NEWEST && hello::VERSION_OLDEST == version::OLDEST);
 
 pub(crate) fn bind(address: &str) -> Result<TcpListener, String> {
     TcpListener::bind(address).map_err(|error| format!("cannot listen for peers on {address}: {error}"))
@@ -53,6 +56,8 @@ async fn follow_routes(handle: Arc<Handle>, network: Arc<Network>, mut member: M
     loop {
         let routes = Arc::clone(&watch.borrow_and_update());
         network.fail_calls(|node| !routes.up.contains(&node));
+        // An older node could not apply the records that are now in use.
+        network.transport.require_version(routes.topology.v3.version.max(version::OLDEST));
         let mut addresses = routes.addresses.clone();
         let mut result = network.transport.set_peers(&addresses);
         addresses.extend(member.addresses.get_key_value(&shared.identity.node_id).map(|(id, own)| (*id, own.clone())));
@@ -125,7 +130,7 @@ impl Receiver for Inbox {
         let Some(handle) = self.0.upgrade() else { return };
         let Some(network) = handle.shared.network.get() else { return };
         let input = |frame: &Bytes| match channel {
-            Channel::Replication => wire::decode(frame).ok().map(|packet| Input::Peer(from, packet)),
+            Channel::Replication => Packet::decode(frame).ok().map(|packet| Input::Peer(from, packet)),
             Channel::Calls => take_call(&handle, network, from, frame),
         };
         handle.shard.post_all(frames.iter().filter_map(input).collect());

@@ -19,6 +19,9 @@ pub struct ClusterStatus {
     pub healthy: bool,
     /// The node that runs the PDS, which is not replicated.
     pub pds_node: u64,
+    /// The peer protocol version that every node supports.
+    #[serde(default = "oldest_protocol")]
+    pub protocol: u16,
     /// Every node, removed ones included.
     pub nodes: Vec<NodeStatus>,
     /// The stream groups.
@@ -27,6 +30,11 @@ pub struct ClusterStatus {
     pub control: PartitionStatus,
     /// The spools of all accounts.
     pub spools: Vec<SpoolSummary>,
+}
+
+/// A server that does not report a protocol version has the oldest.
+fn oldest_protocol() -> u16 {
+    highwater_cluster::version::OLDEST
 }
 
 /// One spool.
@@ -196,6 +204,7 @@ impl Handle {
                 clustered,
                 healthy,
                 pds_node,
+                protocol: routes.topology.version(),
                 nodes: nodes.collect(),
                 groups,
                 control,

@@ -1,0 +1,13 @@
+//! Versions of the peer protocol, which covers packets, calls and replicated records (`docs/formats/peer.md`).
+//!
+//! A message goes only to a peer that supports it ([`crate::Peers::supports`]). A record or a stored field is used only
+//! once every node does ([`crate::Topology::supports`]), because any node may have to apply it later.
+
+/// The oldest version that this release works with: that of 0.1.0.
+pub const OLDEST: u16 = 2;
+
+/// Adds the `V3` parts of reports and of the topology.
+pub const V3: u16 = 3;
+
+/// The newest version that this release supports.
+pub const NEWEST: u16 = V3;

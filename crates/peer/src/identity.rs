@@ -1,0 +1,27 @@
+//! What a node presents to its peers and accepts from them. It can change while the transport runs.
+
+use crate::hello::Hello;
+use rustls::{ClientConfig, ServerConfig};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+#[derive(Clone)]
+pub(crate) struct Identity {
+    /// Each connection sets the peer and the channel.
+    pub hello: Hello,
+    pub client: Arc<ClientConfig>,
+    pub server: Arc<ServerConfig>,
+}
+
+/// The identity for new connections.
+#[derive(Clone)]
+pub(crate) struct SharedIdentity(Arc<Mutex<Identity>>);
+
+impl SharedIdentity {
+    pub fn new(identity: Identity) -> Self {
+        Self(Arc::new(Mutex::new(identity)))
+    }
+
+    pub fn lock(&self) -> MutexGuard<'_, Identity> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

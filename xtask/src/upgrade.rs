@@ -1,0 +1,38 @@
+//! A rolling upgrade from the previous release, under load.
+
+use crate::process::{checked, command, root, run};
+use anyhow::{Context as _, Result, ensure};
+use std::path::PathBuf;
+
+/// The commit of the previous release.
+const PREVIOUS_RELEASE: &str = "fb1ec17";
+
+const TEST: &str =
+    "test --locked --package highwater --test e2e -- --ignored --nocapture chaos::upgrade::rolling_upgrade";
+
+/// Runs the history checker while a cluster of the previous release is upgraded one node at a time.
+pub fn check(arguments: &[&str]) -> Result<()> {
+    let directory = match arguments {
+        [] => build_previous()?,
+        ["--from", directory] => std::fs::canonicalize(directory).context(directory.to_string())?,
+        _ => anyhow::bail!("the only option is --from DIRECTORY"),
+    };
+    let previous = directory.join("highwater");
+    ensure!(previous.is_file(), "{} does not exist", previous.display());
+    let status = command("cargo").args(TEST.split(' ')).env("HIGHWATER_PREVIOUS_RELEASE", previous).status()?;
+    ensure!(status.success(), "the rolling upgrade ended with {status}");
+    Ok(())
+}
+
+/// Builds the previous release from git and returns the directory of its executable.
+fn build_previous() -> Result<PathBuf> {
+    let source = root().join("target/previous-release").join(PREVIOUS_RELEASE);
+    let archive = source.with_extension("tar").display().to_string();
+    std::fs::create_dir_all(&source)?;
+    checked(command("git").args(["archive", "--output", &archive, PREVIOUS_RELEASE]))
+        .context("the clone lacks the previous release. Run `git fetch --unshallow`, or pass --from DIRECTORY")?;
+    run("tar", &["-xf", &archive, "-C", &source.to_string_lossy()])?;
+    let build = "build --locked --package highwater --target-dir target";
+    checked(command("cargo").args(build.split(' ')).current_dir(&source))?;
+    Ok(source.join("target/debug"))
+}

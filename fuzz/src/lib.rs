@@ -188,6 +188,20 @@ pub fn sqlite_checksums(data: &[u8]) {
     assert_eq!(decode_checksum_cache(&sealed, header), None);
 }
 
+/// A `-wal` file that stock SQLite left behind. Applying it twice gives the same database.
+pub fn sqlite_wal(data: &[u8]) {
+    use highwater_disk::{Disk as _, OpenMode, SimDisk};
+    let disk = SimDisk::new(1);
+    let create = |path: &str| disk.open(std::path::Path::new(path), OpenMode::Create).expect("a simulated file");
+    let (wal, database) = (create("/wal"), create("/database"));
+    wal.write_at(data, 0).expect("a simulated write");
+    let apply = || {
+        highwater_sqlite::wal_format::checkpoint(&*wal, &*database).ok()?;
+        Some(disk.files())
+    };
+    assert_eq!(apply(), apply());
+}
+
 /// A backup's `pds.files`. No accepted path leaves the PDS directory.
 pub fn backup_pds_files(data: &[u8]) {
     struct Listing(Bytes);

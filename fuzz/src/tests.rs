@@ -43,6 +43,7 @@ const TARGETS: &[Target] = &[
     ("xrpc_request", crate::xrpc_request, &[]),
     ("sqlite_snapshot", crate::sqlite_snapshot, &["crates/sqlite/golden"]),
     ("sqlite_checksums", crate::sqlite_checksums, &[]),
+    ("sqlite_wal", crate::sqlite_wal, &[]),
     ("backup_pds_files", crate::backup_pds_files, &[]),
     ("peer_hello", crate::peer_hello, &[]),
     ("peer_packet", crate::peer_packet, &[]),

@@ -3,7 +3,7 @@
 use crate::process::{self, run};
 use crate::schedule::Lane::{Background, Exclusive, Shared};
 use crate::schedule::{self, State, Step};
-use crate::{console, dist, interop, packages, tools, workspace};
+use crate::{console, dist, interop, packages, sqlite, tools, workspace};
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -30,6 +30,7 @@ const STEPS: &[Step] = &[
     Step { name: "packages", lane: Shared, needs: BUILD, run: packages::test },
     Step { name: "clients", lane: Shared, needs: BUILD, run: || interop::clients(&[]) },
     Step { name: "demo", lane: Shared, needs: BUILD, run: || process::demo(&["--quick"]) },
+    Step { name: "sqlite", lane: Shared, needs: BUILD, run: sqlite::test },
     Step { name: "console", lane: Shared, needs: BUILD, run: console::test },
     Step { name: "bench", lane: Shared, needs: BUILD, run: bench },
     Step { name: "format", lane: Background, needs: &[], run: || run("cargo", &["fmt", "--all", "--check"]) },

@@ -11,6 +11,7 @@ mod process;
 mod schedule;
 mod semver;
 mod sizes;
+mod sqlite;
 #[cfg(test)]
 mod tidy;
 mod tools;
@@ -40,6 +41,7 @@ usage: cargo xtask <command>
   install-test  install this commit from a git URL with pip and cargo, and test both; --debug for a debug build
   openapi check the queue API against its OpenAPI document with Schemathesis
   compare-pds  compare responses with those of @atproto/pds
+  sqlite-newest  run the VFS and host tests on the SQLite of the newest apsw, better-sqlite3 and libsqlite3-sys
   semver  compare the Rust API of the library crates with a revision, the latest release by default
   fix     format and apply the lints' suggestions
   sizes   the longest source files (a report, never a failure)
@@ -83,6 +85,7 @@ fn run() -> Result<()> {
         }
         ["openapi"] => process::build().and_then(|()| openapi::check()),
         ["compare-pds"] => process::build().and_then(|()| interop::compare_pds()),
+        ["sqlite-newest"] => tools::check(&["build", "tests", "sqlite"]).and_then(|()| sqlite::newest()),
         ["fix"] => gate::fix(),
         ["sizes"] => sizes::report(),
         _ => bail!("{USAGE}"),

@@ -9,7 +9,7 @@ const NODE_MIN: (u32, u32) = (20, 19);
 /// Installed from npm into the target directory when the system's Node.js is too old.
 const NODE_FALLBACK: &str = "22.23.5";
 
-const NEED_NODE: &[&str] = &["downloads", "suite", "clients", "console", "packages", "dist"];
+const NEED_NODE: &[&str] = &["sqlite", "downloads", "suite", "clients", "console", "packages", "dist"];
 const NEED_PYTHON: &[&str] = &["downloads", "demo", "clients", "packages", "dist"];
 
 /// What provides a tool.
@@ -31,7 +31,7 @@ const TOOLS: &[(&[&str], Source, &[&str])] = &[
     (&["/usr/bin/systemd-analyze", "--version"], Debian("systemd"), &["tests"]),
     (&["tar", "--version"], Debian("tar"), &["tests"]),
     (&["openssl", "version"], Debian("openssl"), &["tests", "clients"]),
-    (&["/usr/bin/sqlite3", "--version"], Debian("sqlite3"), &["tests", "packages"]),
+    (&["/usr/bin/sqlite3", "--version"], Debian("sqlite3"), &["tests", "packages", "sqlite"]),
     (&["/usr/bin/python3", "-c", "import sqlite3, venv, ensurepip"], Debian("python3 python3-venv"), &["tests"]),
     (&["/usr/sbin/nginx", "-v"], Debian("nginx-light"), &["clients"]),
     (&["chromium", "--version"], Debian("chromium"), &["console"]),

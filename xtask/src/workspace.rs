@@ -5,7 +5,7 @@ use crate::process::{command, root};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
@@ -55,6 +55,21 @@ pub fn test() -> Result<()> {
     run_tests(&std::fs::read(messages_path()).context("run the step `build` first")?)
 }
 
+/// The command that runs one integration test binary of the last [`build`].
+pub fn test_command(name: &str) -> Result<Command> {
+    let messages = std::fs::read(messages_path()).context("run the step `build` first")?;
+    let binaries = test_binaries(&messages)?;
+    let binary = binaries.iter().find(|binary| binary.name == name).with_context(|| format!("{name} was not built"))?;
+    let mut test = command(&binary.executable);
+    test.current_dir(&binary.package);
+    Ok(test)
+}
+
+fn test_binaries(messages: &[u8]) -> Result<Vec<TestBinary>> {
+    let messages: Result<Vec<Value>, _> = serde_json::Deserializer::from_slice(messages).into_iter().collect();
+    Ok(messages?.iter().filter_map(TestBinary::of).collect())
+}
+
 /// Builds and runs the tests of the crates that these cargo arguments select.
 pub fn test_selection(selection: &[&str]) -> Result<()> {
     run_tests(&compile(selection)?)
@@ -78,8 +93,7 @@ fn compile(selection: &[&str]) -> Result<Vec<u8>> {
 
 /// Runs all test binaries, even after a failure.
 fn run_tests(messages: &[u8]) -> Result<()> {
-    let messages: Result<Vec<Value>, _> = serde_json::Deserializer::from_slice(messages).into_iter().collect();
-    let mut binaries: Vec<_> = messages?.iter().filter_map(TestBinary::of).collect();
+    let mut binaries = test_binaries(messages)?;
     ensure!(!binaries.is_empty(), "cargo reported no test binaries");
     // The slowest start first.
     binaries.sort_by_key(|binary| (binary.name != "e2e", !binary.integration, binary.name.clone()));

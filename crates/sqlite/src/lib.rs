@@ -19,6 +19,7 @@
 //! - [`settings`]: the point-in-time window
 //! - [`permissions`]: owner and mode of the files beside a database
 //! - `shared`: what the processes of one database share
+//! - `wal_format`: SQLite's `-wal` file
 //! - `guard`: locks that outlive a panic
 //!
 //! # Invariants
@@ -53,3 +54,5 @@ mod shared;
 pub mod snapshot;
 pub mod verify;
 pub mod vfs;
+#[doc(hidden)]
+pub mod wal_format;

@@ -40,11 +40,20 @@ fn live(python: &Path, module: &str, vfs: Vfs) {
         "BEGIN",
         "INSERT INTO t VALUES (3, 'never')",
         "ROLLBACK",
+        // Spills, overwrites frames in place, and reuses them after a savepoint.
+        "PRAGMA cache_size = 5",
+        "BEGIN",
+        "CREATE TABLE large AS SELECT randomblob(300000) AS b",
+        "SAVEPOINT s",
+        "INSERT INTO large VALUES (randomblob(300000))",
+        "UPDATE large SET b = randomblob(300000)",
+        "ROLLBACK TO s",
+        "COMMIT",
     ]);
     session.synced(file);
     let status = session.status(file);
     assert_eq!(status["ownership"]["state"], "owner", "{status}");
-    assert_eq!((&status["commits"]["pending"], &status["commits"]["logged"]), (&0.into(), &3.into()), "{status}");
+    assert_eq!((&status["commits"]["pending"], &status["commits"]["logged"]), (&0.into(), &4.into()), "{status}");
     assert_eq!(status["url"].as_str(), Some(url.as_str()));
     session.finish();
 
@@ -82,18 +91,18 @@ fn apsw_through_the_named_and_the_default_vfs() {
     live(&python, "apsw", Vfs::Default);
 }
 
-/// An environment with `apsw`, which brings an SQLite of its own; it is kept for the next run.
+/// An environment with `apsw`, which brings its own SQLite. `HIGHWATER_TEST_APSW` names another requirement.
 fn apsw() -> PathBuf {
-    const PACKAGE: &str = "apsw==3.54.1.0";
+    let package = std::env::var("HIGHWATER_TEST_APSW").unwrap_or_else(|_| "apsw==3.55.0.0".to_owned());
     let environment = Path::new(env!("CARGO_TARGET_TMPDIR")).join("apsw");
     let python = environment.join("bin/python");
-    let probe = Ran::try_of(program(&python).args(["-c", "import apsw"]));
+    let probe = Ran::try_of(program(&python).args(["-m", "pip", "--version"]));
     if probe.is_none_or(|probe| probe.status != 0) {
         Ran::of(program(PYTHON).args(["-m", "venv", "--clear", text(&environment)]), b"").ok();
-        let pip = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", PACKAGE];
-        let installed = Ran::of(program(&python).args(pip), b"");
-        assert_eq!(installed.status, 0, "{PACKAGE} must be installable from PyPI here:\n{}", installed.stderr);
     }
+    let pip = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--upgrade", &package];
+    let installed = Ran::of(program(&python).args(pip), b"");
+    assert_eq!(installed.status, 0, "{package} must be installable from PyPI:\n{}", installed.stderr);
     python
 }
 

@@ -8,15 +8,16 @@ use super::{Engine, LogPosition, lock};
 use crate::record::{Event, page_hash};
 use crate::shared::wal_index::Index;
 use crate::shared::{Lock, Table, Word};
+use crate::wal_format::frame_offset;
 use highwater_disk::{File, OpenMode};
 use std::io;
 use std::sync::Arc;
 
 /// Bytes of the header of a `-wal`.
-pub const HEADER_BYTES: u64 = 32;
+pub const HEADER_BYTES: u64 = crate::wal_format::HEADER_BYTES as u64;
 
 /// Bytes of the header of a frame.
-pub const FRAME_HEADER_BYTES: u64 = 24;
+pub const FRAME_HEADER_BYTES: u64 = crate::wal_format::FRAME_HEADER_BYTES as u64;
 
 impl Engine {
     /// The scratch `-wal`. It exists until the last process detaches.
@@ -102,8 +103,7 @@ impl Engine {
 
     /// Erases the commit frame's header, so that rebuilding the wal-index cannot bring the commit back.
     fn void_frame(&self) -> io::Result<()> {
-        let offset = HEADER_BYTES
-            + (self.shared.get(Word::CommitFrame) - 1) * (FRAME_HEADER_BYTES + u64::from(self.page_size()));
+        let offset = frame_offset(self.shared.get(Word::CommitFrame) as u32, self.page_size());
         let erase = |wal: Arc<dyn File>| match wal.length()? > offset + FRAME_HEADER_BYTES {
             true => wal.write_at(&[0; FRAME_HEADER_BYTES as usize], offset),
             false => Ok(()),

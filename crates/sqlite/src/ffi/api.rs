@@ -457,3 +457,8 @@ impl Drop for OwnConnection {
 fn clean(text: &str) -> CString {
     CString::new(text.split('\0').next().unwrap_or_default()).unwrap_or_default()
 }
+
+/// `3040001` as `3.40.1`.
+pub(crate) fn version_text(version: c_int) -> String {
+    format!("{}.{}.{}", version / 1_000_000, version / 1_000 % 1_000, version % 1_000)
+}

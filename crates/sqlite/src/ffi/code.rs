@@ -8,6 +8,8 @@ pub const OK: c_int = 0;
 pub const ERROR: c_int = 1;
 /// A lock is held by someone else.
 pub const BUSY: c_int = 5;
+/// The transaction read a state that is no longer the latest, and must start over.
+pub const BUSY_SNAPSHOT: c_int = BUSY | 2 << 8;
 /// Memory ran out.
 pub const NOMEM: c_int = 7;
 /// A write to what may only be read.
@@ -108,6 +110,10 @@ pub const FCNTL_PRAGMA: c_int = 14;
 pub const FCNTL_MMAP_SIZE: c_int = 18;
 /// `xFileControl`: whether the file was moved or deleted under SQLite.
 pub const FCNTL_HAS_MOVED: c_int = 20;
+/// A checkpoint has copied its pages.
+pub const FCNTL_CKPT_DONE: c_int = 37;
+/// A checkpoint starts to copy pages.
+pub const FCNTL_CKPT_START: c_int = 39;
 
 /// `sqlite3_create_function_v2`: UTF-8, and not to be called from schemas.
 pub const UTF8_DIRECTONLY: c_int = 1 | 0x0008_0000;

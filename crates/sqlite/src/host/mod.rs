@@ -124,9 +124,8 @@ pub fn status(api: Api, engine: &Engine) -> String {
     let mut status = engine.status();
     if let Some(status) = status.as_object_mut() {
         let version = api.version();
-        let (major, minor, patch) = (version / 1_000_000, version / 1_000 % 1_000, version % 1_000);
         let sqlite = serde_json::json!({
-            "version": format!("{major}.{minor}.{patch}"),
+            "version": crate::ffi::api::version_text(version),
             "wal_reset_bug": has_wal_reset_bug(version),
         });
         status.insert("sqlite".to_owned(), sqlite);

@@ -1,12 +1,13 @@
-//! What the transactions of one database write into the `-wal`, seen frame by frame.
+//! Finds the commits in what SQLite writes to the `-wal`.
 //!
-//! SQLite writes each changed page as a frame header and a page, and the page of the last frame, whose header names
-//! the size of the database, is the commit. Frames of a large transaction are written early, may then be overwritten
-//! in place, and a savepoint's rollback reuses their places for other pages. So the capture is keyed by frame, and a
-//! commit takes of each page the highest frame. It holds page numbers only: the images are read back from the `-wal`.
+//! A frame is a header and a page. A header that gives the size of the database marks a commit, which is complete once
+//! both parts of that frame are written, in either order. A large transaction writes frames early, may overwrite their
+//! pages in place, and reuses frames after a rollback to a savepoint. So a commit takes the highest frame of each page.
+//! Only page numbers are kept here; the images are read back from the `-wal`.
 
 use crate::engine::{LogPosition, PageNumber};
 use crate::vfs::locks::ConnectionId;
+use crate::wal_format::{Frame, frame_offset};
 use thiserror::Error;
 
 pub use crate::engine::wal::{FRAME_HEADER_BYTES, HEADER_BYTES};
@@ -65,9 +66,9 @@ pub struct Commit {
 /// What a write to the `-wal` is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Piece {
-    /// A header of the file or of a frame, or a page that does not complete a commit.
+    /// A write that does not complete a commit.
     Plain,
-    /// The page that completes a commit.
+    /// The write that completes a commit: the last frame's page or its header, whichever comes second.
     CommitPage(Commit),
 }
 
@@ -85,7 +86,10 @@ struct Transaction {
     connection: ConnectionId,
     /// Frames that were published before it.
     base: u32,
+    /// The last header written marks this commit, and its page has not followed yet.
     announced: Option<Commit>,
+    /// The page of the frame after the last header was written ahead of its own header.
+    page_ahead: bool,
     logged: Option<Logged>,
 }
 
@@ -118,7 +122,8 @@ impl Capture {
         }
         // What lies behind was rolled back, and is written over from here on.
         self.frames.truncate(published as usize);
-        self.transaction = Some(Transaction { connection, base: published, announced: None, logged: None });
+        self.transaction =
+            Some(Transaction { connection, base: published, announced: None, page_ahead: false, logged: None });
         Ok(())
     }
 
@@ -127,19 +132,31 @@ impl Capture {
         self.frames.resize(published as usize, 0);
     }
 
-    /// Takes note of a write to the `-wal` and says what it is.
+    /// The length of the file header, frame header or page that starts at `offset`.
+    pub(crate) fn part_bytes(&self, offset: u64) -> usize {
+        let frame_bytes = FRAME_HEADER_BYTES + u64::from(self.page_size);
+        match offset.checked_sub(HEADER_BYTES) {
+            None => HEADER_BYTES as usize,
+            Some(inside) if inside % frame_bytes == 0 => FRAME_HEADER_BYTES as usize,
+            Some(_) => self.page_size as usize,
+        }
+    }
+
+    /// Records a write of one file header, frame header or page, and classifies it.
     /// # Errors
-    /// What SQLite never does in a transaction that can be captured; nothing is noted then.
+    /// The write cannot be captured; nothing is recorded then.
     pub fn write(&mut self, connection: ConnectionId, bytes: &[u8], offset: u64) -> Result<Piece, Unexpected> {
         let running = self.transaction.as_mut().filter(|running| running.connection == connection);
         let running = running.ok_or(Unexpected::NoTransaction)?;
         let shape = Unexpected::Shape { offset, length: bytes.len() };
         if offset == 0 && bytes.len() as u64 == HEADER_BYTES {
-            if word(bytes, 8) != Some(self.page_size) {
+            if bytes[8..12] != self.page_size.to_be_bytes() {
                 return Err(shape);
             }
-            // The `-wal` starts again, which it does only once all of it is in the database file.
+            // The `-wal` restarts only once all of it is in the database file.
             running.base = 0;
+            running.announced = None;
+            running.page_ahead = false;
             self.frames.clear();
             if let Some((_, end)) = self.positions.last() {
                 self.backfilled = *end;
@@ -150,47 +167,54 @@ impl Capture {
         let frame_bytes = FRAME_HEADER_BYTES + u64::from(self.page_size);
         let inside = offset.checked_sub(HEADER_BYTES).ok_or(shape)?;
         let frame = u32::try_from(inside / frame_bytes + 1).map_err(|_| shape)?;
-        match inside % frame_bytes {
-            0 if bytes.len() as u64 == FRAME_HEADER_BYTES => {
-                let (page, size) = word(bytes, 0).zip(word(bytes, 4)).ok_or(shape)?;
-                Self::frame_header(running, &mut self.frames, frame, page, size)
-            }
-            FRAME_HEADER_BYTES if bytes.len() == self.page_size as usize => {
-                if running.logged.is_some() {
-                    return Err(Unexpected::AfterCommit { frame });
-                }
-                if frame <= running.base || frame as usize > self.frames.len() {
-                    return Err(Unexpected::Order { frame, last: running.base });
-                }
-                let commit = running.announced.filter(|commit| commit.frame == frame);
-                Ok(commit.map_or(Piece::Plain, Piece::CommitPage))
-            }
-            _ => Err(shape),
+        let header = match (inside % frame_bytes, bytes.try_into()) {
+            (0, Ok(header)) => Some(Frame::decode(header)),
+            (FRAME_HEADER_BYTES, _) if bytes.len() == self.page_size as usize => None,
+            _ => return Err(shape),
+        };
+        if let Some(logged) = running.logged {
+            // SQLite may rewrite checksums, but only of the same pages and up to the commit.
+            let known_page = self.frames.get(frame as usize - 1).filter(|_| frame <= logged.commit.frame);
+            let same_page = header.is_some_and(|header| known_page == Some(&header.page));
+            return if same_page { Ok(Piece::Plain) } else { Err(Unexpected::AfterCommit { frame }) };
         }
+        let last = u32::try_from(self.frames.len()).unwrap_or(u32::MAX);
+        if frame <= running.base || frame - 1 > last {
+            return Err(Unexpected::Order { frame, last });
+        }
+        let is_new = frame > last;
+        let Some(header) = header else {
+            running.page_ahead |= is_new;
+            let commit = running.announced.take().filter(|commit| commit.frame == frame);
+            return Ok(commit.map_or(Piece::Plain, Piece::CommitPage));
+        };
+        if is_new {
+            self.frames.push(header.page);
+        } else {
+            self.frames[frame as usize - 1] = header.page;
+        }
+        let has_page = is_new && std::mem::take(&mut running.page_ahead);
+        let commit = (header.pages_after != 0).then_some(Commit { frame, pages_after: header.pages_after });
+        if has_page {
+            running.announced = None;
+            return Ok(commit.map_or(Piece::Plain, Piece::CommitPage));
+        }
+        running.announced = commit;
+        Ok(Piece::Plain)
     }
 
-    fn frame_header(
-        running: &mut Transaction,
-        frames: &mut Vec<PageNumber>,
-        frame: u32,
-        page: PageNumber,
-        size: u32,
-    ) -> Result<Piece, Unexpected> {
-        let index = frame as usize - 1;
-        if let Some(logged) = running.logged {
-            // Checksums are written anew, of frames up to the commit and for the same pages.
-            let same = frame <= logged.commit.frame && frames.get(index) == Some(&page);
-            return if same { Ok(Piece::Plain) } else { Err(Unexpected::AfterCommit { frame }) };
-        }
-        if frame <= running.base || index > frames.len() {
-            return Err(Unexpected::Order { frame, last: u32::try_from(frames.len()).unwrap_or(u32::MAX) });
-        }
-        match frames.get_mut(index) {
-            Some(known) => *known = page,
-            None => frames.push(page),
-        }
-        running.announced = (size != 0).then_some(Commit { frame, pages_after: size });
-        Ok(Piece::Plain)
+    /// The commit that the last header marked, if its page has not followed.
+    ///
+    /// In a reused frame, a page that came earlier may be this commit's or an older one. Only the frame's checksum tells.
+    pub(crate) fn announced(&self) -> Option<Commit> {
+        self.transaction.as_ref()?.announced
+    }
+
+    /// Whether a transaction wrote frames, and `published` covers some for which no record was logged.
+    pub(crate) fn missed_commit(&self, published: u32) -> bool {
+        let Some(running) = &self.transaction else { return false };
+        let logged = running.logged.map_or(running.base, |logged| logged.commit.frame);
+        self.frames() > running.base && published > logged
     }
 
     /// The pages that a commit changes, ascending, each once, with the frame of its image.
@@ -212,6 +236,7 @@ impl Capture {
     /// The record of the running transaction was logged.
     pub fn logged(&mut self, logged: Logged) {
         if let Some(running) = &mut self.transaction {
+            running.announced = None;
             running.logged = Some(logged);
         }
     }
@@ -271,7 +296,7 @@ impl Capture {
     /// Where a frame begins in the `-wal`; its page lies [`FRAME_HEADER_BYTES`] behind.
     #[must_use]
     pub fn frame_offset(&self, frame: u32) -> u64 {
-        HEADER_BYTES + u64::from(frame.saturating_sub(1)) * (FRAME_HEADER_BYTES + u64::from(self.page_size))
+        frame_offset(frame, self.page_size)
     }
 
     /// Bytes of a page.
@@ -279,10 +304,6 @@ impl Capture {
     pub fn page_size(&self) -> u32 {
         self.page_size
     }
-}
-
-fn word(bytes: &[u8], at: usize) -> Option<u32> {
-    bytes.get(at..at + 4)?.try_into().ok().map(u32::from_be_bytes)
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! One bound database that is open in this process, shared by all its connections.
 
 use crate::engine::{AppendFailed, CommitShape, Engine, PageNumber, Refused, StopCode, StopReason, Synchronous};
+use crate::ffi::api::version_text;
 use crate::ffi::code;
 use crate::guard::lock;
 use crate::host::fork;
@@ -11,11 +12,14 @@ use crate::vfs::frames::Frames;
 use crate::vfs::index::Index;
 use crate::vfs::locks::{ConnectionId, Level, SLOT_CHECKPOINT, SLOT_WRITE, Slots};
 use crate::vfs::process_locks::ProcessLocks;
+use crate::wal_format::Chain;
 use highwater_disk::{Disk, File};
 use std::collections::BTreeMap;
+use std::ffi::c_int;
+use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -53,6 +57,7 @@ pub struct Database {
     writable: AtomicBool,
     generation: u64,
     refusal: Mutex<String>,
+    sqlite_version: AtomicI32,
 }
 
 impl Database {
@@ -77,6 +82,7 @@ impl Database {
             writable: AtomicBool::new(false),
             generation: fork::generation(),
             refusal: Mutex::new(String::new()),
+            sqlite_version: AtomicI32::new(0),
             engine,
         }
     }
@@ -301,19 +307,42 @@ impl Database {
         Ok(())
     }
 
-    /// Writes to the `-wal`; the page that completes a commit is logged right after it.
+    /// Writes to the `-wal`. The write that completes a commit also logs it.
     /// # Errors
     /// `SQLITE_FULL` or `SQLITE_IOERR_WRITE`; a commit is then not in the log, and SQLite rolls it back.
     pub fn write_wal(
         &self,
         wal: &Arc<dyn File>,
         connection: ConnectionId,
-        bytes: &[u8],
-        offset: u64,
+        mut bytes: &[u8],
+        mut offset: u64,
     ) -> Result<(), Failure> {
         self.usable()?;
         let mut capture = self.capture();
-        let piece = capture.write(connection, bytes, offset).map_err(unexpected)?;
+        // One write may hold several headers and pages.
+        while !bytes.is_empty() {
+            let (part, rest) = bytes.split_at(capture.part_bytes(offset).min(bytes.len()));
+            self.write_wal_part(&mut capture, &**wal, connection, part, offset)?;
+            offset += part.len() as u64;
+            bytes = rest;
+        }
+        Ok(())
+    }
+
+    fn write_wal_part(
+        &self,
+        capture: &mut Capture,
+        wal: &dyn File,
+        connection: ConnectionId,
+        bytes: &[u8],
+        offset: u64,
+    ) -> Result<(), Failure> {
+        let next_frame_offset = capture.frame_offset(capture.frames() + 1);
+        let piece = match capture.write(connection, bytes, offset) {
+            // The commit was recognized by its checksum, because the frame already held this very page.
+            Err(Unexpected::AfterCommit { .. }) if holds_bytes(wal, bytes, offset) => return Ok(()),
+            piece => piece.map_err(|error| self.unsupported(&error))?,
+        };
         if offset == 0 {
             // The -wal restarts only once all of it is in the database file.
             self.engine.shared.raise(Word::Backfilled, self.engine.confirmed_end().0);
@@ -323,11 +352,34 @@ impl Database {
         }
         let mut frames = lock(&self.frames);
         self.buffering.store(connection.0, Ordering::Relaxed);
-        frames.write(&**wal, bytes, offset).map_err(write_failure)?;
-        match piece {
-            Piece::Plain => Ok(()),
-            Piece::CommitPage(commit) => self.log_commit(&mut capture, &std::mem::take(&mut *frames), &**wal, commit),
+        let commit = match (piece, capture.announced()) {
+            (Piece::CommitPage(commit), _) => Some(commit),
+            (Piece::Plain, Some(commit)) if offset < next_frame_offset => {
+                frames.flush(wal).map_err(write_failure)?;
+                completes_frame(wal, commit.frame, bytes).map_err(write_failure)?.then_some(commit)
+            }
+            (Piece::Plain, _) => None,
+        };
+        if offset == next_frame_offset + FRAME_HEADER_BYTES {
+            // A page ahead of its header. The placeholder keeps the buffer contiguous.
+            frames.write(wal, &[0; FRAME_HEADER_BYTES as usize], next_frame_offset).map_err(write_failure)?;
         }
+        frames.write(wal, bytes, offset).map_err(write_failure)?;
+        match commit {
+            Some(commit) => self.log_commit(capture, &std::mem::take(&mut *frames), wal, commit),
+            None => Ok(()),
+        }
+    }
+
+    /// The error for I/O that cannot be captured, which most likely comes from a new SQLite release.
+    fn unsupported(&self, what: &dyn Display) -> Failure {
+        let version = version_text(self.sqlite_version.load(Ordering::Relaxed));
+        Failure::new(code::IOERR_WRITE, format!("unsupported: cannot replicate this write of SQLite {version}: {what}"))
+    }
+
+    /// Notes which SQLite library is about to write. A process may have several.
+    pub(super) fn set_sqlite_version(&self, version: c_int) {
+        self.sqlite_version.store(version, Ordering::Relaxed);
     }
 
     /// Lets a writer read its own frames.
@@ -465,7 +517,7 @@ impl Database {
         self.tell_synchronous(synchronous)?;
         let mut capture = self.capture();
         capture.skip_to(published);
-        capture.begin(connection, published).map_err(unexpected)
+        capture.begin(connection, published).map_err(|error| self.unsupported(&error))
     }
 
     /// Gives slots of the wal-index back; with the writer's slot its transaction is decided.
@@ -488,7 +540,13 @@ impl Database {
 
     /// Decides the transaction whose writer leaves: its record stands if the published wal-index covers its commit.
     fn end_write(&self) {
-        self.capture().abandon();
+        let mut capture = self.capture();
+        if self.index.frame_max().is_some_and(|published| capture.missed_commit(published)) {
+            // Readers see a commit that the log lacks. Stopping keeps `synced()` from confirming it.
+            self.stop(self.unsupported(&"it published a commit that was not logged").text);
+        }
+        capture.abandon();
+        drop(capture);
         self.buffering.store(u64::MAX, Ordering::Relaxed);
         *lock(&self.frames) = Frames::default();
         // The engine stops the database on failure, and SQLite has already reported the commit's error.
@@ -535,8 +593,17 @@ fn write_failure(error: io::Error) -> Failure {
     Failure::io(code::IOERR_WRITE, "cannot write the -wal file", &error)
 }
 
-fn unexpected(unexpected: Unexpected) -> Failure {
-    Failure::new(code::IOERR_WRITE, format!("unsupported: {unexpected}"))
+fn holds_bytes(wal: &dyn File, bytes: &[u8], offset: u64) -> bool {
+    let mut stored = vec![0; bytes.len()];
+    wal.read_exact_at(&mut stored, offset).is_ok() && stored == bytes
+}
+
+/// Whether `header` has the checksum of the page that `frame` already holds.
+fn completes_frame(wal: &dyn File, frame: u32, header: &[u8]) -> io::Result<bool> {
+    let (Some(mut chain), Ok(header)) = (Chain::read(wal, frame - 1)?, header.try_into()) else { return Ok(false) };
+    let mut page = vec![0; chain.page_size as usize];
+    wal.read_at(&mut page, chain.offset() + FRAME_HEADER_BYTES)?;
+    Ok(chain.accept(header, &page))
 }
 
 fn refusal(refused: &Refused) -> Failure {

@@ -14,6 +14,11 @@ pub(super) struct Frames {
 
 impl Frames {
     pub fn write(&mut self, wal: &dyn File, bytes: &[u8], offset: u64) -> io::Result<()> {
+        let start = offset.checked_sub(self.offset);
+        if let Some(buffered) = start.and_then(|at| self.bytes.get_mut(at as usize..)?.get_mut(..bytes.len())) {
+            buffered.copy_from_slice(bytes);
+            return Ok(());
+        }
         if offset != self.offset + self.bytes.len() as u64 || self.bytes.len() + bytes.len() > BYTES_MAX {
             self.flush(wal)?;
             self.offset = offset;

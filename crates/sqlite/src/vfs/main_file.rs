@@ -24,6 +24,8 @@ pub struct MainFile {
     synchronous: AtomicU8,
     /// Whether the wal-index is mapped; only then may the connection write the file, in a checkpoint.
     mapped: AtomicBool,
+    /// Whether a checkpoint is still copying pages. A sync in that time does not make the checkpoint durable.
+    copying: AtomicBool,
 }
 
 impl MainFile {
@@ -40,7 +42,17 @@ impl MainFile {
     ) -> Self {
         let connection = database.connect(name as usize);
         let (synchronous, mapped) = (AtomicU8::new(Synchronous::Normal as u8), AtomicBool::new(false));
-        Self { api, vfs_name, registry, database, connection, usage, synchronous, mapped }
+        Self {
+            api,
+            vfs_name,
+            registry,
+            database,
+            connection,
+            usage,
+            synchronous,
+            mapped,
+            copying: AtomicBool::new(false),
+        }
     }
 
     /// SQLite writes the file of a WAL database only to copy the `-wal` into it. Anything else would be a change that
@@ -166,6 +178,9 @@ impl VfsFile for MainFile {
 
     fn sync(&self) -> Result<(), Failure> {
         self.checkpoint_only("a sync")?;
+        if self.copying.load(Ordering::Relaxed) {
+            return Ok(());
+        }
         self.database.sync_checkpoint()
     }
 
@@ -202,6 +217,8 @@ impl VfsFile for MainFile {
                 code::FCNTL_VFSNAME => {
                     *argument.cast::<*mut c_char>() = self.api.allocate_text(&self.vfs_name.to_string_lossy())
                 }
+                code::FCNTL_CKPT_START => self.copying.store(true, Ordering::Relaxed),
+                code::FCNTL_CKPT_DONE => self.copying.store(false, Ordering::Relaxed),
                 code::FCNTL_SIZE_HINT => {}
                 _ => return Err(Failure::code(code::NOTFOUND)),
             }

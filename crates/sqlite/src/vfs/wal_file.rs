@@ -37,10 +37,13 @@ impl VfsFile for WalFile {
     }
 
     fn write(&self, bytes: &[u8], offset: u64) -> Result<(), Failure> {
+        self.database.set_sqlite_version(self.api.version());
         self.database.write_wal(&self.file, self.connection, bytes, offset)
     }
 
     fn truncate(&self, length: u64) -> Result<(), Failure> {
+        self.database.usable()?;
+        self.database.flush_wal(&*self.file, self.connection)?;
         self.database.truncate_wal(&self.file, length)
     }
 
@@ -50,6 +53,7 @@ impl VfsFile for WalFile {
 
     fn size(&self) -> Result<u64, Failure> {
         self.database.usable()?;
+        self.database.flush_wal(&*self.file, self.connection)?;
         self.file
             .length()
             .map_err(|error| Failure::io(code::IOERR_FSTAT, "cannot get the size of the -wal file", &error))

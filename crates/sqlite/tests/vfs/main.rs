@@ -13,3 +13,4 @@ mod processes;
 mod refusals;
 mod reports;
 mod script;
+mod versions;

@@ -56,7 +56,7 @@ fn a_rolled_back_savepoint_leaves_nothing_behind() {
     assert_eq!(capture.frames(), 2);
 }
 
-/// R2: a rolled-back spill hid another connection's later frames, because each handle kept its own overlay.
+/// A rolled-back spill hid another connection's later frames, because each handle kept its own overlay.
 #[test]
 fn a_rolled_back_spill_hides_nothing_of_the_next_transaction() {
     let mut capture = capture();
@@ -114,4 +114,33 @@ fn a_backfill_is_worth_the_last_commit_that_it_covers() {
     capture.write(A, &header, 0).expect("restart");
     assert_eq!(commit(&mut capture, 1, 2, 9, 30), [(2, 1)]);
     assert_eq!(capture.backfill(0), LogPosition(20), "the old frames are in the file");
+}
+
+/// Writes a frame as SQLite 3.55 does: the page, then the header.
+fn frame_page_first(capture: &mut Capture, frame: u32, page: u32, size: u32) -> Piece {
+    let offset = capture.frame_offset(frame);
+    assert_eq!(capture.write(A, &[7; PAGE as usize], offset + 24), Ok(Piece::Plain));
+    let mut header = [0; 24];
+    header[..4].copy_from_slice(&page.to_be_bytes());
+    header[4..8].copy_from_slice(&size.to_be_bytes());
+    capture.write(A, &header, offset).expect("a header")
+}
+
+#[test]
+fn header_after_its_page_completes_a_commit() {
+    let mut capture = capture();
+    assert_eq!(frame_page_first(&mut capture, 1, 3, 0), Piece::Plain);
+    let commit = Commit { frame: 2, pages_after: 9 };
+    assert_eq!(frame_page_first(&mut capture, 2, 4, 9), Piece::CommitPage(commit));
+    assert_eq!(capture.images(commit), [(3, 1), (4, 2)]);
+}
+
+/// The page before the header may be an overwrite in place that a savepoint then rolled back.
+#[test]
+fn reused_frame_is_not_complete_without_its_checksum() {
+    let mut capture = capture();
+    frame_page_first(&mut capture, 1, 3, 0);
+    assert_eq!(frame_page_first(&mut capture, 1, 4, 9), Piece::Plain);
+    assert_eq!(capture.announced(), Some(Commit { frame: 1, pages_after: 9 }));
+    assert!(capture.missed_commit(1) && !capture.missed_commit(0));
 }

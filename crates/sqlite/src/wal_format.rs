@@ -1,0 +1,160 @@
+//! The bytes of SQLite's `-wal` file: its header, its frames and their checksums.
+//!
+//! Source: SQLite, "Database File Format", section 4.
+
+use crate::record::is_page_size;
+use highwater_disk::File;
+use std::io;
+
+pub(crate) const HEADER_BYTES: usize = 32;
+pub(crate) const FRAME_HEADER_BYTES: usize = 24;
+
+/// The lowest bit is set if checksums read their input as big-endian words.
+const MAGIC: u32 = 0x377f_0682;
+const VERSION: u32 = 3_007_000;
+
+/// The running checksum that links each frame to the one before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Checksum(pub [u32; 2]);
+
+impl Checksum {
+    /// Continues over `bytes`, whose length is a multiple of eight.
+    pub fn update(self, bytes: &[u8], big_endian: bool) -> Self {
+        let read = if big_endian { u32::from_be_bytes } else { u32::from_le_bytes };
+        let [mut first, mut second] = self.0;
+        for [low, high] in bytes.as_chunks::<4>().0.as_chunks::<2>().0 {
+            first = first.wrapping_add(read(*low)).wrapping_add(second);
+            second = second.wrapping_add(read(*high)).wrapping_add(first);
+        }
+        Self([first, second])
+    }
+
+    /// Reads the checksum that ends a file header or a frame header.
+    fn at_end_of(header: &[u8]) -> Self {
+        Self([word(header, header.len() - 8), word(header, header.len() - 4)])
+    }
+
+    fn store_at_end_of(self, header: &mut [u8]) {
+        let start = header.len() - 8;
+        header[start..].copy_from_slice(self.0.map(u32::to_be_bytes).as_flattened());
+    }
+}
+
+/// The first fields of a frame header.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Frame {
+    pub page: u32,
+    /// The size of the database in pages if the frame commits a transaction, otherwise 0.
+    pub pages_after: u32,
+}
+
+impl Frame {
+    pub fn decode(header: &[u8; FRAME_HEADER_BYTES]) -> Self {
+        Self { page: word(header, 0), pages_after: word(header, 4) }
+    }
+}
+
+/// A position between two frames, with everything needed to check or write the next one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Chain {
+    pub page_size: u32,
+    pub big_endian: bool,
+    pub salt: [u8; 8],
+    pub checksum: Checksum,
+    /// Frames before this position.
+    pub frames: u32,
+}
+
+impl Chain {
+    /// The position after the file header. `None` if that header is invalid.
+    fn after_header(header: &[u8; HEADER_BYTES]) -> Option<Self> {
+        let big_endian = word(header, 0) & 1 == 1;
+        let page_size = word(header, 8);
+        let checksum = Checksum::default().update(&header[..24], big_endian);
+        let is_wal = word(header, 0) & !1 == MAGIC && word(header, 4) == VERSION && is_page_size(page_size);
+        if !is_wal || checksum != Checksum::at_end_of(header) {
+            return None;
+        }
+        let salt = header[16..24].try_into().ok()?;
+        Some(Self { page_size, big_endian, salt, checksum, frames: 0 })
+    }
+
+    /// The position after the first `frames` frames of `wal`. `None` if the file has no valid header.
+    pub fn read(wal: &dyn File, frames: u32) -> io::Result<Option<Self>> {
+        let mut header = [0; HEADER_BYTES];
+        wal.read_at(&mut header, 0)?;
+        let Some(start) = Self::after_header(&header) else { return Ok(None) };
+        if frames == 0 {
+            return Ok(Some(start));
+        }
+        let mut last = [0; FRAME_HEADER_BYTES];
+        wal.read_exact_at(&mut last, frame_offset(frames, start.page_size))?;
+        Ok(Some(Self { checksum: Checksum::at_end_of(&last), frames, ..start }))
+    }
+
+    /// Where the next frame starts.
+    pub fn offset(&self) -> u64 {
+        frame_offset(self.frames + 1, self.page_size)
+    }
+
+    /// Builds the header of the next frame, and moves past that frame.
+    pub fn advance(&mut self, frame: Frame, page: &[u8]) -> [u8; FRAME_HEADER_BYTES] {
+        let mut header = [0; FRAME_HEADER_BYTES];
+        header[..8].copy_from_slice([frame.page, frame.pages_after].map(u32::to_be_bytes).as_flattened());
+        header[8..16].copy_from_slice(&self.salt);
+        self.checksum = self.checksum.update(&header[..8], self.big_endian).update(page, self.big_endian);
+        self.checksum.store_at_end_of(&mut header);
+        self.frames += 1;
+        header
+    }
+
+    /// Moves past the next frame, and returns whether its salt and checksum are valid.
+    pub fn accept(&mut self, header: &[u8; FRAME_HEADER_BYTES], page: &[u8]) -> bool {
+        let frame = Frame::decode(header);
+        self.advance(frame, page) == *header && frame.page != 0
+    }
+}
+
+/// Where a frame starts. Frames count from 1.
+pub(crate) fn frame_offset(frame: u32, page_size: u32) -> u64 {
+    let frame_bytes = FRAME_HEADER_BYTES as u64 + u64::from(page_size);
+    HEADER_BYTES as u64 + u64::from(frame.saturating_sub(1)) * frame_bytes
+}
+
+/// Copies the committed transactions of `wal` into `database` and syncs it, as a checkpoint does.
+/// Frames after the first invalid one, and frames after the last commit, are ignored. Public for its fuzz target.
+/// # Errors
+/// The system's.
+#[doc(hidden)]
+pub fn checkpoint(wal: &dyn File, database: &dyn File) -> io::Result<()> {
+    let Some(mut chain) = Chain::read(wal, 0)? else { return Ok(()) };
+    let page_bytes = u64::from(chain.page_size);
+    let mut buffer = vec![0; FRAME_HEADER_BYTES + chain.page_size as usize];
+    let mut pages = Vec::new();
+    let mut last_commit = None;
+    while wal.read_at(&mut buffer, chain.offset())? == buffer.len() {
+        let Some((header, page)) = buffer.split_first_chunk() else { break };
+        if !chain.accept(header, page) {
+            break;
+        }
+        let frame = Frame::decode(header);
+        pages.push(frame.page);
+        if frame.pages_after != 0 {
+            last_commit = Some((chain.frames, frame.pages_after));
+        }
+    }
+    let Some((frames, pages_after)) = last_commit else { return Ok(()) };
+    let page = &mut buffer[FRAME_HEADER_BYTES..];
+    for (frame, number) in (1..=frames).zip(pages) {
+        if number <= pages_after {
+            wal.read_exact_at(page, frame_offset(frame, chain.page_size) + FRAME_HEADER_BYTES as u64)?;
+            database.write_at(page, u64::from(number - 1) * page_bytes)?;
+        }
+    }
+    database.set_length(u64::from(pages_after) * page_bytes)?;
+    database.sync_all()
+}
+
+fn word(bytes: &[u8], at: usize) -> u32 {
+    u32::from_be_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
+}

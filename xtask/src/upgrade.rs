@@ -7,8 +7,7 @@ use std::path::PathBuf;
 /// The commit of the previous release.
 const PREVIOUS_RELEASE: &str = "fb1ec17";
 
-const TEST: &str =
-    "test --locked --package highwater --test e2e -- --ignored --nocapture chaos::upgrade::rolling_upgrade";
+const TEST: &str = "test --locked --package highwater --test e2e -- --nocapture chaos::a_rolling_restart";
 
 /// Runs the history checker while a cluster of the previous release is upgraded one node at a time.
 pub fn check(arguments: &[&str]) -> Result<()> {

@@ -67,8 +67,12 @@ fn histories_hold_under_faults() {
 }
 
 /// Clients leave a node before it stops, as a load balancer would. Its leaders and primaries must hand over unnoticed.
+/// With `HIGHWATER_PREVIOUS_RELEASE`, the restarts upgrade a cluster of that executable.
 #[test]
 fn a_rolling_restart_fails_no_write() {
+    if let Some(previous) = std::env::var_os("HIGHWATER_PREVIOUS_RELEASE") {
+        return upgrade::check(Path::new(&previous));
+    }
     let folder = folder();
     let lab = Lab::start(folder.path());
     let (streams, queues) = check_during(folder.path(), &lab, |clients| {

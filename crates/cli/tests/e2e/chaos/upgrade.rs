@@ -19,11 +19,9 @@ fn protocol(lab: &Lab, node: u64) -> Option<u64> {
     lab.run(node, &["cluster", "status", "--json"]).json()["protocol"].as_u64()
 }
 
-#[test]
-#[ignore = "needs a build of the previous release; run `cargo xtask upgrade`"]
-fn rolling_upgrade() {
-    let old = std::env::var_os("HIGHWATER_PREVIOUS_RELEASE").expect("the previous release's executable");
-    let (old, new) = (Path::new(&old), Path::new(env!("CARGO_BIN_EXE_highwater")));
+/// `old` is the previous release's executable.
+pub fn check(old: &Path) {
+    let new = Path::new(env!("CARGO_BIN_EXE_highwater"));
     let folder = folder();
     let installed = folder.path().join("highwater");
     install(old, &installed);

@@ -1,4 +1,4 @@
-//! A blob's file and its row, together.
+//! Blob operations that keep a blob's file and its metadata row consistent.
 
 use crate::blobs::{BlobError, BlobReader, KeepError, Kept, Stored, Upload};
 use crate::error::Refused;
@@ -10,7 +10,8 @@ use highwater_repo::Cid;
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Host {
-    /// Begins an upload of at most `bytes_max` bytes. What let the asker in is judged now by what is durable, and once more at its end.
+    /// Starts an upload of at most `bytes_max` bytes. The caller's credential is checked against the durable state now,
+    /// and again when the upload ends.
     /// # Errors
     /// [`KeepError`].
     pub fn begin_blob(&self, asker: impl Into<Asker>, bytes_max: u64) -> Result<Upload, KeepError> {
@@ -30,9 +31,10 @@ impl Host {
         Ok(self.blob_files().begin(account, bytes_max)?.asked_by(asker.authority))
     }
 
-    /// Ends an upload of which its sender `said` a media type: file and row are durable when this returns. Waits on this thread.
+    /// Finishes an upload and blocks until its file and row are durable. `said` is the media type that the client
+    /// declared.
     /// # Errors
-    /// [`KeepError`]; nothing is kept then.
+    /// [`KeepError`]. Nothing is stored.
     pub fn keep_blob(&self, upload: Upload, said: Option<&str>) -> Result<Kept, KeepError> {
         self.keep_blob_within(upload, said, u64::MAX)
     }
@@ -61,7 +63,7 @@ impl Host {
             Ok(Built { draft, handed: Handed::default(), answer: Ok(()) })
         });
         let row = row.wait();
-        // What records refer to already keeps the type that they name.
+        // A blob that records already refer to keeps the media type they name.
         let kept = self.state(|state| state.blobs.get(&account)?.0.get(&cid).map(|blob| blob.media_type.clone()));
         self.blob_files().landed(&stored, || self.shared.holds_blob(account, &cid))?;
         row??;
@@ -69,7 +71,7 @@ impl Host {
         Ok(Kept { cid, bytes, media_type })
     }
 
-    /// A blob that everybody may see, for reading, and its media type. `None` if there is none.
+    /// Opens a public blob and returns its reader, size and media type, or `None` if it does not exist.
     /// # Errors
     /// [`BlobError`].
     pub fn open_blob(&self, account: AccountId, cid: &Cid) -> Result<Option<(BlobReader, u64, String)>, BlobError> {
@@ -79,17 +81,17 @@ impl Host {
         let Some((bytes, media_type)) = public() else { return Ok(None) };
         match self.blob_files().open(account, *cid, bytes) {
             Ok(reader) => Ok(Some((reader, bytes, media_type))),
-            // Its last record may have gone meanwhile, and the file with it; a file that a row names is there.
+            // The last referring record may just have been deleted. The file is lost only if its row still exists.
             Err(BlobError::Missing) if public().is_none() => Ok(None),
             Err(BlobError::Missing) => Err(BlobError::Lost(*cid)),
             Err(error) => Err(error),
         }
     }
 
-    /// Blobs that records refer to and whose files are not there, after one of them, with the key of a record that refers to each: they
-    /// were lost with files that no copy brought back. Whoever uploads one again mends it.
+    /// Lists referenced blobs whose files are missing, starting after `after`. Each comes with the key of one record
+    /// that refers to it. Uploading such a blob again repairs it.
     /// # Errors
-    /// The system's.
+    /// I/O errors.
     pub fn missing_blobs(
         &self,
         account: AccountId,
@@ -99,7 +101,8 @@ impl Host {
         let public = |blobs: &highwater_pds::blob::Blobs| blobs.list(after, None).copied().collect::<BTreeSet<Cid>>();
         let before = self.state(|state| state.blobs.get(&account).map(public)).unwrap_or_default();
         let files = self.blob_files().names_of(account)?;
-        // One that has its row before and after the look at its file had it in between: its file was there, or is lost.
+        // Report only blobs that had a row both before and after the directory listing, to exclude concurrent uploads
+        // and deletions.
         Ok(self.state(|state| {
             let Some(blobs) = state.blobs.get(&account) else { return Vec::new() };
             let lost = before.iter().filter(|cid| !files.contains(&cid.to_string()));
@@ -108,11 +111,12 @@ impl Host {
         }))
     }
 
-    /// Lets temporary blobs go whose upload is so many seconds ago, of all accounts. Returns how many; waits on this thread.
+    /// Deletes unreferenced blobs older than `lifetime_seconds` in all accounts. Blocks, and returns the number
+    /// deleted.
     ///
-    /// What a record refers to meanwhile, or somebody uploads once more, stays: the account's turn decides which came first.
+    /// A blob that is referenced or uploaded again concurrently is kept if that transaction comes first.
     /// # Errors
-    /// The first refusal; the others were tried all the same.
+    /// The first error. The remaining accounts are still processed.
     pub fn expire_blobs(&self, now: Micros, lifetime_seconds: u64) -> Result<u64, Refused> {
         let expired = |blobs: &Blobs| blobs.expired(now, lifetime_seconds);
         let accounts: Vec<AccountId> = self.state(|state| {
@@ -121,7 +125,7 @@ impl Host {
         let (mut count, mut result) = (0, Ok(()));
         for account in accounts {
             let done = take_turn(&self.shared, &account.into(), Refused::NoAccount, |building| {
-                // By what the turn finds: a blob that was uploaded once more meanwhile has its time before it.
+                // Check again inside the transaction: a new upload may have reset a blob's age.
                 let expired = expired(&building.blobs());
                 let removed = expired.iter().map(|cid| Fact::Blob(account, Change::Removed(*cid)));
                 let draft = removed.fold(Draft::new(building.at), Draft::fact);

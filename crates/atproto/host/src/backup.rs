@@ -1,7 +1,7 @@
-//! Copies of a running server, and checking them.
+//! Online backups.
 //!
-//! A copy is a checkpoint with its data files, and no log: what it holds ends with the checkpoint. A note in it says so, so that a
-//! directory that lost its log is never taken for one.
+//! A backup is a checkpoint with its data files and no WAL. A note file identifies it as a backup, so that a directory
+//! that has lost its WAL is never mistaken for one.
 
 use crate::error::OpenError;
 use crate::files;
@@ -19,22 +19,22 @@ use std::io;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
 
-/// The version of the note in a copy.
+/// The format version of the backup note.
 pub const NOTE_VERSION: u16 = 1;
 const NOTE_MAGIC: [u8; 8] = *b"HWPDSCPY";
-/// Bytes that are copied at a time.
+/// Bytes copied per read.
 const PIECE_BYTES: u64 = 4 << 20;
 
-/// What a copy says of itself.
+/// The contents of the note file that identifies a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Note {
-    /// The record that its checkpoint covers.
+    /// The last WAL record that the checkpoint covers.
     pub applied: u64,
-    /// When it was made, in microseconds since 1970.
+    /// When the backup was taken, in microseconds since 1970.
     pub at: u64,
 }
 
-/// The note's bytes.
+/// Encodes a backup note.
 #[must_use]
 pub fn encode_note(note: &Note) -> Vec<u8> {
     sealed(NOTE_MAGIC, NOTE_VERSION, |out| {
@@ -42,9 +42,9 @@ pub fn encode_note(note: &Note) -> Vec<u8> {
     })
 }
 
-/// Reads it.
+/// Decodes a backup note.
 /// # Errors
-/// What is wrong with it.
+/// The note is corrupt or has an unknown version.
 pub fn decode_note(bytes: &Bytes) -> Result<Note, DecodeError> {
     let mut input: Reader = unsealed(bytes, NOTE_MAGIC, NOTE_VERSION)?;
     let note = Note { applied: input.u64()?, at: input.u64()? };
@@ -58,8 +58,8 @@ pub(crate) fn read_note(disk: &dyn Disk, paths: &Paths) -> Result<Option<Note>, 
     decode_note(&bytes).map(Some).map_err(damaged(path))
 }
 
-/// A copy that is opened gets a log; only then its note goes. The log's first record is of the time at which the copy was made: its age
-/// counts in the restore's raise.
+/// Gives a newly opened backup a WAL, then removes its note. The first record carries the backup's time, because the
+/// restore raises the sequence floor according to the backup's age.
 pub(crate) fn begin_log(worker: &mut Worker) -> Result<(), OpenError> {
     let shared = worker.shared.clone();
     let Some(note) = read_note(&*shared.disk, &shared.paths)? else { return Ok(()) };
@@ -74,33 +74,33 @@ pub(crate) fn begin_log(worker: &mut Worker) -> Result<(), OpenError> {
     files::remove(&*shared.disk, &path).map_err(OpenError::io(&path))
 }
 
-/// Why no copy was made. What is in the folder has no note, and is no copy.
+/// Why a backup failed. The target directory has no note, so it is not a valid backup.
 #[derive(Debug, Error)]
 pub enum BackupError {
-    /// Something is in the folder already.
+    /// The target directory is not empty.
     #[error("{} is not empty; choose a new directory for the backup", .0.display())]
     NotEmpty(PathBuf),
-    /// No checkpoint could be made.
+    /// The checkpoint failed.
     #[error("cannot create a checkpoint: {0}")]
     Checkpoint(String),
-    /// The system failed.
+    /// An I/O error.
     #[error("{}: {error}", path.display())]
     Io {
         /// The file.
         path: PathBuf,
-        /// The system's error.
+        /// The cause.
         error: io::Error,
     },
 }
 
-/// A copy that was made.
+/// Summary of a completed backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Backup {
-    /// The record that it ends with.
+    /// The last WAL record included.
     pub applied: u64,
-    /// Files.
+    /// Number of files.
     pub files: u64,
-    /// Bytes of them.
+    /// Their total size.
     pub bytes: u64,
 }
 
@@ -110,9 +110,9 @@ pub(crate) fn failed(path: &Path) -> impl FnOnce(io::Error) -> BackupError + use
 }
 
 impl Host {
-    /// Makes a checkpoint now, and waits for it. Needs the writer's thread.
+    /// Takes a checkpoint and waits for it. The writer thread must be running.
     /// # Errors
-    /// Why there is none.
+    /// The checkpoint failed or the writer has stopped.
     pub fn checkpoint(&self) -> Result<(), String> {
         if let Some(why) = self.ended() {
             return Err(why);
@@ -122,12 +122,12 @@ impl Host {
         waiting.wait()
     }
 
-    /// Has a checkpoint made as soon as the writer comes to it, such as after room was made on the disk.
+    /// Requests a checkpoint without waiting, for example after disk space was freed.
     pub fn checkpoint_soon(&self) {
         self.shared.queue.tell(Mail::Checkpoint(Box::new(|_| ())));
     }
 
-    /// Copies the server as it is into an empty folder, while it runs: everything that was acknowledged before is in the copy.
+    /// Backs up the running PDS into an empty directory. The backup includes every write acknowledged before the call.
     /// # Errors
     /// [`BackupError`].
     pub fn backup(&self, to: &Path) -> Result<Backup, BackupError> {
@@ -166,7 +166,7 @@ impl Host {
     }
 }
 
-/// Writes a file piece by piece, durably but for its name.
+/// Writes a file in chunks and syncs it. The caller must sync the directory.
 fn copy(disk: &dyn Disk, path: &Path, bytes: u64, read: impl Fn(u64) -> io::Result<Bytes>) -> io::Result<u64> {
     let file = disk.open(path, OpenMode::CreateNew)?;
     let mut offset = 0;

@@ -1,8 +1,8 @@
-//! Files of blobs: one for each, in a directory for each account, under its CID.
+//! Blob storage: one file per blob, named by its CID, in one directory per account.
 //!
-//! A blob's bytes are durable under its name before its row is, and its row is gone before its file is. In between stands whoever
-//! uploads what somebody else deletes: a name that an upload has taken is removed by nobody, and when the upload has ended the rows
-//! decide. So a row never names a file that is not there, and what a crash leaves over is removed at the next start.
+//! A blob's file is durable before its metadata row is written, and is deleted only after the row. A file is never
+//! deleted while the same blob is being uploaded; the row decides once the upload ends. A row therefore always has a
+//! file, and startup removes any orphan files left by a crash.
 
 mod reader;
 mod sweep;
@@ -27,31 +27,31 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use thiserror::Error;
 
-/// Bytes of the disk that uploads leave free: the log and its checkpoints need them more than anybody needs a picture.
+/// Disk space that uploads must leave free for the WAL and checkpoints.
 const FREE_BYTES_MIN: u64 = 256 << 20;
 
-/// Why a blob is not stored or not read.
+/// Why a blob could not be stored or read.
 #[derive(Debug, Error)]
 pub enum BlobError {
-    /// It has more bytes than the server takes.
+    /// The blob exceeds this size limit.
     #[error("the blob exceeds the limit of {0} bytes")]
     TooLarge(u64),
-    /// It was announced with another number of bytes, or has none.
+    /// The blob is empty.
     #[error("the blob is empty")]
     Empty,
-    /// The disk has little room left.
+    /// The disk is nearly full.
     #[error("the server has too little disk space for blobs; free some space and retry")]
     Full,
     /// There is no such file.
     #[error("blob not found")]
     Missing,
-    /// A row names it, and its file is gone.
+    /// The blob has a row, but its file is missing.
     #[error("the file for blob {0} is missing; restore it from a backup")]
     Lost(Cid),
-    /// The file is not what was stored.
+    /// The file does not match the blob's CID or length.
     #[error("the file for blob {0} is corrupt; restore it from a backup")]
     Damaged(Cid),
-    /// The system failed.
+    /// An I/O error.
     #[error("blob file I/O failed: {0}")]
     Io(io::Error),
 }
@@ -65,21 +65,21 @@ impl From<io::Error> for BlobError {
     }
 }
 
-/// Why an upload was not kept.
+/// Why an upload was not stored.
 #[derive(Debug, Error)]
 pub enum KeepError {
-    /// Its file.
+    /// Writing the file failed.
     #[error(transparent)]
     File(#[from] BlobError),
-    /// Its row.
+    /// The metadata row was rejected.
     #[error(transparent)]
     Row(#[from] Refused),
-    /// Too many were uploaded and never referred to.
+    /// The account has too many unreferenced blobs.
     #[error(
         "the account has {TEMPORARY_MAX} blobs that no record refers to: write the records, or wait until the blobs expire"
     )]
     Temporary,
-    /// The account has as many blobs, and records that refer to them, as are kept account of.
+    /// The account has reached its limit of blobs and blob references.
     #[error("the account has reached its limit of blobs and blob references: delete records that refer to blobs")]
     ListFull,
     /// The blob would take the account over this many bytes.
@@ -87,40 +87,40 @@ pub enum KeepError {
     Quota(u64),
 }
 
-/// A blob that was kept.
+/// A successfully uploaded blob.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Kept {
-    /// Its name.
+    /// Its CID.
     pub cid: Cid,
-    /// Its bytes.
+    /// Its size.
     pub bytes: u64,
     /// Its media type.
     pub media_type: String,
 }
 
-/// Names that must not be removed now.
+/// Operations in progress that prevent file deletion.
 #[derive(Debug, Default)]
 struct Busy {
-    /// Names that uploads have taken, and how many have.
+    /// The number of uploads in progress for each blob.
     uploading: BTreeMap<(AccountId, Cid), usize>,
-    /// Copies that are being made of what the rows named a while ago.
+    /// The number of backups in progress.
     copies: usize,
-    /// What was not removed because of a copy.
+    /// Deletions deferred until the backups end.
     waiting: BTreeSet<(AccountId, Cid)>,
 }
 
-/// All files of blobs.
+/// The blob directory.
 pub struct BlobFiles {
     disk: Arc<dyn Disk>,
     directory: PathBuf,
     busy: Mutex<Busy>,
-    /// Bytes that uploads under way announced and have yet to write.
+    /// Bytes reserved by uploads in progress and not yet written.
     announced: Arc<Mutex<u64>>,
     serial: AtomicU64,
 }
 
 impl BlobFiles {
-    /// Those of a directory, which need not exist yet.
+    /// Uses `directory`, which need not exist yet.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>, directory: PathBuf) -> Self {
         Self { disk, directory, busy: Mutex::default(), announced: Arc::default(), serial: AtomicU64::new(0) }
@@ -134,15 +134,15 @@ impl BlobFiles {
         self.directory.join(account.0.to_string())
     }
 
-    /// Where a blob's file lies.
+    /// The path of a blob's file.
     #[must_use]
     pub fn path(&self, account: AccountId, cid: &Cid) -> PathBuf {
         self.directory_of(account).join(cid.to_string())
     }
 
-    /// Begins an upload of at most `bytes_max` bytes.
+    /// Starts an upload of at most `bytes_max` bytes.
     /// # Errors
-    /// `Full`, or the system's.
+    /// `Full` or an I/O error.
     pub fn begin(&self, account: AccountId, bytes_max: u64) -> Result<Upload, BlobError> {
         let directory = self.directory_of(account);
         if !self.disk.exists(&directory)? {
@@ -154,7 +154,8 @@ impl BlobFiles {
         Upload::create(Arc::clone(&self.disk), account, path, room)
     }
 
-    /// Room for an upload beside what all others have yet to write: each for itself would find the same bytes free.
+    /// Reserves disk space for an upload. Without reservations, concurrent uploads would all count on the same free
+    /// bytes.
     fn room(&self, directory: &Path, bytes: u64) -> Result<Room, BlobError> {
         let mut announced = self.announced.lock().unwrap_or_else(PoisonError::into_inner);
         let together = announced.saturating_add(bytes);
@@ -166,13 +167,13 @@ impl BlobFiles {
         Ok(Room::new(Arc::clone(&self.announced), bytes))
     }
 
-    /// Ends an upload's bytes: the file is durable under the blob's name when this returns, and stays until [`Self::settle`] at
-    /// least. Then the row is to be made, and then [`Self::landed`] called, whatever became of it.
+    /// Makes an upload durable under its CID. The caller must then write the row and call [`Self::landed`], even if
+    /// writing the row fails. The file cannot be deleted until then.
     /// # Errors
-    /// `Empty`, or the system's; there is no file then, or one that the next start removes.
+    /// `Empty` or an I/O error. Any leftover file is removed at the next startup.
     pub fn store(&self, upload: Upload) -> Result<Stored, BlobError> {
         let (account, cid) = (upload.account(), upload.cid()?);
-        // Taken before the file gets its name, so that nobody who removes the name now removes the new file.
+        // Register before the rename, so that a concurrent deletion of the same blob cannot remove the new file.
         *self.busy().uploading.entry((account, cid)).or_default() += 1;
         let stored = upload.store(cid, &self.path(account, &cid));
         if stored.is_err() {
@@ -191,18 +192,18 @@ impl BlobFiles {
         }
     }
 
-    /// An upload has come to its end; `held` says whether there is a row for the blob.
+    /// Ends an upload, and deletes its file unless `held` reports that the blob has a row.
     /// # Errors
-    /// The system's.
+    /// I/O errors.
     pub fn landed(&self, stored: &Stored, held: impl FnOnce() -> bool) -> Result<(), BlobError> {
         self.release(stored.account, stored.cid);
         self.settle(stored.account, stored.cid, held)
     }
 
-    /// A blob's row is gone, as far as whoever calls knows: removes its file, unless `held` says that there is a row, or somebody
-    /// uploads the same bytes, or a copy is being made. It need not be durable: the next start would do it again.
+    /// Deletes a blob's file, unless `held` reports a row, the blob is being uploaded, or a backup is running. The
+    /// deletion is not synced, because startup would repeat it.
     /// # Errors
-    /// The system's.
+    /// I/O errors.
     pub fn settle(&self, account: AccountId, cid: Cid, held: impl FnOnce() -> bool) -> Result<(), BlobError> {
         let mut busy = self.busy();
         if busy.uploading.contains_key(&(account, cid)) {
@@ -221,14 +222,14 @@ impl BlobFiles {
         }
     }
 
-    /// From now on no file is removed, until [`Self::copied`]: what the rows name now can be copied.
+    /// Suspends deletions until [`Self::copied`], so that a backup can copy every blob that has a row now.
     pub fn copying(&self) {
         self.busy().copies += 1;
     }
 
-    /// A copy has come to its end: removes what waited for it, and `held` says of which there is a row again.
+    /// Ends a backup and performs the deferred deletions, except where `held` reports a new row.
     /// # Errors
-    /// The first of the system's; the others were tried all the same.
+    /// The first I/O error. The remaining files are still processed.
     pub fn copied(&self, held: impl Fn(AccountId, &Cid) -> bool) -> Result<(), BlobError> {
         let waiting = {
             let mut busy = self.busy();
@@ -239,14 +240,14 @@ impl BlobFiles {
         settled.fold(Ok(()), Result::and)
     }
 
-    /// A blob of so many bytes, for reading.
+    /// Opens a blob whose expected size is `bytes`.
     /// # Errors
-    /// `Missing`, `Damaged` if it has another length, or the system's.
+    /// `Missing`, `Damaged` if the size differs, or an I/O error.
     pub fn open(&self, account: AccountId, cid: Cid, bytes: u64) -> Result<BlobReader, BlobError> {
         BlobReader::new(Arc::clone(&self.disk), self.path(account, &cid), cid, bytes)
     }
 
-    /// Where they all lie.
+    /// The root of the blob directory.
     #[must_use]
     pub fn directory(&self) -> &Path {
         &self.directory

@@ -1,4 +1,4 @@
-//! An account's blocks, found by their names.
+//! Looks up an account's repository blocks by CID.
 
 use crate::error::ReadError;
 use crate::index::{Index, Place};
@@ -13,10 +13,10 @@ use highwater_repo::mst::TreeError;
 use highwater_repo::{Blocks, Cid, Tid, Tree};
 use std::cell::RefCell;
 
-/// Bytes of an object that are looked through at a time.
+/// Bytes read at a time when building the block index.
 const SCAN_BYTES: u64 = 4 << 20;
 
-/// The blocks that are stored of an account, and those of turns that are under way.
+/// An account's stored blocks, and optionally those of its pending transactions.
 pub(crate) struct AccountBlocks<'a> {
     shared: &'a Shared,
     slot: &'a Slot,
@@ -26,28 +26,28 @@ pub(crate) struct AccountBlocks<'a> {
 }
 
 impl<'a> AccountBlocks<'a> {
-    /// Those of an account whose object reaches so far at least.
+    /// Opens the blocks, first extending the index to cover `extent`.
     pub fn open(shared: &'a Shared, slot: &'a Slot, extent: Extent) -> Result<Self, ReadError> {
         catch_up(shared, slot, extent)?;
         Ok(Self { shared, slot, ahead: None, windows: None, fault: RefCell::default() })
     }
 
-    /// Also those of turns that may not be durable yet.
+    /// Includes the blocks of pending transactions.
     pub fn with(self, ahead: &'a Ahead) -> Self {
         Self { ahead: Some(ahead), ..self }
     }
 
-    /// Reads through windows, for whoever goes through most of them.
+    /// Reads through a cache, for callers that visit most blocks.
     pub fn through(self, windows: &'a RefCell<Windows>) -> Self {
         Self { windows: Some(windows), ..self }
     }
 
-    /// What a tree's error comes from: the disk, if that failed.
+    /// Converts a tree error, reporting the underlying read failure if there was one.
     pub fn explain(&self, error: TreeError) -> ReadError {
         self.fault.borrow_mut().take().unwrap_or(ReadError::Tree(error))
     }
 
-    /// A block, or why not.
+    /// Reads a block.
     pub fn get(&self, cid: &Cid) -> Result<Bytes, ReadError> {
         match self.block(cid) {
             Some(block) => Ok(block),
@@ -64,7 +64,7 @@ impl<'a> AccountBlocks<'a> {
         lock(&self.slot.index).as_ref().and_then(|index| index.known_below(rev))
     }
 
-    /// Whether a block lies below an offset.
+    /// Whether the block is stored before `offset`.
     pub fn lies_below(&self, cid: &Cid, offset: u64) -> bool {
         self.place(cid).is_some_and(|place| place.offset < offset)
     }
@@ -76,7 +76,7 @@ impl<'a> AccountBlocks<'a> {
             None => self.shared.read(object, range)?,
             Some(windows) => windows.borrow_mut().read(self.shared, object, range)?,
         };
-        // A short hash led here.
+        // The index holds only a short hash, so compare the full CID.
         let (name, block) = (section.slice(..CID_BYTES), section.slice(CID_BYTES..));
         if name[..] != cid.to_bytes() {
             return Err(Fault::Gone);
@@ -93,7 +93,7 @@ impl Blocks for AccountBlocks<'_> {
         if let Some(block) = self.ahead.and_then(|ahead| ahead.block(cid)) {
             return Some(block);
         }
-        // A block that was written once more moves once.
+        // Retry once, because compaction may have moved the block.
         for _ in 0..2 {
             match self.place(cid).map(|place| self.fetch(cid, place)) {
                 None => break,
@@ -118,18 +118,18 @@ impl Blocks for AccountBlocks<'_> {
     }
 }
 
-/// Looks through what the index of an account does not know yet of its object.
+/// Indexes the blocks that were appended to an account's object since the last call.
 fn catch_up(shared: &Shared, slot: &Slot, extent: Extent) -> Result<(), ReadError> {
     let mut index = lock(&slot.index);
     let index = index.get_or_insert_with(|| Index::new(extent.front));
     index.release(extent.front);
     while index.end < extent.end {
-        // What it begins with is a section, and what is cut off at its end is read again.
+        // The read starts at a section boundary. A partial section at its end is read again.
         let want = SCAN_BYTES.min(extent.end - index.end);
         let bytes = shared.read(row_object(slot.id), index.end..index.end + want);
         let bytes = match bytes {
             Ok(bytes) => bytes,
-            // It was given up meanwhile: the row says so by now.
+            // Compaction or erasure released this range concurrently. The account row already reflects that.
             Err(Fault::Gone) => return Ok(()),
             Err(fault) => return Err(fault.into()),
         };
@@ -142,13 +142,13 @@ fn catch_up(shared: &Shared, slot: &Slot, extent: Extent) -> Result<(), ReadErro
     Ok(())
 }
 
-/// Bytes of the sections that are whole at the beginning of some.
+/// The total length of the complete CAR sections at the start of `bytes`.
 fn whole_sections(bytes: &[u8]) -> usize {
     let sections = highwater_repo::car::Sections::new(bytes);
     sections.map_while(Result::ok).last().map_or(0, |(_, range)| range.end)
 }
 
-/// The tree of an account's newest durable commit.
+/// The tree of the account's latest durable commit.
 pub(crate) fn tree(shared: &Shared, slot: &Slot, account: &Account) -> Result<Tree, ReadError> {
     let Some(head) = account.head else { return Ok(Tree::new()) };
     if let Some(tree) = lock(&slot.tree).as_ref().filter(|tree| tree.name() == Some(head.data)) {
@@ -156,7 +156,7 @@ pub(crate) fn tree(shared: &Shared, slot: &Slot, account: &Account) -> Result<Tr
     }
     let blocks = AccountBlocks::open(shared, slot, account.blocks)?;
     let tree = Tree::open(head.data, &blocks).map_err(|error| blocks.explain(error))?;
-    // Another one may be newer by now; then this one is loaded once more by whoever needs it, which is nobody.
+    // This may overwrite a newer cached tree. That is harmless, because lookups check the root CID.
     *lock(&slot.tree) = Some(tree.clone());
     Ok(tree)
 }

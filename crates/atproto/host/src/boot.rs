@@ -1,4 +1,4 @@
-//! What a start does before anybody is served: what a restore leaves to do, and rule A2.
+//! Startup work before serving: finishing a restore, and sending the account events that relays have not received.
 
 mod restore;
 
@@ -11,45 +11,46 @@ use highwater_pds::boot::{self, Warning};
 use highwater_pds::{Account, Draft, Fact};
 use std::path::PathBuf;
 
-/// A restore that this start did, or went on with.
+/// A restore that this startup began or resumed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Restored {
-    /// Its number.
+    /// The restore's ID.
     pub id: u64,
-    /// Accounts of which relays are told now.
+    /// The number of accounts announced to relays.
     pub accounts: u64,
-    /// Whether an earlier start had begun it.
+    /// Whether an earlier startup had begun it.
     pub resumed: bool,
-    /// Where the report lies: every account that was announced active, so that those that had been erased are erased again.
+    /// The path of the report. It lists every account announced as active, so that the operator can repeat erasures
+    /// made after the backup.
     pub report: PathBuf,
 }
 
-/// What a start did, and what its operator should know.
+/// What happened at startup, for the operator.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Boot {
-    /// Records that were read from the log.
+    /// WAL records replayed.
     pub replayed: u64,
-    /// Frames that were added to the stream.
+    /// Events added to the firehose.
     pub frames: u64,
-    /// Accounts of which relays had something yet to hear.
+    /// Accounts that had unannounced changes.
     pub announced: u64,
-    /// The restore, if there was a marker.
+    /// The restore, if there was a restore marker.
     pub restored: Option<Restored>,
-    /// What does not fit together. The server acts on none of it.
+    /// Inconsistencies found. The server does not act on them.
     pub warnings: Vec<String>,
-    /// Relays have to be asked to crawl: run `highwater pds announce`, or let the server do it.
+    /// Relays must be asked to crawl, by the server or by `highwater pds announce`.
     pub relay_poke_pending: bool,
-    /// Files of blobs that no account had.
+    /// Orphan blob files removed.
     pub blobs_removed: u64,
 }
 
-/// Does it.
+/// Runs the startup sequence.
 pub(crate) fn run(worker: &mut Worker, replayed: u64) -> Result<Boot, OpenError> {
     let shared = worker.shared.clone();
     let before = shared.state().events.count;
     let mut boot = Boot { replayed, ..Boot::default() };
     let floor = read_floor(&*shared.disk, &shared.paths)?;
-    // Of the newest record's time: it makes a copy no younger.
+    // Reuse the latest record's timestamp, so that a backup does not appear younger than it is.
     let missed = {
         let state = shared.state();
         boot::floor(&state.sequence, floor, state.newest)
@@ -60,7 +61,7 @@ pub(crate) fn run(worker: &mut Worker, replayed: u64) -> Result<Boot, OpenError>
     crate::backup::begin_log(worker)?;
     warn(worker, &mut boot)?;
     boot.restored = restore::run(worker, &mut boot)?;
-    // After a restore that ended here nothing is left; one that an earlier start ended may have left something.
+    // A restore completed in this run leaves nothing to announce, but one completed in an earlier run may.
     boot.announced += announce_if_room(worker, &mut boot)?;
     let swept = shared.blob_files.sweep(&shared.state().blobs);
     let swept = swept.map_err(|error| OpenError::Blobs(error.to_string()))?;
@@ -117,8 +118,8 @@ fn log(boot: &Boot) {
     );
 }
 
-/// Rule A2, but for a full disk: rows are as they are, and the next change or start tells of them (rule A3). How many accounts it
-/// told of.
+/// Like [`announce`], but a full disk only causes a warning. The account's next change or the next startup sends the
+/// events.
 fn announce_if_room(worker: &mut Worker, boot: &mut Boot) -> Result<u64, OpenError> {
     match announce(worker) {
         Err(OpenError::Unsettled(Unsettled::Full)) => {
@@ -132,7 +133,7 @@ fn announce_if_room(worker: &mut Worker, boot: &mut Boot) -> Result<u64, OpenErr
     }
 }
 
-/// Rule A2. How many accounts it told of.
+/// Sends the events for every unannounced change, and returns the number of accounts.
 pub(crate) fn announce(worker: &mut Worker) -> Result<u64, OpenError> {
     let shared = worker.shared.clone();
     let due: Vec<Account> = boot::due(&shared.state()).cloned().collect();
@@ -141,7 +142,7 @@ pub(crate) fn announce(worker: &mut Worker) -> Result<u64, OpenError> {
         for account in accounts {
             let block = head_block(worker, account)?;
             let draft = boot::draft(account, block.as_ref(), shared.now());
-            // Only a block that is not its commit's: a start without a marker must not speak of a restore.
+            // This fails only on a corrupt commit block. Do not report it as a restore error: there is no marker.
             let damaged = |error: highwater_pds::Refused| OpenError::Damaged {
                 path: shared.paths.store(),
                 what: format!("{}: {error}", account.did),
@@ -153,7 +154,7 @@ pub(crate) fn announce(worker: &mut Worker) -> Result<u64, OpenError> {
     Ok(due.len() as u64)
 }
 
-/// The block of an account's newest commit, if a frame must tell of that.
+/// The block of the account's latest commit, if relays need a `#sync` event for it.
 fn head_block(worker: &Worker, account: &Account) -> Result<Option<Bytes>, OpenError> {
     let Some(cid) = account.head_untold() else { return Ok(None) };
     let slot = worker.shared.slots.get(account.id);
@@ -161,14 +162,14 @@ fn head_block(worker: &Worker, account: &Account) -> Result<Option<Bytes>, OpenE
     blocks.map(Some).map_err(|error| OpenError::Damaged { path: worker.shared.paths.store(), what: error.to_string() })
 }
 
-/// What the clock and the witnesses say. None of it stops a start, nor does a witness that cannot be read.
+/// Collects warnings about the clock and the witness files. None prevents startup, not even an unreadable witness.
 fn warn(worker: &Worker, boot: &mut Boot) -> Result<(), OpenError> {
     let shared = &worker.shared;
     boot.warnings.extend(shared.witnesses.unread());
     let marked = shared.disk.exists(&shared.paths.marker()).map_err(OpenError::io(&shared.paths.marker()))?;
     let witnesses = shared.witnesses.outside().into_iter().chain(shared.witnesses.beside());
     for warning in boot::warnings(&shared.state(), witnesses, shared.now()) {
-        // With a marker the operator said so already.
+        // With a restore marker, the operator already knows about the rollback.
         if !marked || matches!(warning, Warning::ClockBehind(_)) {
             boot.warnings.push(warning.to_string());
         }
@@ -176,13 +177,14 @@ fn warn(worker: &Worker, boot: &mut Boot) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Notes this start in the log and outside the volume, if there is a witness there. Without one a start leaves no trace in the log.
+/// Records this startup in the witness files. It is also logged in the WAL, but only if an external witness is
+/// configured.
 fn bear_witness(worker: &mut Worker) -> Result<(), OpenError> {
     let shared = worker.shared.clone();
     if shared.options.witness_path.is_some() {
         let nonce = shared.random_u64();
         match worker.settle(vec![Draft::new(shared.now()).fact(Fact::Booted(nonce))]) {
-            // The witness keeps the start before, which the directory knows.
+            // On a full disk the witness keeps the previous startup's nonce, which the state still knows.
             Ok(()) | Err(Unsettled::Full) => {}
             Err(error) => return Err(error.into()),
         }

@@ -1,4 +1,4 @@
-//! Accounts: made, changed, and told of.
+//! Account creation, status changes and re-announcement.
 
 use crate::error::{Refused, Unsettled, stopped};
 use crate::host::Host;
@@ -19,7 +19,7 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-/// Draws of a key before something must be wrong: one in 2^128 is none.
+/// Attempts to generate a signing key. A random value is invalid with probability 2^-128.
 const KEY_DRAWS_MAX: usize = 4;
 
 type Answered<T> = Pending<Result<T, Refused>>;
@@ -30,10 +30,10 @@ impl From<highwater_pds::Refused> for Refused {
     }
 }
 
-/// An account that is to be made and cannot have the handle that was asked for.
+/// Why a new account's names could not be reserved.
 enum NotGiven {
     Refused(Refused),
-    /// An account has the handle that is on its way itself: whether it is taken shows when that came to its end.
+    /// A pending account has reserved the handle. It is taken only if that account's creation succeeds.
     TakenBy(Arc<AtomicBool>, Refused),
 }
 
@@ -44,7 +44,7 @@ impl From<Refused> for NotGiven {
 }
 
 impl Host {
-    /// Makes an account.
+    /// Creates an account.
     pub fn create_account(&self, new: NewAccount) -> Answered<AccountId> {
         self.create(&new).unwrap_or_else(|refused| Pending::ready(Err(refused)))
     }
@@ -54,8 +54,8 @@ impl Host {
         let key = self.draw_key(new.curve)?;
         let (sealed, secret) = shared.seal(&key.secret());
         let stored = StoredKey { curve: new.curve, public: key.public().multibase(), sealed, secret };
-        // One at a time until the turn is handed over: two who ask for one handle do not both get it, and the second one's answer
-        // stands behind the turn of the first.
+        // Hold the lock until the transaction is queued. Of two requests for one handle, the loser's rejection is then
+        // queued after the winner's transaction.
         let _naming = lock(&shared.naming_turn);
         let (id, named) = match self.take_names(new) {
             Ok(given) => given,
@@ -76,12 +76,13 @@ impl Host {
             drop(named);
             answer.send(result.map(|()| id).map_err(Refused::from));
         });
-        // No turn of the account can be built before this one is durable, because nobody finds its row.
+        // No other transaction can build on this one before it is durable, because the account is not visible yet.
         shared.queue.push(Turn { slot: None, chain, draft, fallback, urgent: false, tree: None, done })?;
         Ok(waiting)
     }
 
-    /// Refuses once a turn that is on its way is durable; if that one is refused, there was no reason to.
+    /// Returns `refused` once the conflicting transaction is durable. If that one fails, the caller gets its error
+    /// instead and can retry.
     fn refuse_behind(&self, other: Arc<AtomicBool>, refused: Refused) -> Result<Answered<AccountId>, Refused> {
         let (answer, waiting) = pending(stopped);
         let done = Box::new(move |result: Result<(), Unsettled>| {
@@ -106,7 +107,7 @@ impl Host {
         })
     }
 
-    /// A number and names that nobody had, and that nobody else gets while the account is on its way.
+    /// Reserves an unused account ID, DID and handle until the account is created or rejected.
     fn take_names(&self, new: &NewAccount) -> Result<(AccountId, NamesOnTheirWay), NotGiven> {
         let shared = &self.shared;
         let (state, mut naming) = (shared.state(), lock(&shared.naming));
@@ -137,9 +138,10 @@ impl Host {
         Ok((AccountId(id), NamesOnTheirWay { shared: Arc::clone(shared), names, refused }))
     }
 
-    /// Locks, lifts, erases and the like. `false` if it is so already and relays know.
+    /// Applies a status change such as a lock, lift or erasure. Returns `false` if it was already applied and
+    /// announced.
     pub fn change(&self, asker: impl Into<Asker>, change: Change) -> Answered<bool> {
-        // Whatever its owner or the operator gives back can wait for space: it must not use up what locks need.
+        // Only restrictions may use the WAL reserve. Changes that restore access can wait for space.
         let urgent = matches!(change, Change::Lock | Change::TakeDown | Change::Erase | Change::Decommission);
         let build = move |building: &mut Building<'_>| build_change(building, change, urgent);
         let (asker, absent) = (asker.into(), Refused::NoAccount);
@@ -149,12 +151,12 @@ impl Host {
         }
     }
 
-    /// Has a fact of an account become durable: of its credentials or its blobs.
+    /// Durably records a change to an account's credentials, blobs or private values.
     pub fn fact(&self, asker: impl Into<Asker>, fact: Fact) -> Answered<()> {
         self.facts(asker, vec![fact])
     }
 
-    /// Has several facts of an account become durable together.
+    /// Like [`Self::fact`], for several changes in one transaction.
     pub fn facts(&self, asker: impl Into<Asker>, facts: Vec<Fact>) -> Answered<()> {
         let asker = asker.into();
         let of_account = |fact: &Fact| matches!(fact, Fact::Credentials(id, _) | Fact::Blob(id, _) | Fact::Private(id, ..) if *id == asker.account);
@@ -174,7 +176,7 @@ impl Host {
         })
     }
 
-    /// Tells relays of an active account once more: `#account` and `#sync` over its newest commit. Nothing is signed.
+    /// Sends `#account` and `#sync` again for an active account's latest commit. No new commit is signed.
     pub fn resync(&self, account: AccountId) -> Answered<()> {
         take_turn(&self.shared, &account.into(), Refused::NoAccount, |building| {
             turn::may_write(building.row())?;
@@ -197,12 +199,12 @@ fn build_change(building: &mut Building<'_>, change: Change, urgent: bool) -> Re
         tree.seal();
         tree
     });
-    // A fresh commit is looked for by the next turn, if that must tell of it.
+    // The next transaction may need the new commit block for its own events.
     let blocks = commit_blocks(&draft);
     Ok(Built { draft, handed: Handed { fallback, urgent, tree, blocks }, answer: true })
 }
 
-/// Blocks of commits that a draft stores by themselves.
+/// The commit blocks that a draft stores outside any event.
 fn commit_blocks(draft: &Draft) -> std::collections::BTreeMap<highwater_repo::Cid, Bytes> {
     let mut blocks = std::collections::BTreeMap::new();
     for part in &draft.parts {
@@ -215,11 +217,11 @@ fn commit_blocks(draft: &Draft) -> std::collections::BTreeMap<highwater_repo::Ci
     blocks
 }
 
-/// Names of an account that is on its way, free again once it is there or refused.
+/// Holds a new account's DID and handle until its creation succeeds or fails.
 struct NamesOnTheirWay {
     shared: Arc<Shared>,
     names: Names,
-    /// Set once it was refused.
+    /// Set if the creation was rejected.
     refused: Arc<AtomicBool>,
 }
 

@@ -1,5 +1,5 @@
-//! Checkpoints, spare files and everything else that is done beside the writing: by threads of their own, or by the writer itself
-//! where there are none.
+//! Schedules checkpoints, spare segments and other background work. Without background threads, the writer runs the
+//! jobs itself.
 
 use crate::helper::{Helper, Job, run};
 use crate::queue::Mail;
@@ -11,16 +11,16 @@ use highwater_store::{CheckpointDone, CheckpointError};
 use highwater_wal::log::SpareDone;
 use std::sync::atomic::Ordering;
 
-/// Bytes that a checkpoint moves out of data files that are mostly dead.
+/// The most bytes that one checkpoint relocates from mostly dead data files.
 const COMPACTION_BYTES_MAX: u64 = 16 << 20;
-/// Milliseconds after a failed checkpoint before the next one.
+/// Delay before retrying a failed checkpoint.
 const RETRY_MS: u64 = 5_000;
 
-/// Milliseconds between two looks at the memory that accounts take.
+/// Interval between account cache trims.
 const TRIM_MS: u64 = 1_000;
 
 impl Worker {
-    /// Has something done beside the writing.
+    /// Runs a job on a background thread, or inline if there is none.
     pub(crate) fn give(&mut self, job: Job) {
         match &self.helper {
             Some(helper) => helper.give(job),
@@ -39,7 +39,7 @@ impl Worker {
         }
     }
 
-    /// Looks after what is due.
+    /// Starts the background work that is due.
     pub(crate) fn keep_house(&mut self) {
         if self.shared.queue.ended().is_some() {
             return;
@@ -76,7 +76,7 @@ impl Worker {
         }
     }
 
-    /// Before the log is full: what it holds can be given back only behind a checkpoint.
+    /// WAL space is reclaimed only after a checkpoint, so one must start well before the WAL is full.
     fn is_log_long(&self) -> bool {
         self.log.bytes() > self.shared.options.log.log_bytes_max / 2
     }
@@ -98,7 +98,7 @@ impl Worker {
         changed && due && !(self.checkpoint_failed && since < RETRY_MS)
     }
 
-    /// Everything up to now, to be stored.
+    /// Builds a checkpoint job for the current state.
     fn checkpoint(&mut self) -> Job {
         let now = self.shared.now();
         let options = &self.shared.options;
@@ -120,7 +120,7 @@ impl Worker {
 
     pub(crate) fn begin_checkpoint(&mut self) {
         self.checkpointed.1 = self.shared.clock.monotonic();
-        // Whoever asks while it runs may have been told of writes that it does not hold, and waits for the next one.
+        // Later requests wait for the next checkpoint, because this one may lack writes already acknowledged to them.
         self.checkpoint_answers.append(&mut self.checkpoint_waits);
         let job = self.checkpoint();
         self.give(job);
@@ -132,7 +132,7 @@ impl Worker {
                 self.checkpointed.0 = done.applied();
                 let reclaim = lock(&self.shared.store).finish_checkpoint(done);
                 self.give(Job::Reclaim(reclaim));
-                // A full disk keeps the segments; the next checkpoint tries again.
+                // If the disk is full the segments stay, and the next checkpoint retries.
                 if let Err(highwater_wal::ReleaseError::Poisoned(poisoned)) =
                     self.log.release(OwnerId::PDS, self.checkpointed.0 + 1)
                 {
@@ -167,9 +167,9 @@ impl Worker {
         }
     }
 
-    /// Ends in order: everything that is durable is stored, and the log is closed.
+    /// Shuts down cleanly: commits queued transactions, takes a checkpoint and closes the WAL.
     /// # Errors
-    /// Why not; the next start finds everything in the log.
+    /// The shutdown was not clean. The next startup recovers from the WAL.
     pub fn stop(mut self) -> Result<(), String> {
         self.shared.queue.stop();
         self.shared.log_long.store(false, Ordering::Release);
@@ -177,7 +177,7 @@ impl Worker {
             helper.close();
         }
         loop {
-            // It may wait for turns of its own, so that they are done while it ends.
+            // Keep committing while background threads finish, because a compaction waits for its own transactions.
             let ended = self.helper.as_ref().is_none_or(Helper::has_ended);
             let batch = self.shared.queue.take();
             let last = batch.last;

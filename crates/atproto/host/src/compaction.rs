@@ -1,7 +1,7 @@
-//! Writing an account's blocks together once more, so that what no record needs any more can go.
+//! Repository compaction: rewrites an account's live blocks so that dead ones can be released.
 //!
-//! It is a number of turns like any others: copies of what the newest commit needs, in the order in which it is exported, and with
-//! the last of them the word that what lay there before is not needed. Whatever is written meanwhile lies behind that point.
+//! A compaction is a series of ordinary transactions that copy the latest commit's blocks in export order. The last one
+//! releases everything stored before the compaction began. Concurrent writes are stored after that point.
 
 use crate::blocks::{AccountBlocks, tree};
 use crate::error::{ReadError, Unsettled};
@@ -20,17 +20,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Bytes of one turn of it: no write waits long behind it.
+/// Bytes per transaction, small enough not to delay other writes.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// Between two looks at whether the log is short enough again.
+/// Polling interval while waiting for WAL space.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Why it came to nothing. What was copied lies there twice until the next attempt.
+/// Why a compaction was abandoned. Blocks already copied stay duplicated until the next attempt.
 enum Given {
     Read(ReadError),
     Unsettled(Unsettled),
-    /// The account is not what it was when this began.
+    /// The account was erased or compacted concurrently.
     Changed,
 }
 
@@ -40,7 +40,7 @@ impl From<ReadError> for Given {
     }
 }
 
-/// Held while it goes on, until its last turn came to its end.
+/// Marks an account as being compacted until the last transaction completes.
 struct Claim(Arc<Slot>);
 
 impl Drop for Claim {
@@ -49,14 +49,14 @@ impl Drop for Claim {
     }
 }
 
-/// Does it, if it is still worth it and nobody reads what would go.
+/// Compacts the account if it still needs it and no export is running.
 pub(crate) fn compact(shared: &Arc<Shared>, id: AccountId, may_wait: bool) {
     let slot = shared.slots.get(id);
     if slot.compacting.swap(true, Ordering::AcqRel) {
         return;
     }
     let claim = Claim(Arc::clone(&slot));
-    // An export that comes later reads a commit whose blocks are copied, or lie behind.
+    // An export that starts later is safe: its blocks are either copied or newer.
     let row = shared.state().accounts.get(&id).cloned();
     let due = |row: &Account| {
         is_crowded(&row.blocks)
@@ -64,7 +64,7 @@ pub(crate) fn compact(shared: &Arc<Shared>, id: AccountId, may_wait: bool) {
             && slot.exports.load(Ordering::Acquire) == 0
     };
     let Some(row) = row.filter(due) else { return };
-    // What is copied in vain makes the next attempt costlier: that waits until as much was written again.
+    // A failed attempt makes the next one costlier, so wait until the object has doubled before retrying.
     let beyond = row.blocks.end + (row.blocks.end - row.blocks.front);
     slot.compacting_beyond.store(beyond, Ordering::Relaxed);
     match copy(shared, &slot, &row, (claim, may_wait)) {
@@ -81,12 +81,12 @@ pub(crate) fn compact(shared: &Arc<Shared>, id: AccountId, may_wait: bool) {
 
 type Waiting = Pending<Result<(), Unsettled>>;
 
-/// One such attempt.
+/// One compaction attempt.
 struct Copying<'a> {
     shared: &'a Arc<Shared>,
     slot: &'a Arc<Slot>,
     row: &'a Account,
-    /// Without one of its turns the last one would give up blocks that were not copied.
+    /// Rejects the remaining transactions if one fails. Otherwise the last would release blocks that were not copied.
     chain: Arc<AtomicBool>,
 }
 
@@ -104,7 +104,7 @@ fn copy(shared: &Arc<Shared>, slot: &Arc<Slot>, row: &Account, (claim, may_wait)
     while let Some(step) = walk.next(&blocks).map_err(|error| blocks.explain(error))? {
         match step {
             Step::Node(cid, block) => car::put_block(&mut piece, &cid, &block),
-            // Several keys may name one record.
+            // Several keys may refer to the same record.
             Step::Record(_, cid) if seen.insert(cid) => match blocks.block(&cid) {
                 Some(block) => car::put_block(&mut piece, &cid, &block),
                 None => return Err(blocks.explain(TreeError::Missing(cid)).into()),
@@ -123,7 +123,7 @@ fn copy(shared: &Arc<Shared>, slot: &Arc<Slot>, row: &Account, (claim, may_wait)
     if may_wait { waiting.wait().map_err(Given::Unsettled) } else { Ok(()) }
 }
 
-/// Waits until a checkpoint has made the log short: what it takes up is not left for writes.
+/// Waits until a checkpoint has shortened the WAL, so that compaction does not starve writes.
 fn wait_for_log(shared: &Shared) {
     while shared.log_long.load(Ordering::Acquire) && shared.queue.ended().is_none() {
         std::thread::sleep(PAUSE);
@@ -135,7 +135,7 @@ impl Copying<'_> {
         let Self { shared, slot, row, .. } = self;
         let (answer, waiting) = pending(|| Err(Unsettled::Stopped("the PDS writer has stopped".into())));
         {
-            // Under the account's turn: an erasure stands in the log before it, and then this is not done, or behind it.
+            // Hold the account lock so that an erasure is ordered either before this check or after this transaction.
             let working = lock(&slot.working);
             let now = row_now(shared, slot, &working);
             if !now.is_some_and(|now| !now.standing.erased && now.blocks.front == row.blocks.front) {
@@ -160,7 +160,7 @@ impl Copying<'_> {
     }
 }
 
-/// Bytes of an account's blocks beyond twice what they were when they were last written together, before that is done again.
+/// Compaction is due when an account's blocks exceed twice their last compacted size by this much.
 const CROWDED_BYTES: u64 = 1 << 20;
 
 pub(crate) fn is_crowded(blocks: &highwater_pds::account::Extent) -> bool {

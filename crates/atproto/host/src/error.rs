@@ -1,4 +1,4 @@
-//! Why something is not done: one type for each kind of request.
+//! Error types, one for each kind of request.
 
 use highwater_pds::{Unserved, Withdrawn};
 use highwater_repo::Cid;
@@ -7,25 +7,25 @@ use highwater_repo::write::WriteError;
 use std::path::PathBuf;
 use thiserror::Error;
 
-/// A turn that did not become part of the log. Nothing of it happened.
+/// Why a transaction was not committed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Unsettled {
-    /// There is no space for it.
+    /// The disk or the WAL is full.
     #[error(
         "cannot write because the disk or the WAL is full; acknowledged data is safe. Free disk space or check \
          `highwater pds status` for checkpoint errors, then retry"
     )]
     Full,
-    /// Its frames get no numbers any more.
+    /// Firehose sequence numbers are exhausted.
     #[error("cannot send events: firehose sequence numbers are exhausted")]
     Numbers,
-    /// It was built on a turn that was refused.
+    /// It depended on a transaction that was rejected.
     #[error("an earlier write that this one depended on was rejected: try again")]
     Overtaken,
-    /// More is waiting to be written than the server holds in memory.
+    /// The write queue is full.
     #[error("the write queue is full: try again later")]
     Busy,
-    /// The server stopped, or its disk failed. Whether the turn survives shows after the next start.
+    /// The server stopped or its disk failed. The outcome is unknown until the next startup.
     #[error("the PDS has stopped accepting writes: {0}")]
     Stopped(String),
 }
@@ -34,100 +34,100 @@ pub(crate) fn stopped<T, E: From<Unsettled>>() -> Result<T, E> {
     Err(Unsettled::Stopped("the PDS writer has stopped".into()).into())
 }
 
-/// Why an account was not made, or not changed.
+/// Why an account was not created or changed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Refused {
     /// There is no such account.
     #[error("account not found")]
     NoAccount,
-    /// What was asked for cannot be, in words.
+    /// The request is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// The account stands where it cannot be.
+    /// The account's status does not allow the change.
     #[error(transparent)]
     Turn(highwater_pds::Refused),
-    /// What let the request in holds no more, or the account stands where nobody may ask for this.
+    /// The credential was revoked, or the account's status does not allow the request.
     #[error(transparent)]
     Withdrawn(#[from] Withdrawn),
-    /// What is stored of the account could not be read: the failing is the server's.
+    /// The account's stored data could not be read. This is a server error.
     #[error("nothing was changed: {0}")]
     Read(ReadError),
-    /// No new key or name could be had, which is the server's failing as well.
+    /// No key or name could be generated. This is a server error.
     #[error("{0}")]
     Undrawn(String),
-    /// A name that was taken once is not given again.
+    /// The handle is or was in use. Handles are never reused.
     #[error("the handle {0} is taken")]
     Taken(String),
-    /// It did not become part of the log.
+    /// The transaction was not committed.
     #[error(transparent)]
     Unsettled(#[from] Unsettled),
 }
 
-/// Why a write was not made.
+/// Why a record write was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum WriteRefused {
     /// There is no such account, or it may not write.
     #[error(transparent)]
     Account(#[from] Unserved),
-    /// The account stands where it does not write, or the commit does not fit a message.
+    /// The account's status forbids writes, or the commit is too large for a firehose message.
     #[error(transparent)]
     Turn(highwater_pds::Refused),
-    /// What let the request in holds no more, or the account stands where nobody may ask for this.
+    /// The credential was revoked, or the account's status does not allow the request.
     #[error(transparent)]
     Withdrawn(#[from] Withdrawn),
-    /// A record refers to a blob that is not there, or says of it what it is not.
+    /// A record refers to a missing blob, or describes a blob incorrectly.
     #[error(transparent)]
     Blob(highwater_pds::blob::ReferenceError),
-    /// `swapCommit` is not the newest commit, which is this one.
+    /// `swapCommit` does not match the latest commit.
     #[error("the repository's latest commit does not match swapCommit")]
     SwapCommit {
-        /// The newest commit.
+        /// The latest commit.
         commit: Option<Cid>,
     },
-    /// `swapRecord` is not what the record is now.
+    /// `swapRecord` does not match the current record.
     #[error("the record at {path} does not match swapRecord")]
     SwapRecord {
         /// The key.
         path: String,
-        /// What it names.
+        /// The current record's CID.
         record: Option<Cid>,
     },
-    /// The writes themselves.
+    /// The writes are invalid.
     #[error(transparent)]
     Write(WriteError),
-    /// A write without a record, or one with a record that must have none.
+    /// A write is malformed, for example by a missing or unexpected record.
     #[error("{0}")]
     Invalid(String),
-    /// A tree or block that is there could not be read.
+    /// Stored data could not be read.
     #[error(transparent)]
     Read(ReadError),
-    /// It did not become part of the log.
+    /// The transaction was not committed.
     #[error(transparent)]
     Unsettled(#[from] Unsettled),
 }
 
-/// Why something stored was not read.
+/// Why a read failed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ReadError {
-    /// The account.
+    /// The account is missing or inactive.
     #[error(transparent)]
     Account(#[from] Unserved),
-    /// A block that is not here.
+    /// The block does not exist.
     #[error("block {0} not found")]
     NoBlock(Cid),
-    /// Too many repositories are exported at once.
+    /// Too many exports are running.
     #[error("too many repository exports are running: try again later")]
     Busy,
-    /// What is stored is not what was written.
+    /// Stored data is corrupt.
     #[error("stored data is corrupt: {0}")]
     Damaged(String),
-    /// The tree is not whole.
+    /// The repository tree is invalid or incomplete.
     #[error(transparent)]
     Tree(#[from] TreeError),
 }
 
 impl ReadError {
-    /// The same, of a block that the repository itself names: that such a block is not here is damage.
+    /// Treats a missing block as corruption, for blocks that the repository itself refers to.
     #[must_use]
     pub(crate) fn of_repository(self) -> Self {
         match self {
@@ -149,15 +149,15 @@ impl From<ReadError> for WriteRefused {
     }
 }
 
-/// Why nobody follows the stream from a cursor.
+/// Why a firehose subscription was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum CursorRefused {
-    /// It lies above every number that this server could have handed out.
+    /// The cursor is above any sequence number that this server could have issued.
     #[error("the cursor {cursor} is above the latest sequence number, {ceiling}")]
     Future {
         /// The cursor.
         cursor: u64,
-        /// The highest number that could have been handed out.
+        /// The highest sequence number that could have been issued.
         ceiling: u64,
     },
     /// The server stopped.
@@ -165,18 +165,18 @@ pub enum CursorRefused {
     Stopped(String),
 }
 
-/// Why a server was not opened. Its files are as they were.
+/// Why the PDS could not be opened. Its files are unchanged.
 #[derive(Debug, Error)]
 pub enum OpenError {
-    /// A later program made the directory.
+    /// A newer version of Highwater wrote the directory.
     #[error("{} has unsupported format version {layout}; use the newer version of Highwater that wrote it", path.display())]
     Layout {
-        /// The file that says so.
+        /// The file with the unknown version.
         path: PathBuf,
         /// Its version.
         layout: u16,
     },
-    /// The file that says what the directory is does not read.
+    /// A metadata file is corrupt.
     #[error("{} is corrupt: {what}. Restore it, or the whole directory, from a backup", path.display())]
     Damaged {
         /// The file.
@@ -184,27 +184,27 @@ pub enum OpenError {
         /// What is wrong.
         what: String,
     },
-    /// Data without the file that says whose it is, or a directory of something else.
+    /// The directory is not empty but has no layout file.
     #[error("{} contains `{name}` but no `pds.layout`: it is not a PDS directory, or is an incomplete copy", path.display())]
     NoLayout {
         /// The directory.
         path: PathBuf,
-        /// A name in it.
+        /// One of its entries.
         name: String,
     },
-    /// There are no accounts where there were some.
+    /// The directory is empty, but a witness file shows that it once had accounts.
     #[error(
         "{} has no PDS data, but {what}; nothing was changed, because an empty PDS would reuse sequence numbers. \
          Mount the right volume, run `highwater pds restore`, or abandon the accounts with `highwater pds forget`",
         directory.display()
     )]
     AccountsGone {
-        /// The directory of accounts.
+        /// The PDS directory.
         directory: PathBuf,
-        /// Who says so.
+        /// What the witness file shows.
         what: String,
     },
-    /// The accounts have their names in another zone.
+    /// The existing accounts belong to a different zone.
     #[error(
         "{} has {accounts} accounts in the zone {theirs}, which cannot change to {zone} because their DIDs contain \
          it; nothing was changed. Set pds.zone = \"{theirs}\" and restart{listen}, or use another data directory",
@@ -212,29 +212,29 @@ pub enum OpenError {
         listen = theirs.strip_prefix("localhost").map_or(String::new(), |port| format!(" with a listener on 127.0.0.1{port}"))
     )]
     ZoneOther {
-        /// The directory of accounts.
+        /// The PDS directory.
         directory: PathBuf,
         /// Accounts in it, erased ones included.
         accounts: u64,
-        /// The zone in which the first of them got its name.
+        /// The zone of the first account.
         theirs: String,
-        /// The zone of the settings.
+        /// The configured zone.
         zone: String,
     },
-    /// The settings are wrong.
+    /// The settings are invalid.
     #[error("{0}")]
     Settings(String),
-    /// Keys are encrypted under another key, or under none.
+    /// The encryption key does not match the directory.
     #[error("{0}")]
     Key(String),
-    /// The log is gone.
+    /// The WAL is missing.
     #[error("{} has no WAL, so writes since the last checkpoint are missing. Restore a complete backup, including the \
          `log` directory", .0.display())]
     LogMissing(PathBuf),
-    /// The log does not open.
+    /// The WAL cannot be opened.
     #[error("cannot open the PDS WAL: {0}")]
     Log(#[from] highwater_wal::OpenError),
-    /// What the log held is not all there.
+    /// The WAL has lost acknowledged records.
     #[error(
         "the PDS WAL is corrupt in segment {segment} at byte {offset}, and acknowledged data is lost. Nothing was \
          changed; restore a backup"
@@ -242,73 +242,73 @@ pub enum OpenError {
     LogDamaged {
         /// The segment.
         segment: u64,
-        /// Where in it, in bytes.
+        /// The byte offset in the segment.
         offset: u64,
     },
-    /// The log's own record of itself is gone.
+    /// The WAL's `state` file is missing or corrupt.
     #[error("the PDS WAL cannot be verified because its `state` file is missing or corrupt. Restore a backup")]
     LogStateLost,
-    /// The files are of different times.
+    /// The checkpoint is newer than the WAL, so the files were copied from a running server.
     #[error(
         "the checkpoint covers record {applied}, but the WAL ends at {log_end}: these files were copied while the \
          server ran. Nothing was changed; restore a volume snapshot, a stopped server's copy or a `highwater pds \
          backup`"
     )]
     CopiedLive {
-        /// The record that the checkpoint covers.
+        /// The last record that the checkpoint covers.
         applied: u64,
-        /// The newest record of the log.
+        /// The last record in the WAL.
         log_end: u64,
     },
-    /// Records between the checkpoint and the log are missing.
+    /// Records between the checkpoint and the start of the WAL are missing.
     #[error(
         "records are missing between the last readable checkpoint ({applied}) and the start of the WAL \
          ({log_begin}). No file was removed; restore a backup"
     )]
     Gap {
-        /// The record that the checkpoint covers.
+        /// The last record that the checkpoint covers.
         applied: u64,
-        /// The oldest record of the log behind it.
+        /// The first WAL record after the checkpoint.
         log_begin: u64,
     },
-    /// The store does not open.
+    /// The store cannot be opened.
     #[error("cannot open the PDS store: {0}")]
     Store(#[from] highwater_store::OpenError),
-    /// A record of the log is none, or contradicts what was before it.
+    /// A WAL record is invalid or inconsistent with earlier ones.
     #[error("WAL record {lsn}: {what}")]
     Record {
-        /// Its number.
+        /// Its log sequence number.
         lsn: u64,
         /// What is wrong.
         what: String,
     },
-    /// The directory of blobs cannot be gone through.
+    /// The blob directory cannot be read.
     #[error("cannot open the `blobs` directory: {0}")]
     Blobs(String),
-    /// The restore cannot go on. The marker stays.
+    /// The restore failed. Its marker stays, so it resumes at the next startup.
     #[error("the restore stopped: {0}. It resumes at the next start")]
     Restore(String),
-    /// Something could not be written at the start.
+    /// A write during startup failed.
     #[error(transparent)]
     Unsettled(#[from] Unsettled),
-    /// The system failed.
+    /// An I/O error.
     #[error("{}: {error}", path.display())]
     Io {
         /// The file or directory.
         path: PathBuf,
-        /// The system's error.
+        /// The cause.
         error: std::io::Error,
     },
 }
 
 impl OpenError {
-    /// Whether a server has the directory open.
+    /// Whether another server has the directory open.
     #[must_use]
     pub fn is_in_use(&self) -> bool {
         matches!(self, Self::Log(highwater_wal::OpenError::Locked(_)))
     }
 
-    /// Whether a later program wrote what this one does not know: nothing is damaged then.
+    /// Whether the data comes from a newer version of Highwater, as opposed to being corrupt.
     #[must_use]
     pub fn is_later_version(&self) -> bool {
         matches!(

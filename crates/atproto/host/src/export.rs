@@ -1,7 +1,8 @@
-//! Whole repositories as archives, made while they are read.
+//! Streams whole repositories as CAR files.
 //!
-//! Identical exports that run at once are one: the first to need a chunk makes it, the others take it. It is counted for one of
-//! those who read it, who is the first of them that is still there: whoever joins and then reads slowly holds a place of its own.
+//! Identical concurrent exports share their work: the first reader to need a chunk produces it for the others. A shared
+//! export counts against the quota of its oldest remaining reader, so a client cannot avoid its quota by joining an
+//! export and reading slowly.
 
 use crate::blocks::{AccountBlocks, tree};
 use crate::error::ReadError;
@@ -21,14 +22,14 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-/// Bytes of a chunk at the least, but for the last one.
+/// The minimum size of every chunk but the last.
 const CHUNK_BYTES: usize = 256 << 10;
-/// What of a repository is wanted, and by whom.
+/// An export request.
 #[derive(Debug, Clone, Copy)]
 pub struct Wanted {
-    /// Only what is newer than this revision, as far as that is known; everything otherwise.
+    /// Export only blocks newer than this revision. If the revision is unknown, everything is exported.
     pub since: Option<Tid>,
-    /// For whom it counts: nobody holds more places than are left for others.
+    /// The client whose export quota is charged.
     pub whose: IpAddr,
 }
 
@@ -38,7 +39,7 @@ impl Default for Wanted {
     }
 }
 
-/// What identical exports share.
+/// The state shared by identical exports.
 struct Common {
     shared: Arc<Shared>,
     slot: Arc<Slot>,
@@ -48,12 +49,12 @@ struct Common {
 
 struct Made {
     course: Course,
-    /// Blocks below this offset are known to its readers.
+    /// Readers already have the blocks below this offset.
     known_below: u64,
-    /// For whom it counts.
+    /// The client whose quota is charged.
     whose: IpAddr,
     windows: RefCell<Windows>,
-    /// Chunks from number `first` on.
+    /// Buffered chunks, starting with number `first`.
     chunks: VecDeque<Chunk>,
     first: usize,
     kept_bytes: usize,
@@ -65,20 +66,20 @@ struct Made {
 
 struct Chunk {
     bytes: Bytes,
-    /// From where it can be made once more.
+    /// The position from which the chunk can be regenerated.
     before: Course,
 }
 
-/// One who reads an export.
+/// One reader of a shared export.
 struct ReaderOf {
     whose: IpAddr,
     /// The chunk that it needs next.
     next: usize,
-    /// From where it goes on by itself, if that chunk is not kept any more.
+    /// The reader's own position, used once that chunk has left the buffer.
     own: Option<Course>,
 }
 
-/// A repository on its way to somebody. Each call of [`Export::chunk`] may read the disk.
+/// A repository export in progress. Each call to [`Export::chunk`] may read from disk.
 pub struct Export {
     common: Arc<Common>,
     reader: u64,
@@ -97,7 +98,7 @@ impl std::fmt::Debug for Export {
     }
 }
 
-/// Begins the export of an account's newest commit, or joins one that has everything yet.
+/// Starts exporting the account's latest commit, or joins an identical export that still has its first chunk.
 pub(crate) fn begin(host: &Host, id: AccountId, wanted: Wanted) -> Result<Export, ReadError> {
     let shared = &host.shared;
     let slot = shared.slots.get(id);
@@ -105,7 +106,7 @@ pub(crate) fn begin(host: &Host, id: AccountId, wanted: Wanted) -> Result<Export
     if let Some(export) = place(shared, &key, wanted.whose)? {
         return Ok(export);
     }
-    // From here on blocks that this commit needs stay where they are.
+    // This prevents compaction from releasing the commit's blocks.
     slot.exports.fetch_add(1, Ordering::AcqRel);
     let (head, made) = match open(host, &slot, wanted) {
         Ok(opened) => opened,
@@ -120,14 +121,14 @@ pub(crate) fn begin(host: &Host, id: AccountId, wanted: Wanted) -> Result<Export
     Ok(Export { common, reader: 0, next: 0 })
 }
 
-/// Waits until there is a place, which is then taken, or an identical export to join.
+/// Waits for an identical export to join, or for a permit. Returns `None` after taking a permit.
 fn place(shared: &Shared, key: &Key, whose: IpAddr) -> Result<Option<Export>, ReadError> {
     let exports = &shared.exports;
     let until = Instant::now() + Duration::from_millis(shared.options.export_wait_ms_max);
     let mut running = lock(&exports.running);
     loop {
         if let Some(common) = running.exports.get(key).and_then(Weak::upgrade) {
-            // Not under the lock: it may be the last one that holds it.
+            // Unlock first: dropping the last reference to `common` takes this lock.
             drop(running);
             if let Some(export) = common.downcast().ok().and_then(|common| join(common, whose)) {
                 return Ok(Some(export));
@@ -186,15 +187,15 @@ fn join(common: Arc<Common>, whose: IpAddr) -> Option<Export> {
 }
 
 impl Export {
-    /// The commit that is exported.
+    /// The commit being exported.
     #[must_use]
     pub fn head(&self) -> Head {
         self.common.head
     }
 
-    /// The next part of the archive; `None` at its end.
+    /// Returns the next chunk of the CAR file, or `None` at its end.
     /// # Errors
-    /// What is stored cannot be read. The archive is not whole then.
+    /// Stored data cannot be read. The file is incomplete.
     pub fn chunk(&mut self) -> Result<Option<Bytes>, ReadError> {
         let mut made = lock(&self.common.made);
         let chunk = match self.next.checked_sub(made.first) {
@@ -211,7 +212,7 @@ impl Export {
 }
 
 impl Made {
-    /// The next chunk that nobody has had; `None` at the end.
+    /// Produces the next new chunk, or `None` at the end.
     fn more(&mut self, common: &Common) -> Result<Option<Bytes>, ReadError> {
         if self.complete {
             return Ok(None);
@@ -228,7 +229,7 @@ impl Made {
         Ok(Some(bytes))
     }
 
-    /// A chunk that is not kept any more, for a reader who is behind.
+    /// Regenerates an evicted chunk for a lagging reader.
     fn again(&mut self, common: &Common, reader: u64) -> Result<Option<Bytes>, ReadError> {
         let own = self.readers.get_mut(&reader).and_then(|reader| reader.own.take());
         let mut course =
@@ -240,7 +241,7 @@ impl Made {
         Ok(Some(bytes))
     }
 
-    /// The chunk at a place, and whether more may follow.
+    /// Produces the chunk at `course`, and returns whether more may follow.
     fn fill(&mut self, common: &Common, course: &mut Course) -> Result<(Bytes, bool), ReadError> {
         let extent = common.shared.state().accounts.get(&common.slot.id).map(|account| account.blocks);
         let blocks = AccountBlocks::open(&common.shared, &common.slot, extent.unwrap_or_default())?;
@@ -252,8 +253,8 @@ impl Made {
         Ok((chunk.into(), more))
     }
 
-    /// Notes what a reader needs next, and lets the oldest chunks go once there are many. Nobody is waited for: one who stalls would
-    /// have the whole archive kept, or all others wait.
+    /// Records a reader's position and evicts the oldest chunks above the buffer limit. Eviction does not wait for slow
+    /// readers, because one stalled reader would pin the whole export in memory or block the others.
     fn moved(&mut self, reader: u64, next: usize) {
         if let Some(reader) = self.readers.get_mut(&reader) {
             reader.next = next;
@@ -266,7 +267,7 @@ impl Made {
             self.kept_bytes -= chunk.bytes.len();
             self.first += 1;
         }
-        // Whoever has caught up shares again.
+        // Readers that have caught up use the shared buffer again.
         let first = self.first;
         self.readers.values_mut().filter(|reader| reader.next >= first).for_each(|reader| reader.own = None);
     }

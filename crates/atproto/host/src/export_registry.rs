@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Condvar, Mutex, Weak};
 
-/// The exports that run.
+/// The running exports and their permits.
 #[derive(Debug)]
 pub(crate) struct Exports {
     pub running: Mutex<Running>,
     pub freed: Condvar,
 }
 
-/// What makes exports identical: the commit, and since when.
+/// Identifies identical exports: account, commit and `since` revision.
 pub(crate) type Key = (AccountId, Cid, Option<Tid>);
 
 #[derive(Debug)]

@@ -1,16 +1,16 @@
-//! Small files that are replaced as a whole.
+//! Reads and atomically replaces small files.
 
 use bytes::Bytes;
 use highwater_disk::{Disk, OpenMode};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Bytes of a small file at the most: a flipped bit of a length does not ask for more.
+/// The size limit, so that a corrupt length cannot cause a huge allocation.
 const BYTES_MAX: u64 = 16 << 20;
 
-/// What a file holds; `None` if there is none.
+/// Reads a file, or returns `None` if it does not exist.
 /// # Errors
-/// The system's, or `InvalidData` for a file that is larger than any of ours.
+/// I/O errors, or `InvalidData` if the file exceeds the size limit.
 pub fn read(disk: &dyn Disk, path: &Path) -> io::Result<Option<Bytes>> {
     let file = match disk.open(path, OpenMode::Read) {
         Ok(file) => file,
@@ -32,9 +32,9 @@ fn temporary(path: &Path) -> PathBuf {
     name.into()
 }
 
-/// Replaces a file, durably: whoever dies in the middle leaves the one of before or this one.
+/// Replaces a file atomically and durably.
 /// # Errors
-/// The system's; the file is then the one of before, or this one.
+/// I/O errors. The file then has either its old or its new contents.
 pub fn replace(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let new = temporary(path);
     let file = disk.open(&new, OpenMode::Create)?;
@@ -45,9 +45,9 @@ pub fn replace(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     sync_parent(disk, path)
 }
 
-/// Removes a file, durably; one that is gone already is fine.
+/// Removes a file durably, if it exists.
 /// # Errors
-/// The system's.
+/// I/O errors.
 pub fn remove(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     match disk.remove(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}

@@ -13,19 +13,19 @@ use highwater_wal::log::SpareJob;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
-/// What is done beside the writing.
+/// A background job.
 pub(crate) enum Job {
     Spare(SpareJob),
-    /// A checkpoint, the log that it reads, and the floor to be written when it is durable.
+    /// A checkpoint, the WAL reader it needs, and the sequence floor to write afterwards.
     Checkpoint(Box<Checkpoint>, LogReader, u64),
     Reclaim(Reclaim),
-    /// Write an account's blocks together.
+    /// Compact an account's blocks.
     Compact(AccountId),
-    /// Remove a blob's file, if there is no row of it.
+    /// Remove a blob's file unless it has a row.
     RemoveBlob(AccountId, Cid),
 }
 
-/// Without it no checkpoint ends and the log fills: a panic of it stops the server, which a restart recovers.
+/// Stops the PDS if a background thread panics. Otherwise checkpoints would stop and the WAL would fill up.
 struct Loud(Arc<Shared>);
 
 impl Drop for Loud {
@@ -38,8 +38,8 @@ impl Drop for Loud {
     }
 }
 
-/// The threads for it. Compactions have one of their own: they wait for turns, which wait for room in the log, which waits for a
-/// checkpoint.
+/// The background threads. Compaction needs its own, because it waits for transactions, which may wait for a checkpoint
+/// to free WAL space.
 pub(crate) struct Helper {
     lanes: Option<[mpsc::Sender<Job>; 2]>,
     threads: Vec<JoinHandle<()>>,
@@ -58,7 +58,7 @@ impl Helper {
         drop(lane.send(job));
     }
 
-    /// Nothing more is given.
+    /// Stops accepting jobs.
     pub fn close(&mut self) {
         self.lanes = None;
     }
@@ -68,7 +68,7 @@ impl Helper {
     }
 }
 
-/// A thread that does what it is given, in order.
+/// Spawns a thread that runs jobs in order.
 fn lane(shared: &Arc<Shared>, name: &str) -> std::io::Result<(mpsc::Sender<Job>, JoinHandle<()>)> {
     let (jobs, queue) = mpsc::channel();
     let shared = Arc::clone(shared);
@@ -94,7 +94,7 @@ impl Drop for Helper {
     }
 }
 
-/// Does a job; what the writer is to be told of it.
+/// Runs a job and returns the message for the writer, if any.
 pub(crate) fn run(shared: &Arc<Shared>, job: Job, may_wait: bool) -> Option<Mail> {
     match job {
         Job::Spare(job) => Some(Mail::Spare(job.run())),
@@ -123,7 +123,7 @@ pub(crate) fn run(shared: &Arc<Shared>, job: Job, may_wait: bool) -> Option<Mail
     }
 }
 
-/// The file beside the log is one source of several: the log and the checkpoint say the same.
+/// A failure is not fatal, because the WAL and the checkpoint also hold the floor.
 fn write_floor(shared: &Shared, floor: u64) {
     let path = shared.paths.floor();
     if let Err(error) = files::replace(&*shared.disk, &path, &encode_floor(floor)) {

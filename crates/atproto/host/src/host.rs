@@ -1,4 +1,4 @@
-//! The handle of a running server.
+//! The handle to a running PDS.
 
 use crate::error::{CursorRefused, Unsettled, stopped};
 use crate::layout::Paths;
@@ -10,11 +10,11 @@ use highwater_pds::names::Zone;
 use highwater_pds::{Draft, Fact, Micros, State};
 use std::sync::Arc;
 
-/// A running server; clones are the same one.
+/// A handle to a running PDS. Clones share the same PDS.
 #[derive(Clone)]
 pub struct Host {
     pub(crate) shared: Arc<Shared>,
-    /// Reads through this handle are the owner's.
+    /// Whether reads are made as the account's owner.
     pub(crate) owner: bool,
 }
 
@@ -25,79 +25,80 @@ impl std::fmt::Debug for Host {
 }
 
 impl Host {
-    /// A handle whose reads are those of the owner of what is read: they are served while the account is deactivated.
+    /// Returns a handle that reads as the account's owner, and so can read a deactivated account.
     #[must_use]
     pub fn for_owner(&self) -> Self {
         Self { owner: true, ..self.clone() }
     }
 
-    /// Looks at what is durable. Nothing is written while this runs: be brief, and do not look again within.
+    /// Calls `look` with the durable state. Writes are blocked meanwhile, so it must be brief and must not call this
+    /// method again.
     pub fn state<T>(&self, look: impl FnOnce(&State) -> T) -> T {
         look(&self.shared.state())
     }
 
-    /// What time it is.
+    /// The current time.
     #[must_use]
     pub fn now(&self) -> Micros {
         self.shared.now()
     }
 
-    /// How it is kept.
+    /// The configuration.
     #[must_use]
     pub fn options(&self) -> &Options {
         &self.shared.options
     }
 
-    /// Where it gives names.
+    /// The DNS zone of account handles and DIDs.
     #[must_use]
     pub fn zone(&self) -> &Zone {
         &self.shared.zone
     }
 
-    /// Where its files are.
+    /// The paths of the PDS files.
     #[must_use]
     pub fn paths(&self) -> &Paths {
         &self.shared.paths
     }
 
-    /// The disk that they lie on.
+    /// The disk that holds the files.
     #[must_use]
     pub fn disk(&self) -> &Arc<dyn highwater_disk::Disk> {
         &self.shared.disk
     }
 
-    /// The files of blobs.
+    /// The blob store.
     #[must_use]
     pub fn blob_files(&self) -> &Arc<crate::blobs::BlobFiles> {
         &self.shared.blob_files
     }
 
-    /// 64 random bits, from where keys are drawn.
+    /// Returns 64 bits from the random source used for keys.
     #[must_use]
     pub fn random_u64(&self) -> u64 {
         self.shared.random_u64()
     }
 
-    /// Encrypts a secret as the directory's secrets are: whether it is encrypted, and the bytes.
+    /// Encrypts a secret if a key is configured. Returns whether it was encrypted, and the bytes to store.
     #[must_use]
     pub fn seal(&self, secret: &[u8]) -> (bool, bytes::Bytes) {
         self.shared.seal(secret)
     }
 
-    /// Decrypts a secret of the directory. `None` if it is not whole.
+    /// Decrypts a stored secret. Returns `None` if it is corrupt or the key is wrong.
     #[must_use]
     pub fn unseal(&self, sealed: bool, secret: &[u8]) -> Option<Vec<u8>> {
         self.shared.unseal(sealed, secret)
     }
 
-    /// Follows the stream: from what comes next, or behind a cursor.
+    /// Subscribes to the firehose, starting after `cursor` or with the next event.
     /// # Errors
     /// [`CursorRefused`].
     pub fn subscribe(&self, cursor: Option<u64>) -> Result<Subscription, CursorRefused> {
         Subscription::new(Arc::clone(&self.shared), cursor)
     }
 
-    /// Has a fact of no account's row become durable, such as that relays were poked.
+    /// Durably records a fact that belongs to no account, such as that relays were asked to crawl.
     pub fn note(&self, fact: Fact) -> Pending<Result<(), Unsettled>> {
         let (answer, waiting) = pending(stopped);
         let draft = Draft::new(self.now()).fact(fact);
@@ -114,7 +115,7 @@ impl Host {
         crate::slot::lock(&self.shared.figures).hourly.summary(self.shared.clock.monotonic())
     }
 
-    /// Why nothing is written any more, once that is so.
+    /// The reason why the PDS stopped accepting writes, if it has.
     #[must_use]
     pub fn ended(&self) -> Option<String> {
         self.shared.queue.ended()

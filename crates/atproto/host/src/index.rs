@@ -1,4 +1,4 @@
-//! Where an account's blocks lie: by a short hash of their names, in one object of the store.
+//! An in-memory index from a short hash of a block's CID to its location in the account's store object.
 
 use bytes::Bytes;
 use highwater_repo::car::{CarError, Sections};
@@ -6,13 +6,13 @@ use highwater_repo::cid::CID_BYTES;
 use highwater_repo::{Cid, Commit, Tid};
 use std::collections::BTreeMap;
 
-/// Bytes of a block at the most, in bits of an entry. Blocks are below 2 MiB.
+/// Bits of an entry that hold the block's length. Blocks are smaller than 2 MiB.
 const LENGTH_BITS: u32 = 22;
 
-/// Where a block's bytes stand in the account's object; its name stands right before them.
+/// A block's location in the account's object. Its CID is stored directly before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Place {
-    /// Of the block's first byte.
+    /// The offset of the block's first byte.
     pub offset: u64,
     pub length: u32,
 }
@@ -26,23 +26,24 @@ impl Place {
         Self { offset: packed >> LENGTH_BITS, length: (packed & ((1 << LENGTH_BITS) - 1)) as u32 }
     }
 
-    /// The range that holds the block's name and bytes.
+    /// The range that holds the CID and the block.
     pub fn range(self) -> std::ops::Range<u64> {
         self.offset - CID_BYTES as u64..self.offset + u64::from(self.length)
     }
 }
 
-/// 64 bits of a name's hash. Two blocks of one repository that share them are rarer than damage, and whoever reads compares the
-/// whole name: one of the two would be reported missing, never served for the other.
+/// The last 64 bits of a CID. A collision within one repository is less likely than disk corruption. Readers compare
+/// the full CID, so a collision would report a block as missing and never return the wrong one.
 fn short(cid: &Cid) -> u64 {
     let bytes = cid.to_bytes();
     bytes.last_chunk::<8>().map_or(0, |tail| u64::from_le_bytes(*tail))
 }
 
-/// How the block of a commit begins: a map of six, the first of which is `did`. A record names its type and has another form.
+/// The prefix of every commit block: a CBOR map of six entries, starting with `did`. Records have a `$type` and look
+/// different.
 const COMMIT_START: &[u8] = b"\xa6\x63did";
 
-/// The revision of a commit's block; `None` of any other.
+/// The revision of a commit block, or `None` for any other block.
 fn commit_rev(block: &[u8]) -> Option<Tid> {
     if !block.starts_with(COMMIT_START) {
         return None;
@@ -50,24 +51,24 @@ fn commit_rev(block: &[u8]) -> Option<Tid> {
     Commit::decode(Bytes::copy_from_slice(block)).ok().map(|commit| commit.rev)
 }
 
-/// Entries that were added last, before they join the sorted ones: a merge costs one pass over all.
+/// The minimum number of recent entries before a merge, which costs a pass over the whole index.
 const RECENT_MIN: usize = 512;
 
-/// The blocks of an account that lie between two offsets of its object.
+/// Indexes an account's blocks between two offsets of its object.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
     sorted: Vec<(u64, u64)>,
     recent: BTreeMap<u64, u64>,
-    /// Commits as they were made: their revisions, and the offsets of their blocks, before which nothing of them was written.
+    /// Each commit's revision and block offset. A commit's other blocks are stored after that offset.
     commits: Vec<(Tid, u64)>,
-    /// Entries below are of no use any more.
+    /// Blocks below this offset have been released.
     front: u64,
-    /// Up to here the object was looked through.
+    /// The end of the indexed range.
     pub end: u64,
 }
 
 impl Index {
-    /// Of an object whose bytes begin at `front`, before anything was looked through.
+    /// Creates an empty index for an object that starts at `front`.
     pub fn new(front: u64) -> Self {
         Self { front, end: front, ..Self::default() }
     }
@@ -81,14 +82,14 @@ impl Index {
         Some(Place::unpack(packed)).filter(|place| place.offset >= self.front)
     }
 
-    /// Takes in sections that lie at the end of what was looked through.
+    /// Indexes CAR sections stored at the end of the indexed range.
     pub fn add(&mut self, sections: &[u8]) -> Result<(), CarError> {
         let start = self.end;
         for section in Sections::new(sections) {
             let (cid, range) = section?;
             let place = Place { offset: start + range.start as u64, length: range.len() as u32 };
             self.recent.insert(short(&cid), place.pack());
-            // One that was written once more comes behind newer ones.
+            // Skip old commits that compaction has copied after newer ones.
             if let Some(rev) =
                 commit_rev(&sections[range]).filter(|rev| self.newest().is_none_or(|newest| newest < *rev))
             {
@@ -106,8 +107,8 @@ impl Index {
         self.commits.last().map(|(rev, _)| *rev)
     }
 
-    /// The offset below which every block of the newest commit's tree lies that stood in the tree of the commit with this revision,
-    /// or before it: what was written behind is newer, or was written once more. `None` if no such commit is known.
+    /// Returns an offset such that a client at revision `rev` has every live block below it. Blocks above it are newer
+    /// or were moved by compaction. Returns `None` if the revision is unknown.
     pub fn known_below(&self, rev: Tid) -> Option<u64> {
         let at = self.commits.binary_search_by_key(&rev, |(rev, _)| *rev).ok()?;
         Some(self.commits.get(at + 1).map_or(self.end, |(_, offset)| *offset))
@@ -120,7 +121,7 @@ impl Index {
         self.sorted.sort_unstable();
     }
 
-    /// What lies below an offset is gone.
+    /// Drops the entries below `front`.
     pub fn release(&mut self, front: u64) {
         if front > self.front {
             self.front = front;
@@ -128,13 +129,13 @@ impl Index {
             self.sorted.retain(|(_, packed)| Place::unpack(*packed).offset >= front);
             self.sorted.shrink_to_fit();
             self.recent.retain(|_, packed| Place::unpack(*packed).offset >= front);
-            // Of the last one below, everything that came later still lies behind what was written together.
+            // Keep the last released commit: all later writes are still stored after the compacted blocks.
             let gone = self.commits.partition_point(|(_, offset)| *offset < front);
             self.commits.drain(..gone.saturating_sub(1));
         }
     }
 
-    /// Bytes of memory, about.
+    /// Approximate memory use.
     pub fn bytes(&self) -> u64 {
         (self.sorted.capacity() * 16 + self.recent.len() * 40 + self.commits.capacity() * 16) as u64
     }

@@ -1,4 +1,4 @@
-//! The small files of a directory of accounts. `docs/formats/pds-directory.md` describes every byte.
+//! The paths and metadata files of the PDS directory. See `docs/formats/pds-directory.md`.
 
 use crate::error::OpenError;
 use crate::files;
@@ -10,9 +10,9 @@ use highwater_repo::Cid;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The layout that this program writes, and the only one that it reads.
+/// The directory layout version. No other version can be read.
 pub const LAYOUT: u16 = 1;
-/// The version of the file of the floor.
+/// The format version of the sequence floor file.
 pub const FLOOR_VERSION: u16 = 1;
 
 const LAYOUT_MAGIC: [u8; 8] = *b"HWPDSLAY";
@@ -26,7 +26,7 @@ const NAME_LOG: &str = "log";
 const NAME_STORE: &str = "store";
 const NAME_BLOBS: &str = "blobs";
 
-/// The names in a directory of accounts.
+/// The paths within a PDS directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Paths {
     /// The directory itself.
@@ -34,7 +34,7 @@ pub struct Paths {
 }
 
 impl Paths {
-    /// Those of a directory.
+    /// Returns the paths within `directory`.
     #[must_use]
     pub fn new(directory: &Path) -> Self {
         Self { directory: directory.to_path_buf() }
@@ -44,68 +44,68 @@ impl Paths {
         self.directory.join(name)
     }
 
-    /// What the directory is.
+    /// The layout file, which identifies the directory.
     #[must_use]
     pub fn layout(&self) -> PathBuf {
         self.name(NAME_LAYOUT)
     }
 
-    /// Above which number the stream goes on.
+    /// The sequence floor file. New sequence numbers are above its value.
     #[must_use]
     pub fn floor(&self) -> PathBuf {
         self.name(NAME_FLOOR)
     }
 
-    /// That the directory was restored.
+    /// The restore marker.
     #[must_use]
     pub fn marker(&self) -> PathBuf {
         self.name(NAME_MARKER)
     }
 
-    /// That the directory is a copy without a log.
+    /// The note that identifies a backup without a WAL.
     #[must_use]
     pub fn note(&self) -> PathBuf {
         self.name(NAME_NOTE)
     }
 
-    /// The log.
+    /// The WAL directory.
     #[must_use]
     pub fn log(&self) -> PathBuf {
         self.name(NAME_LOG)
     }
 
-    /// The store.
+    /// The store directory.
     #[must_use]
     pub fn store(&self) -> PathBuf {
         self.name(NAME_STORE)
     }
 
-    /// Blobs: a directory for each account.
+    /// The blob directory, with one subdirectory per account.
     #[must_use]
     pub fn blobs(&self) -> PathBuf {
         self.name(NAME_BLOBS)
     }
 
-    /// The blobs of an account.
+    /// An account's blob directory.
     #[must_use]
     pub fn blobs_of(&self, account: AccountId) -> PathBuf {
         self.blobs().join(account.0.to_string())
     }
 
-    /// A blob.
+    /// A blob's file.
     #[must_use]
     pub fn blob(&self, account: AccountId, cid: &Cid) -> PathBuf {
         self.blobs_of(account).join(cid.to_string())
     }
 
-    /// What a restore announced.
+    /// The report of a restore.
     #[must_use]
     pub fn report(&self, id: u64) -> PathBuf {
         self.name(&format!("restore-report-{id:016x}.json"))
     }
 }
 
-/// A record between its magic and its checksum.
+/// Encodes a record as magic, version, fields and checksum.
 pub(crate) fn sealed(magic: [u8; 8], version: u16, write: impl FnOnce(&mut Writer)) -> Vec<u8> {
     let mut out = Writer::new();
     out.raw(&magic).u16(version);
@@ -116,7 +116,7 @@ pub(crate) fn sealed(magic: [u8; 8], version: u16, write: impl FnOnce(&mut Write
     bytes
 }
 
-/// The fields of such a record.
+/// Checks the magic, version and checksum, and returns a reader over the fields.
 pub(crate) fn unsealed(bytes: &Bytes, magic: [u8; 8], version: u16) -> Result<Reader, DecodeError> {
     let mut input = Reader::new(bytes.clone());
     if input.array::<8>()? != magic {
@@ -134,7 +134,7 @@ pub(crate) fn unsealed(bytes: &Bytes, magic: [u8; 8], version: u16) -> Result<Re
     Ok(Reader::new(bytes.slice(10..end)))
 }
 
-/// The file that says what the directory is: under which key its secrets are encrypted, if under any.
+/// Encodes the layout file, which holds the ID of the encryption key, if any.
 #[must_use]
 pub fn encode_layout(key: Option<u64>) -> Vec<u8> {
     sealed(LAYOUT_MAGIC, LAYOUT, |out| {
@@ -144,9 +144,9 @@ pub fn encode_layout(key: Option<u64>) -> Vec<u8> {
     })
 }
 
-/// Reads it.
+/// Decodes the layout file.
 /// # Errors
-/// What is wrong with it.
+/// The file is corrupt or has an unknown version.
 pub fn decode_layout(bytes: &Bytes) -> Result<Option<u64>, DecodeError> {
     let mut input = unsealed(bytes, LAYOUT_MAGIC, LAYOUT)?;
     let key = input.option(Reader::u64)?;
@@ -154,7 +154,7 @@ pub fn decode_layout(bytes: &Bytes) -> Result<Option<u64>, DecodeError> {
     Ok(key)
 }
 
-/// The file of the floor.
+/// Encodes the sequence floor file.
 #[must_use]
 pub fn encode_floor(floor: u64) -> Vec<u8> {
     sealed(FLOOR_MAGIC, FLOOR_VERSION, |out| {
@@ -162,9 +162,9 @@ pub fn encode_floor(floor: u64) -> Vec<u8> {
     })
 }
 
-/// Reads it.
+/// Decodes the sequence floor file.
 /// # Errors
-/// What is wrong with it.
+/// The file is corrupt or has an unknown version.
 pub fn decode_floor(bytes: &Bytes) -> Result<u64, DecodeError> {
     let mut input = unsealed(bytes, FLOOR_MAGIC, FLOOR_VERSION)?;
     let floor = input.u64()?;
@@ -179,11 +179,11 @@ pub(crate) fn damaged(path: PathBuf) -> impl FnOnce(DecodeError) -> OpenError {
     }
 }
 
-/// Makes sure that the directory is one of accounts, and that its secrets can be read with this key. An empty or absent
-/// directory becomes one, unless a witness knows that there were accounts and nobody said with a marker that they are given up. Whether it
-/// was made now.
+/// Checks that this is a PDS directory that uses `key`, and returns whether it was just created.
+///
+/// An empty or missing directory is initialized if it has a restore marker or `may_create` allows it.
 /// # Errors
-/// A directory of something else, of a later layout, or bound to another key; one that is gone.
+/// The directory holds other data, has a newer layout, uses another key, or has lost its accounts.
 pub(crate) fn enter(
     disk: &dyn Disk,
     paths: &Paths,
@@ -197,7 +197,7 @@ pub(crate) fn enter(
     check_key(decode_layout(&bytes).map_err(damaged(path))?, key).map(|()| false)
 }
 
-/// Whether a key is the one that a directory is bound to.
+/// Checks that `key` is the key that the directory was created with.
 pub(crate) fn check_key(bound: Option<u64>, key: Option<u64>) -> Result<(), OpenError> {
     match (bound, key) {
         (bound, key) if bound == key => Ok(()),
@@ -227,7 +227,7 @@ fn create(
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         names => names.map_err(OpenError::io(directory))?,
     };
-    // What a start that died left behind is no data.
+    // Ignore temporary files left by a crash during creation.
     let harmless = |name: &String| [NAME_MARKER, "lost+found"].contains(&name.as_str()) || name.ends_with(".new");
     if let Some(name) = names.iter().find(|name| !harmless(name)) {
         return Err(OpenError::NoLayout { path: directory.clone(), name: name.clone() });
@@ -240,9 +240,9 @@ fn create(
     files::replace(disk, &path, &encode_layout(key)).map_err(OpenError::io(&path))
 }
 
-/// The floor that was written last; 0 if none was.
+/// Reads the sequence floor file, or returns 0 if there is none.
 /// # Errors
-/// A file that does not read.
+/// The file is unreadable or corrupt.
 pub fn read_floor(disk: &dyn Disk, paths: &Paths) -> Result<u64, OpenError> {
     let path = paths.floor();
     match files::read(disk, &path).map_err(OpenError::io(&path))? {

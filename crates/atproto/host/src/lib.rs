@@ -1,34 +1,34 @@
-//! A running Personal Data Server: its log, its store, and what it answers.
+//! The runtime of the Personal Data Server (PDS): its WAL, store, reads and firehose.
 //!
 //! # Purpose
-//! Takes turns of accounts from any thread, makes them durable together, and shows them only then: to those who wait, to readers,
-//! and to the subscribers of the firehose. Keeps blocks and frames, finds them again, and tells relays at a start what they do
-//! not know. `docs/formats/pds-directory.md` describes the directory.
+//! Accepts per-account transactions from any thread and commits them in batches. Callers, readers and firehose
+//! subscribers see a transaction only once it is durable. At startup, sends relays any events they have missed.
+//! `docs/formats/pds-directory.md` describes the files.
 //!
 //! # Modules
-//! - [`options`], [`types`], [`error`]: how it is kept, what is asked, why not; [`pending`]: answers that are still to come
-//! - [`host`]: the handle; [`change`], [`mod@write`], [`read`], [`export`], `export_registry`: accounts, records, whole repositories
-//! - [`subscription`], `ring`: following the stream
-//! - [`worker`], `queue`, `turn`, `slot`: how a turn is built, becomes durable and is shown
-//! - `blocks`, `index`, `windows`, `compaction`: where blocks are, and keeping few that nobody needs
-//! - `checkpoint`, `helper`: background work, and its threads
-//! - [`open`], [`boot`]: a start; what it tells relays; what it does with a directory that was put back
-//! - [`witness`]: what is remembered where it does not go back with the directory
-//! - [`backup`], [`mod@verify`]: copies of a running server, and whether a directory is whole; [`mark`]: the word that it was restored
-//! - [`snapshot`]: the files of a backup; [`scrub`]: background verification
-//! - [`blobs`], `account_blobs`: files of blobs, and their rows; [`seal`]: the key file, which encrypts secrets
-//! - [`files`], [`layout`]: the small files of the directory; [`status`]: figures
-//! - [`share`]: who holds how much of what all share
+//! - [`options`], [`types`], [`error`], [`pending`]: configuration, requests, errors and pending results
+//! - [`host`]: the handle; [`change`], [`mod@write`], [`read`]: account changes, record writes and reads
+//! - [`export`], `export_registry`: repository exports; [`fair_share`]: per-client quotas
+//! - [`subscription`], `ring`: firehose subscriptions
+//! - `transaction`, `slot`, `queue`, [`worker`]: building, queueing and committing transactions
+//! - `blocks`, `index`, `read_cache`, `compaction`: repository block storage
+//! - `checkpoint`, `background`: background work and its threads
+//! - [`open`], [`boot`]: recovery, startup announcements and restores
+//! - [`witness`]: high-water marks stored outside the directory; [`restore_marker`]: declaring a restore
+//! - [`backup`], [`snapshot`]: backups; [`mod@verify`], [`scrub`]: offline and online verification
+//! - [`blobs`], `account_blobs`: blob files and their metadata; [`key_file`]: encryption of secrets
+//! - [`files`], [`layout`]: metadata files; [`status`]: statistics
 //!
 //! # Invariants
-//! Nobody sees a frame, a row or an answer before the log is synced. Turns of an account stand in the log in the order in which
-//! they were built. A turn that is refused leaves everything as it was. After a failed write or sync nothing is shown any more.
+//! No event, row or response is visible before the WAL is synced. An account's transactions are logged in the order in
+//! which they were built. A rejected transaction changes nothing. After a failed write or sync, nothing more becomes
+//! visible.
 //!
 //! A blob file is durable before its row and is deleted after it, and never during an upload of the same blob. Backups
 //! are verified through `disk::overlay`, so verification changes nothing.
 //!
 //! # Must not depend on
-//! Any runtime of tasks; `node` and what stands above it; crates that speak HTTP.
+//! An async runtime; `node` and the crates above it; HTTP crates.
 
 mod account_blobs;
 pub mod backup;

@@ -1,4 +1,4 @@
-//! The word of an operator that a directory was restored: rule R1.
+//! Writes the restore marker, with which an operator declares that a directory was restored from a backup.
 
 use crate::error::OpenError;
 use crate::files;
@@ -9,16 +9,16 @@ use highwater_repo::Tid;
 use std::path::Path;
 use thiserror::Error;
 
-/// Why a directory was not marked.
+/// Why the restore marker was not written.
 #[derive(Debug, Error)]
 pub enum MarkError {
-    /// It is no directory of accounts, or cannot be read.
+    /// The directory is unreadable or is not a PDS directory.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// There is nothing to be marked.
+    /// The directory has no PDS data.
     #[error("{0} has no PDS data; give the data directory that was restored")]
     Nothing(String),
-    /// What is to be given up is there.
+    /// [`forget`] was called on a directory that is not empty.
     #[error(
         "{} is not empty (it contains `{name}`); move the directory away first, and keep it in case it is needed",
         directory.display()
@@ -26,13 +26,15 @@ pub enum MarkError {
     Held {
         /// The directory.
         directory: std::path::PathBuf,
-        /// A name in it.
+        /// One of its entries.
         name: String,
     },
 }
 
-/// Marks a restored directory, before its first start; any older marker is replaced. `id` is drawn for each restore anew; fresh
-/// revisions will be above `rev_min`, and numbers above `seq_min`, whatever witnesses say. Returns where the marker lies.
+/// Marks a restored directory before its first startup, replacing any older marker, and returns the marker's path.
+///
+/// `id` must be new for each restore. New revisions will be above `rev_min` and new sequence numbers above `seq_min`,
+/// regardless of the witness files.
 /// # Errors
 /// [`MarkError`].
 pub fn mark_restored(
@@ -50,10 +52,10 @@ pub fn mark_restored(
     write(disk, &paths, Marker { id: Some(id), rev_min, seq_min })
 }
 
-/// Gives up accounts that are lost: a directory that is absent or empty is marked, so that the next start makes an empty server of it whose
-/// numbers go on above those that witnesses, or `seq_min`, tell of.
+/// Abandons lost accounts by marking an empty or missing directory. The next startup creates an empty PDS whose
+/// sequence numbers continue above the witness files and `seq_min`.
 /// # Errors
-/// [`MarkError`]; `Held` if there is anything in the directory.
+/// [`MarkError`]; `Held` if the directory is not empty.
 pub fn forget(
     disk: &dyn Disk,
     directory: &Path,

@@ -1,4 +1,5 @@
-//! Opening a directory of accounts: every byte that was acknowledged is found, or the server says what is wrong and changes nothing.
+//! Opens and recovers a PDS directory. Either every acknowledged write is recovered, or opening fails and changes
+//! nothing.
 
 use crate::blobs::BlobFiles;
 use crate::boot::{self, Boot};
@@ -23,22 +24,22 @@ use highwater_wal::{Log, Recovered, ReplayError, ReplayedFrame, Rollback, Verdic
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, RwLock};
 
-/// What a directory holds, once it is known to be whole.
+/// The recovered and validated contents of a directory.
 pub(crate) struct Loaded {
     pub log: Log,
     pub state: State,
     pub store: Store,
-    /// The newest record.
+    /// The last WAL record.
     pub lsn: u64,
-    /// The record that the checkpoint covers.
+    /// The last record that the checkpoint covers.
     pub applied: u64,
-    /// Records that were read from the log.
+    /// The number of WAL records replayed.
     pub replayed: u64,
 }
 
 impl Host {
-    /// Opens a directory, or makes one of an empty one; then, before it returns, does what a start owes to relays, and what a
-    /// restore does. Nothing of it is sent before somebody subscribes.
+    /// Opens or creates a PDS directory. Before returning, completes any restore and logs the events that relays have
+    /// missed. Those are delivered when a relay subscribes.
     /// # Errors
     /// [`OpenError`].
     pub fn open(options: Options, seams: Seams) -> Result<(Self, Worker, Boot), OpenError> {
@@ -87,7 +88,7 @@ impl Host {
     }
 }
 
-/// Refuses a zone in which nobody finds the accounts that are there. The first account decides: its zone is the server's.
+/// Rejects a zone in which the existing accounts would not resolve. The first account's zone is authoritative.
 fn same_zone(options: &Options, paths: &Paths, state: &State) -> Result<(), OpenError> {
     let zone = zone(options)?;
     match state.accounts.values().next().and_then(|first| Zone::of(&first.did)) {
@@ -101,7 +102,7 @@ fn same_zone(options: &Options, paths: &Paths, state: &State) -> Result<(), Open
     }
 }
 
-/// What is shared of a directory that was read.
+/// Builds the shared state from a loaded directory.
 pub(crate) fn share(
     options: Options,
     seams: Seams,
@@ -136,7 +137,7 @@ pub(crate) fn share(
     }))
 }
 
-/// Reads everything, and judges whether all of it is there. Writes nothing but what tidies up after a crash.
+/// Loads the checkpoint, replays the WAL and checks that nothing is missing. The only writes are crash cleanup.
 pub(crate) fn load(disk: &Arc<dyn Disk>, paths: &Paths, options: &Options, identity: u64) -> Result<Loaded, OpenError> {
     let backup = crate::backup::read_note(&**disk, paths)?;
     let exists = |path: &std::path::Path| disk.exists(path).map_err(OpenError::io(path));
@@ -153,15 +154,15 @@ pub(crate) fn load(disk: &Arc<dyn Disk>, paths: &Paths, options: &Options, ident
     judge(&recovered)?;
     let (opening, mut state) = begin_store(disk, paths, options)?;
     let applied = opening.applied();
-    // A copy that was made from a running server has no log at all: what it holds ends with its checkpoint.
+    // An online backup has no WAL. Its data ends with the checkpoint.
     let known = recovered.owners().get(&OwnerId::PDS);
     let released = known.map_or(0, |owner| owner.first_needed).saturating_sub(1);
     let log_end = recovered.positions(OwnerId::PDS).max().unwrap_or(0).max(released);
     if log_end < applied && !(backup.is_some() && log_end == 0) {
         return Err(OpenError::CopiedLive { applied, log_end });
     }
-    // Before the store tidies up: a newest checkpoint that does not read any more is taken for one that was never made, and files that
-    // only it names would go.
+    // Check before the store cleans up. It treats an unreadable latest checkpoint as incomplete, and would delete the
+    // files that only that checkpoint uses.
     let next = recovered.positions(OwnerId::PDS).filter(|position| *position > applied).min();
     let next = next.or_else(|| (released > applied).then_some(released + 1));
     if let Some(log_begin) = next.filter(|next| *next > applied + 1) {
@@ -191,7 +192,7 @@ pub(crate) fn load(disk: &Arc<dyn Disk>, paths: &Paths, options: &Options, ident
     Ok(Loaded { log, state, store, lsn, applied, replayed })
 }
 
-/// The store, before its objects are read, and what the checkpoint says beside them.
+/// Starts opening the store, and decodes the state held in the checkpoint's metadata.
 pub(crate) fn begin_store(
     disk: &Arc<dyn Disk>,
     paths: &Paths,
@@ -205,7 +206,7 @@ pub(crate) fn begin_store(
     Ok((opening, state))
 }
 
-/// Whether the log has everything that it ever said it has.
+/// Checks that the WAL has every record it acknowledged.
 fn judge(recovered: &Recovered) -> Result<(), OpenError> {
     let verdict = recovered.verdict(OwnerId::PDS);
     match verdict {
@@ -219,7 +220,7 @@ fn judge(recovered: &Recovered) -> Result<(), OpenError> {
 
 pub(crate) fn load_object(state: &mut State, visited: Visited) -> Result<Keep, String> {
     let Visited { key, state: bytes, .. } = visited;
-    // A slice of a block of the index: what is kept of it would keep all of it.
+    // Copy the bytes, because keeping a slice would pin the whole index block in memory.
     let bytes = bytes::Bytes::copy_from_slice(&bytes);
     let loaded = match key & 3 {
         _ if key == EVENTS => Ok(()),
@@ -251,7 +252,7 @@ fn replay(state: &mut State, store: &mut Store, frame: ReplayedFrame) -> Result<
                 let object = row_object(account);
                 with_object(store, object).release_front(object, front);
             }
-            // The file is looked for once everything is known.
+            // The startup sweep removes the file.
             Effect::BlobRemoved(..) => {}
         }
     }

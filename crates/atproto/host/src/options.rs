@@ -1,4 +1,4 @@
-//! How a server of accounts is kept, and what it gets from outside.
+//! Configuration and injected dependencies.
 
 use bytes::Bytes;
 use highwater_base::{Clock, Random};
@@ -7,52 +7,52 @@ use highwater_pds::lifecycle::Announce;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// How a server is kept.
+/// The PDS configuration.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Its directory, `<data>/pds`.
+    /// The PDS directory, `<data>/pds`.
     pub directory: PathBuf,
-    /// The host name below which accounts get theirs, such as `pds.example`; `localhost:2583` for tests.
+    /// The domain under which accounts get their names, such as `pds.example`, or `localhost:2583` for tests.
     pub zone: String,
-    /// When relays hear of a new account.
+    /// When a new account is announced to relays.
     pub announce: Announce,
-    /// Seconds for which frames are kept for replays: 72 hours, a weekend during which a consumer is down.
+    /// How long firehose events are kept for replay. The default of 72 hours covers a consumer that is down for a
+    /// weekend.
     pub retention_seconds: u64,
-    /// Bytes of frames that are kept at the most; those of a restore younger than the retention stay all the same.
+    /// The size limit for retained events. Events of a restore are kept for the whole retention period regardless.
     pub events_bytes_max: u64,
-    /// Bytes that lie in the log alone before a checkpoint moves them: replayed at a start after a crash.
+    /// WAL bytes that trigger a checkpoint. This limits the replay after a crash.
     pub checkpoint_bytes: u64,
-    /// Seconds after which a checkpoint is made all the same if anything changed.
+    /// The longest interval between checkpoints, if anything has changed.
     pub checkpoint_seconds: u64,
-    /// Bytes of memory that the places of blocks and the trees of all accounts may take together; idle ones leave first.
+    /// The memory limit for all cached block indexes and trees. The least recently used accounts are evicted first.
     pub memory_bytes_max: u64,
-    /// Repositories that are exported at once, each with up to 32 MiB of memory; identical exports count once, and nobody gets more
-    /// of them than are left for others.
+    /// The limit on concurrent exports, each using up to 32 MiB. Identical exports count once, and clients share the
+    /// limit fairly.
     pub exports_max: usize,
-    /// Bytes of each export that are kept for others who join it, or who read it more slowly: whoever is further behind has them
-    /// read once more.
+    /// Bytes buffered per export for readers that join later or read slowly. Older chunks are regenerated from disk.
     pub export_kept_bytes_max: usize,
-    /// Milliseconds that an export waits for a place.
+    /// How long an export waits for a permit.
     pub export_wait_ms_max: u64,
-    /// Accounts of which relays accept frames from one host; more than these are warned of.
+    /// The number of accounts that relays accept from one host. Exceeding it causes a warning.
     pub account_limit: u64,
-    /// A file outside the volume that remembers what was handed out, so that a volume which went back is noticed, and what it handed out
-    /// is not handed out again.
+    /// A file outside the data volume that records the highest issued sequence number. It detects a rollback of the
+    /// volume and prevents reuse of numbers.
     pub witness_path: Option<PathBuf>,
-    /// A file that remembers the same in the data directory, beside the directory of accounts: what is known if that alone goes back, or
-    /// is gone.
+    /// The same record, kept in the data directory next to the PDS directory. It detects the loss or rollback of the
+    /// PDS directory alone.
     pub witness_beside_path: Option<PathBuf>,
-    /// The log.
+    /// WAL options.
     pub log: highwater_wal::Options,
-    /// The store.
+    /// Store options.
     pub store: highwater_store::Options,
 }
 
-/// Seconds of the default retention.
+/// The default event retention.
 pub const RETENTION_SECONDS_DEFAULT: u64 = 72 * 3_600;
 
 impl Options {
-    /// The usual ones.
+    /// Returns the default options.
     #[must_use]
     pub fn new(directory: impl Into<PathBuf>, zone: impl Into<String>) -> Self {
         Self {
@@ -76,26 +76,26 @@ impl Options {
     }
 }
 
-/// Encrypts secrets under a key that lies outside the volume.
+/// Encrypts secrets with a key kept outside the data volume.
 pub trait Sealer: Send + Sync + 'static {
-    /// Which key it is; the directory is bound to it.
+    /// The key's ID. A directory can be opened only with the key that created it.
     fn id(&self) -> u64;
 
     /// Encrypts a secret.
     fn seal(&self, secret: &[u8], nonce: [u8; 24]) -> Bytes;
 
-    /// Decrypts a secret; `None` if it was encrypted under another key, or is not whole.
+    /// Decrypts a secret. Returns `None` if it is corrupt or was encrypted with another key.
     fn open(&self, sealed: &[u8]) -> Option<Vec<u8>>;
 }
 
-/// What a server gets from outside.
+/// Dependencies that tests and the simulator replace.
 pub struct Seams {
-    /// Where its files lie.
+    /// The file system.
     pub disk: Arc<dyn Disk>,
-    /// What time it is.
+    /// The clock.
     pub clock: Arc<dyn Clock>,
-    /// Entropy; that of the operating system in production, because keys are drawn from it.
+    /// The random source. It generates keys, so production must use the operating system's.
     pub random: Box<dyn Random>,
-    /// What encrypts keys and secrets, if they are to be.
+    /// Encrypts signing keys and secrets, if configured.
     pub sealer: Option<Arc<dyn Sealer>>,
 }

@@ -1,15 +1,15 @@
-//! An answer that is still to come: waited for by a thread or by a task, and never left out.
+//! A one-shot channel that a thread or a task can wait on. It always delivers a value.
 
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-/// An answer that is still to come. A future, for tasks; threads call [`Pending::wait`].
+/// A pending result. Tasks await it, and threads call [`Pending::wait`].
 #[must_use = "what was asked for may still fail"]
 pub struct Pending<T>(Arc<Shared<T>>);
 
-/// Where the answer goes. One that is dropped unused, as a panic does it, answers what it was made with for that.
+/// The sending half. If dropped unused, for example in a panic, it sends its fallback value.
 pub struct Answer<T> {
     shared: Option<Arc<Shared<T>>>,
     unsaid: fn() -> T,
@@ -42,7 +42,7 @@ impl<T> Shared<T> {
     }
 }
 
-/// A place for an answer, and where it goes.
+/// Creates a channel. `unsaid` produces the value sent if the sender is dropped unused.
 pub fn pending<T>(unsaid: fn() -> T) -> (Answer<T>, Pending<T>) {
     let place = Mutex::new(Place { answer: None, waker: None });
     let shared = Arc::new(Shared { place, answered: Condvar::new() });
@@ -50,7 +50,7 @@ pub fn pending<T>(unsaid: fn() -> T) -> (Answer<T>, Pending<T>) {
 }
 
 impl<T> Answer<T> {
-    /// Says it.
+    /// Sends the result.
     pub fn send(mut self, answer: T) {
         if let Some(shared) = self.shared.take() {
             shared.put(answer);
@@ -67,13 +67,13 @@ impl<T> Drop for Answer<T> {
 }
 
 impl<T> Pending<T> {
-    /// An answer that is there already.
+    /// A result that is already available.
     pub fn ready(answer: T) -> Self {
         let place = Mutex::new(Place { answer: Some(answer), waker: None });
         Self(Arc::new(Shared { place, answered: Condvar::new() }))
     }
 
-    /// Waits on this thread until the answer is there.
+    /// Blocks until the result is available.
     pub fn wait(self) -> T {
         let mut place = self.0.lock();
         loop {
@@ -84,7 +84,7 @@ impl<T> Pending<T> {
         }
     }
 
-    /// The answer, if it is there: for whoever drives the server by hand. It can be taken once.
+    /// Takes the result if it is available, for callers that drive the writer themselves.
     pub fn try_take(&mut self) -> Option<T> {
         self.0.lock().answer.take()
     }

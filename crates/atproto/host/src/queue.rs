@@ -1,4 +1,4 @@
-//! Turns that were handed over, and everything else that the writer of the log is told.
+//! The writer thread's input queue: transactions and control messages.
 
 use crate::error::Unsettled;
 use crate::slot::{Slot, lock};
@@ -11,46 +11,46 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-/// Bytes of turns that wait at the most: sixteen batches, a second of a disk that writes 64 MB/s.
+/// The queue's size limit: sixteen batches, or one second of writes at 64 MB/s.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
-/// Bytes of one batch, but for a single larger turn: written and synced in a few milliseconds.
+/// The batch size limit, which takes a few milliseconds to write and sync. The last transaction may exceed it.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
-/// Who is told what became of a turn.
+/// Receives a transaction's outcome.
 pub(crate) type Done = Box<dyn FnOnce(Result<(), Unsettled>) + Send>;
 
-/// Who is told whether a checkpoint was made.
+/// Receives a checkpoint's outcome.
 pub(crate) type Told = Box<dyn FnOnce(Result<(), String>) + Send>;
 
-/// What an account hands over.
+/// A transaction waiting to be committed.
 pub(crate) struct Turn {
-    /// Whose it is, and the generation that it was built in.
+    /// The account, and the generation that the transaction was built in.
     pub slot: Option<(Arc<Slot>, u64)>,
-    /// Shared with turns that are of no use without each other: set once one of them was refused.
+    /// Shared by transactions that depend on each other, and set when one of them is rejected.
     pub chain: Option<Arc<AtomicBool>>,
-    /// Without parts it only waits for what was handed over before.
+    /// An empty draft is a barrier: it only waits for earlier transactions.
     pub draft: Draft,
-    /// Instead of it, when its frames find no room.
+    /// Committed instead of `draft` if there is no space for its events.
     pub fallback: Option<Draft>,
-    /// It takes something away from an account, so that room on a full disk is kept for it.
+    /// Whether this restricts an account, as a lock does, and may therefore use the WAL reserve.
     pub urgent: bool,
-    /// The account's tree after it, if it is another one, without the layers that do not stay in memory.
+    /// The account's new tree, if it changed, pruned to the layers that stay in memory.
     pub tree: Option<Tree>,
     pub done: Done,
 }
 
 impl Turn {
-    /// Bytes of its record, about.
+    /// The approximate size of its WAL record.
     pub fn bytes(&self) -> usize {
         self.draft.bytes()
     }
 }
 
-/// What else the writer is told.
+/// A control message for the writer.
 pub(crate) enum Mail {
     Spare(SpareDone),
     Checkpointed(Result<CheckpointDone, CheckpointError>),
-    /// Make a checkpoint now, and say when it is done.
+    /// Take a checkpoint now and report the outcome.
     Checkpoint(Told),
 }
 
@@ -63,34 +63,34 @@ struct Inner {
     ended: Option<String>,
 }
 
-/// What waits for the writer of the log.
+/// The writer's input queue.
 #[derive(Default)]
 pub(crate) struct Queue {
     inner: Mutex<Inner>,
     work: Condvar,
 }
 
-/// What the writer takes at once.
+/// The work that the writer takes in one iteration.
 pub(crate) struct Batch {
     pub turns: Vec<Turn>,
     pub mail: Vec<Mail>,
-    /// Nothing is left, and nothing more will come.
+    /// The queue is stopped and now empty.
     pub last: bool,
 }
 
 impl Queue {
-    /// Hands a turn over. If it is not taken, the caller hears it here and from nowhere else.
+    /// Queues a transaction. On error its callback is not called.
     pub fn push(&self, turn: Turn) -> Result<(), Unsettled> {
         self.offer(turn).map_err(|refused| refused.1)
     }
 
-    /// The same, and who is refused gets the turn back.
+    /// Like [`Self::push`], but returns the transaction on error.
     pub fn offer(&self, turn: Turn) -> Result<(), Box<(Turn, Unsettled)>> {
         let mut inner = lock(&self.inner);
         let why = match &inner.ended {
             Some(why) => Some(Unsettled::Stopped(why.clone())),
             None if inner.stopping => Some(Unsettled::Stopped("the server is shutting down".into())),
-            // What takes something away from an account is small, and waits for nobody's large writes to be taken.
+            // Restrictions are small and must not be rejected because of other accounts' large writes.
             None if inner.bytes > QUEUED_BYTES_MAX && !turn.urgent => Some(Unsettled::Busy),
             None => None,
         };
@@ -104,7 +104,7 @@ impl Queue {
         Ok(())
     }
 
-    /// Tells the writer something; lost if it ended.
+    /// Sends a message to the writer. It is dropped if the writer has stopped.
     pub fn tell(&self, mail: Mail) {
         let mut inner = lock(&self.inner);
         if inner.ended.is_none() {
@@ -114,7 +114,7 @@ impl Queue {
         }
     }
 
-    /// What is there now.
+    /// Takes the next batch without waiting.
     pub fn take(&self) -> Batch {
         let mut inner = lock(&self.inner);
         let (mut turns, mut bytes) = (Vec::new(), 0);
@@ -130,25 +130,25 @@ impl Queue {
         Batch { turns, mail, last }
     }
 
-    /// Waits until something is there, or for so long.
+    /// Waits for work, for at most `longest`.
     pub fn wait(&self, longest: Duration) {
         let inner = lock(&self.inner);
         let idle = |inner: &mut Inner| inner.turns.is_empty() && inner.mail.is_empty() && !inner.stopping;
         drop(self.work.wait_timeout_while(inner, longest, idle).unwrap_or_else(PoisonError::into_inner));
     }
 
-    /// Takes nothing more; what was handed over is still done.
+    /// Stops accepting transactions. Those already queued are still committed.
     pub fn stop(&self) {
         lock(&self.inner).stopping = true;
         self.work.notify_all();
     }
 
-    /// Why nothing is taken any more, once that is so.
+    /// The reason why the writer stopped, if it has.
     pub fn ended(&self) -> Option<String> {
         lock(&self.inner).ended.clone()
     }
 
-    /// Nothing is done any more; whoever waits hears why.
+    /// Closes the queue and fails everything in it with `why`.
     pub fn end(&self, why: &str) {
         let mut inner = lock(&self.inner);
         let why = inner.ended.get_or_insert_with(|| why.to_owned()).clone();

@@ -1,4 +1,4 @@
-//! What readers are answered: records, lists of them, proofs, blocks. All of it is durable.
+//! Reads of records, listings, proofs and blocks. They see only durable data.
 
 use crate::blocks::{AccountBlocks, tree};
 use crate::error::ReadError;
@@ -11,17 +11,17 @@ use highwater_repo::mst::{Order, Step, Walk};
 use highwater_repo::{Blocks as _, Cid, Tree};
 use std::collections::BTreeSet;
 
-/// How much a repository consists of.
+/// The size of a repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Counts {
-    /// Its blocks: the commit, nodes of the tree, and records.
+    /// Distinct blocks: the commit, tree nodes and records.
     pub blocks: u64,
-    /// Its records, by their keys.
+    /// The number of record keys.
     pub records: u64,
 }
 
 impl Host {
-    /// The newest commit of an account, and its row, if it is served to whoever reads through this handle.
+    /// Returns the account's latest commit and row, if this handle may read the account.
     pub(crate) fn served(&self, id: AccountId) -> Result<(Head, Account), Unserved> {
         let state = self.shared.state();
         let account = state.accounts.get(&id).ok_or(Unserved::NotFound)?;
@@ -32,7 +32,7 @@ impl Host {
         Ok((head, account.clone()))
     }
 
-    /// Does something with the tree and the blocks of an account's newest commit, which names every block that is read.
+    /// Like [`Self::with_blocks`], for reads that follow only the commit's own links. A missing block is corruption.
     fn with_tree<T>(
         &self,
         id: AccountId,
@@ -41,7 +41,7 @@ impl Host {
         self.with_blocks(id, read).map_err(ReadError::of_repository)
     }
 
-    /// Does something with the tree and the blocks of an account's newest commit, which need not name what is read.
+    /// Calls `read` with the tree and blocks of the account's latest commit.
     fn with_blocks<T>(
         &self,
         id: AccountId,
@@ -55,13 +55,13 @@ impl Host {
             read(&head, &tree, &blocks)
         };
         match attempt() {
-            // What an older commit needs may have gone while it was read: then there is a newer one.
+            // Compaction may have released the commit's blocks during the read. Retry with the newer commit.
             Err(ReadError::Tree(_) | ReadError::NoBlock(_)) => attempt(),
             other => other,
         }
     }
 
-    /// A record: its name and its bytes.
+    /// Returns a record's CID and bytes.
     /// # Errors
     /// [`ReadError`].
     pub fn record(&self, account: AccountId, path: &str) -> Result<Option<(Cid, Bytes)>, ReadError> {
@@ -100,7 +100,7 @@ impl Host {
         })
     }
 
-    /// Bytes of blocks of an account by their names, without those that are not here. No block is read.
+    /// Returns the total size of the given blocks without reading them. Missing blocks are ignored.
     /// # Errors
     /// [`ReadError`].
     pub fn blocks_bytes(&self, account: AccountId, cids: &[Cid]) -> Result<u64, ReadError> {
@@ -109,7 +109,7 @@ impl Host {
         })
     }
 
-    /// How much the newest commit names.
+    /// Counts the blocks and records of the latest commit.
     /// # Errors
     /// [`ReadError`].
     pub fn counts(&self, account: AccountId) -> Result<Counts, ReadError> {
@@ -121,7 +121,7 @@ impl Host {
                     Step::Node(..) => counts.blocks += 1,
                     Step::Record(_, cid) => {
                         counts.records += 1;
-                        // Several keys may name one record.
+                        // Several keys may refer to the same record.
                         counts.blocks += u64::from(records.insert(cid));
                     }
                 }
@@ -130,9 +130,9 @@ impl Host {
         })
     }
 
-    /// Blocks of an account's newest commit by their names, in this order. May walk the whole tree.
+    /// Returns the given blocks of the latest commit, in order. May walk the whole tree.
     /// # Errors
-    /// [`ReadError::NoBlock`] for one that is not part of that commit.
+    /// [`ReadError::NoBlock`] if a block is not part of that commit.
     pub fn blocks(&self, account: AccountId, cids: &[Cid]) -> Result<Vec<(Cid, Bytes)>, ReadError> {
         self.with_blocks(account, |head, tree, blocks| {
             let found = cids.iter().map(|cid| Ok((*cid, blocks.get(cid)?))).collect::<Result<_, ReadError>>()?;
@@ -148,7 +148,7 @@ impl Host {
         })
     }
 
-    /// An archive that proves what a key names, or that it names nothing.
+    /// Returns a CAR file that proves the presence or absence of a record.
     /// # Errors
     /// [`ReadError`].
     pub fn proof(&self, account: AccountId, path: &str) -> Result<Bytes, ReadError> {
@@ -166,14 +166,14 @@ impl Host {
         self.served(account).map(|(head, _)| head)
     }
 
-    /// The whole repository as an archive, of which this is the beginning. Waits for a place if many are exported.
+    /// Starts a full repository export. Waits for a permit if many exports are running.
     /// # Errors
     /// [`ReadError`].
     pub fn export(&self, account: AccountId) -> Result<Export, ReadError> {
         export::begin(self, account, Wanted::default())
     }
 
-    /// As [`Self::export`], of what is wanted of it: since a revision that is not known here, everything.
+    /// Like [`Self::export`], with a `since` revision and a client address.
     /// # Errors
     /// [`ReadError`].
     pub fn export_wanted(&self, account: AccountId, wanted: Wanted) -> Result<Export, ReadError> {

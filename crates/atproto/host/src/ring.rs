@@ -1,4 +1,4 @@
-//! The newest frames in memory, shared by everybody who follows the stream.
+//! A ring buffer of the latest firehose frames, shared by all subscribers.
 
 use crate::slot::lock;
 use crate::types::InMemory;
@@ -9,14 +9,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
 use std::task::Waker;
 
-/// Frames in the ring at the most, and live frames that a subscriber may leave behind before it is too slow.
-///
-/// Source: docs/internals/relay-sync.md, amendment b.
+/// The ring's capacity in frames. A live subscriber that lags by more is disconnected as too slow.
 pub const RING_FRAMES_MAX: u64 = 4_096;
-/// Bytes of them at the most. Whoever is further behind reads from the disk.
+/// The ring's capacity in bytes. Subscribers read older frames from disk.
 pub const RING_BYTES_MAX: usize = 64 << 20;
 
-/// A frame as it is sent.
+/// An encoded frame and its metadata.
 #[derive(Debug, Clone)]
 pub(crate) struct Sent {
     pub seq: Seq,
@@ -25,14 +23,14 @@ pub(crate) struct Sent {
     pub frame: Bytes,
 }
 
-/// How far a subscriber is.
+/// A subscriber's progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Reached {
-    /// Events before what it takes next.
+    /// The ordinal of its next event.
     pub next: u64,
-    /// The number of the last one that it took or passed over.
+    /// The sequence number of the last event it received or skipped.
     pub seq: u64,
-    /// Whether it reads from memory, not what is kept on disk.
+    /// Whether it reads from the ring instead of the disk.
     pub live: bool,
 }
 
@@ -40,16 +38,15 @@ pub(crate) struct Reached {
 struct Inner {
     frames: VecDeque<Sent>,
     bytes: usize,
-    /// How many events there were before the first of them, ever.
+    /// The ordinal of the first frame, which is the number of events before it.
     first: u64,
-    /// Of those who wait, by the subscriber.
+    /// Wakers by subscriber ID.
     wakers: BTreeMap<u64, Waker>,
-    /// Nothing comes any more, and why.
+    /// The reason why the ring was closed.
     ended: Option<String>,
-    /// How far each subscriber is.
     subscribers: BTreeMap<u64, Reached>,
     next_subscriber: u64,
-    /// Frames that were put in since the start.
+    /// Frames pushed since startup.
     pushed: u64,
 }
 
@@ -59,28 +56,27 @@ impl Inner {
     }
 }
 
-/// The ring.
 #[derive(Debug, Default)]
 pub(crate) struct Ring(Mutex<Inner>);
 
-/// What a subscriber finds in the ring.
+/// The result of a read from the ring.
 pub(crate) enum Found {
-    /// These frames, and how many events there were before the ring's end.
+    /// The frames, and the ordinal of the ring's end.
     Frames(Vec<Sent>, u64),
-    /// What comes next lies on the disk.
+    /// The next frame has left the ring and must be read from disk.
     Before,
-    /// Nothing yet.
+    /// No new frames.
     Nothing,
     Ended(String),
 }
 
 impl Ring {
-    /// An empty one, behind so many events.
+    /// Creates an empty ring that starts at ordinal `first`.
     pub fn new(first: u64) -> Self {
         Self(Mutex::new(Inner { first, ..Inner::default() }))
     }
 
-    /// Puts frames in and wakes whoever waits.
+    /// Appends frames and wakes waiting subscribers.
     pub fn push(&self, frames: Vec<Sent>) {
         if frames.is_empty() {
             return;
@@ -101,7 +97,7 @@ impl Ring {
         wakers.into_values().for_each(Waker::wake);
     }
 
-    /// What follows so many events, up to so many bytes and one frame.
+    /// Reads frames from ordinal `next`. The last frame may exceed `bytes_max`.
     pub fn behind(&self, next: u64, bytes_max: usize) -> Found {
         let inner = lock(&self.0);
         if next < inner.first {
@@ -121,12 +117,12 @@ impl Ring {
         Found::Frames(found, inner.end())
     }
 
-    /// How many events there were up to its end, ever.
+    /// The ordinal of the next event.
     pub fn end_ordinal(&self) -> u64 {
         lock(&self.0).end()
     }
 
-    /// Has a task woken when something follows so many events; `false` if something does already.
+    /// Registers a waker for ordinal `next`. Returns `false` if that event exists or the ring is closed.
     pub fn wake_behind(&self, subscriber: u64, next: u64, waker: &Waker) -> bool {
         let mut inner = lock(&self.0);
         if next < inner.end() || inner.ended.is_some() {
@@ -136,7 +132,7 @@ impl Ring {
         true
     }
 
-    /// Nothing comes any more.
+    /// Closes the ring and wakes all subscribers.
     pub fn close(&self, why: &str) {
         let mut inner = lock(&self.0);
         inner.ended.get_or_insert_with(|| why.to_owned());
@@ -149,7 +145,7 @@ impl Ring {
         lock(&self.0).ended.clone()
     }
 
-    /// A new subscriber.
+    /// Registers a subscriber and returns its ID.
     pub fn join(&self, reached: Reached) -> u64 {
         let mut inner = lock(&self.0);
         inner.next_subscriber += 1;
@@ -158,7 +154,7 @@ impl Ring {
         id
     }
 
-    /// A subscriber is so far now; `None` if it left.
+    /// Updates a subscriber's progress. `None` removes the subscriber.
     pub fn moved(&self, subscriber: u64, reached: Option<Reached>) {
         let mut inner = lock(&self.0);
         match reached {
@@ -170,14 +166,14 @@ impl Ring {
         }
     }
 
-    /// Each subscriber, how far it is, and how many events it has yet to take.
+    /// Returns each subscriber's ID, progress and lag in events.
     pub fn subscribers(&self) -> Vec<(u64, Reached, u64)> {
         let inner = lock(&self.0);
         let end = inner.end();
         inner.subscribers.iter().map(|(id, reached)| (*id, *reached, end.saturating_sub(reached.next))).collect()
     }
 
-    /// Frames and bytes in it, and frames that were put in since the start.
+    /// Returns the ring's current size, and the number of frames pushed since startup.
     pub fn figures(&self) -> (InMemory, u64) {
         let inner = lock(&self.0);
         (InMemory { frames: inner.frames.len() as u64, bytes: inner.bytes as u64 }, inner.pushed)

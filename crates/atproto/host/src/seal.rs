@@ -1,9 +1,9 @@
-//! The key file: what encrypts signing keys and the session secret, kept outside the volume.
+//! The key file, which encrypts signing keys and the session secret and is kept outside the data volume.
 //!
-//! Whoever gets a copy of the volume alone, from a backup or a disk that was thrown away, then has no key of any account. Whoever
-//! loses the file has lost the keys: it belongs into a backup of its own. `docs/formats/pds-secrets.md` describes every byte.
+//! A backup or a discarded disk then reveals no account's key. Losing the file loses those keys, so it needs its own
+//! backup. `docs/formats/pds-secrets.md` describes the format.
 //!
-//! Source: RFC 8439; XChaCha20-Poly1305, whose nonces are long enough to be drawn.
+//! The cipher is XChaCha20-Poly1305 (see RFC 8439), whose nonces are long enough to choose at random.
 
 use crate::files;
 use crate::options::Sealer;
@@ -23,35 +23,35 @@ const NONCE_BYTES: usize = 24;
 const MAGIC: &str = "highwater-key-1";
 /// The version of an encrypted secret.
 const SEALED_VERSION: u8 = 1;
-/// Bytes of a key file at the most.
+/// The size limit of a key file.
 const FILE_BYTES_MAX: usize = 256;
 
-/// Why there is no key.
+/// Why a key file could not be read or created.
 #[derive(Debug, Error)]
 pub enum KeyFileError {
-    /// There is no file.
+    /// The file does not exist.
     #[error(
         "the key file {} is missing. Mount it or restore it from its own backup; a new key cannot decrypt the \
          signing keys", .0.display()
     )]
     Missing(PathBuf),
-    /// The file is none, or was changed.
+    /// The file is malformed or its checksum is wrong.
     #[error("{} is not a valid key file: expected `highwater-key-1`, 64 hex digits and an 8-digit checksum", .0.display())]
     Form(PathBuf),
-    /// A file that is there is not replaced.
+    /// The file already exists. It is never replaced.
     #[error("{} already exists; choose another path, since replacing a key file would make its encrypted data unreadable", .0.display())]
     Exists(PathBuf),
-    /// The system failed.
+    /// An I/O error.
     #[error("{}: {error}", path.display())]
     Io {
         /// The file.
         path: PathBuf,
-        /// The system's error.
+        /// The cause.
         error: io::Error,
     },
 }
 
-/// A key that lies in a file outside the volume.
+/// An encryption key loaded from a key file.
 pub struct KeyFile {
     id: u64,
     cipher: XChaCha20Poly1305,
@@ -63,7 +63,7 @@ impl fmt::Debug for KeyFile {
     }
 }
 
-/// A digest of a key for one purpose, from which the key does not follow.
+/// A domain-separated hash of the key, which does not reveal it.
 fn digest(purpose: &str, key: &[u8; KEY_BYTES]) -> [u8; KEY_BYTES] {
     Digest::of(&[purpose.as_bytes(), &[0], key.as_slice()].concat()).0
 }
@@ -72,12 +72,10 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The text of a key file.
 fn encode(key: &[u8; KEY_BYTES]) -> String {
     format!("{MAGIC} {} {}\n", hex(key), hex(&digest("highwater key file, checksum", key)[..4]))
 }
 
-/// The key in the text of a key file.
 fn decode(text: &[u8]) -> Option<[u8; KEY_BYTES]> {
     let text = std::str::from_utf8(text).ok()?;
     let mut words = text.strip_suffix('\n').unwrap_or(text).split(' ');
@@ -95,13 +93,13 @@ impl KeyFile {
         Self { id, cipher: XChaCha20Poly1305::new(&Key::from(key)) }
     }
 
-    /// The key in the text of a key file, if it is one.
+    /// Parses the contents of a key file.
     #[must_use]
     pub fn parse(text: &[u8]) -> Option<Self> {
         (text.len() <= FILE_BYTES_MAX).then(|| decode(text)).flatten().map(Self::new)
     }
 
-    /// The key in a file.
+    /// Reads a key file.
     /// # Errors
     /// [`KeyFileError`].
     pub fn read(disk: &dyn Disk, path: &Path) -> Result<Self, KeyFileError> {
@@ -111,9 +109,9 @@ impl KeyFile {
             .ok_or_else(|| KeyFileError::Form(path.to_path_buf()))
     }
 
-    /// Draws a key and writes it into a new file, durably.
+    /// Generates a key and writes it durably to a new file.
     /// # Errors
-    /// [`KeyFileError`]; `Exists` if there is a file.
+    /// [`KeyFileError`]; `Exists` if the file exists.
     pub fn create(disk: &dyn Disk, path: &Path, random: &mut dyn Random) -> Result<Self, KeyFileError> {
         let io = |error| KeyFileError::Io { path: path.to_path_buf(), error };
         if disk.exists(path).map_err(io)? {
@@ -134,7 +132,7 @@ impl Sealer for KeyFile {
     }
 
     fn seal(&self, secret: &[u8], nonce: [u8; NONCE_BYTES]) -> Bytes {
-        // Only a secret beyond 256 GiB is refused.
+        // Encryption fails only for inputs over 256 GiB.
         let sealed = self.cipher.encrypt(&XNonce::from(nonce), secret).unwrap_or_default();
         [&[SEALED_VERSION], nonce.as_slice(), &sealed].concat().into()
     }

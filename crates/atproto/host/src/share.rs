@@ -1,22 +1,22 @@
-//! Who holds how much of what all share.
+//! Divides a limited resource fairly among clients.
 //!
-//! Nobody may hold more than is left for others. So one alone gets half, two get a third each, and whoever holds nothing yet finds
-//! something for as long as there is any: none of them needs to know how many others there are.
+//! A client may not hold more than remains free. One client alone gets half, two get about a third each, and a new
+//! client gets something as long as anything is free. The number of clients need not be known.
 //!
 //! Source: Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches" (1998), with a factor of one.
 
 use std::collections::BTreeMap;
 
-/// Why there is nothing to be had.
+/// Why a request was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Full {
-    /// Whoever asks has as much as it may while others may want some.
+    /// The client has reached its fair share.
     Own,
-    /// All of it is taken.
+    /// The resource is exhausted.
     All,
 }
 
-/// What is shared, and who holds how much of it.
+/// A limited resource and the amount that each client holds.
 #[derive(Debug)]
 pub struct Shares<K> {
     all_max: usize,
@@ -25,27 +25,27 @@ pub struct Shares<K> {
 }
 
 impl<K: Ord + Copy> Shares<K> {
-    /// So much, of which nobody holds any.
+    /// Creates a pool of `all_max` units.
     #[must_use]
     pub fn new(all_max: usize) -> Self {
         Self { all_max, taken: 0, held: BTreeMap::new() }
     }
 
-    /// How much is taken, by all.
+    /// The amount held by all clients.
     #[must_use]
     pub fn taken(&self) -> usize {
         self.taken
     }
 
-    /// How much somebody holds.
+    /// The amount held by one client.
     #[must_use]
     pub fn held(&self, who: &K) -> usize {
         self.held.get(who).copied().unwrap_or_default()
     }
 
-    /// Takes so much more for somebody.
+    /// Acquires `amount` more for a client.
     /// # Errors
-    /// [`Full`]; nothing is taken then.
+    /// [`Full`]. Nothing is acquired.
     pub fn take(&mut self, who: K, amount: usize) -> Result<(), Full> {
         let (left, own) = (self.all_max.saturating_sub(self.taken), self.held(&who));
         if own.saturating_add(amount) > left {
@@ -56,7 +56,7 @@ impl<K: Ord + Copy> Shares<K> {
         Ok(())
     }
 
-    /// Gives back what was taken.
+    /// Releases up to `amount`.
     pub fn give(&mut self, who: &K, amount: usize) {
         let Some(held) = self.held.get_mut(who) else { return };
         let amount = amount.min(*held);
@@ -67,7 +67,7 @@ impl<K: Ord + Copy> Shares<K> {
         }
     }
 
-    /// Counts what one holds for another from now on.
+    /// Transfers up to `amount` from one client to another.
     pub fn pass(&mut self, from: &K, to: K, amount: usize) {
         let before = self.taken;
         self.give(from, amount);

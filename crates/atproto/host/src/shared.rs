@@ -1,4 +1,4 @@
-//! What every handle of a server, its writer and its subscribers share.
+//! The state shared by PDS handles, the writer and subscribers.
 
 use crate::blobs::BlobFiles;
 use crate::error::{OpenError, ReadError};
@@ -21,46 +21,46 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-/// The object of the store that holds all events.
+/// The key of the store object that holds all firehose events.
 pub(crate) const EVENTS: u64 = 1;
-/// Attempts at a read while its bytes move: a checkpoint moves them once, and takes longer than a read.
+/// Attempts to read data that is being relocated. A checkpoint moves it only once and takes longer than a read.
 const READ_ATTEMPTS: usize = 16;
 
-// Objects of accounts are numbered in fours, and no account has a number above the largest.
+// An object key is the account ID shifted left by two bits.
 const _: () = assert!(AccountId::MAX <= u64::MAX >> 2);
 
-/// The object of an account's row and blocks.
+/// The key of the object that holds an account's row and blocks.
 pub(crate) fn row_object(account: AccountId) -> u64 {
     account.0 << 2 | 2
 }
 
-/// The object of an account's list of blobs.
+/// The key of an account's blob list.
 pub(crate) fn blobs_object(account: AccountId) -> u64 {
     account.0 << 2 | 3
 }
 
-/// The object of an account's private values.
+/// The key of an account's private values.
 pub(crate) fn private_object(account: AccountId) -> u64 {
     account.0 << 2
 }
 
-/// The store, for what is done to an object of it. Every object of accounts is resident from its beginning on, so that one which is not does
-/// not exist: what the index's table says of it is said of another one.
+/// Prepares the store for an operation on `object`. PDS objects are always resident, so one that is not resident does
+/// not exist, and any match in the index's table belongs to another object.
 pub(crate) fn with_object(store: &mut Store, object: u64) -> &mut Store {
     store.note_absent(object);
     store
 }
 
-/// Names of accounts that are on their way into the log.
+/// IDs and names reserved for accounts that are not durable yet.
 #[derive(Debug, Default)]
 pub(crate) struct Naming {
-    /// The number that the next account gets, if it is above what the state says.
+    /// The next account ID, if higher than the state's.
     pub next: u64,
-    /// Each with what is set once its account was refused.
+    /// Reserved names, each with a flag that is set if its account is rejected.
     pub taken: BTreeMap<String, Arc<AtomicBool>>,
 }
 
-/// Figures that only the writer of the log knows, or what is done beside it.
+/// Statistics from the writer and the background jobs.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct WriterFigures {
     pub log: highwater_wal::Metrics,
@@ -83,13 +83,13 @@ pub(crate) struct Shared {
     pub clock: Arc<dyn Clock>,
     pub random: Mutex<Box<dyn Random>>,
     pub sealer: Option<Arc<dyn Sealer>>,
-    /// What is remembered outside the directory.
+    /// High-water marks stored outside the directory.
     pub witnesses: Witnesses,
-    /// What tells this run's revisions and keys from those of other clocks, in ten bits.
+    /// The 10-bit clock ID of TIDs generated in this run.
     pub clock_id: u16,
-    /// What is durable.
+    /// The durable state.
     pub state: RwLock<State>,
-    /// Where its bytes lie. Locked after `state`, by whoever locks both.
+    /// Lock order: `state`, then `store`.
     pub store: Mutex<Store>,
     pub reader: StoreReader,
     pub slots: Slots,
@@ -97,20 +97,20 @@ pub(crate) struct Shared {
     pub ring: Ring,
     pub blob_files: Arc<BlobFiles>,
     pub naming: Mutex<Naming>,
-    /// Held while names are given, until the account is handed over.
+    /// Held from reserving a new account's names until its transaction is queued.
     pub naming_turn: Mutex<()>,
     pub exports: Exports,
     pub figures: Mutex<WriterFigures>,
-    /// Whether the log holds so much that a checkpoint has to come before anything that can wait.
+    /// Whether the WAL is so long that compaction must wait for a checkpoint.
     pub log_long: AtomicBool,
-    /// The last time that was given out once.
+    /// The last value returned by [`Self::now_once`].
     pub instant: AtomicU64,
 }
 
-/// Bytes that cannot be had from the store.
+/// Why a store read failed.
 #[derive(Debug)]
 pub(crate) enum Fault {
-    /// They were given up.
+    /// The range has been released.
     Gone,
     Damaged(String),
 }
@@ -137,7 +137,7 @@ impl Shared {
         self.witnesses.write(&*self.disk, || self.state());
     }
 
-    /// Whether an account has a row of a blob.
+    /// Whether the account has a row for this blob.
     pub fn holds_blob(&self, account: AccountId, cid: &Cid) -> bool {
         self.state().blobs.get(&account).is_some_and(|blobs| blobs.0.contains_key(cid))
     }
@@ -146,7 +146,7 @@ impl Shared {
         Micros(self.clock.wall().0.saturating_mul(1_000))
     }
 
-    /// A time that is given out once in this run: the clock's, or the one behind the last.
+    /// The current time, increased if necessary so that it is unique within this run.
     pub fn now_once(&self) -> Micros {
         let now = self.now().0;
         let next = |last: u64| Some(now.max(last + 1));
@@ -158,7 +158,7 @@ impl Shared {
         lock(&self.random).next_u64()
     }
 
-    /// Bytes of an object, all of them, verified.
+    /// Reads and verifies a complete range of an object.
     pub fn read(&self, object: u64, range: Range<u64>) -> Result<Bytes, Fault> {
         let mut whole: Option<BytesMut> = None;
         let mut at = range.start;
@@ -179,7 +179,7 @@ impl Shared {
         }
     }
 
-    /// Some bytes of an object from an offset on; none if there are none.
+    /// Reads up to `bytes_max` bytes of an object. The result is empty if there is no data at `from`.
     pub fn read_some(&self, object: u64, from: u64, bytes_max: u64) -> Result<Bytes, Fault> {
         for _ in 0..READ_ATTEMPTS {
             let plan = with_object(&mut lock(&self.store), object).plan_read(object, from, bytes_max);
@@ -194,7 +194,7 @@ impl Shared {
         Err(Fault::Damaged("the data was relocated during every read attempt".into()))
     }
 
-    /// Encrypts a secret, if secrets are.
+    /// Encrypts a secret if a key is configured.
     pub fn seal(&self, secret: &[u8]) -> (bool, Bytes) {
         let Some(sealer) = &self.sealer else { return (false, Bytes::copy_from_slice(secret)) };
         let mut nonce = [0; 24];
@@ -214,7 +214,7 @@ impl Shared {
     }
 }
 
-/// The zone of the options.
+/// Parses the configured zone.
 pub(crate) fn zone(options: &Options) -> Result<Zone, OpenError> {
     options.zone.parse().map_err(|error: highwater_pds::names::NameError| OpenError::Settings(error.to_string()))
 }

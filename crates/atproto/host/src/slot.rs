@@ -1,4 +1,4 @@
-//! What is in memory of an account beside its row: the turn that is being built, its tree, and where its blocks lie.
+//! Per-account memory: pending transactions, the cached tree and the block index.
 
 use crate::index::Index;
 use bytes::Bytes;
@@ -9,11 +9,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-/// Layers of a tree that stay in memory, from the root down: about 85 nodes of four keys, or 50 KB of the 100 that an account may
-/// take.
+/// Tree layers cached from the root down: about 85 nodes of four keys, or half of an account's 100 KB budget.
 pub(crate) const TREE_LAYERS: u32 = 4;
 
-/// What of an account is ahead of the log: as its turns left it that were handed over and are not durable yet.
+/// The state protected by an account's transaction lock.
 #[derive(Debug, Default)]
 pub(crate) struct Working {
     /// The generation that `ahead` belongs to.
@@ -24,27 +23,27 @@ pub(crate) struct Working {
 #[derive(Debug)]
 pub(crate) struct Ahead {
     pub row: Account,
-    /// None until somebody needs it.
+    /// Loaded on demand.
     pub tree: Option<Tree>,
-    /// Blocks of turns that may not be durable yet, each with the number of its turn.
+    /// The blocks of pending transactions, by transaction number.
     pub blocks: VecDeque<(u64, BTreeMap<Cid, Bytes>)>,
-    /// Changes of blobs of the same turns.
+    /// The blob changes of pending transactions, by transaction number.
     pub blobs: VecDeque<(u64, Vec<blob::Change>)>,
 }
 
 impl Ahead {
-    /// A block of a turn that may not be durable yet.
+    /// Looks up a block of a pending transaction.
     pub fn block(&self, cid: &Cid) -> Option<Bytes> {
         self.blocks.iter().rev().find_map(|(_, blocks)| blocks.get(cid).cloned())
     }
 
-    /// Bytes of the blocks of turns that may not be durable yet.
+    /// The total size of the pending blocks.
     fn bytes(&self) -> u64 {
         let blocks = self.blocks.iter().flat_map(|(_, blocks)| blocks.values());
         blocks.map(|block| block.len() as u64).sum()
     }
 
-    /// Forgets what is durable by now.
+    /// Drops the data of transactions up to number `settled`.
     pub fn settle(&mut self, settled: u64) {
         while self.blocks.front().is_some_and(|(turn, _)| *turn <= settled) {
             self.blocks.pop_front();
@@ -55,37 +54,37 @@ impl Ahead {
     }
 }
 
-/// An account in memory.
+/// An account's in-memory state.
 #[derive(Debug)]
 pub(crate) struct Slot {
     pub id: AccountId,
-    /// Held while a turn is built, until it is handed over.
+    /// Held while a transaction is built and queued.
     pub working: Mutex<Working>,
-    /// Turns handed over so far; changed under `working`.
+    /// The number of transactions queued so far. Changed only while holding `working`.
     pub queued: AtomicU64,
-    /// Turns that came to their end so far: what they made is durable, or they were refused.
+    /// The number of transactions committed or rejected so far.
     pub settled: AtomicU64,
-    /// Turns of an earlier generation were built on one that was refused.
+    /// Incremented after a rejection. Pending transactions of older generations depend on the rejected one.
     pub generation: AtomicU64,
-    /// The same, as the writer of the log has it: ahead of `generation` until what came before is applied.
+    /// The writer's view of `generation`. It is published once earlier transactions have been applied.
     pub refused_below: AtomicU64,
-    /// The tree of the newest durable commit, if it is in memory.
+    /// The cached tree of the latest durable commit.
     pub tree: Mutex<Option<Tree>>,
     pub index: Mutex<Option<Index>>,
     pub key: OnceLock<SigningKey>,
-    /// Exports that read blocks which a newer commit may not need.
+    /// The number of running exports. They prevent compaction.
     pub exports: AtomicUsize,
-    /// Its blocks are being written together.
+    /// Whether a compaction is running.
     pub compacting: AtomicBool,
-    /// That came to nothing, and is tried again when its blocks reach so far, in bytes of their object.
+    /// After a failed compaction, the object size at which to retry.
     pub compacting_beyond: AtomicU64,
-    /// Turns that take something away from it and were built in vain once.
+    /// The number of urgent transactions being retried.
     pub withheld: AtomicUsize,
-    /// When it was used last, in uses of any account.
+    /// A logical timestamp for LRU eviction.
     pub used: AtomicU64,
 }
 
-/// A lock whose holder panicked protects what is loaded anew or judged anew each time.
+/// Locks a mutex and ignores poisoning. The protected data is reloaded or revalidated on each use.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -110,19 +109,19 @@ impl Slot {
         }
     }
 
-    /// Whether something is on its way that takes something away from the account, and was built in vain once.
+    /// Whether an urgent transaction is being retried.
     pub fn is_withheld(&self) -> bool {
         self.withheld.load(Ordering::Acquire) > 0
     }
 
-    /// Whether everything that was handed over came to its end.
+    /// Whether every queued transaction has completed.
     pub fn is_settled(&self) -> bool {
-        // In this order: whoever holds `working` knows that nothing is handed over meanwhile.
+        // Load `settled` first. While the caller holds `working`, nothing new can be queued.
         self.settled.load(Ordering::Acquire) == self.queued.load(Ordering::Acquire)
     }
 }
 
-/// While it lives, the account has no turns but those that take something away from it.
+/// While this exists, the account accepts only urgent transactions.
 #[derive(Debug)]
 pub(crate) struct Withheld(Arc<Slot>);
 
@@ -139,14 +138,14 @@ impl Drop for Withheld {
     }
 }
 
-/// All of them.
+/// The in-memory state of all accounts.
 #[derive(Debug, Default)]
 pub(crate) struct Slots {
     slots: Mutex<BTreeMap<AccountId, Arc<Slot>>>,
     uses: AtomicU64,
 }
 
-/// Bytes that a tree in memory takes at the most, about: what [`TREE_LAYERS`] amount to.
+/// The approximate maximum size of a tree of [`TREE_LAYERS`] layers.
 const TREE_BYTES: u64 = 50_000;
 
 impl Slots {
@@ -157,8 +156,8 @@ impl Slots {
         Arc::clone(slot)
     }
 
-    /// Takes in blocks that were just written, if the account's index is in memory, reaches up to them, and nobody is busy with it;
-    /// otherwise whoever needs them looks through the object.
+    /// Adds newly written blocks to the account's index, if it is loaded, up to date and not locked. Otherwise the next
+    /// reader catches up.
     pub fn note_blocks(&self, id: AccountId, offset: u64, sections: &[u8]) {
         let slot = lock(&self.slots).get(&id).cloned();
         let Some(mut index) = slot.as_ref().and_then(|slot| slot.index.try_lock().ok()) else { return };
@@ -169,14 +168,14 @@ impl Slots {
         }
     }
 
-    /// Forgets what turns made that are durable by now, then lets the memory of accounts go that were not used for longest, until
-    /// the others take no more than `bytes_max`. Returns the bytes that they take.
+    /// Drops pending data that is now durable, then evicts the least recently used accounts down to `bytes_max`.
+    /// Returns the memory still in use.
     pub fn trim(&self, bytes_max: u64) -> u64 {
         let mut slots: Vec<Arc<Slot>> = lock(&self.slots).values().cloned().collect();
         slots.sort_unstable_by_key(|slot| std::cmp::Reverse(slot.used.load(Ordering::Relaxed)));
         let mut total = 0;
         for slot in slots {
-            // What is in use right now is in memory for a reason.
+            // Skip accounts that are in use.
             let (Ok(mut working), Ok(mut index), Ok(mut tree)) =
                 (slot.working.try_lock(), slot.index.try_lock(), slot.tree.try_lock())
             else {

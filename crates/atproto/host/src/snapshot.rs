@@ -23,7 +23,7 @@ use std::sync::Arc;
 const PIN_ATTEMPTS: usize = 16;
 
 enum Content {
-    /// So many bytes of the file of the same name.
+    /// This many bytes of the file on disk.
     Stored(u64),
     Generated(Bytes),
 }

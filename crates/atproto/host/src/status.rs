@@ -1,4 +1,4 @@
-//! How a server stands, in numbers.
+//! Status and statistics of a running PDS.
 
 pub use crate::types::InMemory;
 
@@ -9,96 +9,96 @@ use highwater_store::StoreStatus;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// The oldest frame that is kept.
+/// The oldest retained event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Oldest {
-    /// Its number.
+    /// Its sequence number.
     pub seq: u64,
-    /// Its time.
+    /// Its timestamp.
     pub at: Micros,
 }
 
-/// A restore.
+/// The progress of a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RestoreFigures {
-    /// Its number.
+    /// Its ID.
     pub id: u64,
-    /// Accounts of which it told.
+    /// The number of accounts announced.
     pub accounts: u64,
-    /// Whether it ended.
+    /// Whether it has finished.
     pub done: bool,
 }
 
-/// How a server stands.
+/// The status of a PDS.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Status {
-    /// Why nothing is written any more, once that is so.
+    /// The reason why the PDS stopped accepting writes, if it has.
     pub ended: Option<String>,
-    /// Accounts by where they stand, in the protocol's words; `none` for those of which relays are not to hear yet.
+    /// Account counts by AT Protocol status. `none` counts accounts that are not announced yet.
     pub accounts: BTreeMap<&'static str, u64>,
-    /// The number of the newest frame; 0 before the first.
+    /// The latest sequence number, or 0 before the first event.
     pub seq: u64,
-    /// The highest number that could have been handed out.
+    /// The highest sequence number that could have been issued.
     pub ceiling: u64,
-    /// The oldest frame that is kept.
+    /// The oldest retained event.
     pub oldest: Option<Oldest>,
-    /// Bytes of the frames that are kept.
+    /// The total size of the retained events.
     pub events_bytes: u64,
-    /// The newest frames, which are in memory.
+    /// The frames buffered in memory.
     pub ring: InMemory,
-    /// Frames sent since the start.
+    /// Frames published since startup.
     pub frames_sent: u64,
-    /// Who follows the stream, in the order in which they came.
+    /// The subscribers, oldest first.
     pub subscribers: Vec<Subscriber>,
-    /// The log's newest record.
+    /// The last WAL record.
     pub lsn: u64,
-    /// The log's figures.
+    /// WAL statistics.
     pub log: highwater_wal::Metrics,
-    /// The store's figures.
+    /// Store statistics.
     pub store: StoreStatus,
-    /// Checkpoints since the start.
+    /// Checkpoints since startup.
     pub checkpoints: u64,
     /// Why the last checkpoint failed, if it did.
     pub checkpoint_error: Option<String>,
-    /// Repositories whose blocks were written together since the start.
+    /// Repository compactions since startup.
     pub compactions: u64,
-    /// Uploads that no record referred to in time, removed since the start.
+    /// Unreferenced blobs that have expired since startup.
     pub blobs_expired: u64,
-    /// Accounts of which relays were told something else than holds, or nothing yet.
+    /// Accounts whose current state has not been announced to relays.
     pub unannounced: u64,
-    /// Turns that were refused since the start, most for want of space.
+    /// Transactions rejected since startup, mostly for lack of space.
     pub turns_refused: u64,
-    /// Bytes of memory that trees and places of blocks took when they were last looked at.
+    /// Memory used by cached trees and block indexes at the last trim.
     pub memory_bytes: u64,
-    /// The newest restore.
+    /// The latest restore.
     pub restore: Option<RestoreFigures>,
-    /// Relays have to be asked to crawl.
+    /// Whether relays must be asked to crawl.
     pub relay_poke_pending: bool,
-    /// The file outside the volume that remembers what was given out, if there is to be one.
+    /// The path of the external witness file, if configured.
     pub witness: Option<PathBuf>,
-    /// Why that file, or the one beside the directory, could not be written when it was tried last: a restore would not know by it.
+    /// Why the last write of a witness file failed. A restore cannot rely on a stale witness.
     pub witness_error: Option<String>,
-    /// The newest record's time.
+    /// The timestamp of the last WAL record.
     pub newest: Micros,
-    /// Bytes that the disk has room for.
+    /// Free disk space.
     pub disk_free_bytes: Option<u64>,
 }
 
-/// Somebody who follows the stream.
+/// A firehose subscriber.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Subscriber {
-    /// Which one: [`crate::Subscription::id`].
+    /// Its [`crate::Subscription::id`].
     pub id: u64,
-    /// The number of the last event that it took or passed over; its cursor before the first.
+    /// The sequence number of the last event it received or skipped. Initially its cursor.
     pub at: u64,
-    /// Events that it has yet to take.
+    /// Its lag in events.
     pub behind: u64,
-    /// Whether it takes what comes, and does not read what is kept any more.
+    /// Whether it has finished replaying from disk.
     pub live: bool,
 }
 
 impl Host {
-    /// How it stands.
+    /// Returns the current status.
     #[must_use]
     pub fn status(&self) -> Status {
         let shared = &self.shared;

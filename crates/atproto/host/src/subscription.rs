@@ -1,7 +1,7 @@
-//! Following the stream: what is kept from a cursor on, then what comes, each frame once.
+//! Firehose subscriptions: replay from a cursor, then live events, each delivered once.
 //!
-//! A subscriber is a place in the stream, counted in events: the ring and the disk count alike, so that going over from one to
-//! the other loses and repeats nothing. No thread belongs to it; it reads when it is asked.
+//! A subscriber's position is an event ordinal. The ring and the disk use the same ordinals, so switching between them
+//! neither loses nor repeats events. A subscription has no thread and reads only when polled.
 
 use crate::error::CursorRefused;
 use crate::ring::{Found, RING_FRAMES_MAX, Reached};
@@ -20,45 +20,45 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-/// Bytes that are read from the disk at a time, but for a single larger frame. A subscriber who takes nothing holds what was read
-/// for it, and nobody shares that: a thousand of them hold 128 MiB.
+/// Bytes per disk read, unless one frame is larger. A stalled subscriber keeps its own buffer, so 1,000 of them use 128
+/// MiB.
 const REPLAY_BYTES: u64 = 128 << 10;
-/// Bytes of frames that are handed over from memory at once, but for a single larger one.
+/// Bytes per batch from the ring, unless one frame is larger.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// What a subscriber gets.
+/// The next output of a subscription.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Delivery {
     /// Messages to be sent, in order.
     Frames(Vec<Bytes>),
-    /// More live frames wait for it than may: say `ConsumerTooSlow` and close.
+    /// The subscriber lags too far. Send `ConsumerTooSlow` and close.
     TooSlow,
-    /// The server stops, or cannot read what it kept; why, for the log.
+    /// The server is stopping or cannot read its events. The reason is for the server log.
     Ended(String),
 }
 
-/// Somebody who follows the stream.
+/// A firehose subscription.
 pub struct Subscription {
     shared: Arc<Shared>,
     id: u64,
-    /// How many events lie before the next one.
+    /// The ordinal of the next event.
     next: u64,
-    /// Where that is in the object of events, while it is read from there.
+    /// The next event's offset in the events object, during replay.
     offset: Option<u64>,
-    /// Events with numbers up to this one are passed over.
+    /// Events up to this sequence number are skipped.
     behind: u64,
-    /// The number of the last event that was handed over or passed over.
+    /// The sequence number of the last event delivered or skipped.
     seq: u64,
-    /// Events before this place were there when it came: of those of erased accounts some are left out.
+    /// The event count when the subscription began. Among earlier events, some of erased accounts are omitted.
     came: u64,
-    /// Accounts of which something was left out. What they wrote after it came, and before they were erased, is left out as well:
-    /// it would not follow what was sent before.
+    /// Accounts with omitted events. Their later commits are omitted too, because the subscriber lacks their
+    /// predecessors.
     left_out: BTreeSet<AccountId>,
-    /// How many events there were when the last of them was found.
+    /// The event count when the last account was added to `left_out`.
     left_out_until: u64,
-    /// Since when frames count as live: how many events there were when it first read from memory.
+    /// The event count at the first read from the ring. Only later events count as lag.
     live: Option<u64>,
-    /// What is sent before anything else.
+    /// A frame to send before any event.
     first: Option<Bytes>,
 }
 
@@ -107,26 +107,26 @@ impl Subscription {
         })
     }
 
-    /// Whether the next call of [`Self::take`] reads from the disk, so that it should be made where that may be done.
+    /// Whether the next [`Self::take`] reads from disk, and so should run on a thread that may block.
     #[must_use]
     pub fn reads_disk(&self) -> bool {
         self.first.is_none() && matches!(self.shared.ring.behind(self.next, 0), Found::Before)
     }
 
-    /// Which one it is, as the status names it.
+    /// The ID shown in the status.
     #[must_use]
     pub fn id(&self) -> u64 {
         self.id
     }
 
-    /// Live frames that wait for it.
+    /// The number of live frames not yet taken.
     #[must_use]
     pub fn lag(&self) -> u64 {
         let since = self.live.map_or(u64::MAX, |live| live.max(self.next));
         self.shared.ring.end_ordinal().saturating_sub(since)
     }
 
-    /// What there is now; `None` if there is nothing yet. Never waits, but may read from the disk.
+    /// Returns what is available, or `None`. Does not wait for new events, but may read from disk.
     pub fn take(&mut self) -> Option<Delivery> {
         if let Some(first) = self.first.take() {
             return Some(Delivery::Frames(vec![first]));
@@ -178,13 +178,13 @@ impl Subscription {
         });
         let kept = kept.map(|(_, sent)| sent.frame).collect();
         if next >= self.left_out_until {
-            // Whoever is erased writes nothing after it.
+            // An erased account writes nothing more.
             self.left_out.clear();
         }
         kept
     }
 
-    /// Whether an event is not sent, because its account is erased.
+    /// Whether to omit an event because its account is erased.
     fn leaves_out(&mut self, state: &State, ordinal: u64, account: AccountId, kind: Kind) -> bool {
         if ordinal >= self.came {
             return kind != Kind::Account && self.left_out.contains(&account);
@@ -197,7 +197,7 @@ impl Subscription {
         left_out
     }
 
-    /// Where the next event lies in the object of events.
+    /// The ordinal and offset in the events object from which to read.
     fn place(&mut self) -> Option<(u64, u64)> {
         if let Some(offset) = self.offset {
             return Some((self.next, offset));
@@ -206,7 +206,7 @@ impl Subscription {
         state.events.start_at(self.next).map(|point| (point.ordinal, point.offset))
     }
 
-    /// Reads events from the disk; none does not mean that there are none.
+    /// Reads events from disk. An empty result does not mean that the replay is complete.
     fn replay(&mut self) -> Result<Vec<Bytes>, String> {
         let Some((mut ordinal, mut offset)) = self.place() else {
             return Err("events expired during the replay".into());
@@ -241,7 +241,7 @@ impl Subscription {
                 (self.next, self.offset) = (ordinal, Some(offset));
                 return Ok(frames);
             }
-            // Either what was read lies before the place, or one event is longer than what was asked for.
+            // Either the read ended before the subscriber's position, or one event is larger than the read.
             self.offset = Some(offset).filter(|_| ordinal == self.next);
             bytes_max = match event_bytes(&input) {
                 Some(bytes) if ordinal == begun && bytes > bytes_max && bytes <= READ_BYTES_MAX => bytes,
@@ -256,7 +256,7 @@ impl Subscription {
         poll_fn(|context| self.poll_ready(context)).await;
     }
 
-    /// As [`Self::ready`], for whoever polls.
+    /// The polling form of [`Self::ready`].
     pub fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if self.first.is_some() || !self.shared.ring.wake_behind(self.id, self.next, context.waker()) {
             return Poll::Ready(());
@@ -264,7 +264,7 @@ impl Subscription {
         Poll::Pending
     }
 
-    /// Waits on this thread until there is something, or for so long; whether there is.
+    /// Blocks for at most `longest`, and returns whether something is available.
     pub fn wait(&mut self, longest: Duration) -> bool {
         struct Unpark(std::thread::Thread);
         impl Wake for Unpark {
@@ -282,14 +282,14 @@ impl Subscription {
     }
 }
 
-/// The length of the event at the front, if its head is there.
+/// The length of the next event, if `input` holds its header.
 fn event_bytes(input: &Reader) -> Option<u64> {
     let mut head = input.clone();
     head.raw(EVENT_HEAD_BYTES - 4).ok()?;
     Some(EVENT_HEAD_BYTES as u64 + u64::from(head.u32().ok()?))
 }
 
-/// The length of the event at the front, if all of it is there.
+/// The length of the next event, if `input` holds all of it.
 fn whole_event(input: &Reader) -> Option<usize> {
     let length = usize::try_from(event_bytes(input)?).ok()?;
     (input.remaining() >= length).then_some(length)

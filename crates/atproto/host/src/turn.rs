@@ -1,4 +1,4 @@
-//! Building a turn of an account, and handing it over.
+//! Builds per-account transactions and queues them for the writer.
 
 use crate::blocks::{AccountBlocks, tree};
 use crate::error::{ReadError, Unsettled, stopped};
@@ -15,45 +15,45 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 
-/// The turn of an account: while it lives, nobody else hands over anything of this account.
+/// An open transaction. It holds the account's lock, so no other transaction of the account can be queued.
 pub(crate) struct Building<'a> {
     shared: &'a Arc<Shared>,
     slot: &'a Arc<Slot>,
     working: MutexGuard<'a, Working>,
-    /// When it is made.
+    /// The transaction's timestamp.
     pub at: Micros,
     rev_min: Option<Tid>,
 }
 
-/// What a turn hands over beside its draft.
+/// What a transaction submits in addition to its draft.
 #[derive(Default)]
 pub(crate) struct Handed {
     pub fallback: Option<Draft>,
     pub urgent: bool,
     pub tree: Option<Tree>,
-    /// Blocks that the next turn may need before this one is durable.
+    /// Blocks that the next transaction may need before this one is durable.
     pub blocks: BTreeMap<Cid, Bytes>,
 }
 
-/// What a turn comes to: what it hands over, and what is answered once that is durable.
+/// A built transaction, and the result to return once it is durable.
 pub(crate) struct Built<T> {
-    /// Without parts nothing changes.
+    /// An empty draft changes nothing.
     pub draft: Draft,
     pub handed: Handed,
     pub answer: T,
 }
 
 impl<T> Built<T> {
-    /// Nothing changes.
+    /// A transaction that changes nothing.
     pub fn nothing(building: &Building<'_>, answer: T) -> Self {
         Self { draft: Draft::new(building.at), handed: Handed::default(), answer }
     }
 }
 
-/// Waits for an account's turn, has it built, and answers it.
+/// Locks the account, checks the caller's credential, builds a transaction and queues it.
 ///
-/// What let the request in is judged first, by the row that the turn builds on. And an answer waits until everything is durable that
-/// it rests on, also if nothing changes and if it is a refusal: else somebody acts on what a power cut undoes.
+/// The result is delivered only once all the state it depends on is durable, even for a rejection or a no-op. Otherwise
+/// a client could act on state that a power failure undoes.
 pub(crate) fn take_turn<T, E>(
     shared: &Arc<Shared>,
     asker: &Asker,
@@ -68,7 +68,7 @@ where
     let slot = shared.slots.get(asker.account);
     match Building::begin(shared, &slot) {
         None => say.send(Err(absent)),
-        // It would be built on what is refused, and what takes something away from the account on it in turn.
+        // This transaction would build on rejected state, and would make the urgent retry fail again.
         Some(_) if slot.is_withheld() => say.send(Err(Unsettled::Overtaken.into())),
         Some(mut building) => {
             let built = building.judge(asker, build);
@@ -78,8 +78,10 @@ where
     waiting
 }
 
-/// The same for what takes something away from the account, so that it bites whatever is refused: a turn that was built on a refused
-/// one is built anew, by the writer who refused it, and meanwhile nobody else has a turn of the account.
+/// Like [`take_turn`], for restrictions such as a lock, which must succeed even if earlier writes fail.
+///
+/// If it depended on a rejected transaction, the writer thread rebuilds it. The account accepts no ordinary
+/// transactions meanwhile.
 pub(crate) fn take_urgent_turn<T, E>(
     shared: &Arc<Shared>,
     asker: &Asker,
@@ -99,14 +101,14 @@ where
     waiting
 }
 
-/// What takes something away from an account, on its way.
+/// An urgent transaction that can be retried.
 struct Urgent<B, T> {
     shared: Arc<Shared>,
     slot: Arc<Slot>,
     asker: Asker,
     build: B,
     say: Answer<T>,
-    /// Held from the first time on that it was built in vain.
+    /// Held from the first retry on.
     withheld: Option<Withheld>,
 }
 
@@ -136,7 +138,7 @@ where
     }
 }
 
-/// The row of an account as its turns left it that were handed over; `None` if there is no such account.
+/// The account's row including pending transactions, or `None` if the account does not exist.
 pub(crate) fn row_now(shared: &Shared, slot: &Slot, working: &Working) -> Option<Account> {
     let generation = slot.generation.load(Ordering::Acquire);
     match &working.ahead {
@@ -146,10 +148,10 @@ pub(crate) fn row_now(shared: &Shared, slot: &Slot, working: &Working) -> Option
 }
 
 impl<'a> Building<'a> {
-    /// Waits for the account's turn. `None` if there is no such account.
+    /// Locks the account. Returns `None` if it does not exist.
     pub fn begin(shared: &'a Arc<Shared>, slot: &'a Arc<Slot>) -> Option<Self> {
         let mut working = lock(&slot.working);
-        // In this order: what was handed over in an older generation is refused, or durable.
+        // Load the generation first. Everything queued in an older generation is then either rejected or durable.
         let generation = slot.generation.load(Ordering::Acquire);
         let settled = slot.settled.load(Ordering::Acquire);
         let fresh = working.ahead.is_none() || working.generation != generation || slot.is_settled();
@@ -175,31 +177,31 @@ impl<'a> Building<'a> {
         self.working.ahead.as_mut().expect("a turn that began has it")
     }
 
-    /// The row that this turn builds on.
+    /// The account's row, including pending transactions.
     pub fn row(&self) -> &Account {
         &self.ahead().row
     }
 
-    /// Whether something of the account that this turn builds on may not be durable yet.
+    /// Whether the account has pending transactions.
     pub fn is_ahead(&self) -> bool {
         !self.slot.is_settled()
     }
 
-    /// Blocks that this turn builds on.
+    /// The account's blocks, including pending transactions.
     pub fn blocks(&self) -> Result<AccountBlocks<'_>, ReadError> {
         let extent = self.shared.state().accounts.get(&self.slot.id).map(|account| account.blocks);
         let blocks = AccountBlocks::open(self.shared, self.slot, extent.unwrap_or_default())?;
         Ok(blocks.with(self.ahead()))
     }
 
-    /// The tree that this turn builds on.
+    /// The account's tree, including pending transactions.
     pub fn tree(&mut self) -> Result<Tree, ReadError> {
         if let Some(tree) = &self.ahead().tree {
             return Ok(tree.clone());
         }
         let tree = match self.row().head {
             None => Tree::new(),
-            // What is not durable yet is found among the blocks that were handed over.
+            // Nodes that are not durable yet are among the pending blocks.
             Some(head) if self.is_ahead() => {
                 let blocks = self.blocks()?;
                 Tree::open(head.data, &blocks).map_err(|error| blocks.explain(error))?
@@ -210,10 +212,10 @@ impl<'a> Building<'a> {
         Ok(tree)
     }
 
-    /// The account's blobs that this turn builds on.
+    /// The account's blobs, including pending transactions.
     pub fn blobs(&self) -> blob::Blobs {
         let mut blobs = self.shared.state().blobs.get(&self.slot.id).cloned().unwrap_or_default();
-        // Some of them may be durable; doing them again, in order, changes nothing.
+        // Some changes may already be durable. Applying them again in order is harmless.
         let changes = self.ahead().blobs.iter().flat_map(|(_, changes)| changes);
         changes.for_each(|change| blobs.apply(change));
         blobs
@@ -237,12 +239,12 @@ impl<'a> Building<'a> {
         key(self.shared, self.slot, self.row())
     }
 
-    /// What signs and numbers its commits.
+    /// A signer for the account's commits.
     pub fn signer<'k>(&self, key: &'k SigningKey) -> Signer<'k> {
         Signer { key, clock_id: self.shared.clock_id, rev_min: self.rev_min }
     }
 
-    /// The block of its newest commit, if whoever sends the next frame needs that.
+    /// The latest commit block, if the next event needs it.
     pub fn head_block(&self) -> Result<Option<Bytes>, ReadError> {
         self.row().head_untold().map(|cid| self.blocks()?.get(&cid)).transpose()
     }
@@ -256,7 +258,7 @@ impl<'a> Building<'a> {
         build(self)
     }
 
-    /// Hands over what was built; `tell` hears the answer once everything is durable that it rests on.
+    /// Submits the transaction. `tell` receives the result once all the state it depends on is durable.
     fn answer<T, E>(self, built: Result<Built<T>, E>, tell: Box<dyn FnOnce(Result<T, E>) + Send>)
     where
         T: Send + 'static,
@@ -274,7 +276,7 @@ impl<'a> Building<'a> {
         self.hand_over(draft, handed, done);
     }
 
-    /// Hands the turn over; `done` hears what became of it.
+    /// Queues the transaction. `done` receives its outcome.
     fn hand_over(mut self, draft: Draft, handed: Handed, done: Done) {
         let Handed { fallback, urgent, mut tree, blocks } = handed;
         if let Some(tree) = &mut tree {
@@ -294,7 +296,7 @@ impl<'a> Building<'a> {
             tree: tree.clone(),
             done,
         };
-        // Before it is handed over: it may come to its end at once.
+        // Count it before queueing, because it may complete immediately.
         self.slot.queued.store(number, Ordering::Release);
         if let Err(refused) = self.shared.queue.offer(turn) {
             self.slot.queued.store(number - 1, Ordering::Release);
@@ -321,7 +323,7 @@ fn blob_change(part: &Part) -> Option<blob::Change> {
     }
 }
 
-/// The key of an account.
+/// Returns the account's signing key, decrypting it on first use.
 pub(crate) fn key<'a>(shared: &Shared, slot: &'a Slot, row: &Account) -> Result<&'a SigningKey, ReadError> {
     if let Some(key) = slot.key.get() {
         return Ok(key);
@@ -333,7 +335,7 @@ pub(crate) fn key<'a>(shared: &Shared, slot: &'a Slot, row: &Account) -> Result<
     Ok(slot.key.get_or_init(|| key))
 }
 
-/// Hands over a draft that belongs to no account's row.
+/// Queues a draft that belongs to no account.
 pub(crate) fn hand_over_alone(shared: &Shared, draft: Draft, done: Done) -> Result<(), Unsettled> {
     shared.queue.push(Turn { slot: None, chain: None, draft, fallback: None, urgent: false, tree: None, done })
 }

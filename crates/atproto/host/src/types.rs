@@ -1,72 +1,72 @@
-//! What is asked of a server, and what it answers.
+//! Request and result types.
 
 use bytes::Bytes;
 use highwater_repo::key::Curve;
 use highwater_repo::syntax::Handle;
 use highwater_repo::{Cid, Tid};
 
-/// An account that is to be made.
+/// A request to create an account.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewAccount {
-    /// Its handle, below the zone; drawn if there is none.
+    /// A handle within the zone. One is generated if absent.
     pub handle: Option<Handle>,
-    /// Its password's hash in the PHC string format; without one nobody logs in.
+    /// The password hash as a PHC string. Without one, the account cannot log in.
     pub password_hash: Option<String>,
-    /// The curve of its key.
+    /// The curve of the signing key.
     pub curve: Curve,
-    /// Whether it is active at once.
+    /// Whether to activate the account immediately.
     pub activate: bool,
 }
 
-/// What to do about a record.
+/// An operation on a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
-    /// Make it; it must not be there.
+    /// Create the record. It must not exist.
     Create,
-    /// Make it or replace it; the same bytes are no change.
+    /// Create or replace the record. Identical bytes are a no-op.
     Put,
-    /// Replace it; it must be there.
+    /// Replace the record. It must exist.
     Update,
-    /// Remove it; it must be there.
+    /// Delete the record. It must exist.
     Delete,
-    /// Remove it if it is there.
+    /// Delete the record if it exists.
     Remove,
 }
 
 /// One write of a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordWrite {
-    /// What to do.
+    /// The operation.
     pub action: Action,
-    /// The kind of record.
+    /// The collection's NSID.
     pub collection: String,
-    /// Its key; drawn for a create that has none.
+    /// The record key. A create without one gets a TID.
     pub rkey: Option<String>,
-    /// The record in its one encoding; none for a delete.
+    /// The record in canonical DAG-CBOR, or `None` for a delete.
     pub record: Option<Bytes>,
-    /// What the key must name now: `Some(None)` for nothing.
+    /// The expected CID of the current record. `Some(None)` requires that there is no record.
     pub swap_record: Option<Option<Cid>>,
 }
 
-/// Writes that become one commit, or none at all.
+/// Writes that are applied atomically as one commit.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct WriteBatch {
     /// The writes, up to 200.
     pub writes: Vec<RecordWrite>,
-    /// What the newest commit must be.
+    /// The expected CID of the latest commit.
     pub swap_commit: Option<Cid>,
 }
 
-/// What became of one write.
+/// The result of one write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WriteResult {
-    /// The key: `kind/record-key`.
+    /// The path, `collection/record-key`.
     pub path: String,
-    /// The record that is there now.
+    /// The record's CID after the write.
     pub cid: Option<Cid>,
 }
 
-/// What became of a batch.
+/// The result of a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Written {
     /// The commit and its revision; none if nothing changed.
@@ -75,14 +75,14 @@ pub struct Written {
     pub results: Vec<WriteResult>,
 }
 
-/// A record as it is listed.
+/// A record in a listing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listed {
     /// Its key in the collection.
     pub rkey: String,
-    /// Its name.
+    /// Its CID.
     pub cid: Cid,
-    /// The record in its one encoding.
+    /// The record in canonical DAG-CBOR.
     pub record: Bytes,
 }
 
@@ -91,22 +91,22 @@ pub struct Listed {
 pub struct Page {
     /// The records.
     pub records: Vec<Listed>,
-    /// It is as long as it may be: there may be more.
+    /// Whether the page reached a limit, so that more records may follow.
     pub full: bool,
 }
 
-/// Which records of a collection are listed.
+/// A request to list a collection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct List {
     /// The collection.
     pub collection: String,
-    /// Only those behind this key, in the order of the list.
+    /// Start after this key, in the order of the listing.
     pub behind: Option<String>,
-    /// How many at the most.
+    /// The maximum number of records.
     pub limit: usize,
-    /// Bytes of records after which the list ends all the same; the last record may go beyond them.
+    /// The page ends once its records reach this size. The last record may exceed it.
     pub bytes_max: usize,
-    /// From the smallest key on; else from the largest.
+    /// Whether to list in ascending key order.
     pub ascending: bool,
 }
 
@@ -123,11 +123,11 @@ pub struct Scrub {
     pub listed: Vec<String>,
 }
 
-/// Frames that are in memory.
+/// The size of the in-memory frame buffer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct InMemory {
-    /// How many.
+    /// The number of frames.
     pub frames: u64,
-    /// Their bytes.
+    /// Their total size.
     pub bytes: u64,
 }

@@ -1,4 +1,4 @@
-//! Whether a directory that nobody has open is whole, down to every record and every signature.
+//! Offline verification of a PDS directory, including every record and signature.
 
 use crate::backup;
 use crate::blocks::{AccountBlocks, tree};
@@ -24,40 +24,40 @@ use highwater_wal::Log;
 use std::cell::RefCell;
 use std::sync::Arc;
 
-/// What was found.
+/// The result of a verification.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Verified {
-    /// The newest record.
+    /// The last WAL record.
     pub lsn: u64,
     /// Accounts, erased ones included.
     pub accounts: u64,
-    /// Repositories that were gone through.
+    /// Repositories checked.
     pub repositories: u64,
-    /// Records in them.
+    /// Records checked.
     pub records: u64,
-    /// Frames that are kept.
+    /// Firehose events checked.
     pub frames: u64,
-    /// Blobs.
+    /// Blobs checked.
     pub blobs: u64,
-    /// The highest number of the stream that may have been given out.
+    /// The highest sequence number that could have been issued.
     pub ceiling: u64,
-    /// Whether keys and secrets can be used.
+    /// Whether the keys and secrets were checked.
     pub secrets: Secrets,
-    /// What is wrong; nothing, if the directory is whole.
+    /// The problems found. Empty if the directory is intact.
     pub faults: Vec<String>,
 }
 
-/// What is known of keys of accounts and of the session secret.
+/// Whether the signing keys and the session secret were checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Secrets {
-    /// None of them was looked at: they are encrypted under this key, and no key was given.
+    /// They are encrypted and no key was given.
     #[default]
     Unchecked,
-    /// So many were opened, and each key is the one that its account's document names; those that are not are faults.
+    /// This many were read successfully, each signing key matching its DID document. The others are reported as faults.
     Opened(u64),
 }
 
-/// A copy has no log, and nothing of it lies there.
+/// The log source for a backup, which has no WAL.
 struct NoLog;
 
 impl LogSource for NoLog {
@@ -66,10 +66,10 @@ impl LogSource for NoLog {
     }
 }
 
-/// Reads all of a directory: that of a server that is stopped, or a copy. Nothing of it changes, and it may lie on a disk that takes no
-/// writes. Without a key, what is encrypted under one is not looked at.
+/// Verifies a backup or a stopped server's directory. Nothing is modified, so the disk may be read-only. Encrypted
+/// secrets are checked only if a key is given.
 /// # Errors
-/// [`OpenError`] if it cannot be opened at all, which is worse than any fault; `Key` if the key is not the one that it is bound to.
+/// [`OpenError`] if the directory cannot be opened at all; `Key` if the key is the wrong one.
 pub fn verify(options: Options, seams: Seams) -> Result<Verified, OpenError> {
     let paths = Paths::new(&options.directory);
     let disk: Arc<dyn Disk> = Arc::new(OverlayDisk::new(seams.disk));
@@ -84,7 +84,7 @@ pub fn verify(options: Options, seams: Seams) -> Result<Verified, OpenError> {
         check_key(bound, key)?;
     }
     let floor = read_floor(&*disk, &paths)?;
-    // Held to the end: a server that runs keeps this from beginning, and this one from starting.
+    // Keep the WAL open until the end. Its lock excludes a running server.
     let (shared, lsn, log) = read(options, seams, &disk, &paths)?;
     let mut verified = Verified { lsn, ceiling: shared.state().sequence.ceiling(), ..Verified::default() };
     if floor > verified.ceiling {
@@ -109,7 +109,7 @@ pub fn verify(options: Options, seams: Seams) -> Result<Verified, OpenError> {
     Ok(verified)
 }
 
-/// Opens what there is: a copy without a log, or a server's directory with its log, which is returned.
+/// Opens a backup or a server's directory. Returns the WAL if there is one.
 fn read(
     options: Options,
     seams: Seams,
@@ -130,7 +130,7 @@ fn read(
     Ok((shared, loaded.lsn, Some(loaded.log)))
 }
 
-/// Opens every secret: a directory whose keys nobody can use is lost, however whole its records are.
+/// Decrypts every secret. Intact records are useless if their signing keys are lost.
 fn secrets(shared: &Shared, accounts: &[Account], verified: &mut Verified) {
     let mut opened = 0;
     for account in accounts.iter().filter(|account| !account.standing.erased) {
@@ -151,7 +151,7 @@ fn secrets(shared: &Shared, accounts: &[Account], verified: &mut Verified) {
     verified.secrets = Secrets::Opened(opened);
 }
 
-/// Goes through every frame that is kept.
+/// Checks every retained event.
 fn frames(shared: &Shared, verified: &mut Verified) {
     let (first, end) = {
         let state = shared.state();
@@ -200,7 +200,7 @@ fn frames(shared: &Shared, verified: &mut Verified) {
     }
 }
 
-/// Goes through a repository: the signature, every node, every record.
+/// Checks a repository's signature, tree nodes and records.
 fn repository(shared: &Arc<Shared>, account: &Account, head: &Head, records: &mut u64) -> Result<(), String> {
     let slot = shared.slots.get(account.id);
     let windows = RefCell::new(Windows::new(account.blocks.front..account.blocks.end));
@@ -221,7 +221,7 @@ fn repository(shared: &Arc<Shared>, account: &Account, head: &Head, records: &mu
             *records += 1;
         }
     }
-    // What is in memory is no proof of what is stored.
+    // Evict the caches, so that later checks read from disk.
     shared.slots.trim(0);
     Ok(())
 }

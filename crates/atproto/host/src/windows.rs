@@ -1,40 +1,39 @@
-//! Parts of an object that were read lately, for whoever goes through most of its blocks: those that were written together lie
-//! together.
+//! A cache of fixed-size windows of an object, for scans over most of its blocks. Blocks written together are adjacent.
 
 use crate::shared::{Fault, Shared};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Bytes behind a window that are read with it, so that few blocks are cut.
+/// Extra bytes read after each window, so that few blocks cross its end.
 const OVERLAP_BYTES: u64 = 8 << 10;
-/// Bytes of an object of which all is kept once it was read: of most repositories, so that nothing of them is read twice, in
-/// whatever order it lies there. With eight exports that is 192 MiB at the most.
+/// Objects up to this size are cached completely, so most repositories are read only once in any block order. Eight
+/// exports use at most 192 MiB.
 const WHOLE_BYTES_MAX: u64 = 24 << 20;
 
-/// The windows of one object.
+/// The cached windows of one object.
 #[derive(Debug)]
 pub(crate) struct Windows {
-    /// By their number: bytes, and when they were used last.
+    /// Each window's bytes and last use, by window number.
     kept: BTreeMap<u64, (Bytes, u64)>,
     uses: u64,
-    /// Nothing lies below.
+    /// The object's first valid offset.
     front: u64,
     window_bytes: u64,
     windows_max: usize,
 }
 
 impl Windows {
-    /// For an object of which these bytes are in use.
+    /// Creates a cache for an object whose live range is `used`.
     pub fn new(used: Range<u64>) -> Self {
-        // Of the log whole frames are read, so that large windows cost little more; of a large object small ones are kept, since
-        // its parts are needed in any order.
+        // Large windows cost little extra, because the WAL is read in whole frames. Large objects get small windows,
+        // because they are accessed in random order.
         let whole = used.end - used.start <= WHOLE_BYTES_MAX;
         let (window_bytes, windows_max) = if whole { (1 << 20, 26) } else { (128 << 10, 64) };
         Self { kept: BTreeMap::new(), uses: 0, front: used.start, window_bytes, windows_max }
     }
 
-    /// A range of the object.
+    /// Reads a range of the object.
     pub fn read(&mut self, shared: &Shared, object: u64, range: Range<u64>) -> Result<Bytes, Fault> {
         let number = range.start / self.window_bytes;
         let (start, end) = (number * self.window_bytes, (number + 1) * self.window_bytes + OVERLAP_BYTES);

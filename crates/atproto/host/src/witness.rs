@@ -1,7 +1,9 @@
-//! Files that remember what this server handed out, where they do not go back together with the directory of accounts.
+//! Witness files: high-water marks of issued sequence numbers, revisions and account IDs, stored where a rollback of
+//! the PDS directory does not affect them.
 //!
-//! One lies in the data directory beside it, and stays when the accounts alone are put back, lost or mounted wrongly; one outside the
-//! volume, if there is one, and stays when the whole volume goes back. Both say the same.
+//! One file is next to the PDS directory, and survives if that directory alone is restored, lost or wrongly mounted. An
+//! optional second file is outside the volume, and survives a rollback of the whole volume. Both have the same
+//! contents.
 
 use crate::error::OpenError;
 use crate::files;
@@ -21,7 +23,7 @@ use std::sync::{Mutex, RwLockReadGuard};
 pub const WITNESS_VERSION: u16 = 2;
 const WITNESS_MAGIC: [u8; 8] = *b"HWPDSWIT";
 
-/// The file's bytes.
+/// Encodes a witness file.
 #[must_use]
 pub fn encode_witness(witness: &Witness) -> Vec<u8> {
     sealed(WITNESS_MAGIC, WITNESS_VERSION, |out| {
@@ -31,9 +33,9 @@ pub fn encode_witness(witness: &Witness) -> Vec<u8> {
     })
 }
 
-/// Reads it.
+/// Decodes a witness file.
 /// # Errors
-/// What is wrong with it.
+/// The file is corrupt or has an unknown version.
 pub fn decode_witness(bytes: &Bytes) -> Result<Witness, DecodeError> {
     let mut input: Reader = unsealed(bytes, WITNESS_MAGIC, WITNESS_VERSION)?;
     let (nonce, seq, account) = (input.u64()?, input.u64()?, input.u64()?);
@@ -43,11 +45,11 @@ pub fn decode_witness(bytes: &Bytes) -> Result<Witness, DecodeError> {
     if witness.is_possible() { Ok(witness) } else { Err(DecodeError::Invalid("number of the stream")) }
 }
 
-/// One of the files, and what it said last: nothing if it is not there, or why nobody knows.
+/// A witness file and its last known contents: `Ok(None)` if absent, `Err` if unreadable.
 struct Remembering {
     path: PathBuf,
     said: Result<Option<Witness>, String>,
-    /// Why it does not say what it should since it was last written.
+    /// Why the last write failed.
     failed: Option<String>,
 }
 
@@ -71,9 +73,9 @@ impl Remembering {
         self.said.as_ref().ok().copied().flatten()
     }
 
-    /// Says it, if it is more than was said.
+    /// Writes the file if its contents have changed.
     fn write(&mut self, disk: &dyn Disk, witness: Witness, is_beside: bool) {
-        // A directory in which there never was an account leaves no trace beside itself.
+        // A PDS that never had an account creates no file next to its directory.
         let nothing = is_beside && witness.account == 0 && witness.seq == 0;
         if nothing || self.witness() == Some(witness) {
             self.failed = None;
@@ -95,17 +97,17 @@ impl Remembering {
     }
 }
 
-/// The files of a server.
+/// The witness files of a PDS.
 #[derive(Default)]
 pub(crate) struct Witnesses {
     outside: Option<Mutex<Remembering>>,
     beside: Option<Mutex<Remembering>>,
-    /// There was no account when something was written down last: the first one is, as soon as it is durable.
+    /// Whether there were no accounts at the last write. The first account is recorded as soon as it is durable.
     is_new: AtomicBool,
 }
 
 impl Witnesses {
-    /// Reads what there is.
+    /// Reads the configured files.
     pub fn read(disk: &dyn Disk, options: &Options) -> Self {
         let read = |path: &Option<PathBuf>| path.as_ref().map(|path| Mutex::new(Remembering::read(disk, path)));
         Self {
@@ -119,27 +121,27 @@ impl Witnesses {
         self.outside.iter().chain(&self.beside).map(lock)
     }
 
-    /// What the file outside the volume says.
+    /// The contents of the file outside the volume.
     pub fn outside(&self) -> Option<Witness> {
         self.outside.as_ref().and_then(|file| lock(file).witness())
     }
 
-    /// What the file beside the directory says.
+    /// The contents of the file next to the PDS directory.
     pub fn beside(&self) -> Option<Witness> {
         self.beside.as_ref().and_then(|file| lock(file).witness())
     }
 
-    /// Why one of them could not be written when it was tried last.
+    /// Why the last write of either file failed.
     pub fn failed(&self) -> Option<String> {
         self.each().find_map(|file| file.failed.clone())
     }
 
-    /// Files that are there and say nothing, with the reason.
+    /// An error message for each unreadable file.
     pub fn unread(&self) -> Vec<String> {
         self.each().filter_map(|file| file.said.clone().err()).collect()
     }
 
-    /// Refuses a directory without accounts where there were some.
+    /// Rejects an empty directory if a witness shows that it had accounts.
     /// # Errors
     /// [`OpenError::AccountsGone`].
     pub fn refuse_gone(&self, directory: &Path) -> Result<(), OpenError> {
@@ -157,14 +159,14 @@ impl Witnesses {
         found.map_or(Ok(()), |what| Err(OpenError::AccountsGone { directory: directory.to_path_buf(), what }))
     }
 
-    /// Writes down that there are accounts, before anybody is told of the first one.
+    /// Records the first account before its creation is acknowledged.
     pub fn write_first<'a>(&self, disk: &dyn Disk, state: impl Fn() -> RwLockReadGuard<'a, State>) {
         if self.is_new.load(Ordering::Relaxed) && !state().accounts.is_empty() {
             self.write(disk, state);
         }
     }
 
-    /// Writes down what is durable.
+    /// Records the durable state's high-water marks.
     pub fn write<'a>(&self, disk: &dyn Disk, state: impl Fn() -> RwLockReadGuard<'a, State>) {
         self.is_new.store(state().accounts.is_empty(), Ordering::Relaxed);
         for (file, is_beside) in [(&self.outside, false), (&self.beside, true)] {

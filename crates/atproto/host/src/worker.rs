@@ -1,4 +1,4 @@
-//! The one writer of the log: what was handed over becomes durable in batches, then visible in order.
+//! The WAL writer. It commits queued transactions in batches, then applies them in order.
 
 use crate::compaction::is_crowded;
 use crate::error::Unsettled;
@@ -18,73 +18,74 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// The kind of a frame of the log: there is one.
+/// The only WAL frame kind that the PDS uses.
 pub(crate) const RECORD: u8 = 1;
-/// Turns that a start has share one sync: enough that signing, not the disk, takes the time.
+/// Startup transactions per sync: enough that signing takes longer than the disk.
 pub(crate) const BATCH_TURNS: usize = 256;
-/// How often the writer looks at what is due by the clock while nothing else happens.
+/// The interval of time-based maintenance while idle.
 const IDLE: Duration = Duration::from_secs(1);
 
-/// Bytes of the log that a lock takes, like any batch at the least: a page of its own.
+/// WAL space used by one account lock. Every batch takes at least one page.
 const LOCK_BYTES: u64 = 4 << 10;
-/// Locks for which room is kept on a full disk at the least, and the ends of two batches.
+/// The minimum reserve, in locks, including the ends of two batches.
 const RESERVED_LOCKS_MIN: u64 = 18;
 
-/// Bytes of the log that everything but locks and their like leaves when the disk or the log is full: room for one lock of each account, as far as a
-/// quarter of a segment goes, 4,000 of 64 MiB. Whether there is a next segment is known before less is left of this one. Nobody but the
-/// operator can use them up.
+/// WAL space reserved for urgent transactions when the disk or the WAL is full.
+///
+/// It holds one lock per account, up to a quarter of a segment (4,000 locks in 64 MiB). By the time less than that is
+/// left of a segment, it is known whether another can be allocated. Only the operator can use up the reserve.
 fn reserved_bytes(accounts: u64, segment_bytes: u64) -> u64 {
     let most = (segment_bytes / 4).max(RESERVED_LOCKS_MIN * LOCK_BYTES);
     ((accounts + RESERVED_LOCKS_MIN) * LOCK_BYTES).min(most)
 }
 
-/// The one writer. In production [`Worker::spawn`] gives it a thread; a simulator calls [`Worker::run_once`].
+/// The single WAL writer. Production runs it with [`Worker::spawn`], and the simulator calls [`Worker::run_once`].
 pub struct Worker {
     pub(crate) shared: Arc<Shared>,
     pub(crate) log: Log,
     pub(crate) sequence: Sequence,
-    /// The record that was applied last.
+    /// The last record applied.
     pub(crate) lsn: u64,
     pub(crate) helper: Option<Helper>,
     pub(crate) making_spare: bool,
-    /// The record that the newest checkpoint covers, and when it was made, in monotonic milliseconds.
+    /// The last record that the latest checkpoint covers, and the checkpoint's monotonic time in milliseconds.
     pub(crate) checkpointed: (u64, u64),
-    /// When memory was looked at last, in monotonic milliseconds.
+    /// The monotonic time of the last cache trim, in milliseconds.
     pub(crate) trimmed: u64,
-    /// Who waits for the next checkpoint.
+    /// Callbacks waiting for the next checkpoint.
     pub(crate) checkpoint_waits: Vec<Told>,
-    /// Who waits for the one that runs.
+    /// Callbacks waiting for the running checkpoint.
     pub(crate) checkpoint_answers: Vec<Told>,
     pub(crate) checkpoint_failed: bool,
-    /// Accounts whose blocks may be worth writing together.
+    /// Accounts that may need compaction.
     pub(crate) crowded: BTreeSet<AccountId>,
     /// Dropped with the writer.
     pub(crate) _end: End,
 }
 
-/// A turn that has its place in the log.
+/// A transaction that has been appended to the WAL.
 struct Placed {
     turn: Turn,
     payload: Bytes,
     location: Location,
-    /// Its frames found no room.
+    /// Whether the fallback draft was used for lack of space.
     fell_back: bool,
 }
 
-/// A turn and its record, which is missing if there are no numbers for its frames.
+/// A transaction and its encoded record, which is `None` if sequence numbers are exhausted.
 type Numbered = (Turn, Option<Bytes>);
 
-/// A batch on its way.
+/// The outcome of each transaction in the batch being committed.
 #[derive(Default)]
 struct Course {
     placed: Vec<Placed>,
-    /// Turns that only wait for the others.
+    /// Barriers, which only wait for the others.
     waiting: Vec<Turn>,
     refused: Vec<(Turn, Unsettled)>,
 }
 
 impl Worker {
-    /// Does what there is to do now, without waiting for anything but the disk. Whether there was anything.
+    /// Processes the available work, waiting only for the disk. Returns whether there was any.
     pub fn run_once(&mut self) -> bool {
         let batch = self.shared.queue.take();
         let busy = !batch.turns.is_empty() || !batch.mail.is_empty();
@@ -94,7 +95,7 @@ impl Worker {
         busy
     }
 
-    /// Runs until the server is stopped, then stops in order.
+    /// Runs until stopped, then shuts down cleanly.
     pub(crate) fn run(mut self) -> Result<(), String> {
         loop {
             self.shared.queue.wait(IDLE);
@@ -112,9 +113,9 @@ impl Worker {
         }
     }
 
-    /// Gives it a thread, and a second one for what takes long.
+    /// Starts the writer thread and the background threads.
     /// # Errors
-    /// The system's, if there are no more threads.
+    /// A thread could not be created.
     pub fn spawn(mut self) -> std::io::Result<Running> {
         self.helper = Some(Helper::spawn(&self.shared)?);
         let shared = Arc::clone(&self.shared);
@@ -132,7 +133,7 @@ impl Worker {
         }
     }
 
-    /// The log or the disk failed, or the state contradicts itself: nothing is shown any more.
+    /// Stops the PDS after a disk failure or an inconsistent state. Nothing more becomes visible.
     pub(crate) fn fail(&self, why: &str) {
         tracing::error!(
             event = "pds_stopped",
@@ -143,7 +144,7 @@ impl Worker {
         self.shared.ring.close(why);
     }
 
-    /// Makes turns durable, then visible, in order.
+    /// Makes transactions durable, then applies them in order.
     pub(crate) fn commit(&mut self, turns: Vec<Turn>) {
         if turns.is_empty() {
             return;
@@ -165,9 +166,9 @@ impl Worker {
         self.show(course);
     }
 
-    /// Appends turns in their order: together, or one by one if they do not fit together.
+    /// Appends transactions in order: as one batch, or individually if the batch does not fit.
     fn place(&mut self, turns: Vec<Turn>, course: &mut Course) -> Result<(), Poisoned> {
-        // Where not all of them can have what they want, each is judged by what those before it left.
+        // If space is short, check each transaction against the space that the previous ones left.
         if self.lacks_room(turns.iter().map(|turn| turn.bytes() as u64 + LOCK_BYTES).sum()) {
             return turns.into_iter().try_for_each(|turn| match self.number(turn, course) {
                 Some((turn, payload)) => self.place_alone(turn, payload, course),
@@ -183,7 +184,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Numbers the frames of a turn that can be appended; another is refused, or waits.
+    /// Assigns sequence numbers to a transaction's events. Returns `None` if it is rejected or is only a barrier.
     fn number(&mut self, turn: Turn, course: &mut Course) -> Option<Numbered> {
         if is_overtaken(&turn) {
             course.refused.push((turn, Unsettled::Overtaken));
@@ -193,7 +194,7 @@ impl Worker {
             refuse_later(&turn);
             course.refused.push((turn, Unsettled::Full));
         } else {
-            // Numbers end only where the stream does: nothing behind such a turn has one either.
+            // Once numbers are exhausted, no later transaction gets any, so this leaves no gap.
             let payload = turn.draft.number(&mut self.sequence).map_err(|exhausted| {
                 tracing::error!(event = "numbers_exhausted", %exhausted, "firehose sequence numbers are exhausted");
             });
@@ -202,8 +203,8 @@ impl Worker {
         None
     }
 
-    /// Appends them at once. Gives them back if they have to be tried one by one: one that does not fit must not take the others
-    /// with it.
+    /// Appends all transactions at once. Returns them if they must be tried individually, so that one that does not fit
+    /// cannot fail the others.
     fn place_together(
         &mut self,
         numbered: Vec<Numbered>,
@@ -231,18 +232,18 @@ impl Worker {
         }
     }
 
-    /// Whether what room there is, is kept for locks and their like.
+    /// Whether a transaction that is not urgent would use the reserve.
     fn is_reserved(&self, turn: &Turn) -> bool {
         !turn.urgent && self.lacks_room(turn.bytes() as u64)
     }
 
-    /// Whether so many bytes would take of what is kept for locks and their like.
+    /// Whether writing `bytes` would use the reserve.
     fn lacks_room(&self, bytes: u64) -> bool {
         let reserved = || {
             let accounts = self.shared.state().accounts.len() as u64;
             reserved_bytes(accounts, self.shared.options.log.segment_bytes)
         };
-        // A page holds a little less than its bytes.
+        // Allow for page headers.
         let taken = bytes + bytes / 64 + LOCK_BYTES;
         self.log.room_unreleased().is_some_and(|room| room < taken + reserved())
     }
@@ -288,7 +289,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Shows what is durable, then answers.
+    /// Applies the durable transactions, then delivers their results.
     fn show(&mut self, course: Course) {
         let first = self.lsn + 1 - course.placed.len() as u64;
         let mut raised: Vec<Arc<Slot>> = course.refused.iter().filter_map(|(turn, _)| slot_of(turn)).collect();
@@ -310,11 +311,11 @@ impl Worker {
         }
         for turn in course.waiting {
             settled(&turn);
-            // What it was judged by may have been refused in this very batch.
+            // A transaction that it depends on may have been rejected in this batch.
             let judged = if is_overtaken(&turn) { Err(Unsettled::Overtaken) } else { Ok(()) };
             (turn.done)(judged);
         }
-        // From here on turns are built on what is durable.
+        // New transactions now start again from the durable state.
         for slot in raised {
             slot.generation.store(slot.refused_below.load(Ordering::Relaxed), Ordering::Release);
         }
@@ -328,7 +329,7 @@ impl Worker {
         (figures.lsn, figures.log) = (self.lsn, self.log.metrics());
     }
 
-    /// Applies a record: rows, the store, the tree and the index of its account, then the ring.
+    /// Applies a record to the state, the store, the account's caches and the ring, in that order.
     fn apply(&mut self, turn: &Turn, payload: &Bytes, location: Location, fell_back: bool) -> Result<(), String> {
         let record = Record::decode(payload.clone()).map_err(|error| error.to_string())?;
         let mut removed = Vec::new();
@@ -396,13 +397,13 @@ impl Worker {
         }
     }
 
-    /// Has drafts stand in the log and be seen, at a start, when nobody else hands over anything.
+    /// Commits and applies drafts synchronously. Used at startup, when there are no other writers.
     pub(crate) fn settle(&mut self, drafts: Vec<Draft>) -> Result<(), Unsettled> {
         let (sender, receiver) = std::sync::mpsc::channel();
         let turns = drafts.into_iter().map(|draft| {
             let sender = sender.clone();
             let done = Box::new(move |result| drop(sender.send(result)));
-            // What a start owes is not held up by what is kept for locks.
+            // Startup writes may use the reserve.
             Turn { slot: None, chain: None, draft, fallback: None, urgent: true, tree: None, done }
         });
         self.commit(turns.collect());
@@ -415,14 +416,14 @@ fn slot_of(turn: &Turn) -> Option<Arc<Slot>> {
     turn.slot.as_ref().map(|(slot, _)| Arc::clone(slot))
 }
 
-/// Whether a turn was built on one that was refused.
+/// Whether a transaction depends on one that was rejected.
 fn is_overtaken(turn: &Turn) -> bool {
     let broken = turn.chain.as_ref().is_some_and(|chain| chain.load(Ordering::Relaxed));
     broken
         || turn.slot.as_ref().is_some_and(|(slot, generation)| *generation < slot.refused_below.load(Ordering::Relaxed))
 }
 
-/// What was built on this turn is to be refused.
+/// Causes the transactions that depend on this one to be rejected.
 fn refuse_later(turn: &Turn) {
     if let Some(chain) = &turn.chain {
         chain.store(true, Ordering::Relaxed);
@@ -438,7 +439,7 @@ fn settled(turn: &Turn) {
     }
 }
 
-/// Whatever ends the writer, a panic included: nobody may wait in vain.
+/// Fails all waiters when the writer ends for any reason, including a panic.
 pub(crate) struct End(pub Arc<Shared>);
 
 impl Drop for End {
@@ -449,22 +450,22 @@ impl Drop for End {
     }
 }
 
-/// A server whose writer has its thread.
+/// A running writer thread.
 pub struct Running {
     shared: Arc<Shared>,
     thread: JoinHandle<Result<(), String>>,
 }
 
 impl Running {
-    /// Stops in order: what was handed over is done, a checkpoint is made, the log is closed.
+    /// Commits queued transactions, takes a checkpoint and closes the WAL.
     /// # Errors
-    /// Why it did not stop in order; what was acknowledged is safe.
+    /// The shutdown was not clean. Acknowledged writes are safe.
     pub fn stop(self) -> Result<(), String> {
         self.shared.queue.stop();
         self.thread.join().unwrap_or_else(|_| Err("the PDS writer thread panicked".into()))
     }
 
-    /// Whether the writer ended, by itself or because it was told.
+    /// Whether the writer thread has ended.
     #[must_use]
     pub fn has_ended(&self) -> bool {
         self.thread.is_finished()

@@ -1,4 +1,4 @@
-//! Writes of records.
+//! Record writes: validation, commits and blob references.
 
 use crate::blocks::AccountBlocks;
 use crate::error::{ReadError, WriteRefused};
@@ -21,19 +21,19 @@ impl From<highwater_pds::Refused> for WriteRefused {
     }
 }
 
-/// What a batch came to, before anything is handed over.
+/// A validated batch.
 struct Judged {
     /// One for each write.
     results: Vec<WriteResult>,
-    /// Those that change something.
+    /// The writes that change something.
     writes: Vec<Write>,
 }
 
 impl Host {
-    /// Makes the writes of a batch one commit. Signs on this thread, and may read the disk.
+    /// Applies a batch as one commit. Signs on the calling thread, and may read from disk.
     ///
-    /// A put of what is there already is no change, and a batch without a change makes no commit. What let the asker in is judged when
-    /// the account's turn has come.
+    /// Putting an identical record is a no-op, and a batch without changes creates no commit. The caller's credential
+    /// is checked inside the transaction.
     pub fn write(&self, asker: impl Into<Asker>, batch: WriteBatch) -> Pending<Result<Written, WriteRefused>> {
         let absent = Unserved::NotFound.into();
         take_turn(&self.shared, &asker.into(), absent, |building| self.build(building, batch))
@@ -75,7 +75,7 @@ impl Host {
         Ok(Built { draft, handed, answer: Written { commit, results } })
     }
 
-    /// Looks at each write by what is there.
+    /// Validates each write against the current tree.
     fn judge(&self, batch: WriteBatch, tree: &Tree, blocks: &AccountBlocks<'_>) -> Result<Judged, WriteRefused> {
         let mut judged = Judged { results: Vec::new(), writes: Vec::new() };
         for write in batch.writes {
@@ -144,13 +144,13 @@ fn combine(
     Err(WriteRefused::Write(error))
 }
 
-/// Whether a record may refer to a blob: one that does says so in its text.
+/// A quick filter: a record that refers to a blob contains the text `blob`.
 fn may_refer(record: &[u8]) -> bool {
     const MARK: &[u8] = b"blob";
     record.windows(MARK.len()).any(|window| window == MARK)
 }
 
-/// What the writes mean for the account's blobs.
+/// Computes the changes to the account's blob references.
 fn blob_changes(
     building: &Building<'_>,
     prepared: &Prepared,

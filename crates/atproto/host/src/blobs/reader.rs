@@ -1,4 +1,4 @@
-//! A blob on its way out.
+//! Reads a blob and verifies its hash.
 
 use super::BlobError;
 use super::upload::cid_of;
@@ -10,11 +10,11 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Bytes that are read at once.
+/// Bytes per read.
 const CHUNK_BYTES: u64 = 64 << 10;
 
-/// A blob that is read front to back. Its last bytes come only if all of them are what was stored, so that nobody takes other bytes
-/// for the blob.
+/// Reads a blob sequentially. The last chunk is returned only if the hash matches, so a client never receives a
+/// complete corrupt blob.
 pub struct BlobReader {
     disk: Arc<dyn Disk>,
     path: PathBuf,
@@ -38,9 +38,9 @@ impl BlobReader {
         })
     }
 
-    /// The next bytes; none at the end.
+    /// Returns the next chunk, or `None` at the end.
     /// # Errors
-    /// `Damaged`, `Missing` if it was deleted meanwhile, or the system's.
+    /// `Damaged`, `Missing` if the blob was deleted during the read, or an I/O error.
     pub fn read(&mut self) -> Result<Option<Bytes>, BlobError> {
         if self.at == self.bytes {
             return Ok(None);

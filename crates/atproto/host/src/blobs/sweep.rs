@@ -1,4 +1,4 @@
-//! What a start does with files of blobs.
+//! Startup cleanup of the blob directory.
 
 use super::{BlobError, BlobFiles};
 use highwater_pds::AccountId;
@@ -10,21 +10,21 @@ use std::io;
 pub(super) const UPLOAD_PREFIX: &str = "upload-";
 pub(super) const UPLOAD_SUFFIX: &str = ".new";
 
-/// What was found.
+/// The result of a sweep.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Swept {
-    /// Files that no row names, and parts of uploads: removed.
+    /// The number of orphan files and partial uploads removed.
     pub removed: u64,
-    /// Blobs whose files are gone.
+    /// Blobs whose files are missing.
     pub missing: Vec<(AccountId, Cid)>,
 }
 
 impl BlobFiles {
-    /// Removes files that no row names, and tells which are missing. Before anybody uploads.
+    /// Removes files that have no row, and reports rows that have no file. Must run before any upload.
     ///
-    /// Names that are none of a blob or an upload are left alone: somebody else put them there.
+    /// Files not named like a blob or an upload are not ours and are left alone.
     /// # Errors
-    /// The system's.
+    /// I/O errors.
     pub fn sweep(&self, rows: &BTreeMap<AccountId, Blobs>) -> Result<Swept, BlobError> {
         let mut swept = Swept::default();
         let nothing = Blobs::default();
@@ -38,7 +38,7 @@ impl BlobFiles {
         Ok(swept)
     }
 
-    /// Names of all files of an account.
+    /// Lists an account's blob directory.
     pub(crate) fn names_of(&self, account: AccountId) -> Result<BTreeSet<String>, BlobError> {
         Ok(self.names(&self.directory_of(account))?.into_iter().collect())
     }

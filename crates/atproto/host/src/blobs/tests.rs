@@ -1,4 +1,4 @@
-//! Files of blobs over a disk that forgets.
+//! Tests of blob storage on a simulated disk.
 
 use super::*;
 use highwater_disk::SimDisk;
@@ -68,7 +68,7 @@ fn what_is_too_large_empty_or_given_up_leaves_nothing() {
     assert!(matches!(files.begin(ALICE, 10), Err(BlobError::Full)), "the log needs what is left");
 }
 
-/// Each of many uploads that began at once found room for itself alone, and together they took what the log needs.
+/// Regression: concurrent uploads each saw enough free space, and together used the space kept for the WAL.
 #[test]
 fn uploads_that_begin_together_do_not_together_take_what_the_log_needs() {
     let disk = SimDisk::new(1);
@@ -85,7 +85,7 @@ fn uploads_that_begin_together_do_not_together_take_what_the_log_needs() {
     }
     assert_eq!(begun.len(), 3);
     assert!(free() >= FREE_BYTES_MIN, "{} are left", free());
-    // One that was given up leaves its room to another, and one that ends short of what it announced the rest of it.
+    // An aborted upload releases its reservation, and a short one releases the unused part.
     drop(begun.pop());
     let mut short = files.begin(ALICE, piece).expect("room again");
     assert!(matches!(files.begin(ALICE, 1 << 16), Err(BlobError::Full)));
@@ -95,8 +95,7 @@ fn uploads_that_begin_together_do_not_together_take_what_the_log_needs() {
     assert!(files.begin(ALICE, 1 << 16).is_ok());
 }
 
-/// The power goes at every operation of an upload. Before it was answered, the start finds it whole or removes it; afterwards it is
-/// there, byte for byte.
+/// Cuts power at every disk operation. Startup removes an unacknowledged upload and keeps an acknowledged one intact.
 #[test]
 fn a_blob_whose_upload_was_answered_survives_a_loss_of_power_at_any_moment() {
     let bytes = vec![9; 20_000];
@@ -127,8 +126,7 @@ fn a_blob_whose_upload_was_answered_survives_a_loss_of_power_at_any_moment() {
     panic!("no upload came to its end");
 }
 
-/// A picture was deleted with its record while the same picture was being uploaded for another one. The deletion removed the new
-/// upload's file, and the record that referred to it had none.
+/// Regression: deleting a blob removed the file of a concurrent upload of the same bytes.
 #[test]
 fn a_deletion_does_not_remove_what_somebody_uploads_again() {
     let disk = SimDisk::new(1);
@@ -136,7 +134,7 @@ fn a_deletion_does_not_remove_what_somebody_uploads_again() {
     let first = upload(&files, b"a picture").expect("stored");
     files.landed(&first, || true).expect("landed");
     let again = upload(&files, b"a picture").expect("stored");
-    // The row went, and the new one is on its way into the log.
+    // The old row is deleted and the new one is not durable yet.
     files.settle(ALICE, first.cid, || false).expect("kept");
     assert_eq!(read(&files, first.cid, 9).expect("read"), b"a picture");
     files.landed(&again, || true).expect("landed");
@@ -188,7 +186,7 @@ fn a_start_removes_what_no_row_names_and_tells_what_is_missing() {
     let swept = files(&disk).sweep(&rows(&kept)).expect("swept");
     assert_eq!(swept, Swept { removed: 2, missing: vec![(ALICE, Cid::of(Codec::Raw, b"lost"))] });
     assert_eq!(names(&disk), ["README".to_owned(), Cid::of(Codec::Raw, b"kept").to_string()]);
-    // An account that is gone with all its rows.
+    // The account and all its rows are gone.
     assert_eq!(files(&disk).sweep(&BTreeMap::new()).expect("swept").removed, 1);
     let empty = BlobFiles::new(Arc::new(disk), PathBuf::from("/nowhere"));
     assert_eq!(empty.sweep(&BTreeMap::new()).expect("nothing there"), Swept::default());

@@ -1,4 +1,4 @@
-//! A blob on its way in: written to a file of another name while it is hashed.
+//! Writes an upload to a temporary file while hashing it.
 
 use super::BlobError;
 use highwater_disk::{Disk, File, OpenMode};
@@ -10,19 +10,19 @@ use sha2::{Digest as _, Sha256};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// What an upload announced and has yet to write: other uploads do not count on these bytes.
+/// Disk space reserved for the unwritten part of an upload.
 pub(super) struct Room {
     announced: Arc<Mutex<u64>>,
     left: u64,
 }
 
 impl Room {
-    /// Of bytes that were added to what is announced.
+    /// The caller has already added `left` to `announced`.
     pub(super) fn new(announced: Arc<Mutex<u64>>, left: u64) -> Self {
         Self { announced, left }
     }
 
-    /// The disk knows of these by now.
+    /// Releases bytes that now show in the disk's own usage.
     fn wrote(&mut self, bytes: u64) {
         let bytes = bytes.min(self.left);
         self.left -= bytes;
@@ -36,7 +36,7 @@ impl Drop for Room {
     }
 }
 
-/// An upload. One that is dropped leaves nothing.
+/// An upload in progress. Dropping it removes its temporary file.
 pub struct Upload {
     disk: Arc<dyn Disk>,
     account: AccountId,
@@ -51,20 +51,20 @@ pub struct Upload {
     renamed: bool,
 }
 
-/// A blob whose bytes are durable.
+/// A blob whose file is durable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stored {
-    /// Whose.
+    /// The owner.
     pub account: AccountId,
-    /// Its name.
+    /// Its CID.
     pub cid: Cid,
-    /// Its bytes.
+    /// Its size.
     pub bytes: u64,
-    /// The first of them, by which its type is told.
+    /// Its first bytes, used to detect the media type.
     pub head: Vec<u8>,
 }
 
-/// The name of bytes with a digest.
+/// Builds the raw-codec CID of the hashed bytes.
 pub(super) fn cid_of(hasher: Sha256) -> Option<Cid> {
     let empty = Cid::of(Codec::Raw, b"").to_bytes();
     let mut bytes: [u8; CID_BYTES] = empty;
@@ -86,9 +86,9 @@ impl Upload {
         Ok(Self { disk, account, authority, path, file, hasher, head, bytes: 0, bytes_max, room, renamed: false })
     }
 
-    /// Takes the next bytes.
+    /// Appends bytes.
     /// # Errors
-    /// `TooLarge`, or the system's.
+    /// `TooLarge` or an I/O error.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), BlobError> {
         if self.bytes + bytes.len() as u64 > self.bytes_max {
             return Err(BlobError::TooLarge(self.bytes_max));
@@ -107,19 +107,19 @@ impl Upload {
         self
     }
 
-    /// In whose name it was begun.
+    /// The credential that started the upload.
     #[must_use]
     pub fn authority(&self) -> &Authority {
         &self.authority
     }
 
-    /// Whose it is.
+    /// The owner.
     #[must_use]
     pub fn account(&self) -> AccountId {
         self.account
     }
 
-    /// The name of the bytes so far.
+    /// The CID of the bytes written so far.
     pub(super) fn cid(&self) -> Result<Cid, BlobError> {
         if self.bytes == 0 {
             return Err(BlobError::Empty);
@@ -127,7 +127,7 @@ impl Upload {
         cid_of(self.hasher.clone()).ok_or(BlobError::Empty)
     }
 
-    /// Makes the bytes durable, then their name.
+    /// Syncs the file, renames it and syncs the directory.
     pub(super) fn store(mut self, cid: Cid, path: &Path) -> Result<Stored, BlobError> {
         self.file.sync_all()?;
         self.disk.rename(&self.path, path)?;

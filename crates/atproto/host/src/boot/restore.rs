@@ -1,4 +1,4 @@
-//! The first start of a directory that was put back: rules R1 to R4.
+//! The first startup after a restore: raises the sequence floor, announces every account, and removes the marker.
 
 use crate::boot::{Boot, Restored, announce};
 use crate::error::OpenError;
@@ -19,7 +19,7 @@ fn stop(error: impl std::fmt::Display) -> OpenError {
     OpenError::Restore(error.to_string())
 }
 
-/// Does what is left to do of a restore, if there is a marker.
+/// Starts or resumes a restore if the restore marker exists.
 pub(crate) fn run(worker: &mut Worker, boot: &mut Boot) -> Result<Option<Restored>, OpenError> {
     let shared = worker.shared.clone();
     let Some((id, marker)) = stamped(&shared)? else { return Ok(None) };
@@ -52,7 +52,7 @@ pub(crate) fn run(worker: &mut Worker, boot: &mut Boot) -> Result<Option<Restore
     Ok(Some(Restored { id, accounts, resumed: !matches!(plan, Plan::Begin { .. }), report }))
 }
 
-/// The marker, with its number: one that was made by hand gets one before anything else, so that whoever dies now resumes under it.
+/// Reads the marker. A marker without an ID is given one first, so that a restart resumes the same restore.
 fn stamped(shared: &Shared) -> Result<Option<(u64, Marker)>, OpenError> {
     let path = shared.paths.marker();
     let Some(bytes) = files::read(&*shared.disk, &path).map_err(OpenError::io(&path))? else { return Ok(None) };
@@ -66,7 +66,7 @@ fn stamped(shared: &Shared) -> Result<Option<(u64, Marker)>, OpenError> {
     Ok(Some((id, marker)))
 }
 
-/// Rule R2, step 1: the floor is in the log before anything else.
+/// Logs the new sequence floor, which must be durable before any event is numbered.
 fn begin(worker: &mut Worker, id: u64, floor: u64, rev_min: Option<Tid>) -> Result<(), OpenError> {
     let mut begin = restore::begin(id, floor, rev_min, worker.shared.now());
     if active(Bug::RaiseFloorLate) {
@@ -75,8 +75,8 @@ fn begin(worker: &mut Worker, id: u64, floor: u64, rev_min: Option<Tid>) -> Resu
     Ok(worker.settle(vec![begin])?)
 }
 
-/// The floor that the log has goes beside the log, and outside the directory, before any frame is numbered; an earlier start may have died
-/// in between.
+/// Copies the logged floor to the floor file and the witness files before any event is numbered. This also runs on
+/// resume, because the previous run may have crashed just before it.
 fn remember(shared: &Shared) -> Result<(), OpenError> {
     let (floor, path) = (shared.state().sequence.ceiling(), shared.paths.floor());
     files::replace(&*shared.disk, &path, &encode_floor(floor)).map_err(OpenError::io(&path))?;
@@ -84,7 +84,7 @@ fn remember(shared: &Shared) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Rule R2, step 2: every account that is left, many to one sync.
+/// Announces every remaining account, in batches that share one sync.
 fn tell(worker: &mut Worker, id: u64) -> Result<(), OpenError> {
     let shared = worker.shared.clone();
     let (left, rev_min) = {
@@ -106,7 +106,8 @@ fn tell(worker: &mut Worker, id: u64) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Writes which accounts were announced active. On a full disk the log has them: what relays were told is durable, and the accounts open.
+/// Writes the list of accounts announced as active. On a full disk the list goes to the server log instead, and startup
+/// continues because the events are already durable.
 fn write_report(shared: &Shared, id: u64, boot: &mut Boot) -> Result<PathBuf, OpenError> {
     let path = shared.paths.report(id);
     // DIDs and handles have no character that JSON escapes.
@@ -136,7 +137,7 @@ fn write_report(shared: &Shared, id: u64, boot: &mut Boot) -> Result<PathBuf, Op
     Ok(path)
 }
 
-/// Rule R3.
+/// Removes the marker. This is the last step, so that a crash at any earlier point resumes the restore.
 fn remove_marker(shared: &Shared) -> Result<(), OpenError> {
     let path = shared.paths.marker();
     files::remove(&*shared.disk, &path).map_err(OpenError::io(&path))

@@ -1,4 +1,4 @@
-//! What the server of accounts takes on this machine, beside what its disk takes for one sync.
+//! Measures PDS performance on this machine, alongside the disk's sync latency.
 //!
 //! `cargo run -p highwater-host --example measure [directory]`
 

@@ -1,6 +1,6 @@
-//! What must not grow: the memory that accounts take while they are written to, and when they rest.
+//! Memory use per account, under load and at rest.
 //!
-//! Memory is counted for the whole process, so that this program has one test.
+//! Allocations are counted for the whole process, so this binary has only one test.
 
 #[path = "../../../node/tests/bounds/counting.rs"]
 #[allow(dead_code)]
@@ -20,12 +20,12 @@ use support::{SetClock, batch, new_account, put};
 
 /// Accounts that are written to.
 const ACCOUNTS: usize = 100;
-/// Bytes of one under load. Source: docs/performance.md, "Memory limits".
+/// The limit per account under load, from "Memory limits" in `docs/performance.md`.
 const LOADED_BYTES_MAX: i64 = 100_000;
-/// Bytes of one that was written to and rests again, beyond what it takes after a start.
+/// The limit for an account that is idle again, above its size after startup.
 const RESTED_BYTES_MAX: i64 = 6_000;
 
-/// A server on the operating system's disk, whose files are no memory of the program's.
+/// A PDS on the real disk, since simulated files would count as memory.
 struct Server {
     host: Host,
     worker: Worker,
@@ -53,7 +53,7 @@ impl Server {
         pending.into_iter().map(|mut pending| pending.try_take().expect("an answer").expect("an account")).collect()
     }
 
-    /// One commit of each account, in one batch of the log.
+    /// Commits once to each account, in one WAL batch.
     fn write(&mut self, accounts: &[AccountId], writes: impl Fn() -> Vec<RecordWrite>) {
         let pending: Vec<_> = accounts.iter().map(|account| self.host.write(*account, batch(writes()))).collect();
         self.worker.run_once();
@@ -62,13 +62,13 @@ impl Server {
         }
     }
 
-    /// Looks after the memory, as it does each second.
+    /// Advances the clock to trigger a cache trim.
     fn rest(&mut self) {
         self.clock.advance(1_500);
         self.worker.run_once();
     }
 
-    /// Bytes that the program holds, without the frames in memory, which are bounded for all accounts together.
+    /// Allocated bytes, excluding the frame ring, which has its own global limit.
     fn held(&self) -> i64 {
         counting::held() - self.host.status().ring.bytes as i64
     }
@@ -78,11 +78,11 @@ fn records(keys: Range<usize>, bytes: usize) -> Vec<RecordWrite> {
     keys.map(|key| put(&format!("key{key:06}"), &format!("{key} {}", "x".repeat(bytes)))).collect()
 }
 
-/// What a commit made was kept until the next one of its account: two megabytes of it for each account that had written once,
-/// and no limit counted them.
+/// Regression: a commit's blocks, up to 2 MB, stayed in memory until the account's next commit, and no limit counted
+/// them.
 fn what_was_written_is_not_held_once_it_is_durable(folder: &Path) {
     let mut server = Server::open(&folder.join("large"), 64 << 20);
-    // Buffers of the log are there for whoever writes next.
+    // Warm up the WAL buffers, which all accounts share.
     let (others, accounts) = (server.accounts(10), server.accounts(10));
     server.write(&others, || records(0..100, 4_000));
     server.write(&accounts, || records(0..1, 10));
@@ -113,7 +113,7 @@ fn an_account_takes_little_under_load_and_nearly_nothing_at_rest(folder: &Path) 
     println!("an account: {made} B when it is new, {loaded} B under load, of which the status tells {told} B");
     assert!(loaded <= LOADED_BYTES_MAX, "{loaded} B");
     drop((server, accounts));
-    // The same with room for nothing.
+    // Repeat with a cache limit of zero.
     let mut server = Server::open(&folder.join("many"), 0);
     server.rest();
     let before = server.held();

@@ -1,4 +1,4 @@
-//! An account: its row, where it stands, and what relays are told of that.
+//! An account's stored row, its status flags, and the status announced to relays.
 
 use crate::credentials::Credentials;
 use crate::draft::{Draft, Part};
@@ -11,12 +11,12 @@ use highwater_repo::syntax::{Did, Handle};
 use highwater_repo::{Cid, Tid};
 use thiserror::Error;
 
-/// An account's number on this server, from 1; never given twice.
+/// An account's ID on this server. IDs start at 1 and are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AccountId(pub u64);
 
 impl AccountId {
-    /// The largest: the server's store numbers what it keeps of an account in four times as many.
+    /// The largest ID. Store keys use two more bits.
     pub const MAX: u64 = (1 << 61) - 1;
 
     fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
@@ -25,21 +25,21 @@ impl AccountId {
     }
 }
 
-/// Why an account is not active, in the protocol's words.
+/// Why an account is inactive, as defined by the AT Protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Status {
-    /// By the admin API.
+    /// Taken down through the admin API.
     TakenDown,
-    /// By the operator's lock.
+    /// Locked by the operator.
     Suspended,
     /// Erased.
     Deleted,
-    /// By its owner, or because it went elsewhere.
+    /// Deactivated by its owner, or moved to another host.
     Deactivated,
 }
 
 impl Status {
-    /// As it is sent.
+    /// The wire name.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -51,7 +51,7 @@ impl Status {
     }
 }
 
-/// What an `#account` frame says: the `active` and `status` pair.
+/// The `active` and `status` fields of an `#account` event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Position {
     /// Active, without a status.
@@ -91,23 +91,23 @@ impl Position {
     }
 }
 
-/// Why nothing of an account is served.
+/// Why an account's data is not served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum Unserved {
-    /// There is none, or relays are not to hear of it yet, or it was erased.
+    /// The account does not exist, is not announced yet, or was erased.
     #[error("repository not found")]
     NotFound,
-    /// It stands where nothing is served.
+    /// The account is inactive.
     #[error("the account is {}", .0.as_str())]
     Inactive(Status),
 }
 
-/// What was done to an account. Each is done and undone by itself; the strongest shows.
+/// An account's status flags. They are independent, and the strongest determines the announced status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Standing {
-    /// It was activated, and relays may hear of it.
+    /// The account was activated and may be announced to relays.
     pub activated: bool,
-    /// Relays hear of it with its first write.
+    /// The announcement is deferred until the first write.
     pub until_first_write: bool,
     /// Locked by the operator.
     pub suspended: bool,
@@ -115,14 +115,14 @@ pub struct Standing {
     pub taken_down: bool,
     /// Deactivated by its owner.
     pub deactivated: bool,
-    /// Handed to another host, or retired.
+    /// Moved to another host, or retired.
     pub decommissioned: bool,
-    /// Erased, for good.
+    /// Permanently erased.
     pub erased: bool,
 }
 
 impl Standing {
-    /// What an `#account` frame would say now; none for an account of which no relay was to hear yet.
+    /// The current status for an `#account` event, or `None` if the account must not be announced yet.
     #[must_use]
     pub fn position(self) -> Option<Position> {
         if !self.activated || self.until_first_write {
@@ -131,7 +131,7 @@ impl Standing {
         Some(self.shown())
     }
 
-    /// What it would say if relays were to hear of the account.
+    /// The status, regardless of whether the account may be announced.
     #[must_use]
     pub(crate) fn shown(self) -> Position {
         match self {
@@ -183,16 +183,16 @@ impl Standing {
     }
 }
 
-/// The newest commit of a repository.
+/// The latest commit of a repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Head {
-    /// The commit's block.
+    /// The commit's CID.
     pub commit: Cid,
     /// Its revision.
     pub rev: Tid,
-    /// The root of the tree of records.
+    /// The root of the record tree.
     pub data: Cid,
-    /// A `#commit` or `#sync` frame that names it was numbered.
+    /// Whether a `#commit` or `#sync` event has announced it.
     pub sent: bool,
 }
 
@@ -210,16 +210,16 @@ impl Head {
     }
 }
 
-/// A signing key as it is stored: plain, or encrypted under the key that lies outside the volume.
+/// A stored signing key, in plaintext or encrypted with the key file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredKey {
     /// Its curve.
     pub curve: Curve,
-    /// Its public half, as a multibase Multikey.
+    /// The public key, as a multibase Multikey.
     pub public: String,
     /// Whether the secret is encrypted.
     pub sealed: bool,
-    /// The secret: 32 bytes, or what the encryption made of them.
+    /// The 32-byte secret, or its ciphertext.
     pub secret: Bytes,
 }
 
@@ -242,26 +242,26 @@ impl StoredKey {
     }
 }
 
-/// Where an account's blocks lie: offsets, in bytes, in the object of them that the server keeps.
+/// The byte range of an account's blocks within its store object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Extent {
-    /// Nothing below is needed.
+    /// Blocks below this offset have been released.
     pub front: u64,
-    /// Where the next block goes.
+    /// The offset of the next block.
     pub end: u64,
-    /// How far it reached, counted from `front`, when the blocks were last written together.
+    /// The size of the range just after the last compaction.
     pub compacted_bytes: u64,
 }
 
 impl Extent {
-    /// Takes note of blocks behind the others; returns where they go.
+    /// Extends the range by `bytes`, and returns the offset of the new blocks.
     pub(crate) fn keep(&mut self, bytes: u64) -> u64 {
         let offset = self.end;
         self.end += bytes;
         offset
     }
 
-    /// What lies below is not needed any more; what is left was written together.
+    /// Releases the blocks below `front` after a compaction or an erasure.
     pub(crate) fn release(&mut self, front: u64) {
         self.front = front;
         self.compacted_bytes = self.end.saturating_sub(front);
@@ -277,25 +277,25 @@ impl Extent {
 /// An account's row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Account {
-    /// Its number.
+    /// Its ID.
     pub id: AccountId,
-    /// Its name for good.
+    /// Its permanent DID.
     pub did: Did,
-    /// Its name for people, fixed as well.
+    /// Its handle, which never changes.
     pub handle: Handle,
-    /// What signs its commits, fixed as well.
+    /// The key that signs its commits, which never changes.
     pub key: StoredKey,
-    /// When it was made.
+    /// The creation time.
     pub created: Micros,
-    /// Where it stands.
+    /// Its status flags.
     pub standing: Standing,
-    /// The position that the newest numbered `#account` frame stated.
+    /// The status in its latest `#account` event.
     pub announced: Option<Position>,
     /// Its repository's newest commit, once it has one.
     pub head: Option<Head>,
-    /// Where its blocks lie.
+    /// The location of its blocks.
     pub blocks: Extent,
-    /// What it logs in with.
+    /// Its passwords and sessions.
     pub credentials: Credentials,
 }
 
@@ -303,7 +303,7 @@ pub struct Account {
 const VERSION: u16 = 1;
 
 impl Account {
-    /// A new one, of which relays are not told and which has no repository yet.
+    /// Creates an unannounced account without a repository.
     #[must_use]
     pub fn new((id, did, handle): (AccountId, Did, Handle), key: StoredKey, created: Micros) -> Self {
         Self {
@@ -320,17 +320,16 @@ impl Account {
         }
     }
 
-    /// What an `#account` frame would say now.
+    /// The current status for an `#account` event.
     #[must_use]
     pub fn position(&self) -> Option<Position> {
         self.standing.position()
     }
 
-    /// Whether its repository, records and blobs are served: exactly while relays are told that it is active, since they ask what
-    /// they were told of.
+    /// Checks that the account's repository and blobs are served. They are served exactly while it is announced as
+    /// active, because relays fetch what was announced. See `docs/pds/accounts.md`.
     /// # Errors
     /// [`Unserved`].
-    /// Source: docs/pds/accounts.md.
     pub fn served(&self) -> Result<(), Unserved> {
         match self.position() {
             Some(Position::Active) => Ok(()),
@@ -339,21 +338,21 @@ impl Account {
         }
     }
 
-    /// Whether its owner reads and exports it although nobody else does: while it is deactivated, and nothing else.
-    ///
-    /// Source: docs/pds/accounts.md.
+    /// Whether only the owner may read and export the account. This holds while it is deactivated. See
+    /// `docs/pds/accounts.md`.
     #[must_use]
     pub fn owner_reads(&self) -> bool {
         self.position() == Some(Position::Inactive(Status::Deactivated)) && !self.standing.decommissioned
     }
 
-    /// The newest commit of an account that may write, if no frame told of it yet: whoever sends the next frame needs its block.
+    /// The latest commit of a writable account, if no event has announced it. The next event needs its block.
     #[must_use]
     pub fn head_untold(&self) -> Option<Cid> {
         self.head.filter(|head| !head.sent && self.standing.may_write()).map(|head| head.commit)
     }
 
-    /// Does what a turn hands over to this row, as the state will do it: for whoever builds the next turn before this one is durable.
+    /// Applies a draft to this row as the state later will, so that the next transaction can be built before this one
+    /// is durable.
     pub fn advance(&mut self, draft: &Draft) {
         for part in &draft.parts {
             match part {
@@ -390,7 +389,7 @@ impl Account {
         }
     }
 
-    /// It stands elsewhere. What is erased keeps its names and its place in the stream, and nothing that anybody logs in with.
+    /// Sets the status flags. An erased account keeps its names but loses its blocks and credentials.
     pub(crate) fn stand(&mut self, standing: Standing) {
         self.standing = standing;
         if standing.erased {
@@ -399,14 +398,14 @@ impl Account {
         }
     }
 
-    /// A frame told of the commit with this revision.
+    /// Records that an event announced the commit with this revision.
     pub(crate) fn note_sent(&mut self, rev: Tid) {
         if let Some(head) = self.head.as_mut().filter(|head| head.rev == rev) {
             head.sent = true;
         }
     }
 
-    /// Appends the row.
+    /// Encodes the row.
     pub fn encode(&self, out: &mut Writer) {
         out.u16(VERSION).u64(self.id.0).bytes(self.did.as_str().as_bytes()).bytes(self.handle.as_str().as_bytes());
         self.key.encode(out);
@@ -418,9 +417,9 @@ impl Account {
         self.credentials.encode(out);
     }
 
-    /// Takes a row off a record.
+    /// Decodes a row.
     /// # Errors
-    /// If it is none, or of a later version.
+    /// The row is corrupt or has an unknown version.
     pub fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
         match input.u16()? {
             VERSION => {}

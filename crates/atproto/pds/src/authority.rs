@@ -1,10 +1,8 @@
-//! In whose name a turn is asked for, and whether that still stands when the turn comes.
+//! The credential behind a request, and its revalidation inside the transaction.
 //!
-//! A request is judged by what is durable when it begins; its body comes, and then the account's turn. Meanwhile the session may have
-//! been closed, the password changed, the account locked. So what let the request in goes with it to its turn, which judges it by the
-//! row that the turn builds on: whatever was handed over before the turn counts, whatever comes later comes later.
-//!
-//! Source: docs/pds/accounts.md (writes, tokens); every check of a token also reads the account's row.
+//! A request is authenticated when it starts. While its body arrives, the session may be closed, the password changed
+//! or the account locked. The credential is therefore checked again against the row that the transaction builds on,
+//! which includes every change queued before it. See `docs/pds/accounts.md`.
 
 use crate::account::{Account, AccountId};
 use crate::blob;
@@ -12,70 +10,70 @@ use crate::credentials::{AppPassword, Change, SessionId};
 use crate::record::Fact;
 use thiserror::Error;
 
-/// What lets a request in.
+/// The credential that authorized a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Authority {
-    /// The operator, or the server by itself: nothing of the account's can be withdrawn from them.
+    /// The operator or the server itself. This cannot be revoked.
     Server,
-    /// A session, by a token of it.
+    /// A session's token.
     Session(SessionId),
-    /// A token that the account's own key signed. It stands as long as the account may have sessions.
+    /// A token signed with the account's own key. It is valid while the account may have sessions.
     Key,
-    /// The account's password, by the hash that it was held against.
+    /// The account password, identified by the hash it was verified against.
     Password(String),
-    /// A program's password, by its name and as it was when it was held against.
+    /// An app password, identified by its name and the entry it was verified against.
     AppPassword(String, AppPassword),
 }
 
-/// Who asks for a turn of an account.
+/// The caller of a transaction: an account and a credential.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Asker {
     /// The account.
     pub account: AccountId,
-    /// In whose name.
+    /// The credential.
     pub authority: Authority,
 }
 
 impl From<AccountId> for Asker {
-    /// The operator, or the server by itself.
+    /// Acts as the operator or the server itself.
     fn from(account: AccountId) -> Self {
         Self { account, authority: Authority::Server }
     }
 }
 
-/// Why something is not done in the name of an account, or not any more.
+/// Why a request may not act for an account.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum Withdrawn {
-    /// A logout, another password, or a newer session ended it.
+    /// The session was ended by a logout, a password change or the session limit.
     #[error("the session has ended: log in again")]
     Ended,
-    /// The password that was given is none of the account's any more.
+    /// The password was changed or revoked.
     #[error("the password was changed or revoked: log in again")]
     Password,
-    /// Nothing is left that anybody could log in to.
+    /// The account was erased.
     #[error("the account was erased")]
     Erased,
-    /// By the admin API.
+    /// The account was taken down through the admin API.
     #[error("the account has been taken down")]
     TakenDown,
-    /// The operator's lock.
+    /// The operator locked the account.
     #[error("the account is locked by the operator")]
     Locked,
-    /// It went to another host, or is retired.
+    /// The account moved to another host or was retired.
     #[error("the account was decommissioned")]
     Decommissioned,
-    /// It has yet to begin.
+    /// The account has not been activated.
     #[error("the account is not active yet: ask the operator to activate it")]
     NotActivated,
-    /// By its owner, who may undo it and nothing else.
+    /// The owner deactivated the account, and can only reactivate it.
     #[error("the account is deactivated: activate it first")]
     Deactivated,
 }
 
 impl Account {
-    /// Whether it may have sessions now.
+    /// Checks that the account may have sessions.
     /// # Errors
-    /// Why not.
+    /// The status that prevents it.
     pub fn may_have_sessions(&self) -> Result<(), Withdrawn> {
         let standing = self.standing;
         Err(if standing.erased {
@@ -93,9 +91,9 @@ impl Account {
         })
     }
 
-    /// Whether it may change anything but where it stands.
+    /// Checks that the account may make changes other than to its own status.
     /// # Errors
-    /// Why not: as [`Self::may_have_sessions`], or it is deactivated.
+    /// As [`Self::may_have_sessions`], or the account is deactivated.
     pub fn may_act(&self) -> Result<(), Withdrawn> {
         self.may_have_sessions()?;
         if self.standing.deactivated { Err(Withdrawn::Deactivated) } else { Ok(()) }
@@ -103,9 +101,9 @@ impl Account {
 }
 
 impl Authority {
-    /// Whether it stands, by the account's row.
+    /// Checks that the credential is still valid for this row.
     /// # Errors
-    /// Why it was withdrawn.
+    /// The reason why it is not.
     pub fn judge(&self, account: &Account) -> Result<(), Withdrawn> {
         if *self != Self::Server {
             account.may_have_sessions()?;
@@ -123,10 +121,11 @@ impl Authority {
 }
 
 impl Fact {
-    /// Whether an account's row takes it now, whoever asks: sessions begin where there may be some, and what an account does it does
-    /// while it is active. What the operator changes, and what ends, is taken wherever the account stands.
+    /// Checks that the account's status permits this fact, regardless of the caller. Opening a session requires
+    /// [`Account::may_have_sessions`], and the account's own actions require [`Account::may_act`]. Operator changes and
+    /// revocations are always allowed.
     /// # Errors
-    /// Why not.
+    /// The status that prevents it.
     pub fn judge(&self, account: &Account) -> Result<(), Withdrawn> {
         match self {
             Self::Credentials(_, Change::SessionOpened { .. } | Change::SessionRotated { .. }) => {

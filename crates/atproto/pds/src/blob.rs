@@ -1,7 +1,7 @@
-//! The blobs that an account holds, and what writes of records mean for them.
+//! Blob metadata, and the references that record writes add and remove.
 //!
-//! An uploaded blob is *temporary*: nobody sees it until a record refers to it, and it goes after a while. It goes for good with
-//! the last reference, unless it was uploaded again since.
+//! An uploaded blob is *temporary*: it is invisible until a record refers to it, and expires otherwise. It is deleted
+//! with its last reference, unless it has been uploaded again since.
 //!
 //! Source: atproto blob specification; `com.atproto.repo.uploadBlob`.
 
@@ -20,26 +20,27 @@ use highwater_repo::{Cid, Tid};
 use std::collections::{BTreeMap, BTreeSet};
 use thiserror::Error;
 
-/// Temporary blobs of an account at once: five for each of the 200 records of the largest commit.
+/// The limit on an account's temporary blobs: five for each of the 200 records of the largest commit.
 pub const TEMPORARY_MAX: usize = 1_000;
 
-/// A blob of an account.
+/// A blob's metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Blob {
-    /// Its bytes.
+    /// Its size.
     pub bytes: u64,
-    /// Its media type, as its bytes say.
+    /// Its media type.
     pub media_type: String,
-    /// When it was uploaded last.
+    /// The time of its latest upload.
     pub uploaded: Micros,
-    /// Keys of the records that refer to it, with the revisions since which they do. While there is none, nobody sees it.
+    /// The paths of the records that refer to it, each with the revision that added the reference. A blob without
+    /// references is invisible.
     pub records: BTreeMap<String, Tid>,
 }
 
-/// Bytes of an account's list of blobs, encoded, beyond which no reference and no upload adds to it: with what is on its way, it stays
-/// below the 64 MiB that the store takes of one object. A picture in each of 700,000 posts.
+/// The limit on an account's encoded blob list, enough for an image in each of 700,000 posts. It leaves room for
+/// pending changes below the store's object limit of 64 MiB.
 pub const LIST_BYTES_MAX: u64 = 32 << 20;
-/// References that one commit may add: fifty for each of the 200 records of the largest.
+/// The limit on references added by one commit: fifty for each of 200 records.
 pub const REFERENCES_MAX: usize = 10_000;
 
 /// All blobs of an account.
@@ -49,81 +50,81 @@ pub struct Blobs(pub BTreeMap<Cid, Blob>);
 /// A change of an account's blobs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// It was uploaded; its file is durable.
+    /// A blob was uploaded and its file is durable.
     Uploaded {
-        /// Its name.
+        /// Its CID.
         cid: Cid,
-        /// Its bytes.
+        /// Its size.
         bytes: u64,
         /// Its media type.
         media_type: String,
-        /// When.
+        /// The upload time.
         at: Micros,
     },
-    /// A record refers to it now, since a revision.
+    /// A record refers to the blob as of this revision.
     Referenced(Cid, String, Tid),
-    /// A record does not refer to it any more.
+    /// A record no longer refers to the blob.
     Dereferenced(Cid, String),
-    /// It is gone. Nothing happens while a record refers to it.
+    /// The blob is deleted. Ignored while a record refers to it.
     Removed(Cid),
 }
 
-/// What a write did at a record's key.
+/// A record before and after a write.
 #[derive(Debug, Clone, Copy)]
 pub struct Written<'a> {
-    /// The key: `kind/record-key`.
+    /// The path, `collection/record-key`.
     pub path: &'a str,
-    /// The record that was there before.
+    /// The old record.
     pub before: Option<&'a Value>,
-    /// The record that is there now.
+    /// The new record.
     pub after: Option<&'a Value>,
 }
 
-/// Why a record may not refer to a blob as it does.
+/// Why a blob reference was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ReferenceError {
-    /// It was not uploaded, or is gone.
+    /// The blob was never uploaded or has been deleted.
     #[error("the record at {path} refers to the blob {cid}, which this account does not have: upload it first")]
     Absent {
-        /// The record's key.
+        /// The record's path.
         path: String,
         /// The blob.
         cid: Cid,
     },
-    /// One commit refers to blobs too often.
+    /// The commit has too many blob references.
     #[error("the commit has more than {REFERENCES_MAX} blob references: write fewer records at once")]
     TooMany,
-    /// The account's list of blobs would grow beyond what is kept.
+    /// The account's blob list would exceed its size limit.
     #[error("the account's blob reference list is full ({LIST_BYTES_MAX} bytes): delete records that refer to blobs")]
     ListFull,
-    /// The record says another size or media type than the blob has.
+    /// The record states the wrong size or media type.
     #[error("the record at {path} does not match the blob {cid}: the record says {said}, but {found}")]
     Unlike {
-        /// The record's key.
+        /// The record's path.
         path: String,
         /// The blob.
         cid: Cid,
-        /// As the record has it.
+        /// What the record states.
         said: String,
-        /// As it is.
+        /// The actual value.
         found: String,
     },
 }
 
 const TYPE_IS: &str = "its type is";
 
-/// What a record says of a blob that it refers to.
+/// The size and media type that a record states for a blob.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Reference {
     bytes: Option<i64>,
     media_type: Option<String>,
 }
 
-/// The blobs that a record refers to, in order, and everything that it says of each.
+/// Finds every blob reference in a record.
 ///
-/// References in the form that was given up before the network opened (`cid` and `mimeType` alone) are data like any other.
+/// The legacy form with only `cid` and `mimeType` is treated as ordinary data.
 fn references(record: &Value) -> BTreeMap<Cid, BTreeSet<Reference>> {
-    // A stack of its own: values come nested as deeply as a record allows.
+    // Use an explicit stack, because records can be deeply nested.
     let (mut found, mut open) = (BTreeMap::<_, BTreeSet<_>>::new(), vec![record]);
     while let Some(value) = open.pop() {
         match value {
@@ -148,10 +149,10 @@ fn references(record: &Value) -> BTreeMap<Cid, BTreeSet<Reference>> {
     found
 }
 
-/// Bytes of a blob in the list, beside its media type and the records that refer to it.
+/// The encoded size of a blob entry, excluding its media type and references.
 const BLOB_BYTES: u64 = CID_BYTES as u64 + 8 + 4 + 8 + 4;
 
-/// Bytes of a record in it that refers to a blob.
+/// The encoded size of a reference.
 fn reference_bytes(path: &str) -> u64 {
     4 + path.len() as u64 + 8
 }
@@ -200,7 +201,7 @@ impl Blob {
         Self { media_type: self.media_type.clone(), records, ..*self }
     }
 
-    /// An upload after the newest reference is meant for a record that is still to come.
+    /// Whether the latest upload is newer than every reference, and so is meant for a future record.
     fn was_uploaded_again(&self) -> bool {
         self.records.values().all(|rev| rev.micros() < self.uploaded.0)
     }
@@ -221,10 +222,10 @@ impl Blob {
 }
 
 impl Blobs {
-    /// What the writes of a commit mean for the account's blobs: references that come and go, and blobs that go with their last
-    /// one. They belong into the record of the commit.
+    /// Computes the blob changes of a commit: references added and removed, and blobs deleted with their last
+    /// reference. They must be logged together with the commit.
     /// # Errors
-    /// [`ReferenceError`] for the first reference that must not be made; one that stood there before, word by word, is not judged again.
+    /// [`ReferenceError`] for the first invalid reference. An unchanged reference is not checked again.
     pub fn written(&self, writes: &[Written], rev: Tid) -> Result<Vec<Change>, ReferenceError> {
         self.changes(writes, rev, self.bytes())
     }
@@ -301,7 +302,7 @@ impl Blobs {
         Ok(changes)
     }
 
-    /// Bytes that the list takes where it is stored.
+    /// The encoded size of the list.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         let blob = |blob: &Blob| {
@@ -315,13 +316,14 @@ impl Blobs {
         self.0.get(cid).into_iter().flat_map(|blob| blob.records.keys().map(String::as_str)).collect()
     }
 
-    /// A blob that everybody may see: a record refers to it.
+    /// Returns a blob if it is public, meaning that a record refers to it.
     #[must_use]
     pub fn public(&self, cid: &Cid) -> Option<&Blob> {
         self.0.get(cid).filter(|blob| !blob.records.is_empty())
     }
 
-    /// Blobs that everybody may see, after one of them, and if `since` is given only those that got a reference after that revision.
+    /// Lists public blobs after the CID `after`. With `since`, lists only those that gained a reference after that
+    /// revision.
     pub fn list(&self, after: Option<Cid>, since: Option<Tid>) -> impl Iterator<Item = &Cid> {
         use std::ops::Bound::{Excluded, Unbounded};
         let blobs = self.0.range((after.map_or(Unbounded, Excluded), Unbounded));
@@ -329,24 +331,24 @@ impl Blobs {
         blobs.filter(move |(_, blob)| newer(blob)).map(|(cid, _)| cid)
     }
 
-    /// Temporary blobs.
+    /// The number of temporary blobs.
     #[must_use]
     pub fn temporary(&self) -> usize {
         self.0.values().filter(|blob| blob.records.is_empty()).count()
     }
 
-    /// Temporary blobs whose upload is so many seconds ago.
+    /// Lists temporary blobs uploaded at least `lifetime_seconds` ago.
     #[must_use]
     pub fn expired(&self, now: Micros, lifetime_seconds: u64) -> Vec<Cid> {
         let over = |blob: &Blob| blob.records.is_empty() && blob.uploaded.plus_seconds(lifetime_seconds) <= now;
         self.0.iter().filter(|(_, blob)| over(blob)).map(|(cid, _)| *cid).collect()
     }
 
-    /// Does a change.
+    /// Applies a change.
     pub fn apply(&mut self, change: &Change) {
         match change {
             Change::Uploaded { cid, bytes, media_type, at } => match self.0.get_mut(cid) {
-                // What records say of it must go on to fit.
+                // Keep the media type that existing records state.
                 Some(blob) if !blob.records.is_empty() => blob.uploaded = *at,
                 _ => {
                     let (media_type, records) = (media_type.clone(), BTreeMap::new());
@@ -371,7 +373,7 @@ impl Blobs {
         }
     }
 
-    /// Appends them.
+    /// Encodes the list.
     pub fn encode(&self, out: &mut Writer) {
         out.u32(self.0.len() as u32);
         for (cid, blob) in &self.0 {
@@ -384,9 +386,9 @@ impl Blobs {
         }
     }
 
-    /// Takes them off a record.
+    /// Decodes a list.
     /// # Errors
-    /// If they are none.
+    /// The list is corrupt.
     pub fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
         let mut all = BTreeMap::new();
         for _ in 0..input.u32()? {

@@ -1,7 +1,7 @@
-//! What a start tells relays: rule A2. And what an operator tells them once more.
+//! Events and warnings at startup, and the operator's resync.
 //!
-//! A start sends only where an account stands elsewhere than relays were told last. Nothing is signed, and a start where nothing
-//! changed hands over nothing.
+//! Startup sends events only for accounts whose state differs from what was last announced. It signs nothing, and logs
+//! nothing if no account has changed.
 
 use crate::account::{Account, Position};
 use crate::draft::Draft;
@@ -13,7 +13,7 @@ use crate::witness::Witness;
 use bytes::Bytes;
 use std::fmt;
 
-/// Accounts of which relays have something yet to hear, by DID.
+/// Accounts with unannounced changes, in DID order.
 pub fn due(state: &State) -> impl Iterator<Item = &Account> {
     state.by_did_order().filter(|account| is_due(account))
 }
@@ -22,8 +22,8 @@ fn is_due(account: &Account) -> bool {
     account.position().is_some_and(|position| Some(position) != account.announced || account.head_untold().is_some())
 }
 
-/// What relays have yet to hear of an account that is due: `#account`, and `#sync` of the newest commit if it is active and no frame
-/// told of that commit. Its block is needed whenever [`Account::head_untold`] names one. `None` if there is nothing.
+/// Builds an account's missing events: `#account`, and `#sync` if it is active and its latest commit is unannounced.
+/// Returns `None` if nothing is missing. `head_block` is required if [`Account::head_untold`] returns a commit.
 /// # Errors
 /// [`Refused::HeadBlock`].
 pub fn draft(account: &Account, head_block: Option<&Bytes>, at: Micros) -> Result<Option<Draft>, Refused> {
@@ -34,14 +34,14 @@ pub fn draft(account: &Account, head_block: Option<&Bytes>, at: Micros) -> Resul
     }
 }
 
-/// Accounts that an operator can have told of once more, by DID: those that are active. Each takes two frames.
+/// The accounts that can be resynced, in DID order. These are the active ones, and each takes two events.
 pub fn live(state: &State) -> impl Iterator<Item = &Account> {
     state.by_did_order().filter(|account| account.position() == Some(Position::Active) && account.head.is_some())
 }
 
-/// `#account` and `#sync` over the newest commit of an active account, for relays that are new. Nothing is signed.
+/// Builds `#account` and `#sync` for an active account's latest commit, for new relays. Nothing is signed.
 /// # Errors
-/// [`Refused`] if the account is not active any more, or the block of its newest commit is not given.
+/// [`Refused`] if the account is no longer active or `head_block` is wrong.
 pub fn resync(account: &Account, head_block: &Bytes, at: Micros) -> Result<Draft, Refused> {
     crate::turn::may_write(account)?;
     let Some(head) = account.head.filter(|_| account.position().is_some()) else { return Err(Refused::NotActivated) };
@@ -49,27 +49,26 @@ pub fn resync(account: &Account, head_block: &Bytes, at: Micros) -> Result<Draft
     tell_head(draft, account, head.commit, Some(head_block))
 }
 
-/// The floor that a file beside the log knows of, where the log does not: numbers go on above it, and the gap is kept as others are.
-/// `None` if the log knows of them all.
+/// Raises the sequence floor to the floor file's value if that is ahead of the WAL. The skipped range becomes a gap.
 #[must_use]
 pub fn floor(sequence: &Sequence, side_file: u64, at: Micros) -> Option<Draft> {
     (side_file > sequence.ceiling()).then(|| Draft::new(at).fact(crate::Fact::Floor(side_file)))
 }
 
-/// Seconds for which a server is away without a warning: an operator who restores a copy restores one of last night more likely
-/// than one of this hour, and a server that was shut down for a day is worth a look.
+/// Downtime above this causes a warning. A restored backup is more likely from last night than from the last hour, and
+/// a server that was down for a day deserves a check anyway.
 pub const AWAY_SECONDS_MAX: u64 = 6 * 3600;
 
-/// What a start should tell its operator. It acts on none of these.
+/// A startup warning for the operator. The server does not act on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Warning {
-    /// The clock is behind the newest stored time, by so many seconds.
+    /// The clock is this many seconds behind the latest stored timestamp.
     ClockBehind(u64),
-    /// A witness knows another start than the directory does, or higher numbers.
+    /// A witness file records a different startup or higher numbers than the directory.
     WitnessDiffers,
-    /// A restore began, and nothing outside the directory told which numbers the lost run handed out.
+    /// A restore began without outside knowledge of the numbers that the lost run issued.
     NumbersUntold,
-    /// Nothing was stored for so many seconds.
+    /// Nothing was written for this many seconds.
     Away(u64),
 }
 
@@ -98,7 +97,7 @@ impl fmt::Display for Warning {
     }
 }
 
-/// What the clock and witnesses say about the data directory at a start, before it notes its own number in all of them.
+/// Compares the state with the clock and the witness files. Must run before this startup is recorded in them.
 #[must_use]
 pub fn warnings(state: &State, witnesses: impl IntoIterator<Item = Witness>, now: Micros) -> Vec<Warning> {
     let mut found = Vec::new();

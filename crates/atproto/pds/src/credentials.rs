@@ -1,11 +1,10 @@
-//! What an account logs in with, and where it is logged in.
+//! An account's passwords and sessions.
 //!
-//! A login opens a *session*: a row of refresh tokens of which each gives the next one, its generations. Tokens themselves are
-//! not kept: a session's number, a generation and when that was issued are all that is in one, so that the same token is made
-//! again when it is asked for again.
+//! A login opens a *session*, a chain of refresh tokens in which each generation is exchanged for the next. Tokens are
+//! not stored. A token is derived from the session ID, the generation and its issue time, so a repeated request gets
+//! the same token.
 //!
-//! Source: atproto `com.atproto.server.*Session` lexicons; what is kept of a rotation is decided in
-//! `docs/pds/sessions.md`.
+//! See the `com.atproto.server.*Session` lexicons and `docs/pds/sessions.md`.
 
 mod session;
 #[cfg(test)]
@@ -19,16 +18,16 @@ use crate::time::Micros;
 use highwater_base::codec::{DecodeError, Reader, Writer};
 use std::collections::BTreeMap;
 
-/// Sessions of an account at once; one more ends the one that was refreshed longest ago.
+/// The limit on an account's sessions. A new session evicts the least recently refreshed one.
 ///
-/// A program that logs in every minute and never out opens 120 in the two hours that an access token lasts; a longer one beside
-/// it, which refreshes when its access token expires, must not be the one that ends. A session takes about 60 bytes of a row.
+/// A program that logs in every minute opens 120 sessions within an access token's two-hour lifetime, and must not
+/// evict a well-behaved session that refreshes only on expiry. A session takes about 60 bytes of the row.
 pub const SESSIONS_MAX: usize = 200;
 
-/// App passwords of an account at once: far more than programs that one bot needs, and a bound of what a login compares.
+/// The limit on an account's app passwords. It is far more than a bot needs, and limits the work of a login.
 pub const APP_PASSWORDS_MAX: usize = 64;
 
-/// Bytes of an app password's name.
+/// The length limit of an app password's name.
 pub const APP_PASSWORD_NAME_BYTES_MAX: usize = 64;
 
 /// An account's credentials.
@@ -36,50 +35,50 @@ pub const APP_PASSWORD_NAME_BYTES_MAX: usize = 64;
 pub struct Credentials {
     /// The password's hash, in the PHC string format.
     pub password: Option<String>,
-    /// Passwords of single programs, by their names.
+    /// App passwords by name.
     pub app_passwords: BTreeMap<String, AppPassword>,
-    /// Where the account is logged in.
+    /// Open sessions.
     pub sessions: BTreeMap<SessionId, Session>,
 }
 
-/// A password that was made for a program: shown once, kept as a digest.
+/// An app password. It is shown once and stored only as a digest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AppPassword {
     /// The key of the digest.
     pub salt: [u8; 16],
-    /// The password's digest under it.
+    /// The keyed digest of the password.
     pub digest: [u8; 32],
-    /// Whether it may do what only privileged ones may.
+    /// Whether it has privileged access.
     pub privileged: bool,
-    /// When it was made.
+    /// The creation time.
     pub created: Micros,
 }
 
 /// A change of an account's credentials.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// Another password, by its hash. It ends all sessions.
+    /// Sets the password hash and ends all sessions.
     Password(String),
-    /// A program got a password. Nothing happens if one has its name, or there are as many as there may be.
+    /// Adds an app password. Ignored if the name exists or the limit is reached.
     AppPasswordCreated(String, AppPassword),
-    /// A program's password is good no more. It ends the sessions that were opened with it.
+    /// Revokes an app password and ends its sessions.
     AppPasswordRevoked(String),
     /// A login.
     SessionOpened {
-        /// The session's number.
+        /// The session ID.
         id: SessionId,
-        /// With what.
+        /// The password used.
         grant: Grant,
-        /// When.
+        /// The login time.
         at: Micros,
     },
-    /// A refresh token gave the next one. Nothing happens if it had done so before.
+    /// A refresh token was exchanged for the next one. Ignored if it already had been.
     SessionRotated {
-        /// The session's number.
+        /// The session ID.
         id: SessionId,
-        /// The generation that gives the next one.
+        /// The generation exchanged.
         from: u32,
-        /// When.
+        /// The rotation time.
         at: Micros,
     },
     /// A logout.
@@ -87,7 +86,7 @@ pub enum Change {
 }
 
 impl Credentials {
-    /// Does a change.
+    /// Applies a change.
     pub fn apply(&mut self, change: &Change) {
         match change {
             Change::Password(hash) => {
@@ -134,9 +133,9 @@ impl Credentials {
         }
     }
 
-    /// What a refresh token is good for.
+    /// Decides how to respond to a refresh token.
     /// # Errors
-    /// [`GraceOver`] if it is good no more: the session ended, or the token gave the next one too long ago.
+    /// [`GraceOver`] if the session has ended or the token's grace period is over.
     pub fn refresh(&self, id: SessionId, generation: u32, now: Micros) -> Result<Refresh, GraceOver> {
         self.sessions.get(&id).ok_or(GraceOver)?.refresh(generation, now)
     }

@@ -1,4 +1,4 @@
-//! Where a subscriber starts, by the number that it saw last.
+//! Maps a subscriber's cursor to its starting point in the firehose.
 
 use crate::account::AccountId;
 use crate::events::Events;
@@ -8,7 +8,7 @@ use crate::state::State;
 use highwater_base::planted::{Bug, active};
 use thiserror::Error;
 
-/// Text that is no cursor.
+/// A malformed cursor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("the cursor must be a non-negative integer")]
 pub struct CursorError;
@@ -16,25 +16,25 @@ pub struct CursorError;
 /// Where a subscriber starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Start {
-    /// With what comes next.
+    /// Start with the next event.
     Live,
-    /// With the kept frames that have larger numbers than this one, then what comes next.
+    /// Replay the retained events after `seq`, then continue live.
     Behind {
-        /// The number.
+        /// The last sequence number to skip.
         seq: u64,
-        /// Frames before that are missing, and it is told so first.
+        /// Whether events are missing, so that `OutdatedCursor` is sent first.
         outdated: bool,
     },
-    /// Nowhere: the number was never handed out. A restored server without its mark would say so to everybody who is ahead of it.
+    /// The cursor was never issued. A server restored without a marker would send this to every subscriber ahead of it.
     Future {
-        /// The highest number that could have been.
+        /// The highest sequence number that could have been issued.
         ceiling: u64,
     },
 }
 
-/// Reads a cursor. One beyond what 64 bits hold is as good as the largest.
+/// Parses a cursor. Values beyond 64 bits saturate.
 /// # Errors
-/// If it is negative, or no whole number.
+/// The text is not a non-negative integer.
 pub fn parse(text: &str) -> Result<u64, CursorError> {
     if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(CursorError);
@@ -42,10 +42,9 @@ pub fn parse(text: &str) -> Result<u64, CursorError> {
     Ok(text.parse().unwrap_or(u64::MAX))
 }
 
-/// Where a subscriber with this cursor starts.
+/// Decides where a subscriber with this cursor starts.
 ///
-/// The frames that follow have larger numbers than the cursor, as every consumer expects; the specification's text has them as large at
-/// least.
+/// Replay starts strictly after the cursor, as consumers expect, although the specification says "greater or equal".
 /// Source: atproto event stream specification, "Sequence Numbers".
 #[must_use]
 pub fn start(cursor: Option<u64>, events: &Events, sequence: &Sequence) -> Start {
@@ -70,7 +69,7 @@ pub fn start(cursor: Option<u64>, events: &Events, sequence: &Sequence) -> Start
     }
 }
 
-/// Whether a frame that is replayed is left out: of an account that was erased since, only where it stands is still sent.
+/// Whether a replay omits this event. For an erased account, only `#account` events are sent.
 #[must_use]
 pub fn is_left_out(state: &State, account: AccountId, kind: Kind) -> bool {
     kind != Kind::Account && state.accounts.get(&account).is_some_and(|account| account.standing.erased)

@@ -1,4 +1,4 @@
-//! What a turn hands over, before its frames have numbers.
+//! A transaction before its events have sequence numbers.
 
 use crate::account::{AccountId, Head};
 use crate::frame::{Unnumbered, stored};
@@ -9,56 +9,56 @@ use bytes::Bytes;
 use highwater_base::codec::Writer;
 use std::ops::Range;
 
-/// Bytes in front of a record's parts: version and time.
+/// The size of a record's header: version and timestamp.
 const RECORD_HEAD_BYTES: usize = 10;
 
-/// A part of a turn.
+/// One part of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Part {
-    /// A fact.
+    /// A state change.
     Fact(Fact),
-    /// A frame.
+    /// A firehose event.
     Frame(AccountId, Unnumbered),
-    /// A head whose blocks are the part `stored` of the archive in the frame before it.
+    /// A new head whose blocks are in the CAR file of the preceding event.
     Sent {
-        /// Whose.
+        /// The account.
         account: AccountId,
         /// The head.
         head: Head,
-        /// Which part of the frame's archive the server keeps.
+        /// The range of that CAR file that the server stores.
         stored: Range<usize>,
     },
-    /// A head that no frame tells of, with its blocks as sections of an archive.
+    /// A new head without an event, with its blocks as CAR sections.
     Alone {
-        /// Whose.
+        /// The account.
         account: AccountId,
         /// The head.
         head: Head,
         /// The blocks.
         sections: Bytes,
     },
-    /// Blocks that are written together once more.
+    /// Blocks copied by compaction.
     Copied {
-        /// Whose.
+        /// The account.
         account: AccountId,
-        /// The blocks, as sections of an archive.
+        /// The blocks, as CAR sections.
         sections: Bytes,
-        /// With the last of them: what lies below is not needed any more.
+        /// Set on the last chunk, to release the blocks below this offset.
         front: Option<u64>,
     },
 }
 
-/// One turn: it becomes one record, which applies as a whole or not at all.
+/// A transaction. It becomes one WAL record and is applied atomically.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Draft {
-    /// When it was made.
+    /// Its timestamp.
     pub at: Micros,
     /// Its parts, in order.
     pub parts: Vec<Part>,
 }
 
 impl Draft {
-    /// A turn without parts.
+    /// An empty transaction.
     #[must_use]
     pub fn new(at: Micros) -> Self {
         Self { at, parts: Vec::new() }
@@ -85,13 +85,13 @@ impl Draft {
         self
     }
 
-    /// Whether it would put a frame on the wire.
+    /// Whether it has any firehose events.
     #[must_use]
     pub fn has_frames(&self) -> bool {
         self.parts.iter().any(|part| matches!(part, Part::Frame(..)))
     }
 
-    /// Bytes of its record, at the most but for long facts.
+    /// An upper estimate of the record's size, unless a fact is unusually long.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let part = |part: &Part| match part {
@@ -103,21 +103,21 @@ impl Draft {
         self.parts.iter().map(part).sum()
     }
 
-    /// The record's bytes, with numbers for its frames, in the order in which turns come.
+    /// Assigns sequence numbers and encodes the WAL record. Call this in commit order.
     /// # Errors
-    /// [`Exhausted`]; some numbers may have been handed out then, and are skipped.
+    /// [`Exhausted`]. Any numbers already assigned are skipped.
     ///
     /// # Panics
-    /// If a sent head has no frame before it.
+    /// If a [`Part::Sent`] has no preceding event.
     pub fn number(&self, sequence: &mut Sequence) -> Result<Bytes, Exhausted> {
-        // Frames stay in memory for a while with what was reserved for them.
+        // Size the buffer closely, because frames keep it alive while they are in memory.
         let mut out = Writer::with_capacity(self.bytes() + RECORD_HEAD_BYTES);
         record::encode_start(self.at, &mut out);
         let (mut frame, mut archive) = (Vec::new(), None);
         for part in &self.parts {
             match part {
                 Part::Fact(fact) => {
-                    // Frames behind it, in this turn or in one of the same batch, are numbered above it.
+                    // Later events, including those in the same batch, must be numbered above the new floor.
                     if let Fact::Floor(floor) = fact {
                         sequence.pass(*floor);
                     }

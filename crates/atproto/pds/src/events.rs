@@ -1,7 +1,7 @@
-//! Which frames are kept, and where they lie.
+//! A sparse index of the retained firehose events.
 //!
-//! Frames lie one behind the other in one object of the store, by offset in bytes. A point every few of them lets a reader
-//! start near any number.
+//! Events are stored consecutively in one store object. An index point every few events lets a reader start near any
+//! sequence number.
 
 use crate::record::Event;
 use crate::sequence::Seq;
@@ -9,39 +9,39 @@ use crate::time::Micros;
 use highwater_base::codec::{DecodeError, Reader, Writer};
 use std::collections::VecDeque;
 
-/// Events between two points at the most: a reader passes over fewer.
+/// The most events between two index points.
 const POINT_EVENTS_MAX: u64 = 256;
-/// Bytes between two points at the most, beyond one event.
+/// The most bytes between two index points, apart from one event.
 const POINT_BYTES_MAX: u64 = 256 << 10;
 
-/// Where an event lies.
+/// An index point: the location of one event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Point {
-    /// Its number.
+    /// Its sequence number.
     pub seq: Seq,
-    /// When it was made.
+    /// Its timestamp.
     pub at: Micros,
-    /// Its first byte, in bytes from the start of the object.
+    /// Its byte offset in the object.
     pub offset: u64,
-    /// How many events came before it, ever.
+    /// The number of events ever written before it.
     pub ordinal: u64,
 }
 
-/// The frames that are kept.
+/// The index of retained events.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Events {
-    /// The first of them is the oldest event that is kept.
+    /// The first point is the oldest retained event.
     points: VecDeque<Point>,
-    /// Where the next event goes, in bytes from the start of the object.
+    /// The byte offset of the next event.
     pub end: u64,
-    /// The newest event's number.
+    /// The latest sequence number.
     pub newest: Option<Seq>,
-    /// How many there were, ever.
+    /// The number of events ever written.
     pub count: u64,
 }
 
 impl Events {
-    /// Takes note of an event; returns where it goes.
+    /// Records an event and returns its offset.
     pub fn push(&mut self, event: &Event) -> u64 {
         let (offset, ordinal) = (self.end, self.count);
         let due = self
@@ -57,28 +57,28 @@ impl Events {
         offset
     }
 
-    /// The oldest event that is kept.
+    /// The oldest retained event.
     #[must_use]
     pub fn oldest(&self) -> Option<Point> {
         self.points.front().copied()
     }
 
-    /// Where to start for the events behind a number: at one that is not behind the first of them.
+    /// Returns a point from which a scan finds every retained event after `seq`.
     #[must_use]
     pub fn start_behind(&self, seq: u64) -> Option<Point> {
         let behind = self.points.partition_point(|point| point.seq.0 <= seq);
         self.points.get(behind.saturating_sub(1)).copied()
     }
 
-    /// Where to start for the event before which so many came: at one that is not behind it. `None` if it is not kept any more.
+    /// Returns the last point at or before `ordinal`, or `None` if that event has expired.
     #[must_use]
     pub fn start_at(&self, ordinal: u64) -> Option<Point> {
         let behind = self.points.partition_point(|point| point.ordinal <= ordinal);
         self.points.get(behind.checked_sub(1)?).copied()
     }
 
-    /// Gives up events that are older than `before` or for which there are more than `bytes_max` bytes, point by point, but
-    /// none that is not older than `keep_from`. Returns the offset below which nothing is kept, if it moved.
+    /// Expires events, one index point at a time, that are older than `before` or exceed `bytes_max`. Events from
+    /// `keep_from` on are kept regardless. Returns the new start offset, if it moved.
     pub fn expire(&mut self, before: Micros, bytes_max: u64, keep_from: Option<Micros>) -> Option<u64> {
         let mut moved = None;
         while let (Some(first), Some(second)) = (self.points.front().copied(), self.points.get(1).copied()) {

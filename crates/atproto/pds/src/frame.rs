@@ -1,4 +1,4 @@
-//! Messages of the firehose, byte for byte: a header and a body, each one map of the data model.
+//! Encodes firehose messages. Each is a DAG-CBOR header followed by a DAG-CBOR body.
 //!
 //! Source: atproto event stream specification; lexicon `com.atproto.sync.subscribeRepos`.
 
@@ -12,19 +12,19 @@ use highwater_repo::write::{Operation, Prepared};
 use highwater_repo::{Cid, Tid};
 use std::ops::Range;
 
-/// Bytes of a message at the most: relays drop the connection over a longer one.
+/// The message size limit. Relays drop the connection on a larger one.
 pub const FRAME_BYTES_MAX: usize = 5_000_000;
 
-/// What a numbered message is about.
+/// The type of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// Records changed.
     Commit,
-    /// A repository was set to a state.
+    /// A repository was reset to a commit.
     Sync,
     /// A name or a key may have changed.
     Identity,
-    /// Where an account stands.
+    /// An account's status changed.
     Account,
 }
 
@@ -43,25 +43,25 @@ impl Kind {
     }
 }
 
-/// A message that has no number yet.
+/// A message encoded except for its sequence number.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unnumbered {
-    /// What it is about.
+    /// Its type.
     pub kind: Kind,
     before: Vec<u8>,
     behind: Vec<u8>,
-    /// Where the archive of blocks lies in `behind`.
+    /// The offset of the CAR file in `behind`.
     archive: usize,
 }
 
 impl Unnumbered {
-    /// Bytes that the message has at the most, once it has its number.
+    /// The maximum size of the finished message.
     #[must_use]
     pub fn bytes_max(&self) -> usize {
         self.before.len() + NUMBER_BYTES_MAX + self.behind.len()
     }
 
-    /// Appends the message with its number. Returns where the archive of a `#commit` or `#sync` begins in it.
+    /// Appends the message with its sequence number. Returns the offset of the CAR file in a `#commit` or `#sync`.
     pub fn write(&self, seq: Seq, out: &mut Vec<u8>) -> usize {
         let start = out.len();
         let mut number = Encoder::with_capacity(NUMBER_BYTES_MAX);
@@ -74,16 +74,16 @@ impl Unnumbered {
     }
 }
 
-/// Bytes of an encoded number at the most.
+/// The maximum size of an encoded sequence number.
 const NUMBER_BYTES_MAX: usize = 9;
 
 fn header(kind: &str, out: &mut Encoder) {
     out.map(2).text("t").text(kind).text("op").integer(1);
 }
 
-/// A commit's message: what it did, with the blocks to check it.
+/// A `#commit` message: the operations, and the blocks needed to verify them.
 ///
-/// `since` and `previous` are the revision and the root of the commit before; there are none before the first.
+/// `since` and `previous` are the previous commit's revision and tree root. The first commit has neither.
 #[must_use]
 pub fn commit(prepared: &Prepared, since: Option<Tid>, previous: Option<Cid>, at: Micros) -> Unnumbered {
     let commit = &prepared.commit;
@@ -120,7 +120,7 @@ fn operation(done: &Operation, out: &mut Encoder) {
     });
 }
 
-/// A message that sets a repository to a commit, of whose block alone `archive` consists.
+/// A `#sync` message, which resets a repository to a commit. `archive` holds only the commit block.
 #[must_use]
 pub fn sync(did: &Did, rev: Tid, archive: &[u8], at: Micros) -> Unnumbered {
     let mut before = Encoder::with_capacity(128);
@@ -132,7 +132,7 @@ pub fn sync(did: &Did, rev: Tid, archive: &[u8], at: Micros) -> Unnumbered {
     Unnumbered { kind: Kind::Sync, before: before.into_vec(), behind: behind.into_vec(), archive }
 }
 
-/// A message that lets others look an account's names and key up again.
+/// An `#identity` message, which makes consumers resolve the account again.
 #[must_use]
 pub fn identity(did: &Did, handle: &Handle, at: Micros) -> Unnumbered {
     let mut before = Encoder::with_capacity(128);
@@ -143,7 +143,7 @@ pub fn identity(did: &Did, handle: &Handle, at: Micros) -> Unnumbered {
     Unnumbered { kind: Kind::Identity, before: before.into_vec(), behind: behind.into_vec(), archive: 0 }
 }
 
-/// A message that says where an account stands.
+/// An `#account` message, which announces the account's status.
 #[must_use]
 pub fn account(did: &Did, position: Position, at: Micros) -> Unnumbered {
     let mut before = Encoder::with_capacity(128);
@@ -157,7 +157,7 @@ pub fn account(did: &Did, position: Position, at: Micros) -> Unnumbered {
     Unnumbered { kind: Kind::Account, before: before.into_vec(), behind: behind.into_vec(), archive: 0 }
 }
 
-/// The message that a cursor lies before what is kept. It has no number.
+/// The `#info` message for a cursor older than the retained events. It has no sequence number.
 #[must_use]
 pub fn outdated_cursor(message: &str) -> Bytes {
     let mut out = Encoder::with_capacity(128);
@@ -166,7 +166,7 @@ pub fn outdated_cursor(message: &str) -> Bytes {
     out.into_vec().into()
 }
 
-/// A message behind which the connection closes.
+/// An error message. The connection closes after it.
 #[must_use]
 pub fn error(name: &str, message: &str) -> Bytes {
     let mut out = Encoder::with_capacity(128);
@@ -175,7 +175,7 @@ pub fn error(name: &str, message: &str) -> Bytes {
     out.into_vec().into()
 }
 
-/// The part of a message's archive that a server keeps, from where the archive begins in the message.
+/// Converts a range within a message's CAR file to a range within the message.
 #[must_use]
 pub fn stored(archive: usize, stored: &Range<usize>) -> Range<usize> {
     archive + stored.start..archive + stored.end

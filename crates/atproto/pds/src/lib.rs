@@ -1,31 +1,28 @@
-//! A Personal Data Server of the AT Protocol, as what it remembers and decides.
+//! The state machine of an AT Protocol Personal Data Server (PDS).
 //!
 //! # Purpose
-//! Accounts and where they stand, what relays were told of it, the numbers of the stream, and what a restore makes of all of
-//! them. Whoever runs it signs, stores and sends; here is decided what.
+//! Tracks accounts, what has been announced to relays, firehose sequence numbers and restores. It decides what to store
+//! and send, and the runtime performs the I/O.
 //!
 //! # Modules
-//! - [`account`]: an account's row; its standing, and the position that relays are told
-//! - [`authority`]: in whose name something is asked, and whether that still stands
-//! - [`credentials`], [`blob`]: what an account logs in with; the blobs that it holds
-//! - [`record`], [`draft`]: what the log holds of one turn, and what a turn hands over before its frames have numbers
-//! - [`frame`]: messages of the firehose
-//! - [`lifecycle`], [`turn`]: what is done to an account; a write; what relays have yet to hear
-//! - [`boot`], [`restore`]: what a start tells relays; what it makes of a data directory that was restored
-//! - [`witness`]: what is remembered outside that directory
-//! - [`names`]: DIDs and handles of a zone, each given once
-//! - [`sequence`], [`cursor`]: numbers, the ceiling, gaps; where a subscriber starts
-//! - [`events`]: which frames are kept, and where they lie
-//! - [`state`]: everything, as the log made it
-//! - [`time`]: the clock's readings
-//! - [`private`]: unpublished values of accounts; [`relay`]: when to request a crawl, and the relays' event budget
+//! - [`account`]: an account's row and status; [`authority`]: revalidation of a request's credential
+//! - [`credentials`], [`blob`], [`private`]: passwords and sessions, blob metadata, unpublished values
+//! - [`draft`], [`record`]: a transaction before and after its events are numbered
+//! - [`frame`]: firehose messages
+//! - [`lifecycle`], [`transaction`]: status changes, and commits with their events
+//! - [`boot`], [`restore`]: the events sent at startup and after a restore
+//! - [`witness`]: high-water marks stored outside the data directory
+//! - [`names`]: allocation of DIDs and handles
+//! - [`sequence`], [`cursor`], [`events`]: sequence numbers, subscriber cursors and the event index
+//! - [`state`]: the state that results from applying the WAL
+//! - [`time`]: timestamps; [`relay`]: when to request a crawl, and the relays' event budget
 //!
 //! # Invariants
-//! A record of the log applies as a whole. A number is used once. What relays were told changes with the frame that tells
-//! them, in one record. A row changes whether or not a frame can be numbered.
+//! A WAL record is applied atomically. A sequence number is never reused. An account's announced status changes in the
+//! same record as the event that announces it. A status change takes effect even if its event cannot be logged.
 //!
 //! # Must not depend on
-//! Any crate of the workspace but `base` and `repo`; clocks, entropy, files.
+//! Any workspace crate other than `base` and `repo`; clocks, entropy or files.
 
 pub mod account;
 pub mod authority;

@@ -1,8 +1,8 @@
-//! What is done to an account, and what relays are told of it: rules A1 and A3.
+//! Account status changes and their firehose events.
 //!
-//! A change compares with what relays were told last, not with what the row said before: what they missed goes out with the next
-//! change. Whatever leaves an account active sends `#account` and then `#sync` over a fresh commit, so that a consumer that dropped
-//! frames meanwhile, or holds what a restore took back, starts over from there.
+//! A change is compared with the last announced status, not with the previous row, so an event that relays missed goes
+//! out with the next change. Any change that leaves an account active sends `#account` and then `#sync` with a fresh
+//! commit. A consumer that dropped events, or holds commits undone by a restore, resynchronizes from there.
 
 use crate::account::{Account, Position, Standing};
 use crate::draft::{Draft, Part};
@@ -12,7 +12,7 @@ use crate::time::Micros;
 use crate::turn::{Refused, Signer, head_of, tell_commit, tell_fresh, tell_position};
 use highwater_base::planted::{self, Bug};
 
-/// When relays hear of an account.
+/// When a new account is announced to relays.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Announce {
     /// When it is activated.
@@ -22,43 +22,44 @@ pub enum Announce {
     OnFirstWrite,
 }
 
-/// What is done to an account.
+/// A change to an account's status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change {
-    /// It begins to be an account that relays may hear of.
+    /// Activate a new account.
     Activate(Announce),
-    /// The operator's lock.
+    /// Lock the account, as the operator.
     Lock,
-    /// The lock's end.
+    /// Remove the operator's lock.
     Lift,
-    /// By the admin API.
+    /// Take the account down, through the admin API.
     TakeDown,
-    /// The end of what the admin API did.
+    /// Reverse a takedown.
     Restore,
-    /// By its owner.
+    /// Deactivate the account, as its owner.
     Deactivate,
-    /// The end of what its owner did.
+    /// Reverse a deactivation.
     Reactivate,
-    /// For good: its row and its names stay, everything else goes.
+    /// Permanently delete everything but the row and the names.
     Erase,
-    /// It was handed to another host, or is retired.
+    /// Mark the account as moved to another host, or retired.
     Decommission,
 }
 
-/// A change as a turn.
+/// The transaction for a status change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Turned {
-    /// The row's change and all frames, as one record.
+    /// The row change and its events, as one record.
     pub draft: Draft,
-    /// The row's change alone, for when its frames find no room: so that a lock always bites. The next change, write or start
-    /// sends them.
+    /// The row change alone, used if the events do not fit, so that a lock always takes effect. The next change, write
+    /// or startup sends the events.
     pub fallback: Option<Draft>,
 }
 
-/// What a change of an account hands over. `None` if it is so already and relays know: then there is nothing to do.
-/// # Errors
-/// [`Refused`] if the account stands where that cannot be done.
+/// Builds the transaction for a status change. Returns `None` if the change is already applied and announced.
+///
 /// Source: atproto account specification, "Hosting Status"; sync specification.
+/// # Errors
+/// [`Refused`] if the account's status does not allow the change.
 pub fn decide(account: &Account, change: Change, signer: &Signer, at: Micros) -> Result<Option<Turned>, Refused> {
     let standing = standing_after(account.standing, change)?;
     let changed = standing != account.standing;
@@ -95,9 +96,9 @@ pub fn decide(account: &Account, change: Change, signer: &Signer, at: Micros) ->
     Ok(Some(Turned { draft, fallback }))
 }
 
-/// A new account, activated at once or not.
+/// Builds the transaction that creates an account and optionally activates it.
 /// # Errors
-/// [`Refused`], which a row without standing does not meet.
+/// [`Refused`]. This cannot happen for a row with no status flags set.
 pub fn create(account: Account, activate: Option<Announce>, signer: &Signer, at: Micros) -> Result<Turned, Refused> {
     let turned = match activate {
         Some(announce) => decide(&account, Change::Activate(announce), signer, at)?,
@@ -114,7 +115,7 @@ pub fn create(account: Account, activate: Option<Announce>, signer: &Signer, at:
     })
 }
 
-/// Where an account stands after a change.
+/// Computes the status flags after a change.
 fn standing_after(before: Standing, change: Change) -> Result<Standing, Refused> {
     let mut after = before;
     match change {

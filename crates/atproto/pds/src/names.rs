@@ -1,4 +1,4 @@
-//! DIDs and handles of a zone, each given once.
+//! Allocates DIDs and handles within a zone. Names are never reused.
 
 #[cfg(test)]
 mod tests;
@@ -10,44 +10,44 @@ use std::fmt;
 use std::str::FromStr;
 use thiserror::Error;
 
-/// Bytes of a label between the dots of a name at the most.
+/// The length limit of a DNS label.
 const LABEL_BYTES_MAX: usize = 63;
-/// Hexadecimal digits of an account's label: what a server that lost its newest names with its newest data would give again is one in
-/// 10^12.
+/// Hexadecimal digits in a DID's label. A server that lost recent accounts reissues a given name with probability
+/// 10^-12.
 const LABEL_DIGITS: usize = 10;
-/// Draws before a name gets a third word, and before nothing more is tried.
+/// Attempts before adding a third word, and again before giving up.
 const DRAWS_MAX: usize = 64;
-/// Words of a handle, first and after so many draws.
+/// Words in a generated handle, initially and after [`DRAWS_MAX`] attempts.
 const WORDS: [usize; 2] = [2, 3];
 
-/// Where a server gives names: a host, and for tests on one machine a port.
+/// The domain under which names are allocated. Only `localhost` has a port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Zone {
     host: String,
     port: Option<u16>,
 }
 
-/// Why names cannot be given.
+/// Why names could not be allocated.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum NameError {
-    /// No zone.
+    /// The zone is invalid.
     #[error("{0:?} is not a valid zone: use a lowercase host name with at least two labels, or localhost with a port")]
     Zone(String),
-    /// No handle of this zone.
+    /// The handle is not valid for this zone.
     #[error(
         "{handle:?} is not a valid handle for this server: use one label of lowercase letters, digits and hyphens, \
          followed by .{zone}"
     )]
     Handle {
-        /// What was asked for.
+        /// The requested handle.
         handle: String,
         /// The zone.
         zone: String,
     },
-    /// The name was given before.
+    /// The name is or was in use.
     #[error("{0} is already taken; names of erased accounts are not reused")]
     Taken(String),
-    /// No free name was drawn.
+    /// No unused name could be generated.
     #[error("cannot generate an unused name after {DRAWS_MAX} attempts")]
     Exhausted,
 }
@@ -55,9 +55,9 @@ pub enum NameError {
 /// An account's names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Names {
-    /// Its name for good.
+    /// Its permanent DID.
     pub did: Did,
-    /// Its name for people.
+    /// Its handle.
     pub handle: Handle,
 }
 
@@ -91,12 +91,12 @@ impl FromStr for Zone {
             Some((host, port)) => (host, Some(port.parse().map_err(|_| bad())?)),
             None => (text, None),
         };
-        // Names of accounts are longer by a label: 63 bytes and a dot.
+        // Leave room for an account's label: 63 bytes and a dot.
         let sound = host.len() < 253 - LABEL_BYTES_MAX && host.split('.').all(is_label);
         let last = host.rsplit('.').next().unwrap_or_default();
         let letter = last.starts_with(|first: char| first.is_ascii_alphabetic());
         let local = host == "localhost";
-        // Only there does the protocol know ports.
+        // The protocol allows a port only for localhost.
         if !sound || !letter || local != port.is_some() || !local && !host.contains('.') || port == Some(0) {
             return Err(bad());
         }
@@ -112,11 +112,11 @@ impl fmt::Display for Zone {
 }
 
 impl Zone {
-    /// The zone in which a DID was given; `None` if this program gives no such DID.
+    /// The zone of a DID, or `None` if Highwater could not have allocated it.
     #[must_use]
     pub fn of(did: &Did) -> Option<Self> {
         let host = did.as_str().strip_prefix("did:web:")?.replace("%3A", ":");
-        // On this machine the zone itself can be an account's name.
+        // On localhost, the zone itself can be an account's DID.
         let below = if without_port(&host) == "localhost" { &host } else { host.split_once('.')?.1 };
         below.parse().ok()
     }
@@ -127,7 +127,7 @@ impl Zone {
         &self.host
     }
 
-    /// Where the server of its accounts is, for DID documents.
+    /// The PDS endpoint for DID documents.
     #[must_use]
     pub fn endpoint(&self) -> String {
         match self.port {
@@ -141,23 +141,23 @@ impl Zone {
         format!("did:web:{host}{port}").parse().ok()
     }
 
-    /// The account whose DID document a request to this host asks for, whatever port stands behind it: the account may not exist.
+    /// The DID whose document is served at this host, ignoring the port. The account may not exist.
     #[must_use]
     pub fn did_at(&self, host: &str) -> Option<Did> {
         let host = without_port(host).to_ascii_lowercase();
         let label = host.strip_suffix(&self.host).and_then(|rest| rest.strip_suffix('.'));
-        // The zone itself can be the one account of a server on this machine, which resolvers find without a name service.
+        // On localhost the zone itself can be one account's DID, which resolves without DNS.
         let alone = self.port.is_some() && host == self.host;
         (alone || label.is_some_and(is_label)).then(|| self.did_of_host(&host)).flatten()
     }
 
-    /// The handle that a request to this host asks about; no account may have it.
+    /// The handle that corresponds to this host. The account may not exist.
     #[must_use]
     pub fn handle_at(&self, host: &str) -> Option<Handle> {
         self.handle(&without_port(host).to_ascii_lowercase()).ok()
     }
 
-    /// A handle of this zone.
+    /// Parses a handle within this zone.
     /// # Errors
     /// [`NameError::Handle`].
     pub fn handle(&self, text: &str) -> Result<Handle, NameError> {
@@ -166,7 +166,7 @@ impl Zone {
         handle.ok_or_else(|| NameError::Handle { handle: text.to_owned(), zone: self.host.clone() })
     }
 
-    /// Whether a name is the zone or lies below it.
+    /// Whether a name is the zone or one of its subdomains.
     #[must_use]
     pub fn contains(&self, name: &str) -> bool {
         name.strip_suffix(&self.host).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
@@ -186,9 +186,9 @@ impl Zone {
             .is_some_and(|(label, zone)| zone == self.host && RESERVED.split(' ').any(|name| name == label))
     }
 
-    /// Names for a new account: a DID that is drawn, and the handle that is asked for, or one of words that are drawn.
+    /// Allocates a random DID, and either the requested handle or one made of random words.
     ///
-    /// `taken` says of a DID or a handle whether it was ever given, or is about to be: [`is_taken`], and what is on its way.
+    /// `taken` must report names that were ever used (see [`is_taken`]) or are reserved by pending accounts.
     /// # Errors
     /// [`NameError`].
     pub fn give(
@@ -225,14 +225,14 @@ impl Zone {
         Ok(Names { did: did.ok_or(NameError::Exhausted)?, handle })
     }
 
-    /// The zone's own name as the DID of the one account of a server on this machine.
+    /// The DID of the zone itself, if the zone is localhost.
     #[must_use]
     pub fn did_alone(&self) -> Option<Did> {
         self.did_of_host(&self.host).filter(|_| self.port.is_some())
     }
 }
 
-/// Whether a DID or a handle was ever given.
+/// Whether a DID or handle was ever allocated.
 #[must_use]
 pub fn is_taken(state: &State, name: &str) -> bool {
     state.by_did(name).is_some() || state.by_handle(name).is_some()

@@ -1,6 +1,4 @@
-//! What the log holds of one turn: one record, which applies as a whole.
-//!
-//! `docs/formats/pds.md` describes every byte.
+//! The WAL record of one transaction. `docs/formats/pds.md` describes the format.
 
 use crate::account::{Account, AccountId, Head, Position, Standing};
 use crate::frame::Kind;
@@ -21,34 +19,34 @@ const COMMITTED_SENT: u8 = 3;
 const COMMITTED_ALONE: u8 = 4;
 const COPIED: u8 = 5;
 
-/// A fact that changes the state by itself.
+/// A self-contained state change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fact {
-    /// An account was made; its names are taken for good.
+    /// An account was created. Its names are permanently taken.
     Created(Box<Account>),
-    /// An account stands elsewhere.
+    /// An account's status flags changed.
     Standing(AccountId, Standing),
-    /// An `#account` frame with this position has a number: it stands in the same record.
+    /// An `#account` event in the same record announces this status.
     Announced(AccountId, Position),
-    /// A `#sync` frame in the same record tells of the commit with this revision, which had gone without one.
+    /// A `#sync` event in the same record announces the previously unannounced commit with this revision.
     HeadSent(AccountId, Tid),
     /// An account's credentials changed.
     Credentials(AccountId, credentials::Change),
     /// An account's blobs changed.
     Blob(AccountId, blob::Change),
-    /// Every later number is above this one.
+    /// All later sequence numbers are above this one.
     Floor(u64),
-    /// A restore's course.
+    /// A restore made progress.
     Restore(Restore),
-    /// Relays have to be asked to crawl, or need not any more.
+    /// Whether relays must be asked to crawl.
     PokePending(bool),
-    /// The server started, under a number that no other start has.
+    /// The server started, with this random nonce.
     Booted(u64),
-    /// What the server signs session tokens with, as it is stored.
+    /// The secret that signs session tokens.
     SessionSecret {
         /// Whether it is encrypted.
         sealed: bool,
-        /// The secret, or what the encryption made of it.
+        /// The secret, or its ciphertext.
         secret: Bytes,
     },
     /// A named value of an account that is not part of its repository, such as preferences. Empty bytes delete it.
@@ -58,94 +56,94 @@ pub enum Fact {
 /// A step of a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Restore {
-    /// It began, under the marker's number, and fresh revisions are above this one.
+    /// The restore began.
     Begun {
-        /// The marker's number.
+        /// The restore's ID.
         id: u64,
-        /// From the marker.
+        /// New revisions must be above this one.
         rev_min: Option<Tid>,
     },
-    /// An account's frames stand in the same record.
+    /// An account was announced by events in the same record.
     Progress {
-        /// The marker's number.
+        /// The restore's ID.
         id: u64,
-        /// Whose.
+        /// The account.
         account: AccountId,
     },
-    /// It ended; only the marker is left to be removed.
+    /// The restore finished. Only the marker remains to be removed.
     Done {
-        /// The marker's number.
+        /// The restore's ID.
         id: u64,
     },
 }
 
-/// A frame with its number.
+/// A firehose event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
-    /// Its number.
+    /// Its sequence number.
     pub seq: Seq,
-    /// When it was made.
+    /// Its timestamp.
     pub at: Micros,
-    /// Whom it is about.
+    /// The account it concerns.
     pub account: AccountId,
-    /// What it is.
+    /// Its type.
     pub kind: Kind,
-    /// The message, as it is sent.
+    /// The encoded message.
     pub frame: Bytes,
-    /// Where the event lies in the record: what the server keeps of it.
+    /// The range of the record that the server stores for this event.
     pub place: Range<u32>,
 }
 
 /// A repository's new head.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Committed {
-    /// Whose.
+    /// The account.
     pub account: AccountId,
     /// The head.
     pub head: Head,
-    /// Where its new blocks lie in the record, as sections of an archive.
+    /// The range of the record that holds the new blocks, as CAR sections.
     pub place: Range<u32>,
 }
 
-/// Blocks of a repository that were written together once more.
+/// Blocks copied by compaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Copied {
-    /// Whose.
+    /// The account.
     pub account: AccountId,
-    /// Where they lie in the record, as sections of an archive.
+    /// The range of the record that holds the blocks, as CAR sections.
     pub place: Range<u32>,
-    /// With the last of them: what lies below this offset of the account's blocks is not needed any more.
+    /// Set on the last chunk, to release the account's blocks below this offset.
     pub front: Option<u64>,
 }
 
 /// A part of a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Entry {
-    /// A fact.
+    /// A state change.
     Fact(Fact),
-    /// A frame.
+    /// A firehose event.
     Event(Event),
-    /// A head.
+    /// A new head.
     Committed(Committed),
-    /// Blocks.
+    /// Blocks copied by compaction.
     Copied(Copied),
 }
 
-/// One turn, as the log holds it.
+/// A decoded WAL record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
-    /// When it was made.
+    /// Its timestamp.
     pub at: Micros,
-    /// What it consists of, in order.
+    /// Its entries, in order.
     pub entries: Vec<Entry>,
 }
 
-/// Bytes of an event that the server keeps, before the message.
+/// The size of a stored event's header.
 pub const EVENT_HEAD_BYTES: usize = 8 + 8 + 8 + 1 + 4;
 
-/// Takes an event off what the server keeps of events, or off a record.
+/// Decodes one event from a record or from the events object.
 /// # Errors
-/// If there is none.
+/// The event is truncated or corrupt.
 pub fn decode_event(input: &mut Reader) -> Result<(Seq, Micros, AccountId, Kind, Bytes), DecodeError> {
     let (seq, at, account) = (Seq(input.u64()?), Micros(input.u64()?), AccountId(input.u64()?));
     if !(1..=SEQ_MAX).contains(&seq.0) {
@@ -224,7 +222,7 @@ fn decode_fact(input: &mut Reader) -> Result<Fact, DecodeError> {
     })
 }
 
-/// Writes a record's start.
+/// Writes a record's header.
 pub(crate) fn encode_start(at: Micros, out: &mut Writer) {
     out.u16(VERSION).u64(at.0);
 }
@@ -239,7 +237,7 @@ pub(crate) fn encode_event(
     out.len() - frame.len()
 }
 
-/// Writes a head whose blocks lie in an event's message before it, at `place` in the record.
+/// Writes a head whose blocks are at `place` in the record, inside an earlier event.
 pub(crate) fn encode_sent(account: AccountId, head: &Head, place: &Range<usize>, out: &mut Writer) {
     head.encode(out.u8(COMMITTED_SENT).u64(account.0));
     out.u32(place.start as u32).u32(place.end as u32);
@@ -259,13 +257,13 @@ pub(crate) fn encode_copied(account: AccountId, front: Option<u64>, sections: &[
     out.bytes(sections);
 }
 
-/// Bytes of a record at the most: places in it are kept in 32 bits.
+/// The record size limit. Offsets within a record have 32 bits.
 pub const RECORD_BYTES_MAX: usize = 1 << 30;
 
 impl Record {
-    /// Reads a record of the log. Frames are slices of it, not copies.
+    /// Decodes a WAL record. Frames are slices of `payload`, not copies.
     /// # Errors
-    /// If it is none, or of a later version.
+    /// The record is corrupt or has an unknown version.
     pub fn decode(payload: Bytes) -> Result<Self, DecodeError> {
         if payload.len() > RECORD_BYTES_MAX {
             return Err(DecodeError::Invalid("length of a record"));
@@ -283,11 +281,11 @@ impl Record {
     }
 }
 
-/// Takes the parts of a record off it.
+/// Decodes the entries of a record.
 struct Parts {
     total: usize,
     input: Reader,
-    /// Whose the newest message with an archive is, and where it lies.
+    /// The account and range of the latest message that has a CAR file.
     archive: Option<(AccountId, Range<u32>)>,
 }
 
@@ -296,7 +294,7 @@ impl Parts {
         (self.total - self.input.remaining()) as u32
     }
 
-    /// Where bytes of this length lie that end here.
+    /// The range of `bytes`, which were just read.
     fn before(&self, bytes: &Bytes) -> Range<u32> {
         let end = self.position();
         end - bytes.len() as u32..end

@@ -46,7 +46,7 @@ impl Crawl {
     }
 }
 
-/// Whether an HTTP status says nothing lasting.
+/// Whether an HTTP status indicates a temporary failure.
 #[must_use]
 pub fn is_transient(status: u16) -> bool {
     matches!(status, 408 | 425 | 429 | 500 | 502..)
@@ -63,7 +63,7 @@ pub struct Report {
     pub accounts: Option<u64>,
 }
 
-/// What this server knows itself.
+/// This server's own observations.
 #[derive(Debug, Clone, Copy)]
 pub struct Local {
     /// The time.

@@ -1,9 +1,11 @@
-//! What a start makes of a data directory that was restored: rules R1 to R4.
+//! The steps of the first startup after a restore.
 //!
-//! The directory cannot tell a restore from a restart, so an operator leaves a marker. The start that finds it raises the floor, then
-//! tells relays of every account that has a position: `#account`, and for an active one `#sync` over a fresh commit, which makes
-//! whoever follows the specification drop what the lost run wrote. Every account's frames and the note that it is done are one record,
-//! so that a start that dies is resumed by the next one without repeating a frame or signing twice.
+//! A restored directory looks like any other, so the operator leaves a marker in it. Startup then raises the sequence
+//! floor and sends `#account` for every announced account. Active accounts also get `#sync` with a fresh commit, which
+//! makes consumers discard what the *lost run* (the server after the backup was taken) had written.
+//!
+//! Each account's events and its progress entry are one WAL record, so an interrupted restore resumes without repeating
+//! an event or signing twice.
 
 use crate::account::{Account, AccountId, Position};
 use crate::draft::{Draft, Part};
@@ -20,42 +22,43 @@ use thiserror::Error;
 
 /// The marker's name in the data directory.
 pub const MARKER_NAME: &str = "pds.restored";
-/// How far a fresh revision may lie ahead of the clock, in microseconds: relays refuse those beyond.
+/// How far a revision may be ahead of the clock before relays reject it.
 pub const REV_AHEAD_MICROS_MAX: u64 = 5 * 60 * 1_000_000;
 const DAY_MICROS: u64 = 86_400 * 1_000_000;
 /// The start of 2026, in microseconds since 1970: no directory is older.
 const OLDEST_MICROS: u64 = 1_767_225_600_000_000;
-/// What counts of the age of an empty directory, thirty years of it: a tenth of all numbers, with a clock that is decades ahead.
+/// The age limit for an empty directory. Thirty years use a tenth of all sequence numbers, even if the clock is decades
+/// ahead.
 const EMPTY_MICROS_MAX: u64 = 30 * 365 * DAY_MICROS;
-/// Bytes of a marker at the most.
+/// The size limit of a marker.
 pub const MARKER_BYTES_MAX: usize = 256;
 
-/// What an operator leaves in a restored data directory.
+/// The contents of the restore marker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Marker {
-    /// Which restore it is. `None` in a file that was made by hand: the start draws one and writes it in, before anything else.
+    /// The restore's ID. A manually created marker has none, and startup assigns one first.
     pub id: Option<u64>,
-    /// Fresh revisions are above this one, whatever the clock and a witness say.
+    /// New revisions must be above this one, regardless of the clock and witness files.
     pub rev_min: Option<Tid>,
-    /// The lost run handed out numbers up to this one, as far as its operator knows.
+    /// The highest sequence number that the operator knows the lost run issued.
     pub seq_min: Option<u64>,
 }
 
-/// A marker that says nothing.
+/// A malformed restore marker.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error(
     "{MARKER_NAME} has an invalid or repeated line {line:?} (expected `id=`, `min_rev=` or `min_seq=`); nothing was \
      sent. Run `highwater pds mark-restored` again, or remove the file if this directory was not restored"
 )]
 pub struct MarkerError {
-    /// What was found.
+    /// The offending line.
     pub line: String,
 }
 
 impl Marker {
-    /// Reads a marker. An empty file is a new restore.
+    /// Parses a marker. An empty file is valid and starts a new restore.
     /// # Errors
-    /// [`MarkerError`] for anything else that is no marker.
+    /// [`MarkerError`].
     pub fn parse(bytes: &[u8]) -> Result<Self, MarkerError> {
         let bad = |line: &str| MarkerError { line: line.chars().take(80).collect() };
         let text = std::str::from_utf8(bytes.get(..=MARKER_BYTES_MAX).unwrap_or(bytes));
@@ -82,19 +85,19 @@ impl Marker {
     }
 }
 
-/// Sixteen hexadecimal digits in lower case: one restore has one spelling.
+/// Parses exactly sixteen lowercase hexadecimal digits, so that each ID has one spelling.
 fn parse_id(digits: &str) -> Option<u64> {
     let plain = digits.len() == 16 && digits.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
     u64::from_str_radix(digits, 16).ok().filter(|_| plain)
 }
 
-/// A number of the stream, without a sign and without zeros before it.
+/// Parses a sequence number without a sign or leading zeros.
 #[must_use]
 pub fn parse_seq(digits: &str) -> Option<u64> {
     digits.parse().ok().filter(|seq: &u64| *seq <= SEQ_MAX && seq.to_string() == digits)
 }
 
-/// As it is written.
+/// Formats the marker file.
 impl fmt::Display for Marker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(id) = self.id {
@@ -107,23 +110,23 @@ impl fmt::Display for Marker {
     }
 }
 
-/// What is known of the runs that are lost, beside what the directory holds.
+/// What is known about lost runs from outside the directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Lost {
-    /// Numbers up to this one were handed out; 0 if nobody knows.
+    /// The highest sequence number known to have been issued, or 0.
     pub seq: u64,
-    /// Revisions up to this one were made.
+    /// The highest revision known to have been issued.
     pub rev: Option<Tid>,
-    /// Whether somebody outside of the directory spoke of numbers. Without it a raise covers the run that was copied and runs that
-    /// began with this copy, and none that began with another one, or that was told.
+    /// Whether any outside source gave a sequence number. Without one, the new floor covers only the backed-up run and
+    /// earlier restores of this same backup that also had no such source.
     pub is_told: bool,
 }
 
 impl Lost {
-    /// What the operator's marker and witnesses say. A revision that the operator names counts alone: a lost run whose clock was ahead
-    /// made revisions that nobody can go above. Numbers count in any case.
+    /// Combines the marker and the witness files. Sequence numbers from all sources count. The marker's revision
+    /// overrides the witnesses', because a lost run with a fast clock may have issued revisions too high to exceed.
     ///
-    /// A witness that lies in the data directory comes back with a copy of all of it, and tells something only if it is ahead.
+    /// The witness in the data directory may have been restored with it, so it is informative only if it is ahead.
     #[must_use]
     pub fn new(state: &State, marker: &Marker, outside: Option<Witness>, beside: Option<Witness>) -> Self {
         let ceiling = state.sequence.ceiling();
@@ -136,7 +139,7 @@ impl Lost {
     }
 }
 
-/// Why a restore stops. Nothing was sent for the account that it stopped at, the marker stays, and the next start goes on there.
+/// Why a restore stopped. Nothing was sent for the current account, and the next startup resumes with it.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum RestoreError {
     /// The next fresh revision would be refused by relays.
@@ -148,61 +151,60 @@ pub enum RestoreError {
     ClockBehind {
         /// The account.
         did: String,
-        /// By how much.
+        /// How far ahead of the clock the revision would be.
         ahead_seconds: u64,
     },
-    /// The revision that fresh ones must be above is one that relays refuse.
+    /// The minimum revision is so far ahead that relays would reject it.
     #[error(
         "the minimum revision is {ahead_seconds} s ahead of the clock, and relays reject revisions more than five \
          minutes ahead; set the clock, or run `highwater pds mark-restored` with an earlier --min-rev, then restart"
     )]
     RevAhead {
-        /// By how much.
+        /// How far ahead of the clock it is.
         ahead_seconds: u64,
     },
-    /// The copy is older than any that somebody keeps, or the clock is wrong.
+    /// The backup is implausibly old, or the clock is wrong.
     #[error(
         "the backup is {days} days old, too old to estimate safe sequence numbers; set the clock if it is wrong, or \
          run `highwater pds mark-restored --min-seq` with a relay's highest number, then restart"
     )]
     Age {
-        /// How old it is.
+        /// The backup's age.
         days: u64,
     },
-    /// There are not enough numbers left.
+    /// Too few sequence numbers remain.
     #[error("the restore cannot raise the firehose sequence floor: {0}")]
     Exhausted(#[from] Exhausted),
 }
 
-/// What a start that finds a marker does.
+/// What startup does when it finds a marker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Plan {
-    /// The restore is new: this floor and the restore's beginning are stored, and the floor copied beside the log, before any frame is
-    /// numbered.
+    /// Begin a new restore. The floor must be logged and written to the floor file before any event is numbered.
     Begin {
-        /// The floor.
+        /// The new sequence floor.
         floor: u64,
-        /// Fresh revisions are above this one.
+        /// New revisions must be above this one.
         rev_min: Option<Tid>,
     },
-    /// It began before: go on with the accounts that are left.
+    /// Continue an interrupted restore with the remaining accounts.
     Resume,
-    /// It ended before: only remove the marker.
+    /// The restore has finished. Only remove the marker.
     AlreadyDone,
 }
 
 impl Plan {
-    /// What to do about a marker with this number.
+    /// Plans the restore for the marker with this ID.
     /// # Errors
-    /// [`RestoreError`] if the clock or the numbers do not allow it; nothing was begun then.
+    /// [`RestoreError`] if the clock or the remaining numbers do not allow it. Nothing has been changed.
     pub fn new(state: &State, id: u64, lost: Lost, now: Micros) -> Result<Self, RestoreError> {
         let known = state.restore.as_ref().filter(|restore| restore.id == id);
         if known.is_some_and(|restore| restore.done) {
             return Ok(Self::AlreadyDone);
         }
-        // An operator who marks the directory anew may lower what an earlier marker asked for.
+        // A new marker may lower the minimum revision that an earlier one set.
         let rev_min = known.map_or(lost.rev, |restore| restore.rev_min);
-        // Whoever is locked now gets a fresh revision later, and every account that is made.
+        // Check even if no account is active, because locked and future accounts also get revisions above `rev_min`.
         let ahead = rev_min.map_or(0, |rev| rev.micros().saturating_sub(now.0));
         if ahead > REV_AHEAD_MICROS_MAX {
             return Err(RestoreError::RevAhead { ahead_seconds: ahead / 1_000_000 });
@@ -214,7 +216,7 @@ impl Plan {
             return Ok(Self::Resume);
         }
         if state.newest == Micros::default() {
-            // Nothing was ever stored, and a copy of nothing may be put back twice, too: it is as old as it can be.
+            // An empty backup can be restored twice too. It has no timestamp, so assume the greatest possible age.
             let passed = now.0.saturating_sub(OLDEST_MICROS).min(EMPTY_MICROS_MAX);
             return Ok(Self::Begin { floor: state.sequence.raised(lost.seq, passed)?, rev_min });
         }
@@ -235,14 +237,14 @@ fn check_rev(account: &Account, rev: Tid, now: Micros) -> Result<(), RestoreErro
     Ok(())
 }
 
-/// The restore's beginning. Stored, and the floor copied beside the log, before anything else.
+/// The first transaction of a restore. It must be durable, and the floor file written, before any other.
 #[must_use]
 pub fn begin(id: u64, floor: u64, rev_min: Option<Tid>, at: Micros) -> Draft {
     let floor = if active(Bug::KeepFloor) { 0 } else { floor };
     Draft::new(at).fact(Fact::Floor(floor)).fact(Fact::Restore(Restore::Begun { id, rev_min }))
 }
 
-/// Accounts that are left to do, by DID: those that have a position, were not decommissioned, and are not done.
+/// The accounts still to announce, in DID order. Unannounced and decommissioned accounts are excluded.
 pub fn left(state: &State, id: u64) -> impl Iterator<Item = &Account> {
     let progress = state.restore.as_ref().filter(|restore| restore.id == id).map(|restore| &restore.progress);
     state.by_did_order().filter(move |account| {
@@ -251,10 +253,10 @@ pub fn left(state: &State, id: u64) -> impl Iterator<Item = &Account> {
     })
 }
 
-/// What relays are told of an account: `#account`, whatever they were told before, because that came from the lost run; and of an active
-/// one `#sync` over a fresh commit.
+/// Builds an account's restore events. `#account` is always sent, because the lost run may have announced anything. An
+/// active account also gets `#sync` with a fresh commit.
 ///
-/// `signer` must have the state's `rev_min`. `None` for an account without a position.
+/// `signer` must have the state's `rev_min`. Returns `None` for an unannounced account.
 /// # Errors
 /// [`RestoreError::ClockBehind`].
 pub fn account(account: &Account, id: u64, signer: &Signer, at: Micros) -> Result<Option<Draft>, RestoreError> {
@@ -287,16 +289,17 @@ pub fn supersede(account: &Account, signer: &Signer, at: Micros) -> Draft {
     Draft::new(at).part(Part::Alone { account: account.id, head, sections })
 }
 
-/// The restore's end: what is left is to remove the marker, and to have relays crawl. Rule A2 goes before it.
+/// The last transaction of a restore, logged after all unannounced changes are sent. It remains to remove the marker
+/// and request a crawl.
 #[must_use]
 pub fn done(id: u64, at: Micros) -> Draft {
     Draft::new(at).fact(Fact::Restore(Restore::Done { id })).fact(Fact::PokePending(true))
 }
 
-/// An account that a restore announced as active. One that was erased after the copy was made is among them: only its operator knows.
+/// An account that a restore announced as active. Only the operator knows whether it was erased after the backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Announced {
-    /// Its number.
+    /// Its ID.
     pub account: AccountId,
     /// Its DID.
     pub did: String,
@@ -308,7 +311,7 @@ pub struct Announced {
     pub rev: Tid,
 }
 
-/// The rows of a restore's report, by DID: what an operator goes through for accounts that had been erased.
+/// The rows of the restore report, in DID order. The operator checks them for accounts that had been erased.
 #[must_use]
 pub fn report(state: &State) -> Vec<Announced> {
     let Some(restore) = &state.restore else { return Vec::new() };

@@ -1,13 +1,14 @@
-//! The numbers of the stream: each is used once, and a restore leaves room above those of the lost run.
+//! Firehose sequence numbers. None is reused, and a restore skips past those that the lost run may have issued.
 //!
-//! A frame is seen after it is durable, so the next number follows from the newest durable one; nothing is reserved ahead.
+//! An event is visible only once durable, so numbering continues from the last durable event and nothing is reserved
+//! ahead.
 
 use highwater_base::codec::{DecodeError, Reader, Writer};
 use std::collections::BTreeMap;
 use std::fmt;
 use thiserror::Error;
 
-/// A frame's number, from 1.
+/// A firehose sequence number, starting at 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Seq(pub u64);
 
@@ -17,37 +18,36 @@ impl fmt::Display for Seq {
     }
 }
 
-/// The largest number: what every consumer's integers hold.
+/// The largest sequence number. Every consumer's integer type can hold it.
 pub const SEQ_MAX: u64 = (1 << 53) - 1;
-/// By how much a restore raises the floor: more than a server hands out in the thirty days for which a copy is kept, at
-/// 385,000 a second.
+/// How far a restore raises the floor. This exceeds thirty days (a backup's lifetime) of 385,000 events per second.
 pub const RESTORE_RAISE: u64 = 1_000_000_000_000;
-/// Microseconds since a copy was made that count in a raise, three years of them: a hundredth of all numbers. A clock that is decades
-/// ahead does not use them up.
+/// The greatest backup age that is added to the floor. Three years use a hundredth of all numbers, so a clock that is
+/// decades ahead cannot exhaust them.
 pub const PASSED_MICROS_MAX: u64 = 3 * 365 * 86_400 * SECOND_MICROS;
 
 const SECOND_MICROS: u64 = 1_000_000;
 
-/// There is no number any more.
+/// Sequence numbers are exhausted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("the next sequence number, {0}, exceeds the maximum of 2^53 - 1")]
 pub struct Exhausted(pub u64);
 
-/// What was handed out.
+/// The sequence number allocator.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Sequence {
-    /// Every later number is above it.
+    /// All later numbers are above this one.
     pub floor: u64,
-    /// The newest number that is durable.
+    /// The highest durable number.
     pub durable: u64,
-    /// The highest number that was handed to the log in this run; it may not have arrived.
+    /// The highest number assigned in this run. It may not be durable.
     handed: u64,
-    /// Ranges that no frame has a number in, each from behind its first to its second number: what a raise of the floor left.
+    /// Unused ranges left by raising the floor, as exclusive start and inclusive end.
     gaps: BTreeMap<u64, u64>,
 }
 
 impl Sequence {
-    /// The next number, handed out.
+    /// Assigns the next number.
     /// # Errors
     /// [`Exhausted`].
     pub fn take(&mut self) -> Result<Seq, Exhausted> {
@@ -59,7 +59,7 @@ impl Sequence {
         Ok(Seq(next))
     }
 
-    /// Takes note that numbers up to this one are not to be handed out any more.
+    /// Skips all numbers up to `seq`.
     pub(crate) fn pass(&mut self, seq: u64) {
         self.handed = self.handed.max(seq);
     }
@@ -68,19 +68,18 @@ impl Sequence {
         self.floor.max(self.durable).max(self.handed)
     }
 
-    /// The highest number that could have been handed out to somebody who saw it.
+    /// The highest number that a subscriber could have seen.
     #[must_use]
     pub fn ceiling(&self) -> u64 {
         self.floor.max(self.durable)
     }
 
-    /// Where a restore's raise leads: above everything that is known to have been handed out, here or by a lost run of which something
-    /// outside tells (`known`, 0 without it), so many microseconds after the newest record of what was restored.
+    /// Computes the floor after a restore. `known` is the highest number reported from outside the directory, or 0, and
+    /// `micros_since` is the backup's age.
     ///
-    /// One copy may be put back twice, and nothing in it tells of the run that began with the first time: its numbers began
-    /// [`RESTORE_RAISE`] above the copy, too. What passed since the copy was made, in microseconds, is more numbers than that run can
-    /// have handed out. Whole seconds of it count: it is the margin, and no clock. That covers the run that was copied and
-    /// those that began with this copy; of one that began with another copy, or above a number that was known, only what is known tells.
+    /// A backup restored twice has no record of the first restore, whose numbers also began [`RESTORE_RAISE`] above it.
+    /// Adding the age in microseconds, rounded down to whole seconds, skips more numbers than that run could have
+    /// issued. A run that began from another backup, or above a `known` number, is covered only by `known`.
     /// # Errors
     /// [`Exhausted`] if no number would be left.
     pub fn raised(&self, known: u64, micros_since: u64) -> Result<u64, Exhausted> {
@@ -89,12 +88,12 @@ impl Sequence {
         if floor < SEQ_MAX { Ok(floor) } else { Err(Exhausted(floor)) }
     }
 
-    /// Takes note that a frame is durable.
+    /// Records that an event is durable.
     pub fn note(&mut self, seq: Seq) {
         self.durable = self.durable.max(seq.0);
     }
 
-    /// Raises the floor. What lies between is a gap.
+    /// Raises the floor, and records the skipped range as a gap.
     pub fn raise(&mut self, floor: u64) {
         let below = self.ceiling();
         if floor > below {
@@ -103,19 +102,19 @@ impl Sequence {
         }
     }
 
-    /// The end of the gap that a cursor lies in, if it lies in one: above the last number before it, and below or at its end.
+    /// The end of the gap that contains `cursor`, if any.
     #[must_use]
     pub fn gap(&self, cursor: u64) -> Option<u64> {
         let (below, end) = self.gaps.range(..cursor).next_back()?;
         (cursor > *below && cursor <= *end).then_some(*end)
     }
 
-    /// Ranges that no frame has a number in, in order: each lies above its first number, and reaches up to its second.
+    /// The gaps in order, as exclusive start and inclusive end.
     pub fn gaps(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
         self.gaps.iter().map(|(below, end)| (*below, *end))
     }
 
-    /// Forgets gaps that end below the oldest number that is kept.
+    /// Drops gaps that end before the oldest retained event.
     pub fn forget_gaps(&mut self, oldest: u64) {
         self.gaps.retain(|_, end| *end >= oldest);
     }
@@ -135,7 +134,7 @@ impl Sequence {
         let (mut gaps, mut last) = (BTreeMap::new(), 0);
         for _ in 0..input.u32()? {
             let (below, end) = (input.u64()?, input.u64()?);
-            // In order and apart, though one may begin where another ends; none reaches above the floor that left it.
+            // Gaps must be ordered, must not overlap, and must end at or below the floor.
             if below < last || below >= end || end > floor {
                 return Err(DecodeError::Invalid("gap"));
             }

@@ -1,4 +1,4 @@
-//! Everything, as the log made it.
+//! The PDS state, built by applying WAL records.
 
 use crate::account::{Account, AccountId, Extent};
 use crate::blob::{Blobs, Change, Usage};
@@ -18,25 +18,25 @@ use thiserror::Error;
 /// The version of the stored state.
 const VERSION: u16 = 1;
 
-/// How far a restore has come.
+/// The progress of a restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Restoring {
-    /// The marker's number.
+    /// The restore's ID.
     pub id: u64,
-    /// When it began: frames of it are kept as long as any.
+    /// When it began. Its events are kept for the full retention period.
     pub begun: Micros,
-    /// Fresh revisions are above this one.
+    /// New revisions must be above this one.
     pub rev_min: Option<Tid>,
-    /// Accounts whose frames are durable.
+    /// Accounts whose restore events are durable.
     pub progress: BTreeSet<AccountId>,
-    /// Whether it ended.
+    /// Whether it has finished.
     pub done: bool,
 }
 
-/// What the server remembers.
+/// The durable state of a PDS.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct State {
-    /// Accounts, erased ones included: their names are never given again.
+    /// All accounts. Erased ones stay, so that their names are not reused.
     pub accounts: BTreeMap<AccountId, Account>,
     /// Their blobs.
     pub blobs: BTreeMap<AccountId, Blobs>,
@@ -47,69 +47,69 @@ pub struct State {
     dids: BTreeMap<String, AccountId>,
     /// Accounts by their handles.
     handles: BTreeMap<String, AccountId>,
-    /// Numbers.
+    /// Sequence numbers.
     pub sequence: Sequence,
-    /// Frames.
+    /// The index of retained events.
     pub events: Events,
     /// The newest restore.
     pub restore: Option<Restoring>,
-    /// Relays have to be asked to crawl.
+    /// Whether relays must be asked to crawl.
     pub poke_pending: bool,
-    /// The newest start's number.
+    /// The nonce of the latest startup.
     pub boot_nonce: u64,
-    /// That of the start before it.
+    /// The nonce of the startup before that.
     pub boot_nonce_before: u64,
-    /// What session tokens are signed with: whether it is encrypted, and the bytes.
+    /// The secret that signs session tokens: whether it is encrypted, and its bytes.
     pub session_secret: Option<(bool, Bytes)>,
-    /// The newest record's time.
+    /// The timestamp of the latest record.
     pub newest: Micros,
-    /// Rows that changed since they were stored.
+    /// Rows changed since the last checkpoint.
     changed: BTreeSet<AccountId>,
-    /// Blob lists that changed since they were stored.
+    /// Blob lists changed since the last checkpoint.
     blobs_changed: BTreeSet<AccountId>,
 }
 
-/// What a record means for what is stored.
+/// A store operation that results from applying a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// A part of the record is an event, at an offset of the object of events.
+    /// Append part of the record to the events object.
     EventKept {
-        /// Where it goes, in bytes.
+        /// The destination offset.
         offset: u64,
-        /// Where it lies in the record.
+        /// The source range in the record.
         place: Range<u32>,
     },
-    /// A part of the record is blocks, at an offset of the account's object of blocks.
+    /// Append part of the record to an account's blocks.
     BlocksKept {
-        /// Whose.
+        /// The account.
         account: AccountId,
-        /// Where they go, in bytes.
+        /// The destination offset.
         offset: u64,
-        /// Where they lie in the record.
+        /// The source range in the record.
         place: Range<u32>,
     },
-    /// Blocks of an account below an offset are not needed any more.
+    /// Release an account's blocks below an offset.
     BlocksReleased {
-        /// Whose.
+        /// The account.
         account: AccountId,
-        /// In bytes.
+        /// The new start offset.
         front: u64,
     },
-    /// A blob is not needed any more. When a log is replayed, a later record may bring it back: its file goes only if the account does
-    /// not hold it once everything was applied.
+    /// A blob's file can be deleted. During replay a later record may add the blob again, so check only after all
+    /// records are applied.
     BlobRemoved(AccountId, highwater_repo::Cid),
 }
 
-/// Rows and lists that have to be stored, encoded.
+/// The encoded rows and blob lists that a checkpoint must store.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Changed {
     /// Rows.
     pub rows: Vec<(AccountId, Bytes)>,
-    /// Lists of blobs; none is left of an erased account.
+    /// Blob lists. An erased account has `None`.
     pub blobs: Vec<(AccountId, Option<Bytes>)>,
 }
 
-/// A record that contradicts what was there before it.
+/// A record that is inconsistent with the state.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("a WAL record is inconsistent with the PDS state: {0}")]
 pub struct Contradiction(pub String);
@@ -138,15 +138,15 @@ impl State {
         self.dids.values().filter_map(|id| self.accounts.get(id))
     }
 
-    /// Fresh revisions are above this one: what the lost run of the newest restore may have minted, as far as its operator knew. An
-    /// account that was locked during the restore gets its fresh commit later.
+    /// The minimum for new revisions, set by the latest restore. It stays in force because an account that was locked
+    /// during the restore gets its fresh commit later.
     #[must_use]
     pub fn rev_min(&self) -> Option<Tid> {
         self.restore.as_ref().and_then(|restore| restore.rev_min)
     }
 
-    /// Gives up events that are older than `window_seconds` or beyond `bytes_max`, but none of a restore that is younger than that.
-    /// Returns the offset below which no events are kept, if it moved.
+    /// Expires events older than `window_seconds` or beyond `bytes_max`. Events of a restore within the window are kept
+    /// regardless of size. Returns the new start offset, if it moved.
     pub fn expire(&mut self, now: Micros, window_seconds: u64, bytes_max: u64) -> Option<u64> {
         let before = Micros(now.0.saturating_sub(window_seconds.saturating_mul(1_000_000)));
         let restored = self.restore.as_ref().map(|restore| restore.begun).filter(|begun| *begun > before);
@@ -157,21 +157,21 @@ impl State {
         moved
     }
 
-    /// An account by whichever name somebody gave: its DID, letter by letter, or its handle, whose case does not matter.
+    /// Finds an account by its exact DID or its case-insensitive handle.
     #[must_use]
     pub fn named(&self, name: &str) -> Option<&Account> {
         self.by_did(name).or_else(|| self.by_handle(&name.to_ascii_lowercase()))
     }
 
-    /// The number of the next account.
+    /// The ID of the next account.
     #[must_use]
     pub fn next_account(&self) -> AccountId {
         AccountId(self.accounts.keys().next_back().map_or(1, |id| id.0 + 1))
     }
 
-    /// Applies a record. Returns what it means for what is stored, in order.
+    /// Applies a record and returns the store operations, in order.
     /// # Errors
-    /// [`Contradiction`]; the state is then of no use.
+    /// [`Contradiction`]. The state must then be discarded.
     pub fn apply(&mut self, record: &Record) -> Result<Vec<Effect>, Contradiction> {
         self.newest = self.newest.max(record.at);
         let (mut effects, mut told) = (Vec::new(), None);
@@ -238,7 +238,7 @@ impl State {
         Ok(())
     }
 
-    /// The row of an account that is about to change.
+    /// Returns a row for modification, and marks it as changed.
     fn account(&mut self, id: AccountId) -> Result<&mut Account, Contradiction> {
         self.changed.insert(id);
         self.accounts.get_mut(&id).ok_or_else(|| Contradiction(format!("unknown account {}", id.0)))
@@ -270,7 +270,7 @@ impl State {
             return Err(Contradiction(format!("unknown account {}", id.0)));
         };
         if account.standing.erased {
-            // An upload that was under way.
+            // The upload was in progress when the account was erased.
             if let Change::Uploaded { cid, .. } = change {
                 effects.push(Effect::BlobRemoved(id, *cid));
             }
@@ -311,7 +311,7 @@ impl State {
     fn copy(&mut self, copied: &Copied, effects: &mut Vec<Effect>) -> Result<(), Contradiction> {
         let account = self.account(copied.account)?;
         effects.push(keep(copied.account, &mut account.blocks, &copied.place));
-        // An erasure that came in between gave everything up already, and the copy goes the same way.
+        // If the account was erased during the compaction, release the copied blocks too.
         let front = if account.standing.erased { Some(account.blocks.end) } else { copied.front };
         if let Some(front) = front.filter(|front| *front > account.blocks.front) {
             if front > account.blocks.end {
@@ -359,7 +359,7 @@ impl State {
         Changed { rows, blobs: lists.collect() }
     }
 
-    /// Everything but rows and blob lists.
+    /// Encodes everything except rows and blob lists.
     #[must_use]
     pub fn encode_rest(&self) -> Bytes {
         let mut out = Writer::new();
@@ -382,9 +382,9 @@ impl State {
         out.into_vec().into()
     }
 
-    /// The state that was stored; rows and blob lists follow with [`Self::load_row`] and [`Self::load_blobs`].
+    /// Decodes the result of [`Self::encode_rest`]. Follow with [`Self::load_row`] and [`Self::load_blobs`].
     /// # Errors
-    /// If these bytes are none, or of a later version.
+    /// The bytes are corrupt or have an unknown version.
     pub fn decode_rest(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut input = Reader::new(bytes);
         match input.u16()? {
@@ -411,9 +411,9 @@ impl State {
         })
     }
 
-    /// Takes in a stored row. Returns whose it is.
+    /// Loads a stored row and returns its account ID.
     /// # Errors
-    /// If it is none, or names in it are those of another row.
+    /// The row is corrupt or duplicates another row's names.
     pub fn load_row(&mut self, row: Bytes) -> Result<AccountId, DecodeError> {
         let mut input = Reader::new(row);
         let account = Account::decode(&mut input)?;
@@ -426,9 +426,9 @@ impl State {
         Ok(id)
     }
 
-    /// Takes in a stored list of blobs.
+    /// Loads a stored blob list.
     /// # Errors
-    /// If it is none.
+    /// The list is corrupt.
     pub fn load_blobs(&mut self, account: AccountId, list: Bytes) -> Result<(), DecodeError> {
         let mut input = Reader::new(list);
         let blobs = Blobs::decode(&mut input)?;
@@ -439,7 +439,7 @@ impl State {
     }
 }
 
-/// What relays were told stands beside the frame that tells them.
+/// Checks that an announcement fact follows the event that it describes.
 fn check_told(fact: &Fact, told: Option<(Kind, AccountId)>) -> Result<(), Contradiction> {
     let needed = match fact {
         Fact::Announced(account, _) => Some((Kind::Account, *account)),
@@ -466,7 +466,7 @@ fn decode_restoring(input: &mut Reader) -> Result<Restoring, DecodeError> {
     Ok(Restoring { id, begun, rev_min, progress, done })
 }
 
-/// Takes note of blocks behind the others.
+/// Extends an account's block range, and returns the matching store operation.
 fn keep(account: AccountId, blocks: &mut Extent, place: &Range<u32>) -> Effect {
     let offset = blocks.keep(u64::from(place.end - place.start));
     Effect::BlocksKept { account, offset, place: place.clone() }

@@ -1,4 +1,4 @@
-//! The clock's readings, and how the protocol writes them.
+//! Timestamps and their AT Protocol format.
 
 use chrono::{DateTime, SecondsFormat, Utc};
 use std::fmt;
@@ -8,20 +8,20 @@ use std::fmt;
 pub struct Micros(pub u64);
 
 impl Micros {
-    /// So many seconds later.
+    /// Adds seconds, saturating.
     #[must_use]
     pub fn plus_seconds(self, seconds: u64) -> Self {
         Self(self.0.saturating_add(seconds.saturating_mul(1_000_000)))
     }
 
-    /// How many seconds lie between an earlier reading and this one; none if it is not earlier.
+    /// Whole seconds since `earlier`, or 0 if it is later.
     #[must_use]
     pub fn seconds_since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0) / 1_000_000
     }
 }
 
-/// As the protocol's datetime: `2026-01-31T12:00:00.000Z`, in milliseconds.
+/// Formats as an AT Protocol datetime with milliseconds, such as `2026-01-31T12:00:00.000Z`.
 impl fmt::Display for Micros {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let time = DateTime::from_timestamp_millis((self.0 / 1_000) as i64).unwrap_or(DateTime::<Utc>::MAX_UTC);

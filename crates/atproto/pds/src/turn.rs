@@ -1,4 +1,4 @@
-//! What a turn of an account hands over: a write, a repository that is set to a state, and what relays have yet to hear.
+//! Builds an account's transactions: commits, fresh commits, and events that relays have missed.
 
 use crate::account::{Account, Position};
 use crate::blob;
@@ -14,12 +14,12 @@ use highwater_repo::write::{OPERATIONS_MAX, Prepared, RECORD_BYTES_MAX};
 use highwater_repo::{Cid, Commit, Tid, Tree, car, write};
 use thiserror::Error;
 
-/// Bytes of a `#commit` besides its archive and its operations at the most: a DID of 2,048, and keys, numbers and links.
+/// The most bytes in a `#commit` apart from its CAR file and operations: a 2,048-byte DID, keys, numbers and links.
 const REST_BYTES_MAX: usize = 4_096;
-/// Bytes of an operation besides its key at the most: two links, and names.
+/// The most bytes in an operation apart from its path: two links and the field names.
 const OPERATION_BYTES_MAX: usize = 128;
 
-// Whatever passes the checks of a write fits a frame, so that no signed commit is ever refused for its frame.
+// Every valid write fits in a frame, so a signed commit is never rejected for its frame size.
 const _: () = assert!(
     write::COMMIT_BLOCKS_BYTES_MAX
         + OPERATIONS_MAX * (highwater_repo::mst::KEY_BYTES_MAX + OPERATION_BYTES_MAX)
@@ -28,52 +28,52 @@ const _: () = assert!(
 );
 const _: () = assert!(RECORD_BYTES_MAX < write::COMMIT_BLOCKS_BYTES_MAX);
 
-/// Why a turn makes nothing. Nothing changed.
+/// Why a transaction was rejected. Nothing changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum Refused {
-    /// Relays are not told of the account yet.
+    /// The account has not been activated.
     #[error("the account was not activated")]
     NotActivated,
-    /// It stands where it may not write.
+    /// The account's status forbids writes.
     #[error("the account is {}", .0.as_str())]
     Inactive(crate::account::Status),
     /// It was erased.
     #[error("the account was erased; its DID and handle cannot be reused")]
     Erased,
-    /// It was handed to another host or retired.
+    /// It moved to another host or was retired.
     #[error("the account was decommissioned")]
     Decommissioned,
     /// The account has a newer commit by now.
     #[error("the commit's revision {0} is not newer than the account's latest; retry the write")]
     Stale(Tid),
-    /// The commit's block is needed, and was not given, or is another one.
+    /// The latest commit's block is required, but is missing or wrong.
     #[error("the block {0} of the account's newest commit is missing")]
     HeadBlock(Cid),
-    /// The message would be longer than relays take.
+    /// The message would exceed the relays' size limit.
     #[error("the firehose event would be {0} bytes, over the limit of {FRAME_BYTES_MAX}; write less at once")]
     FrameTooLarge(usize),
 }
 
-/// What signs an account's commits, and numbers them.
+/// Signs an account's commits and chooses their revisions.
 #[derive(Debug, Clone, Copy)]
 pub struct Signer<'a> {
     /// The account's key.
     pub key: &'a SigningKey,
-    /// What tells this server's clock from others, in ten bits.
+    /// The 10-bit TID clock ID.
     pub clock_id: u16,
     /// Every revision is above this one: [`crate::State::rev_min`].
     pub rev_min: Option<Tid>,
 }
 
 impl Signer<'_> {
-    /// The revision of an account's next commit: the clock's, but above its newest one and above what a lost run minted.
+    /// The next revision: the current time, raised above the account's latest revision and `rev_min` if necessary.
     #[must_use]
     pub fn rev(&self, account: &Account, at: Micros) -> Tid {
         let newest = account.head.map(|head| head.rev);
         Tid::after(newest.max(self.rev_min), at.0, self.clock_id)
     }
 
-    /// A commit over the data that the account has. `None` if it has none yet.
+    /// Signs a fresh commit: the same data at a new revision. Returns `None` if the account has no commit yet.
     #[must_use]
     pub fn fresh(&self, account: &Account, at: Micros) -> Option<Fresh> {
         let head = account.head?;
@@ -81,7 +81,7 @@ impl Signer<'_> {
         Some(commit::fresh(account.did.clone(), rev, head.data, self.key))
     }
 
-    /// The first commit of an account, over no records.
+    /// Signs an account's first commit, with an empty tree.
     #[must_use]
     pub fn genesis(&self, account: &Account, at: Micros) -> Prepared {
         let mut tree = Tree::new();
@@ -99,14 +99,15 @@ impl Signer<'_> {
     }
 }
 
-/// An ordinary write: a `#commit`, and before it whatever relays have yet to hear of the account.
+/// Builds the transaction for a write: a `#commit`, preceded by any events that relays have missed.
 ///
-/// In an account of which relays hear with its first write, these are `#identity`, `#account`, and `#sync` of the state that the
-/// write builds on; after a change that found no room for its frames, those frames. For that the block of the newest commit is
-/// needed whenever [`Account::head_untold`] names one.
+/// For an account announced on its first write, those are `#identity`, `#account` and a `#sync` of the previous state.
+/// After a status change whose events did not fit, they are that change's events. `head_block` is required if
+/// [`Account::head_untold`] returns a commit.
+///
+/// Source: atproto sync specification; lexicon `com.atproto.sync.subscribeRepos`, `commit`.
 /// # Errors
 /// [`Refused`].
-/// Source: atproto sync specification; lexicon `com.atproto.sync.subscribeRepos`, `commit`.
 pub fn commit(
     account: &Account,
     prepared: &Prepared,
@@ -128,9 +129,9 @@ pub fn commit(
     Ok(draft)
 }
 
-/// Whether an account may write now.
+/// Checks that an account may write.
 /// # Errors
-/// Why not.
+/// The status that prevents it.
 pub fn may_write(account: &Account) -> Result<(), Refused> {
     match account.standing {
         standing if standing.may_write() => Ok(()),
@@ -143,7 +144,7 @@ pub fn may_write(account: &Account) -> Result<(), Refused> {
     }
 }
 
-/// With the first write of an account of which relays did not hear until then.
+/// Adds `#identity` if this is the first write of an account whose announcement was deferred.
 fn begin_telling(draft: Draft, account: &Account) -> Draft {
     if !account.standing.until_first_write {
         return draft;
@@ -153,7 +154,7 @@ fn begin_telling(draft: Draft, account: &Account) -> Draft {
     draft.fact(Fact::Standing(account.id, standing)).frame(account.id, identity)
 }
 
-/// What relays have yet to hear of an account that is active.
+/// Adds the events that relays have missed for an active account.
 pub(crate) fn catch_up(mut draft: Draft, account: &Account, head_block: Option<&Bytes>) -> Result<Draft, Refused> {
     if account.announced != Some(Position::Active) {
         draft = tell_position(draft, account, Position::Active);
@@ -164,14 +165,14 @@ pub(crate) fn catch_up(mut draft: Draft, account: &Account, head_block: Option<&
     }
 }
 
-/// `#account`; from then on it counts as announced.
+/// Adds `#account`, and records the status as announced.
 pub(crate) fn tell_position(draft: Draft, account: &Account, position: Position) -> Draft {
     let frame = frame::account(&account.did, position, draft.at);
     let draft = draft.frame(account.id, frame);
     if active(Bug::ForgetAnnounced) { draft } else { draft.fact(Fact::Announced(account.id, position)) }
 }
 
-/// `#sync` of the head that an account has. Nothing is signed.
+/// Adds `#sync` for the existing head. Nothing is signed.
 pub(crate) fn tell_head(draft: Draft, account: &Account, commit: Cid, block: Option<&Bytes>) -> Result<Draft, Refused> {
     let head = account.head.filter(|head| head.commit == commit).ok_or(Refused::HeadBlock(commit))?;
     let block = block.filter(|block| commit.names(block)).ok_or(Refused::HeadBlock(commit))?;
@@ -180,14 +181,14 @@ pub(crate) fn tell_head(draft: Draft, account: &Account, commit: Cid, block: Opt
     Ok(if head.sent { draft } else { draft.fact(Fact::HeadSent(account.id, head.rev)) })
 }
 
-/// `#sync` over a fresh commit.
+/// Adds `#sync` for a fresh commit.
 pub(crate) fn tell_fresh(draft: Draft, account: &Account, fresh: &Fresh) -> Draft {
     let frame = frame::sync(&account.did, fresh.commit.rev, &fresh.archive, draft.at);
     let head = head_of(&fresh.commit, fresh.cid, true);
     draft.frame(account.id, frame).part(Part::Sent { account: account.id, head, stored: fresh.stored.clone() })
 }
 
-/// `#commit`.
+/// Adds `#commit`.
 pub(crate) fn tell_commit(draft: Draft, account: &Account, prepared: &Prepared) -> Result<Draft, Refused> {
     let (since, previous) = (account.head.map(|head| head.rev), account.head.map(|head| head.data));
     let frame = frame::commit(prepared, since, previous, draft.at);

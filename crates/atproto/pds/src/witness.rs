@@ -1,27 +1,27 @@
-//! What is remembered outside the directory of accounts, so that a directory which went back, or is gone, does not hand out again what
-//! the lost run handed out.
+//! High-water marks stored outside the PDS directory, so that a rolled-back or lost directory does not reuse sequence
+//! numbers or revisions.
 
 use crate::sequence::SEQ_MAX;
 use crate::state::State;
 use highwater_repo::Tid;
 
-/// The highest of everything that runs of this server ever handed out, as far as they wrote it down: after each raise of the floor and
-/// before its first frame, with each checkpoint, at each start and each stop.
+/// The highest values that any run of this server has recorded. It is written at startup, at shutdown, at each
+/// checkpoint, and between raising the floor and the next event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Witness {
-    /// The number of the start that wrote it.
+    /// The nonce of the startup that wrote it.
     pub nonce: u64,
-    /// The highest number of the stream that anybody may have been given.
+    /// The highest sequence number that may have been issued.
     pub seq: u64,
-    /// The newest revision.
+    /// The highest revision.
     pub rev: Option<Tid>,
-    /// The number of the account that was made last; 0 if there never was one.
+    /// The highest account ID, or 0 if there never was an account.
     pub account: u64,
 }
 
 impl Witness {
-    /// What there is to remember of a state that is durable, beside what is remembered already. What a lost run handed out stays, though
-    /// the state knows nothing of it; its accounts are over once a restore went above its numbers.
+    /// Merges the durable state with the previous witness. A lost run's sequence number and revision are kept. Its
+    /// account ID is dropped once a restore has passed its sequence numbers.
     #[must_use]
     pub fn of(state: &State, before: Option<Self>) -> Self {
         let before = before.unwrap_or_default();
@@ -36,16 +36,16 @@ impl Witness {
         }
     }
 
-    /// Whether its numbers are numbers.
+    /// Whether the sequence number is in range.
     #[must_use]
     pub fn is_possible(&self) -> bool {
         self.seq <= SEQ_MAX
     }
 
-    /// Whether a directory's state can be what wrote it, or a later one.
+    /// Whether `state` could be the state that wrote this witness, or a later one.
     #[must_use]
     pub fn knows(&self, state: &State) -> bool {
-        // A start that died between the log and the witness leaves the number before its own there.
+        // A crash between logging the nonce and writing the witness leaves the previous nonce.
         let nonce = state.boot_nonce == self.nonce || state.boot_nonce_before == self.nonce;
         nonce && self.seq <= state.sequence.ceiling() && self.account < state.next_account().0
     }

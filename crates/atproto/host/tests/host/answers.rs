@@ -1,14 +1,14 @@
-//! No answer rests on what a power cut can undo, refusals least of all: whoever was told of them acts on them.
+//! Responses, including rejections, never depend on state that a power failure can undo.
 
 use crate::support::{Server, batch, new_account, put};
 use highwater_disk::sim::Operation;
 use highwater_host::{Change, Host, NewAccount, Pending, Refused, Unserved, Unsettled, WriteBatch, WriteRefused};
 use highwater_pds::{AccountId, Fact, Status, credentials};
 
-/// Something that is asked while what it is judged by is on its way into the log.
+/// A request made while the state it is checked against is not yet durable.
 type Asking = fn(&Host, AccountId) -> Waiting;
 
-/// An answer that is still to come.
+/// Polls for a pending response.
 type Waiting = Box<dyn FnMut() -> Option<Answer>>;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -47,14 +47,14 @@ fn write(host: &Host, account: AccountId) -> Waiting {
     })
 }
 
-/// A write that names the newest durable commit, which is not the newest one any more.
+/// A write whose `swapCommit` is the latest durable commit, which a pending commit has replaced.
 fn swapping(host: &Host, account: AccountId) -> Waiting {
     let swap_commit = host.head(account).ok().map(|head| head.commit);
     let pending = host.write(account, WriteBatch { writes: vec![put("c", "three")], swap_commit });
     waiting(pending, |written| Answer::Written(written.map(|written| written.commit.is_some()).map_err(hide)))
 }
 
-/// Which commit is there now is of no matter here.
+/// Clears the commit, which these tests do not compare.
 fn hide(refused: WriteRefused) -> WriteRefused {
     match refused {
         WriteRefused::SwapCommit { .. } => WriteRefused::SwapCommit { commit: None },
@@ -91,7 +91,7 @@ fn cases() -> Vec<(&'static str, Asking, Asking, Answer)> {
     ]
 }
 
-/// Told "it is erased" by a server that then lost power, an operator took the account for gone; it came back with the next start.
+/// Regression: the server reported an account as erased, lost power, and came back with the account intact.
 #[test]
 fn a_refusal_waits_until_what_it_was_judged_by_is_durable() {
     for (seed, (name, first, then, expected)) in cases().into_iter().enumerate() {
@@ -132,7 +132,7 @@ fn named(server: &Server, label: &str) -> NewAccount {
     NewAccount { handle: Some(handle), ..new_account() }
 }
 
-/// A handle was refused as taken, and the account that had it was lost with the power.
+/// Regression: a handle was reported as taken by an account that a power failure then lost.
 #[test]
 fn a_handle_is_taken_once_its_account_is_durable() {
     let mut server = Server::new(7);

@@ -1,4 +1,4 @@
-//! What was asked for in an account's name, when what let it in was withdrawn meanwhile.
+//! Requests whose credential is revoked before their transaction runs.
 
 use crate::support::{Server, batch, put};
 use highwater_host::{Asker, Authority, Change as Lifecycle, Pending, Refused, Withdrawn, WriteRefused};
@@ -11,7 +11,7 @@ fn keep(server: &Server, asker: impl Into<Asker>, change: Change) -> Pending<Res
     server.host.fact(asker, Fact::Credentials(account, change))
 }
 
-/// A change of the account's own, durable.
+/// Commits a change to the account's credentials.
 fn settled(server: &mut Server, account: AccountId, change: Change) {
     let pending = keep(server, account, change);
     server.settle(pending).expect("kept");
@@ -25,7 +25,7 @@ fn sessions(server: &Server, account: AccountId) -> usize {
     server.host.state(|state| state.accounts[&account].credentials.sessions.len())
 }
 
-/// To check a password takes time. Whoever knew the old one had a session that outlived the change.
+/// Regression: a login that was verifying the old password created a session that outlived the password change.
 #[test]
 fn a_login_whose_password_was_changed_or_revoked_while_it_was_checked_opens_no_session() {
     let mut server = Server::new(31);
@@ -40,7 +40,7 @@ fn a_login_whose_password_was_changed_or_revoked_while_it_was_checked_opens_no_s
         let asker = Asker { account, authority };
         let before = keep(&server, asker.clone(), opened(&server, SessionId([1; 16])));
         assert_eq!(server.settle(before), Ok(()), "it stands");
-        // What withdraws it is on its way, and not durable yet.
+        // The revocation is queued but not yet durable.
         let changing = keep(&server, account, change);
         let late = keep(&server, asker.clone(), opened(&server, SessionId([2; 16])));
         assert_eq!(server.settle(changing), Ok(()));
@@ -54,7 +54,7 @@ fn a_login_whose_password_was_changed_or_revoked_while_it_was_checked_opens_no_s
     assert_eq!(server.settle(login), Ok(()));
 }
 
-/// A body that was sent slowly was acted upon after a logout, a lock or another password.
+/// Regression: a slowly sent request took effect after a logout, a lock or a password change.
 #[test]
 fn a_request_whose_session_ended_before_its_turn_changes_nothing() {
     let id = SessionId([5; 16]);

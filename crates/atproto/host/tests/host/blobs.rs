@@ -1,4 +1,4 @@
-//! Blobs and sessions of a running server, over a disk that forgets.
+//! Blobs and sessions of a running PDS, with power failures.
 
 use crate::support::{self, Server, SetClock, options, write_of};
 use highwater_disk::SimDisk;
@@ -12,7 +12,7 @@ use highwater_repo::{Cid, Codec};
 
 const LIFETIME: u64 = 6 * 3_600;
 
-/// Uploads on a thread of its own, while this one drives the writer.
+/// Uploads on another thread while this one drives the writer.
 fn upload(server: &mut Server, account: AccountId, bytes: &[u8]) -> Result<Kept, KeepError> {
     let (host, bytes) = (server.host.clone(), bytes.to_vec());
     let thread = std::thread::spawn(move || {
@@ -50,7 +50,7 @@ fn read(server: &Server, account: AccountId, blob: &[u8]) -> Result<Option<Vec<u
     Ok(Some(all))
 }
 
-/// Files of blobs on the disk, whoever names them.
+/// Lists all blob files on disk.
 fn files(server: &Server) -> Vec<String> {
     let files = server.disk.files();
     let blobs = files.iter().filter(|(path, _)| path.components().any(|part| part.as_os_str() == "blobs"));
@@ -82,7 +82,7 @@ fn two_writes_before_a_sync_agree_on_what_blobs_there_are() {
     let account = server.account();
     upload(&mut server, account, b"picture").expect("kept");
     server.write(account, vec![referring("a", b"picture")]);
-    // The second is built while the first, which takes the last reference, is not durable yet.
+    // The second write is built while the first, which removes the last reference, is not yet durable.
     let delete = server.host.write(account, support::batch(vec![write_of(Action::Delete, "a", None)]));
     let refer = server.host.write(account, support::batch(vec![referring("b", b"picture")]));
     server.settle(delete).expect("deleted");
@@ -116,8 +116,7 @@ fn an_upload_that_nobody_refers_to_goes_after_its_time_and_no_other() {
     assert!(read(&server, account, b"one").expect("read").is_some());
 }
 
-/// A client uploaded a blob once more, was told that it is there, and the write that referred to it was refused: its first upload had
-/// expired meanwhile.
+/// Regression: a blob expired by its first upload time, just after a second upload had succeeded.
 #[test]
 fn a_blob_that_is_uploaded_once_more_has_its_time_before_it() {
     let mut server = Server::new(9);
@@ -152,8 +151,8 @@ fn an_erased_account_leaves_no_blob() {
     assert_eq!(files(&server), [""; 0]);
 }
 
-/// The power goes in the middle of uploads, references and deletions, at every operation of the disk. Afterwards every blob that a
-/// record refers to is there, byte for byte, what was acknowledged is referred to, and no file is left that nobody names.
+/// Cuts power during uploads, references and deletions. Afterwards every referenced blob is intact, every acknowledged
+/// reference exists, and there are no orphan files.
 #[test]
 fn no_record_refers_to_a_blob_that_is_missing_whenever_the_power_goes() {
     let (mut crashes, mut whole) = (0, 0);
@@ -183,7 +182,7 @@ fn no_record_refers_to_a_blob_that_is_missing_whenever_the_power_goes() {
     assert!(crashes > 20 && whole > 0, "{crashes} crashes, {whole} runs to the end");
 }
 
-/// Uploads, refers, refers elsewhere and deletes, until the disk stops. Returns the blobs that an acknowledged record refers to.
+/// Uploads, references and deletes blobs until the disk stops. Returns the blobs that acknowledged records refer to.
 fn work(server: &mut Server, account: AccountId) -> Vec<Vec<u8>> {
     let mut referred = Vec::new();
     for round in 0..4u8 {
@@ -193,7 +192,7 @@ fn work(server: &mut Server, account: AccountId) -> Vec<Vec<u8>> {
         let Ok(_) = server.settle(pending) else { return referred };
         referred.push(blob);
         if round % 2 == 1 {
-            // From here on nobody knows whether the first one is still referred to.
+            // The deletion may or may not commit, so stop expecting the first blob.
             let gone = referred.remove(0);
             let pending = server
                 .host
@@ -205,8 +204,7 @@ fn work(server: &mut Server, account: AccountId) -> Vec<Vec<u8>> {
     referred
 }
 
-/// Where rotations were kept with less care than data, a crash forgot one whose answer had been sent: the client's new token was
-/// then unknown, its old one spent, and it was logged out.
+/// If a crash lost an acknowledged rotation, the client's new token would be unknown and its old one spent.
 #[test]
 fn a_refresh_token_that_was_handed_out_is_good_after_a_loss_of_power() {
     let mut server = Server::new(5);

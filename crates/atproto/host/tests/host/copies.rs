@@ -1,4 +1,4 @@
-//! What a copy is worth: it is checked without being changed, its secrets are opened, and it holds no more than it says.
+//! Backups and their verification.
 
 use crate::support::{DATA, Server, SetClock, batch, options, put, seqs, try_open};
 use bytes::Bytes;
@@ -24,7 +24,7 @@ fn key(seed: u64) -> Arc<dyn Sealer> {
     Arc::new(KeyFile::create(&disk, Path::new("/keys/pds.key"), &mut SplitMix::new(seed)).expect("made"))
 }
 
-/// A stopped server with records in its store and in its log, and a secret of sessions.
+/// A stopped PDS with records in both its store and its WAL, and a session secret.
 fn stopped(seed: u64, sealer: Option<Arc<dyn Sealer>>) -> SimDisk {
     let (disk, clock) = (SimDisk::new(seed), SetClock::new());
     let seams = Seams { clock: clock.clone(), ..seams(&disk, sealer) };
@@ -37,14 +37,13 @@ fn stopped(seed: u64, sealer: Option<Arc<dyn Sealer>>) -> SimDisk {
     let (sealed, secret) = server.host.seal(&[0xa7; 32]);
     let noted = server.host.note(Fact::SessionSecret { sealed, secret });
     server.settle(noted).expect("noted");
-    // It died, so that there is something to tidy up.
+    // Crash, so that recovery has something to clean up.
     drop((server.worker, server.host));
     disk.power_loss();
     disk
 }
 
-/// A backup on a disk that is mounted for reading, or a volume that nobody may touch: it was opened as a server opens it, with a new state of the
-/// log, and failed there.
+/// Regression: verification wrote WAL state, and so failed on a read-only disk.
 #[test]
 fn a_directory_on_a_disk_that_takes_no_writes_is_verified_and_stays_as_it_was() {
     const READ_ONLY: i32 = 30;
@@ -71,7 +70,7 @@ fn a_directory_on_a_disk_that_takes_no_writes_is_verified_and_stays_as_it_was() 
     assert!(disk.files() == before, "no byte of it changed");
 }
 
-/// `verify` said \"faults 0\" of a backup whose keys nobody could use: with the wrong key file, with none, and with a key that was not the account's.
+/// Regression: `verify` reported no faults for a backup whose signing keys could not be decrypted.
 #[test]
 fn a_directory_whose_secrets_do_not_open_is_not_called_whole() {
     let right = key(1);
@@ -82,7 +81,7 @@ fn a_directory_whose_secrets_do_not_open_is_not_called_whole() {
     assert_eq!((unknown.faults, unknown.secrets), (Vec::new(), Secrets::Unchecked), "and says so");
     let wrong = verify(options(), seams(&disk, Some(key(2)))).expect_err("another key").to_string();
     assert!(wrong.contains("encrypted with key"), "{wrong}");
-    // The key's number is right, and what it should open is not.
+    // The key ID matches, but decryption fails.
     let liar = Liar(right);
     let found = verify(options(), seams(&disk, Some(Arc::new(liar)))).expect("it opens");
     assert_eq!(found.secrets, Secrets::Opened(0));
@@ -92,7 +91,7 @@ fn a_directory_whose_secrets_do_not_open_is_not_called_whole() {
     assert!(needless.contains("not encrypted"), "{needless}");
 }
 
-/// A key that opens nothing.
+/// A key with the right ID that decrypts nothing.
 struct Liar(Arc<dyn Sealer>);
 
 impl Sealer for Liar {
@@ -109,7 +108,7 @@ impl Sealer for Liar {
     }
 }
 
-/// A later program made it: that is no damage, and nobody should restore an older copy over it.
+/// Reporting corruption could make the operator restore an older backup over good data.
 #[test]
 fn a_directory_of_a_later_version_is_not_called_damaged() {
     let later = |bytes: Vec<u8>| {
@@ -146,7 +145,7 @@ fn a_directory_of_a_later_version_is_not_called_damaged() {
     }
 }
 
-/// The same server once more, on threads of its own, whose disk is watched.
+/// Reopens the PDS with real threads and a disk watcher.
 fn watched(server: Server, watcher: Arc<dyn Watcher>) -> (Host, Running) {
     let Server { disk, clock, worker, host, .. } = server;
     worker.stop().expect("stopped");
@@ -157,7 +156,7 @@ fn watched(server: Server, watcher: Arc<dyn Watcher>) -> (Host, Running) {
     (host, worker.spawn().expect("threads"))
 }
 
-/// Hands over writes while a copy is made, each time a file of it is begun.
+/// Submits writes each time the backup starts a file.
 struct Writes {
     host: Mutex<Option<Host>>,
     account: highwater_pds::AccountId,
@@ -177,8 +176,8 @@ impl Watcher for Writes {
     }
 }
 
-/// The floor of a copy was read when everything else of it had been copied: above every number in it if writes went on meanwhile, which looks like a log
-/// that lost its end.
+/// Regression: the backup read its floor last. With concurrent writes the floor was above all its data, which looks
+/// like a truncated WAL.
 #[test]
 fn a_copy_of_a_server_that_goes_on_writing_is_whole_and_ends_before_what_came_later() {
     let mut server = Server::new(5);
@@ -203,7 +202,7 @@ fn a_copy_of_a_server_that_goes_on_writing_is_whole_and_ends_before_what_came_la
     assert!(copy.text(account, "a").is_some());
 }
 
-/// While a checkpoint runs, has a write acknowledged and asks for a copy.
+/// Commits a write and requests a backup while a checkpoint is running.
 struct Asks {
     host: Mutex<Option<Host>>,
     account: highwater_pds::AccountId,
@@ -223,13 +222,13 @@ impl Watcher for Asks {
             host.backup(&to).expect("copied");
         });
         *self.copied.lock().expect("whole") = Some(copies);
-        // Its question should arrive before the checkpoint ends.
+        // Let the request arrive before the checkpoint ends.
         std::thread::sleep(std::time::Duration::from_millis(100));
     }
 }
 
-/// The copy was told that its checkpoint was made when the one ended that had begun before it asked: without what was acknowledged
-/// meanwhile, and with a floor above that, which no restore took.
+/// Regression: a backup used a checkpoint that had started before the request. It lacked acknowledged writes and could
+/// not be restored.
 #[test]
 fn a_copy_that_is_asked_for_while_a_checkpoint_runs_holds_what_was_acknowledged_before() {
     let mut server = Server::new(17);
@@ -249,7 +248,7 @@ fn a_copy_that_is_asked_for_while_a_checkpoint_runs_holds_what_was_acknowledged_
     assert_eq!((verified.faults, verified.records), (Vec::new(), 3));
 }
 
-/// Bits of a copy flip: whatever is read is checked.
+/// Everything read from a backup is checksummed.
 #[test]
 fn no_flipped_bit_of_a_copy_that_matters_goes_unseen() {
     let disk = stopped(6, None);
@@ -270,7 +269,7 @@ fn no_flipped_bit_of_a_copy_that_matters_goes_unseen() {
             let found = verify(kept.clone(), seams(&disk, None));
             let fault = found.as_ref().map_or(true, |found| !found.faults.is_empty());
             if !fault {
-                // What is not seen is not read: the copy is what it was.
+                // An undetected flip must be in unused bytes.
                 let found = found.expect("it opens");
                 assert_eq!(
                     (found.records, found.accounts, found.secrets),

@@ -1,4 +1,4 @@
-//! A newest checkpoint that does not read any more: the server says so, and keeps what could be its only copy.
+//! A corrupt latest checkpoint is reported, and no file is deleted.
 
 use crate::support::{DATA, Server, SetClock, put, try_open};
 use highwater_disk::{Disk, SimDisk};
@@ -13,7 +13,7 @@ fn checkpoint(server: &mut Server) {
     server.worker.run_once();
 }
 
-/// The store's index, and its bytes.
+/// The path and size of the store's index.
 fn index(disk: &SimDisk) -> (PathBuf, u64) {
     let store = Paths::new(Path::new(DATA)).store();
     let found = disk
@@ -32,7 +32,7 @@ fn log_segments(disk: &SimDisk) -> usize {
     disk.list(&log).expect("listed").iter().filter(|name| name.ends_with(".segment")).count()
 }
 
-/// Flips a bit at the end of the newest delta, and starts.
+/// Flips a bit at the end of the latest index delta, and checks that opening fails.
 fn refused(disk: &SimDisk, clock: &Arc<SetClock>, kept: Options, delta: u64) {
     let (path, end) = index(disk);
     assert!(delta < end, "a delta was written");
@@ -65,8 +65,7 @@ fn a_damaged_newest_checkpoint_is_refused_before_any_file_goes() {
     refused(&disk, &clock, kept, delta);
 }
 
-/// The log had been given back whole, so that nothing of it said that something was missing: the server served an older state, without a
-/// word.
+/// Regression: with the WAL fully reclaimed nothing showed the loss, and the server silently served older state.
 #[test]
 fn a_damaged_newest_checkpoint_is_refused_also_if_the_log_is_empty() {
     for stop in 1..200 {
@@ -75,7 +74,7 @@ fn a_damaged_newest_checkpoint_is_refused_also_if_the_log_is_empty() {
         server.put(account, "first", "text");
         checkpoint(&mut server);
         server.put(account, "between", "text");
-        // A batch that the power cut tore ends the segment.
+        // A torn batch ends the segment.
         server.disk.stop_at(server.disk.operations() + stop % 7 + 1);
         drop(server.try_write(account, vec![put("torn", &"z".repeat(30_000))]));
         let mut server = server.crash();

@@ -1,4 +1,4 @@
-//! Copies that are put back in any order, and numbers that nobody is given twice.
+//! Sequence numbers are never reused, whichever backups are restored in whichever order.
 
 use crate::support::{self, DATA, Server, SetClock, exists, options, seqs, try_open};
 use highwater_disk::{Disk as _, SimDisk};
@@ -14,15 +14,15 @@ fn witnessed() -> Options {
     Options { witness_path: Some(WITNESS.into()), ..options() }
 }
 
-/// A disk on which one copy after the other is put back, and what lies outside it.
+/// A machine on which backups are restored in turn.
 struct Machine {
     clock: Arc<SetClock>,
     server: Option<Server>,
     options: Options,
-    /// The highest number that anybody was ever given.
+    /// The highest sequence number ever issued.
     newest: u64,
     restores: u64,
-    /// What the operator names at the next restore.
+    /// The `--min-seq` of the next restore.
     seq_min: Option<u64>,
 }
 
@@ -43,7 +43,7 @@ impl Machine {
         self.server().account()
     }
 
-    /// Writes, and looks at what everybody is given: every number is above all that were ever given.
+    /// Writes records and checks that each new sequence number is above all earlier ones.
     fn write(&mut self, account: AccountId, count: usize) {
         for number in 0..count {
             self.clock.advance(1);
@@ -62,7 +62,7 @@ impl Machine {
         self.newest = floor.max(newest);
     }
 
-    /// The copy that a stopped server's disk is; the server goes on.
+    /// Stops the server, copies its disk and starts it again.
     fn copy(&mut self) -> SimDisk {
         let server = self.server.take().expect("it runs");
         let (disk, clock) = (server.disk.clone(), Arc::clone(&server.clock));
@@ -73,7 +73,7 @@ impl Machine {
         copy
     }
 
-    /// Puts a copy back after the power was lost, marked; what lies outside the volume stays as it is.
+    /// Cuts power and restores a backup with a marker. Files outside the volume are kept.
     fn put_back(&mut self, copy: &SimDisk) {
         let Server { disk, .. } = self.server.take().expect("it runs");
         disk.power_loss();
@@ -98,8 +98,8 @@ impl Machine {
     }
 }
 
-/// Copy A was put back, a copy B of that run later, and then A once more. A tells of nothing that came after it: its floor used to rise
-/// by the same step as the first time, below the numbers of what began with B, and consumers passed over all of it.
+/// Regression: restoring backup A, then a later backup B, then A again raised the floor to the same value as the first
+/// time. That was below B's numbers, so consumers skipped every new event.
 #[test]
 fn an_older_copy_than_the_last_one_put_back_gives_no_number_twice() {
     let mut machine = Machine::new(1, witnessed());
@@ -117,8 +117,7 @@ fn an_older_copy_than_the_last_one_put_back_gives_no_number_twice() {
     machine.write(account, 5);
 }
 
-/// The machine on which copies are put back has a clock that is minutes behind the newest record: the time since the copy was made is
-/// nothing then, each time.
+/// The clock is minutes behind the latest record, so the backup's age is zero both times.
 #[test]
 fn a_copy_put_back_twice_by_a_clock_that_is_behind_gives_no_number_twice() {
     let mut machine = Machine::new(2, witnessed());
@@ -140,7 +139,7 @@ fn beside() -> Options {
     Options { witness_beside_path: Some(BESIDE.into()), ..options() }
 }
 
-/// Removes everything in the directory of accounts, as a volume that is not mounted does.
+/// Empties the PDS directory, as if its volume were not mounted.
 fn empty(disk: &SimDisk) {
     fn clear(disk: &SimDisk, directory: &Path) {
         for name in disk.list(directory).expect("listed") {
@@ -156,8 +155,8 @@ fn empty(disk: &SimDisk) {
     clear(disk, Path::new(DATA));
 }
 
-/// The accounts' volume was not mounted, or somebody removed `pds`: the server made an empty one without a word, whose first numbers every
-/// relay refuses as ones of the future, and whose names could be those of the lost accounts.
+/// Regression: with the volume unmounted, the server silently created an empty PDS. Relays rejected its sequence
+/// numbers, and it could reuse the lost accounts' names.
 #[test]
 fn a_directory_of_accounts_that_is_gone_is_not_made_anew_without_a_word() {
     for options in [beside(), witnessed()] {
@@ -179,20 +178,20 @@ fn a_directory_of_accounts_that_is_gone_is_not_made_anew_without_a_word() {
             disk.list(Path::new(DATA)).expect("listed").is_empty(),
             "nothing was changed in {operations} operations"
         );
-        // Its log and store are gone, and the file that says what it is stayed.
+        // The WAL and store are gone, but the layout file remains.
         disk.create_directory(Path::new("/aside")).expect("made");
         files::replace(&disk, &Paths::new(Path::new(DATA)).layout(), &highwater_host::layout::encode_layout(None))
             .expect("written");
         let refused = try_open(&disk, &clock, options.clone(), 2).err().expect("it does not open");
         assert!(matches!(refused, OpenError::AccountsGone { .. }), "{refused}");
-        // The operator gives them up: the numbers go on above theirs.
+        // The operator abandons the accounts. Numbers continue above theirs.
         let held = forget(&disk, Path::new(DATA), 9, None).expect_err("there is something").to_string();
         assert!(held.contains("move the directory away"), "{held}");
         empty(&disk);
         forget(&disk, Path::new(DATA), 9, None).expect("given up");
         let mut server = Server::with(&disk, &clock, options);
         assert!(server.boot.restored.is_some(), "{:?}", server.boot);
-        // It is an empty server now, which may start as often as it likes.
+        // The empty PDS now restarts normally.
         server = server.restart();
         assert_eq!((server.boot.warnings.clone(), &server.boot.restored), (Vec::new(), &None));
         let next = server.account();
@@ -203,8 +202,8 @@ fn a_directory_of_accounts_that_is_gone_is_not_made_anew_without_a_word() {
     }
 }
 
-/// A backup gets a log when it is opened, and its first record was of that moment: the copy counted as new, and one that was put back twice began at
-/// the same number twice. Nor was a server on an old backup without the mark warned.
+/// Regression: opening a backup reset its age. Restoring it twice reused sequence numbers, and starting on an old
+/// backup without a marker gave no warning.
 #[test]
 fn a_backup_put_back_twice_gives_no_number_twice_and_is_known_to_be_old() {
     let mut machine = Machine::new(8, options());
@@ -221,7 +220,7 @@ fn a_backup_put_back_twice_gives_no_number_twice_and_is_known_to_be_old() {
         clock.advance(600_000);
         let disk = disk.fork(restore);
         mark_restored(&disk, copy, restore, (None, None)).expect("marked");
-        // It dies when the log has begun, and is started again.
+        // Crash after the WAL is created, then start again.
         disk.stop_at(disk.operations() + 30 * restore);
         drop(try_open(&disk, &clock, kept.clone(), restore));
         disk.power_loss();
@@ -240,7 +239,7 @@ fn a_backup_put_back_twice_gives_no_number_twice_and_is_known_to_be_old() {
     assert!(first > Some(newest), "an unmarked backup is a restore too: {:?}", unmarked.boot);
 }
 
-/// The server was killed right after the first account was acknowledged: what remembers it was still being written beside the writer.
+/// Regression: the first account was acknowledged while the witness file was still being written in the background.
 #[test]
 fn whoever_is_told_of_the_first_account_can_rely_on_its_being_remembered() {
     for seed in 0..20 {
@@ -253,7 +252,7 @@ fn whoever_is_told_of_the_first_account_can_rely_on_its_being_remembered() {
     }
 }
 
-/// The first account is written down at once, not with the first checkpoint five minutes later.
+/// The first account is recorded immediately, not at the first checkpoint five minutes later.
 #[test]
 fn a_server_that_dies_right_after_its_first_account_is_known_to_have_had_one() {
     let mut machine = Machine::new(4, beside());
@@ -264,23 +263,23 @@ fn a_server_that_dies_right_after_its_first_account_is_known_to_have_had_one() {
     disk.power_loss();
     empty(&disk);
     assert!(matches!(try_open(&disk, &clock, beside(), 1).err(), Some(OpenError::AccountsGone { .. })));
-    // A file that nobody can read is no reason to begin anew.
+    // An unreadable witness file does not permit a fresh start.
     files::replace(&disk, Path::new(BESIDE), b"rubbish").expect("written");
     let refused = try_open(&disk, &clock, beside(), 2).err().expect("it does not open").to_string();
     assert!(refused.contains("is invalid") && refused.contains("accounts may have existed"), "{refused}");
 }
 
-/// The accounts alone are put back: what lies beside them in the data directory remembers, without any setting.
+/// The witness file next to the PDS directory detects this without any setting.
 #[test]
 fn accounts_put_back_alone_are_noticed_and_give_no_number_twice() {
     let mut machine = Machine::new(5, beside());
     let account = machine.account();
     machine.write(account, 3);
     let older = machine.copy();
-    // An account that the older copy does not have: once it is put back, nobody misses it.
+    // The backup lacks this account, which must not count as missing after the restore.
     machine.account();
     machine.write(account, 5);
-    // Without the mark the start warns; and what it remembers is not forgotten over it.
+    // Without a marker, startup warns and keeps the witness's higher values.
     let (clock, lost) = (Arc::clone(&machine.clock), machine.copy());
     let unmarked = older.fork(50);
     let known = files::read(&lost, Path::new(BESIDE)).expect("read").expect("it is there");
@@ -303,8 +302,8 @@ fn accounts_put_back_alone_are_noticed_and_give_no_number_twice() {
     machine.write(account, 5);
 }
 
-/// The whole volume is put back and nothing outside remembers: the start says so. An operator who names the number that a relay knows is
-/// told nothing, and is covered.
+/// After a whole-volume restore with no external witness, startup warns unless the operator supplies a minimum sequence
+/// number.
 #[test]
 fn a_restore_that_cannot_know_says_so_and_takes_the_operators_word() {
     let mut machine = Machine::new(6, options());

@@ -1,4 +1,4 @@
-//! The bytes of the small files, as `docs/formats/pds-directory.md` has them.
+//! Golden tests for the metadata files in `docs/formats/pds-directory.md`.
 
 use bytes::Bytes;
 use highwater_base::codec::DecodeError;
@@ -9,7 +9,7 @@ use highwater_pds::Witness;
 use highwater_repo::Tid;
 use std::path::Path;
 
-/// Set to write golden files that are missing. One that is there is never rewritten.
+/// Set to create missing golden files. Existing ones are never rewritten.
 const WRITE: &str = "HIGHWATER_WRITE_GOLDEN";
 
 fn golden(name: &str, bytes: &[u8]) -> Bytes {

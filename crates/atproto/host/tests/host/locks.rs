@@ -1,6 +1,5 @@
-//! A lock always bites: on a full disk, with a full log, and while its account writes as fast as it can.
-//!
-//! Source: docs/adr/0010-room-for-locks.md.
+//! Locking an account always succeeds: on a full disk, with a full WAL, and under heavy writes. See
+//! `docs/adr/0010-room-for-locks.md`.
 
 use crate::support::{Server, SetClock, batch, options, put};
 use highwater_disk::SimDisk;
@@ -10,12 +9,12 @@ use highwater_pds::AccountId;
 
 type Writing = Pending<Result<Written, WriteRefused>>;
 
-/// Why there is no room.
+/// The cause of the lack of space.
 #[derive(Debug, Clone, Copy)]
 enum Room {
-    /// The disk takes no further segment.
+    /// The disk cannot hold another segment.
     DiskFull,
-    /// No checkpoint can be made, and the log has reached its limit.
+    /// Checkpoints fail and the WAL is at its size limit.
     LogFull,
 }
 
@@ -34,13 +33,13 @@ fn server(room: Room) -> (Server, Vec<AccountId>) {
     (server, accounts)
 }
 
-/// Hands over four writes of an account, of so many bytes.
+/// Submits four writes of `bytes` bytes each.
 fn four(server: &Server, account: AccountId, round: u64, bytes: usize) -> Vec<Writing> {
     let writes = (0..4).map(|n| put(&format!("r{round}-{n}"), &"z".repeat(bytes)));
     writes.map(|write| server.host.write(account, batch(vec![write]))).collect()
 }
 
-/// Four writes at a time, until none of four is taken.
+/// Submits four writes at a time until all four are rejected.
 fn fill(server: &mut Server, account: AccountId, bytes: usize) {
     for round in 0..10_000 {
         let mut writing = four(server, account, round, bytes);
@@ -54,7 +53,7 @@ fn fill(server: &mut Server, account: AccountId, bytes: usize) {
     panic!("there is no room at some time");
 }
 
-/// What one batch took before the last of it was judged was not counted, and the room for locks was gone.
+/// Regression: space used earlier in the same batch was not counted, so a batch could consume the reserve.
 #[test]
 fn a_batch_of_writes_does_not_use_up_the_room_that_is_kept_for_locks() {
     for room in [Room::DiskFull, Room::LogFull] {
@@ -70,7 +69,7 @@ fn a_batch_of_writes_does_not_use_up_the_room_that_is_kept_for_locks() {
     }
 }
 
-/// A lock that was built on a write which found no room was answered "try again", and nobody tried again.
+/// Regression: a lock that depended on a rejected write failed with "try again" and was never retried.
 #[test]
 fn a_lock_bites_while_its_account_keeps_four_writes_in_flight_and_there_is_no_room() {
     for room in [Room::DiskFull, Room::LogFull] {
@@ -83,7 +82,7 @@ fn a_lock_bites_while_its_account_keeps_four_writes_in_flight_and_there_is_no_ro
             let mut answer = None;
             for round in 1..50 {
                 server.worker.run_once();
-                // Whoever is refused tries again at once.
+                // Rejected writes retry immediately.
                 writing.retain_mut(|write| write.try_take().is_none());
                 writing.extend(four(&server, agent, round, 9_000));
                 answer = answer.or_else(|| locking.try_take());
@@ -94,7 +93,7 @@ fn a_lock_bites_while_its_account_keeps_four_writes_in_flight_and_there_is_no_ro
     }
 }
 
-/// The queue of turns has a bound of bytes, which large writes reach.
+/// Large writes can fill the transaction queue to its size limit.
 #[test]
 fn a_lock_is_handed_over_however_much_waits() {
     let (mut server, accounts) = server(Room::LogFull);

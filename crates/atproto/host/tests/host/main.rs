@@ -1,4 +1,4 @@
-//! The PDS host. `memory.rs` is a separate binary because it counts all allocations.
+//! Tests of the PDS runtime. `memory.rs` is a separate binary because it counts all allocations.
 
 mod answers;
 mod authority;

@@ -1,4 +1,4 @@
-//! Power goes at every operation of the disk, and nothing that anybody saw is lost.
+//! Cuts power at every disk operation and checks that nothing a client saw is lost.
 
 use crate::support::{self, Message, Server, SetClock, batch, check_chains, put, record, seqs, try_open};
 use bytes::Bytes;
@@ -8,10 +8,10 @@ use highwater_pds::AccountId;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// What others know of a run.
+/// What clients observed during a run.
 #[derive(Default)]
 struct Seen {
-    /// Frames that a subscriber got.
+    /// Frames that a subscriber received.
     frames: Vec<Bytes>,
     /// Writes that were acknowledged.
     written: Vec<(AccountId, String)>,
@@ -20,13 +20,13 @@ struct Seen {
 
 fn small() -> Options {
     let mut options = support::options();
-    // A checkpoint every few turns, and a log of several segments.
+    // Checkpoint every few transactions, and use several WAL segments.
     options.checkpoint_bytes = 12 << 10;
     options.log.segment_bytes = 64 << 10;
     options
 }
 
-/// Drives the writer until an answer is there, or the disk is dead.
+/// Drives the writer until there is a result or the disk has stopped.
 fn settle<T>(server: &mut Server, mut pending: Pending<T>, seen: &mut Seen, live: &mut Subscription) -> Option<T> {
     for _ in 0..20 {
         server.worker.run_once();
@@ -40,7 +40,7 @@ fn settle<T>(server: &mut Server, mut pending: Pending<T>, seen: &mut Seen, live
     None
 }
 
-/// Some of everything, for as long as the disk lives.
+/// Runs a mixed workload until the disk stops.
 fn run(server: &mut Server, seen: &mut Seen) {
     let mut live = server.host.subscribe(None).expect("subscribed");
     for _ in 0..2 {
@@ -87,7 +87,7 @@ fn check(server: &mut Server, seen: &Seen) {
     for (account, rkey) in &seen.written {
         assert_eq!(server.text(*account, rkey), Some(record(&"x".repeat(300))), "{rkey} was acknowledged");
     }
-    // Numbers and revisions go on above everything that was seen.
+    // Sequence numbers and revisions continue above all that were seen.
     let newest = seqs(&frames).last().copied().unwrap_or(0);
     for account in &seen.accounts {
         server.put(*account, "after", "the crash");

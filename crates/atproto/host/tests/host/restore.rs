@@ -1,4 +1,4 @@
-//! A directory that went back in time, and what its first start makes of that.
+//! The first startup after a restore.
 
 use crate::support::{self, DATA, Message, Server, SetClock, check_chains, exists, options, seqs, try_open};
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-/// A server's disk as it was copied, and what the run that is lost sent afterwards.
+/// A backup, and what the server sent between the backup and its loss.
 struct Lost {
     copy: SimDisk,
     clock: Arc<SetClock>,
@@ -52,7 +52,7 @@ fn marker() -> std::path::PathBuf {
     Paths::new(Path::new(DATA)).marker()
 }
 
-/// Messages by account, of those behind a number.
+/// Groups the messages after sequence number `behind` by account.
 fn by_account(frames: &[Bytes], behind: u64) -> BTreeMap<String, Vec<Message>> {
     let mut all: BTreeMap<String, Vec<Message>> = BTreeMap::new();
     for message in frames.iter().map(Message::of).filter(|message| message.seq() > behind) {
@@ -61,7 +61,7 @@ fn by_account(frames: &[Bytes], behind: u64) -> BTreeMap<String, Vec<Message>> {
     all
 }
 
-/// What the start after a restore has to have told, each once.
+/// Checks that each event required after a restore was sent exactly once.
 fn check(server: &Server, lost: &Lost) {
     let did = |account: AccountId| server.host.state(|state| state.accounts[&account].did.to_string());
     let newest_lost = seqs(&lost.sent).last().copied().expect("frames");
@@ -107,7 +107,7 @@ fn a_restored_directory_tells_relays_of_every_account_at_a_newer_revision() {
     let report = files::read(&lost.copy, &restored.report).expect("read").expect("a report");
     let report = std::str::from_utf8(&report).expect("text");
     assert_eq!(report.matches("did:web:").count(), lost.active.len());
-    // A consumer of the lost run goes on: it is told that something is missing, and gets all of the above.
+    // A consumer of the lost run resumes. It is told of the gap and receives all of the above.
     let mut consumer = server.host.subscribe(Some(newest_lost)).expect("the cursor is below the ceiling");
     let got = support::drain(&mut consumer);
     assert_eq!(Message::of(&got[0]).kind, "#info");
@@ -122,7 +122,7 @@ fn a_restored_directory_tells_relays_of_every_account_at_a_newer_revision() {
     let last = Message::of(server.frames().last().expect("a frame"));
     assert_eq!(last.text("since"), Some(before.rev.to_string()));
     assert_eq!(last.body.get("prevData"), Some(&Value::Link(before.data)));
-    // And a second start before anybody read it loses nothing of it.
+    // A restart before any consumer has read the events loses none.
     let frames = server.frames();
     let server = server.crash();
     assert_eq!((server.boot.frames, server.frames()), (0, frames));
@@ -132,7 +132,7 @@ fn a_restored_directory_tells_relays_of_every_account_at_a_newer_revision() {
 fn a_restore_that_dies_at_any_operation_is_resumed_and_repeats_nothing() {
     let lost = lost_run(20);
     lost.clock.advance(60_000);
-    // Made by hand: an empty file, which the start stamps.
+    // A manually created marker is empty. Startup adds its ID.
     let begun = |seed: u64| {
         let disk = lost.copy.fork(seed);
         files::replace(&disk, &marker(), b"").expect("written");
@@ -158,7 +158,7 @@ fn a_restore_that_dies_at_any_operation_is_resumed_and_repeats_nothing() {
         check(&server, &lost);
         let floors = server.host.state(|state| state.sequence.floor);
         assert!(floors < 2_000_000_000_000, "the floor was raised once: {floors}");
-        // And now it is a start like any other.
+        // The next startup is an ordinary one.
         let frames = server.frames();
         let server = server.restart();
         assert_eq!((server.boot.frames, &server.boot.restored), (0, &None), "stop {stop}");
@@ -187,14 +187,14 @@ fn a_start_without_a_marker_signs_and_sends_nothing() {
 fn fresh_revisions_lie_above_what_the_operator_names_and_never_too_far_ahead() {
     let lost = lost_run(40);
     let newest = lost.sent.iter().map(Message::of).filter_map(|message| message.text("rev")).max().expect("a revision");
-    // The restored host's clock is behind the lost one's, which the marker makes good.
+    // The restored host's clock is behind the lost host's. The marker compensates.
     lost.clock.0.fetch_sub(20_000, std::sync::atomic::Ordering::Relaxed);
     let newest = newest.parse().expect("a revision");
     mark_restored(&lost.copy, Path::new(DATA), 8, (Some(newest), None)).expect("marked");
     let disk = lost.copy.fork(1);
     let server = Server::with(&disk, &lost.clock, options());
     check(&server, &lost);
-    // Ten minutes behind is beyond what relays take.
+    // Ten minutes of skew is more than relays accept.
     lost.clock.0.fetch_sub(600_000, std::sync::atomic::Ordering::Relaxed);
     let disk = lost.copy.fork(2);
     let refused = try_open(&disk, &lost.clock, options(), 1).err().expect("it stops").to_string();
@@ -202,7 +202,7 @@ fn fresh_revisions_lie_above_what_the_operator_names_and_never_too_far_ahead() {
     assert!(exists(&disk, &marker()));
 }
 
-/// What the restore tells was durable, and the start failed all the same, again and again, for want of room for a file.
+/// Regression: every startup failed because the report did not fit on disk, although the restore's events were durable.
 #[test]
 fn a_report_that_finds_no_room_keeps_no_account_from_being_served() {
     const NO_SPACE: i32 = 28;

@@ -1,4 +1,4 @@
-//! What a volume holds of its accounts' secrets.
+//! Encryption of secrets on the data volume.
 
 use crate::support::{Server, SetClock, options};
 use highwater_base::random::SplitMix;
@@ -27,7 +27,7 @@ fn open(disk: &SimDisk, sealer: Option<Arc<dyn Sealer>>) -> Result<Server, OpenE
     Ok(Server { disk: disk.clone(), clock, host, worker, boot })
 }
 
-/// Every secret of a server: the keys of its accounts, and what session tokens are signed with.
+/// Returns all secrets: the accounts' signing keys and the session secret.
 fn secrets(server: &Server) -> Vec<Vec<u8>> {
     server.host.state(|state| {
         let keys = state.accounts.values().map(|account| (account.key.sealed, account.key.secret.clone()));
@@ -36,7 +36,7 @@ fn secrets(server: &Server) -> Vec<Vec<u8>> {
     })
 }
 
-/// Makes accounts, signs with their keys, and puts everything into the log, the store and their files.
+/// Creates accounts and commits, so that secrets reach both the WAL and the store.
 fn fill(mut server: Server) -> (Server, Vec<Vec<u8>>) {
     for _ in 0..3 {
         let account = server.account();
@@ -67,7 +67,7 @@ fn a_volume_alone_holds_no_secret_of_its_accounts() {
     assert_eq!(secrets(&again), known);
 }
 
-/// The other half of the test above, which would else pass if it looked in the wrong place.
+/// A control for the test above, which would pass if it searched in the wrong place.
 #[test]
 fn without_a_key_file_secrets_lie_on_the_volume_as_they_are() {
     let disk = SimDisk::new(2);

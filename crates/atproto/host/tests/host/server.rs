@@ -1,4 +1,4 @@
-//! A server as its callers see it.
+//! Basic reads and writes through the public API.
 
 use crate::support::{self, Server, drain, put, record, write_of};
 use highwater_host::{Action, List, WriteRefused};
@@ -38,7 +38,7 @@ fn what_was_written_is_read_listed_proven_and_streamed_and_survives() {
     }
 }
 
-/// An import of 5,000 records cost a relay 5,000 events elsewhere (bluesky-social/pds#341).
+/// Sent singly, an import of 5,000 records costs a relay 5,000 events (bluesky-social/pds#341).
 #[test]
 fn five_thousand_records_in_batches_cost_twenty_five_frames() {
     let mut server = Server::new(4);

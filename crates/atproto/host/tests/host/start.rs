@@ -1,4 +1,4 @@
-//! What a start tells, and whom it warns.
+//! Events and warnings at startup.
 
 use crate::support::{self, Message, Server, SetClock, options, put, try_open};
 use highwater_disk::SimDisk;
@@ -11,7 +11,7 @@ use std::path::Path;
 fn a_start_tells_of_accounts_that_relays_know_otherwise_and_of_no_other() {
     let mut server = Server::new(1);
     let (changed, same) = (server.account(), server.account());
-    // A lock whose frame found no room: the row alone.
+    // Simulate a lock whose event did not fit, by changing only the row.
     let standing = server.host.state(|state| state.accounts[&changed].standing);
     let pending = server.host.note(Fact::Standing(changed, Standing { suspended: true, ..standing }));
     assert_eq!(server.settle(pending), Ok(()));
@@ -45,7 +45,7 @@ fn every_lift_sets_the_repository_to_a_fresh_commit_on_which_the_next_write_stan
     assert!(server.text(account, "a").is_some());
 }
 
-/// A server with the zone mistyped, or with none, signed and sent what nobody could verify, and no account was found any more.
+/// Regression: with a mistyped zone, the server sent commits that could not be verified and no account resolved.
 #[test]
 fn a_start_in_another_zone_than_that_of_the_accounts_is_refused_and_changes_nothing() {
     for (theirs, others) in [
@@ -54,7 +54,7 @@ fn a_start_in_another_zone_than_that_of_the_accounts_is_refused_and_changes_noth
     ] {
         let settings = |zone: &str| Options { zone: zone.to_owned(), ..options() };
         let (disk, clock) = (SimDisk::new(8), SetClock::new());
-        // Without accounts nothing is fixed.
+        // Without accounts, the zone can still change.
         drop(Server::with(&disk, &clock, settings(others[0])).worker);
         let mut server = Server::with(&disk.fork(1), &clock, settings(theirs));
         let account = server.account();
@@ -105,7 +105,7 @@ fn a_directory_that_went_back_is_noticed_by_a_witness_outside_it_and_by_the_cloc
     assert!(away.boot.warnings.iter().any(|warning| warning.contains("the newest PDS write is")), "{:?}", away.boot);
 }
 
-/// A folder that may not be written was told in one line of the log, and the restore was the first to notice.
+/// Regression: an unwritable witness was only logged, and went unnoticed until a restore.
 #[test]
 fn a_witness_that_cannot_be_written_shows_in_the_status_until_it_can() {
     let (disk, clock) = (SimDisk::new(9), SetClock::new());

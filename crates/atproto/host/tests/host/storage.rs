@@ -1,4 +1,4 @@
-//! What is stored, whatever happens to the disk below it.
+//! Storage under disk faults, compaction and exports.
 
 use crate::support::{self, DATA, Message, Server, SetClock, batch, options, put, record, try_open, write_of};
 use bytes::Bytes;
@@ -21,7 +21,7 @@ fn seams(disk: &SimDisk) -> Seams {
     }
 }
 
-/// A repository's blocks, and how many bytes its archive has.
+/// Exports a repository and returns its blocks and the size of the CAR file.
 fn exported(host: &Host, account: AccountId) -> (BTreeMap<highwater_repo::Cid, Bytes>, usize) {
     let mut export = host.export(account).expect("begun");
     let (mut reader, mut blocks, mut bytes) = (car::Reader::new(), BTreeMap::new(), 0);
@@ -36,7 +36,7 @@ fn exported(host: &Host, account: AccountId) -> (BTreeMap<highwater_repo::Cid, B
     (blocks, bytes)
 }
 
-/// Source: public report 15, partial application that leaves every later write failing.
+/// A partially applied write would make every later write fail.
 #[test]
 fn a_full_disk_refuses_writes_as_a_whole_still_locks_and_takes_writes_again() {
     let mut server = Server::new(1);
@@ -44,7 +44,7 @@ fn a_full_disk_refuses_writes_as_a_whole_still_locks_and_takes_writes_again() {
     let mut written = 0;
     let full = loop {
         if written == 30 {
-            // What is there is all there will be.
+            // Limit the disk to about its current usage.
             server.disk.set_capacity(Some(server.disk.used_bytes() + (8 << 10)));
         }
         let pending: Vec<_> = (0..3)
@@ -68,14 +68,14 @@ fn a_full_disk_refuses_writes_as_a_whole_still_locks_and_takes_writes_again() {
     let (head, frames) = (server.host.head(account), server.frames());
     assert_eq!(server.text(account, &format!("k{}", written - 1)), Some(record(&"z".repeat(2_000))));
     assert_eq!(server.text(account, &format!("k{written}")), None);
-    // A lock bites all the same, and is told.
+    // A lock still succeeds and is announced.
     let pending = server.host.change(other, Change::Lock);
     assert_eq!(server.settle(pending), Ok(true));
     assert_eq!(server.host.head(other), Err(highwater_host::Unserved::Inactive(Status::Suspended)));
     let refused = server.try_write(account, vec![put("small", "text")]);
     assert_eq!(refused, Err(WriteRefused::Unsettled(Unsettled::Full)));
     assert_eq!(server.host.head(account), head);
-    // Somebody makes room.
+    // Free the disk.
     server.disk.set_capacity(None);
     server.host.checkpoint_soon();
     server.worker.run_once();
@@ -87,8 +87,8 @@ fn a_full_disk_refuses_writes_as_a_whole_still_locks_and_takes_writes_again() {
     assert_eq!(server.text(account, "again"), Some(record("text")));
 }
 
-/// Found by the simulator: about one new account in a hundred has a number that the index's table takes for one that it holds. The writer
-/// took the account for one that had been left on disk, and stopped; so did every start after it, when it read the record.
+/// Regression, found by the simulator: about 1 % of new account IDs collide in the index's table. The writer mistook
+/// such an account for one on disk and stopped, as did every later replay.
 #[test]
 fn a_new_account_is_taken_for_none_that_is_stored() {
     let mut small = options();
@@ -109,8 +109,8 @@ fn a_new_account_is_taken_for_none_that_is_stored() {
     assert!((1..=650).all(|id| server.host.record(AccountId(id), "app.example.note/a") == Ok(None)));
 }
 
-/// Found by the simulator: a write was refused because its account was locked, and the lock itself was refused in the same batch, for want
-/// of space.
+/// Regression, found by the simulator: a write was rejected because of a lock that itself failed for lack of space in
+/// the same batch.
 #[test]
 fn a_refusal_that_rests_on_a_lock_which_found_no_space_is_none() {
     let mut server = Server::new(10);
@@ -143,7 +143,7 @@ fn fill(server: &mut Server, account: AccountId) {
     panic!("the disk is full at some time");
 }
 
-/// An account deactivated and activated itself on a full disk until no lock found room any more.
+/// Regression: an account used up the reserve by deactivating and activating itself on a full disk.
 #[test]
 fn an_owner_cannot_use_up_the_room_that_is_kept_for_locks() {
     let mut server = Server::new(11);
@@ -163,7 +163,7 @@ fn an_owner_cannot_use_up_the_room_that_is_kept_for_locks() {
     }
 }
 
-/// Room for 250 locks was kept whatever there was to be locked: of a server with more accounts than that, an operator could stop some.
+/// Regression: the reserve held 250 locks regardless of the number of accounts.
 #[test]
 fn every_account_can_be_locked_on_a_full_disk() {
     let mut large = options();
@@ -323,7 +323,7 @@ fn an_export_keeps_its_blocks_while_the_repository_is_written_together() {
     assert_eq!(exported(&server.host, account).0.len(), before.len() + 1);
 }
 
-/// One who took nothing any more had all that a faster one took kept in memory: the whole archive, for as long as it stayed.
+/// Regression: a stalled reader kept the whole shared export in memory.
 #[test]
 fn an_export_that_one_reader_leaves_lying_is_not_kept_for_it_and_still_whole_when_it_comes_back() {
     let mut small = options();
@@ -350,8 +350,7 @@ fn an_export_that_one_reader_leaves_lying_is_not_kept_for_it_and_still_whole_whe
     );
 }
 
-/// One reader of many repositories, who took nothing, held all places, and nobody else exported anything. Whoever joined another's
-/// export and stayed in it held that one's place.
+/// Regression: one stalled client could hold every export permit, including those of exports it had only joined.
 #[test]
 fn exports_that_one_reader_holds_leave_places_for_others() {
     let mut few = options();
@@ -367,7 +366,7 @@ fn exports_that_one_reader_holds_leave_places_for_others() {
     assert_eq!(greedy.iter().map(busy).collect::<Vec<_>>(), [false, false, true, true, true, true]);
     let other = begin(2, 2).expect("another reader's");
     assert!(begin(3, 2).is_err(), "it has as many as are left");
-    // Whoever stays in an export that another one began holds its place from then on.
+    // A client that remains in another client's export is charged for it.
     let joined = begin(0, 3).expect("it is under way");
     greedy.clear();
     let again = begin(4, 1).expect("it has given its places back");
@@ -378,8 +377,8 @@ fn exports_that_one_reader_holds_leave_places_for_others() {
     assert_eq!((0..2).filter_map(|account| begin(account, 1).ok()).collect::<Vec<_>>().len(), 2, "all are free");
 }
 
-/// The checkpoint that gives the log back waited behind the compaction, which waited for room in the log: an account with more blocks
-/// than fit there was never written together, and stopped all writes at each attempt.
+/// Regression: the checkpoint queued behind a compaction that was waiting for WAL space. An account larger than the WAL
+/// was never compacted, and each attempt blocked all writes.
 #[test]
 fn an_account_with_more_blocks_than_the_log_holds_is_written_together() {
     let mut small = options();
@@ -393,7 +392,7 @@ fn an_account_with_more_blocks_than_the_log_holds_is_written_together() {
     let is_compacted = || host.state(|state| state.accounts[&account].blocks.compacted_bytes) > log_bytes_max;
     for n in 0..4_000 {
         let one = batch(vec![put(&format!("k{}", n % 300), &format!("{n}{}", "x".repeat(20_000)))]);
-        // What others write at such times is written at leisure: the checkpoint has to come first.
+        // Pace the writes so that checkpoints keep up.
         while host.status().log.log_bytes > log_bytes_max / 2 {
             std::thread::sleep(std::time::Duration::from_millis(1));
         }
@@ -457,7 +456,7 @@ fn files_of_different_times_are_told_from_a_whole_directory_and_left_alone() {
     let server = server.restart();
     let new = server.disk.clone();
     drop((server.worker, server.host));
-    // The store of now with the log of before, as a copy of single files leaves them.
+    // Combine the new store with the old WAL, as a file-by-file copy might.
     let mixed = old.fork(2);
     for (disk, folder) in [(&new, paths.store())] {
         for name in mixed.list(&folder).expect("listed") {
@@ -476,7 +475,7 @@ fn files_of_different_times_are_told_from_a_whole_directory_and_left_alone() {
         files.into_iter().filter(|(path, _)| path.starts_with(paths.store())).collect()
     };
     assert_eq!(store(mixed.files()), store(before));
-    // A log that is gone is no copy.
+    // A missing WAL does not make the directory a backup.
     let gone = new.fork(3);
     for name in gone.list(&paths.log()).expect("listed") {
         gone.remove(&paths.log().join(name)).expect("removed");
@@ -504,7 +503,7 @@ fn damage_in_the_log_is_refused_and_said_where() {
     assert!(refused.to_string().contains("Nothing was changed"));
 }
 
-/// Source: public report 5, a stream that begins low because its last file is empty.
+/// An empty last segment must not make the firehose restart at a low number.
 #[test]
 fn an_empty_last_segment_and_a_lost_side_file_lower_no_number() {
     let mut server = Server::new(9);
@@ -536,7 +535,7 @@ fn what_is_not_there_is_told_from_what_cannot_be_read() {
 
 #[test]
 fn a_part_of_blocks_written_together_that_is_refused_takes_the_rest_with_it() {
-    // Segments in which a record fits, but not with so much as such a part already has.
+    // The segments hold one record, but not a whole compaction chunk.
     let mut server = Server::new(11);
     let account = server.account();
     for n in 0..20 {

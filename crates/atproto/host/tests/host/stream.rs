@@ -1,4 +1,4 @@
-//! Following the stream.
+//! Firehose subscriptions.
 
 use crate::support::{self, Message, Server, SetClock, batch, drain, put, seqs};
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Many frames, in few batches.
+/// Generates many frames in few batches.
 fn fill(server: &mut Server, account: highwater_pds::AccountId, frames: usize) {
     let before = server.host.status().seq;
     for chunk in 0..frames.div_ceil(500) {
@@ -37,7 +37,7 @@ fn more_live_frames_than_may_wait_close_a_subscriber_and_a_replay_of_more_does_n
     fill(&mut server, account, 1);
     assert_eq!(slow.take(), Some(Delivery::TooSlow));
     assert_eq!(drain(&mut slower).len(), 1);
-    // Whoever replays more than that is not too slow, however slowly it goes, and goes over to what is live.
+    // A replay is never too slow, and switches to live events at its end.
     let mut replay = server.host.subscribe(Some(0)).expect("subscribed");
     assert!(replay.reads_disk());
     let Some(Delivery::Frames(mut got)) = replay.take() else { panic!("frames") };
@@ -49,7 +49,7 @@ fn more_live_frames_than_may_wait_close_a_subscriber_and_a_replay_of_more_does_n
     assert_eq!(drain(&mut replay).len(), 1);
 }
 
-/// A thousand of them that took nothing held a gigabyte.
+/// Regression: a thousand stalled replays held a gigabyte.
 #[test]
 fn a_replay_that_is_not_taken_holds_an_eighth_of_a_mebibyte_or_one_frame() {
     let mut options = support::options();
@@ -117,8 +117,8 @@ fn frames_of_an_erased_account_are_left_out_of_a_replay_but_for_where_it_stands(
     assert!(server.host.record(gone, "app.example.note/a").is_err());
 }
 
-/// Found by the simulator: a subscriber took the first frames of an account, which was erased before the rest. Its older frames were left out,
-/// and one that had been written after the subscriber came was sent all the same: a commit that follows nothing.
+/// Regression, found by the simulator: an account was erased during a replay. Its older commits were omitted but a
+/// newer one was sent, without its predecessor.
 #[test]
 fn what_is_left_out_of_an_erased_account_is_followed_by_none_of_its_commits() {
     let mut server = Server::new(9);
@@ -130,7 +130,7 @@ fn what_is_left_out_of_an_erased_account_is_followed_by_none_of_its_commits() {
     assert_eq!(server.settle(pending), Ok(true));
     let kinds: Vec<_> = drain(&mut subscription).iter().map(|frame| Message::of(frame).kind).collect();
     assert_eq!(kinds, ["#account", "#account"]);
-    // Whoever had read everything before loses nothing of what comes.
+    // A subscriber that had caught up misses nothing.
     let kept = server.account();
     server.put(kept, "a", "one");
     let mut subscription = server.host.subscribe(Some(0)).expect("subscribed");
@@ -182,7 +182,7 @@ fn production(directory: &std::path::Path) -> (Host, highwater_host::Running) {
     (host, worker.spawn().expect("threads"))
 }
 
-/// Source: public report 11, a cursor that skips events under concurrent commits.
+/// A cursor must not skip events under concurrent commits.
 #[test]
 fn a_consumer_that_reconnects_at_any_cursor_sees_every_frame_of_64_writers_once() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -227,7 +227,7 @@ fn a_consumer_that_reconnects_at_any_cursor_sees_every_frame_of_64_writers_once(
     assert_eq!(got.len(), 8 * 3 + 64 * 20);
     assert_eq!(seqs(&got), (1..=got.len() as u64).collect::<Vec<_>>());
     support::check_chains(&got);
-    // Nobody answers what readers, blocks and a second start do not find.
+    // Everything acknowledged must be readable, also after a restart.
     for account in &accounts {
         let list = highwater_host::List {
             collection: "app.example.note".into(),

@@ -1,4 +1,4 @@
-//! A server on a simulated disk, driven by hand.
+//! A PDS on a simulated disk, with a manually driven writer.
 #![allow(dead_code)]
 
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use highwater_repo::key::Curve;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A clock that is set.
+/// A manually advanced clock.
 #[derive(Debug)]
 pub struct SetClock(pub AtomicU64);
 
@@ -49,7 +49,7 @@ pub fn options() -> Options {
     options
 }
 
-/// A server and what drives it.
+/// A PDS with its disk, clock and writer.
 pub struct Server {
     pub disk: SimDisk,
     pub clock: Arc<SetClock>,
@@ -73,7 +73,7 @@ pub fn new_account() -> NewAccount {
     NewAccount { handle: None, password_hash: None, curve: Curve::K256, activate: true }
 }
 
-/// A record with a text of its own.
+/// Encodes a record that holds `text`.
 pub fn record(text: &str) -> Bytes {
     let mut map = Map::new();
     map.insert("$type", Value::Text("app.example.note".into()));
@@ -104,7 +104,7 @@ impl Server {
         try_open(disk, clock, options, seed).expect("it opens")
     }
 
-    /// Drives the writer until an answer is there.
+    /// Drives the writer until the result is available.
     pub fn settle<T>(&mut self, mut pending: Pending<T>) -> T {
         for _ in 0..1_000 {
             if let Some(answer) = pending.try_take() {
@@ -133,7 +133,7 @@ impl Server {
         self.write(account, vec![put(rkey, text)])
     }
 
-    /// Stops in order and starts again.
+    /// Shuts down cleanly and starts again.
     pub fn restart(self) -> Self {
         let Self { disk, clock, worker, host, .. } = self;
         let options = host.options().clone();
@@ -150,7 +150,7 @@ impl Server {
         Self::with(&disk, &clock, options)
     }
 
-    /// Everything that is kept of the stream.
+    /// Returns all retained firehose frames.
     pub fn frames(&self) -> Vec<Bytes> {
         drain(&mut self.host.subscribe(Some(0)).expect("subscribed"))
     }
@@ -161,7 +161,7 @@ impl Server {
     }
 }
 
-/// What a subscriber gets now.
+/// Takes all frames available now.
 pub fn drain(subscription: &mut Subscription) -> Vec<Bytes> {
     let mut all = Vec::new();
     while let Some(delivery) = subscription.take() {
@@ -177,7 +177,7 @@ pub fn exists(disk: &SimDisk, path: &std::path::Path) -> bool {
     disk.exists(path).expect("looked")
 }
 
-/// A message, taken apart.
+/// A decoded firehose message.
 #[derive(Debug, Clone)]
 pub struct Message {
     pub kind: String,
@@ -212,27 +212,27 @@ impl Message {
         }
     }
 
-    /// Whose it is.
+    /// The account's DID.
     pub fn did(&self) -> String {
         self.text("did").or_else(|| self.text("repo")).expect("an account")
     }
 }
 
-/// Numbers of messages, which must rise.
+/// Returns the sequence numbers, and asserts that they increase.
 pub fn seqs(frames: &[Bytes]) -> Vec<u64> {
     let seqs: Vec<u64> = frames.iter().map(|frame| Message::of(frame).seq()).collect();
     assert!(seqs.is_sorted_by(|one, next| one < next), "{seqs:?}");
     seqs
 }
 
-/// `#commit`s of each account follow each other: each `since` is the revision before, and revisions rise.
+/// Asserts that each `#commit` names the previous revision in `since`, and that revisions increase.
 pub fn check_chains(frames: &[Bytes]) {
     let mut newest = std::collections::BTreeMap::new();
     for message in frames.iter().map(Message::of) {
         let Some(rev) = message.text("rev") else { continue };
         let before = newest.insert(message.did(), rev.clone());
         assert!(before.as_ref() < Some(&rev), "{before:?}, then {rev}");
-        // Of the first one that is kept nobody knows what was before it.
+        // The predecessor of the first retained commit is unknown.
         if message.kind == "#commit" && before.is_some() {
             assert_eq!(message.text("since"), before, "frame {}", message.seq());
         }

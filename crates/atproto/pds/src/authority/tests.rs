@@ -1,4 +1,4 @@
-//! What lets requests in, and when it is good for nothing any more.
+//! Tests of credential revalidation.
 
 use super::*;
 use crate::account::{Standing, StoredKey};
@@ -51,7 +51,7 @@ fn authorities() -> [Authority; 5] {
     ]
 }
 
-/// What is done to credentials while a request is on its way, and what becomes of each authority by that, in their order.
+/// Each case changes the credentials during a request, and lists the expected result for each of [`authorities`].
 #[test]
 fn whatever_ends_a_session_or_a_password_withdraws_what_was_let_in_by_it() {
     let (ended, password) = (Err(Withdrawn::Ended), Err(Withdrawn::Password));
@@ -83,7 +83,7 @@ fn whatever_ends_a_session_or_a_password_withdraws_what_was_let_in_by_it() {
     }
 }
 
-/// Where an account may stand; whether it may have sessions there, and whether it may act.
+/// Each status, with whether it may have sessions and whether it may act.
 fn standings() -> [(Standing, Judged, Judged); 8] {
     let active = Standing { activated: true, ..Standing::default() };
     let stopped = |standing, why| (standing, Err(why), Err(why));

@@ -1,15 +1,15 @@
-//! What kind of file bytes are, as their first ones say.
+//! Detects a blob's media type from its first bytes.
 
-/// Bytes from the start that are looked at.
+/// The number of bytes examined.
 pub const HEAD_BYTES: usize = 64;
 
-/// The type of bytes of which nothing is known.
+/// The fallback media type.
 const UNKNOWN: &str = "application/octet-stream";
 
-/// A mark of a type: at an offset, bytes.
+/// A file signature: an offset and the bytes expected there.
 type Mark = (usize, &'static [u8]);
 
-/// Types by their marks; all of a row's marks must be there, and the first row that fits says the type.
+/// Media types by signature. The first row whose signatures all match wins.
 const TYPES: &[(&[Mark], &str)] = &[
     (&[(0, b"\x89PNG\r\n\x1a\n")], "image/png"),
     (&[(0, b"\xff\xd8\xff")], "image/jpeg"),
@@ -75,7 +75,7 @@ pub fn media_type(head: &[u8], said: Option<&str>) -> String {
     said.and_then(normal).filter(consistent).unwrap_or_else(|| detected.unwrap_or(UNKNOWN).to_owned())
 }
 
-/// A media type without its parameters and in lower case, if it is one.
+/// Lowercases a media type and drops its parameters. Returns `None` if it is malformed.
 fn normal(said: &str) -> Option<String> {
     let said = said.split(';').next()?.trim().to_ascii_lowercase();
     let (kind, rest) = said.split_once('/')?;

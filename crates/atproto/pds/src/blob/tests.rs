@@ -1,4 +1,4 @@
-//! What writes mean for blobs.
+//! Tests of blob reference tracking.
 
 use super::*;
 use bytes::Bytes;
@@ -22,7 +22,7 @@ fn reference(number: u8, bytes: i64, media_type: &str) -> Value {
     Value::Map(entries.into_iter().map(|(key, value)| (key.to_owned(), value)).collect())
 }
 
-/// A record that refers to these blobs, each somewhere else in it.
+/// A record with a nested reference to each of these blobs.
 fn record(numbers: &[u8]) -> Value {
     let images = numbers.iter().map(|number| {
         let image = [("image".to_owned(), reference(*number, 10, "image/png"))];
@@ -115,7 +115,7 @@ fn a_temporary_blob_goes_after_its_time_and_one_that_got_a_reference_meanwhile_s
     write(&mut blobs, &[("a/1", &[], &[1])], 1).expect("it is there");
     assert_eq!(blobs.expired(Micros(0).plus_seconds(3_599), 3_600), []);
     assert_eq!(blobs.expired(Micros(0).plus_seconds(3_600), 3_600), [cid(2)]);
-    // Whoever sweeps saw it temporary; the write came first.
+    // The sweep saw a temporary blob, but the write committed first.
     blobs.apply(&Change::Removed(cid(1)));
     assert!(blobs.public(&cid(1)).is_some());
     blobs.apply(&Change::Removed(cid(2)));
@@ -155,7 +155,7 @@ fn a_link_that_is_no_reference_to_a_blob_is_none() {
     }
 }
 
-/// One account's list grew with every reference until no checkpoint could be made of it, and the log was full for all.
+/// Regression: one account's list grew too large to checkpoint, and the WAL filled up for all accounts.
 #[test]
 fn references_are_refused_before_the_list_outgrows_what_the_store_takes() {
     let mut blobs = uploaded(&[1]);
@@ -179,7 +179,7 @@ fn references_are_refused_before_the_list_outgrows_what_the_store_takes() {
     let bytes = out.into_vec().len() as u64;
     assert_eq!(bytes, 4 + blobs.bytes());
     assert!(bytes > LIST_BYTES_MAX / 2 && bytes <= LIST_BYTES_MAX + 4, "{bytes}");
-    // What takes away from it is never refused.
+    // Removing references is always allowed.
     let path = blobs.0[&cid(1)].records.keys().next().expect("one").clone();
     let gone = Written { path: &path, before: Some(&after), after: None };
     assert_eq!(blobs.written(&[gone], rev(9_999)), Ok(vec![Change::Dereferenced(cid(1), path.clone())]));
@@ -196,7 +196,7 @@ fn one_commit_refers_to_blobs_so_often_and_no_more() {
     assert_eq!(blobs.written(&writes, rev(1)), Err(ReferenceError::TooMany));
 }
 
-/// A reference that stood in the record was not judged again, whatever else the next record said of its blob.
+/// Regression: an existing reference was not checked again when an update changed its size or type.
 #[test]
 fn an_update_that_says_something_else_of_the_same_blob_is_refused() {
     let mut blobs = uploaded(&[1]);
@@ -213,7 +213,7 @@ fn an_update_that_says_something_else_of_the_same_blob_is_refused() {
 }
 
 proptest! {
-    /// Whatever is written, a blob has a row exactly while the records that there are refer to it, or is temporary.
+    /// After any writes, a blob has a row exactly if a record refers to it or it is temporary.
     #[test]
     fn references_are_those_of_the_records_that_there_are(
         commits in prop::collection::vec(prop::collection::btree_map(0usize..4, prop::collection::btree_set(0u8..5, 0..4), 1..4), 0..20)

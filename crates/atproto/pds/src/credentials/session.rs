@@ -1,4 +1,4 @@
-//! A session: one login and the refresh tokens that followed from it.
+//! A session: one login and its chain of refresh tokens.
 
 use crate::time::Micros;
 use highwater_base::codec::{DecodeError, Reader, Writer};
@@ -6,24 +6,24 @@ use std::collections::VecDeque;
 use std::fmt;
 use thiserror::Error;
 
-/// Seconds for which a refresh token is good.
+/// The lifetime of a refresh token.
 pub const REFRESH_SECONDS: u64 = 90 * 24 * 60 * 60;
 
-/// Seconds for which a refresh token that gave the next one gives it again: a client that never saw the answer asks once more.
+/// How long a used refresh token still returns the same successor, for clients that lost the response.
 pub const REFRESH_GRACE_SECONDS: u64 = 2 * 60 * 60;
 
-/// Generations of a session that are kept at the most, the newest among them.
+/// The limit on retained generations per session, including the latest.
 ///
-/// A client refreshes when its access token has expired, thus once in two hours, and needs two. One that refreshes without end
-/// loses the grace of what it left longest ago, and takes no more room.
+/// A normal client refreshes every two hours and needs two. One that refreshes constantly loses the grace period of its
+/// oldest tokens and uses no more space.
 pub const GENERATIONS_KEPT_MAX: usize = 16;
 
-/// A session's number, drawn at random.
+/// A random session ID.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId(pub [u8; 16]);
 
 impl SessionId {
-    /// Reads the spelling of 32 hexadecimal digits in lower case.
+    /// Parses 32 lowercase hexadecimal digits.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let digits = text.as_bytes();
@@ -46,22 +46,22 @@ impl fmt::Debug for SessionId {
     }
 }
 
-/// What a session was opened with, and so what it may do.
+/// The password that opened a session, which determines its permissions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Grant {
-    /// The account's password: everything that the account may do.
+    /// The account password, with full access.
     Full,
-    /// A program's password.
+    /// An app password.
     AppPassword {
         /// Its name.
         name: String,
-        /// Whether it may do what only privileged ones may.
+        /// Whether it has privileged access.
         privileged: bool,
     },
 }
 
 impl Grant {
-    /// The program's password, if it was one.
+    /// The app password's name, if one was used.
     #[must_use]
     pub fn app_password(&self) -> Option<&String> {
         match self {
@@ -86,37 +86,37 @@ impl Grant {
     }
 }
 
-/// A generation of a session, and when its refresh token was issued: all that is in the token.
+/// The session-specific contents of a refresh token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Issued {
-    /// From 1.
+    /// The generation, starting at 1.
     pub generation: u32,
-    /// When.
+    /// The issue time.
     pub at: Micros,
 }
 
-/// What a refresh token is good for.
+/// The response to a valid refresh token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refresh {
-    /// It gives the next one now.
+    /// Issue the next generation.
     Rotates,
-    /// It gave this one, and gives it again.
+    /// The token was already used. Return the same successor again.
     Gave(Issued),
 }
 
-/// A refresh token that is good no more.
+/// The refresh token is no longer valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("the session ended, or this refresh token was replaced more than {} hours ago", REFRESH_GRACE_SECONDS / 3_600)]
 pub struct GraceOver;
 
-/// One login and what followed from it.
+/// One login and its refresh tokens.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Session {
-    /// What it was opened with.
+    /// The password used to log in.
     pub grant: Grant,
     /// When it was opened.
     pub opened: Micros,
-    /// Generations without a gap, the newest last; there is always one.
+    /// Consecutive generations, oldest first. Never empty.
     issued: VecDeque<Issued>,
 }
 
@@ -128,11 +128,11 @@ impl Session {
     /// The newest generation.
     #[must_use]
     pub fn newest(&self) -> Issued {
-        // Opening makes one, rotating adds one, and what is read without one is refused.
+        // The fallback is unreachable: opening adds a generation, and decoding rejects a session without one.
         self.issued.back().copied().unwrap_or(Issued { generation: 0, at: Micros(0) })
     }
 
-    /// The generation that followed from another one, if that is still known.
+    /// The successor of a generation, if it is still retained.
     #[must_use]
     pub fn after(&self, generation: u32) -> Option<Issued> {
         self.issued.iter().find(|issued| issued.generation == generation.saturating_add(1)).copied()
@@ -156,16 +156,16 @@ impl Session {
         if good { Ok(Refresh::Gave(next)) } else { Err(GraceOver) }
     }
 
-    /// Whoever asks twice at once rotates once: the second one finds another newest generation.
+    /// Of two concurrent rotations from the same generation, only the first takes effect.
     pub(super) fn rotate(&mut self, from: u32, at: Micros) {
         let newest = self.newest();
         if newest.generation != from {
             return;
         }
-        // A clock that was set back makes no token that is older than the one before it.
+        // Keep issue times monotonic if the clock is set back.
         let at = at.max(newest.at);
         self.issued.push_back(Issued { generation: from.saturating_add(1), at });
-        // A generation is kept for the grace of the one before it, which gave it.
+        // A generation is retained for its predecessor's grace period.
         let over = |first: &Issued| at >= first.at.plus_seconds(REFRESH_GRACE_SECONDS);
         while self.issued.len() > GENERATIONS_KEPT_MAX || self.issued.len() > 1 && self.issued.front().is_some_and(over)
         {

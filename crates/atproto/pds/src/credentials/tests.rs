@@ -17,7 +17,7 @@ fn opened(seconds: u64) -> Credentials {
     credentials
 }
 
-/// What a server does with a refresh token: the next generation, or its refusal.
+/// Handles a refresh token as the server does.
 fn refresh(credentials: &mut Credentials, generation: u32, seconds: u64) -> Result<Issued, GraceOver> {
     match credentials.refresh(FIRST, generation, at(seconds))? {
         Refresh::Gave(issued) => Ok(issued),
@@ -28,10 +28,9 @@ fn refresh(credentials: &mut Credentials, generation: u32, seconds: u64) -> Resu
     }
 }
 
-/// Clients lost the answer to a refresh, or two of their threads refreshed at once. Where the old token was then refused, the
-/// account was logged out for good (atproto#3637, MarshalX/atproto#158 and #514); where it gave another new token each time, one
-/// login became many; and where a token was taken after the session had been ended, the logout undid itself (PR#657). Here a token
-/// that was used gives the same next one for two hours, then none, and a session that was ended stays so.
+/// Clients lose refresh responses, or refresh from two threads at once. Rejecting the old token logs them out
+/// (atproto#3637, MarshalX/atproto#158 and #514). Issuing a new token each time multiplies sessions. Accepting a token
+/// after logout undoes the logout (PR#657).
 #[test]
 fn a_refresh_token_used_twice_gives_the_same_next_one_for_two_hours_and_a_revoked_one_none() {
     let mut credentials = opened(0);
@@ -41,7 +40,7 @@ fn a_refresh_token_used_twice_gives_the_same_next_one_for_two_hours_and_a_revoke
         assert_eq!(refresh(&mut credentials, 1, seconds), Ok(next), "the same token again");
     }
     assert_eq!(credentials.sessions[&FIRST].newest(), next, "reuse opened nothing");
-    // The next one was used meanwhile: that ends nobody's grace.
+    // Using the successor does not end the grace period.
     let third = refresh(&mut credentials, 2, 2 * HOUR).expect("the newest rotates");
     assert_eq!(refresh(&mut credentials, 1, 3 * HOUR - 1), Ok(next));
     assert_eq!(refresh(&mut credentials, 1, 3 * HOUR), Err(GraceOver), "two hours are over");

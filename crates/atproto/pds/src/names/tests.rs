@@ -54,7 +54,7 @@ fn a_host_names_an_account_by_its_did_or_its_handle() {
         zone.handle_at("amber-fox.pds.example").map(|handle| handle.to_string()).as_deref(),
         Some("amber-fox.pds.example")
     );
-    // On this machine a port is part of the name, and the zone itself may be the one account that resolvers find.
+    // On localhost the port is part of the DID, and the zone itself can be an account.
     let local = self::zone("localhost:2583");
     assert_eq!(local.did_at("localhost:2583").map(|did| did.to_string()).as_deref(), Some("did:web:localhost%3A2583"));
     assert_eq!(local.did_at("localhost:2583"), local.did_alone());
@@ -76,7 +76,7 @@ fn every_word_is_short_and_stands_once() {
     }
 }
 
-/// Names as a server gives them, and keeps for good.
+/// Allocates names and remembers them, as the server does.
 struct Given(RefCell<BTreeSet<String>>);
 
 impl Given {
@@ -98,7 +98,7 @@ fn names_are_given_once() {
         let label = names.handle.as_str().strip_suffix(".pds.example").expect("in the zone");
         assert!((2..=3).contains(&label.split('-').count()), "{label}");
     }
-    // One that was asked for, and one that a label of somebody else has.
+    // Request a handle twice, then one that matches another account's DID.
     given.give(&zone, Some("my-bot.pds.example"), || random.next_u64()).expect("free");
     let taken = given.give(&zone, Some("my-bot.pds.example"), || random.next_u64());
     assert_eq!(taken, Err(NameError::Taken("my-bot.pds.example".to_owned())));
@@ -109,7 +109,7 @@ fn names_are_given_once() {
     }
 }
 
-/// Where chance draws what is taken, a third word is added, and in the end there is an error and no loop.
+/// After repeated collisions a third word is added. Eventually allocation fails instead of looping.
 #[test]
 fn a_drawn_name_that_is_taken_is_drawn_again() {
     let (zone, given) = (zone("pds.example"), Given(RefCell::default()));

@@ -1,6 +1,6 @@
-//! Words of which handles are made: short, plain, and hard to take amiss in any pair.
+//! Words for generated handles. They are short, plain and inoffensive in any pair.
 
-/// What comes first.
+/// Adjectives, which come first.
 pub const QUALITIES: &[&str] = &[
     "able", "agile", "alert", "amber", "ample", "apt", "ashen", "autumn", "azure", "balmy", "basic", "beige", "blond",
     "blue", "bold", "brave", "breezy", "brief", "bright", "brisk", "bronze", "calm", "candid", "cheery", "chief",
@@ -20,7 +20,7 @@ pub const QUALITIES: &[&str] = &[
     "swift", "tall", "tidy", "timely", "topaz", "true", "upbeat", "urban", "useful", "valid", "vast",
 ];
 
-/// What comes last.
+/// Nouns, which come last.
 pub const THINGS: &[&str] = &[
     "acorn", "alder", "anchor", "apple", "arbor", "arch", "aspen", "aster", "atlas", "badge", "bamboo", "banner",
     "barley", "basin", "bay", "beacon", "bear", "beaver", "bell", "berry", "birch", "bird", "bloom", "boat", "book",

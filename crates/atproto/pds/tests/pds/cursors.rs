@@ -1,4 +1,4 @@
-//! Where subscribers start once a window has moved. `transcripts/cursors.txt` has the rest.
+//! Cursors after events have expired. `transcripts/cursors.txt` has the other cases.
 
 use crate::server::Server;
 use highwater_pds::boot;
@@ -8,7 +8,7 @@ use highwater_pds::restore::Marker;
 
 const HOUR: u64 = 3_600;
 
-/// A server that sent so many frames, one each second.
+/// A server that has sent this many frames, one per second.
 fn busy(frames: usize) -> Server {
     let mut server = Server::new();
     server.create("a", Some(Announce::OnActivation));
@@ -16,7 +16,7 @@ fn busy(frames: usize) -> Server {
     server
 }
 
-/// Frames of one second each.
+/// Sends frames, one per second.
 fn told(server: &mut Server, frames: usize) {
     let account = server.account("a").clone();
     let block = server.directory.blocks[&account.head.expect("it has one").commit].clone();
@@ -50,14 +50,14 @@ fn a_cursor_before_the_window_is_outdated_and_one_at_its_edge_is_not() {
     ] {
         assert_eq!(start(cursor), expected, "{cursor:?}");
     }
-    // The whole window is what is kept, and a reader finds its beginning.
+    // A reader finds the start of the retained events.
     let (_, frames) = server.subscribe(Some(1));
     assert_eq!(frames.len() as u64, newest - oldest + 1);
     let point = server.state.events.start_behind(oldest - 1).expect("a point");
     assert_eq!(point.seq.0, oldest);
 }
 
-/// A floor that was raised while nothing was sent must not make a consumer's cursor one of the future: the ceiling counts.
+/// Cursors are compared with the ceiling, so a raised floor counts even before the next event.
 #[test]
 fn the_ceiling_counts_where_nothing_was_sent_behind_a_raise() {
     let mut server = Server::new();
@@ -71,7 +71,7 @@ fn the_ceiling_counts_where_nothing_was_sent_behind_a_raise() {
     assert_eq!(start(Some(floor + 1), &state.events, &state.sequence), Start::Future { ceiling: floor });
 }
 
-/// Frames of a restore are the only ones that heal what a relay holds: no bound of size takes them before the window's time is over.
+/// Only the restore's events repair a relay's copy, so the size limit must not expire them early.
 #[test]
 fn a_full_window_keeps_the_frames_of_a_restore_for_its_whole_time() {
     let mut server = busy(1_003);
@@ -88,7 +88,7 @@ fn a_full_window_keeps_the_frames_of_a_restore_for_its_whole_time() {
     let later = server.now.plus_seconds(73 * HOUR);
     server.state.expire(later, 72 * HOUR, bytes_max);
     assert!(server.state.events.oldest().expect("frames").seq.0 > restored);
-    // The gap lies before the window by now.
+    // The gap is now older than the retained events.
     let start = start(Some(5_000), &server.state.events, &server.state.sequence);
     assert_eq!(start, Start::Behind { seq: 0, outdated: true });
 }
@@ -101,6 +101,6 @@ fn what_was_erased_is_left_out_of_a_replay_but_for_its_end() {
     server.write("a", "x", 1).expect("written");
     server.change("a", highwater_pds::lifecycle::Change::Erase).expect("erased");
     let (_, frames) = server.subscribe(Some(0));
-    // Both #account frames of the one, and all three of the other.
+    // Two #account frames of the erased account, and all three frames of the other.
     assert_eq!(frames.len(), 5);
 }

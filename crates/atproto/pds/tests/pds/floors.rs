@@ -1,4 +1,4 @@
-//! Whatever is copied, put back and begun again, and however clocks are set: no number is given out twice.
+//! Property tests: no sequence number is reused, under any series of backups, restores and clock changes.
 
 use highwater_pds::boot::{self, Warning};
 use highwater_pds::restore::{self, Lost, Marker, Plan, RestoreError};
@@ -8,21 +8,21 @@ use proptest::prelude::*;
 use proptest::test_runner::{RngAlgorithm, TestRng, TestRunner};
 
 const BEGIN: u64 = 1_796_000_000_000_000;
-/// More than is sent between two times at which a witness is written.
+/// An upper limit on the events sent between two witness writes.
 const SENT_MAX: u64 = 1_000_000_000;
 
 #[derive(Debug, Clone, Copy)]
 enum Doing {
-    /// So many frames.
+    /// Send this many frames.
     Send(u64),
     Copy,
-    /// One of the copies is put back.
+    /// Restore one of the backups.
     PutBack(usize),
     /// A checkpoint, at which a witness is written.
     Checkpoint,
-    /// The clock goes on by so many microseconds.
+    /// Advance the clock by this many microseconds.
     Pass(u64),
-    /// The clock is set back by so many microseconds.
+    /// Set the clock back by this many microseconds.
     SetBack(u64),
 }
 
@@ -38,14 +38,14 @@ fn step() -> impl Strategy<Value = Doing> {
     ]
 }
 
-/// Who remembers what the lost run gave out.
+/// The source of knowledge about the lost run's numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Memory {
     /// A file outside the volume.
     Witness,
-    /// A file in the data directory, when `pds` in it is put back alone.
+    /// A file in the data directory, which survives if only `pds` is restored.
     Beside,
-    /// An operator who asked a relay, which was behind by less than it takes in between.
+    /// An operator who asked a relay that was lagging slightly.
     Operator,
     Nobody,
 }
@@ -56,7 +56,7 @@ struct Server {
     copies: Vec<State>,
     now: u64,
     restores: u64,
-    /// The highest number that anybody was ever given.
+    /// The highest number ever issued.
     newest: u64,
 }
 
@@ -72,7 +72,7 @@ impl Server {
         self.state.apply(&Record::decode(payload).expect("a record")).expect("it fits");
     }
 
-    /// The numbers of so many frames, and when the last of them was stored.
+    /// Issues `count` numbers, and fails if one is reused.
     fn send(&mut self, count: u64) -> Result<(), String> {
         let first = self.state.sequence.ceiling() + 1;
         if first <= self.newest {
@@ -103,7 +103,7 @@ impl Server {
             plan => return Err(format!("{plan:?} above {before}")),
         }
         self.remember();
-        // What the restore tells.
+        // The restore's own events.
         self.send(3)
     }
 
@@ -111,7 +111,7 @@ impl Server {
         match step {
             Doing::Send(count) => {
                 self.send(count)?;
-                // Nobody sends more than this between two checkpoints.
+                // A checkpoint occurs at least this often.
                 self.remember();
             }
             Doing::Copy => self.copies.push(self.state.clone()),
@@ -138,19 +138,19 @@ fn lives(memory: Memory) -> Result<(), String> {
     result.map_err(|error| error.to_string())
 }
 
-/// Copies of any run, put back in any order and as often as anybody likes, with clocks that are weeks behind.
+/// Restores backups of any run, in any order and repeatedly, with clocks that are weeks behind.
 #[test]
 fn no_history_of_copies_and_restores_gives_a_number_twice_if_anybody_remembers_the_highest() {
     for memory in [Memory::Witness, Memory::Beside, Memory::Operator] {
         assert_eq!(lives(memory), Ok(()), "{memory:?}");
     }
-    // And what this test would be worth if nobody did.
+    // Control: without a high-water mark, the test finds reuse.
     let found = lives(Memory::Nobody).expect_err("nobody remembered, and nothing was given out twice");
     assert!(found.contains("given out again"), "{found}");
 }
 
-/// Without anybody who remembers: the copy that is put back is of the run before it, or one that was put back already, and the clock
-/// goes on. This is what a restore promises without a witness, and the start says where it ends.
+/// The guarantee without a witness: the backup is of the previous run or was restored before, and the clock advances.
+/// Startup warns of these limits.
 #[test]
 fn without_a_witness_a_copy_put_back_again_and_again_gives_no_number_twice() {
     let mut server = Server::new();
@@ -160,7 +160,7 @@ fn without_a_witness_a_copy_put_back_again_and_again_gives_no_number_twice() {
         let copy = server.copies.len() - 1;
         for _ in 0..3 {
             server.act(Doing::Send(1_000_000), Memory::Nobody).expect("sent");
-            // A second is a million numbers, and this run gave out fewer.
+            // Each second adds a million numbers, more than this run issued.
             server.act(Doing::Pass(2_000_000), Memory::Nobody).expect("passed");
             server.act(Doing::PutBack(copy), Memory::Nobody).expect("put back");
         }
@@ -171,14 +171,14 @@ fn without_a_witness_a_copy_put_back_again_and_again_gives_no_number_twice() {
     assert!(!told(Lost::new(state, &marker, None, None)));
     assert!(told(Lost::new(state, &marker, Some(witness), None)));
     assert!(told(Lost::new(state, &Marker { seq_min: Some(1), ..marker }, None, None)));
-    // What lies in the data directory and is not ahead may have come back with all of it.
+    // A witness in the data directory that is not ahead may have been restored with it.
     assert!(!told(Lost::new(state, &marker, None, Some(witness))));
     assert!(told(Lost::new(state, &marker, None, Some(Witness { seq: witness.seq + 1, ..witness }))));
     let words = Warning::NumbersUntold.to_string();
     assert!(words.contains("--min-seq") && words.contains("pds.witness_path"), "{words}");
 }
 
-/// A machine that believes it is 2106 would use up a third of all numbers with one restore.
+/// Without a limit, one restore with the clock set to 2106 would use a third of all numbers.
 #[test]
 fn a_clock_that_is_decades_ahead_uses_up_no_numbers() {
     let mut server = Server::new();
@@ -190,7 +190,7 @@ fn a_clock_that_is_decades_ahead_uses_up_no_numbers() {
     let told = Lost { seq: 5_000, is_told: true, ..Lost::default() };
     let plan = Plan::new(&server.state, 1, told, later);
     assert_eq!(plan, Ok(Plan::Begin { floor: 5_000 + RESTORE_RAISE + PASSED_MICROS_MAX, rev_min: None }));
-    // A copy of an empty directory is put back twice like any other, and does not use up all numbers either.
+    // An empty backup can also be restored twice without exhausting the numbers.
     let floor = |now| match Plan::new(&State::default(), 1, Lost::default(), now) {
         Ok(Plan::Begin { floor, .. }) => floor,
         other => panic!("{other:?}"),
@@ -210,7 +210,7 @@ fn a_raise_that_would_pass_the_end_of_numbers_is_refused_whoever_asks_for_it() {
     assert!(matches!(plan(SEQ_MAX - RESTORE_RAISE), Err(RestoreError::Exhausted(_))));
 }
 
-/// Revisions of the lost run are behind what a restore makes even where the clock is behind them, if a witness knew them.
+/// With a witness, restored revisions exceed the lost run's even if the clock is behind.
 #[test]
 fn what_a_witness_remembers_is_never_less_than_before() {
     let mut server = Server::new();
@@ -223,7 +223,7 @@ fn what_a_witness_remembers_is_never_less_than_before() {
     assert_eq!(boot::warnings(&server.state, [after], Micros(BEGIN)), [Warning::WitnessDiffers]);
     let lost = Lost::new(&server.state, &Marker::default(), Some(after), None);
     assert_eq!((lost.seq, lost.rev), (99, before.rev));
-    // A restore that went above all of it is the end of the lost run's accounts, and not of its revisions.
+    // A completed restore drops the lost run's account ID but keeps its revision.
     let mut restored = server.state.clone();
     restored.sequence.raise(lost.seq + RESTORE_RAISE);
     let after = Witness::of(&restored, Some(before));

@@ -1,4 +1,4 @@
-//! The stored bytes, as `docs/formats/pds.md` has them.
+//! Golden tests for the formats in `docs/formats/pds.md`.
 
 use crate::server::{BEGIN, Server, encoded, key, row};
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use highwater_pds::{
 use highwater_repo::{Cid, Codec, Tid};
 use std::path::Path;
 
-/// Set to write golden files that are missing. One that is there is never rewritten.
+/// Set to create missing golden files. Existing ones are never rewritten.
 const WRITE: &str = "HIGHWATER_WRITE_GOLDEN";
 
 fn golden(name: &str, bytes: &[u8]) {
@@ -52,7 +52,7 @@ fn facts() -> Vec<Fact> {
     ]
 }
 
-/// A record of facts, and one of frames with heads, sent and alone, and copied blocks.
+/// One record of facts, and one with events, both kinds of head and copied blocks.
 fn records() -> Vec<(&'static str, Bytes)> {
     let mut sequence = Sequence::default();
     let facts = facts().into_iter().fold(Draft::new(BEGIN), Draft::fact);
@@ -71,7 +71,7 @@ fn records() -> Vec<(&'static str, Bytes)> {
     ]
 }
 
-/// A state in which nothing is left out.
+/// A state with every field set.
 fn state() -> State {
     let mut server = Server::new();
     server.create("a", Some(Announce::OnActivation));
@@ -115,7 +115,7 @@ fn a_stored_state_holds_the_bytes_of_the_golden_files_and_reads_back() {
     assert_eq!(encoded(&Account::decode(&mut input).expect("it reads back")), bytes);
 }
 
-/// What the server keeps of an event, and finds again by its place.
+/// The server stores an event as a range of its record.
 #[test]
 fn an_event_lies_at_its_place_in_the_record() {
     let (_, bytes) = records().swap_remove(1);
@@ -148,7 +148,7 @@ fn an_unknown_version_is_refused() {
 #[test]
 fn what_is_cut_or_contradicts_itself_is_refused() {
     for (name, bytes) in records() {
-        // Behind a whole entry a record may end: the log's own frame says how long it is.
+        // A record may end after any complete entry, because the WAL frame holds its length.
         let whole = (10..bytes.len()).filter(|cut| Record::decode(bytes.slice(..*cut)).is_ok()).count();
         assert!(whole < 16, "{name}: {whole}");
     }
@@ -168,7 +168,7 @@ fn what_is_cut_or_contradicts_itself_is_refused() {
     assert!(RECORD_BYTES_MAX < u32::MAX as usize);
 }
 
-/// A record that was damaged in a way that its checksum did not see, or that another program wrote, must not be taken for one of ours.
+/// Covers corruption that the checksum missed, and records written by another program.
 #[test]
 fn a_record_that_contradicts_the_state_is_refused() {
     let apply = |drafts: &[Draft]| {
@@ -213,8 +213,7 @@ fn lists_of_blobs_read_back() {
     assert_eq!(Blobs::decode(&mut Reader::new(bytes)), Ok(blobs));
 }
 
-/// Blocks that are written together again while their account is erased: whatever the order in the log, the state can be made of it,
-/// and nothing of the account stays.
+/// An erasure may be logged at any point in a compaction. The log must still apply, and leave no blocks.
 #[test]
 fn an_erasure_amid_a_copy_of_blocks_leaves_none() {
     let mut server = Server::new();

@@ -1,4 +1,4 @@
-//! Messages, byte for byte.
+//! The exact bytes of firehose messages.
 
 use crate::server::{BEGIN, did, key, record, row};
 use bytes::Bytes;
@@ -21,7 +21,7 @@ fn message(frame: &Unnumbered, seq: u64) -> Bytes {
     out.into()
 }
 
-/// Text of less than 24, and of less than 256 bytes.
+/// Encodes a CBOR string shorter than 256 bytes.
 fn text(value: &[u8]) -> Vec<u8> {
     match value.len() {
         0..24 => [&[0x60 | value.len() as u8], value].concat(),
@@ -178,7 +178,7 @@ fn a_commit_message_holds_these_bytes() {
         &text(TIME),
         b"\x65blobs",
         &[0x80],
-        // Present, and null, on the first commit alone.
+        // `since` is null only in the first commit.
         b"\x65since",
         &[0xf6],
         b"\x66blocks",
@@ -277,7 +277,7 @@ fn messages_without_a_number_hold_these_bytes() {
     }
 }
 
-/// 2^53 - 1 is the largest number that every client holds; a message has room for it.
+/// 2^53 - 1 is the largest number that every client can represent.
 #[test]
 fn the_largest_number_fits() {
     let found = message(&frame::account(&did("bot"), Position::Active, BEGIN), SEQ_MAX);

@@ -1,4 +1,4 @@
-//! Every change of every account, wherever it stands and whatever was announced of it: rules A1 to A3, exhaustively.
+//! Exhaustive test of every status change, from every status and every announced status.
 
 use crate::server::{BEGIN, CLOCK_ID, key, row};
 use highwater_pds::account::{Account, Head};
@@ -55,7 +55,7 @@ fn kinds(draft: &Draft) -> Vec<Kind> {
     frames.collect()
 }
 
-/// An account that stands there, with a commit at the time when the tests begin.
+/// An account with these flags and one commit at [`BEGIN`].
 fn account(
     standing: Standing,
     announced: Option<Position>,
@@ -86,7 +86,7 @@ fn every_change_leaves_relays_with_what_is_true_now_or_with_the_next_start() {
         for announced in ANNOUNCED {
             for sent in [true, false] {
                 let (account, block) = account(standing, announced, sent, &signing);
-                // Of whom nobody was to hear, nobody was told.
+                // Skip impossible cases: an account that must stay unannounced has no announced status.
                 if account.position().is_none() && announced.is_some() {
                     continue;
                 }
@@ -114,7 +114,7 @@ fn every_change_leaves_relays_with_what_is_true_now_or_with_the_next_start() {
             }
         }
     }
-    // Otherwise nothing was looked at.
+    // Guard against a vacuous test.
     assert!(turns > 1_000 && nothings > 100 && refusals > 1_000, "{turns} {nothings} {refusals}");
 }
 
@@ -122,7 +122,7 @@ fn check(before: &Account, head_block: &bytes::Bytes, change: Change, turned: Tu
     let Turned { draft, fallback } = turned;
     let row = after(before, &draft);
     let (position, kinds) = (row.position(), kinds(&draft));
-    // What relays are told is true once it is durable, and is all that they have to hear.
+    // After the change, the announced status is current and no event is outstanding.
     assert!(position.is_none_or(|position| row.announced == Some(position)), "{context}");
     assert_eq!(boot::draft(&row, None, draft.at), Ok(None), "{context}");
     if position.is_none() {
@@ -131,7 +131,7 @@ fn check(before: &Account, head_block: &bytes::Bytes, change: Change, turned: Tu
     if position != Some(Position::Active) {
         assert!(!kinds.contains(&Kind::Commit) && !kinds.contains(&Kind::Sync), "{context}: {kinds:?}");
     } else {
-        // Whatever leaves an account active sends #account, then a commit that is newer than any before it.
+        // A change that leaves the account active sends #account, then a newer commit.
         let head = row.head.expect("it is active");
         assert!(head.sent && before.head.is_none_or(|before| before.rev < head.rev), "{context}");
         let begins = matches!(change, Change::Activate(_)) && !before.standing.activated;
@@ -150,7 +150,7 @@ fn check(before: &Account, head_block: &bytes::Bytes, change: Change, turned: Tu
     let signer = Signer { key: &signing, clock_id: CLOCK_ID, rev_min: None };
     let again = decide(&row, change, &signer, draft.at);
     assert!(matches!(again, Ok(None)), "{context}: done again there is nothing to do");
-    // A change bites without its frames; nothing is said that was not sent; and the next start says it.
+    // The fallback changes the status without recording an announcement, and the next startup sends it.
     assert_eq!(fallback.is_some(), draft.has_frames() && row.standing != before.standing, "{context}");
     let Some(fallback) = fallback else { return };
     let alone = after(before, &fallback);

@@ -1,4 +1,4 @@
-//! The machine of the PDS from outside: a host in memory, stories and transcripts, and what may never happen whatever is done.
+//! Tests of the PDS state machine, driven by an in-memory runtime: examples, transcripts and property tests.
 
 mod cursors;
 mod floors;

@@ -1,4 +1,4 @@
-//! Whatever is done to accounts, wherever the process dies, and however often a copy is put back: what must always hold.
+//! A model test with random account changes, crashes and restores.
 
 use crate::server::{Server, encoded, follower};
 use highwater_base::planted::{Bug, plant};
@@ -13,7 +13,7 @@ use proptest::prelude::*;
 use proptest::test_runner::{RngAlgorithm, TestRng, TestRunner};
 use std::collections::VecDeque;
 
-/// Copies that are kept at once.
+/// The number of backups retained.
 const COPIES: usize = 3;
 
 #[derive(Debug, Clone, Copy)]
@@ -21,13 +21,13 @@ enum Doing {
     Create(Option<Announce>),
     Write(usize, u8, i64),
     Change(usize, Change),
-    /// The log has no room for frames, or has it again.
+    /// Whether the WAL has no space for events.
     Full(bool),
-    /// A start; it may die before so many records.
+    /// Start up, optionally crashing after this many records.
     Boot(Option<usize>),
     Checkpoint,
     Copy,
-    /// One of the newest copies is put back, with a marker; the follower may have read everything of the run that is lost.
+    /// Restore a recent backup with a marker, optionally after the follower has read all of the lost run.
     PutBack(usize, bool),
     Follow,
     Seconds(u64),
@@ -68,7 +68,7 @@ fn step() -> impl Strategy<Value = Doing> {
 
 struct World {
     server: Server,
-    /// Copies that are kept, of any run.
+    /// Retained backups, of any run.
     copies: VecDeque<(crate::server::Directory, usize)>,
     names: Vec<String>,
     follower: Follower,
@@ -76,7 +76,7 @@ struct World {
 
 impl World {
     fn do_step(&mut self, step: Doing) {
-        // Between two steps time passes, so that a restored host's clock is not behind the lost one's.
+        // Advance time at each step, so that a restored host's clock is not behind the lost host's.
         self.server.now.0 += 1_000;
         match step {
             Doing::Create(announce) if self.names.len() < 6 => {
@@ -122,7 +122,7 @@ impl World {
                 if followed {
                     self.server.follow(&mut self.follower);
                 }
-                // To copy a volume back takes a while.
+                // Restoring a volume takes time.
                 self.server.now = self.server.now.plus_seconds(120);
                 self.names = (0..names).map(|name| format!("n{name}")).collect();
                 self.server.directory = copy;
@@ -135,7 +135,7 @@ impl World {
         self.always();
     }
 
-    /// After every step.
+    /// Checks the invariants that hold after every step.
     fn always(&self) {
         let state = &self.server.state;
         for account in state.accounts.values() {
@@ -145,7 +145,7 @@ impl World {
                     "{} was announced as {announced:?} and has no position",
                     account.did
                 );
-                // A restore does not speak for an account that went elsewhere, whatever the lost run said of it.
+                // A restore does not announce decommissioned accounts, whatever the lost run sent.
                 if !account.standing.decommissioned {
                     assert_eq!(self.server.told.get(&account.id), Some(&announced), "{}", account.did);
                 }
@@ -154,7 +154,7 @@ impl World {
                 assert!(account.head.is_some(), "{} may write and has no repository", account.did);
             }
         }
-        // What is durable makes the same state again, to the byte.
+        // Recovery must reproduce the state exactly.
         let mut again = State::default();
         if let Some((rest, rows)) = &self.server.directory.checkpoint {
             again = State::decode_rest(rest.clone()).expect("it reads back");
@@ -170,14 +170,14 @@ impl World {
         assert_eq!(again.sequence.ceiling(), state.sequence.ceiling());
     }
 
-    /// After a start: relays were told of everything.
+    /// Checks that every status is announced, as it must be after startup.
     fn told(&self) {
         for account in self.server.state.accounts.values().filter(|account| account.position().is_some()) {
             assert_eq!(account.position(), account.announced, "{} as it was announced", account.did);
         }
     }
 
-    /// A follower that takes everything, by its own cursor, ends on what the server has.
+    /// Checks that a follower that reads everything converges on the server's state.
     fn settled(&mut self) {
         self.do_step(Doing::Boot(None));
         let found = self.server.follow(&mut self.follower);
@@ -205,10 +205,10 @@ impl World {
     }
 }
 
-/// Lives until one shows that a rule is broken, or so many of them. How many it took to find one.
+/// Runs up to `cases` random histories. On failure, returns how many it took.
 fn lives(cases: u32, max_shrink_iters: u32) -> Result<(), u32> {
     let config = ProptestConfig { cases, max_shrink_iters, failure_persistence: None, ..ProptestConfig::default() };
-    // The same lives every time.
+    // Use a fixed seed.
     let random = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
     let mut runner = TestRunner::new_with_rng(config, random);
     let lived = std::cell::Cell::new(0);
@@ -226,14 +226,14 @@ fn lives(cases: u32, max_shrink_iters: u32) -> Result<(), u32> {
     })
 }
 
-/// The server in these tests asserts by itself that numbers rise over all runs, that a revision is minted once in all of them, that a
-/// row which was advanced is the row that is applied, and that a follower finds no rule broken.
+/// The test server itself asserts that sequence numbers increase across runs, that no revision is signed twice, that
+/// advancing a row matches applying its record, and that the follower reports no violation.
 #[test]
 fn numbers_and_revisions_never_repeat_and_followers_end_on_what_is_there() {
     assert_eq!(lives(192, 256), Ok(()));
 }
 
-/// What these tests would be worth if they found none of these.
+/// Shows that the model test can fail.
 #[test]
 fn planted_faults_of_the_machine_are_found() {
     for bug in [Bug::ForgetAnnounced, Bug::KeepFloor, Bug::SkipFreshCommits] {

@@ -1,4 +1,4 @@
-//! What went wrong elsewhere, and is reported in public.
+//! Regression tests for failures publicly reported in other implementations.
 
 use crate::server::{Server, did, follower, key};
 use highwater_consumer::frame::{CommitFrame, Frame};
@@ -19,8 +19,8 @@ fn commits(server: &Server) -> Vec<CommitFrame> {
         .collect()
 }
 
-/// indigo#1133 and #1185: after a restart with an empty newest log file a relay numbered from low again, and its consumers passed over
-/// everything that came. Here the floor is the largest that any source knows: the log, what was stored of it, and the file beside it.
+/// indigo#1133 and #1185: with an empty newest log file, a relay restarted at low numbers and its consumers skipped
+/// everything. Here the floor is the highest of the WAL, the checkpoint and the floor file.
 #[test]
 fn an_empty_newest_log_file_does_not_set_the_numbers_back() {
     let mut server = Server::new();
@@ -28,7 +28,7 @@ fn an_empty_newest_log_file_does_not_set_the_numbers_back() {
     server.checkpoint();
     server.write("a", "x", 1).expect("written");
     let newest = server.state.sequence.ceiling();
-    // A clean stop copied the ceiling beside the log; then everything behind the checkpoint is gone.
+    // A clean shutdown writes the floor file. Then everything after the checkpoint is lost.
     server.directory.floor = newest;
     server.directory.log.clear();
     server.boot().expect("it lives");
@@ -36,7 +36,7 @@ fn an_empty_newest_log_file_does_not_set_the_numbers_back() {
     server.change("a", Change::Lock).expect("locked");
     let first = server.directory.events.last().expect("a frame").seq;
     assert!(first > newest, "{first} was given before");
-    // What was lost is a gap, also after the next start.
+    // The lost range is a gap, also after another restart.
     for _ in 0..2 {
         assert!(server.subscribe(Some(newest)).1.len() == 1);
         assert_eq!(server.state.sequence.gap(newest), Some(newest));
@@ -45,16 +45,15 @@ fn an_empty_newest_log_file_does_not_set_the_numbers_back() {
     }
 }
 
-/// cocoon, pull request 111: numbers were kept in memory alone and began anew with each start, and revisions of 12 characters were signed
-/// into commits for good. Here numbers follow from the log, and a revision cannot be written in another length.
+/// cocoon, pull request 111: sequence numbers restarted with the process, and 12-character revisions were signed into
+/// commits. Here numbers come from the WAL, and a revision always has 13 characters.
 #[test]
 fn numbers_go_on_after_restarts_and_revisions_have_thirteen_characters() {
     let mut server = Server::new();
     server.create("a", Some(Announce::OnActivation));
     for number in 0..5 {
         server.write("a", "x", number).expect("written");
-        // Numbers that were handed to a log without room are not given again in this run, nor by the next one to something else that
-        // anybody saw.
+        // Numbers assigned to a write that did not fit were never seen, and are not reused within this run.
         server.full = true;
         server.write("a", "y", number).expect("refused");
         server.full = false;
@@ -67,8 +66,8 @@ fn numbers_go_on_after_restarts_and_revisions_have_thirteen_characters() {
     }
 }
 
-/// atproto#3580: three commits of an account went out as first, third, second, because numbers were taken before the order of the log was
-/// known. Here a turn has no number until it is handed to the log, whatever the order in which turns were built.
+/// atproto#3580: commits were sent out of order, because they were numbered before their log order was known. Here
+/// numbers are assigned when a transaction is appended.
 #[test]
 fn frames_are_numbered_in_the_order_of_the_log() {
     let (mut tree, mut drafts, blocks) = (Tree::new(), Vec::new(), BTreeMap::new());
@@ -84,12 +83,12 @@ fn frames_are_numbered_in_the_order_of_the_log() {
         let rev = server.signer(&signing).rev(&account, server.now);
         let prepared = staged.commit(account.did.clone(), rev, &signing);
         let draft = turn::commit(&account, &prepared, Vec::new(), None, server.now).expect("it may write");
-        // The next one is built on this one, long before it is durable.
+        // The next commit builds on this one before it is durable.
         account.advance(&draft);
         tree = prepared.tree;
         drafts.push(draft);
     }
-    // Built last, and handed over in between.
+    // Built last, but appended between the others.
     let block = server.directory.blocks[&other.head.expect("one").commit].clone();
     drafts.insert(1, highwater_pds::boot::resync(&other, &block, server.now).expect("it is live"));
     for draft in &drafts {
@@ -108,9 +107,8 @@ fn frames_are_numbered_in_the_order_of_the_log() {
     }
 }
 
-/// cirrus#169: prevData was left out, and a strict relay froze the repository for 106 days. Here every commit but an account's first
-/// names the data before it, after restarts, locks and restores too, and
-/// where frames found no room.
+/// cirrus#169: a missing `prevData` made a strict relay freeze a repository for 106 days. Here every commit but the
+/// first has it, also after restarts, locks, restores and a full WAL.
 #[test]
 fn every_commit_but_the_first_names_the_data_before_it() {
     let mut server = Server::new();
@@ -138,7 +136,7 @@ fn every_commit_but_the_first_names_the_data_before_it() {
             }
         }
         server.write("a", "y", round).expect("written");
-        // Its follower drops whatever does not follow from what it holds.
+        // The follower drops any commit that does not extend its chain.
         let found = server.follow(&mut follower);
         let lost: Vec<_> = found
             .iter()
@@ -154,8 +152,8 @@ fn every_commit_but_the_first_names_the_data_before_it() {
     }
 }
 
-/// Numbers of a log that was cut behind its last whole record are given to other frames, which nobody saw: frames leave once they are
-/// durable. What was seen never comes again under another meaning.
+/// A torn record's numbers may be reused, because events are sent only once durable. A number that a subscriber saw is
+/// never reused.
 #[test]
 fn a_number_that_nobody_saw_may_be_given_again_after_a_crash_and_none_that_anybody_saw() {
     let mut server = Server::new();

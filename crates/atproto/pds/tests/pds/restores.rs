@@ -1,4 +1,4 @@
-//! Restores that die anywhere, and what an operator may leave and is told.
+//! Interrupted restores, restore markers and startup warnings.
 
 use crate::server::{Server, Stopped, follower};
 use highwater_pds::Witness;
@@ -10,7 +10,7 @@ use highwater_pds::sequence::SEQ_MAX;
 use highwater_pds::{AccountId, Draft, Fact};
 use highwater_repo::Tid;
 
-/// A server with every kind of account, put back to a copy from before its last writes.
+/// A server with every kind of account, restored to a backup from before its last writes.
 fn restored() -> Server {
     let mut server = Server::new();
     for name in ["a", "b", "c", "d", "e"] {
@@ -31,14 +31,14 @@ fn restored() -> Server {
     server
 }
 
-/// What a restore sends, without numbers and revisions.
+/// The restore's events, without sequence numbers or revisions.
 fn sent(server: &Server) -> Vec<(AccountId, Kind)> {
     let behind = server.directory.events.iter().filter(|sent| sent.seq > server.directory.floor);
     behind.map(|sent| (sent.account, sent.kind)).collect()
 }
 
-/// The process dies before the n-th record, for every n, and before the n-th of the next start. Each time a start ends it: every
-/// frame is in the window once, nothing is signed twice (the server in the tests asserts that), and the marker is gone.
+/// Crashes before each record of the restore, and again during the next startup. In the end every event was sent once,
+/// nothing was signed twice (the test server asserts this), and the marker is gone.
 #[test]
 fn a_restore_that_dies_anywhere_sends_each_frame_once() {
     let mut whole = restored();
@@ -84,7 +84,7 @@ fn a_restore_that_dies_anywhere_sends_each_frame_once() {
     }
 }
 
-/// A second restart before any consumer read the restore's frames: they are in the log, not in a memory that is gone.
+/// The restore's events are in the WAL, not only in memory.
 #[test]
 fn a_second_restart_before_a_consumer_reads_loses_no_frame_of_the_restore() {
     let mut server = Server::new();
@@ -107,7 +107,7 @@ fn a_second_restart_before_a_consumer_reads_loses_no_frame_of_the_restore() {
     assert_eq!(held.head().map(|head| head.rev), server.account("a").head.map(|head| head.rev));
 }
 
-/// A marker that came back with a copy, of a restore that had ended: only the file goes.
+/// A backup may contain the marker of a finished restore. Startup only removes it.
 #[test]
 fn a_marker_of_a_restore_that_ended_does_nothing() {
     let mut server = restored();
@@ -122,8 +122,8 @@ fn a_marker_of_a_restore_that_ended_does_nothing() {
     assert!(server.directory.log.len() > log, "another marker is another restore");
 }
 
-/// The first attempt at a restore goes wrong, and the same copy is put back once more. Nothing in it tells of the run between: had the
-/// floor risen by the same step from the same number, consumers of that run would have passed over everything that the second one sends.
+/// The backup has no record of the first attempt. If both attempts chose the same floor, consumers of the first would
+/// skip the events of the second.
 #[test]
 fn the_same_copy_can_be_put_back_twice() {
     // The second attempt may follow the first at once.
@@ -167,7 +167,8 @@ fn numbers_leave_room_for_thousands_of_restores_and_no_raise_passes_their_end() 
     assert!(server.directory.marker.is_some_and(|marker| marker.id.is_some()), "the marker stays, with its number");
 }
 
-/// Every account that was locked during the restore gets its fresh commit at its lift: above what the lost run may have minted, too.
+/// An account locked during the restore gets its fresh commit when lifted. That must also exceed the lost run's
+/// revisions.
 #[test]
 fn a_lift_long_after_the_restore_is_above_the_markers_revision() {
     let mut server = restored();
@@ -180,8 +181,8 @@ fn a_lift_long_after_the_restore_is_above_the_markers_revision() {
     server.change("g", Change::Lock).expect("locked");
 }
 
-/// A mistyped revision was taken as long as no account was active: every later lift and write would have had one that relays refuse; and one
-/// with all bits set came back as the lowest that there is, so that the directory never opened again.
+/// Regression: a mistyped revision was accepted while no account was active, so relays would have rejected every later
+/// commit. One with all bits set wrapped around and made the directory unopenable.
 #[test]
 fn a_revision_far_ahead_of_the_clock_is_refused_whoever_is_active() {
     let mut server = Server::new();
@@ -238,7 +239,7 @@ fn a_marker_reads_back_and_rubbish_says_what_to_do() {
     }
 }
 
-/// What a start warns of, and acts on in no case.
+/// These are only warnings. Startup does not act on them.
 #[test]
 fn a_witness_outside_the_volume_shows_that_it_went_back() {
     let mut server = Server::new();
@@ -248,10 +249,10 @@ fn a_witness_outside_the_volume_shows_that_it_went_back() {
     let warnings =
         |nonce, seq| boot::warnings(&server.state, [Witness { nonce, seq, ..Witness::default() }], server.now);
     assert_eq!(warnings(8, 3), []);
-    // The start with 8 died before it wrote the witness.
+    // Startup 8 crashed before writing the witness.
     assert_eq!(warnings(7, 3), []);
     assert_eq!(warnings(9, 3), [Warning::WitnessDiffers]);
-    // The copy was made in the very run that was lost.
+    // The backup was taken during the lost run itself.
     assert_eq!(warnings(8, 4), [Warning::WitnessDiffers]);
     assert!(Warning::WitnessDiffers.to_string().contains("mark-restored"));
     let later = server.now.plus_seconds(boot::AWAY_SECONDS_MAX + 1);

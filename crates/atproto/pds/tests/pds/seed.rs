@@ -1,6 +1,6 @@
-//! The tests that the proposal of relay-sync names, under its own headings, as far as the machine alone can be asked.
+//! The announcement and restore rules of `docs/internals/relay-sync.md`, tested on the state machine alone.
 
-/// Against a recording sink.
+/// Events sent after a restart.
 mod account_announce_restart {
     use crate::server::Server;
     use highwater_pds::frame::Kind;
@@ -15,7 +15,7 @@ mod account_announce_restart {
         server
     }
 
-    /// What comes behind a number, by account.
+    /// The handle and type of each event after sequence number `behind`.
     fn sent(server: &Server, behind: u64) -> Vec<(String, Kind)> {
         let events = server.directory.events.iter().filter(|sent| sent.seq > behind);
         events.map(|sent| (server.state.accounts[&sent.account].handle.to_string(), sent.kind)).collect()
@@ -58,7 +58,7 @@ mod account_announce_restart {
         assert!(server.write("a", "x", 2).is_err(), "it bites at once");
         server.full = false;
         let before = newest(&server);
-        // A change that shows nothing new by itself.
+        // This change alone would not alter the announced status.
         server.change("a", Change::Deactivate).expect("deactivated");
         assert_eq!(sent(&server, before), [("a-bot.pds.test".to_owned(), Kind::Account)]);
     }
@@ -95,7 +95,7 @@ mod account_announce_restart {
     }
 }
 
-/// Over a copied data directory.
+/// Events sent after a restore.
 mod restore {
     use crate::server::{Sent, Server, key};
     use highwater_consumer::frame::Frame;
@@ -104,8 +104,8 @@ mod restore {
     use highwater_pds::restore::Marker;
     use highwater_repo::{Commit, Tid, car};
 
-    /// A copy of a live, a locked and a decommissioned account, put back after the lost run wrote more; and the highest number that the
-    /// lost run handed out, some of them to a log that had no room.
+    /// Restores a backup with an active, a locked and a decommissioned account. Also returns the highest number that
+    /// the lost run assigned, including to writes that did not fit.
     fn restored(accounts: usize) -> (Server, u64) {
         let mut server = Server::new();
         for number in 0..accounts {
@@ -168,7 +168,7 @@ mod restore {
         assert!(told(&server, handed).iter().all(|sent| sent.account != of_a2));
     }
 
-    /// As amended: the next boot goes on, and repeats no frame.
+    /// The next startup resumes and repeats no event.
     #[test]
     fn a_boot_stopped_part_way_through_leaves_the_marker_and_the_next_sends_each_frame_once_and_removes_it() {
         let (mut server, handed) = restored(3);

@@ -1,4 +1,4 @@
-//! What is served of an account, by where it stands.
+//! Which account statuses are served.
 
 use highwater_pds::{Position, Standing, Status, Unserved};
 

@@ -1,4 +1,4 @@
-//! A host in memory: a log of records, the state that they make, blocks, and a follower that holds what is sent to the rules.
+//! An in-memory PDS runtime for tests, with a follower that verifies its events.
 
 use bytes::Bytes;
 use highwater_base::Millis;
@@ -20,7 +20,7 @@ use highwater_repo::write::{self, Write, stage};
 use highwater_repo::{Cid, Tid, Tree, car, data};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// When the tests begin.
+/// The initial time.
 pub const BEGIN: Micros = Micros(1_796_000_000_000_000);
 pub const CLOCK_ID: u16 = 5;
 
@@ -33,10 +33,10 @@ pub struct Sent {
     pub frame: Bytes,
 }
 
-/// Why a start ended.
+/// Why startup failed.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Stopped {
-    /// The process died before this record was durable.
+    /// The process crashed before a record was durable.
     Died,
     Restore(RestoreError),
 }
@@ -44,15 +44,15 @@ pub enum Stopped {
 /// What a copy of the data directory holds.
 #[derive(Debug, Clone, Default)]
 pub struct Directory {
-    /// What the store holds: the rest, rows, and lists of blobs.
+    /// The encoded state and rows.
     pub checkpoint: Option<(Bytes, Vec<Bytes>)>,
-    /// Records behind it.
+    /// WAL records after the checkpoint.
     pub log: Vec<Bytes>,
-    /// The file beside it.
+    /// The floor file.
     pub floor: u64,
     pub marker: Option<Marker>,
     pub blocks: BTreeMap<Cid, Bytes>,
-    /// Frames that are kept.
+    /// Retained events.
     pub events: Vec<Sent>,
 }
 
@@ -62,19 +62,19 @@ pub struct Server {
     pub sequence: Sequence,
     pub trees: BTreeMap<AccountId, Tree>,
     pub now: Micros,
-    /// The log has room for rows, and none for frames.
+    /// Whether the WAL has space only for row changes, not events.
     pub full: bool,
-    /// Records that the process lives to write.
+    /// The number of records to write before crashing.
     pub lives: Option<usize>,
-    /// Markers get numbers in turn.
+    /// The counter for restore IDs.
     pub restores: u64,
     /// Every commit that was ever signed here, in every run, by account and revision.
     pub signed: BTreeMap<(AccountId, Tid), Cid>,
-    /// Every number that was ever on the wire, in every run.
+    /// Every sequence number sent, across all runs.
     pub seen: BTreeSet<u64>,
-    /// What relays were told last, in every run.
+    /// The last announced status of each account, across all runs.
     pub told: BTreeMap<AccountId, Position>,
-    /// What lies outside the directory, if something does.
+    /// The external witness, if configured.
     pub witness: Option<Witness>,
 }
 
@@ -129,7 +129,7 @@ impl Server {
         &self.state.accounts[&self.id(name)]
     }
 
-    /// Numbers a turn and makes it durable, then shows it.
+    /// Numbers, logs and applies a transaction.
     pub fn append(&mut self, draft: &Draft) -> Result<(), Stopped> {
         if self.lives == Some(0) {
             return Err(Stopped::Died);
@@ -195,11 +195,11 @@ impl Server {
         }
     }
 
-    /// A turn with frames, or the row's change alone if they find no room.
+    /// Commits a status change, or its fallback if the WAL is full.
     fn turn(&mut self, turned: Turned) -> bool {
         let draft = match turned {
             Turned { draft, fallback } if self.full && draft.has_frames() => {
-                // Its numbers were handed out, and are skipped.
+                // The assigned numbers are skipped.
                 draft.number(&mut self.sequence).expect("there are numbers");
                 let Some(fallback) = fallback else { return false };
                 fallback
@@ -222,7 +222,7 @@ impl Server {
         Signer { key, clock_id: CLOCK_ID, rev_min: self.state.rev_min() }
     }
 
-    /// `Ok(false)` if there was nothing to do, or no room.
+    /// Returns `Ok(false)` if there was nothing to do or no space.
     pub fn change(&mut self, name: &str, change: Change) -> Result<bool, Refused> {
         let (account, key) = (self.account(name).clone(), key(self.id(name)));
         match lifecycle::decide(&account, change, &self.signer(&key), self.now)? {
@@ -268,7 +268,7 @@ impl Server {
         self.bear_witness();
     }
 
-    /// Makes the state anew from what is durable.
+    /// Rebuilds the state from the checkpoint and the WAL.
     pub fn replay(&mut self) {
         let mut state = State::default();
         if let Some((rest, rows)) = &self.directory.checkpoint {
@@ -286,7 +286,7 @@ impl Server {
         self.trees.clear();
     }
 
-    /// A start: replay, a restore if there is a marker, and what relays do not know yet.
+    /// Starts up: replays, restores if there is a marker, and sends missed events.
     pub fn boot(&mut self) -> Result<Vec<Warning>, Stopped> {
         self.replay();
         let warnings = boot::warnings(&self.state, self.witness, self.now);
@@ -306,7 +306,7 @@ impl Server {
         Ok(warnings)
     }
 
-    /// Writes what lies outside the directory, if anything does.
+    /// Writes the external witness, if configured.
     fn bear_witness(&mut self) {
         if self.witness.is_some() {
             self.witness = Some(Witness::of(&self.state, self.witness));
@@ -349,7 +349,7 @@ impl Server {
         Ok(())
     }
 
-    /// What a subscriber with a cursor is sent now, an erased account's frames left out.
+    /// Returns what a subscriber with this cursor would receive.
     pub fn subscribe(&self, cursor: Option<u64>) -> (Start, Vec<Bytes>) {
         let start = cursor::start(cursor, &self.state.events, &self.state.sequence);
         let behind = match start {
@@ -366,7 +366,7 @@ impl Server {
         Millis(self.now.0 / 1_000)
     }
 
-    /// Lets a follower connect with its cursor and take everything that is kept for it. Returns what it found.
+    /// Connects a follower at its cursor, feeds it all retained events and returns its outputs.
     pub fn follow(&mut self, follower: &mut Follower) -> Vec<Output> {
         let now = self.millis();
         let cursor = follower.cursor().or(Some(0));

@@ -1,5 +1,5 @@
-//! Stories as transcripts: what an operator, owners and time do, and behind `>` what follows. `HIGHWATER_WRITE_TRANSCRIPTS=1` writes
-//! what follows anew.
+//! Transcript tests. Each line is a command, and lines starting with `>` are its output. Set
+//! `HIGHWATER_WRITE_TRANSCRIPTS=1` to regenerate the output.
 //!
 //! Commits are called c1, c2, ... and trees d1, d2, ... in the order in which they first appear.
 
@@ -15,7 +15,7 @@ use highwater_pds::restore::Marker;
 use highwater_repo::{Cid, Commit, Tid, car};
 use std::path::Path;
 
-/// Names for what has long ones.
+/// Short names for revisions and trees.
 #[derive(Default)]
 struct Called {
     revs: Vec<Tid>,
@@ -35,7 +35,7 @@ struct Story {
     copy: Option<Directory>,
     follower: Follower,
     called: Called,
-    /// Frames of the wire that were told already.
+    /// The last sequence number printed.
     told: u64,
 }
 
@@ -183,7 +183,7 @@ impl Story {
         }
     }
 
-    /// Rows as a server stored them that did not note what it announced.
+    /// Simulates rows written without an announced status.
     fn forget_announced(&mut self) {
         for account in self.server.state.accounts.values_mut() {
             account.announced = None;
@@ -252,7 +252,7 @@ impl Story {
             let records = records.map_or("no records".to_owned(), |records| format!("{records} records"));
             out.push(format!("{name} is {stands} at {rev} with {records}"));
         }
-        // Whatever was announced agrees with what a relay would be answered now.
+        // The follower's view must match the announced status.
         for account in self.server.state.accounts.values() {
             let said = self.follower.account(&account.did).and_then(|held| held.position().map(position));
             let told = account.announced.map(|position| match position {
@@ -264,7 +264,7 @@ impl Story {
     }
 }
 
-/// The first block of an archive: the commit's.
+/// The first block of a CAR file, which is the commit.
 fn block(archive: &bytes::Bytes) -> bytes::Bytes {
     let mut reader = car::Reader::new();
     reader.push(archive);
@@ -281,7 +281,7 @@ fn check(name: &str) {
         if line.trim().is_empty() || line.starts_with('#') {
             continue;
         }
-        // Nothing happens at the same microsecond.
+        // Give each command its own timestamp.
         story.server.now.0 += 1_000;
         for told in story.run(line) {
             found.push_str(&format!("> {told}\n"));

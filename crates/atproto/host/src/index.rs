@@ -148,7 +148,7 @@ mod tests {
     use highwater_repo::car::put_block;
 
     #[test]
-    fn blocks_are_found_where_they_were_written_last_and_not_below_the_front() {
+    fn index_returns_latest_location_and_forgets_released_blocks() {
         let blocks: Vec<Vec<u8>> = (0..2_000u32).map(|n| n.to_le_bytes().to_vec()).collect();
         let name = |block: &[u8]| Cid::of(Codec::DagCbor, block);
         let (mut index, mut object) = (Index::new(0), Vec::new());

@@ -257,7 +257,7 @@ mod tests {
     use highwater_disk::SimDisk;
 
     #[test]
-    fn small_files_read_back_and_a_flipped_bit_is_refused() {
+    fn metadata_files_round_trip_and_detect_bit_flips() {
         for bytes in [encode_layout(None), encode_layout(Some(7)), encode_floor(1 << 40)] {
             let whole = Bytes::from(bytes.clone());
             assert!(decode_layout(&whole).is_ok() != decode_floor(&whole).is_ok());
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_is_bound_to_what_it_was_made_with() {
+    fn directory_requires_its_original_key() {
         let disk = SimDisk::new(1);
         let paths = Paths::new(Path::new("/data/pds"));
         let enter = |disk: &SimDisk, key| enter(disk, &paths, key, || Ok(()));

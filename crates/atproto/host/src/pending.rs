@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_waits_hears_of_it_even_if_nobody_answers() {
+    fn dropped_sender_delivers_the_fallback() {
         let (answer, waiting) = pending(|| 0);
         let thread = std::thread::spawn(move || waiting.wait());
         answer.send(7);

@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_opens_under_its_key_alone_and_only_whole() {
+    fn decryption_needs_the_right_key_and_intact_bytes() {
         let (disk, key) = made(1);
         let sealed = key.seal(b"thirty-two bytes of signing key!", [7; 24]);
         assert!(
@@ -185,7 +185,7 @@ mod tests {
 
     /// The vector was made with another implementation (Python's `pycryptodome`, `ChaCha20_Poly1305` with a nonce of 24 bytes).
     #[test]
-    fn a_sealed_secret_is_that_of_another_implementation() {
+    fn ciphertext_matches_independent_vector() {
         let key = KeyFile::new([0x42; 32]);
         let sealed = key.seal(b"a secret", [0x24; 24]);
         assert_eq!(
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_file_reads_as_another_implementation_writes_it() {
+    fn key_file_matches_independent_vector() {
         const TEXT: &[u8] =
             b"highwater-key-1 000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f 8b8a07b6\n";
         assert_eq!(KeyFile::parse(TEXT).expect("a key").id(), 0x22832050f603857f);
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_file_is_never_replaced_and_a_changed_one_is_none() {
+    fn key_file_is_never_replaced_and_detects_corruption() {
         let (disk, _) = made(1);
         let path = Path::new(PATH);
         assert!(matches!(KeyFile::create(&disk, path, &mut SplitMix::new(2)), Err(KeyFileError::Exists(_))));

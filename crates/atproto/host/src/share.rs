@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn one_gets_half_and_whoever_comes_later_still_gets_something() {
+    fn first_client_gets_half_and_later_clients_get_some() {
         let mut shares = Shares::new(32);
         let got: Vec<_> = (0..6).map(|who| fill(&mut shares, who)).collect();
         assert_eq!(got.iter().map(|(got, _)| *got).collect::<Vec<_>>(), [16, 8, 4, 2, 1, 1]);
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_takes_nothing_and_one_of_one_can_be_had() {
+    fn failed_take_changes_nothing_and_last_unit_is_available() {
         let mut shares = Shares::new(1);
         assert_eq!(shares.take('a', 2), Err(Full::All));
         assert_eq!(shares.take('a', 1), Ok(()));

@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reading_is_written_as_the_protocol_has_it() {
+    fn timestamp_formats_as_protocol_datetime() {
         for (micros, text) in [
             (0, "1970-01-01T00:00:00.000Z"),
             (951_782_399_999_000, "2000-02-28T23:59:59.999Z"),

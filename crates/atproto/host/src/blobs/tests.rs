@@ -42,7 +42,7 @@ fn names(disk: &SimDisk) -> Vec<String> {
 }
 
 #[test]
-fn an_upload_reads_back_under_the_name_of_its_bytes() {
+fn upload_is_readable_by_cid() {
     let (disk, bytes) = (SimDisk::new(1), vec![5; 200_000]);
     let files = files(&disk);
     let stored = upload(&files, &bytes).expect("stored");
@@ -54,7 +54,7 @@ fn an_upload_reads_back_under_the_name_of_its_bytes() {
 }
 
 #[test]
-fn what_is_too_large_empty_or_given_up_leaves_nothing() {
+fn rejected_or_aborted_upload_leaves_no_file() {
     let disk = SimDisk::new(1);
     let files = files(&disk);
     let mut large = files.begin(ALICE, 10).expect("begun");
@@ -70,7 +70,7 @@ fn what_is_too_large_empty_or_given_up_leaves_nothing() {
 
 /// Regression: concurrent uploads each saw enough free space, and together used the space kept for the WAL.
 #[test]
-fn uploads_that_begin_together_do_not_together_take_what_the_log_needs() {
+fn concurrent_uploads_leave_space_for_the_wal() {
     let disk = SimDisk::new(1);
     let files = files(&disk);
     drop(files.begin(ALICE, 1).expect("the directory is there"));
@@ -97,7 +97,7 @@ fn uploads_that_begin_together_do_not_together_take_what_the_log_needs() {
 
 /// Cuts power at every disk operation. Startup removes an unacknowledged upload and keeps an acknowledged one intact.
 #[test]
-fn a_blob_whose_upload_was_answered_survives_a_loss_of_power_at_any_moment() {
+fn acknowledged_upload_survives_power_loss() {
     let bytes = vec![9; 20_000];
     let cid = Cid::of(Codec::Raw, &bytes);
     let mut answered = 0;
@@ -128,7 +128,7 @@ fn a_blob_whose_upload_was_answered_survives_a_loss_of_power_at_any_moment() {
 
 /// Regression: deleting a blob removed the file of a concurrent upload of the same bytes.
 #[test]
-fn a_deletion_does_not_remove_what_somebody_uploads_again() {
+fn deletion_spares_a_concurrent_upload() {
     let disk = SimDisk::new(1);
     let files = files(&disk);
     let first = upload(&files, b"a picture").expect("stored");
@@ -147,7 +147,7 @@ fn a_deletion_does_not_remove_what_somebody_uploads_again() {
 }
 
 #[test]
-fn an_upload_without_a_row_goes_when_it_ends_unless_another_one_is_under_way() {
+fn file_without_row_is_removed_after_its_last_upload() {
     let disk = SimDisk::new(1);
     let files = files(&disk);
     let (one, two) = (upload(&files, b"same").expect("stored"), upload(&files, b"same").expect("stored"));
@@ -158,7 +158,7 @@ fn an_upload_without_a_row_goes_when_it_ends_unless_another_one_is_under_way() {
 }
 
 #[test]
-fn a_copy_finds_every_file_that_the_rows_named_when_it_began() {
+fn backup_defers_deletions() {
     let disk = SimDisk::new(1);
     let files = files(&disk);
     for bytes in [b"one", b"two"] {
@@ -175,7 +175,7 @@ fn a_copy_finds_every_file_that_the_rows_named_when_it_began() {
 }
 
 #[test]
-fn a_start_removes_what_no_row_names_and_tells_what_is_missing() {
+fn sweep_removes_orphans_and_reports_missing_files() {
     let disk = SimDisk::new(1);
     let kept = [&b"kept"[..], b"lost"];
     for bytes in [&b"kept"[..], b"orphan"] {
@@ -193,7 +193,7 @@ fn a_start_removes_what_no_row_names_and_tells_what_is_missing() {
 }
 
 #[test]
-fn damaged_bytes_are_never_read_to_their_end() {
+fn corrupt_blob_fails_before_its_last_chunk() {
     let (disk, bytes) = (SimDisk::new(1), vec![3; 100_000]);
     let files = files(&disk);
     let stored = upload(&files, &bytes).expect("stored");

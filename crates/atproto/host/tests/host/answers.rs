@@ -93,7 +93,7 @@ fn cases() -> Vec<(&'static str, Asking, Asking, Answer)> {
 
 /// Regression: the server reported an account as erased, lost power, and came back with the account intact.
 #[test]
-fn a_refusal_waits_until_what_it_was_judged_by_is_durable() {
+fn rejection_waits_for_the_state_it_depends_on() {
     for (seed, (name, first, then, expected)) in cases().into_iter().enumerate() {
         let mut server = Server::new(seed as u64);
         let account = server.account();
@@ -107,7 +107,7 @@ fn a_refusal_waits_until_what_it_was_judged_by_is_durable() {
 }
 
 #[test]
-fn a_refusal_whose_grounds_are_lost_is_none() {
+fn rejection_is_not_sent_if_its_cause_is_lost() {
     for (seed, (name, first, then, expected)) in cases().into_iter().enumerate() {
         let mut server = Server::new(100 + seed as u64);
         let account = server.account();
@@ -134,7 +134,7 @@ fn named(server: &Server, label: &str) -> NewAccount {
 
 /// Regression: a handle was reported as taken by an account that a power failure then lost.
 #[test]
-fn a_handle_is_taken_once_its_account_is_durable() {
+fn handle_is_taken_only_once_durable() {
     let mut server = Server::new(7);
     let first = server.host.create_account(named(&server, "otter"));
     let mut second = server.host.create_account(named(&server, "otter"));
@@ -146,7 +146,7 @@ fn a_handle_is_taken_once_its_account_is_durable() {
 }
 
 #[test]
-fn a_handle_of_an_account_that_found_no_space_is_not_taken() {
+fn failed_creation_does_not_take_the_handle() {
     let mut server = Server::new(8);
     server.account();
     server.disk.set_capacity(Some(server.disk.used_bytes()));

@@ -27,7 +27,7 @@ fn sessions(server: &Server, account: AccountId) -> usize {
 
 /// Regression: a login that was verifying the old password created a session that outlived the password change.
 #[test]
-fn a_login_whose_password_was_changed_or_revoked_while_it_was_checked_opens_no_session() {
+fn login_fails_if_password_changes_during_verification() {
     let mut server = Server::new(31);
     let account = server.account();
     let bot = AppPassword { salt: [1; 16], digest: [2; 32], privileged: false, created: Micros(0) };
@@ -56,7 +56,7 @@ fn a_login_whose_password_was_changed_or_revoked_while_it_was_checked_opens_no_s
 
 /// Regression: a slowly sent request took effect after a logout, a lock or a password change.
 #[test]
-fn a_request_whose_session_ended_before_its_turn_changes_nothing() {
+fn request_fails_if_session_ends_before_its_transaction() {
     let id = SessionId([5; 16]);
     for (seed, end, why) in [
         (32, Change::SessionClosed(id), Withdrawn::Ended),

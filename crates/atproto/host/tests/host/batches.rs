@@ -4,7 +4,7 @@ use crate::support::{Server, check_chains, record, write_of};
 use highwater_host::Action::{Create, Delete, Put, Remove, Update};
 
 #[test]
-fn every_batch_of_three_writes_to_one_key_acts_like_the_writes_in_order() {
+fn batched_writes_to_one_key_apply_in_order() {
     let mut server = Server::new(6);
     let account = server.account();
     for case in 0..250 {

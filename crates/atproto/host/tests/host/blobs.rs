@@ -58,7 +58,7 @@ fn files(server: &Server) -> Vec<String> {
 }
 
 #[test]
-fn a_blob_is_read_from_its_first_reference_to_its_last_and_its_file_goes_with_it() {
+fn blob_lives_from_first_reference_to_last() {
     let mut server = Server::new(1);
     let account = server.account();
     let absent = server.try_write(account, vec![referring("a", b"picture")]);
@@ -77,7 +77,7 @@ fn a_blob_is_read_from_its_first_reference_to_its_last_and_its_file_goes_with_it
 }
 
 #[test]
-fn two_writes_before_a_sync_agree_on_what_blobs_there_are() {
+fn write_sees_pending_blob_changes() {
     let mut server = Server::new(2);
     let account = server.account();
     upload(&mut server, account, b"picture").expect("kept");
@@ -91,7 +91,7 @@ fn two_writes_before_a_sync_agree_on_what_blobs_there_are() {
 }
 
 #[test]
-fn an_upload_that_nobody_refers_to_goes_after_its_time_and_no_other() {
+fn only_unreferenced_blobs_expire() {
     let mut server = Server::new(3);
     let account = server.account();
     for blob in [b"one", b"two"] {
@@ -118,7 +118,7 @@ fn an_upload_that_nobody_refers_to_goes_after_its_time_and_no_other() {
 
 /// Regression: a blob expired by its first upload time, just after a second upload had succeeded.
 #[test]
-fn a_blob_that_is_uploaded_once_more_has_its_time_before_it() {
+fn repeated_upload_resets_expiry() {
     let mut server = Server::new(9);
     let account = server.account();
     upload(&mut server, account, b"one").expect("kept");
@@ -138,7 +138,7 @@ fn a_blob_that_is_uploaded_once_more_has_its_time_before_it() {
 }
 
 #[test]
-fn an_erased_account_leaves_no_blob() {
+fn erasure_removes_blobs() {
     let mut server = Server::new(4);
     let account = server.account();
     upload(&mut server, account, b"picture").expect("kept");
@@ -154,7 +154,7 @@ fn an_erased_account_leaves_no_blob() {
 /// Cuts power during uploads, references and deletions. Afterwards every referenced blob is intact, every acknowledged
 /// reference exists, and there are no orphan files.
 #[test]
-fn no_record_refers_to_a_blob_that_is_missing_whenever_the_power_goes() {
+fn referenced_blobs_survive_power_loss() {
     let (mut crashes, mut whole) = (0, 0);
     for stop in (0..400).step_by(3) {
         let mut server = Server::with(&SimDisk::new(stop), &SetClock::new(), options());
@@ -206,7 +206,7 @@ fn work(server: &mut Server, account: AccountId) -> Vec<Vec<u8>> {
 
 /// If a crash lost an acknowledged rotation, the client's new token would be unknown and its old one spent.
 #[test]
-fn a_refresh_token_that_was_handed_out_is_good_after_a_loss_of_power() {
+fn refresh_token_survives_power_loss() {
     let mut server = Server::new(5);
     let account = server.account();
     let id = SessionId([7; 16]);

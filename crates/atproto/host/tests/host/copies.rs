@@ -45,7 +45,7 @@ fn stopped(seed: u64, sealer: Option<Arc<dyn Sealer>>) -> SimDisk {
 
 /// Regression: verification wrote WAL state, and so failed on a read-only disk.
 #[test]
-fn a_directory_on_a_disk_that_takes_no_writes_is_verified_and_stays_as_it_was() {
+fn verify_works_on_a_read_only_disk() {
     const READ_ONLY: i32 = 30;
     let disk = stopped(1, None);
     let before = disk.files();
@@ -72,7 +72,7 @@ fn a_directory_on_a_disk_that_takes_no_writes_is_verified_and_stays_as_it_was() 
 
 /// Regression: `verify` reported no faults for a backup whose signing keys could not be decrypted.
 #[test]
-fn a_directory_whose_secrets_do_not_open_is_not_called_whole() {
+fn verify_reports_undecryptable_secrets() {
     let right = key(1);
     let disk = stopped(2, Some(right.clone()));
     let whole = verify(options(), seams(&disk, Some(right.clone()))).expect("it opens");
@@ -110,7 +110,7 @@ impl Sealer for Liar {
 
 /// Reporting corruption could make the operator restore an older backup over good data.
 #[test]
-fn a_directory_of_a_later_version_is_not_called_damaged() {
+fn newer_version_is_not_reported_as_corrupt() {
     let later = |bytes: Vec<u8>| {
         let (mut bytes, end) = (bytes.clone(), bytes.len() - 4);
         bytes[8] = 9;
@@ -179,7 +179,7 @@ impl Watcher for Writes {
 /// Regression: the backup read its floor last. With concurrent writes the floor was above all its data, which looks
 /// like a truncated WAL.
 #[test]
-fn a_copy_of_a_server_that_goes_on_writing_is_whole_and_ends_before_what_came_later() {
+fn backup_is_consistent_under_concurrent_writes() {
     let mut server = Server::new(5);
     let account = server.account();
     server.put(account, "a", "before");
@@ -230,7 +230,7 @@ impl Watcher for Asks {
 /// Regression: a backup used a checkpoint that had started before the request. It lacked acknowledged writes and could
 /// not be restored.
 #[test]
-fn a_copy_that_is_asked_for_while_a_checkpoint_runs_holds_what_was_acknowledged_before() {
+fn backup_during_checkpoint_includes_acknowledged_writes() {
     let mut server = Server::new(17);
     let account = server.account();
     server.put(account, "a", "before");
@@ -250,7 +250,7 @@ fn a_copy_that_is_asked_for_while_a_checkpoint_runs_holds_what_was_acknowledged_
 
 /// Everything read from a backup is checksummed.
 #[test]
-fn no_flipped_bit_of_a_copy_that_matters_goes_unseen() {
+fn verify_detects_bit_flips_in_a_backup() {
     let disk = stopped(6, None);
     let to = Path::new("/copy/pds");
     let clock = SetClock::new();

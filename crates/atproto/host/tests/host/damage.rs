@@ -48,7 +48,7 @@ fn refused(disk: &SimDisk, clock: &Arc<SetClock>, kept: Options, delta: u64) {
 }
 
 #[test]
-fn a_damaged_newest_checkpoint_is_refused_before_any_file_goes() {
+fn corrupt_checkpoint_is_rejected_before_cleanup() {
     let mut server = Server::new(31);
     let account = server.account();
     server.put(account, "first", "text");
@@ -67,7 +67,7 @@ fn a_damaged_newest_checkpoint_is_refused_before_any_file_goes() {
 
 /// Regression: with the WAL fully reclaimed nothing showed the loss, and the server silently served older state.
 #[test]
-fn a_damaged_newest_checkpoint_is_refused_also_if_the_log_is_empty() {
+fn corrupt_checkpoint_is_rejected_with_an_empty_wal() {
     for stop in 1..200 {
         let mut server = Server::new(stop);
         let account = server.account();

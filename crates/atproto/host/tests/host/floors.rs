@@ -101,7 +101,7 @@ impl Machine {
 /// Regression: restoring backup A, then a later backup B, then A again raised the floor to the same value as the first
 /// time. That was below B's numbers, so consumers skipped every new event.
 #[test]
-fn an_older_copy_than_the_last_one_put_back_gives_no_number_twice() {
+fn restoring_an_older_backup_reuses_no_number() {
     let mut machine = Machine::new(1, witnessed());
     let account = machine.account();
     machine.write(account, 3);
@@ -119,7 +119,7 @@ fn an_older_copy_than_the_last_one_put_back_gives_no_number_twice() {
 
 /// The clock is minutes behind the latest record, so the backup's age is zero both times.
 #[test]
-fn a_copy_put_back_twice_by_a_clock_that_is_behind_gives_no_number_twice() {
+fn repeated_restore_with_slow_clock_reuses_no_number() {
     let mut machine = Machine::new(2, witnessed());
     let account = machine.account();
     machine.clock.advance(200_000);
@@ -158,7 +158,7 @@ fn empty(disk: &SimDisk) {
 /// Regression: with the volume unmounted, the server silently created an empty PDS. Relays rejected its sequence
 /// numbers, and it could reuse the lost accounts' names.
 #[test]
-fn a_directory_of_accounts_that_is_gone_is_not_made_anew_without_a_word() {
+fn missing_directory_is_not_silently_recreated() {
     for options in [beside(), witnessed()] {
         let mut machine = Machine::new(3, options.clone());
         let account = machine.account();
@@ -205,7 +205,7 @@ fn a_directory_of_accounts_that_is_gone_is_not_made_anew_without_a_word() {
 /// Regression: opening a backup reset its age. Restoring it twice reused sequence numbers, and starting on an old
 /// backup without a marker gave no warning.
 #[test]
-fn a_backup_put_back_twice_gives_no_number_twice_and_is_known_to_be_old() {
+fn opening_a_backup_preserves_its_age() {
     let mut machine = Machine::new(8, options());
     let account = machine.account();
     machine.write(account, 3);
@@ -241,7 +241,7 @@ fn a_backup_put_back_twice_gives_no_number_twice_and_is_known_to_be_old() {
 
 /// Regression: the first account was acknowledged while the witness file was still being written in the background.
 #[test]
-fn whoever_is_told_of_the_first_account_can_rely_on_its_being_remembered() {
+fn witness_is_written_before_first_account_is_acknowledged() {
     for seed in 0..20 {
         let disk = SimDisk::new(seed);
         let Server { worker, host, .. } = Server::with(&disk, &SetClock::new(), beside());
@@ -254,7 +254,7 @@ fn whoever_is_told_of_the_first_account_can_rely_on_its_being_remembered() {
 
 /// The first account is recorded immediately, not at the first checkpoint five minutes later.
 #[test]
-fn a_server_that_dies_right_after_its_first_account_is_known_to_have_had_one() {
+fn crash_after_first_account_leaves_a_witness() {
     let mut machine = Machine::new(4, beside());
     assert!(!exists(&machine.server().disk, Path::new(BESIDE)), "a server without accounts leaves no trace");
     machine.account();
@@ -271,7 +271,7 @@ fn a_server_that_dies_right_after_its_first_account_is_known_to_have_had_one() {
 
 /// The witness file next to the PDS directory detects this without any setting.
 #[test]
-fn accounts_put_back_alone_are_noticed_and_give_no_number_twice() {
+fn rollback_of_pds_directory_is_detected() {
     let mut machine = Machine::new(5, beside());
     let account = machine.account();
     machine.write(account, 3);
@@ -305,7 +305,7 @@ fn accounts_put_back_alone_are_noticed_and_give_no_number_twice() {
 /// After a whole-volume restore with no external witness, startup warns unless the operator supplies a minimum sequence
 /// number.
 #[test]
-fn a_restore_that_cannot_know_says_so_and_takes_the_operators_word() {
+fn restore_without_witness_warns_unless_given_min_seq() {
     let mut machine = Machine::new(6, options());
     let account = machine.account();
     machine.write(account, 3);

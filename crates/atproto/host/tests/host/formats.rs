@@ -24,7 +24,7 @@ fn golden(name: &str, bytes: &[u8]) -> Bytes {
 }
 
 #[test]
-fn kept_files_of_every_version_read_as_they_were_written() {
+fn golden_files_of_every_version_decode() {
     let note = Note { applied: 77, at: 1_796_000_000_000_000 };
     let rev = Some(Tid::new(1_796_000_000_000_000, 3));
     let witness = Witness { nonce: 0x0123_4567_89ab_cdef, seq: 9_001, rev, account: 12 };
@@ -36,7 +36,7 @@ fn kept_files_of_every_version_read_as_they_were_written() {
 }
 
 #[test]
-fn a_later_version_of_each_file_is_refused() {
+fn newer_file_versions_are_rejected() {
     let later = |bytes: Vec<u8>| {
         let mut bytes = bytes;
         let end = bytes.len() - 4;

@@ -55,7 +55,7 @@ fn fill(server: &mut Server, account: AccountId, bytes: usize) {
 
 /// Regression: space used earlier in the same batch was not counted, so a batch could consume the reserve.
 #[test]
-fn a_batch_of_writes_does_not_use_up_the_room_that_is_kept_for_locks() {
+fn write_batch_cannot_use_the_lock_reserve() {
     for room in [Room::DiskFull, Room::LogFull] {
         for bytes in [30_000, 200] {
             let (mut server, accounts) = server(room);
@@ -71,7 +71,7 @@ fn a_batch_of_writes_does_not_use_up_the_room_that_is_kept_for_locks() {
 
 /// Regression: a lock that depended on a rejected write failed with "try again" and was never retried.
 #[test]
-fn a_lock_bites_while_its_account_keeps_four_writes_in_flight_and_there_is_no_room() {
+fn lock_succeeds_on_full_disk_with_writes_in_flight() {
     for room in [Room::DiskFull, Room::LogFull] {
         for change in [Change::Lock, Change::TakeDown, Change::Erase, Change::Decommission] {
             let (mut server, accounts) = server(room);
@@ -95,7 +95,7 @@ fn a_lock_bites_while_its_account_keeps_four_writes_in_flight_and_there_is_no_ro
 
 /// Large writes can fill the transaction queue to its size limit.
 #[test]
-fn a_lock_is_handed_over_however_much_waits() {
+fn lock_is_accepted_by_a_full_queue() {
     let (mut server, accounts) = server(Room::LogFull);
     let mut writing: Vec<Writing> = Vec::new();
     let busy = |write: &mut Writing| write.try_take() == Some(Err(WriteRefused::Unsettled(Unsettled::Busy)));

@@ -99,7 +99,7 @@ fn check(server: &mut Server, seen: &Seen) {
 }
 
 #[test]
-fn nothing_that_was_seen_or_acknowledged_is_lost_wherever_power_goes() {
+fn acknowledged_writes_survive_power_loss() {
     let whole = SimDisk::new(7);
     let mut server = Server::with(&whole, &SetClock::new(), small());
     let begun = whole.operations();
@@ -124,7 +124,7 @@ fn nothing_that_was_seen_or_acknowledged_is_lost_wherever_power_goes() {
 }
 
 #[test]
-fn with_the_sync_held_back_no_frame_and_no_answer_leaves() {
+fn nothing_is_visible_before_the_sync() {
     use highwater_disk::watched::{Call, WatchedDisk, Watcher};
     use std::sync::Mutex;
     struct Look(Mutex<Option<Box<dyn FnMut() + Send>>>);

@@ -5,7 +5,7 @@ use highwater_host::Change;
 use highwater_pds::Fact;
 
 #[test]
-fn private_values_survive_crashes_and_checkpoints_until_the_account_is_erased() {
+fn private_values_persist_until_erasure() {
     let mut server = Server::new(5);
     let account = server.account();
     let read = |server: &Server| server.host.state(|state| state.private.get(account, "name"));

@@ -94,7 +94,7 @@ fn check(server: &Server, lost: &Lost) {
 }
 
 #[test]
-fn a_restored_directory_tells_relays_of_every_account_at_a_newer_revision() {
+fn restore_announces_every_account_at_a_newer_revision() {
     let lost = lost_run(10);
     mark_restored(&lost.copy, Path::new(DATA), 7, (None, None)).expect("marked");
     lost.clock.advance(60_000);
@@ -129,7 +129,7 @@ fn a_restored_directory_tells_relays_of_every_account_at_a_newer_revision() {
 }
 
 #[test]
-fn a_restore_that_dies_at_any_operation_is_resumed_and_repeats_nothing() {
+fn interrupted_restore_resumes_without_repeats() {
     let lost = lost_run(20);
     lost.clock.advance(60_000);
     // A manually created marker is empty. Startup adds its ID.
@@ -168,7 +168,7 @@ fn a_restore_that_dies_at_any_operation_is_resumed_and_repeats_nothing() {
 }
 
 #[test]
-fn a_start_without_a_marker_signs_and_sends_nothing() {
+fn startup_without_marker_signs_and_sends_nothing() {
     let mut server = Server::new(30);
     let account = server.account();
     server.put(account, "a", "one");
@@ -184,7 +184,7 @@ fn a_start_without_a_marker_signs_and_sends_nothing() {
 }
 
 #[test]
-fn fresh_revisions_lie_above_what_the_operator_names_and_never_too_far_ahead() {
+fn restore_respects_min_rev_and_the_future_limit() {
     let lost = lost_run(40);
     let newest = lost.sent.iter().map(Message::of).filter_map(|message| message.text("rev")).max().expect("a revision");
     // The restored host's clock is behind the lost host's. The marker compensates.
@@ -204,7 +204,7 @@ fn fresh_revisions_lie_above_what_the_operator_names_and_never_too_far_ahead() {
 
 /// Regression: every startup failed because the report did not fit on disk, although the restore's events were durable.
 #[test]
-fn a_report_that_finds_no_room_keeps_no_account_from_being_served() {
+fn restore_completes_when_its_report_does_not_fit() {
     const NO_SPACE: i32 = 28;
     let lost = lost_run(60);
     mark_restored(&lost.copy, Path::new(DATA), 7, (None, None)).expect("marked");
@@ -217,7 +217,7 @@ fn a_report_that_finds_no_room_keeps_no_account_from_being_served() {
 }
 
 #[test]
-fn a_cursor_above_every_number_is_refused_and_the_step_is_named() {
+fn future_cursor_is_rejected_with_advice() {
     let lost = lost_run(50);
     let newest_lost = seqs(&lost.sent).last().copied().expect("frames");
     let server = Server::with(&lost.copy, &lost.clock, options());

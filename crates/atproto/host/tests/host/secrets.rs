@@ -55,7 +55,7 @@ fn holds(disk: &SimDisk, secret: &[u8]) -> bool {
 }
 
 #[test]
-fn a_volume_alone_holds_no_secret_of_its_accounts() {
+fn encrypted_volume_holds_no_plaintext_secret() {
     let disk = SimDisk::new(1);
     let (server, known) = fill(open(&disk, Some(key(1))).expect("it opens"));
     let (disk, worker) = (server.disk.clone(), server.worker);
@@ -69,7 +69,7 @@ fn a_volume_alone_holds_no_secret_of_its_accounts() {
 
 /// A control for the test above, which would pass if it searched in the wrong place.
 #[test]
-fn without_a_key_file_secrets_lie_on_the_volume_as_they_are() {
+fn unencrypted_volume_holds_plaintext_secrets() {
     let disk = SimDisk::new(2);
     let (server, known) = fill(open(&disk, None).expect("it opens"));
     let (disk, worker) = (server.disk.clone(), server.worker);
@@ -80,7 +80,7 @@ fn without_a_key_file_secrets_lie_on_the_volume_as_they_are() {
 }
 
 #[test]
-fn a_volume_is_refused_without_its_key_and_with_another_and_nothing_changes() {
+fn missing_or_wrong_key_is_rejected_without_changes() {
     for made_with in [None, Some(1)] {
         let disk = SimDisk::new(3);
         let (server, _) = fill(open(&disk, made_with.map(key)).expect("it opens"));

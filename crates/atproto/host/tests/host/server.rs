@@ -5,7 +5,7 @@ use highwater_host::{Action, List, WriteRefused};
 use highwater_repo::write::WriteError;
 
 #[test]
-fn what_was_written_is_read_listed_proven_and_streamed_and_survives() {
+fn writes_are_readable_and_survive_restarts() {
     let mut server = Server::new(1);
     let account = server.account();
     let mut live = server.host.subscribe(None).expect("subscribed");
@@ -40,7 +40,7 @@ fn what_was_written_is_read_listed_proven_and_streamed_and_survives() {
 
 /// Sent singly, an import of 5,000 records costs a relay 5,000 events (bluesky-social/pds#341).
 #[test]
-fn five_thousand_records_in_batches_cost_twenty_five_frames() {
+fn batched_import_sends_one_event_per_batch() {
     let mut server = Server::new(4);
     let account = server.account();
     let before = server.host.status().seq;
@@ -53,7 +53,7 @@ fn five_thousand_records_in_batches_cost_twenty_five_frames() {
 }
 
 #[test]
-fn a_put_of_what_is_there_makes_no_commit_and_no_frame() {
+fn identical_put_creates_no_commit() {
     let mut server = Server::new(2);
     let account = server.account();
     let first = server.put(account, "a", "one");
@@ -69,7 +69,7 @@ fn a_put_of_what_is_there_makes_no_commit_and_no_frame() {
 }
 
 #[test]
-fn turns_of_one_account_are_built_before_the_ones_before_them_are_durable() {
+fn transactions_of_one_account_are_pipelined() {
     let mut server = Server::new(3);
     let account = server.account();
     let mut pending: Vec<_> =

@@ -8,7 +8,7 @@ use highwater_pds::{Fact, Standing};
 use std::path::Path;
 
 #[test]
-fn a_start_tells_of_accounts_that_relays_know_otherwise_and_of_no_other() {
+fn startup_announces_only_changed_accounts() {
     let mut server = Server::new(1);
     let (changed, same) = (server.account(), server.account());
     // Simulate a lock whose event did not fit, by changing only the row.
@@ -28,7 +28,7 @@ fn a_start_tells_of_accounts_that_relays_know_otherwise_and_of_no_other() {
 }
 
 #[test]
-fn every_lift_sets_the_repository_to_a_fresh_commit_on_which_the_next_write_stands() {
+fn lift_creates_a_fresh_commit_for_the_next_write() {
     let mut server = Server::new(2);
     let account = server.account();
     server.put(account, "a", "one");
@@ -47,7 +47,7 @@ fn every_lift_sets_the_repository_to_a_fresh_commit_on_which_the_next_write_stan
 
 /// Regression: with a mistyped zone, the server sent commits that could not be verified and no account resolved.
 #[test]
-fn a_start_in_another_zone_than_that_of_the_accounts_is_refused_and_changes_nothing() {
+fn startup_in_another_zone_is_rejected() {
     for (theirs, others) in [
         ("pds.example", &["pds.example.net", "example.pds.example", "localhost:4437"][..]),
         ("localhost:4437", &["localhost:4440", "pds.example"]),
@@ -79,7 +79,7 @@ fn witnessed() -> Options {
 }
 
 #[test]
-fn a_directory_that_went_back_is_noticed_by_a_witness_outside_it_and_by_the_clock() {
+fn rollback_is_detected_by_witness_and_clock() {
     let (disk, clock) = (SimDisk::new(3), SetClock::new());
     highwater_disk::create_directory_durably(&disk, Path::new("/outside")).expect("made");
     let mut server = Server::with(&disk, &clock, witnessed());
@@ -107,7 +107,7 @@ fn a_directory_that_went_back_is_noticed_by_a_witness_outside_it_and_by_the_cloc
 
 /// Regression: an unwritable witness was only logged, and went unnoticed until a restore.
 #[test]
-fn a_witness_that_cannot_be_written_shows_in_the_status_until_it_can() {
+fn witness_write_error_shows_in_status() {
     let (disk, clock) = (SimDisk::new(9), SetClock::new());
     let mut server = Server::with(&disk, &clock, witnessed());
     server.account();
@@ -121,7 +121,7 @@ fn a_witness_that_cannot_be_written_shows_in_the_status_until_it_can() {
 }
 
 #[test]
-fn memory_of_idle_accounts_goes_and_their_answers_stay() {
+fn evicting_idle_accounts_changes_no_result() {
     let mut few = options();
     few.memory_bytes_max = 200_000;
     few.log.log_bytes_max = 64 << 20;

@@ -38,7 +38,7 @@ fn exported(host: &Host, account: AccountId) -> (BTreeMap<highwater_repo::Cid, B
 
 /// A partially applied write would make every later write fail.
 #[test]
-fn a_full_disk_refuses_writes_as_a_whole_still_locks_and_takes_writes_again() {
+fn full_disk_rejects_writes_atomically_and_recovers() {
     let mut server = Server::new(1);
     let (account, other) = (server.account(), server.account());
     let mut written = 0;
@@ -90,7 +90,7 @@ fn a_full_disk_refuses_writes_as_a_whole_still_locks_and_takes_writes_again() {
 /// Regression, found by the simulator: about 1 % of new account IDs collide in the index's table. The writer mistook
 /// such an account for one on disk and stopped, as did every later replay.
 #[test]
-fn a_new_account_is_taken_for_none_that_is_stored() {
+fn new_account_is_not_mistaken_for_a_stored_one() {
     let mut small = options();
     small.store.index_delta_bytes_min = 4 << 10;
     let mut server = Server::with(&SimDisk::new(11), &SetClock::new(), small);
@@ -112,7 +112,7 @@ fn a_new_account_is_taken_for_none_that_is_stored() {
 /// Regression, found by the simulator: a write was rejected because of a lock that itself failed for lack of space in
 /// the same batch.
 #[test]
-fn a_refusal_that_rests_on_a_lock_which_found_no_space_is_none() {
+fn failed_lock_is_not_reported_to_writers() {
     let mut server = Server::new(10);
     let accounts: Vec<_> = (0..64).map(|_| server.account()).collect();
     for account in &accounts {
@@ -145,7 +145,7 @@ fn fill(server: &mut Server, account: AccountId) {
 
 /// Regression: an account used up the reserve by deactivating and activating itself on a full disk.
 #[test]
-fn an_owner_cannot_use_up_the_room_that_is_kept_for_locks() {
+fn owner_cannot_use_the_lock_reserve() {
     let mut server = Server::new(11);
     let (agent, others) = (server.account(), [server.account(), server.account()]);
     server.put(agent, "a", "one");
@@ -186,7 +186,7 @@ fn every_account_can_be_locked_on_a_full_disk() {
 }
 
 #[test]
-fn a_lock_bites_even_if_no_frame_can_be_numbered_and_is_told_by_none() {
+fn lock_applies_when_sequence_numbers_are_exhausted() {
     let mut server = Server::new(2);
     let account = server.account();
     let pending = server.host.note(Fact::Floor(highwater_pds::sequence::SEQ_MAX));
@@ -202,7 +202,7 @@ fn a_lock_bites_even_if_no_frame_can_be_numbered_and_is_told_by_none() {
 }
 
 #[test]
-fn a_failed_write_or_sync_stops_everything_and_a_restart_recovers() {
+fn io_error_stops_the_pds_and_restart_recovers() {
     use highwater_disk::sim::Operation;
     for operation in [Operation::Write, Operation::Sync] {
         let mut server = Server::new(3);
@@ -224,7 +224,7 @@ fn a_failed_write_or_sync_stops_everything_and_a_restart_recovers() {
 }
 
 #[test]
-fn writing_blocks_together_and_giving_up_old_frames_change_no_answer() {
+fn compaction_and_retention_change_no_result() {
     let mut small = options();
     small.checkpoint_bytes = 64 << 10;
     small.log.segment_bytes = 2 << 20;
@@ -285,7 +285,7 @@ fn writing_blocks_together_and_giving_up_old_frames_change_no_answer() {
 }
 
 #[test]
-fn an_export_keeps_its_blocks_while_the_repository_is_written_together() {
+fn export_survives_concurrent_compaction() {
     let mut small = options();
     small.checkpoint_bytes = 64 << 10;
     small.log.segment_bytes = 4 << 20;
@@ -325,7 +325,7 @@ fn an_export_keeps_its_blocks_while_the_repository_is_written_together() {
 
 /// Regression: a stalled reader kept the whole shared export in memory.
 #[test]
-fn an_export_that_one_reader_leaves_lying_is_not_kept_for_it_and_still_whole_when_it_comes_back() {
+fn stalled_export_reader_pins_no_memory_and_can_resume() {
     let mut small = options();
     small.export_kept_bytes_max = 512 << 10;
     small.log.segment_bytes = 4 << 20;
@@ -352,7 +352,7 @@ fn an_export_that_one_reader_leaves_lying_is_not_kept_for_it_and_still_whole_whe
 
 /// Regression: one stalled client could hold every export permit, including those of exports it had only joined.
 #[test]
-fn exports_that_one_reader_holds_leave_places_for_others() {
+fn export_permits_are_shared_fairly() {
     let mut few = options();
     (few.exports_max, few.export_wait_ms_max) = (4, 0);
     let mut server = Server::with(&SimDisk::new(8), &SetClock::new(), few);
@@ -380,7 +380,7 @@ fn exports_that_one_reader_holds_leave_places_for_others() {
 /// Regression: the checkpoint queued behind a compaction that was waiting for WAL space. An account larger than the WAL
 /// was never compacted, and each attempt blocked all writes.
 #[test]
-fn an_account_with_more_blocks_than_the_log_holds_is_written_together() {
+fn account_larger_than_the_wal_is_compacted() {
     let mut small = options();
     small.log.log_bytes_max = 4 << 20;
     small.checkpoint_bytes = 1 << 30;
@@ -406,7 +406,7 @@ fn an_account_with_more_blocks_than_the_log_holds_is_written_together() {
 }
 
 #[test]
-fn a_copy_of_a_running_server_opens_verifies_and_goes_on() {
+fn online_backup_opens_verifies_and_accepts_writes() {
     let mut server = Server::new(6);
     let account = server.account();
     for n in 0..30 {
@@ -442,7 +442,7 @@ fn a_copy_of_a_running_server_opens_verifies_and_goes_on() {
 }
 
 #[test]
-fn files_of_different_times_are_told_from_a_whole_directory_and_left_alone() {
+fn inconsistent_file_copy_is_rejected_unchanged() {
     let mut server = Server::new(7);
     let account = server.account();
     server.put(account, "a", "one");
@@ -486,7 +486,7 @@ fn files_of_different_times_are_told_from_a_whole_directory_and_left_alone() {
 }
 
 #[test]
-fn damage_in_the_log_is_refused_and_said_where() {
+fn wal_corruption_is_reported_with_its_location() {
     let mut server = Server::new(8);
     let account = server.account();
     for n in 0..200 {
@@ -505,7 +505,7 @@ fn damage_in_the_log_is_refused_and_said_where() {
 
 /// An empty last segment must not make the firehose restart at a low number.
 #[test]
-fn an_empty_last_segment_and_a_lost_side_file_lower_no_number() {
+fn empty_segment_and_lost_floor_file_keep_numbers() {
     let mut server = Server::new(9);
     let account = server.account();
     server.put(account, "a", "one");
@@ -522,7 +522,7 @@ fn an_empty_last_segment_and_a_lost_side_file_lower_no_number() {
 }
 
 #[test]
-fn what_is_not_there_is_told_from_what_cannot_be_read() {
+fn missing_data_is_distinguished_from_unreadable_data() {
     let mut server = Server::new(10);
     let account = server.account();
     server.put(account, "a", "one");
@@ -534,7 +534,7 @@ fn what_is_not_there_is_told_from_what_cannot_be_read() {
 }
 
 #[test]
-fn a_part_of_blocks_written_together_that_is_refused_takes_the_rest_with_it() {
+fn rejected_compaction_chunk_aborts_the_rest() {
     // The segments hold one record, but not a whole compaction chunk.
     let mut server = Server::new(11);
     let account = server.account();

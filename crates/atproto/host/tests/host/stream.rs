@@ -25,7 +25,7 @@ fn fill(server: &mut Server, account: highwater_pds::AccountId, frames: usize) {
 }
 
 #[test]
-fn more_live_frames_than_may_wait_close_a_subscriber_and_a_replay_of_more_does_not() {
+fn lag_limit_applies_to_live_subscribers_only() {
     let mut server = Server::new(1);
     let account = server.account();
     let mut slow = server.host.subscribe(None).expect("subscribed");
@@ -51,7 +51,7 @@ fn more_live_frames_than_may_wait_close_a_subscriber_and_a_replay_of_more_does_n
 
 /// Regression: a thousand stalled replays held a gigabyte.
 #[test]
-fn a_replay_that_is_not_taken_holds_an_eighth_of_a_mebibyte_or_one_frame() {
+fn stalled_replay_holds_limited_memory() {
     let mut options = support::options();
     options.log.segment_bytes = 4 << 20;
     options.log.log_bytes_max = 256 << 20;
@@ -78,7 +78,7 @@ fn a_replay_that_is_not_taken_holds_an_eighth_of_a_mebibyte_or_one_frame() {
 }
 
 #[test]
-fn a_subscriber_behind_what_memory_holds_reads_from_the_disk_and_is_not_too_slow_for_it() {
+fn subscriber_older_than_the_ring_reads_from_disk() {
     let mut options = support::options();
     options.log.segment_bytes = 4 << 20;
     options.log.log_bytes_max = 256 << 20;
@@ -98,7 +98,7 @@ fn a_subscriber_behind_what_memory_holds_reads_from_the_disk_and_is_not_too_slow
 }
 
 #[test]
-fn frames_of_an_erased_account_are_left_out_of_a_replay_but_for_where_it_stands() {
+fn replay_omits_erased_accounts_except_their_status() {
     let mut server = Server::new(3);
     let (gone, kept) = (server.account(), server.account());
     server.put(gone, "a", "one");
@@ -120,7 +120,7 @@ fn frames_of_an_erased_account_are_left_out_of_a_replay_but_for_where_it_stands(
 /// Regression, found by the simulator: an account was erased during a replay. Its older commits were omitted but a
 /// newer one was sent, without its predecessor.
 #[test]
-fn what_is_left_out_of_an_erased_account_is_followed_by_none_of_its_commits() {
+fn no_commit_follows_an_omitted_one() {
     let mut server = Server::new(9);
     let gone = server.account();
     server.put(gone, "a", "one");
@@ -143,7 +143,7 @@ fn what_is_left_out_of_an_erased_account_is_followed_by_none_of_its_commits() {
 }
 
 #[test]
-fn old_frames_go_and_a_cursor_before_them_is_told_so() {
+fn expired_cursor_gets_outdated_cursor() {
     let mut server = Server::new(4);
     let account = server.account();
     fill(&mut server, account, 600);
@@ -184,7 +184,7 @@ fn production(directory: &std::path::Path) -> (Host, highwater_host::Running) {
 
 /// A cursor must not skip events under concurrent commits.
 #[test]
-fn a_consumer_that_reconnects_at_any_cursor_sees_every_frame_of_64_writers_once() {
+fn reconnecting_consumer_sees_every_frame_once() {
     let folder = tempfile::tempdir().expect("a folder");
     let (host, running) = production(folder.path());
     let accounts: Vec<_> = (0..8).map(|_| host.create_account(support::new_account()).wait().expect("made")).collect();

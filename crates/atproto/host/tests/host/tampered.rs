@@ -8,7 +8,7 @@ use highwater_disk::SimDisk;
 use highwater_host::Options;
 
 #[test]
-fn no_deleted_truncated_or_rolled_back_file_loses_a_commit_silently() {
+fn tampered_files_never_lose_a_commit_silently() {
     let options = || Options { witness_beside_path: Some("/data/pds.known".into()), ..options() };
     let (mut server, mut older) = (Server::with(&SimDisk::new(1), &SetClock::new(), options()), Vec::new());
     let account = server.account();

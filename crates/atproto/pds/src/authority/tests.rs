@@ -53,7 +53,7 @@ fn authorities() -> [Authority; 5] {
 
 /// Each case changes the credentials during a request, and lists the expected result for each of [`authorities`].
 #[test]
-fn whatever_ends_a_session_or_a_password_withdraws_what_was_let_in_by_it() {
+fn revocation_invalidates_the_matching_credentials() {
     let (ended, password) = (Err(Withdrawn::Ended), Err(Withdrawn::Password));
     let nothing = [Ok(()); 5];
     let cases: [(&str, &[Change], [Judged; 5]); 6] = [
@@ -100,7 +100,7 @@ fn standings() -> [(Standing, Judged, Judged); 8] {
 }
 
 #[test]
-fn a_lock_stops_every_authority_but_the_operators() {
+fn lock_rejects_everyone_but_the_operator() {
     for (standing, sessions, acts) in standings() {
         let account = Account { standing, ..logged_in() };
         assert_eq!((account.may_have_sessions(), account.may_act()), (sessions, acts), "{standing:?}");
@@ -112,7 +112,7 @@ fn a_lock_stops_every_authority_but_the_operators() {
 }
 
 #[test]
-fn facts_begin_where_they_may_and_end_anywhere() {
+fn status_restricts_new_facts_but_not_revocations() {
     let id = AccountId(1);
     let cid = highwater_repo::Cid::of(highwater_repo::Codec::Raw, b"blob");
     let uploaded = blob::Change::Uploaded { cid, bytes: 4, media_type: "text/plain".into(), at: Micros(3) };

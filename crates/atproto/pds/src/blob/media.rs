@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_say_what_they_are_whatever_is_said_of_them() {
+    fn signature_overrides_the_declared_type() {
         let png = b"\x89PNG\r\n\x1a\n\0\0\0\rIHDR";
         for said in [None, Some("text/html"), Some("image/jpeg"), Some("image/png; charset=utf-8")] {
             assert_eq!(media_type(png, said), "image/png");
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn text_is_what_is_said_and_a_picture_without_its_mark_is_nothing_known() {
+    fn declared_text_is_kept_and_unsigned_image_is_unknown() {
         assert_eq!(media_type(b"hello", Some("Text/Plain; charset=utf-8")), "text/plain");
         assert_eq!(media_type(b"<svg/>", Some("image/svg+xml")), "image/svg+xml");
         for said in ["image/png", "*/*", "", "text", "text/", "text/a b", "text/plain\r\nx: y", "/"] {
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn every_mark_lies_within_the_bytes_that_are_looked_at() {
+    fn signatures_fit_in_the_head() {
         for (marks, kind) in TYPES {
             assert!(marks.iter().all(|(at, mark)| at + mark.len() <= HEAD_BYTES), "{kind}");
         }

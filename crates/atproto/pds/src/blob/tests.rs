@@ -54,7 +54,7 @@ fn write(blobs: &mut Blobs, writes: &[(&str, &[u8], &[u8])], at: u64) -> Result<
 }
 
 #[test]
-fn a_blob_is_public_from_its_first_reference_to_its_last() {
+fn blob_is_public_while_referenced() {
     let mut blobs = uploaded(&[1]);
     assert_eq!(blobs.public(&cid(1)), None, "temporary");
     write(&mut blobs, &[("a/1", &[], &[1])], 1).expect("it is there");
@@ -68,7 +68,7 @@ fn a_blob_is_public_from_its_first_reference_to_its_last() {
 }
 
 #[test]
-fn a_write_that_refers_to_a_blob_that_is_not_there_is_refused() {
+fn reference_to_missing_blob_is_rejected() {
     let mut blobs = uploaded(&[1]);
     let refused = write(&mut blobs, &[("a/1", &[], &[1, 2])], 1);
     assert_eq!(refused, Err(ReferenceError::Absent { path: "a/1".into(), cid: cid(2) }));
@@ -76,7 +76,7 @@ fn a_write_that_refers_to_a_blob_that_is_not_there_is_refused() {
 }
 
 #[test]
-fn a_record_must_say_of_a_blob_what_it_is() {
+fn reference_must_match_size_and_type() {
     let blobs = uploaded(&[1]);
     for (bytes, media_type) in [(11, "image/png"), (-10, "image/png"), (10, "text/html")] {
         let after = reference(1, bytes, media_type);
@@ -87,7 +87,7 @@ fn a_record_must_say_of_a_blob_what_it_is() {
 }
 
 #[test]
-fn a_reference_that_moves_within_a_commit_keeps_its_blob() {
+fn moving_a_reference_keeps_the_blob() {
     let mut blobs = uploaded(&[1]);
     write(&mut blobs, &[("a/1", &[], &[1])], 1).expect("it is there");
     for (step, order) in [[("a/1", &[1][..], &[][..]), ("a/2", &[], &[1])], [("a/3", &[], &[1]), ("a/2", &[1], &[])]]
@@ -101,7 +101,7 @@ fn a_reference_that_moves_within_a_commit_keeps_its_blob() {
 }
 
 #[test]
-fn an_update_that_keeps_a_blob_changes_nothing_of_it() {
+fn unchanged_reference_causes_no_change() {
     let mut blobs = uploaded(&[1, 2]);
     write(&mut blobs, &[("a/1", &[], &[1])], 1).expect("it is there");
     assert_eq!(write(&mut blobs, &[("a/1", &[1], &[1])], 2), Ok(vec![]));
@@ -110,7 +110,7 @@ fn an_update_that_keeps_a_blob_changes_nothing_of_it() {
 }
 
 #[test]
-fn a_temporary_blob_goes_after_its_time_and_one_that_got_a_reference_meanwhile_stays() {
+fn expiry_spares_a_newly_referenced_blob() {
     let mut blobs = uploaded(&[1, 2]);
     write(&mut blobs, &[("a/1", &[], &[1])], 1).expect("it is there");
     assert_eq!(blobs.expired(Micros(0).plus_seconds(3_599), 3_600), []);
@@ -123,7 +123,7 @@ fn a_temporary_blob_goes_after_its_time_and_one_that_got_a_reference_meanwhile_s
 }
 
 #[test]
-fn an_upload_of_a_blob_that_is_public_leaves_what_records_say_of_it() {
+fn repeated_upload_keeps_the_referenced_type() {
     let mut blobs = uploaded(&[1]);
     write(&mut blobs, &[("a/1", &[], &[1])], 1).expect("it is there");
     let again = Change::Uploaded { cid: cid(1), bytes: 10, media_type: "text/plain".into(), at: Micros(5) };
@@ -133,7 +133,7 @@ fn an_upload_of_a_blob_that_is_public_leaves_what_records_say_of_it() {
 }
 
 #[test]
-fn a_list_since_a_revision_has_what_was_referred_to_after_it() {
+fn list_since_returns_newer_references() {
     let mut blobs = uploaded(&[1, 2, 3]);
     write(&mut blobs, &[("a/1", &[], &[1])], 1).expect("it is there");
     write(&mut blobs, &[("a/2", &[], &[2])], 2).expect("it is there");
@@ -146,7 +146,7 @@ fn a_list_since_a_revision_has_what_was_referred_to_after_it() {
 }
 
 #[test]
-fn a_link_that_is_no_reference_to_a_blob_is_none() {
+fn other_links_are_not_blob_references() {
     let block = Cid::of(Codec::DagCbor, b"a record");
     for (kind, target) in [("blob", block), ("com.example.link", cid(1))] {
         let entries = [("$type".to_owned(), Value::Text(kind.into())), ("ref".to_owned(), Value::Link(target))];
@@ -157,7 +157,7 @@ fn a_link_that_is_no_reference_to_a_blob_is_none() {
 
 /// Regression: one account's list grew too large to checkpoint, and the WAL filled up for all accounts.
 #[test]
-fn references_are_refused_before_the_list_outgrows_what_the_store_takes() {
+fn blob_list_size_is_limited() {
     let mut blobs = uploaded(&[1]);
     let after = record(&[1]);
     let rkey = "k".repeat(500);
@@ -186,7 +186,7 @@ fn references_are_refused_before_the_list_outgrows_what_the_store_takes() {
 }
 
 #[test]
-fn one_commit_refers_to_blobs_so_often_and_no_more() {
+fn references_per_commit_are_limited() {
     let numbers: Vec<u8> = (0..=100).collect();
     let blobs = uploaded(&numbers);
     let after = record(&numbers[..100]);
@@ -198,7 +198,7 @@ fn one_commit_refers_to_blobs_so_often_and_no_more() {
 
 /// Regression: an existing reference was not checked again when an update changed its size or type.
 #[test]
-fn an_update_that_says_something_else_of_the_same_blob_is_refused() {
+fn update_with_wrong_blob_metadata_is_rejected() {
     let mut blobs = uploaded(&[1]);
     write(&mut blobs, &[("a/1", &[], &[1])], 1).expect("it is there");
     let before = record(&[1]);
@@ -215,7 +215,7 @@ fn an_update_that_says_something_else_of_the_same_blob_is_refused() {
 proptest! {
     /// After any writes, a blob has a row exactly if a record refers to it or it is temporary.
     #[test]
-    fn references_are_those_of_the_records_that_there_are(
+    fn references_match_the_current_records(
         commits in prop::collection::vec(prop::collection::btree_map(0usize..4, prop::collection::btree_set(0u8..5, 0..4), 1..4), 0..20)
     ) {
         const PATHS: [&str; 4] = ["a/0", "a/1", "a/2", "a/3"];
@@ -254,7 +254,7 @@ proptest! {
 }
 
 #[test]
-fn excerpts_and_running_totals_agree_with_the_whole_list() {
+fn excerpts_and_totals_match_the_full_list() {
     use highwater_base::Random as _;
     let mut random = highwater_base::random::SplitMix::new(17);
     let (mut whole, mut durable, mut usage) = (Blobs::default(), Blobs::default(), Usage::default());

@@ -32,7 +32,7 @@ fn refresh(credentials: &mut Credentials, generation: u32, seconds: u64) -> Resu
 /// (atproto#3637, MarshalX/atproto#158 and #514). Issuing a new token each time multiplies sessions. Accepting a token
 /// after logout undoes the logout (PR#657).
 #[test]
-fn a_refresh_token_used_twice_gives_the_same_next_one_for_two_hours_and_a_revoked_one_none() {
+fn reused_refresh_token_returns_the_same_successor() {
     let mut credentials = opened(0);
     let next = refresh(&mut credentials, 1, HOUR).expect("the first use rotates");
     assert_eq!(next, Issued { generation: 2, at: at(HOUR) });
@@ -56,7 +56,7 @@ fn a_refresh_token_used_twice_gives_the_same_next_one_for_two_hours_and_a_revoke
 }
 
 #[test]
-fn two_refreshes_at_once_rotate_once() {
+fn concurrent_refreshes_rotate_once() {
     let mut credentials = opened(0);
     for seconds in [10, 11] {
         credentials.apply(&Change::SessionRotated { id: FIRST, from: 1, at: at(seconds) });
@@ -65,7 +65,7 @@ fn two_refreshes_at_once_rotate_once() {
 }
 
 #[test]
-fn a_session_ends_ninety_days_after_its_last_refresh_and_the_next_change_forgets_it() {
+fn session_expires_ninety_days_after_last_refresh() {
     let mut credentials = opened(0);
     let next = refresh(&mut credentials, 1, HOUR).expect("good").generation;
     let end = HOUR + REFRESH_SECONDS;
@@ -76,7 +76,7 @@ fn a_session_ends_ninety_days_after_its_last_refresh_and_the_next_change_forgets
 }
 
 #[test]
-fn one_session_too_many_ends_the_one_that_was_refreshed_longest_ago() {
+fn session_limit_evicts_least_recently_refreshed() {
     let mut credentials = opened(0);
     for other in 1..SESSIONS_MAX as u128 {
         let id = SessionId((1 << 64 | other).to_be_bytes());
@@ -91,7 +91,7 @@ fn one_session_too_many_ends_the_one_that_was_refreshed_longest_ago() {
 }
 
 #[test]
-fn a_session_that_is_refreshed_without_end_takes_no_more_room() {
+fn constant_refreshing_uses_limited_space() {
     let mut credentials = opened(0);
     for second in 1..=1_000 {
         refresh(&mut credentials, second, u64::from(second)).expect("good");
@@ -104,14 +104,14 @@ fn a_session_that_is_refreshed_without_end_takes_no_more_room() {
 }
 
 #[test]
-fn a_clock_that_is_set_back_makes_no_older_token() {
+fn issue_times_are_monotonic() {
     let mut credentials = opened(HOUR);
     let next = refresh(&mut credentials, 1, 0).expect("good");
     assert_eq!(next.at, at(HOUR));
 }
 
 #[test]
-fn another_password_ends_every_session_and_a_revoked_app_password_its_own() {
+fn password_change_and_revocation_end_sessions() {
     let mut credentials = opened(0);
     let password = AppPassword { salt: [1; 16], digest: [2; 32], privileged: false, created: at(0) };
     credentials.apply(&Change::AppPasswordCreated("bot".into(), password.clone()));
@@ -128,7 +128,7 @@ fn another_password_ends_every_session_and_a_revoked_app_password_its_own() {
 }
 
 #[test]
-fn an_app_password_keeps_its_name_and_there_are_only_so_many() {
+fn app_passwords_are_unique_and_limited() {
     let mut credentials = Credentials::default();
     let password = |digest| AppPassword { salt: [1; 16], digest: [digest; 32], privileged: false, created: at(0) };
     for digest in [1, 2] {
@@ -142,7 +142,7 @@ fn an_app_password_keeps_its_name_and_there_are_only_so_many() {
 }
 
 #[test]
-fn a_session_number_is_read_as_it_is_written_and_no_other_way() {
+fn session_id_has_one_spelling() {
     let id = SessionId([0xab; 16]);
     assert_eq!(SessionId::parse(&id.to_string()), Some(id));
     for text in ["", "ab", &id.to_string().to_uppercase(), &format!("+{}", &id.to_string()[1..]), &format!("{id}0")] {
@@ -173,7 +173,7 @@ fn change() -> impl Strategy<Value = Change> {
 
 proptest! {
     #[test]
-    fn credentials_and_their_changes_read_back(changes in prop::collection::vec(change(), 0..40)) {
+    fn credentials_round_trip(changes in prop::collection::vec(change(), 0..40)) {
         let mut credentials = Credentials::default();
         for change in &changes {
             let mut out = Writer::new();

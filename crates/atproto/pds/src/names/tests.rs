@@ -9,7 +9,7 @@ fn zone(text: &str) -> Zone {
 }
 
 #[test]
-fn a_zone_is_a_host_name_or_this_machine_with_a_port() {
+fn zone_is_a_domain_or_localhost_with_a_port() {
     for text in ["pds.example", "a-b.c1.example", "localhost:2583", "x1.y2"] {
         assert_eq!(zone(text).to_string(), text);
     }
@@ -41,7 +41,7 @@ fn a_zone_is_a_host_name_or_this_machine_with_a_port() {
 }
 
 #[test]
-fn a_host_names_an_account_by_its_did_or_its_handle() {
+fn host_maps_to_did_and_handle() {
     let zone = zone("pds.example");
     let did = |host| zone.did_at(host).map(|did| did.to_string());
     assert_eq!(did("7f3a9c0011.pds.example").as_deref(), Some("did:web:7f3a9c0011.pds.example"));
@@ -66,7 +66,7 @@ fn a_host_names_an_account_by_its_did_or_its_handle() {
 }
 
 #[test]
-fn every_word_is_short_and_stands_once() {
+fn words_are_short_sorted_and_unique() {
     for list in [words::QUALITIES, words::THINGS] {
         assert!(list.len() >= 180);
         assert!(list.is_sorted() && list.windows(2).all(|pair| pair[0] != pair[1]), "in order, each once");
@@ -90,7 +90,7 @@ impl Given {
 }
 
 #[test]
-fn names_are_given_once() {
+fn names_are_never_reused() {
     let (zone, given, mut random) = (zone("pds.example"), Given(RefCell::default()), SplitMix::new(4));
     for _ in 0..2_000 {
         let names = given.give(&zone, None, || random.next_u64()).expect("there are names");
@@ -111,7 +111,7 @@ fn names_are_given_once() {
 
 /// After repeated collisions a third word is added. Eventually allocation fails instead of looping.
 #[test]
-fn a_drawn_name_that_is_taken_is_drawn_again() {
+fn colliding_names_are_regenerated() {
     let (zone, given) = (zone("pds.example"), Given(RefCell::default()));
     let first = given.give(&zone, None, || 7).expect("free");
     assert_eq!(given.give(&zone, None, || 7), Err(NameError::Exhausted), "its label is drawn over and over");

@@ -22,7 +22,7 @@ fn says(status: Option<&str>, seq: Option<u64>) -> Option<Report> {
 }
 
 #[test]
-fn writes_request_a_crawl_from_a_relay_that_stopped_at_most_every_20_minutes() {
+fn stopped_relay_is_asked_to_crawl_every_20_minutes() {
     for status in [Some("offline"), Some("idle"), Some("new-word"), None] {
         for result in [Crawl::Accepted, Crawl::Rejected] {
             assert_eq!(crawls(u64::MAX, true, result, |_| says(status, None)), [6, 1_206, 2_406]);
@@ -37,7 +37,7 @@ fn writes_request_a_crawl_from_a_relay_that_stopped_at_most_every_20_minutes() {
 }
 
 #[test]
-fn a_relay_that_reads_or_has_banned_us_is_left_alone() {
+fn reading_or_banning_relay_is_not_asked_to_crawl() {
     for status in [Some("active"), Some("throttled"), None] {
         assert_eq!(crawls(u64::MAX, true, Crawl::Accepted, |seq| says(status, Some(seq - 1))), [0; 0]);
     }

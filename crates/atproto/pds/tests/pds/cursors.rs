@@ -28,7 +28,7 @@ fn told(server: &mut Server, frames: usize) {
 }
 
 #[test]
-fn a_cursor_before_the_window_is_outdated_and_one_at_its_edge_is_not() {
+fn only_cursors_before_the_window_are_outdated() {
     let mut server = busy(3_003);
     let newest = server.state.events.newest.expect("frames").0;
     assert!(server.state.expire(server.now, 1_500, u64::MAX).is_some(), "half of it is too old");
@@ -59,7 +59,7 @@ fn a_cursor_before_the_window_is_outdated_and_one_at_its_edge_is_not() {
 
 /// Cursors are compared with the ceiling, so a raised floor counts even before the next event.
 #[test]
-fn the_ceiling_counts_where_nothing_was_sent_behind_a_raise() {
+fn cursor_below_a_raised_floor_is_not_in_the_future() {
     let mut server = Server::new();
     server.create("a", None);
     server.directory.marker = Some(Marker::default());
@@ -73,7 +73,7 @@ fn the_ceiling_counts_where_nothing_was_sent_behind_a_raise() {
 
 /// Only the restore's events repair a relay's copy, so the size limit must not expire them early.
 #[test]
-fn a_full_window_keeps_the_frames_of_a_restore_for_its_whole_time() {
+fn size_limit_keeps_restore_events() {
     let mut server = busy(1_003);
     server.directory.marker = Some(Marker::default());
     server.boot().expect("it starts");
@@ -94,7 +94,7 @@ fn a_full_window_keeps_the_frames_of_a_restore_for_its_whole_time() {
 }
 
 #[test]
-fn what_was_erased_is_left_out_of_a_replay_but_for_its_end() {
+fn replay_omits_erased_accounts_except_their_status() {
     let mut server = Server::new();
     server.create("a", Some(Announce::OnActivation));
     server.create("b", Some(Announce::OnActivation));

@@ -140,7 +140,7 @@ fn lives(memory: Memory) -> Result<(), String> {
 
 /// Restores backups of any run, in any order and repeatedly, with clocks that are weeks behind.
 #[test]
-fn no_history_of_copies_and_restores_gives_a_number_twice_if_anybody_remembers_the_highest() {
+fn no_number_is_reused_given_a_high_water_mark() {
     for memory in [Memory::Witness, Memory::Beside, Memory::Operator] {
         assert_eq!(lives(memory), Ok(()), "{memory:?}");
     }
@@ -152,7 +152,7 @@ fn no_history_of_copies_and_restores_gives_a_number_twice_if_anybody_remembers_t
 /// The guarantee without a witness: the backup is of the previous run or was restored before, and the clock advances.
 /// Startup warns of these limits.
 #[test]
-fn without_a_witness_a_copy_put_back_again_and_again_gives_no_number_twice() {
+fn repeated_restore_without_witness_reuses_no_number() {
     let mut server = Server::new();
     server.act(Doing::Send(1_000), Memory::Nobody).expect("sent");
     for _ in 0..3 {
@@ -180,7 +180,7 @@ fn without_a_witness_a_copy_put_back_again_and_again_gives_no_number_twice() {
 
 /// Without a limit, one restore with the clock set to 2106 would use a third of all numbers.
 #[test]
-fn a_clock_that_is_decades_ahead_uses_up_no_numbers() {
+fn far_future_clock_does_not_exhaust_numbers() {
     let mut server = Server::new();
     server.send(10).expect("sent");
     let later = Micros(BEGIN + 80 * 365 * 86_400_000_000);
@@ -201,7 +201,7 @@ fn a_clock_that_is_decades_ahead_uses_up_no_numbers() {
 }
 
 #[test]
-fn a_raise_that_would_pass_the_end_of_numbers_is_refused_whoever_asks_for_it() {
+fn floor_above_the_maximum_is_rejected() {
     let mut server = Server::new();
     server.send(10).expect("sent");
     let lost = |seq| Lost { seq, is_told: true, ..Lost::default() };
@@ -212,7 +212,7 @@ fn a_raise_that_would_pass_the_end_of_numbers_is_refused_whoever_asks_for_it() {
 
 /// With a witness, restored revisions exceed the lost run's even if the clock is behind.
 #[test]
-fn what_a_witness_remembers_is_never_less_than_before() {
+fn witness_never_moves_backwards() {
     let mut server = Server::new();
     server.send(10).expect("sent");
     server.append(&Draft::new(Micros(BEGIN)).fact(Fact::Booted(7)));

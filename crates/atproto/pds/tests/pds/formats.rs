@@ -90,7 +90,7 @@ fn state() -> State {
 }
 
 #[test]
-fn records_hold_the_bytes_of_the_golden_files_and_read_back() {
+fn records_match_golden_files() {
     for (name, bytes) in records() {
         golden(name, &bytes);
         assert!(Record::decode(bytes).is_ok(), "{name}");
@@ -104,7 +104,7 @@ fn records_hold_the_bytes_of_the_golden_files_and_read_back() {
 }
 
 #[test]
-fn a_stored_state_holds_the_bytes_of_the_golden_files_and_reads_back() {
+fn state_matches_golden_files() {
     let state = state();
     let rest = state.encode_rest();
     golden("rest-1.bin", &rest);
@@ -117,7 +117,7 @@ fn a_stored_state_holds_the_bytes_of_the_golden_files_and_reads_back() {
 
 /// The server stores an event as a range of its record.
 #[test]
-fn an_event_lies_at_its_place_in_the_record() {
+fn event_range_locates_it_in_the_record() {
     let (_, bytes) = records().swap_remove(1);
     let record = Record::decode(bytes.clone()).expect("it reads back");
     let mut events = 0;
@@ -132,7 +132,7 @@ fn an_event_lies_at_its_place_in_the_record() {
 }
 
 #[test]
-fn an_unknown_version_is_refused() {
+fn unknown_version_is_rejected() {
     let later = |bytes: &Bytes| {
         let mut bytes = bytes.to_vec();
         bytes[0] += 1;
@@ -146,7 +146,7 @@ fn an_unknown_version_is_refused() {
 }
 
 #[test]
-fn what_is_cut_or_contradicts_itself_is_refused() {
+fn truncated_or_inconsistent_bytes_are_rejected() {
     for (name, bytes) in records() {
         // A record may end after any complete entry, because the WAL frame holds its length.
         let whole = (10..bytes.len()).filter(|cut| Record::decode(bytes.slice(..*cut)).is_ok()).count();
@@ -170,7 +170,7 @@ fn what_is_cut_or_contradicts_itself_is_refused() {
 
 /// Covers corruption that the checksum missed, and records written by another program.
 #[test]
-fn a_record_that_contradicts_the_state_is_refused() {
+fn record_inconsistent_with_state_is_rejected() {
     let apply = |drafts: &[Draft]| {
         let (mut state, mut sequence) = (State::default(), Sequence::default());
         for draft in drafts {
@@ -201,7 +201,7 @@ fn a_record_that_contradicts_the_state_is_refused() {
 }
 
 #[test]
-fn lists_of_blobs_read_back() {
+fn blob_lists_round_trip() {
     let mut blobs = Blobs::default();
     let cid = Cid::of(Codec::Raw, b"a blob");
     blobs.apply(&blob::Change::Uploaded { cid, bytes: 6, media_type: "text/plain".to_owned(), at: BEGIN });
@@ -215,7 +215,7 @@ fn lists_of_blobs_read_back() {
 
 /// An erasure may be logged at any point in a compaction. The log must still apply, and leave no blocks.
 #[test]
-fn an_erasure_amid_a_copy_of_blocks_leaves_none() {
+fn erasure_during_compaction_leaves_no_blocks() {
     let mut server = Server::new();
     server.create("a", Some(Announce::OnActivation));
     server.write("a", "x", 1).expect("written");

@@ -45,7 +45,7 @@ fn joined(parts: &[&[u8]]) -> Vec<u8> {
 }
 
 #[test]
-fn an_account_message_holds_these_bytes() {
+fn account_message_bytes() {
     let did = did("bot");
     let active = message(&frame::account(&did, Position::Active, BEGIN), 1);
     let expected = joined(&[
@@ -91,7 +91,7 @@ fn an_account_message_holds_these_bytes() {
 }
 
 #[test]
-fn an_identity_message_holds_these_bytes() {
+fn identity_message_bytes() {
     let handle = "a-bot.pds.test".parse().expect("a handle");
     let found = message(&frame::identity(&did("bot"), &handle, BEGIN), 1_000_000_000_001);
     let expected = joined(&[
@@ -112,7 +112,7 @@ fn an_identity_message_holds_these_bytes() {
 }
 
 #[test]
-fn a_sync_message_holds_these_bytes_and_the_commit_alone() {
+fn sync_message_bytes() {
     let (account, key) = (row(AccountId(1), "bot"), key(AccountId(1)));
     let signer = Signer { key: &key, clock_id: 0, rev_min: None };
     let fresh =
@@ -144,7 +144,7 @@ fn a_sync_message_holds_these_bytes_and_the_commit_alone() {
 }
 
 #[test]
-fn a_commit_message_holds_these_bytes() {
+fn commit_message_bytes() {
     let (did, key, blocks) = (did("bot"), key(AccountId(1)), BTreeMap::new());
     let write = |path: &str, change| Write { path: format!("com.example.kind/{path}"), change };
     let first = [write("a", Change::Create(record(1))), write("b", Change::Create(record(2)))];
@@ -245,7 +245,7 @@ fn a_commit_message_holds_these_bytes() {
 }
 
 #[test]
-fn messages_without_a_number_hold_these_bytes() {
+fn info_and_error_message_bytes() {
     let info = frame::outdated_cursor("old");
     assert_eq!(
         info,
@@ -279,7 +279,7 @@ fn messages_without_a_number_hold_these_bytes() {
 
 /// 2^53 - 1 is the largest number that every client can represent.
 #[test]
-fn the_largest_number_fits() {
+fn largest_sequence_number_fits() {
     let found = message(&frame::account(&did("bot"), Position::Active, BEGIN), SEQ_MAX);
     assert!(found.windows(9).any(|bytes| bytes == [0x1b, 0x00, 0x1f, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff]));
     assert!(found.len() < FRAME_BYTES_MAX);

@@ -78,7 +78,7 @@ fn after(account: &Account, draft: &Draft) -> Account {
 }
 
 #[test]
-fn every_change_leaves_relays_with_what_is_true_now_or_with_the_next_start() {
+fn every_change_is_announced_now_or_at_startup() {
     let (signing, at) = (key(AccountId(1)), Micros(BEGIN.0 + 1));
     let signer = Signer { key: &signing, clock_id: CLOCK_ID, rev_min: None };
     let (mut turns, mut nothings, mut refusals) = (0, 0, 0);

@@ -229,13 +229,13 @@ fn lives(cases: u32, max_shrink_iters: u32) -> Result<(), u32> {
 /// The test server itself asserts that sequence numbers increase across runs, that no revision is signed twice, that
 /// advancing a row matches applying its record, and that the follower reports no violation.
 #[test]
-fn numbers_and_revisions_never_repeat_and_followers_end_on_what_is_there() {
+fn numbers_never_repeat_and_followers_converge() {
     assert_eq!(lives(192, 256), Ok(()));
 }
 
 /// Shows that the model test can fail.
 #[test]
-fn planted_faults_of_the_machine_are_found() {
+fn model_finds_planted_bugs() {
     for bug in [Bug::ForgetAnnounced, Bug::KeepFloor, Bug::SkipFreshCommits] {
         plant(Some(bug));
         let found = lives(192, 0);

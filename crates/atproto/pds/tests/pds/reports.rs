@@ -22,7 +22,7 @@ fn commits(server: &Server) -> Vec<CommitFrame> {
 /// indigo#1133 and #1185: with an empty newest log file, a relay restarted at low numbers and its consumers skipped
 /// everything. Here the floor is the highest of the WAL, the checkpoint and the floor file.
 #[test]
-fn an_empty_newest_log_file_does_not_set_the_numbers_back() {
+fn empty_log_does_not_reset_sequence_numbers() {
     let mut server = Server::new();
     server.create("a", Some(Announce::OnActivation));
     server.checkpoint();
@@ -48,7 +48,7 @@ fn an_empty_newest_log_file_does_not_set_the_numbers_back() {
 /// cocoon, pull request 111: sequence numbers restarted with the process, and 12-character revisions were signed into
 /// commits. Here numbers come from the WAL, and a revision always has 13 characters.
 #[test]
-fn numbers_go_on_after_restarts_and_revisions_have_thirteen_characters() {
+fn numbers_survive_restarts_and_revisions_are_full_length() {
     let mut server = Server::new();
     server.create("a", Some(Announce::OnActivation));
     for number in 0..5 {
@@ -69,7 +69,7 @@ fn numbers_go_on_after_restarts_and_revisions_have_thirteen_characters() {
 /// atproto#3580: commits were sent out of order, because they were numbered before their log order was known. Here
 /// numbers are assigned when a transaction is appended.
 #[test]
-fn frames_are_numbered_in_the_order_of_the_log() {
+fn frames_are_numbered_in_log_order() {
     let (mut tree, mut drafts, blocks) = (Tree::new(), Vec::new(), BTreeMap::new());
     let signing = key(AccountId(1));
     let mut server = Server::new();
@@ -110,7 +110,7 @@ fn frames_are_numbered_in_the_order_of_the_log() {
 /// cirrus#169: a missing `prevData` made a strict relay freeze a repository for 106 days. Here every commit but the
 /// first has it, also after restarts, locks, restores and a full WAL.
 #[test]
-fn every_commit_but_the_first_names_the_data_before_it() {
+fn every_commit_but_the_first_has_prev_data() {
     let mut server = Server::new();
     server.create("a", Some(Announce::OnActivation));
     server.create("b", Some(Announce::OnFirstWrite));
@@ -155,7 +155,7 @@ fn every_commit_but_the_first_names_the_data_before_it() {
 /// A torn record's numbers may be reused, because events are sent only once durable. A number that a subscriber saw is
 /// never reused.
 #[test]
-fn a_number_that_nobody_saw_may_be_given_again_after_a_crash_and_none_that_anybody_saw() {
+fn only_unseen_numbers_are_reused_after_a_crash() {
     let mut server = Server::new();
     server.create("a", Some(Announce::OnActivation));
     let mut sequence: Sequence = server.state.sequence.clone();

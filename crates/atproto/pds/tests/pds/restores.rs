@@ -40,7 +40,7 @@ fn sent(server: &Server) -> Vec<(AccountId, Kind)> {
 /// Crashes before each record of the restore, and again during the next startup. In the end every event was sent once,
 /// nothing was signed twice (the test server asserts this), and the marker is gone.
 #[test]
-fn a_restore_that_dies_anywhere_sends_each_frame_once() {
+fn interrupted_restore_sends_each_frame_once() {
     let mut whole = restored();
     whole.boot().expect("it lives");
     let expected = sent(&whole);
@@ -86,7 +86,7 @@ fn a_restore_that_dies_anywhere_sends_each_frame_once() {
 
 /// The restore's events are in the WAL, not only in memory.
 #[test]
-fn a_second_restart_before_a_consumer_reads_loses_no_frame_of_the_restore() {
+fn restore_events_survive_a_second_restart() {
     let mut server = Server::new();
     server.create("a", Some(Announce::OnActivation));
     let copy = server.directory.clone();
@@ -109,7 +109,7 @@ fn a_second_restart_before_a_consumer_reads_loses_no_frame_of_the_restore() {
 
 /// A backup may contain the marker of a finished restore. Startup only removes it.
 #[test]
-fn a_marker_of_a_restore_that_ended_does_nothing() {
+fn marker_of_finished_restore_is_ignored() {
     let mut server = restored();
     server.boot().expect("it lives");
     let (log, id) = (server.directory.log.len(), server.state.restore.as_ref().expect("one").id);
@@ -125,7 +125,7 @@ fn a_marker_of_a_restore_that_ended_does_nothing() {
 /// The backup has no record of the first attempt. If both attempts chose the same floor, consumers of the first would
 /// skip the events of the second.
 #[test]
-fn the_same_copy_can_be_put_back_twice() {
+fn same_backup_can_be_restored_twice() {
     // The second attempt may follow the first at once.
     [600, 2].into_iter().for_each(put_back_again_and_again);
 }
@@ -150,7 +150,7 @@ fn put_back_again_and_again(pause_seconds: u64) {
 }
 
 #[test]
-fn numbers_leave_room_for_thousands_of_restores_and_no_raise_passes_their_end() {
+fn numbers_allow_thousands_of_restores() {
     let mut server = Server::new();
     server.create("a", Some(Announce::OnActivation));
     let floor = SEQ_MAX - highwater_pds::sequence::RESTORE_RAISE;
@@ -170,7 +170,7 @@ fn numbers_leave_room_for_thousands_of_restores_and_no_raise_passes_their_end() 
 /// An account locked during the restore gets its fresh commit when lifted. That must also exceed the lost run's
 /// revisions.
 #[test]
-fn a_lift_long_after_the_restore_is_above_the_markers_revision() {
+fn later_lift_respects_min_rev() {
     let mut server = restored();
     let rev_min = Tid::new(server.now.0 + 200_000_000, 0);
     server.directory.marker = Some(Marker { rev_min: Some(rev_min), ..Marker::default() });
@@ -184,7 +184,7 @@ fn a_lift_long_after_the_restore_is_above_the_markers_revision() {
 /// Regression: a mistyped revision was accepted while no account was active, so relays would have rejected every later
 /// commit. One with all bits set wrapped around and made the directory unopenable.
 #[test]
-fn a_revision_far_ahead_of_the_clock_is_refused_whoever_is_active() {
+fn far_future_min_rev_is_always_rejected() {
     let mut server = Server::new();
     server.create("a", Some(Announce::OnActivation));
     for lock in [false, true] {
@@ -204,7 +204,7 @@ fn a_revision_far_ahead_of_the_clock_is_refused_whoever_is_active() {
 }
 
 #[test]
-fn a_marker_reads_back_and_rubbish_says_what_to_do() {
+fn marker_round_trips_and_errors_give_advice() {
     let rev = Tid::new(1_796_000_000_000_000, 3);
     for marker in [
         Marker::default(),
@@ -241,7 +241,7 @@ fn a_marker_reads_back_and_rubbish_says_what_to_do() {
 
 /// These are only warnings. Startup does not act on them.
 #[test]
-fn a_witness_outside_the_volume_shows_that_it_went_back() {
+fn external_witness_detects_rollback() {
     let mut server = Server::new();
     server.create("a", Some(Announce::OnActivation));
     server.append(&Draft::new(server.now).fact(Fact::Booted(7))).expect("it lives");
@@ -260,7 +260,7 @@ fn a_witness_outside_the_volume_shows_that_it_went_back() {
 }
 
 #[test]
-fn the_report_lists_who_was_announced_as_active() {
+fn report_lists_accounts_announced_as_active() {
     let mut server = restored();
     server.boot().expect("it lives");
     let rows = restore::report(&server.state);

@@ -26,7 +26,7 @@ mod account_announce_restart {
     }
 
     #[test]
-    fn a_boot_after_a_clean_stop_sends_no_account() {
+    fn clean_restart_sends_nothing() {
         let mut server = server();
         server.change("b", Change::Lock).expect("locked");
         server.checkpoint();
@@ -37,7 +37,7 @@ mod account_announce_restart {
     }
 
     #[test]
-    fn a_boot_after_a_lift_that_never_reached_the_sink_sends_that_accounts_account_and_no_other() {
+    fn startup_sends_only_the_missed_lift() {
         let mut server = server();
         server.change("b", Change::Lock).expect("locked");
         server.full = true;
@@ -51,7 +51,7 @@ mod account_announce_restart {
     }
 
     #[test]
-    fn a_lock_whose_frame_could_not_be_numbered_goes_out_with_the_accounts_next_change() {
+    fn missed_lock_is_sent_with_the_next_change() {
         let mut server = server();
         server.full = true;
         server.change("a", Change::Lock).expect("locked");
@@ -64,7 +64,7 @@ mod account_announce_restart {
     }
 
     #[test]
-    fn a_lock_whose_frame_could_not_be_numbered_goes_out_with_the_next_boot_otherwise() {
+    fn missed_lock_is_sent_at_startup() {
         let mut server = server();
         server.full = true;
         server.change("a", Change::Lock).expect("locked");
@@ -78,7 +78,7 @@ mod account_announce_restart {
     }
 
     #[test]
-    fn the_first_boot_over_rows_written_before_announced_sends_every_account_once_and_the_next_none() {
+    fn rows_without_announced_status_are_sent_once() {
         let mut server = server();
         server.change("b", Change::Lock).expect("locked");
         server.change("c", Change::Erase).expect("erased");
@@ -131,7 +131,7 @@ mod restore {
     }
 
     #[test]
-    fn with_the_marker_the_first_frames_number_is_above_every_number_the_lost_run_handed_out() {
+    fn restore_numbers_start_above_the_lost_run() {
         let (mut server, handed) = restored(3);
         let kept = server.directory.events.len();
         server.boot().expect("it lives");
@@ -141,7 +141,7 @@ mod restore {
     }
 
     #[test]
-    fn with_the_marker_each_live_account_gets_account_and_then_sync_over_its_restored_data() {
+    fn restore_sends_account_then_sync_for_active_accounts() {
         let (mut server, handed) = restored(3);
         let id = highwater_pds::AccountId(1);
         let lost: Option<Tid> = server.signed.keys().filter(|(account, _)| *account == id).map(|(_, rev)| *rev).max();
@@ -161,7 +161,7 @@ mod restore {
     }
 
     #[test]
-    fn with_the_marker_a_decommissioned_account_gets_nothing() {
+    fn restore_skips_decommissioned_accounts() {
         let (mut server, handed) = restored(3);
         server.boot().expect("it lives");
         let of_a2 = server.id("a2");
@@ -170,7 +170,7 @@ mod restore {
 
     /// The next startup resumes and repeats no event.
     #[test]
-    fn a_boot_stopped_part_way_through_leaves_the_marker_and_the_next_sends_each_frame_once_and_removes_it() {
+    fn interrupted_restore_keeps_marker_and_resumes() {
         let (mut server, handed) = restored(3);
         server.lives = Some(2);
         assert!(server.boot().is_err());
@@ -185,7 +185,7 @@ mod restore {
     }
 
     #[test]
-    fn a_boot_without_the_marker_signs_no_commit() {
+    fn startup_without_marker_signs_no_commit() {
         let (mut server, _) = restored(3);
         server.directory.marker = None;
         let signed = server.signed.len();
@@ -194,7 +194,7 @@ mod restore {
     }
 
     #[test]
-    fn a_boot_that_numbers_more_than_4096_frames_replays_all_of_them_to_whoever_connects_after_it() {
+    fn restore_larger_than_the_ring_is_fully_replayed() {
         let (mut server, handed) = restored(2_100);
         server.boot().expect("it lives");
         let expected = 2 * 2_098 + 1;

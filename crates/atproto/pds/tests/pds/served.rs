@@ -4,7 +4,7 @@ use highwater_pds::{Position, Standing, Status, Unserved};
 
 /// The table of docs/pds/accounts.md.
 #[test]
-fn an_account_is_served_exactly_while_its_position_is_active() {
+fn only_active_accounts_are_served() {
     let active = Standing { activated: true, ..Standing::default() };
     let inactive = |status| (Some(Position::Inactive(status)), Err(Unserved::Inactive(status)));
     let (none, deleted) = ((None, Err(Unserved::NotFound)), Some(Position::Inactive(Status::Deleted)));

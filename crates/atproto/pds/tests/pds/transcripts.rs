@@ -294,36 +294,36 @@ fn check(name: &str) {
 }
 
 #[test]
-fn accounts_live_and_end() {
+fn account_lifecycle() {
     check("accounts");
 }
 
 #[test]
-fn a_change_without_room_for_its_frames_bites_and_is_told_later() {
+fn change_on_full_wal_applies_and_is_announced_later() {
     check("no_room");
 }
 
 #[test]
-fn an_account_that_is_announced_with_its_first_write() {
+fn announcement_on_first_write() {
     check("first_write");
 }
 
 #[test]
-fn a_start_tells_what_changed_and_nothing_else() {
+fn startup_announces_only_changes() {
     check("boot");
 }
 
 #[test]
-fn a_restore_takes_back_what_the_lost_run_told() {
+fn restore_supersedes_the_lost_run() {
     check("restore");
 }
 
 #[test]
-fn a_restore_that_dies_goes_on_where_it_was() {
+fn interrupted_restore_resumes() {
     check("restore_resumed");
 }
 
 #[test]
-fn cursors_begin_where_the_rules_say() {
+fn cursor_start_positions() {
     check("cursors");
 }

@@ -1,4 +1,4 @@
-//! `com.atproto.admin`: what tools of the protocol do with accounts, with the administrator's password.
+//! The `com.atproto.admin` methods, which require the admin password.
 
 use crate::answer;
 use crate::call::Call;
@@ -8,14 +8,14 @@ use highwater_pds::{Account, AccountId, credentials};
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
-/// The type of a subject that is an account.
+/// The `$type` of an account subject.
 const REPO: &str = "com.atproto.admin.defs#repoRef";
 /// The private value that holds the moderator's reference for a takedown.
 pub(crate) const TAKEDOWN_REF: &str = "takedown.ref";
-/// Accounts of one question at the most: as many as a URL of a usual length names.
+/// The limit on accounts per request, about as many as fit in a typical URL.
 const INFOS_MAX: usize = 100;
 
-/// An account by its DID, erased ones included.
+/// Finds an account by DID, including erased ones.
 fn account(call: &Call, did: &str) -> Result<Account> {
     let row = call.context.host.state(|state| state.by_did(did).cloned());
     row.ok_or_else(|| Error::new(Name::RepoNotFound, "account not found"))
@@ -36,7 +36,7 @@ pub async fn get_account_info(call: Call) -> Result {
     answer::json(&info(&account(&call, call.query.required("did")?)?))
 }
 
-/// `com.atproto.admin.getAccountInfos`: of those that are here.
+/// `com.atproto.admin.getAccountInfos`. Unknown accounts are omitted.
 pub async fn get_account_infos(call: Call) -> Result {
     call.admin()?;
     let dids: Vec<&str> = call.query.all("dids").collect();
@@ -64,7 +64,7 @@ fn status_of(call: &Call, account: &Account) -> Json {
     })
 }
 
-/// `com.atproto.admin.getSubjectStatus`, of accounts.
+/// `com.atproto.admin.getSubjectStatus`, for accounts only.
 pub async fn get_subject_status(call: Call) -> Result {
     call.admin()?;
     let did = call
@@ -95,8 +95,8 @@ struct Update {
     deactivated: Option<Applied>,
 }
 
-/// `com.atproto.admin.updateSubjectStatus`: takes an account down, or undoes that. Records and blobs are not taken down by
-/// themselves.
+/// `com.atproto.admin.updateSubjectStatus`. Applies or reverses an account takedown. Individual records and blobs
+/// cannot be taken down.
 pub async fn update_subject_status(mut call: Call) -> Result {
     call.admin()?;
     let Update { subject, takedown, deactivated } = call.json().await?;
@@ -127,7 +127,7 @@ struct Named {
     did: String,
 }
 
-/// `com.atproto.admin.deleteAccount`: erases it, for good.
+/// `com.atproto.admin.deleteAccount`. Erases the account permanently.
 pub async fn delete_account(mut call: Call) -> Result {
     call.admin()?;
     let Named { did } = call.json().await?;
@@ -142,7 +142,7 @@ struct NewPassword {
     password: String,
 }
 
-/// `com.atproto.admin.updateAccountPassword`: sessions that are open end.
+/// `com.atproto.admin.updateAccountPassword`. Ends all of the account's sessions.
 pub async fn update_account_password(mut call: Call) -> Result {
     call.admin()?;
     let NewPassword { did, password } = call.json().await?;

@@ -1,4 +1,4 @@
-//! What answers have in common, and how the host's refusals become errors.
+//! Response helpers, and the mapping from PDS errors to XRPC errors.
 
 use crate::error::{Error, Name, Result};
 use axum::http::{HeaderValue, header};
@@ -9,21 +9,21 @@ use highwater_pds::{Refused, Status};
 use highwater_repo::write::WriteError;
 use serde::Serialize;
 
-/// Seconds after which whoever was refused for a full disk or a busy server may come again.
+/// `Retry-After` for a full disk or a busy server, in seconds.
 const RETRY_S: u64 = 10;
 
-/// The media type of archives.
+/// The media type of CAR files.
 pub const CAR: HeaderValue = HeaderValue::from_static("application/vnd.ipld.car");
 
-/// An answer of JSON.
+/// A JSON response.
 /// # Errors
-/// `InternalServerError` if it cannot be written, which no value of ours is.
+/// `InternalServerError` if serialization fails.
 pub fn json<T: Serialize>(value: &T) -> Result {
     let body = serde_json::to_vec(value).map_err(|error| Error::new(Name::InternalServerError, error.to_string()))?;
     Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
 }
 
-/// An answer of JSON with a secret in it, which nobody on the way keeps.
+/// A JSON response that contains a secret and must not be cached.
 /// # Errors
 /// As [`json`].
 pub fn secret<T: Serialize>(value: &T) -> Result {
@@ -32,23 +32,23 @@ pub fn secret<T: Serialize>(value: &T) -> Result {
     Ok(response)
 }
 
-/// An answer that is an archive.
+/// A CAR response.
 pub fn archive(bytes: impl Into<axum::body::Body>) -> Response {
     ([(header::CONTENT_TYPE, CAR)], bytes.into()).into_response()
 }
 
-/// The refusal of a server that has too much to do, or whose disk is full.
+/// The error for an overloaded server or a full disk.
 pub fn busy(message: String) -> Error {
     Error::new(Name::NotEnoughResources, message).with(header::RETRY_AFTER, HeaderValue::from(RETRY_S))
 }
 
-/// What is told of a failure inside; the log has the rest.
+/// Logs an internal error and returns one without details.
 pub fn internal(error: &dyn std::fmt::Display) -> Error {
     tracing::error!(event = "request_failed", %error, "request failed with an internal error");
     Error::new(Name::InternalServerError, "internal error; see the server log")
 }
 
-/// What is told where stored bytes are not what was written; the log says which.
+/// Logs data corruption and returns an error without details.
 pub fn damaged(error: &dyn std::fmt::Display) -> Error {
     tracing::error!(event = "stored_bytes_damaged", %error, "a request read corrupt PDS data; restore a backup");
     Error::new(
@@ -153,7 +153,7 @@ impl From<WriteRefused> for Error {
             }
             WriteRefused::Write(WriteError::Tree(error)) => damaged(&error),
             WriteRefused::Turn(refused) => refused.into(),
-            // The lexicons name it so in the methods that read blobs; whoever writes gets it for a blob that is not there.
+            // The lexicons define this name only for blob reads. It is reused for writes that refer to a missing blob.
             WriteRefused::Blob(ReferenceError::Absent { .. }) => Self::new(Name::BlobNotFound, refused.to_string()),
             WriteRefused::Blob(error @ ReferenceError::Unlike { .. }) => Self::new(
                 if error.is_media_type() { Name::InvalidMimeType } else { Name::InvalidSize },

@@ -1,13 +1,13 @@
-//! The readers of what strangers send, for fuzzers.
+//! The fuzzing entry point for request parsers.
 
 use crate::firehose::Incoming;
 use crate::query::Query;
 use crate::repo;
 
-/// Reads bytes as whatever a request consists of: the first one says as what.
+/// Feeds `data` to the request parser selected by its first byte.
 ///
 /// # Panics
-/// If a reader is wrong: an input that was taken twice means two things, or messages mean something else when they are cut.
+/// If a parser is inconsistent: an accepted input does not round-trip, or the result depends on how the input is split.
 pub fn request_anything(data: &[u8]) -> bool {
     let Some((kind, data)) = data.split_first() else { return false };
     match kind % 3 {

@@ -1,4 +1,4 @@
-//! Whose request it is, and what it may do.
+//! Authentication types: the caller and its permissions.
 
 use crate::context::Context;
 use crate::error::{Error, Name};
@@ -7,50 +7,50 @@ use axum::http::request::Parts;
 use highwater_pds::{AccountId, Asker, Authority};
 use std::fmt;
 
-/// What a session may do.
+/// A session's permissions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
-    /// Everything that the account may.
+    /// Full access.
     Full,
-    /// Everything but managing the account.
+    /// Everything except account management.
     AppPassword,
-    /// As [`Self::AppPassword`], and private messages.
+    /// Like [`Self::AppPassword`], plus direct messages.
     AppPasswordPrivileged,
 }
 
-/// Whose request it is.
+/// An authenticated caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Access {
     /// The account.
     pub account: AccountId,
-    /// What the session may do.
+    /// Its permissions.
     pub scope: Scope,
-    /// What let the request in: it goes with whatever the request has done, and is judged again when that is.
+    /// The credential, which is checked again inside each transaction.
     pub authority: Authority,
 }
 
 impl Access {
-    /// Who asks the host.
+    /// The caller to pass to the PDS runtime.
     #[must_use]
     pub fn asker(&self) -> Asker {
         Asker { account: self.account, authority: self.authority.clone() }
     }
 }
 
-/// Who judges what requests carry.
+/// Authenticates requests.
 pub trait Gatekeeper: Send + Sync + fmt::Debug + 'static {
-    /// Whose request this is. The account's row is looked at each time, so that a lock bites at once.
+    /// Authenticates a request. The account's row is read each time, so a lock takes effect immediately.
     /// # Errors
-    /// `AuthMissing`, `InvalidToken`, `ExpiredToken`, or what stops the account.
+    /// `AuthMissing`, `InvalidToken`, `ExpiredToken`, or the error for the account's status.
     fn access(&self, context: &Context, head: &Parts) -> Result<Access, Error>;
 
-    /// Who opens sessions; nobody if accounts cannot log in.
+    /// The session service, or `None` if accounts cannot log in.
     fn auth(&self) -> Option<&Auth> {
         None
     }
 }
 
-/// Lets nobody in.
+/// Rejects every request.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Nobody;
 

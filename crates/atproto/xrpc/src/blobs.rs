@@ -1,4 +1,4 @@
-//! Blobs: uploaded by their owners, read by everybody once a record refers to them.
+//! Blob upload, download and listing. A blob is public once a record refers to it.
 
 use crate::answer;
 use crate::call::{self, Call};
@@ -18,12 +18,12 @@ use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The method that service tokens for uploads name.
+/// The method that a service token for uploads must name.
 const UPLOAD: &str = "com.atproto.repo.uploadBlob";
-/// Bytes that are gathered before they are written: a thread is asked once for each of these.
+/// Bytes buffered before each disk write, which needs a blocking thread.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// What is answered with every blob, so that no browser takes one for a page of this server.
+/// Headers that stop a browser from running a blob as a page of this origin.
 const GUARDS: [(HeaderName, HeaderValue); 3] = [
     (header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("default-src 'none'; sandbox")),
     (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
@@ -87,7 +87,7 @@ pub async fn upload_blob(mut call: Call) -> Result {
     answer::json(&json!({ "blob": reference }))
 }
 
-/// Writes a body into an upload as it comes.
+/// Streams a request body into an upload.
 async fn receive(mut body: Bounded, mut upload: Upload) -> Result<Upload> {
     let mut piece = BytesMut::with_capacity(PIECE_BYTES);
     while let Some(data) = body.chunk().await? {
@@ -99,7 +99,7 @@ async fn receive(mut body: Bounded, mut upload: Upload) -> Result<Upload> {
     write(upload, piece.freeze()).await
 }
 
-/// The account whose blobs are asked for, if it is served.
+/// The account named by the `did` parameter, if it is served.
 fn served(call: &Call) -> Result<Account> {
     let did = call.query.required("did")?;
     let row = call.context.host.state(|state| state.by_did(did).cloned());
@@ -150,7 +150,7 @@ pub async fn list_blobs(call: Call) -> Result {
     answer::json(&told)
 }
 
-/// `com.atproto.repo.listMissingBlobs`: those that records of the account refer to and that are not here.
+/// `com.atproto.repo.listMissingBlobs`. Lists referenced blobs whose files are missing.
 pub async fn list_missing_blobs(call: Call) -> Result {
     let row = call.row(&call.access()?)?;
     let limit = call.query.integer("limit", 1..=1_000, 500)? as usize;
@@ -167,7 +167,7 @@ pub async fn list_missing_blobs(call: Call) -> Result {
     answer::json(&told)
 }
 
-/// Lets temporary blobs go that nobody referred to in time. Once in a while, for as long as the server runs.
+/// Periodically deletes expired temporary blobs until the server stops.
 pub async fn upkeep(context: Arc<Context>) {
     let pause = Duration::from_secs(context.options.blob_temporary_seconds / 8).max(Duration::from_secs(1));
     loop {

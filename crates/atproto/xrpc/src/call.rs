@@ -1,4 +1,4 @@
-//! What a method is asked.
+//! The request passed to a method handler, with size-limited body readers.
 
 use crate::auth::Access;
 use crate::context::Context;
@@ -21,34 +21,34 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Bytes of room that a body takes at a time, as it comes.
+/// The step by which a body's memory reservation grows.
 const STEP_BYTES: usize = 64 << 10;
 
-/// Bytes of a body that is parsed where it was read: what they may become is made in well under a millisecond.
+/// Bodies up to this size are parsed on the async thread, which takes well under a millisecond.
 const PARSED_AT_ONCE_BYTES_MAX: usize = 16 << 10;
 
-/// Characters of a parser's error that are told.
+/// The length limit of a parser error in a response.
 const TOLD_CHARS_MAX: usize = 300;
 
-/// Whose request it is, as an extension of the request, if somebody in front of these routes knows better than the socket.
+/// A request extension with the client's address. It overrides the socket address, for example behind a proxy.
 #[derive(Debug, Clone, Copy)]
 pub struct Peer(pub IpAddr);
 
 /// A request to a method.
 pub struct Call {
-    /// What all methods share.
+    /// The shared server state.
     pub context: Arc<Context>,
     /// The request's head.
     pub head: Parts,
-    /// Its parameters.
+    /// The query parameters.
     pub query: Query,
-    /// Where it comes from.
+    /// The client's address.
     pub peer: IpAddr,
-    /// Its body, not read yet.
+    /// The unread body.
     pub body: Body,
-    /// The account whose request it is, once that was asked.
+    /// The account, once authenticated.
     account: OnceLock<AccountId>,
-    /// It showed the administrator's password.
+    /// Whether the admin password has been verified.
     operator: AtomicBool,
 }
 
@@ -58,8 +58,8 @@ impl Call {
         Ok(Self { context, head, query, peer, body, account: OnceLock::new(), operator: AtomicBool::new(false) })
     }
 
-    /// Whose request it is, by what is durable now. Bodies and turns take their time: whatever the request then has done, the host
-    /// judges again by the [`Access::asker`] that goes with it.
+    /// Authenticates the request against the durable state. Pass [`Access::asker`] with any change, so that the
+    /// credential is checked again when the change commits.
     /// # Errors
     /// As [`crate::Gatekeeper::access`].
     pub fn access(&self) -> Result<Access> {
@@ -68,14 +68,14 @@ impl Call {
         Ok(access)
     }
 
-    /// It comes from the administrator.
+    /// Marks the request as the administrator's.
     pub(crate) fn is_operators(&self) {
         self.operator.store(true, Ordering::Relaxed);
     }
 
-    /// The host, as whoever asks reads an account: also its owner, who shows a session of it, while it is deactivated.
+    /// Returns a handle for reading `account`. A deactivated account is readable only with its owner's session.
     /// # Errors
-    /// `RepoNotFound`, `RepoTakendown`, `RepoSuspended`, `RepoDeactivated`; as [`Self::access`] for a session that is none.
+    /// `RepoNotFound`, `RepoTakendown`, `RepoSuspended`, `RepoDeactivated`; as [`Self::access`] for an invalid session.
     pub fn reads(&self, account: &Account) -> Result<Host> {
         let host = &self.context.host;
         let Err(unserved) = account.served() else { return Ok(host.clone()) };
@@ -86,7 +86,7 @@ impl Call {
         Err(unserved.into())
     }
 
-    /// Who counts as one where something is shared.
+    /// The client to charge for rate limits and quotas.
     #[must_use]
     pub fn party(&self) -> Party {
         if self.operator.load(Ordering::Relaxed) {
@@ -103,10 +103,10 @@ impl Call {
         Some(value.split(';').next().unwrap_or_default().trim().to_ascii_lowercase())
     }
 
-    /// Reads a body of JSON with a few short fields.
+    /// Reads a small JSON body.
     /// # Errors
-    /// `UnsupportedMediaType`, `PayloadTooLarge`, `RequestTimeout`, `NotEnoughResources`; `InvalidRequest` if it is not what
-    /// the method reads.
+    /// `UnsupportedMediaType`, `PayloadTooLarge`, `RequestTimeout`, `NotEnoughResources`; `InvalidRequest` if it does
+    /// not parse.
     pub async fn json<T: DeserializeOwned>(&mut self) -> Result<T> {
         self.json_up_to(self.context.options.fields_bytes_max).await
     }
@@ -117,8 +117,8 @@ impl Call {
         parse(&body.what)
     }
 
-    /// Reads a body of JSON that may be large, and makes of it what is kept: on a thread for that, unless it is small. What is
-    /// made must not be larger than the body, whose room it has from then on; whatever `make` was given is gone by then.
+    /// Reads a possibly large JSON body and converts it with `make`, on a blocking thread unless it is small. The
+    /// result inherits the body's memory reservation, so it must not be larger than the body.
     /// # Errors
     /// As [`Self::json`], and those of `make`.
     pub(crate) async fn large_json<T: DeserializeOwned, M: Send + 'static>(
@@ -132,7 +132,7 @@ impl Call {
         if small {
             return work();
         }
-        // Values take many times their text: a few bodies become some at a time, and the others wait as they came.
+        // Parsed values are many times larger than their text, so only a few bodies are parsed at once.
         let turn = Arc::clone(&self.context.parsing).acquire_owned().await;
         let turn = turn.map_err(|error| crate::answer::internal(&error))?;
         let parsed = blocking(move || {
@@ -155,7 +155,7 @@ impl Call {
     async fn bytes(&mut self, bytes_max: usize) -> Result<Read<Bytes>> {
         self.check_uncompressed()?;
         let body = self.take_body(bytes_max as u64, Duration::from_millis(self.context.options.body_ms_max))?;
-        // Room is taken for what came, not for what is announced: whoever announces much and sends nothing would keep it from others.
+        // Reserve memory as bytes arrive. Reserving the declared length would let an idle client starve the others.
         let step = STEP_BYTES.min(bytes_max.next_multiple_of(1 << 10));
         let mut room = self.context.bodies.take(self.party(), step >> 10)?;
         let what = body.read(|held| room.grow((held as usize).min(bytes_max).next_multiple_of(step) >> 10)).await?;
@@ -193,31 +193,31 @@ impl From<BodyError> for Error {
     }
 }
 
-/// What was read, or made of it, with the room that it takes from others.
+/// A body, or a value made from it, with its memory reservation.
 pub(crate) struct Read<T> {
     pub what: T,
     pub room: Share,
 }
 
-/// What a body of JSON says.
+/// Parses a JSON body.
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
     serde_json::from_slice(body).map_err(|error| {
-        // It may quote the body.
+        // Truncate the error, which may quote the body.
         let told: String = error.to_string().chars().take(TOLD_CHARS_MAX).collect();
         Error::invalid(format!("invalid request body: {told}"))
     })
 }
 
-/// Does what may wait for the disk, on a thread for that.
+/// Runs `work` on a blocking thread.
 /// # Errors
-/// `InternalServerError` if it panicked.
+/// `InternalServerError` if it panics.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(|error| crate::answer::internal(&error))
 }
 
-/// Reads what is stored, on a thread that may wait for the disk. Some reads go on at once; the others wait for their turn.
+/// Runs a storage read on a blocking thread, with limited concurrency.
 /// # Errors
-/// `NotEnoughResources` if there are too many, and those of `read`.
+/// `NotEnoughResources` if the wait for a permit times out, and those of `read`.
 pub(crate) async fn reading<T: Send + 'static>(
     context: &Context,
     read: impl FnOnce() -> Result<T> + Send + 'static,
@@ -233,7 +233,7 @@ pub(crate) async fn reading<T: Send + 'static>(
     work.await?
 }
 
-/// Where a request comes from.
+/// The client's address.
 fn peer(head: &Parts) -> IpAddr {
     let told = head.extensions.get::<Peer>().map(|peer| peer.0);
     let socket = || head.extensions.get::<ConnectInfo<SocketAddr>>().map(|info| info.0.ip());

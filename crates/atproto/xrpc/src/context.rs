@@ -1,4 +1,4 @@
-//! What all methods share.
+//! The state shared by all method handlers.
 
 use crate::auth::Gatekeeper;
 use crate::firehose::{Followers, Places};
@@ -12,47 +12,48 @@ use highwater_host::Host;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{Semaphore, watch};
 
-/// Proxied requests at once, and anonymous lookups at once. Each holds a socket, and one client gets half.
+/// The limits on concurrent proxied requests and anonymous lookups. Each holds a socket, and one client gets at most
+/// half.
 const UPSTREAM_MAX: usize = 256;
 const LOOKUPS_MAX: usize = 128;
 
-/// Where time and entropy come from, and who judges requests.
+/// Dependencies that tests replace.
 pub struct Seams {
-    /// Time.
+    /// The clock.
     pub clock: Arc<dyn Clock>,
-    /// Entropy, good for secrets.
+    /// A cryptographically secure random source.
     pub random: Box<dyn Random>,
-    /// Who judges requests.
+    /// The request authenticator.
     pub gatekeeper: Arc<dyn Gatekeeper>,
 }
 
-/// What all methods share.
+/// The state shared by all method handlers.
 pub struct Context {
-    /// The accounts.
+    /// The PDS runtime.
     pub host: Host,
     /// Limits and timeouts.
     pub options: Options,
-    /// How often was asked.
+    /// Rate limiters.
     pub limits: Limits,
-    /// Time.
+    /// The clock.
     pub clock: Arc<dyn Clock>,
-    /// Who judges requests.
+    /// The request authenticator.
     pub gatekeeper: Arc<dyn Gatekeeper>,
-    /// Places of the stream's subscribers.
+    /// Connection permits for firehose subscribers.
     pub(crate) places: Places,
-    /// Where the stream's subscribers come from, as the host numbers them.
+    /// The addresses of firehose subscribers.
     pub(crate) followers: Followers,
-    /// Room for bodies that are being read, in KiB.
+    /// The memory budget for request bodies, in KiB.
     pub(crate) bodies: Pool,
-    /// Large bodies that may become values now.
+    /// Permits to parse large bodies.
     pub(crate) parsing: Arc<Semaphore>,
-    /// Reads of what is stored that may go on now.
+    /// Permits for storage reads.
     pub(crate) reads: Arc<Semaphore>,
-    /// Room for answers that wait for their readers, in KiB.
+    /// The memory budget for unsent responses, in KiB.
     pub(crate) answers: Pool,
-    /// Exports that may be begun now.
+    /// Permits to start an export.
     pub(crate) exports: Pool,
-    /// Room for uploads.
+    /// Permits for uploads.
     pub(crate) uploads: Pool,
     pub(crate) services: Services,
     pub(crate) identities: Cache,
@@ -63,7 +64,7 @@ pub struct Context {
 }
 
 impl Context {
-    /// What all methods share, over a host.
+    /// Creates the shared state for a PDS.
     #[must_use]
     pub fn new(host: Host, options: Options, seams: Seams) -> Self {
         Self {
@@ -95,25 +96,25 @@ impl Context {
         Self { services, ..self }
     }
 
-    /// Random bits, good for secrets.
+    /// Returns 64 cryptographically secure random bits.
     pub fn draw(&self) -> u64 {
         self.random.lock().unwrap_or_else(PoisonError::into_inner).next_u64()
     }
 
-    /// Says goodbye to the stream's subscribers, and waits until they have gone: they bound that themselves.
+    /// Disconnects all firehose subscribers and waits until they are gone. Each socket has its own close timeout.
     pub async fn close(&self) {
         self.closing.send_replace(true);
         self.places.wait_empty().await;
     }
 
-    /// Waits for the moment in which [`Self::close`] is called.
+    /// Waits until [`Self::close`] is called.
     pub async fn closing(&self) {
-        // The sender lives as long as `self`, so the wait ends with the moment and with nothing else.
+        // The sender lives as long as `self`, so this wait cannot fail.
         let mut closing = self.closing.subscribe();
         let _changed = closing.wait_for(|closing| *closing).await;
     }
 
-    /// How many subscribers the stream has.
+    /// The number of firehose subscribers.
     #[must_use]
     pub fn subscribers(&self) -> usize {
         self.places.taken()

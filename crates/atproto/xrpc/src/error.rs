@@ -1,4 +1,4 @@
-//! The table of error names, and what a refusal looks like.
+//! The table of XRPC error names, and error responses.
 
 use axum::Json;
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
@@ -9,9 +9,9 @@ use std::borrow::Cow;
 /// One row of the table.
 #[derive(Debug, Clone, Copy)]
 pub struct Row {
-    /// The name in the answer's body, the part that programs match.
+    /// The `error` field of the response body, which clients match on.
     pub name: &'static str,
-    /// The status it comes with.
+    /// The HTTP status.
     pub status: u16,
     /// When it is sent.
     pub when: &'static str,
@@ -19,7 +19,7 @@ pub struct Row {
 
 macro_rules! names {
     ($($variant:ident $status:literal $when:literal;)+) => {
-        /// What refused a request: its name is what the answer's body carries.
+        /// An XRPC error name.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Name {
             $(#[doc = $when] $variant,)+
@@ -83,7 +83,7 @@ names! {
     UpstreamTimeout 504 "The proxied service did not respond in time. It may have applied the request.";
 }
 
-/// A refusal.
+/// An XRPC error response.
 #[derive(Debug)]
 pub struct Error {
     name: Name,
@@ -91,11 +91,11 @@ pub struct Error {
     headers: Vec<(HeaderName, HeaderValue)>,
 }
 
-/// What a method ends with.
+/// The result of a method handler.
 pub type Result<T = Response> = std::result::Result<T, Error>;
 
 impl Error {
-    /// A refusal with a message for people.
+    /// Creates an error with a human-readable message.
     pub fn new(name: Name, message: impl Into<Cow<'static, str>>) -> Self {
         Self { name, message: message.into(), headers: Vec::new() }
     }
@@ -105,20 +105,20 @@ impl Error {
         Self::new(Name::InvalidRequest, message)
     }
 
-    /// With one more header.
+    /// Adds a response header.
     #[must_use]
     pub fn with(mut self, name: HeaderName, value: HeaderValue) -> Self {
         self.headers.push((name, value));
         self
     }
 
-    /// Which it is.
+    /// The error name.
     #[must_use]
     pub fn name(&self) -> Name {
         self.name
     }
 
-    /// What it says to people.
+    /// The human-readable message.
     #[must_use]
     pub fn message(&self) -> &str {
         &self.message

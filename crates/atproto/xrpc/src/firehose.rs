@@ -1,4 +1,4 @@
-//! The stream's socket: `com.atproto.sync.subscribeRepos`.
+//! The firehose WebSocket, `com.atproto.sync.subscribeRepos`.
 //!
 //! tungstenite parses what clients send. Sending bypasses its write buffer, which would copy each message for each subscriber.
 
@@ -28,7 +28,7 @@ use places::Full;
 use socket::{Ended, Frames, Next, POLICY};
 use tokio::task::JoinHandle;
 
-/// Seconds after which somebody for whom there was no place may come again.
+/// `Retry-After` when the subscriber limit is reached, in seconds.
 const RETRY_S: u64 = 30;
 
 /// `com.atproto.sync.subscribeRepos`
@@ -70,13 +70,13 @@ pub async fn subscribe_repos(mut call: Call) -> Result {
     Ok(answer.into_response())
 }
 
-/// Frames of the host's stream, read from the disk on threads that may wait for it.
+/// Adapts a subscription to a socket, moving disk reads to a blocking thread.
 enum Following {
-    /// At hand.
+    /// Idle.
     Here(Box<Subscription>),
-    /// Being read.
+    /// A disk read is running.
     Reading(JoinHandle<(Box<Subscription>, Option<Delivery>)>),
-    /// Nothing follows but this.
+    /// The subscription has ended, with a reason and an optional error frame.
     Over(&'static str, Option<Bytes>),
 }
 
@@ -91,7 +91,7 @@ impl Following {
         }
     }
 
-    /// Which subscriber it is, if it is one.
+    /// The subscription's ID, while it is idle.
     fn id(&self) -> Option<u64> {
         match self {
             Self::Here(subscription) => Some(subscription.id()),
@@ -99,7 +99,7 @@ impl Following {
         }
     }
 
-    /// What there is now, unless the disk must be asked first.
+    /// Takes the available frames, reading from disk if necessary.
     async fn taken(&mut self) -> Option<Delivery> {
         loop {
             match self {

@@ -1,4 +1,4 @@
-//! Large answers, which take room from others until their readers have them.
+//! Charges large in-memory responses to a memory budget until the client has read them.
 
 use crate::call::Call;
 use crate::error::Result;
@@ -12,11 +12,11 @@ use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-/// Bytes of an answer that nobody counts, and of a piece in which a larger one is handed over: what was handed over waits in the
-/// buffers of a connection, which are bounded.
+/// Responses up to this size are not charged. Larger ones are sent in chunks of this size into the connection's bounded
+/// buffers.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// An answer of these bytes, which are in memory. A large one is part of what whoever asks may hold until it is taken.
+/// Builds a response from in-memory bytes. A large one counts against the client's share until it is sent.
 /// # Errors
 /// `RateLimitExceeded`, `NotEnoughResources`.
 pub(crate) fn answer(call: &Call, media_type: HeaderValue, bytes: impl Into<Bytes>) -> Result {
@@ -31,7 +31,7 @@ pub(crate) fn answer(call: &Call, media_type: HeaderValue, bytes: impl Into<Byte
     Ok(response)
 }
 
-/// What of an answer was not handed over yet.
+/// The unsent part of a response, with its reservation.
 struct Held {
     rest: Bytes,
     _share: Share,

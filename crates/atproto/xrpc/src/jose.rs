@@ -1,8 +1,8 @@
-//! Signed tokens, as little of JOSE as the protocol needs.
+//! The subset of JOSE that the protocol needs.
 //!
-//! Two kinds, and neither lets a token say how it is to be judged. *Session tokens* are this server's own: HMAC-SHA256 over a
-//! header that is one of two constant texts, so that a header names no algorithm. *Service tokens* are signed by an account's key,
-//! and the key, not the token, decides the algorithm. Time is handed in.
+//! A token never chooses its own algorithm. *Session tokens* are issued by this server with HMAC-SHA256 and one of two
+//! constant headers. *Service tokens* are signed by an account's key, which determines the algorithm. The caller
+//! supplies the time.
 //!
 //! Source: RFC 7515 (compact serialization), RFC 7519; atproto specification "XRPC", service auth.
 
@@ -21,7 +21,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::de::DeserializeOwned;
 
-/// Bytes of a token: two DIDs of 2,048 bytes and the rest, in base64.
+/// The token size limit: two 2,048-byte DIDs and the other claims, in base64.
 pub const TOKEN_BYTES_MAX: usize = 8_192;
 
 /// The three parts of a token in compact form.
@@ -30,11 +30,11 @@ struct Parts<'a> {
     header: &'a str,
     payload: &'a str,
     signature: &'a str,
-    /// Header, dot and payload: what is signed.
+    /// The signing input: header, dot and payload.
     signed: &'a str,
 }
 
-/// Takes a token apart; nothing of it is decoded.
+/// Splits a token without decoding it.
 fn split(token: &str) -> Option<Parts<'_>> {
     if token.len() > TOKEN_BYTES_MAX {
         return None;
@@ -46,7 +46,7 @@ fn split(token: &str) -> Option<Parts<'_>> {
     (plain(header) && plain(payload) && plain(signature)).then_some(Parts { header, payload, signature, signed })
 }
 
-/// Decodes base64url without padding, and only its one spelling.
+/// Decodes canonical base64url without padding.
 fn decode(part: &str) -> Option<Vec<u8>> {
     URL_SAFE_NO_PAD.decode(part).ok()
 }
@@ -59,7 +59,7 @@ fn encode(bytes: &[u8]) -> String {
     URL_SAFE_NO_PAD.encode(bytes)
 }
 
-/// Reads a token as every kind there is, for fuzzers. Whether it was one of either.
+/// The fuzzing entry point. Returns whether the bytes parse as either kind of token.
 #[must_use]
 pub fn token_anything(bytes: &[u8]) -> bool {
     let Ok(token) = std::str::from_utf8(bytes) else { return false };

@@ -1,34 +1,29 @@
-//! The HTTP surface of the PDS: XRPC methods, the firehose's socket, and the files by which names are looked up.
+//! The HTTP API of the PDS: XRPC methods, the firehose WebSocket and the well-known identity files.
 //!
 //! # Purpose
-//! A request becomes a call of the host, an outcome becomes an answer. Nothing is decided here that the machine decides; this
-//! crate checks syntax, bounds what it reads and holds, and renders.
+//! Translates requests into calls to the PDS runtime, and results into responses. This crate checks syntax, limits
+//! resource use and renders output. Decisions about accounts belong to the state machine.
 //!
 //! # Modules
-//! - [`error`]: the table of error names and their statuses
-//! - [`mod@router`]: from a request to its method; [`methods`]: the table of methods
-//! - [`call`]: what a method is asked: its parameters and its body, read within bounds; [`query`]: parameters
-//! - [`context`]: what all methods share; [`options`]: limits and timeouts, each with its reason
-//! - [`auth`]: whose request it is, and what it may do
-//! - [`sessions`]: who opens sessions and what their tokens are worth; `server`, `admin`: what accounts do with themselves, and
-//!   the operator with them; `blobs`: uploads, and reading them
-//! - [`jose`]: signed tokens, of sessions and for other services; [`passwords`]: what is kept of them
-//! - [`limits`]: how often an address or an account may ask; `shares`: how much of what all share it may hold, `held` of answers
-//! - `repo`, `sync`: records, as their owner writes them and anybody reads them; repositories, as relays read them
-//! - `proxy`, `identity`, [`dns`]: requests to other servers; [`services`]: their settings; `bsky`: local `app.bsky` methods
+//! - [`mod@router`], [`methods`], [`error`]: routing, the method table and the error table
+//! - [`call`], [`query`]: a request, its body and its parameters
+//! - [`context`], [`options`]: shared state, limits and timeouts
+//! - [`auth`], [`sessions`], [`jose`], [`passwords`]: authentication, sessions, tokens and password hashes
+//! - [`limits`]: rate limits; `quota`, `response_budget`: per-client shares of memory and concurrency
+//! - `server`, `admin`, `repo`, `sync`, `blobs`: the `com.atproto` methods; `bsky`: local `app.bsky` methods
+//! - `firehose`: the `subscribeRepos` WebSocket
+//! - `proxy`, `identity`, [`dns`]: requests to other servers; [`services`]: their settings
 //! - [`lexicons`]: built-in and operator-supplied schemas
-//! - `firehose`: the stream's sockets
-//! - `names`, `pages`: DID documents and handles by the host that is asked; the pages beside the methods
-//! - [`anything`]: the readers of requests, for fuzzers
-//! - [`operator`]: what an operator asks, behind the keys of the server that mounts it
-//! - `answer`, `pieces`: common responses, and streamed ones
+//! - `names`, `pages`: DID documents, handle resolution and plain pages
+//! - [`operator`]: the `/v1/pds` management API
+//! - `response`, `streaming`: response helpers and streamed bodies; [`fuzz`]: the fuzzing entry point
 //!
 //! # Invariants
-//! Every method and every error has a row in a table, from which the reference page is made. No body, wait or queue is without
-//! a bound. Every refusal has a body of JSON with its name.
+//! Every method and every error has a table row, from which the reference page is generated. Every body, wait and queue
+//! has a limit. Every error has a JSON body with its name.
 //!
 //! # Must not depend on
-//! `disk`, `wal`, `store`: the host is the only way to what is stored.
+//! `disk`, `wal` or `store`. All storage access goes through the `host` crate.
 
 mod admin;
 mod answer;

@@ -1,7 +1,7 @@
-//! How often an address or an account may ask.
+//! Rate limits per address and per account.
 //!
-//! Windows are fixed: they begin with the first request and end a while later. What is counted is kept in memory alone, for
-//! a bounded number of addresses and accounts.
+//! Each limit uses a fixed window that starts with the first request. Counters are kept only in memory, for a limited
+//! number of keys.
 
 use crate::error::{Error, Name, Result};
 use crate::options::Rates;
@@ -17,24 +17,23 @@ const FIVE_MINUTES_MS: u64 = 300_000;
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 86_400_000;
 
-/// Addresses or accounts of which a rate keeps count, about 100 bytes each. Where there are more, those that asked least are
-/// forgotten first.
+/// The keys tracked per limit, at about 100 bytes each. The least active are evicted first.
 const KEYS_MAX: usize = 65_536;
 
-/// What a write costs an account, or whatever else of its own has the relays told.
+/// The rate-limit cost of an operation that produces firehose events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Points {
-    /// A new record.
+    /// Creating a record.
     Create = 3,
-    /// Another record in its place.
+    /// Updating a record.
     Update = 2,
-    /// None in its place.
+    /// Deleting a record.
     Delete = 1,
-    /// Deactivated, or active again: up to two frames.
+    /// Deactivating or reactivating the account, which sends up to two events.
     Stand = 4,
 }
 
-/// Where a rate stands for somebody, as the headers tell it.
+/// A client's rate-limit state, as reported in response headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rate {
     limit: u64,
@@ -69,7 +68,7 @@ impl Rate {
     }
 }
 
-/// One rate, for many keys.
+/// One rate limit, tracked per key.
 #[derive(Debug)]
 struct Windows<K> {
     limit: u64,
@@ -98,7 +97,7 @@ impl<K: Hash + Eq> Windows<K> {
     }
 }
 
-/// Every rate.
+/// All rate limiters.
 #[derive(Debug)]
 pub struct Limits {
     enabled: bool,
@@ -106,32 +105,33 @@ pub struct Limits {
     hour: Windows<AccountId>,
     day: Windows<AccountId>,
     sessions: Windows<(IpAddr, Whom)>,
-    /// Of all names together.
+    /// Logins per address, over all identifiers.
     logins: Windows<IpAddr>,
 }
 
-/// Under whose name somebody logs in.
+/// The target of a login attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Whom {
-    /// An account, however its name was spelled.
+    /// An account, by whichever identifier.
     Account(AccountId),
-    /// Nobody of that name. It is counted all the same: otherwise a refusal would tell which accounts there are.
+    /// An unknown identifier. It is counted too, or the limit would reveal which accounts exist.
     Nobody(String),
-    /// The administrator: only wrong passwords count.
+    /// The administrator. Only failed attempts count.
     Administrator,
 }
 
 impl Whom {
-    /// By what somebody gave as a name, and the account that has it.
+    /// Builds the key from an identifier and the account it resolves to.
     #[must_use]
     pub fn named(identifier: &str, account: Option<AccountId>) -> Self {
-        // The longest name that an account can have, so that a key is bounded.
+        // Truncate to the longest valid name, to limit the key's size.
         let name = || identifier.trim_start_matches('@').chars().take(320).collect::<String>().to_ascii_lowercase();
         account.map_or_else(|| Self::Nobody(name()), Self::Account)
     }
 }
 
-/// Names under which an address may log in as often as it may under one. An address with more bots has them use their sessions.
+/// An address may attempt this many times the per-account login limit in total. More bots than that must reuse their
+/// sessions.
 const LOGIN_NAMES: u64 = 10;
 
 impl Limits {
@@ -146,7 +146,7 @@ impl Limits {
         }
     }
 
-    /// One request of somebody.
+    /// Counts one request.
     /// # Errors
     /// `RateLimitExceeded`.
     pub fn request(&self, who: Party, now: Millis) -> Result<Option<Rate>> {
@@ -156,9 +156,9 @@ impl Limits {
         self.requests.spend(who, 1, now).map(Some)
     }
 
-    /// Writes of an account.
+    /// Charges an account for writes.
     /// # Errors
-    /// `RateLimitExceeded`; nothing is spent then.
+    /// `RateLimitExceeded`. Nothing is charged.
     pub fn write(
         &self,
         account: AccountId,
@@ -174,7 +174,7 @@ impl Limits {
         Ok(Some(if day.remaining < hour.remaining { day } else { hour }))
     }
 
-    /// One session that an address wants to open under a name.
+    /// Counts a login attempt.
     /// # Errors
     /// `RateLimitExceeded`.
     pub fn session(&self, address: IpAddr, whom: Whom, now: Millis) -> Result<Option<Rate>> {
@@ -189,7 +189,7 @@ impl Limits {
 }
 
 impl Limits {
-    /// Whether an address may try the administrator's password: it gave fewer wrong ones than it may open sessions.
+    /// Checks that an address has not used up its failed admin attempts.
     /// # Errors
     /// `RateLimitExceeded`.
     pub fn admin_may(&self, address: IpAddr, now: Millis) -> Result<()> {
@@ -200,14 +200,14 @@ impl Limits {
         if rate.remaining == 0 { Err(rate.refuse(now)) } else { Ok(()) }
     }
 
-    /// An address gave a wrong password.
+    /// Counts a wrong admin password.
     pub fn admin_failed(&self, address: IpAddr, now: Millis) {
-        // Whether that was the last one shows at the next attempt.
+        // The limit is enforced on the next attempt.
         let _rate = self.sessions.spend((network(address), Whom::Administrator), 1, now);
     }
 }
 
-/// Who counts as one: an IPv4 address, or a network of 64 bits, which one household or machine has to itself.
+/// The unit of per-address limits: an IPv4 address, or an IPv6 /64, which one household or machine controls.
 pub(crate) fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(address) => IpAddr::V4(address),

@@ -1,4 +1,4 @@
-//! The table of methods: one row each, from which the router and the reference page are made.
+//! The table of XRPC methods, which drives both the router and the reference page.
 
 use crate::call::Call;
 use crate::error::Result;
@@ -6,7 +6,7 @@ use axum::response::Response;
 use std::future::Future;
 use std::pin::Pin;
 
-/// What a method is called with.
+/// The type of an XRPC method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verb {
     /// GET.
@@ -18,7 +18,7 @@ pub enum Verb {
 }
 
 impl Verb {
-    /// The verbs of HTTP, as `Allow` lists them.
+    /// The value of the `Allow` header.
     #[must_use]
     pub fn allowed(self) -> &'static str {
         match self {
@@ -29,7 +29,7 @@ impl Verb {
     }
 }
 
-/// An answer that is being made.
+/// The future returned by a handler.
 pub type Answering = Pin<Box<dyn Future<Output = Result<Response>> + Send>>;
 
 /// A row of the table.
@@ -37,17 +37,17 @@ pub type Answering = Pin<Box<dyn Future<Output = Result<Response>> + Send>>;
 pub struct Method {
     /// Its name.
     pub nsid: &'static str,
-    /// What it is called with.
+    /// Its type.
     pub verb: Verb,
-    /// Who may call it, in a word.
+    /// Who may call it.
     pub who: &'static str,
     /// What it does.
     pub about: &'static str,
-    /// What answers it.
+    /// The handler.
     pub answer: fn(Call) -> Answering,
 }
 
-/// Who calls the operator's methods.
+/// The `who` of operator methods.
 const OPERATOR: &str = "the operator";
 
 macro_rules! methods {
@@ -144,15 +144,15 @@ methods! {
 }
 
 impl Method {
-    /// Whether it is the operator's: with the administrator's password it is counted by itself, so that whoever floods the server
-    /// does not keep the operator from ending it.
+    /// Whether this is an operator method. Authenticated operator requests have their own rate limit, so that a flood
+    /// cannot lock the operator out.
     #[must_use]
     pub fn is_operators(&self) -> bool {
         self.who == OPERATOR
     }
 }
 
-/// Methods of the protocol's servers that are not here, each with the reason.
+/// Standard PDS methods that are not implemented, each with the reason.
 pub static LEFT_OUT: &[(&str, &str)] = &[
     ("com.atproto.identity.refreshIdentity", "Cached identities expire after ten minutes."),
     ("com.atproto.identity.requestPlcOperationSignature", "Accounts use did:web, not did:plc."),
@@ -183,7 +183,7 @@ pub static LEFT_OUT: &[(&str, &str)] = &[
     ("com.atproto.temp.checkSignupQueue", "There is no public sign-up."),
 ];
 
-/// The method of a name.
+/// Finds a method by NSID.
 #[must_use]
 pub fn find(nsid: &str) -> Option<&'static Method> {
     METHODS.iter().find(|method| method.nsid == nsid)

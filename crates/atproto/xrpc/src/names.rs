@@ -1,4 +1,4 @@
-//! Names: DID documents and handles, by the host that is asked, and what this server says about itself.
+//! DID documents, handle resolution and the server's self-description.
 
 use crate::answer;
 use crate::call::Call;
@@ -18,10 +18,10 @@ use highwater_repo::syntax::is_handle;
 use serde_json::{Value as Json, json};
 use std::sync::Arc;
 
-/// The media type of DID documents, which readers of JSON read as well.
+/// The media type of DID documents. Plain JSON works with every client.
 const DOCUMENT: HeaderValue = HeaderValue::from_static("application/json");
 
-/// The host that a request asks: what `Host` says, or the target of HTTP/2.
+/// The request's host, from the HTTP/2 authority or the `Host` header.
 fn host(head: &Parts) -> Option<&str> {
     let named = || head.headers.get(header::HOST).and_then(|host| host.to_str().ok());
     head.uri.authority().map(|authority| authority.as_str()).or_else(named)
@@ -53,8 +53,9 @@ fn service(options: &Options) -> Json {
     })
 }
 
-/// `/.well-known/did.json`: of the account whose host is asked, in whatever position it is, because relays look a DID up before
-/// they believe a frame of it, and those of an erased account are replayed. Of the server itself at the zone.
+/// `/.well-known/did.json`, for the account at the requested host or for the server itself. It is served in every
+/// account status, because relays resolve the DID before accepting an event, and erased accounts' events are still
+/// replayed.
 pub async fn did_document(State(context): State<Arc<Context>>, head: Parts) -> Result {
     let asked = host(&head).unwrap_or_default();
     let zone = context.host.zone();
@@ -73,7 +74,7 @@ pub async fn did_document(State(context): State<Arc<Context>>, head: Parts) -> R
     Ok(response)
 }
 
-/// The server's own DID: that of its zone.
+/// The server's own DID, derived from its zone.
 #[must_use]
 pub fn server_did(zone: &Zone) -> String {
     format!("did:web:{}", zone.to_string().replace(':', "%3A"))
@@ -84,14 +85,14 @@ fn is_zone(zone: &Zone, asked: &str) -> bool {
     asked == zone.to_string() || asked.rsplit_once(':').map_or(asked.as_str(), |(host, _)| host) == zone.host()
 }
 
-/// `/.well-known/atproto-did`: the DID of the account whose handle is asked, while it is not erased.
+/// `/.well-known/atproto-did`: the DID for the requested handle, unless the account is erased.
 pub async fn handle_did(State(context): State<Arc<Context>>, head: Parts) -> Result {
     let handle = host(&head).and_then(|host| host.split(':').next()).map(str::to_ascii_lowercase);
     let did = handle.and_then(|handle| resolve(&context, handle.as_str()));
     did.map(pages::text).ok_or_else(|| Error::new(Name::NotFound, "no account on this server has this host name"))
 }
 
-/// The DID of a handle of this server.
+/// Resolves a local handle.
 fn resolve(context: &Context, handle: &str) -> Option<String> {
     context.host.state(|state| {
         let account = state.by_handle(handle).filter(|account| !account.standing.erased)?;
@@ -123,7 +124,7 @@ pub(crate) async fn resolve_remote(context: &Context, caller: Party, handle: &st
     Ok(context.identities.get(handle, context.clock.monotonic(), identity::handle(&context.services, handle)).await)
 }
 
-/// `com.atproto.identity.getRecommendedDidCredentials`: without keys that rotate others, of which DIDs of the web have none.
+/// `com.atproto.identity.getRecommendedDidCredentials`. There are no rotation keys, because `did:web` has none.
 pub async fn recommended_did_credentials(call: Call) -> Result {
     let row = call.row(&call.access()?)?;
     answer::json(&json!({
@@ -133,7 +134,7 @@ pub async fn recommended_did_credentials(call: Call) -> Result {
     }))
 }
 
-/// `com.atproto.server.describeServer`: relays ask it before they crawl, so that it needs no session.
+/// `com.atproto.server.describeServer`. It needs no session, because relays call it before crawling.
 pub async fn describe_server(call: Call) -> Result {
     let options = &call.context.options;
     let mut told = json!({
@@ -150,7 +151,7 @@ pub async fn describe_server(call: Call) -> Result {
     answer::json(&told)
 }
 
-/// `/`: what this is, for whoever opens it in a browser.
+/// `/`: a short description for browsers.
 pub async fn root(State(context): State<Arc<Context>>) -> Response {
     let zone = context.host.zone();
     pages::text(format!(

@@ -1,7 +1,7 @@
-//! `/v1/pds`: what an operator asks, behind the keys of the server that mounts it.
+//! The `/v1/pds` management API.
 //!
-//! Bodies and answers are JSON; errors are those of that server's other management: `{"error":{"code","message"}}`. That
-//! whoever asks may ask was judged before any of it runs.
+//! The server that mounts these routes must authenticate requests first. Bodies are JSON, and errors have the same form
+//! as in its other management routes: `{"error":{"code","message"}}`.
 
 mod accounts;
 mod stream;
@@ -21,31 +21,31 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// Bytes of a request's body: a handle and a password.
+/// The request body limit. The largest body is a handle and a password.
 const BODY_BYTES_MAX: usize = 64 << 10;
 
-/// What a relay was asked.
+/// The outcome of a crawl request to one relay.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Asked {
     /// The relay.
     pub url: String,
-    /// `asked`; `recent` if it was asked a moment ago, and is not asked again; `refused` if it will not; `failed`.
+    /// `asked`, `recent` (skipped because it was just asked), `refused` or `failed`.
     pub outcome: &'static str,
-    /// More, for people.
+    /// Human-readable details.
     pub message: Option<String>,
 }
 
-/// Who talks to relays.
+/// Sends crawl requests to relays.
 pub trait Announcer: Send + Sync + 'static {
-    /// Asks each relay to read this server, also those that were asked a moment ago if `force` says so. Waits for their
-    /// answers.
+    /// Asks each relay to crawl this server and waits for the responses. `force` includes relays that were asked
+    /// recently.
     fn announce(&self, host: &Host, force: bool) -> Vec<Asked>;
 
-    /// The relays, for the status: a list of objects.
+    /// A JSON list describing the relays, for the status.
     fn relays(&self) -> Value;
 }
 
-/// What every handler needs.
+/// The state shared by these handlers.
 #[derive(Clone)]
 pub(crate) struct Operator {
     pub context: Arc<Context>,
@@ -65,7 +65,7 @@ pub fn router(context: Arc<Context>, announcer: Arc<dyn Announcer>) -> Router {
         .with_state(Operator { context, announcer })
 }
 
-/// A route that names its methods to whoever uses another.
+/// Adds a 405 response that lists the allowed methods.
 fn only<S: Clone + Send + Sync + 'static>(allow: &'static str, methods: MethodRouter<S>) -> MethodRouter<S> {
     methods.fallback(async move || {
         let mut response =
@@ -75,14 +75,14 @@ fn only<S: Clone + Send + Sync + 'static>(allow: &'static str, methods: MethodRo
     })
 }
 
-/// A refusal, in the form of the server's other management.
+/// A management API error.
 #[derive(Debug)]
 pub(crate) struct Failure {
     code: &'static str,
     message: String,
 }
 
-/// Codes that are sent here, with their statuses; each has a row in the table of the server's errors.
+/// The error codes and statuses used here. Each is also in the server's error table.
 pub const CODES: [(&str, u16); 11] = [
     ("INVALID_REQUEST", 400),
     ("NOT_FOUND", 404),
@@ -103,7 +103,7 @@ impl Failure {
     }
 }
 
-/// Refusals of a moment: nothing was done, and after so many seconds it may be.
+/// Transient errors: nothing was changed, and the request can be retried.
 const MOMENTARY: [&str; 2] = ["PDS_BUSY", "WAL_DISK_PRESSURE"];
 const RETRY_S: u64 = 1;
 
@@ -131,7 +131,7 @@ impl From<Unsettled> for Failure {
     }
 }
 
-/// The operator is told which bytes: whoever reads this has the disk.
+/// Unlike XRPC clients, the operator gets the details of the corruption.
 fn damaged(message: String) -> Failure {
     tracing::error!(
         event = "stored_bytes_damaged",
@@ -186,7 +186,7 @@ pub(crate) fn answer(value: &Value) -> Response {
     ([(header::CACHE_CONTROL, "no-store")], Json(value)).into_response()
 }
 
-/// Reads a body of JSON; members that are not known are refused.
+/// Reads a JSON body. Unknown fields are rejected.
 pub(crate) async fn read<T: DeserializeOwned>(body: Body) -> Outcome<T> {
     let bytes = to_bytes(body, BODY_BYTES_MAX).await;
     let bytes =

@@ -1,84 +1,80 @@
-//! Limits and timeouts of the surface, each with its reason.
+//! Limits and timeouts of the XRPC API.
 
 use highwater_pds::names::Zone;
 
 /// Limits and timeouts.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The address at which others reach this server, without a slash at its end: what DID documents name.
+    /// The server's public URL without a trailing slash, as used in DID documents.
     pub public_url: String,
-    /// Where the operator can be written to; absent if nowhere.
+    /// The operator's contact address.
     pub contact: Option<String>,
-    /// Bytes of a body of JSON. Two hundred writes of a commit that fills an event: 2,000,000 bytes of which each may need six
-    /// in JSON.
+    /// The JSON body limit. It fits a full commit of 2,000,000 bytes, each of which may take six in JSON.
     pub json_bytes_max: usize,
-    /// Bytes of a body of JSON with a few short fields, as of a login: names of 2,048 bytes, a password of 512, each of which may
-    /// need six in JSON.
+    /// The limit for small JSON bodies such as a login. It fits a 2,048-byte name and a 512-byte password, at six bytes
+    /// each in JSON.
     pub fields_bytes_max: usize,
-    /// Large bodies of JSON that become values at once. A record of a megabyte may take fifty as values; the others wait as they
-    /// came.
+    /// The limit on large JSON bodies parsed concurrently. A 1 MB record may take 50 MB once parsed.
     pub parsed_at_once_max: usize,
-    /// Bytes of all bodies together that are being read or wait to be written, as far as they came. Five of the largest; one party gets half.
+    /// The memory budget for all request bodies, counted as bytes arrive. It fits five of the largest, and one client
+    /// gets at most half.
     pub bodies_bytes_max: usize,
-    /// Milliseconds without a byte of a body before the request is given up.
+    /// The idle timeout while reading a body.
     pub body_idle_ms_max: u64,
-    /// Milliseconds that a body may take before its average rate counts.
+    /// The time before a body's minimum transfer rate applies.
     pub body_grace_ms: u64,
-    /// Bytes a second that a body must come to on average behind them: what the slowest connections of phones carry.
+    /// The minimum average transfer rate of a body, which the slowest mobile connections achieve.
     pub body_bytes_per_second_min: u64,
-    /// Milliseconds for the whole of a body of JSON: the largest at about 200 kB a second.
+    /// The total timeout for a JSON body. It allows the largest at about 200 kB/s.
     pub body_ms_max: u64,
-    /// Reads of records and trees that go on at once, each on a thread of its own and with a few megabytes. More would take threads
-    /// from logins and locks, and no disk reads faster.
+    /// The limit on concurrent record and tree reads, each using a thread and a few megabytes. More would starve logins
+    /// and locks without reading faster.
     pub reads_max: usize,
-    /// Milliseconds that a read waits for its turn.
+    /// How long a read waits for a permit.
     pub read_wait_ms_max: u64,
-    /// Bytes of the large answers that wait for their readers; one address gets half.
+    /// The memory budget for large unsent responses. One client gets at most half.
     pub answers_bytes_max: usize,
-    /// Exports of repositories that are begun at once. The host makes some of them wait for each other; more than these would take
-    /// all threads for such waits.
+    /// The limit on exports being started. Each may block a thread while it waits for the runtime's export permit.
     pub exports_begun_max: usize,
-    /// Bytes of a blob. Five megabytes, as the reference server has it, unless the operator says more.
+    /// The blob size limit. The default of 5 MB matches the reference server.
     pub blob_bytes_max: u64,
-    /// Uploads at once, each with up to half a megabyte of memory; one account gets half.
+    /// The limit on concurrent uploads, each using up to 0.5 MB. One account gets at most half.
     pub uploads_max: usize,
-    /// Seconds after which an upload goes that no record refers to; the protocol asks for an hour at least.
+    /// The lifetime of an unreferenced blob. The protocol asks for at least an hour.
     pub blob_temporary_seconds: u64,
-    /// What the stream's sockets may cost.
+    /// Firehose socket limits.
     pub stream: StreamOptions,
-    /// How often may be asked.
+    /// Rate limits.
     pub rates: Rates,
 }
 
-/// What the stream's sockets may cost.
+/// Limits and timeouts of firehose sockets.
 #[derive(Debug, Clone)]
 pub struct StreamOptions {
-    /// Sockets at once. An idle one costs a few kilobytes.
+    /// The limit on connections. An idle one costs a few kilobytes.
     pub subscribers_max: usize,
-    /// Sockets at once of one address, or one IPv6 network of 64 bits.
+    /// The limit on connections per IPv4 address or IPv6 /64.
     pub subscribers_per_address_max: usize,
-    /// Milliseconds between two pings: what is idle between them stays below the two minutes after which middle boxes forget
-    /// a connection.
+    /// The ping interval. It must stay below the two minutes after which middleboxes drop idle connections.
     pub ping_ms: u64,
-    /// Milliseconds without a byte taken before a socket is closed. A relay that is over its limit reads nothing for a minute
-    /// and comes back to it, so this is twice as long.
+    /// How long a subscriber may read nothing. This is twice the minute for which a rate-limited relay pauses.
     pub write_idle_ms_max: u64,
-    /// Milliseconds that the closing handshake, with the last frames before it, may take.
+    /// The timeout for the final frames and the closing handshake.
     pub close_ms_max: u64,
 }
 
-/// How often may be asked.
+/// Rate limits.
 #[derive(Debug, Clone)]
 pub struct Rates {
-    /// Whether the rates below hold.
+    /// Whether rate limits are enforced.
     pub enabled: bool,
-    /// Requests of one address, or one IPv6 network of 64 bits, in five minutes.
+    /// Requests per IPv4 address or IPv6 /64 in five minutes.
     pub requests_per_5_min: u64,
-    /// Points of writes of one account in an hour: a create costs 3, an update 2, a delete 1.
+    /// Write points per account in an hour. A create costs 3, an update 2 and a delete 1.
     pub points_per_hour: u64,
-    /// Points of writes of one account in a day.
+    /// Write points per account in a day.
     pub points_per_day: u64,
-    /// Logins that one address tries for one account in five minutes, and a tenth of those that it tries for all.
+    /// Login attempts per address and account in five minutes. An address gets ten times this over all accounts.
     pub sessions_per_5_min: u64,
 }
 
@@ -107,7 +103,7 @@ impl Default for StreamOptions {
 }
 
 impl Options {
-    /// The defaults, for a zone that is reached at its own host.
+    /// The defaults, with the zone's own host as the public URL.
     #[must_use]
     pub fn new(zone: &Zone) -> Self {
         Self {

@@ -1,4 +1,4 @@
-//! Pages beside the methods.
+//! The health check and plain-text pages.
 
 use crate::call::Call;
 use crate::error::Result;
@@ -12,7 +12,7 @@ pub async fn health(_: Call) -> Result {
     Ok(Json(json!({ "version": concat!("highwater ", env!("CARGO_PKG_VERSION")) })).into_response())
 }
 
-/// `/robots.txt`: whoever follows links finds only what the stream tells better.
+/// `/robots.txt`. Crawling is allowed, because everything here is public on the firehose anyway.
 pub async fn robots() -> Response {
     text(
         "# Everything here is public by the stream and the methods of the AT Protocol.\nUser-agent: *\nAllow: /\n"
@@ -20,7 +20,7 @@ pub async fn robots() -> Response {
     )
 }
 
-/// A page of text.
+/// A plain-text response.
 pub fn text(body: String) -> Response {
     ([(header::CONTENT_TYPE, "text/plain; charset=utf-8")], body).into_response()
 }

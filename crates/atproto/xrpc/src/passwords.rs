@@ -1,9 +1,10 @@
-//! Passwords: what is kept of them, and what a guess costs.
+//! Password hashing.
 //!
-//! A password of a person is weak, so its hash is made to cost memory and time: Argon2id. That cost is the server's as well, so only
-//! a few are computed at once, away from the threads that serve, and only so many wait, of whom no address has more than its share. An app password is drawn by this server
-//! with 80 random bits, which nobody guesses at any speed: a fast keyed digest keeps it, and a program that logs in often costs
-//! nothing.
+//! Account passwords may be weak, so they are hashed with Argon2id. That is expensive for the server too, so hashes run
+//! on blocking threads with limited concurrency and a limited queue that clients share fairly.
+//!
+//! App passwords have 80 random bits and cannot be guessed, so a fast keyed digest suffices and frequent logins are
+//! cheap.
 //!
 //! Source: RFC 9106; OWASP Password Storage Cheat Sheet (19 MiB, two passes, one lane); PHC string format.
 
@@ -25,23 +26,23 @@ use std::sync::{Arc, Mutex, PoisonError};
 use subtle::ConstantTimeEq as _;
 use tokio::sync::Semaphore;
 
-/// Bytes of a password: what a login reads is bounded before anything is computed.
+/// The password length limit, checked before hashing.
 pub const PASSWORD_BYTES_MAX: usize = 512;
-/// Bytes of a new password of an account.
+/// The minimum length of a new account password.
 pub const PASSWORD_BYTES_MIN: usize = 8;
 
-/// Hashes that are computed at once: 19 MiB each, on as many processors as a small server has.
+/// Concurrent hashes. Each takes 19 MiB and one core, and a small server has two.
 const AT_ONCE: usize = 2;
-/// Logins that wait for theirs: at 30 ms for each, two at once, the last one waits for about a second.
+/// The queue limit. At 30 ms per hash and two at once, the last login waits about a second.
 const WAITING_MAX: usize = 64;
 
-/// Computes hashes of passwords.
+/// Hashes and verifies passwords.
 #[derive(Clone)]
 pub struct Passwords {
     cost: Cost,
     running: Arc<Semaphore>,
     admitted: Pool,
-    /// What hashes are computed in: as many as are computed at once.
+    /// Reusable Argon2 buffers, one per concurrent hash.
     memory: Arc<Mutex<Vec<Memory>>>,
     computed: Arc<AtomicU64>,
 }
@@ -53,7 +54,7 @@ impl fmt::Debug for Passwords {
 }
 
 impl Passwords {
-    /// New hashes cost this much.
+    /// Uses `cost` for new hashes.
     #[must_use]
     pub fn new(cost: Cost) -> Self {
         let admitted = Pool::new(AT_ONCE + WAITING_MAX, "logins");
@@ -66,13 +67,13 @@ impl Passwords {
         }
     }
 
-    /// How many were computed.
+    /// The number of hashes computed.
     #[must_use]
     pub fn computed(&self) -> u64 {
         self.computed.load(Ordering::Relaxed)
     }
 
-    /// Runs something that costs a hash on a thread of its own, when it is its turn.
+    /// Waits for a permit, then runs `work` on a blocking thread.
     async fn run<T: Send + 'static>(
         &self,
         who: Party,
@@ -83,7 +84,7 @@ impl Passwords {
         let running = Arc::clone(&self.running).acquire_owned().await.map_err(|_| failed())?;
         self.computed.fetch_add(1, Ordering::Relaxed);
         let kept = Arc::clone(&self.memory);
-        // The permits go with the thread: whoever hangs up does not make room before the memory is free.
+        // The thread holds the permits, so a client that disconnects does not release them before the memory is free.
         let work = tokio::task::spawn_blocking(move || {
             let _held = (admitted, running);
             let free = || kept.lock().unwrap_or_else(PoisonError::into_inner);
@@ -95,9 +96,9 @@ impl Passwords {
         work.await.map_err(|_| failed())
     }
 
-    /// The hash of a new password, to be kept.
+    /// Hashes a new password for storage.
     /// # Errors
-    /// `InvalidRequest` for one that is too short or too long; `RateLimitExceeded`, `NotEnoughResources`.
+    /// `InvalidRequest` if it is too short or too long; `RateLimitExceeded`, `NotEnoughResources`.
     pub async fn hash(&self, who: Party, password: &str, salt: [u8; 16]) -> Result<String> {
         if !(PASSWORD_BYTES_MIN..=PASSWORD_BYTES_MAX).contains(&password.len()) {
             let message = format!("the password must be {PASSWORD_BYTES_MIN} to {PASSWORD_BYTES_MAX} bytes long");
@@ -107,8 +108,8 @@ impl Passwords {
         self.run(who, move |memory| Hash::of(password.as_bytes(), salt, cost, memory).to_string()).await
     }
 
-    /// Whether this is the password of which the hash is kept. Without one, or with one that is none, the answer is no, after the
-    /// same work: how long an answer takes must not tell which accounts there are.
+    /// Checks a password against a stored hash. A missing or invalid hash gives `false` after the same work, so that
+    /// timing does not reveal which accounts exist.
     /// # Errors
     /// `RateLimitExceeded`, `NotEnoughResources`.
     pub async fn verify(&self, who: Party, password: &str, kept: Option<&str>) -> Result<bool> {
@@ -126,7 +127,7 @@ impl Passwords {
     }
 }
 
-/// Digits of app passwords: base32 in lower case.
+/// The app password alphabet: lowercase base32.
 const ALPHABET: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
 
 /// A new app password from 80 random bits: `xxxx-xxxx-xxxx-xxxx`.
@@ -144,7 +145,7 @@ pub fn app_password(draw: [u64; 2]) -> String {
     text
 }
 
-/// Whether text could be an app password; others need not be compared with any.
+/// Whether `text` has the form of an app password.
 #[must_use]
 pub fn is_app_password(text: &str) -> bool {
     let fits = |(at, byte): (usize, u8)| if at % 5 == 4 { byte == b'-' } else { ALPHABET.contains(&byte) };
@@ -158,13 +159,13 @@ fn app_digest(password: &str, salt: &[u8; 16]) -> [u8; 32] {
     mac.finalize().into_bytes().into()
 }
 
-/// What is kept of a new app password.
+/// Builds the stored form of a new app password.
 #[must_use]
 pub fn keep_app_password(password: &str, salt: [u8; 16], privileged: bool, created: Micros) -> AppPassword {
     AppPassword { salt, digest: app_digest(password, &salt), privileged, created }
 }
 
-/// Whether this is the app password of which the digest is kept.
+/// Checks an app password against its stored digest.
 #[must_use]
 pub fn fits_app_password(password: &str, kept: &AppPassword) -> bool {
     app_digest(password, &kept.salt).ct_eq(&kept.digest).into()

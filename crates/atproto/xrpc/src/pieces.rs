@@ -1,4 +1,4 @@
-//! Answers that are read from the disk while they are sent.
+//! Response bodies that are streamed from disk.
 
 use crate::call;
 use axum::body::Body;
@@ -11,22 +11,22 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-/// Pieces that wait for their reader.
+/// Chunks read ahead of the client.
 const AHEAD: usize = 1;
-/// How long a reader may leave the next piece, of 256 KiB at the most, lying: it is as slow as a connection may be.
+/// How long a client may take to accept the next chunk of at most 256 KiB.
 const PIECE_LONGEST: Duration = Duration::from_secs(30);
 
-/// What is read piece by piece, on a thread that may wait for the disk.
+/// A source of chunks, read on a blocking thread.
 pub(crate) trait Source: Send + 'static {
-    /// Why it breaks off.
+    /// A read error.
     type Error: Error + Send + Sync + Unpin + 'static;
 
-    /// The next piece; none at its end.
+    /// Returns the next chunk, or `None` at the end.
     fn piece(&mut self) -> Result<Option<Bytes>, Self::Error>;
 }
 
-/// A body that is read one piece ahead of whoever takes it. What goes wrong breaks it off, so that nobody takes a part for the
-/// whole; so does a reader who does not take a piece for too long, because what is read for it holds a place that others wait for.
+/// Streams `source` one chunk ahead of the client. A read error aborts the response, so a partial body never looks
+/// complete. So does a stalled client, because the source may hold a permit that others need.
 pub(crate) fn body<S: Source>(source: S, what: &'static str) -> Body {
     let (send, pieces) = mpsc::channel(AHEAD);
     tokio::spawn(read(source, what, send));
@@ -35,7 +35,7 @@ pub(crate) fn body<S: Source>(source: S, what: &'static str) -> Body {
 
 async fn read<S: Source>(mut source: S, what: &'static str, send: mpsc::Sender<Piece<S::Error>>) {
     loop {
-        // Room first, so that nothing is read for a reader who has gone.
+        // Reserve channel capacity first, so that nothing is read for a client that has gone.
         let Ok(room) = timeout(PIECE_LONGEST, send.reserve()).await else {
             tracing::warn!(event = "answer_cut", what, "response aborted: the client stopped reading");
             return;
@@ -64,13 +64,13 @@ enum Piece<E> {
     End,
 }
 
-/// Pieces as they come.
+/// The body that receives the chunks.
 struct Pieces<E> {
     pieces: mpsc::Receiver<Piece<E>>,
     ended: bool,
 }
 
-/// Why a body breaks off.
+/// Why a body was aborted.
 #[derive(Debug, thiserror::Error)]
 enum Broken<E> {
     #[error(transparent)]
@@ -107,7 +107,7 @@ mod tests {
     use http_body_util::BodyExt;
     use std::convert::Infallible;
 
-    /// So many pieces, which says when it is dropped.
+    /// Yields a fixed number of chunks, and signals when it is dropped.
     struct Counted(usize, Option<tokio::sync::oneshot::Sender<()>>);
 
     impl Source for Counted {
@@ -126,7 +126,7 @@ mod tests {
         }
     }
 
-    /// Over HTTP/2 a reader can ask for a repository and let no byte of it come, for ever.
+    /// An HTTP/2 client can request a repository and never open its flow-control window.
     #[tokio::test(start_paused = true)]
     async fn a_reader_who_takes_nothing_gives_its_place_back_and_does_not_take_a_part_for_the_whole() {
         let (told, gone) = tokio::sync::oneshot::channel();

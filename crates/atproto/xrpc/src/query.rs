@@ -1,17 +1,17 @@
-//! Parameters of a method, as its query carries them.
+//! Query string parsing.
 
 use crate::error::{Error, Result};
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
-/// Parameters, in the order in which they came. Those that a method does not know are ignored.
+/// The query parameters, in request order. Unknown ones are ignored.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Query(Vec<(String, String)>);
 
 impl Query {
-    /// Reads a query.
+    /// Parses a query string.
     /// # Errors
-    /// `InvalidRequest` if it is not text in UTF-8 once its percent signs are resolved.
+    /// `InvalidRequest` if it is not percent-encoded UTF-8.
     pub fn parse(query: Option<&str>) -> Result<Self> {
         let parts = query.unwrap_or_default().split('&').filter(|part| !part.is_empty());
         let pairs = parts.map(|part| {
@@ -26,9 +26,9 @@ impl Query {
         self.0.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 
-    /// A parameter that may be absent.
+    /// An optional parameter.
     /// # Errors
-    /// `InvalidRequest` if it stands twice.
+    /// `InvalidRequest` if it is repeated.
     pub fn optional(&self, name: &str) -> Result<Option<&str>> {
         let mut values = self.0.iter().filter(|(key, _)| key == name).map(|(_, value)| value.as_str());
         let first = values.next();
@@ -39,30 +39,30 @@ impl Query {
         }
     }
 
-    /// A parameter that must be there.
+    /// A required parameter.
     /// # Errors
-    /// `InvalidRequest` if it is absent or stands twice.
+    /// `InvalidRequest` if it is missing or repeated.
     pub fn required(&self, name: &str) -> Result<&str> {
         self.optional(name)?.ok_or_else(|| Error::invalid(format!("the parameter {name} is missing")))
     }
 
-    /// A parameter of a kind with a text of its own.
+    /// A required parameter, parsed with `FromStr`.
     /// # Errors
-    /// `InvalidRequest` if it is absent, stands twice, or is none.
+    /// `InvalidRequest` if it is missing, repeated or invalid.
     pub fn parsed<T: FromStr<Err: std::fmt::Display>>(&self, name: &str) -> Result<T> {
         parsed(name, self.required(name)?)
     }
 
-    /// As [`Self::parsed`], for one that may be absent.
+    /// Like [`Self::parsed`], for an optional parameter.
     /// # Errors
-    /// `InvalidRequest` if it stands twice or is none.
+    /// `InvalidRequest` if it is repeated or invalid.
     pub fn parsed_optional<T: FromStr<Err: std::fmt::Display>>(&self, name: &str) -> Result<Option<T>> {
         self.optional(name)?.map(|text| parsed(name, text)).transpose()
     }
 
-    /// A whole number within bounds.
+    /// An integer parameter within `bounds`.
     /// # Errors
-    /// `InvalidRequest` if it stands twice, is none, or lies outside.
+    /// `InvalidRequest` if it is repeated, invalid or out of range.
     pub fn integer(&self, name: &str, bounds: RangeInclusive<u64>, default: u64) -> Result<u64> {
         let Some(text) = self.optional(name)? else { return Ok(default) };
         let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
@@ -71,9 +71,9 @@ impl Query {
         number.ok_or_else(|| Error::invalid(format!("the parameter {name} must be an integer from {low} to {high}")))
     }
 
-    /// True or false.
+    /// A boolean parameter, false by default.
     /// # Errors
-    /// `InvalidRequest` if it stands twice or is something else.
+    /// `InvalidRequest` if it is repeated or invalid.
     pub fn boolean(&self, name: &str) -> Result<bool> {
         match self.optional(name)? {
             None | Some("false") => Ok(false),
@@ -87,7 +87,7 @@ fn parsed<T: FromStr<Err: std::fmt::Display>>(name: &str, text: &str) -> Result<
     text.parse().map_err(|error| Error::invalid(format!("invalid parameter {name}: {error}")))
 }
 
-/// Resolves percent signs and plus signs.
+/// Decodes percent escapes and plus signs.
 fn decode(text: &str) -> Result<String> {
     // The library passes malformed escapes through.
     let is_escape =

@@ -1,4 +1,4 @@
-//! `com.atproto.repo`: records, as their owner writes them and anybody reads them.
+//! The `com.atproto.repo` methods, which read and write records.
 
 mod input;
 mod read;

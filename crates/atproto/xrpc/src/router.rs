@@ -1,4 +1,4 @@
-//! From a request to its method.
+//! Routes requests to method handlers.
 
 use crate::call::Call;
 use crate::context::Context;
@@ -25,7 +25,7 @@ static CORS: Policy = Policy {
     preflight_seconds: 86_400,
 };
 
-/// The routes of the surface: `/xrpc/`, the well-known files, and a page or two.
+/// All routes: `/xrpc/`, the well-known files and the plain pages.
 pub fn router(context: Arc<Context>) -> Router {
     Router::new()
         .route("/xrpc/{method}", any(xrpc))
@@ -37,7 +37,7 @@ pub fn router(context: Arc<Context>) -> Router {
         .with_state(context)
 }
 
-/// Around every route.
+/// Middleware for every route, which handles CORS.
 async fn around(request: Request, next: Next) -> Response {
     let mut response = match *request.method() {
         http::Method::OPTIONS => CORS.preflight(request.headers().get(header::ACCESS_CONTROL_REQUEST_HEADERS)),

@@ -1,4 +1,4 @@
-//! `com.atproto.server`: sessions, app passwords, and what an account does with itself.
+//! The `com.atproto.server` methods: sessions, app passwords and account management.
 
 mod account;
 mod app_password;
@@ -13,7 +13,7 @@ pub use session::{create_session, delete_session, get_session, refresh_session};
 
 use axum::response::{IntoResponse, Response};
 
-/// An answer without content.
+/// An empty 200 response.
 pub(crate) fn nothing() -> Response {
     axum::http::StatusCode::OK.into_response()
 }

@@ -1,10 +1,10 @@
-//! Who opens sessions, and what their tokens are worth.
+//! Session and admin authentication.
 //!
-//! A token says whose it is, and the account's row decides: whether the account may have sessions now, whether this one is open, and
-//! what it was opened with. So a lock, a logout and a revoked password bite at once, whatever time a token has left.
+//! A token only identifies a session. The account's row decides whether that session is open and what it may do, so a
+//! lock, a logout or a revoked password takes effect immediately.
 //!
-//! A session is opened, rotated and closed in the log, synced before it is answered, like everything else: a rotation that a crash
-//! forgot would make the token that a client holds by then a stranger.
+//! Session changes are synced to the WAL before the response. A rotation lost in a crash would invalidate the token
+//! that the client already holds.
 
 use crate::auth::{Access, Gatekeeper, Scope};
 use crate::call::{self, Call};
@@ -24,15 +24,15 @@ use sha2::Sha256;
 use std::fmt;
 use thiserror::Error as Errors;
 
-/// Who the administrator is.
+/// The administrator's user name.
 const ADMIN: &str = "admin";
 
-/// What sessions need from the settings.
+/// Authentication settings.
 #[derive(Clone, Default)]
 pub struct AuthOptions {
-    /// The password of `com.atproto.admin` methods; without one nobody may call them.
+    /// The password for `com.atproto.admin` methods. Without one they are disabled.
     pub admin_password: Option<String>,
-    /// What new hashes of passwords cost.
+    /// The cost of new password hashes.
     pub cost: Cost,
 }
 
@@ -43,26 +43,26 @@ impl fmt::Debug for AuthOptions {
     }
 }
 
-/// Why nobody can log in.
+/// Why authentication could not be initialized.
 #[derive(Debug, Errors)]
 pub enum AuthError {
-    /// The secret that tokens are signed with does not open.
+    /// The session secret cannot be decrypted.
     #[error(
         "cannot decrypt the session secret; set pds.encryption_file to the key file this directory was created with"
     )]
     Secret,
-    /// It could not be written.
+    /// The session secret could not be stored.
     #[error("cannot store the session secret: {0}")]
     Unsettled(#[from] Unsettled),
 }
 
-/// Judges sessions and the administrator.
+/// Authenticates sessions and the administrator.
 pub struct Auth {
     key: SessionKey,
     pub(crate) passwords: Passwords,
-    /// This server's DID: whom tokens are for.
+    /// This server's DID, which is the audience of its tokens.
     audience: String,
-    /// A keyed digest of the administrator's password, so that comparing takes the same time for all.
+    /// A keyed digest of the admin password, for constant-time comparison.
     admin: Option<[u8; 32]>,
     admin_key: [u8; 32],
 }
@@ -76,7 +76,7 @@ impl fmt::Debug for Auth {
     }
 }
 
-/// 32 random bytes, good for secrets.
+/// Returns 32 cryptographically secure random bytes.
 fn draw(host: &Host) -> [u8; 32] {
     let mut drawn = [0; 32];
     drawn.chunks_exact_mut(8).for_each(|part| part.copy_from_slice(&host.random_u64().to_le_bytes()));
@@ -103,7 +103,7 @@ fn authorization<'a>(head: &'a Parts, scheme: &str) -> Result<&'a str> {
     if found.eq_ignore_ascii_case(scheme) { Ok(rest.trim()) } else { Err(missing()) }
 }
 
-/// The token of a request.
+/// The request's bearer token.
 /// # Errors
 /// `AuthMissing`.
 pub(crate) fn bearer(head: &Parts) -> Result<&str> {
@@ -122,7 +122,7 @@ fn ended() -> Error {
 }
 
 impl Auth {
-    /// Reads the secret that tokens are signed with, or draws one and waits until it is durable.
+    /// Loads the session secret, or generates one and waits until it is durable.
     /// # Errors
     /// [`AuthError`].
     pub fn open(host: &Host, options: AuthOptions) -> std::result::Result<Self, AuthError> {
@@ -149,7 +149,7 @@ impl Auth {
         })
     }
 
-    /// Hashes of passwords that were computed so far.
+    /// The number of password hashes computed so far.
     #[must_use]
     pub fn hashes_computed(&self) -> u64 {
         self.passwords.computed()
@@ -160,12 +160,12 @@ impl Auth {
         &self.audience
     }
 
-    /// What a request's token says, of whichever kind it is.
+    /// Verifies the request's access or refresh token.
     fn claims(&self, context: &Context, head: &Parts) -> Result<SessionClaims> {
         Ok(self.key.verify(bearer(head)?, &self.audience, context.clock.wall().0 / 1_000)?)
     }
 
-    /// What the refresh token of a request says.
+    /// Verifies the request's refresh token.
     /// # Errors
     /// `AuthMissing`, `InvalidToken`, `ExpiredToken`.
     pub(crate) fn refresh_claims(&self, context: &Context, head: &Parts) -> Result<SessionClaims> {
@@ -176,7 +176,8 @@ impl Auth {
         Ok(claims)
     }
 
-    /// The tokens of a generation of a session. The refresh token is the same each time; the access token begins now.
+    /// Issues the tokens of a session generation. The refresh token is always the same, and the access token's lifetime
+    /// starts now.
     pub(crate) fn tokens(&self, context: &Context, account: &Account, id: SessionId, issued: Issued) -> Result<Tokens> {
         let session = account.credentials.sessions.get(&id).ok_or_else(ended)?;
         let mint = |scope, at| {
@@ -191,9 +192,9 @@ impl Auth {
         })
     }
 
-    /// Whether a request comes from the administrator. Wrong passwords of an address are counted, so that nobody tries them all.
+    /// Verifies the admin password. Failures are rate-limited per address.
     /// # Errors
-    /// `AuthMissing`, `AuthenticationRequired`, `RateLimitExceeded`; `Forbidden` if the server has no administrator.
+    /// `AuthMissing`, `AuthenticationRequired`, `RateLimitExceeded`; `Forbidden` if no admin password is set.
     pub(crate) fn admin(&self, call: &Call) -> Result<()> {
         let given = authorization(&call.head, "Basic")?;
         let Some(kept) = self.admin else {
@@ -245,16 +246,16 @@ impl Gatekeeper for Auth {
 }
 
 impl Call {
-    /// Who opens sessions.
+    /// The session service.
     /// # Errors
-    /// `AuthMissing` if nobody does.
+    /// `AuthMissing` if sessions are not supported.
     pub(crate) fn auth(&self) -> Result<&Auth> {
         self.context.auth()
     }
 
-    /// Whose request it is, if the session was opened with the account's own password: only that manages the account.
+    /// Authenticates a session opened with the account password, which account management requires.
     /// # Errors
-    /// As [`Call::access`]; `InvalidToken` for a session of an app password.
+    /// As [`Call::access`]; `InvalidToken` for an app password session.
     pub(crate) fn owner(&self) -> Result<Access> {
         let access = self.access()?;
         if access.scope == Scope::Full {
@@ -266,7 +267,7 @@ impl Call {
         ))
     }
 
-    /// That the request comes from the administrator.
+    /// Authenticates the administrator.
     /// # Errors
     /// `AuthMissing`, `AuthenticationRequired`, `RateLimitExceeded`, `Forbidden`.
     pub(crate) fn admin(&self) -> Result<()> {
@@ -275,14 +276,14 @@ impl Call {
         Ok(())
     }
 
-    /// Whether the request shows a name and a password, as the administrator does.
+    /// Whether the request uses Basic authentication, as the administrator does.
     pub(crate) fn shows_password(&self) -> bool {
         authorization(&self.head, "Basic").is_ok()
     }
 
-    /// The row of an account that is there.
+    /// The authenticated account's row.
     /// # Errors
-    /// `ExpiredToken` if it is not.
+    /// `ExpiredToken` if it does not exist.
     pub(crate) fn row(&self, access: &Access) -> Result<Account> {
         let row = self.context.host.state(|state| state.accounts.get(&access.account).cloned());
         row.ok_or_else(ended)
@@ -290,8 +291,8 @@ impl Call {
 }
 
 impl Context {
-    /// Has changes of an account's credentials become durable. Their turn is built where it may wait for another one; without any, it
-    /// only judges who asks.
+    /// Durably applies credential changes, on a blocking thread. With no changes, it only checks the caller's
+    /// credential.
     pub(crate) async fn keep(&self, asker: impl Into<Asker>, changes: impl IntoIterator<Item = Change>) -> Result<()> {
         let (host, asker) = (self.host.clone(), asker.into());
         let id = asker.account;
@@ -310,28 +311,28 @@ impl Context {
         Ok(call::blocking(move || host.facts(asker, facts)).await?.await?)
     }
 
-    /// Changes where an account stands. The turn signs, and may read the disk.
+    /// Changes an account's status, on a blocking thread because it signs and may read from disk.
     pub(crate) async fn change(&self, asker: impl Into<Asker>, change: lifecycle::Change) -> Result<()> {
         let (host, asker) = (self.host.clone(), asker.into());
         call::blocking(move || host.change(asker, change)).await?.await?;
         Ok(())
     }
 
-    /// Who opens sessions.
+    /// The session service.
     /// # Errors
-    /// `AuthMissing` if nobody does.
+    /// `AuthMissing` if sessions are not supported.
     pub(crate) fn auth(&self) -> Result<&Auth> {
         self.gatekeeper.auth().ok_or_else(|| Error::new(Name::AuthMissing, "this server does not support sessions"))
     }
 
-    /// 16 random bytes, good for secrets.
+    /// Returns 16 cryptographically secure random bytes.
     pub(crate) fn draw_16(&self) -> [u8; 16] {
         let drawn = u128::from(self.draw()) << 64 | u128::from(self.draw());
         drawn.to_be_bytes()
     }
 
-    /// Opens a session of an account. Returns its row, which has the session, and its tokens. `authority` let the client in: to check
-    /// a password takes time, in which it may be changed.
+    /// Opens a session and returns the updated row and the tokens. `authority` is checked again, because the password
+    /// may have changed while it was being verified.
     pub(crate) async fn open_session(
         &self,
         did: &str,

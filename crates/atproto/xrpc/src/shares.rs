@@ -1,4 +1,4 @@
-//! What all callers share, and each one's part of it.
+//! Per-client quotas of shared resources.
 
 use crate::error::{Error, Name};
 use axum::http::{HeaderValue, header};
@@ -7,29 +7,29 @@ use highwater_pds::AccountId;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Seconds after which somebody whose part is used up may come again.
+/// `Retry-After` for an exhausted quota, in seconds.
 const RETRY_S: u64 = 10;
 
-/// Who counts as one.
+/// The client that a quota or rate limit is charged to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Party {
-    /// The administrator, wherever the request comes from: a flood must not keep him from ending it.
+    /// The administrator, from any address. A separate quota keeps a flood from locking the administrator out.
     Operator,
-    /// An account, once its session was judged.
+    /// An authenticated account.
     Account(AccountId),
-    /// An address, or a network of IPv6, of whoever shows nothing.
+    /// The IPv4 address or IPv6 /64 of an anonymous client.
     Address(IpAddr),
 }
 
-/// Something of which there is so much for all.
+/// A limited resource that clients share fairly.
 #[derive(Debug, Clone)]
 pub(crate) struct Pool {
     shares: Arc<Mutex<share::Shares<Party>>>,
-    /// What it is, in a refusal.
+    /// The resource's name, for error messages.
     what: &'static str,
 }
 
-/// A part of it; it is free again when this is dropped.
+/// A reservation from a pool, released on drop.
 #[derive(Debug)]
 pub(crate) struct Share {
     pool: Pool,
@@ -60,9 +60,9 @@ impl Pool {
         error.with(header::RETRY_AFTER, HeaderValue::from(RETRY_S))
     }
 
-    /// Takes a part.
+    /// Reserves `amount`.
     /// # Errors
-    /// `RateLimitExceeded` if whoever asks has as much as it may, `NotEnoughResources` if nothing is left.
+    /// `RateLimitExceeded` if the client has reached its share; `NotEnoughResources` if the pool is exhausted.
     pub fn take(&self, who: Party, amount: usize) -> Result<Share, Error> {
         self.lock().take(who, amount).map_err(|full| self.refusal(full))?;
         Ok(Share { pool: self.clone(), who, amount })
@@ -70,9 +70,9 @@ impl Pool {
 }
 
 impl Share {
-    /// Makes it as large as this, if it is smaller.
+    /// Grows the reservation to at least `amount`.
     /// # Errors
-    /// As [`Pool::take`]; it stays as it was then.
+    /// As [`Pool::take`]. The reservation is unchanged.
     pub fn grow(&mut self, amount: usize) -> Result<(), Error> {
         let more = amount.saturating_sub(self.amount);
         self.pool.lock().take(self.who, more).map_err(|full| self.pool.refusal(full))?;

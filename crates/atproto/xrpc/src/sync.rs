@@ -1,4 +1,4 @@
-//! `com.atproto.sync`: repositories, as relays and archives read them.
+//! The `com.atproto.sync` methods, which relays and archivers use.
 
 mod export;
 mod status;

@@ -1,14 +1,14 @@
-//! Where the stream's subscribers come from, for the status.
+//! Tracks the addresses of firehose subscribers for the status page.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Addresses by the host's number of the subscriber.
+/// Addresses by subscription ID.
 #[derive(Debug, Clone, Default)]
 pub struct Followers(Arc<Mutex<BTreeMap<u64, IpAddr>>>);
 
-/// A subscriber; it is forgotten when this is dropped.
+/// Removes the subscriber's address when dropped.
 #[derive(Debug)]
 pub struct Follower {
     followers: Followers,
@@ -20,14 +20,14 @@ impl Followers {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// One more.
+    /// Registers a subscriber.
     #[must_use]
     pub fn add(&self, id: u64, address: IpAddr) -> Follower {
         self.lock().insert(id, address);
         Follower { followers: self.clone(), id }
     }
 
-    /// Where one comes from, if it has not gone.
+    /// The address of a connected subscriber.
     #[must_use]
     pub fn address(&self, id: u64) -> Option<IpAddr> {
         self.lock().get(&id).copied()

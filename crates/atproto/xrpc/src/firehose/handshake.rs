@@ -1,6 +1,4 @@
-//! From a request to a WebSocket.
-//!
-//! Source: RFC 6455, section 4.2.
+//! The WebSocket opening handshake (RFC 6455, section 4.2).
 
 use crate::error::{Error, Name, Result};
 use axum::body::Body;
@@ -10,12 +8,12 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use hyper::upgrade::OnUpgrade;
 
-/// The version of the protocol.
+/// The WebSocket protocol version.
 const VERSION: &str = "13";
 
-/// Takes the connection of a request that asks for a WebSocket, with the answer that agrees to it.
+/// Validates an upgrade request, and returns the pending upgrade and the response that accepts it.
 /// # Errors
-/// `UpgradeRequired` if it asks for none; `InvalidRequest` if it asks in a way that is not the protocol's.
+/// `UpgradeRequired` if it is not an upgrade; `InvalidRequest` if it is malformed.
 pub fn accept(head: &mut Parts) -> Result<(OnUpgrade, Response<Body>)> {
     let lists = |name: HeaderName, word: &str| {
         let values = head.headers.get_all(name).iter().filter_map(|value| value.to_str().ok());

@@ -6,25 +6,25 @@ use tungstenite::protocol::frame::FrameHeader;
 use tungstenite::protocol::{Role, WebSocketConfig, WebSocketContext};
 use tungstenite::{Error, Message};
 
-/// Bytes of a control message at the most.
+/// The size limit of a control message.
 const CONTROL_BYTES_MAX: u64 = 125;
 /// Data messages of clients are ignored, but they are buffered first.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
 
-/// What a message is.
+/// A WebSocket opcode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Bytes.
+    /// Binary data.
     Binary = 0x2,
-    /// The last one.
+    /// Closes the connection.
     Close = 0x8,
-    /// Asks for a pong.
+    /// Requests a pong.
     Ping = 0x9,
-    /// Answers a ping.
+    /// Responds to a ping.
     Pong = 0xa,
 }
 
-/// What stands before a message's bytes.
+/// Encodes a frame header.
 #[must_use]
 pub fn header(kind: Kind, bytes: usize) -> Vec<u8> {
     let mut out = Vec::with_capacity(10);
@@ -33,7 +33,7 @@ pub fn header(kind: Kind, bytes: usize) -> Vec<u8> {
     out
 }
 
-/// A whole message of few bytes.
+/// Encodes a complete small frame.
 #[must_use]
 pub fn short(kind: Kind, payload: &[u8]) -> Bytes {
     let mut out = header(kind, payload.len());
@@ -41,7 +41,7 @@ pub fn short(kind: Kind, payload: &[u8]) -> Bytes {
     out.into()
 }
 
-/// The last message: why the socket closes.
+/// Encodes a close frame.
 #[must_use]
 pub fn close(code: u16, reason: &str) -> Bytes {
     let mut payload = code.to_be_bytes().to_vec();
@@ -49,12 +49,12 @@ pub fn close(code: u16, reason: &str) -> Bytes {
     short(Kind::Close, &payload)
 }
 
-/// What a client sent that has to be answered.
+/// A control message from the client that needs a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Asked {
-    /// A ping, whose bytes come back.
+    /// A ping, with the payload to echo.
     Ping(Vec<u8>),
-    /// The end, and its code if it has one.
+    /// A close frame, with its code.
     Close(Option<u16>),
 }
 
@@ -75,9 +75,9 @@ impl Default for Incoming {
 }
 
 impl Incoming {
-    /// Takes bytes in; adds what has to be answered.
+    /// Parses `bytes` and appends any control messages that need a response.
     /// # Errors
-    /// [`Violation`]; nothing more is to be read then.
+    /// [`Violation`]. Nothing more may be read.
     pub fn take(&mut self, bytes: &[u8], asked: &mut Vec<Asked>) -> Result<(), Violation> {
         let mut received = Received(bytes);
         while self.0.can_read() {

@@ -1,54 +1,54 @@
-//! What waits to be written to a socket.
+//! A subscriber socket's write queue.
 
 use super::message::{self, Kind};
 use bytes::{Bytes, BytesMut};
 use std::collections::VecDeque;
 
-/// Messages up to this size are copied together, because each write to a socket costs more than that; a longer one is written
-/// from where all subscribers share it.
+/// Messages up to this size are coalesced, because a copy is cheaper than a write. Larger ones are written from the
+/// shared buffer.
 const COPIED_BYTES_MAX: usize = 8 << 10;
-/// Bytes of messages that are copied together at the most, for each socket.
+/// The size limit of a socket's coalescing buffer.
 const TOGETHER_BYTES_MAX: usize = 64 << 10;
 
-/// Bytes to be written at once, and whether a message ends with them, so that another may come between.
+/// Bytes for one write, and whether they end at a message boundary.
 #[derive(Debug)]
 struct Piece {
     bytes: Bytes,
     whole: bool,
 }
 
-/// What waits to be written, in order; pongs and pings come before messages that have not begun.
+/// The write queue. Pings and pongs go ahead of messages that have not started.
 #[derive(Debug, Default)]
 pub struct Outgoing {
     pieces: VecDeque<Piece>,
-    /// Behind the pieces; shared with other subscribers.
+    /// Messages not yet turned into chunks. Their buffers are shared with other subscribers.
     frames: VecDeque<Bytes>,
-    /// Whether a message has begun and not ended.
+    /// Whether a message is partly written.
     within: bool,
     pong: Option<Bytes>,
     ping: bool,
 }
 
 impl Outgoing {
-    /// Whether nothing waits.
+    /// Whether nothing is queued.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.wants_messages() && self.pong.is_none() && !self.ping
     }
 
-    /// Whether no message waits; a ping may.
+    /// Whether no data message is queued. A ping or pong may be.
     #[must_use]
     pub fn wants_messages(&self) -> bool {
         self.pieces.is_empty() && self.frames.is_empty()
     }
 
-    /// Adds messages of bytes, behind all others.
+    /// Queues binary messages.
     pub fn messages(&mut self, frames: impl IntoIterator<Item = Bytes>) {
         self.frames.extend(frames);
     }
 
-    /// Puts the next frames into pieces: short ones together, a longer one by itself. Only as many as are written at once: what
-    /// waits for a subscriber that takes nothing stays where all of them share it.
+    /// Prepares the next write by coalescing small messages. It copies only one write's worth, so a stalled
+    /// subscriber's backlog stays in shared buffers.
     fn prepare(&mut self) {
         let mut together = BytesMut::new();
         while together.len() < TOGETHER_BYTES_MAX
@@ -73,17 +73,17 @@ impl Outgoing {
         }
     }
 
-    /// Answers a ping. Of several that wait, the newest is answered, as the protocol permits.
+    /// Queues a pong. Only the latest ping gets one, as the protocol permits.
     pub fn pong(&mut self, payload: &[u8]) {
         self.pong = Some(message::short(Kind::Pong, payload));
     }
 
-    /// Asks whether the client is there, unless that waits already.
+    /// Queues a ping unless one is queued.
     pub fn ping(&mut self) {
         self.ping = true;
     }
 
-    /// Ends with a message: whatever did not begin is left out, except for what `last` holds before it.
+    /// Drops the messages that have not started, then queues `last` and a close frame.
     pub fn close(&mut self, last: Option<Bytes>, code: u16, reason: &str) {
         let begun =
             if self.within { self.pieces.iter().position(|piece| piece.whole).map_or(0, |end| end + 1) } else { 0 };
@@ -95,7 +95,7 @@ impl Outgoing {
         self.push(message::close(code, reason), true);
     }
 
-    /// What to write next.
+    /// The next bytes to write.
     pub fn next(&mut self) -> Option<&[u8]> {
         if self.pieces.is_empty() {
             self.prepare();
@@ -111,7 +111,7 @@ impl Outgoing {
         self.pieces.front().map(|piece| piece.bytes.as_ref())
     }
 
-    /// So many bytes of it were written.
+    /// Advances past `bytes` written bytes.
     pub fn wrote(&mut self, bytes: usize) {
         let Some(front) = self.pieces.front_mut() else { return };
         let bytes = bytes.min(front.bytes.len());
@@ -128,7 +128,7 @@ impl Outgoing {
 mod tests {
     use super::*;
 
-    /// Writes everything, so many bytes at a time.
+    /// Drains the queue, `step` bytes at a time.
     fn written(outgoing: &mut Outgoing, step: usize) -> Vec<u8> {
         let mut out = Vec::new();
         while let Some(next) = outgoing.next() {
@@ -159,7 +159,7 @@ mod tests {
         assert!(outgoing.pieces.iter().any(|piece| piece.bytes.as_ptr() == frames[2].as_ptr()), "its bytes are shared");
     }
 
-    /// What waited for a subscriber that took nothing was a copy of its own: 400 MB with five hundred of them.
+    /// Regression: each stalled subscriber had its own copy of its backlog, 400 MB for 500 of them.
     #[test]
     fn what_waits_is_copied_only_as_far_as_it_is_written_at_once() {
         let frame: Bytes = vec![7; 1_000].into();
@@ -171,7 +171,7 @@ mod tests {
         assert!(outgoing.frames.iter().all(|waiting| waiting.as_ptr() == frame.as_ptr()));
     }
 
-    /// A pong that waited behind a replay of gigabytes would come after the client had given up.
+    /// A pong queued after a long replay would arrive after the client had timed out.
     #[test]
     fn a_pong_goes_before_whatever_has_not_begun_and_never_into_a_message() {
         let large: Bytes = vec![7; 100_000].into();

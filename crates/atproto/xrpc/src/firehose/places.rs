@@ -1,4 +1,4 @@
-//! How many subscribers there may be, and who has to give way.
+//! Limits firehose connections, in total and per address.
 
 use crate::limits::network;
 use crate::options::StreamOptions;
@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
-/// The places of subscribers.
+/// The pool of connection permits.
 #[derive(Debug, Clone)]
 pub struct Places(Arc<Shared>);
 
@@ -16,7 +16,7 @@ struct Shared {
     all_max: usize,
     address_max: usize,
     taken: Mutex<Taken>,
-    /// The last one has gone.
+    /// Notified when the last permit is released.
     empty: Notify,
 }
 
@@ -24,20 +24,20 @@ struct Shared {
 struct Taken {
     all: usize,
     next: u64,
-    /// Of each address, those that it holds, the oldest first.
+    /// The permits of each address, oldest first.
     addresses: HashMap<IpAddr, Vec<(u64, Arc<Notify>)>>,
 }
 
-/// Why there is no place.
+/// Why no permit is available.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Full {
-    /// The address has as many as it may.
+    /// The address is at its limit.
     Address,
-    /// All are taken, and no address has many more than this one.
+    /// All permits are taken, and no address holds two more than this one.
     All,
 }
 
-/// A subscriber's place; it is free again when this is dropped.
+/// A connection permit, released on drop.
 #[derive(Debug)]
 pub struct Place {
     places: Places,
@@ -60,14 +60,14 @@ impl Places {
         self.0.taken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How many are taken.
+    /// The number of permits in use.
     #[must_use]
     pub fn taken(&self) -> usize {
         self.lock().all
     }
 
-    /// Takes a place. Where all are taken, the address that holds the most loses its newest one, if it holds at least two more
-    /// than this one does: otherwise two addresses would push each other out for ever.
+    /// Acquires a permit. If none is free, revokes the newest permit of the address that holds the most. That address
+    /// must hold at least two more than this one, or two addresses would evict each other forever.
     /// # Errors
     /// [`Full`].
     pub fn take(&self, address: IpAddr) -> Result<Place, Full> {
@@ -91,7 +91,7 @@ impl Places {
         Ok(Place { places: self.clone(), address, number, lost })
     }
 
-    /// Waits until nobody has one.
+    /// Waits until all permits are released.
     pub async fn wait_empty(&self) {
         loop {
             let empty = self.0.empty.notified();
@@ -106,7 +106,7 @@ impl Places {
 }
 
 impl Place {
-    /// Waits until it is given to another one.
+    /// Waits until this permit is revoked.
     pub async fn lost(&self) {
         self.lost.notified().await;
     }
@@ -117,7 +117,7 @@ impl Drop for Place {
         let mut taken = self.places.lock();
         let Taken { all, addresses, .. } = &mut *taken;
         let Some(held) = addresses.get_mut(&self.address) else { return };
-        // One that was lost is counted for whoever got it.
+        // A revoked permit is no longer in the list. It counts for its new holder.
         if let Some(at) = held.iter().position(|(number, _)| *number == self.number) {
             held.remove(at);
             *all -= 1;

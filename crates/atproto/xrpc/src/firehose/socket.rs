@@ -1,4 +1,4 @@
-//! A subscriber's socket, from the first frame to its end.
+//! Drives one subscriber's WebSocket until it closes.
 
 use super::message::{Asked, Incoming};
 use super::outgoing::Outgoing;
@@ -10,51 +10,52 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until, timeout_at};
 
-/// Bytes that are read from a subscriber at once. It has nothing to say but pongs.
+/// The read buffer size. Subscribers send little besides pongs.
 const READ_BYTES: usize = 1_024;
 
-/// Codes with which a socket closes (RFC 6455, section 7.4.1).
+/// Close codes (RFC 6455, section 7.4.1).
 const NORMAL: u16 = 1000;
-/// The error frame before it says why.
+/// Policy violation. The preceding error frame gives the reason.
 pub const POLICY: u16 = 1008;
 
-/// What comes next for a subscriber.
+/// The next output for a subscriber.
 #[derive(Debug)]
 pub enum Next {
     /// Frames, in order.
     Frames(Vec<Bytes>),
-    /// Nothing more: a frame that says why, a code and a reason.
+    /// Close, with an optional error frame, a close code and a reason.
     End(Option<Bytes>, u16, &'static str),
-    /// Nothing more from here, through no fault of the subscriber: it should dial again, and is not told that this was all.
+    /// Drop the connection without a close frame, so that the subscriber reconnects.
     Break(&'static str),
 }
 
-/// Where a subscriber's frames come from.
+/// A source of frames for one subscriber.
 pub trait Frames: Send + 'static {
-    /// Waits for what comes next. Nothing is lost if the wait is given up.
+    /// Waits for the next output. This is cancel-safe.
     fn next(&mut self) -> impl Future<Output = Next> + Send;
 }
 
 /// Why a socket ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ended {
-    /// The subscriber went, or its connection broke.
+    /// The subscriber closed or lost the connection.
     Gone,
-    /// It took nothing for too long.
+    /// It read nothing for too long.
     Stalled,
-    /// It broke the protocol.
+    /// It violated the protocol.
     Violation(&'static str),
-    /// We closed it.
+    /// The server closed the connection.
     Closed(&'static str),
 }
 
-/// Serves a subscriber to the end. `stop` resolves when the server stops, with the reason.
+/// Serves a subscriber until the connection ends. `stop` resolves with a reason when the server stops.
 ///
-/// Then, and at [`Next::Break`], the connection breaks without a goodbye, since that is what brings every consumer back. `WebSocketKeepAlive` of npm's
-/// `@atproto/ws-client` and `xrpc-server` dials again after an abnormal end alone, and takes a closing handshake for the end of the
-/// stream, whatever its code. PyPI's `atproto` ends for good at 1000 and 1001, which its library takes for orderly ends, and raises
-/// at an error frame. The relay (`HandleRepoStream` of indigo) dials again after each of them. Only 1012 would be left, and npm's
-/// would not come back from it.
+/// On `stop` and [`Next::Break`] the connection is dropped without a close frame, because only that makes every
+/// consumer reconnect:
+/// - `WebSocketKeepAlive` in npm's `@atproto/ws-client` and `xrpc-server` reconnects only after an abnormal end. It
+///   treats any close code, even 1012, as the end of the stream.
+/// - PyPI's `atproto` stops permanently on 1000 and 1001, and raises on an error frame.
+/// - The relay (`HandleRepoStream` in indigo) reconnects in every case.
 pub async fn serve<T, F>(
     io: T,
     mut frames: F,
@@ -73,7 +74,7 @@ where
     let mut pings = interval_at(Instant::now() + ping, ping);
     pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let patience = Duration::from_millis(options.write_idle_ms_max);
-    // While there is something to take: since when the subscriber took none of it.
+    // When the pending output last made progress.
     let mut waiting: Option<Instant> = None;
     let mut unflushed = false;
     tokio::pin!(stop);
@@ -121,7 +122,7 @@ where
     Ended::Closed(reason)
 }
 
-/// Writes a piece, or what TLS holds back behind the last one. Nothing is lost if it is given up.
+/// Writes one chunk, or flushes what TLS has buffered. This is cancel-safe.
 async fn write<T: AsyncWrite + Unpin>(writer: &mut T, outgoing: &mut Outgoing, unflushed: &mut bool) -> io::Result<()> {
     match outgoing.next() {
         Some(next) => {
@@ -140,8 +141,8 @@ async fn write<T: AsyncWrite + Unpin>(writer: &mut T, outgoing: &mut Outgoing, u
     Ok(())
 }
 
-/// Sends the last messages, and waits until the client has closed as well, so that they are not lost with the connection. Who has
-/// said goodbye already, or cannot, is not waited for: `incoming` is none then.
+/// Sends the final messages and waits for the client's close frame, so that closing the socket does not discard them.
+/// `incoming` is `None` if the client has already closed or cannot.
 async fn end<R, W>(
     reader: &mut R,
     writer: &mut W,

@@ -1,4 +1,4 @@
-//! Sockets in memory, with peers that stall, ask and leave, in a time that passes when nothing else happens.
+//! Socket tests with in-memory connections and a paused clock.
 
 use super::message::{self, Asked, Incoming, Kind};
 use super::socket::{Ended, Frames, Next, POLICY, serve};
@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-/// Frames that a test sends; the end of the channel is the end of the stream.
+/// Frames sent by a test. Closing the channel ends the stream.
 struct Played(mpsc::UnboundedReceiver<Vec<Bytes>>);
 
 impl Frames for Played {
@@ -23,7 +23,7 @@ impl Frames for Played {
     }
 }
 
-/// What the connection holds between the two.
+/// The connection's buffer size.
 const BETWEEN_BYTES: usize = 16 << 10;
 
 fn start() -> (mpsc::UnboundedSender<Vec<Bytes>>, DuplexStream, JoinHandle<Ended>) {
@@ -33,7 +33,7 @@ fn start() -> (mpsc::UnboundedSender<Vec<Bytes>>, DuplexStream, JoinHandle<Ended
     (send, theirs, serving)
 }
 
-/// Reads one message: its kind and its bytes.
+/// Reads one message and returns its first byte and payload.
 async fn read(peer: &mut DuplexStream) -> (u8, Vec<u8>) {
     let mut head = [0; 2];
     peer.read_exact(&mut head).await.expect("a message");
@@ -60,7 +60,7 @@ async fn a_relay_that_reads_nothing_for_a_minute_keeps_its_socket_and_loses_noth
     for byte in [1, 2] {
         let (kind, payload) = read(&mut peer).await;
         assert_eq!((kind, payload.len(), payload[0]), (0x80 | Kind::Binary as u8, 200_000, byte));
-        // Pings that came up meanwhile stand between messages.
+        // Pings from the stall arrive between messages.
         if byte == 1 {
             assert_eq!(read(&mut peer).await.0, 0x80 | Kind::Ping as u8);
         }
@@ -78,7 +78,7 @@ async fn a_peer_that_takes_nothing_for_two_minutes_is_gone() {
     drop(peer);
 }
 
-/// The time in which there was nothing to take was counted as time in which nothing was taken.
+/// Regression: idle time was counted as time stalled.
 #[tokio::test(start_paused = true)]
 async fn a_peer_that_had_nothing_to_take_for_hours_is_not_gone_when_something_comes() {
     let (frames, queue) = mpsc::unbounded_channel();
@@ -93,7 +93,7 @@ async fn a_peer_that_had_nothing_to_take_for_hours_is_not_gone_when_something_co
     assert!(!serving.is_finished());
 }
 
-/// Whoever takes a little is slow, not gone: the host counts how far it is behind.
+/// A slow reader is not stalled. The subscription's lag limit handles it.
 #[tokio::test(start_paused = true)]
 async fn a_peer_that_takes_a_little_now_and_then_is_not_gone() {
     let (frames, mut peer, serving) = start();
@@ -108,7 +108,7 @@ async fn a_peer_that_takes_a_little_now_and_then_is_not_gone() {
     assert_eq!(serving.await.expect("no panic"), Ended::Stalled);
 }
 
-/// Reports told of proxies that drop a connection on which nothing happens for two minutes, with code 1006.
+/// Some proxies drop a connection that is idle for two minutes, which clients see as code 1006.
 #[tokio::test(start_paused = true)]
 async fn an_idle_socket_hears_a_ping_every_half_minute_and_stays() {
     let (_frames, mut peer, serving) = start();
@@ -126,7 +126,7 @@ async fn a_ping_is_answered_before_the_rest_of_a_replay() {
     frames.send((0..50).map(large).collect()).expect("taken");
     assert_eq!(read(&mut peer).await.1[0], 0);
     peer.write_all(&[0x89, 0x82, 0, 0, 0, 0, b'h', b'i']).await.expect("taken");
-    // What was begun before the ping came ends first: one message on the way, one that had begun.
+    // Messages that were buffered or started before the ping finish first.
     let mut before = 0;
     loop {
         let (kind, payload) = read(&mut peer).await;
@@ -190,7 +190,7 @@ async fn a_server_that_stops_says_no_goodbye_because_consumers_would_not_come_ba
     assert_eq!(serving.await.expect("no panic"), Ended::Closed("the server is shutting down"));
 }
 
-/// Its replay was overtaken by what is kept, or could not be read: dialling again helps.
+/// The replay's events expired or were unreadable, and reconnecting helps.
 #[tokio::test(start_paused = true)]
 async fn a_subscriber_whose_frames_break_off_hears_no_goodbye_either() {
     struct Broken;
@@ -219,7 +219,7 @@ async fn a_close_code_is_echoed_unless_the_frame_is_invalid() {
 }
 
 proptest::proptest! {
-    /// What a client sends is never trusted: nonsense is refused, however it is cut, and never more than once.
+    /// Invalid input is rejected exactly once, however it is split.
     #[test]
     fn bytes_of_a_client_mean_the_same_however_they_are_cut(
         bytes in proptest::collection::vec(proptest::sample::select(vec![0u8, 0x80, 0x81, 0x82, 0x88, 0x89, 0x8a, 0xfe, 0xff, 3, 7]), 0..200),

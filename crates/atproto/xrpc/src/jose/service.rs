@@ -1,4 +1,4 @@
-//! Tokens that an account shows to another service: signed with the key that its DID document names.
+//! Service auth tokens, which an account presents to other services. They are signed with the key in its DID document.
 
 use super::{decode, decode_json, encode, split};
 use highwater_repo::key::{Curve, PublicKey, SIGNATURE_BYTES, SigningKey};
@@ -11,24 +11,24 @@ pub const SERVICE_METHOD_SECONDS_MAX: u64 = 3_600;
 /// Maximum lifetime of a token for any method, and the default lifetime.
 pub const SERVICE_SECONDS_MAX: u64 = 60;
 
-/// Seconds by which another server's clock may be ahead.
+/// The allowed clock skew between servers.
 pub const SERVICE_SKEW_SECONDS: u64 = 5;
 
-/// What a token says.
+/// The claims of a service token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceClaims {
     /// When it was issued, in seconds since 1970.
     pub iat: u64,
-    /// Who shows it: a DID.
+    /// The issuer's DID.
     pub iss: String,
-    /// To whom: a DID, with or without the fragment that names one of its services.
+    /// The audience: a DID, optionally with a service fragment.
     pub aud: String,
-    /// When it ends, in seconds since 1970: it is good before that.
+    /// The expiry time (exclusive), in seconds since 1970.
     pub exp: u64,
-    /// The method that it is for; any if it is absent.
+    /// The only method allowed, or `None` for any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lxm: Option<String>,
-    /// A number that no other token has.
+    /// A unique token ID.
     pub jti: String,
 }
 
@@ -37,33 +37,33 @@ struct Header {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     typ: Option<String>,
     alg: String,
-    /// What must be understood, of which there is nothing.
+    /// Critical extensions. None is supported.
     #[serde(default, skip_serializing)]
     crit: Option<serde_json::Value>,
 }
 
-/// Why a token is not taken.
+/// Why a service token was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum ServiceError {
-    /// It is not in the form of one.
+    /// It is malformed.
     #[error("malformed service auth token")]
     Form,
-    /// It is signed with another kind of key than the account's.
+    /// Its algorithm does not match the account's key.
     #[error("the token's algorithm does not match the account's key")]
     Algorithm,
-    /// Somebody else signed it, or it was changed.
+    /// Its signature is invalid.
     #[error("the token is not signed by its issuer")]
     Signature,
-    /// It is for somebody else.
+    /// It is for another service.
     #[error("the token is for another service")]
     Audience,
-    /// It is for another method, or for none in particular.
+    /// It is for another method, or names none.
     #[error("the token is for another method")]
     Method,
-    /// Its time is over.
+    /// It has expired.
     #[error("the token has expired")]
     Expired,
-    /// It would be good for longer than an hour, or was issued in the time to come.
+    /// It is valid for more than an hour, or was issued in the future.
     #[error("the token's lifetime exceeds {SERVICE_METHOD_SECONDS_MAX} seconds")]
     Lifetime,
 }
@@ -82,7 +82,7 @@ fn curve_of(key: &PublicKey) -> Curve {
     }
 }
 
-/// The token that says this. Whoever mints bounds its lifetime.
+/// Signs a service token. The caller must limit its lifetime.
 #[must_use]
 pub fn mint_service(key: &SigningKey, claims: &ServiceClaims) -> String {
     let header = Header { typ: Some("JWT".into()), alg: algorithm(curve_of(&key.public())).into(), crit: None };
@@ -92,7 +92,7 @@ pub fn mint_service(key: &SigningKey, claims: &ServiceClaims) -> String {
     format!("{signed}.{signature}")
 }
 
-/// A token that was taken apart and not judged yet: who issued it is what it claims.
+/// A parsed token whose signature and claims have not been verified.
 #[derive(Debug, Clone)]
 pub struct Unjudged {
     claims: ServiceClaims,
@@ -101,10 +101,10 @@ pub struct Unjudged {
     signature: [u8; SIGNATURE_BYTES],
 }
 
-/// What a token must say.
+/// The claims that a token must have.
 #[derive(Debug, Clone, Copy)]
 pub struct ServiceExpected<'a> {
-    /// The DID of the service that was called; a fragment behind it may name any of its services.
+    /// The DID of the service called. The token's audience may add any fragment.
     pub audience: &'a str,
     /// The method that was called.
     pub method: &'a str,
@@ -112,13 +112,13 @@ pub struct ServiceExpected<'a> {
     pub now: u64,
 }
 
-/// Takes a token apart, so that its issuer's key can be looked up.
+/// Parses a token, so that its issuer's key can be looked up.
 /// # Errors
 /// `Form` or `Algorithm`.
 pub fn parse_service(token: &str) -> Result<Unjudged, ServiceError> {
     let parts = split(token).ok_or(ServiceError::Form)?;
     let header: Header = decode_json(parts.header).ok_or(ServiceError::Form)?;
-    // The types of other tokens, which must not be taken for this one.
+    // Reject other token types, such as session tokens.
     let foreign = header.typ.as_deref().is_some_and(|typ| !typ.eq_ignore_ascii_case("JWT"));
     if foreign || header.crit.is_some() {
         return Err(ServiceError::Form);
@@ -134,13 +134,13 @@ pub fn parse_service(token: &str) -> Result<Unjudged, ServiceError> {
 }
 
 impl Unjudged {
-    /// The DID that it claims to come from.
+    /// The claimed issuer.
     #[must_use]
     pub fn issuer(&self) -> &str {
         &self.claims.iss
     }
 
-    /// Judges it by its issuer's key. A signature with a high s is refused, so that a token has one form.
+    /// Verifies the token with its issuer's key. High-S signatures are rejected, so that a token has only one form.
     /// # Errors
     /// [`ServiceError`].
     pub fn judge(self, key: &PublicKey, expected: &ServiceExpected) -> Result<ServiceClaims, ServiceError> {

@@ -1,4 +1,4 @@
-//! Tokens of sessions: signed by this server for itself.
+//! Session tokens, which this server issues and verifies itself.
 
 use super::{decode, decode_json, encode, split};
 use highwater_pds::credentials::{Grant, REFRESH_SECONDS, SessionId};
@@ -8,32 +8,32 @@ use sha2::Sha256;
 use std::fmt;
 use thiserror::Error;
 
-/// Seconds for which an access token is good. A lock does not wait for that: the account's row is looked at each time.
+/// The lifetime of an access token. A lock takes effect sooner, because every request reads the account's row.
 pub const ACCESS_SECONDS: u64 = 120 * 60;
 
-/// Headers, written in one way only: a token with another spelling is none of ours.
+/// The exact headers. A token with any other spelling is not ours.
 const ACCESS_HEADER: &str = r#"{"typ":"at+jwt","alg":"HS256"}"#;
 const REFRESH_HEADER: &str = r#"{"typ":"refresh+jwt","alg":"HS256"}"#;
 
-/// What a token may do, as it says it.
+/// The `scope` claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TokenScope {
-    /// Everything.
+    /// Full access.
     #[serde(rename = "com.atproto.access")]
     Access,
-    /// What a program may do.
+    /// App password access.
     #[serde(rename = "com.atproto.appPass")]
     AppPass,
-    /// What a privileged program may do.
+    /// Privileged app password access.
     #[serde(rename = "com.atproto.appPassPrivileged")]
     AppPassPrivileged,
-    /// To be exchanged for the next pair of tokens, and nothing else.
+    /// A refresh token, which can only be exchanged for new tokens.
     #[serde(rename = "com.atproto.refresh")]
     Refresh,
 }
 
 impl TokenScope {
-    /// That of access tokens of a session.
+    /// The scope of a session's access tokens.
     #[must_use]
     pub fn of(grant: &Grant) -> Self {
         match grant {
@@ -44,23 +44,23 @@ impl TokenScope {
     }
 }
 
-/// What a token of a session says.
+/// The claims of a session token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SessionClaims {
-    /// What it may do.
+    /// Its scope.
     pub scope: TokenScope,
-    /// Whose it is: a DID.
+    /// The account's DID.
     pub subject: String,
-    /// Which session it belongs to.
+    /// The session ID.
     pub session: SessionId,
-    /// Of which generation of the session it is.
+    /// The session generation.
     pub generation: u32,
     /// When it was issued, in seconds since 1970.
     pub issued: u64,
 }
 
 impl SessionClaims {
-    /// When it ends, in seconds since 1970: it is good before that.
+    /// The expiry time (exclusive), in seconds since 1970.
     #[must_use]
     pub fn expires(&self) -> u64 {
         let lifetime = if self.scope == TokenScope::Refresh { REFRESH_SECONDS } else { ACCESS_SECONDS };
@@ -68,24 +68,24 @@ impl SessionClaims {
     }
 }
 
-/// Why a token is not taken.
+/// Why a session token was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum TokenError {
-    /// It is not in the form of one.
+    /// It is malformed.
     #[error("malformed session token")]
     Form,
-    /// It was signed with another key, or changed.
+    /// Its signature is invalid.
     #[error("the token was not issued by this server, or was changed")]
     Signature,
     /// It is for another server.
     #[error("the token is for another server")]
     Audience,
-    /// Its time is over.
+    /// It has expired.
     #[error("the token has expired")]
     Expired,
 }
 
-/// What session tokens are signed with.
+/// The key that signs session tokens.
 #[derive(Clone)]
 pub struct SessionKey([u8; 32]);
 
@@ -108,7 +108,7 @@ struct Payload {
 }
 
 impl SessionKey {
-    /// The key with this secret.
+    /// Creates a key from its secret.
     #[must_use]
     pub fn new(secret: [u8; 32]) -> Self {
         Self(secret)
@@ -120,7 +120,7 @@ impl SessionKey {
         mac
     }
 
-    /// The token that says this, for one server. The same claims give the same token.
+    /// Signs a token for `audience`. The same claims always give the same token.
     #[must_use]
     pub fn mint(&self, claims: &SessionClaims, audience: &str) -> String {
         let header = if claims.scope == TokenScope::Refresh { REFRESH_HEADER } else { ACCESS_HEADER };
@@ -138,10 +138,10 @@ impl SessionKey {
         format!("{signed}.{signature}")
     }
 
-    /// What a token says, if this server issued it for itself and its time, in seconds since 1970, is not over.
+    /// Verifies a token and returns its claims. `now` is in seconds since 1970.
     ///
-    /// The header must be one of two texts, so that no token chooses how it is judged; the comparison takes the same time for all
-    /// signatures; and nothing is parsed before it held.
+    /// The header must be one of two constants, so a token cannot choose its algorithm. The signature is compared in
+    /// constant time before the payload is parsed.
     /// # Errors
     /// [`TokenError`].
     pub fn verify(&self, token: &str, audience: &str, now: u64) -> Result<SessionClaims, TokenError> {

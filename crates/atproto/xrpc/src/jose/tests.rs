@@ -1,4 +1,4 @@
-//! Tokens by hand, and what must never be taken for one.
+//! Tests of valid and forged tokens.
 
 use super::*;
 use highwater_pds::credentials::{REFRESH_SECONDS, SessionId};
@@ -21,7 +21,7 @@ fn join(header: &str, payload: &str, signature: &str) -> String {
     format!("{}.{}.{signature}", encode(header.as_bytes()), encode(payload.as_bytes()))
 }
 
-/// A token that the server's key signed, whatever it says.
+/// Signs an arbitrary header and payload with the server's key.
 fn signed(header: &str, payload: &str) -> String {
     use hmac::{Hmac, KeyInit as _, Mac as _};
     let body = format!("{}.{}", encode(header.as_bytes()), encode(payload.as_bytes()));
@@ -64,7 +64,8 @@ fn a_session_token_reads_back_until_its_time_is_over() {
     }
 }
 
-/// A token names an algorithm, and a server that believes it takes unsigned ones (`none`), or takes a public key for a secret.
+/// A server that trusts the header's algorithm accepts unsigned tokens (`none`), or uses a public key as an HMAC
+/// secret.
 #[test]
 fn no_header_but_our_own_two_is_taken_whatever_signs_it() {
     let token = key().mint(&claims(TokenScope::Access), US);
@@ -83,7 +84,7 @@ fn no_header_but_our_own_two_is_taken_whatever_signs_it() {
         assert_eq!(key().verify(&signed(header, &payload), US, NOW), Err(TokenError::Form), "{header}");
     }
     assert_eq!(key().verify(&join(r#"{"typ":"at+jwt","alg":"none"}"#, &payload, ""), US, NOW), Err(TokenError::Form));
-    // A refresh token that claims to be an access token: the header is part of what is signed, and must fit the scope.
+    // The header's token type must match the scope.
     let refresh = payload.replace("com.atproto.access", "com.atproto.refresh");
     let crossed = signed(r#"{"typ":"at+jwt","alg":"HS256"}"#, &refresh);
     assert_eq!(key().verify(&crossed, US, NOW), Err(TokenError::Form));
@@ -211,7 +212,7 @@ fn a_service_token_does_not_choose_its_algorithm() {
     }
 }
 
-/// Anybody can make the other form of a signature; a list of tokens that were used would not know it again.
+/// Anyone can derive the high-S form of a signature, which would bypass a list of used tokens.
 #[test]
 fn a_service_token_with_a_high_s_is_refused() {
     let key = service(Curve::K256);

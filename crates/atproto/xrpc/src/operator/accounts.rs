@@ -1,4 +1,4 @@
-//! Accounts, as their operator makes, sees and stops them.
+//! Management routes that create, list and change accounts.
 
 use super::{Failure, Operator, Outcome, answer, blocking, read};
 use crate::admin::TAKEDOWN_REF;
@@ -16,10 +16,10 @@ use highwater_repo::syntax::Handle;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// What of a label of a password is drawn from: no two that look alike.
+/// The alphabet of generated passwords, without look-alike characters.
 const LETTERS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
 
-/// Where an account stands, in a word.
+/// A one-word summary of an account's status flags.
 fn state(standing: Standing) -> &'static str {
     match standing {
         Standing { erased: true, .. } => "erased",
@@ -41,7 +41,7 @@ fn position(position: Option<Position>) -> Value {
     }
 }
 
-/// An account, as its operator sees it.
+/// The JSON description of an account.
 pub(super) fn describe(account: &Account) -> Value {
     json!({
         "did": account.did.as_str(),
@@ -61,7 +61,7 @@ pub(super) async fn list(State(operator): State<Operator>) -> Response {
     answer(&json!({ "accounts": accounts }))
 }
 
-/// Which account a path names: by its DID, its handle, or the first label of its handle, as accounts are made by one, too.
+/// Finds an account by its DID, its handle or the first label of its handle.
 fn find(host: &Host, name: &str) -> Outcome<AccountId> {
     let whole = if name.contains(['.', ':']) { name.to_owned() } else { format!("{name}.{}", host.zone().host()) };
     let found = host.state(|state| state.named(&whole).map(|account| account.id));
@@ -100,7 +100,7 @@ pub(super) async fn change(State(operator): State<Operator>, Path((name, what)):
     if matches!(change, Change::Activate(_)) {
         verify_handle(&operator.context, id).await?;
     }
-    // A turn is built where the disk may be waited for.
+    // Building the transaction may read from disk.
     let building = host.clone();
     let changed = blocking(move || building.change(id, change)).await?.await?;
     if change == Change::Restore && host.state(|state| !state.private.get(id, TAKEDOWN_REF).is_empty()) {
@@ -140,7 +140,7 @@ fn yes() -> bool {
     true
 }
 
-/// A handle that is given whole, or as its first label.
+/// Parses a full handle, or completes its first label.
 fn handle(host: &Host, text: &str) -> Outcome<Handle> {
     let text = text.trim().trim_start_matches('@').trim_end_matches('.').to_ascii_lowercase();
     let whole = if text.contains('.') { text } else { format!("{text}.{}", host.zone().host()) };
@@ -167,7 +167,7 @@ pub(super) async fn create(State(operator): State<Operator>, body: Body) -> Outc
     let context = &operator.context;
     let host = context.host.clone();
     let wanted = wanted.map(|text| handle(&host, &text)).transpose()?;
-    // The domain can name the DID only once it exists.
+    // A custom handle's domain can point to the DID only after the account exists.
     let custom = wanted.clone().filter(|handle| !host.zone().contains(handle.as_str()));
     let activate = activate && custom.is_none();
     let password = password.unwrap_or_else(|| draw_password(&host));
@@ -177,7 +177,7 @@ pub(super) async fn create(State(operator): State<Operator>, body: Body) -> Outc
     let id = blocking(move || making.create_account(new)).await?.await?;
     let row = row(&host, id)?;
     let did = row["did"].as_str().unwrap_or_default();
-    // An account that has yet to begin has no sessions.
+    // An account cannot have sessions before activation.
     let tokens = if activate { Some(context.open_session(did, Grant::Full, Authority::Server).await?.1) } else { None };
     let (access, refresh) = tokens.map(|tokens| (tokens.access, tokens.refresh)).unzip();
     tracing::info!(event = "account_created", did = row["did"].as_str(), activate, "PDS account created");

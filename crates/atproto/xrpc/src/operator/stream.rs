@@ -1,4 +1,4 @@
-//! The stream and what is kept, as its operator sees them; copies; relays.
+//! Management routes for the status, relay announcements and backups.
 
 use super::{Announcer, Asked, Failure, Operator, Outcome, accounts, answer, blocking, read};
 use crate::context::Context;
@@ -10,13 +10,13 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
-/// Accounts of which relays have yet to hear, or did not hear: so many are listed.
+/// The limit on unannounced or failed accounts listed in a response.
 const LISTED_MAX: usize = 100;
 
-/// Where an account can stand, in the protocol's words; `none` is one of which relays are not to hear yet.
+/// The AT Protocol account statuses, plus `none` for accounts not announced yet.
 const POSITIONS: [&str; 6] = ["active", "suspended", "takendown", "deactivated", "deleted", "none"];
 
-/// How everything stands.
+/// The status document.
 pub fn status(context: &Context, announcer: &dyn Announcer) -> Value {
     let host = &context.host;
     let status = host.status();
@@ -97,7 +97,7 @@ pub fn status(context: &Context, announcer: &dyn Announcer) -> Value {
     })
 }
 
-/// Somebody who follows the stream. Whoever reads what is kept has the `state` `replay`, whoever takes what comes `live`.
+/// Describes a subscriber. Its `state` is `replay` while it reads from disk, then `live`.
 fn subscriber(context: &Context, one: &Subscriber) -> Value {
     json!({
         "address": context.followers.address(one.id).map(|address| address.to_string()),
@@ -142,19 +142,19 @@ pub(super) async fn announce(State(operator): State<Operator>, body: Body) -> Ou
     Ok(answer(&json!({ "frames": told.frames, "failed": told.failed, "failed_listed": listed, "relays": relays })))
 }
 
-/// What came of telling relays of every active account once more.
+/// The result of announcing every active account again.
 #[derive(Default)]
 struct Told {
     frames: u64,
-    /// Accounts that are to be told of and were not.
+    /// The number of accounts that could not be announced.
     failed: u64,
-    /// The first of them, and why.
+    /// The first failures, with their reasons.
     failed_listed: Vec<(String, String)>,
 }
 
-/// Frames of an account that is told of once more: where it stands, and its newest commit.
+/// A resync sends `#account` and `#sync`.
 const FRAMES_EACH: u64 = 2;
-/// Accounts that are told of at once: what waits for the log stays far below what the host takes.
+/// Accounts resynced concurrently, far fewer than would fill the write queue.
 const TOLD_AT_ONCE: usize = 256;
 
 fn tell_again(host: &Host) -> Told {
@@ -166,7 +166,7 @@ fn tell_again(host: &Host) -> Told {
         for ((_, did), waiting) in some.iter().zip(waiting) {
             match waiting.wait() {
                 Ok(()) => told.frames += FRAMES_EACH,
-                // It was locked meanwhile, and is none to tell of.
+                // The account became inactive in the meantime and needs no resync.
                 Err(Refused::Turn(
                     Stands::Inactive(_) | Stands::Erased | Stands::Decommissioned | Stands::NotActivated,
                 )) => {}

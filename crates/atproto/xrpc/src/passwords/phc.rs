@@ -1,4 +1,4 @@
-//! A hash in the PHC string format: Argon2id, version 19, with parameters that are checked before they cost anything.
+//! Argon2id (version 19) hashes in the PHC string format. Cost parameters are checked before use.
 
 use argon2::{Algorithm, Argon2, Block, Params, Version};
 use phc::{Output, PasswordHash, Salt};
@@ -8,12 +8,12 @@ use subtle::ConstantTimeEq as _;
 const SALT_BYTES: usize = 16;
 const HASH_BYTES: usize = 32;
 
-/// Memory that a kept hash may ask for, in KiB: a damaged or forged one must not take all there is.
+/// The memory limit of a stored hash, so that a corrupt or forged one cannot exhaust memory.
 const MEMORY_KIB_MAX: u32 = 64 << 10;
 const PASSES_MAX: u32 = 16;
 const LANES_MAX: u32 = 4;
 
-/// What computing a hash takes.
+/// Argon2 cost parameters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cost {
     /// Memory, in KiB.
@@ -38,7 +38,7 @@ impl Cost {
     }
 }
 
-/// A hash and what it was made with.
+/// A hash with its salt and cost.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hash {
     cost: Cost,
@@ -46,12 +46,12 @@ pub struct Hash {
     hash: [u8; HASH_BYTES],
 }
 
-/// What a hash is computed in, to be used again: an allocator would keep it for each thread that ever computed one.
+/// A reusable Argon2 buffer. Without reuse, the allocator would keep one for every thread that ever hashed.
 #[derive(Default)]
 pub struct Memory(Vec<Block>);
 
 impl Hash {
-    /// That of a password.
+    /// Hashes a password.
     #[must_use]
     pub fn of(password: &[u8], salt: [u8; SALT_BYTES], cost: Cost, memory: &mut Memory) -> Self {
         let mut made = Self { cost, salt, hash: [0; HASH_BYTES] };
@@ -59,13 +59,13 @@ impl Hash {
         made
     }
 
-    /// One that no password has, to be compared with where there is none.
+    /// A dummy hash that matches no password.
     #[must_use]
     pub fn nobodys(cost: Cost) -> Self {
         Self { cost, salt: [0; SALT_BYTES], hash: [0; HASH_BYTES] }
     }
 
-    /// What computing it takes.
+    /// Its cost parameters.
     #[must_use]
     pub fn cost(&self) -> Cost {
         self.cost
@@ -79,13 +79,13 @@ impl Hash {
         Some(hash)
     }
 
-    /// Whether it is that of a password; the comparison takes the same time for all.
+    /// Checks a password, comparing in constant time.
     #[must_use]
     pub fn fits(&self, password: &[u8], memory: &mut Memory) -> bool {
         self.compute(password, memory).is_some_and(|hash| hash.ct_eq(&self.hash).into())
     }
 
-    /// Reads one, if it is one that this program would make, with a bounded cost.
+    /// Parses a hash in the exact form that Highwater writes, with a limited cost.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let parsed = PasswordHash::new(text).ok()?;

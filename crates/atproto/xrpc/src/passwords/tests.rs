@@ -1,4 +1,4 @@
-//! Hashes against another implementation's, and what a guess costs.
+//! Tests of password hashing and its concurrency limits.
 
 use super::*;
 use std::net::{IpAddr, Ipv4Addr};
@@ -70,7 +70,7 @@ async fn a_password_fits_its_own_hash_and_nothing_fits_none() {
     assert!(passwords.hash(BOT, &"x".repeat(513), [3; 16]).await.is_err());
 }
 
-/// Where an unknown name was answered faster than a wrong password, anybody could list the accounts.
+/// If unknown names failed faster than wrong passwords, anyone could enumerate accounts.
 #[test]
 fn where_there_is_no_account_the_same_work_is_done() {
     let kept = Hash::of(b"password", [1; 16], CHEAP, &mut Memory::default());
@@ -109,7 +109,7 @@ async fn logins_compute_two_at_once_and_what_would_wait_too_long_is_refused() {
     assert_eq!(MOST.load(Ordering::SeqCst), AT_ONCE);
 }
 
-/// One address held all places of those that wait, and nobody else could log in.
+/// Regression: one address could fill the queue and block all other logins.
 #[tokio::test]
 async fn logins_of_one_address_leave_places_for_others() {
     let passwords = Passwords::new(CHEAP);
@@ -117,7 +117,7 @@ async fn logins_of_one_address_leave_places_for_others() {
         let passwords = passwords.clone();
         async move { passwords.run(who, |_: &mut Memory| std::thread::sleep(Duration::from_millis(1))).await }
     };
-    // The flood asks first: tasks of one thread run in the order in which they were made.
+    // The flood goes first, because tasks on one thread run in spawn order.
     let flood: Vec<_> = (0..AT_ONCE + WAITING_MAX).map(|_| tokio::spawn(slow(BOT))).collect();
     tokio::task::yield_now().await;
     let other = Party::Address(Ipv4Addr::from(7).into());

@@ -1,4 +1,4 @@
-//! What writes are asked for, read as far as the limits reach and no further.
+//! Parses and validates the inputs of write methods. Parsing stops as soon as a limit is exceeded.
 
 use crate::error::{Error, Name, Result};
 use bytes::Bytes;
@@ -12,19 +12,19 @@ use serde::{Deserialize, Deserializer};
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// What the types of `applyWrites` begin with.
+/// The prefix of `$type` values in `applyWrites`.
 pub const APPLY_WRITES: &str = "com.atproto.repo.applyWrites#";
 
-/// Bytes of a name, a key or a type at the most: a DID may have so many, and nothing has more.
+/// The length limit of a name, key or type. A DID is the longest.
 const WORD_BYTES_MAX: usize = 2_048;
 
-/// What somebody asks for, checked as far as it can be without the repository.
+/// A write request, validated as far as possible without the repository.
 pub struct Asked {
-    /// Whose repository it is, in his words.
+    /// The repository's DID or handle, as the client gave it.
     pub repo: String,
     /// The writes.
     pub writes: Vec<RecordWrite>,
-    /// The commit that must be the newest.
+    /// The expected latest commit.
     pub swap_commit: Option<Cid>,
     /// Collections whose records passed lexicon validation.
     pub validated: BTreeSet<String>,
@@ -43,7 +43,8 @@ impl<'de> Deserialize<'de> for Word {
     }
 }
 
-/// A record as it came, in its encoding: as values it may take fifty times as much, so no two stand in memory together.
+/// A record, encoded to CBOR while it is parsed. Decoded values can be fifty times larger, so only one is in memory at
+/// a time.
 struct Record(std::result::Result<Bytes, TooLarge>);
 
 impl<'de> Deserialize<'de> for Record {
@@ -54,15 +55,15 @@ impl<'de> Deserialize<'de> for Record {
 }
 
 impl Record {
-    /// The record's one encoding. The data model's rules hold whatever `validate` says; a record without a `$type` gets that of
-    /// its collection.
+    /// Validates the record and returns its canonical encoding. Data model rules apply regardless of `validate`. A
+    /// missing `$type` defaults to the collection.
     fn encoded(self, collection: &str, rkey: Option<&Word>, validator: &mut Validator<'_>) -> Result<Bytes> {
         let too_large = |TooLarge| {
             let message = format!("a record of {collection} has more than {RECORD_BYTES_MAX} bytes");
             Error::new(Name::RecordTooLarge, message)
         };
         let encoded = self.0.map_err(too_large)?;
-        // What is stored must be readable: it is read here.
+        // Decode it, to make sure that what is stored can be read.
         let value = data::decode(encoded.clone()).map_err(|error| Error::invalid(error.to_string()))?;
         let Value::Map(mut map) = value else { return Err(Error::invalid("a record must be an object")) };
         let untyped = map.get("$type").is_none();
@@ -76,7 +77,7 @@ impl Record {
     }
 }
 
-/// A member that may be absent, null or a value, which all mean something else.
+/// Deserializes a field for which absent, null and a value all differ.
 fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     input: D,
 ) -> std::result::Result<Option<Option<T>>, D::Error> {
@@ -95,7 +96,7 @@ pub struct CreateRecord {
 }
 
 impl CreateRecord {
-    /// What it asks for.
+    /// Validates the input.
     /// # Errors
     /// `InvalidRequest`, `RecordTooLarge`.
     pub fn asked(self, lexicons: &Catalog) -> Result<Asked> {
@@ -125,7 +126,7 @@ pub struct PutRecord {
 }
 
 impl PutRecord {
-    /// What it asks for.
+    /// Validates the input.
     /// # Errors
     /// `InvalidRequest`, `RecordTooLarge`.
     pub fn asked(self, lexicons: &Catalog) -> Result<Asked> {
@@ -153,7 +154,7 @@ pub struct DeleteRecord {
 }
 
 impl DeleteRecord {
-    /// What it asks for.
+    /// Validates the input.
     /// # Errors
     /// `InvalidRequest`.
     pub fn asked(self, lexicons: &Catalog) -> Result<Asked> {
@@ -180,7 +181,7 @@ pub struct ApplyWrites {
 }
 
 impl ApplyWrites {
-    /// What it asks for.
+    /// Validates the input.
     /// # Errors
     /// `InvalidRequest`, `RecordTooLarge`.
     pub fn asked(self, lexicons: &Catalog) -> Result<Asked> {
@@ -193,7 +194,7 @@ impl ApplyWrites {
     }
 }
 
-/// As many writes as a commit may have; what comes behind them is counted alone.
+/// Up to a commit's limit of writes. Any more are only counted.
 struct Writes {
     kept: Vec<OneWrite>,
     count: usize,
@@ -301,7 +302,7 @@ impl<'a> Validator<'a> {
     }
 }
 
-/// Reads bytes as the input of each method; whether one of them took it.
+/// Fuzzes the input of every write method. Returns whether any accepted the bytes.
 pub fn write_anything(data: &[u8]) -> bool {
     let lexicons = crate::lexicons::built_in();
     let create = serde_json::from_slice(data).is_ok_and(|input: CreateRecord| taken(input.asked(&lexicons)));
@@ -311,7 +312,7 @@ pub fn write_anything(data: &[u8]) -> bool {
     create || put || delete || apply
 }
 
-/// Whether writes are taken; a record that is taken reads back as it was.
+/// Returns whether the request was accepted, and asserts that its records round-trip.
 fn taken(asked: Result<Asked>) -> bool {
     let Ok(asked) = asked else { return false };
     for write in &asked.writes {

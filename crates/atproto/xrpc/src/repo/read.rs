@@ -1,4 +1,4 @@
-//! Reads of records.
+//! Record reads: `getRecord`, `listRecords` and `describeRepo`.
 
 use crate::answer;
 use crate::call::{self, Call};
@@ -15,18 +15,18 @@ use highwater_repo::syntax::{Did, is_nsid, is_record_key};
 use serde::Serialize;
 use serde_json::json;
 
-/// Records of a page at the most, and if nothing is said.
+/// The maximum and default page sizes.
 const LIMIT_MAX: u64 = 100;
 const LIMIT: u64 = 50;
 
-/// Bytes of the records of a page: a page of small ones, and whoever stores large ones does not fill the memory with a hundred.
+/// The byte limit of a page, so that a hundred large records do not fill memory.
 const PAGE_BYTES_MAX: usize = 2 << 20;
-/// Collections that a description names. The lexicon has no pages for them, and nobody uses a hundred.
+/// The limit on collections in `describeRepo`. The lexicon has no paging, and real accounts use fewer than a hundred.
 const COLLECTIONS_MAX: usize = 1_000;
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
-/// An account that is served, by its DID or its handle.
+/// Finds a served account by DID or handle.
 fn account(call: &Call) -> Result<(Host, Account)> {
     let repo = call.query.required("repo")?;
     let row = call.context.host.state(|state| state.named(repo).cloned());
@@ -44,7 +44,7 @@ fn collection(call: &Call) -> Result<&str> {
     }
 }
 
-/// A record as it is told, made of its encoding as it is written out.
+/// A record in a response. It is converted from CBOR to JSON during serialization.
 #[derive(Serialize)]
 struct Told {
     uri: String,
@@ -63,7 +63,7 @@ struct Page {
     records: Vec<Told>,
 }
 
-/// What is written out where it was read: that takes time, of which the others' requests need theirs.
+/// Serializes a response. Call this on the blocking thread, so that it does not delay other requests.
 fn written<T: Serialize>(what: &T) -> Result<Vec<u8>> {
     serde_json::to_vec(what).map_err(|error| answer::internal(&error))
 }
@@ -108,7 +108,7 @@ pub async fn list_records(call: Call) -> Result {
     };
     let read = call::reading(&call.context, move || {
         let page = host.list(account.id, &list)?;
-        // A page that is full may be the last one; the next one is empty then.
+        // A full page may be the last one, in which case the next is empty.
         let cursor = page.records.last().filter(|_| page.full).map(|last| last.rkey.clone());
         let path = |rkey: &str| format!("{}/{rkey}", list.collection);
         let records = page.records.into_iter().map(|one| told(&account.did, &path(&one.rkey), &one.cid, one.record));

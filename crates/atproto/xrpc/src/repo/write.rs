@@ -1,4 +1,4 @@
-//! Writes of records.
+//! Record writes: `createRecord`, `putRecord`, `deleteRecord` and `applyWrites`.
 
 use super::input::{APPLY_WRITES, ApplyWrites, Asked, CreateRecord, DeleteRecord, PutRecord};
 use crate::answer;
@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value as Json, json};
 use std::collections::BTreeSet;
 
-/// What the results of a commit are rendered with.
+/// What is needed to render a commit's results.
 struct Repo {
     did: Did,
     validated: BTreeSet<String>,
@@ -80,7 +80,7 @@ pub async fn apply_writes(mut call: Call) -> Result {
     rated(&answer, rate)
 }
 
-/// Makes the writes of an account's owner one commit.
+/// Commits a write request.
 async fn commit(context: &Context, access: &Access, asked: Read<Asked>) -> Result<(Repo, Written, Option<Rate>)> {
     let Read { what: Asked { repo, writes, swap_commit, validated }, room } = asked;
     let named = context.host.state(|state| {
@@ -97,13 +97,13 @@ async fn commit(context: &Context, access: &Access, asked: Read<Asked>) -> Resul
     let rate = context.limits.write(access.account, points, context.clock.wall())?;
     let batch = WriteBatch { writes, swap_commit };
     let (host, asker) = (context.host.clone(), access.asker());
-    // It signs, and may read nodes of the tree from the disk. The body's room goes with what was made of it, until that is written.
+    // Signing and tree reads block. The body's memory reservation is held until the write is durable.
     let (writing, _room) = call::blocking(move || (host.write(asker, batch), room)).await?;
     let written = writing.await?;
     Ok((Repo { did, validated }, written, rate))
 }
 
-/// An answer that tells how many points the account has left, rather than how many requests its address.
+/// A response whose rate-limit headers report the account's write points instead of the address's requests.
 fn rated(answer: &Json, rate: Option<Rate>) -> Result {
     let mut response = answer::json(answer)?;
     response.headers_mut().extend(rate.iter().flat_map(Rate::headers));

@@ -1,4 +1,4 @@
-//! What an account does with itself, and how the operator makes one.
+//! Account creation, activation, deactivation and status.
 
 use super::session::told_with;
 use crate::answer;
@@ -26,7 +26,8 @@ pub async fn deactivate_account(call: Call) -> Result {
     stand(call, Change::Deactivate).await
 }
 
-/// What relays hear of one host is limited by the hour, so that one account that changes again and again would silence the others.
+/// Changes the account's status. This costs points, because relays limit events per host and one account could
+/// otherwise starve the rest.
 async fn stand(call: Call, change: Change) -> Result {
     let access = call.owner()?;
     call.context.limits.write(access.account, [Points::Stand], call.context.clock.wall())?;
@@ -34,7 +35,7 @@ async fn stand(call: Call, change: Change) -> Result {
     Ok(super::nothing())
 }
 
-/// `com.atproto.server.checkAccountStatus`, which other servers' tools for moving accounts look at.
+/// `com.atproto.server.checkAccountStatus`, which account migration tools use.
 pub async fn check_account_status(call: Call) -> Result {
     let row = call.row(&call.access()?)?;
     let counting = (call.context.host.for_owner(), row.id);
@@ -73,7 +74,7 @@ struct New {
     did: Option<String>,
 }
 
-/// A handle that an account of this server may have.
+/// Parses a handle that is allowed on this server.
 fn handle(call: &Call, text: &str) -> Result<Handle> {
     let text = text.to_ascii_lowercase();
     if text.parse::<Handle>().is_err() {
@@ -87,7 +88,7 @@ fn handle(call: &Call, text: &str) -> Result<Handle> {
     zone.handle(&text).map_err(|error| Error::new(Name::UnsupportedDomain, format!("{error}; {hint}")))
 }
 
-/// `com.atproto.server.createAccount`: the operator's, with the administrator's password.
+/// `com.atproto.server.createAccount`. Requires the admin password.
 pub async fn create_account(mut call: Call) -> Result {
     let basic =
         call.head.headers.get(header::AUTHORIZATION).is_some_and(|value| value.as_bytes().starts_with(b"Basic "));

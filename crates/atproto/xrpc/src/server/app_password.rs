@@ -1,4 +1,4 @@
-//! Passwords for programs.
+//! App password methods.
 
 use crate::answer;
 use crate::call::Call;
@@ -15,7 +15,7 @@ struct New {
     privileged: bool,
 }
 
-/// `com.atproto.server.createAppPassword`: the answer is the only place where the password ever stands.
+/// `com.atproto.server.createAppPassword`. The password appears only in this response.
 pub async fn create_app_password(mut call: Call) -> Result {
     let access = call.owner()?;
     let New { name, privileged } = call.json().await?;
@@ -39,7 +39,7 @@ pub async fn create_app_password(mut call: Call) -> Result {
     let kept = keep_app_password(&password, call.context.draw_16(), privileged, call.context.host.now());
     let change = Change::AppPasswordCreated(name.clone(), kept.clone());
     call.context.keep(access.asker(), [change]).await?;
-    // Somebody else may have taken the name meanwhile.
+    // A concurrent request may have taken the name.
     if call.row(&access)?.credentials.app_passwords.get(&name) != Some(&kept) {
         return Err(taken());
     }
@@ -61,7 +61,7 @@ struct Named {
     name: String,
 }
 
-/// `com.atproto.server.revokeAppPassword`: sessions that were opened with it end. One that is not there is no error.
+/// `com.atproto.server.revokeAppPassword`. Also ends its sessions. An unknown name is not an error.
 pub async fn revoke_app_password(mut call: Call) -> Result {
     let access = call.owner()?;
     let Named { name } = call.json().await?;

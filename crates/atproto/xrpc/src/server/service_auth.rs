@@ -1,4 +1,4 @@
-//! Tokens that an account shows to other services, and those that it shows here.
+//! Issues service auth tokens, and accepts them for this server's own methods.
 
 use crate::answer;
 use crate::auth::{Access, Scope};
@@ -14,17 +14,17 @@ use highwater_repo::key::{PublicKey, SigningKey};
 use highwater_repo::syntax::{is_did, is_nsid};
 use serde_json::json;
 
-/// Methods by which accounts are managed: no token is minted for them, since whoever gets one would manage the account.
+/// Account management methods. No service token is issued for them, because its holder could take over the account.
 const PROTECTED: [&str; 3] = ["com.atproto.admin.", "com.atproto.server.", "com.atproto.identity."];
-/// The one of them that another server is shown when an account moves there.
+/// The one exception, which another server needs when an account migrates there.
 const MOVING: &str = "com.atproto.server.createAccount";
-/// Methods that only the account's own password and privileged app passwords call.
+/// Methods that need the account password or a privileged app password.
 const PRIVILEGED: &str = "chat.bsky.";
 
-/// Whether a session may have a token for a method.
+/// Checks that a session may get a service token for a method.
 pub(crate) fn may_call(scope: Scope, method: Option<&str>) -> Result<()> {
     let Some(method) = method else {
-        // A token for any method is one for those that the session may not call.
+        // A token for any method would include those that the session may not call.
         return match scope {
             Scope::Full => Ok(()),
             _ => Err(Error::invalid("an app password session must specify a method with `lxm`")),
@@ -44,7 +44,7 @@ pub(crate) fn may_call(scope: Scope, method: Option<&str>) -> Result<()> {
     Ok(())
 }
 
-/// The audience is a DID, with the fragment of one of its services or without.
+/// Whether `text` is a DID, optionally with a service fragment.
 pub(crate) fn is_audience(text: &str) -> bool {
     let (did, fragment) = text.split_once('#').map_or((text, None), |(did, fragment)| (did, Some(fragment)));
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
@@ -107,8 +107,7 @@ impl From<ServiceError> for Error {
 }
 
 impl Call {
-    /// Whose request it is: by a session, or by a token of service auth that an account of this server signed for this method, as
-    /// services that work for an account show it.
+    /// Authenticates by session, or by a service token that a local account signed for this method.
     /// # Errors
     /// As [`Call::access`].
     pub(crate) fn access_or_service(&self, method: &str) -> Result<Access> {

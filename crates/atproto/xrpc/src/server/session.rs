@@ -1,4 +1,4 @@
-//! Sessions: opened, refreshed, looked at, ended.
+//! Session methods: create, refresh, get and delete.
 
 use crate::answer;
 use crate::call::Call;
@@ -13,7 +13,7 @@ use serde::Deserialize;
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
 
-/// What a session's answers have in common: the account's names and where it stands.
+/// The fields common to session responses: the account's names and status.
 fn told(call: &Call, account: &Account) -> Json {
     let mut told = json!({
         "did": account.did.as_str(),
@@ -40,7 +40,7 @@ struct Login {
     password: String,
 }
 
-/// What is compared at a login.
+/// The stored credentials that a login is checked against.
 #[derive(Default)]
 struct Kept {
     id: Option<AccountId>,
@@ -61,8 +61,8 @@ fn kept(call: &Call, identifier: &str) -> Kept {
 
 /// `com.atproto.server.createSession`
 ///
-/// Unknown names and wrong passwords get the same answer after the same work. That an account is locked is told only to whoever
-/// knows its password.
+/// Unknown names and wrong passwords get the same response after the same work. A lock is revealed only after the
+/// password is verified.
 pub async fn create_session(mut call: Call) -> Result {
     let login: Login = call.json().await?;
     let kept = kept(&call, &login.identifier);
@@ -89,7 +89,7 @@ pub async fn create_session(mut call: Call) -> Result {
 
 /// `com.atproto.server.refreshSession`
 ///
-/// A token that was used gives the same next one for two hours, so that a lost answer logs nobody out.
+/// A used token returns the same successor for two hours, so that a lost response does not log the client out.
 pub async fn refresh_session(call: Call) -> Result {
     let (auth, host) = (call.auth()?, &call.context.host);
     let claims = auth.refresh_claims(&call.context, &call.head)?;
@@ -106,7 +106,7 @@ pub async fn refresh_session(call: Call) -> Result {
             let change = Change::SessionRotated { id, from, at: now };
             let authority = Authority::Session(id);
             call.context.keep(Asker { account: account.id, authority }, [change]).await?;
-            // Somebody else may have rotated first, or ended the session since.
+            // A concurrent request may have rotated or ended the session.
             account = row()?;
             let session = account.credentials.sessions.get(&id).ok_or_else(over)?;
             session.after(from).ok_or_else(over)?
@@ -122,7 +122,7 @@ pub async fn get_session(call: Call) -> Result {
     answer::json(&told(&call, &call.row(&access)?))
 }
 
-/// `com.atproto.server.deleteSession`, with the refresh token. What ended already has ended.
+/// `com.atproto.server.deleteSession`. Takes the refresh token, and is idempotent.
 pub async fn delete_session(call: Call) -> Result {
     let claims = call.auth()?.refresh_claims(&call.context, &call.head)?;
     let host = &call.context.host;

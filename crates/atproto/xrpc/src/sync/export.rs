@@ -1,4 +1,4 @@
-//! Archives: of a repository, of a record's proof, of single blocks.
+//! CAR responses: whole repositories, record proofs and individual blocks.
 
 use super::status::account;
 use crate::answer;
@@ -17,11 +17,11 @@ use highwater_repo::syntax::{is_nsid, is_record_key};
 use highwater_repo::{Cid, Tid, car};
 use std::collections::BTreeSet;
 
-/// Blocks of one request at the most: as many as a URL of a usual length names.
+/// The limit on blocks per request, about as many as fit in a typical URL.
 const BLOCKS_MAX: usize = 1_000;
 
-/// Bytes of the blocks of one request at the most: those of two commits. They stand in memory until they are taken; whoever wants
-/// more exports the repository.
+/// The size limit of a `getBlocks` response, which is held in memory. It fits two commits. Larger reads should use an
+/// export.
 const BLOCKS_BYTES_MAX: u64 = 4 << 20;
 
 /// `com.atproto.sync.getRepo`
@@ -41,7 +41,7 @@ async fn export(call: Call, since: Option<Tid>) -> Result {
     let begun = call.context.exports.take(Party::Address(network(call.peer)), 1)?;
     let wanted = Wanted { since, whose: network(call.peer) };
     let export = call::blocking(move || {
-        // It goes with the thread: whoever hangs up does not make room for another wait.
+        // The thread holds the permit, so a client that disconnects does not release it early.
         let _begun = begun;
         host.export_wanted(id, wanted)
     });
@@ -100,7 +100,7 @@ pub async fn get_blocks(call: Call) -> Result {
             return Err(Error::invalid(message));
         }
         let blocks = host.blocks(id, &cids)?;
-        // The lexicon leaves the root open; readers of archives want one.
+        // The lexicon does not specify a root, but CAR readers need one.
         Ok(car::archive(&head.commit, blocks.iter().map(|(cid, block)| (cid, block))))
     });
     let read = read.await?;

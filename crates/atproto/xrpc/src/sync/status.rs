@@ -1,4 +1,4 @@
-//! Where accounts stand, exactly as the stream tells it.
+//! Repository status and listing, consistent with the firehose.
 
 use crate::answer;
 use crate::call::Call;
@@ -7,11 +7,11 @@ use highwater_pds::{Account, AccountId, Position};
 use serde_json::{Value as Json, json};
 use std::ops::Bound;
 
-/// Accounts of a page at the most, and if nothing is said.
+/// The maximum and default page sizes.
 const LIMIT_MAX: u64 = 1_000;
 const LIMIT: u64 = 500;
 
-/// An account by its DID, in whatever position.
+/// Finds an account by DID, in any status.
 pub(super) fn account(call: &Call) -> Result<Account> {
     let did = call.query.required("did")?;
     if !highwater_repo::syntax::is_did(did) {
@@ -40,7 +40,7 @@ pub async fn get_head(call: Call) -> Result {
     answer::json(&json!({ "root": head.commit.to_string() }))
 }
 
-/// Adds `active` and, if it is not, `status`.
+/// Adds `active`, and `status` for an inactive account.
 fn stand(mut told: Json, position: Position) -> Json {
     told["active"] = (position == Position::Active).into();
     if let Position::Inactive(status) = position {
@@ -63,7 +63,7 @@ pub async fn get_repo_status(call: Call) -> Result {
 
 /// `com.atproto.sync.listRepos`
 ///
-/// Accounts come in the order in which they were made, so that a new one never changes a page that was read.
+/// Accounts are listed in creation order, so a new account never changes an earlier page.
 pub async fn list_repos(call: Call) -> Result {
     let limit = call.query.integer("limit", 1..=LIMIT_MAX, LIMIT)? as usize;
     let behind = match call.query.optional("cursor")? {

@@ -1,11 +1,11 @@
-//! What the operator does, over sockets.
+//! The admin methods.
 
 use crate::home::{ADMIN, CHEAP, Home, PASSWORD, basic, refused};
 use highwater_pds::Account;
 use highwater_pds::lifecycle::Change;
 use serde_json::json;
 
-/// Any method of the administrator.
+/// An arbitrary admin method.
 const STATUS: &str = "com.atproto.admin.getAccountInfos?dids=did:web:none.pds.test";
 
 const METHODS: [(&str, bool); 6] = [
@@ -54,7 +54,7 @@ fn wrong_passwords_of_the_administrator_are_counted_by_address_and_right_ones_ar
     assert_eq!(home.admin(STATUS, None).status, 200);
 }
 
-/// An address had asked so often that the operator, who sat behind it as well, could not lock the account that asked.
+/// Regression: an operator who shared an address with a flooding client could not lock its account.
 #[test]
 fn an_operator_acts_while_an_address_floods() {
     let home = Home::with(|options| (options.rates.enabled, options.rates.requests_per_5_min) = (true, 5), CHEAP);
@@ -98,7 +98,7 @@ fn nobody_signs_up_and_the_operator_makes_accounts_that_are_logged_in() {
     ] {
         assert_eq!(home.admin(method, Some(input.clone())).refused(), refused(400, name), "{input}");
     }
-    // A name is never given twice, not even after an erasure.
+    // Names are never reused, even after an erasure.
     home.change(&account, Change::Erase);
     let again = json!({ "handle": "new-bot.pds.test", "password": PASSWORD });
     assert_eq!(home.admin(method, Some(again)).refused(), refused(400, "HandleNotAvailable"));

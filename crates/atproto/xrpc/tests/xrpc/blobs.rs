@@ -1,4 +1,4 @@
-//! Blobs over sockets.
+//! Blob upload, download and listing.
 
 use crate::home::{CHEAP, Home, PASSWORD, refused};
 use crate::server::COLLECTION;
@@ -28,7 +28,7 @@ impl Artist {
         wire::ask(self.home.server.address, "POST", "/xrpc/com.atproto.repo.uploadBlob", &headers, Some(bytes))
     }
 
-    /// Uploads, and gives the reference for a record.
+    /// Uploads a blob and returns its reference.
     fn upload(&self, kind: &str, bytes: &[u8]) -> Value {
         self.send(kind, bytes).ok()["blob"].clone()
     }
@@ -153,7 +153,7 @@ fn an_upload_is_bounded_and_a_refused_one_leaves_nothing() {
     assert_eq!(artist.send("text/plain", &vec![7; 300_001]).refused(), refused(413, "BlobTooLarge"));
     assert_eq!(artist.send("text/plain", b"").refused(), refused(400, "InvalidRequest"));
     let authorization = format!("Bearer {}", artist.token);
-    // Without a length, the bound is met on the way.
+    // Without a declared length, the limit is enforced while streaming.
     let mut body = b"61a80\r\n".to_vec();
     body.extend(vec![7; 400_000]);
     body.extend(b"\r\n0\r\n\r\n");
@@ -221,7 +221,8 @@ fn an_upload_that_is_under_way_when_its_account_is_locked_is_refused_at_its_end(
     assert_eq!(std::fs::read_dir(&folder).expect("a folder").count(), 0, "nothing is left of it");
 }
 
-/// An upload of ten bytes of which none came yet: the server asks for them once it has a place for it. What it says else, in full.
+/// Starts a ten-byte upload and waits for `100 Continue`, which the server sends once it has a permit. Any other
+/// response is returned as the error.
 fn begun(artist: &Artist) -> Result<std::net::TcpStream, String> {
     use std::io::{Read, Write};
     let mut stream = wire::connect(artist.home.server.address);
@@ -241,7 +242,7 @@ fn begun(artist: &Artist) -> Result<std::net::TcpStream, String> {
     Err(answer)
 }
 
-/// One account began all uploads that the server takes at once and sent nothing; nobody else could upload.
+/// Regression: one account could hold every upload permit without sending data.
 #[test]
 fn an_account_that_begins_many_uploads_leaves_places_for_others() {
     let artist = Artist::new(Home::with(|options| options.uploads_max = 8, CHEAP));
@@ -260,7 +261,7 @@ fn an_account_that_begins_many_uploads_leaves_places_for_others() {
     assert_eq!(other.send("image/png", PNG).status, 200, "another account");
 }
 
-/// A client that sent a byte now and then held a place for as long as the largest blob may take.
+/// Regression: a client that sent an occasional byte held its permit for the largest blob's timeout.
 #[test]
 fn an_upload_that_crawls_is_given_up_and_gives_its_place_back() {
     use std::io::{Read, Write};
@@ -271,7 +272,7 @@ fn an_upload_that_crawls_is_given_up_and_gives_its_place_back() {
     let mut slow = begun(&artist).expect("begun");
     slow.set_read_timeout(Some(std::time::Duration::from_millis(50))).expect("a timeout");
     let mut answer = Vec::new();
-    // Never idle for long, and never done: bytes come for ten seconds.
+    // Send slowly for ten seconds, without ever reaching the idle timeout.
     for _ in 0..9 {
         let mut buffer = [0; 1_024];
         match slow.read(&mut buffer) {
@@ -312,7 +313,7 @@ fn damaged_bytes_of_a_blob_are_never_answered_whole() {
     );
 }
 
-/// A copy that was restored had no files of blobs: the owner hears which are missing, and an upload brings each back.
+/// After a restore without blob files, the owner can list the missing blobs and upload them again.
 #[test]
 fn blobs_whose_files_were_lost_are_listed_until_they_are_uploaded_again() {
     let artist = Artist::new(Home::new());

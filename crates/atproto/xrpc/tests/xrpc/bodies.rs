@@ -1,4 +1,4 @@
-//! What one request or one answer may take of what all share.
+//! Memory and CPU limits for single requests and responses.
 
 use crate::home::Home;
 use crate::server::{COLLECTION, Server};
@@ -14,8 +14,8 @@ fn send(server: &Server, account: &Account, method: &str, body: &str) -> Answer 
     wire::ask(server.address, "POST", &format!("/xrpc/com.atproto.repo.{method}"), &headers, Some(body.as_bytes()))
 }
 
-/// Thirteen megabytes of nested lists became more than a gigabyte of values, and only then was the record's size looked at. What
-/// comes behind the megabyte is not even looked at now: that it is no data goes unnoticed.
+/// Regression: 13 MB of nested lists was parsed into over 1 GB of values before the size check. Parsing now stops at
+/// the limit, so invalid data after it is not noticed.
 #[test]
 fn a_record_is_refused_at_its_millionth_byte_and_not_when_all_of_it_is_in_memory() {
     let server = Server::start();
@@ -41,7 +41,7 @@ fn a_record_is_refused_at_its_millionth_byte_and_not_when_all_of_it_is_in_memory
     assert_eq!(server.row(account.id).head, head, "nothing was written");
 }
 
-/// A megabyte of keys in descending order took a processor most of a minute, and two such requests all of a small server.
+/// Regression: 1 MB of keys in descending order took almost a minute of CPU.
 #[test]
 fn an_object_with_keys_in_the_worst_order_is_taken_like_any_other() {
     let server = Server::start();
@@ -72,7 +72,7 @@ fn a_login_may_have_a_few_kilobytes_and_is_refused_beyond_them_unread() {
         stream.read_exact(&mut answer).expect("an answer");
         assert_eq!(&answer, b"HTTP/1.1 413", "{headers}");
     }
-    // A name and a password as long as they may be, in the longest form that JSON has.
+    // The longest name and password, in their longest JSON encoding.
     let long = |bytes: usize| "\\u0041".repeat(bytes);
     let input = format!(r#"{{"identifier":"{}","password":"{}"}}"#, long(2_048), long(512));
     let json = [("content-type", "application/json")];
@@ -82,7 +82,7 @@ fn a_login_may_have_a_few_kilobytes_and_is_refused_beyond_them_unread() {
     home.login(account.did.as_str(), crate::home::PASSWORD);
 }
 
-/// What a client sent came back in the refusal, several times as long.
+/// Regression: errors echoed the client's input at several times its size.
 #[test]
 fn refusals_do_not_repeat_what_they_refuse() {
     let server = Server::start();
@@ -112,7 +112,7 @@ fn large(server: &Server, account: &Account, count: usize) -> Vec<String> {
         .collect()
 }
 
-/// A hundred records of a megabyte were read, decoded and written out for a single request that shows nothing.
+/// Regression: one anonymous request could make the server decode a hundred 1 MB records.
 #[test]
 fn a_page_of_large_records_ends_early_and_says_where_to_go_on() {
     let server = Server::start();
@@ -141,7 +141,7 @@ fn a_page_of_large_records_ends_early_and_says_where_to_go_on() {
     assert!((2..=5).contains(&pages), "{pages}");
 }
 
-/// A thousand blocks of a megabyte were gathered, and copied once more, for a single request that shows nothing.
+/// Regression: one anonymous request could make the server collect and copy a thousand 1 MB blocks.
 #[test]
 fn blocks_that_are_more_than_an_answer_may_have_are_refused_with_their_size() {
     let server = Server::start();
@@ -162,7 +162,7 @@ fn blocks_that_are_more_than_an_answer_may_have_are_refused_with_their_size() {
     }
 }
 
-/// One record in each of many collections made the description as large as the repository, and the work for it larger.
+/// Regression: with one record per collection, the description was as large as the repository.
 #[test]
 fn a_description_names_a_thousand_collections_at_the_most() {
     let server = Server::start();

@@ -1,4 +1,4 @@
-//! Stored bytes that are damaged: whose failing that is, in the words of each surface.
+//! Corrupt data is reported as a server error by both APIs.
 
 use crate::home::refused;
 use crate::server::{COLLECTION, Server};
@@ -13,12 +13,12 @@ use std::path::Path;
 use std::sync::Arc;
 use tempfile::TempDir;
 
-/// Changes one bit behind these bytes, wherever data files of a store hold them. How often.
+/// Flips a bit after each occurrence of `pattern` in the store's data files, and returns the count.
 fn damage(store: &Path, pattern: &[u8]) -> usize {
     let mut found = 0;
     for entry in fs::read_dir(store).expect("a folder") {
         let entry = entry.expect("an entry");
-        // The index is another matter: a start falls back to the one before it, and to the log.
+        // Skip the index, because startup would recover from the previous one and the WAL.
         if !entry.file_name().to_string_lossy().starts_with("data-") {
             continue;
         }
@@ -32,7 +32,7 @@ fn damage(store: &Path, pattern: &[u8]) -> usize {
     found
 }
 
-/// Stops a server, damages what its store holds behind some bytes, and starts it again.
+/// Stops the server, corrupts its store after `pattern`, and starts it again.
 fn damaged(server: Server, pattern: &[u8]) -> Server {
     let directory: TempDir = server.stop();
     assert!(damage(&directory.path().join("pds/store"), pattern) > 0, "they are stored");
@@ -44,7 +44,7 @@ fn record(server: &Server, account: &Account, rkey: &str) -> Answer {
     server.query("com.atproto.repo.getRecord", &query)
 }
 
-/// A client whose record could not be read was told that its request was wrong, and never asked again.
+/// Regression: an unreadable record was reported as a client error, so clients never retried.
 #[test]
 fn damaged_blocks_are_the_servers_failing_and_other_accounts_are_served() {
     let server = Server::start();
@@ -84,7 +84,7 @@ fn a_write_to_a_damaged_tree_is_refused_as_the_servers_failing_and_changes_nothi
         assert_eq!(answer.refused(), refused(500, "InternalServerError"));
     }
     assert_eq!(server.row(account.id).head, head);
-    // A lock needs no block of it.
+    // A lock reads no blocks, so it still works.
     server.change(&account, highwater_pds::lifecycle::Change::Lock);
 }
 
@@ -100,7 +100,7 @@ impl Announcer for NoRelays {
     }
 }
 
-/// Asks the operator's routes of a server.
+/// Calls the management API's announce route.
 fn announce(server: &Server) -> Answer {
     let listener = server.runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).expect("a port");
     let address: SocketAddr = listener.local_addr().expect("an address");
@@ -110,7 +110,7 @@ fn announce(server: &Server) -> Answer {
     wire::ask(address, "POST", "/v1/pds/announce", &headers, Some(br#"{ "resync": true }"#))
 }
 
-/// Relays were not told of an account, and its operator read that frames were sent.
+/// Regression: a failed resync was reported to the operator as a success.
 #[test]
 fn an_account_of_which_relays_cannot_be_told_once_more_is_named() {
     let server = Server::start();

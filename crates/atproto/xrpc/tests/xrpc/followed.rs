@@ -1,4 +1,4 @@
-//! A consumer that follows the specification, over real sockets: through lives of a server, and through the restore of one.
+//! A verifying firehose consumer over real sockets, across restarts and restores.
 
 use crate::server::{COLLECTION, Server};
 use crate::stream::{Subscriber, newest, subscribe};
@@ -18,7 +18,7 @@ use std::fs;
 use std::path::Path;
 use tempfile::TempDir;
 
-/// What a consumer asks a server: documents and repositories, over HTTP.
+/// Fetches DID documents and repositories for the consumer over HTTP.
 struct Asked<'a> {
     server: &'a Server,
     exports: usize,
@@ -63,7 +63,7 @@ impl Consumer {
         found
     }
 
-    /// Reads to the newest event that there is; what was found, none of which a server must not do.
+    /// Reads up to the latest event, asserts that there is no violation, and returns the outputs.
     fn read(&mut self, server: &Server) -> Vec<Output> {
         let (mut all, newest) = (Vec::new(), newest(server));
         while self.follower.cursor().unwrap_or_default() < newest {
@@ -78,7 +78,7 @@ impl Consumer {
         all
     }
 
-    /// What is held is what the server lists, at its newest revisions.
+    /// Asserts that the consumer's records and revisions match the server's.
     fn agrees(&self, server: &Server, accounts: &[Account]) {
         for account in accounts {
             let row = server.row(account.id);
@@ -125,9 +125,8 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// The server runs and is stopped, its directory is copied, it runs on, and that run is lost. The copy is put back and marked. A
-/// consumer that followed the lost run comes back with its cursor: it is told of the gap and never that it is ahead, ends with
-/// the restored records at newer revisions, and the next write follows them.
+/// A consumer follows a run that is later lost, and reconnects after the restore. It must get `OutdatedCursor` and not
+/// `FutureCursor`, converge on the restored records at newer revisions, and accept the next write.
 #[test]
 fn a_consumer_of_a_lost_run_ends_with_the_restored_records() {
     let server = Server::start();
@@ -194,8 +193,7 @@ fn a_consumer_of_a_lost_run_ends_with_the_restored_records() {
     consumer.agrees(&server, &accounts);
 }
 
-/// atproto#2400: under concurrent commits a cursor skipped an event. Many write at once, and somebody who connects anew at whatever
-/// place gets every event once.
+/// atproto#2400: a cursor skipped an event under concurrent commits.
 #[test]
 fn a_reader_that_comes_back_at_any_cursor_sees_every_event_once() {
     let server = Server::start();
@@ -207,7 +205,7 @@ fn a_reader_that_comes_back_at_any_cursor_sees_every_event_once() {
             scope.spawn(move || (0..12).for_each(|key| drop(server.post(account, &format!("key{key}"), "x"))));
         }
         let mut random = SplitMix::new(7);
-        // Three events of each account come before its writes.
+        // Each account sends three events before its writes.
         while consumer.follower.cursor().unwrap_or_default() < 16 * 15 {
             consumer.connect(&server);
             for _ in 0..1 + random.below(20) {

@@ -1,4 +1,4 @@
-//! A server that accounts log in to, whose clock is set.
+//! A test server with real authentication and a manual clock.
 
 use crate::server::{COLLECTION, Server, ZONE};
 use crate::wire::{self, Answer};
@@ -13,13 +13,13 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The password of every account here.
+/// The password of every test account.
 pub const PASSWORD: &str = "correct horse";
 pub const ADMIN: &str = "the operator's";
-/// Hashes that cost little: what they cost is another test's.
+/// A cheap hash cost. The real cost is tested elsewhere.
 pub const CHEAP: Cost = Cost { memory_kib: 8, passes: 1, lanes: 1 };
 
-/// A clock that is set.
+/// A manually advanced clock.
 #[derive(Debug)]
 pub struct SetClock(AtomicU64);
 
@@ -105,7 +105,7 @@ impl Home {
         self.login(account.did.as_str(), created["password"].as_str().expect("a password")).access
     }
 
-    /// With somebody before whoever judges requests.
+    /// Starts a server whose authenticator is wrapped by `guard`.
     pub fn guarded<G: Gatekeeper>(guard: impl FnOnce(&Host, Auth) -> G) -> Self {
         let clock = SetClock::new();
         let gatekeeper = |host: &Host| Arc::new(guard(host, auth(host, CHEAP))) as Arc<dyn Gatekeeper>;
@@ -134,7 +134,7 @@ impl Home {
         self.send(method, &[("authorization", &basic("admin", ADMIN))], input)
     }
 
-    /// An active account that has the password.
+    /// Creates an active account with [`PASSWORD`].
     pub fn account(&self) -> Account {
         self.new_account(true)
     }
@@ -185,7 +185,7 @@ pub fn audience() -> String {
     format!("did:web:{ZONE}")
 }
 
-/// The status and the name of a refusal.
+/// The status and name of an error.
 pub fn refused(status: u16, name: &str) -> (u16, String) {
     (status, name.to_owned())
 }

@@ -1,4 +1,4 @@
-//! Every method is there, under its verb, and every error has its status.
+//! Completeness of the method and error tables.
 
 use crate::server::Server;
 use crate::wire;
@@ -33,8 +33,8 @@ fn a_method_is_called_with_its_own_verb_and_an_unknown_one_is_not_implemented() 
     assert_eq!(missing.header("upgrade"), Some("websocket"));
 }
 
-/// An import elsewhere took the repository of another DID (atproto, pull request 4067). Imports are not served yet; whoever adds them
-/// meets this test, and holds the commit's DID against the account's.
+/// Another server's import accepted a repository of a different DID (atproto, pull request 4067). If imports are added,
+/// they must check the commit's DID against the account's.
 #[test]
 fn no_repository_of_another_did_comes_in_because_imports_are_not_served() {
     let server = Server::start();
@@ -43,7 +43,7 @@ fn no_repository_of_another_did_comes_in_because_imports_are_not_served() {
     assert!(METHODS.iter().all(|method| !method.nsid.contains("import")));
 }
 
-/// A method that a server of accounts must or should serve is served, or the page of departures says why not.
+/// Every method that a PDS must or should serve is implemented or has a documented reason not to be.
 ///
 /// Source: the lexicons, and docs/reference/xrpc.md for what is left out.
 #[test]
@@ -129,7 +129,7 @@ fn every_method_of_the_protocol_is_served_or_said_not_to_be() {
     }
 }
 
-/// What servers of accounts serve: the tables of the protocol's surface, and what its other servers and relays have beside it.
+/// The methods that the protocol, other PDS implementations and relays define.
 const PROTOCOL: &[(&str, &str)] = &[
     ("_health", ""),
     ("app.bsky.actor", "getPreferences getProfile putPreferences"),
@@ -163,7 +163,7 @@ const PROTOCOL: &[(&str, &str)] = &[
     ("com.atproto.temp", "checkSignupQueue"),
 ];
 
-/// A method that is neither served nor named as left out was forgotten.
+/// A method that is neither served nor listed as left out was overlooked.
 #[test]
 fn every_method_of_the_protocols_servers_is_served_or_left_out_with_its_reason() {
     let expected: BTreeSet<String> = PROTOCOL
@@ -181,14 +181,14 @@ fn every_method_of_the_protocols_servers_is_served_or_left_out_with_its_reason()
     assert!(LEFT_OUT.is_sorted() && LEFT_OUT.iter().all(|(_, why)| why.ends_with('.') && !why.contains('|')));
 }
 
-/// A name that no test provokes may long be said by nothing.
+/// An error name that no test provokes may be dead code.
 #[test]
 fn every_error_is_provoked_by_a_test() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/xrpc");
     let files = std::fs::read_dir(folder).expect("the tests").map(|entry| entry.expect("a file").path());
     let others = files.filter(|path| !path.ends_with("reference.rs"));
     let tests: String = others.map(|path| std::fs::read_to_string(path).expect("text")).collect();
-    // No healthy server fails, and a failing one says nothing else.
+    // A healthy server cannot be made to return 500.
     let silent = |row: &&Row| row.status != 500 && !tests.contains(&format!("\"{}\"", row.name));
     assert_eq!(TABLE.iter().filter(silent).map(|row| row.name).collect::<Vec<_>>(), [""; 0]);
 }

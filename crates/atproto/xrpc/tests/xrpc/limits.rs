@@ -1,4 +1,4 @@
-//! What is refused for its size, its form, or because it comes too often.
+//! Body limits, rate limits and CORS.
 
 use crate::server::{COLLECTION, Server};
 use crate::wire::{self, Answer};
@@ -57,7 +57,7 @@ fn a_body_beyond_the_limit_is_refused_before_it_is_read_and_a_slow_one_is_given_
     assert!(answer.starts_with("HTTP/1.1 408 ") && answer.contains("RequestTimeout"), "{answer}");
 }
 
-/// Five requests whose bodies were announced and never came held all the room for bodies, and nobody could even log in.
+/// Regression: five requests that declared large bodies and sent nothing used the whole budget and blocked logins.
 #[test]
 fn bodies_that_do_not_come_keep_no_room_from_those_that_do() {
     let server = Server::with(|options| options.bodies_bytes_max = 2 * options.json_bytes_max, |_| ());
@@ -82,7 +82,7 @@ fn bodies_that_do_not_come_keep_no_room_from_those_that_do() {
     drop(begun);
 }
 
-/// Room for bodies is shared: whoever fills it keeps half of it for others.
+/// One client gets at most half of the body budget.
 #[test]
 fn bodies_of_one_account_leave_room_for_those_of_others() {
     let server = Server::with(|options| options.bodies_bytes_max = 1 << 20, |_| ());

@@ -1,4 +1,4 @@
-//! The surface of the PDS, asked over real sockets, over a host with its files in a temporary directory.
+//! Tests of the XRPC API over real sockets, with a PDS in a temporary directory.
 
 mod administration;
 mod blobs;

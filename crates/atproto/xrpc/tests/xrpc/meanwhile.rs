@@ -1,4 +1,4 @@
-//! What happens to an account between the moment in which a request is judged and the turn in which it is done.
+//! Credentials revoked between a request's authentication and its transaction.
 
 use crate::home::{Home, PASSWORD, Session, refused};
 use crate::server::COLLECTION;
@@ -11,7 +11,7 @@ use serde_json::json;
 use std::fmt;
 use std::sync::{Arc, Mutex};
 
-/// Something that is done as soon as a request was let in, before it knows.
+/// An action that runs right after a request is authenticated.
 type Meanwhile = Arc<Mutex<Option<Box<dyn FnOnce(&Host) + Send>>>>;
 
 struct Guard {
@@ -56,7 +56,7 @@ fn standing(change: Change) -> Withdrawing {
     })
 }
 
-/// What is done to an account as it is then.
+/// Builds a revocation for an account.
 type Withdrawing = Box<dyn Fn(&Account) -> Box<dyn FnOnce(&Host) + Send>>;
 
 fn withdrawals() -> Vec<(&'static str, Withdrawing, (u16, String))> {
@@ -79,7 +79,7 @@ fn withdrawals() -> Vec<(&'static str, Withdrawing, (u16, String))> {
     ]
 }
 
-/// Everything that a session has done to its account.
+/// Every method with which a session changes its account.
 const METHODS: [&str; 9] = [
     "repo.createRecord",
     "repo.putRecord",
@@ -125,8 +125,8 @@ fn account(home: &Home) -> (Account, Session) {
     (home.row(account.did.as_str()), session)
 }
 
-/// Between the judgement of a token and the account's turn lay a moment in which a logout or a lock did not stop what had been let
-/// in: a thief's session deactivated the account, or finished its upload, after the password had been changed.
+/// Regression: a logout or a lock did not stop a request that was already authenticated. A stolen session could
+/// deactivate the account or finish an upload after the password was changed.
 #[test]
 fn whatever_is_withdrawn_before_the_turn_comes_is_refused_in_it() {
     let meanwhile = Meanwhile::default();
@@ -151,7 +151,7 @@ fn whatever_is_withdrawn_before_the_turn_comes_is_refused_in_it() {
     }
 }
 
-/// The same for a program's session, whose password is revoked: the owner's sessions stay.
+/// Revoking an app password does not affect the owner's sessions.
 #[test]
 fn a_revoked_app_password_stops_what_it_had_begun_and_nothing_else() {
     let meanwhile = Meanwhile::default();

@@ -1,4 +1,4 @@
-//! Names, by the host that is asked.
+//! DID documents and handles, served by host name.
 
 use crate::server::{Server, ZONE};
 use crate::wire::{self, Answer};
@@ -48,8 +48,7 @@ fn an_account_is_found_by_the_host_of_its_did_and_of_its_handle() {
     assert_eq!(resolve("no%20handle").refused(), (400, "InvalidRequest".to_owned()));
 }
 
-/// A relay looks a DID up before it believes a frame of an account that it does not know, and those of an erased account are
-/// replayed for days.
+/// Relays resolve an unknown DID before accepting its events, and an erased account's events are replayed for days.
 #[test]
 fn the_document_of_an_erased_account_goes_on_naming_this_host_and_its_handle_is_nobodys() {
     let server = Server::start();
@@ -65,7 +64,7 @@ fn the_document_of_an_erased_account_goes_on_naming_this_host_and_its_handle_is_
     assert_eq!(server.query("com.atproto.identity.resolveHandle", &query).status, 400);
 }
 
-/// A relay asks this before it crawls, without a session; and one that finds `atproto-relay` in the `Server` header bans the host.
+/// Relays call this before crawling, and ban a host whose `Server` header contains `atproto-relay`.
 #[test]
 fn what_a_relay_asks_first_is_answered_without_a_session() {
     let server = Server::start();

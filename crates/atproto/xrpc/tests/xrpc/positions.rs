@@ -1,4 +1,4 @@
-//! What is told of accounts in every position.
+//! Responses for accounts in each status.
 
 use crate::server::{COLLECTION, Server};
 use highwater_pds::Account;
@@ -16,7 +16,7 @@ const READS: [&str; 8] = [
     "com.atproto.sync.getHead?did={did}",
 ];
 
-/// What every read of an account's repository answers.
+/// The outcome of every read method for an account.
 fn reads(server: &Server, account: &Account) -> Vec<String> {
     let ask = |read: &str| server.get(&format!("/xrpc/{}", read.replace("{did}", account.did.as_str())));
     READS.iter().map(|read| ask(read).json()["error"].as_str().unwrap_or_default().to_owned()).collect()
@@ -26,7 +26,7 @@ fn status(server: &Server, account: &Account) -> Value {
     server.query("com.atproto.sync.getRepoStatus", &format!("did={}", account.did)).json()
 }
 
-/// Relays ask where an account stands before they believe a frame, and keep or drop it by the answer.
+/// Relays fetch an account's status to decide whether to keep its events.
 #[test]
 fn every_position_is_told_exactly_and_nothing_is_served_of_whoever_is_not_active() {
     let server = Server::start();
@@ -106,7 +106,7 @@ fn the_list_of_repositories_is_read_page_by_page_whatever_is_added_meanwhile() {
     }
 }
 
-/// A deactivated account is on its way to another host, or thinks it over: its owner takes its repository and its blobs along.
+/// The owner of a deactivated account needs its repository and blobs to migrate.
 #[test]
 fn the_owner_of_a_deactivated_account_exports_it_and_nobody_else_reads_it() {
     use crate::home::{Home, PASSWORD};

@@ -1,4 +1,4 @@
-//! Records: written by their owner, read by anybody.
+//! Record reads and writes.
 
 use crate::server::{COLLECTION, Server};
 use serde_json::{Value, json};
@@ -32,7 +32,7 @@ fn a_record_is_created_read_listed_and_deleted() {
     assert_eq!(server.write(&account, "deleteRecord", &delete).ok(), json!({}), "nothing is there: no commit");
 }
 
-/// A commit for nothing would tell every reader of the stream that something changed.
+/// An empty commit would send a needless event to every consumer.
 #[test]
 fn a_put_of_the_same_content_makes_no_commit_and_no_frame() {
     let server = Server::start();
@@ -82,7 +82,7 @@ fn a_swap_of_something_else_is_refused_and_writes_nothing() {
     assert!(server.write(&account, "putRecord", &fresh).ok()["commit"].is_object(), "nothing was there");
 }
 
-/// Other servers stored 867 records with floats or malformed CBOR, which no strict reader of the stream accepts.
+/// Other servers stored 867 records with floats or malformed CBOR, which strict consumers reject.
 #[test]
 fn a_record_that_breaks_the_data_model_is_refused_whatever_validate_says_and_by_whichever_method() {
     let server = Server::start();
@@ -206,7 +206,7 @@ fn writes_of_a_batch_are_one_commit_and_all_or_nothing() {
     }
 }
 
-/// Others refuse a body of a megabyte, though the writes of one legal event may need more.
+/// Other servers reject a 1 MB body, although a valid commit may need more.
 #[test]
 fn two_hundred_writes_of_an_event_that_is_nearly_full_are_taken_and_one_more_is_not() {
     let server = Server::start();
@@ -218,7 +218,7 @@ fn two_hundred_writes_of_an_event_that_is_nearly_full_are_taken_and_one_more_is_
                     "$type": "com.atproto.repo.applyWrites#create",
                     "collection": COLLECTION,
                     "rkey": format!("key{number}"),
-                    // Two bytes of JSON for one of the record.
+                    // Each newline takes two bytes in JSON.
                     "value": record(&format!("{number}{}", "\n".repeat(bytes))),
                 })
             })

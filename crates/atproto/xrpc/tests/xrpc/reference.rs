@@ -1,4 +1,4 @@
-//! The reference page, made from the tables.
+//! Generates and checks the XRPC reference page.
 
 use highwater_xrpc::{error, methods};
 use std::fmt::Write;

@@ -1,4 +1,4 @@
-//! Archives.
+//! CAR exports, proofs and blocks.
 
 use crate::server::{COLLECTION, Server};
 use crate::wire;
@@ -51,7 +51,7 @@ fn a_repository_is_exported_whole_and_named_by_its_commit() {
     assert_eq!(root.ok()["root"], newest.to_string());
 }
 
-/// Whoever holds a repository up to a revision and asks for what is newer gets that, and has the newest one with it.
+/// A client's blocks up to a revision, plus an export since it, must form the latest repository.
 #[test]
 fn an_export_since_a_revision_holds_what_is_newer_and_completes_what_somebody_holds() {
     let server = Server::start();
@@ -69,7 +69,7 @@ fn an_export_since_a_revision_holds_what_is_newer_and_completes_what_somebody_ho
             json!({ "repo": account.did.as_str(), "collection": COLLECTION, "rkey": format!("key{number:02}") });
         match number % 3 {
             0 => drop(server.write(&account, "deleteRecord", &input).ok()),
-            // What was there before comes back.
+            // Write an earlier record's content again.
             1 => drop(server.post(&account, &format!("key{:02}", number - 1), &text(number - 1))),
             _ => drop(server.post(&account, &format!("other{number}"), "x")),
         }
@@ -89,7 +89,7 @@ fn an_export_since_a_revision_holds_what_is_newer_and_completes_what_somebody_ho
     }
     let newest = server.get(&format!("{path}&since={}", head.rev));
     assert_eq!(blocks(&newest.body).1.into_keys().collect::<Vec<_>>(), [head.commit], "there is nothing newer");
-    // Revisions of another run, of another account, or of nobody: nobody knows what is newer than they.
+    // An unknown revision gives a full export.
     for unknown in ["2222222222222", "3jzfcijpj2z2a", "3zzzzzzzzzzzz"] {
         let answer = server.get(&format!("{path}&since={unknown}"));
         assert!(answer.status == 200 && answer.body == whole, "{unknown}: {}", answer.status);

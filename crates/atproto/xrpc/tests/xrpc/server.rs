@@ -20,7 +20,7 @@ use tokio::runtime::Runtime;
 
 pub const ZONE: &str = "pds.test";
 
-/// Lets whoever names an account's DID do what that account may.
+/// Accepts an account's DID as its bearer token.
 #[derive(Debug)]
 struct ByName;
 
@@ -40,7 +40,7 @@ pub struct Server {
     pub host: Host,
     pub context: Arc<Context>,
     pub runtime: Runtime,
-    /// What its start did.
+    /// The startup report.
     pub boot: highwater_host::Boot,
     running: Option<highwater_host::Running>,
     directory: Option<TempDir>,
@@ -55,7 +55,7 @@ impl Server {
         Self::guarded(change, host, Arc::new(SystemClock::default()), |_| Arc::new(ByName))
     }
 
-    /// With another clock, and somebody else who judges requests.
+    /// Starts with a custom clock and authenticator.
     pub fn guarded(
         change: impl FnOnce(&mut Options),
         host: impl FnOnce(&mut highwater_host::Options),
@@ -66,7 +66,7 @@ impl Server {
         Self::placed(directory, change, host, clock, gatekeeper, Services::default())
     }
 
-    /// On a directory that a server left.
+    /// Starts on an existing directory.
     pub fn at(directory: TempDir) -> Self {
         Self::placed(
             directory,
@@ -97,7 +97,7 @@ impl Server {
         let (host, worker, boot) = Host::open(hosting, seams).expect("the directory opens");
         let running = worker.spawn().expect("a thread");
         let mut options = Options::new(host.zone());
-        // Tests ask more than a client, from one address.
+        // Tests send many requests from one address.
         options.rates.enabled = false;
         change(&mut options);
         let seams = Seams { clock, random: Box::new(SplitMix::new(1)), gatekeeper: gatekeeper(&host) };
@@ -112,7 +112,7 @@ impl Server {
         Self { address, host, context, runtime, boot, running: Some(running), directory: Some(directory) }
     }
 
-    /// Stops in order; returns its directory.
+    /// Shuts down cleanly and returns the directory.
     pub fn stop(mut self) -> TempDir {
         self.directory.take().expect("a server has a directory")
     }
@@ -153,7 +153,7 @@ impl Server {
         wire::ask(self.address, "POST", &path, &headers, Some(input.to_string().as_bytes()))
     }
 
-    /// Creates a record of text, and gives what is answered.
+    /// Creates a text record and returns the response.
     pub fn post(&self, account: &Account, rkey: &str, text: &str) -> Value {
         let record = json!({ "$type": COLLECTION, "text": text });
         let input = json!({ "repo": account.did.as_str(), "collection": COLLECTION, "rkey": rkey, "record": record });

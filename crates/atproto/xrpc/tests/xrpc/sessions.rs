@@ -1,4 +1,4 @@
-//! Sessions over sockets, in virtual time.
+//! Sessions and app passwords, with a manual clock.
 
 use crate::home::{Home, PASSWORD, Session, refused};
 use highwater_pds::credentials::{APP_PASSWORDS_MAX, SESSIONS_MAX};
@@ -32,7 +32,7 @@ fn an_account_logs_in_by_its_handle_or_its_did_and_is_told_what_clients_need() {
     }
 }
 
-/// A thief's session began a request, the password was changed, and the end of the body made an app password all the same.
+/// Regression: a stolen session started a request before a password change, and still created an app password.
 #[test]
 fn a_request_whose_body_ends_after_its_session_is_refused() {
     use std::io::{Read, Write};
@@ -55,7 +55,7 @@ fn a_request_whose_body_ends_after_its_session_is_refused() {
             body.len()
         );
         stream.write_all(head.as_bytes()).expect("taken");
-        // The server asks for the body once the method reads it, with its token judged.
+        // `100 Continue` shows that the token has been checked.
         let mut asked = [0; 25];
         stream.read_exact(&mut asked).expect("an answer");
         assert!(asked.starts_with(b"HTTP/1.1 100"), "{}", String::from_utf8_lossy(&asked));
@@ -73,7 +73,7 @@ fn a_request_whose_body_ends_after_its_session_is_refused() {
     assert_eq!(names, Some(0));
 }
 
-/// Whoever changes a password because somebody knows it wants that one out, whatever time a token has left.
+/// A password change must lock out an attacker immediately, whatever lifetime a token has left.
 #[test]
 fn another_password_ends_every_open_session_at_once() {
     let home = Home::new();
@@ -90,7 +90,7 @@ fn another_password_ends_every_open_session_at_once() {
     assert_eq!(home.call("com.atproto.server.getSession", &open.access, None).status, 200);
 }
 
-/// Sessions that were opened with a password while it was changed lived on.
+/// Regression: sessions opened during a password change survived it.
 #[test]
 fn no_session_outlives_the_password_that_it_was_opened_with() {
     let home = Home::new();
@@ -139,8 +139,7 @@ fn an_unknown_name_and_a_wrong_password_get_the_same_answer() {
     }
 }
 
-/// Where an unknown name is answered without the work of a wrong password, anybody finds out by a clock which accounts there are. That
-/// the hash of nobody costs the same is held by the hashes' own tests.
+/// Otherwise timing would reveal which accounts exist. The password tests check that the dummy hash costs the same.
 #[test]
 fn an_unknown_name_takes_the_work_of_a_wrong_password() {
     let home = Home::new();
@@ -158,8 +157,7 @@ fn an_unknown_name_takes_the_work_of_a_wrong_password() {
     }
 }
 
-/// The same story as in the machine's own test, as clients live it: the answer to a refresh is lost, or two threads refresh at once
-/// (atproto#3637, MarshalX/atproto#158 and #514, PR#657).
+/// A refresh response is lost, or two threads refresh at once (atproto#3637, MarshalX/atproto#158 and #514, PR#657).
 #[test]
 fn a_refresh_token_used_twice_gives_the_same_next_one_for_two_hours_and_a_revoked_one_none() {
     let home = Home::new();
@@ -212,7 +210,7 @@ fn an_access_token_lasts_two_hours_and_a_refresh_token_ninety_days() {
     assert_eq!(home.try_refresh(&session.refresh).refused(), refused(400, "ExpiredToken"));
 }
 
-/// The operator's lock stops a bot that runs wild, and its access token is good for two more hours.
+/// A lock must stop a runaway bot whose access token is valid for two more hours.
 #[test]
 fn a_lock_cuts_off_tokens_that_have_not_expired_and_a_lift_gives_them_back() {
     let home = Home::new();
@@ -238,7 +236,7 @@ fn a_lock_cuts_off_tokens_that_have_not_expired_and_a_lift_gives_them_back() {
     }
 }
 
-/// One session made more events in six seconds than a relay takes of a host in an hour.
+/// Regression: one session produced more events in six seconds than a relay accepts from a host in an hour.
 #[test]
 fn an_account_that_goes_and_comes_again_and_again_spends_points_like_one_that_writes() {
     let home =
@@ -317,7 +315,7 @@ fn an_app_password_is_shown_once_logs_in_and_manages_nothing() {
         assert_eq!(answer.refused(), bad, "{method}");
     }
     assert_eq!(home.call("com.atproto.server.listAppPasswords", &bot.access, None).refused(), bad);
-    // Refreshing makes no more of it.
+    // Refreshing does not widen the scope.
     let bot = Session::of(&home.try_refresh(&bot.refresh).ok());
     assert_eq!(create(&bot.access, "another").refused(), bad);
     home.call("com.atproto.server.revokeAppPassword", &owner.access, Some(json!({ "name": "bot" })));
@@ -364,7 +362,7 @@ fn logins_of_an_address_are_counted_by_name() {
     assert_eq!(home.try_login(account.handle.as_str(), PASSWORD).status, 200);
 }
 
-/// Whoever wrote the name a little differently each time guessed as often as it liked.
+/// Regression: varying the identifier's spelling bypassed the limit.
 #[test]
 fn logins_are_counted_by_account_however_its_name_is_spelled() {
     let limited = |options: &mut highwater_xrpc::Options| {
@@ -386,7 +384,7 @@ fn logins_are_counted_by_account_however_its_name_is_spelled() {
     assert_eq!(home.try_login(other.handle.as_str(), PASSWORD).status, 200, "another account");
 }
 
-/// Each name had its own count, so that an address with many names kept the processors busy with their hashes.
+/// Regression: an address could use many names to keep the CPUs busy hashing.
 #[test]
 fn logins_of_an_address_are_counted_over_all_names_too() {
     let limited = |options: &mut highwater_xrpc::Options| {

@@ -1,4 +1,4 @@
-//! The stream, over its socket.
+//! The firehose over a real WebSocket.
 
 use crate::server::{COLLECTION, Server};
 use crate::wire;
@@ -14,7 +14,7 @@ use std::time::Duration;
 use tungstenite::protocol::WebSocketConfig;
 use tungstenite::{Message, WebSocket};
 
-/// A subscriber that reads with a library of others.
+/// A subscriber that uses an independent WebSocket client.
 pub struct Subscriber(WebSocket<TcpStream>);
 
 pub fn subscribe(server: &Server, cursor: &str) -> Subscriber {
@@ -26,12 +26,12 @@ pub fn subscribe(server: &Server, cursor: &str) -> Subscriber {
 }
 
 impl Subscriber {
-    /// The next frame; nothing at the end.
+    /// The next frame, or `None` at the end.
     fn next(&mut self) -> Option<Frame> {
         self.message().map(|bytes| Frame::decode(bytes).expect("a frame"))
     }
 
-    /// The next message; nothing at the end.
+    /// The next message, or `None` at the end.
     pub fn message(&mut self) -> Option<Bytes> {
         loop {
             match self.0.read().expect("a message") {
@@ -43,12 +43,12 @@ impl Subscriber {
         }
     }
 
-    /// So many frames' numbers.
+    /// Reads `count` frames and returns their sequence numbers.
     fn take(&mut self, count: usize) -> Vec<u64> {
         (0..count).map(|_| self.next().and_then(|frame| frame.sequence()).expect("a numbered frame")).collect()
     }
 
-    /// Whether nothing comes for a moment.
+    /// Whether nothing arrives within 100 ms.
     pub fn is_silent(&mut self) -> bool {
         self.0.get_mut().set_read_timeout(Some(Duration::from_millis(100))).expect("a timeout");
         let silent = match self.0.read() {
@@ -72,14 +72,14 @@ fn writes(server: &Server, account: &Account, name: &str, count: usize) {
     }
 }
 
-/// T12 over the wire: where a subscriber starts, for every kind of cursor.
+/// Checks the starting point for every kind of cursor.
 #[test]
 fn a_cursor_of_every_kind_starts_where_the_table_says() {
     let server = Server::start();
     let account = server.account();
     writes(&server, &account, "before", 3);
     let before = newest(&server);
-    // As a restore does it: what lies between is a gap.
+    // Raise the floor as a restore does, which leaves a gap.
     let floor = before + RESTORE_RAISE;
     server.host.note(Fact::Floor(floor)).wait().expect("durable");
     let mut live = subscribe(&server, &format!("?cursor={floor}"));
@@ -137,7 +137,7 @@ fn a_cursor_of_every_kind_starts_where_the_table_says() {
     }
 }
 
-/// A request may upgrade a connection that lists several things, and must say everything that the protocol asks for.
+/// The `Connection` header may list several tokens, but every required header must be present.
 #[test]
 fn a_handshake_that_is_not_the_protocols_is_refused() {
     let server = Server::start();
@@ -163,7 +163,7 @@ fn a_handshake_that_is_not_the_protocols_is_refused() {
     assert!(answer.contains("sec-websocket-accept: s3pplmbitxaq9kygzzhzrbk+xoo="), "the example of the RFC: {answer}");
 }
 
-/// T11: who comes while others write sees every frame once, wherever it started.
+/// A subscriber that connects during writes sees every frame once, from any cursor.
 #[test]
 fn going_over_from_the_disk_to_what_is_new_loses_and_repeats_nothing() {
     let server = Server::start();
@@ -190,7 +190,7 @@ fn going_over_from_the_disk_to_what_is_new_loses_and_repeats_nothing() {
     });
 }
 
-/// T11: many who read, beside ten times as many who only hold their sockets open.
+/// Stalled subscribers must not affect those that read.
 #[test]
 fn fifty_readers_miss_nothing_beside_five_hundred_who_take_nothing() {
     let server = Server::with(|options| options.stream.subscribers_per_address_max = 600, |_| ());
@@ -211,7 +211,7 @@ fn fifty_readers_miss_nothing_beside_five_hundred_who_take_nothing() {
     drop(idle);
 }
 
-/// The host keeps 4,096 new frames for a reader who does not take them; what it reads from the disk never counts.
+/// A live subscriber may lag by 4,096 frames. Frames replayed from disk do not count.
 #[test]
 fn a_reader_who_is_too_far_behind_is_told_so_and_a_long_replay_is_not() {
     let server = Server::start();
@@ -305,7 +305,7 @@ fn there_is_a_bound_on_sockets_and_on_those_of_an_address() {
     assert_eq!(refused.refused(), (503, "NotEnoughResources".to_owned()));
 }
 
-/// T11 and report 16: a reader that takes nothing for a while, and frames meanwhile, loses nothing.
+/// A subscriber that pauses briefly loses none of the frames written meanwhile.
 #[test]
 fn a_reader_that_pauses_goes_on_where_it_was_and_one_that_stays_away_is_closed() {
     let server = Server::with(
@@ -330,14 +330,14 @@ fn a_reader_that_pauses_goes_on_where_it_was_and_one_that_stays_away_is_closed()
     assert_eq!(server.context.subscribers(), 2);
     let gone = (0..100).any(|_| {
         std::thread::sleep(Duration::from_millis(100));
-        // The one that is read stays.
+        // The subscriber that resumed is still connected.
         assert!(paused.0.read().is_ok_and(|message| message.is_ping()));
         server.context.subscribers() == 1
     });
     assert!(gone, "whoever takes nothing is closed");
 }
 
-/// The row of an account tells the same as the frames that were sent, which relays compare.
+/// Relays compare an account's status with the events that were sent.
 #[test]
 fn the_first_frames_of_an_account_come_in_the_protocols_order() {
     let server = Server::start();

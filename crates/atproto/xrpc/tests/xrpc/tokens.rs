@@ -1,4 +1,4 @@
-//! Tokens that must not be taken, and those for other services.
+//! Invalid tokens, and service auth tokens.
 
 use crate::home::{ADMIN, CHEAP, Home, PASSWORD, audience, auth, refused};
 use highwater_pds::Account;
@@ -166,7 +166,7 @@ fn key(home: &Home, account: &Account) -> SigningKey {
     SigningKey::from_secret(account.key.curve, &secret.try_into().expect("32 bytes")).expect("a key")
 }
 
-/// A service that works for an account, such as one that converts videos, uploads what it made with a token of the account.
+/// A service such as a video transcoder uploads its result with a token from the account.
 #[test]
 fn a_service_uploads_for_an_account_with_a_token_for_just_that() {
     let home = Home::new();

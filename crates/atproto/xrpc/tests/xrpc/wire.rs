@@ -1,11 +1,11 @@
-//! A client that sends exactly what it is told to.
+//! A minimal HTTP client that sends exactly the given bytes.
 
 use serde_json::Value;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// An answer.
+/// An HTTP response.
 #[derive(Debug, Clone)]
 pub struct Answer {
     pub status: u16,
@@ -29,7 +29,7 @@ impl Answer {
         (self.status, body["error"].as_str().unwrap_or_default().to_owned())
     }
 
-    /// The answer of a request that must succeed.
+    /// Asserts status 200 and returns the JSON body.
     pub fn ok(&self) -> Value {
         assert_eq!(self.status, 200, "{}", String::from_utf8_lossy(&self.body));
         self.json()
@@ -43,7 +43,7 @@ pub fn connect(address: SocketAddr) -> TcpStream {
     stream
 }
 
-/// Sends one request on a connection of its own and reads the answer to the end.
+/// Sends one request on a new connection and reads the whole response.
 pub fn ask(address: SocketAddr, method: &str, path: &str, headers: &[(&str, &str)], body: Option<&[u8]>) -> Answer {
     let mut stream = connect(address);
     let mut head = format!("{method} {path} HTTP/1.1\r\nconnection: close\r\n");
@@ -58,7 +58,7 @@ pub fn ask(address: SocketAddr, method: &str, path: &str, headers: &[(&str, &str
     }
     head.push_str("\r\n");
     stream.write_all(head.as_bytes()).expect("the head is taken");
-    // A server may refuse a body before it has all of it.
+    // The server may reject a body before reading all of it.
     let _sent = stream.write_all(body.unwrap_or_default());
     let mut bytes = Vec::new();
     let _ended = stream.read_to_end(&mut bytes);

@@ -143,7 +143,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn names_are_unique_and_their_rows_are_whole() {
+    fn error_table_is_unique_and_complete() {
         assert_eq!(TABLE.iter().map(|row| row.name).collect::<BTreeSet<_>>().len(), TABLE.len());
         for row in TABLE {
             assert!((400..600).contains(&row.status) && row.when.ends_with('.'), "{}", row.name);

@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_refused_until_its_window_ends() {
+    fn address_is_limited_until_its_window_ends() {
         let (limits, address) = (limits(), IpAddr::from([192, 0, 2, 1]));
         let asked =
             |at| limits.request(Party::Address(address), Millis(at)).map(|rate| rate.expect("enabled").remaining).ok();
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_cost_points_and_what_is_refused_costs_none() {
+    fn only_accepted_writes_cost_points() {
         let (limits, account) = (limits(), AccountId(1));
         let write = |points: &[Points], at| limits.write(account, points.iter().copied(), Millis(at));
         assert_eq!(write(&[Points::Create, Points::Create, Points::Update], 0).expect("8").expect("on").remaining, 2);
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_of_ipv6_counts_as_one() {
+    fn ipv6_addresses_are_grouped_by_64_bit_prefix() {
         let address = |text: &str| network(text.parse().expect("an address"));
         assert_eq!(address("2001:db8::1"), address("2001:db8::ffff:1"));
         assert_ne!(address("2001:db8::1"), address("2001:db8:0:1::1"));

@@ -128,7 +128,7 @@ mod tests {
 
     /// An HTTP/2 client can request a repository and never open its flow-control window.
     #[tokio::test(start_paused = true)]
-    async fn a_reader_who_takes_nothing_gives_its_place_back_and_does_not_take_a_part_for_the_whole() {
+    async fn stalled_client_is_aborted_and_releases_the_source() {
         let (told, gone) = tokio::sync::oneshot::channel();
         let begun = tokio::time::Instant::now();
         let mut body = body(Counted(5, Some(told)), "a test");
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_reads_on_has_all_of_it() {
+    async fn reading_client_gets_the_whole_body() {
         let whole = body(Counted(5, None), "a test").collect().await.expect("whole").to_bytes();
         assert_eq!(whole, b"piece".repeat(5));
     }

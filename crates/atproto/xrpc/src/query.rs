@@ -105,7 +105,7 @@ mod tests {
     use highwater_repo::Cid;
 
     #[test]
-    fn parameters_are_read_as_forms_write_them() {
+    fn parameters_are_form_decoded() {
         let query =
             Query::parse(Some("did=did%3Aweb%3Aa.example&cids=a&cids=b&&text=a+b%C3%A9&flag=true")).expect("fine");
         assert_eq!(query.required("did").expect("there"), "did:web:a.example");
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_is_whole_and_within_its_bounds() {
+    fn integers_are_validated_and_range_checked() {
         let limit =
             |text: &str| Query::parse(Some(&format!("limit={text}"))).expect("fine").integer("limit", 1..=100, 50);
         assert_eq!(limit("7").expect("fine"), 7);

@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn pings_and_the_end_are_found_among_whatever_else_comes_and_however_it_is_cut() {
+    fn control_messages_are_found_however_input_is_split() {
         let sent = [
             masked(0x82, b"data"),
             masked(0x01, &[7; 300]),
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_breaks_the_protocol_is_not_read_any_further() {
+    fn protocol_violations_are_rejected() {
         let mut unmasked = masked(0x82, b"x");
         unmasked[1] &= 0x7f;
         let bad = [
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_is_written_in_its_shortest_form() {
+    fn length_uses_shortest_encoding() {
         assert_eq!(header(Kind::Binary, 125), [0x82, 125]);
         assert_eq!(header(Kind::Binary, 126), [0x82, 126, 0, 126]);
         assert_eq!(header(Kind::Binary, 65_535), [0x82, 126, 0xff, 0xff]);

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_come_in_order_however_few_bytes_are_taken_and_large_ones_are_not_copied() {
+    fn messages_stay_ordered_and_large_ones_are_not_copied() {
         let sizes = [1, 100, 70_000, 8 << 10, (8 << 10) + 1, 0, 5];
         let frames: Vec<Bytes> = (0u8..).zip(sizes).map(|(byte, size)| vec![byte; size].into()).collect();
         for step in [1, 10, 1_000, usize::MAX] {
@@ -161,7 +161,7 @@ mod tests {
 
     /// Regression: each stalled subscriber had its own copy of its backlog, 400 MB for 500 of them.
     #[test]
-    fn what_waits_is_copied_only_as_far_as_it_is_written_at_once() {
+    fn only_the_next_write_is_copied() {
         let frame: Bytes = vec![7; 1_000].into();
         let mut outgoing = Outgoing::default();
         outgoing.messages(vec![frame.clone(); 1_000]);
@@ -173,7 +173,7 @@ mod tests {
 
     /// A pong queued after a long replay would arrive after the client had timed out.
     #[test]
-    fn a_pong_goes_before_whatever_has_not_begun_and_never_into_a_message() {
+    fn pong_is_sent_at_the_next_message_boundary() {
         let large: Bytes = vec![7; 100_000].into();
         let mut outgoing = Outgoing::default();
         outgoing.messages([large.clone(), large.clone()]);
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_comes_behind_what_has_begun_and_instead_of_all_else() {
+    fn close_follows_the_current_message_and_drops_the_rest() {
         let large: Bytes = vec![7; 100_000].into();
         let mut outgoing = Outgoing::default();
         outgoing.messages([large.clone(), large.clone()]);

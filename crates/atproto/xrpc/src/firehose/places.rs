@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_address_with_many_gives_way_to_one_with_none_and_nobody_else_does() {
+    async fn only_the_largest_holder_is_evicted() {
         let places = places(4, 3);
         let greedy: Vec<Place> = (0..3).map(|_| places.take(address(1)).expect("a place")).collect();
         assert_eq!(places.take(address(1)).expect_err("a fourth"), Full::Address);

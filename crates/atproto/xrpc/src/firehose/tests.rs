@@ -53,7 +53,7 @@ fn large(byte: u8) -> Bytes {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_relay_that_reads_nothing_for_a_minute_keeps_its_socket_and_loses_nothing() {
+async fn one_minute_stall_loses_nothing() {
     let (frames, mut peer, serving) = start();
     frames.send(vec![large(1), large(2)]).expect("taken");
     sleep(Duration::from_secs(100)).await;
@@ -69,7 +69,7 @@ async fn a_relay_that_reads_nothing_for_a_minute_keeps_its_socket_and_loses_noth
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_takes_nothing_for_two_minutes_is_gone() {
+async fn two_minute_stall_closes_the_socket() {
     let (frames, peer, serving) = start();
     let begun = Instant::now();
     frames.send(vec![large(1)]).expect("taken");
@@ -80,7 +80,7 @@ async fn a_peer_that_takes_nothing_for_two_minutes_is_gone() {
 
 /// Regression: idle time was counted as time stalled.
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_had_nothing_to_take_for_hours_is_not_gone_when_something_comes() {
+async fn idle_time_is_not_a_stall() {
     let (frames, queue) = mpsc::unbounded_channel();
     let (ours, mut peer) = duplex(BETWEEN_BYTES);
     let options = StreamOptions { ping_ms: 360_000_000, ..StreamOptions::default() };
@@ -95,7 +95,7 @@ async fn a_peer_that_had_nothing_to_take_for_hours_is_not_gone_when_something_co
 
 /// A slow reader is not stalled. The subscription's lag limit handles it.
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_takes_a_little_now_and_then_is_not_gone() {
+async fn slow_reader_is_not_a_stall() {
     let (frames, mut peer, serving) = start();
     frames.send(vec![large(1)]).expect("taken");
     let mut part = [0; 1_024];
@@ -110,7 +110,7 @@ async fn a_peer_that_takes_a_little_now_and_then_is_not_gone() {
 
 /// Some proxies drop a connection that is idle for two minutes, which clients see as code 1006.
 #[tokio::test(start_paused = true)]
-async fn an_idle_socket_hears_a_ping_every_half_minute_and_stays() {
+async fn idle_socket_is_pinged_every_30_seconds() {
     let (_frames, mut peer, serving) = start();
     let begun = Instant::now();
     for turn in 1..=10 {
@@ -121,7 +121,7 @@ async fn an_idle_socket_hears_a_ping_every_half_minute_and_stays() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_ping_is_answered_before_the_rest_of_a_replay() {
+async fn pong_overtakes_a_replay() {
     let (frames, mut peer, _serving) = start();
     frames.send((0..50).map(large).collect()).expect("taken");
     assert_eq!(read(&mut peer).await.1[0], 0);
@@ -140,7 +140,7 @@ async fn a_ping_is_answered_before_the_rest_of_a_replay() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_end_of_the_stream_says_why_and_closes() {
+async fn end_of_stream_sends_reason_and_closes() {
     let (frames, mut peer, serving) = start();
     frames.send(vec![Bytes::from_static(b"last")]).expect("taken");
     drop(frames);
@@ -152,7 +152,7 @@ async fn the_end_of_the_stream_says_why_and_closes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_does_not_close_is_not_waited_for_longer_than_agreed() {
+async fn close_handshake_times_out() {
     let (frames, peer, serving) = start();
     drop(frames);
     let begun = Instant::now();
@@ -162,7 +162,7 @@ async fn a_peer_that_does_not_close_is_not_waited_for_longer_than_agreed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_client_says_is_ignored_its_goodbye_is_answered_and_nonsense_ends_the_socket() {
+async fn client_data_is_ignored_and_close_is_echoed() {
     let (_frames, mut peer, serving) = start();
     peer.write_all(&[0x82, 0x81, 0, 0, 0, 0, b'x', 0x88, 0x82, 0, 0, 0, 0, 0x03, 0xe8]).await.expect("taken");
     assert_eq!(read(&mut peer).await, (0x88, vec![0x03, 0xe8]));
@@ -176,7 +176,7 @@ async fn what_a_client_says_is_ignored_its_goodbye_is_answered_and_nonsense_ends
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_stops_says_no_goodbye_because_consumers_would_not_come_back() {
+async fn shutdown_sends_no_close_frame() {
     let (_send, frames) = mpsc::unbounded_channel();
     let (ours, mut theirs) = duplex(BETWEEN_BYTES);
     let stop = async {
@@ -192,7 +192,7 @@ async fn a_server_that_stops_says_no_goodbye_because_consumers_would_not_come_ba
 
 /// The replay's events expired or were unreadable, and reconnecting helps.
 #[tokio::test(start_paused = true)]
-async fn a_subscriber_whose_frames_break_off_hears_no_goodbye_either() {
+async fn broken_replay_sends_no_close_frame() {
     struct Broken;
     impl Frames for Broken {
         async fn next(&mut self) -> Next {
@@ -207,7 +207,7 @@ async fn a_subscriber_whose_frames_break_off_hears_no_goodbye_either() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_close_code_is_echoed_unless_the_frame_is_invalid() {
+async fn valid_close_code_is_echoed() {
     for (code, reason, expected) in
         [(1001u16, b'a', 1001u16), (4000, b'a', 4000), (999, b'a', 1002), (1005, b'a', 1002), (1000, 0xff, 1007)]
     {
@@ -221,7 +221,7 @@ async fn a_close_code_is_echoed_unless_the_frame_is_invalid() {
 proptest::proptest! {
     /// Invalid input is rejected exactly once, however it is split.
     #[test]
-    fn bytes_of_a_client_mean_the_same_however_they_are_cut(
+    fn parsing_is_independent_of_chunking(
         bytes in proptest::collection::vec(proptest::sample::select(vec![0u8, 0x80, 0x81, 0x82, 0x88, 0x89, 0x8a, 0xfe, 0xff, 3, 7]), 0..200),
         piece in 1usize..20,
     ) {

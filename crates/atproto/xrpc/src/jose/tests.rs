@@ -32,7 +32,7 @@ fn signed(header: &str, payload: &str) -> String {
 
 /// The vector was made with Python's `hmac` and `base64`, from the header and the payload below.
 #[test]
-fn a_session_token_is_the_one_that_another_implementation_makes() {
+fn session_token_matches_independent_vector() {
     let token = key().mint(&claims(TokenScope::Access), US);
     let parts: Vec<_> = token.split('.').collect();
     assert_eq!(decode(parts[0]).expect("base64"), br#"{"typ":"at+jwt","alg":"HS256"}"#);
@@ -47,7 +47,7 @@ fn a_session_token_is_the_one_that_another_implementation_makes() {
 }
 
 #[test]
-fn a_session_token_reads_back_until_its_time_is_over() {
+fn session_token_is_valid_until_it_expires() {
     for (scope, lifetime) in [
         (TokenScope::Access, ACCESS_SECONDS),
         (TokenScope::AppPass, ACCESS_SECONDS),
@@ -67,7 +67,7 @@ fn a_session_token_reads_back_until_its_time_is_over() {
 /// A server that trusts the header's algorithm accepts unsigned tokens (`none`), or uses a public key as an HMAC
 /// secret.
 #[test]
-fn no_header_but_our_own_two_is_taken_whatever_signs_it() {
+fn only_our_own_headers_are_accepted() {
     let token = key().mint(&claims(TokenScope::Access), US);
     let payload = String::from_utf8(decode(token.split('.').nth(1).expect("three")).expect("base64")).expect("text");
     for header in [
@@ -91,7 +91,7 @@ fn no_header_but_our_own_two_is_taken_whatever_signs_it() {
 }
 
 #[test]
-fn a_changed_or_oversized_session_token_is_refused() {
+fn modified_or_oversized_session_token_is_rejected() {
     let token = key().mint(&claims(TokenScope::Access), US);
     for at in 0..token.len() {
         for other in [b'A', b'B', b'.', b'='] {
@@ -114,7 +114,7 @@ fn a_changed_or_oversized_session_token_is_refused() {
 }
 
 #[test]
-fn a_signed_payload_that_we_would_not_write_is_refused() {
+fn signed_but_invalid_payload_is_rejected() {
     let header = r#"{"typ":"at+jwt","alg":"HS256"}"#;
     let id = "a5".repeat(16);
     let good = format!(
@@ -160,7 +160,7 @@ fn judge(token: &str, key: &SigningKey) -> Result<ServiceClaims, ServiceError> {
 }
 
 #[test]
-fn a_service_token_is_taken_by_whom_it_names_with_or_without_a_fragment() {
+fn service_token_audience_may_have_a_fragment() {
     for curve in [Curve::K256, Curve::P256] {
         let key = service(curve);
         for aud in [US.to_owned(), format!("{US}#atproto_pds"), format!("{US}#anything")] {
@@ -173,7 +173,7 @@ fn a_service_token_is_taken_by_whom_it_names_with_or_without_a_fragment() {
 }
 
 #[test]
-fn a_service_token_is_refused_for_each_thing_that_it_must_say() {
+fn service_token_claims_are_each_checked() {
     let key = service(Curve::K256);
     let refused = |change: &dyn Fn(&mut ServiceClaims)| {
         let mut claims = service_claims();
@@ -192,7 +192,7 @@ fn a_service_token_is_refused_for_each_thing_that_it_must_say() {
 }
 
 #[test]
-fn a_service_token_does_not_choose_its_algorithm() {
+fn service_token_cannot_choose_its_algorithm() {
     let (k256, p256) = (service(Curve::K256), service(Curve::P256));
     let token = mint_service(&k256, &service_claims());
     assert_eq!(judge(&token, &p256), Err(ServiceError::Algorithm), "the key decides");
@@ -214,7 +214,7 @@ fn a_service_token_does_not_choose_its_algorithm() {
 
 /// Anyone can derive the high-S form of a signature, which would bypass a list of used tokens.
 #[test]
-fn a_service_token_with_a_high_s_is_refused() {
+fn high_s_signature_is_rejected() {
     let key = service(Curve::K256);
     let token = mint_service(&key, &service_claims());
     let (signed, signature) = token.rsplit_once('.').expect("three parts");
@@ -236,7 +236,7 @@ fn a_service_token_with_a_high_s_is_refused() {
 }
 
 #[test]
-fn a_token_of_one_kind_is_none_of_the_other() {
+fn token_kinds_are_not_interchangeable() {
     let session = key().mint(&claims(TokenScope::Access), US);
     assert!(matches!(parse_service(&session), Err(ServiceError::Form)));
     let service = mint_service(&service(Curve::K256), &service_claims());
@@ -249,7 +249,7 @@ fn a_token_of_one_kind_is_none_of_the_other() {
 
 proptest! {
     #[test]
-    fn what_a_session_token_says_reads_back(
+    fn session_claims_round_trip(
         subject in "[ -~é]{0,40}",
         session in any::<[u8; 16]>(),
         generation in any::<u32>(),
@@ -265,7 +265,7 @@ proptest! {
     }
 
     #[test]
-    fn nothing_that_somebody_makes_up_is_a_token(header in ".{0,40}", payload in ".{0,80}", signature in prop::collection::vec(any::<u8>(), 0..80)) {
+    fn random_input_is_never_a_token(header in ".{0,40}", payload in ".{0,80}", signature in prop::collection::vec(any::<u8>(), 0..80)) {
         let token = join(&header, &payload, &encode(&signature));
         prop_assert!(key().verify(&token, US, NOW).is_err());
         let key = service(Curve::K256);

@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_strongest_of_what_was_done_is_the_word_for_where_an_account_stands() {
+    fn state_names_the_strongest_flag() {
         let active = Standing { activated: true, ..Standing::default() };
         assert_eq!(state(Standing::default()), "provisioned");
         assert_eq!(state(active), "active");

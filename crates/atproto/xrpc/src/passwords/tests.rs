@@ -10,7 +10,7 @@ const CHEAP: Cost = Cost { memory_kib: 8, passes: 1, lanes: 1 };
 
 /// The vector is that of the reference implementation of Argon2 (`argon2-cffi` 25.1, `hash_secret`).
 #[test]
-fn a_hash_is_that_of_another_implementation() {
+fn hash_matches_reference_vector() {
     let hash = Hash::of(
         b"correct horse battery staple",
         *b"somesaltsomesalt",
@@ -25,7 +25,7 @@ fn a_hash_is_that_of_another_implementation() {
 }
 
 #[test]
-fn a_hash_with_parameters_that_would_cost_everything_is_none() {
+fn excessive_cost_parameters_are_rejected() {
     let good = Hash::of(b"password", [1; 16], CHEAP, &mut Memory::default()).to_string();
     assert!(Hash::parse(&good).is_some_and(
         |hash| hash.fits(b"password", &mut Memory::default()) && !hash.fits(b"passwore", &mut Memory::default())
@@ -52,7 +52,7 @@ fn a_hash_with_parameters_that_would_cost_everything_is_none() {
 }
 
 #[tokio::test]
-async fn a_password_fits_its_own_hash_and_nothing_fits_none() {
+async fn password_matches_only_its_own_hash() {
     let passwords = Passwords::new(CHEAP);
     let hash = passwords.hash(BOT, "long enough", [3; 16]).await.expect("a hash");
     assert!(passwords.verify(BOT, "long enough", Some(&hash)).await.expect("checked"));
@@ -72,7 +72,7 @@ async fn a_password_fits_its_own_hash_and_nothing_fits_none() {
 
 /// If unknown names failed faster than wrong passwords, anyone could enumerate accounts.
 #[test]
-fn where_there_is_no_account_the_same_work_is_done() {
+fn unknown_account_costs_the_same_work() {
     let kept = Hash::of(b"password", [1; 16], CHEAP, &mut Memory::default());
     assert_eq!(Hash::nobodys(CHEAP).cost(), kept.cost());
     assert_ne!(Hash::nobodys(CHEAP).cost(), Cost::default(), "the cost is the one that new hashes have");
@@ -80,7 +80,7 @@ fn where_there_is_no_account_the_same_work_is_done() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn logins_compute_two_at_once_and_what_would_wait_too_long_is_refused() {
+async fn hash_concurrency_and_queue_are_limited() {
     static RUNNING: AtomicUsize = AtomicUsize::new(0);
     static MOST: AtomicUsize = AtomicUsize::new(0);
     let passwords = Passwords::new(CHEAP);
@@ -111,7 +111,7 @@ async fn logins_compute_two_at_once_and_what_would_wait_too_long_is_refused() {
 
 /// Regression: one address could fill the queue and block all other logins.
 #[tokio::test]
-async fn logins_of_one_address_leave_places_for_others() {
+async fn one_address_cannot_fill_the_queue() {
     let passwords = Passwords::new(CHEAP);
     let slow = |who| {
         let passwords = passwords.clone();
@@ -131,7 +131,7 @@ async fn logins_of_one_address_leave_places_for_others() {
 }
 
 #[test]
-fn an_app_password_has_eighty_bits_in_four_groups() {
+fn app_password_has_80_bits_in_four_groups() {
     assert_eq!(app_password([0, 0]), "aaaa-aaaa-aaaa-aaaa");
     assert_eq!(app_password([u64::MAX, u64::MAX]), "7777-7777-7777-7777");
     assert_eq!(app_password([0, 1]), "baaa-aaaa-aaaa-aaaa");
@@ -150,7 +150,7 @@ fn an_app_password_has_eighty_bits_in_four_groups() {
 }
 
 #[test]
-fn what_is_kept_of_an_app_password_fits_it_alone_and_is_different_for_each_account() {
+fn app_password_digest_is_salted_and_verifies() {
     let keep = |salt| keep_app_password("abcd-efgh-2345-67zz", [salt; 16], true, Micros(7));
     assert!(fits_app_password("abcd-efgh-2345-67zz", &keep(1)));
     assert!(!fits_app_password("abcd-efgh-2345-67zy", &keep(1)));

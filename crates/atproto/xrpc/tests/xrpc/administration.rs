@@ -18,7 +18,7 @@ const METHODS: [(&str, bool); 6] = [
 ];
 
 #[test]
-fn nobody_but_the_administrator_calls_the_operators_methods() {
+fn admin_methods_require_the_admin_password() {
     let home = Home::new();
     let account = home.account();
     let session = home.login(account.handle.as_str(), PASSWORD);
@@ -42,7 +42,7 @@ fn nobody_but_the_administrator_calls_the_operators_methods() {
 }
 
 #[test]
-fn wrong_passwords_of_the_administrator_are_counted_by_address_and_right_ones_are_not() {
+fn only_failed_admin_logins_are_rate_limited() {
     let home = Home::with(|options| (options.rates.enabled, options.rates.sessions_per_5_min) = (true, 3), CHEAP);
     for _ in 0..5 {
         assert_eq!(home.admin(STATUS, None).status, 200);
@@ -56,7 +56,7 @@ fn wrong_passwords_of_the_administrator_are_counted_by_address_and_right_ones_ar
 
 /// Regression: an operator who shared an address with a flooding client could not lock its account.
 #[test]
-fn an_operator_acts_while_an_address_floods() {
+fn operator_is_not_limited_by_a_flooding_address() {
     let home = Home::with(|options| (options.rates.enabled, options.rates.requests_per_5_min) = (true, 5), CHEAP);
     let account = home.account();
     let flood = || home.server.get("/xrpc/_health").status;
@@ -75,7 +75,7 @@ fn an_operator_acts_while_an_address_floods() {
 }
 
 #[test]
-fn nobody_signs_up_and_the_operator_makes_accounts_that_are_logged_in() {
+fn only_the_operator_creates_accounts() {
     let home = Home::new();
     let method = "com.atproto.server.createAccount";
     let input = json!({ "handle": "new-bot.pds.test", "password": PASSWORD });
@@ -109,7 +109,7 @@ fn subject(account: &Account) -> serde_json::Value {
 }
 
 #[test]
-fn an_account_is_taken_down_given_back_and_erased_by_the_protocols_own_methods() {
+fn admin_can_take_down_restore_and_erase() {
     let home = Home::new();
     let account = home.account();
     let did = account.did.as_str();
@@ -143,7 +143,7 @@ fn an_account_is_taken_down_given_back_and_erased_by_the_protocols_own_methods()
 }
 
 #[test]
-fn a_takedown_keeps_its_reference_and_unsupported_parameters_are_rejected() {
+fn takedown_stores_its_reference_and_validates_input() {
     let home = Home::new();
     let did = home.account().did.to_string();
     let update = |takedown, deactivated| {

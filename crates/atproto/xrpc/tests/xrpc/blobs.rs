@@ -65,7 +65,7 @@ fn not_found() -> (u16, String) {
 }
 
 #[test]
-fn a_blob_is_public_from_its_first_reference_to_its_last() {
+fn blob_is_public_while_referenced() {
     let artist = Artist::new(Home::new());
     let picture = artist.upload("application/octet-stream", PNG);
     assert_eq!((&picture["mimeType"], &picture["size"]), (&json!("image/png"), &json!(PNG.len())), "as its bytes say");
@@ -96,7 +96,7 @@ fn a_blob_is_public_from_its_first_reference_to_its_last() {
 }
 
 #[test]
-fn a_record_with_a_blob_that_is_not_there_or_is_another_is_refused_and_nothing_is_written() {
+fn invalid_blob_reference_rejects_the_write() {
     let artist = Artist::new(Home::new());
     let mut picture = artist.upload("image/png", PNG);
     picture["ref"]["$link"] = "bafkreibm6jg3ux5qumhcn2b3flc3tyu6dmlb4xa7u5bf44yegnrjhc4yeq".into();
@@ -116,7 +116,7 @@ fn a_record_with_a_blob_that_is_not_there_or_is_another_is_refused_and_nothing_i
 }
 
 #[test]
-fn blobs_are_listed_by_page_and_since_a_revision() {
+fn list_blobs_supports_paging_and_since() {
     let artist = Artist::new(Home::new());
     let mut rev = String::new();
     for number in 0..5 {
@@ -144,7 +144,7 @@ fn blobs_are_listed_by_page_and_since_a_revision() {
 }
 
 #[test]
-fn an_upload_is_bounded_and_a_refused_one_leaves_nothing() {
+fn oversized_upload_is_rejected_and_removed() {
     let artist = Artist::new(Home::with(|options| options.blob_bytes_max = 300_000, CHEAP));
     let large = vec![7; 300_000];
     let blob = artist.upload("text/plain", &large);
@@ -183,7 +183,7 @@ fn chunked(artist: &Artist, authorization: &str, body: &[u8]) -> String {
 }
 
 #[test]
-fn an_account_that_is_not_active_serves_no_blobs_and_takes_none() {
+fn inactive_account_neither_serves_nor_accepts_blobs() {
     let artist = Artist::new(Home::new());
     let picture = artist.upload("image/png", PNG);
     artist.put("one", &[&picture]).ok();
@@ -207,7 +207,7 @@ fn an_account_that_is_not_active_serves_no_blobs_and_takes_none() {
 }
 
 #[test]
-fn an_upload_that_is_under_way_when_its_account_is_locked_is_refused_at_its_end() {
+fn lock_during_upload_rejects_it() {
     use std::io::{Read, Write};
     let artist = Artist::new(Home::new());
     let mut stream = begun(&artist).expect("begun");
@@ -244,7 +244,7 @@ fn begun(artist: &Artist) -> Result<std::net::TcpStream, String> {
 
 /// Regression: one account could hold every upload permit without sending data.
 #[test]
-fn an_account_that_begins_many_uploads_leaves_places_for_others() {
+fn one_account_cannot_hold_every_upload_permit() {
     let artist = Artist::new(Home::with(|options| options.uploads_max = 8, CHEAP));
     let mut held = Vec::new();
     let refused = loop {
@@ -263,7 +263,7 @@ fn an_account_that_begins_many_uploads_leaves_places_for_others() {
 
 /// Regression: a client that sent an occasional byte held its permit for the largest blob's timeout.
 #[test]
-fn an_upload_that_crawls_is_given_up_and_gives_its_place_back() {
+fn slow_upload_times_out_and_releases_its_permit() {
     use std::io::{Read, Write};
     let artist = Artist::new(Home::with(
         |options| (options.body_grace_ms, options.body_bytes_per_second_min) = (300, 1_000),
@@ -291,7 +291,7 @@ fn an_upload_that_crawls_is_given_up_and_gives_its_place_back() {
 }
 
 #[test]
-fn damaged_bytes_of_a_blob_are_never_answered_whole() {
+fn corrupt_blob_is_never_served_completely() {
     let artist = Artist::new(Home::new());
     let blob = artist.upload("text/plain", &vec![1; 200_000]);
     artist.put("one", &[&blob]).ok();
@@ -315,7 +315,7 @@ fn damaged_bytes_of_a_blob_are_never_answered_whole() {
 
 /// After a restore without blob files, the owner can list the missing blobs and upload them again.
 #[test]
-fn blobs_whose_files_were_lost_are_listed_until_they_are_uploaded_again() {
+fn missing_blobs_are_listed_until_uploaded_again() {
     let artist = Artist::new(Home::new());
     let text = |number: usize| format!("blob {number}");
     let blobs: Vec<Value> = (0..5).map(|number| artist.upload("text/plain", text(number).as_bytes())).collect();
@@ -357,7 +357,7 @@ fn blobs_whose_files_were_lost_are_listed_until_they_are_uploaded_again() {
 }
 
 #[test]
-fn uploads_that_nobody_refers_to_go_while_the_server_runs() {
+fn unreferenced_blobs_expire_in_the_background() {
     let artist = Artist::new(Home::with(|options| options.blob_temporary_seconds = 8, CHEAP));
     let upkeep = artist.home.server.runtime.spawn(highwater_xrpc::upkeep(artist.home.server.context.clone()));
     let (kept, lost) = (artist.upload("text/plain", b"kept"), artist.upload("text/plain", b"lost"));
@@ -375,7 +375,7 @@ fn uploads_that_nobody_refers_to_go_while_the_server_runs() {
 }
 
 #[test]
-fn a_repeated_upload_outlives_the_older_record_until_it_is_used_or_expires() {
+fn repeated_upload_outlives_the_older_record() {
     let artist = Artist::new(Home::new());
     let blob = artist.upload("image/png", PNG);
     artist.put("a", &[&blob]).ok();
@@ -394,7 +394,7 @@ fn a_repeated_upload_outlives_the_older_record_until_it_is_used_or_expires() {
 }
 
 #[test]
-fn concurrent_uploads_stay_within_the_quota_and_deleting_frees_it() {
+fn concurrent_uploads_respect_the_quota() {
     let artist = &Artist::new(Home::with_services(|services| services.blob_quota_bytes = 30));
     artist.put("a", &[&artist.upload("text/plain", &[0; 10])]).ok();
     let responses = std::thread::scope(|scope| {

@@ -17,7 +17,7 @@ fn send(server: &Server, account: &Account, method: &str, body: &str) -> Answer 
 /// Regression: 13 MB of nested lists was parsed into over 1 GB of values before the size check. Parsing now stops at
 /// the limit, so invalid data after it is not noticed.
 #[test]
-fn a_record_is_refused_at_its_millionth_byte_and_not_when_all_of_it_is_in_memory() {
+fn oversized_record_is_rejected_while_parsing() {
     let server = Server::start();
     let account = server.account();
     let head = server.row(account.id).head;
@@ -43,7 +43,7 @@ fn a_record_is_refused_at_its_millionth_byte_and_not_when_all_of_it_is_in_memory
 
 /// Regression: 1 MB of keys in descending order took almost a minute of CPU.
 #[test]
-fn an_object_with_keys_in_the_worst_order_is_taken_like_any_other() {
+fn keys_in_descending_order_are_accepted() {
     let server = Server::start();
     let account = server.account();
     let mut record = String::from("{");
@@ -55,7 +55,7 @@ fn an_object_with_keys_in_the_worst_order_is_taken_like_any_other() {
 }
 
 #[test]
-fn a_login_may_have_a_few_kilobytes_and_is_refused_beyond_them_unread() {
+fn oversized_login_is_rejected_unread() {
     let home = Home::new();
     let account = home.account();
     for (headers, more) in [("content-length: 13000000", ""), ("transfer-encoding: chunked", "5000\r\n")] {
@@ -84,7 +84,7 @@ fn a_login_may_have_a_few_kilobytes_and_is_refused_beyond_them_unread() {
 
 /// Regression: errors echoed the client's input at several times its size.
 #[test]
-fn refusals_do_not_repeat_what_they_refuse() {
+fn errors_do_not_echo_large_input() {
     let server = Server::start();
     let account = server.account();
     let (did, long) = (account.did.as_str(), "\u{7f}".repeat(1_000_000));
@@ -114,7 +114,7 @@ fn large(server: &Server, account: &Account, count: usize) -> Vec<String> {
 
 /// Regression: one anonymous request could make the server decode a hundred 1 MB records.
 #[test]
-fn a_page_of_large_records_ends_early_and_says_where_to_go_on() {
+fn page_of_large_records_ends_early_with_a_cursor() {
     let server = Server::start();
     let account = server.account();
     large(&server, &account, 5);
@@ -143,7 +143,7 @@ fn a_page_of_large_records_ends_early_and_says_where_to_go_on() {
 
 /// Regression: one anonymous request could make the server collect and copy a thousand 1 MB blocks.
 #[test]
-fn blocks_that_are_more_than_an_answer_may_have_are_refused_with_their_size() {
+fn oversized_get_blocks_is_rejected() {
     let server = Server::start();
     let account = server.account();
     let cids = large(&server, &account, 5);
@@ -164,7 +164,7 @@ fn blocks_that_are_more_than_an_answer_may_have_are_refused_with_their_size() {
 
 /// Regression: with one record per collection, the description was as large as the repository.
 #[test]
-fn a_description_names_a_thousand_collections_at_the_most() {
+fn describe_repo_limits_collections() {
     let server = Server::start();
     let account = server.account();
     for batch in 0..6 {

@@ -4,7 +4,7 @@ use crate::home::{Home, refused};
 use serde_json::{Value, json};
 
 #[test]
-fn an_app_password_neither_sees_nor_replaces_personal_preferences() {
+fn app_password_cannot_access_personal_preferences() {
     let home = Home::new();
     let (account, owner) = home.logged_in();
     let app = home.app_token(&account, &owner);
@@ -25,7 +25,7 @@ fn an_app_password_neither_sees_nor_replaces_personal_preferences() {
 }
 
 #[test]
-fn a_local_profile_comes_from_the_repository_and_other_methods_need_an_appview() {
+fn only_local_profiles_work_without_an_appview() {
     let home = Home::new();
     let (account, token) = home.logged_in();
     let profile = || home.server.query("app.bsky.actor.getProfile", &format!("actor={}", account.handle));

@@ -46,7 +46,7 @@ fn record(server: &Server, account: &Account, rkey: &str) -> Answer {
 
 /// Regression: an unreadable record was reported as a client error, so clients never retried.
 #[test]
-fn damaged_blocks_are_the_servers_failing_and_other_accounts_are_served() {
+fn corrupt_block_is_a_server_error_for_one_account() {
     let server = Server::start();
     let (account, other) = (server.account(), server.account());
     server.post(&account, "one", "a text of which a bit flips");
@@ -67,7 +67,7 @@ fn damaged_blocks_are_the_servers_failing_and_other_accounts_are_served() {
 }
 
 #[test]
-fn a_write_to_a_damaged_tree_is_refused_as_the_servers_failing_and_changes_nothing() {
+fn write_to_corrupt_tree_is_a_server_error() {
     let server = Server::start();
     let account = server.account();
     server.post(&account, "one", "text");
@@ -112,7 +112,7 @@ fn announce(server: &Server) -> Answer {
 
 /// Regression: a failed resync was reported to the operator as a success.
 #[test]
-fn an_account_of_which_relays_cannot_be_told_once_more_is_named() {
+fn failed_resync_names_the_account() {
     let server = Server::start();
     let (damaged_one, whole) = (server.account(), server.account());
     let head = server.row(damaged_one.id).head.expect("a head").commit;

@@ -128,7 +128,7 @@ fn copy(from: &Path, to: &Path) {
 /// A consumer follows a run that is later lost, and reconnects after the restore. It must get `OutdatedCursor` and not
 /// `FutureCursor`, converge on the restored records at newer revisions, and accept the next write.
 #[test]
-fn a_consumer_of_a_lost_run_ends_with_the_restored_records() {
+fn consumer_of_lost_run_converges_after_restore() {
     let server = Server::start();
     let accounts: Vec<Account> = (0..4).map(|_| server.account()).collect();
     for account in &accounts {
@@ -195,7 +195,7 @@ fn a_consumer_of_a_lost_run_ends_with_the_restored_records() {
 
 /// atproto#2400: a cursor skipped an event under concurrent commits.
 #[test]
-fn a_reader_that_comes_back_at_any_cursor_sees_every_event_once() {
+fn reconnecting_consumer_sees_every_event_once() {
     let server = Server::start();
     let accounts: Vec<Account> = (0..16).map(|_| server.account()).collect();
     let mut consumer = Consumer::new();

@@ -7,7 +7,7 @@ use highwater_xrpc::methods::{LEFT_OUT, METHODS, Verb};
 use std::collections::BTreeSet;
 
 #[test]
-fn a_method_is_called_with_its_own_verb_and_an_unknown_one_is_not_implemented() {
+fn wrong_verb_and_unknown_method_are_rejected() {
     let server = Server::start();
     for method in METHODS {
         let path = format!("/xrpc/{}", method.nsid);
@@ -36,7 +36,7 @@ fn a_method_is_called_with_its_own_verb_and_an_unknown_one_is_not_implemented() 
 /// Another server's import accepted a repository of a different DID (atproto, pull request 4067). If imports are added,
 /// they must check the commit's DID against the account's.
 #[test]
-fn no_repository_of_another_did_comes_in_because_imports_are_not_served() {
+fn import_repo_is_not_served() {
     let server = Server::start();
     let answer = wire::ask(server.address, "POST", "/xrpc/com.atproto.repo.importRepo", &[], Some(b"archive"));
     assert_eq!(answer.refused(), (501, "MethodNotImplemented".to_owned()));
@@ -47,7 +47,7 @@ fn no_repository_of_another_did_comes_in_because_imports_are_not_served() {
 ///
 /// Source: the lexicons, and docs/reference/xrpc.md for what is left out.
 #[test]
-fn every_method_of_the_protocol_is_served_or_said_not_to_be() {
+fn required_methods_are_served_or_documented() {
     const PAGE: &str = include_str!("../../../../../docs/reference/pds-conformance.md");
     const METHODS_OF_THE_PROTOCOL: [(&str, &[&str]); 8] = [
         (
@@ -165,7 +165,7 @@ const PROTOCOL: &[(&str, &str)] = &[
 
 /// A method that is neither served nor listed as left out was overlooked.
 #[test]
-fn every_method_of_the_protocols_servers_is_served_or_left_out_with_its_reason() {
+fn every_protocol_method_is_served_or_left_out() {
     let expected: BTreeSet<String> = PROTOCOL
         .iter()
         .flat_map(|(prefix, names)| match *names {

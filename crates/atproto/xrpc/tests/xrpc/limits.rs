@@ -10,7 +10,7 @@ fn send(server: &Server, headers: &[(&str, &str)], body: &[u8]) -> Answer {
 }
 
 #[test]
-fn a_body_that_is_no_input_is_refused_with_a_reason() {
+fn invalid_body_is_rejected_with_a_reason() {
     let server = Server::start();
     let account = server.account();
     let authorization = format!("Bearer {}", account.did);
@@ -34,7 +34,7 @@ fn a_body_that_is_no_input_is_refused_with_a_reason() {
 }
 
 #[test]
-fn a_body_beyond_the_limit_is_refused_before_it_is_read_and_a_slow_one_is_given_up() {
+fn oversized_and_slow_bodies_are_rejected() {
     let server = Server::with(
         |options| {
             options.json_bytes_max = 10_000;
@@ -59,7 +59,7 @@ fn a_body_beyond_the_limit_is_refused_before_it_is_read_and_a_slow_one_is_given_
 
 /// Regression: five requests that declared large bodies and sent nothing used the whole budget and blocked logins.
 #[test]
-fn bodies_that_do_not_come_keep_no_room_from_those_that_do() {
+fn declared_length_reserves_no_memory() {
     let server = Server::with(|options| options.bodies_bytes_max = 2 * options.json_bytes_max, |_| ());
     let account = server.account();
     let begun: Vec<_> = (0..6)
@@ -84,7 +84,7 @@ fn bodies_that_do_not_come_keep_no_room_from_those_that_do() {
 
 /// One client gets at most half of the body budget.
 #[test]
-fn bodies_of_one_account_leave_room_for_those_of_others() {
+fn one_account_cannot_use_the_whole_body_budget() {
     let server = Server::with(|options| options.bodies_bytes_max = 1 << 20, |_| ());
     let (greedy, other) = (server.account(), server.account());
     let text = "x".repeat(700_000);
@@ -97,7 +97,7 @@ fn bodies_of_one_account_leave_room_for_those_of_others() {
 }
 
 #[test]
-fn whoever_asks_too_often_hears_when_to_come_back() {
+fn rate_limited_response_says_when_to_retry() {
     let server = Server::with(
         |options| {
             options.rates.enabled = true;
@@ -127,7 +127,7 @@ fn whoever_asks_too_often_hears_when_to_come_back() {
 }
 
 #[test]
-fn any_page_may_ask_and_read_what_it_needs() {
+fn cors_allows_any_origin() {
     let server = Server::start();
     let headers = [("origin", "https://app.example"), ("access-control-request-headers", "authorization, x-own")];
     let preflight = wire::ask(server.address, "OPTIONS", "/xrpc/com.atproto.repo.createRecord", &headers, None);

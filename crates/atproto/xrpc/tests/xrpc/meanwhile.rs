@@ -128,7 +128,7 @@ fn account(home: &Home) -> (Account, Session) {
 /// Regression: a logout or a lock did not stop a request that was already authenticated. A stolen session could
 /// deactivate the account or finish an upload after the password was changed.
 #[test]
-fn whatever_is_withdrawn_before_the_turn_comes_is_refused_in_it() {
+fn revocation_rejects_requests_in_flight() {
     let meanwhile = Meanwhile::default();
     let guard = |host: &Host, auth| Guard { auth, host: host.clone(), meanwhile: Arc::clone(&meanwhile) };
     let home = Home::guarded(guard);
@@ -153,7 +153,7 @@ fn whatever_is_withdrawn_before_the_turn_comes_is_refused_in_it() {
 
 /// Revoking an app password does not affect the owner's sessions.
 #[test]
-fn a_revoked_app_password_stops_what_it_had_begun_and_nothing_else() {
+fn app_password_revocation_rejects_only_its_requests() {
     let meanwhile = Meanwhile::default();
     let guard = |host: &Host, auth| Guard { auth, host: host.clone(), meanwhile: Arc::clone(&meanwhile) };
     let home = Home::guarded(guard);

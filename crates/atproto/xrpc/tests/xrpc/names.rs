@@ -13,7 +13,7 @@ const DOCUMENT: &str = "/.well-known/did.json";
 const HANDLE: &str = "/.well-known/atproto-did";
 
 #[test]
-fn an_account_is_found_by_the_host_of_its_did_and_of_its_handle() {
+fn account_resolves_by_did_and_handle_host() {
     let server = Server::start();
     let account = server.account();
     let (did, handle) = (account.did.as_str(), account.handle.as_str());
@@ -50,7 +50,7 @@ fn an_account_is_found_by_the_host_of_its_did_and_of_its_handle() {
 
 /// Relays resolve an unknown DID before accepting its events, and an erased account's events are replayed for days.
 #[test]
-fn the_document_of_an_erased_account_goes_on_naming_this_host_and_its_handle_is_nobodys() {
+fn erased_account_keeps_its_did_document_but_not_its_handle() {
     let server = Server::start();
     let account = server.account();
     let host = account.did.as_str().strip_prefix("did:web:").expect("a did:web");
@@ -66,7 +66,7 @@ fn the_document_of_an_erased_account_goes_on_naming_this_host_and_its_handle_is_
 
 /// Relays call this before crawling, and ban a host whose `Server` header contains `atproto-relay`.
 #[test]
-fn what_a_relay_asks_first_is_answered_without_a_session() {
+fn describe_server_needs_no_session() {
     let server = Server::start();
     let answer = server.get("/xrpc/com.atproto.server.describeServer");
     let told = answer.ok();

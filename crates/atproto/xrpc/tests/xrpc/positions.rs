@@ -28,7 +28,7 @@ fn status(server: &Server, account: &Account) -> Value {
 
 /// Relays fetch an account's status to decide whether to keep its events.
 #[test]
-fn every_position_is_told_exactly_and_nothing_is_served_of_whoever_is_not_active() {
+fn status_is_exact_and_inactive_accounts_are_not_served() {
     let server = Server::start();
     let changes: [(&[Change], &str, &str); 5] = [
         (&[Change::Lock], "suspended", "RepoSuspended"),
@@ -62,7 +62,7 @@ fn every_position_is_told_exactly_and_nothing_is_served_of_whoever_is_not_active
 }
 
 #[test]
-fn an_account_that_was_not_activated_is_not_there_and_a_lift_brings_one_back() {
+fn unactivated_account_is_hidden_and_lift_restores_access() {
     let server = Server::start();
     let account = server.new_account(false);
     let missing = json!("RepoNotFound");
@@ -84,7 +84,7 @@ fn an_account_that_was_not_activated_is_not_there_and_a_lift_brings_one_back() {
 }
 
 #[test]
-fn the_list_of_repositories_is_read_page_by_page_whatever_is_added_meanwhile() {
+fn list_repos_pages_are_stable_under_inserts() {
     let server = Server::start();
     let mut dids: Vec<String> = (0..5).map(|_| server.account().did.to_string()).collect();
     let page = |cursor: &str| {
@@ -108,7 +108,7 @@ fn the_list_of_repositories_is_read_page_by_page_whatever_is_added_meanwhile() {
 
 /// The owner of a deactivated account needs its repository and blobs to migrate.
 #[test]
-fn the_owner_of_a_deactivated_account_exports_it_and_nobody_else_reads_it() {
+fn only_the_owner_reads_a_deactivated_account() {
     use crate::home::{Home, PASSWORD};
     let home = Home::new();
     let (owner, other) = (home.account(), home.account());

@@ -34,7 +34,7 @@ fn a_record_is_created_read_listed_and_deleted() {
 
 /// An empty commit would send a needless event to every consumer.
 #[test]
-fn a_put_of_the_same_content_makes_no_commit_and_no_frame() {
+fn identical_put_creates_no_commit_or_frame() {
     let server = Server::start();
     let account = server.account();
     let put = |text: &str| {
@@ -53,7 +53,7 @@ fn a_put_of_the_same_content_makes_no_commit_and_no_frame() {
 }
 
 #[test]
-fn a_swap_of_something_else_is_refused_and_writes_nothing() {
+fn failed_swap_writes_nothing() {
     let server = Server::start();
     let account = server.account();
     let did = account.did.as_str();
@@ -84,7 +84,7 @@ fn a_swap_of_something_else_is_refused_and_writes_nothing() {
 
 /// Other servers stored 867 records with floats or malformed CBOR, which strict consumers reject.
 #[test]
-fn a_record_that_breaks_the_data_model_is_refused_whatever_validate_says_and_by_whichever_method() {
+fn data_model_violations_are_always_rejected() {
     let server = Server::start();
     let account = server.account();
     let head = server.row(account.id).head;
@@ -134,7 +134,7 @@ fn a_record_that_breaks_the_data_model_is_refused_whatever_validate_says_and_by_
 }
 
 #[test]
-fn validation_that_cannot_be_done_is_refused_and_nothing_else_claims_it() {
+fn validation_without_a_lexicon_is_never_claimed() {
     let server = Server::start();
     let account = server.account();
     let create = |validate: Value| {
@@ -161,7 +161,7 @@ fn validation_that_cannot_be_done_is_refused_and_nothing_else_claims_it() {
 }
 
 #[test]
-fn writes_of_a_batch_are_one_commit_and_all_or_nothing() {
+fn batch_is_one_atomic_commit() {
     let server = Server::start();
     let account = server.account();
     let did = account.did.as_str();
@@ -208,7 +208,7 @@ fn writes_of_a_batch_are_one_commit_and_all_or_nothing() {
 
 /// Other servers reject a 1 MB body, although a valid commit may need more.
 #[test]
-fn two_hundred_writes_of_an_event_that_is_nearly_full_are_taken_and_one_more_is_not() {
+fn largest_valid_batch_is_accepted() {
     let server = Server::start();
     let account = server.account();
     let writes = |count: usize, bytes: usize| {
@@ -233,7 +233,7 @@ fn two_hundred_writes_of_an_event_that_is_nearly_full_are_taken_and_one_more_is_
 }
 
 #[test]
-fn a_list_is_read_page_by_page_whatever_is_added_meanwhile() {
+fn list_records_pages_are_stable_under_inserts() {
     let server = Server::start();
     let account = server.account();
     for number in 0..10 {
@@ -264,7 +264,7 @@ fn a_list_is_read_page_by_page_whatever_is_added_meanwhile() {
 }
 
 #[test]
-fn nobody_writes_to_the_repository_of_somebody_else() {
+fn writes_to_another_repository_are_rejected() {
     let server = Server::start();
     let (account, other) = (server.account(), server.account());
     let input = json!({ "repo": other.did.as_str(), "collection": COLLECTION, "record": record("x") });

@@ -59,7 +59,7 @@ fn page() -> String {
 }
 
 #[test]
-fn the_reference_page_is_made_from_the_tables() {
+fn reference_page_matches_the_tables() {
     if std::env::var_os("HIGHWATER_WRITE_DOCS").is_some() {
         std::fs::write(PAGE, page()).expect("the page is written");
     }
@@ -71,7 +71,7 @@ fn the_reference_page_is_made_from_the_tables() {
 }
 
 #[test]
-fn every_method_stands_once_and_its_row_is_whole() {
+fn method_table_is_unique_and_complete() {
     let mut names: Vec<&str> = methods::METHODS.iter().map(|method| method.nsid).collect();
     names.sort_unstable();
     names.dedup();

@@ -18,7 +18,7 @@ fn blocks(archive: &[u8]) -> (Vec<Cid>, BTreeMap<Cid, Bytes>) {
 }
 
 #[test]
-fn a_repository_is_exported_whole_and_named_by_its_commit() {
+fn export_is_complete_and_tagged_with_its_commit() {
     let server = Server::start();
     let account = server.account();
     for number in 0..100 {
@@ -53,7 +53,7 @@ fn a_repository_is_exported_whole_and_named_by_its_commit() {
 
 /// A client's blocks up to a revision, plus an export since it, must form the latest repository.
 #[test]
-fn an_export_since_a_revision_holds_what_is_newer_and_completes_what_somebody_holds() {
+fn export_since_completes_an_older_copy() {
     let server = Server::start();
     let account = server.account();
     let path = format!("/xrpc/com.atproto.sync.getRepo?did={}", account.did);
@@ -97,7 +97,7 @@ fn an_export_since_a_revision_holds_what_is_newer_and_completes_what_somebody_ho
 }
 
 #[test]
-fn a_proof_shows_a_record_or_that_there_is_none() {
+fn proof_shows_presence_or_absence() {
     let server = Server::start();
     let account = server.account();
     for number in 0..50 {
@@ -116,7 +116,7 @@ fn a_proof_shows_a_record_or_that_there_is_none() {
 }
 
 #[test]
-fn single_blocks_are_found_or_named_as_missing() {
+fn get_blocks_returns_or_names_missing_blocks() {
     let server = Server::start();
     let account = server.account();
     let made = server.post(&account, "one", "x");

@@ -8,7 +8,7 @@ use serde_json::json;
 const HOUR: u64 = 3_600;
 
 #[test]
-fn an_account_logs_in_by_its_handle_or_its_did_and_is_told_what_clients_need() {
+fn login_works_by_handle_or_did() {
     let home = Home::new();
     let account = home.account();
     for identifier in [account.handle.as_str(), account.did.as_str(), &account.handle.as_str().to_uppercase()] {
@@ -34,7 +34,7 @@ fn an_account_logs_in_by_its_handle_or_its_did_and_is_told_what_clients_need() {
 
 /// Regression: a stolen session started a request before a password change, and still created an app password.
 #[test]
-fn a_request_whose_body_ends_after_its_session_is_refused() {
+fn request_fails_if_session_ends_during_its_body() {
     use std::io::{Read, Write};
     let home = Home::new();
     let account = home.account();
@@ -75,7 +75,7 @@ fn a_request_whose_body_ends_after_its_session_is_refused() {
 
 /// A password change must lock out an attacker immediately, whatever lifetime a token has left.
 #[test]
-fn another_password_ends_every_open_session_at_once() {
+fn password_change_ends_all_sessions() {
     let home = Home::new();
     let account = home.account();
     let sessions: Vec<Session> = (0..3).map(|_| home.login(account.handle.as_str(), PASSWORD)).collect();
@@ -92,7 +92,7 @@ fn another_password_ends_every_open_session_at_once() {
 
 /// Regression: sessions opened during a password change survived it.
 #[test]
-fn no_session_outlives_the_password_that_it_was_opened_with() {
+fn no_session_outlives_its_password() {
     let home = Home::new();
     let account = home.account();
     for round in 0..3 {
@@ -116,7 +116,7 @@ fn no_session_outlives_the_password_that_it_was_opened_with() {
 }
 
 #[test]
-fn an_unknown_name_and_a_wrong_password_get_the_same_answer() {
+fn unknown_name_and_wrong_password_look_the_same() {
     let home = Home::new();
     let account = home.account();
     let wrong = home.try_login(account.handle.as_str(), "wrong horse");
@@ -141,7 +141,7 @@ fn an_unknown_name_and_a_wrong_password_get_the_same_answer() {
 
 /// Otherwise timing would reveal which accounts exist. The password tests check that the dummy hash costs the same.
 #[test]
-fn an_unknown_name_takes_the_work_of_a_wrong_password() {
+fn unknown_name_also_computes_a_hash() {
     let home = Home::new();
     let account = home.account();
     let computed = || home.server.context.gatekeeper.auth().expect("sessions").hashes_computed();
@@ -159,7 +159,7 @@ fn an_unknown_name_takes_the_work_of_a_wrong_password() {
 
 /// A refresh response is lost, or two threads refresh at once (atproto#3637, MarshalX/atproto#158 and #514, PR#657).
 #[test]
-fn a_refresh_token_used_twice_gives_the_same_next_one_for_two_hours_and_a_revoked_one_none() {
+fn reused_refresh_token_returns_the_same_successor() {
     let home = Home::new();
     let account = home.account();
     let first = home.login(account.handle.as_str(), PASSWORD);
@@ -184,7 +184,7 @@ fn a_refresh_token_used_twice_gives_the_same_next_one_for_two_hours_and_a_revoke
 }
 
 #[test]
-fn threads_that_refresh_at_once_get_one_token() {
+fn concurrent_refreshes_get_the_same_token() {
     let home = Home::new();
     let account = home.account();
     let session = home.login(account.handle.as_str(), PASSWORD);
@@ -198,7 +198,7 @@ fn threads_that_refresh_at_once_get_one_token() {
 }
 
 #[test]
-fn an_access_token_lasts_two_hours_and_a_refresh_token_ninety_days() {
+fn tokens_last_two_hours_and_ninety_days() {
     let home = Home::new();
     let account = home.account();
     let session = home.login(account.handle.as_str(), PASSWORD);
@@ -212,7 +212,7 @@ fn an_access_token_lasts_two_hours_and_a_refresh_token_ninety_days() {
 
 /// A lock must stop a runaway bot whose access token is valid for two more hours.
 #[test]
-fn a_lock_cuts_off_tokens_that_have_not_expired_and_a_lift_gives_them_back() {
+fn lock_suspends_tokens_until_lifted() {
     let home = Home::new();
     let account = home.account();
     let session = home.login(account.handle.as_str(), PASSWORD);
@@ -238,7 +238,7 @@ fn a_lock_cuts_off_tokens_that_have_not_expired_and_a_lift_gives_them_back() {
 
 /// Regression: one session produced more events in six seconds than a relay accepts from a host in an hour.
 #[test]
-fn an_account_that_goes_and_comes_again_and_again_spends_points_like_one_that_writes() {
+fn activation_changes_cost_points() {
     let home =
         Home::with(|options| (options.rates.enabled, options.rates.points_per_hour) = (true, 10), super::home::CHEAP);
     let account = home.account();
@@ -253,7 +253,7 @@ fn an_account_that_goes_and_comes_again_and_again_spends_points_like_one_that_wr
 }
 
 #[test]
-fn a_deactivated_account_logs_in_to_come_back_and_does_nothing_else() {
+fn deactivated_account_can_only_log_in_and_reactivate() {
     let home = Home::new();
     let account = home.account();
     let session = home.login(account.handle.as_str(), PASSWORD);
@@ -275,7 +275,7 @@ fn a_deactivated_account_logs_in_to_come_back_and_does_nothing_else() {
 }
 
 #[test]
-fn an_account_that_is_not_active_yet_or_went_elsewhere_has_no_sessions() {
+fn unactivated_or_decommissioned_account_has_no_sessions() {
     let home = Home::new();
     let account = home.new_account(false);
     let handle = account.handle.as_str();
@@ -288,7 +288,7 @@ fn an_account_that_is_not_active_yet_or_went_elsewhere_has_no_sessions() {
 }
 
 #[test]
-fn an_app_password_is_shown_once_logs_in_and_manages_nothing() {
+fn app_password_logs_in_but_cannot_manage() {
     let home = Home::new();
     let account = home.account();
     let owner = home.login(account.handle.as_str(), PASSWORD);
@@ -326,7 +326,7 @@ fn an_app_password_is_shown_once_logs_in_and_manages_nothing() {
 }
 
 #[test]
-fn an_account_has_so_many_app_passwords_and_sessions_and_no_more() {
+fn app_passwords_and_sessions_are_limited() {
     let home = Home::new();
     let account = home.account();
     let owner = home.login(account.handle.as_str(), PASSWORD);
@@ -348,7 +348,7 @@ fn an_account_has_so_many_app_passwords_and_sessions_and_no_more() {
 }
 
 #[test]
-fn logins_of_an_address_are_counted_by_name() {
+fn logins_are_limited_per_address_and_name() {
     let home =
         Home::with(|options| (options.rates.enabled, options.rates.sessions_per_5_min) = (true, 3), super::home::CHEAP);
     let account = home.account();
@@ -364,7 +364,7 @@ fn logins_of_an_address_are_counted_by_name() {
 
 /// Regression: varying the identifier's spelling bypassed the limit.
 #[test]
-fn logins_are_counted_by_account_however_its_name_is_spelled() {
+fn login_limit_ignores_identifier_spelling() {
     let limited = |options: &mut highwater_xrpc::Options| {
         (options.rates.enabled, options.rates.sessions_per_5_min) = (true, 4);
     };
@@ -386,7 +386,7 @@ fn logins_are_counted_by_account_however_its_name_is_spelled() {
 
 /// Regression: an address could use many names to keep the CPUs busy hashing.
 #[test]
-fn logins_of_an_address_are_counted_over_all_names_too() {
+fn logins_are_limited_per_address_overall() {
     let limited = |options: &mut highwater_xrpc::Options| {
         (options.rates.enabled, options.rates.sessions_per_5_min) = (true, 2);
     };

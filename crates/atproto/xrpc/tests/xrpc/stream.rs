@@ -74,7 +74,7 @@ fn writes(server: &Server, account: &Account, name: &str, count: usize) {
 
 /// Checks the starting point for every kind of cursor.
 #[test]
-fn a_cursor_of_every_kind_starts_where_the_table_says() {
+fn every_cursor_kind_starts_at_the_right_event() {
     let server = Server::start();
     let account = server.account();
     writes(&server, &account, "before", 3);
@@ -139,7 +139,7 @@ fn a_cursor_of_every_kind_starts_where_the_table_says() {
 
 /// The `Connection` header may list several tokens, but every required header must be present.
 #[test]
-fn a_handshake_that_is_not_the_protocols_is_refused() {
+fn invalid_handshake_is_rejected() {
     let server = Server::start();
     let path = "/xrpc/com.atproto.sync.subscribeRepos";
     let good = [
@@ -165,7 +165,7 @@ fn a_handshake_that_is_not_the_protocols_is_refused() {
 
 /// A subscriber that connects during writes sees every frame once, from any cursor.
 #[test]
-fn going_over_from_the_disk_to_what_is_new_loses_and_repeats_nothing() {
+fn switch_from_replay_to_live_is_exact() {
     let server = Server::start();
     let accounts: Vec<Account> = (0..4).map(|_| server.account()).collect();
     for account in &accounts {
@@ -192,7 +192,7 @@ fn going_over_from_the_disk_to_what_is_new_loses_and_repeats_nothing() {
 
 /// Stalled subscribers must not affect those that read.
 #[test]
-fn fifty_readers_miss_nothing_beside_five_hundred_who_take_nothing() {
+fn stalled_subscribers_do_not_affect_readers() {
     let server = Server::with(|options| options.stream.subscribers_per_address_max = 600, |_| ());
     let account = server.account();
     let idle: Vec<Subscriber> = (0..500).map(|_| subscribe(&server, "")).collect();
@@ -213,7 +213,7 @@ fn fifty_readers_miss_nothing_beside_five_hundred_who_take_nothing() {
 
 /// A live subscriber may lag by 4,096 frames. Frames replayed from disk do not count.
 #[test]
-fn a_reader_who_is_too_far_behind_is_told_so_and_a_long_replay_is_not() {
+fn only_live_lag_causes_consumer_too_slow() {
     let server = Server::start();
     let account = server.account();
     let fill = |from: usize, count: usize| {
@@ -259,7 +259,7 @@ fn a_reader_who_is_too_far_behind_is_told_so_and_a_long_replay_is_not() {
 }
 
 #[test]
-fn a_socket_pings_answers_pings_and_breaks_when_the_server_stops() {
+fn socket_handles_pings_and_drops_at_shutdown() {
     let server = Server::with(|options| options.stream.ping_ms = 50, |_| ());
     let mut subscriber = subscribe(&server, "");
     for _ in 0..3 {
@@ -286,7 +286,7 @@ fn a_socket_pings_answers_pings_and_breaks_when_the_server_stops() {
 }
 
 #[test]
-fn there_is_a_bound_on_sockets_and_on_those_of_an_address() {
+fn sockets_are_limited_in_total_and_per_address() {
     let server = Server::with(|options| options.stream.subscribers_per_address_max = 2, |_| ());
     let _held = [subscribe(&server, ""), subscribe(&server, "")];
     let upgrade = [
@@ -307,7 +307,7 @@ fn there_is_a_bound_on_sockets_and_on_those_of_an_address() {
 
 /// A subscriber that pauses briefly loses none of the frames written meanwhile.
 #[test]
-fn a_reader_that_pauses_goes_on_where_it_was_and_one_that_stays_away_is_closed() {
+fn short_pause_resumes_and_long_pause_closes() {
     let server = Server::with(
         |options| {
             options.stream.write_idle_ms_max = 4_000;
@@ -339,7 +339,7 @@ fn a_reader_that_pauses_goes_on_where_it_was_and_one_that_stays_away_is_closed()
 
 /// Relays compare an account's status with the events that were sent.
 #[test]
-fn the_first_frames_of_an_account_come_in_the_protocols_order() {
+fn new_account_events_are_in_protocol_order() {
     let server = Server::start();
     let account = server.account();
     let mut subscriber = subscribe(&server, "?cursor=0");

@@ -11,7 +11,7 @@ use highwater_xrpc::{Auth, AuthError, AuthOptions, Gatekeeper};
 use serde_json::json;
 
 #[test]
-fn a_request_without_a_token_or_with_another_servers_is_refused_by_name() {
+fn missing_or_foreign_token_is_rejected() {
     let home = Home::new();
     let account = home.account();
     let session = home.login(account.handle.as_str(), PASSWORD);
@@ -49,7 +49,7 @@ fn a_request_without_a_token_or_with_another_servers_is_refused_by_name() {
 }
 
 #[test]
-fn a_token_of_one_kind_is_not_taken_for_the_other() {
+fn access_and_refresh_tokens_are_not_interchangeable() {
     let home = Home::new();
     let account = home.account();
     let session = home.login(account.handle.as_str(), PASSWORD);
@@ -68,7 +68,7 @@ fn a_token_of_one_kind_is_not_taken_for_the_other() {
 }
 
 #[test]
-fn tokens_are_good_after_a_restart_because_their_secret_is_kept() {
+fn tokens_survive_a_restart() {
     let home = Home::new();
     let account = home.account();
     let session = home.login(account.handle.as_str(), PASSWORD);
@@ -82,7 +82,7 @@ fn tokens_are_good_after_a_restart_because_their_secret_is_kept() {
 }
 
 #[test]
-fn a_server_whose_secret_does_not_open_says_so_and_opens_no_session() {
+fn undecryptable_session_secret_is_reported() {
     let home = Home::new();
     let secret = highwater_pds::Fact::SessionSecret { sealed: true, secret: vec![1; 73].into() };
     home.server.host.note(secret).wait().expect("noted");
@@ -95,7 +95,7 @@ fn service_auth(home: &Home, token: &str, query: &str) -> crate::wire::Answer {
 }
 
 #[test]
-fn a_token_for_another_service_says_who_for_whom_for_what_and_for_how_long() {
+fn service_token_has_the_requested_claims() {
     let home = Home::new();
     let account = home.account();
     let session = home.login(account.handle.as_str(), PASSWORD);
@@ -130,7 +130,7 @@ fn a_token_for_another_service_says_who_for_whom_for_what_and_for_how_long() {
 }
 
 #[test]
-fn no_token_is_minted_for_what_a_session_may_not_do_itself() {
+fn service_token_cannot_exceed_session_scope() {
     let home = Home::new();
     let account = home.account();
     let owner = home.login(account.handle.as_str(), PASSWORD);
@@ -168,7 +168,7 @@ fn key(home: &Home, account: &Account) -> SigningKey {
 
 /// A service such as a video transcoder uploads its result with a token from the account.
 #[test]
-fn a_service_uploads_for_an_account_with_a_token_for_just_that() {
+fn service_token_authorizes_only_uploads() {
     let home = Home::new();
     let account = home.account();
     let now = home.clock.seconds();

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use highwater_disk::{Disk, OpenMode, OsDisk, SystemClock, SystemRandom};
 use highwater_host::{
-    Action, Delivery, Host, NewAccount, Options, RecordWrite, Running, Seams, WriteBatch, mark_restored,
+    Action, Delivery, Dependencies, Host, NewAccount, Options, RecordWrite, Running, WriteBatch, mark_restored,
 };
 use highwater_pds::AccountId;
 use highwater_repo::data::{Map, Value, encode};
@@ -16,13 +16,13 @@ use std::time::{Duration, Instant};
 
 fn open(directory: &Path) -> (Host, Running, Duration) {
     let begun = Instant::now();
-    let seams = Seams {
+    let dependencies = Dependencies {
         disk: Arc::new(OsDisk::new()),
         clock: Arc::new(SystemClock::new()),
         random: Box::new(SystemRandom),
         sealer: None,
     };
-    let (host, worker, boot) = Host::open(Options::new(directory, "pds.example"), seams).expect("it opens");
+    let (host, worker, boot) = Host::open(Options::new(directory, "pds.example"), dependencies).expect("it opens");
     let took = begun.elapsed();
     if let Some(restored) = boot.restored {
         println!("  restore of {} accounts, {} frames", restored.accounts, boot.frames);

@@ -3,9 +3,9 @@
 use crate::blobs::{BlobError, BlobReader, KeepError, Kept, Stored, Upload};
 use crate::error::Refused;
 use crate::host::Host;
-use crate::turn::{Building, Built, Handed, take_turn};
+use crate::transaction::{Built, Submission, Transaction, run_transaction};
 use highwater_pds::blob::{Blobs, Change, LIST_BYTES_MAX, TEMPORARY_MAX, media_type};
-use highwater_pds::{AccountId, Asker, Draft, Fact, Micros};
+use highwater_pds::{AccountId, Caller, Draft, Fact, Micros};
 use highwater_repo::Cid;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,12 +14,12 @@ impl Host {
     /// and again when the upload ends.
     /// # Errors
     /// [`KeepError`].
-    pub fn begin_blob(&self, asker: impl Into<Asker>, bytes_max: u64) -> Result<Upload, KeepError> {
-        let asker = asker.into();
-        let account = asker.account;
+    pub fn begin_blob(&self, caller: impl Into<Caller>, bytes_max: u64) -> Result<Upload, KeepError> {
+        let caller = caller.into();
+        let account = caller.account;
         let usage = self.state(|state| {
             let row = state.accounts.get(&account).ok_or(Refused::NoAccount)?;
-            asker.authority.judge(row).and_then(|()| row.may_act()).map_err(Refused::from)?;
+            caller.authority.check(row).and_then(|()| row.may_act()).map_err(Refused::from)?;
             Ok::<_, Refused>(state.blob_usage(account))
         })?;
         if usage.list_bytes > LIST_BYTES_MAX {
@@ -28,7 +28,7 @@ impl Host {
         if usage.temporary >= TEMPORARY_MAX as u64 {
             return Err(KeepError::Temporary);
         }
-        Ok(self.blob_files().begin(account, bytes_max)?.asked_by(asker.authority))
+        Ok(self.blob_files().begin(account, bytes_max)?.asked_by(caller.authority))
     }
 
     /// Finishes an upload and blocks until its file and row are durable. `said` is the media type that the client
@@ -46,26 +46,27 @@ impl Host {
         let authority = upload.authority().clone();
         let stored = self.blob_files().store(upload)?;
         let Stored { account, cid, bytes, .. } = stored;
-        let row = take_turn(&self.shared, &Asker { account, authority }, Refused::NoAccount, |building| {
-            if building.row().standing.erased {
-                return Err(highwater_pds::Refused::Erased.into());
-            }
-            building.row().may_act()?;
-            let (known, used) = stored_bytes(building, &cid);
-            if !known && used.saturating_add(bytes) > quota {
-                return Ok(Built::nothing(building, Err(KeepError::Quota(quota))));
-            }
-            // A repeated upload must sort after every reference so far, even if revisions are ahead of the clock.
-            let after_head = building.row().head.filter(|_| known).map_or(0, |head| head.rev.micros() + 1);
-            let (at, media_type) = (building.at.max(Micros(after_head)), media_type(&stored.head, said));
-            let draft =
-                Draft::new(building.at).fact(Fact::Blob(account, Change::Uploaded { cid, bytes, media_type, at }));
-            Ok(Built { draft, handed: Handed::default(), answer: Ok(()) })
-        });
+        let row =
+            run_transaction(&self.shared, &Caller { account, authority }, Refused::NoAccount, |open_transaction| {
+                if open_transaction.row().standing.erased {
+                    return Err(highwater_pds::Refused::Erased.into());
+                }
+                open_transaction.row().may_act()?;
+                let (known, used) = stored_bytes(open_transaction, &cid);
+                if !known && used.saturating_add(bytes) > quota {
+                    return Ok(Built::nothing(open_transaction, Err(KeepError::Quota(quota))));
+                }
+                // A repeated upload must sort after every reference so far, even if revisions are ahead of the clock.
+                let after_head = open_transaction.row().head.filter(|_| known).map_or(0, |head| head.rev.micros() + 1);
+                let (at, media_type) = (open_transaction.at.max(Micros(after_head)), media_type(&stored.head, said));
+                let draft = Draft::new(open_transaction.at)
+                    .fact(Fact::Blob(account, Change::Uploaded { cid, bytes, media_type, at }));
+                Ok(Built { draft, handed: Submission::default(), answer: Ok(()) })
+            });
         let row = row.wait();
         // A blob that records already refer to keeps the media type they name.
         let kept = self.state(|state| state.blobs.get(&account)?.0.get(&cid).map(|blob| blob.media_type.clone()));
-        self.blob_files().landed(&stored, || self.shared.holds_blob(account, &cid))?;
+        self.blob_files().finish_upload(&stored, || self.shared.holds_blob(account, &cid))?;
         row??;
         let media_type = kept.unwrap_or_else(|| media_type(&stored.head, said));
         Ok(Kept { cid, bytes, media_type })
@@ -124,26 +125,26 @@ impl Host {
         });
         let (mut count, mut result) = (0, Ok(()));
         for account in accounts {
-            let done = take_turn(&self.shared, &account.into(), Refused::NoAccount, |building| {
+            let done = run_transaction(&self.shared, &account.into(), Refused::NoAccount, |open_transaction| {
                 // Check again inside the transaction: a new upload may have reset a blob's age.
-                let expired = expired(&building.blobs());
+                let expired = expired(&open_transaction.blobs());
                 let removed = expired.iter().map(|cid| Fact::Blob(account, Change::Removed(*cid)));
-                let draft = removed.fold(Draft::new(building.at), Draft::fact);
-                Ok(Built { draft, handed: Handed::default(), answer: expired.len() as u64 })
+                let draft = removed.fold(Draft::new(open_transaction.at), Draft::fact);
+                Ok(Built { draft, handed: Submission::default(), answer: expired.len() as u64 })
             });
             match done.wait() {
                 Ok(removed) => count += removed,
                 Err(refused) => result = result.and(Err(refused)),
             }
         }
-        crate::slot::lock(&self.shared.figures).blobs_expired += count;
+        crate::slot::lock(&self.shared.stats).blobs_expired += count;
         result.map(|()| count)
     }
 }
 
 /// Whether the account has this blob, and the size of all its blobs. Uploads that are not durable yet count too.
-fn stored_bytes(building: &Building<'_>, wanted: &Cid) -> (bool, u64) {
-    building.with_blobs(|blobs, usage, pending| {
+fn stored_bytes(open_transaction: &Transaction<'_>, wanted: &Cid) -> (bool, u64) {
+    open_transaction.with_blobs(|blobs, usage, pending| {
         let new = BTreeMap::from_iter(pending.iter().filter_map(|change| match change {
             Change::Uploaded { cid, bytes, .. } if !blobs.0.contains_key(cid) => Some((cid, *bytes)),
             _ => None,

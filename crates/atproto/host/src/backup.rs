@@ -6,9 +6,9 @@
 use crate::error::OpenError;
 use crate::files;
 use crate::host::Host;
-use crate::layout::{Paths, damaged, sealed, unsealed};
+use crate::layout::{Paths, damaged, decode_framed, encode_framed};
 use crate::pending::pending;
-use crate::queue::Mail;
+use crate::queue::Message;
 use crate::worker::Worker;
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader};
@@ -23,7 +23,7 @@ use thiserror::Error;
 pub const NOTE_VERSION: u16 = 1;
 const NOTE_MAGIC: [u8; 8] = *b"HWPDSCPY";
 /// Bytes copied per read.
-const PIECE_BYTES: u64 = 4 << 20;
+const CHUNK_BYTES: u64 = 4 << 20;
 
 /// The contents of the note file that identifies a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub struct Note {
 /// Encodes a backup note.
 #[must_use]
 pub fn encode_note(note: &Note) -> Vec<u8> {
-    sealed(NOTE_MAGIC, NOTE_VERSION, |out| {
+    encode_framed(NOTE_MAGIC, NOTE_VERSION, |out| {
         out.u64(note.applied).u64(note.at);
     })
 }
@@ -46,7 +46,7 @@ pub fn encode_note(note: &Note) -> Vec<u8> {
 /// # Errors
 /// The note is corrupt or has an unknown version.
 pub fn decode_note(bytes: &Bytes) -> Result<Note, DecodeError> {
-    let mut input: Reader = unsealed(bytes, NOTE_MAGIC, NOTE_VERSION)?;
+    let mut input: Reader = decode_framed(bytes, NOTE_MAGIC, NOTE_VERSION)?;
     let note = Note { applied: input.u64()?, at: input.u64()? };
     input.finish()?;
     Ok(note)
@@ -118,13 +118,13 @@ impl Host {
             return Err(why);
         }
         let (answer, waiting) = pending(|| Err("the PDS writer has stopped".to_owned()));
-        self.shared.queue.tell(Mail::Checkpoint(Box::new(|result| answer.send(result))));
+        self.shared.queue.send(Message::Checkpoint(Box::new(|result| answer.send(result))));
         waiting.wait()
     }
 
     /// Requests a checkpoint without waiting, for example after disk space was freed.
     pub fn checkpoint_soon(&self) {
-        self.shared.queue.tell(Mail::Checkpoint(Box::new(|_| ())));
+        self.shared.queue.send(Message::Checkpoint(Box::new(|_| ())));
     }
 
     /// Backs up the running PDS into an empty directory. The backup includes every write acknowledged before the call.
@@ -147,7 +147,7 @@ impl Host {
             if let Some(folder) = path.parent().filter(|folder| folders.insert(folder.to_path_buf())) {
                 create_directory_durably(disk, folder).map_err(failed(folder))?;
             }
-            let read = |offset| snapshot.read(name, offset, PIECE_BYTES);
+            let read = |offset| snapshot.read(name, offset, CHUNK_BYTES);
             done.bytes += copy(disk, &path, bytes, read).map_err(failed(&path))?;
             done.files += 1;
         }
@@ -171,12 +171,12 @@ fn copy(disk: &dyn Disk, path: &Path, bytes: u64, read: impl Fn(u64) -> io::Resu
     let file = disk.open(path, OpenMode::CreateNew)?;
     let mut offset = 0;
     while offset < bytes {
-        let piece = read(offset)?;
-        if piece.is_empty() {
+        let chunk = read(offset)?;
+        if chunk.is_empty() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        file.write_at(&piece, offset)?;
-        offset += piece.len() as u64;
+        file.write_at(&chunk, offset)?;
+        offset += chunk.len() as u64;
     }
     file.sync_all()?;
     Ok(bytes)

@@ -12,7 +12,7 @@ mod upload;
 
 pub use reader::BlobReader;
 pub use sweep::Swept;
-use upload::Room;
+use upload::SpaceReservation;
 pub use upload::{Stored, Upload};
 
 use crate::error::Refused;
@@ -156,7 +156,7 @@ impl BlobFiles {
 
     /// Reserves disk space for an upload. Without reservations, concurrent uploads would all count on the same free
     /// bytes.
-    fn room(&self, directory: &Path, bytes: u64) -> Result<Room, BlobError> {
+    fn room(&self, directory: &Path, bytes: u64) -> Result<SpaceReservation, BlobError> {
         let mut announced = self.announced.lock().unwrap_or_else(PoisonError::into_inner);
         let together = announced.saturating_add(bytes);
         if self.disk.free_bytes(directory)? < FREE_BYTES_MIN.saturating_add(together) {
@@ -164,10 +164,10 @@ impl BlobFiles {
         }
         *announced = together;
         drop(announced);
-        Ok(Room::new(Arc::clone(&self.announced), bytes))
+        Ok(SpaceReservation::new(Arc::clone(&self.announced), bytes))
     }
 
-    /// Makes an upload durable under its CID. The caller must then write the row and call [`Self::landed`], even if
+    /// Makes an upload durable under its CID. The caller must then write the row and call [`Self::finish_upload`], even if
     /// writing the row fails. The file cannot be deleted until then.
     /// # Errors
     /// `Empty` or an I/O error. Any leftover file is removed at the next startup.
@@ -195,16 +195,16 @@ impl BlobFiles {
     /// Ends an upload, and deletes its file unless `held` reports that the blob has a row.
     /// # Errors
     /// I/O errors.
-    pub fn landed(&self, stored: &Stored, held: impl FnOnce() -> bool) -> Result<(), BlobError> {
+    pub fn finish_upload(&self, stored: &Stored, held: impl FnOnce() -> bool) -> Result<(), BlobError> {
         self.release(stored.account, stored.cid);
-        self.settle(stored.account, stored.cid, held)
+        self.remove_if_unused(stored.account, stored.cid, held)
     }
 
     /// Deletes a blob's file, unless `held` reports a row, the blob is being uploaded, or a backup is running. The
     /// deletion is not synced, because startup would repeat it.
     /// # Errors
     /// I/O errors.
-    pub fn settle(&self, account: AccountId, cid: Cid, held: impl FnOnce() -> bool) -> Result<(), BlobError> {
+    pub fn remove_if_unused(&self, account: AccountId, cid: Cid, held: impl FnOnce() -> bool) -> Result<(), BlobError> {
         let mut busy = self.busy();
         if busy.uploading.contains_key(&(account, cid)) {
             return Ok(());
@@ -222,21 +222,22 @@ impl BlobFiles {
         }
     }
 
-    /// Suspends deletions until [`Self::copied`], so that a backup can copy every blob that has a row now.
-    pub fn copying(&self) {
+    /// Suspends deletions until [`Self::end_backup`], so that a backup can copy every blob that has a row now.
+    pub fn begin_backup(&self) {
         self.busy().copies += 1;
     }
 
     /// Ends a backup and performs the deferred deletions, except where `held` reports a new row.
     /// # Errors
     /// The first I/O error. The remaining files are still processed.
-    pub fn copied(&self, held: impl Fn(AccountId, &Cid) -> bool) -> Result<(), BlobError> {
+    pub fn end_backup(&self, held: impl Fn(AccountId, &Cid) -> bool) -> Result<(), BlobError> {
         let waiting = {
             let mut busy = self.busy();
             busy.copies = busy.copies.saturating_sub(1);
             if busy.copies > 0 { BTreeSet::new() } else { std::mem::take(&mut busy.waiting) }
         };
-        let settled = waiting.into_iter().map(|(account, cid)| self.settle(account, cid, || held(account, &cid)));
+        let settled =
+            waiting.into_iter().map(|(account, cid)| self.remove_if_unused(account, cid, || held(account, &cid)));
         settled.fold(Ok(()), Result::and)
     }
 

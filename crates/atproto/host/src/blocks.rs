@@ -1,10 +1,10 @@
 //! Looks up an account's repository blocks by CID.
 
 use crate::error::ReadError;
-use crate::index::{Index, Place};
+use crate::index::{BlockLocation, Index};
+use crate::read_cache::ReadCache;
 use crate::shared::{Fault, Shared, row_object};
-use crate::slot::{Ahead, Slot, lock};
-use crate::windows::Windows;
+use crate::slot::{PendingState, Slot, lock};
 use bytes::Bytes;
 use highwater_pds::Account;
 use highwater_pds::account::Extent;
@@ -20,8 +20,8 @@ const SCAN_BYTES: u64 = 4 << 20;
 pub(crate) struct AccountBlocks<'a> {
     shared: &'a Shared,
     slot: &'a Slot,
-    ahead: Option<&'a Ahead>,
-    windows: Option<&'a RefCell<Windows>>,
+    ahead: Option<&'a PendingState>,
+    windows: Option<&'a RefCell<ReadCache>>,
     fault: RefCell<Option<ReadError>>,
 }
 
@@ -33,12 +33,12 @@ impl<'a> AccountBlocks<'a> {
     }
 
     /// Includes the blocks of pending transactions.
-    pub fn with(self, ahead: &'a Ahead) -> Self {
+    pub fn with(self, ahead: &'a PendingState) -> Self {
         Self { ahead: Some(ahead), ..self }
     }
 
     /// Reads through a cache, for callers that visit most blocks.
-    pub fn through(self, windows: &'a RefCell<Windows>) -> Self {
+    pub fn through(self, windows: &'a RefCell<ReadCache>) -> Self {
         Self { windows: Some(windows), ..self }
     }
 
@@ -55,7 +55,7 @@ impl<'a> AccountBlocks<'a> {
         }
     }
 
-    fn place(&self, cid: &Cid) -> Option<Place> {
+    fn location(&self, cid: &Cid) -> Option<BlockLocation> {
         lock(&self.slot.index).as_ref().and_then(|index| index.get(cid))
     }
 
@@ -65,11 +65,11 @@ impl<'a> AccountBlocks<'a> {
     }
 
     /// Whether the block is stored before `offset`.
-    pub fn lies_below(&self, cid: &Cid, offset: u64) -> bool {
-        self.place(cid).is_some_and(|place| place.offset < offset)
+    pub fn is_stored_below(&self, cid: &Cid, offset: u64) -> bool {
+        self.location(cid).is_some_and(|place| place.offset < offset)
     }
 
-    fn fetch(&self, cid: &Cid, place: Place) -> Result<Bytes, Fault> {
+    fn fetch(&self, cid: &Cid, place: BlockLocation) -> Result<Bytes, Fault> {
         let object = row_object(self.slot.id);
         let range = place.range();
         let section = match self.windows {
@@ -95,7 +95,7 @@ impl Blocks for AccountBlocks<'_> {
         }
         // Retry once, because compaction may have moved the block.
         for _ in 0..2 {
-            match self.place(cid).map(|place| self.fetch(cid, place)) {
+            match self.location(cid).map(|place| self.fetch(cid, place)) {
                 None => break,
                 Some(Ok(block)) => return Some(block),
                 Some(Err(Fault::Gone)) => {}
@@ -114,7 +114,7 @@ impl Blocks for AccountBlocks<'_> {
     }
 
     fn block_bytes(&self, cid: &Cid) -> Option<usize> {
-        self.place(cid).map(|place| place.length as usize)
+        self.location(cid).map(|place| place.length as usize)
     }
 }
 
@@ -133,7 +133,7 @@ fn catch_up(shared: &Shared, slot: &Slot, extent: Extent) -> Result<(), ReadErro
             Err(Fault::Gone) => return Ok(()),
             Err(fault) => return Err(fault.into()),
         };
-        let whole = whole_sections(&bytes);
+        let whole = complete_sections_len(&bytes);
         if whole == 0 {
             return Err(ReadError::Damaged(format!("no block at offset {} of account {}", index.end, slot.id.0)));
         }
@@ -143,7 +143,7 @@ fn catch_up(shared: &Shared, slot: &Slot, extent: Extent) -> Result<(), ReadErro
 }
 
 /// The total length of the complete CAR sections at the start of `bytes`.
-fn whole_sections(bytes: &[u8]) -> usize {
+fn complete_sections_len(bytes: &[u8]) -> usize {
     let sections = highwater_repo::car::Sections::new(bytes);
     sections.map_while(Result::ok).last().map_or(0, |(_, range)| range.end)
 }

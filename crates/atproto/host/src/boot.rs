@@ -3,9 +3,9 @@
 mod restore;
 
 use crate::blocks::AccountBlocks;
-use crate::error::{OpenError, Unsettled};
+use crate::error::{CommitError, OpenError};
 use crate::layout::read_floor;
-use crate::worker::{BATCH_TURNS, Worker};
+use crate::worker::{STARTUP_BATCH_MAX, Worker};
 use bytes::Bytes;
 use highwater_pds::boot::{self, Warning};
 use highwater_pds::{Account, Draft, Fact};
@@ -62,7 +62,7 @@ pub(crate) fn run(worker: &mut Worker, replayed: u64) -> Result<Boot, OpenError>
     warn(worker, &mut boot)?;
     boot.restored = restore::run(worker, &mut boot)?;
     // A restore completed in this run leaves nothing to announce, but one completed in an earlier run may.
-    boot.announced += announce_if_room(worker, &mut boot)?;
+    boot.announced += announce_unless_full(worker, &mut boot)?;
     let swept = shared.blob_files.sweep(&shared.state().blobs);
     let swept = swept.map_err(|error| OpenError::Blobs(error.to_string()))?;
     boot.blobs_removed = swept.removed;
@@ -74,7 +74,7 @@ pub(crate) fn run(worker: &mut Worker, replayed: u64) -> Result<Boot, OpenError>
             account.0
         ));
     }
-    bear_witness(worker)?;
+    record_startup(worker)?;
     let state = shared.state();
     boot.frames = state.events.count - before;
     boot.relay_poke_pending = state.poke_pending;
@@ -120,9 +120,9 @@ fn log(boot: &Boot) {
 
 /// Like [`announce`], but a full disk only causes a warning. The account's next change or the next startup sends the
 /// events.
-fn announce_if_room(worker: &mut Worker, boot: &mut Boot) -> Result<u64, OpenError> {
+fn announce_unless_full(worker: &mut Worker, boot: &mut Boot) -> Result<u64, OpenError> {
     match announce(worker) {
-        Err(OpenError::Unsettled(Unsettled::Full)) => {
+        Err(OpenError::Unsettled(CommitError::Full)) => {
             let due = boot::due(&worker.shared.state()).count();
             boot.warnings.push(format!(
                 "cannot announce {due} accounts to relays because the disk is full; free some space and restart"
@@ -137,7 +137,7 @@ fn announce_if_room(worker: &mut Worker, boot: &mut Boot) -> Result<u64, OpenErr
 pub(crate) fn announce(worker: &mut Worker) -> Result<u64, OpenError> {
     let shared = worker.shared.clone();
     let due: Vec<Account> = boot::due(&shared.state()).cloned().collect();
-    for accounts in due.chunks(BATCH_TURNS) {
+    for accounts in due.chunks(STARTUP_BATCH_MAX) {
         let mut drafts = Vec::with_capacity(accounts.len());
         for account in accounts {
             let block = head_block(worker, account)?;
@@ -156,7 +156,7 @@ pub(crate) fn announce(worker: &mut Worker) -> Result<u64, OpenError> {
 
 /// The block of the account's latest commit, if relays need a `#sync` event for it.
 fn head_block(worker: &Worker, account: &Account) -> Result<Option<Bytes>, OpenError> {
-    let Some(cid) = account.head_untold() else { return Ok(None) };
+    let Some(cid) = account.unannounced_head() else { return Ok(None) };
     let slot = worker.shared.slots.get(account.id);
     let blocks = AccountBlocks::open(&worker.shared, &slot, account.blocks).and_then(|blocks| blocks.get(&cid));
     blocks.map(Some).map_err(|error| OpenError::Damaged { path: worker.shared.paths.store(), what: error.to_string() })
@@ -179,13 +179,13 @@ fn warn(worker: &Worker, boot: &mut Boot) -> Result<(), OpenError> {
 
 /// Records this startup in the witness files. It is also logged in the WAL, but only if an external witness is
 /// configured.
-fn bear_witness(worker: &mut Worker) -> Result<(), OpenError> {
+fn record_startup(worker: &mut Worker) -> Result<(), OpenError> {
     let shared = worker.shared.clone();
     if shared.options.witness_path.is_some() {
         let nonce = shared.random_u64();
         match worker.settle(vec![Draft::new(shared.now()).fact(Fact::Booted(nonce))]) {
             // On a full disk the witness keeps the previous startup's nonce, which the state still knows.
-            Ok(()) | Err(Unsettled::Full) => {}
+            Ok(()) | Err(CommitError::Full) => {}
             Err(error) => return Err(error.into()),
         }
     }

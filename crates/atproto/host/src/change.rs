@@ -1,18 +1,18 @@
 //! Account creation, status changes and re-announcement.
 
-use crate::error::{Refused, Unsettled, stopped};
+use crate::error::{CommitError, Refused, stopped};
 use crate::host::Host;
 use crate::pending::{Pending, pending};
-use crate::queue::Turn;
+use crate::queue::QueuedTransaction;
 use crate::shared::Shared;
 use crate::slot::lock;
-use crate::turn::{Building, Built, Handed, take_turn, take_urgent_turn};
+use crate::transaction::{Built, Submission, Transaction, run_transaction, run_urgent_transaction};
 use crate::types::NewAccount;
 use bytes::Bytes;
 use highwater_pds::account::StoredKey;
-use highwater_pds::lifecycle::{self, Change, Turned};
+use highwater_pds::lifecycle::{self, Change, Transition};
 use highwater_pds::names::{NameError, Names, is_taken};
-use highwater_pds::{Account, AccountId, Asker, Draft, Fact, Signer, boot, credentials, turn};
+use highwater_pds::{Account, AccountId, Caller, Draft, Fact, Signer, boot, credentials, transaction};
 use highwater_repo::Tree;
 use highwater_repo::key::{Curve, SigningKey};
 use std::cell::RefCell;
@@ -20,9 +20,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 /// Attempts to generate a signing key. A random value is invalid with probability 2^-128.
-const KEY_DRAWS_MAX: usize = 4;
+const KEY_ATTEMPTS_MAX: usize = 4;
 
-type Answered<T> = Pending<Result<T, Refused>>;
+type PendingResult<T> = Pending<Result<T, Refused>>;
 
 impl From<highwater_pds::Refused> for Refused {
     fn from(refused: highwater_pds::Refused) -> Self {
@@ -31,13 +31,13 @@ impl From<highwater_pds::Refused> for Refused {
 }
 
 /// Why a new account's names could not be reserved.
-enum NotGiven {
+enum ReserveError {
     Refused(Refused),
     /// A pending account has reserved the handle. It is taken only if that account's creation succeeds.
     TakenBy(Arc<AtomicBool>, Refused),
 }
 
-impl From<Refused> for NotGiven {
+impl From<Refused> for ReserveError {
     fn from(refused: Refused) -> Self {
         Self::Refused(refused)
     }
@@ -45,22 +45,22 @@ impl From<Refused> for NotGiven {
 
 impl Host {
     /// Creates an account.
-    pub fn create_account(&self, new: NewAccount) -> Answered<AccountId> {
+    pub fn create_account(&self, new: NewAccount) -> PendingResult<AccountId> {
         self.create(&new).unwrap_or_else(|refused| Pending::ready(Err(refused)))
     }
 
-    fn create(&self, new: &NewAccount) -> Result<Answered<AccountId>, Refused> {
+    fn create(&self, new: &NewAccount) -> Result<PendingResult<AccountId>, Refused> {
         let shared = &self.shared;
-        let key = self.draw_key(new.curve)?;
+        let key = self.generate_key(new.curve)?;
         let (sealed, secret) = shared.seal(&key.secret());
         let stored = StoredKey { curve: new.curve, public: key.public().multibase(), sealed, secret };
         // Hold the lock until the transaction is queued. Of two requests for one handle, the loser's rejection is then
         // queued after the winner's transaction.
-        let _naming = lock(&shared.naming_turn);
-        let (id, named) = match self.take_names(new) {
+        let _naming = lock(&shared.creation_lock);
+        let (id, named) = match self.reserve_names(new) {
             Ok(given) => given,
-            Err(NotGiven::Refused(refused)) => return Err(refused),
-            Err(NotGiven::TakenBy(other, refused)) => return self.refuse_behind(other, refused),
+            Err(ReserveError::Refused(refused)) => return Err(refused),
+            Err(ReserveError::TakenBy(other, refused)) => return self.reject_after(other, refused),
         };
         let at = shared.now();
         let mut row = Account::new((id, named.names.did.clone(), named.names.handle.clone()), stored, at);
@@ -70,57 +70,58 @@ impl Host {
         let signer = Signer { key: &key, clock_id: shared.clock_id, rev_min: shared.state().rev_min() };
         let activate = new.activate.then_some(shared.options.announce);
         let (answer, waiting) = pending(stopped);
-        let Turned { draft, fallback } = lifecycle::create(row, activate, &signer, at)?;
+        let Transition { draft, fallback } = lifecycle::create(row, activate, &signer, at)?;
         let chain = Some(Arc::clone(&named.refused));
-        let done = Box::new(move |result: Result<(), Unsettled>| {
+        let done = Box::new(move |result: Result<(), CommitError>| {
             drop(named);
             answer.send(result.map(|()| id).map_err(Refused::from));
         });
         // No other transaction can build on this one before it is durable, because the account is not visible yet.
-        shared.queue.push(Turn { slot: None, chain, draft, fallback, urgent: false, tree: None, done })?;
+        shared.queue.push(QueuedTransaction { slot: None, chain, draft, fallback, urgent: false, tree: None, done })?;
         Ok(waiting)
     }
 
     /// Returns `refused` once the conflicting transaction is durable. If that one fails, the caller gets its error
     /// instead and can retry.
-    fn refuse_behind(&self, other: Arc<AtomicBool>, refused: Refused) -> Result<Answered<AccountId>, Refused> {
+    fn reject_after(&self, other: Arc<AtomicBool>, refused: Refused) -> Result<PendingResult<AccountId>, Refused> {
         let (answer, waiting) = pending(stopped);
-        let done = Box::new(move |result: Result<(), Unsettled>| {
+        let done = Box::new(move |result: Result<(), CommitError>| {
             answer.send(Err(result.map_or_else(Refused::from, |()| refused)));
         });
         let (chain, draft) = (Some(other), Draft::new(self.now()));
-        let turn = Turn { slot: None, chain, draft, fallback: None, urgent: false, tree: None, done };
-        self.shared.queue.push(turn)?;
+        let transaction =
+            QueuedTransaction { slot: None, chain, draft, fallback: None, urgent: false, tree: None, done };
+        self.shared.queue.push(transaction)?;
         Ok(waiting)
     }
 
-    fn draw_key(&self, curve: Curve) -> Result<SigningKey, Refused> {
+    fn generate_key(&self, curve: Curve) -> Result<SigningKey, Refused> {
         let draw = || {
             let mut secret = [0; 32];
             let mut random = lock(&self.shared.random);
             secret.chunks_exact_mut(8).for_each(|part| part.copy_from_slice(&random.next_u64().to_le_bytes()));
             SigningKey::from_secret(curve, &secret).ok()
         };
-        let key = (0..KEY_DRAWS_MAX).find_map(|_| draw());
+        let key = (0..KEY_ATTEMPTS_MAX).find_map(|_| draw());
         key.ok_or_else(|| {
             Refused::Undrawn("cannot generate a signing key: the system's random number generator is faulty".into())
         })
     }
 
     /// Reserves an unused account ID, DID and handle until the account is created or rejected.
-    fn take_names(&self, new: &NewAccount) -> Result<(AccountId, NamesOnTheirWay), NotGiven> {
+    fn reserve_names(&self, new: &NewAccount) -> Result<(AccountId, NameReservation), ReserveError> {
         let shared = &self.shared;
         let (state, mut naming) = (shared.state(), lock(&shared.naming));
-        let on_its_way = RefCell::new(None);
+        let pending_owner = RefCell::new(None);
         let taken = |name: &str| {
             let other = naming.taken.get(name).cloned();
             is_taken(&state, name)
-                || other.inspect(|other| *on_its_way.borrow_mut() = Some(Arc::clone(other))).is_some()
+                || other.inspect(|other| *pending_owner.borrow_mut() = Some(Arc::clone(other))).is_some()
         };
         let handle = new.handle.as_ref().map(|handle| handle.as_str());
         let names = shared.zone.give(handle, taken, || shared.random_u64()).map_err(|error| match error {
-            NameError::Taken(handle) => match on_its_way.take() {
-                Some(other) => NotGiven::TakenBy(other, Refused::Taken(handle)),
+            NameError::Taken(handle) => match pending_owner.take() {
+                Some(other) => ReserveError::TakenBy(other, Refused::Taken(handle)),
                 None => Refused::Taken(handle).into(),
             },
             NameError::Exhausted => Refused::Undrawn(error.to_string()).into(),
@@ -135,64 +136,64 @@ impl Host {
         for name in [names.did.to_string(), names.handle.to_string()] {
             naming.taken.insert(name, Arc::clone(&refused));
         }
-        Ok((AccountId(id), NamesOnTheirWay { shared: Arc::clone(shared), names, refused }))
+        Ok((AccountId(id), NameReservation { shared: Arc::clone(shared), names, refused }))
     }
 
     /// Applies a status change such as a lock, lift or erasure. Returns `false` if it was already applied and
     /// announced.
-    pub fn change(&self, asker: impl Into<Asker>, change: Change) -> Answered<bool> {
+    pub fn change(&self, caller: impl Into<Caller>, change: Change) -> PendingResult<bool> {
         // Only restrictions may use the WAL reserve. Changes that restore access can wait for space.
         let urgent = matches!(change, Change::Lock | Change::TakeDown | Change::Erase | Change::Decommission);
-        let build = move |building: &mut Building<'_>| build_change(building, change, urgent);
-        let (asker, absent) = (asker.into(), Refused::NoAccount);
+        let build = move |open_transaction: &mut Transaction<'_>| build_change(open_transaction, change, urgent);
+        let (caller, absent) = (caller.into(), Refused::NoAccount);
         match urgent {
-            true => take_urgent_turn(&self.shared, &asker, absent, build),
-            false => take_turn(&self.shared, &asker, absent, build),
+            true => run_urgent_transaction(&self.shared, &caller, absent, build),
+            false => run_transaction(&self.shared, &caller, absent, build),
         }
     }
 
     /// Durably records a change to an account's credentials, blobs or private values.
-    pub fn fact(&self, asker: impl Into<Asker>, fact: Fact) -> Answered<()> {
-        self.facts(asker, vec![fact])
+    pub fn fact(&self, caller: impl Into<Caller>, fact: Fact) -> PendingResult<()> {
+        self.facts(caller, vec![fact])
     }
 
     /// Like [`Self::fact`], for several changes in one transaction.
-    pub fn facts(&self, asker: impl Into<Asker>, facts: Vec<Fact>) -> Answered<()> {
-        let asker = asker.into();
-        let of_account = |fact: &Fact| matches!(fact, Fact::Credentials(id, _) | Fact::Blob(id, _) | Fact::Private(id, ..) if *id == asker.account);
+    pub fn facts(&self, caller: impl Into<Caller>, facts: Vec<Fact>) -> PendingResult<()> {
+        let caller = caller.into();
+        let of_account = |fact: &Fact| matches!(fact, Fact::Credentials(id, _) | Fact::Blob(id, _) | Fact::Private(id, ..) if *id == caller.account);
         if !facts.iter().all(of_account) {
             return Pending::ready(Err(Refused::Invalid(
                 "this call can change only the account's own credentials, blobs and private values".into(),
             )));
         }
-        take_turn(&self.shared, &asker, Refused::NoAccount, |building| {
-            let row = building.row();
+        run_transaction(&self.shared, &caller, Refused::NoAccount, |open_transaction| {
+            let row = open_transaction.row();
             if row.standing.erased {
                 return Err(highwater_pds::Refused::Erased.into());
             }
-            facts.iter().try_for_each(|fact| fact.judge(row))?;
-            let draft = facts.into_iter().fold(Draft::new(building.at), Draft::fact);
-            Ok(Built { draft, handed: Handed::default(), answer: () })
+            facts.iter().try_for_each(|fact| fact.check(row))?;
+            let draft = facts.into_iter().fold(Draft::new(open_transaction.at), Draft::fact);
+            Ok(Built { draft, handed: Submission::default(), answer: () })
         })
     }
 
     /// Sends `#account` and `#sync` again for an active account's latest commit. No new commit is signed.
-    pub fn resync(&self, account: AccountId) -> Answered<()> {
-        take_turn(&self.shared, &account.into(), Refused::NoAccount, |building| {
-            turn::may_write(building.row())?;
-            let head = building.row().head.ok_or(highwater_pds::Refused::NotActivated)?;
-            let block = building.blocks()?.get(&head.commit)?;
-            let draft = boot::resync(building.row(), &block, building.at)?;
-            Ok(Built { draft, handed: Handed::default(), answer: () })
+    pub fn resync(&self, account: AccountId) -> PendingResult<()> {
+        run_transaction(&self.shared, &account.into(), Refused::NoAccount, |open_transaction| {
+            transaction::may_write(open_transaction.row())?;
+            let head = open_transaction.row().head.ok_or(highwater_pds::Refused::NotActivated)?;
+            let block = open_transaction.blocks()?.get(&head.commit)?;
+            let draft = boot::resync(open_transaction.row(), &block, open_transaction.at)?;
+            Ok(Built { draft, handed: Submission::default(), answer: () })
         })
     }
 }
 
-fn build_change(building: &mut Building<'_>, change: Change, urgent: bool) -> Result<Built<bool>, Refused> {
-    let key = building.key()?;
-    let row = building.row();
-    let turned = lifecycle::decide(row, change, &building.signer(key), building.at)?;
-    let Some(Turned { draft, fallback }) = turned else { return Ok(Built::nothing(building, false)) };
+fn build_change(open_transaction: &mut Transaction<'_>, change: Change, urgent: bool) -> Result<Built<bool>, Refused> {
+    let key = open_transaction.key()?;
+    let row = open_transaction.row();
+    let transition = lifecycle::decide(row, change, &open_transaction.signer(key), open_transaction.at)?;
+    let Some(Transition { draft, fallback }) = transition else { return Ok(Built::nothing(open_transaction, false)) };
     let begins = row.head.is_none();
     let tree = begins.then(|| {
         let mut tree = Tree::new();
@@ -201,7 +202,7 @@ fn build_change(building: &mut Building<'_>, change: Change, urgent: bool) -> Re
     });
     // The next transaction may need the new commit block for its own events.
     let blocks = commit_blocks(&draft);
-    Ok(Built { draft, handed: Handed { fallback, urgent, tree, blocks }, answer: true })
+    Ok(Built { draft, handed: Submission { fallback, urgent, tree, blocks }, answer: true })
 }
 
 /// The commit blocks that a draft stores outside any event.
@@ -218,14 +219,14 @@ fn commit_blocks(draft: &Draft) -> std::collections::BTreeMap<highwater_repo::Ci
 }
 
 /// Holds a new account's DID and handle until its creation succeeds or fails.
-struct NamesOnTheirWay {
+struct NameReservation {
     shared: Arc<Shared>,
     names: Names,
     /// Set if the creation was rejected.
     refused: Arc<AtomicBool>,
 }
 
-impl Drop for NamesOnTheirWay {
+impl Drop for NameReservation {
     fn drop(&mut self) {
         let mut naming = lock(&self.shared.naming);
         naming.taken.remove(self.names.did.as_str());

@@ -1,8 +1,8 @@
 //! Schedules checkpoints, spare segments and other background work. Without background threads, the writer runs the
 //! jobs itself.
 
-use crate::helper::{Helper, Job, run};
-use crate::queue::Mail;
+use crate::background::{Background, Job, run};
+use crate::queue::Message;
 use crate::shared::{EVENTS, blobs_object, private_object, row_object, with_object};
 use crate::slot::lock;
 use crate::worker::Worker;
@@ -21,13 +21,13 @@ const TRIM_MS: u64 = 1_000;
 
 impl Worker {
     /// Runs a job on a background thread, or inline if there is none.
-    pub(crate) fn give(&mut self, job: Job) {
+    pub(crate) fn dispatch(&mut self, job: Job) {
         match &self.helper {
-            Some(helper) => helper.give(job),
+            Some(helper) => helper.dispatch(job),
             None => match run(&self.shared, job, false) {
-                Some(Mail::Spare(done)) => self.take_spare(done),
-                Some(Mail::Checkpointed(result)) => self.end_checkpoint(result),
-                Some(Mail::Checkpoint(_)) | None => {}
+                Some(Message::Spare(done)) => self.take_spare(done),
+                Some(Message::Checkpointed(result)) => self.end_checkpoint(result),
+                Some(Message::Checkpoint(_)) | None => {}
             },
         }
     }
@@ -40,25 +40,25 @@ impl Worker {
     }
 
     /// Starts the background work that is due.
-    pub(crate) fn keep_house(&mut self) {
+    pub(crate) fn run_maintenance(&mut self) {
         if self.shared.queue.ended().is_some() {
             return;
         }
         let now = self.shared.clock.monotonic();
         if now.saturating_sub(self.trimmed) >= TRIM_MS {
             self.trimmed = now;
-            self.look_for_space();
+            self.retry_disk_space();
             let memory = self.shared.slots.trim(self.shared.options.memory_bytes_max);
-            lock(&self.shared.figures).memory_bytes = memory;
+            lock(&self.shared.stats).memory_bytes = memory;
         }
         if !self.making_spare
             && let Some(job) = self.log.prepare()
         {
             self.making_spare = true;
-            self.give(Job::Spare(job));
+            self.dispatch(Job::Spare(job));
         }
-        for account in std::mem::take(&mut self.crowded) {
-            self.give(Job::Compact(account));
+        for account in std::mem::take(&mut self.compaction_candidates) {
+            self.dispatch(Job::Compact(account));
         }
         self.shared.log_long.store(self.is_log_long(), Ordering::Release);
         if self.is_checkpoint_due() {
@@ -67,7 +67,7 @@ impl Worker {
     }
 
     /// Lets writes resume once a full disk has space for a WAL segment again.
-    fn look_for_space(&mut self) {
+    fn retry_disk_space(&mut self) {
         let (disk, options) = (&self.shared.disk, &self.shared.options);
         // An attempt that must fail would take the remaining space from other services for a moment.
         let too_little = || disk.free_bytes(&options.directory).is_ok_and(|free| free < options.log.segment_bytes);
@@ -86,7 +86,7 @@ impl Worker {
         if store.checkpoint_running() {
             return false;
         }
-        if !self.checkpoint_waits.is_empty() {
+        if !self.next_checkpoint_waiters.is_empty() {
             return true;
         }
         let since = self.shared.clock.monotonic().saturating_sub(self.checkpointed.1);
@@ -121,9 +121,9 @@ impl Worker {
     pub(crate) fn begin_checkpoint(&mut self) {
         self.checkpointed.1 = self.shared.clock.monotonic();
         // Later requests wait for the next checkpoint, because this one may lack writes already acknowledged to them.
-        self.checkpoint_answers.append(&mut self.checkpoint_waits);
+        self.checkpoint_waiters.append(&mut self.next_checkpoint_waiters);
         let job = self.checkpoint();
-        self.give(job);
+        self.dispatch(job);
     }
 
     pub(crate) fn end_checkpoint(&mut self, result: Result<CheckpointDone, CheckpointError>) {
@@ -131,7 +131,7 @@ impl Worker {
             Ok(done) => {
                 self.checkpointed.0 = done.applied();
                 let reclaim = lock(&self.shared.store).finish_checkpoint(done);
-                self.give(Job::Reclaim(reclaim));
+                self.dispatch(Job::Reclaim(reclaim));
                 // If the disk is full the segments stay, and the next checkpoint retries.
                 if let Err(highwater_wal::ReleaseError::Poisoned(poisoned)) =
                     self.log.release(OwnerId::PDS, self.checkpointed.0 + 1)
@@ -157,12 +157,12 @@ impl Worker {
             }
         };
         self.checkpoint_failed = result.is_err();
-        let mut figures = lock(&self.shared.figures);
-        figures.checkpoints += u64::from(result.is_ok());
-        figures.checkpoint_error = result.clone().err();
-        figures.log = self.log.metrics();
-        drop(figures);
-        for done in std::mem::take(&mut self.checkpoint_answers) {
+        let mut stats = lock(&self.shared.stats);
+        stats.checkpoints += u64::from(result.is_ok());
+        stats.checkpoint_error = result.clone().err();
+        stats.log = self.log.metrics();
+        drop(stats);
+        for done in std::mem::take(&mut self.checkpoint_waiters) {
             done(result.clone());
         }
     }
@@ -178,11 +178,11 @@ impl Worker {
         }
         loop {
             // Keep committing while background threads finish, because a compaction waits for its own transactions.
-            let ended = self.helper.as_ref().is_none_or(Helper::has_ended);
+            let ended = self.helper.as_ref().is_none_or(Background::has_ended);
             let batch = self.shared.queue.take();
             let last = batch.last;
-            self.read_mail(batch.mail);
-            self.commit(batch.turns);
+            self.handle_messages(batch.messages);
+            self.commit(batch.transactions);
             if ended && last || self.shared.queue.ended().is_some() {
                 break;
             }
@@ -194,10 +194,10 @@ impl Worker {
         if let Some(why) = self.shared.queue.ended() {
             return Err(why);
         }
-        if self.lsn > self.checkpointed.0 || !self.checkpoint_waits.is_empty() {
+        if self.lsn > self.checkpointed.0 || !self.next_checkpoint_waiters.is_empty() {
             self.begin_checkpoint();
         }
-        let failed = lock(&self.shared.figures).checkpoint_error.clone();
+        let failed = lock(&self.shared.stats).checkpoint_error.clone();
         self.shared.queue.end("it was stopped");
         self.shared.ring.close("the server is shutting down");
         let Self { log, .. } = self;

@@ -4,13 +4,13 @@
 //! releases everything stored before the compaction began. Concurrent writes are stored after that point.
 
 use crate::blocks::{AccountBlocks, tree};
-use crate::error::{ReadError, Unsettled};
+use crate::error::{CommitError, ReadError};
 use crate::pending::{Pending, pending};
-use crate::queue::Turn;
+use crate::queue::QueuedTransaction;
+use crate::read_cache::ReadCache;
 use crate::shared::Shared;
 use crate::slot::{Slot, lock};
-use crate::turn::row_now;
-use crate::windows::Windows;
+use crate::transaction::current_row;
 use highwater_pds::{Account, AccountId, Draft, Part};
 use highwater_repo::mst::{Step, TreeError, Walk};
 use highwater_repo::{Blocks as _, car};
@@ -21,29 +21,29 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// Bytes per transaction, small enough not to delay other writes.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// Polling interval while waiting for WAL space.
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// Why a compaction was abandoned. Blocks already copied stay duplicated until the next attempt.
-enum Given {
+enum CompactionError {
     Read(ReadError),
-    Unsettled(Unsettled),
+    Unsettled(CommitError),
     /// The account was erased or compacted concurrently.
     Changed,
 }
 
-impl From<ReadError> for Given {
+impl From<ReadError> for CompactionError {
     fn from(error: ReadError) -> Self {
         Self::Read(error)
     }
 }
 
 /// Marks an account as being compacted until the last transaction completes.
-struct Claim(Arc<Slot>);
+struct CompactionGuard(Arc<Slot>);
 
-impl Drop for Claim {
+impl Drop for CompactionGuard {
     fn drop(&mut self) {
         self.0.compacting.store(false, Ordering::Release);
     }
@@ -55,11 +55,11 @@ pub(crate) fn compact(shared: &Arc<Shared>, id: AccountId, may_wait: bool) {
     if slot.compacting.swap(true, Ordering::AcqRel) {
         return;
     }
-    let claim = Claim(Arc::clone(&slot));
+    let claim = CompactionGuard(Arc::clone(&slot));
     // An export that starts later is safe: its blocks are either copied or newer.
     let row = shared.state().accounts.get(&id).cloned();
     let due = |row: &Account| {
-        is_crowded(&row.blocks)
+        needs_compaction(&row.blocks)
             && row.blocks.end >= slot.compacting_beyond.load(Ordering::Relaxed)
             && slot.exports.load(Ordering::Acquire) == 0
     };
@@ -68,21 +68,21 @@ pub(crate) fn compact(shared: &Arc<Shared>, id: AccountId, may_wait: bool) {
     let beyond = row.blocks.end + (row.blocks.end - row.blocks.front);
     slot.compacting_beyond.store(beyond, Ordering::Relaxed);
     match copy(shared, &slot, &row, (claim, may_wait)) {
-        Ok(()) => lock(&shared.figures).compactions += 1,
-        Err(Given::Changed) => {}
-        Err(Given::Unsettled(why)) => {
+        Ok(()) => lock(&shared.stats).compactions += 1,
+        Err(CompactionError::Changed) => {}
+        Err(CompactionError::Unsettled(why)) => {
             tracing::info!(event = "compaction_put_off", account = id.0, %why, "repository compaction did not complete; no data was lost");
         }
-        Err(Given::Read(error)) => {
+        Err(CompactionError::Read(error)) => {
             tracing::error!(event = "compaction_failed", account = id.0, %error, "repository compaction did not complete; no data was lost");
         }
     }
 }
 
-type Waiting = Pending<Result<(), Unsettled>>;
+type Waiting = Pending<Result<(), CommitError>>;
 
 /// One compaction attempt.
-struct Copying<'a> {
+struct Compaction<'a> {
     shared: &'a Arc<Shared>,
     slot: &'a Arc<Slot>,
     row: &'a Account,
@@ -90,37 +90,42 @@ struct Copying<'a> {
     chain: Arc<AtomicBool>,
 }
 
-fn copy(shared: &Arc<Shared>, slot: &Arc<Slot>, row: &Account, (claim, may_wait): (Claim, bool)) -> Result<(), Given> {
+fn copy(
+    shared: &Arc<Shared>,
+    slot: &Arc<Slot>,
+    row: &Account,
+    (claim, may_wait): (CompactionGuard, bool),
+) -> Result<(), CompactionError> {
     let Some(head) = row.head.filter(|_| !row.standing.erased) else { return Ok(()) };
-    let copying = Copying { shared, slot, row, chain: Arc::default() };
+    let copying = Compaction { shared, slot, row, chain: Arc::default() };
     let front = row.blocks.end;
     let tree = tree(shared, slot, row)?;
-    let windows = RefCell::new(Windows::new(row.blocks.front..row.blocks.end));
+    let windows = RefCell::new(ReadCache::new(row.blocks.front..row.blocks.end));
     let blocks = AccountBlocks::open(shared, slot, row.blocks)?.through(&windows);
-    let piece_bytes = PIECE_BYTES.min(shared.options.log.segment_bytes as usize / 4);
-    let (mut piece, mut seen) = (Vec::with_capacity(piece_bytes), BTreeSet::new());
-    car::put_block(&mut piece, &head.commit, &blocks.get(&head.commit)?);
+    let chunk_bytes = CHUNK_BYTES.min(shared.options.log.segment_bytes as usize / 4);
+    let (mut chunk, mut seen) = (Vec::with_capacity(chunk_bytes), BTreeSet::new());
+    car::put_block(&mut chunk, &head.commit, &blocks.get(&head.commit)?);
     let mut walk = Walk::new(&tree);
     while let Some(step) = walk.next(&blocks).map_err(|error| blocks.explain(error))? {
         match step {
-            Step::Node(cid, block) => car::put_block(&mut piece, &cid, &block),
+            Step::Node(cid, block) => car::put_block(&mut chunk, &cid, &block),
             // Several keys may refer to the same record.
             Step::Record(_, cid) if seen.insert(cid) => match blocks.block(&cid) {
-                Some(block) => car::put_block(&mut piece, &cid, &block),
+                Some(block) => car::put_block(&mut chunk, &cid, &block),
                 None => return Err(blocks.explain(TreeError::Missing(cid)).into()),
             },
             Step::Record(..) => {}
         }
-        if piece.len() >= piece_bytes {
-            let waiting = copying.hand_over(std::mem::take(&mut piece), None)?;
+        if chunk.len() >= chunk_bytes {
+            let waiting = copying.submit(std::mem::take(&mut chunk), None)?;
             if may_wait {
-                waiting.wait().map_err(Given::Unsettled)?;
+                waiting.wait().map_err(CompactionError::Unsettled)?;
                 wait_for_log(shared);
             }
         }
     }
-    let waiting = copying.hand_over(piece, Some((front, claim)))?;
-    if may_wait { waiting.wait().map_err(Given::Unsettled) } else { Ok(()) }
+    let waiting = copying.submit(chunk, Some((front, claim)))?;
+    if may_wait { waiting.wait().map_err(CompactionError::Unsettled) } else { Ok(()) }
 }
 
 /// Waits until a checkpoint has shortened the WAL, so that compaction does not starve writes.
@@ -130,22 +135,22 @@ fn wait_for_log(shared: &Shared) {
     }
 }
 
-impl Copying<'_> {
-    fn hand_over(&self, sections: Vec<u8>, last: Option<(u64, Claim)>) -> Result<Waiting, Given> {
+impl Compaction<'_> {
+    fn submit(&self, sections: Vec<u8>, last: Option<(u64, CompactionGuard)>) -> Result<Waiting, CompactionError> {
         let Self { shared, slot, row, .. } = self;
-        let (answer, waiting) = pending(|| Err(Unsettled::Stopped("the PDS writer has stopped".into())));
+        let (answer, waiting) = pending(|| Err(CommitError::Stopped("the PDS writer has stopped".into())));
         {
             // Hold the account lock so that an erasure is ordered either before this check or after this transaction.
             let working = lock(&slot.working);
-            let now = row_now(shared, slot, &working);
+            let now = current_row(shared, slot, &working);
             if !now.is_some_and(|now| !now.standing.erased && now.blocks.front == row.blocks.front) {
-                return Err(Given::Changed);
+                return Err(CompactionError::Changed);
             }
             let (front, claim) = last.map_or((None, None), |(front, claim)| (Some(front), Some(claim)));
             let part = Part::Copied { account: row.id, sections: sections.into(), front };
             let draft = Draft::new(shared.now()).part(part);
             let slot = Arc::clone(slot);
-            let done = Box::new(move |result: Result<(), Unsettled>| {
+            let done = Box::new(move |result: Result<(), CommitError>| {
                 if claim.is_some() && result.is_ok() {
                     slot.compacting_beyond.store(0, Ordering::Relaxed);
                 }
@@ -153,16 +158,17 @@ impl Copying<'_> {
                 answer.send(result);
             });
             let chain = Some(Arc::clone(&self.chain));
-            let turn = Turn { slot: None, chain, draft, fallback: None, urgent: false, tree: None, done };
-            shared.queue.push(turn).map_err(Given::Unsettled)?;
+            let transaction =
+                QueuedTransaction { slot: None, chain, draft, fallback: None, urgent: false, tree: None, done };
+            shared.queue.push(transaction).map_err(CompactionError::Unsettled)?;
         }
         Ok(waiting)
     }
 }
 
 /// Compaction is due when an account's blocks exceed twice their last compacted size by this much.
-const CROWDED_BYTES: u64 = 1 << 20;
+const COMPACTION_SLACK_BYTES: u64 = 1 << 20;
 
-pub(crate) fn is_crowded(blocks: &highwater_pds::account::Extent) -> bool {
-    blocks.end - blocks.front > 2 * blocks.compacted_bytes + CROWDED_BYTES
+pub(crate) fn needs_compaction(blocks: &highwater_pds::account::Extent) -> bool {
+    blocks.end - blocks.front > 2 * blocks.compacted_bytes + COMPACTION_SLACK_BYTES
 }

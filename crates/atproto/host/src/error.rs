@@ -1,6 +1,6 @@
 //! Error types, one for each kind of request.
 
-use highwater_pds::{Unserved, Withdrawn};
+use highwater_pds::{AccessError, Unserved};
 use highwater_repo::Cid;
 use highwater_repo::mst::TreeError;
 use highwater_repo::write::WriteError;
@@ -9,7 +9,7 @@ use thiserror::Error;
 
 /// Why a transaction was not committed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum Unsettled {
+pub enum CommitError {
     /// The disk or the WAL is full.
     #[error(
         "cannot write because the disk or the WAL is full; acknowledged data is safe. Free disk space or check \
@@ -30,8 +30,8 @@ pub enum Unsettled {
     Stopped(String),
 }
 
-pub(crate) fn stopped<T, E: From<Unsettled>>() -> Result<T, E> {
-    Err(Unsettled::Stopped("the PDS writer has stopped".into()).into())
+pub(crate) fn stopped<T, E: From<CommitError>>() -> Result<T, E> {
+    Err(CommitError::Stopped("the PDS writer has stopped".into()).into())
 }
 
 /// Why an account was not created or changed.
@@ -48,7 +48,7 @@ pub enum Refused {
     Turn(highwater_pds::Refused),
     /// The credential was revoked, or the account's status does not allow the request.
     #[error(transparent)]
-    Withdrawn(#[from] Withdrawn),
+    Withdrawn(#[from] AccessError),
     /// The account's stored data could not be read. This is a server error.
     #[error("nothing was changed: {0}")]
     Read(ReadError),
@@ -60,7 +60,7 @@ pub enum Refused {
     Taken(String),
     /// The transaction was not committed.
     #[error(transparent)]
-    Unsettled(#[from] Unsettled),
+    Unsettled(#[from] CommitError),
 }
 
 /// Why a record write was rejected.
@@ -74,7 +74,7 @@ pub enum WriteRefused {
     Turn(highwater_pds::Refused),
     /// The credential was revoked, or the account's status does not allow the request.
     #[error(transparent)]
-    Withdrawn(#[from] Withdrawn),
+    Withdrawn(#[from] AccessError),
     /// A record refers to a missing blob, or describes a blob incorrectly.
     #[error(transparent)]
     Blob(highwater_pds::blob::ReferenceError),
@@ -103,7 +103,7 @@ pub enum WriteRefused {
     Read(ReadError),
     /// The transaction was not committed.
     #[error(transparent)]
-    Unsettled(#[from] Unsettled),
+    Unsettled(#[from] CommitError),
 }
 
 /// Why a read failed.
@@ -290,7 +290,7 @@ pub enum OpenError {
     Restore(String),
     /// A write during startup failed.
     #[error(transparent)]
-    Unsettled(#[from] Unsettled),
+    Unsettled(#[from] CommitError),
     /// An I/O error.
     #[error("{}: {error}", path.display())]
     Io {
@@ -324,3 +324,6 @@ impl OpenError {
         |error| Self::Io { path, error }
     }
 }
+
+#[doc(hidden)]
+pub use self::CommitError as Unsettled;

@@ -8,9 +8,9 @@ use crate::blocks::{AccountBlocks, tree};
 use crate::error::ReadError;
 use crate::export_registry::Key;
 use crate::host::Host;
+use crate::read_cache::ReadCache;
 use crate::shared::Shared;
 use crate::slot::{Slot, lock};
-use crate::windows::Windows;
 use bytes::Bytes;
 use highwater_pds::{AccountId, Head};
 use highwater_repo::export::Export as Course;
@@ -40,27 +40,27 @@ impl Default for Wanted {
 }
 
 /// The state shared by identical exports.
-struct Common {
+struct SharedExport {
     shared: Arc<Shared>,
     slot: Arc<Slot>,
     head: Head,
-    made: Mutex<Made>,
+    buffer: Mutex<ExportBuffer>,
 }
 
-struct Made {
+struct ExportBuffer {
     course: Course,
     /// Readers already have the blocks below this offset.
     known_below: u64,
     /// The client whose quota is charged.
     whose: IpAddr,
-    windows: RefCell<Windows>,
+    windows: RefCell<ReadCache>,
     /// Buffered chunks, starting with number `first`.
     chunks: VecDeque<Chunk>,
     first: usize,
     kept_bytes: usize,
     kept_bytes_max: usize,
     complete: bool,
-    readers: BTreeMap<u64, ReaderOf>,
+    readers: BTreeMap<u64, ExportReader>,
     next_reader: u64,
 }
 
@@ -71,7 +71,7 @@ struct Chunk {
 }
 
 /// One reader of a shared export.
-struct ReaderOf {
+struct ExportReader {
     whose: IpAddr,
     /// The chunk that it needs next.
     next: usize,
@@ -81,12 +81,12 @@ struct ReaderOf {
 
 /// A repository export in progress. Each call to [`Export::chunk`] may read from disk.
 pub struct Export {
-    common: Arc<Common>,
+    common: Arc<SharedExport>,
     reader: u64,
     next: usize,
 }
 
-impl std::fmt::Debug for Common {
+impl std::fmt::Debug for SharedExport {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Common").field("head", &self.head).finish_non_exhaustive()
     }
@@ -103,12 +103,12 @@ pub(crate) fn begin(host: &Host, id: AccountId, wanted: Wanted) -> Result<Export
     let shared = &host.shared;
     let slot = shared.slots.get(id);
     let key = (id, host.served(id)?.0.commit, wanted.since);
-    if let Some(export) = place(shared, &key, wanted.whose)? {
+    if let Some(export) = acquire_or_join(shared, &key, wanted.whose)? {
         return Ok(export);
     }
     // This prevents compaction from releasing the commit's blocks.
     slot.exports.fetch_add(1, Ordering::AcqRel);
-    let (head, made) = match open(host, &slot, wanted) {
+    let (head, buffer) = match open(host, &slot, wanted) {
         Ok(opened) => opened,
         Err(error) => {
             slot.exports.fetch_sub(1, Ordering::AcqRel);
@@ -116,13 +116,15 @@ pub(crate) fn begin(host: &Host, id: AccountId, wanted: Wanted) -> Result<Export
             return Err(error);
         }
     };
-    let common = Arc::new(Common { shared: Arc::clone(shared), slot, head, made: Mutex::new(made) });
-    lock(&shared.exports.running).exports.insert((id, head.commit, wanted.since), Arc::<Common>::downgrade(&common));
+    let common = Arc::new(SharedExport { shared: Arc::clone(shared), slot, head, buffer: Mutex::new(buffer) });
+    lock(&shared.exports.running)
+        .exports
+        .insert((id, head.commit, wanted.since), Arc::<SharedExport>::downgrade(&common));
     Ok(Export { common, reader: 0, next: 0 })
 }
 
 /// Waits for an identical export to join, or for a permit. Returns `None` after taking a permit.
-fn place(shared: &Shared, key: &Key, whose: IpAddr) -> Result<Option<Export>, ReadError> {
+fn acquire_or_join(shared: &Shared, key: &Key, whose: IpAddr) -> Result<Option<Export>, ReadError> {
     let exports = &shared.exports;
     let until = Instant::now() + Duration::from_millis(shared.options.export_wait_ms_max);
     let mut running = lock(&exports.running);
@@ -147,26 +149,26 @@ fn place(shared: &Shared, key: &Key, whose: IpAddr) -> Result<Option<Export>, Re
     }
 }
 
-fn open(host: &Host, slot: &Arc<Slot>, wanted: Wanted) -> Result<(Head, Made), ReadError> {
+fn open(host: &Host, slot: &Arc<Slot>, wanted: Wanted) -> Result<(Head, ExportBuffer), ReadError> {
     let shared = &host.shared;
     let (head, row) = host.served(slot.id)?;
     let blocks = AccountBlocks::open(shared, slot, row.blocks)?;
     let commit = blocks.get(&head.commit)?;
     let tree = tree(shared, slot, &row)?;
-    let made = Made {
+    let buffer = ExportBuffer {
         course: Course::new(&head.commit, &commit, &tree),
         known_below: wanted.since.and_then(|since| blocks.known_below(since)).unwrap_or_default(),
         whose: wanted.whose,
-        windows: RefCell::new(Windows::new(row.blocks.front..row.blocks.end)),
+        windows: RefCell::new(ReadCache::new(row.blocks.front..row.blocks.end)),
         chunks: VecDeque::new(),
         first: 0,
         kept_bytes: 0,
         kept_bytes_max: shared.options.export_kept_bytes_max,
         complete: false,
-        readers: BTreeMap::from([(0, ReaderOf { whose: wanted.whose, next: 0, own: None })]),
+        readers: BTreeMap::from([(0, ExportReader { whose: wanted.whose, next: 0, own: None })]),
         next_reader: 1,
     };
-    Ok((head, made))
+    Ok((head, buffer))
 }
 
 fn release(shared: &Shared, whose: IpAddr) {
@@ -174,15 +176,15 @@ fn release(shared: &Shared, whose: IpAddr) {
     shared.exports.freed.notify_all();
 }
 
-fn join(common: Arc<Common>, whose: IpAddr) -> Option<Export> {
-    let mut made = lock(&common.made);
-    if made.first > 0 {
+fn join(common: Arc<SharedExport>, whose: IpAddr) -> Option<Export> {
+    let mut buffer = lock(&common.buffer);
+    if buffer.first > 0 {
         return None;
     }
-    let reader = made.next_reader;
-    made.next_reader += 1;
-    made.readers.insert(reader, ReaderOf { whose, next: 0, own: None });
-    drop(made);
+    let reader = buffer.next_reader;
+    buffer.next_reader += 1;
+    buffer.readers.insert(reader, ExportReader { whose, next: 0, own: None });
+    drop(buffer);
     Some(Export { common, reader, next: 0 })
 }
 
@@ -197,23 +199,23 @@ impl Export {
     /// # Errors
     /// Stored data cannot be read. The file is incomplete.
     pub fn chunk(&mut self) -> Result<Option<Bytes>, ReadError> {
-        let mut made = lock(&self.common.made);
-        let chunk = match self.next.checked_sub(made.first) {
-            None => made.again(&self.common, self.reader)?,
-            Some(at) if at == made.chunks.len() => made.more(&self.common)?,
-            Some(at) => made.chunks.get(at).map(|chunk| chunk.bytes.clone()),
+        let mut buffer = lock(&self.common.buffer);
+        let chunk = match self.next.checked_sub(buffer.first) {
+            None => buffer.regenerate(&self.common, self.reader)?,
+            Some(at) if at == buffer.chunks.len() => buffer.produce(&self.common)?,
+            Some(at) => buffer.chunks.get(at).map(|chunk| chunk.bytes.clone()),
         };
         if chunk.is_some() {
             self.next += 1;
-            made.moved(self.reader, self.next);
+            buffer.moved(self.reader, self.next);
         }
         Ok(chunk)
     }
 }
 
-impl Made {
+impl ExportBuffer {
     /// Produces the next new chunk, or `None` at the end.
-    fn more(&mut self, common: &Common) -> Result<Option<Bytes>, ReadError> {
+    fn produce(&mut self, common: &SharedExport) -> Result<Option<Bytes>, ReadError> {
         if self.complete {
             return Ok(None);
         }
@@ -230,7 +232,7 @@ impl Made {
     }
 
     /// Regenerates an evicted chunk for a lagging reader.
-    fn again(&mut self, common: &Common, reader: u64) -> Result<Option<Bytes>, ReadError> {
+    fn regenerate(&mut self, common: &SharedExport, reader: u64) -> Result<Option<Bytes>, ReadError> {
         let own = self.readers.get_mut(&reader).and_then(|reader| reader.own.take());
         let mut course =
             own.ok_or_else(|| ReadError::Damaged("a repository export lost a reader's position".into()))?;
@@ -242,11 +244,11 @@ impl Made {
     }
 
     /// Produces the chunk at `course`, and returns whether more may follow.
-    fn fill(&mut self, common: &Common, course: &mut Course) -> Result<(Bytes, bool), ReadError> {
+    fn fill(&mut self, common: &SharedExport, course: &mut Course) -> Result<(Bytes, bool), ReadError> {
         let extent = common.shared.state().accounts.get(&common.slot.id).map(|account| account.blocks);
         let blocks = AccountBlocks::open(&common.shared, &common.slot, extent.unwrap_or_default())?;
         let blocks = blocks.through(&self.windows);
-        let known = |cid: &Cid| self.known_below > 0 && blocks.lies_below(cid, self.known_below);
+        let known = |cid: &Cid| self.known_below > 0 && blocks.is_stored_below(cid, self.known_below);
         let mut chunk = Vec::with_capacity(CHUNK_BYTES + (64 << 10));
         let more = course.fill_unknown(&mut chunk, CHUNK_BYTES, &blocks, known);
         let more = more.map_err(|error| blocks.explain(error))?;
@@ -275,11 +277,11 @@ impl Made {
 
 impl Drop for Export {
     fn drop(&mut self) {
-        let mut made = lock(&self.common.made);
-        made.readers.remove(&self.reader);
-        let (before, now) = (made.whose, made.readers.values().next().map(|reader| reader.whose));
+        let mut buffer = lock(&self.common.buffer);
+        buffer.readers.remove(&self.reader);
+        let (before, now) = (buffer.whose, buffer.readers.values().next().map(|reader| reader.whose));
         if let Some(now) = now.filter(|now| *now != before) {
-            made.whose = now;
+            buffer.whose = now;
             let exports = &self.common.shared.exports;
             lock(&exports.running).places.pass(&before, now, 1);
             exports.freed.notify_all();
@@ -287,10 +289,10 @@ impl Drop for Export {
     }
 }
 
-impl Drop for Common {
+impl Drop for SharedExport {
     fn drop(&mut self) {
         self.slot.exports.fetch_sub(1, Ordering::AcqRel);
-        let whose = self.made.get_mut().unwrap_or_else(PoisonError::into_inner).whose;
+        let whose = self.buffer.get_mut().unwrap_or_else(PoisonError::into_inner).whose;
         release(&self.shared, whose);
     }
 }

@@ -1,6 +1,6 @@
 //! The repository exports in progress.
 
-use crate::share::Shares;
+use crate::fair_share::Shares;
 use highwater_pds::AccountId;
 use highwater_repo::{Cid, Tid};
 use std::any::Any;

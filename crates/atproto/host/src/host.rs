@@ -1,6 +1,6 @@
 //! The handle to a running PDS.
 
-use crate::error::{CursorRefused, Unsettled, stopped};
+use crate::error::{CommitError, CursorRefused, stopped};
 use crate::layout::Paths;
 use crate::options::Options;
 use crate::pending::{Pending, pending};
@@ -99,11 +99,11 @@ impl Host {
     }
 
     /// Durably records a fact that belongs to no account, such as that relays were asked to crawl.
-    pub fn note(&self, fact: Fact) -> Pending<Result<(), Unsettled>> {
+    pub fn note(&self, fact: Fact) -> Pending<Result<(), CommitError>> {
         let (answer, waiting) = pending(stopped);
         let draft = Draft::new(self.now()).fact(fact);
         let done = Box::new(move |result| answer.send(result));
-        match crate::turn::hand_over_alone(&self.shared, draft, done) {
+        match crate::transaction::submit_without_account(&self.shared, draft, done) {
             Ok(()) => waiting,
             Err(why) => Pending::ready(Err(why)),
         }
@@ -112,7 +112,7 @@ impl Host {
     /// Firehose events in the current hour, and the account that caused the most with its count.
     #[must_use]
     pub fn hourly_events(&self) -> (u64, Option<(highwater_pds::AccountId, u64)>) {
-        crate::slot::lock(&self.shared.figures).hourly.summary(self.shared.clock.monotonic())
+        crate::slot::lock(&self.shared.stats).hourly.summary(self.shared.clock.monotonic())
     }
 
     /// The reason why the PDS stopped accepting writes, if it has.

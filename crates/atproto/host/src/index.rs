@@ -11,13 +11,13 @@ const LENGTH_BITS: u32 = 22;
 
 /// A block's location in the account's object. Its CID is stored directly before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct BlockLocation {
     /// The offset of the block's first byte.
     pub offset: u64,
     pub length: u32,
 }
 
-impl Place {
+impl BlockLocation {
     fn pack(self) -> u64 {
         self.offset << LENGTH_BITS | u64::from(self.length)
     }
@@ -34,7 +34,7 @@ impl Place {
 
 /// The last 64 bits of a CID. A collision within one repository is less likely than disk corruption. Readers compare
 /// the full CID, so a collision would report a block as missing and never return the wrong one.
-fn short(cid: &Cid) -> u64 {
+fn short_hash(cid: &Cid) -> u64 {
     let bytes = cid.to_bytes();
     bytes.last_chunk::<8>().map_or(0, |tail| u64::from_le_bytes(*tail))
 }
@@ -73,13 +73,13 @@ impl Index {
         Self { front, end: front, ..Self::default() }
     }
 
-    pub fn get(&self, cid: &Cid) -> Option<Place> {
-        let short = short(cid);
+    pub fn get(&self, cid: &Cid) -> Option<BlockLocation> {
+        let short = short_hash(cid);
         let packed = self.recent.get(&short).copied().or_else(|| {
             let at = self.sorted.binary_search_by_key(&short, |(key, _)| *key).ok()?;
             Some(self.sorted[at].1)
         })?;
-        Some(Place::unpack(packed)).filter(|place| place.offset >= self.front)
+        Some(BlockLocation::unpack(packed)).filter(|place| place.offset >= self.front)
     }
 
     /// Indexes CAR sections stored at the end of the indexed range.
@@ -87,8 +87,8 @@ impl Index {
         let start = self.end;
         for section in Sections::new(sections) {
             let (cid, range) = section?;
-            let place = Place { offset: start + range.start as u64, length: range.len() as u32 };
-            self.recent.insert(short(&cid), place.pack());
+            let place = BlockLocation { offset: start + range.start as u64, length: range.len() as u32 };
+            self.recent.insert(short_hash(&cid), place.pack());
             // Skip old commits that compaction has copied after newer ones.
             if let Some(rev) =
                 commit_rev(&sections[range]).filter(|rev| self.newest().is_none_or(|newest| newest < *rev))
@@ -126,9 +126,9 @@ impl Index {
         if front > self.front {
             self.front = front;
             self.end = self.end.max(front);
-            self.sorted.retain(|(_, packed)| Place::unpack(*packed).offset >= front);
+            self.sorted.retain(|(_, packed)| BlockLocation::unpack(*packed).offset >= front);
             self.sorted.shrink_to_fit();
-            self.recent.retain(|_, packed| Place::unpack(*packed).offset >= front);
+            self.recent.retain(|_, packed| BlockLocation::unpack(*packed).offset >= front);
             // Keep the last released commit: all later writes are still stored after the compacted blocks.
             let gone = self.commits.partition_point(|(_, offset)| *offset < front);
             self.commits.drain(..gone.saturating_sub(1));

@@ -106,7 +106,7 @@ impl Paths {
 }
 
 /// Encodes a record as magic, version, fields and checksum.
-pub(crate) fn sealed(magic: [u8; 8], version: u16, write: impl FnOnce(&mut Writer)) -> Vec<u8> {
+pub(crate) fn encode_framed(magic: [u8; 8], version: u16, write: impl FnOnce(&mut Writer)) -> Vec<u8> {
     let mut out = Writer::new();
     out.raw(&magic).u16(version);
     write(&mut out);
@@ -117,7 +117,7 @@ pub(crate) fn sealed(magic: [u8; 8], version: u16, write: impl FnOnce(&mut Write
 }
 
 /// Checks the magic, version and checksum, and returns a reader over the fields.
-pub(crate) fn unsealed(bytes: &Bytes, magic: [u8; 8], version: u16) -> Result<Reader, DecodeError> {
+pub(crate) fn decode_framed(bytes: &Bytes, magic: [u8; 8], version: u16) -> Result<Reader, DecodeError> {
     let mut input = Reader::new(bytes.clone());
     if input.array::<8>()? != magic {
         return Err(DecodeError::Invalid("magic"));
@@ -137,7 +137,7 @@ pub(crate) fn unsealed(bytes: &Bytes, magic: [u8; 8], version: u16) -> Result<Re
 /// Encodes the layout file, which holds the ID of the encryption key, if any.
 #[must_use]
 pub fn encode_layout(key: Option<u64>) -> Vec<u8> {
-    sealed(LAYOUT_MAGIC, LAYOUT, |out| {
+    encode_framed(LAYOUT_MAGIC, LAYOUT, |out| {
         out.option(key, |out, key| {
             out.u64(key);
         });
@@ -148,7 +148,7 @@ pub fn encode_layout(key: Option<u64>) -> Vec<u8> {
 /// # Errors
 /// The file is corrupt or has an unknown version.
 pub fn decode_layout(bytes: &Bytes) -> Result<Option<u64>, DecodeError> {
-    let mut input = unsealed(bytes, LAYOUT_MAGIC, LAYOUT)?;
+    let mut input = decode_framed(bytes, LAYOUT_MAGIC, LAYOUT)?;
     let key = input.option(Reader::u64)?;
     input.finish()?;
     Ok(key)
@@ -157,7 +157,7 @@ pub fn decode_layout(bytes: &Bytes) -> Result<Option<u64>, DecodeError> {
 /// Encodes the sequence floor file.
 #[must_use]
 pub fn encode_floor(floor: u64) -> Vec<u8> {
-    sealed(FLOOR_MAGIC, FLOOR_VERSION, |out| {
+    encode_framed(FLOOR_MAGIC, FLOOR_VERSION, |out| {
         out.u64(floor);
     })
 }
@@ -166,7 +166,7 @@ pub fn encode_floor(floor: u64) -> Vec<u8> {
 /// # Errors
 /// The file is corrupt or has an unknown version.
 pub fn decode_floor(bytes: &Bytes) -> Result<u64, DecodeError> {
-    let mut input = unsealed(bytes, FLOOR_MAGIC, FLOOR_VERSION)?;
+    let mut input = decode_framed(bytes, FLOOR_MAGIC, FLOOR_VERSION)?;
     let floor = input.u64()?;
     input.finish()?;
     Ok(floor)
@@ -270,7 +270,7 @@ mod tests {
         }
         assert_eq!(decode_layout(&encode_layout(Some(7)).into()), Ok(Some(7)));
         assert_eq!(decode_floor(&encode_floor(9).into()), Ok(9));
-        let later = Bytes::from(sealed(LAYOUT_MAGIC, 2, |_| ()));
+        let later = Bytes::from(encode_framed(LAYOUT_MAGIC, 2, |_| ()));
         assert_eq!(decode_layout(&later), Err(DecodeError::Version(2)));
     }
 

@@ -1,19 +1,19 @@
 //! Opens and recovers a PDS directory. Either every acknowledged write is recovered, or opening fails and changes
 //! nothing.
 
+use crate::background::Background;
 use crate::blobs::BlobFiles;
 use crate::boot::{self, Boot};
-use crate::compaction::is_crowded;
+use crate::compaction::needs_compaction;
 use crate::error::OpenError;
-use crate::helper::Helper;
 use crate::host::Host;
 use crate::layout::{self, Paths};
-use crate::options::{Options, Seams};
+use crate::options::{Dependencies, Options};
 use crate::ring::Ring;
-use crate::shared::{EVENTS, Naming, Shared, row_object, with_object, zone};
+use crate::shared::{EVENTS, ReservedNames, Shared, row_object, with_object, zone};
 use crate::slot::{Slots, lock};
 use crate::witness::Witnesses;
-use crate::worker::{End, RECORD, Worker};
+use crate::worker::{RECORD, ShutdownGuard, Worker};
 use highwater_base::OwnerId;
 use highwater_disk::Disk;
 use highwater_pds::names::Zone;
@@ -42,46 +42,47 @@ impl Host {
     /// missed. Those are delivered when a relay subscribes.
     /// # Errors
     /// [`OpenError`].
-    pub fn open(options: Options, seams: Seams) -> Result<(Self, Worker, Boot), OpenError> {
+    pub fn open(options: Options, dependencies: Dependencies) -> Result<(Self, Worker, Boot), OpenError> {
         let paths = Paths::new(&options.directory);
-        let Seams { disk, clock, mut random, sealer } = seams;
+        let Dependencies { disk, clock, mut random, sealer } = dependencies;
         let witnesses = Witnesses::read(&*disk, &options);
         layout::enter(&*disk, &paths, sealer.as_ref().map(|sealer| sealer.id()), || {
-            witnesses.refuse_gone(&paths.directory)
+            witnesses.reject_if_lost(&paths.directory)
         })?;
         let identity = options.log.identity_new.unwrap_or_else(|| random.next_u64());
         let loaded = load(&disk, &paths, &options, identity)?;
         let Loaded { log, state, store, lsn, applied, replayed } = loaded;
         let marked = disk.exists(&paths.marker()).map_err(OpenError::io(&paths.marker()))?;
         if state.accounts.is_empty() && !marked {
-            witnesses.refuse_gone(&paths.directory)?;
+            witnesses.reject_if_lost(&paths.directory)?;
         }
         same_zone(&options, &paths, &state)?;
         let reader = store.reader(log.reader());
         let sequence = state.sequence.clone();
-        let crowded = state.accounts.values().filter(|account| is_crowded(&account.blocks)).map(|account| account.id);
-        let crowded = crowded.collect();
+        let compaction_candidates =
+            state.accounts.values().filter(|account| needs_compaction(&account.blocks)).map(|account| account.id);
+        let compaction_candidates = compaction_candidates.collect();
         let monotonic = clock.monotonic();
-        let seams = Seams { disk, clock, random, sealer };
-        let shared = share(options, seams, (state, store, reader), witnesses)?;
+        let dependencies = Dependencies { disk, clock, random, sealer };
+        let shared = build_shared(options, dependencies, (state, store, reader), witnesses)?;
         let mut worker = Worker {
             shared: Arc::clone(&shared),
             log,
             sequence,
             lsn,
-            helper: None::<Helper>,
+            helper: None::<Background>,
             making_spare: false,
             checkpointed: (applied, monotonic),
             trimmed: monotonic,
-            checkpoint_waits: Vec::new(),
-            checkpoint_answers: Vec::new(),
+            next_checkpoint_waiters: Vec::new(),
+            checkpoint_waiters: Vec::new(),
             checkpoint_failed: false,
-            crowded,
-            _end: End(Arc::clone(&shared)),
+            compaction_candidates,
+            _end: ShutdownGuard(Arc::clone(&shared)),
         };
         {
-            let mut figures = lock(&shared.figures);
-            (figures.lsn, figures.log) = (worker.lsn, worker.log.metrics());
+            let mut stats = lock(&shared.stats);
+            (stats.lsn, stats.log) = (worker.lsn, worker.log.metrics());
         }
         let boot = boot::run(&mut worker, replayed)?;
         Ok((Self { shared, owner: false }, worker, boot))
@@ -103,13 +104,13 @@ fn same_zone(options: &Options, paths: &Paths, state: &State) -> Result<(), Open
 }
 
 /// Builds the shared state from a loaded directory.
-pub(crate) fn share(
+pub(crate) fn build_shared(
     options: Options,
-    seams: Seams,
+    dependencies: Dependencies,
     (state, store, reader): (State, Store, StoreReader),
     witnesses: Witnesses,
 ) -> Result<Arc<Shared>, OpenError> {
-    let Seams { disk, clock, mut random, sealer } = seams;
+    let Dependencies { disk, clock, mut random, sealer } = dependencies;
     let paths = Paths::new(&options.directory);
     Ok(Arc::new(Shared {
         zone: zone(&options)?,
@@ -127,10 +128,10 @@ pub(crate) fn share(
         reader,
         slots: Slots::default(),
         queue: Default::default(),
-        naming: Mutex::new(Naming::default()),
-        naming_turn: Mutex::default(),
+        naming: Mutex::new(ReservedNames::default()),
+        creation_lock: Mutex::default(),
         exports: crate::export_registry::Exports::new(options.exports_max),
-        figures: Mutex::default(),
+        stats: Mutex::default(),
         log_long: AtomicBool::default(),
         instant: AtomicU64::new(0),
         options,
@@ -151,7 +152,7 @@ pub(crate) fn load(disk: &Arc<dyn Disk>, paths: &Paths, options: &Options, ident
     let replaced = backup.is_some() || exists(&paths.marker())? || !has_log;
     let rollback = if replaced { Rollback::Accept } else { Rollback::Reject };
     let (log, recovered) = Log::open_anchored(Arc::clone(disk), &paths.log(), log_options, &anchor, rollback)?;
-    judge(&recovered)?;
+    check_wal(&recovered)?;
     let (opening, mut state) = begin_store(disk, paths, options)?;
     let applied = opening.applied();
     // An online backup has no WAL. Its data ends with the checkpoint.
@@ -187,7 +188,7 @@ pub(crate) fn load(disk: &Arc<dyn Disk>, paths: &Paths, options: &Options, ident
     );
     read.map_err(|error| match error {
         ReplayError::Read(error) => OpenError::Record { lsn: lsn + 1, what: error.to_string() },
-        ReplayError::Given(error) => error,
+        ReplayError::CompactionError(error) => error,
     })?;
     Ok(Loaded { log, state, store, lsn, applied, replayed })
 }
@@ -207,7 +208,7 @@ pub(crate) fn begin_store(
 }
 
 /// Checks that the WAL has every record it acknowledged.
-fn judge(recovered: &Recovered) -> Result<(), OpenError> {
+fn check_wal(recovered: &Recovered) -> Result<(), OpenError> {
     let verdict = recovered.verdict(OwnerId::PDS);
     match verdict {
         _ if verdict.is_state_lost() => Err(OpenError::LogStateLost),

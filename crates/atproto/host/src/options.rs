@@ -77,7 +77,7 @@ impl Options {
 }
 
 /// Encrypts secrets with a key kept outside the data volume.
-pub trait Sealer: Send + Sync + 'static {
+pub trait SecretCipher: Send + Sync + 'static {
     /// The key's ID. A directory can be opened only with the key that created it.
     fn id(&self) -> u64;
 
@@ -89,7 +89,7 @@ pub trait Sealer: Send + Sync + 'static {
 }
 
 /// Dependencies that tests and the simulator replace.
-pub struct Seams {
+pub struct Dependencies {
     /// The file system.
     pub disk: Arc<dyn Disk>,
     /// The clock.
@@ -97,5 +97,11 @@ pub struct Seams {
     /// The random source. It generates keys, so production must use the operating system's.
     pub random: Box<dyn Random>,
     /// Encrypts signing keys and secrets, if configured.
-    pub sealer: Option<Arc<dyn Sealer>>,
+    pub sealer: Option<Arc<dyn SecretCipher>>,
 }
+
+#[doc(hidden)]
+pub use self::Dependencies as Seams;
+
+#[doc(hidden)]
+pub use self::SecretCipher as Sealer;

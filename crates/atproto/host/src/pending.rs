@@ -12,29 +12,29 @@ pub struct Pending<T>(Arc<Shared<T>>);
 /// The sending half. If dropped unused, for example in a panic, it sends its fallback value.
 pub struct Answer<T> {
     shared: Option<Arc<Shared<T>>>,
-    unsaid: fn() -> T,
+    fallback: fn() -> T,
 }
 
 struct Shared<T> {
-    place: Mutex<Place<T>>,
+    inner: Mutex<Inner<T>>,
     answered: Condvar,
 }
 
-struct Place<T> {
+struct Inner<T> {
     answer: Option<T>,
     waker: Option<Waker>,
 }
 
 impl<T> Shared<T> {
-    fn lock(&self) -> MutexGuard<'_, Place<T>> {
-        self.place.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Inner<T>> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn put(&self, answer: T) {
-        let mut place = self.lock();
-        place.answer = Some(answer);
-        let waker = place.waker.take();
-        drop(place);
+        let mut inner = self.lock();
+        inner.answer = Some(answer);
+        let waker = inner.waker.take();
+        drop(inner);
         self.answered.notify_all();
         if let Some(waker) = waker {
             waker.wake();
@@ -42,11 +42,11 @@ impl<T> Shared<T> {
     }
 }
 
-/// Creates a channel. `unsaid` produces the value sent if the sender is dropped unused.
-pub fn pending<T>(unsaid: fn() -> T) -> (Answer<T>, Pending<T>) {
-    let place = Mutex::new(Place { answer: None, waker: None });
-    let shared = Arc::new(Shared { place, answered: Condvar::new() });
-    (Answer { shared: Some(Arc::clone(&shared)), unsaid }, Pending(shared))
+/// Creates a channel. `fallback` produces the value sent if the sender is dropped unused.
+pub fn pending<T>(fallback: fn() -> T) -> (Answer<T>, Pending<T>) {
+    let inner = Mutex::new(Inner { answer: None, waker: None });
+    let shared = Arc::new(Shared { inner, answered: Condvar::new() });
+    (Answer { shared: Some(Arc::clone(&shared)), fallback }, Pending(shared))
 }
 
 impl<T> Answer<T> {
@@ -61,7 +61,7 @@ impl<T> Answer<T> {
 impl<T> Drop for Answer<T> {
     fn drop(&mut self) {
         if let Some(shared) = self.shared.take() {
-            shared.put((self.unsaid)());
+            shared.put((self.fallback)());
         }
     }
 }
@@ -69,18 +69,18 @@ impl<T> Drop for Answer<T> {
 impl<T> Pending<T> {
     /// A result that is already available.
     pub fn ready(answer: T) -> Self {
-        let place = Mutex::new(Place { answer: Some(answer), waker: None });
-        Self(Arc::new(Shared { place, answered: Condvar::new() }))
+        let inner = Mutex::new(Inner { answer: Some(answer), waker: None });
+        Self(Arc::new(Shared { inner, answered: Condvar::new() }))
     }
 
     /// Blocks until the result is available.
     pub fn wait(self) -> T {
-        let mut place = self.0.lock();
+        let mut inner = self.0.lock();
         loop {
-            if let Some(answer) = place.answer.take() {
+            if let Some(answer) = inner.answer.take() {
                 return answer;
             }
-            place = self.0.answered.wait(place).unwrap_or_else(PoisonError::into_inner);
+            inner = self.0.answered.wait(inner).unwrap_or_else(PoisonError::into_inner);
         }
     }
 
@@ -94,11 +94,11 @@ impl<T> Future for Pending<T> {
     type Output = T;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
-        let mut place = self.0.lock();
-        match place.answer.take() {
+        let mut inner = self.0.lock();
+        match inner.answer.take() {
             Some(answer) => Poll::Ready(answer),
             None => {
-                place.waker = Some(context.waker().clone());
+                inner.waker = Some(context.waker().clone());
                 Poll::Pending
             }
         }

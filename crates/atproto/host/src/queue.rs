@@ -1,6 +1,6 @@
 //! The writer thread's input queue: transactions and control messages.
 
-use crate::error::Unsettled;
+use crate::error::CommitError;
 use crate::slot::{Slot, lock};
 use highwater_pds::Draft;
 use highwater_repo::Tree;
@@ -17,13 +17,13 @@ const QUEUED_BYTES_MAX: usize = 64 << 20;
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
 /// Receives a transaction's outcome.
-pub(crate) type Done = Box<dyn FnOnce(Result<(), Unsettled>) + Send>;
+pub(crate) type CommitCallback = Box<dyn FnOnce(Result<(), CommitError>) + Send>;
 
 /// Receives a checkpoint's outcome.
-pub(crate) type Told = Box<dyn FnOnce(Result<(), String>) + Send>;
+pub(crate) type CheckpointCallback = Box<dyn FnOnce(Result<(), String>) + Send>;
 
 /// A transaction waiting to be committed.
-pub(crate) struct Turn {
+pub(crate) struct QueuedTransaction {
     /// The account, and the generation that the transaction was built in.
     pub slot: Option<(Arc<Slot>, u64)>,
     /// Shared by transactions that depend on each other, and set when one of them is rejected.
@@ -36,10 +36,10 @@ pub(crate) struct Turn {
     pub urgent: bool,
     /// The account's new tree, if it changed, pruned to the layers that stay in memory.
     pub tree: Option<Tree>,
-    pub done: Done,
+    pub done: CommitCallback,
 }
 
-impl Turn {
+impl QueuedTransaction {
     /// The approximate size of its WAL record.
     pub fn bytes(&self) -> usize {
         self.draft.bytes()
@@ -47,18 +47,18 @@ impl Turn {
 }
 
 /// A control message for the writer.
-pub(crate) enum Mail {
+pub(crate) enum Message {
     Spare(SpareDone),
     Checkpointed(Result<CheckpointDone, CheckpointError>),
     /// Take a checkpoint now and report the outcome.
-    Checkpoint(Told),
+    Checkpoint(CheckpointCallback),
 }
 
 #[derive(Default)]
 struct Inner {
-    turns: VecDeque<Turn>,
+    transactions: VecDeque<QueuedTransaction>,
     bytes: usize,
-    mail: Vec<Mail>,
+    messages: Vec<Message>,
     stopping: bool,
     ended: Option<String>,
 }
@@ -72,43 +72,43 @@ pub(crate) struct Queue {
 
 /// The work that the writer takes in one iteration.
 pub(crate) struct Batch {
-    pub turns: Vec<Turn>,
-    pub mail: Vec<Mail>,
+    pub transactions: Vec<QueuedTransaction>,
+    pub messages: Vec<Message>,
     /// The queue is stopped and now empty.
     pub last: bool,
 }
 
 impl Queue {
     /// Queues a transaction. On error its callback is not called.
-    pub fn push(&self, turn: Turn) -> Result<(), Unsettled> {
-        self.offer(turn).map_err(|refused| refused.1)
+    pub fn push(&self, transaction: QueuedTransaction) -> Result<(), CommitError> {
+        self.offer(transaction).map_err(|refused| refused.1)
     }
 
     /// Like [`Self::push`], but returns the transaction on error.
-    pub fn offer(&self, turn: Turn) -> Result<(), Box<(Turn, Unsettled)>> {
+    pub fn offer(&self, transaction: QueuedTransaction) -> Result<(), Box<(QueuedTransaction, CommitError)>> {
         let mut inner = lock(&self.inner);
         let why = match &inner.ended {
-            Some(why) => Some(Unsettled::Stopped(why.clone())),
-            None if inner.stopping => Some(Unsettled::Stopped("the server is shutting down".into())),
+            Some(why) => Some(CommitError::Stopped(why.clone())),
+            None if inner.stopping => Some(CommitError::Stopped("the server is shutting down".into())),
             // Restrictions are small and must not be rejected because of other accounts' large writes.
-            None if inner.bytes > QUEUED_BYTES_MAX && !turn.urgent => Some(Unsettled::Busy),
+            None if inner.bytes > QUEUED_BYTES_MAX && !transaction.urgent => Some(CommitError::Busy),
             None => None,
         };
         if let Some(why) = why {
-            return Err(Box::new((turn, why)));
+            return Err(Box::new((transaction, why)));
         }
-        inner.bytes += turn.bytes();
-        inner.turns.push_back(turn);
+        inner.bytes += transaction.bytes();
+        inner.transactions.push_back(transaction);
         drop(inner);
         self.work.notify_one();
         Ok(())
     }
 
     /// Sends a message to the writer. It is dropped if the writer has stopped.
-    pub fn tell(&self, mail: Mail) {
+    pub fn send(&self, messages: Message) {
         let mut inner = lock(&self.inner);
         if inner.ended.is_none() {
-            inner.mail.push(mail);
+            inner.messages.push(messages);
             drop(inner);
             self.work.notify_one();
         }
@@ -117,23 +117,23 @@ impl Queue {
     /// Takes the next batch without waiting.
     pub fn take(&self) -> Batch {
         let mut inner = lock(&self.inner);
-        let (mut turns, mut bytes) = (Vec::new(), 0);
+        let (mut transactions, mut bytes) = (Vec::new(), 0);
         while bytes < BATCH_BYTES_MAX
-            && let Some(turn) = inner.turns.pop_front()
+            && let Some(transaction) = inner.transactions.pop_front()
         {
-            bytes += turn.bytes();
-            turns.push(turn);
+            bytes += transaction.bytes();
+            transactions.push(transaction);
         }
         inner.bytes -= bytes;
-        let mail = std::mem::take(&mut inner.mail);
-        let last = inner.stopping && inner.turns.is_empty();
-        Batch { turns, mail, last }
+        let messages = std::mem::take(&mut inner.messages);
+        let last = inner.stopping && inner.transactions.is_empty();
+        Batch { transactions, messages, last }
     }
 
     /// Waits for work, for at most `longest`.
     pub fn wait(&self, longest: Duration) {
         let inner = lock(&self.inner);
-        let idle = |inner: &mut Inner| inner.turns.is_empty() && inner.mail.is_empty() && !inner.stopping;
+        let idle = |inner: &mut Inner| inner.transactions.is_empty() && inner.messages.is_empty() && !inner.stopping;
         drop(self.work.wait_timeout_while(inner, longest, idle).unwrap_or_else(PoisonError::into_inner));
     }
 
@@ -152,14 +152,14 @@ impl Queue {
     pub fn end(&self, why: &str) {
         let mut inner = lock(&self.inner);
         let why = inner.ended.get_or_insert_with(|| why.to_owned()).clone();
-        let turns = std::mem::take(&mut inner.turns);
-        let mail = std::mem::take(&mut inner.mail);
+        let transactions = std::mem::take(&mut inner.transactions);
+        let messages = std::mem::take(&mut inner.messages);
         drop(inner);
-        for turn in turns {
-            (turn.done)(Err(Unsettled::Stopped(why.clone())));
+        for transaction in transactions {
+            (transaction.done)(Err(CommitError::Stopped(why.clone())));
         }
-        for mail in mail {
-            if let Mail::Checkpoint(done) = mail {
+        for messages in messages {
+            if let Message::Checkpoint(done) = messages {
                 done(Err(why.clone()));
             }
         }

@@ -25,7 +25,7 @@ pub(crate) struct Sent {
 
 /// A subscriber's progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Reached {
+pub(crate) struct Progress {
     /// The ordinal of its next event.
     pub next: u64,
     /// The sequence number of the last event it received or skipped.
@@ -44,7 +44,7 @@ struct Inner {
     wakers: BTreeMap<u64, Waker>,
     /// The reason why the ring was closed.
     ended: Option<String>,
-    subscribers: BTreeMap<u64, Reached>,
+    subscribers: BTreeMap<u64, Progress>,
     next_subscriber: u64,
     /// Frames pushed since startup.
     pushed: u64,
@@ -123,7 +123,7 @@ impl Ring {
     }
 
     /// Registers a waker for ordinal `next`. Returns `false` if that event exists or the ring is closed.
-    pub fn wake_behind(&self, subscriber: u64, next: u64, waker: &Waker) -> bool {
+    pub fn register_waker(&self, subscriber: u64, next: u64, waker: &Waker) -> bool {
         let mut inner = lock(&self.0);
         if next < inner.end() || inner.ended.is_some() {
             return false;
@@ -146,7 +146,7 @@ impl Ring {
     }
 
     /// Registers a subscriber and returns its ID.
-    pub fn join(&self, reached: Reached) -> u64 {
+    pub fn join(&self, reached: Progress) -> u64 {
         let mut inner = lock(&self.0);
         inner.next_subscriber += 1;
         let id = inner.next_subscriber;
@@ -155,7 +155,7 @@ impl Ring {
     }
 
     /// Updates a subscriber's progress. `None` removes the subscriber.
-    pub fn moved(&self, subscriber: u64, reached: Option<Reached>) {
+    pub fn moved(&self, subscriber: u64, reached: Option<Progress>) {
         let mut inner = lock(&self.0);
         match reached {
             Some(reached) => drop(inner.subscribers.insert(subscriber, reached)),
@@ -167,14 +167,14 @@ impl Ring {
     }
 
     /// Returns each subscriber's ID, progress and lag in events.
-    pub fn subscribers(&self) -> Vec<(u64, Reached, u64)> {
+    pub fn subscribers(&self) -> Vec<(u64, Progress, u64)> {
         let inner = lock(&self.0);
         let end = inner.end();
         inner.subscribers.iter().map(|(id, reached)| (*id, *reached, end.saturating_sub(reached.next))).collect()
     }
 
     /// Returns the ring's current size, and the number of frames pushed since startup.
-    pub fn figures(&self) -> (InMemory, u64) {
+    pub fn stats(&self) -> (InMemory, u64) {
         let inner = lock(&self.0);
         (InMemory { frames: inner.frames.len() as u64, bytes: inner.bytes as u64 }, inner.pushed)
     }

@@ -57,7 +57,7 @@ impl Host {
             }
         }
         scrub.ended_ms = shared.clock.wall().0;
-        lock(&shared.figures).scrub = Some(scrub.clone());
+        lock(&shared.stats).scrub = Some(scrub.clone());
         Some(scrub)
     }
 
@@ -71,6 +71,6 @@ impl Host {
     /// The last complete scrub since the start.
     #[must_use]
     pub fn last_scrub(&self) -> Option<Scrub> {
-        lock(&self.shared.figures).scrub.clone()
+        lock(&self.shared.stats).scrub.clone()
     }
 }

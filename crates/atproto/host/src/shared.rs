@@ -4,7 +4,7 @@ use crate::blobs::BlobFiles;
 use crate::error::{OpenError, ReadError};
 use crate::export_registry::Exports;
 use crate::layout::Paths;
-use crate::options::{Options, Sealer};
+use crate::options::{Options, SecretCipher};
 use crate::queue::Queue;
 use crate::ring::Ring;
 use crate::slot::{Slots, lock};
@@ -53,7 +53,7 @@ pub(crate) fn with_object(store: &mut Store, object: u64) -> &mut Store {
 
 /// IDs and names reserved for accounts that are not durable yet.
 #[derive(Debug, Default)]
-pub(crate) struct Naming {
+pub(crate) struct ReservedNames {
     /// The next account ID, if higher than the state's.
     pub next: u64,
     /// Reserved names, each with a flag that is set if its account is rejected.
@@ -62,7 +62,7 @@ pub(crate) struct Naming {
 
 /// Statistics from the writer and the background jobs.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct WriterFigures {
+pub(crate) struct WriterStats {
     pub log: highwater_wal::Metrics,
     pub lsn: u64,
     pub turns_refused: u64,
@@ -82,7 +82,7 @@ pub(crate) struct Shared {
     pub disk: Arc<dyn Disk>,
     pub clock: Arc<dyn Clock>,
     pub random: Mutex<Box<dyn Random>>,
-    pub sealer: Option<Arc<dyn Sealer>>,
+    pub sealer: Option<Arc<dyn SecretCipher>>,
     /// High-water marks stored outside the directory.
     pub witnesses: Witnesses,
     /// The 10-bit clock ID of TIDs generated in this run.
@@ -96,11 +96,11 @@ pub(crate) struct Shared {
     pub queue: Queue,
     pub ring: Ring,
     pub blob_files: Arc<BlobFiles>,
-    pub naming: Mutex<Naming>,
+    pub naming: Mutex<ReservedNames>,
     /// Held from reserving a new account's names until its transaction is queued.
-    pub naming_turn: Mutex<()>,
+    pub creation_lock: Mutex<()>,
     pub exports: Exports,
-    pub figures: Mutex<WriterFigures>,
+    pub stats: Mutex<WriterStats>,
     /// Whether the WAL is so long that compaction must wait for a checkpoint.
     pub log_long: AtomicBool,
     /// The last value returned by [`Self::now_once`].

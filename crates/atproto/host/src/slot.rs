@@ -14,14 +14,14 @@ pub(crate) const TREE_LAYERS: u32 = 4;
 
 /// The state protected by an account's transaction lock.
 #[derive(Debug, Default)]
-pub(crate) struct Working {
+pub(crate) struct TransactionState {
     /// The generation that `ahead` belongs to.
     pub generation: u64,
-    pub ahead: Option<Ahead>,
+    pub ahead: Option<PendingState>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Ahead {
+pub(crate) struct PendingState {
     pub row: Account,
     /// Loaded on demand.
     pub tree: Option<Tree>,
@@ -31,7 +31,7 @@ pub(crate) struct Ahead {
     pub blobs: VecDeque<(u64, Vec<blob::Change>)>,
 }
 
-impl Ahead {
+impl PendingState {
     /// Looks up a block of a pending transaction.
     pub fn block(&self, cid: &Cid) -> Option<Bytes> {
         self.blocks.iter().rev().find_map(|(_, blocks)| blocks.get(cid).cloned())
@@ -45,10 +45,10 @@ impl Ahead {
 
     /// Drops the data of transactions up to number `settled`.
     pub fn settle(&mut self, settled: u64) {
-        while self.blocks.front().is_some_and(|(turn, _)| *turn <= settled) {
+        while self.blocks.front().is_some_and(|(transaction, _)| *transaction <= settled) {
             self.blocks.pop_front();
         }
-        while self.blobs.front().is_some_and(|(turn, _)| *turn <= settled) {
+        while self.blobs.front().is_some_and(|(transaction, _)| *transaction <= settled) {
             self.blobs.pop_front();
         }
     }
@@ -59,7 +59,7 @@ impl Ahead {
 pub(crate) struct Slot {
     pub id: AccountId,
     /// Held while a transaction is built and queued.
-    pub working: Mutex<Working>,
+    pub working: Mutex<TransactionState>,
     /// The number of transactions queued so far. Changed only while holding `working`.
     pub queued: AtomicU64,
     /// The number of transactions committed or rejected so far.
@@ -79,7 +79,7 @@ pub(crate) struct Slot {
     /// After a failed compaction, the object size at which to retry.
     pub compacting_beyond: AtomicU64,
     /// The number of urgent transactions being retried.
-    pub withheld: AtomicUsize,
+    pub retrying: AtomicUsize,
     /// A logical timestamp for LRU eviction.
     pub used: AtomicU64,
 }
@@ -104,14 +104,14 @@ impl Slot {
             exports: AtomicUsize::new(0),
             compacting: AtomicBool::new(false),
             compacting_beyond: AtomicU64::new(0),
-            withheld: AtomicUsize::new(0),
+            retrying: AtomicUsize::new(0),
             used: AtomicU64::new(0),
         }
     }
 
     /// Whether an urgent transaction is being retried.
-    pub fn is_withheld(&self) -> bool {
-        self.withheld.load(Ordering::Acquire) > 0
+    pub fn is_retrying(&self) -> bool {
+        self.retrying.load(Ordering::Acquire) > 0
     }
 
     /// Whether every queued transaction has completed.
@@ -123,18 +123,18 @@ impl Slot {
 
 /// While this exists, the account accepts only urgent transactions.
 #[derive(Debug)]
-pub(crate) struct Withheld(Arc<Slot>);
+pub(crate) struct RetryGuard(Arc<Slot>);
 
-impl Withheld {
+impl RetryGuard {
     pub fn of(slot: &Arc<Slot>) -> Self {
-        slot.withheld.fetch_add(1, Ordering::AcqRel);
+        slot.retrying.fetch_add(1, Ordering::AcqRel);
         Self(Arc::clone(slot))
     }
 }
 
-impl Drop for Withheld {
+impl Drop for RetryGuard {
     fn drop(&mut self) {
-        self.0.withheld.fetch_sub(1, Ordering::AcqRel);
+        self.0.retrying.fetch_sub(1, Ordering::AcqRel);
     }
 }
 

@@ -49,7 +49,7 @@ impl Host {
     pub(crate) fn snapshot(&self) -> Result<Snapshot, BackupError> {
         let (shared, names) = (&self.shared, Paths::new(Path::new("")));
         let mut snapshot = Snapshot::new(Arc::clone(&shared.disk), &shared.paths.directory);
-        shared.blob_files.copying();
+        shared.blob_files.begin_backup();
         snapshot.running = Some(Arc::clone(shared));
         // Read before the checkpoint: a floor above the backup's own numbers would look like a lost log.
         let floor = self.state(|state| state.sequence.ceiling());
@@ -173,7 +173,7 @@ impl Content {
 impl Drop for Snapshot {
     fn drop(&mut self) {
         if let Some(shared) = &self.running
-            && let Err(error) = shared.blob_files.copied(|account, cid| shared.holds_blob(account, cid))
+            && let Err(error) = shared.blob_files.end_backup(|account, cid| shared.holds_blob(account, cid))
         {
             tracing::warn!(event = "blobs_not_removed", %error, "cannot remove unused blob files; the next start will retry");
         }

@@ -127,16 +127,16 @@ impl Host {
             status.newest = state.newest;
             status.store = lock(&shared.store).status();
         }
-        (status.ring, status.frames_sent) = shared.ring.figures();
+        (status.ring, status.frames_sent) = shared.ring.stats();
         let subscribers = shared.ring.subscribers().into_iter();
         status.subscribers = subscribers
             .map(|(id, reached, behind)| Subscriber { id, at: reached.seq, behind, live: reached.live })
             .collect();
-        let figures = lock(&shared.figures).clone();
-        (status.lsn, status.log) = (figures.lsn, figures.log);
-        (status.checkpoints, status.checkpoint_error) = (figures.checkpoints, figures.checkpoint_error);
-        (status.compactions, status.blobs_expired) = (figures.compactions, figures.blobs_expired);
-        (status.turns_refused, status.memory_bytes) = (figures.turns_refused, figures.memory_bytes);
+        let stats = lock(&shared.stats).clone();
+        (status.lsn, status.log) = (stats.lsn, stats.log);
+        (status.checkpoints, status.checkpoint_error) = (stats.checkpoints, stats.checkpoint_error);
+        (status.compactions, status.blobs_expired) = (stats.compactions, stats.blobs_expired);
+        (status.turns_refused, status.memory_bytes) = (stats.turns_refused, stats.memory_bytes);
         (status.witness, status.witness_error) = (shared.options.witness_path.clone(), shared.witnesses.failed());
         status.ended = shared.queue.ended();
         status.disk_free_bytes = shared.disk.free_bytes(&shared.paths.directory).ok();

@@ -4,7 +4,7 @@
 //! neither loses nor repeats events. A subscription has no thread and reads only when polled.
 
 use crate::error::CursorRefused;
-use crate::ring::{Found, RING_FRAMES_MAX, Reached};
+use crate::ring::{Found, Progress, RING_FRAMES_MAX};
 use crate::shared::{EVENTS, Fault, Shared};
 use bytes::Bytes;
 use highwater_base::codec::Reader;
@@ -53,9 +53,9 @@ pub struct Subscription {
     came: u64,
     /// Accounts with omitted events. Their later commits are omitted too, because the subscriber lacks their
     /// predecessors.
-    left_out: BTreeSet<AccountId>,
-    /// The event count when the last account was added to `left_out`.
-    left_out_until: u64,
+    omitted: BTreeSet<AccountId>,
+    /// The event count when the last account was added to `omitted`.
+    omitted_until: u64,
     /// The event count at the first read from the ring. Only later events count as lag.
     live: Option<u64>,
     /// A frame to send before any event.
@@ -91,7 +91,7 @@ impl Subscription {
             frame::outdated_cursor("events after this cursor are no longer retained; resuming from a later event")
         });
         let seq = behind.unwrap_or(newest);
-        let id = shared.ring.join(Reached { next, seq, live: point.is_none() });
+        let id = shared.ring.join(Progress { next, seq, live: point.is_none() });
         Ok(Self {
             shared,
             id,
@@ -100,8 +100,8 @@ impl Subscription {
             behind: behind.unwrap_or_default(),
             seq,
             came: count,
-            left_out: BTreeSet::new(),
-            left_out_until: 0,
+            omitted: BTreeSet::new(),
+            omitted_until: 0,
             live: None,
             first,
         })
@@ -156,7 +156,7 @@ impl Subscription {
                 }
             };
             let live = self.live.is_some();
-            self.shared.ring.moved(self.id, Some(Reached { next: self.next, seq: self.seq, live }));
+            self.shared.ring.moved(self.id, Some(Progress { next: self.next, seq: self.seq, live }));
             if !frames.is_empty() {
                 return Some(Delivery::Frames(frames));
             }
@@ -167,34 +167,34 @@ impl Subscription {
         let (at, next) = (self.next, self.next + sent.len() as u64);
         self.next = next;
         self.seq = sent.last().map_or(self.seq, |sent| sent.seq.0);
-        if at >= self.came && self.left_out.is_empty() {
+        if at >= self.came && self.omitted.is_empty() {
             return sent.into_iter().map(|sent| sent.frame).collect();
         }
         let shared = Arc::clone(&self.shared);
         let state = shared.state();
         let kept = (at..).zip(sent).filter(|(ordinal, sent)| {
             let skipped = *ordinal < self.came && sent.seq.0 <= self.behind;
-            !skipped && !self.leaves_out(&state, *ordinal, sent.account, sent.kind)
+            !skipped && !self.omits(&state, *ordinal, sent.account, sent.kind)
         });
         let kept = kept.map(|(_, sent)| sent.frame).collect();
-        if next >= self.left_out_until {
+        if next >= self.omitted_until {
             // An erased account writes nothing more.
-            self.left_out.clear();
+            self.omitted.clear();
         }
         kept
     }
 
     /// Whether to omit an event because its account is erased.
-    fn leaves_out(&mut self, state: &State, ordinal: u64, account: AccountId, kind: Kind) -> bool {
+    fn omits(&mut self, state: &State, ordinal: u64, account: AccountId, kind: Kind) -> bool {
         if ordinal >= self.came {
-            return kind != Kind::Account && self.left_out.contains(&account);
+            return kind != Kind::Account && self.omitted.contains(&account);
         }
-        let left_out = cursor::is_left_out(state, account, kind);
-        if left_out {
-            self.left_out.insert(account);
-            self.left_out_until = state.events.count;
+        let omitted = cursor::is_left_out(state, account, kind);
+        if omitted {
+            self.omitted.insert(account);
+            self.omitted_until = state.events.count;
         }
-        left_out
+        omitted
     }
 
     /// The ordinal and offset in the events object from which to read.
@@ -225,12 +225,12 @@ impl Subscription {
             let (mut input, mut frames) = (Reader::new(bytes), Vec::new());
             let shared = Arc::clone(&self.shared);
             let state = shared.state();
-            while let Some(length) = whole_event(&input) {
+            while let Some(length) = complete_event_len(&input) {
                 let before = input.remaining();
                 let (seq, _, account, kind, frame) = decode_event(&mut input).map_err(|error| error.to_string())?;
                 debug_assert_eq!(before - input.remaining(), length);
                 let skipped = ordinal < self.next || seq.0 <= self.behind;
-                if !skipped && !self.leaves_out(&state, ordinal, account, kind) {
+                if !skipped && !self.omits(&state, ordinal, account, kind) {
                     frames.push(frame);
                 }
                 self.seq = self.seq.max(seq.0);
@@ -258,7 +258,7 @@ impl Subscription {
 
     /// The polling form of [`Self::ready`].
     pub fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        if self.first.is_some() || !self.shared.ring.wake_behind(self.id, self.next, context.waker()) {
+        if self.first.is_some() || !self.shared.ring.register_waker(self.id, self.next, context.waker()) {
             return Poll::Ready(());
         }
         Poll::Pending
@@ -290,7 +290,7 @@ fn event_bytes(input: &Reader) -> Option<u64> {
 }
 
 /// The length of the next event, if `input` holds all of it.
-fn whole_event(input: &Reader) -> Option<usize> {
+fn complete_event_len(input: &Reader) -> Option<usize> {
     let length = usize::try_from(event_bytes(input)?).ok()?;
     (input.remaining() >= length).then_some(length)
 }

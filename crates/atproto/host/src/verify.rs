@@ -5,11 +5,11 @@ use crate::blocks::{AccountBlocks, tree};
 use crate::error::{OpenError, ReadError};
 use crate::files;
 use crate::layout::{Paths, check_key, damaged, decode_layout, read_floor};
-use crate::open::{begin_store, load, load_object, share};
-use crate::options::{Options, Seams};
+use crate::open::{begin_store, fair_share, load, load_object};
+use crate::options::{Dependencies, Options};
+use crate::read_cache::ReadCache;
 use crate::shared::{EVENTS, Fault, Shared};
-use crate::turn::key;
-use crate::windows::Windows;
+use crate::transaction::key;
 use crate::witness::Witnesses;
 use bytes::{Bytes, BytesMut};
 use highwater_base::codec::{DecodeError, Reader};
@@ -70,22 +70,22 @@ impl LogSource for NoLog {
 /// secrets are checked only if a key is given.
 /// # Errors
 /// [`OpenError`] if the directory cannot be opened at all; `Key` if the key is the wrong one.
-pub fn verify(options: Options, seams: Seams) -> Result<Verified, OpenError> {
+pub fn verify(options: Options, dependencies: Dependencies) -> Result<Verified, OpenError> {
     let paths = Paths::new(&options.directory);
-    let disk: Arc<dyn Disk> = Arc::new(OverlayDisk::new(seams.disk));
-    let seams = Seams { disk: Arc::clone(&disk), ..seams };
+    let disk: Arc<dyn Disk> = Arc::new(OverlayDisk::new(dependencies.disk));
+    let dependencies = Dependencies { disk: Arc::clone(&disk), ..dependencies };
     let layout = paths.layout();
     let Some(bytes) = files::read(&*disk, &layout).map_err(OpenError::io(&layout))? else {
         return Err(OpenError::NoLayout { path: paths.directory, name: "nothing".into() });
     };
     let bound = decode_layout(&bytes).map_err(damaged(layout))?;
-    let key = seams.sealer.as_ref().map(|sealer| sealer.id());
+    let key = dependencies.sealer.as_ref().map(|sealer| sealer.id());
     if key.is_some() {
         check_key(bound, key)?;
     }
     let floor = read_floor(&*disk, &paths)?;
     // Keep the WAL open until the end. Its lock excludes a running server.
-    let (shared, lsn, log) = read(options, seams, &disk, &paths)?;
+    let (shared, lsn, log) = read(options, dependencies, &disk, &paths)?;
     let mut verified = Verified { lsn, ceiling: shared.state().sequence.ceiling(), ..Verified::default() };
     if floor > verified.ceiling {
         verified.faults.push(format!("the floor file has the out-of-range sequence number {floor}"));
@@ -112,7 +112,7 @@ pub fn verify(options: Options, seams: Seams) -> Result<Verified, OpenError> {
 /// Opens a backup or a server's directory. Returns the WAL if there is one.
 fn read(
     options: Options,
-    seams: Seams,
+    dependencies: Dependencies,
     disk: &Arc<dyn Disk>,
     paths: &Paths,
 ) -> Result<(Arc<Shared>, u64, Option<Log>), OpenError> {
@@ -122,11 +122,11 @@ fn read(
         let applied = opening.applied();
         let store = opening.load(&mut |visited| load_object(&mut state, visited))?;
         let reader = store.reader(NoLog);
-        return Ok((share(options, seams, (state, store, reader), Witnesses::default())?, applied, None));
+        return Ok((build_shared(options, dependencies, (state, store, reader), Witnesses::default())?, applied, None));
     }
     let loaded = load(disk, paths, &options, 0)?;
     let reader = loaded.store.reader(loaded.log.reader());
-    let shared = share(options, seams, (loaded.state, loaded.store, reader), Witnesses::default())?;
+    let shared = build_shared(options, dependencies, (loaded.state, loaded.store, reader), Witnesses::default())?;
     Ok((shared, loaded.lsn, Some(loaded.log)))
 }
 
@@ -203,7 +203,7 @@ fn frames(shared: &Shared, verified: &mut Verified) {
 /// Checks a repository's signature, tree nodes and records.
 fn repository(shared: &Arc<Shared>, account: &Account, head: &Head, records: &mut u64) -> Result<(), String> {
     let slot = shared.slots.get(account.id);
-    let windows = RefCell::new(Windows::new(account.blocks.front..account.blocks.end));
+    let windows = RefCell::new(ReadCache::new(account.blocks.front..account.blocks.end));
     let explain = |error: ReadError| error.to_string();
     let blocks = AccountBlocks::open(shared, &slot, account.blocks).map_err(explain)?.through(&windows);
     let commit = Commit::decode(blocks.get(&head.commit).map_err(explain)?).map_err(|error| error.to_string())?;

@@ -7,7 +7,7 @@
 
 use crate::error::OpenError;
 use crate::files;
-use crate::layout::{sealed, unsealed};
+use crate::layout::{decode_framed, encode_framed};
 use crate::options::Options;
 use crate::slot::lock;
 use bytes::Bytes;
@@ -26,7 +26,7 @@ const WITNESS_MAGIC: [u8; 8] = *b"HWPDSWIT";
 /// Encodes a witness file.
 #[must_use]
 pub fn encode_witness(witness: &Witness) -> Vec<u8> {
-    sealed(WITNESS_MAGIC, WITNESS_VERSION, |out| {
+    encode_framed(WITNESS_MAGIC, WITNESS_VERSION, |out| {
         out.u64(witness.nonce).u64(witness.seq).u64(witness.account).option(witness.rev, |out, rev| {
             out.u64(rev.bits());
         });
@@ -37,7 +37,7 @@ pub fn encode_witness(witness: &Witness) -> Vec<u8> {
 /// # Errors
 /// The file is corrupt or has an unknown version.
 pub fn decode_witness(bytes: &Bytes) -> Result<Witness, DecodeError> {
-    let mut input: Reader = unsealed(bytes, WITNESS_MAGIC, WITNESS_VERSION)?;
+    let mut input: Reader = decode_framed(bytes, WITNESS_MAGIC, WITNESS_VERSION)?;
     let (nonce, seq, account) = (input.u64()?, input.u64()?, input.u64()?);
     let rev = input.option(|input| Tid::from_bits(input.u64()?).ok_or(DecodeError::Invalid("revision")))?;
     input.finish()?;
@@ -46,16 +46,16 @@ pub fn decode_witness(bytes: &Bytes) -> Result<Witness, DecodeError> {
 }
 
 /// A witness file and its last known contents: `Ok(None)` if absent, `Err` if unreadable.
-struct Remembering {
+struct WitnessFile {
     path: PathBuf,
-    said: Result<Option<Witness>, String>,
+    contents: Result<Option<Witness>, String>,
     /// Why the last write failed.
     failed: Option<String>,
 }
 
-impl Remembering {
+impl WitnessFile {
     fn read(disk: &dyn Disk, path: &Path) -> Self {
-        let said = match files::read(disk, path) {
+        let contents = match files::read(disk, path) {
             Ok(None) => Ok(None),
             Ok(Some(bytes)) => match decode_witness(&bytes) {
                 Ok(witness) => Ok(Some(witness)),
@@ -66,11 +66,11 @@ impl Remembering {
             },
             Err(error) => Err(format!("{} cannot be read: {error}", path.display())),
         };
-        Self { path: path.to_path_buf(), said, failed: None }
+        Self { path: path.to_path_buf(), contents, failed: None }
     }
 
     fn witness(&self) -> Option<Witness> {
-        self.said.as_ref().ok().copied().flatten()
+        self.contents.as_ref().ok().copied().flatten()
     }
 
     /// Writes the file if its contents have changed.
@@ -82,7 +82,7 @@ impl Remembering {
             return;
         }
         match files::replace(disk, &self.path, &encode_witness(&witness)) {
-            Ok(()) => (self.said, self.failed) = (Ok(Some(witness)), None),
+            Ok(()) => (self.contents, self.failed) = (Ok(Some(witness)), None),
             Err(error) => {
                 tracing::warn!(
                     event = "witness_not_written",
@@ -100,8 +100,8 @@ impl Remembering {
 /// The witness files of a PDS.
 #[derive(Default)]
 pub(crate) struct Witnesses {
-    outside: Option<Mutex<Remembering>>,
-    beside: Option<Mutex<Remembering>>,
+    outside: Option<Mutex<WitnessFile>>,
+    beside: Option<Mutex<WitnessFile>>,
     /// Whether there were no accounts at the last write. The first account is recorded as soon as it is durable.
     is_new: AtomicBool,
 }
@@ -109,7 +109,7 @@ pub(crate) struct Witnesses {
 impl Witnesses {
     /// Reads the configured files.
     pub fn read(disk: &dyn Disk, options: &Options) -> Self {
-        let read = |path: &Option<PathBuf>| path.as_ref().map(|path| Mutex::new(Remembering::read(disk, path)));
+        let read = |path: &Option<PathBuf>| path.as_ref().map(|path| Mutex::new(WitnessFile::read(disk, path)));
         Self {
             outside: read(&options.witness_path),
             beside: read(&options.witness_beside_path),
@@ -117,7 +117,7 @@ impl Witnesses {
         }
     }
 
-    fn each(&self) -> impl Iterator<Item = std::sync::MutexGuard<'_, Remembering>> {
+    fn each(&self) -> impl Iterator<Item = std::sync::MutexGuard<'_, WitnessFile>> {
         self.outside.iter().chain(&self.beside).map(lock)
     }
 
@@ -138,14 +138,14 @@ impl Witnesses {
 
     /// An error message for each unreadable file.
     pub fn unread(&self) -> Vec<String> {
-        self.each().filter_map(|file| file.said.clone().err()).collect()
+        self.each().filter_map(|file| file.contents.clone().err()).collect()
     }
 
     /// Rejects an empty directory if a witness shows that it had accounts.
     /// # Errors
     /// [`OpenError::AccountsGone`].
-    pub fn refuse_gone(&self, directory: &Path) -> Result<(), OpenError> {
-        let gone = |file: &Remembering| match &file.said {
+    pub fn reject_if_lost(&self, directory: &Path) -> Result<(), OpenError> {
+        let gone = |file: &WitnessFile| match &file.contents {
             Ok(Some(witness)) if witness.account > 0 => Some(format!(
                 "{} records {} accounts and sequence numbers up to {}",
                 file.path.display(),

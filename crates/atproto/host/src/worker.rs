@@ -1,9 +1,9 @@
 //! The WAL writer. It commits queued transactions in batches, then applies them in order.
 
-use crate::compaction::is_crowded;
-use crate::error::Unsettled;
-use crate::helper::{Helper, Job};
-use crate::queue::{Mail, Told, Turn};
+use crate::background::{Background, Job};
+use crate::compaction::needs_compaction;
+use crate::error::CommitError;
+use crate::queue::{CheckpointCallback, Message, QueuedTransaction};
 use crate::ring::Sent;
 use crate::shared::{EVENTS, Shared, row_object, with_object};
 use crate::slot::{Slot, lock};
@@ -21,7 +21,7 @@ use std::time::Duration;
 /// The only WAL frame kind that the PDS uses.
 pub(crate) const RECORD: u8 = 1;
 /// Startup transactions per sync: enough that signing takes longer than the disk.
-pub(crate) const BATCH_TURNS: usize = 256;
+pub(crate) const STARTUP_BATCH_MAX: usize = 256;
 /// The interval of time-based maintenance while idle.
 const IDLE: Duration = Duration::from_secs(1);
 
@@ -46,26 +46,26 @@ pub struct Worker {
     pub(crate) sequence: Sequence,
     /// The last record applied.
     pub(crate) lsn: u64,
-    pub(crate) helper: Option<Helper>,
+    pub(crate) helper: Option<Background>,
     pub(crate) making_spare: bool,
     /// The last record that the latest checkpoint covers, and the checkpoint's monotonic time in milliseconds.
     pub(crate) checkpointed: (u64, u64),
     /// The monotonic time of the last cache trim, in milliseconds.
     pub(crate) trimmed: u64,
     /// Callbacks waiting for the next checkpoint.
-    pub(crate) checkpoint_waits: Vec<Told>,
+    pub(crate) next_checkpoint_waiters: Vec<CheckpointCallback>,
     /// Callbacks waiting for the running checkpoint.
-    pub(crate) checkpoint_answers: Vec<Told>,
+    pub(crate) checkpoint_waiters: Vec<CheckpointCallback>,
     pub(crate) checkpoint_failed: bool,
     /// Accounts that may need compaction.
-    pub(crate) crowded: BTreeSet<AccountId>,
+    pub(crate) compaction_candidates: BTreeSet<AccountId>,
     /// Dropped with the writer.
-    pub(crate) _end: End,
+    pub(crate) _end: ShutdownGuard,
 }
 
 /// A transaction that has been appended to the WAL.
-struct Placed {
-    turn: Turn,
+struct Appended {
+    transaction: QueuedTransaction,
     payload: Bytes,
     location: Location,
     /// Whether the fallback draft was used for lack of space.
@@ -73,25 +73,25 @@ struct Placed {
 }
 
 /// A transaction and its encoded record, which is `None` if sequence numbers are exhausted.
-type Numbered = (Turn, Option<Bytes>);
+type Numbered = (QueuedTransaction, Option<Bytes>);
 
 /// The outcome of each transaction in the batch being committed.
 #[derive(Default)]
-struct Course {
-    placed: Vec<Placed>,
+struct BatchOutcome {
+    placed: Vec<Appended>,
     /// Barriers, which only wait for the others.
-    waiting: Vec<Turn>,
-    refused: Vec<(Turn, Unsettled)>,
+    waiting: Vec<QueuedTransaction>,
+    refused: Vec<(QueuedTransaction, CommitError)>,
 }
 
 impl Worker {
     /// Processes the available work, waiting only for the disk. Returns whether there was any.
     pub fn run_once(&mut self) -> bool {
         let batch = self.shared.queue.take();
-        let busy = !batch.turns.is_empty() || !batch.mail.is_empty();
-        self.read_mail(batch.mail);
-        self.commit(batch.turns);
-        self.keep_house();
+        let busy = !batch.transactions.is_empty() || !batch.messages.is_empty();
+        self.handle_messages(batch.messages);
+        self.commit(batch.transactions);
+        self.run_maintenance();
         busy
     }
 
@@ -101,12 +101,12 @@ impl Worker {
             self.shared.queue.wait(IDLE);
             let batch = self.shared.queue.take();
             let last = batch.last;
-            self.read_mail(batch.mail);
-            self.commit(batch.turns);
+            self.handle_messages(batch.messages);
+            self.commit(batch.transactions);
             if last {
                 return self.stop();
             }
-            self.keep_house();
+            self.run_maintenance();
             if let Some(why) = self.shared.queue.ended() {
                 return Err(why);
             }
@@ -117,18 +117,18 @@ impl Worker {
     /// # Errors
     /// A thread could not be created.
     pub fn spawn(mut self) -> std::io::Result<Running> {
-        self.helper = Some(Helper::spawn(&self.shared)?);
+        self.helper = Some(Background::spawn(&self.shared)?);
         let shared = Arc::clone(&self.shared);
         let thread = std::thread::Builder::new().name("pds-writer".into()).spawn(move || self.run())?;
         Ok(Running { shared, thread })
     }
 
-    pub(crate) fn read_mail(&mut self, mail: Vec<Mail>) {
-        for mail in mail {
-            match mail {
-                Mail::Spare(done) => self.take_spare(done),
-                Mail::Checkpointed(result) => self.end_checkpoint(result),
-                Mail::Checkpoint(done) => self.checkpoint_waits.push(done),
+    pub(crate) fn handle_messages(&mut self, messages: Vec<Message>) {
+        for messages in messages {
+            match messages {
+                Message::Spare(done) => self.take_spare(done),
+                Message::Checkpointed(result) => self.end_checkpoint(result),
+                Message::Checkpoint(done) => self.next_checkpoint_waiters.push(done),
             }
         }
     }
@@ -145,70 +145,75 @@ impl Worker {
     }
 
     /// Makes transactions durable, then applies them in order.
-    pub(crate) fn commit(&mut self, turns: Vec<Turn>) {
-        if turns.is_empty() {
+    pub(crate) fn commit(&mut self, transactions: Vec<QueuedTransaction>) {
+        if transactions.is_empty() {
             return;
         }
         if let Some(why) = self.shared.queue.ended() {
-            turns.into_iter().for_each(|turn| (turn.done)(Err(Unsettled::Stopped(why.clone()))));
+            transactions.into_iter().for_each(|transaction| (transaction.done)(Err(CommitError::Stopped(why.clone()))));
             return;
         }
-        let mut course = Course::default();
-        let placed = self.place(turns, &mut course);
+        let mut outcome = BatchOutcome::default();
+        let placed = self.append_batch(transactions, &mut outcome);
         if let Err(poisoned) = placed.and_then(|()| self.log.sync()) {
             self.fail(&poisoned.reason);
-            let stopped = || Err(Unsettled::Stopped(poisoned.reason.clone()));
-            course.placed.into_iter().for_each(|placed| (placed.turn.done)(stopped()));
-            course.waiting.into_iter().for_each(|turn| (turn.done)(stopped()));
-            course.refused.into_iter().for_each(|(turn, why)| (turn.done)(Err(why)));
+            let stopped = || Err(CommitError::Stopped(poisoned.reason.clone()));
+            outcome.placed.into_iter().for_each(|placed| (placed.transaction.done)(stopped()));
+            outcome.waiting.into_iter().for_each(|transaction| (transaction.done)(stopped()));
+            outcome.refused.into_iter().for_each(|(transaction, why)| (transaction.done)(Err(why)));
             return;
         }
-        self.show(course);
+        self.publish(outcome);
     }
 
     /// Appends transactions in order: as one batch, or individually if the batch does not fit.
-    fn place(&mut self, turns: Vec<Turn>, course: &mut Course) -> Result<(), Poisoned> {
+    fn append_batch(
+        &mut self,
+        transactions: Vec<QueuedTransaction>,
+        outcome: &mut BatchOutcome,
+    ) -> Result<(), Poisoned> {
         // If space is short, check each transaction against the space that the previous ones left.
-        if self.lacks_room(turns.iter().map(|turn| turn.bytes() as u64 + LOCK_BYTES).sum()) {
-            return turns.into_iter().try_for_each(|turn| match self.number(turn, course) {
-                Some((turn, payload)) => self.place_alone(turn, payload, course),
+        if self.would_use_reserve(transactions.iter().map(|transaction| transaction.bytes() as u64 + LOCK_BYTES).sum())
+        {
+            return transactions.into_iter().try_for_each(|transaction| match self.number(transaction, outcome) {
+                Some((transaction, payload)) => self.append_alone(transaction, payload, outcome),
                 None => Ok(()),
             });
         }
-        let numbered = turns.into_iter().filter_map(|turn| self.number(turn, course)).collect();
-        if let Some(numbered) = self.place_together(numbered, course)? {
-            for (turn, payload) in numbered {
-                self.place_alone(turn, payload, course)?;
+        let numbered = transactions.into_iter().filter_map(|transaction| self.number(transaction, outcome)).collect();
+        if let Some(numbered) = self.append_together(numbered, outcome)? {
+            for (transaction, payload) in numbered {
+                self.append_alone(transaction, payload, outcome)?;
             }
         }
         Ok(())
     }
 
     /// Assigns sequence numbers to a transaction's events. Returns `None` if it is rejected or is only a barrier.
-    fn number(&mut self, turn: Turn, course: &mut Course) -> Option<Numbered> {
-        if is_overtaken(&turn) {
-            course.refused.push((turn, Unsettled::Overtaken));
-        } else if turn.draft.parts.is_empty() {
-            course.waiting.push(turn);
-        } else if self.is_reserved(&turn) {
-            refuse_later(&turn);
-            course.refused.push((turn, Unsettled::Full));
+    fn number(&mut self, transaction: QueuedTransaction, outcome: &mut BatchOutcome) -> Option<Numbered> {
+        if depends_on_rejected(&transaction) {
+            outcome.refused.push((transaction, CommitError::Overtaken));
+        } else if transaction.draft.parts.is_empty() {
+            outcome.waiting.push(transaction);
+        } else if self.needs_reserve(&transaction) {
+            reject_dependents(&transaction);
+            outcome.refused.push((transaction, CommitError::Full));
         } else {
             // Once numbers are exhausted, no later transaction gets any, so this leaves no gap.
-            let payload = turn.draft.number(&mut self.sequence).map_err(|exhausted| {
+            let payload = transaction.draft.number(&mut self.sequence).map_err(|exhausted| {
                 tracing::error!(event = "numbers_exhausted", %exhausted, "firehose sequence numbers are exhausted");
             });
-            return Some((turn, payload.ok()));
+            return Some((transaction, payload.ok()));
         }
         None
     }
 
     /// Appends all transactions at once. Returns them if they must be tried individually, so that one that does not fit
     /// cannot fail the others.
-    fn place_together(
+    fn append_together(
         &mut self,
         numbered: Vec<Numbered>,
-        course: &mut Course,
+        outcome: &mut BatchOutcome,
     ) -> Result<Option<Vec<Numbered>>, Poisoned> {
         let payloads: Option<Vec<&Bytes>> = numbered.iter().map(|(_, payload)| payload.as_ref()).collect();
         let Some(payloads) = payloads else { return Ok(Some(numbered)) };
@@ -217,15 +222,15 @@ impl Worker {
         match self.log.append(&frames) {
             Ok(locations) => {
                 self.lsn += frames.len() as u64;
-                let placed = numbered.into_iter().zip(locations).filter_map(|((turn, payload), location)| {
-                    Some(Placed { turn, payload: payload?, location, fell_back: false })
+                let placed = numbered.into_iter().zip(locations).filter_map(|((transaction, payload), location)| {
+                    Some(Appended { transaction, payload: payload?, location, fell_back: false })
                 });
-                course.placed.extend(placed);
+                outcome.placed.extend(placed);
                 Ok(None)
             }
             Err(AppendError::Poisoned(poisoned)) => {
-                let stopped = |(turn, _)| (turn, Unsettled::Stopped(poisoned.reason.clone()));
-                course.refused.extend(numbered.into_iter().map(stopped));
+                let stopped = |(transaction, _)| (transaction, CommitError::Stopped(poisoned.reason.clone()));
+                outcome.refused.extend(numbered.into_iter().map(stopped));
                 Err(poisoned)
             }
             Err(AppendError::Full { .. } | AppendError::TooLarge { .. }) => Ok(Some(numbered)),
@@ -233,12 +238,12 @@ impl Worker {
     }
 
     /// Whether a transaction that is not urgent would use the reserve.
-    fn is_reserved(&self, turn: &Turn) -> bool {
-        !turn.urgent && self.lacks_room(turn.bytes() as u64)
+    fn needs_reserve(&self, transaction: &QueuedTransaction) -> bool {
+        !transaction.urgent && self.would_use_reserve(transaction.bytes() as u64)
     }
 
     /// Whether writing `bytes` would use the reserve.
-    fn lacks_room(&self, bytes: u64) -> bool {
+    fn would_use_reserve(&self, bytes: u64) -> bool {
         let reserved = || {
             let accounts = self.shared.state().accounts.len() as u64;
             reserved_bytes(accounts, self.shared.options.log.segment_bytes)
@@ -252,85 +257,97 @@ impl Worker {
         Frame { owner: OwnerId::PDS, kind: RECORD, position: self.lsn + 1 + ahead as u64, payload }
     }
 
-    fn place_alone(&mut self, turn: Turn, payload: Option<Bytes>, course: &mut Course) -> Result<(), Poisoned> {
-        if is_overtaken(&turn) {
-            course.refused.push((turn, Unsettled::Overtaken));
+    fn append_alone(
+        &mut self,
+        transaction: QueuedTransaction,
+        payload: Option<Bytes>,
+        outcome: &mut BatchOutcome,
+    ) -> Result<(), Poisoned> {
+        if depends_on_rejected(&transaction) {
+            outcome.refused.push((transaction, CommitError::Overtaken));
             return Ok(());
         }
-        if self.is_reserved(&turn) {
-            refuse_later(&turn);
-            course.refused.push((turn, Unsettled::Full));
+        if self.needs_reserve(&transaction) {
+            reject_dependents(&transaction);
+            outcome.refused.push((transaction, CommitError::Full));
             return Ok(());
         }
-        let fallback = turn.fallback.as_ref().and_then(|fallback| fallback.number(&mut self.sequence).ok());
-        let why = if payload.is_none() { Unsettled::Numbers } else { Unsettled::Full };
+        let fallback = transaction.fallback.as_ref().and_then(|fallback| fallback.number(&mut self.sequence).ok());
+        let why = if payload.is_none() { CommitError::Numbers } else { CommitError::Full };
         for (payload, fell_back) in [(payload, false), (fallback, true)] {
             let Some(payload) = payload else { continue };
             match self.log.append(&[self.frame(payload.clone(), 0)]) {
                 Ok(locations) => {
                     self.lsn += 1;
                     if fell_back {
-                        refuse_later(&turn);
+                        reject_dependents(&transaction);
                     }
                     if let Some(location) = locations.first().copied() {
-                        course.placed.push(Placed { turn, payload, location, fell_back });
+                        outcome.placed.push(Appended { transaction, payload, location, fell_back });
                     }
                     return Ok(());
                 }
                 Err(AppendError::Poisoned(poisoned)) => {
-                    course.refused.push((turn, Unsettled::Stopped(poisoned.reason.clone())));
+                    outcome.refused.push((transaction, CommitError::Stopped(poisoned.reason.clone())));
                     return Err(poisoned);
                 }
                 Err(AppendError::Full { .. } | AppendError::TooLarge { .. }) => {}
             }
         }
-        refuse_later(&turn);
-        course.refused.push((turn, why));
+        reject_dependents(&transaction);
+        outcome.refused.push((transaction, why));
         Ok(())
     }
 
     /// Applies the durable transactions, then delivers their results.
-    fn show(&mut self, course: Course) {
-        let first = self.lsn + 1 - course.placed.len() as u64;
-        let mut raised: Vec<Arc<Slot>> = course.refused.iter().filter_map(|(turn, _)| slot_of(turn)).collect();
-        let mut placed = (first..).zip(course.placed);
-        while let Some((lsn, Placed { turn, payload, location, fell_back })) = placed.next() {
-            if let Err(why) = self.apply(&turn, &payload, location, fell_back) {
+    fn publish(&mut self, outcome: BatchOutcome) {
+        let first = self.lsn + 1 - outcome.placed.len() as u64;
+        let mut raised: Vec<Arc<Slot>> =
+            outcome.refused.iter().filter_map(|(transaction, _)| slot_of(transaction)).collect();
+        let mut placed = (first..).zip(outcome.placed);
+        while let Some((lsn, Appended { transaction, payload, location, fell_back })) = placed.next() {
+            if let Err(why) = self.apply(&transaction, &payload, location, fell_back) {
                 let why = format!("WAL record {lsn}: {why}");
                 self.fail(&why);
-                (turn.done)(Err(Unsettled::Stopped(why.clone())));
-                placed.for_each(|(_, placed)| (placed.turn.done)(Err(Unsettled::Stopped(why.clone()))));
+                (transaction.done)(Err(CommitError::Stopped(why.clone())));
+                placed.for_each(|(_, placed)| (placed.transaction.done)(Err(CommitError::Stopped(why.clone()))));
                 return;
             }
             if fell_back {
-                raised.extend(slot_of(&turn));
+                raised.extend(slot_of(&transaction));
             }
             self.shared.witnesses.write_first(&*self.shared.disk, || self.shared.state());
-            settled(&turn);
-            (turn.done)(Ok(()));
+            settled(&transaction);
+            (transaction.done)(Ok(()));
         }
-        for turn in course.waiting {
-            settled(&turn);
+        for transaction in outcome.waiting {
+            settled(&transaction);
             // A transaction that it depends on may have been rejected in this batch.
-            let judged = if is_overtaken(&turn) { Err(Unsettled::Overtaken) } else { Ok(()) };
-            (turn.done)(judged);
+            let judged = if depends_on_rejected(&transaction) { Err(CommitError::Overtaken) } else { Ok(()) };
+            (transaction.done)(judged);
         }
         // New transactions now start again from the durable state.
         for slot in raised {
             slot.generation.store(slot.refused_below.load(Ordering::Relaxed), Ordering::Release);
         }
-        let refused = course.refused.len() as u64;
-        for (turn, why) in course.refused {
-            settled(&turn);
-            (turn.done)(Err(why));
+        let refused = outcome.refused.len() as u64;
+        for (transaction, why) in outcome.refused {
+            settled(&transaction);
+            (transaction.done)(Err(why));
         }
-        let mut figures = lock(&self.shared.figures);
-        figures.turns_refused += refused;
-        (figures.lsn, figures.log) = (self.lsn, self.log.metrics());
+        let mut stats = lock(&self.shared.stats);
+        stats.turns_refused += refused;
+        (stats.lsn, stats.log) = (self.lsn, self.log.metrics());
     }
 
     /// Applies a record to the state, the store, the account's caches and the ring, in that order.
-    fn apply(&mut self, turn: &Turn, payload: &Bytes, location: Location, fell_back: bool) -> Result<(), String> {
+    fn apply(
+        &mut self,
+        transaction: &QueuedTransaction,
+        payload: &Bytes,
+        location: Location,
+        fell_back: bool,
+    ) -> Result<(), String> {
         let record = Record::decode(payload.clone()).map_err(|error| error.to_string())?;
         let mut removed = Vec::new();
         let mut sections = Vec::new();
@@ -347,10 +364,10 @@ impl Worker {
                         let object = row_object(account);
                         with_object(&mut store, object).append(object, offset, location, place.clone());
                         sections.push((account, offset, payload.slice(place.start as usize..place.end as usize)));
-                        let written = turn.chain.is_none();
+                        let written = transaction.chain.is_none();
                         let row = state.accounts.get(&account);
-                        if written && row.is_some_and(|row| is_crowded(&row.blocks)) {
-                            self.crowded.insert(account);
+                        if written && row.is_some_and(|row| needs_compaction(&row.blocks)) {
+                            self.compaction_candidates.insert(account);
                         }
                     }
                     Effect::BlocksReleased { account, front } => {
@@ -360,7 +377,7 @@ impl Worker {
                     Effect::BlobRemoved(account, cid) => removed.push((account, cid)),
                 }
             }
-            if let (Some((slot, _)), Some(tree), false) = (&turn.slot, &turn.tree, fell_back) {
+            if let (Some((slot, _)), Some(tree), false) = (&transaction.slot, &transaction.tree, fell_back) {
                 *lock(&slot.tree) = Some(tree.clone());
             }
         }
@@ -383,7 +400,7 @@ impl Worker {
     /// Warns at half the budget, so that the warning comes in time even if the relay's hour straddles two of ours.
     fn count_event(&self, account: AccountId) {
         let budget = highwater_pds::relay::events_per_hour(self.shared.options.account_limit);
-        let events = lock(&self.shared.figures).hourly.count(account, self.shared.clock.monotonic());
+        let events = lock(&self.shared.stats).hourly.count(account, self.shared.clock.monotonic());
         if events == budget / 2 {
             let handle = self.shared.state().accounts.get(&account).map(|row| row.handle.to_string());
             tracing::warn!(
@@ -398,51 +415,54 @@ impl Worker {
     }
 
     /// Commits and applies drafts synchronously. Used at startup, when there are no other writers.
-    pub(crate) fn settle(&mut self, drafts: Vec<Draft>) -> Result<(), Unsettled> {
+    pub(crate) fn settle(&mut self, drafts: Vec<Draft>) -> Result<(), CommitError> {
         let (sender, receiver) = std::sync::mpsc::channel();
-        let turns = drafts.into_iter().map(|draft| {
+        let transactions = drafts.into_iter().map(|draft| {
             let sender = sender.clone();
             let done = Box::new(move |result| drop(sender.send(result)));
             // Startup writes may use the reserve.
-            Turn { slot: None, chain: None, draft, fallback: None, urgent: true, tree: None, done }
+            QueuedTransaction { slot: None, chain: None, draft, fallback: None, urgent: true, tree: None, done }
         });
-        self.commit(turns.collect());
+        self.commit(transactions.collect());
         drop(sender);
         receiver.into_iter().collect()
     }
 }
 
-fn slot_of(turn: &Turn) -> Option<Arc<Slot>> {
-    turn.slot.as_ref().map(|(slot, _)| Arc::clone(slot))
+fn slot_of(transaction: &QueuedTransaction) -> Option<Arc<Slot>> {
+    transaction.slot.as_ref().map(|(slot, _)| Arc::clone(slot))
 }
 
 /// Whether a transaction depends on one that was rejected.
-fn is_overtaken(turn: &Turn) -> bool {
-    let broken = turn.chain.as_ref().is_some_and(|chain| chain.load(Ordering::Relaxed));
+fn depends_on_rejected(transaction: &QueuedTransaction) -> bool {
+    let broken = transaction.chain.as_ref().is_some_and(|chain| chain.load(Ordering::Relaxed));
     broken
-        || turn.slot.as_ref().is_some_and(|(slot, generation)| *generation < slot.refused_below.load(Ordering::Relaxed))
+        || transaction
+            .slot
+            .as_ref()
+            .is_some_and(|(slot, generation)| *generation < slot.refused_below.load(Ordering::Relaxed))
 }
 
 /// Causes the transactions that depend on this one to be rejected.
-fn refuse_later(turn: &Turn) {
-    if let Some(chain) = &turn.chain {
+fn reject_dependents(transaction: &QueuedTransaction) {
+    if let Some(chain) = &transaction.chain {
         chain.store(true, Ordering::Relaxed);
     }
-    if let Some((slot, generation)) = &turn.slot {
+    if let Some((slot, generation)) = &transaction.slot {
         slot.refused_below.fetch_max(generation + 1, Ordering::Relaxed);
     }
 }
 
-fn settled(turn: &Turn) {
-    if let Some((slot, _)) = &turn.slot {
+fn settled(transaction: &QueuedTransaction) {
+    if let Some((slot, _)) = &transaction.slot {
         slot.settled.fetch_add(1, Ordering::Release);
     }
 }
 
 /// Fails all waiters when the writer ends for any reason, including a panic.
-pub(crate) struct End(pub Arc<Shared>);
+pub(crate) struct ShutdownGuard(pub Arc<Shared>);
 
-impl Drop for End {
+impl Drop for ShutdownGuard {
     fn drop(&mut self) {
         let why = "the PDS writer has stopped";
         self.0.queue.end(why);

@@ -4,9 +4,9 @@ use crate::blocks::AccountBlocks;
 use crate::error::{ReadError, WriteRefused};
 use crate::host::Host;
 use crate::pending::Pending;
-use crate::turn::{Building, Built, Handed, take_turn};
+use crate::transaction::{Built, Submission, Transaction, run_transaction};
 use crate::types::{Action, RecordWrite, WriteBatch, WriteResult, Written};
-use highwater_pds::{Asker, Unserved, blob, turn};
+use highwater_pds::{Caller, Unserved, blob, transaction};
 use highwater_repo::data::{self, Value};
 use highwater_repo::write::{self, Change, Prepared, Write, WriteError};
 use highwater_repo::{Blocks as _, Cid, Codec, Tid, Tree};
@@ -22,7 +22,7 @@ impl From<highwater_pds::Refused> for WriteRefused {
 }
 
 /// A validated batch.
-struct Judged {
+struct ValidatedBatch {
     /// One for each write.
     results: Vec<WriteResult>,
     /// The writes that change something.
@@ -34,14 +34,14 @@ impl Host {
     ///
     /// Putting an identical record is a no-op, and a batch without changes creates no commit. The caller's credential
     /// is checked inside the transaction.
-    pub fn write(&self, asker: impl Into<Asker>, batch: WriteBatch) -> Pending<Result<Written, WriteRefused>> {
+    pub fn write(&self, caller: impl Into<Caller>, batch: WriteBatch) -> Pending<Result<Written, WriteRefused>> {
         let absent = Unserved::NotFound.into();
-        take_turn(&self.shared, &asker.into(), absent, |building| self.build(building, batch))
+        run_transaction(&self.shared, &caller.into(), absent, |open_transaction| self.build(open_transaction, batch))
     }
 
-    fn build(&self, building: &mut Building<'_>, batch: WriteBatch) -> Result<Built<Written>, WriteRefused> {
-        turn::may_write(building.row())?;
-        let head = building.row().head;
+    fn build(&self, open_transaction: &mut Transaction<'_>, batch: WriteBatch) -> Result<Built<Written>, WriteRefused> {
+        transaction::may_write(open_transaction.row())?;
+        let head = open_transaction.row().head;
         if let Some(swap) = batch.swap_commit
             && head.map(|head| head.commit) != Some(swap)
         {
@@ -50,34 +50,40 @@ impl Host {
         if batch.writes.len() > write::OPERATIONS_MAX {
             return Err(WriteRefused::Write(WriteError::Count(batch.writes.len())));
         }
-        let tree = building.tree()?;
-        let blocks = building.blocks()?;
-        let Judged { results, writes } = self.judge(batch, &tree, &blocks)?;
+        let tree = open_transaction.tree()?;
+        let blocks = open_transaction.blocks()?;
+        let ValidatedBatch { results, writes } = self.validate(batch, &tree, &blocks)?;
         if writes.is_empty() {
-            return Ok(Built::nothing(building, Written { commit: None, results }));
+            return Ok(Built::nothing(open_transaction, Written { commit: None, results }));
         }
         let staged = write::stage(&tree, &writes, &blocks).map_err(|error| match error {
             WriteError::Tree(error) => blocks.explain(error).into(),
             other => WriteRefused::Write(other),
         })?;
-        let key = building.key()?;
-        let signer = building.signer(key);
-        let rev = signer.rev(building.row(), building.at);
-        let prepared = staged.commit(building.row().did.clone(), rev, key);
-        let changes = blob_changes(building, &prepared, &writes, &blocks)?;
-        let head_block = building.head_block()?;
-        let draft = turn::commit(building.row(), &prepared, changes, head_block.as_ref(), building.at)?;
+        let key = open_transaction.key()?;
+        let signer = open_transaction.signer(key);
+        let rev = signer.rev(open_transaction.row(), open_transaction.at);
+        let prepared = staged.commit(open_transaction.row().did.clone(), rev, key);
+        let changes = blob_changes(open_transaction, &prepared, &writes, &blocks)?;
+        let head_block = open_transaction.head_block()?;
+        let draft =
+            transaction::commit(open_transaction.row(), &prepared, changes, head_block.as_ref(), open_transaction.at)?;
         drop(blocks);
         let commit = Some((prepared.cid, rev));
         let mut made: std::collections::BTreeMap<_, _> = prepared.made.into_iter().collect();
         made.insert(prepared.cid, prepared.block);
-        let handed = Handed { fallback: None, urgent: false, tree: Some(prepared.tree), blocks: made };
+        let handed = Submission { fallback: None, urgent: false, tree: Some(prepared.tree), blocks: made };
         Ok(Built { draft, handed, answer: Written { commit, results } })
     }
 
     /// Validates each write against the current tree.
-    fn judge(&self, batch: WriteBatch, tree: &Tree, blocks: &AccountBlocks<'_>) -> Result<Judged, WriteRefused> {
-        let mut judged = Judged { results: Vec::new(), writes: Vec::new() };
+    fn validate(
+        &self,
+        batch: WriteBatch,
+        tree: &Tree,
+        blocks: &AccountBlocks<'_>,
+    ) -> Result<ValidatedBatch, WriteRefused> {
+        let mut validated = ValidatedBatch { results: Vec::new(), writes: Vec::new() };
         for write in batch.writes {
             let RecordWrite { action, collection, rkey, record, swap_record } = write;
             let rkey = match (rkey, action) {
@@ -88,7 +94,7 @@ impl Host {
             let path = format!("{collection}/{rkey}");
             let needs_current = swap_record.is_some() || matches!(action, Action::Put | Action::Remove);
             let stored = || tree.get(&path, blocks).map_err(|error| blocks.explain(error));
-            let current = match judged.results.iter().rfind(|result| result.path == path) {
+            let current = match validated.results.iter().rfind(|result| result.path == path) {
                 Some(earlier) => earlier.cid,
                 None if needs_current && highwater_repo::mst::is_key(&path) => stored()?,
                 None => None,
@@ -112,16 +118,16 @@ impl Host {
             };
             if let Some(change) = change {
                 let earlier =
-                    judged.writes.iter().position(|write| write.path == path).map(|at| judged.writes.remove(at));
+                    validated.writes.iter().position(|write| write.path == path).map(|at| validated.writes.remove(at));
                 let change = match earlier {
                     Some(earlier) => combine(earlier, change, stored)?,
                     None => Some(change),
                 };
-                judged.writes.extend(change.map(|change| Write { path: path.clone(), change }));
+                validated.writes.extend(change.map(|change| Write { path: path.clone(), change }));
             }
-            judged.results.push(WriteResult { path, cid });
+            validated.results.push(WriteResult { path, cid });
         }
-        Ok(judged)
+        Ok(validated)
     }
 }
 
@@ -152,7 +158,7 @@ fn may_refer(record: &[u8]) -> bool {
 
 /// Computes the changes to the account's blob references.
 fn blob_changes(
-    building: &Building<'_>,
+    open_transaction: &Transaction<'_>,
     prepared: &Prepared,
     writes: &[Write],
     blocks: &AccountBlocks<'_>,
@@ -162,7 +168,7 @@ fn blob_changes(
         Change::Delete => None,
     };
     let refers = writes.iter().filter_map(record).any(|record| may_refer(&record));
-    let held = building.has_blobs();
+    let held = open_transaction.has_blobs();
     if !refers && !held {
         return Ok(Vec::new());
     }
@@ -191,7 +197,7 @@ fn blob_changes(
             after: after.as_ref(),
         })
         .collect();
-    building
+    open_transaction
         .with_blobs(|blobs, usage, pending| blobs.written_after(usage, pending, &written, prepared.commit.rev))
         .map_err(WriteRefused::Blob)
 }

@@ -11,7 +11,7 @@ mod support;
 use highwater_base::Clock;
 use highwater_base::random::SplitMix;
 use highwater_disk::OsDisk;
-use highwater_host::{Host, Options, RecordWrite, Seams, Worker};
+use highwater_host::{Dependencies, Host, Options, RecordWrite, Worker};
 use highwater_pds::AccountId;
 use std::ops::Range;
 use std::path::Path;
@@ -37,13 +37,13 @@ impl Server {
         let clock = SetClock::new();
         let mut options = Options { memory_bytes_max, ..Options::new(directory, "pds.example") };
         options.log.segment_bytes = 16 << 20;
-        let seams = Seams {
+        let dependencies = Dependencies {
             disk: Arc::new(OsDisk::new()),
             clock: Arc::clone(&clock) as Arc<dyn Clock>,
             random: Box::new(SplitMix::new(1)),
             sealer: None,
         };
-        let (host, worker, _) = Host::open(options, seams).expect("it opens");
+        let (host, worker, _) = Host::open(options, dependencies).expect("it opens");
         Self { host, worker, clock }
     }
 

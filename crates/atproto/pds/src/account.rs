@@ -1,8 +1,6 @@
 //! An account's stored row, its status flags, and the status announced to relays.
 
 use crate::credentials::Credentials;
-use crate::draft::{Draft, Part};
-use crate::record::Fact;
 use crate::time::Micros;
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};
@@ -104,7 +102,7 @@ pub enum Unserved {
 
 /// An account's status flags. They are independent, and the strongest determines the announced status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Standing {
+pub struct StatusFlags {
     /// The account was activated and may be announced to relays.
     pub activated: bool,
     /// The announcement is deferred until the first write.
@@ -121,7 +119,7 @@ pub struct Standing {
     pub erased: bool,
 }
 
-impl Standing {
+impl StatusFlags {
     /// The current status for an `#account` event, or `None` if the account must not be announced yet.
     #[must_use]
     pub fn position(self) -> Option<Position> {
@@ -288,7 +286,7 @@ pub struct Account {
     /// The creation time.
     pub created: Micros,
     /// Its status flags.
-    pub standing: Standing,
+    pub standing: StatusFlags,
     /// The status in its latest `#account` event.
     pub announced: Option<Position>,
     /// Its repository's newest commit, once it has one.
@@ -312,7 +310,7 @@ impl Account {
             handle,
             key,
             created,
-            standing: Standing::default(),
+            standing: StatusFlags::default(),
             announced: None,
             head: None,
             blocks: Extent::default(),
@@ -347,50 +345,12 @@ impl Account {
 
     /// The latest commit of a writable account, if no event has announced it. The next event needs its block.
     #[must_use]
-    pub fn head_untold(&self) -> Option<Cid> {
+    pub fn unannounced_head(&self) -> Option<Cid> {
         self.head.filter(|head| !head.sent && self.standing.may_write()).map(|head| head.commit)
     }
 
-    /// Applies a draft to this row as the state later will, so that the next transaction can be built before this one
-    /// is durable.
-    pub fn advance(&mut self, draft: &Draft) {
-        for part in &draft.parts {
-            match part {
-                Part::Fact(fact) => self.advance_fact(fact),
-                Part::Frame(..) => {}
-                Part::Sent { account, head, stored } if *account == self.id => {
-                    self.head = Some(*head);
-                    self.blocks.keep(stored.len() as u64);
-                }
-                Part::Alone { account, head, sections } if *account == self.id => {
-                    self.head = Some(*head);
-                    self.blocks.keep(sections.len() as u64);
-                }
-                Part::Copied { account, sections, front } if *account == self.id => {
-                    self.blocks.keep(sections.len() as u64);
-                    let front = if self.standing.erased { Some(self.blocks.end) } else { *front };
-                    if let Some(front) = front.filter(|front| *front > self.blocks.front) {
-                        self.blocks.release(front);
-                    }
-                }
-                Part::Sent { .. } | Part::Alone { .. } | Part::Copied { .. } => {}
-            }
-        }
-    }
-
-    fn advance_fact(&mut self, fact: &Fact) {
-        match fact {
-            Fact::Created(account) if account.id == self.id => self.clone_from(account),
-            Fact::Standing(id, standing) if *id == self.id => self.stand(*standing),
-            Fact::Announced(id, position) if *id == self.id => self.announced = Some(*position),
-            Fact::HeadSent(id, rev) if *id == self.id => self.note_sent(*rev),
-            Fact::Credentials(id, change) if *id == self.id => self.credentials.apply(change),
-            _ => {}
-        }
-    }
-
     /// Sets the status flags. An erased account keeps its names but loses its blocks and credentials.
-    pub(crate) fn stand(&mut self, standing: Standing) {
+    pub(crate) fn set_flags(&mut self, standing: StatusFlags) {
         self.standing = standing;
         if standing.erased {
             self.blocks.release(self.blocks.end);
@@ -431,7 +391,7 @@ impl Account {
             handle: input.string()?.parse().map_err(|_| DecodeError::Invalid("handle"))?,
             key: StoredKey::decode(input)?,
             created: Micros(input.u64()?),
-            standing: Standing::decode(input)?,
+            standing: StatusFlags::decode(input)?,
             announced: Position::decode_option(input)?,
             head: input.option(Head::decode)?,
             blocks: Extent::decode(input)?,
@@ -456,3 +416,6 @@ pub(crate) fn encode_tid(tid: Tid, out: &mut Writer) {
 pub(crate) fn decode_tid(input: &mut Reader) -> Result<Tid, DecodeError> {
     Tid::from_bits(input.u64()?).ok_or(DecodeError::Invalid("TID"))
 }
+
+#[doc(hidden)]
+pub use self::StatusFlags as Standing;

@@ -27,14 +27,14 @@ pub enum Authority {
 
 /// The caller of a transaction: an account and a credential.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Asker {
+pub struct Caller {
     /// The account.
     pub account: AccountId,
     /// The credential.
     pub authority: Authority,
 }
 
-impl From<AccountId> for Asker {
+impl From<AccountId> for Caller {
     /// Acts as the operator or the server itself.
     fn from(account: AccountId) -> Self {
         Self { account, authority: Authority::Server }
@@ -43,7 +43,7 @@ impl From<AccountId> for Asker {
 
 /// Why a request may not act for an account.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-pub enum Withdrawn {
+pub enum AccessError {
     /// The session was ended by a logout, a password change or the session limit.
     #[error("the session has ended: log in again")]
     Ended,
@@ -74,18 +74,18 @@ impl Account {
     /// Checks that the account may have sessions.
     /// # Errors
     /// The status that prevents it.
-    pub fn may_have_sessions(&self) -> Result<(), Withdrawn> {
+    pub fn may_have_sessions(&self) -> Result<(), AccessError> {
         let standing = self.standing;
         Err(if standing.erased {
-            Withdrawn::Erased
+            AccessError::Erased
         } else if standing.taken_down {
-            Withdrawn::TakenDown
+            AccessError::TakenDown
         } else if standing.suspended {
-            Withdrawn::Locked
+            AccessError::Locked
         } else if standing.decommissioned {
-            Withdrawn::Decommissioned
+            AccessError::Decommissioned
         } else if !standing.activated {
-            Withdrawn::NotActivated
+            AccessError::NotActivated
         } else {
             return Ok(());
         })
@@ -94,9 +94,9 @@ impl Account {
     /// Checks that the account may make changes other than to its own status.
     /// # Errors
     /// As [`Self::may_have_sessions`], or the account is deactivated.
-    pub fn may_act(&self) -> Result<(), Withdrawn> {
+    pub fn may_act(&self) -> Result<(), AccessError> {
         self.may_have_sessions()?;
-        if self.standing.deactivated { Err(Withdrawn::Deactivated) } else { Ok(()) }
+        if self.standing.deactivated { Err(AccessError::Deactivated) } else { Ok(()) }
     }
 }
 
@@ -104,7 +104,7 @@ impl Authority {
     /// Checks that the credential is still valid for this row.
     /// # Errors
     /// The reason why it is not.
-    pub fn judge(&self, account: &Account) -> Result<(), Withdrawn> {
+    pub fn check(&self, account: &Account) -> Result<(), AccessError> {
         if *self != Self::Server {
             account.may_have_sessions()?;
         }
@@ -112,10 +112,10 @@ impl Authority {
         match self {
             Self::Server | Self::Key => Ok(()),
             Self::Session(id) if credentials.sessions.contains_key(id) => Ok(()),
-            Self::Session(_) => Err(Withdrawn::Ended),
+            Self::Session(_) => Err(AccessError::Ended),
             Self::Password(hash) if credentials.password.as_ref() == Some(hash) => Ok(()),
             Self::AppPassword(name, kept) if credentials.app_passwords.get(name) == Some(kept) => Ok(()),
-            Self::Password(_) | Self::AppPassword(..) => Err(Withdrawn::Password),
+            Self::Password(_) | Self::AppPassword(..) => Err(AccessError::Password),
         }
     }
 }
@@ -126,7 +126,7 @@ impl Fact {
     /// revocations are always allowed.
     /// # Errors
     /// The status that prevents it.
-    pub fn judge(&self, account: &Account) -> Result<(), Withdrawn> {
+    pub fn check(&self, account: &Account) -> Result<(), AccessError> {
         match self {
             Self::Credentials(_, Change::SessionOpened { .. } | Change::SessionRotated { .. }) => {
                 account.may_have_sessions()
@@ -141,3 +141,9 @@ impl Fact {
 
 #[cfg(test)]
 mod tests;
+
+#[doc(hidden)]
+pub use self::Caller as Asker;
+
+#[doc(hidden)]
+pub use self::AccessError as Withdrawn;

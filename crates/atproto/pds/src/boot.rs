@@ -8,7 +8,7 @@ use crate::draft::Draft;
 use crate::sequence::Sequence;
 use crate::state::State;
 use crate::time::Micros;
-use crate::turn::{Refused, catch_up, tell_head, tell_position};
+use crate::transaction::{Refused, announce_head, announce_status, catch_up};
 use crate::witness::Witness;
 use bytes::Bytes;
 use std::fmt;
@@ -19,18 +19,20 @@ pub fn due(state: &State) -> impl Iterator<Item = &Account> {
 }
 
 fn is_due(account: &Account) -> bool {
-    account.position().is_some_and(|position| Some(position) != account.announced || account.head_untold().is_some())
+    account
+        .position()
+        .is_some_and(|position| Some(position) != account.announced || account.unannounced_head().is_some())
 }
 
 /// Builds an account's missing events: `#account`, and `#sync` if it is active and its latest commit is unannounced.
-/// Returns `None` if nothing is missing. `head_block` is required if [`Account::head_untold`] returns a commit.
+/// Returns `None` if nothing is missing. `head_block` is required if [`Account::unannounced_head`] returns a commit.
 /// # Errors
 /// [`Refused::HeadBlock`].
 pub fn draft(account: &Account, head_block: Option<&Bytes>, at: Micros) -> Result<Option<Draft>, Refused> {
     match account.position().filter(|_| is_due(account)) {
         None => Ok(None),
         Some(Position::Active) => catch_up(Draft::new(at), account, head_block).map(Some),
-        Some(position) => Ok(Some(tell_position(Draft::new(at), account, position))),
+        Some(position) => Ok(Some(announce_status(Draft::new(at), account, position))),
     }
 }
 
@@ -43,10 +45,10 @@ pub fn live(state: &State) -> impl Iterator<Item = &Account> {
 /// # Errors
 /// [`Refused`] if the account is no longer active or `head_block` is wrong.
 pub fn resync(account: &Account, head_block: &Bytes, at: Micros) -> Result<Draft, Refused> {
-    crate::turn::may_write(account)?;
+    crate::transaction::may_write(account)?;
     let Some(head) = account.head.filter(|_| account.position().is_some()) else { return Err(Refused::NotActivated) };
-    let draft = tell_position(Draft::new(at), account, Position::Active);
-    tell_head(draft, account, head.commit, Some(head_block))
+    let draft = announce_status(Draft::new(at), account, Position::Active);
+    announce_head(draft, account, head.commit, Some(head_block))
 }
 
 /// Raises the sequence floor to the floor file's value if that is ahead of the WAL. The skipped range becomes a gap.

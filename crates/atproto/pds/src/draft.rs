@@ -1,6 +1,6 @@
 //! A transaction before its events have sequence numbers.
 
-use crate::account::{AccountId, Head};
+use crate::account::{Account, AccountId, Head};
 use crate::frame::{Unnumbered, stored};
 use crate::record::{self, Fact};
 use crate::sequence::{Exhausted, Sequence};
@@ -141,5 +141,45 @@ impl Draft {
             }
         }
         Ok(out.into_vec().into())
+    }
+}
+
+impl Account {
+    /// Applies a draft to this row as the state later will, so that the next transaction can be built before this one
+    /// is durable.
+    pub fn advance(&mut self, draft: &Draft) {
+        for part in &draft.parts {
+            match part {
+                Part::Fact(fact) => self.advance_fact(fact),
+                Part::Frame(..) => {}
+                Part::Sent { account, head, stored } if *account == self.id => {
+                    self.head = Some(*head);
+                    self.blocks.keep(stored.len() as u64);
+                }
+                Part::Alone { account, head, sections } if *account == self.id => {
+                    self.head = Some(*head);
+                    self.blocks.keep(sections.len() as u64);
+                }
+                Part::Copied { account, sections, front } if *account == self.id => {
+                    self.blocks.keep(sections.len() as u64);
+                    let front = if self.standing.erased { Some(self.blocks.end) } else { *front };
+                    if let Some(front) = front.filter(|front| *front > self.blocks.front) {
+                        self.blocks.release(front);
+                    }
+                }
+                Part::Sent { .. } | Part::Alone { .. } | Part::Copied { .. } => {}
+            }
+        }
+    }
+
+    fn advance_fact(&mut self, fact: &Fact) {
+        match fact {
+            Fact::Created(account) if account.id == self.id => self.clone_from(account),
+            Fact::Standing(id, standing) if *id == self.id => self.set_flags(*standing),
+            Fact::Announced(id, position) if *id == self.id => self.announced = Some(*position),
+            Fact::HeadSent(id, rev) if *id == self.id => self.note_sent(*rev),
+            Fact::Credentials(id, change) if *id == self.id => self.credentials.apply(change),
+            _ => {}
+        }
     }
 }

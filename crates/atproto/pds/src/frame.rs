@@ -49,8 +49,8 @@ pub struct Unnumbered {
     /// Its type.
     pub kind: Kind,
     before: Vec<u8>,
-    behind: Vec<u8>,
-    /// The offset of the CAR file in `behind`.
+    after: Vec<u8>,
+    /// The offset of the CAR file in `after`.
     archive: usize,
 }
 
@@ -58,7 +58,7 @@ impl Unnumbered {
     /// The maximum size of the finished message.
     #[must_use]
     pub fn bytes_max(&self) -> usize {
-        self.before.len() + NUMBER_BYTES_MAX + self.behind.len()
+        self.before.len() + NUMBER_BYTES_MAX + self.after.len()
     }
 
     /// Appends the message with its sequence number. Returns the offset of the CAR file in a `#commit` or `#sync`.
@@ -68,9 +68,9 @@ impl Unnumbered {
         number.integer(seq.0 as i64);
         out.extend_from_slice(&self.before);
         out.extend_from_slice(&number.into_vec());
-        let behind = out.len();
-        out.extend_from_slice(&self.behind);
-        behind + self.archive - start
+        let after = out.len();
+        out.extend_from_slice(&self.after);
+        after + self.archive - start
     }
 }
 
@@ -92,19 +92,19 @@ pub fn commit(prepared: &Prepared, since: Option<Tid>, previous: Option<Cid>, at
     before.map(if previous.is_some() { 12 } else { 11 }).text("ops").list(prepared.operations.len());
     prepared.operations.iter().for_each(|done| operation(done, &mut before));
     before.text("rev").text(&commit.rev.to_string()).text("seq");
-    let mut behind = Encoder::with_capacity(512 + prepared.archive.len());
-    behind.text("repo").text(commit.did.as_str()).text("time").text(&at.to_string()).text("blobs").list(0);
-    behind.text("since");
+    let mut after = Encoder::with_capacity(512 + prepared.archive.len());
+    after.text("repo").text(commit.did.as_str()).text("time").text(&at.to_string()).text("blobs").list(0);
+    after.text("since");
     match since {
-        Some(since) => behind.text(&since.to_string()),
-        None => behind.null(),
+        Some(since) => after.text(&since.to_string()),
+        None => after.null(),
     };
-    let archive = behind.text("blocks").bytes(&prepared.archive).len() - prepared.archive.len();
-    behind.text("commit").link(&prepared.cid).text("rebase").bool(false).text("tooBig").bool(false);
+    let archive = after.text("blocks").bytes(&prepared.archive).len() - prepared.archive.len();
+    after.text("commit").link(&prepared.cid).text("rebase").bool(false).text("tooBig").bool(false);
     if let Some(previous) = &previous {
-        behind.text("prevData").link(previous);
+        after.text("prevData").link(previous);
     }
-    Unnumbered { kind: Kind::Commit, before: before.into_vec(), behind: behind.into_vec(), archive }
+    Unnumbered { kind: Kind::Commit, before: before.into_vec(), after: after.into_vec(), archive }
 }
 
 fn operation(done: &Operation, out: &mut Encoder) {
@@ -126,10 +126,10 @@ pub fn sync(did: &Did, rev: Tid, archive: &[u8], at: Micros) -> Unnumbered {
     let mut before = Encoder::with_capacity(128);
     header("#sync", &mut before);
     before.map(5).text("did").text(did.as_str()).text("rev").text(&rev.to_string()).text("seq");
-    let mut behind = Encoder::with_capacity(128 + archive.len());
-    let end = behind.text("time").text(&at.to_string()).text("blocks").bytes(archive).len();
+    let mut after = Encoder::with_capacity(128 + archive.len());
+    let end = after.text("time").text(&at.to_string()).text("blocks").bytes(archive).len();
     let archive = end - archive.len();
-    Unnumbered { kind: Kind::Sync, before: before.into_vec(), behind: behind.into_vec(), archive }
+    Unnumbered { kind: Kind::Sync, before: before.into_vec(), after: after.into_vec(), archive }
 }
 
 /// An `#identity` message, which makes consumers resolve the account again.
@@ -138,9 +138,9 @@ pub fn identity(did: &Did, handle: &Handle, at: Micros) -> Unnumbered {
     let mut before = Encoder::with_capacity(128);
     header("#identity", &mut before);
     before.map(4).text("did").text(did.as_str()).text("seq");
-    let mut behind = Encoder::with_capacity(128);
-    behind.text("time").text(&at.to_string()).text("handle").text(handle.as_str());
-    Unnumbered { kind: Kind::Identity, before: before.into_vec(), behind: behind.into_vec(), archive: 0 }
+    let mut after = Encoder::with_capacity(128);
+    after.text("time").text(&at.to_string()).text("handle").text(handle.as_str());
+    Unnumbered { kind: Kind::Identity, before: before.into_vec(), after: after.into_vec(), archive: 0 }
 }
 
 /// An `#account` message, which announces the account's status.
@@ -149,12 +149,12 @@ pub fn account(did: &Did, position: Position, at: Micros) -> Unnumbered {
     let mut before = Encoder::with_capacity(128);
     header("#account", &mut before);
     before.map(if position == Position::Active { 4 } else { 5 }).text("did").text(did.as_str()).text("seq");
-    let mut behind = Encoder::with_capacity(128);
-    behind.text("time").text(&at.to_string()).text("active").bool(position == Position::Active);
+    let mut after = Encoder::with_capacity(128);
+    after.text("time").text(&at.to_string()).text("active").bool(position == Position::Active);
     if let Position::Inactive(status) = position {
-        behind.text("status").text(status.as_str());
+        after.text("status").text(status.as_str());
     }
-    Unnumbered { kind: Kind::Account, before: before.into_vec(), behind: behind.into_vec(), archive: 0 }
+    Unnumbered { kind: Kind::Account, before: before.into_vec(), after: after.into_vec(), archive: 0 }
 }
 
 /// The `#info` message for a cursor older than the retained events. It has no sequence number.

@@ -4,12 +4,12 @@
 //! out with the next change. Any change that leaves an account active sends `#account` and then `#sync` with a fresh
 //! commit. A consumer that dropped events, or holds commits undone by a restore, resynchronizes from there.
 
-use crate::account::{Account, Position, Standing};
+use crate::account::{Account, Position, StatusFlags};
 use crate::draft::{Draft, Part};
 use crate::frame;
 use crate::record::Fact;
 use crate::time::Micros;
-use crate::turn::{Refused, Signer, head_of, tell_commit, tell_fresh, tell_position};
+use crate::transaction::{Refused, Signer, announce_commit, announce_fresh, announce_status, head_of};
 use highwater_base::planted::{self, Bug};
 
 /// When a new account is announced to relays.
@@ -47,7 +47,7 @@ pub enum Change {
 
 /// The transaction for a status change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Turned {
+pub struct Transition {
     /// The row change and its events, as one record.
     pub draft: Draft,
     /// The row change alone, used if the events do not fit, so that a lock always takes effect. The next change, write
@@ -60,12 +60,12 @@ pub struct Turned {
 /// Source: atproto account specification, "Hosting Status"; sync specification.
 /// # Errors
 /// [`Refused`] if the account's status does not allow the change.
-pub fn decide(account: &Account, change: Change, signer: &Signer, at: Micros) -> Result<Option<Turned>, Refused> {
+pub fn decide(account: &Account, change: Change, signer: &Signer, at: Micros) -> Result<Option<Transition>, Refused> {
     let standing = standing_after(account.standing, change)?;
     let changed = standing != account.standing;
     let position = standing.position();
     let active = position == Some(Position::Active);
-    let missed = position.is_some() && position != account.announced || active && account.head_untold().is_some();
+    let missed = position.is_some() && position != account.announced || active && account.unannounced_head().is_some();
     if !changed && !missed {
         return Ok(None);
     }
@@ -76,31 +76,36 @@ pub fn decide(account: &Account, change: Change, signer: &Signer, at: Micros) ->
         draft = draft.frame(account.id, frame::identity(&account.did, &account.handle, at));
     }
     if let Some(position) = position.filter(|position| active || Some(*position) != account.announced) {
-        draft = tell_position(draft, account, position);
+        draft = announce_status(draft, account, position);
     }
     if begins && account.head.is_none() {
         let genesis = signer.genesis(account, at);
         let sections = genesis.archive.slice(genesis.stored.clone());
         let alone = Part::Alone { account: account.id, head: head_of(&genesis.commit, genesis.cid, false), sections };
-        draft = if active { tell_commit(draft, account, &genesis)? } else { draft.part(alone.clone()) };
+        draft = if active { announce_commit(draft, account, &genesis)? } else { draft.part(alone.clone()) };
         fallback = fallback.part(alone);
     } else if let Some(fresh) = signer.fresh(account, at).filter(|_| active) {
         if !planted::active(Bug::LiftWithoutSync) {
-            draft = tell_fresh(draft, account, &fresh);
+            draft = announce_fresh(draft, account, &fresh);
         }
         let sections = fresh.archive.slice(fresh.stored.clone());
         let head = head_of(&fresh.commit, fresh.cid, false);
         fallback = fallback.part(Part::Alone { account: account.id, head, sections });
     }
     let fallback = (changed && draft.has_frames()).then_some(fallback);
-    Ok(Some(Turned { draft, fallback }))
+    Ok(Some(Transition { draft, fallback }))
 }
 
 /// Builds the transaction that creates an account and optionally activates it.
 /// # Errors
 /// [`Refused`]. This cannot happen for a row with no status flags set.
-pub fn create(account: Account, activate: Option<Announce>, signer: &Signer, at: Micros) -> Result<Turned, Refused> {
-    let turned = match activate {
+pub fn create(
+    account: Account,
+    activate: Option<Announce>,
+    signer: &Signer,
+    at: Micros,
+) -> Result<Transition, Refused> {
+    let transition = match activate {
         Some(announce) => decide(&account, Change::Activate(announce), signer, at)?,
         None => None,
     };
@@ -109,14 +114,14 @@ pub fn create(account: Account, activate: Option<Announce>, signer: &Signer, at:
         whole.parts.extend(draft.parts);
         whole
     };
-    Ok(match turned {
-        None => Turned { draft: created(Draft::new(at)), fallback: None },
-        Some(Turned { draft, fallback }) => Turned { draft: created(draft), fallback: fallback.map(created) },
+    Ok(match transition {
+        None => Transition { draft: created(Draft::new(at)), fallback: None },
+        Some(Transition { draft, fallback }) => Transition { draft: created(draft), fallback: fallback.map(created) },
     })
 }
 
 /// Computes the status flags after a change.
-fn standing_after(before: Standing, change: Change) -> Result<Standing, Refused> {
+fn standing_after(before: StatusFlags, change: Change) -> Result<StatusFlags, Refused> {
     let mut after = before;
     match change {
         Change::Erase => after.erased = true,
@@ -139,3 +144,6 @@ fn standing_after(before: Standing, change: Change) -> Result<Standing, Refused>
     }
     Ok(after)
 }
+
+#[doc(hidden)]
+pub use self::Transition as Turned;

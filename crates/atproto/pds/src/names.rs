@@ -210,7 +210,7 @@ impl Zone {
             None => {
                 let mut draws = WORDS.into_iter().flat_map(|words| std::iter::repeat_n(words, DRAWS_MAX));
                 let drawn = draws.find_map(|words| {
-                    let handle = self.handle(&format!("{}.{}", words_drawn(words, &mut random), self.host)).ok()?;
+                    let handle = self.handle(&format!("{}.{}", random_words(words, &mut random), self.host)).ok()?;
                     (!host_taken(handle.as_str())).then_some(handle)
                 });
                 drawn.ok_or(NameError::Exhausted)?
@@ -242,9 +242,9 @@ fn without_port(host: &str) -> &str {
     host.rsplit_once(':').map_or(host, |(host, _)| host)
 }
 
-fn words_drawn(count: usize, random: &mut impl FnMut() -> u64) -> String {
+fn random_words(count: usize, random: &mut impl FnMut() -> u64) -> String {
     let word = |place: usize, random: u64| {
-        let list: &[&str] = if place + 1 == count { words::THINGS } else { words::QUALITIES };
+        let list: &[&str] = if place + 1 == count { words::NOUNS } else { words::ADJECTIVES };
         list[(random % list.len() as u64) as usize]
     };
     (0..count).map(|place| word(place, random())).collect::<Vec<_>>().join("-")

@@ -1,6 +1,6 @@
 //! The WAL record of one transaction. `docs/formats/pds.md` describes the format.
 
-use crate::account::{Account, AccountId, Head, Position, Standing};
+use crate::account::{Account, AccountId, Head, Position, StatusFlags};
 use crate::frame::Kind;
 use crate::sequence::{SEQ_MAX, Seq};
 use crate::time::Micros;
@@ -25,7 +25,7 @@ pub enum Fact {
     /// An account was created. Its names are permanently taken.
     Created(Box<Account>),
     /// An account's status flags changed.
-    Standing(AccountId, Standing),
+    Standing(AccountId, StatusFlags),
     /// An `#account` event in the same record announces this status.
     Announced(AccountId, Position),
     /// A `#sync` event in the same record announces the previously unannounced commit with this revision.
@@ -197,7 +197,7 @@ fn decode_fact(input: &mut Reader) -> Result<Fact, DecodeError> {
     let account = |input: &mut Reader| input.u64().map(AccountId);
     Ok(match input.u8()? {
         1 => Fact::Created(Box::new(Account::decode(input)?)),
-        2 => Fact::Standing(account(input)?, Standing::decode(input)?),
+        2 => Fact::Standing(account(input)?, StatusFlags::decode(input)?),
         3 => {
             let account = account(input)?;
             let position = Position::decode_option(input)?.ok_or(DecodeError::Invalid("position"))?;

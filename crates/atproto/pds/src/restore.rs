@@ -13,7 +13,7 @@ use crate::record::{Fact, Restore};
 use crate::sequence::{Exhausted, PASSED_MICROS_MAX, SEQ_MAX};
 use crate::state::State;
 use crate::time::Micros;
-use crate::turn::{Signer, head_of, tell_fresh, tell_position};
+use crate::transaction::{Signer, announce_fresh, announce_status, head_of};
 use crate::witness::Witness;
 use highwater_base::planted::{Bug, active};
 use highwater_repo::{Cid, Tid};
@@ -261,11 +261,11 @@ pub fn left(state: &State, id: u64) -> impl Iterator<Item = &Account> {
 /// [`RestoreError::ClockBehind`].
 pub fn account(account: &Account, id: u64, signer: &Signer, at: Micros) -> Result<Option<Draft>, RestoreError> {
     let Some(position) = account.position() else { return Ok(None) };
-    let mut draft = tell_position(Draft::new(at), account, position);
+    let mut draft = announce_status(Draft::new(at), account, position);
     let told = position == Position::Active && !active(Bug::SkipFreshCommits);
     if let Some(fresh) = signer.fresh(account, at).filter(|_| told) {
         check_rev(account, fresh.commit.rev, at)?;
-        draft = tell_fresh(draft, account, &fresh);
+        draft = announce_fresh(draft, account, &fresh);
     }
     Ok(Some(draft.fact(Fact::Restore(Restore::Progress { id, account: account.id }))))
 }

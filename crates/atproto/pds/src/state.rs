@@ -178,7 +178,7 @@ impl State {
         for entry in &record.entries {
             match entry {
                 Entry::Fact(fact) => {
-                    check_told(fact, told)?;
+                    check_announcement(fact, told)?;
                     self.apply_fact(fact, record.at, &mut effects)?;
                 }
                 Entry::Event(event) => {
@@ -210,7 +210,7 @@ impl State {
             Fact::Created(account) => self.create(account)?,
             Fact::Standing(id, standing) => {
                 let account = self.account(*id)?;
-                account.stand(*standing);
+                account.set_flags(*standing);
                 if standing.erased {
                     effects.push(Effect::BlocksReleased { account: *id, front: account.blocks.end });
                     self.erase_blobs(*id, effects);
@@ -440,7 +440,7 @@ impl State {
 }
 
 /// Checks that an announcement fact follows the event that it describes.
-fn check_told(fact: &Fact, told: Option<(Kind, AccountId)>) -> Result<(), Contradiction> {
+fn check_announcement(fact: &Fact, told: Option<(Kind, AccountId)>) -> Result<(), Contradiction> {
     let needed = match fact {
         Fact::Announced(account, _) => Some((Kind::Account, *account)),
         Fact::HeadSent(account, _) => Some((Kind::Sync, *account)),

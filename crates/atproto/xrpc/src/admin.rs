@@ -1,8 +1,8 @@
 //! The `com.atproto.admin` methods, which require the admin password.
 
-use crate::answer;
 use crate::call::Call;
 use crate::error::{Error, Name, Result};
+use crate::response;
 use highwater_pds::lifecycle::Change;
 use highwater_pds::{Account, AccountId, credentials};
 use serde::Deserialize;
@@ -33,7 +33,7 @@ fn info(account: &Account) -> Json {
 /// `com.atproto.admin.getAccountInfo`
 pub async fn get_account_info(call: Call) -> Result {
     call.admin()?;
-    answer::json(&info(&account(&call, call.query.required("did")?)?))
+    response::json(&info(&account(&call, call.query.required("did")?)?))
 }
 
 /// `com.atproto.admin.getAccountInfos`. Unknown accounts are omitted.
@@ -45,7 +45,7 @@ pub async fn get_account_infos(call: Call) -> Result {
     }
     let infos =
         call.context.host.state(|state| dids.iter().filter_map(|did| state.by_did(did)).map(info).collect::<Vec<_>>());
-    answer::json(&json!({ "infos": infos }))
+    response::json(&json!({ "infos": infos }))
 }
 
 fn takedown_ref(call: &Call, account: AccountId) -> String {
@@ -72,7 +72,7 @@ pub async fn get_subject_status(call: Call) -> Result {
         .optional("did")?
         .filter(|_| call.query.all("uri").chain(call.query.all("blob")).next().is_none())
         .ok_or_else(|| Error::invalid("only account status is supported: pass did, without uri or blob"))?;
-    answer::json(&status_of(&call, &account(&call, did)?))
+    response::json(&status_of(&call, &account(&call, did)?))
 }
 
 #[derive(Deserialize)]
@@ -119,7 +119,7 @@ pub async fn update_subject_status(mut call: Call) -> Result {
     if let Some(reference) = reference.filter(|reference| *reference != takedown_ref(&call, id)) {
         call.context.store_private(id.into(), vec![(TAKEDOWN_REF, reference)]).await?;
     }
-    answer::json(&status_of(&call, &account(&call, &did)?))
+    response::json(&status_of(&call, &account(&call, &did)?))
 }
 
 #[derive(Deserialize)]
@@ -147,7 +147,7 @@ pub async fn update_account_password(mut call: Call) -> Result {
     call.admin()?;
     let NewPassword { did, password } = call.json().await?;
     let id = account(&call, &did)?.id;
-    let hash = call.auth()?.passwords.hash(call.party(), &password, call.context.draw_16()).await?;
+    let hash = call.auth()?.passwords.hash(call.party(), &password, call.context.random_16_bytes()).await?;
     let change = credentials::Change::Password(hash);
     call.context.keep(id, [change]).await?;
     Ok(crate::server::nothing())

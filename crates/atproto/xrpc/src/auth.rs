@@ -4,7 +4,7 @@ use crate::context::Context;
 use crate::error::{Error, Name};
 use crate::sessions::Auth;
 use axum::http::request::Parts;
-use highwater_pds::{AccountId, Asker, Authority};
+use highwater_pds::{AccountId, Authority, Caller};
 use std::fmt;
 
 /// A session's permissions.
@@ -32,13 +32,13 @@ pub struct Access {
 impl Access {
     /// The caller to pass to the PDS runtime.
     #[must_use]
-    pub fn asker(&self) -> Asker {
-        Asker { account: self.account, authority: self.authority.clone() }
+    pub fn caller(&self) -> Caller {
+        Caller { account: self.account, authority: self.authority.clone() }
     }
 }
 
 /// Authenticates requests.
-pub trait Gatekeeper: Send + Sync + fmt::Debug + 'static {
+pub trait Authenticator: Send + Sync + fmt::Debug + 'static {
     /// Authenticates a request. The account's row is read each time, so a lock takes effect immediately.
     /// # Errors
     /// `AuthMissing`, `InvalidToken`, `ExpiredToken`, or the error for the account's status.
@@ -54,8 +54,11 @@ pub trait Gatekeeper: Send + Sync + fmt::Debug + 'static {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Nobody;
 
-impl Gatekeeper for Nobody {
+impl Authenticator for Nobody {
     fn access(&self, _: &Context, _: &Parts) -> Result<Access, Error> {
         Err(Error::new(Name::AuthMissing, "this server does not support sessions"))
     }
 }
+
+#[doc(hidden)]
+pub use self::Authenticator as Gatekeeper;

@@ -1,11 +1,11 @@
 //! Blob upload, download and listing. A blob is public once a record refers to it.
 
-use crate::answer;
 use crate::call::{self, Call};
 use crate::context::Context;
 use crate::error::{Error, Name, Result};
-use crate::pieces::{self, Source};
-use crate::shares::Party;
+use crate::quota::Party;
+use crate::response;
+use crate::streaming::{self, Source};
 use axum::body::HttpBody as _;
 use axum::http::{HeaderName, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
@@ -21,7 +21,7 @@ use std::time::Duration;
 /// The method that a service token for uploads must name.
 const UPLOAD: &str = "com.atproto.repo.uploadBlob";
 /// Bytes buffered before each disk write, which needs a blocking thread.
-const PIECE_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// Headers that stop a browser from running a blob as a page of this origin.
 const GUARDS: [(HeaderName, HeaderValue); 3] = [
@@ -35,10 +35,10 @@ impl From<BlobError> for Error {
         match error {
             BlobError::TooLarge(_) => Self::new(Name::BlobTooLarge, error.to_string()),
             BlobError::Empty => Self::invalid(error.to_string()),
-            BlobError::Full => answer::busy(error.to_string()),
+            BlobError::Full => response::busy(error.to_string()),
             BlobError::Missing => Self::new(Name::BlobNotFound, error.to_string()),
-            BlobError::Damaged(_) | BlobError::Lost(_) => answer::damaged(&error),
-            BlobError::Io(_) => answer::internal(&error),
+            BlobError::Damaged(_) | BlobError::Lost(_) => response::damaged(&error),
+            BlobError::Io(_) => response::internal(&error),
         }
     }
 }
@@ -54,8 +54,8 @@ impl From<KeepError> for Error {
     }
 }
 
-async fn write(mut upload: Upload, piece: Bytes) -> Result<Upload> {
-    Ok(call::blocking(move || upload.write(&piece).map(|()| upload)).await??)
+async fn write(mut upload: Upload, chunk: Bytes) -> Result<Upload> {
+    Ok(call::blocking(move || upload.write(&chunk).map(|()| upload)).await??)
 }
 
 /// `com.atproto.repo.uploadBlob`
@@ -77,26 +77,26 @@ pub async fn upload_blob(mut call: Call) -> Result {
     let _place = context.uploads.take(Party::Account(access.account), 1)?;
     let host = context.host.clone();
     let upload =
-        call::blocking(move || host.begin_blob(access.asker(), declared.unwrap_or(bytes_max).max(1))).await??;
+        call::blocking(move || host.begin_blob(access.caller(), declared.unwrap_or(bytes_max).max(1))).await??;
     // The upload enforces the size limit itself.
     let upload = receive(call.take_body(u64::MAX, Duration::MAX)?, upload).await?;
     let said = call.media_type();
     let host = context.host.clone();
     let kept = call::blocking(move || host.keep_blob_within(upload, said.as_deref(), quota)).await??;
     let reference = json!({ "$type": "blob", "ref": { "$link": kept.cid.to_string() }, "mimeType": kept.media_type, "size": kept.bytes });
-    answer::json(&json!({ "blob": reference }))
+    response::json(&json!({ "blob": reference }))
 }
 
 /// Streams a request body into an upload.
 async fn receive(mut body: Bounded, mut upload: Upload) -> Result<Upload> {
-    let mut piece = BytesMut::with_capacity(PIECE_BYTES);
+    let mut chunk = BytesMut::with_capacity(CHUNK_BYTES);
     while let Some(data) = body.chunk().await? {
-        piece.extend_from_slice(&data);
-        if piece.len() >= PIECE_BYTES {
-            upload = write(upload, piece.split().freeze()).await?;
+        chunk.extend_from_slice(&data);
+        if chunk.len() >= CHUNK_BYTES {
+            upload = write(upload, chunk.split().freeze()).await?;
         }
     }
-    write(upload, piece.freeze()).await
+    write(upload, chunk.freeze()).await
 }
 
 /// The account named by the `did` parameter, if it is served.
@@ -118,7 +118,7 @@ pub async fn get_blob(call: Call) -> Result {
     let (reader, bytes, media_type) = found.ok_or_else(not_found)?;
     let media_type = HeaderValue::try_from(media_type).unwrap_or(HeaderValue::from_static("application/octet-stream"));
     let length = HeaderValue::from(bytes);
-    let mut response: Response = pieces::body(reader, "a blob").into_response();
+    let mut response: Response = streaming::body(reader, "a blob").into_response();
     response.headers_mut().extend(GUARDS);
     response.headers_mut().insert(header::CONTENT_TYPE, media_type);
     response.headers_mut().insert(header::CONTENT_LENGTH, length);
@@ -128,7 +128,7 @@ pub async fn get_blob(call: Call) -> Result {
 impl Source for BlobReader {
     type Error = BlobError;
 
-    fn piece(&mut self) -> std::result::Result<Option<Bytes>, BlobError> {
+    fn chunk(&mut self) -> std::result::Result<Option<Bytes>, BlobError> {
         self.read()
     }
 }
@@ -147,7 +147,7 @@ pub async fn list_blobs(call: Call) -> Result {
     if let Some(last) = cids.last().filter(|_| cids.len() == limit) {
         told["cursor"] = last.as_str().into();
     }
-    answer::json(&told)
+    response::json(&told)
 }
 
 /// `com.atproto.repo.listMissingBlobs`. Lists referenced blobs whose files are missing.
@@ -164,7 +164,7 @@ pub async fn list_missing_blobs(call: Call) -> Result {
     if let Some((last, _)) = missing.last().filter(|_| missing.len() == limit) {
         told["cursor"] = last.to_string().into();
     }
-    answer::json(&told)
+    response::json(&told)
 }
 
 /// Periodically deletes expired temporary blobs until the server stops.

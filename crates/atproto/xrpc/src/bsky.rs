@@ -1,9 +1,9 @@
 //! The `app.bsky` methods that are served here: preferences, and what a client needs to log in without an AppView.
 
-use crate::answer;
 use crate::auth::Scope;
 use crate::call::{self, Call};
 use crate::error::{Error, Name, Result};
+use crate::response;
 use highwater_repo::data::Encoded;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -25,10 +25,11 @@ pub async fn get_preferences(call: Call) -> Result {
     for name in stores(access.scope) {
         let stored = call.context.host.state(|state| state.private.get(access.account, name));
         if !stored.is_empty() {
-            preferences.extend(serde_json::from_slice::<Vec<Value>>(&stored).map_err(|error| answer::damaged(&error))?);
+            preferences
+                .extend(serde_json::from_slice::<Vec<Value>>(&stored).map_err(|error| response::damaged(&error))?);
         }
     }
-    answer::secret(&json!({ "preferences": preferences }))
+    response::secret(&json!({ "preferences": preferences }))
 }
 
 /// `app.bsky.actor.putPreferences`
@@ -48,7 +49,7 @@ pub async fn put_preferences(mut call: Call) -> Result {
     }
     let values =
         stores(access.scope).iter().copied().zip([general, personal].map(|list| Value::from(list).to_string()));
-    call.context.store_private(access.asker(), values.collect()).await?;
+    call.context.store_private(access.caller(), values.collect()).await?;
     Ok(crate::server::nothing())
 }
 
@@ -65,7 +66,7 @@ pub async fn get_profile(call: Call) -> Result {
         Err(error) => return Err(error),
     };
     let record =
-        serde_json::to_value(record.map(|(_, bytes)| Encoded(bytes))).map_err(|error| answer::damaged(&error))?;
+        serde_json::to_value(record.map(|(_, bytes)| Encoded(bytes))).map_err(|error| response::damaged(&error))?;
     let mut profile =
         json!({ "did": row.did.as_str(), "handle": row.handle.as_str(), "createdAt": row.created.to_string() });
     for field in ["displayName", "description", "pronouns", "website", "pinnedPost"] {
@@ -82,7 +83,7 @@ pub async fn get_profile(call: Call) -> Result {
                 format!("{}/xrpc/com.atproto.sync.getBlob?{query}", call.context.options.public_url).into();
         }
     }
-    answer::json(&profile)
+    response::json(&profile)
 }
 
 /// `app.bsky.notification.listNotifications` without an AppView. `@skyware/bot` polls it, and exits on an error.
@@ -95,5 +96,5 @@ pub async fn list_notifications(call: Call) -> Result {
             "notifications need an AppView: set pds.appview_url on the server",
         ));
     }
-    answer::json(&json!({ "notifications": [] }))
+    response::json(&json!({ "notifications": [] }))
 }

@@ -5,7 +5,7 @@ use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::limits::network;
 use crate::query::Query;
-use crate::shares::{Party, Share};
+use crate::quota::{Party, Reservation};
 use axum::body::Body;
 use axum::extract::ConnectInfo;
 use axum::http::header;
@@ -28,7 +28,7 @@ const STEP_BYTES: usize = 64 << 10;
 const PARSED_AT_ONCE_BYTES_MAX: usize = 16 << 10;
 
 /// The length limit of a parser error in a response.
-const TOLD_CHARS_MAX: usize = 300;
+const ERROR_CHARS_MAX: usize = 300;
 
 /// A request extension with the client's address. It overrides the socket address, for example behind a proxy.
 #[derive(Debug, Clone, Copy)]
@@ -58,10 +58,10 @@ impl Call {
         Ok(Self { context, head, query, peer, body, account: OnceLock::new(), operator: AtomicBool::new(false) })
     }
 
-    /// Authenticates the request against the durable state. Pass [`Access::asker`] with any change, so that the
+    /// Authenticates the request against the durable state. Pass [`Access::caller`] with any change, so that the
     /// credential is checked again when the change commits.
     /// # Errors
-    /// As [`crate::Gatekeeper::access`].
+    /// As [`crate::Authenticator::access`].
     pub fn access(&self) -> Result<Access> {
         let access = self.context.gatekeeper.access(&self.context, &self.head)?;
         self.account.get_or_init(|| access.account);
@@ -114,7 +114,7 @@ impl Call {
     pub(crate) async fn json_up_to<T: DeserializeOwned>(&mut self, bytes_max: usize) -> Result<T> {
         self.check_json()?;
         let body = self.bytes(bytes_max).await?;
-        parse(&body.what)
+        parse(&body.value)
     }
 
     /// Reads a possibly large JSON body and converts it with `make`, on a blocking thread unless it is small. The
@@ -126,15 +126,15 @@ impl Call {
         make: impl FnOnce(T) -> Result<M> + Send + 'static,
     ) -> Result<Read<M>> {
         self.check_json()?;
-        let Read { what: body, room } = self.bytes(self.context.options.json_bytes_max).await?;
+        let Read { value: body, reservation } = self.bytes(self.context.options.json_bytes_max).await?;
         let small = body.len() <= PARSED_AT_ONCE_BYTES_MAX;
-        let work = move || parse(&body).and_then(make).map(|what| Read { what, room });
+        let work = move || parse(&body).and_then(make).map(|value| Read { value, reservation });
         if small {
             return work();
         }
         // Parsed values are many times larger than their text, so only a few bodies are parsed at once.
         let turn = Arc::clone(&self.context.parsing).acquire_owned().await;
-        let turn = turn.map_err(|error| crate::answer::internal(&error))?;
+        let turn = turn.map_err(|error| crate::response::internal(&error))?;
         let parsed = blocking(move || {
             let _turn = turn;
             work()
@@ -157,9 +157,10 @@ impl Call {
         let body = self.take_body(bytes_max as u64, Duration::from_millis(self.context.options.body_ms_max))?;
         // Reserve memory as bytes arrive. Reserving the declared length would let an idle client starve the others.
         let step = STEP_BYTES.min(bytes_max.next_multiple_of(1 << 10));
-        let mut room = self.context.bodies.take(self.party(), step >> 10)?;
-        let what = body.read(|held| room.grow((held as usize).min(bytes_max).next_multiple_of(step) >> 10)).await?;
-        Ok(Read { what, room })
+        let mut reservation = self.context.bodies.take(self.party(), step >> 10)?;
+        let value =
+            body.read(|held| reservation.grow((held as usize).min(bytes_max).next_multiple_of(step) >> 10)).await?;
+        Ok(Read { value, reservation })
     }
 
     pub(crate) fn check_uncompressed(&self) -> Result<()> {
@@ -195,15 +196,15 @@ impl From<BodyError> for Error {
 
 /// A body, or a value made from it, with its memory reservation.
 pub(crate) struct Read<T> {
-    pub what: T,
-    pub room: Share,
+    pub value: T,
+    pub reservation: Reservation,
 }
 
 /// Parses a JSON body.
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
     serde_json::from_slice(body).map_err(|error| {
         // Truncate the error, which may quote the body.
-        let told: String = error.to_string().chars().take(TOLD_CHARS_MAX).collect();
+        let told: String = error.to_string().chars().take(ERROR_CHARS_MAX).collect();
         Error::invalid(format!("invalid request body: {told}"))
     })
 }
@@ -212,7 +213,7 @@ fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
 /// # Errors
 /// `InternalServerError` if it panics.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| crate::answer::internal(&error))
+    tokio::task::spawn_blocking(work).await.map_err(|error| crate::response::internal(&error))
 }
 
 /// Runs a storage read on a blocking thread, with limited concurrency.
@@ -224,8 +225,8 @@ pub(crate) async fn reading<T: Send + 'static>(
 ) -> Result<T> {
     let wait = Duration::from_millis(context.options.read_wait_ms_max);
     let turn = timeout(wait, Arc::clone(&context.reads).acquire_owned()).await;
-    let turn = turn.map_err(|_| crate::answer::busy("too many reads at once; try again in a moment".to_owned()))?;
-    let turn = turn.map_err(|error| crate::answer::internal(&error))?;
+    let turn = turn.map_err(|_| crate::response::busy("too many reads at once; try again in a moment".to_owned()))?;
+    let turn = turn.map_err(|error| crate::response::internal(&error))?;
     let work = blocking(move || {
         let _turn = turn;
         read()

@@ -1,12 +1,12 @@
 //! The state shared by all method handlers.
 
-use crate::auth::Gatekeeper;
-use crate::firehose::{Followers, Places};
+use crate::auth::Authenticator;
+use crate::firehose::{Permits, SubscriberAddresses};
 use crate::identity::Cache;
 use crate::limits::Limits;
 use crate::options::Options;
+use crate::quota::Pool;
 use crate::services::Services;
-use crate::shares::Pool;
 use highwater_base::{Clock, Random};
 use highwater_host::Host;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,13 +18,13 @@ const UPSTREAM_MAX: usize = 256;
 const LOOKUPS_MAX: usize = 128;
 
 /// Dependencies that tests replace.
-pub struct Seams {
+pub struct Dependencies {
     /// The clock.
     pub clock: Arc<dyn Clock>,
     /// A cryptographically secure random source.
     pub random: Box<dyn Random>,
     /// The request authenticator.
-    pub gatekeeper: Arc<dyn Gatekeeper>,
+    pub gatekeeper: Arc<dyn Authenticator>,
 }
 
 /// The state shared by all method handlers.
@@ -38,11 +38,11 @@ pub struct Context {
     /// The clock.
     pub clock: Arc<dyn Clock>,
     /// The request authenticator.
-    pub gatekeeper: Arc<dyn Gatekeeper>,
+    pub gatekeeper: Arc<dyn Authenticator>,
     /// Connection permits for firehose subscribers.
-    pub(crate) places: Places,
+    pub(crate) permits: Permits,
     /// The addresses of firehose subscribers.
-    pub(crate) followers: Followers,
+    pub(crate) subscriber_addresses: SubscriberAddresses,
     /// The memory budget for request bodies, in KiB.
     pub(crate) bodies: Pool,
     /// Permits to parse large bodies.
@@ -66,11 +66,11 @@ pub struct Context {
 impl Context {
     /// Creates the shared state for a PDS.
     #[must_use]
-    pub fn new(host: Host, options: Options, seams: Seams) -> Self {
+    pub fn new(host: Host, options: Options, dependencies: Dependencies) -> Self {
         Self {
             host,
-            places: Places::new(&options.stream),
-            followers: Followers::default(),
+            permits: Permits::new(&options.stream),
+            subscriber_addresses: SubscriberAddresses::default(),
             limits: Limits::new(options.rates.clone()),
             uploads: Pool::new(options.uploads_max, "uploads"),
             bodies: Pool::new(options.bodies_bytes_max >> 10, "bodies"),
@@ -83,9 +83,9 @@ impl Context {
             upstream: Pool::new(UPSTREAM_MAX, "proxied requests"),
             lookups: Pool::new(LOOKUPS_MAX, "lookups"),
             options,
-            clock: seams.clock,
-            gatekeeper: seams.gatekeeper,
-            random: Mutex::new(seams.random),
+            clock: dependencies.clock,
+            gatekeeper: dependencies.gatekeeper,
+            random: Mutex::new(dependencies.random),
             closing: watch::Sender::new(false),
         }
     }
@@ -104,7 +104,7 @@ impl Context {
     /// Disconnects all firehose subscribers and waits until they are gone. Each socket has its own close timeout.
     pub async fn close(&self) {
         self.closing.send_replace(true);
-        self.places.wait_empty().await;
+        self.permits.wait_empty().await;
     }
 
     /// Waits until [`Self::close`] is called.
@@ -117,6 +117,9 @@ impl Context {
     /// The number of firehose subscribers.
     #[must_use]
     pub fn subscribers(&self) -> usize {
-        self.places.taken()
+        self.permits.taken()
     }
 }
+
+#[doc(hidden)]
+pub use self::Dependencies as Seams;

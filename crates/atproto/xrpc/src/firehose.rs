@@ -2,18 +2,18 @@
 //!
 //! tungstenite parses what clients send. Sending bypasses its write buffer, which would copy each message for each subscriber.
 
-mod followers;
 mod handshake;
 mod message;
 mod outgoing;
-mod places;
+mod permits;
 mod socket;
+mod subscribers;
 #[cfg(test)]
 mod tests;
 
-pub use followers::Followers;
 pub use message::Incoming;
-pub use places::Places;
+pub use permits::Permits;
+pub use subscribers::SubscriberAddresses;
 
 use crate::call::Call;
 use crate::error::{Error, Name, Result};
@@ -24,7 +24,7 @@ use highwater_host::subscription::{Delivery, Subscription};
 use highwater_host::{CursorRefused, Host};
 use highwater_pds::{cursor, frame};
 use hyper_util::rt::TokioIo;
-use places::Full;
+use permits::Full;
 use socket::{Ended, Frames, Next, POLICY};
 use tokio::task::JoinHandle;
 
@@ -37,15 +37,15 @@ pub async fn subscribe_repos(mut call: Call) -> Result {
     let cursor = cursor.map_err(|error| Error::invalid(error.to_string()))?;
     let (upgrade, answer) = handshake::accept(&mut call.head)?;
     let (context, peer) = (call.context, call.peer);
-    let place = context.places.take(peer).map_err(|full| {
+    let place = context.permits.take(peer).map_err(|full| {
         let error = match full {
             Full::Address => Error::new(Name::RateLimitExceeded, "too many firehose connections from this address"),
             Full::All => Error::new(Name::NotEnoughResources, "the firehose has reached its subscriber limit"),
         };
         error.with(header::RETRY_AFTER, HeaderValue::from(RETRY_S))
     })?;
-    let frames = Following::begin(&context.host, cursor)?;
-    let follower = frames.id().map(|id| context.followers.add(id, peer));
+    let frames = SubscriptionFrames::begin(&context.host, cursor)?;
+    let follower = frames.id().map(|id| context.subscriber_addresses.add(id, peer));
     tokio::spawn(async move {
         let Ok(io) = upgrade.await else { return };
         tracing::info!(event = "subscriber_joined", %peer, ?cursor, "firehose subscriber connected");
@@ -71,7 +71,7 @@ pub async fn subscribe_repos(mut call: Call) -> Result {
 }
 
 /// Adapts a subscription to a socket, moving disk reads to a blocking thread.
-enum Following {
+enum SubscriptionFrames {
     /// Idle.
     Here(Box<Subscription>),
     /// A disk read is running.
@@ -80,7 +80,7 @@ enum Following {
     Over(&'static str, Option<Bytes>),
 }
 
-impl Following {
+impl SubscriptionFrames {
     fn begin(host: &Host, cursor: Option<u64>) -> Result<Self> {
         match host.subscribe(cursor) {
             Ok(subscription) => Ok(Self::Here(Box::new(subscription))),
@@ -138,7 +138,7 @@ impl Following {
     }
 }
 
-impl Frames for Following {
+impl Frames for SubscriptionFrames {
     async fn next(&mut self) -> Next {
         match self.taken().await {
             Some(Delivery::Frames(frames)) => Next::Frames(frames),

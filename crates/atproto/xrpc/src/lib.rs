@@ -26,17 +26,16 @@
 //! `disk`, `wal` or `store`. All storage access goes through the `host` crate.
 
 mod admin;
-mod answer;
-pub mod anything;
 pub mod auth;
 mod blobs;
 mod bsky;
 pub mod call;
+mod compat;
 pub mod context;
 pub mod dns;
 pub mod error;
 mod firehose;
-mod held;
+pub mod fuzz;
 mod identity;
 pub mod jose;
 pub mod lexicons;
@@ -47,24 +46,28 @@ pub mod operator;
 pub mod options;
 mod pages;
 pub mod passwords;
-mod pieces;
 mod proxy;
 pub mod query;
+mod quota;
 mod repo;
+mod response;
+mod response_budget;
 pub mod router;
 mod server;
 pub mod services;
 pub mod sessions;
-mod shares;
+mod streaming;
 mod sync;
 
-pub use auth::{Access, Gatekeeper, Scope};
+pub use auth::{Access, Authenticator, Scope};
 pub use blobs::upkeep;
 pub use call::{Call, Peer};
-pub use context::{Context, Seams};
+#[doc(hidden)]
+pub use compat::*;
+pub use context::{Context, Dependencies};
 pub use error::{Error, Name};
 pub use options::Options;
+pub use quota::Party;
 pub use router::router;
 pub use services::{AppView, Services};
 pub use sessions::{Auth, AuthError, AuthOptions};
-pub use shares::Party;

@@ -5,7 +5,7 @@
 
 use crate::error::{Error, Name, Result};
 use crate::options::Rates;
-use crate::shares::Party;
+use crate::quota::Party;
 use axum::http::{HeaderName, HeaderValue, header};
 use highwater_base::Millis;
 use highwater_http::limiter::{Bucket, Limiter, Quota, Refill};
@@ -70,13 +70,13 @@ impl Rate {
 
 /// One rate limit, tracked per key.
 #[derive(Debug)]
-struct Windows<K> {
+struct RateLimit<K> {
     limit: u64,
     window_ms: u64,
     limiter: Limiter<K>,
 }
 
-impl<K: Hash + Eq> Windows<K> {
+impl<K: Hash + Eq> RateLimit<K> {
     fn new(limit: u64, window_ms: u64) -> Self {
         Self { limit, window_ms, limiter: Limiter::new(KEYS_MAX) }
     }
@@ -101,12 +101,12 @@ impl<K: Hash + Eq> Windows<K> {
 #[derive(Debug)]
 pub struct Limits {
     enabled: bool,
-    requests: Windows<Party>,
-    hour: Windows<AccountId>,
-    day: Windows<AccountId>,
-    sessions: Windows<(IpAddr, Whom)>,
+    requests: RateLimit<Party>,
+    hour: RateLimit<AccountId>,
+    day: RateLimit<AccountId>,
+    sessions: RateLimit<(IpAddr, Whom)>,
     /// Logins per address, over all identifiers.
-    logins: Windows<IpAddr>,
+    logins: RateLimit<IpAddr>,
 }
 
 /// The target of a login attempt.
@@ -138,11 +138,11 @@ impl Limits {
     pub(crate) fn new(rates: Rates) -> Self {
         Self {
             enabled: rates.enabled,
-            requests: Windows::new(rates.requests_per_5_min, FIVE_MINUTES_MS),
-            hour: Windows::new(rates.points_per_hour, HOUR_MS),
-            day: Windows::new(rates.points_per_day, DAY_MS),
-            sessions: Windows::new(rates.sessions_per_5_min, FIVE_MINUTES_MS),
-            logins: Windows::new(rates.sessions_per_5_min.saturating_mul(LOGIN_NAMES), FIVE_MINUTES_MS),
+            requests: RateLimit::new(rates.requests_per_5_min, FIVE_MINUTES_MS),
+            hour: RateLimit::new(rates.points_per_hour, HOUR_MS),
+            day: RateLimit::new(rates.points_per_day, DAY_MS),
+            sessions: RateLimit::new(rates.sessions_per_5_min, FIVE_MINUTES_MS),
+            logins: RateLimit::new(rates.sessions_per_5_min.saturating_mul(LOGIN_NAMES), FIVE_MINUTES_MS),
         }
     }
 

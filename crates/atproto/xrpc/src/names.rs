@@ -1,13 +1,13 @@
 //! DID documents, handle resolution and the server's self-description.
 
-use crate::answer;
 use crate::call::Call;
 use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::identity::{self, Resolved};
 use crate::options::Options;
 use crate::pages;
-use crate::shares::Party;
+use crate::quota::Party;
+use crate::response;
 use axum::extract::State;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, header};
@@ -69,7 +69,7 @@ pub async fn did_document(State(context): State<Arc<Context>>, head: Parts) -> R
         }
         None => return Err(Error::new(Name::NotFound, "no account on this server has this host name")),
     };
-    let mut response = answer::json(&document)?;
+    let mut response = response::json(&document)?;
     response.headers_mut().insert(header::CONTENT_TYPE, DOCUMENT);
     Ok(response)
 }
@@ -115,7 +115,7 @@ pub async fn resolve_handle(call: Call) -> Result {
         resolve_remote(&call.context, call.party(), &handle).await?
     };
     let did = did.map_err(|why| Error::new(Name::HandleNotFound, format!("cannot resolve {handle}: {why}")))?;
-    answer::json(&json!({ "did": did }))
+    response::json(&json!({ "did": did }))
 }
 
 /// Resolves a handle outside the zone, through the cache.
@@ -127,7 +127,7 @@ pub(crate) async fn resolve_remote(context: &Context, caller: Party, handle: &st
 /// `com.atproto.identity.getRecommendedDidCredentials`. There are no rotation keys, because `did:web` has none.
 pub async fn recommended_did_credentials(call: Call) -> Result {
     let row = call.row(&call.access()?)?;
-    answer::json(&json!({
+    response::json(&json!({
         "alsoKnownAs": [format!("at://{}", row.handle)],
         "verificationMethods": { "atproto": format!("did:key:{}", row.key.public) },
         "services": { "atproto_pds": { "type": "AtprotoPersonalDataServer", "endpoint": call.context.options.public_url } },
@@ -148,7 +148,7 @@ pub async fn describe_server(call: Call) -> Result {
     if let Some(email) = &options.contact {
         told["contact"] = json!({ "email": email });
     }
-    answer::json(&told)
+    response::json(&told)
 }
 
 /// `/`: a short description for browsers.

@@ -4,9 +4,9 @@
 //! as in its other management routes: `{"error":{"code","message"}}`.
 
 mod accounts;
-mod stream;
+mod status;
 
-pub use stream::status;
+pub use status::status;
 
 pub(crate) use crate::call::blocking;
 use crate::context::Context;
@@ -16,7 +16,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
 use axum::{Json, Router};
-use highwater_host::{BackupError, Host, Refused, Unsettled};
+use highwater_host::{BackupError, CommitError, Host, Refused};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -58,9 +58,9 @@ pub fn router(context: Arc<Context>, announcer: Arc<dyn Announcer>) -> Router {
         .route("/v1/pds/accounts", only("GET, POST", get(accounts::list).post(accounts::create)))
         .route("/v1/pds/accounts/{account}", only("GET", get(accounts::one)))
         .route("/v1/pds/accounts/{account}/{what}", only("POST", post(accounts::change)))
-        .route("/v1/pds/status", only("GET", get(stream::status_page)))
-        .route("/v1/pds/announce", only("POST", post(stream::announce)))
-        .route("/v1/pds/backup", only("POST", post(stream::backup)))
+        .route("/v1/pds/status", only("GET", get(status::status_page)))
+        .route("/v1/pds/announce", only("POST", post(status::announce)))
+        .route("/v1/pds/backup", only("POST", post(status::backup)))
         .fallback(async || Failure::new("NOT_FOUND", "unknown path"))
         .with_state(Operator { context, announcer })
 }
@@ -104,7 +104,7 @@ impl Failure {
 }
 
 /// Transient errors: nothing was changed, and the request can be retried.
-const MOMENTARY: [&str; 2] = ["PDS_BUSY", "WAL_DISK_PRESSURE"];
+const TRANSIENT: [&str; 2] = ["PDS_BUSY", "WAL_DISK_PRESSURE"];
 const RETRY_S: u64 = 1;
 
 impl IntoResponse for Failure {
@@ -113,19 +113,19 @@ impl IntoResponse for Failure {
         let body = Json(json!({ "error": { "code": self.code, "message": self.message } }));
         let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let mut response = (status, [(header::CACHE_CONTROL, "no-store")], body).into_response();
-        if MOMENTARY.contains(&self.code) {
+        if TRANSIENT.contains(&self.code) {
             response.headers_mut().insert(header::RETRY_AFTER, RETRY_S.into());
         }
         response
     }
 }
 
-impl From<Unsettled> for Failure {
-    fn from(why: Unsettled) -> Self {
+impl From<CommitError> for Failure {
+    fn from(why: CommitError) -> Self {
         let code = match why {
-            Unsettled::Full => "WAL_DISK_PRESSURE",
-            Unsettled::Overtaken | Unsettled::Busy => "PDS_BUSY",
-            Unsettled::Stopped(_) | Unsettled::Numbers => "PDS_UNAVAILABLE",
+            CommitError::Full => "WAL_DISK_PRESSURE",
+            CommitError::Overtaken | CommitError::Busy => "PDS_BUSY",
+            CommitError::Stopped(_) | CommitError::Numbers => "PDS_UNAVAILABLE",
         };
         Self::new(code, why.to_string())
     }

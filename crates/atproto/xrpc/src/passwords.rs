@@ -15,7 +15,7 @@ mod tests;
 pub use phc::{Cost, Hash, Memory};
 
 use crate::error::{Error, Name, Result};
-use crate::shares::{Party, Pool};
+use crate::quota::{Party, Pool};
 use highwater_pds::Micros;
 use highwater_pds::credentials::AppPassword;
 use hmac::{Hmac, KeyInit as _, Mac as _};

@@ -6,9 +6,9 @@ use crate::call::Call;
 use crate::error::{Error, Name, Result};
 use crate::identity;
 use crate::jose::SERVICE_SECONDS_MAX;
+use crate::quota::Reservation;
 use crate::server::{is_audience, may_call, service_token};
 use crate::services::{AppView, Services};
-use crate::shares::Share;
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
 use axum::response::Response;
@@ -141,7 +141,7 @@ fn only(headers: &HeaderMap, keep: impl Fn(&str) -> bool) -> HeaderMap {
     headers.iter().filter(|(name, _)| keep(name.as_str())).map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
-async fn send(mut call: Call, nsid: &str, target: &Target<'_>, token: Option<String>, permit: Share) -> Result {
+async fn send(mut call: Call, nsid: &str, target: &Target<'_>, token: Option<String>, permit: Reservation) -> Result {
     let limits = call.context.services.proxy;
     let body = match call.head.method {
         Method::POST => Body::new(call.take_body(limits.response_bytes_max, limits.timeout)?),

@@ -6,7 +6,7 @@
 //! Session changes are synced to the WAL before the response. A rotation lost in a crash would invalidate the token
 //! that the client already holds.
 
-use crate::auth::{Access, Gatekeeper, Scope};
+use crate::auth::{Access, Authenticator, Scope};
 use crate::call::{self, Call};
 use crate::context::Context;
 use crate::error::{Error, Name, Result};
@@ -16,9 +16,9 @@ use axum::http::header;
 use axum::http::request::Parts;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use highwater_host::{Host, Unsettled};
+use highwater_host::{CommitError, Host};
 use highwater_pds::credentials::{Change, Grant, Issued, SessionId};
-use highwater_pds::{Account, Asker, Authority, Fact, Withdrawn, lifecycle};
+use highwater_pds::{AccessError, Account, Authority, Caller, Fact, lifecycle};
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::Sha256;
 use std::fmt;
@@ -53,7 +53,7 @@ pub enum AuthError {
     Secret,
     /// The session secret could not be stored.
     #[error("cannot store the session secret: {0}")]
-    Unsettled(#[from] Unsettled),
+    Unsettled(#[from] CommitError),
 }
 
 /// Authenticates sessions and the administrator.
@@ -118,7 +118,7 @@ impl From<TokenError> for Error {
 }
 
 fn ended() -> Error {
-    Withdrawn::Ended.into()
+    AccessError::Ended.into()
 }
 
 impl Auth {
@@ -214,7 +214,7 @@ impl Auth {
     }
 }
 
-impl Gatekeeper for Auth {
+impl Authenticator for Auth {
     fn access(&self, context: &Context, head: &Parts) -> Result<Access> {
         let claims = self.claims(context, head)?;
         let scope = match claims.scope {
@@ -231,7 +231,7 @@ impl Gatekeeper for Auth {
         context.host.state(|state| {
             let account = state.by_did(&claims.subject).ok_or_else(ended)?;
             let authority = Authority::Session(claims.session);
-            authority.judge(account)?;
+            authority.verify(account)?;
             let session = account.credentials.sessions.get(&claims.session).ok_or_else(ended)?;
             if TokenScope::of(&session.grant) != claims.scope {
                 return Err(Error::new(Name::InvalidToken, "the token's scope does not match its session"));
@@ -293,28 +293,32 @@ impl Call {
 impl Context {
     /// Durably applies credential changes, on a blocking thread. With no changes, it only checks the caller's
     /// credential.
-    pub(crate) async fn keep(&self, asker: impl Into<Asker>, changes: impl IntoIterator<Item = Change>) -> Result<()> {
-        let (host, asker) = (self.host.clone(), asker.into());
-        let id = asker.account;
+    pub(crate) async fn keep(
+        &self,
+        caller: impl Into<Caller>,
+        changes: impl IntoIterator<Item = Change>,
+    ) -> Result<()> {
+        let (host, caller) = (self.host.clone(), caller.into());
+        let id = caller.account;
         let facts = changes.into_iter().map(|change| Fact::Credentials(id, change)).collect();
-        call::blocking(move || host.facts(asker, facts)).await?.await?;
+        call::blocking(move || host.facts(caller, facts)).await?.await?;
         Ok(())
     }
 
     /// Stores private values of an account, atomically and durably.
-    pub(crate) async fn store_private(&self, asker: Asker, values: Vec<(&str, String)>) -> Result<()> {
+    pub(crate) async fn store_private(&self, caller: Caller, values: Vec<(&str, String)>) -> Result<()> {
         let facts = values
             .into_iter()
-            .map(|(name, value)| Fact::Private(asker.account, name.to_owned(), value.into()))
+            .map(|(name, value)| Fact::Private(caller.account, name.to_owned(), value.into()))
             .collect();
         let host = self.host.clone();
-        Ok(call::blocking(move || host.facts(asker, facts)).await?.await?)
+        Ok(call::blocking(move || host.facts(caller, facts)).await?.await?)
     }
 
     /// Changes an account's status, on a blocking thread because it signs and may read from disk.
-    pub(crate) async fn change(&self, asker: impl Into<Asker>, change: lifecycle::Change) -> Result<()> {
-        let (host, asker) = (self.host.clone(), asker.into());
-        call::blocking(move || host.change(asker, change)).await?.await?;
+    pub(crate) async fn change(&self, caller: impl Into<Caller>, change: lifecycle::Change) -> Result<()> {
+        let (host, caller) = (self.host.clone(), caller.into());
+        call::blocking(move || host.change(caller, change)).await?.await?;
         Ok(())
     }
 
@@ -326,7 +330,7 @@ impl Context {
     }
 
     /// Returns 16 cryptographically secure random bytes.
-    pub(crate) fn draw_16(&self) -> [u8; 16] {
+    pub(crate) fn random_16_bytes(&self) -> [u8; 16] {
         let drawn = u128::from(self.draw()) << 64 | u128::from(self.draw());
         drawn.to_be_bytes()
     }
@@ -341,9 +345,9 @@ impl Context {
     ) -> Result<(Account, Tokens)> {
         let host = &self.host;
         let row = || host.state(|state| state.by_did(did).cloned()).ok_or_else(ended);
-        let (account, id) = (row()?.id, SessionId(self.draw_16()));
+        let (account, id) = (row()?.id, SessionId(self.random_16_bytes()));
         let change = Change::SessionOpened { id, grant, at: host.now() };
-        self.keep(Asker { account, authority }, [change]).await?;
+        self.keep(Caller { account, authority }, [change]).await?;
         let row = row()?;
         let issued = row.credentials.sessions.get(&id).ok_or_else(ended)?.newest();
         let tokens = self.auth()?.tokens(self, &row, id, issued)?;

@@ -48,7 +48,7 @@ fn upload_is_readable_by_cid() {
     let stored = upload(&files, &bytes).expect("stored");
     assert_eq!((stored.cid, stored.bytes), (Cid::of(Codec::Raw, &bytes), 200_000));
     assert_eq!(stored.head, [5; 64]);
-    files.landed(&stored, || true).expect("landed");
+    files.finish_upload(&stored, || true).expect("landed");
     assert_eq!(read(&files, stored.cid, stored.bytes).expect("read"), bytes);
     assert!(matches!(files.open(AccountId(8), stored.cid, 200_000), Err(BlobError::Missing)), "each account's own");
 }
@@ -74,10 +74,10 @@ fn concurrent_uploads_leave_space_for_the_wal() {
     let disk = SimDisk::new(1);
     let files = files(&disk);
     drop(files.begin(ALICE, 1).expect("the directory is there"));
-    let piece = 1 << 20;
-    disk.set_capacity(Some(disk.used_bytes() + FREE_BYTES_MIN + 3 * piece));
+    let chunk = 1 << 20;
+    disk.set_capacity(Some(disk.used_bytes() + FREE_BYTES_MIN + 3 * chunk));
     let free = || disk.free_bytes(Path::new("/data/pds/blobs")).expect("free");
-    let mut begun: Vec<Upload> = (0..32).filter_map(|_| files.begin(ALICE, piece).ok()).collect();
+    let mut begun: Vec<Upload> = (0..32).filter_map(|_| files.begin(ALICE, chunk).ok()).collect();
     for upload in &mut begun {
         for _ in 0..16 {
             upload.write(&[3; 1 << 16]).expect("there is room");
@@ -87,11 +87,11 @@ fn concurrent_uploads_leave_space_for_the_wal() {
     assert!(free() >= FREE_BYTES_MIN, "{} are left", free());
     // An aborted upload releases its reservation, and a short one releases the unused part.
     drop(begun.pop());
-    let mut short = files.begin(ALICE, piece).expect("room again");
+    let mut short = files.begin(ALICE, chunk).expect("room again");
     assert!(matches!(files.begin(ALICE, 1 << 16), Err(BlobError::Full)));
     short.write(b"short").expect("there is room");
     let stored = files.store(short).expect("stored");
-    files.landed(&stored, || true).expect("landed");
+    files.finish_upload(&stored, || true).expect("landed");
     assert!(files.begin(ALICE, 1 << 16).is_ok());
 }
 
@@ -132,18 +132,18 @@ fn deletion_spares_a_concurrent_upload() {
     let disk = SimDisk::new(1);
     let files = files(&disk);
     let first = upload(&files, b"a picture").expect("stored");
-    files.landed(&first, || true).expect("landed");
+    files.finish_upload(&first, || true).expect("landed");
     let again = upload(&files, b"a picture").expect("stored");
     // The old row is deleted and the new one is not durable yet.
-    files.settle(ALICE, first.cid, || false).expect("kept");
+    files.remove_if_unused(ALICE, first.cid, || false).expect("kept");
     assert_eq!(read(&files, first.cid, 9).expect("read"), b"a picture");
-    files.landed(&again, || true).expect("landed");
+    files.finish_upload(&again, || true).expect("landed");
     assert_eq!(read(&files, first.cid, 9).expect("read"), b"a picture");
-    files.settle(ALICE, first.cid, || true).expect("there is a row");
+    files.remove_if_unused(ALICE, first.cid, || true).expect("there is a row");
     assert!(read(&files, first.cid, 9).is_ok());
-    files.settle(ALICE, first.cid, || false).expect("removed");
+    files.remove_if_unused(ALICE, first.cid, || false).expect("removed");
     assert!(matches!(read(&files, first.cid, 9), Err(BlobError::Missing)));
-    files.settle(ALICE, first.cid, || false).expect("it is gone already");
+    files.remove_if_unused(ALICE, first.cid, || false).expect("it is gone already");
 }
 
 #[test]
@@ -151,9 +151,9 @@ fn file_without_row_is_removed_after_its_last_upload() {
     let disk = SimDisk::new(1);
     let files = files(&disk);
     let (one, two) = (upload(&files, b"same").expect("stored"), upload(&files, b"same").expect("stored"));
-    files.landed(&one, || false).expect("the other one has it");
+    files.finish_upload(&one, || false).expect("the other one has it");
     assert_eq!(names(&disk).len(), 1);
-    files.landed(&two, || false).expect("removed");
+    files.finish_upload(&two, || false).expect("removed");
     assert_eq!(names(&disk), [""; 0]);
 }
 
@@ -163,14 +163,14 @@ fn backup_defers_deletions() {
     let files = files(&disk);
     for bytes in [b"one", b"two"] {
         let stored = upload(&files, bytes).expect("stored");
-        files.landed(&stored, || true).expect("landed");
+        files.finish_upload(&stored, || true).expect("landed");
     }
-    files.copying();
+    files.begin_backup();
     let (one, two) = (Cid::of(Codec::Raw, b"one"), Cid::of(Codec::Raw, b"two"));
-    files.settle(ALICE, one, || false).expect("waits");
-    files.settle(ALICE, two, || false).expect("waits");
+    files.remove_if_unused(ALICE, one, || false).expect("waits");
+    files.remove_if_unused(ALICE, two, || false).expect("waits");
     assert_eq!(names(&disk).len(), 2);
-    files.copied(|_, cid| *cid == two).expect("removed");
+    files.end_backup(|_, cid| *cid == two).expect("removed");
     assert_eq!(names(&disk), [two.to_string()], "it was uploaded again meanwhile");
 }
 

@@ -11,12 +11,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// Disk space reserved for the unwritten part of an upload.
-pub(super) struct Room {
+pub(super) struct SpaceReservation {
     announced: Arc<Mutex<u64>>,
     left: u64,
 }
 
-impl Room {
+impl SpaceReservation {
     /// The caller has already added `left` to `announced`.
     pub(super) fn new(announced: Arc<Mutex<u64>>, left: u64) -> Self {
         Self { announced, left }
@@ -30,7 +30,7 @@ impl Room {
     }
 }
 
-impl Drop for Room {
+impl Drop for SpaceReservation {
     fn drop(&mut self) {
         self.wrote(self.left);
     }
@@ -47,7 +47,7 @@ pub struct Upload {
     head: Vec<u8>,
     bytes: u64,
     bytes_max: u64,
-    room: Room,
+    room: SpaceReservation,
     renamed: bool,
 }
 
@@ -78,7 +78,7 @@ impl Upload {
         disk: Arc<dyn Disk>,
         account: AccountId,
         path: PathBuf,
-        room: Room,
+        room: SpaceReservation,
     ) -> Result<Self, BlobError> {
         let file = disk.open(&path, OpenMode::Create)?;
         file.set_length(0)?;

@@ -5,8 +5,8 @@ use crate::error::OpenError;
 use crate::files;
 use crate::layout::encode_floor;
 use crate::shared::Shared;
-use crate::turn::key;
-use crate::worker::{BATCH_TURNS, Worker};
+use crate::transaction::key;
+use crate::worker::{STARTUP_BATCH_MAX, Worker};
 use highwater_base::planted::{Bug, active};
 use highwater_pds::boot::Warning;
 use highwater_pds::restore::{self, Announced, Lost, Marker, Plan};
@@ -22,7 +22,7 @@ fn stop(error: impl std::fmt::Display) -> OpenError {
 /// Starts or resumes a restore if the restore marker exists.
 pub(crate) fn run(worker: &mut Worker, boot: &mut Boot) -> Result<Option<Restored>, OpenError> {
     let shared = worker.shared.clone();
-    let Some((id, marker)) = stamped(&shared)? else { return Ok(None) };
+    let Some((id, marker)) = read_marker(&shared)? else { return Ok(None) };
     let (plan, lost) = {
         let state = shared.state();
         let lost = Lost::new(&state, &marker, shared.witnesses.outside(), shared.witnesses.beside());
@@ -38,8 +38,8 @@ pub(crate) fn run(worker: &mut Worker, boot: &mut Boot) -> Result<Option<Restore
         remove_marker(&shared)?;
     }
     if plan != Plan::AlreadyDone {
-        remember(&shared)?;
-        tell(worker, id)?;
+        persist_floor(&shared)?;
+        announce_accounts(worker, id)?;
         if let (true, Plan::Begin { floor, .. }) = (active(Bug::RaiseFloorLate), &plan) {
             worker.settle(vec![Draft::new(shared.now()).fact(Fact::Floor(*floor))])?;
         }
@@ -53,7 +53,7 @@ pub(crate) fn run(worker: &mut Worker, boot: &mut Boot) -> Result<Option<Restore
 }
 
 /// Reads the marker. A marker without an ID is given one first, so that a restart resumes the same restore.
-fn stamped(shared: &Shared) -> Result<Option<(u64, Marker)>, OpenError> {
+fn read_marker(shared: &Shared) -> Result<Option<(u64, Marker)>, OpenError> {
     let path = shared.paths.marker();
     let Some(bytes) = files::read(&*shared.disk, &path).map_err(OpenError::io(&path))? else { return Ok(None) };
     let mut marker = Marker::parse(&bytes).map_err(stop)?;
@@ -77,7 +77,7 @@ fn begin(worker: &mut Worker, id: u64, floor: u64, rev_min: Option<Tid>) -> Resu
 
 /// Copies the logged floor to the floor file and the witness files before any event is numbered. This also runs on
 /// resume, because the previous run may have crashed just before it.
-fn remember(shared: &Shared) -> Result<(), OpenError> {
+fn persist_floor(shared: &Shared) -> Result<(), OpenError> {
     let (floor, path) = (shared.state().sequence.ceiling(), shared.paths.floor());
     files::replace(&*shared.disk, &path, &encode_floor(floor)).map_err(OpenError::io(&path))?;
     shared.write_witnesses();
@@ -85,14 +85,14 @@ fn remember(shared: &Shared) -> Result<(), OpenError> {
 }
 
 /// Announces every remaining account, in batches that share one sync.
-fn tell(worker: &mut Worker, id: u64) -> Result<(), OpenError> {
+fn announce_accounts(worker: &mut Worker, id: u64) -> Result<(), OpenError> {
     let shared = worker.shared.clone();
     let (left, rev_min) = {
         let state = shared.state();
         let left: Vec<Account> = restore::left(&state, id).chain(restore::unannounced(&state)).cloned().collect();
         (left, state.rev_min())
     };
-    for accounts in left.chunks(BATCH_TURNS) {
+    for accounts in left.chunks(STARTUP_BATCH_MAX) {
         let mut drafts = Vec::with_capacity(accounts.len());
         for account in accounts {
             let slot = shared.slots.get(account.id);

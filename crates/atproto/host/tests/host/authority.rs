@@ -1,14 +1,14 @@
 //! Requests whose credential is revoked before their transaction runs.
 
 use crate::support::{Server, batch, put};
-use highwater_host::{Asker, Authority, Change as Lifecycle, Pending, Refused, Withdrawn, WriteRefused};
+use highwater_host::{AccessError, Authority, Caller, Change as Lifecycle, Pending, Refused, WriteRefused};
 use highwater_pds::credentials::{AppPassword, Change, Grant, SessionId};
 use highwater_pds::{AccountId, Fact, Micros};
 
-fn keep(server: &Server, asker: impl Into<Asker>, change: Change) -> Pending<Result<(), Refused>> {
-    let asker = asker.into();
-    let account = asker.account;
-    server.host.fact(asker, Fact::Credentials(account, change))
+fn keep(server: &Server, caller: impl Into<Caller>, change: Change) -> Pending<Result<(), Refused>> {
+    let caller = caller.into();
+    let account = caller.account;
+    server.host.fact(caller, Fact::Credentials(account, change))
 }
 
 /// Commits a change to the account's credentials.
@@ -37,20 +37,20 @@ fn login_fails_if_password_changes_during_verification() {
         (Authority::Password("old".to_owned()), Change::Password("new".to_owned())),
         (Authority::AppPassword("bot".to_owned(), bot), Change::AppPasswordRevoked("bot".to_owned())),
     ] {
-        let asker = Asker { account, authority };
-        let before = keep(&server, asker.clone(), opened(&server, SessionId([1; 16])));
+        let caller = Caller { account, authority };
+        let before = keep(&server, caller.clone(), opened(&server, SessionId([1; 16])));
         assert_eq!(server.settle(before), Ok(()), "it stands");
         // The revocation is queued but not yet durable.
         let changing = keep(&server, account, change);
-        let late = keep(&server, asker.clone(), opened(&server, SessionId([2; 16])));
+        let late = keep(&server, caller.clone(), opened(&server, SessionId([2; 16])));
         assert_eq!(server.settle(changing), Ok(()));
-        assert_eq!(server.settle(late), Err(Refused::Withdrawn(Withdrawn::Password)));
-        let later = keep(&server, asker, opened(&server, SessionId([3; 16])));
-        assert_eq!(server.settle(later), Err(Refused::Withdrawn(Withdrawn::Password)));
+        assert_eq!(server.settle(late), Err(Refused::Withdrawn(AccessError::Password)));
+        let later = keep(&server, caller, opened(&server, SessionId([3; 16])));
+        assert_eq!(server.settle(later), Err(Refused::Withdrawn(AccessError::Password)));
         assert!(sessions(&server, account) <= 1, "the one from before, if its password stands");
     }
-    let asker = Asker { account, authority: Authority::Password("new".to_owned()) };
-    let login = keep(&server, asker, opened(&server, SessionId([4; 16])));
+    let caller = Caller { account, authority: Authority::Password("new".to_owned()) };
+    let login = keep(&server, caller, opened(&server, SessionId([4; 16])));
     assert_eq!(server.settle(login), Ok(()));
 }
 
@@ -59,21 +59,21 @@ fn login_fails_if_password_changes_during_verification() {
 fn request_fails_if_session_ends_before_its_transaction() {
     let id = SessionId([5; 16]);
     for (seed, end, why) in [
-        (32, Change::SessionClosed(id), Withdrawn::Ended),
-        (33, Change::Password("another".to_owned()), Withdrawn::Ended),
+        (32, Change::SessionClosed(id), AccessError::Ended),
+        (33, Change::Password("another".to_owned()), AccessError::Ended),
     ] {
         let mut server = Server::new(seed);
         let account = server.account();
         let session = opened(&server, id);
         settled(&mut server, account, session);
-        let asker = Asker { account, authority: Authority::Session(id) };
-        let good = server.host.write(asker.clone(), batch(vec![put("a", "one")]));
+        let caller = Caller { account, authority: Authority::Session(id) };
+        let good = server.host.write(caller.clone(), batch(vec![put("a", "one")]));
         assert!(server.settle(good).is_ok(), "it stands");
         let frames = server.frames().len();
         let ending = keep(&server, account, end);
-        let late = server.host.write(asker.clone(), batch(vec![put("b", "two")]));
+        let late = server.host.write(caller.clone(), batch(vec![put("b", "two")]));
         let password = AppPassword { salt: [1; 16], digest: [2; 32], privileged: true, created: Micros(0) };
-        let thief = keep(&server, asker, Change::AppPasswordCreated("thief".to_owned(), password));
+        let thief = keep(&server, caller, Change::AppPasswordCreated("thief".to_owned(), password));
         assert_eq!(server.settle(ending), Ok(()));
         assert_eq!(server.settle(late).map(|_| ()), Err(WriteRefused::Withdrawn(why)));
         assert_eq!(server.settle(thief), Err(Refused::Withdrawn(why)));
@@ -86,8 +86,8 @@ fn request_fails_if_session_ends_before_its_transaction() {
     let session = opened(&server, id);
     settled(&mut server, account, session);
     let locking = server.host.change(account, Lifecycle::Lock);
-    let asker = Asker { account, authority: Authority::Session(id) };
-    let late = server.host.write(asker, batch(vec![put("b", "two")]));
+    let caller = Caller { account, authority: Authority::Session(id) };
+    let late = server.host.write(caller, batch(vec![put("b", "two")]));
     assert_eq!(server.settle(locking), Ok(true));
-    assert_eq!(server.settle(late).map(|_| ()), Err(WriteRefused::Withdrawn(Withdrawn::Locked)));
+    assert_eq!(server.settle(late).map(|_| ()), Err(WriteRefused::Withdrawn(AccessError::Locked)));
 }

@@ -74,7 +74,7 @@ impl Machine {
     }
 
     /// Cuts power and restores a backup with a marker. Files outside the volume are kept.
-    fn put_back(&mut self, copy: &SimDisk) {
+    fn restore(&mut self, copy: &SimDisk) {
         let Server { disk, .. } = self.server.take().expect("it runs");
         disk.power_loss();
         self.restores += 1;
@@ -107,13 +107,13 @@ fn restoring_an_older_backup_reuses_no_number() {
     machine.write(account, 3);
     let older = machine.copy();
     machine.write(account, 5);
-    machine.put_back(&older);
+    machine.restore(&older);
     machine.write(account, 5);
     let newer = machine.copy();
     machine.write(account, 5);
-    machine.put_back(&newer);
+    machine.restore(&newer);
     machine.write(account, 5);
-    machine.put_back(&older);
+    machine.restore(&older);
     machine.write(account, 5);
 }
 
@@ -128,7 +128,7 @@ fn repeated_restore_with_slow_clock_reuses_no_number() {
     machine.write(account, 5);
     for _ in 0..2 {
         machine.clock.0.fetch_sub(200_000, std::sync::atomic::Ordering::Relaxed);
-        machine.put_back(&copy);
+        machine.restore(&copy);
         machine.write(account, 5);
     }
 }
@@ -290,15 +290,15 @@ fn rollback_of_pds_directory_is_detected() {
         server.worker.stop().expect("stopped");
     }
     assert_eq!(files::read(&unmarked, Path::new(BESIDE)).expect("read"), Some(known));
-    machine.put_back(&older);
+    machine.restore(&older);
     assert_eq!(machine.server().boot.warnings, Vec::<String>::new(), "it knows");
     machine.copy();
     assert_eq!(machine.server().boot.warnings, Vec::<String>::new(), "nor does the next start miss anything");
     machine.write(account, 5);
     let newer = machine.copy();
-    machine.put_back(&newer);
+    machine.restore(&newer);
     machine.write(account, 5);
-    machine.put_back(&older);
+    machine.restore(&older);
     machine.write(account, 5);
 }
 
@@ -310,17 +310,17 @@ fn restore_without_witness_warns_unless_given_min_seq() {
     let account = machine.account();
     machine.write(account, 3);
     let older = machine.copy();
-    machine.put_back(&older);
+    machine.restore(&older);
     let untold = |machine: &mut Machine| {
         machine.server().boot.warnings.iter().filter(|warning| warning.contains("--min-seq")).count()
     };
     assert_eq!(untold(&mut machine), 1);
     machine.write(account, 5);
     let newer = machine.copy();
-    machine.put_back(&newer);
+    machine.restore(&newer);
     machine.write(account, 5);
     machine.seq_min = Some(machine.newest - 2);
-    machine.put_back(&older);
+    machine.restore(&older);
     assert_eq!(untold(&mut machine), 0);
     machine.write(account, 5);
 }

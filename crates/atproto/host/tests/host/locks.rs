@@ -4,31 +4,31 @@
 use crate::support::{Server, SetClock, batch, options, put};
 use highwater_disk::SimDisk;
 use highwater_disk::sim::{EIO, Operation};
-use highwater_host::{Change, Pending, Unsettled, WriteRefused, Written};
+use highwater_host::{Change, CommitError, Pending, WriteRefused, Written};
 use highwater_pds::AccountId;
 
 type Writing = Pending<Result<Written, WriteRefused>>;
 
 /// The cause of the lack of space.
 #[derive(Debug, Clone, Copy)]
-enum Room {
+enum Shortage {
     /// The disk cannot hold another segment.
     DiskFull,
     /// Checkpoints fail and the WAL is at its size limit.
     LogFull,
 }
 
-fn server(room: Room) -> (Server, Vec<AccountId>) {
+fn server(room: Shortage) -> (Server, Vec<AccountId>) {
     let mut kept = options();
-    if matches!(room, Room::LogFull) {
+    if matches!(room, Shortage::LogFull) {
         kept.log.log_bytes_max = 4 * kept.log.segment_bytes;
     }
     let mut server = Server::with(&SimDisk::new(21), &SetClock::new(), kept);
     let accounts: Vec<_> = (0..12).map(|_| server.account()).collect();
     accounts.iter().for_each(|account| drop(server.put(*account, "a", "one")));
     match room {
-        Room::DiskFull => server.disk.set_capacity(Some(server.disk.used_bytes())),
-        Room::LogFull => server.disk.fail(Operation::Write, "/store/", 0, 1_000_000, EIO),
+        Shortage::DiskFull => server.disk.set_capacity(Some(server.disk.used_bytes())),
+        Shortage::LogFull => server.disk.fail(Operation::Write, "/store/", 0, 1_000_000, EIO),
     }
     (server, accounts)
 }
@@ -46,7 +46,7 @@ fn fill(server: &mut Server, account: AccountId, bytes: usize) {
         server.worker.run_once();
         let answers: Vec<_> = writing.iter_mut().map(|write| write.try_take().expect("an answer")).collect();
         if answers.iter().all(Result::is_err) {
-            assert!(answers.contains(&Err(WriteRefused::Unsettled(Unsettled::Full))), "{answers:?}");
+            assert!(answers.contains(&Err(WriteRefused::Unsettled(CommitError::Full))), "{answers:?}");
             return;
         }
     }
@@ -56,7 +56,7 @@ fn fill(server: &mut Server, account: AccountId, bytes: usize) {
 /// Regression: space used earlier in the same batch was not counted, so a batch could consume the reserve.
 #[test]
 fn write_batch_cannot_use_the_lock_reserve() {
-    for room in [Room::DiskFull, Room::LogFull] {
+    for room in [Shortage::DiskFull, Shortage::LogFull] {
         for bytes in [30_000, 200] {
             let (mut server, accounts) = server(room);
             fill(&mut server, accounts[0], bytes);
@@ -72,7 +72,7 @@ fn write_batch_cannot_use_the_lock_reserve() {
 /// Regression: a lock that depended on a rejected write failed with "try again" and was never retried.
 #[test]
 fn lock_succeeds_on_full_disk_with_writes_in_flight() {
-    for room in [Room::DiskFull, Room::LogFull] {
+    for room in [Shortage::DiskFull, Shortage::LogFull] {
         for change in [Change::Lock, Change::TakeDown, Change::Erase, Change::Decommission] {
             let (mut server, accounts) = server(room);
             let agent = accounts[1];
@@ -96,9 +96,9 @@ fn lock_succeeds_on_full_disk_with_writes_in_flight() {
 /// Large writes can fill the transaction queue to its size limit.
 #[test]
 fn lock_is_accepted_by_a_full_queue() {
-    let (mut server, accounts) = server(Room::LogFull);
+    let (mut server, accounts) = server(Shortage::LogFull);
     let mut writing: Vec<Writing> = Vec::new();
-    let busy = |write: &mut Writing| write.try_take() == Some(Err(WriteRefused::Unsettled(Unsettled::Busy)));
+    let busy = |write: &mut Writing| write.try_take() == Some(Err(WriteRefused::Unsettled(CommitError::Busy)));
     for round in 0.. {
         let mut write = server.host.write(accounts[0], batch(vec![put(&format!("k{round}"), &"z".repeat(900_000))]));
         if busy(&mut write) {
@@ -113,14 +113,14 @@ fn lock_is_accepted_by_a_full_queue() {
 
 #[test]
 fn writes_resume_a_second_after_disk_space_is_freed() {
-    let (mut server, accounts) = server(Room::DiskFull);
+    let (mut server, accounts) = server(Shortage::DiskFull);
     fill(&mut server, accounts[0], 2_000);
     let write = |server: &mut Server| {
         server.clock.advance(1_000);
         server.worker.run_once();
         server.try_write(accounts[0], vec![put("after", &"y".repeat(20_000))]).map(drop)
     };
-    assert_eq!(write(&mut server), Err(WriteRefused::Unsettled(Unsettled::Full)));
+    assert_eq!(write(&mut server), Err(WriteRefused::Unsettled(CommitError::Full)));
     server.disk.set_capacity(None);
     assert_eq!(write(&mut server), Ok(()));
 }

@@ -1,20 +1,20 @@
 //! Tests of the PDS runtime. `memory.rs` is a separate binary because it counts all allocations.
 
-mod answers;
 mod authority;
+mod backups;
 mod batches;
 mod blobs;
-mod copies;
-mod damage;
+mod corruption;
 mod floors;
 mod formats;
 mod locks;
-mod power;
+mod power_loss;
 mod private;
+mod rejections;
 mod restore;
 mod secrets;
 mod server;
-mod start;
+mod startup;
 mod storage;
 mod stream;
 mod support;

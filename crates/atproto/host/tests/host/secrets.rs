@@ -4,26 +4,26 @@ use crate::support::{Server, SetClock, options};
 use highwater_base::random::SplitMix;
 use highwater_disk::SimDisk;
 use highwater_host::seal::KeyFile;
-use highwater_host::{Host, OpenError, Sealer, Seams};
+use highwater_host::{Dependencies, Host, OpenError, SecretCipher};
 use highwater_pds::Fact;
 use std::path::Path;
 use std::sync::Arc;
 
-fn key(seed: u64) -> Arc<dyn Sealer> {
+fn key(seed: u64) -> Arc<dyn SecretCipher> {
     let disk = SimDisk::new(seed);
     highwater_disk::create_directory_durably(&disk, Path::new("/keys")).expect("made");
     Arc::new(KeyFile::create(&disk, Path::new("/keys/pds.key"), &mut SplitMix::new(seed)).expect("made"))
 }
 
-fn open(disk: &SimDisk, sealer: Option<Arc<dyn Sealer>>) -> Result<Server, OpenError> {
+fn open(disk: &SimDisk, sealer: Option<Arc<dyn SecretCipher>>) -> Result<Server, OpenError> {
     let clock = SetClock::new();
-    let seams = Seams {
+    let dependencies = Dependencies {
         disk: Arc::new(disk.clone()),
         clock: clock.clone(),
         random: Box::new(SplitMix::new(disk.operations())),
         sealer,
     };
-    let (host, worker, boot) = Host::open(options(), seams)?;
+    let (host, worker, boot) = Host::open(options(), dependencies)?;
     Ok(Server { disk: disk.clone(), clock, host, worker, boot })
 }
 

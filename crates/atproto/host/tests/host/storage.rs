@@ -5,15 +5,17 @@ use bytes::Bytes;
 use highwater_disk::{Disk, OpenMode, SimDisk};
 use highwater_host::export::Wanted;
 use highwater_host::layout::Paths;
-use highwater_host::{Action, Change, Export, Host, OpenError, ReadError, Seams, Unsettled, WriteRefused, verify};
+use highwater_host::{
+    Action, Change, CommitError, Dependencies, Export, Host, OpenError, ReadError, WriteRefused, verify,
+};
 use highwater_pds::{AccountId, Fact, Position, Status};
 use highwater_repo::car;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-fn seams(disk: &SimDisk) -> Seams {
-    Seams {
+fn dependencies(disk: &SimDisk) -> Dependencies {
+    Dependencies {
         disk: Arc::new(disk.clone()),
         clock: SetClock::new(),
         random: Box::new(highwater_base::random::SplitMix::new(9)),
@@ -59,11 +61,11 @@ fn full_disk_rejects_writes_atomically_and_recovers() {
         }
         assert!(written < 10_000, "the disk is full at some time");
     };
-    assert_eq!(full[0], Err(WriteRefused::Unsettled(Unsettled::Full)), "after {written}");
+    assert_eq!(full[0], Err(WriteRefused::Unsettled(CommitError::Full)), "after {written}");
     assert!(
         full[1..]
             .iter()
-            .all(|answer| matches!(answer, Err(WriteRefused::Unsettled(Unsettled::Overtaken | Unsettled::Full))))
+            .all(|answer| matches!(answer, Err(WriteRefused::Unsettled(CommitError::Overtaken | CommitError::Full))))
     );
     let (head, frames) = (server.host.head(account), server.frames());
     assert_eq!(server.text(account, &format!("k{}", written - 1)), Some(record(&"z".repeat(2_000))));
@@ -73,7 +75,7 @@ fn full_disk_rejects_writes_atomically_and_recovers() {
     assert_eq!(server.settle(pending), Ok(true));
     assert_eq!(server.host.head(other), Err(highwater_host::Unserved::Inactive(Status::Suspended)));
     let refused = server.try_write(account, vec![put("small", "text")]);
-    assert_eq!(refused, Err(WriteRefused::Unsettled(Unsettled::Full)));
+    assert_eq!(refused, Err(WriteRefused::Unsettled(CommitError::Full)));
     assert_eq!(server.host.head(account), head);
     // Free the disk.
     server.disk.set_capacity(None);
@@ -125,7 +127,7 @@ fn failed_lock_is_not_reported_to_writers() {
         let locked = server.settle(lock);
         let written = write.try_take().expect("an answer");
         if locked.is_err() {
-            assert_eq!(written, Err(WriteRefused::Unsettled(Unsettled::Overtaken)));
+            assert_eq!(written, Err(WriteRefused::Unsettled(CommitError::Overtaken)));
             return;
         }
     }
@@ -192,7 +194,7 @@ fn lock_applies_when_sequence_numbers_are_exhausted() {
     let pending = server.host.note(Fact::Floor(highwater_pds::sequence::SEQ_MAX));
     assert_eq!(server.settle(pending), Ok(()));
     let frames = server.frames();
-    assert_eq!(server.try_write(account, vec![put("a", "b")]), Err(WriteRefused::Unsettled(Unsettled::Numbers)));
+    assert_eq!(server.try_write(account, vec![put("a", "b")]), Err(WriteRefused::Unsettled(CommitError::Numbers)));
     let pending = server.host.change(account, Change::Lock);
     assert_eq!(server.settle(pending), Ok(true));
     let row = server.host.state(|state| state.accounts[&account].clone());
@@ -212,7 +214,7 @@ fn io_error_stops_the_pds_and_restart_recovers() {
         let mut live = server.host.subscribe(None).expect("subscribed");
         server.disk.fail_next(operation, "/log/");
         let refused = server.try_write(account, vec![put("b", "two")]);
-        assert!(matches!(refused, Err(WriteRefused::Unsettled(Unsettled::Stopped(_)))), "{refused:?}");
+        assert!(matches!(refused, Err(WriteRefused::Unsettled(CommitError::Stopped(_)))), "{refused:?}");
         assert_eq!((server.host.head(account), server.host.ended().is_some()), (head, true));
         assert!(matches!(live.take(), Some(highwater_host::Delivery::Ended(_))));
         assert!(server.try_write(account, vec![put("c", "three")]).is_err());
@@ -280,7 +282,7 @@ fn compaction_and_retention_change_no_result() {
     let kept = server.host.options().clone();
     server.worker.stop().expect("stopped");
     drop(server.host);
-    let verified = verify(kept, seams(&disk)).expect("it opens");
+    let verified = verify(kept, dependencies(&disk)).expect("it opens");
     assert_eq!((verified.faults.clone(), verified.records), (Vec::new(), model.len() as u64));
 }
 
@@ -423,11 +425,11 @@ fn online_backup_opens_verifies_and_accepts_writes() {
     let mut kept = options();
     kept.directory = to.into();
     let mut shared = options();
-    assert!(verify(shared.clone(), seams(&disk)).is_err(), "the server that runs has it open");
+    assert!(verify(shared.clone(), dependencies(&disk)).is_err(), "the server that runs has it open");
     running.stop().expect("stopped");
     drop(host);
     for round in 0..2 {
-        let verified = verify(kept.clone(), seams(&disk)).expect("it opens");
+        let verified = verify(kept.clone(), dependencies(&disk)).expect("it opens");
         assert_eq!((verified.faults.clone(), verified.records), (Vec::new(), 30), "round {round}");
     }
     let mut copy = try_open(&disk, &clock, kept.clone(), 1).expect("it opens");
@@ -438,7 +440,7 @@ fn online_backup_opens_verifies_and_accepts_writes() {
     let copy = try_open(&disk, &clock, kept, 2).expect("it opens again");
     assert_eq!(copy.text(account, "later"), Some(record("than the copy")));
     shared.directory = DATA.into();
-    assert_eq!(verify(shared, seams(&disk)).expect("it opens").records, 31);
+    assert_eq!(verify(shared, dependencies(&disk)).expect("it opens").records, 31);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use highwater_base::Random;
 use highwater_base::random::SplitMix;
 use highwater_disk::{OsDisk, SimDisk, SystemClock};
-use highwater_host::{Change, Delivery, Host, Options, Seams};
+use highwater_host::{Change, Delivery, Dependencies, Host, Options};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -172,13 +172,13 @@ fn production(directory: &std::path::Path) -> (Host, highwater_host::Running) {
     options.log.segment_bytes = 8 << 20;
     // Checkpoints, compaction and releases happen while it runs.
     options.checkpoint_bytes = 1 << 20;
-    let seams = Seams {
+    let dependencies = Dependencies {
         disk: Arc::new(OsDisk::new()),
         clock: Arc::new(SystemClock::new()),
         random: Box::new(highwater_disk::SystemRandom),
         sealer: None,
     };
-    let (host, worker, _) = Host::open(options, seams).expect("it opens");
+    let (host, worker, _) = Host::open(options, dependencies).expect("it opens");
     (host, worker.spawn().expect("threads"))
 }
 

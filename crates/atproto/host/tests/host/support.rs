@@ -6,8 +6,8 @@ use highwater_base::random::SplitMix;
 use highwater_base::{Clock, Millis};
 use highwater_disk::{Disk, SimDisk};
 use highwater_host::{
-    Action, Boot, Delivery, Host, NewAccount, OpenError, Options, Pending, RecordWrite, Seams, Subscription, Worker,
-    WriteBatch, WriteRefused, Written,
+    Action, Boot, Delivery, Dependencies, Host, NewAccount, OpenError, Options, Pending, RecordWrite, Subscription,
+    Worker, WriteBatch, WriteRefused, Written,
 };
 use highwater_pds::AccountId;
 use highwater_repo::data::{Decoder, Map, Value, encode};
@@ -59,13 +59,13 @@ pub struct Server {
 }
 
 pub fn try_open(disk: &SimDisk, clock: &Arc<SetClock>, options: Options, seed: u64) -> Result<Server, OpenError> {
-    let seams = Seams {
+    let dependencies = Dependencies {
         disk: Arc::new(disk.clone()),
         clock: Arc::clone(clock) as Arc<dyn Clock>,
         random: Box::new(SplitMix::new(seed)),
         sealer: None,
     };
-    let (host, worker, boot) = Host::open(options, seams)?;
+    let (host, worker, boot) = Host::open(options, dependencies)?;
     Ok(Server { disk: disk.clone(), clock: Arc::clone(clock), host, worker, boot })
 }
 

@@ -1,13 +1,13 @@
 //! Tests of credential revalidation.
 
 use super::*;
-use crate::account::{Standing, StoredKey};
+use crate::account::{StatusFlags, StoredKey};
 use crate::credentials::Grant;
 use crate::time::Micros;
 use bytes::Bytes;
 use highwater_repo::key::Curve;
 
-type Judged = Result<(), Withdrawn>;
+type Judged = Result<(), AccessError>;
 
 const SESSION: SessionId = SessionId([1; 16]);
 
@@ -54,7 +54,7 @@ fn authorities() -> [Authority; 5] {
 /// Each case changes the credentials during a request, and lists the expected result for each of [`authorities`].
 #[test]
 fn revocation_invalidates_the_matching_credentials() {
-    let (ended, password) = (Err(Withdrawn::Ended), Err(Withdrawn::Password));
+    let (ended, password) = (Err(AccessError::Ended), Err(AccessError::Password));
     let nothing = [Ok(()); 5];
     let cases: [(&str, &[Change], [Judged; 5]); 6] = [
         ("nothing", &[], nothing),
@@ -79,23 +79,23 @@ fn revocation_invalidates_the_matching_credentials() {
     for (name, changes, expected) in cases {
         let mut account = logged_in();
         changes.iter().for_each(|change| account.credentials.apply(change));
-        assert_eq!(authorities().map(|authority| authority.judge(&account)), expected, "{name}");
+        assert_eq!(authorities().map(|authority| authority.check(&account)), expected, "{name}");
     }
 }
 
 /// Each status, with whether it may have sessions and whether it may act.
-fn standings() -> [(Standing, Judged, Judged); 8] {
-    let active = Standing { activated: true, ..Standing::default() };
+fn standings() -> [(StatusFlags, Judged, Judged); 8] {
+    let active = StatusFlags { activated: true, ..StatusFlags::default() };
     let stopped = |standing, why| (standing, Err(why), Err(why));
     [
         (active, Ok(()), Ok(())),
-        (Standing { until_first_write: true, ..active }, Ok(()), Ok(())),
-        (Standing { deactivated: true, ..active }, Ok(()), Err(Withdrawn::Deactivated)),
-        stopped(Standing::default(), Withdrawn::NotActivated),
-        stopped(Standing { suspended: true, deactivated: true, ..active }, Withdrawn::Locked),
-        stopped(Standing { taken_down: true, suspended: true, ..active }, Withdrawn::TakenDown),
-        stopped(Standing { decommissioned: true, ..active }, Withdrawn::Decommissioned),
-        stopped(Standing { erased: true, taken_down: true, ..active }, Withdrawn::Erased),
+        (StatusFlags { until_first_write: true, ..active }, Ok(()), Ok(())),
+        (StatusFlags { deactivated: true, ..active }, Ok(()), Err(AccessError::Deactivated)),
+        stopped(StatusFlags::default(), AccessError::NotActivated),
+        stopped(StatusFlags { suspended: true, deactivated: true, ..active }, AccessError::Locked),
+        stopped(StatusFlags { taken_down: true, suspended: true, ..active }, AccessError::TakenDown),
+        stopped(StatusFlags { decommissioned: true, ..active }, AccessError::Decommissioned),
+        stopped(StatusFlags { erased: true, taken_down: true, ..active }, AccessError::Erased),
     ]
 }
 
@@ -106,7 +106,7 @@ fn lock_rejects_everyone_but_the_operator() {
         assert_eq!((account.may_have_sessions(), account.may_act()), (sessions, acts), "{standing:?}");
         for authority in authorities() {
             let expected = if authority == Authority::Server { Ok(()) } else { sessions };
-            assert_eq!(authority.judge(&account), expected, "{authority:?} at {standing:?}");
+            assert_eq!(authority.check(&account), expected, "{authority:?} at {standing:?}");
         }
     }
 }
@@ -126,9 +126,9 @@ fn status_restricts_new_facts_but_not_revocations() {
             (Change::SessionClosed(SESSION), Ok(())),
             (Change::Password("new".into()), Ok(())),
         ] {
-            assert_eq!(Fact::Credentials(id, change.clone()).judge(&account), expected, "{change:?} at {standing:?}");
+            assert_eq!(Fact::Credentials(id, change.clone()).check(&account), expected, "{change:?} at {standing:?}");
         }
-        assert_eq!(Fact::Blob(id, uploaded.clone()).judge(&account), acts, "{standing:?}");
-        assert_eq!(Fact::Blob(id, blob::Change::Removed(cid)).judge(&account), Ok(()), "{standing:?}");
+        assert_eq!(Fact::Blob(id, uploaded.clone()).check(&account), acts, "{standing:?}");
+        assert_eq!(Fact::Blob(id, blob::Change::Removed(cid)).check(&account), Ok(()), "{standing:?}");
     }
 }

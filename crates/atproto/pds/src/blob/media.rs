@@ -7,10 +7,10 @@ pub const HEAD_BYTES: usize = 64;
 const UNKNOWN: &str = "application/octet-stream";
 
 /// A file signature: an offset and the bytes expected there.
-type Mark = (usize, &'static [u8]);
+type Signature = (usize, &'static [u8]);
 
 /// Media types by signature. The first row whose signatures all match wins.
-const TYPES: &[(&[Mark], &str)] = &[
+const TYPES: &[(&[Signature], &str)] = &[
     (&[(0, b"\x89PNG\r\n\x1a\n")], "image/png"),
     (&[(0, b"\xff\xd8\xff")], "image/jpeg"),
     (&[(0, b"GIF87a")], "image/gif"),
@@ -64,7 +64,7 @@ fn refinements(detected: &str) -> &'static [&'static str] {
 /// The media type of a blob that starts with `head`: the declared type `said`, unless the content contradicts it.
 #[must_use]
 pub fn media_type(head: &[u8], said: Option<&str>) -> String {
-    let carries = |(at, mark): &Mark| head.get(*at..).is_some_and(|rest| rest.starts_with(mark));
+    let carries = |(at, mark): &Signature| head.get(*at..).is_some_and(|rest| rest.starts_with(mark));
     let detected = TYPES.iter().find(|(marks, _)| marks.iter().all(carries)).map(|(_, kind)| *kind);
     let consistent = |said: &String| match detected {
         // The second is what curl sends when no type is given.

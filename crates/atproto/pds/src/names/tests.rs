@@ -67,7 +67,7 @@ fn host_maps_to_did_and_handle() {
 
 #[test]
 fn words_are_short_sorted_and_unique() {
-    for list in [words::QUALITIES, words::THINGS] {
+    for list in [words::ADJECTIVES, words::NOUNS] {
         assert!(list.len() >= 180);
         assert!(list.is_sorted() && list.windows(2).all(|pair| pair[0] != pair[1]), "in order, each once");
         assert!(

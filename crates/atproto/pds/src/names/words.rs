@@ -1,7 +1,7 @@
 //! Words for generated handles. They are short, plain and inoffensive in any pair.
 
 /// Adjectives, which come first.
-pub const QUALITIES: &[&str] = &[
+pub const ADJECTIVES: &[&str] = &[
     "able", "agile", "alert", "amber", "ample", "apt", "ashen", "autumn", "azure", "balmy", "basic", "beige", "blond",
     "blue", "bold", "brave", "breezy", "brief", "bright", "brisk", "bronze", "calm", "candid", "cheery", "chief",
     "civil", "clean", "clear", "clever", "cobalt", "cool", "copper", "coral", "cosmic", "cozy", "crisp", "cubic",
@@ -21,7 +21,7 @@ pub const QUALITIES: &[&str] = &[
 ];
 
 /// Nouns, which come last.
-pub const THINGS: &[&str] = &[
+pub const NOUNS: &[&str] = &[
     "acorn", "alder", "anchor", "apple", "arbor", "arch", "aspen", "aster", "atlas", "badge", "bamboo", "banner",
     "barley", "basin", "bay", "beacon", "bear", "beaver", "bell", "berry", "birch", "bird", "bloom", "boat", "book",
     "branch", "breeze", "brick", "bridge", "brook", "cabin", "camel", "candle", "canoe", "canyon", "cape", "castle",

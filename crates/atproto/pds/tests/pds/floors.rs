@@ -12,12 +12,12 @@ const BEGIN: u64 = 1_796_000_000_000_000;
 const SENT_MAX: u64 = 1_000_000_000;
 
 #[derive(Debug, Clone, Copy)]
-enum Doing {
+enum Step {
     /// Send this many frames.
     Send(u64),
     Copy,
     /// Restore one of the backups.
-    PutBack(usize),
+    Restore(usize),
     /// A checkpoint, at which a witness is written.
     Checkpoint,
     /// Advance the clock by this many microseconds.
@@ -26,15 +26,15 @@ enum Doing {
     SetBack(u64),
 }
 
-fn step() -> impl Strategy<Value = Doing> {
+fn step() -> impl Strategy<Value = Step> {
     let passes = prop_oneof![1..1_000_000u64, 1..86_400_000_000u64, 1..40 * 86_400_000_000u64];
     prop_oneof![
-        6 => (1..SENT_MAX).prop_map(Doing::Send),
-        2 => Just(Doing::Copy),
-        3 => any::<usize>().prop_map(Doing::PutBack),
-        1 => Just(Doing::Checkpoint),
-        3 => passes.prop_map(Doing::Pass),
-        1 => (1..30 * 86_400_000_000u64).prop_map(Doing::SetBack),
+        6 => (1..SENT_MAX).prop_map(Step::Send),
+        2 => Just(Step::Copy),
+        3 => any::<usize>().prop_map(Step::Restore),
+        1 => Just(Step::Checkpoint),
+        3 => passes.prop_map(Step::Pass),
+        1 => (1..30 * 86_400_000_000u64).prop_map(Step::SetBack),
     ]
 }
 
@@ -88,7 +88,7 @@ impl Server {
         self.witness = Witness::of(&self.state, Some(self.witness));
     }
 
-    fn put_back(&mut self, copy: usize, memory: Memory) -> Result<(), String> {
+    fn restore(&mut self, copy: usize, memory: Memory) -> Result<(), String> {
         self.state = self.copies[copy % self.copies.len()].clone();
         self.restores += 1;
         let seq_min = (memory == Memory::Operator).then_some(self.newest.saturating_sub(SENT_MAX / 2));
@@ -107,18 +107,18 @@ impl Server {
         self.send(3)
     }
 
-    fn act(&mut self, step: Doing, memory: Memory) -> Result<(), String> {
+    fn act(&mut self, step: Step, memory: Memory) -> Result<(), String> {
         match step {
-            Doing::Send(count) => {
+            Step::Send(count) => {
                 self.send(count)?;
                 // A checkpoint occurs at least this often.
                 self.remember();
             }
-            Doing::Copy => self.copies.push(self.state.clone()),
-            Doing::PutBack(copy) => self.put_back(copy, memory)?,
-            Doing::Checkpoint => self.remember(),
-            Doing::Pass(micros) => self.now += micros,
-            Doing::SetBack(micros) => self.now -= micros,
+            Step::Copy => self.copies.push(self.state.clone()),
+            Step::Restore(copy) => self.restore(copy, memory)?,
+            Step::Checkpoint => self.remember(),
+            Step::Pass(micros) => self.now += micros,
+            Step::SetBack(micros) => self.now -= micros,
         }
         Ok(())
     }
@@ -154,15 +154,15 @@ fn no_number_is_reused_given_a_high_water_mark() {
 #[test]
 fn repeated_restore_without_witness_reuses_no_number() {
     let mut server = Server::new();
-    server.act(Doing::Send(1_000), Memory::Nobody).expect("sent");
+    server.act(Step::Send(1_000), Memory::Nobody).expect("sent");
     for _ in 0..3 {
-        server.act(Doing::Copy, Memory::Nobody).expect("copied");
+        server.act(Step::Copy, Memory::Nobody).expect("copied");
         let copy = server.copies.len() - 1;
         for _ in 0..3 {
-            server.act(Doing::Send(1_000_000), Memory::Nobody).expect("sent");
+            server.act(Step::Send(1_000_000), Memory::Nobody).expect("sent");
             // Each second adds a million numbers, more than this run issued.
-            server.act(Doing::Pass(2_000_000), Memory::Nobody).expect("passed");
-            server.act(Doing::PutBack(copy), Memory::Nobody).expect("put back");
+            server.act(Step::Pass(2_000_000), Memory::Nobody).expect("passed");
+            server.act(Step::Restore(copy), Memory::Nobody).expect("put back");
         }
     }
     let told = |lost: Lost| lost.is_told;

@@ -9,7 +9,7 @@ use highwater_pds::record::{RECORD_BYTES_MAX, Restore, decode_event};
 use highwater_pds::restore::Marker;
 use highwater_pds::sequence::SEQ_MAX;
 use highwater_pds::{
-    Account, AccountId, Draft, Entry, Fact, Part, Position, Record, Sequence, Standing, State, Status, credentials,
+    Account, AccountId, Draft, Entry, Fact, Part, Position, Record, Sequence, State, Status, StatusFlags, credentials,
 };
 use highwater_repo::{Cid, Codec, Tid};
 use std::path::Path;
@@ -32,7 +32,7 @@ const ID: AccountId = AccountId(7);
 /// One fact of each kind.
 fn facts() -> Vec<Fact> {
     let blob = Cid::of(Codec::Raw, b"a blob");
-    let standing = Standing { activated: true, suspended: true, ..Standing::default() };
+    let standing = StatusFlags { activated: true, suspended: true, ..StatusFlags::default() };
     let uploaded = blob::Change::Uploaded { cid: blob, bytes: 6, media_type: "text/plain".to_owned(), at: BEGIN };
     let rev = Tid::new(BEGIN.0, 3);
     vec![
@@ -185,7 +185,7 @@ fn record_inconsistent_with_state_is_rejected() {
     assert!(apply(&[created().frame(ID, told.clone()).fact(Fact::Announced(ID, Position::Active))]).is_ok());
     for (why, drafts) in [
         ("an account twice", vec![created(), created()]),
-        ("no such account", vec![Draft::new(BEGIN).fact(Fact::Standing(ID, Standing::default()))]),
+        ("no such account", vec![Draft::new(BEGIN).fact(Fact::Standing(ID, StatusFlags::default()))]),
         ("a frame about nobody", vec![Draft::new(BEGIN).frame(ID, told.clone())]),
         ("announced without a frame", vec![created().fact(Fact::Announced(ID, Position::Active))]),
         ("sent without a frame", vec![created().frame(ID, told).fact(Fact::HeadSent(ID, Tid::MIN))]),

@@ -4,8 +4,8 @@ use crate::server::{BEGIN, CLOCK_ID, key, row};
 use highwater_pds::account::{Account, Head};
 use highwater_pds::boot;
 use highwater_pds::frame::Kind;
-use highwater_pds::lifecycle::{Announce, Change, Turned, decide};
-use highwater_pds::{AccountId, Draft, Fact, Micros, Part, Position, Refused, Signer, Standing, Status};
+use highwater_pds::lifecycle::{Announce, Change, Transition, decide};
+use highwater_pds::{AccountId, Draft, Fact, Micros, Part, Position, Refused, Signer, Status, StatusFlags};
 use highwater_repo::commit::fresh;
 use highwater_repo::key::SigningKey;
 use highwater_repo::{Tid, Tree};
@@ -32,10 +32,10 @@ const ANNOUNCED: [Option<Position>; 6] = [
     Some(Position::Inactive(Status::Deactivated)),
 ];
 
-fn standings() -> impl Iterator<Item = Standing> {
+fn standings() -> impl Iterator<Item = StatusFlags> {
     (0..1u8 << 7).map(|bits| {
         let flag = |place: u8| bits >> place & 1 == 1;
-        Standing {
+        StatusFlags {
             activated: flag(0),
             until_first_write: flag(0) && flag(1),
             suspended: flag(2),
@@ -57,7 +57,7 @@ fn kinds(draft: &Draft) -> Vec<Kind> {
 
 /// An account with these flags and one commit at [`BEGIN`].
 fn account(
-    standing: Standing,
+    standing: StatusFlags,
     announced: Option<Position>,
     sent: bool,
     signing: &SigningKey,
@@ -102,11 +102,11 @@ fn every_change_is_announced_now_or_at_startup() {
                         }
                         Ok(None) => {
                             assert!(account.position().is_none_or(|position| Some(position) == announced), "{context}");
-                            assert!(account.head_untold().is_none() || account.position().is_none(), "{context}");
+                            assert!(account.unannounced_head().is_none() || account.position().is_none(), "{context}");
                             nothings += 1;
                         }
-                        Ok(Some(turned)) => {
-                            check(&account, &block, change, turned, &context);
+                        Ok(Some(transition)) => {
+                            check(&account, &block, change, transition, &context);
                             turns += 1;
                         }
                     }
@@ -118,8 +118,8 @@ fn every_change_is_announced_now_or_at_startup() {
     assert!(turns > 1_000 && nothings > 100 && refusals > 1_000, "{turns} {nothings} {refusals}");
 }
 
-fn check(before: &Account, head_block: &bytes::Bytes, change: Change, turned: Turned, context: &str) {
-    let Turned { draft, fallback } = turned;
+fn check(before: &Account, head_block: &bytes::Bytes, change: Change, transition: Transition, context: &str) {
+    let Transition { draft, fallback } = transition;
     let row = after(before, &draft);
     let (position, kinds) = (row.position(), kinds(&draft));
     // After the change, the announced status is current and no event is outstanding.
@@ -170,6 +170,6 @@ fn check(before: &Account, head_block: &bytes::Bytes, change: Change, turned: Tu
         assert!(!signs, "{context}: a start signs nothing");
         let told = after(&alone, &told);
         assert_eq!(told.announced, told.position(), "{context}");
-        assert_eq!(told.head_untold(), None, "{context}");
+        assert_eq!(told.unannounced_head(), None, "{context}");
     }
 }

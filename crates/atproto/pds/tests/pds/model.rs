@@ -17,7 +17,7 @@ use std::collections::VecDeque;
 const COPIES: usize = 3;
 
 #[derive(Debug, Clone, Copy)]
-enum Doing {
+enum Action {
     Create(Option<Announce>),
     Write(usize, u8, i64),
     Change(usize, Change),
@@ -28,7 +28,7 @@ enum Doing {
     Checkpoint,
     Copy,
     /// Restore a recent backup with a marker, optionally after the follower has read all of the lost run.
-    PutBack(usize, bool),
+    Restore(usize, bool),
     Follow,
     Seconds(u64),
 }
@@ -50,19 +50,19 @@ fn change() -> impl Strategy<Value = Change> {
     ]
 }
 
-fn step() -> impl Strategy<Value = Doing> {
+fn step() -> impl Strategy<Value = Action> {
     let announce = prop_oneof![Just(None), Just(Some(Announce::OnActivation)), Just(Some(Announce::OnFirstWrite))];
     prop_oneof![
-        3 => announce.prop_map(Doing::Create),
-        10 => (0..6usize, 0..4u8, 0..1_000i64).prop_map(|(account, key, number)| Doing::Write(account, key, number)),
-        10 => (0..6usize, change()).prop_map(|(account, change)| Doing::Change(account, change)),
-        2 => any::<bool>().prop_map(Doing::Full),
-        4 => proptest::option::of(0..8usize).prop_map(Doing::Boot),
-        2 => Just(Doing::Checkpoint),
-        2 => Just(Doing::Copy),
-        2 => (0..COPIES, any::<bool>()).prop_map(|(copy, followed)| Doing::PutBack(copy, followed)),
-        3 => Just(Doing::Follow),
-        2 => (1..100u64).prop_map(Doing::Seconds),
+        3 => announce.prop_map(Action::Create),
+        10 => (0..6usize, 0..4u8, 0..1_000i64).prop_map(|(account, key, number)| Action::Write(account, key, number)),
+        10 => (0..6usize, change()).prop_map(|(account, change)| Action::Change(account, change)),
+        2 => any::<bool>().prop_map(Action::Full),
+        4 => proptest::option::of(0..8usize).prop_map(Action::Boot),
+        2 => Just(Action::Checkpoint),
+        2 => Just(Action::Copy),
+        2 => (0..COPIES, any::<bool>()).prop_map(|(copy, followed)| Action::Restore(copy, followed)),
+        3 => Just(Action::Follow),
+        2 => (1..100u64).prop_map(Action::Seconds),
     ]
 }
 
@@ -75,28 +75,28 @@ struct World {
 }
 
 impl World {
-    fn do_step(&mut self, step: Doing) {
+    fn do_step(&mut self, step: Action) {
         // Advance time at each step, so that a restored host's clock is not behind the lost host's.
         self.server.now.0 += 1_000;
         match step {
-            Doing::Create(announce) if self.names.len() < 6 => {
+            Action::Create(announce) if self.names.len() < 6 => {
                 let name = format!("n{}", self.names.len());
                 self.server.create(&name, announce);
                 self.names.push(name);
             }
-            Doing::Create(_) => {}
-            Doing::Write(account, key, number) => {
+            Action::Create(_) => {}
+            Action::Write(account, key, number) => {
                 if let Some(name) = self.names.get(account).cloned() {
                     let _refused = self.server.write(&name, &format!("k{key}"), number);
                 }
             }
-            Doing::Change(account, change) => {
+            Action::Change(account, change) => {
                 if let Some(name) = self.names.get(account).cloned() {
                     let _refused = self.server.change(&name, change);
                 }
             }
-            Doing::Full(full) => self.server.full = full,
-            Doing::Boot(lives) => {
+            Action::Full(full) => self.server.full = full,
+            Action::Boot(lives) => {
                 self.server.full = false;
                 let signs = self.server.directory.marker.is_some();
                 let signed = self.server.signed.len();
@@ -112,12 +112,12 @@ impl World {
                 self.server.boot().expect("nothing kills it");
                 assert_eq!(self.server.directory.log.len(), before, "a start where nothing changed stores nothing");
             }
-            Doing::Checkpoint => self.server.checkpoint(),
-            Doing::Copy => {
+            Action::Checkpoint => self.server.checkpoint(),
+            Action::Copy => {
                 self.copies.push_front((self.server.directory.clone(), self.names.len()));
                 self.copies.truncate(COPIES);
             }
-            Doing::PutBack(copy, followed) => {
+            Action::Restore(copy, followed) => {
                 let Some((copy, names)) = self.copies.get(copy).cloned() else { return };
                 if followed {
                     self.server.follow(&mut self.follower);
@@ -127,10 +127,10 @@ impl World {
                 self.names = (0..names).map(|name| format!("n{name}")).collect();
                 self.server.directory = copy;
                 self.server.directory.marker = Some(Marker::default());
-                self.do_step(Doing::Boot(Some(2)));
+                self.do_step(Action::Boot(Some(2)));
             }
-            Doing::Follow => drop(self.server.follow(&mut self.follower)),
-            Doing::Seconds(seconds) => self.server.now = self.server.now.plus_seconds(seconds),
+            Action::Follow => drop(self.server.follow(&mut self.follower)),
+            Action::Seconds(seconds) => self.server.now = self.server.now.plus_seconds(seconds),
         }
         self.always();
     }
@@ -179,7 +179,7 @@ impl World {
 
     /// Checks that a follower that reads everything converges on the server's state.
     fn settled(&mut self) {
-        self.do_step(Doing::Boot(None));
+        self.do_step(Action::Boot(None));
         let found = self.server.follow(&mut self.follower);
         assert!(!found.iter().any(|output| matches!(output, Output::Refused(_))));
         for account in self.server.state.accounts.values().filter(|account| account.position().is_some()) {

@@ -1,28 +1,28 @@
 //! Which account statuses are served.
 
-use highwater_pds::{Position, Standing, Status, Unserved};
+use highwater_pds::{Position, Status, StatusFlags, Unserved};
 
 /// The table of docs/pds/accounts.md.
 #[test]
 fn only_active_accounts_are_served() {
-    let active = Standing { activated: true, ..Standing::default() };
+    let active = StatusFlags { activated: true, ..StatusFlags::default() };
     let inactive = |status| (Some(Position::Inactive(status)), Err(Unserved::Inactive(status)));
     let (none, deleted) = ((None, Err(Unserved::NotFound)), Some(Position::Inactive(Status::Deleted)));
     let cases = [
-        ("provisioned", Standing::default(), none),
+        ("provisioned", StatusFlags::default(), none),
         ("active", active, (Some(Position::Active), Ok(()))),
-        ("active, and untold until its first write", Standing { until_first_write: true, ..active }, none),
-        ("locked", Standing { suspended: true, ..active }, inactive(Status::Suspended)),
-        ("taken down", Standing { taken_down: true, ..active }, inactive(Status::TakenDown)),
-        ("deactivated", Standing { deactivated: true, ..active }, inactive(Status::Deactivated)),
-        ("erased", Standing { erased: true, ..active }, (deleted, Err(Unserved::NotFound))),
-        ("decommissioned", Standing { decommissioned: true, ..active }, inactive(Status::Deactivated)),
+        ("active, and untold until its first write", StatusFlags { until_first_write: true, ..active }, none),
+        ("locked", StatusFlags { suspended: true, ..active }, inactive(Status::Suspended)),
+        ("taken down", StatusFlags { taken_down: true, ..active }, inactive(Status::TakenDown)),
+        ("deactivated", StatusFlags { deactivated: true, ..active }, inactive(Status::Deactivated)),
+        ("erased", StatusFlags { erased: true, ..active }, (deleted, Err(Unserved::NotFound))),
+        ("decommissioned", StatusFlags { decommissioned: true, ..active }, inactive(Status::Deactivated)),
         (
             "locked and taken down",
-            Standing { suspended: true, taken_down: true, ..active },
+            StatusFlags { suspended: true, taken_down: true, ..active },
             inactive(Status::TakenDown),
         ),
-        ("locked before it was active", Standing { suspended: true, ..Standing::default() }, none),
+        ("locked before it was active", StatusFlags { suspended: true, ..StatusFlags::default() }, none),
     ];
     for (name, standing, expected) in cases {
         let mut account = crate::server::row(highwater_pds::AccountId(1), "otter");

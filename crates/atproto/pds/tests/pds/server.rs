@@ -8,10 +8,11 @@ use highwater_pds::account::StoredKey;
 use highwater_pds::boot::{self, Warning};
 use highwater_pds::cursor::{self, Start};
 use highwater_pds::frame::Kind;
-use highwater_pds::lifecycle::{self, Announce, Change, Turned};
+use highwater_pds::lifecycle::{self, Announce, Change, Transition};
 use highwater_pds::restore::{self, Lost, Marker, Plan, RestoreError};
 use highwater_pds::{
-    Account, AccountId, Draft, Entry, Fact, Micros, Position, Record, Refused, Sequence, Signer, State, Witness, turn,
+    Account, AccountId, Draft, Entry, Fact, Micros, Position, Record, Refused, Sequence, Signer, State, Witness,
+    transaction,
 };
 use highwater_repo::export::Export;
 use highwater_repo::key::{Curve, PublicKey, SigningKey};
@@ -196,15 +197,15 @@ impl Server {
     }
 
     /// Commits a status change, or its fallback if the WAL is full.
-    fn turn(&mut self, turned: Turned) -> bool {
-        let draft = match turned {
-            Turned { draft, fallback } if self.full && draft.has_frames() => {
+    fn turn(&mut self, transition: Transition) -> bool {
+        let draft = match transition {
+            Transition { draft, fallback } if self.full && draft.has_frames() => {
                 // The assigned numbers are skipped.
                 draft.number(&mut self.sequence).expect("there are numbers");
                 let Some(fallback) = fallback else { return false };
                 fallback
             }
-            Turned { draft, .. } => draft,
+            Transition { draft, .. } => draft,
         };
         self.append(&draft).expect("it lives");
         true
@@ -213,9 +214,9 @@ impl Server {
     pub fn create(&mut self, name: &str, activate: Option<Announce>) {
         let account = row(self.state.next_account(), name);
         let key = key(account.id);
-        let turned = lifecycle::create(account, activate, &self.signer(&key), self.now)
+        let transition = lifecycle::create(account, activate, &self.signer(&key), self.now)
             .expect("a new account is refused nothing");
-        self.turn(turned);
+        self.turn(transition);
     }
 
     pub fn signer<'a>(&self, key: &'a SigningKey) -> Signer<'a> {
@@ -226,14 +227,14 @@ impl Server {
     pub fn change(&mut self, name: &str, change: Change) -> Result<bool, Refused> {
         let (account, key) = (self.account(name).clone(), key(self.id(name)));
         match lifecycle::decide(&account, change, &self.signer(&key), self.now)? {
-            Some(turned) => Ok(self.turn(turned)),
+            Some(transition) => Ok(self.turn(transition)),
             None => Ok(false),
         }
     }
 
     pub fn write(&mut self, name: &str, rkey: &str, number: i64) -> Result<bool, Refused> {
         let account = self.account(name).clone();
-        turn::may_write(&account)?;
+        transaction::may_write(&account)?;
         let path = format!("com.example.kind/{rkey}");
         let blocks = &self.directory.blocks;
         let tree = match (self.trees.get(&account.id), account.head) {
@@ -247,8 +248,8 @@ impl Server {
         let key = key(account.id);
         let rev = self.signer(&key).rev(&account, self.now);
         let prepared = staged.commit(account.did.clone(), rev, &key);
-        let head_block = account.head_untold().and_then(|cid| blocks.get(&cid).cloned());
-        let draft = turn::commit(&account, &prepared, Vec::new(), head_block.as_ref(), self.now)?;
+        let head_block = account.unannounced_head().and_then(|cid| blocks.get(&cid).cloned());
+        let draft = transaction::commit(&account, &prepared, Vec::new(), head_block.as_ref(), self.now)?;
         if self.full {
             draft.number(&mut self.sequence).expect("there are numbers");
             return Ok(false);
@@ -265,7 +266,7 @@ impl Server {
         self.directory.checkpoint = Some((self.state.encode_rest(), rows));
         self.directory.log.clear();
         self.directory.floor = self.state.sequence.ceiling();
-        self.bear_witness();
+        self.write_witness();
     }
 
     /// Rebuilds the state from the checkpoint and the WAL.
@@ -302,12 +303,12 @@ impl Server {
             self.restore(id, &marker)?;
         }
         self.announce()?;
-        self.bear_witness();
+        self.write_witness();
         Ok(warnings)
     }
 
     /// Writes the external witness, if configured.
-    fn bear_witness(&mut self) {
+    fn write_witness(&mut self) {
         if self.witness.is_some() {
             self.witness = Some(Witness::of(&self.state, self.witness));
         }
@@ -319,7 +320,7 @@ impl Server {
             Plan::Begin { floor, rev_min } => {
                 self.append(&restore::begin(id, floor, rev_min, self.now))?;
                 self.directory.floor = floor;
-                self.bear_witness();
+                self.write_witness();
             }
             Plan::Resume => {}
             Plan::AlreadyDone => {
@@ -342,7 +343,7 @@ impl Server {
     fn announce(&mut self) -> Result<(), Stopped> {
         let due: Vec<Account> = boot::due(&self.state).cloned().collect();
         for account in due {
-            let block = account.head_untold().and_then(|cid| self.directory.blocks.get(&cid).cloned());
+            let block = account.unannounced_head().and_then(|cid| self.directory.blocks.get(&cid).cloned());
             let draft = boot::draft(&account, block.as_ref(), self.now).expect("its block is there");
             self.append(&draft.expect("something is due"))?;
         }

@@ -17,7 +17,7 @@ use std::path::Path;
 
 /// Short names for revisions and trees.
 #[derive(Default)]
-struct Called {
+struct Aliases {
     revs: Vec<Tid>,
     trees: Vec<Cid>,
 }
@@ -30,11 +30,11 @@ fn called<T: PartialEq>(all: &mut Vec<T>, letter: char, value: T) -> String {
     format!("{letter}{}", place + 1)
 }
 
-struct Story {
+struct Transcript {
     server: Server,
     copy: Option<Directory>,
     follower: Follower,
-    called: Called,
+    called: Aliases,
     /// The last sequence number printed.
     told: u64,
 }
@@ -47,9 +47,9 @@ fn position(position: Position) -> &'static str {
     position.status().map_or("active", highwater_consumer::frame::Status::as_str)
 }
 
-impl Story {
+impl Transcript {
     fn new() -> Self {
-        let called = Called::default();
+        let called = Aliases::default();
         Self { server: Server::new(), copy: None, follower: follower(), called, told: 0 }
     }
 
@@ -274,7 +274,7 @@ fn block(archive: &bytes::Bytes) -> bytes::Bytes {
 fn check(name: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/pds/transcripts").join(name).with_extension("txt");
     let script = std::fs::read_to_string(&path).expect("the transcript is there");
-    let (mut story, mut found) = (Story::new(), String::new());
+    let (mut story, mut found) = (Transcript::new(), String::new());
     for line in script.lines().filter(|line| !line.starts_with('>')) {
         found.push_str(line);
         found.push('\n');

@@ -51,7 +51,7 @@ pub fn close(code: u16, reason: &str) -> Bytes {
 
 /// A control message from the client that needs a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Asked {
+pub enum Control {
     /// A ping, with the payload to echo.
     Ping(Vec<u8>),
     /// A close frame, with its code.
@@ -78,13 +78,13 @@ impl Incoming {
     /// Parses `bytes` and appends any control messages that need a response.
     /// # Errors
     /// [`Violation`]. Nothing more may be read.
-    pub fn take(&mut self, bytes: &[u8], asked: &mut Vec<Asked>) -> Result<(), Violation> {
+    pub fn take(&mut self, bytes: &[u8], controls: &mut Vec<Control>) -> Result<(), Violation> {
         let mut received = Received(bytes);
         while self.0.can_read() {
             match self.0.read(&mut received) {
-                Ok(Message::Ping(payload)) => asked.push(Asked::Ping(payload.into())),
+                Ok(Message::Ping(payload)) => controls.push(Control::Ping(payload.into())),
                 // The library has replaced an illegal code with 1002.
-                Ok(Message::Close(frame)) => asked.push(Asked::Close(frame.map(|frame| frame.code.into()))),
+                Ok(Message::Close(frame)) => controls.push(Control::Close(frame.map(|frame| frame.code.into()))),
                 Ok(_) => {}
                 Err(Error::Io(_)) => break,
                 Err(Error::Utf8(_)) => return Err(Violation("invalid UTF-8", 1007)),
@@ -139,12 +139,12 @@ mod tests {
         out
     }
 
-    fn asked(bytes: &[u8], piece: usize) -> Result<Vec<Asked>, Violation> {
-        let (mut incoming, mut asked) = (Incoming::default(), Vec::new());
-        for piece in bytes.chunks(piece) {
-            incoming.take(piece, &mut asked)?;
+    fn controls(bytes: &[u8], chunk: usize) -> Result<Vec<Control>, Violation> {
+        let (mut incoming, mut controls) = (Incoming::default(), Vec::new());
+        for chunk in bytes.chunks(chunk) {
+            incoming.take(chunk, &mut controls)?;
         }
-        Ok(asked)
+        Ok(controls)
     }
 
     #[test]
@@ -159,11 +159,12 @@ mod tests {
             masked(0x88, &[0x03, 0xe8, b'x']),
         ]
         .concat();
-        let expected = [Asked::Ping(b"are you there?".to_vec()), Asked::Ping(Vec::new()), Asked::Close(Some(1000))];
-        for piece in [1, 2, 3, 7, 100, 4_096, sent.len()] {
-            assert_eq!(asked(&sent, piece).expect("fine"), expected, "pieces of {piece}");
+        let expected =
+            [Control::Ping(b"are you there?".to_vec()), Control::Ping(Vec::new()), Control::Close(Some(1000))];
+        for chunk in [1, 2, 3, 7, 100, 4_096, sent.len()] {
+            assert_eq!(controls(&sent, chunk).expect("fine"), expected, "pieces of {piece}");
         }
-        assert_eq!(asked(&masked(0x88, b""), 1), Ok(vec![Asked::Close(None)]));
+        assert_eq!(controls(&masked(0x88, b""), 1), Ok(vec![Control::Close(None)]));
     }
 
     #[test]
@@ -182,7 +183,7 @@ mod tests {
             masked(0x82, &[0; 70_000]),
         ];
         for (number, bytes) in bad.iter().enumerate() {
-            assert!(asked(bytes, bytes.len()).is_err(), "case {number}");
+            assert!(controls(bytes, bytes.len()).is_err(), "case {number}");
         }
     }
 

@@ -12,7 +12,7 @@ const TOGETHER_BYTES_MAX: usize = 64 << 10;
 
 /// Bytes for one write, and whether they end at a message boundary.
 #[derive(Debug)]
-struct Piece {
+struct Chunk {
     bytes: Bytes,
     whole: bool,
 }
@@ -20,7 +20,7 @@ struct Piece {
 /// The write queue. Pings and pongs go ahead of messages that have not started.
 #[derive(Debug, Default)]
 pub struct Outgoing {
-    pieces: VecDeque<Piece>,
+    chunks: VecDeque<Chunk>,
     /// Messages not yet turned into chunks. Their buffers are shared with other subscribers.
     frames: VecDeque<Bytes>,
     /// Whether a message is partly written.
@@ -39,7 +39,7 @@ impl Outgoing {
     /// Whether no data message is queued. A ping or pong may be.
     #[must_use]
     pub fn wants_messages(&self) -> bool {
-        self.pieces.is_empty() && self.frames.is_empty()
+        self.chunks.is_empty() && self.frames.is_empty()
     }
 
     /// Queues binary messages.
@@ -69,7 +69,7 @@ impl Outgoing {
 
     fn push(&mut self, bytes: Bytes, whole: bool) {
         if !bytes.is_empty() {
-            self.pieces.push_back(Piece { bytes, whole });
+            self.chunks.push_back(Chunk { bytes, whole });
         }
     }
 
@@ -86,8 +86,8 @@ impl Outgoing {
     /// Drops the messages that have not started, then queues `last` and a close frame.
     pub fn close(&mut self, last: Option<Bytes>, code: u16, reason: &str) {
         let begun =
-            if self.within { self.pieces.iter().position(|piece| piece.whole).map_or(0, |end| end + 1) } else { 0 };
-        self.pieces.truncate(begun);
+            if self.within { self.chunks.iter().position(|chunk| chunk.whole).map_or(0, |end| end + 1) } else { 0 };
+        self.chunks.truncate(begun);
         self.frames.clear();
         (self.pong, self.ping) = (None, false);
         self.messages(last);
@@ -97,29 +97,29 @@ impl Outgoing {
 
     /// The next bytes to write.
     pub fn next(&mut self) -> Option<&[u8]> {
-        if self.pieces.is_empty() {
+        if self.chunks.is_empty() {
             self.prepare();
         }
         if !self.within {
             if std::mem::take(&mut self.ping) {
-                self.pieces.push_front(Piece { bytes: message::short(Kind::Ping, b""), whole: true });
+                self.chunks.push_front(Chunk { bytes: message::short(Kind::Ping, b""), whole: true });
             }
             if let Some(bytes) = self.pong.take() {
-                self.pieces.push_front(Piece { bytes, whole: true });
+                self.chunks.push_front(Chunk { bytes, whole: true });
             }
         }
-        self.pieces.front().map(|piece| piece.bytes.as_ref())
+        self.chunks.front().map(|chunk| chunk.bytes.as_ref())
     }
 
     /// Advances past `bytes` written bytes.
     pub fn wrote(&mut self, bytes: usize) {
-        let Some(front) = self.pieces.front_mut() else { return };
+        let Some(front) = self.chunks.front_mut() else { return };
         let bytes = bytes.min(front.bytes.len());
         drop(front.bytes.split_to(bytes));
         let done = front.bytes.is_empty();
         self.within = !(done && front.whole);
         if done {
-            self.pieces.pop_front();
+            self.chunks.pop_front();
         }
     }
 }
@@ -156,7 +156,7 @@ mod tests {
         let mut outgoing = Outgoing::default();
         outgoing.messages([frames[2].clone()]);
         outgoing.next();
-        assert!(outgoing.pieces.iter().any(|piece| piece.bytes.as_ptr() == frames[2].as_ptr()), "its bytes are shared");
+        assert!(outgoing.chunks.iter().any(|chunk| chunk.bytes.as_ptr() == frames[2].as_ptr()), "its bytes are shared");
     }
 
     /// Regression: each stalled subscriber had its own copy of its backlog, 400 MB for 500 of them.
@@ -167,7 +167,7 @@ mod tests {
         outgoing.messages(vec![frame.clone(); 1_000]);
         let first = outgoing.next().expect("a piece").len();
         assert!((TOGETHER_BYTES_MAX..TOGETHER_BYTES_MAX + 2_000).contains(&first), "{first}");
-        assert_eq!(outgoing.pieces.len(), 1);
+        assert_eq!(outgoing.chunks.len(), 1);
         assert!(outgoing.frames.iter().all(|waiting| waiting.as_ptr() == frame.as_ptr()));
     }
 

@@ -1,6 +1,6 @@
 //! Drives one subscriber's WebSocket until it closes.
 
-use super::message::{Asked, Incoming};
+use super::message::{Control, Incoming};
 use super::outgoing::Outgoing;
 use crate::options::StreamOptions;
 use bytes::Bytes;
@@ -68,7 +68,7 @@ where
 {
     let (mut reader, mut writer) = tokio::io::split(io);
     let (mut incoming, mut outgoing) = (Incoming::default(), Outgoing::default());
-    let mut asked = Vec::new();
+    let mut controls = Vec::new();
     let mut buffer = [0; READ_BYTES];
     let ping = Duration::from_millis(options.ping_ms);
     let mut pings = interval_at(Instant::now() + ping, ping);
@@ -87,15 +87,15 @@ where
             read = reader.read(&mut buffer) => match read {
                 Ok(0) | Err(_) => return Ended::Gone,
                 Ok(bytes) => {
-                    if let Err(violation) = incoming.take(&buffer[..bytes], &mut asked) {
+                    if let Err(violation) = incoming.take(&buffer[..bytes], &mut controls) {
                         let last = (None, violation.1, violation.0);
                         let _closed = end(&mut reader, &mut writer, (None, &mut outgoing), last, options).await;
                         return Ended::Violation(violation.0);
                     }
-                    for asked in asked.drain(..) {
-                        match asked {
-                            Asked::Ping(payload) => outgoing.pong(&payload),
-                            Asked::Close(code) => {
+                    for controls in controls.drain(..) {
+                        match controls {
+                            Control::Ping(payload) => outgoing.pong(&payload),
+                            Control::Close(code) => {
                                 let last = (None, code.unwrap_or(NORMAL), "");
                                 let _closed = end(&mut reader, &mut writer, (None, &mut outgoing), last, options).await;
                                 return Ended::Gone;
@@ -156,7 +156,7 @@ where
 {
     outgoing.close(last, code, reason);
     let closing = async {
-        let (mut buffer, mut asked) = ([0; READ_BYTES], Vec::new());
+        let (mut buffer, mut controls) = ([0; READ_BYTES], Vec::new());
         let mut unflushed = true;
         loop {
             let waits = !outgoing.is_empty() || unflushed;
@@ -170,8 +170,8 @@ where
                     if bytes == 0 {
                         return Ok(());
                     }
-                    let sound = incoming.as_mut().is_none_or(|incoming| incoming.take(&buffer[..bytes], &mut asked).is_ok());
-                    if !sound || asked.drain(..).any(|asked| matches!(asked, Asked::Close(_))) {
+                    let sound = incoming.as_mut().is_none_or(|incoming| incoming.take(&buffer[..bytes], &mut controls).is_ok());
+                    if !sound || controls.drain(..).any(|controls| matches!(controls, Control::Close(_))) {
                         incoming = None;
                     }
                 }

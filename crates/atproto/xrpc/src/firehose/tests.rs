@@ -1,6 +1,6 @@
 //! Socket tests with in-memory connections and a paused clock.
 
-use super::message::{self, Asked, Incoming, Kind};
+use super::message::{self, Control, Incoming, Kind};
 use super::socket::{Ended, Frames, Next, POLICY, serve};
 use crate::options::StreamOptions;
 use bytes::Bytes;
@@ -193,14 +193,14 @@ async fn shutdown_sends_no_close_frame() {
 /// The replay's events expired or were unreadable, and reconnecting helps.
 #[tokio::test(start_paused = true)]
 async fn broken_replay_sends_no_close_frame() {
-    struct Broken;
-    impl Frames for Broken {
+    struct BodyAborted;
+    impl Frames for BodyAborted {
         async fn next(&mut self) -> Next {
             Next::Break("the firehose ended")
         }
     }
     let (ours, mut theirs) = duplex(BETWEEN_BYTES);
-    let ended = serve(ours, Broken, &StreamOptions::default(), pending()).await;
+    let ended = serve(ours, BodyAborted, &StreamOptions::default(), pending()).await;
     let mut sent = Vec::new();
     theirs.read_to_end(&mut sent).await.expect("the end");
     assert_eq!((sent, ended), (Vec::new(), Ended::Closed("the firehose ended")));
@@ -223,13 +223,13 @@ proptest::proptest! {
     #[test]
     fn parsing_is_independent_of_chunking(
         bytes in proptest::collection::vec(proptest::sample::select(vec![0u8, 0x80, 0x81, 0x82, 0x88, 0x89, 0x8a, 0xfe, 0xff, 3, 7]), 0..200),
-        piece in 1usize..20,
+        chunk in 1usize..20,
     ) {
-        let read = |piece: usize| {
-            let (mut incoming, mut asked): (Incoming, Vec<Asked>) = (Incoming::default(), Vec::new());
-            let fine = bytes.chunks(piece).try_for_each(|piece| incoming.take(piece, &mut asked));
-            (fine, asked)
+        let read = |chunk: usize| {
+            let (mut incoming, mut controls): (Incoming, Vec<Control>) = (Incoming::default(), Vec::new());
+            let fine = bytes.chunks(chunk).try_for_each(|chunk| incoming.take(chunk, &mut controls));
+            (fine, controls)
         };
-        proptest::prop_assert_eq!(read(piece), read(200));
+        proptest::prop_assert_eq!(read(chunk), read(200));
     }
 }

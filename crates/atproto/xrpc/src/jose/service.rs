@@ -94,7 +94,7 @@ pub fn mint_service(key: &SigningKey, claims: &ServiceClaims) -> String {
 
 /// A parsed token whose signature and claims have not been verified.
 #[derive(Debug, Clone)]
-pub struct Unjudged {
+pub struct UnverifiedToken {
     claims: ServiceClaims,
     curve: Curve,
     signed: String,
@@ -115,7 +115,7 @@ pub struct ServiceExpected<'a> {
 /// Parses a token, so that its issuer's key can be looked up.
 /// # Errors
 /// `Form` or `Algorithm`.
-pub fn parse_service(token: &str) -> Result<Unjudged, ServiceError> {
+pub fn parse_service(token: &str) -> Result<UnverifiedToken, ServiceError> {
     let parts = split(token).ok_or(ServiceError::Form)?;
     let header: Header = decode_json(parts.header).ok_or(ServiceError::Form)?;
     // Reject other token types, such as session tokens.
@@ -130,10 +130,10 @@ pub fn parse_service(token: &str) -> Result<Unjudged, ServiceError> {
     };
     let claims = decode_json(parts.payload).ok_or(ServiceError::Form)?;
     let signature = decode(parts.signature).and_then(|bytes| bytes.try_into().ok()).ok_or(ServiceError::Form)?;
-    Ok(Unjudged { claims, curve, signed: parts.signed.to_owned(), signature })
+    Ok(UnverifiedToken { claims, curve, signed: parts.signed.to_owned(), signature })
 }
 
-impl Unjudged {
+impl UnverifiedToken {
     /// The claimed issuer.
     #[must_use]
     pub fn issuer(&self) -> &str {
@@ -143,7 +143,7 @@ impl Unjudged {
     /// Verifies the token with its issuer's key. High-S signatures are rejected, so that a token has only one form.
     /// # Errors
     /// [`ServiceError`].
-    pub fn judge(self, key: &PublicKey, expected: &ServiceExpected) -> Result<ServiceClaims, ServiceError> {
+    pub fn verify(self, key: &PublicKey, expected: &ServiceExpected) -> Result<ServiceClaims, ServiceError> {
         if self.curve != curve_of(key) {
             return Err(ServiceError::Algorithm);
         }

@@ -155,8 +155,8 @@ fn service_claims() -> ServiceClaims {
 
 const EXPECTED: ServiceExpected = ServiceExpected { audience: US, method: "com.atproto.repo.uploadBlob", now: NOW };
 
-fn judge(token: &str, key: &SigningKey) -> Result<ServiceClaims, ServiceError> {
-    parse_service(token)?.judge(&key.public(), &EXPECTED)
+fn verify(token: &str, key: &SigningKey) -> Result<ServiceClaims, ServiceError> {
+    parse_service(token)?.verify(&key.public(), &EXPECTED)
 }
 
 #[test]
@@ -167,7 +167,7 @@ fn service_token_audience_may_have_a_fragment() {
             let claims = ServiceClaims { aud, ..service_claims() };
             let token = mint_service(&key, &claims);
             assert_eq!(parse_service(&token).expect("a token").issuer(), claims.iss);
-            assert_eq!(judge(&token, &key), Ok(claims));
+            assert_eq!(verify(&token, &key), Ok(claims));
         }
     }
 }
@@ -178,7 +178,7 @@ fn service_token_claims_are_each_checked() {
     let refused = |change: &dyn Fn(&mut ServiceClaims)| {
         let mut claims = service_claims();
         change(&mut claims);
-        judge(&mint_service(&key, &claims), &key).expect_err("refused")
+        verify(&mint_service(&key, &claims), &key).expect_err("refused")
     };
     assert_eq!(refused(&|claims| claims.aud = "did:web:other.example#atproto_pds".into()), ServiceError::Audience);
     assert_eq!(refused(&|claims| claims.aud = format!("{US}.other.example")), ServiceError::Audience);
@@ -188,14 +188,14 @@ fn service_token_claims_are_each_checked() {
     assert_eq!(refused(&|claims| claims.exp = NOW + 3_606), ServiceError::Lifetime);
     assert_eq!(refused(&|claims| claims.iat = NOW + 6), ServiceError::Lifetime);
     let other = SigningKey::from_secret(Curve::K256, &[10; 32]).expect("a secret");
-    assert_eq!(judge(&mint_service(&other, &service_claims()), &key), Err(ServiceError::Signature));
+    assert_eq!(verify(&mint_service(&other, &service_claims()), &key), Err(ServiceError::Signature));
 }
 
 #[test]
 fn service_token_cannot_choose_its_algorithm() {
     let (k256, p256) = (service(Curve::K256), service(Curve::P256));
     let token = mint_service(&k256, &service_claims());
-    assert_eq!(judge(&token, &p256), Err(ServiceError::Algorithm), "the key decides");
+    assert_eq!(verify(&token, &p256), Err(ServiceError::Algorithm), "the key decides");
     let [_, payload, signature] = token.split('.').collect::<Vec<_>>()[..] else { panic!("three parts") };
     for (header, expected) in [
         (r#"{"typ":"JWT","alg":"none"}"#, ServiceError::Algorithm),
@@ -208,7 +208,7 @@ fn service_token_cannot_choose_its_algorithm() {
         (r#"{"typ":"JWT"}"#, ServiceError::Form),
     ] {
         let crafted = format!("{}.{payload}.{signature}", encode(header.as_bytes()));
-        assert_eq!(judge(&crafted, &k256), Err(expected), "{header}");
+        assert_eq!(verify(&crafted, &k256), Err(expected), "{header}");
     }
 }
 
@@ -231,8 +231,8 @@ fn high_s_signature_is_rejected() {
         bytes[32 + at] = digit.rem_euclid(256) as u8;
     }
     let high = format!("{signed}.{}", encode(&bytes));
-    assert!(judge(&token, &key).is_ok());
-    assert_eq!(judge(&high, &key), Err(ServiceError::Signature));
+    assert!(verify(&token, &key).is_ok());
+    assert_eq!(verify(&high, &key), Err(ServiceError::Signature));
 }
 
 #[test]
@@ -269,6 +269,6 @@ proptest! {
         let token = join(&header, &payload, &encode(&signature));
         prop_assert!(key().verify(&token, US, NOW).is_err());
         let key = service(Curve::K256);
-        prop_assert!(judge(&token, &key).is_err());
+        prop_assert!(verify(&token, &key).is_err());
     }
 }

@@ -1,16 +1,16 @@
 //! Management routes that create, list and change accounts.
 
-use super::{Failure, Operator, Outcome, answer, blocking, read};
+use super::{Failure, Operator, Outcome, blocking, read, response};
 use crate::admin::TAKEDOWN_REF;
 use crate::context::Context;
 use crate::identity;
-use crate::shares::Party;
+use crate::quota::Party;
 use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::response::Response;
 use highwater_host::{Change, Host, NewAccount};
 use highwater_pds::credentials::Grant;
-use highwater_pds::{Account, AccountId, Authority, Position, Standing};
+use highwater_pds::{Account, AccountId, Authority, Position, StatusFlags};
 use highwater_repo::key::Curve;
 use highwater_repo::syntax::Handle;
 use serde::Deserialize;
@@ -20,15 +20,15 @@ use serde_json::{Value, json};
 const LETTERS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
 
 /// A one-word summary of an account's status flags.
-fn state(standing: Standing) -> &'static str {
+fn state(standing: StatusFlags) -> &'static str {
     match standing {
-        Standing { erased: true, .. } => "erased",
-        Standing { activated: false, .. } => "provisioned",
-        Standing { taken_down: true, .. } => "taken down",
-        Standing { suspended: true, .. } => "locked",
-        Standing { decommissioned: true, .. } => "decommissioned",
-        Standing { deactivated: true, .. } => "deactivated",
-        Standing { until_first_write: true, .. } => "active, until its first write untold",
+        StatusFlags { erased: true, .. } => "erased",
+        StatusFlags { activated: false, .. } => "provisioned",
+        StatusFlags { taken_down: true, .. } => "taken down",
+        StatusFlags { suspended: true, .. } => "locked",
+        StatusFlags { decommissioned: true, .. } => "decommissioned",
+        StatusFlags { deactivated: true, .. } => "deactivated",
+        StatusFlags { until_first_write: true, .. } => "active, until its first write untold",
         _ => "active",
     }
 }
@@ -154,7 +154,7 @@ fn handle(host: &Host, text: &str) -> Outcome<Handle> {
 }
 
 /// A password of twenty letters and digits, in four groups: 100 random bits.
-fn draw_password(host: &Host) -> String {
+fn generate_password(host: &Host) -> String {
     let drawn = u128::from(host.random_u64()) << 64 | u128::from(host.random_u64());
     let letter = |place: usize| char::from(LETTERS[(drawn >> (5 * place)) as usize % LETTERS.len()]);
     let groups = (0..4).map(|group| (0..5).map(|place| letter(group * 5 + place)).collect::<String>());
@@ -170,8 +170,8 @@ pub(super) async fn create(State(operator): State<Operator>, body: Body) -> Outc
     // A custom handle's domain can point to the DID only after the account exists.
     let custom = wanted.clone().filter(|handle| !host.zone().contains(handle.as_str()));
     let activate = activate && custom.is_none();
-    let password = password.unwrap_or_else(|| draw_password(&host));
-    let hash = context.auth()?.passwords.hash(Party::Operator, &password, context.draw_16()).await?;
+    let password = password.unwrap_or_else(|| generate_password(&host));
+    let hash = context.auth()?.passwords.hash(Party::Operator, &password, context.random_16_bytes()).await?;
     let new = NewAccount { handle: wanted, password_hash: Some(hash), curve: Curve::K256, activate };
     let making = host.clone();
     let id = blocking(move || making.create_account(new)).await?.await?;
@@ -202,14 +202,14 @@ mod tests {
 
     #[test]
     fn state_names_the_strongest_flag() {
-        let active = Standing { activated: true, ..Standing::default() };
-        assert_eq!(state(Standing::default()), "provisioned");
+        let active = StatusFlags { activated: true, ..StatusFlags::default() };
+        assert_eq!(state(StatusFlags::default()), "provisioned");
         assert_eq!(state(active), "active");
-        assert_eq!(state(Standing { suspended: true, ..active }), "locked");
-        assert_eq!(state(Standing { suspended: true, taken_down: true, ..active }), "taken down");
-        assert_eq!(state(Standing { erased: true, taken_down: true, ..active }), "erased");
+        assert_eq!(state(StatusFlags { suspended: true, ..active }), "locked");
+        assert_eq!(state(StatusFlags { suspended: true, taken_down: true, ..active }), "taken down");
+        assert_eq!(state(StatusFlags { erased: true, taken_down: true, ..active }), "erased");
         assert_eq!(position(active.position())["active"], true);
-        let locked = Standing { suspended: true, ..active };
+        let locked = StatusFlags { suspended: true, ..active };
         assert_eq!(position(locked.position()), json!({ "active": false, "status": "suspended" }));
         assert_eq!(position(None), Value::Null);
     }

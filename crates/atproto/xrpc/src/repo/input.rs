@@ -19,7 +19,7 @@ pub const APPLY_WRITES: &str = "com.atproto.repo.applyWrites#";
 const WORD_BYTES_MAX: usize = 2_048;
 
 /// A write request, validated as far as possible without the repository.
-pub struct Asked {
+pub struct WriteRequest {
     /// The repository's DID or handle, as the client gave it.
     pub repo: String,
     /// The writes.
@@ -31,9 +31,9 @@ pub struct Asked {
 }
 
 /// A name, a key or a type.
-struct Word(String);
+struct ShortString(String);
 
-impl<'de> Deserialize<'de> for Word {
+impl<'de> Deserialize<'de> for ShortString {
     fn deserialize<D: Deserializer<'de>>(input: D) -> std::result::Result<Self, D::Error> {
         let text = String::deserialize(input)?;
         if text.len() > WORD_BYTES_MAX {
@@ -57,7 +57,7 @@ impl<'de> Deserialize<'de> for Record {
 impl Record {
     /// Validates the record and returns its canonical encoding. Data model rules apply regardless of `validate`. A
     /// missing `$type` defaults to the collection.
-    fn encoded(self, collection: &str, rkey: Option<&Word>, validator: &mut Validator<'_>) -> Result<Bytes> {
+    fn encoded(self, collection: &str, rkey: Option<&ShortString>, validator: &mut Validator<'_>) -> Result<Bytes> {
         let too_large = |TooLarge| {
             let message = format!("a record of {collection} has more than {RECORD_BYTES_MAX} bytes");
             Error::new(Name::RecordTooLarge, message)
@@ -87,19 +87,19 @@ fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct CreateRecord {
-    repo: Word,
-    collection: Word,
-    rkey: Option<Word>,
+    repo: ShortString,
+    collection: ShortString,
+    rkey: Option<ShortString>,
     validate: Option<bool>,
     record: Record,
-    swap_commit: Option<Word>,
+    swap_commit: Option<ShortString>,
 }
 
 impl CreateRecord {
     /// Validates the input.
     /// # Errors
     /// `InvalidRequest`, `RecordTooLarge`.
-    pub fn asked(self, lexicons: &Catalog) -> Result<Asked> {
+    pub fn into_request(self, lexicons: &Catalog) -> Result<WriteRequest> {
         let mut validator = Validator::new(lexicons, self.validate);
         let write = RecordWrite {
             action: Action::Create,
@@ -108,30 +108,30 @@ impl CreateRecord {
             rkey: self.rkey.map(|rkey| rkey.0),
             swap_record: None,
         };
-        asked(self.repo, vec![write], self.swap_commit, validator)
+        into_request(self.repo, vec![write], self.swap_commit, validator)
     }
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PutRecord {
-    repo: Word,
-    collection: Word,
-    rkey: Word,
+    repo: ShortString,
+    collection: ShortString,
+    rkey: ShortString,
     validate: Option<bool>,
     record: Record,
     #[serde(default, deserialize_with = "present")]
-    swap_record: Option<Option<Word>>,
-    swap_commit: Option<Word>,
+    swap_record: Option<Option<ShortString>>,
+    swap_commit: Option<ShortString>,
 }
 
 impl PutRecord {
     /// Validates the input.
     /// # Errors
     /// `InvalidRequest`, `RecordTooLarge`.
-    pub fn asked(self, lexicons: &Catalog) -> Result<Asked> {
+    pub fn into_request(self, lexicons: &Catalog) -> Result<WriteRequest> {
         let mut validator = Validator::new(lexicons, self.validate);
-        let swap = |text: Word| cid("swapRecord", &text);
+        let swap = |text: ShortString| cid("swapRecord", &text);
         let write = RecordWrite {
             action: Action::Put,
             record: Some(self.record.encoded(&self.collection.0, Some(&self.rkey), &mut validator)?),
@@ -139,25 +139,25 @@ impl PutRecord {
             rkey: Some(self.rkey.0),
             swap_record: self.swap_record.map(|record| record.map(swap).transpose()).transpose()?,
         };
-        asked(self.repo, vec![write], self.swap_commit, validator)
+        into_request(self.repo, vec![write], self.swap_commit, validator)
     }
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct DeleteRecord {
-    repo: Word,
-    collection: Word,
-    rkey: Word,
-    swap_record: Option<Word>,
-    swap_commit: Option<Word>,
+    repo: ShortString,
+    collection: ShortString,
+    rkey: ShortString,
+    swap_record: Option<ShortString>,
+    swap_commit: Option<ShortString>,
 }
 
 impl DeleteRecord {
     /// Validates the input.
     /// # Errors
     /// `InvalidRequest`.
-    pub fn asked(self, lexicons: &Catalog) -> Result<Asked> {
+    pub fn into_request(self, lexicons: &Catalog) -> Result<WriteRequest> {
         let validator = Validator::new(lexicons, None);
         let swap = self.swap_record.map(|text| cid("swapRecord", &text)).transpose()?;
         let write = RecordWrite {
@@ -167,30 +167,31 @@ impl DeleteRecord {
             record: None,
             swap_record: swap.map(Some),
         };
-        asked(self.repo, vec![write], self.swap_commit, validator)
+        into_request(self.repo, vec![write], self.swap_commit, validator)
     }
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ApplyWrites {
-    repo: Word,
+    repo: ShortString,
     validate: Option<bool>,
     writes: Writes,
-    swap_commit: Option<Word>,
+    swap_commit: Option<ShortString>,
 }
 
 impl ApplyWrites {
     /// Validates the input.
     /// # Errors
     /// `InvalidRequest`, `RecordTooLarge`.
-    pub fn asked(self, lexicons: &Catalog) -> Result<Asked> {
+    pub fn into_request(self, lexicons: &Catalog) -> Result<WriteRequest> {
         let mut validator = Validator::new(lexicons, self.validate);
         if self.writes.count > self.writes.kept.len() {
             return Err(Error::invalid(WriteError::Count(self.writes.count).to_string()));
         }
-        let writes = self.writes.kept.into_iter().map(|write| write.asked(&mut validator)).collect::<Result<_>>()?;
-        asked(self.repo, writes, self.swap_commit, validator)
+        let writes =
+            self.writes.kept.into_iter().map(|write| write.into_request(&mut validator)).collect::<Result<_>>()?;
+        into_request(self.repo, writes, self.swap_commit, validator)
     }
 }
 
@@ -232,14 +233,14 @@ impl<'de> Visitor<'de> for WritesVisitor {
 #[derive(Deserialize)]
 struct OneWrite {
     #[serde(rename = "$type")]
-    kind: Word,
-    collection: Word,
-    rkey: Option<Word>,
+    kind: ShortString,
+    collection: ShortString,
+    rkey: Option<ShortString>,
     value: Option<Record>,
 }
 
 impl OneWrite {
-    fn asked(self, validator: &mut Validator<'_>) -> Result<RecordWrite> {
+    fn into_request(self, validator: &mut Validator<'_>) -> Result<RecordWrite> {
         let Self { kind, collection, rkey, value } = self;
         let action = match kind.0.strip_prefix(APPLY_WRITES) {
             Some("create") => Action::Create,
@@ -263,12 +264,17 @@ impl OneWrite {
     }
 }
 
-fn asked(repo: Word, writes: Vec<RecordWrite>, swap_commit: Option<Word>, validator: Validator<'_>) -> Result<Asked> {
+fn into_request(
+    repo: ShortString,
+    writes: Vec<RecordWrite>,
+    swap_commit: Option<ShortString>,
+    validator: Validator<'_>,
+) -> Result<WriteRequest> {
     let swap_commit = swap_commit.map(|text| cid("swapCommit", &text)).transpose()?;
-    Ok(Asked { repo: repo.0, writes, swap_commit, validated: validator.validated })
+    Ok(WriteRequest { repo: repo.0, writes, swap_commit, validated: validator.validated })
 }
 
-fn cid(name: &str, text: &Word) -> Result<Cid> {
+fn cid(name: &str, text: &ShortString) -> Result<Cid> {
     text.0.parse().map_err(|error| Error::invalid(format!("{name}: {error}")))
 }
 
@@ -284,7 +290,7 @@ impl<'a> Validator<'a> {
         Self { lexicons, validate, validated: BTreeSet::new() }
     }
 
-    fn check(&mut self, collection: &str, rkey: Option<&Word>, record: &Value) -> Result<()> {
+    fn check(&mut self, collection: &str, rkey: Option<&ShortString>, record: &Value) -> Result<()> {
         if self.validate == Some(false) {
             return Ok(());
         }
@@ -305,17 +311,17 @@ impl<'a> Validator<'a> {
 /// Fuzzes the input of every write method. Returns whether any accepted the bytes.
 pub fn write_anything(data: &[u8]) -> bool {
     let lexicons = crate::lexicons::built_in();
-    let create = serde_json::from_slice(data).is_ok_and(|input: CreateRecord| taken(input.asked(&lexicons)));
-    let put = serde_json::from_slice(data).is_ok_and(|input: PutRecord| taken(input.asked(&lexicons)));
-    let delete = serde_json::from_slice(data).is_ok_and(|input: DeleteRecord| taken(input.asked(&lexicons)));
-    let apply = serde_json::from_slice(data).is_ok_and(|input: ApplyWrites| taken(input.asked(&lexicons)));
+    let create = serde_json::from_slice(data).is_ok_and(|input: CreateRecord| taken(input.into_request(&lexicons)));
+    let put = serde_json::from_slice(data).is_ok_and(|input: PutRecord| taken(input.into_request(&lexicons)));
+    let delete = serde_json::from_slice(data).is_ok_and(|input: DeleteRecord| taken(input.into_request(&lexicons)));
+    let apply = serde_json::from_slice(data).is_ok_and(|input: ApplyWrites| taken(input.into_request(&lexicons)));
     create || put || delete || apply
 }
 
 /// Returns whether the request was accepted, and asserts that its records round-trip.
-fn taken(asked: Result<Asked>) -> bool {
-    let Ok(asked) = asked else { return false };
-    for write in &asked.writes {
+fn taken(request: Result<WriteRequest>) -> bool {
+    let Ok(request) = request else { return false };
+    for write in &request.writes {
         let Some(record) = &write.record else { continue };
         let again = Record(Ok(record.clone()))
             .encoded(&write.collection, None, &mut Validator::new(&Catalog::default(), None))

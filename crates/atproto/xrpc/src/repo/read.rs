@@ -1,10 +1,10 @@
 //! Record reads: `getRecord`, `listRecords` and `describeRepo`.
 
-use crate::answer;
 use crate::call::{self, Call};
 use crate::error::{Error, Name, Result};
-use crate::held;
 use crate::names;
+use crate::response;
+use crate::response_budget;
 use axum::http::HeaderValue;
 use bytes::Bytes;
 use highwater_host::{Host, List};
@@ -46,26 +46,26 @@ fn collection(call: &Call) -> Result<&str> {
 
 /// A record in a response. It is converted from CBOR to JSON during serialization.
 #[derive(Serialize)]
-struct Told {
+struct RecordView {
     uri: String,
     cid: String,
     value: Encoded,
 }
 
-fn told(did: &Did, path: &str, cid: &Cid, record: Bytes) -> Told {
-    Told { uri: format!("at://{did}/{path}"), cid: cid.to_string(), value: Encoded(record) }
+fn record_view(did: &Did, path: &str, cid: &Cid, record: Bytes) -> RecordView {
+    RecordView { uri: format!("at://{did}/{path}"), cid: cid.to_string(), value: Encoded(record) }
 }
 
 #[derive(Serialize)]
 struct Page {
     #[serde(skip_serializing_if = "Option::is_none")]
     cursor: Option<String>,
-    records: Vec<Told>,
+    records: Vec<RecordView>,
 }
 
 /// Serializes a response. Call this on the blocking thread, so that it does not delay other requests.
-fn written<T: Serialize>(what: &T) -> Result<Vec<u8>> {
-    serde_json::to_vec(what).map_err(|error| answer::internal(&error))
+fn to_json<T: Serialize>(what: &T) -> Result<Vec<u8>> {
+    serde_json::to_vec(what).map_err(|error| response::internal(&error))
 }
 
 /// `com.atproto.repo.getRecord`
@@ -85,10 +85,10 @@ pub async fn get_record(call: Call) -> Result {
         let found = host.record(account.id, &path)?.filter(|(cid, _)| wanted.is_none_or(|wanted| wanted == *cid));
         let not_found = || Error::new(Name::RecordNotFound, format!("there is no record at {path}"));
         let (cid, record) = found.ok_or_else(not_found)?;
-        written(&told(&account.did, &path, &cid, record))
+        to_json(&record_view(&account.did, &path, &cid, record))
     });
     let read = read.await?;
-    held::answer(&call, JSON, read)
+    response_budget::answer(&call, JSON, read)
 }
 
 /// `com.atproto.repo.listRecords`
@@ -111,11 +111,12 @@ pub async fn list_records(call: Call) -> Result {
         // A full page may be the last one, in which case the next is empty.
         let cursor = page.records.last().filter(|_| page.full).map(|last| last.rkey.clone());
         let path = |rkey: &str| format!("{}/{rkey}", list.collection);
-        let records = page.records.into_iter().map(|one| told(&account.did, &path(&one.rkey), &one.cid, one.record));
-        written(&Page { records: records.collect(), cursor })
+        let records =
+            page.records.into_iter().map(|one| record_view(&account.did, &path(&one.rkey), &one.cid, one.record));
+        to_json(&Page { records: records.collect(), cursor })
     });
     let read = read.await?;
-    held::answer(&call, JSON, read)
+    response_budget::answer(&call, JSON, read)
 }
 
 /// `com.atproto.repo.describeRepo`
@@ -135,5 +136,5 @@ pub async fn describe_repo(call: Call) -> Result {
         "collections": collections,
         "handleIsCorrect": correct,
     });
-    held::answer(&call, JSON, written(&told)?)
+    response_budget::answer(&call, JSON, to_json(&told)?)
 }

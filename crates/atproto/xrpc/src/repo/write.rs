@@ -1,12 +1,12 @@
 //! Record writes: `createRecord`, `putRecord`, `deleteRecord` and `applyWrites`.
 
-use super::input::{APPLY_WRITES, ApplyWrites, Asked, CreateRecord, DeleteRecord, PutRecord};
-use crate::answer;
+use super::input::{APPLY_WRITES, ApplyWrites, CreateRecord, DeleteRecord, PutRecord, WriteRequest};
 use crate::auth::Access;
 use crate::call::{self, Call, Read};
 use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::limits::{Points, Rate};
+use crate::response;
 use highwater_host::{Action, WriteBatch, Written};
 use highwater_repo::lexicon::Catalog;
 use highwater_repo::syntax::Did;
@@ -22,8 +22,8 @@ struct Repo {
 
 async fn read<T: DeserializeOwned + 'static>(
     call: &mut Call,
-    parse: fn(T, &Catalog) -> Result<Asked>,
-) -> Result<Read<Asked>> {
+    parse: fn(T, &Catalog) -> Result<WriteRequest>,
+) -> Result<Read<WriteRequest>> {
     let lexicons = call.context.services.lexicons.clone();
     call.large_json(move |input| parse(input, &lexicons)).await
 }
@@ -31,21 +31,21 @@ async fn read<T: DeserializeOwned + 'static>(
 /// `com.atproto.repo.createRecord`
 pub async fn create_record(mut call: Call) -> Result {
     let access = call.access()?;
-    let asked = read(&mut call, CreateRecord::asked).await?;
-    let (repo, written, rate) = commit(&call.context, &access, asked).await?;
+    let request = read(&mut call, CreateRecord::into_request).await?;
+    let (repo, written, rate) = commit(&call.context, &access, request).await?;
     let mut answer = result(&repo, &written, 0);
-    answer["commit"] = told(&written);
+    answer["commit"] = commit_meta(&written);
     rated(&answer, rate)
 }
 
 /// `com.atproto.repo.putRecord`
 pub async fn put_record(mut call: Call) -> Result {
     let access = call.access()?;
-    let asked = read(&mut call, PutRecord::asked).await?;
-    let (repo, written, rate) = commit(&call.context, &access, asked).await?;
+    let request = read(&mut call, PutRecord::into_request).await?;
+    let (repo, written, rate) = commit(&call.context, &access, request).await?;
     let mut answer = result(&repo, &written, 0);
     if written.commit.is_some() {
-        answer["commit"] = told(&written);
+        answer["commit"] = commit_meta(&written);
     }
     rated(&answer, rate)
 }
@@ -53,17 +53,17 @@ pub async fn put_record(mut call: Call) -> Result {
 /// `com.atproto.repo.deleteRecord`
 pub async fn delete_record(mut call: Call) -> Result {
     let access = call.access()?;
-    let asked = read(&mut call, DeleteRecord::asked).await?;
-    let (_, written, rate) = commit(&call.context, &access, asked).await?;
-    rated(&if written.commit.is_some() { json!({ "commit": told(&written) }) } else { json!({}) }, rate)
+    let request = read(&mut call, DeleteRecord::into_request).await?;
+    let (_, written, rate) = commit(&call.context, &access, request).await?;
+    rated(&if written.commit.is_some() { json!({ "commit": commit_meta(&written) }) } else { json!({}) }, rate)
 }
 
 /// `com.atproto.repo.applyWrites`
 pub async fn apply_writes(mut call: Call) -> Result {
     let access = call.access()?;
-    let asked = read(&mut call, ApplyWrites::asked).await?;
-    let actions: Vec<Action> = asked.what.writes.iter().map(|write| write.action).collect();
-    let (repo, written, rate) = commit(&call.context, &access, asked).await?;
+    let request = read(&mut call, ApplyWrites::into_request).await?;
+    let actions: Vec<Action> = request.value.writes.iter().map(|write| write.action).collect();
+    let (repo, written, rate) = commit(&call.context, &access, request).await?;
     let results = actions.iter().enumerate().map(|(at, action)| {
         let (mut result, kind) = match action {
             Action::Create | Action::Put => (result(&repo, &written, at), "createResult"),
@@ -75,14 +75,18 @@ pub async fn apply_writes(mut call: Call) -> Result {
     });
     let mut answer = json!({ "results": results.collect::<Vec<_>>() });
     if written.commit.is_some() {
-        answer["commit"] = told(&written);
+        answer["commit"] = commit_meta(&written);
     }
     rated(&answer, rate)
 }
 
 /// Commits a write request.
-async fn commit(context: &Context, access: &Access, asked: Read<Asked>) -> Result<(Repo, Written, Option<Rate>)> {
-    let Read { what: Asked { repo, writes, swap_commit, validated }, room } = asked;
+async fn commit(
+    context: &Context,
+    access: &Access,
+    request: Read<WriteRequest>,
+) -> Result<(Repo, Written, Option<Rate>)> {
+    let Read { value: WriteRequest { repo, writes, swap_commit, validated }, reservation } = request;
     let named = context.host.state(|state| {
         let row = state.accounts.get(&access.account);
         row.filter(|row| row.did.as_str() == repo || row.handle.as_str().eq_ignore_ascii_case(&repo))
@@ -96,21 +100,21 @@ async fn commit(context: &Context, access: &Access, asked: Read<Asked>) -> Resul
     });
     let rate = context.limits.write(access.account, points, context.clock.wall())?;
     let batch = WriteBatch { writes, swap_commit };
-    let (host, asker) = (context.host.clone(), access.asker());
+    let (host, caller) = (context.host.clone(), access.caller());
     // Signing and tree reads block. The body's memory reservation is held until the write is durable.
-    let (writing, _room) = call::blocking(move || (host.write(asker, batch), room)).await?;
+    let (writing, _reservation) = call::blocking(move || (host.write(caller, batch), reservation)).await?;
     let written = writing.await?;
     Ok((Repo { did, validated }, written, rate))
 }
 
 /// A response whose rate-limit headers report the account's write points instead of the address's requests.
 fn rated(answer: &Json, rate: Option<Rate>) -> Result {
-    let mut response = answer::json(answer)?;
+    let mut response = response::json(answer)?;
     response.headers_mut().extend(rate.iter().flat_map(Rate::headers));
     Ok(response)
 }
 
-fn told(written: &Written) -> Json {
+fn commit_meta(written: &Written) -> Json {
     written.commit.map_or(Json::Null, |(cid, rev)| json!({ "cid": cid.to_string(), "rev": rev.to_string() }))
 }
 

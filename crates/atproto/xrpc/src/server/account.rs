@@ -1,10 +1,10 @@
 //! Account creation, activation, deactivation and status.
 
 use super::session::told_with;
-use crate::answer;
 use crate::call::{self, Call};
 use crate::error::{Error, Name, Result};
 use crate::limits::Points;
+use crate::response;
 use axum::http::header;
 use highwater_host::read::Counts;
 use highwater_host::{NewAccount, ReadError};
@@ -18,20 +18,20 @@ use serde_json::json;
 
 /// `com.atproto.server.activateAccount`
 pub async fn activate_account(call: Call) -> Result {
-    stand(call, Change::Reactivate).await
+    change_status(call, Change::Reactivate).await
 }
 
 /// `com.atproto.server.deactivateAccount`
 pub async fn deactivate_account(call: Call) -> Result {
-    stand(call, Change::Deactivate).await
+    change_status(call, Change::Deactivate).await
 }
 
 /// Changes the account's status. This costs points, because relays limit events per host and one account could
 /// otherwise starve the rest.
-async fn stand(call: Call, change: Change) -> Result {
+async fn change_status(call: Call, change: Change) -> Result {
     let access = call.owner()?;
     call.context.limits.write(access.account, [Points::Stand], call.context.clock.wall())?;
-    call.context.change(access.asker(), change).await?;
+    call.context.change(access.caller(), change).await?;
     Ok(super::nothing())
 }
 
@@ -53,7 +53,7 @@ pub async fn check_account_status(call: Call) -> Result {
         let blobs = state.blobs.get(&row.id);
         (blobs.map_or(0, |blobs| blobs.list(None, None).count()), 0)
     });
-    answer::json(&json!({
+    response::json(&json!({
         "activated": row.standing.may_write(),
         "validDid": true,
         "repoCommit": row.head.map(|head| head.commit.to_string()).unwrap_or_default(),
@@ -103,7 +103,7 @@ pub async fn create_account(mut call: Call) -> Result {
     }
     let handle = handle(&call, &new.handle)?;
     let password = new.password.ok_or_else(|| Error::new(Name::InvalidPassword, "a password is required"))?;
-    let hash = call.auth()?.passwords.hash(call.party(), &password, call.context.draw_16()).await;
+    let hash = call.auth()?.passwords.hash(call.party(), &password, call.context.random_16_bytes()).await;
     let hash = hash.map_err(|error| match error.name() {
         Name::InvalidRequest => Error::new(Name::InvalidPassword, error.message().to_owned()),
         _ => error,

@@ -1,9 +1,9 @@
 //! App password methods.
 
-use crate::answer;
 use crate::call::Call;
 use crate::error::{Error, Result};
 use crate::passwords::{app_password, keep_app_password};
+use crate::response;
 use highwater_pds::credentials::{APP_PASSWORD_NAME_BYTES_MAX, APP_PASSWORDS_MAX, Change};
 use serde::Deserialize;
 use serde_json::json;
@@ -36,15 +36,15 @@ pub async fn create_app_password(mut call: Call) -> Result {
         )));
     }
     let password = app_password([call.context.draw(), call.context.draw()]);
-    let kept = keep_app_password(&password, call.context.draw_16(), privileged, call.context.host.now());
+    let kept = keep_app_password(&password, call.context.random_16_bytes(), privileged, call.context.host.now());
     let change = Change::AppPasswordCreated(name.clone(), kept.clone());
-    call.context.keep(access.asker(), [change]).await?;
+    call.context.keep(access.caller(), [change]).await?;
     // A concurrent request may have taken the name.
     if call.row(&access)?.credentials.app_passwords.get(&name) != Some(&kept) {
         return Err(taken());
     }
     let created = kept.created.to_string();
-    answer::secret(&json!({ "name": name, "password": password, "createdAt": created, "privileged": privileged }))
+    response::secret(&json!({ "name": name, "password": password, "createdAt": created, "privileged": privileged }))
 }
 
 /// `com.atproto.server.listAppPasswords`
@@ -53,7 +53,7 @@ pub async fn list_app_passwords(call: Call) -> Result {
     let told = row.credentials.app_passwords.iter().map(
         |(name, kept)| json!({ "name": name, "createdAt": kept.created.to_string(), "privileged": kept.privileged }),
     );
-    answer::json(&json!({ "passwords": told.collect::<Vec<_>>() }))
+    response::json(&json!({ "passwords": told.collect::<Vec<_>>() }))
 }
 
 #[derive(Deserialize)]
@@ -66,6 +66,6 @@ pub async fn revoke_app_password(mut call: Call) -> Result {
     let access = call.owner()?;
     let Named { name } = call.json().await?;
     let there = call.row(&access)?.credentials.app_passwords.contains_key(&name);
-    call.context.keep(access.asker(), there.then_some(Change::AppPasswordRevoked(name))).await?;
+    call.context.keep(access.caller(), there.then_some(Change::AppPasswordRevoked(name))).await?;
     Ok(super::nothing())
 }

@@ -1,6 +1,5 @@
 //! Issues service auth tokens, and accepts them for this server's own methods.
 
-use crate::answer;
 use crate::auth::{Access, Scope};
 use crate::call::Call;
 use crate::error::{Error, Name, Result};
@@ -8,6 +7,7 @@ use crate::jose::{
     SERVICE_METHOD_SECONDS_MAX, SERVICE_SECONDS_MAX, ServiceClaims, ServiceError, ServiceExpected, mint_service,
     parse_service,
 };
+use crate::response;
 use crate::sessions::bearer;
 use highwater_pds::{Account, Authority};
 use highwater_repo::key::{PublicKey, SigningKey};
@@ -71,7 +71,7 @@ pub async fn get_service_auth(call: Call) -> Result {
         );
         return Err(Error::new(Name::BadExpiration, message));
     }
-    answer::secret(&json!({ "token": service_token(&call, &row, audience, method, exp)? }))
+    response::secret(&json!({ "token": service_token(&call, &row, audience, method, exp)? }))
 }
 
 pub(crate) fn service_token(
@@ -87,7 +87,7 @@ pub(crate) fn service_token(
         aud: audience.to_owned(),
         exp,
         lxm: method.map(str::to_owned),
-        jti: format!("{:032x}", u128::from_be_bytes(call.context.draw_16())),
+        jti: format!("{:032x}", u128::from_be_bytes(call.context.random_16_bytes())),
     };
     Ok(mint_service(&signing_key(call, row)?, &claims))
 }
@@ -96,7 +96,7 @@ fn signing_key(call: &Call, row: &Account) -> Result<SigningKey> {
     let secret = call.context.host.unseal(row.key.sealed, &row.key.secret);
     let secret: Option<[u8; 32]> = secret.and_then(|secret| secret.try_into().ok());
     let key = secret.and_then(|secret| SigningKey::from_secret(row.key.curve, &secret).ok());
-    key.ok_or_else(|| answer::internal(&"cannot decrypt an account's signing key"))
+    key.ok_or_else(|| response::internal(&"cannot decrypt an account's signing key"))
 }
 
 impl From<ServiceError> for Error {
@@ -116,10 +116,10 @@ impl Call {
         let row = self.context.host.state(|state| state.by_did(token.issuer()).cloned());
         let row =
             row.ok_or_else(|| Error::new(Name::InvalidToken, "the token's issuer is not an account on this server"))?;
-        Authority::Key.judge(&row)?;
-        let key = PublicKey::parse(&row.key.public).map_err(|error| answer::internal(&error))?;
+        Authority::Key.verify(&row)?;
+        let key = PublicKey::parse(&row.key.public).map_err(|error| response::internal(&error))?;
         let now = self.context.clock.wall().0 / 1_000;
-        token.judge(&key, &ServiceExpected { audience: auth.audience(), method, now })?;
+        token.verify(&key, &ServiceExpected { audience: auth.audience(), method, now })?;
         Ok(Access { account: row.id, scope: Scope::AppPassword, authority: Authority::Key })
     }
 }

@@ -1,37 +1,37 @@
 //! Session methods: create, refresh, get and delete.
 
-use crate::answer;
 use crate::call::Call;
 use crate::error::{Error, Name, Result};
 use crate::limits::Whom;
 use crate::names;
 use crate::passwords::{fits_app_password, is_app_password};
+use crate::response;
 use crate::sessions::Tokens;
 use highwater_pds::credentials::{AppPassword, Change, Grant, Refresh};
-use highwater_pds::{Account, AccountId, Asker, Authority};
+use highwater_pds::{Account, AccountId, Authority, Caller};
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
 
 /// The fields common to session responses: the account's names and status.
-fn told(call: &Call, account: &Account) -> Json {
-    let mut told = json!({
+fn session_json(call: &Call, account: &Account) -> Json {
+    let mut body = json!({
         "did": account.did.as_str(),
         "handle": account.handle.as_str(),
         "didDoc": names::document(account, &call.context.options),
         "active": !account.standing.deactivated,
     });
     if account.standing.deactivated {
-        told["status"] = "deactivated".into();
+        body["status"] = "deactivated".into();
     }
-    told
+    body
 }
 
-pub(super) fn told_with(call: &Call, account: &Account, tokens: &Tokens) -> Result {
-    let mut told = told(call, account);
-    told["accessJwt"] = tokens.access.as_str().into();
-    told["refreshJwt"] = tokens.refresh.as_str().into();
-    answer::secret(&told)
+pub(super) fn session_response(call: &Call, account: &Account, tokens: &Tokens) -> Result {
+    let mut body = session_json(call, account);
+    body["accessJwt"] = tokens.access.as_str().into();
+    body["refreshJwt"] = tokens.refresh.as_str().into();
+    response::secret(&body)
 }
 
 #[derive(Deserialize)]
@@ -42,19 +42,19 @@ struct Login {
 
 /// The stored credentials that a login is checked against.
 #[derive(Default)]
-struct Kept {
+struct StoredCredentials {
     id: Option<AccountId>,
     did: String,
     hash: Option<String>,
     app_passwords: BTreeMap<String, AppPassword>,
 }
 
-fn kept(call: &Call, identifier: &str) -> Kept {
+fn stored_credentials(call: &Call, identifier: &str) -> StoredCredentials {
     let kept = call.context.host.state(|state| {
         let account = state.named(identifier.trim_start_matches('@'))?;
         let credentials = &account.credentials;
         let (hash, app_passwords) = (credentials.password.clone(), credentials.app_passwords.clone());
-        Some(Kept { id: Some(account.id), did: account.did.to_string(), hash, app_passwords })
+        Some(StoredCredentials { id: Some(account.id), did: account.did.to_string(), hash, app_passwords })
     });
     kept.unwrap_or_default()
 }
@@ -65,7 +65,7 @@ fn kept(call: &Call, identifier: &str) -> Kept {
 /// password is verified.
 pub async fn create_session(mut call: Call) -> Result {
     let login: Login = call.json().await?;
-    let kept = kept(&call, &login.identifier);
+    let kept = stored_credentials(&call, &login.identifier);
     let whom = Whom::named(&login.identifier, kept.id);
     call.context.limits.session(call.peer, whom, call.context.clock.wall())?;
     let looked_like = is_app_password(&login.password);
@@ -84,7 +84,7 @@ pub async fn create_session(mut call: Call) -> Result {
         }
     };
     let (account, tokens) = call.context.open_session(&kept.did, grant, authority).await?;
-    told_with(&call, &account, &tokens)
+    session_response(&call, &account, &tokens)
 }
 
 /// `com.atproto.server.refreshSession`
@@ -105,7 +105,7 @@ pub async fn refresh_session(call: Call) -> Result {
         Refresh::Rotates => {
             let change = Change::SessionRotated { id, from, at: now };
             let authority = Authority::Session(id);
-            call.context.keep(Asker { account: account.id, authority }, [change]).await?;
+            call.context.keep(Caller { account: account.id, authority }, [change]).await?;
             // A concurrent request may have rotated or ended the session.
             account = row()?;
             let session = account.credentials.sessions.get(&id).ok_or_else(over)?;
@@ -113,13 +113,13 @@ pub async fn refresh_session(call: Call) -> Result {
         }
     };
     let tokens = auth.tokens(&call.context, &account, id, issued)?;
-    told_with(&call, &account, &tokens)
+    session_response(&call, &account, &tokens)
 }
 
 /// `com.atproto.server.getSession`
 pub async fn get_session(call: Call) -> Result {
     let access = call.access()?;
-    answer::json(&told(&call, &call.row(&access)?))
+    response::json(&session_json(&call, &call.row(&access)?))
 }
 
 /// `com.atproto.server.deleteSession`. Takes the refresh token, and is idempotent.

@@ -1,13 +1,13 @@
 //! CAR responses: whole repositories, record proofs and individual blocks.
 
 use super::status::account;
-use crate::answer;
 use crate::call::{self, Call};
 use crate::error::{Error, Name, Result};
-use crate::held;
 use crate::limits::network;
-use crate::pieces::{self, Source};
-use crate::shares::Party;
+use crate::quota::Party;
+use crate::response;
+use crate::response_budget;
+use crate::streaming::{self, Source};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::IntoResponse;
 use bytes::Bytes;
@@ -47,14 +47,14 @@ async fn export(call: Call, since: Option<Tid>) -> Result {
     });
     let export = export.await??;
     let tag = format!("\"{}\"", export.head().commit);
-    let tag = HeaderValue::try_from(tag).map_err(|error| answer::internal(&error))?;
+    let tag = HeaderValue::try_from(tag).map_err(|error| response::internal(&error))?;
     let known = call.head.headers.get(header::IF_NONE_MATCH).and_then(|tags| tags.to_str().ok());
     if known.is_some_and(|tags| {
         tags.split(',').any(|known| known.trim().trim_start_matches("W/").as_bytes() == tag.as_bytes())
     }) {
         return Ok((StatusCode::NOT_MODIFIED, [(header::ETAG, tag)]).into_response());
     }
-    let mut response = answer::archive(pieces::body(export, "a repository"));
+    let mut response = response::archive(streaming::body(export, "a repository"));
     response.headers_mut().insert(header::ETAG, tag);
     Ok(response)
 }
@@ -62,7 +62,7 @@ async fn export(call: Call, since: Option<Tid>) -> Result {
 impl Source for Export {
     type Error = ReadError;
 
-    fn piece(&mut self) -> std::result::Result<Option<Bytes>, ReadError> {
+    fn chunk(&mut self) -> std::result::Result<Option<Bytes>, ReadError> {
         self.chunk()
     }
 }
@@ -77,7 +77,7 @@ pub async fn get_record(call: Call) -> Result {
     }
     let (id, path) = (account.id, format!("{collection}/{rkey}"));
     let proof = call::reading(&call.context, move || Ok(host.proof(id, &path)?)).await?;
-    held::answer(&call, answer::CAR, proof)
+    response_budget::answer(&call, response::CAR, proof)
 }
 
 /// `com.atproto.sync.getBlocks`
@@ -104,5 +104,5 @@ pub async fn get_blocks(call: Call) -> Result {
         Ok(car::archive(&head.commit, blocks.iter().map(|(cid, block)| (cid, block))))
     });
     let read = read.await?;
-    held::answer(&call, answer::CAR, read)
+    response_budget::answer(&call, response::CAR, read)
 }

@@ -1,8 +1,8 @@
 //! Repository status and listing, consistent with the firehose.
 
-use crate::answer;
 use crate::call::Call;
 use crate::error::{Error, Name, Result};
+use crate::response;
 use highwater_pds::{Account, AccountId, Position};
 use serde_json::{Value as Json, json};
 use std::ops::Bound;
@@ -26,7 +26,7 @@ pub async fn get_latest_commit(call: Call) -> Result {
     let account = account(&call)?;
     call.reads(&account)?;
     let head = account.head.ok_or_else(|| Error::new(Name::RepoNotFound, "the repository has no commit yet"))?;
-    answer::json(&json!({ "cid": head.commit.to_string(), "rev": head.rev.to_string() }))
+    response::json(&json!({ "cid": head.commit.to_string(), "rev": head.rev.to_string() }))
 }
 
 /// `com.atproto.sync.getHead`, deprecated.
@@ -37,16 +37,16 @@ pub async fn get_head(call: Call) -> Result {
     })?;
     call.reads(&account)?;
     let head = account.head.ok_or_else(|| Error::new(Name::HeadNotFound, "the repository has no commit yet"))?;
-    answer::json(&json!({ "root": head.commit.to_string() }))
+    response::json(&json!({ "root": head.commit.to_string() }))
 }
 
 /// Adds `active`, and `status` for an inactive account.
-fn stand(mut told: Json, position: Position) -> Json {
-    told["active"] = (position == Position::Active).into();
+fn with_status(mut body: Json, position: Position) -> Json {
+    body["active"] = (position == Position::Active).into();
     if let Position::Inactive(status) = position {
-        told["status"] = status.as_str().into();
+        body["status"] = status.as_str().into();
     }
-    told
+    body
 }
 
 /// `com.atproto.sync.getRepoStatus`
@@ -54,11 +54,11 @@ pub async fn get_repo_status(call: Call) -> Result {
     let account = account(&call)?;
     let position = account.position();
     let position = position.ok_or_else(|| Error::new(Name::RepoNotFound, "the account is not active yet"))?;
-    let mut told = json!({ "did": account.did.as_str() });
+    let mut body = json!({ "did": account.did.as_str() });
     if let (Position::Active, Some(head)) = (position, account.head) {
-        told["rev"] = head.rev.to_string().into();
+        body["rev"] = head.rev.to_string().into();
     }
-    answer::json(&stand(told, position))
+    response::json(&with_status(body, position))
 }
 
 /// `com.atproto.sync.listRepos`
@@ -76,15 +76,15 @@ pub async fn list_repos(call: Call) -> Result {
             let (position, head) = (account.position()?, account.head?);
             let row =
                 json!({ "did": account.did.as_str(), "head": head.commit.to_string(), "rev": head.rev.to_string() });
-            Some((*id, stand(row, position)))
+            Some((*id, with_status(row, position)))
         });
         let (ids, rows): (Vec<_>, Vec<_>) = listed.take(limit).unzip();
         (rows, ids.last().copied())
     });
-    let mut told = json!({});
+    let mut body = json!({});
     if let Some(last) = last.filter(|_| rows.len() == limit) {
-        told["cursor"] = last.0.to_string().into();
+        body["cursor"] = last.0.to_string().into();
     }
-    told["repos"] = rows.into();
-    answer::json(&told)
+    body["repos"] = rows.into();
+    response::json(&body)
 }

@@ -1,6 +1,6 @@
 //! The admin methods.
 
-use crate::home::{ADMIN, CHEAP, Home, PASSWORD, basic, refused};
+use crate::auth_server::{ADMIN, AuthServer, CHEAP, PASSWORD, basic, refused};
 use highwater_pds::Account;
 use highwater_pds::lifecycle::Change;
 use serde_json::json;
@@ -19,7 +19,7 @@ const METHODS: [(&str, bool); 6] = [
 
 #[test]
 fn admin_methods_require_the_admin_password() {
-    let home = Home::new();
+    let home = AuthServer::new();
     let account = home.account();
     let session = home.login(account.handle.as_str(), PASSWORD);
     for (method, procedure) in METHODS {
@@ -43,7 +43,7 @@ fn admin_methods_require_the_admin_password() {
 
 #[test]
 fn only_failed_admin_logins_are_rate_limited() {
-    let home = Home::with(|options| (options.rates.enabled, options.rates.sessions_per_5_min) = (true, 3), CHEAP);
+    let home = AuthServer::with(|options| (options.rates.enabled, options.rates.sessions_per_5_min) = (true, 3), CHEAP);
     for _ in 0..5 {
         assert_eq!(home.admin(STATUS, None).status, 200);
     }
@@ -57,7 +57,7 @@ fn only_failed_admin_logins_are_rate_limited() {
 /// Regression: an operator who shared an address with a flooding client could not lock its account.
 #[test]
 fn operator_is_not_limited_by_a_flooding_address() {
-    let home = Home::with(|options| (options.rates.enabled, options.rates.requests_per_5_min) = (true, 5), CHEAP);
+    let home = AuthServer::with(|options| (options.rates.enabled, options.rates.requests_per_5_min) = (true, 5), CHEAP);
     let account = home.account();
     let flood = || home.server.get("/xrpc/_health").status;
     while flood() != 429 {}
@@ -76,7 +76,7 @@ fn operator_is_not_limited_by_a_flooding_address() {
 
 #[test]
 fn only_the_operator_creates_accounts() {
-    let home = Home::new();
+    let home = AuthServer::new();
     let method = "com.atproto.server.createAccount";
     let input = json!({ "handle": "new-bot.pds.test", "password": PASSWORD });
     let answer = home.send(method, &[], Some(input.clone()));
@@ -110,7 +110,7 @@ fn subject(account: &Account) -> serde_json::Value {
 
 #[test]
 fn admin_can_take_down_restore_and_erase() {
-    let home = Home::new();
+    let home = AuthServer::new();
     let account = home.account();
     let did = account.did.as_str();
     let info = home.admin(&format!("com.atproto.admin.getAccountInfo?did={did}"), None).ok();
@@ -144,7 +144,7 @@ fn admin_can_take_down_restore_and_erase() {
 
 #[test]
 fn takedown_stores_its_reference_and_validates_input() {
-    let home = Home::new();
+    let home = AuthServer::new();
     let did = home.account().did.to_string();
     let update = |takedown, deactivated| {
         let input = json!({ "subject": { "did": did }, "takedown": takedown, "deactivated": deactivated });

@@ -1,28 +1,28 @@
 //! Blob upload, download and listing.
 
-use crate::home::{CHEAP, Home, PASSWORD, refused};
+use crate::auth_server::{AuthServer, CHEAP, PASSWORD, refused};
 use crate::server::COLLECTION;
-use crate::wire::{self, Answer};
+use crate::wire::{self, Response};
 use highwater_pds::Account;
 use highwater_pds::lifecycle::Change;
 use serde_json::{Value, json};
 
 const PNG: &[u8] = b"\x89PNG\r\n\x1a\n\0\0\0\rIHDR and so on";
 
-struct Artist {
-    home: Home,
+struct Uploader {
+    home: AuthServer,
     account: Account,
     token: String,
 }
 
-impl Artist {
-    fn new(home: Home) -> Self {
+impl Uploader {
+    fn new(home: AuthServer) -> Self {
         let account = home.account();
         let token = home.login(account.handle.as_str(), PASSWORD).access;
         Self { home, account, token }
     }
 
-    fn send(&self, kind: &str, bytes: &[u8]) -> Answer {
+    fn send(&self, kind: &str, bytes: &[u8]) -> Response {
         let authorization = format!("Bearer {}", self.token);
         let headers = [("authorization", authorization.as_str()), ("content-type", kind)];
         wire::ask(self.home.server.address, "POST", "/xrpc/com.atproto.repo.uploadBlob", &headers, Some(bytes))
@@ -33,7 +33,7 @@ impl Artist {
         self.send(kind, bytes).ok()["blob"].clone()
     }
 
-    fn put(&self, rkey: &str, blobs: &[&Value]) -> Answer {
+    fn put(&self, rkey: &str, blobs: &[&Value]) -> Response {
         let record = json!({ "$type": COLLECTION, "pictures": blobs });
         let input =
             json!({ "repo": self.account.did.as_str(), "collection": COLLECTION, "rkey": rkey, "record": record });
@@ -45,12 +45,12 @@ impl Artist {
         self.home.call("com.atproto.repo.deleteRecord", &self.token, Some(input)).ok();
     }
 
-    fn get(&self, blob: &Value) -> Answer {
+    fn get(&self, blob: &Value) -> Response {
         let cid = blob["ref"]["$link"].as_str().expect("a CID");
         self.home.server.query("com.atproto.sync.getBlob", &format!("did={}&cid={cid}", self.account.did))
     }
 
-    fn list(&self, query: &str) -> Answer {
+    fn list(&self, query: &str) -> Response {
         self.home.server.query("com.atproto.sync.listBlobs", &format!("did={}{query}", self.account.did))
     }
 
@@ -66,13 +66,13 @@ fn not_found() -> (u16, String) {
 
 #[test]
 fn blob_is_public_while_referenced() {
-    let artist = Artist::new(Home::new());
-    let picture = artist.upload("application/octet-stream", PNG);
+    let uploader = Uploader::new(AuthServer::new());
+    let picture = uploader.upload("application/octet-stream", PNG);
     assert_eq!((&picture["mimeType"], &picture["size"]), (&json!("image/png"), &json!(PNG.len())), "as its bytes say");
-    assert_eq!(artist.get(&picture).refused(), not_found(), "temporary");
-    assert_eq!(artist.listed(""), [""; 0]);
-    artist.put("one", &[&picture]).ok();
-    let answer = artist.get(&picture);
+    assert_eq!(uploader.get(&picture).refused(), not_found(), "temporary");
+    assert_eq!(uploader.listed(""), [""; 0]);
+    uploader.put("one", &[&picture]).ok();
+    let answer = uploader.get(&picture);
     assert_eq!((answer.status, answer.body.as_slice()), (200, PNG));
     for (name, value) in [
         ("content-type", "image/png"),
@@ -83,13 +83,13 @@ fn blob_is_public_while_referenced() {
     ] {
         assert_eq!(answer.header(name), Some(value), "{name}");
     }
-    artist.put("two", &[&picture]).ok();
-    artist.delete("one");
-    assert_eq!(artist.get(&picture).status, 200, "one record refers to it");
-    artist.delete("two");
-    assert_eq!(artist.get(&picture).refused(), not_found());
+    uploader.put("two", &[&picture]).ok();
+    uploader.delete("one");
+    assert_eq!(uploader.get(&picture).status, 200, "one record refers to it");
+    uploader.delete("two");
+    assert_eq!(uploader.get(&picture).refused(), not_found());
     assert_eq!(
-        artist.put("three", &[&picture]).refused(),
+        uploader.put("three", &[&picture]).refused(),
         not_found(),
         "it is gone, and refused like one that never was"
     );
@@ -97,80 +97,80 @@ fn blob_is_public_while_referenced() {
 
 #[test]
 fn invalid_blob_reference_rejects_the_write() {
-    let artist = Artist::new(Home::new());
-    let mut picture = artist.upload("image/png", PNG);
+    let uploader = Uploader::new(AuthServer::new());
+    let mut picture = uploader.upload("image/png", PNG);
     picture["ref"]["$link"] = "bafkreibm6jg3ux5qumhcn2b3flc3tyu6dmlb4xa7u5bf44yegnrjhc4yeq".into();
-    assert_eq!(artist.put("one", &[&picture]).refused(), not_found());
+    assert_eq!(uploader.put("one", &[&picture]).refused(), not_found());
     for (field, value, name) in
         [("size", json!(1), "InvalidSize"), ("mimeType", json!("image/jpeg"), "InvalidMimeType")]
     {
-        let mut picture = artist.upload("image/png", PNG);
+        let mut picture = uploader.upload("image/png", PNG);
         picture[field] = value;
-        assert_eq!(artist.put("one", &[&picture]).refused(), refused(400, name), "{field}");
+        assert_eq!(uploader.put("one", &[&picture]).refused(), refused(400, name), "{field}");
     }
-    let records = artist
+    let records = uploader
         .home
         .server
-        .query("com.atproto.repo.listRecords", &format!("repo={}&collection={COLLECTION}", artist.account.did));
+        .query("com.atproto.repo.listRecords", &format!("repo={}&collection={COLLECTION}", uploader.account.did));
     assert_eq!(records.ok()["records"], json!([]));
 }
 
 #[test]
 fn list_blobs_supports_paging_and_since() {
-    let artist = Artist::new(Home::new());
+    let uploader = Uploader::new(AuthServer::new());
     let mut rev = String::new();
     for number in 0..5 {
-        let blob = artist.upload("text/plain", format!("blob {number}").as_bytes());
-        let written = artist.put(&format!("key{number}"), &[&blob]).ok();
+        let blob = uploader.upload("text/plain", format!("blob {number}").as_bytes());
+        let written = uploader.put(&format!("key{number}"), &[&blob]).ok();
         if number == 2 {
             rev = written["commit"]["rev"].as_str().expect("a revision").to_owned();
         }
     }
-    let all = artist.listed("");
+    let all = uploader.listed("");
     assert_eq!(all.len(), 5);
     let mut paged = Vec::new();
     let mut cursor = String::new();
     for _ in 0..3 {
-        let page = artist.list(&format!("&limit=2{cursor}")).ok();
+        let page = uploader.list(&format!("&limit=2{cursor}")).ok();
         paged.extend(page["cids"].as_array().expect("a list").iter().filter_map(Value::as_str).map(str::to_owned));
         let Some(next) = page["cursor"].as_str() else { break };
         cursor = format!("&cursor={next}");
     }
     assert_eq!(paged, all);
-    assert_eq!(artist.listed(&format!("&since={rev}")).len(), 2);
+    assert_eq!(uploader.listed(&format!("&since={rev}")).len(), 2);
     for bad in ["&limit=0", "&limit=1001", "&cursor=x", "&since=x"] {
-        assert_eq!(artist.list(bad).refused(), refused(400, "InvalidRequest"), "{bad}");
+        assert_eq!(uploader.list(bad).refused(), refused(400, "InvalidRequest"), "{bad}");
     }
 }
 
 #[test]
 fn oversized_upload_is_rejected_and_removed() {
-    let artist = Artist::new(Home::with(|options| options.blob_bytes_max = 300_000, CHEAP));
+    let uploader = Uploader::new(AuthServer::with(|options| options.blob_bytes_max = 300_000, CHEAP));
     let large = vec![7; 300_000];
-    let blob = artist.upload("text/plain", &large);
-    artist.put("one", &[&blob]).ok();
-    assert_eq!(artist.get(&blob).body, large);
-    assert_eq!(artist.send("text/plain", &vec![7; 300_001]).refused(), refused(413, "BlobTooLarge"));
-    assert_eq!(artist.send("text/plain", b"").refused(), refused(400, "InvalidRequest"));
-    let authorization = format!("Bearer {}", artist.token);
+    let blob = uploader.upload("text/plain", &large);
+    uploader.put("one", &[&blob]).ok();
+    assert_eq!(uploader.get(&blob).body, large);
+    assert_eq!(uploader.send("text/plain", &vec![7; 300_001]).refused(), refused(413, "BlobTooLarge"));
+    assert_eq!(uploader.send("text/plain", b"").refused(), refused(400, "InvalidRequest"));
+    let authorization = format!("Bearer {}", uploader.token);
     // Without a declared length, the limit is enforced while streaming.
     let mut body = b"61a80\r\n".to_vec();
     body.extend(vec![7; 400_000]);
     body.extend(b"\r\n0\r\n\r\n");
-    let answer = chunked(&artist, &authorization, &body);
+    let answer = chunked(&uploader, &authorization, &body);
     assert!(answer.contains("413") && answer.contains("BlobTooLarge"), "{answer}");
-    let id = artist.account.id;
-    let rows = artist.home.server.host.state(|state| state.blobs[&id].0.len());
+    let id = uploader.account.id;
+    let rows = uploader.home.server.host.state(|state| state.blobs[&id].0.len());
     assert_eq!(rows, 1);
-    let files = artist.home.server.host.paths().blobs_of(id);
+    let files = uploader.home.server.host.paths().blobs_of(id);
     assert_eq!(std::fs::read_dir(files).expect("a folder").count(), 1);
-    let none = wire::ask(artist.home.server.address, "POST", "/xrpc/com.atproto.repo.uploadBlob", &[], Some(b"x"));
+    let none = wire::ask(uploader.home.server.address, "POST", "/xrpc/com.atproto.repo.uploadBlob", &[], Some(b"x"));
     assert_eq!(none.refused(), refused(401, "AuthMissing"));
 }
 
-fn chunked(artist: &Artist, authorization: &str, body: &[u8]) -> String {
+fn chunked(uploader: &Uploader, authorization: &str, body: &[u8]) -> String {
     use std::io::{Read, Write};
-    let mut stream = wire::connect(artist.home.server.address);
+    let mut stream = wire::connect(uploader.home.server.address);
     let head = format!(
         "POST /xrpc/com.atproto.repo.uploadBlob HTTP/1.1\r\nhost: pds.test\r\nconnection: close\r\n\
          authorization: {authorization}\r\ntransfer-encoding: chunked\r\n\r\n"
@@ -184,24 +184,24 @@ fn chunked(artist: &Artist, authorization: &str, body: &[u8]) -> String {
 
 #[test]
 fn inactive_account_neither_serves_nor_accepts_blobs() {
-    let artist = Artist::new(Home::new());
-    let picture = artist.upload("image/png", PNG);
-    artist.put("one", &[&picture]).ok();
+    let uploader = Uploader::new(AuthServer::new());
+    let picture = uploader.upload("image/png", PNG);
+    uploader.put("one", &[&picture]).ok();
     for (stop, go, name, upload) in [
         (Change::Lock, Change::Lift, "RepoSuspended", "AccountTakedown"),
         (Change::TakeDown, Change::Restore, "RepoTakendown", "AccountTakedown"),
         (Change::Deactivate, Change::Reactivate, "RepoDeactivated", "AccountDeactivated"),
     ] {
-        artist.home.change(&artist.account, stop);
-        for answer in [artist.get(&picture), artist.list("")] {
+        uploader.home.change(&uploader.account, stop);
+        for answer in [uploader.get(&picture), uploader.list("")] {
             assert_eq!(answer.refused(), refused(400, name), "{stop:?}");
         }
-        assert_eq!(artist.send("image/png", PNG).refused(), refused(401, upload), "{stop:?}");
-        artist.home.change(&artist.account, go);
-        assert_eq!(artist.get(&picture).body, PNG, "{go:?}");
+        assert_eq!(uploader.send("image/png", PNG).refused(), refused(401, upload), "{stop:?}");
+        uploader.home.change(&uploader.account, go);
+        assert_eq!(uploader.get(&picture).body, PNG, "{go:?}");
     }
-    artist.home.change(&artist.account, Change::Erase);
-    for answer in [artist.get(&picture), artist.list("")] {
+    uploader.home.change(&uploader.account, Change::Erase);
+    for answer in [uploader.get(&picture), uploader.list("")] {
         assert_eq!(answer.refused(), refused(400, "RepoNotFound"));
     }
 }
@@ -209,11 +209,11 @@ fn inactive_account_neither_serves_nor_accepts_blobs() {
 #[test]
 fn lock_during_upload_rejects_it() {
     use std::io::{Read, Write};
-    let artist = Artist::new(Home::new());
-    let mut stream = begun(&artist).expect("begun");
+    let uploader = Uploader::new(AuthServer::new());
+    let mut stream = begun(&uploader).expect("begun");
     stream.write_all(b"first").expect("taken");
-    let folder = artist.home.server.host.paths().blobs_of(artist.account.id);
-    artist.home.change(&artist.account, Change::Lock);
+    let folder = uploader.home.server.host.paths().blobs_of(uploader.account.id);
+    uploader.home.change(&uploader.account, Change::Lock);
     stream.write_all(b"then!").expect("taken");
     let mut answer = String::new();
     stream.read_to_string(&mut answer).expect("an answer");
@@ -223,13 +223,13 @@ fn lock_during_upload_rejects_it() {
 
 /// Starts a ten-byte upload and waits for `100 Continue`, which the server sends once it has a permit. Any other
 /// response is returned as the error.
-fn begun(artist: &Artist) -> Result<std::net::TcpStream, String> {
+fn begun(uploader: &Uploader) -> Result<std::net::TcpStream, String> {
     use std::io::{Read, Write};
-    let mut stream = wire::connect(artist.home.server.address);
+    let mut stream = wire::connect(uploader.home.server.address);
     let head = format!(
         "POST /xrpc/com.atproto.repo.uploadBlob HTTP/1.1\r\nhost: pds.test\r\nconnection: close\r\n\
          expect: 100-continue\r\nauthorization: Bearer {}\r\ncontent-length: 10\r\n\r\n",
-        artist.token
+        uploader.token
     );
     stream.write_all(head.as_bytes()).expect("taken");
     let mut asked = [0; 25];
@@ -245,10 +245,10 @@ fn begun(artist: &Artist) -> Result<std::net::TcpStream, String> {
 /// Regression: one account could hold every upload permit without sending data.
 #[test]
 fn one_account_cannot_hold_every_upload_permit() {
-    let artist = Artist::new(Home::with(|options| options.uploads_max = 8, CHEAP));
+    let uploader = Uploader::new(AuthServer::with(|options| options.uploads_max = 8, CHEAP));
     let mut held = Vec::new();
     let refused = loop {
-        match begun(&artist) {
+        match begun(&uploader) {
             Ok(stream) => held.push(stream),
             Err(answer) => break answer,
         }
@@ -256,8 +256,8 @@ fn one_account_cannot_hold_every_upload_permit() {
     assert!(refused.starts_with("HTTP/1.1 429") && refused.contains("RateLimitExceeded"), "{refused}");
     assert!(refused.contains("retry-after: "), "{refused}");
     assert_eq!(held.len(), 4, "half of what there is");
-    let Artist { home, .. } = artist;
-    let other = Artist::new(home);
+    let Uploader { home, .. } = uploader;
+    let other = Uploader::new(home);
     assert_eq!(other.send("image/png", PNG).status, 200, "another account");
 }
 
@@ -265,11 +265,11 @@ fn one_account_cannot_hold_every_upload_permit() {
 #[test]
 fn slow_upload_times_out_and_releases_its_permit() {
     use std::io::{Read, Write};
-    let artist = Artist::new(Home::with(
+    let uploader = Uploader::new(AuthServer::with(
         |options| (options.body_grace_ms, options.body_bytes_per_second_min) = (300, 1_000),
         CHEAP,
     ));
-    let mut slow = begun(&artist).expect("begun");
+    let mut slow = begun(&uploader).expect("begun");
     slow.set_read_timeout(Some(std::time::Duration::from_millis(50))).expect("a timeout");
     let mut answer = Vec::new();
     // Send slowly for ten seconds, without ever reaching the idle timeout.
@@ -286,28 +286,28 @@ fn slow_upload_times_out_and_releases_its_permit() {
     let _rest = slow.read_to_end(&mut answer);
     let answer = String::from_utf8_lossy(&answer);
     assert!(answer.contains("408") && answer.contains("RequestTimeout"), "{answer}");
-    let folder = artist.home.server.host.paths().blobs_of(artist.account.id);
+    let folder = uploader.home.server.host.paths().blobs_of(uploader.account.id);
     assert_eq!(std::fs::read_dir(&folder).expect("a folder").count(), 0, "nothing is left of it");
 }
 
 #[test]
 fn corrupt_blob_is_never_served_completely() {
-    let artist = Artist::new(Home::new());
-    let blob = artist.upload("text/plain", &vec![1; 200_000]);
-    artist.put("one", &[&blob]).ok();
+    let uploader = Uploader::new(AuthServer::new());
+    let blob = uploader.upload("text/plain", &vec![1; 200_000]);
+    uploader.put("one", &[&blob]).ok();
     let cid = blob["ref"]["$link"].as_str().expect("a CID").parse().expect("a CID");
-    let path = artist.home.server.host.paths().blob(artist.account.id, &cid);
+    let path = uploader.home.server.host.paths().blob(uploader.account.id, &cid);
     let mut bytes = std::fs::read(&path).expect("its file");
     bytes[100] ^= 1;
     std::fs::write(&path, &bytes).expect("damaged");
-    let answer = artist.get(&blob);
+    let answer = uploader.get(&blob);
     assert_eq!(answer.header("content-length"), Some("200000"));
     assert!(answer.body.len() < 200_000, "it broke off at {}", answer.body.len());
     std::fs::write(&path, &bytes[..100]).expect("cut");
-    assert_eq!(artist.get(&blob).refused(), refused(500, "InternalServerError"));
+    assert_eq!(uploader.get(&blob).refused(), refused(500, "InternalServerError"));
     std::fs::remove_file(&path).expect("removed");
     assert_eq!(
-        artist.get(&blob).refused(),
+        uploader.get(&blob).refused(),
         refused(500, "InternalServerError"),
         "a row names it: nobody asked wrongly"
     );
@@ -316,23 +316,23 @@ fn corrupt_blob_is_never_served_completely() {
 /// After a restore without blob files, the owner can list the missing blobs and upload them again.
 #[test]
 fn missing_blobs_are_listed_until_uploaded_again() {
-    let artist = Artist::new(Home::new());
+    let uploader = Uploader::new(AuthServer::new());
     let text = |number: usize| format!("blob {number}");
-    let blobs: Vec<Value> = (0..5).map(|number| artist.upload("text/plain", text(number).as_bytes())).collect();
+    let blobs: Vec<Value> = (0..5).map(|number| uploader.upload("text/plain", text(number).as_bytes())).collect();
     for (number, blob) in blobs.iter().enumerate() {
-        artist.put(&format!("key{number}"), &[blob]).ok();
+        uploader.put(&format!("key{number}"), &[blob]).ok();
     }
-    let _temporary = artist.upload("text/plain", b"nobody refers to it");
+    let _temporary = uploader.upload("text/plain", b"nobody refers to it");
     let missing = |query: &str| {
         let method = format!("com.atproto.repo.listMissingBlobs{query}");
-        artist.home.call(&method, &artist.token, None).ok()
+        uploader.home.call(&method, &uploader.token, None).ok()
     };
     let status = || {
-        let told = artist.home.call("com.atproto.server.checkAccountStatus", &artist.token, None).ok();
+        let told = uploader.home.call("com.atproto.server.checkAccountStatus", &uploader.token, None).ok();
         (told["expectedBlobs"].clone(), told["importedBlobs"].clone())
     };
     assert_eq!((missing("")["blobs"].clone(), status()), (json!([]), (json!(5), json!(5))));
-    let folder = artist.home.server.host.paths().blobs_of(artist.account.id);
+    let folder = uploader.home.server.host.paths().blobs_of(uploader.account.id);
     std::fs::remove_dir_all(&folder).expect("lost");
     assert_eq!((missing("")["blobs"].as_array().map(Vec::len), status()), (Some(5), (json!(5), json!(0))));
     let (mut paged, mut cursor) = (Vec::new(), String::new());
@@ -344,68 +344,68 @@ fn missing_blobs_are_listed_until_uploaded_again() {
     }
     assert_eq!(json!(paged), missing("")["blobs"]);
     let expected = |number: usize| {
-        let uri = format!("at://{}/{COLLECTION}/key{number}", artist.account.did);
+        let uri = format!("at://{}/{COLLECTION}/key{number}", uploader.account.did);
         json!({ "cid": blobs[number]["ref"]["$link"], "recordUri": uri })
     };
     assert!((0..5).all(|number| paged.contains(&expected(number))), "{paged:?}");
-    artist.upload("text/plain", text(3).as_bytes());
-    assert_eq!(artist.get(&blobs[3]).body, text(3).as_bytes());
+    uploader.upload("text/plain", text(3).as_bytes());
+    assert_eq!(uploader.get(&blobs[3]).body, text(3).as_bytes());
     assert!(!missing("")["blobs"].as_array().expect("a list").contains(&expected(3)));
     assert_eq!(status(), (json!(5), json!(1)));
-    let none = artist.home.send("com.atproto.repo.listMissingBlobs", &[], None);
+    let none = uploader.home.send("com.atproto.repo.listMissingBlobs", &[], None);
     assert_eq!(none.refused(), refused(401, "AuthMissing"));
 }
 
 #[test]
 fn unreferenced_blobs_expire_in_the_background() {
-    let artist = Artist::new(Home::with(|options| options.blob_temporary_seconds = 8, CHEAP));
-    let upkeep = artist.home.server.runtime.spawn(highwater_xrpc::upkeep(artist.home.server.context.clone()));
-    let (kept, lost) = (artist.upload("text/plain", b"kept"), artist.upload("text/plain", b"lost"));
-    artist.put("one", &[&kept]).ok();
-    artist.home.clock.advance_seconds(8);
-    let rows = || artist.home.server.host.state(|state| state.blobs[&artist.account.id].0.len());
+    let uploader = Uploader::new(AuthServer::with(|options| options.blob_temporary_seconds = 8, CHEAP));
+    let upkeep = uploader.home.server.runtime.spawn(highwater_xrpc::upkeep(uploader.home.server.context.clone()));
+    let (kept, lost) = (uploader.upload("text/plain", b"kept"), uploader.upload("text/plain", b"lost"));
+    uploader.put("one", &[&kept]).ok();
+    uploader.home.clock.advance_seconds(8);
+    let rows = || uploader.home.server.host.state(|state| state.blobs[&uploader.account.id].0.len());
     let patience = std::time::Instant::now();
     while rows() > 1 && patience.elapsed().as_secs() < 30 {
         std::thread::sleep(std::time::Duration::from_millis(20));
     }
     assert_eq!(rows(), 1);
-    assert_eq!(artist.put("two", &[&lost]).refused(), not_found());
-    assert_eq!(artist.get(&kept).body, b"kept");
+    assert_eq!(uploader.put("two", &[&lost]).refused(), not_found());
+    assert_eq!(uploader.get(&kept).body, b"kept");
     upkeep.abort();
 }
 
 #[test]
 fn repeated_upload_outlives_the_older_record() {
-    let artist = Artist::new(Home::new());
-    let blob = artist.upload("image/png", PNG);
-    artist.put("a", &[&blob]).ok();
+    let uploader = Uploader::new(AuthServer::new());
+    let blob = uploader.upload("image/png", PNG);
+    uploader.put("a", &[&blob]).ok();
     for _ in 0..2 {
-        artist.upload("image/png", PNG);
-        artist.delete("a");
-        assert_eq!(artist.get(&blob).refused(), not_found(), "private again");
-        artist.put("a", &[&blob]).ok();
-        assert_eq!(artist.get(&blob).body, PNG);
+        uploader.upload("image/png", PNG);
+        uploader.delete("a");
+        assert_eq!(uploader.get(&blob).refused(), not_found(), "private again");
+        uploader.put("a", &[&blob]).ok();
+        assert_eq!(uploader.get(&blob).body, PNG);
     }
-    assert_eq!(artist.listed("&cursor=&since=").len(), 1);
-    artist.upload("image/png", PNG);
-    artist.delete("a");
-    let host = &artist.home.server.host;
+    assert_eq!(uploader.listed("&cursor=&since=").len(), 1);
+    uploader.upload("image/png", PNG);
+    uploader.delete("a");
+    let host = &uploader.home.server.host;
     assert_eq!([59, 61].map(|seconds| host.expire_blobs(host.now().plus_seconds(seconds), 60)), [Ok(0), Ok(1)]);
 }
 
 #[test]
 fn concurrent_uploads_respect_the_quota() {
-    let artist = &Artist::new(Home::with_services(|services| services.blob_quota_bytes = 30));
-    artist.put("a", &[&artist.upload("text/plain", &[0; 10])]).ok();
+    let uploader = &Uploader::new(AuthServer::with_services(|services| services.blob_quota_bytes = 30));
+    uploader.put("a", &[&uploader.upload("text/plain", &[0; 10])]).ok();
     let responses = std::thread::scope(|scope| {
         [1, 2, 3, 4, 5, 6]
-            .map(|byte| scope.spawn(move || artist.send("text/plain", &[byte; 10])))
+            .map(|byte| scope.spawn(move || uploader.send("text/plain", &[byte; 10])))
             .map(|upload| upload.join().expect("sent"))
     });
-    let rejected = responses.iter().filter(|response| response.status != 200).map(Answer::refused);
+    let rejected = responses.iter().filter(|response| response.status != 200).map(Response::refused);
     assert_eq!(rejected.collect::<Vec<_>>(), vec![refused(413, "BlobQuotaExceeded"); 4]);
-    let folder = artist.home.server.host.blob_files().directory().join(artist.account.id.0.to_string());
+    let folder = uploader.home.server.host.blob_files().directory().join(uploader.account.id.0.to_string());
     assert_eq!(std::fs::read_dir(folder).expect("a folder").count(), 3);
-    artist.delete("a");
-    assert_eq!([7, 7, 8].map(|byte| artist.send("text/plain", &[byte; 10]).status), [200, 200, 413]);
+    uploader.delete("a");
+    assert_eq!([7, 7, 8].map(|byte| uploader.send("text/plain", &[byte; 10]).status), [200, 200, 413]);
 }

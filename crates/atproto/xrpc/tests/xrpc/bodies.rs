@@ -1,14 +1,14 @@
 //! Memory and CPU limits for single requests and responses.
 
-use crate::home::Home;
+use crate::auth_server::AuthServer;
 use crate::server::{COLLECTION, Server};
-use crate::wire::{self, Answer};
+use crate::wire::{self, Response};
 use highwater_pds::Account;
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 use std::io::{Read, Write};
 
-fn send(server: &Server, account: &Account, method: &str, body: &str) -> Answer {
+fn send(server: &Server, account: &Account, method: &str, body: &str) -> Response {
     let authorization = format!("Bearer {}", account.did);
     let headers = [("authorization", authorization.as_str()), ("content-type", "application/json")];
     wire::ask(server.address, "POST", &format!("/xrpc/com.atproto.repo.{method}"), &headers, Some(body.as_bytes()))
@@ -56,7 +56,7 @@ fn keys_in_descending_order_are_accepted() {
 
 #[test]
 fn oversized_login_is_rejected_unread() {
-    let home = Home::new();
+    let home = AuthServer::new();
     let account = home.account();
     for (headers, more) in [("content-length: 13000000", ""), ("transfer-encoding: chunked", "5000\r\n")] {
         let mut stream = wire::connect(home.server.address);
@@ -79,7 +79,7 @@ fn oversized_login_is_rejected_unread() {
     let path = "/xrpc/com.atproto.server.createSession";
     let answer = wire::ask(home.server.address, "POST", path, &json, Some(input.as_bytes()));
     assert_eq!(answer.refused(), (401, "AuthenticationRequired".to_owned()));
-    home.login(account.did.as_str(), crate::home::PASSWORD);
+    home.login(account.did.as_str(), crate::auth_server::PASSWORD);
 }
 
 /// Regression: errors echoed the client's input at several times its size.

@@ -1,11 +1,11 @@
 //! The `app.bsky` methods without an AppView.
 
-use crate::home::{Home, refused};
+use crate::auth_server::{AuthServer, refused};
 use serde_json::{Value, json};
 
 #[test]
 fn app_password_cannot_access_personal_preferences() {
-    let home = Home::new();
+    let home = AuthServer::new();
     let (account, owner) = home.logged_in();
     let app = home.app_token(&account, &owner);
     let get = |token: &str| home.call("app.bsky.actor.getPreferences", token, None).ok()["preferences"].clone();
@@ -26,7 +26,7 @@ fn app_password_cannot_access_personal_preferences() {
 
 #[test]
 fn only_local_profiles_work_without_an_appview() {
-    let home = Home::new();
+    let home = AuthServer::new();
     let (account, token) = home.logged_in();
     let profile = || home.server.query("app.bsky.actor.getProfile", &format!("actor={}", account.handle));
     assert_eq!(profile().ok()["did"], account.did.as_str());

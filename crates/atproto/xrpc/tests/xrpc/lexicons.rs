@@ -1,6 +1,6 @@
 //! Validation of records.
 
-use crate::home::Home;
+use crate::auth_server::AuthServer;
 use crate::server::{COLLECTION, Server};
 use highwater_xrpc::lexicons;
 use serde_json::json;
@@ -50,7 +50,7 @@ fn an_operator_adds_lexicons_from_a_folder() {
     assert!(
         save("com/note.json", "com.example.absent").expect_err("unresolved").contains("refers to com.example.absent")
     );
-    let home = Home::with_services(|services| {
+    let home = AuthServer::with_services(|services| {
         services.lexicons = save("com/note.json", "com.atproto.repo.strongRef").expect("valid")
     });
     let (account, token) = home.logged_in();

@@ -1,11 +1,11 @@
 //! Body limits, rate limits and CORS.
 
 use crate::server::{COLLECTION, Server};
-use crate::wire::{self, Answer};
+use crate::wire::{self, Response};
 use serde_json::json;
 use std::io::{Read, Write};
 
-fn send(server: &Server, headers: &[(&str, &str)], body: &[u8]) -> Answer {
+fn send(server: &Server, headers: &[(&str, &str)], body: &[u8]) -> Response {
     wire::ask(server.address, "POST", "/xrpc/com.atproto.repo.createRecord", headers, Some(body))
 }
 
@@ -107,7 +107,7 @@ fn rate_limited_response_says_when_to_retry() {
         |_| (),
     );
     let account = server.account();
-    let told = |answer: &Answer, name: &str| answer.header(name).and_then(|value| value.parse::<u64>().ok());
+    let told = |answer: &Response, name: &str| answer.header(name).and_then(|value| value.parse::<u64>().ok());
     let health = server.get("/xrpc/_health");
     assert_eq!((told(&health, "ratelimit-limit"), told(&health, "ratelimit-remaining")), (Some(8), Some(7)));
     assert_eq!(health.header("ratelimit-policy"), Some("8;w=300"));

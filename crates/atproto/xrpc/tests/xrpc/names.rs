@@ -1,11 +1,11 @@
 //! DID documents and handles, served by host name.
 
 use crate::server::{Server, ZONE};
-use crate::wire::{self, Answer};
+use crate::wire::{self, Response};
 use highwater_pds::lifecycle::Change;
 use serde_json::json;
 
-fn at(server: &Server, host: &str, path: &str) -> Answer {
+fn at(server: &Server, host: &str, path: &str) -> Response {
     wire::ask(server.address, "GET", path, &[("host", host)], None)
 }
 

@@ -1,7 +1,7 @@
 //! Proxying and identity resolution. Every host name resolves to one HTTPS server of the test.
 
-use crate::home::{Home, refused};
-use crate::wire::{self, Answer};
+use crate::auth_server::{AuthServer, refused};
+use crate::wire::{self, Response};
 use highwater_http::Network;
 use highwater_http::outbound::{Outbound, Resolver, Resolving};
 use highwater_pds::Account;
@@ -15,7 +15,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 const SERVICE: &str = "did:web:service.test#main";
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Fixed(SocketAddr);
 
@@ -57,7 +57,7 @@ fn field<'a>(head: &'a str, prefix: &str) -> &'a str {
 }
 
 struct Fixture {
-    home: Home,
+    home: AuthServer,
     account: Account,
     token: String,
     /// The requests that reached the other server.
@@ -81,7 +81,7 @@ impl Fixture {
                 std::thread::spawn(move || respond(rustls::StreamOwned::new(tls, tcp), &sender));
             }
         });
-        let home = Home::with_services(|services| {
+        let home = AuthServer::with_services(|services| {
             services.outbound = Outbound::with_resolver(allow.to_vec(), resolver).trusting(roots);
             (services.proxy.timeout, services.proxy.response_bytes_max) = (timeout, 1_000);
         });
@@ -89,21 +89,21 @@ impl Fixture {
         Self { home, account, token, heads }
     }
 
-    fn call(&self, service: &str, method: &str, body: Option<Value>) -> Answer {
+    fn call(&self, service: &str, method: &str, body: Option<Value>) -> Response {
         let bearer = format!("Bearer {}", self.token);
         let headers =
             [("authorization", &*bearer), ("atproto-proxy", service), ("cookie", "secret"), ("accept-language", "nb")];
         self.home.send(method, &headers, body)
     }
 
-    fn resolve(&self, handle: &str) -> Answer {
+    fn resolve(&self, handle: &str) -> Response {
         self.home.server.query("com.atproto.identity.resolveHandle", &format!("handle={handle}"))
     }
 }
 
 #[test]
 fn a_proxied_request_carries_a_service_token_and_no_credentials() {
-    let it = Fixture::new(&Network::LOOPBACK, PATIENCE);
+    let it = Fixture::new(&Network::LOOPBACK, TIMEOUT);
     let response = it.call(SERVICE, "com.example.echo?q=a%20b", Some(json!([1])));
     assert_eq!(response.ok(), json!([1]));
     assert_eq!((response.header("atproto-repo-rev"), response.header("set-cookie")), (Some("7"), None));
@@ -113,24 +113,24 @@ fn a_proxied_request_carries_a_service_token_and_no_credentials() {
     let expected =
         ServiceExpected { audience: "did:web:service.test", method: "com.example.echo", now: it.home.clock.seconds() };
     let token = parse_service(field(&head, "authorization: Bearer ")).expect("a service token");
-    let claims = token.judge(&PublicKey::parse(&it.account.key.public).expect("a key"), &expected).expect("valid");
+    let claims = token.verify(&PublicKey::parse(&it.account.key.public).expect("a key"), &expected).expect("valid");
     assert_eq!(claims.exp, expected.now + 60);
 }
 
 #[test]
 fn bodies_are_streamed_in_both_directions() {
-    let it = Fixture::new(&Network::LOOPBACK, PATIENCE);
+    let it = Fixture::new(&Network::LOOPBACK, TIMEOUT);
     let mut stream = wire::connect(it.home.server.address);
     let headers = format!("host: pds.test\r\natproto-proxy: {SERVICE}\r\nauthorization: Bearer {}", it.token);
     write!(stream, "POST /xrpc/com.example.partial HTTP/1.1\r\n{headers}\r\ncontent-length: 2\r\n\r\na").expect("sent");
-    while !it.heads.recv_timeout(PATIENCE).expect("forwarded before its end").starts_with("POST") {}
+    while !it.heads.recv_timeout(TIMEOUT).expect("forwarded before its end").starts_with("POST") {}
     stream.write_all(b"b").expect("sent");
     assert!(BufReader::new(stream).lines().any(|line| line.expect("in time") == "first part"));
 }
 
 #[test]
 fn upstream_faults_and_limits_become_xrpc_errors() {
-    let it = Fixture::new(&Network::LOOPBACK, PATIENCE);
+    let it = Fixture::new(&Network::LOOPBACK, TIMEOUT);
     assert_eq!(it.call(SERVICE, "com.example.rejects", None).refused(), refused(400, "Theirs"));
     for method in ["com.example.redirects", "com.example.large", "com.example.html"] {
         assert_eq!(it.call(SERVICE, method, None).refused(), refused(502, "UpstreamFailure"), "{method}");
@@ -154,7 +154,7 @@ fn upstream_faults_and_limits_become_xrpc_errors() {
 
 #[test]
 fn nothing_is_proxied_without_permission() {
-    let mut it = Fixture::new(&Network::LOOPBACK, PATIENCE);
+    let mut it = Fixture::new(&Network::LOOPBACK, TIMEOUT);
     assert_eq!(
         it.home.send("com.example.echo", &[("atproto-proxy", SERVICE)], None).refused(),
         refused(401, "AuthMissing")
@@ -171,7 +171,7 @@ fn nothing_is_proxied_without_permission() {
 
 #[test]
 fn lookups_reach_no_private_address_unless_it_is_allowed() {
-    let it = Fixture::new(&[], PATIENCE);
+    let it = Fixture::new(&[], TIMEOUT);
     for response in [it.resolve("service.test"), it.call(SERVICE, "com.example.echo", None)] {
         assert!(response.json()["message"].to_string().contains("private or reserved"), "{}", response.json());
     }
@@ -180,7 +180,7 @@ fn lookups_reach_no_private_address_unless_it_is_allowed() {
 
 #[test]
 fn handles_and_dids_are_cached_for_ten_minutes() {
-    let it = Fixture::new(&Network::LOOPBACK, PATIENCE);
+    let it = Fixture::new(&Network::LOOPBACK, TIMEOUT);
     for (seconds, lookups) in [(0, 2), (599, 0), (1, 2)] {
         it.home.clock.advance_seconds(seconds);
         assert_eq!(it.resolve("Service.test").ok()["did"], "did:web:service.test");

@@ -1,6 +1,6 @@
 //! A server with its files in a temporary directory.
 
-use crate::wire::{self, Answer};
+use crate::wire::{self, Response};
 use axum::http::header;
 use axum::http::request::Parts;
 use highwater_base::Clock;
@@ -10,7 +10,7 @@ use highwater_host::{Host, NewAccount};
 use highwater_pds::lifecycle::Change;
 use highwater_pds::{Account, AccountId, Authority, Position};
 use highwater_repo::key::Curve;
-use highwater_xrpc::{Access, Context, Error, Gatekeeper, Name, Options, Scope, Seams, Services};
+use highwater_xrpc::{Access, Authenticator, Context, Dependencies, Error, Name, Options, Scope, Services};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ pub const ZONE: &str = "pds.test";
 #[derive(Debug)]
 struct ByName;
 
-impl Gatekeeper for ByName {
+impl Authenticator for ByName {
     fn access(&self, context: &Context, head: &Parts) -> Result<Access, Error> {
         let missing = || Error::new(Name::AuthMissing, "a test names a DID");
         let value = head.headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
@@ -60,7 +60,7 @@ impl Server {
         change: impl FnOnce(&mut Options),
         host: impl FnOnce(&mut highwater_host::Options),
         clock: Arc<dyn Clock>,
-        gatekeeper: impl FnOnce(&Host) -> Arc<dyn Gatekeeper>,
+        gatekeeper: impl FnOnce(&Host) -> Arc<dyn Authenticator>,
     ) -> Self {
         let directory = tempfile::tempdir().expect("a directory");
         Self::placed(directory, change, host, clock, gatekeeper, Services::default())
@@ -83,25 +83,25 @@ impl Server {
         change: impl FnOnce(&mut Options),
         host: impl FnOnce(&mut highwater_host::Options),
         clock: Arc<dyn Clock>,
-        gatekeeper: impl FnOnce(&Host) -> Arc<dyn Gatekeeper>,
+        gatekeeper: impl FnOnce(&Host) -> Arc<dyn Authenticator>,
         services: Services,
     ) -> Self {
         let mut hosting = highwater_host::Options::new(directory.path().join("pds"), ZONE);
         host(&mut hosting);
-        let seams = highwater_host::Seams {
+        let dependencies = highwater_host::Dependencies {
             disk: Arc::new(OsDisk::default()),
             clock: Arc::clone(&clock),
             random: Box::new(SystemRandom),
             sealer: None,
         };
-        let (host, worker, boot) = Host::open(hosting, seams).expect("the directory opens");
+        let (host, worker, boot) = Host::open(hosting, dependencies).expect("the directory opens");
         let running = worker.spawn().expect("a thread");
         let mut options = Options::new(host.zone());
         // Tests send many requests from one address.
         options.rates.enabled = false;
         change(&mut options);
-        let seams = Seams { clock, random: Box::new(SplitMix::new(1)), gatekeeper: gatekeeper(&host) };
-        let context = Arc::new(Context::new(host.clone(), options, seams).with_services(services));
+        let dependencies = Dependencies { clock, random: Box::new(SplitMix::new(1)), gatekeeper: gatekeeper(&host) };
+        let context = Arc::new(Context::new(host.clone(), options, dependencies).with_services(services));
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("a port");
@@ -137,16 +137,16 @@ impl Server {
         self.row(account.id).position()
     }
 
-    pub fn get(&self, path: &str) -> Answer {
+    pub fn get(&self, path: &str) -> Response {
         wire::ask(self.address, "GET", path, &[], None)
     }
 
-    pub fn query(&self, method: &str, query: &str) -> Answer {
+    pub fn query(&self, method: &str, query: &str) -> Response {
         self.get(&format!("/xrpc/{method}?{query}"))
     }
 
     /// Calls a procedure of `com.atproto.repo` as an account.
-    pub fn write(&self, account: &Account, method: &str, input: &Value) -> Answer {
+    pub fn write(&self, account: &Account, method: &str, input: &Value) -> Response {
         let path = format!("/xrpc/com.atproto.repo.{method}");
         let authorization = format!("Bearer {}", account.did);
         let headers = [("authorization", authorization.as_str()), ("content-type", "application/json")];

@@ -1,6 +1,6 @@
 //! Sessions and app passwords, with a manual clock.
 
-use crate::home::{Home, PASSWORD, Session, refused};
+use crate::auth_server::{AuthServer, PASSWORD, Session, refused};
 use highwater_pds::credentials::{APP_PASSWORDS_MAX, SESSIONS_MAX};
 use highwater_pds::lifecycle::{Announce, Change};
 use serde_json::json;
@@ -9,7 +9,7 @@ const HOUR: u64 = 3_600;
 
 #[test]
 fn login_works_by_handle_or_did() {
-    let home = Home::new();
+    let home = AuthServer::new();
     let account = home.account();
     for identifier in [account.handle.as_str(), account.did.as_str(), &account.handle.as_str().to_uppercase()] {
         let answer = home.try_login(identifier, PASSWORD);
@@ -36,7 +36,7 @@ fn login_works_by_handle_or_did() {
 #[test]
 fn request_fails_if_session_ends_during_its_body() {
     use std::io::{Read, Write};
-    let home = Home::new();
+    let home = AuthServer::new();
     let account = home.account();
     for method in ["com.atproto.server.createAppPassword", "com.atproto.repo.createRecord"] {
         let session = home.login(account.handle.as_str(), PASSWORD);
@@ -76,7 +76,7 @@ fn request_fails_if_session_ends_during_its_body() {
 /// A password change must lock out an attacker immediately, whatever lifetime a token has left.
 #[test]
 fn password_change_ends_all_sessions() {
-    let home = Home::new();
+    let home = AuthServer::new();
     let account = home.account();
     let sessions: Vec<Session> = (0..3).map(|_| home.login(account.handle.as_str(), PASSWORD)).collect();
     let input = json!({ "did": account.did.as_str(), "password": "another horse" });
@@ -93,7 +93,7 @@ fn password_change_ends_all_sessions() {
 /// Regression: sessions opened during a password change survived it.
 #[test]
 fn no_session_outlives_its_password() {
-    let home = Home::new();
+    let home = AuthServer::new();
     let account = home.account();
     for round in 0..3 {
         let (old, new) = (format!("horse number {round}"), format!("horse number {}", round + 1));
@@ -117,7 +117,7 @@ fn no_session_outlives_its_password() {
 
 #[test]
 fn unknown_name_and_wrong_password_look_the_same() {
-    let home = Home::new();
+    let home = AuthServer::new();
     let account = home.account();
     let wrong = home.try_login(account.handle.as_str(), "wrong horse");
     assert_eq!(wrong.refused(), refused(401, "AuthenticationRequired"));
@@ -142,7 +142,7 @@ fn unknown_name_and_wrong_password_look_the_same() {
 /// Otherwise timing would reveal which accounts exist. The password tests check that the dummy hash costs the same.
 #[test]
 fn unknown_name_also_computes_a_hash() {
-    let home = Home::new();
+    let home = AuthServer::new();
     let account = home.account();
     let computed = || home.server.context.gatekeeper.auth().expect("sessions").hashes_computed();
     for (identifier, password) in [
@@ -160,7 +160,7 @@ fn unknown_name_also_computes_a_hash() {
 /// A refresh response is lost, or two threads refresh at once (atproto#3637, MarshalX/atproto#158 and #514, PR#657).
 #[test]
 fn reused_refresh_token_returns_the_same_successor() {
-    let home = Home::new();
+    let home = AuthServer::new();
     let account = home.account();
     let first = home.login(account.handle.as_str(), PASSWORD);
     home.clock.advance_seconds(HOUR);
@@ -185,7 +185,7 @@ fn reused_refresh_token_returns_the_same_successor() {
 
 #[test]
 fn concurrent_refreshes_get_the_same_token() {
-    let home = Home::new();
+    let home = AuthServer::new();
     let account = home.account();
     let session = home.login(account.handle.as_str(), PASSWORD);
     let tokens: Vec<String> = std::thread::scope(|scope| {
@@ -199,7 +199,7 @@ fn concurrent_refreshes_get_the_same_token() {
 
 #[test]
 fn tokens_last_two_hours_and_ninety_days() {
-    let home = Home::new();
+    let home = AuthServer::new();
     let account = home.account();
     let session = home.login(account.handle.as_str(), PASSWORD);
     home.clock.advance_seconds(2 * HOUR - 1);
@@ -213,7 +213,7 @@ fn tokens_last_two_hours_and_ninety_days() {
 /// A lock must stop a runaway bot whose access token is valid for two more hours.
 #[test]
 fn lock_suspends_tokens_until_lifted() {
-    let home = Home::new();
+    let home = AuthServer::new();
     let account = home.account();
     let session = home.login(account.handle.as_str(), PASSWORD);
     for (stop, go) in [(Change::Lock, Change::Lift), (Change::TakeDown, Change::Restore)] {
@@ -239,8 +239,10 @@ fn lock_suspends_tokens_until_lifted() {
 /// Regression: one session produced more events in six seconds than a relay accepts from a host in an hour.
 #[test]
 fn activation_changes_cost_points() {
-    let home =
-        Home::with(|options| (options.rates.enabled, options.rates.points_per_hour) = (true, 10), super::home::CHEAP);
+    let home = AuthServer::with(
+        |options| (options.rates.enabled, options.rates.points_per_hour) = (true, 10),
+        super::auth_server::CHEAP,
+    );
     let account = home.account();
     let session = home.login(account.handle.as_str(), PASSWORD);
     let stand = |what: &str| home.call(&format!("com.atproto.server.{what}"), &session.access, Some(json!({})));
@@ -254,7 +256,7 @@ fn activation_changes_cost_points() {
 
 #[test]
 fn deactivated_account_can_only_log_in_and_reactivate() {
-    let home = Home::new();
+    let home = AuthServer::new();
     let account = home.account();
     let session = home.login(account.handle.as_str(), PASSWORD);
     assert_eq!(home.call("com.atproto.server.deactivateAccount", &session.access, Some(json!({}))).status, 200);
@@ -276,7 +278,7 @@ fn deactivated_account_can_only_log_in_and_reactivate() {
 
 #[test]
 fn unactivated_or_decommissioned_account_has_no_sessions() {
-    let home = Home::new();
+    let home = AuthServer::new();
     let account = home.new_account(false);
     let handle = account.handle.as_str();
     assert_eq!(home.try_login(handle, PASSWORD).refused(), refused(401, "AccountDeactivated"));
@@ -289,7 +291,7 @@ fn unactivated_or_decommissioned_account_has_no_sessions() {
 
 #[test]
 fn app_password_logs_in_but_cannot_manage() {
-    let home = Home::new();
+    let home = AuthServer::new();
     let account = home.account();
     let owner = home.login(account.handle.as_str(), PASSWORD);
     let create = |token: &str, name: &str| {
@@ -327,7 +329,7 @@ fn app_password_logs_in_but_cannot_manage() {
 
 #[test]
 fn app_passwords_and_sessions_are_limited() {
-    let home = Home::new();
+    let home = AuthServer::new();
     let account = home.account();
     let owner = home.login(account.handle.as_str(), PASSWORD);
     let mut last = String::new();
@@ -349,8 +351,10 @@ fn app_passwords_and_sessions_are_limited() {
 
 #[test]
 fn logins_are_limited_per_address_and_name() {
-    let home =
-        Home::with(|options| (options.rates.enabled, options.rates.sessions_per_5_min) = (true, 3), super::home::CHEAP);
+    let home = AuthServer::with(
+        |options| (options.rates.enabled, options.rates.sessions_per_5_min) = (true, 3),
+        super::auth_server::CHEAP,
+    );
     let account = home.account();
     for _ in 0..3 {
         assert_eq!(home.try_login(account.handle.as_str(), "wrong horse").status, 401);
@@ -368,7 +372,7 @@ fn login_limit_ignores_identifier_spelling() {
     let limited = |options: &mut highwater_xrpc::Options| {
         (options.rates.enabled, options.rates.sessions_per_5_min) = (true, 4);
     };
-    let home = Home::with(limited, super::home::CHEAP);
+    let home = AuthServer::with(limited, super::auth_server::CHEAP);
     let (account, other) = (home.account(), home.account());
     let handle = account.handle.as_str();
     for name in [handle, &handle.to_uppercase(), &format!("@{handle}"), account.did.as_str()] {
@@ -390,7 +394,7 @@ fn logins_are_limited_per_address_overall() {
     let limited = |options: &mut highwater_xrpc::Options| {
         (options.rates.enabled, options.rates.sessions_per_5_min) = (true, 2);
     };
-    let home = Home::with(limited, super::home::CHEAP);
+    let home = AuthServer::with(limited, super::auth_server::CHEAP);
     let account = home.account();
     for number in 0..20 {
         assert_eq!(home.try_login(&format!("nobody{number}.pds.test"), PASSWORD).status, 401);

@@ -1,18 +1,18 @@
 //! Invalid tokens, and service auth tokens.
 
-use crate::home::{ADMIN, CHEAP, Home, PASSWORD, audience, auth, refused};
+use crate::auth_server::{ADMIN, AuthServer, CHEAP, PASSWORD, audience, auth, refused};
 use highwater_pds::Account;
 use highwater_pds::lifecycle::Change;
 use highwater_repo::key::{Curve, PublicKey, SigningKey};
 use highwater_xrpc::jose::{
     ServiceClaims, ServiceExpected, SessionClaims, SessionKey, TokenScope, mint_service, parse_service,
 };
-use highwater_xrpc::{Auth, AuthError, AuthOptions, Gatekeeper};
+use highwater_xrpc::{Auth, AuthError, AuthOptions, Authenticator};
 use serde_json::json;
 
 #[test]
 fn missing_or_foreign_token_is_rejected() {
-    let home = Home::new();
+    let home = AuthServer::new();
     let account = home.account();
     let session = home.login(account.handle.as_str(), PASSWORD);
     let method = "com.atproto.server.getSession";
@@ -50,7 +50,7 @@ fn missing_or_foreign_token_is_rejected() {
 
 #[test]
 fn access_and_refresh_tokens_are_not_interchangeable() {
-    let home = Home::new();
+    let home = AuthServer::new();
     let account = home.account();
     let session = home.login(account.handle.as_str(), PASSWORD);
     let bad = refused(400, "InvalidToken");
@@ -69,7 +69,7 @@ fn access_and_refresh_tokens_are_not_interchangeable() {
 
 #[test]
 fn tokens_survive_a_restart() {
-    let home = Home::new();
+    let home = AuthServer::new();
     let account = home.account();
     let session = home.login(account.handle.as_str(), PASSWORD);
     let again = auth(&home.server.host, CHEAP);
@@ -83,20 +83,20 @@ fn tokens_survive_a_restart() {
 
 #[test]
 fn undecryptable_session_secret_is_reported() {
-    let home = Home::new();
+    let home = AuthServer::new();
     let secret = highwater_pds::Fact::SessionSecret { sealed: true, secret: vec![1; 73].into() };
     home.server.host.note(secret).wait().expect("noted");
     let opened = Auth::open(&home.server.host, AuthOptions::default());
     assert!(matches!(opened, Err(AuthError::Secret)), "{opened:?}");
 }
 
-fn service_auth(home: &Home, token: &str, query: &str) -> crate::wire::Answer {
+fn service_auth(home: &AuthServer, token: &str, query: &str) -> crate::wire::Response {
     home.call(&format!("com.atproto.server.getServiceAuth?{query}"), token, None)
 }
 
 #[test]
 fn service_token_has_the_requested_claims() {
-    let home = Home::new();
+    let home = AuthServer::new();
     let account = home.account();
     let session = home.login(account.handle.as_str(), PASSWORD);
     let now = home.clock.seconds();
@@ -106,7 +106,7 @@ fn service_token_has_the_requested_claims() {
     assert_eq!(token.issuer(), account.did.as_str());
     let expected = ServiceExpected { audience: "did:web:video.example", method: "app.bsky.video.uploadVideo", now };
     let key = PublicKey::parse(&account.key.public).expect("a key");
-    let claims = token.judge(&key, &expected).expect("it stands");
+    let claims = token.verify(&key, &expected).expect("it stands");
     assert_eq!((claims.aud.as_str(), claims.exp), ("did:web:video.example#video", now + 60));
     let any_method =
         |seconds| service_auth(&home, &session.access, &format!("aud=did:web:a.example&exp={}", now + seconds)).status;
@@ -131,7 +131,7 @@ fn service_token_has_the_requested_claims() {
 
 #[test]
 fn service_token_cannot_exceed_session_scope() {
-    let home = Home::new();
+    let home = AuthServer::new();
     let account = home.account();
     let owner = home.login(account.handle.as_str(), PASSWORD);
     let app = |name: &str, privileged: bool| {
@@ -140,7 +140,7 @@ fn service_token_cannot_exceed_session_scope() {
         home.login(account.handle.as_str(), made["password"].as_str().expect("a password"))
     };
     let (plain, privileged) = (app("plain", false), app("privileged", true));
-    let status = |session: &crate::home::Session, lxm: &str| {
+    let status = |session: &crate::auth_server::Session, lxm: &str| {
         let method = if lxm.is_empty() { String::new() } else { format!("&lxm={lxm}") };
         service_auth(&home, &session.access, &format!("aud=did:web:a.example{method}")).status
     };
@@ -161,7 +161,7 @@ fn service_token_cannot_exceed_session_scope() {
     }
 }
 
-fn key(home: &Home, account: &Account) -> SigningKey {
+fn key(home: &AuthServer, account: &Account) -> SigningKey {
     let secret = home.server.host.unseal(account.key.sealed, &account.key.secret).expect("it opens");
     SigningKey::from_secret(account.key.curve, &secret.try_into().expect("32 bytes")).expect("a key")
 }
@@ -169,7 +169,7 @@ fn key(home: &Home, account: &Account) -> SigningKey {
 /// A service such as a video transcoder uploads its result with a token from the account.
 #[test]
 fn service_token_authorizes_only_uploads() {
-    let home = Home::new();
+    let home = AuthServer::new();
     let account = home.account();
     let now = home.clock.seconds();
     let good = ServiceClaims {

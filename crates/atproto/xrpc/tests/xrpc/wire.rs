@@ -7,13 +7,13 @@ use std::time::Duration;
 
 /// An HTTP response.
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct Response {
     pub status: u16,
     pub headers: Vec<(String, String)>,
     pub body: Vec<u8>,
 }
 
-impl Answer {
+impl Response {
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
@@ -44,7 +44,7 @@ pub fn connect(address: SocketAddr) -> TcpStream {
 }
 
 /// Sends one request on a new connection and reads the whole response.
-pub fn ask(address: SocketAddr, method: &str, path: &str, headers: &[(&str, &str)], body: Option<&[u8]>) -> Answer {
+pub fn ask(address: SocketAddr, method: &str, path: &str, headers: &[(&str, &str)], body: Option<&[u8]>) -> Response {
     let mut stream = connect(address);
     let mut head = format!("{method} {path} HTTP/1.1\r\nconnection: close\r\n");
     if !headers.iter().any(|(name, _)| *name == "host") {
@@ -65,7 +65,7 @@ pub fn ask(address: SocketAddr, method: &str, path: &str, headers: &[(&str, &str
     parse(&bytes, method == "HEAD")
 }
 
-fn parse(bytes: &[u8], bare: bool) -> Answer {
+fn parse(bytes: &[u8], bare: bool) -> Response {
     let end = bytes.windows(4).position(|four| four == b"\r\n\r\n").expect("a head");
     let head = String::from_utf8_lossy(&bytes[..end]);
     let mut lines = head.lines();
@@ -78,7 +78,7 @@ fn parse(bytes: &[u8], bare: bool) -> Answer {
     if !bare && headers.iter().any(|(name, value)| name == "transfer-encoding" && value == "chunked") {
         body = unchunk(&body);
     }
-    Answer { status: status.expect("a status"), headers, body }
+    Response { status: status.expect("a status"), headers, body }
 }
 
 fn unchunk(mut bytes: &[u8]) -> Vec<u8> {

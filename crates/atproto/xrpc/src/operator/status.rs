@@ -1,6 +1,6 @@
 //! Management routes for the status, relay announcements and backups.
 
-use super::{Announcer, Asked, Failure, Operator, Outcome, accounts, answer, blocking, read};
+use super::{Announcer, Asked, Failure, Operator, Outcome, accounts, blocking, read, response};
 use crate::context::Context;
 use axum::body::Body;
 use axum::extract::State;
@@ -100,7 +100,7 @@ pub fn status(context: &Context, announcer: &dyn Announcer) -> Value {
 /// Describes a subscriber. Its `state` is `replay` while it reads from disk, then `live`.
 fn subscriber(context: &Context, one: &Subscriber) -> Value {
     json!({
-        "address": context.followers.address(one.id).map(|address| address.to_string()),
+        "address": context.subscriber_addresses.address(one.id).map(|address| address.to_string()),
         "at": one.at,
         "behind": one.behind,
         "state": if one.live { "live" } else { "replay" },
@@ -125,11 +125,11 @@ struct Announcement {
 pub(super) async fn announce(State(operator): State<Operator>, body: Body) -> Outcome {
     let Announcement { resync, force } = read(body).await?;
     let host = operator.context.host.clone();
-    let mut told = Told::default();
+    let mut report = ResyncReport::default();
     if resync {
         let resyncing = host.clone();
-        told = blocking(move || tell_again(&resyncing)).await?;
-        let (frames, failed) = (told.frames, told.failed);
+        report = blocking(move || resync_all(&resyncing)).await?;
+        let (frames, failed) = (report.frames, report.failed);
         tracing::info!(event = "resync", frames, failed, "announced all active accounts again");
     }
     let asked = blocking(move || operator.announcer.announce(&host, force)).await?;
@@ -138,13 +138,13 @@ pub(super) async fn announce(State(operator): State<Operator>, body: Body) -> Ou
         .map(|Asked { url, outcome, message }| json!({ "url": url, "outcome": outcome, "message": message }))
         .collect();
     let listed: Vec<Value> =
-        told.failed_listed.into_iter().map(|(did, message)| json!({ "did": did, "message": message })).collect();
-    Ok(answer(&json!({ "frames": told.frames, "failed": told.failed, "failed_listed": listed, "relays": relays })))
+        report.failed_listed.into_iter().map(|(did, message)| json!({ "did": did, "message": message })).collect();
+    Ok(answer(&json!({ "frames": report.frames, "failed": report.failed, "failed_listed": listed, "relays": relays })))
 }
 
 /// The result of announcing every active account again.
 #[derive(Default)]
-struct Told {
+struct ResyncReport {
     frames: u64,
     /// The number of accounts that could not be announced.
     failed: u64,
@@ -155,43 +155,43 @@ struct Told {
 /// A resync sends `#account` and `#sync`.
 const FRAMES_EACH: u64 = 2;
 /// Accounts resynced concurrently, far fewer than would fill the write queue.
-const TOLD_AT_ONCE: usize = 256;
+const RESYNC_BATCH_MAX: usize = 256;
 
-fn tell_again(host: &Host) -> Told {
+fn resync_all(host: &Host) -> ResyncReport {
     let live: Vec<(AccountId, String)> =
         host.state(|state| boot::live(state).map(|account| (account.id, account.did.to_string())).collect());
-    let mut told = Told::default();
-    for some in live.chunks(TOLD_AT_ONCE) {
+    let mut report = ResyncReport::default();
+    for some in live.chunks(RESYNC_BATCH_MAX) {
         let waiting: Vec<_> = some.iter().map(|(account, _)| host.resync(*account)).collect();
         for ((_, did), waiting) in some.iter().zip(waiting) {
             match waiting.wait() {
-                Ok(()) => told.frames += FRAMES_EACH,
+                Ok(()) => report.frames += FRAMES_EACH,
                 // The account became inactive in the meantime and needs no resync.
                 Err(Refused::Turn(
                     Stands::Inactive(_) | Stands::Erased | Stands::Decommissioned | Stands::NotActivated,
                 )) => {}
                 Err(refused) => {
                     tracing::warn!(event = "resync_failed", did, %refused, "cannot announce this account again");
-                    told.failed += 1;
-                    if told.failed_listed.len() < LISTED_MAX {
-                        told.failed_listed.push((did.clone(), refused.to_string()));
+                    report.failed += 1;
+                    if report.failed_listed.len() < LISTED_MAX {
+                        report.failed_listed.push((did.clone(), refused.to_string()));
                     }
                 }
             }
         }
     }
-    told
+    report
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Copy {
+struct BackupRequest {
     to: PathBuf,
 }
 
 /// `POST /v1/pds/backup`
 pub(super) async fn backup(State(operator): State<Operator>, body: Body) -> Outcome {
-    let Copy { to } = read(body).await?;
+    let BackupRequest { to } = read(body).await?;
     if !to.is_absolute() {
         return Err(Failure::new(
             "INVALID_REQUEST",

@@ -103,7 +103,7 @@ impl Signer<'_> {
 ///
 /// For an account announced on its first write, those are `#identity`, `#account` and a `#sync` of the previous state.
 /// After a status change whose events did not fit, they are that change's events. `head_block` is required if
-/// [`Account::head_untold`] returns a commit.
+/// [`Account::unannounced_head`] returns a commit.
 ///
 /// Source: atproto sync specification; lexicon `com.atproto.sync.subscribeRepos`, `commit`.
 /// # Errors
@@ -120,9 +120,9 @@ pub fn commit(
     if account.head.is_some_and(|head| rev <= head.rev) {
         return Err(Refused::Stale(rev));
     }
-    let draft = begin_telling(Draft::new(at), account);
+    let draft = announce_identity(Draft::new(at), account);
     let draft = catch_up(draft, account, head_block)?;
-    let mut draft = tell_commit(draft, account, prepared)?;
+    let mut draft = announce_commit(draft, account, prepared)?;
     for change in blob_changes {
         draft = draft.fact(Fact::Blob(account.id, change));
     }
@@ -145,11 +145,11 @@ pub fn may_write(account: &Account) -> Result<(), Refused> {
 }
 
 /// Adds `#identity` if this is the first write of an account whose announcement was deferred.
-fn begin_telling(draft: Draft, account: &Account) -> Draft {
+fn announce_identity(draft: Draft, account: &Account) -> Draft {
     if !account.standing.until_first_write {
         return draft;
     }
-    let standing = crate::Standing { until_first_write: false, ..account.standing };
+    let standing = crate::StatusFlags { until_first_write: false, ..account.standing };
     let identity = frame::identity(&account.did, &account.handle, draft.at);
     draft.fact(Fact::Standing(account.id, standing)).frame(account.id, identity)
 }
@@ -157,23 +157,28 @@ fn begin_telling(draft: Draft, account: &Account) -> Draft {
 /// Adds the events that relays have missed for an active account.
 pub(crate) fn catch_up(mut draft: Draft, account: &Account, head_block: Option<&Bytes>) -> Result<Draft, Refused> {
     if account.announced != Some(Position::Active) {
-        draft = tell_position(draft, account, Position::Active);
+        draft = announce_status(draft, account, Position::Active);
     }
     match account.head.filter(|head| !head.sent) {
-        Some(head) => tell_head(draft, account, head.commit, head_block),
+        Some(head) => announce_head(draft, account, head.commit, head_block),
         None => Ok(draft),
     }
 }
 
 /// Adds `#account`, and records the status as announced.
-pub(crate) fn tell_position(draft: Draft, account: &Account, position: Position) -> Draft {
+pub(crate) fn announce_status(draft: Draft, account: &Account, position: Position) -> Draft {
     let frame = frame::account(&account.did, position, draft.at);
     let draft = draft.frame(account.id, frame);
     if active(Bug::ForgetAnnounced) { draft } else { draft.fact(Fact::Announced(account.id, position)) }
 }
 
 /// Adds `#sync` for the existing head. Nothing is signed.
-pub(crate) fn tell_head(draft: Draft, account: &Account, commit: Cid, block: Option<&Bytes>) -> Result<Draft, Refused> {
+pub(crate) fn announce_head(
+    draft: Draft,
+    account: &Account,
+    commit: Cid,
+    block: Option<&Bytes>,
+) -> Result<Draft, Refused> {
     let head = account.head.filter(|head| head.commit == commit).ok_or(Refused::HeadBlock(commit))?;
     let block = block.filter(|block| commit.names(block)).ok_or(Refused::HeadBlock(commit))?;
     let frame = frame::sync(&account.did, head.rev, &commit::sync_archive(&commit, block), draft.at);
@@ -182,14 +187,14 @@ pub(crate) fn tell_head(draft: Draft, account: &Account, commit: Cid, block: Opt
 }
 
 /// Adds `#sync` for a fresh commit.
-pub(crate) fn tell_fresh(draft: Draft, account: &Account, fresh: &Fresh) -> Draft {
+pub(crate) fn announce_fresh(draft: Draft, account: &Account, fresh: &Fresh) -> Draft {
     let frame = frame::sync(&account.did, fresh.commit.rev, &fresh.archive, draft.at);
     let head = head_of(&fresh.commit, fresh.cid, true);
     draft.frame(account.id, frame).part(Part::Sent { account: account.id, head, stored: fresh.stored.clone() })
 }
 
 /// Adds `#commit`.
-pub(crate) fn tell_commit(draft: Draft, account: &Account, prepared: &Prepared) -> Result<Draft, Refused> {
+pub(crate) fn announce_commit(draft: Draft, account: &Account, prepared: &Prepared) -> Result<Draft, Refused> {
     let (since, previous) = (account.head.map(|head| head.rev), account.head.map(|head| head.data));
     let frame = frame::commit(prepared, since, previous, draft.at);
     let bytes = frame.bytes_max();

@@ -4,7 +4,7 @@ use crate::server::{Server, did, follower, key};
 use highwater_consumer::frame::{CommitFrame, Frame};
 use highwater_pds::lifecycle::{Announce, Change};
 use highwater_pds::restore::Marker;
-use highwater_pds::{AccountId, Record, Sequence, State, turn};
+use highwater_pds::{AccountId, Record, Sequence, State, transaction};
 use highwater_repo::write::{self, Write, stage};
 use highwater_repo::{Tid, Tree};
 use std::collections::BTreeMap;
@@ -82,7 +82,7 @@ fn frames_are_numbered_in_log_order() {
             stage(&tree, &[Write { path: format!("com.example.kind/{number}"), change }], &blocks).expect("staged");
         let rev = server.signer(&signing).rev(&account, server.now);
         let prepared = staged.commit(account.did.clone(), rev, &signing);
-        let draft = turn::commit(&account, &prepared, Vec::new(), None, server.now).expect("it may write");
+        let draft = transaction::commit(&account, &prepared, Vec::new(), None, server.now).expect("it may write");
         // The next commit builds on this one before it is durable.
         account.advance(&draft);
         tree = prepared.tree;

@@ -1,8 +1,8 @@
 //! Corrupt data is reported as a server error by both APIs.
 
-use crate::home::refused;
+use crate::auth_server::refused;
 use crate::server::{COLLECTION, Server};
-use crate::wire::{self, Answer};
+use crate::wire::{self, Response};
 use highwater_host::Host;
 use highwater_pds::Account;
 use highwater_xrpc::operator::{self, Announcer, Asked};
@@ -39,7 +39,7 @@ fn damaged(server: Server, pattern: &[u8]) -> Server {
     Server::at(directory)
 }
 
-fn record(server: &Server, account: &Account, rkey: &str) -> Answer {
+fn record(server: &Server, account: &Account, rkey: &str) -> Response {
     let query = format!("repo={}&collection={COLLECTION}&rkey={rkey}", account.did);
     server.query("com.atproto.repo.getRecord", &query)
 }
@@ -101,7 +101,7 @@ impl Announcer for NoRelays {
 }
 
 /// Calls the management API's announce route.
-fn announce(server: &Server) -> Answer {
+fn announce(server: &Server) -> Response {
     let listener = server.runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).expect("a port");
     let address: SocketAddr = listener.local_addr().expect("an address");
     let router = operator::router(Arc::clone(&server.context), Arc::new(NoRelays));

@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 
 /// The pool of connection permits.
 #[derive(Debug, Clone)]
-pub struct Places(Arc<Shared>);
+pub struct Permits(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
@@ -39,14 +39,14 @@ pub enum Full {
 
 /// A connection permit, released on drop.
 #[derive(Debug)]
-pub struct Place {
-    places: Places,
+pub struct Permit {
+    permits: Permits,
     address: IpAddr,
     number: u64,
     lost: Arc<Notify>,
 }
 
-impl Places {
+impl Permits {
     pub(crate) fn new(options: &StreamOptions) -> Self {
         Self(Arc::new(Shared {
             all_max: options.subscribers_max,
@@ -70,7 +70,7 @@ impl Places {
     /// must hold at least two more than this one, or two addresses would evict each other forever.
     /// # Errors
     /// [`Full`].
-    pub fn take(&self, address: IpAddr) -> Result<Place, Full> {
+    pub fn take(&self, address: IpAddr) -> Result<Permit, Full> {
         let address = network(address);
         let mut taken = self.lock();
         let own = taken.addresses.get(&address).map_or(0, Vec::len);
@@ -88,7 +88,7 @@ impl Places {
         let (number, lost) = (taken.next, Arc::new(Notify::new()));
         taken.addresses.entry(address).or_default().push((number, Arc::clone(&lost)));
         drop(taken);
-        Ok(Place { places: self.clone(), address, number, lost })
+        Ok(Permit { permits: self.clone(), address, number, lost })
     }
 
     /// Waits until all permits are released.
@@ -105,16 +105,16 @@ impl Places {
     }
 }
 
-impl Place {
+impl Permit {
     /// Waits until this permit is revoked.
     pub async fn lost(&self) {
         self.lost.notified().await;
     }
 }
 
-impl Drop for Place {
+impl Drop for Permit {
     fn drop(&mut self) {
-        let mut taken = self.places.lock();
+        let mut taken = self.permits.lock();
         let Taken { all, addresses, .. } = &mut *taken;
         let Some(held) = addresses.get_mut(&self.address) else { return };
         // A revoked permit is no longer in the list. It counts for its new holder.
@@ -126,7 +126,7 @@ impl Drop for Place {
             addresses.remove(&self.address);
         }
         if *all == 0 {
-            self.places.0.empty.notify_waiters();
+            self.permits.0.empty.notify_waiters();
         }
     }
 }
@@ -139,27 +139,27 @@ mod tests {
         IpAddr::from([192, 0, 2, last])
     }
 
-    fn places(subscribers_max: usize, subscribers_per_address_max: usize) -> Places {
-        Places::new(&StreamOptions { subscribers_max, subscribers_per_address_max, ..StreamOptions::default() })
+    fn permits(subscribers_max: usize, subscribers_per_address_max: usize) -> Permits {
+        Permits::new(&StreamOptions { subscribers_max, subscribers_per_address_max, ..StreamOptions::default() })
     }
 
     #[tokio::test]
     async fn only_the_largest_holder_is_evicted() {
-        let places = places(4, 3);
-        let greedy: Vec<Place> = (0..3).map(|_| places.take(address(1)).expect("a place")).collect();
-        assert_eq!(places.take(address(1)).expect_err("a fourth"), Full::Address);
-        let other = places.take(address(2)).expect("the last place");
-        let third = places.take(address(3)).expect("the greedy one's newest");
+        let permits = permits(4, 3);
+        let greedy: Vec<Permit> = (0..3).map(|_| permits.take(address(1)).expect("a place")).collect();
+        assert_eq!(permits.take(address(1)).expect_err("a fourth"), Full::Address);
+        let other = permits.take(address(2)).expect("the last place");
+        let third = permits.take(address(3)).expect("the greedy one's newest");
         greedy[2].lost().await;
-        let fourth = places.take(address(4)).expect("its newest once more");
+        let fourth = permits.take(address(4)).expect("its newest once more");
         greedy[1].lost().await;
-        assert_eq!(places.taken(), 4);
-        assert_eq!(places.take(address(5)).expect_err("one each"), Full::All);
+        assert_eq!(permits.taken(), 4);
+        assert_eq!(permits.take(address(5)).expect_err("one each"), Full::All);
         drop(greedy);
-        assert_eq!(places.taken(), 3, "a place that was lost is not given back twice");
+        assert_eq!(permits.taken(), 3, "a place that was lost is not given back twice");
         drop((other, third, fourth));
-        assert_eq!(places.taken(), 0);
-        places.wait_empty().await;
-        assert!(places.lock().addresses.is_empty());
+        assert_eq!(permits.taken(), 0);
+        permits.wait_empty().await;
+        assert!(permits.lock().addresses.is_empty());
     }
 }

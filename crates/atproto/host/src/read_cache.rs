@@ -13,7 +13,7 @@ const WHOLE_BYTES_MAX: u64 = 24 << 20;
 
 /// The cached windows of one object.
 #[derive(Debug)]
-pub(crate) struct Windows {
+pub(crate) struct ReadCache {
     /// Each window's bytes and last use, by window number.
     kept: BTreeMap<u64, (Bytes, u64)>,
     uses: u64,
@@ -23,7 +23,7 @@ pub(crate) struct Windows {
     windows_max: usize,
 }
 
-impl Windows {
+impl ReadCache {
     /// Creates a cache for an object whose live range is `used`.
     pub fn new(used: Range<u64>) -> Self {
         // Large windows cost little extra, because the WAL is read in whole frames. Large objects get small windows,

@@ -1,14 +1,14 @@
 //! A test server with real authentication and a manual clock.
 
 use crate::server::{COLLECTION, Server, ZONE};
-use crate::wire::{self, Answer};
+use crate::wire::{self, Response};
 use highwater_base::{Clock, Millis};
 use highwater_host::{Host, NewAccount};
 use highwater_pds::Account;
 use highwater_pds::lifecycle::Change;
 use highwater_repo::key::Curve;
 use highwater_xrpc::passwords::{Cost, Hash, Memory};
-use highwater_xrpc::{Auth, AuthOptions, Gatekeeper, Options, Services};
+use highwater_xrpc::{Auth, AuthOptions, Authenticator, Options, Services};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -51,7 +51,7 @@ pub fn auth(host: &Host, cost: Cost) -> Auth {
     Auth::open(host, AuthOptions { admin_password: Some(ADMIN.into()), cost }).expect("sessions open")
 }
 
-pub struct Home {
+pub struct AuthServer {
     pub server: Server,
     cost: Cost,
     pub clock: Arc<SetClock>,
@@ -71,7 +71,7 @@ impl Session {
     }
 }
 
-impl Home {
+impl AuthServer {
     pub fn new() -> Self {
         Self::with(|_| (), CHEAP)
     }
@@ -106,19 +106,19 @@ impl Home {
     }
 
     /// Starts a server whose authenticator is wrapped by `guard`.
-    pub fn guarded<G: Gatekeeper>(guard: impl FnOnce(&Host, Auth) -> G) -> Self {
+    pub fn guarded<G: Authenticator>(guard: impl FnOnce(&Host, Auth) -> G) -> Self {
         let clock = SetClock::new();
-        let gatekeeper = |host: &Host| Arc::new(guard(host, auth(host, CHEAP))) as Arc<dyn Gatekeeper>;
+        let gatekeeper = |host: &Host| Arc::new(guard(host, auth(host, CHEAP))) as Arc<dyn Authenticator>;
         let server = Server::guarded(|_| (), |_| (), Arc::clone(&clock) as Arc<dyn Clock>, gatekeeper);
         Self { server, cost: CHEAP, clock }
     }
 
     /// Calls a method with a token; a procedure if there is an input.
-    pub fn call(&self, method: &str, token: &str, input: Option<Value>) -> Answer {
+    pub fn call(&self, method: &str, token: &str, input: Option<Value>) -> Response {
         self.send(method, &[("authorization", &format!("Bearer {token}"))], input)
     }
 
-    pub fn send(&self, method: &str, headers: &[(&str, &str)], input: Option<Value>) -> Answer {
+    pub fn send(&self, method: &str, headers: &[(&str, &str)], input: Option<Value>) -> Response {
         let path = format!("/xrpc/{method}");
         match input {
             None => wire::ask(self.server.address, "GET", &path, headers, None),
@@ -130,7 +130,7 @@ impl Home {
     }
 
     /// Calls a method as the administrator.
-    pub fn admin(&self, method: &str, input: Option<Value>) -> Answer {
+    pub fn admin(&self, method: &str, input: Option<Value>) -> Response {
         self.send(method, &[("authorization", &basic("admin", ADMIN))], input)
     }
 
@@ -150,7 +150,7 @@ impl Home {
         self.server.host.state(|state| state.by_did(did).expect("an account").clone())
     }
 
-    pub fn try_login(&self, identifier: &str, password: &str) -> Answer {
+    pub fn try_login(&self, identifier: &str, password: &str) -> Response {
         let input = json!({ "identifier": identifier, "password": password });
         self.send("com.atproto.server.createSession", &[], Some(input))
     }
@@ -159,12 +159,12 @@ impl Home {
         Session::of(&self.try_login(identifier, password).ok())
     }
 
-    pub fn try_refresh(&self, token: &str) -> Answer {
+    pub fn try_refresh(&self, token: &str) -> Response {
         self.call("com.atproto.server.refreshSession", token, Some(json!({})))
     }
 
     /// Creates a record.
-    pub fn post(&self, account: &Account, token: &str) -> Answer {
+    pub fn post(&self, account: &Account, token: &str) -> Response {
         let record = json!({ "$type": COLLECTION, "text": "x" });
         let input = json!({ "repo": account.did.as_str(), "collection": COLLECTION, "record": record });
         self.call("com.atproto.repo.createRecord", token, Some(input))

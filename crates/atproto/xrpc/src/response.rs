@@ -3,7 +3,7 @@
 use crate::error::{Error, Name, Result};
 use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
-use highwater_host::{self as host, ReadError, Unserved, Unsettled, Withdrawn, WriteRefused};
+use highwater_host::{self as host, AccessError, CommitError, ReadError, Unserved, WriteRefused};
 use highwater_pds::blob::ReferenceError;
 use highwater_pds::{Refused, Status};
 use highwater_repo::write::WriteError;
@@ -57,13 +57,15 @@ pub fn damaged(error: &dyn std::fmt::Display) -> Error {
     )
 }
 
-impl From<Withdrawn> for Error {
-    fn from(withdrawn: Withdrawn) -> Self {
+impl From<AccessError> for Error {
+    fn from(withdrawn: AccessError) -> Self {
         let name = match withdrawn {
-            Withdrawn::Ended | Withdrawn::Erased => Name::ExpiredToken,
-            Withdrawn::Password => Name::AuthenticationRequired,
-            Withdrawn::TakenDown | Withdrawn::Locked => Name::AccountTakedown,
-            Withdrawn::Decommissioned | Withdrawn::NotActivated | Withdrawn::Deactivated => Name::AccountDeactivated,
+            AccessError::Ended | AccessError::Erased => Name::ExpiredToken,
+            AccessError::Password => Name::AuthenticationRequired,
+            AccessError::TakenDown | AccessError::Locked => Name::AccountTakedown,
+            AccessError::Decommissioned | AccessError::NotActivated | AccessError::Deactivated => {
+                Name::AccountDeactivated
+            }
         };
         Self::new(name, withdrawn.to_string())
     }
@@ -95,13 +97,13 @@ impl From<ReadError> for Error {
     }
 }
 
-impl From<Unsettled> for Error {
-    fn from(unsettled: Unsettled) -> Self {
+impl From<CommitError> for Error {
+    fn from(unsettled: CommitError) -> Self {
         match unsettled {
-            Unsettled::Full | Unsettled::Overtaken | Unsettled::Busy => busy(unsettled.to_string()),
+            CommitError::Full | CommitError::Overtaken | CommitError::Busy => busy(unsettled.to_string()),
             // The reason names files on the server.
-            Unsettled::Stopped(_) => internal(&unsettled),
-            Unsettled::Numbers => Self::new(Name::InternalServerError, unsettled.to_string()),
+            CommitError::Stopped(_) => internal(&unsettled),
+            CommitError::Numbers => Self::new(Name::InternalServerError, unsettled.to_string()),
         }
     }
 }

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 /// Chunks read ahead of the client.
 const AHEAD: usize = 1;
 /// How long a client may take to accept the next chunk of at most 256 KiB.
-const PIECE_LONGEST: Duration = Duration::from_secs(30);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A source of chunks, read on a blocking thread.
 pub(crate) trait Source: Send + 'static {
@@ -22,66 +22,66 @@ pub(crate) trait Source: Send + 'static {
     type Error: Error + Send + Sync + Unpin + 'static;
 
     /// Returns the next chunk, or `None` at the end.
-    fn piece(&mut self) -> Result<Option<Bytes>, Self::Error>;
+    fn chunk(&mut self) -> Result<Option<Bytes>, Self::Error>;
 }
 
 /// Streams `source` one chunk ahead of the client. A read error aborts the response, so a partial body never looks
 /// complete. So does a stalled client, because the source may hold a permit that others need.
 pub(crate) fn body<S: Source>(source: S, what: &'static str) -> Body {
-    let (send, pieces) = mpsc::channel(AHEAD);
+    let (send, chunks) = mpsc::channel(AHEAD);
     tokio::spawn(read(source, what, send));
-    Body::new(Pieces::<S::Error> { pieces, ended: false })
+    Body::new(Chunks::<S::Error> { chunks, ended: false })
 }
 
-async fn read<S: Source>(mut source: S, what: &'static str, send: mpsc::Sender<Piece<S::Error>>) {
+async fn read<S: Source>(mut source: S, what: &'static str, send: mpsc::Sender<Chunk<S::Error>>) {
     loop {
         // Reserve channel capacity first, so that nothing is read for a client that has gone.
-        let Ok(room) = timeout(PIECE_LONGEST, send.reserve()).await else {
+        let Ok(room) = timeout(CHUNK_TIMEOUT, send.reserve()).await else {
             tracing::warn!(event = "answer_cut", what, "response aborted: the client stopped reading");
             return;
         };
         let Ok(room) = room else { return };
         let read = call::blocking(move || {
-            let piece = source.piece();
-            (source, piece)
+            let chunk = source.chunk();
+            (source, chunk)
         });
-        let Ok((rest, piece)) = read.await else { return };
+        let Ok((rest, chunk)) = read.await else { return };
         source = rest;
-        match piece {
-            Ok(Some(piece)) => room.send(Piece::Bytes(piece)),
-            Ok(None) => return room.send(Piece::End),
+        match chunk {
+            Ok(Some(chunk)) => room.send(Chunk::Bytes(chunk)),
+            Ok(None) => return room.send(Chunk::End),
             Err(error) => {
                 tracing::error!(event = "answer_broke_off", what, %error, "response aborted: cannot read the remaining data");
-                return room.send(Piece::Broken(error));
+                return room.send(Chunk::BodyAborted(error));
             }
         }
     }
 }
 
-enum Piece<E> {
+enum Chunk<E> {
     Bytes(Bytes),
-    Broken(E),
+    BodyAborted(E),
     End,
 }
 
 /// The body that receives the chunks.
-struct Pieces<E> {
-    pieces: mpsc::Receiver<Piece<E>>,
+struct Chunks<E> {
+    chunks: mpsc::Receiver<Chunk<E>>,
     ended: bool,
 }
 
 /// Why a body was aborted.
 #[derive(Debug, thiserror::Error)]
-enum Broken<E> {
+enum BodyAborted<E> {
     #[error(transparent)]
     Source(E),
     #[error("the response was aborted")]
-    GivenUp,
+    Aborted,
 }
 
-impl<E: Error + Send + Sync + Unpin + 'static> hyper::body::Body for Pieces<E> {
+impl<E: Error + Send + Sync + Unpin + 'static> hyper::body::Body for Chunks<E> {
     type Data = Bytes;
-    type Error = Broken<E>;
+    type Error = BodyAborted<E>;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
@@ -90,13 +90,13 @@ impl<E: Error + Send + Sync + Unpin + 'static> hyper::body::Body for Pieces<E> {
         if self.ended {
             return Poll::Ready(None);
         }
-        let piece = ready!(self.pieces.poll_recv(context));
-        self.ended = !matches!(piece, Some(Piece::Bytes(_)));
-        Poll::Ready(match piece {
-            Some(Piece::Bytes(bytes)) => Some(Ok(Frame::data(bytes))),
-            Some(Piece::Broken(error)) => Some(Err(Broken::Source(error))),
-            Some(Piece::End) => None,
-            None => Some(Err(Broken::GivenUp)),
+        let chunk = ready!(self.chunks.poll_recv(context));
+        self.ended = !matches!(chunk, Some(Chunk::Bytes(_)));
+        Poll::Ready(match chunk {
+            Some(Chunk::Bytes(bytes)) => Some(Ok(Frame::data(bytes))),
+            Some(Chunk::BodyAborted(error)) => Some(Err(BodyAborted::Source(error))),
+            Some(Chunk::End) => None,
+            None => Some(Err(BodyAborted::Aborted)),
         })
     }
 }
@@ -113,7 +113,7 @@ mod tests {
     impl Source for Counted {
         type Error = Infallible;
 
-        fn piece(&mut self) -> Result<Option<Bytes>, Infallible> {
+        fn chunk(&mut self) -> Result<Option<Bytes>, Infallible> {
             let left = self.0.checked_sub(1);
             self.0 = left.unwrap_or_default();
             Ok(left.map(|_| Bytes::from_static(b"piece")))
@@ -133,7 +133,7 @@ mod tests {
         let begun = tokio::time::Instant::now();
         let mut body = body(Counted(5, Some(told)), "a test");
         gone.await.expect("it is dropped although nobody reads");
-        assert_eq!(begun.elapsed(), PIECE_LONGEST);
+        assert_eq!(begun.elapsed(), CHUNK_TIMEOUT);
         let first = body.frame().await.expect("what was at hand").expect("a piece");
         assert_eq!(first.into_data().expect("bytes"), Bytes::from_static(b"piece"));
         body.frame().await.expect("more than an end").expect_err("it is not whole");

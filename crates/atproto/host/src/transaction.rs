@@ -1,14 +1,14 @@
 //! Builds per-account transactions and queues them for the writer.
 
 use crate::blocks::{AccountBlocks, tree};
-use crate::error::{ReadError, Unsettled, stopped};
+use crate::error::{CommitError, ReadError, stopped};
 use crate::pending::{Answer, Pending, pending};
-use crate::queue::{Done, Turn};
+use crate::queue::{CommitCallback, QueuedTransaction};
 use crate::shared::Shared;
-use crate::slot::{Ahead, Slot, Withheld, Working, lock};
+use crate::slot::{PendingState, RetryGuard, Slot, TransactionState, lock};
 use bytes::Bytes;
 use highwater_base::planted::{Bug, active};
-use highwater_pds::{Account, Asker, Draft, Micros, Part, Signer, Withdrawn, blob};
+use highwater_pds::{AccessError, Account, Caller, Draft, Micros, Part, Signer, blob};
 use highwater_repo::key::SigningKey;
 use highwater_repo::{Cid, Tid, Tree};
 use std::collections::{BTreeMap, VecDeque};
@@ -16,10 +16,10 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 
 /// An open transaction. It holds the account's lock, so no other transaction of the account can be queued.
-pub(crate) struct Building<'a> {
+pub(crate) struct Transaction<'a> {
     shared: &'a Arc<Shared>,
     slot: &'a Arc<Slot>,
-    working: MutexGuard<'a, Working>,
+    working: MutexGuard<'a, TransactionState>,
     /// The transaction's timestamp.
     pub at: Micros,
     rev_min: Option<Tid>,
@@ -27,7 +27,7 @@ pub(crate) struct Building<'a> {
 
 /// What a transaction submits in addition to its draft.
 #[derive(Default)]
-pub(crate) struct Handed {
+pub(crate) struct Submission {
     pub fallback: Option<Draft>,
     pub urgent: bool,
     pub tree: Option<Tree>,
@@ -39,14 +39,14 @@ pub(crate) struct Handed {
 pub(crate) struct Built<T> {
     /// An empty draft changes nothing.
     pub draft: Draft,
-    pub handed: Handed,
+    pub handed: Submission,
     pub answer: T,
 }
 
 impl<T> Built<T> {
     /// A transaction that changes nothing.
-    pub fn nothing(building: &Building<'_>, answer: T) -> Self {
-        Self { draft: Draft::new(building.at), handed: Handed::default(), answer }
+    pub fn nothing(open_transaction: &Transaction<'_>, answer: T) -> Self {
+        Self { draft: Draft::new(open_transaction.at), handed: Submission::default(), answer }
     }
 }
 
@@ -54,50 +54,50 @@ impl<T> Built<T> {
 ///
 /// The result is delivered only once all the state it depends on is durable, even for a rejection or a no-op. Otherwise
 /// a client could act on state that a power failure undoes.
-pub(crate) fn take_turn<T, E>(
+pub(crate) fn run_transaction<T, E>(
     shared: &Arc<Shared>,
-    asker: &Asker,
+    caller: &Caller,
     absent: E,
-    build: impl FnOnce(&mut Building<'_>) -> Result<Built<T>, E>,
+    build: impl FnOnce(&mut Transaction<'_>) -> Result<Built<T>, E>,
 ) -> Pending<Result<T, E>>
 where
     T: Send + 'static,
-    E: From<Unsettled> + From<Withdrawn> + Send + 'static,
+    E: From<CommitError> + From<AccessError> + Send + 'static,
 {
-    let (say, waiting) = pending(stopped);
-    let slot = shared.slots.get(asker.account);
-    match Building::begin(shared, &slot) {
-        None => say.send(Err(absent)),
+    let (reply, waiting) = pending(stopped);
+    let slot = shared.slots.get(caller.account);
+    match Transaction::begin(shared, &slot) {
+        None => reply.send(Err(absent)),
         // This transaction would build on rejected state, and would make the urgent retry fail again.
-        Some(_) if slot.is_withheld() => say.send(Err(Unsettled::Overtaken.into())),
-        Some(mut building) => {
-            let built = building.judge(asker, build);
-            building.answer(built, Box::new(move |answer| say.send(answer)));
+        Some(_) if slot.is_retrying() => reply.send(Err(CommitError::Overtaken.into())),
+        Some(mut open_transaction) => {
+            let built = open_transaction.check(caller, build);
+            open_transaction.answer(built, Box::new(move |answer| reply.send(answer)));
         }
     }
     waiting
 }
 
-/// Like [`take_turn`], for restrictions such as a lock, which must succeed even if earlier writes fail.
+/// Like [`run_transaction`], for restrictions such as a lock, which must succeed even if earlier writes fail.
 ///
 /// If it depended on a rejected transaction, the writer thread rebuilds it. The account accepts no ordinary
 /// transactions meanwhile.
-pub(crate) fn take_urgent_turn<T, E>(
+pub(crate) fn run_urgent_transaction<T, E>(
     shared: &Arc<Shared>,
-    asker: &Asker,
+    caller: &Caller,
     absent: E,
-    build: impl Fn(&mut Building<'_>) -> Result<Built<T>, E> + Send + 'static,
+    build: impl Fn(&mut Transaction<'_>) -> Result<Built<T>, E> + Send + 'static,
 ) -> Pending<Result<T, E>>
 where
     T: Send + 'static,
-    E: From<Unsettled> + From<Withdrawn> + PartialEq + Send + 'static,
+    E: From<CommitError> + From<AccessError> + PartialEq + Send + 'static,
 {
-    let (say, waiting) = pending(stopped);
-    let slot = shared.slots.get(asker.account);
-    if Building::begin(shared, &slot).is_none() {
+    let (reply, waiting) = pending(stopped);
+    let slot = shared.slots.get(caller.account);
+    if Transaction::begin(shared, &slot).is_none() {
         return Pending::ready(Err(absent));
     }
-    Urgent { shared: Arc::clone(shared), slot, asker: asker.clone(), build, say, withheld: None }.take();
+    Urgent { shared: Arc::clone(shared), slot, caller: caller.clone(), build, reply, retrying: None }.take();
     waiting
 }
 
@@ -105,33 +105,33 @@ where
 struct Urgent<B, T> {
     shared: Arc<Shared>,
     slot: Arc<Slot>,
-    asker: Asker,
+    caller: Caller,
     build: B,
-    say: Answer<T>,
+    reply: Answer<T>,
     /// Held from the first retry on.
-    withheld: Option<Withheld>,
+    retrying: Option<RetryGuard>,
 }
 
 impl<B, T, E> Urgent<B, Result<T, E>>
 where
-    B: Fn(&mut Building<'_>) -> Result<Built<T>, E> + Send + 'static,
+    B: Fn(&mut Transaction<'_>) -> Result<Built<T>, E> + Send + 'static,
     T: Send + 'static,
-    E: From<Unsettled> + From<Withdrawn> + PartialEq + Send + 'static,
+    E: From<CommitError> + From<AccessError> + PartialEq + Send + 'static,
 {
     fn take(self) {
         let (shared, slot) = (Arc::clone(&self.shared), Arc::clone(&self.slot));
-        let Some(mut building) = Building::begin(&shared, &slot) else { return };
-        let built = building.judge(&self.asker, &self.build);
-        building.answer(
+        let Some(mut open_transaction) = Transaction::begin(&shared, &slot) else { return };
+        let built = open_transaction.check(&self.caller, &self.build);
+        open_transaction.answer(
             built,
             Box::new(move |answer| match answer {
-                Err(why) if why == E::from(Unsettled::Overtaken) => {
-                    let withheld = self.withheld.or_else(|| Some(Withheld::of(&self.slot)));
-                    Self { withheld, ..self }.take();
+                Err(why) if why == E::from(CommitError::Overtaken) => {
+                    let retrying = self.retrying.or_else(|| Some(RetryGuard::of(&self.slot)));
+                    Self { retrying, ..self }.take();
                 }
                 answer => {
-                    drop(self.withheld);
-                    self.say.send(answer);
+                    drop(self.retrying);
+                    self.reply.send(answer);
                 }
             }),
         );
@@ -139,7 +139,7 @@ where
 }
 
 /// The account's row including pending transactions, or `None` if the account does not exist.
-pub(crate) fn row_now(shared: &Shared, slot: &Slot, working: &Working) -> Option<Account> {
+pub(crate) fn current_row(shared: &Shared, slot: &Slot, working: &TransactionState) -> Option<Account> {
     let generation = slot.generation.load(Ordering::Acquire);
     match &working.ahead {
         Some(ahead) if working.generation == generation && !slot.is_settled() => Some(ahead.row.clone()),
@@ -147,7 +147,7 @@ pub(crate) fn row_now(shared: &Shared, slot: &Slot, working: &Working) -> Option
     }
 }
 
-impl<'a> Building<'a> {
+impl<'a> Transaction<'a> {
     /// Locks the account. Returns `None` if it does not exist.
     pub fn begin(shared: &'a Arc<Shared>, slot: &'a Arc<Slot>) -> Option<Self> {
         let mut working = lock(&slot.working);
@@ -160,7 +160,7 @@ impl<'a> Building<'a> {
         let rev_min = state.rev_min();
         if fresh {
             let row = state.accounts.get(&slot.id)?.clone();
-            working.ahead = Some(Ahead { row, tree: None, blocks: VecDeque::new(), blobs: VecDeque::new() });
+            working.ahead = Some(PendingState { row, tree: None, blocks: VecDeque::new(), blobs: VecDeque::new() });
             working.generation = generation;
         } else if let Some(ahead) = &mut working.ahead {
             ahead.settle(settled);
@@ -169,11 +169,11 @@ impl<'a> Building<'a> {
         Some(Self { shared, slot, working, at, rev_min })
     }
 
-    fn ahead(&self) -> &Ahead {
+    fn ahead(&self) -> &PendingState {
         self.working.ahead.as_ref().expect("a turn that began has it")
     }
 
-    fn ahead_mut(&mut self) -> &mut Ahead {
+    fn ahead_mut(&mut self) -> &mut PendingState {
         self.working.ahead.as_mut().expect("a turn that began has it")
     }
 
@@ -246,39 +246,39 @@ impl<'a> Building<'a> {
 
     /// The latest commit block, if the next event needs it.
     pub fn head_block(&self) -> Result<Option<Bytes>, ReadError> {
-        self.row().head_untold().map(|cid| self.blocks()?.get(&cid)).transpose()
+        self.row().unannounced_head().map(|cid| self.blocks()?.get(&cid)).transpose()
     }
 
-    fn judge<T, E: From<Withdrawn>>(
+    fn check<T, E: From<AccessError>>(
         &mut self,
-        asker: &Asker,
+        caller: &Caller,
         build: impl FnOnce(&mut Self) -> Result<Built<T>, E>,
     ) -> Result<Built<T>, E> {
-        asker.authority.judge(self.row())?;
+        caller.authority.check(self.row())?;
         build(self)
     }
 
-    /// Submits the transaction. `tell` receives the result once all the state it depends on is durable.
-    fn answer<T, E>(self, built: Result<Built<T>, E>, tell: Box<dyn FnOnce(Result<T, E>) + Send>)
+    /// Submits the transaction. `reply` receives the result once all the state it depends on is durable.
+    fn answer<T, E>(self, built: Result<Built<T>, E>, reply: Box<dyn FnOnce(Result<T, E>) + Send>)
     where
         T: Send + 'static,
-        E: From<Unsettled> + Send + 'static,
+        E: From<CommitError> + Send + 'static,
     {
         let (draft, handed, answer) = match built {
             Ok(Built { draft, handed, answer }) => (draft, handed, Ok(answer)),
-            Err(refused) => (Draft::new(self.at), Handed::default(), Err(refused)),
+            Err(refused) => (Draft::new(self.at), Submission::default(), Err(refused)),
         };
         if draft.parts.is_empty() && (!self.is_ahead() || active(Bug::AnswerEarly)) {
             drop(self);
-            return tell(answer);
+            return reply(answer);
         }
-        let done = Box::new(move |settled: Result<(), Unsettled>| tell(settled.map_err(E::from).and(answer)));
-        self.hand_over(draft, handed, done);
+        let done = Box::new(move |settled: Result<(), CommitError>| reply(settled.map_err(E::from).and(answer)));
+        self.submit(draft, handed, done);
     }
 
     /// Queues the transaction. `done` receives its outcome.
-    fn hand_over(mut self, draft: Draft, handed: Handed, done: Done) {
-        let Handed { fallback, urgent, mut tree, blocks } = handed;
+    fn submit(mut self, draft: Draft, handed: Submission, done: CommitCallback) {
+        let Submission { fallback, urgent, mut tree, blocks } = handed;
         if let Some(tree) = &mut tree {
             tree.keep_layers(crate::slot::TREE_LAYERS);
         }
@@ -287,7 +287,7 @@ impl<'a> Building<'a> {
         let number = self.slot.queued.load(Ordering::Relaxed) + 1;
         let mut row = self.row().clone();
         row.advance(&draft);
-        let turn = Turn {
+        let transaction = QueuedTransaction {
             slot: Some((Arc::clone(self.slot), generation)),
             chain: None,
             draft,
@@ -298,11 +298,11 @@ impl<'a> Building<'a> {
         };
         // Count it before queueing, because it may complete immediately.
         self.slot.queued.store(number, Ordering::Release);
-        if let Err(refused) = self.shared.queue.offer(turn) {
+        if let Err(refused) = self.shared.queue.offer(transaction) {
             self.slot.queued.store(number - 1, Ordering::Release);
             drop(self);
-            let (turn, why) = *refused;
-            return (turn.done)(Err(why));
+            let (transaction, why) = *refused;
+            return (transaction.done)(Err(why));
         }
         let ahead = self.ahead_mut();
         ahead.row = row;
@@ -336,6 +336,14 @@ pub(crate) fn key<'a>(shared: &Shared, slot: &'a Slot, row: &Account) -> Result<
 }
 
 /// Queues a draft that belongs to no account.
-pub(crate) fn hand_over_alone(shared: &Shared, draft: Draft, done: Done) -> Result<(), Unsettled> {
-    shared.queue.push(Turn { slot: None, chain: None, draft, fallback: None, urgent: false, tree: None, done })
+pub(crate) fn submit_without_account(shared: &Shared, draft: Draft, done: CommitCallback) -> Result<(), CommitError> {
+    shared.queue.push(QueuedTransaction {
+        slot: None,
+        chain: None,
+        draft,
+        fallback: None,
+        urgent: false,
+        tree: None,
+        done,
+    })
 }

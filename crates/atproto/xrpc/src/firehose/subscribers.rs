@@ -6,25 +6,25 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Addresses by subscription ID.
 #[derive(Debug, Clone, Default)]
-pub struct Followers(Arc<Mutex<BTreeMap<u64, IpAddr>>>);
+pub struct SubscriberAddresses(Arc<Mutex<BTreeMap<u64, IpAddr>>>);
 
 /// Removes the subscriber's address when dropped.
 #[derive(Debug)]
-pub struct Follower {
-    followers: Followers,
+pub struct AddressGuard {
+    subscriber_addresses: SubscriberAddresses,
     id: u64,
 }
 
-impl Followers {
+impl SubscriberAddresses {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, IpAddr>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Registers a subscriber.
     #[must_use]
-    pub fn add(&self, id: u64, address: IpAddr) -> Follower {
+    pub fn add(&self, id: u64, address: IpAddr) -> AddressGuard {
         self.lock().insert(id, address);
-        Follower { followers: self.clone(), id }
+        AddressGuard { subscriber_addresses: self.clone(), id }
     }
 
     /// The address of a connected subscriber.
@@ -34,8 +34,8 @@ impl Followers {
     }
 }
 
-impl Drop for Follower {
+impl Drop for AddressGuard {
     fn drop(&mut self) {
-        self.followers.lock().remove(&self.id);
+        self.subscriber_addresses.lock().remove(&self.id);
     }
 }

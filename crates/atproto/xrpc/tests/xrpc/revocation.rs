@@ -1,23 +1,23 @@
 //! Credentials revoked between a request's authentication and its transaction.
 
-use crate::home::{Home, PASSWORD, Session, refused};
+use crate::auth_server::{AuthServer, PASSWORD, Session, refused};
 use crate::server::COLLECTION;
-use crate::wire::{self, Answer};
+use crate::wire::{self, Response};
 use axum::http::request::Parts;
 use highwater_host::{Change, Host};
 use highwater_pds::{Account, Fact, credentials};
-use highwater_xrpc::{Access, Auth, Context, Error, Gatekeeper};
+use highwater_xrpc::{Access, Auth, Authenticator, Context, Error};
 use serde_json::json;
 use std::fmt;
 use std::sync::{Arc, Mutex};
 
 /// An action that runs right after a request is authenticated.
-type Meanwhile = Arc<Mutex<Option<Box<dyn FnOnce(&Host) + Send>>>>;
+type AfterAuth = Arc<Mutex<Option<Box<dyn FnOnce(&Host) + Send>>>>;
 
 struct Guard {
     auth: Auth,
     host: Host,
-    meanwhile: Meanwhile,
+    meanwhile: AfterAuth,
 }
 
 impl fmt::Debug for Guard {
@@ -26,7 +26,7 @@ impl fmt::Debug for Guard {
     }
 }
 
-impl Gatekeeper for Guard {
+impl Authenticator for Guard {
     fn access(&self, context: &Context, head: &Parts) -> Result<Access, Error> {
         let access = self.auth.access(context, head);
         if let Some(meanwhile) = self.meanwhile.lock().expect("no panic").take() {
@@ -40,14 +40,14 @@ impl Gatekeeper for Guard {
     }
 }
 
-fn credentials(change: impl Fn(&Account) -> credentials::Change + Send + 'static) -> Withdrawing {
+fn credentials(change: impl Fn(&Account) -> credentials::Change + Send + 'static) -> Revocation {
     Box::new(move |account| {
         let (id, change) = (account.id, change(account));
         Box::new(move |host| host.fact(id, Fact::Credentials(id, change)).wait().expect("done"))
     })
 }
 
-fn standing(change: Change) -> Withdrawing {
+fn standing(change: Change) -> Revocation {
     Box::new(move |account| {
         let id = account.id;
         Box::new(move |host| {
@@ -57,9 +57,9 @@ fn standing(change: Change) -> Withdrawing {
 }
 
 /// Builds a revocation for an account.
-type Withdrawing = Box<dyn Fn(&Account) -> Box<dyn FnOnce(&Host) + Send>>;
+type Revocation = Box<dyn Fn(&Account) -> Box<dyn FnOnce(&Host) + Send>>;
 
-fn withdrawals() -> Vec<(&'static str, Withdrawing, (u16, String))> {
+fn withdrawals() -> Vec<(&'static str, Revocation, (u16, String))> {
     let newest = |account: &Account| *account.credentials.sessions.keys().next().expect("a session");
     vec![
         (
@@ -92,7 +92,7 @@ const METHODS: [&str; 9] = [
     "server.activateAccount",
 ];
 
-fn ask(home: &Home, account: &Account, session: &Session, method: &str) -> Answer {
+fn ask(home: &AuthServer, account: &Account, session: &Session, method: &str) -> Response {
     let record = json!({ "$type": COLLECTION, "text": "late" });
     let repo = account.did.as_str();
     let one = json!({ "repo": repo, "collection": COLLECTION, "rkey": "one", "record": record });
@@ -116,7 +116,7 @@ fn ask(home: &Home, account: &Account, session: &Session, method: &str) -> Answe
 }
 
 /// An account that has a record, an app password and a session.
-fn account(home: &Home) -> (Account, Session) {
+fn account(home: &AuthServer) -> (Account, Session) {
     let account = home.account();
     let session = home.login(account.did.as_str(), PASSWORD);
     ask(home, &account, &session, "repo.putRecord").ok();
@@ -129,9 +129,9 @@ fn account(home: &Home) -> (Account, Session) {
 /// deactivate the account or finish an upload after the password was changed.
 #[test]
 fn revocation_rejects_requests_in_flight() {
-    let meanwhile = Meanwhile::default();
+    let meanwhile = AfterAuth::default();
     let guard = |host: &Host, auth| Guard { auth, host: host.clone(), meanwhile: Arc::clone(&meanwhile) };
-    let home = Home::guarded(guard);
+    let home = AuthServer::guarded(guard);
     for (name, withdrawing, expected) in withdrawals() {
         for method in METHODS {
             let (before, session) = account(&home);
@@ -154,9 +154,9 @@ fn revocation_rejects_requests_in_flight() {
 /// Revoking an app password does not affect the owner's sessions.
 #[test]
 fn app_password_revocation_rejects_only_its_requests() {
-    let meanwhile = Meanwhile::default();
+    let meanwhile = AfterAuth::default();
     let guard = |host: &Host, auth| Guard { auth, host: host.clone(), meanwhile: Arc::clone(&meanwhile) };
-    let home = Home::guarded(guard);
+    let home = AuthServer::guarded(guard);
     for method in ["repo.createRecord", "repo.applyWrites", "repo.uploadBlob"] {
         let account = home.account();
         let owner = home.login(account.did.as_str(), PASSWORD);

@@ -140,13 +140,13 @@ fn nothing_is_visible_before_the_sync() {
     }
     let (disk, clock) = (SimDisk::new(3), SetClock::new());
     let look = Arc::new(Look(Mutex::new(None)));
-    let seams = highwater_host::Seams {
+    let dependencies = highwater_host::Dependencies {
         disk: Arc::new(WatchedDisk::new(disk, Arc::clone(&look) as Arc<dyn Watcher>)),
         clock: Arc::clone(&clock) as Arc<dyn highwater_base::Clock>,
         random: Box::new(highwater_base::random::SplitMix::new(1)),
         sealer: None,
     };
-    let (host, mut worker, _) = highwater_host::Host::open(small(), seams).expect("it opens");
+    let (host, mut worker, _) = highwater_host::Host::open(small(), dependencies).expect("it opens");
     let mut created = host.create_account(support::new_account());
     worker.run_once();
     let account = created.try_take().expect("an answer").expect("an account");

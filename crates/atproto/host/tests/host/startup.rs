@@ -4,7 +4,7 @@ use crate::support::{self, Message, Server, SetClock, options, put, try_open};
 use highwater_disk::SimDisk;
 use highwater_host::files;
 use highwater_host::{Change, Options};
-use highwater_pds::{Fact, Standing};
+use highwater_pds::{Fact, StatusFlags};
 use std::path::Path;
 
 #[test]
@@ -13,7 +13,7 @@ fn startup_announces_only_changed_accounts() {
     let (changed, same) = (server.account(), server.account());
     // Simulate a lock whose event did not fit, by changing only the row.
     let standing = server.host.state(|state| state.accounts[&changed].standing);
-    let pending = server.host.note(Fact::Standing(changed, Standing { suspended: true, ..standing }));
+    let pending = server.host.note(Fact::Standing(changed, StatusFlags { suspended: true, ..standing }));
     assert_eq!(server.settle(pending), Ok(()));
     let (frames, head) = (server.frames(), server.host.head(same));
     let server = server.crash();

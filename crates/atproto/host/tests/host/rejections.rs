@@ -2,11 +2,11 @@
 
 use crate::support::{Server, batch, new_account, put};
 use highwater_disk::sim::Operation;
-use highwater_host::{Change, Host, NewAccount, Pending, Refused, Unserved, Unsettled, WriteBatch, WriteRefused};
+use highwater_host::{Change, CommitError, Host, NewAccount, Pending, Refused, Unserved, WriteBatch, WriteRefused};
 use highwater_pds::{AccountId, Fact, Status, credentials};
 
 /// A request made while the state it is checked against is not yet durable.
-type Asking = fn(&Host, AccountId) -> Waiting;
+type Request = fn(&Host, AccountId) -> Waiting;
 
 /// Polls for a pending response.
 type Waiting = Box<dyn FnMut() -> Option<Answer>>;
@@ -62,7 +62,7 @@ fn hide(refused: WriteRefused) -> WriteRefused {
     }
 }
 
-fn cases() -> Vec<(&'static str, Asking, Asking, Answer)> {
+fn cases() -> Vec<(&'static str, Request, Request, Answer)> {
     let turn = |refused| Refused::Turn(refused);
     vec![
         ("lock, erased", change::<ERASE>, change::<LOCK>, Answer::Changed(Err(turn(highwater_pds::Refused::Erased)))),
@@ -122,7 +122,7 @@ fn rejection_is_not_sent_if_its_cause_is_lost() {
             Answer::Written(Err(WriteRefused::Unsettled(why))) => Some(why),
             _ => None,
         };
-        assert!(matches!(stopped, Some(Unsettled::Stopped(_))), "{name}: {answer:?} rather than {expected:?}");
+        assert!(matches!(stopped, Some(CommitError::Stopped(_))), "{name}: {answer:?} rather than {expected:?}");
         assert_eq!(server.host.state(|state| state.accounts[&account].clone()), row, "{name}");
     }
 }
@@ -154,8 +154,8 @@ fn failed_creation_does_not_take_the_handle() {
         let [first, second] = [0, 1].map(|_| server.host.create_account(named(&server, &format!("otter{n}"))));
         let (first, second) = (server.settle(first), server.settle(second));
         if first.is_err() {
-            assert_eq!(first, Err(Refused::Unsettled(Unsettled::Full)), "after {n}");
-            assert_eq!(second, Err(Refused::Unsettled(Unsettled::Overtaken)), "after {n}");
+            assert_eq!(first, Err(Refused::Unsettled(CommitError::Full)), "after {n}");
+            assert_eq!(second, Err(Refused::Unsettled(CommitError::Overtaken)), "after {n}");
             return;
         }
         assert!(matches!(second, Err(Refused::Taken(_))), "{second:?}");

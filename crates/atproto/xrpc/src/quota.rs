@@ -31,7 +31,7 @@ pub(crate) struct Pool {
 
 /// A reservation from a pool, released on drop.
 #[derive(Debug)]
-pub(crate) struct Share {
+pub(crate) struct Reservation {
     pool: Pool,
     who: Party,
     amount: usize,
@@ -63,13 +63,13 @@ impl Pool {
     /// Reserves `amount`.
     /// # Errors
     /// `RateLimitExceeded` if the client has reached its share; `NotEnoughResources` if the pool is exhausted.
-    pub fn take(&self, who: Party, amount: usize) -> Result<Share, Error> {
+    pub fn take(&self, who: Party, amount: usize) -> Result<Reservation, Error> {
         self.lock().take(who, amount).map_err(|full| self.refusal(full))?;
-        Ok(Share { pool: self.clone(), who, amount })
+        Ok(Reservation { pool: self.clone(), who, amount })
     }
 }
 
-impl Share {
+impl Reservation {
     /// Grows the reservation to at least `amount`.
     /// # Errors
     /// As [`Pool::take`]. The reservation is unchanged.
@@ -81,7 +81,7 @@ impl Share {
     }
 }
 
-impl Drop for Share {
+impl Drop for Reservation {
     fn drop(&mut self) {
         self.pool.lock().give(&self.who, self.amount);
     }

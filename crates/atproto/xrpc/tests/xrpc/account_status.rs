@@ -109,8 +109,8 @@ fn list_repos_pages_are_stable_under_inserts() {
 /// The owner of a deactivated account needs its repository and blobs to migrate.
 #[test]
 fn only_the_owner_reads_a_deactivated_account() {
-    use crate::home::{Home, PASSWORD};
-    let home = Home::new();
+    use crate::auth_server::{AuthServer, PASSWORD};
+    let home = AuthServer::new();
     let (owner, other) = (home.account(), home.account());
     let session = home.login(owner.handle.as_str(), PASSWORD).access;
     let stranger = home.login(other.handle.as_str(), PASSWORD).access;

@@ -2,7 +2,7 @@
 
 use crate::call::Call;
 use crate::error::Result;
-use crate::shares::Share;
+use crate::quota::Reservation;
 use axum::body::Body;
 use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
@@ -14,30 +14,30 @@ use std::task::{Context, Poll};
 
 /// Responses up to this size are not charged. Larger ones are sent in chunks of this size into the connection's bounded
 /// buffers.
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// Builds a response from in-memory bytes. A large one counts against the client's share until it is sent.
 /// # Errors
 /// `RateLimitExceeded`, `NotEnoughResources`.
 pub(crate) fn answer(call: &Call, media_type: HeaderValue, bytes: impl Into<Bytes>) -> Result {
     let rest: Bytes = bytes.into();
-    let body = if rest.len() <= PIECE_BYTES {
+    let body = if rest.len() <= CHUNK_BYTES {
         Body::from(rest)
     } else {
         let share = call.context.answers.take(call.party(), rest.len().div_ceil(1 << 10))?;
-        Body::new(Held { rest, _share: share })
+        Body::new(BudgetedBody { rest, _share: share })
     };
     let response: Response = ([(header::CONTENT_TYPE, media_type)], body).into_response();
     Ok(response)
 }
 
 /// The unsent part of a response, with its reservation.
-struct Held {
+struct BudgetedBody {
     rest: Bytes,
-    _share: Share,
+    _share: Reservation,
 }
 
-impl hyper::body::Body for Held {
+impl hyper::body::Body for BudgetedBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -48,7 +48,7 @@ impl hyper::body::Body for Held {
         if self.rest.is_empty() {
             return Poll::Ready(None);
         }
-        let end = self.rest.len().min(PIECE_BYTES);
+        let end = self.rest.len().min(CHUNK_BYTES);
         Poll::Ready(Some(Ok(Frame::data(self.rest.split_to(end)))))
     }
 

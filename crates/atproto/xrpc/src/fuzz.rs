@@ -14,9 +14,9 @@ pub fn request_anything(data: &[u8]) -> bool {
         0 => std::str::from_utf8(data).is_ok_and(|text| Query::parse(Some(text)).is_ok()),
         1 => repo::write_anything(data),
         _ => {
-            let read = |piece: usize| {
+            let read = |chunk: usize| {
                 let (mut incoming, mut asked) = (Incoming::default(), Vec::new());
-                let sound = data.chunks(piece).try_for_each(|piece| incoming.take(piece, &mut asked)).is_ok();
+                let sound = data.chunks(chunk).try_for_each(|chunk| incoming.take(chunk, &mut asked)).is_ok();
                 (sound, asked)
             };
             let whole = read(data.len().max(1));

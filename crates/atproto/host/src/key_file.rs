@@ -6,7 +6,7 @@
 //! The cipher is XChaCha20-Poly1305 (see RFC 8439), whose nonces are long enough to choose at random.
 
 use crate::files;
-use crate::options::Sealer;
+use crate::options::SecretCipher;
 use bytes::Bytes;
 use chacha20poly1305::aead::Aead;
 use chacha20poly1305::{Key, KeyInit, XChaCha20Poly1305, XNonce};
@@ -126,7 +126,7 @@ impl KeyFile {
     }
 }
 
-impl Sealer for KeyFile {
+impl SecretCipher for KeyFile {
     fn id(&self) -> u64 {
         self.id
     }

@@ -9,26 +9,28 @@ use highwater_disk::watched::{Call, WatchedDisk, Watcher};
 use highwater_disk::{Disk, OpenMode, SimDisk};
 use highwater_host::layout::{Paths, encode_layout};
 use highwater_host::seal::KeyFile;
-use highwater_host::{Host, OpenError, Options, Running, Sealer, Seams, Secrets, files, mark_restored, verify};
+use highwater_host::{
+    Dependencies, Host, OpenError, Options, Running, SecretCipher, Secrets, files, mark_restored, verify,
+};
 use highwater_pds::Fact;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-fn seams(disk: &SimDisk, sealer: Option<Arc<dyn Sealer>>) -> Seams {
-    Seams { disk: Arc::new(disk.clone()), clock: SetClock::new(), random: Box::new(SplitMix::new(9)), sealer }
+fn dependencies(disk: &SimDisk, sealer: Option<Arc<dyn SecretCipher>>) -> Dependencies {
+    Dependencies { disk: Arc::new(disk.clone()), clock: SetClock::new(), random: Box::new(SplitMix::new(9)), sealer }
 }
 
-fn key(seed: u64) -> Arc<dyn Sealer> {
+fn key(seed: u64) -> Arc<dyn SecretCipher> {
     let disk = SimDisk::new(seed);
     highwater_disk::create_directory_durably(&disk, Path::new("/keys")).expect("made");
     Arc::new(KeyFile::create(&disk, Path::new("/keys/pds.key"), &mut SplitMix::new(seed)).expect("made"))
 }
 
 /// A stopped PDS with records in both its store and its WAL, and a session secret.
-fn stopped(seed: u64, sealer: Option<Arc<dyn Sealer>>) -> SimDisk {
+fn stopped(seed: u64, sealer: Option<Arc<dyn SecretCipher>>) -> SimDisk {
     let (disk, clock) = (SimDisk::new(seed), SetClock::new());
-    let seams = Seams { clock: clock.clone(), ..seams(&disk, sealer) };
-    let (host, worker, boot) = Host::open(options(), seams).expect("it opens");
+    let dependencies = Dependencies { clock: clock.clone(), ..dependencies(&disk, sealer) };
+    let (host, worker, boot) = Host::open(options(), dependencies).expect("it opens");
     let mut server = Server { disk: disk.clone(), clock, host, worker, boot };
     for _ in 0..2 {
         let account = server.account();
@@ -62,7 +64,7 @@ fn verify_works_on_a_read_only_disk() {
         disk.fail(operation, "", 0, u64::MAX, READ_ONLY);
     }
     for _ in 0..2 {
-        let verified = verify(options(), seams(&disk, None)).expect("it opens");
+        let verified = verify(options(), dependencies(&disk, None)).expect("it opens");
         assert_eq!((verified.faults, verified.records, verified.accounts), (Vec::new(), 2, 2));
         assert_eq!(verified.secrets, Secrets::Opened(3));
         assert_eq!(verified.ceiling, 8);
@@ -75,26 +77,26 @@ fn verify_works_on_a_read_only_disk() {
 fn verify_reports_undecryptable_secrets() {
     let right = key(1);
     let disk = stopped(2, Some(right.clone()));
-    let whole = verify(options(), seams(&disk, Some(right.clone()))).expect("it opens");
+    let whole = verify(options(), dependencies(&disk, Some(right.clone()))).expect("it opens");
     assert_eq!((whole.faults, whole.secrets), (Vec::new(), Secrets::Opened(3)));
-    let unknown = verify(options(), seams(&disk, None)).expect("it opens");
+    let unknown = verify(options(), dependencies(&disk, None)).expect("it opens");
     assert_eq!((unknown.faults, unknown.secrets), (Vec::new(), Secrets::Unchecked), "and says so");
-    let wrong = verify(options(), seams(&disk, Some(key(2)))).expect_err("another key").to_string();
+    let wrong = verify(options(), dependencies(&disk, Some(key(2)))).expect_err("another key").to_string();
     assert!(wrong.contains("encrypted with key"), "{wrong}");
     // The key ID matches, but decryption fails.
-    let liar = Liar(right);
-    let found = verify(options(), seams(&disk, Some(Arc::new(liar)))).expect("it opens");
+    let liar = BrokenCipher(right);
+    let found = verify(options(), dependencies(&disk, Some(Arc::new(liar)))).expect("it opens");
     assert_eq!(found.secrets, Secrets::Opened(0));
     assert_eq!(found.faults.len(), 3, "{:?}", found.faults);
     let plain = stopped(3, None);
-    let needless = verify(options(), seams(&plain, Some(key(1)))).expect_err("it has no key").to_string();
+    let needless = verify(options(), dependencies(&plain, Some(key(1)))).expect_err("it has no key").to_string();
     assert!(needless.contains("not encrypted"), "{needless}");
 }
 
 /// A key with the right ID that decrypts nothing.
-struct Liar(Arc<dyn Sealer>);
+struct BrokenCipher(Arc<dyn SecretCipher>);
 
-impl Sealer for Liar {
+impl SecretCipher for BrokenCipher {
     fn id(&self) -> u64 {
         self.0.id()
     }
@@ -126,7 +128,7 @@ fn newer_version_is_not_reported_as_corrupt() {
     for (path, bytes) in &kept {
         let disk = disk.fork(1);
         files::replace(&disk, path, &later(bytes.clone())).expect("written");
-        let verified = verify(options(), seams(&disk, None)).expect_err("it is later");
+        let verified = verify(options(), dependencies(&disk, None)).expect_err("it is later");
         let mut refused = vec![verified, try_open(&disk, &SetClock::new(), options(), 1).err().expect("it is later")];
         if *path == paths.layout() {
             match mark_restored(&disk, Path::new(DATA), 1, (None, None)) {
@@ -151,8 +153,8 @@ fn watched(server: Server, watcher: Arc<dyn Watcher>) -> (Host, Running) {
     worker.stop().expect("stopped");
     drop(host);
     let disk = Arc::new(WatchedDisk::new(disk, watcher));
-    let seams = Seams { disk, clock, random: Box::new(SplitMix::new(1)), sealer: None };
-    let (host, worker, _) = Host::open(options(), seams).expect("it opens");
+    let dependencies = Dependencies { disk, clock, random: Box::new(SplitMix::new(1)), sealer: None };
+    let (host, worker, _) = Host::open(options(), dependencies).expect("it opens");
     (host, worker.spawn().expect("threads"))
 }
 
@@ -194,7 +196,7 @@ fn backup_is_consistent_under_concurrent_writes() {
     let newest = host.state(|state| state.sequence.ceiling());
     running.stop().expect("stopped");
     let kept = Options { directory: to, ..options() };
-    let verified = verify(kept.clone(), self::seams(&disk, None)).expect("it opens");
+    let verified = verify(kept.clone(), self::dependencies(&disk, None)).expect("it opens");
     assert_eq!(verified.faults, Vec::<String>::new());
     assert!(verified.ceiling < newest, "{} {newest}", verified.ceiling);
     let copy = try_open(&disk, &clock, kept, 1).expect("it opens");
@@ -203,14 +205,14 @@ fn backup_is_consistent_under_concurrent_writes() {
 }
 
 /// Commits a write and requests a backup while a checkpoint is running.
-struct Asks {
+struct BackupDuringCheckpoint {
     host: Mutex<Option<Host>>,
     account: highwater_pds::AccountId,
     to: PathBuf,
     copied: Mutex<Option<std::thread::JoinHandle<()>>>,
 }
 
-impl Watcher for Asks {
+impl Watcher for BackupDuringCheckpoint {
     fn before(&self, call: Call, path: &Path, _bytes: u64) {
         if call != Call::Sync || !path.starts_with(Path::new(DATA).join("store")) {
             return;
@@ -235,7 +237,8 @@ fn backup_during_checkpoint_includes_acknowledged_writes() {
     let account = server.account();
     server.put(account, "a", "before");
     let to = PathBuf::from("/copy/pds");
-    let asks = Arc::new(Asks { host: Mutex::new(None), account, to: to.clone(), copied: Mutex::new(None) });
+    let asks =
+        Arc::new(BackupDuringCheckpoint { host: Mutex::new(None), account, to: to.clone(), copied: Mutex::new(None) });
     let disk = server.disk.clone();
     let (host, running) = watched(server, asks.clone());
     *asks.host.lock().expect("whole") = Some(host.clone());
@@ -244,7 +247,7 @@ fn backup_during_checkpoint_includes_acknowledged_writes() {
     let copied = asks.copied.lock().expect("whole").take().expect("a checkpoint ran");
     copied.join().expect("copied");
     running.stop().expect("stopped");
-    let verified = verify(Options { directory: to, ..options() }, self::seams(&disk, None)).expect("it opens");
+    let verified = verify(Options { directory: to, ..options() }, self::dependencies(&disk, None)).expect("it opens");
     assert_eq!((verified.faults, verified.records), (Vec::new(), 3));
 }
 
@@ -266,7 +269,7 @@ fn verify_detects_bit_flips_in_a_backup() {
             let offset = random.below(bytes.len() as u64);
             let disk = disk.fork(flips);
             disk.flip_bit(&path, offset).expect("flipped");
-            let found = verify(kept.clone(), seams(&disk, None));
+            let found = verify(kept.clone(), dependencies(&disk, None));
             let fault = found.as_ref().map_or(true, |found| !found.faults.is_empty());
             if !fault {
                 // An undetected flip must be in unused bytes.
@@ -284,5 +287,5 @@ fn verify_detects_bit_flips_in_a_backup() {
     assert!(seen * 2 > flips, "{seen} of {flips}");
     let file = disk.open(&Paths::new(to).layout(), OpenMode::Write).expect("there");
     file.set_length(3).expect("cut");
-    assert!(verify(kept, seams(&disk, None)).is_err());
+    assert!(verify(kept, dependencies(&disk, None)).is_err());
 }

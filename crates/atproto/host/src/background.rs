@@ -3,7 +3,7 @@
 use crate::compaction;
 use crate::files;
 use crate::layout::encode_floor;
-use crate::queue::Mail;
+use crate::queue::Message;
 use crate::shared::Shared;
 use highwater_pds::AccountId;
 use highwater_repo::Cid;
@@ -26,9 +26,9 @@ pub(crate) enum Job {
 }
 
 /// Stops the PDS if a background thread panics. Otherwise checkpoints would stop and the WAL would fill up.
-struct Loud(Arc<Shared>);
+struct PanicGuard(Arc<Shared>);
 
-impl Drop for Loud {
+impl Drop for PanicGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let why = "the PDS checkpoint thread panicked";
@@ -40,27 +40,27 @@ impl Drop for Loud {
 
 /// The background threads. Compaction needs its own, because it waits for transactions, which may wait for a checkpoint
 /// to free WAL space.
-pub(crate) struct Helper {
-    lanes: Option<[mpsc::Sender<Job>; 2]>,
+pub(crate) struct Background {
+    senders: Option<[mpsc::Sender<Job>; 2]>,
     threads: Vec<JoinHandle<()>>,
 }
 
-impl Helper {
+impl Background {
     pub fn spawn(shared: &Arc<Shared>) -> std::io::Result<Self> {
-        let (jobs, helper) = lane(shared, "pds-helper")?;
-        let (compactions, compactor) = lane(shared, "pds-compactor")?;
-        Ok(Self { lanes: Some([jobs, compactions]), threads: vec![helper, compactor] })
+        let (jobs, helper) = spawn_thread(shared, "pds-helper")?;
+        let (compactions, compactor) = spawn_thread(shared, "pds-compactor")?;
+        Ok(Self { senders: Some([jobs, compactions]), threads: vec![helper, compactor] })
     }
 
-    pub fn give(&self, job: Job) {
-        let Some([jobs, compactions]) = &self.lanes else { return };
-        let lane = if matches!(job, Job::Compact(_)) { compactions } else { jobs };
-        drop(lane.send(job));
+    pub fn dispatch(&self, job: Job) {
+        let Some([jobs, compactions]) = &self.senders else { return };
+        let sender = if matches!(job, Job::Compact(_)) { compactions } else { jobs };
+        drop(sender.send(job));
     }
 
     /// Stops accepting jobs.
     pub fn close(&mut self) {
-        self.lanes = None;
+        self.senders = None;
     }
 
     pub fn has_ended(&self) -> bool {
@@ -69,21 +69,21 @@ impl Helper {
 }
 
 /// Spawns a thread that runs jobs in order.
-fn lane(shared: &Arc<Shared>, name: &str) -> std::io::Result<(mpsc::Sender<Job>, JoinHandle<()>)> {
+fn spawn_thread(shared: &Arc<Shared>, name: &str) -> std::io::Result<(mpsc::Sender<Job>, JoinHandle<()>)> {
     let (jobs, queue) = mpsc::channel();
     let shared = Arc::clone(shared);
     let run = move || {
-        let _loud = Loud(Arc::clone(&shared));
+        let _guard = PanicGuard(Arc::clone(&shared));
         while let Ok(job) = queue.recv() {
-            if let Some(mail) = run(&shared, job, true) {
-                shared.queue.tell(mail);
+            if let Some(messages) = run(&shared, job, true) {
+                shared.queue.send(messages);
             }
         }
     };
     Ok((jobs, std::thread::Builder::new().name(name.into()).spawn(run)?))
 }
 
-impl Drop for Helper {
+impl Drop for Background {
     fn drop(&mut self) {
         self.close();
         for thread in self.threads.drain(..) {
@@ -95,16 +95,16 @@ impl Drop for Helper {
 }
 
 /// Runs a job and returns the message for the writer, if any.
-pub(crate) fn run(shared: &Arc<Shared>, job: Job, may_wait: bool) -> Option<Mail> {
+pub(crate) fn run(shared: &Arc<Shared>, job: Job, may_wait: bool) -> Option<Message> {
     match job {
-        Job::Spare(job) => Some(Mail::Spare(job.run())),
+        Job::Spare(job) => Some(Message::Spare(job.run())),
         Job::Checkpoint(checkpoint, log, floor) => {
             let result = checkpoint.run(&log);
             if result.is_ok() {
                 write_floor(shared, floor);
                 shared.write_witnesses();
             }
-            Some(Mail::Checkpointed(result))
+            Some(Message::Checkpointed(result))
         }
         Job::Reclaim(reclaim) => {
             drop(reclaim);
@@ -115,7 +115,7 @@ pub(crate) fn run(shared: &Arc<Shared>, job: Job, may_wait: bool) -> Option<Mail
             None
         }
         Job::RemoveBlob(account, cid) => {
-            if let Err(error) = shared.blob_files.settle(account, cid, || shared.holds_blob(account, &cid)) {
+            if let Err(error) = shared.blob_files.remove_if_unused(account, cid, || shared.holds_blob(account, &cid)) {
                 tracing::warn!(event = "blob_not_removed", account = account.0, %cid, %error, "cannot remove unused blob files; the next start will retry");
             }
             None

@@ -1,0 +1,31 @@
+//! Released names of items that have been renamed.
+
+use highwater_repo::Cid;
+
+use crate::account::Account;
+pub use crate::account::Standing;
+use crate::authority::{AccessError, Authority};
+pub use crate::authority::{Asker, Withdrawn};
+use crate::record::Fact;
+pub use crate::transaction as turn;
+
+#[doc(hidden)]
+impl Account {
+    pub fn head_untold(&self) -> Option<Cid> {
+        self.unannounced_head()
+    }
+}
+
+#[doc(hidden)]
+impl Authority {
+    pub fn judge(&self, account: &Account) -> Result<(), AccessError> {
+        self.check(account)
+    }
+}
+
+#[doc(hidden)]
+impl Fact {
+    pub fn judge(&self, account: &Account) -> Result<(), AccessError> {
+        self.check(account)
+    }
+}

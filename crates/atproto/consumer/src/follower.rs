@@ -1,7 +1,7 @@
-//! Who follows a stream by the rules of the sync specification, and holds what it says of each account.
+//! A firehose consumer that verifies every event against the sync specification and keeps each account's records.
 //!
-//! The follower does no I/O: [`Follower::step`] takes the time and what happened and returns what it found and what it asks
-//! for. Whoever has a socket at hand calls [`Follower::follow`], which asks a [`Source`]:
+//! The follower does no I/O. [`Follower::step`] takes the time and an input, and returns findings and requests.
+//! [`Follower::follow`] serves those requests from a [`Source`]:
 //!
 //! ```
 //! # use highwater_base::Millis;
@@ -38,15 +38,15 @@ use highwater_repo::write::Operation;
 use highwater_repo::{Cid, Tid};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Milliseconds that a revision may be ahead of the clock: what the network's relay allows.
+/// How far a revision may be ahead of the clock. This matches the network's relay.
 pub const AHEAD_MS_MAX: u64 = 5 * 60_000;
 
-/// How a follower follows.
+/// Follower options.
 #[derive(Debug, Clone, Copy)]
 pub struct Options {
-    /// Whether the bytes of records are kept, not their names alone.
+    /// Whether to keep record contents as well as their CIDs.
     pub bytes_kept: bool,
-    /// Milliseconds that a revision may be ahead of the clock.
+    /// How far a revision may be ahead of the clock.
     pub ahead_ms_max: u64,
 }
 
@@ -56,68 +56,68 @@ impl Default for Options {
     }
 }
 
-/// What happened.
+/// An input to the follower.
 #[derive(Debug, Clone)]
 pub enum Input {
     /// A connection was opened with this cursor.
     Connected {
-        /// `None` for what comes from now on.
+        /// `None` for live events only.
         cursor: Option<u64>,
     },
-    /// A binary message came.
+    /// A binary message arrived.
     Message(Bytes),
-    /// The answer to [`Output::Resolve`]; `None` if there is no key to be had now.
+    /// The response to [`Output::Resolve`].
     Key {
         /// The account.
         did: Did,
-        /// The key that its DID document names for signing.
+        /// The signing key in its DID document, or `None` if it is unavailable.
         key: Option<PublicKey>,
     },
-    /// The answer to [`Output::GetRepo`], or a repository to begin with; `None` if it is not to be had now.
+    /// The response to [`Output::GetRepo`], or an initial repository.
     Repo {
         /// The account.
         did: Did,
-        /// The archive.
+        /// The CAR file, or `None` if it is unavailable.
         archive: Option<Bytes>,
     },
 }
 
-/// Why what is held of a repository is not what the server has.
+/// Why the local copy of a repository is out of sync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
-    /// Nothing is held of it, and the commit is not its first one.
+    /// There is no local copy, and the commit is not the first.
     Unknown,
-    /// A commit does not follow the one that is held.
+    /// A commit does not follow the local head.
     Chain,
-    /// A commit does not say all that happened.
+    /// A commit's operations are incomplete or wrong.
     Broken,
     /// A `#sync` names another tree.
     Sync,
 }
 
-/// What the follower found, and what it asks for.
+/// A finding or a request from the follower.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
-    /// The key that signs for an account is needed: answer with [`Input::Key`].
+    /// The account's signing key is needed. Respond with [`Input::Key`].
     Resolve {
         /// The account.
         did: Did,
     },
-    /// The whole repository is needed, from the server's `getRepo`: answer with [`Input::Repo`].
+    /// The whole repository is needed from `getRepo`. Respond with [`Input::Repo`].
     GetRepo {
         /// The account.
         did: Did,
     },
-    /// An account stands there now.
+    /// An account's status changed.
     Account {
         /// The event's number.
         sequence: u64,
         /// The account.
         did: Did,
-        /// Where.
+        /// The new status.
         position: Position,
     },
-    /// An account's handle, if the server said it. Its key is asked for again before it is needed.
+    /// An account's identity may have changed. Its key will be resolved again before it is used.
     Identity {
         /// The event's number.
         sequence: u64,
@@ -136,10 +136,10 @@ pub enum Output {
         rev: Tid,
         /// The root of its tree now.
         data: Cid,
-        /// What it did.
+        /// Its operations.
         operations: Vec<Operation>,
     },
-    /// A `#sync` names the tree that is held: only the revision moved.
+    /// A `#sync` matched the local tree, so only the revision changed.
     Advanced {
         /// The event's number.
         sequence: u64,
@@ -148,7 +148,7 @@ pub enum Output {
         /// Its revision now.
         rev: Tid,
     },
-    /// A revision that is not newer than the one that is held.
+    /// An event's revision is not newer than the local one.
     Ignored {
         /// The event's number.
         sequence: u64,
@@ -156,12 +156,12 @@ pub enum Output {
         did: Did,
         /// The event's revision.
         rev: Tid,
-        /// The one that is held.
+        /// The local revision.
         held: Tid,
-        /// Whether a repository that was asked for was ahead of the stream, so that this had to come.
+        /// Whether this is expected because a fetched repository was ahead of the stream.
         fetched: bool,
     },
-    /// What is held of a repository is not what the server has; it is asked for as a whole.
+    /// The local copy is out of sync, and the whole repository is being requested.
     Desynchronized {
         /// The number of the event that shows it.
         sequence: u64,
@@ -170,51 +170,51 @@ pub enum Output {
         /// Why.
         cause: Cause,
     },
-    /// A repository is held as a whole again.
+    /// The local copy is in sync again.
     Resynchronized {
         /// The account.
         did: Did,
         /// Its revision now.
         rev: Tid,
     },
-    /// The stream goes on behind a gap.
+    /// The stream continues after a gap.
     Outdated,
-    /// The server closes the connection.
+    /// The server sent an error and is closing the connection.
     Refused(ErrorFrame),
-    /// The server broke a rule. What broke it was not taken.
+    /// The server violated the protocol. The offending event was not applied.
     Violation {
         /// The event's number, if it has one.
         sequence: Option<u64>,
         /// The account, if it is about one.
         did: Option<Did>,
-        /// The rule.
+        /// The violation.
         violation: Violation,
     },
 }
 
-/// Where a follower gets what it asks for.
+/// Serves a follower's requests.
 pub trait Source {
-    /// The key that an account's DID document names for signing.
+    /// Returns the signing key in an account's DID document.
     fn key(&mut self, did: &Did) -> Option<PublicKey>;
-    /// An account's repository, as the server's `getRepo` answers it.
+    /// Returns an account's repository from `getRepo`.
     fn repo(&mut self, did: &Did) -> Option<Bytes>;
 }
 
-/// Who follows a stream.
+/// A verifying firehose consumer.
 #[derive(Debug, Clone, Default)]
 pub struct Follower {
     options: Options,
     accounts: BTreeMap<Did, Account>,
     /// The number of the last event.
     cursor: Option<u64>,
-    /// What the next number of this connection must be behind.
+    /// The next sequence number on this connection must be above this.
     last: u64,
     /// Whether the connection ended with an error.
     over: bool,
 }
 
 impl Follower {
-    /// One that holds nothing yet.
+    /// Creates a follower with no accounts.
     #[must_use]
     pub fn new(options: Options) -> Self {
         Self { options, ..Self::default() }
@@ -226,32 +226,32 @@ impl Follower {
         self.cursor
     }
 
-    /// What is held of an account.
+    /// The local state of an account.
     #[must_use]
     pub fn account(&self, did: &Did) -> Option<&Account> {
         self.accounts.get(did)
     }
 
-    /// Every account of which something is held, in order.
+    /// All known accounts, in DID order.
     pub fn accounts(&self) -> impl ExactSizeIterator<Item = (&Did, &Account)> {
         self.accounts.iter()
     }
 
-    /// Accounts whose repository was asked for in vain, in order: whoever waits for no further event of theirs asks again, after
-    /// a while, and answers with [`Input::Repo`].
+    /// Accounts whose repository could not be fetched, in DID order. Their next event retries. To retry sooner, fetch
+    /// the repository and pass [`Input::Repo`].
     #[must_use]
     pub fn lost(&self) -> Vec<Did> {
         let lost = self.accounts.iter().filter(|(_, account)| account.is_given_up());
         lost.map(|(did, _)| did.clone()).collect()
     }
 
-    /// Accounts with events that could not be verified so far, in order. Each event of theirs asks again for what is missing;
-    /// whoever waits for no further one answers with [`Input::Key`] or [`Input::Repo`].
+    /// Accounts with unverified events, in DID order. Their next event requests what is missing again. To retry sooner,
+    /// pass [`Input::Key`] or [`Input::Repo`].
     pub fn unverified(&self) -> impl Iterator<Item = (&Did, Unverified)> {
         self.accounts.iter().filter_map(|(did, account)| Some((did, account.unverified()?)))
     }
 
-    /// Takes what happened at a time; returns what was found and what is asked for, in order.
+    /// Processes one input, and returns the findings and requests in order.
     pub fn step(&mut self, now: Millis, input: Input) -> Vec<Output> {
         let mut out = Vec::new();
         match input {
@@ -265,7 +265,7 @@ impl Follower {
         out
     }
 
-    /// As [`Self::step`], with everything asked of a source at once; returns what was found.
+    /// Like [`Self::step`], but serves requests from `source` and returns only the findings.
     pub fn follow(&mut self, now: Millis, input: Input, source: &mut dyn Source) -> Vec<Output> {
         let (mut inputs, mut found) = (VecDeque::from([input]), Vec::new());
         while let Some(input) = inputs.pop_front() {
@@ -283,12 +283,12 @@ impl Follower {
     fn connected(&mut self, cursor: Option<u64>) {
         (self.last, self.over) = (cursor.unwrap_or_default(), false);
         if cursor.is_none() {
-            // What was sent between two connections is not sent again.
+            // Events between the two connections will not be sent.
             self.missed();
         }
     }
 
-    /// From here on, a chain may be broken without the server's fault.
+    /// Records a gap, after which a broken chain is not the server's fault.
     fn missed(&mut self) {
         self.accounts.values_mut().for_each(Account::missed);
     }

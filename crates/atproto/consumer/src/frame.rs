@@ -1,8 +1,10 @@
-//! One message of a firehose: a header and a body, both maps of the data model, and nothing behind them.
+//! A strict decoder for firehose messages, each a CBOR header and a CBOR body.
 //!
-//! Source: atproto event stream specification, "Streaming Wire Protocol"; lexicon `com.atproto.sync.subscribeRepos`; atproto
-//! sync specification for what must be present when. Where the lexicon lets a server choose, one spelling is taken: keys in
-//! their order, the deprecated fields empty, an inactive account with its status.
+//! Where the lexicon allows a choice, only one form is accepted: keys in canonical order, deprecated fields empty, and
+//! a status for every inactive account.
+//!
+//! Source: atproto event stream specification, "Streaming Wire Protocol"; lexicon `com.atproto.sync.subscribeRepos`;
+//! atproto sync specification.
 
 mod commit;
 mod fields;
@@ -18,29 +20,29 @@ use highwater_repo::syntax::{Did, Handle};
 use highwater_repo::{Tid, Value};
 use thiserror::Error;
 
-/// Bytes of a message at the most.
+/// The message size limit.
 pub const FRAME_BYTES_MAX: usize = 5_000_000;
-/// Operations of a commit at the most.
+/// The limit on operations per commit.
 pub const OPERATIONS_MAX: usize = 200;
-/// Bytes of a commit's blocks at the most.
+/// The size limit of a `#commit`'s blocks.
 pub const COMMIT_BLOCKS_BYTES_MAX: usize = 2_000_000;
-/// Bytes of the blocks of a `#sync` at the most.
+/// The size limit of a `#sync`'s blocks.
 pub const SYNC_BLOCKS_BYTES_MAX: usize = 10_000;
-/// The largest number of an event, which every client can hold exactly. The first one is 1.
+/// The largest sequence number, which every client can represent exactly. The first is 1.
 pub const SEQUENCE_MAX: u64 = INTEGER_MAX as u64;
 
-/// What a message says.
+/// A decoded message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Frame {
     /// A repository changed.
     Commit(CommitFrame),
-    /// A repository is at a commit, whatever was said of it before.
+    /// A repository was reset to a commit.
     Sync(SyncFrame),
     /// An account's handle or keys may have changed.
     Identity(IdentityFrame),
-    /// An account's position.
+    /// An account's status changed.
     Account(AccountFrame),
-    /// `OutdatedCursor`: what follows begins later than the cursor that was asked for. The text explains it.
+    /// `OutdatedCursor`, with its message: the stream starts later than the requested cursor.
     Outdated(Option<String>),
     /// Why the server closes the connection.
     Error(ErrorFrame),
@@ -57,7 +59,7 @@ pub struct SyncFrame {
     pub rev: Tid,
     /// When it was sent, as a datetime.
     pub time: String,
-    /// An archive of the commit's block alone.
+    /// A CAR file that holds only the commit block.
     pub blocks: Bytes,
 }
 
@@ -70,7 +72,7 @@ pub struct IdentityFrame {
     pub did: Did,
     /// When it was sent, as a datetime.
     pub time: String,
-    /// Its handle, if the server says.
+    /// Its handle, if given.
     pub handle: Option<Handle>,
 }
 
@@ -83,7 +85,7 @@ pub struct AccountFrame {
     pub did: Did,
     /// When it was sent, as a datetime.
     pub time: String,
-    /// Where it stands now.
+    /// Its new status.
     pub position: Position,
 }
 
@@ -92,47 +94,47 @@ pub struct AccountFrame {
 pub struct ErrorFrame {
     /// Its name, such as `FutureCursor` or `ConsumerTooSlow`.
     pub error: String,
-    /// What it says to people.
+    /// The human-readable message.
     pub message: Option<String>,
 }
 
-/// Why a message is none that a server may send.
+/// Why a message is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum FrameError {
     /// More than [`FRAME_BYTES_MAX`].
     #[error("the message has {0} bytes, more than {FRAME_BYTES_MAX}")]
     TooLarge(usize),
-    /// Its header is none.
+    /// The header is malformed.
     #[error("invalid frame header: {0}")]
     Header(DataError),
-    /// A header with another `op` than 1 and -1.
+    /// The header's `op` is neither 1 nor -1.
     #[error("the header's op is {0}, neither 1 nor -1")]
     Op(i64),
-    /// A type that the stream of repositories does not have.
+    /// The message type is unknown.
     #[error("unknown message type {0:?}")]
     Kind(String),
-    /// Its body, or an operation in it, has more or fewer fields than it may.
+    /// The body or an operation has the wrong number of fields.
     #[error("{kind} has {keys} fields")]
     Keys {
-        /// What it is.
+        /// The message type.
         kind: &'static str,
-        /// How many there are.
+        /// The number of fields.
         keys: u64,
     },
-    /// A field is missing, stands in the wrong place, or holds what it must not.
+    /// A field is missing, out of order or invalid.
     #[error("{kind}, field {field}: {fault}")]
     Field {
-        /// What it is.
+        /// The message type.
         kind: &'static str,
-        /// The field that should stand here.
+        /// The expected field.
         field: &'static str,
         /// What is wrong with it.
         fault: Fault,
     },
-    /// Its body is none, or something follows it.
+    /// The body is malformed or followed by extra bytes.
     #[error("invalid {kind} body: {error}")]
     Body {
-        /// What it is.
+        /// The message type.
         kind: &'static str,
         /// What is wrong.
         error: DataError,
@@ -142,34 +144,34 @@ pub enum FrameError {
 /// What is wrong with a field.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Fault {
-    /// It is not there, or it is no value of its type.
+    /// It is missing or has the wrong type.
     #[error(transparent)]
     Data(#[from] DataError),
-    /// Its text does not follow a syntax.
+    /// It has invalid syntax.
     #[error("{text:?} is not a valid {expected}")]
     Syntax {
-        /// What it should be.
+        /// The expected syntax.
         expected: &'static str,
-        /// What it is.
+        /// The actual text.
         text: String,
     },
-    /// It is larger than it may be.
+    /// It exceeds a limit.
     #[error("{found} exceeds the limit of {most}")]
     TooMuch {
-        /// Its number, its bytes or its parts.
+        /// Its value, size or length.
         found: u64,
-        /// How many there may be.
+        /// The limit.
         most: u64,
     },
-    /// It contradicts a rule.
+    /// It violates a rule.
     #[error("{0}")]
     Rule(&'static str),
 }
 
 impl Frame {
-    /// Reads a message.
+    /// Decodes a message.
     /// # Errors
-    /// What is wrong with it first.
+    /// The first [`FrameError`].
     pub fn decode(message: Bytes) -> Result<Self, FrameError> {
         if message.len() > FRAME_BYTES_MAX {
             return Err(FrameError::TooLarge(message.len()));
@@ -186,7 +188,7 @@ impl Frame {
         }
     }
 
-    /// Its type, as the header says it.
+    /// The message type in its header.
     #[must_use]
     pub fn kind(&self) -> &'static str {
         match self {
@@ -211,7 +213,7 @@ impl Frame {
         }
     }
 
-    /// Whom it is about, if it is an event.
+    /// The account, if it is an event.
     #[must_use]
     pub fn did(&self) -> Option<&Did> {
         match self {
@@ -224,7 +226,7 @@ impl Frame {
     }
 }
 
-/// The type that the header names; `None` for an error's.
+/// Decodes the header and returns the message type, or `None` for an error frame.
 fn header(data: &mut Decoder) -> Result<Option<String>, FrameError> {
     let keys = data.map().map_err(FrameError::Header)?;
     let kind = match keys {

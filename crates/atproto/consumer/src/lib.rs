@@ -1,22 +1,22 @@
-//! Who reads a firehose: one that follows the specification to the letter, and one that behaves as the network's relay does.
+//! Firehose consumers for verifying a PDS: a strict follower, and a model of the network's relay.
 //!
 //! # Purpose
-//! What a server of accounts sends is verified here, message by message, by rules that are written down independently of the
-//! server: its tests, its simulator and a command that follows a stream hold it to them. Errors name what was wrong.
+//! Checks each message against rules written independently of the server. The server's tests, the simulator and the
+//! command that follows a firehose all use it. Errors say which rule was violated.
 //!
 //! # Modules
-//! - [`frame`]: one message, decoded strictly; this crate cannot encode one
-//! - [`follower`]: who follows a stream by the sync specification and holds each repository's records
-//! - [`relay`]: the network's relay in virtual time: its limits, its workers, and when it gives up
-//! - [`violation`]: what a server did that it must not
+//! - [`frame`]: strict decoding of messages. This crate has no encoder
+//! - [`follower`]: a consumer that implements the sync specification and keeps each repository's records
+//! - [`relay`]: a model of the relay's limits, workers and reconnection, in virtual time
+//! - [`violation`]: protocol violations
 //!
 //! # Invariants
-//! Nothing is taken that was not verified. A message that breaks a rule changes nothing but what it says of itself. The same
-//! inputs make the same outputs.
+//! Nothing is applied without verification. An invalid message is reported and its contents are not applied. The same
+//! inputs give the same outputs.
 //!
 //! # Must not depend on
-//! Whatever encodes messages or serves them; clocks, entropy, sockets. The caller brings the time, the keys and the
-//! repositories that are asked for.
+//! Code that encodes or serves messages; clocks, entropy or sockets. The caller supplies the time, keys and
+//! repositories.
 
 pub mod follower;
 pub mod frame;

@@ -1,10 +1,9 @@
-//! A model of the relay that the network runs, reading one server in virtual time.
+//! A model of the network's relay reading one PDS, in virtual time.
 //!
-//! It keeps the relay's limits, its workers and its habits, not what it hands on: a server is held to what the relay makes of
-//! its stream. Nothing here waits or reads a clock: [`Relay::step`] takes the time and what happened, and [`Relay::due`] says
-//! when it has something to do by itself. Whoever drives it plays the network: it brings messages, pongs and the end of a
-//! connection in the order in which they would be read, and holds them back while [`Relay::reads`] says no, as a socket does.
-//! Signatures are not verified here; that is the [follower's](crate::follower) part.
+//! It reproduces the relay's limits, workers and reconnection behaviour, but forwards nothing. [`Relay::step`] takes
+//! the time and an input, and [`Relay::due`] gives the next timer. The driver acts as the network: it delivers
+//! messages, pongs and disconnects in order, and holds them back while [`Relay::reads`] is false. Only the
+//! [follower](crate::follower) verifies signatures.
 //!
 //! Source: the relay of bluesky-social/indigo at `4b983a7`, `cmd/relay`: `slurper.go`, `crawl.go`, `ingest.go`, `verify.go`,
 //! `account.go`, `stream/consumer.go` and `stream/schedulers/parallel`.
@@ -24,73 +23,73 @@ use connection::{Connection, Incoming};
 use highwater_base::Millis;
 use highwater_repo::syntax::Did;
 
-/// Accounts of one host that a relay takes unless somebody raises the limit.
+/// The relay's default limit on accounts per host.
 pub const ACCOUNTS_DEFAULT: u64 = 100;
-/// Milliseconds between two writes of the cursor.
+/// The interval at which the cursor is stored.
 const PERSIST_MS: u64 = 4_000;
-/// Milliseconds before the next dial, behind each of the first failures but the very first: the relay draws up to a second.
+/// The delay after an early failure other than the first. The real relay chooses up to a second at random.
 const QUICK_MS: u64 = 500;
-/// Failures behind which it dials again soon.
+/// The number of failures that get the short delay.
 const QUICK_FAILURES: u32 = 10;
-/// Milliseconds before the next dial behind those.
+/// The delay after later failures.
 const SLOW_MS: u64 = 30_000;
-/// The failure with which it gives up on a host.
+/// The number of failures at which the relay gives up.
 const FAILURES_MAX: u32 = 16;
 
-/// What the relay thinks of the host.
+/// The relay's status for the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HostStatus {
-    /// It reads it, or would.
+    /// The relay is reading the host or trying to.
     Active,
-    /// The host answered `FutureCursor`; it is not dialed.
+    /// The host sent `FutureCursor`, and is no longer dialed.
     Idle,
-    /// It could not be reached often enough; it is not dialed.
+    /// The host was unreachable too often, and is no longer dialed.
     Offline,
 }
 
-/// What happened.
+/// An input to the relay.
 #[derive(Debug, Clone)]
 pub enum Input {
-    /// Somebody asked it to read the host.
+    /// A `requestCrawl` call.
     RequestCrawl,
-    /// Whether the host answered [`Output::DescribeServer`] as a server of accounts.
+    /// Whether [`Output::DescribeServer`] found a PDS.
     Described(bool),
-    /// The dial that was asked for led to a socket, or not.
+    /// Whether [`Output::Dial`] succeeded.
     Dialed(bool),
-    /// A binary message came.
+    /// A binary message arrived.
     Message(Bytes),
-    /// The host answered a ping.
+    /// A pong arrived.
     Pong,
     /// The host closed the connection.
     Closed,
-    /// What the host's `getRepoStatus` answered; `None` for an error.
+    /// The response to [`Output::GetRepoStatus`].
     RepoStatus {
-        /// The account that was asked for.
+        /// The account.
         did: Did,
-        /// Where it stands.
+        /// Its status, or `None` for an error.
         position: Option<Position>,
     },
-    /// The relay's process ended and begins anew, with what it had stored.
+    /// The relay restarted from its stored state.
     Restart,
-    /// Nothing but time.
+    /// Time passed.
     Tick,
 }
 
-/// What the relay does.
+/// An action of the relay.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
-    /// It asks whether the host serves accounts: answer with [`Input::Described`].
+    /// Call `describeServer`. Respond with [`Input::Described`].
     DescribeServer,
-    /// It opens a socket: answer with [`Input::Dialed`].
+    /// Open a connection. Respond with [`Input::Dialed`].
     Dial {
-        /// The cursor in the address; `None` for what comes from now on.
+        /// The cursor, or `None` for live events only.
         cursor: Option<u64>,
     },
     /// It sends a ping.
     Ping,
     /// It closes the socket.
     Close,
-    /// It asks where an account stands: answer with [`Input::RepoStatus`].
+    /// Call `getRepoStatus`. Respond with [`Input::RepoStatus`].
     GetRepoStatus {
         /// The account.
         did: Did,
@@ -101,30 +100,30 @@ pub enum Output {
         sequence: u64,
         /// The account.
         did: Did,
-        /// What became of it.
+        /// The outcome.
         verdict: Verdict,
     },
-    /// What the relay thinks of the host is another thing now.
+    /// The host's status changed.
     Host(HostStatus),
 }
 
-/// What is left of a subscription when no socket is open.
+/// A subscription's connection state.
 #[derive(Debug)]
 enum Link {
-    /// It waits to dial.
+    /// Waiting to dial at this time.
     Waiting(u64),
-    /// It dialed.
+    /// A dial is in progress.
     Dialing,
-    /// It reads.
+    /// Connected.
     Open(Box<Connection>),
 }
 
-/// The relay's life with a host, from a crawl until it gives up.
+/// A subscription to the host, from a crawl request until the relay gives up.
 #[derive(Debug)]
 struct Subscription {
-    /// What the next dial says; 0 says nothing.
+    /// The cursor for the next dial, or 0 for none.
     cursor: u64,
-    /// The number behind which everything was processed, as the workers last said it.
+    /// All events up to this number were processed, as last reported by the workers.
     last: u64,
     /// Failures since the cursor moved.
     failures: u32,
@@ -132,22 +131,22 @@ struct Subscription {
     link: Link,
 }
 
-/// The relay, as one host meets it.
+/// A relay subscribed to one host.
 #[derive(Debug)]
 pub struct Relay {
     now: u64,
     status: HostStatus,
-    /// The cursor on its disk.
+    /// The stored cursor.
     stored: u64,
     persist_at: u64,
     accounts: Accounts,
     subscription: Option<Subscription>,
-    /// Times that a connection was opened.
+    /// The number of connections opened.
     connections: u64,
 }
 
 impl Relay {
-    /// One that does not know the host yet, and takes so many accounts of it.
+    /// Creates a relay that does not know the host yet.
     #[must_use]
     pub fn new(now: Millis, account_limit: u64) -> Self {
         Self {
@@ -161,7 +160,7 @@ impl Relay {
         }
     }
 
-    /// One that has read the host before, up to a cursor that it stored, and begins anew: it dials at once.
+    /// Creates a relay that restarts with a stored cursor and dials immediately.
     #[must_use]
     pub fn resuming(now: Millis, account_limit: u64, cursor: u64) -> Self {
         let mut relay = Self { stored: cursor, ..Self::new(now, account_limit) };
@@ -169,37 +168,37 @@ impl Relay {
         relay
     }
 
-    /// What `getHostStatus` answers: what it thinks of the host, and the cursor that it stored.
+    /// The `getHostStatus` response: the host's status and the stored cursor.
     #[must_use]
     pub fn host(&self) -> (HostStatus, u64) {
         (self.status, self.stored)
     }
 
-    /// Whether it is subscribed, redialing included: then a crawl does nothing.
+    /// Whether it is connected or redialing. A crawl request then has no effect.
     #[must_use]
     pub fn is_subscribed(&self) -> bool {
         self.subscription.is_some()
     }
 
-    /// How often a socket was opened.
+    /// The number of connections opened.
     #[must_use]
     pub fn connections(&self) -> u64 {
         self.connections
     }
 
-    /// What it holds of an account.
+    /// The relay's state for an account.
     #[must_use]
     pub fn account(&self, did: &Did) -> Option<&Held> {
         self.accounts.get(did)
     }
 
-    /// How many accounts of the host it counts, those beyond the limit too.
+    /// The number of accounts seen, including those over the limit.
     #[must_use]
     pub fn account_count(&self) -> u64 {
         self.accounts.count()
     }
 
-    /// Somebody raises or lowers how many accounts it takes, and with them its limits of events.
+    /// Changes the account limit, and the event limits that depend on it.
     pub fn set_account_limit(&mut self, account_limit: u64) {
         self.accounts.set_limit(account_limit);
         if let Some(subscription) = &mut self.subscription {
@@ -207,13 +206,13 @@ impl Relay {
         }
     }
 
-    /// Whether its reader would take something from the socket. While it does not, even pongs wait.
+    /// Whether the relay is reading from the socket. While it is not, even pongs wait.
     #[must_use]
     pub fn reads(&self) -> bool {
         matches!(&self.subscription, Some(Subscription { link: Link::Open(connection), .. }) if connection.reads())
     }
 
-    /// When it has something to do by itself.
+    /// The time of its next timer.
     #[must_use]
     pub fn due(&self) -> Option<Millis> {
         let subscription = self.subscription.as_ref()?;
@@ -225,7 +224,7 @@ impl Relay {
         Some(Millis(due.min(self.persist_at)))
     }
 
-    /// Takes what happened at a time, which does not go back; returns what it does, in order.
+    /// Processes one input and returns the actions in order. `now` must not decrease.
     pub fn step(&mut self, now: Millis, input: Input) -> Vec<Output> {
         let mut out = Vec::new();
         self.pass(now, &mut out);
@@ -249,7 +248,7 @@ impl Relay {
         out
     }
 
-    /// Lets time pass, in steps of what is due.
+    /// Advances time, firing each timer in turn.
     fn pass(&mut self, now: Millis, out: &mut Vec<Output>) {
         while let Some(Millis(at)) = self.due().filter(|at| *at <= now) {
             self.now = self.now.max(at);
@@ -257,7 +256,7 @@ impl Relay {
         }
         self.now = self.now.max(now.0);
         if self.subscription.is_none() {
-            // Nothing is stored while nothing is read.
+            // The cursor is not stored while there is no subscription.
             self.persist_at = self.persist_at.max(self.now);
         }
     }
@@ -288,7 +287,7 @@ impl Relay {
         }
     }
 
-    /// Writes the cursor, and with it that the host is active, as the relay does for every host that it is subscribed to.
+    /// Stores the cursor and marks the host active, as the relay does for every subscribed host.
     fn persist(&mut self, out: &mut Vec<Output>) {
         let Some(subscription) = &mut self.subscription else { return };
         subscription.note();
@@ -346,7 +345,7 @@ impl Relay {
         }
     }
 
-    /// A connection is over and its workers are done: the next one begins where they got to.
+    /// Handles the end of a connection once its workers are done. The next one resumes from their position.
     fn ended(&mut self, out: &mut Vec<Output>) {
         out.push(Output::Close);
         let Some(subscription) = &mut self.subscription else { return };
@@ -365,7 +364,7 @@ impl Relay {
 }
 
 impl Subscription {
-    /// Takes from the workers how far they got.
+    /// Records the workers' progress.
     fn note(&mut self) {
         if let Link::Open(connection) = &self.link
             && connection.processed() > 0

@@ -1,4 +1,4 @@
-//! What a server did that it must not.
+//! Protocol violations by a server.
 
 use crate::frame::{FrameError, Position};
 use highwater_repo::car::CarError;
@@ -10,18 +10,18 @@ use highwater_repo::syntax::Did;
 use highwater_repo::{Cid, Tid};
 use thiserror::Error;
 
-/// A rule that a message, a stream of them or a repository broke, with what shows it.
+/// A violation in a message, a stream or a repository, with its evidence.
 ///
 /// Source: atproto sync specification, "Firehose Validation Best Practices"; atproto event stream specification.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Violation {
-    /// The message is none.
+    /// The message is malformed.
     #[error(transparent)]
     Frame(#[from] FrameError),
-    /// Something came behind an error.
+    /// A message arrived after an error frame.
     #[error("{0} arrived after a terminal error frame")]
     AfterError(&'static str),
-    /// A number that is not larger than the last one, or than the cursor that was asked for.
+    /// A sequence number is not above the previous one or the requested cursor.
     #[error("sequence number {told} is not greater than {last}")]
     Sequence {
         /// The number before it.
@@ -34,16 +34,16 @@ pub enum Violation {
     Future {
         /// The revision.
         rev: Tid,
-        /// Milliseconds that it is ahead.
+        /// How far ahead it is.
         ahead_ms: u64,
     },
     /// A commit of an account that is not active.
     #[error("repository event for an account that is {0}")]
     Inactive(Position),
-    /// The blocks are no archive, or a block in it does not have its name's bytes.
+    /// The blocks are not a valid CAR file.
     #[error("invalid blocks: {0}")]
     Archive(#[from] CarError),
-    /// The archive has another root than the commit.
+    /// The CAR root is not the commit.
     #[error("the CAR root is {found}, not the commit {told}")]
     Root {
         /// What the message says.
@@ -54,16 +54,16 @@ pub enum Violation {
     /// The commit's block is not among the blocks.
     #[error("the block of commit {0} is missing")]
     CommitMissing(Cid),
-    /// More blocks than the commit's.
+    /// A `#sync` has blocks other than the commit.
     #[error("a #sync must contain only the commit block, but has {0} blocks")]
     SyncBlocks(usize),
-    /// The commit's block is none.
+    /// The commit block is invalid.
     #[error(transparent)]
     Commit(#[from] CommitError),
-    /// The commit is of another account.
+    /// The commit belongs to another account.
     #[error("the commit belongs to another account, {signed}")]
     Account {
-        /// Who signed.
+        /// The commit's DID.
         signed: Did,
     },
     /// The commit has another revision than the message.
@@ -74,7 +74,7 @@ pub enum Violation {
         /// What the commit says.
         signed: Tid,
     },
-    /// A commit that names one before it.
+    /// The commit's `prev` is not null.
     #[error("the commit's prev is {0}, but must be null")]
     Previous(Cid),
     /// The account's key did not sign the commit, or its signature has a high s.
@@ -88,7 +88,7 @@ pub enum Violation {
         /// The record.
         cid: Cid,
     },
-    /// A record is no value of the data model.
+    /// A record is not valid in the data model.
     #[error("the record at {path}: {error}")]
     RecordData {
         /// The key.
@@ -96,7 +96,7 @@ pub enum Violation {
         /// What is wrong.
         error: DataError,
     },
-    /// A value is no record of its collection.
+    /// A record is not valid for its collection.
     #[error("the record at {path}: {error}")]
     Record {
         /// The key.
@@ -104,7 +104,7 @@ pub enum Violation {
         /// What is wrong.
         error: RecordError,
     },
-    /// A record that is gone was sent along.
+    /// A deleted or replaced record is among the blocks.
     #[error("the record {cid}, which is no longer at {path}, is among the blocks")]
     RecordGone {
         /// The key.
@@ -112,18 +112,18 @@ pub enum Violation {
         /// The record.
         cid: Cid,
     },
-    /// The operations cannot be undone from the blocks.
+    /// The operations cannot be inverted from the blocks.
     #[error("the operations cannot be inverted: {0}")]
     Inversion(#[from] InvertError),
-    /// Undoing the operations leads to another tree than the one that `prevData` names.
+    /// Inverting the operations does not give the tree in `prevData`.
     #[error("inverting the operations gives {found}, expected {told}")]
     Undone {
         /// What the message says: `prevData`, or the empty tree if there is none.
         told: Cid,
-        /// Where undoing leads.
+        /// The result of the inversion.
         found: Cid,
     },
-    /// It does not follow the commit before it.
+    /// `since` is not the previous revision.
     #[error("since is {}, but the last rev was {}", shown(told.as_ref()), shown(held.as_ref()))]
     Since {
         /// The last revision.
@@ -131,7 +131,7 @@ pub enum Violation {
         /// What the message says.
         told: Option<Tid>,
     },
-    /// It does not build on the tree before it.
+    /// `prevData` is not the previous tree.
     #[error("prevData is {}, but the previous tree root was {held}", shown(told.as_ref()))]
     PreviousData {
         /// The root of the tree.
@@ -139,20 +139,20 @@ pub enum Violation {
         /// What the message says.
         told: Option<Cid>,
     },
-    /// A repository that was asked for is not whole, or no tree.
+    /// A fetched repository's tree is incomplete or invalid.
     #[error("invalid repository: {0}")]
     Tree(#[from] TreeError),
-    /// A repository that was asked for is older than what was told of it.
+    /// A fetched repository is older than its announced revision.
     #[error("the fetched repository is at {found}, but the firehose announced {told}")]
     Stale {
-        /// The revision that was told.
+        /// The announced revision.
         told: Tid,
-        /// The repository's.
+        /// The fetched revision.
         found: Tid,
     },
 }
 
-/// A value, or `null` as a message spells it.
+/// Formats a value, or `null`.
 fn shown(value: Option<&impl ToString>) -> String {
     value.map_or_else(|| "null".to_owned(), ToString::to_string)
 }

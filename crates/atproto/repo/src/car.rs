@@ -1,4 +1,4 @@
-//! Archives of blocks: CAR, version 1.
+//! Reads and writes CAR (content-addressable archive) files, version 1.
 //!
 //! Source: <https://ipld.io/specs/transport/car/carv1/>; atproto repository specification, "CAR File Serialization".
 
@@ -8,29 +8,29 @@ use bytes::{Buf, Bytes, BytesMut};
 use std::ops::Range;
 use thiserror::Error;
 
-/// Bytes of one block at the most: a record, with room for what others allow.
+/// The block size limit. It leaves room for the larger records that other servers allow.
 pub const BLOCK_BYTES_MAX: usize = 2 << 20;
-/// Bytes of a header with one root are 59; others may name a few more.
+/// The header size limit. A header with one root takes 59 bytes, and other servers may list more.
 const HEADER_BYTES_MAX: usize = 4096;
-/// Bytes of a length at the most.
+/// The size limit of a varint.
 const VARINT_BYTES_MAX: usize = 9;
 
-/// Why bytes are no archive.
+/// Why a CAR file is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum CarError {
-    /// Its header is none of version 1 with a root.
+    /// The header is not a version 1 header with a root.
     #[error("invalid CAR v1 header: {0}")]
     Header(DataError),
-    /// A length beyond what there may be, or not in its shortest form.
+    /// A length is too large or not minimally encoded.
     #[error("invalid length in the CAR file")]
     Length,
-    /// A block's name is none.
+    /// A block's CID is invalid.
     #[error("invalid block CID in the CAR file: {0}")]
     Name(#[from] CidError),
-    /// A block does not have the bytes that its name says.
+    /// A block does not match its CID.
     #[error("block {0} does not match its CID")]
     Block(Cid),
-    /// The archive ends within a block.
+    /// The file is truncated.
     #[error("the CAR file is truncated")]
     Short,
 }
@@ -47,7 +47,7 @@ fn varint_bytes(number: usize) -> usize {
     (usize::BITS - (number | 1).leading_zeros()).div_ceil(7) as usize
 }
 
-/// The number at the front and the bytes that it takes; `None` if it is not all there.
+/// Decodes a varint and returns it with its size, or `None` if it is incomplete.
 fn varint(bytes: &[u8]) -> Result<Option<(usize, usize)>, CarError> {
     let mut number = 0u64;
     for (place, byte) in bytes.iter().take(VARINT_BYTES_MAX).enumerate() {
@@ -61,7 +61,7 @@ fn varint(bytes: &[u8]) -> Result<Option<(usize, usize)>, CarError> {
     if bytes.len() >= VARINT_BYTES_MAX { Err(CarError::Length) } else { Ok(None) }
 }
 
-/// The beginning of an archive with one root.
+/// Encodes a header with one root.
 #[must_use]
 pub fn header(root: &Cid) -> Vec<u8> {
     let mut data = Encoder::with_capacity(64);
@@ -73,7 +73,7 @@ pub fn header(root: &Cid) -> Vec<u8> {
     out
 }
 
-/// What stands before a block's bytes.
+/// Encodes the length and CID that precede a block.
 #[must_use]
 pub fn block_header(cid: &Cid, block_bytes: usize) -> Vec<u8> {
     let mut out = Vec::with_capacity(CID_BYTES + 4);
@@ -82,20 +82,20 @@ pub fn block_header(cid: &Cid, block_bytes: usize) -> Vec<u8> {
     out
 }
 
-/// Adds a block to an archive.
+/// Appends a block as one section.
 pub fn put_block(out: &mut Vec<u8>, cid: &Cid, block: &[u8]) {
     put_varint(out, CID_BYTES + block.len());
     out.extend(cid.to_bytes());
     out.extend(block);
 }
 
-/// Bytes that a block takes in an archive.
+/// The size of the section for a block of this size.
 #[must_use]
 pub fn section_bytes(block_bytes: usize) -> usize {
     varint_bytes(CID_BYTES + block_bytes) + CID_BYTES + block_bytes
 }
 
-/// An archive of blocks, in their order.
+/// Encodes a complete CAR file with the blocks in the given order.
 #[must_use]
 pub fn archive<'a>(root: &Cid, blocks: impl IntoIterator<Item = (&'a Cid, &'a Bytes)>) -> Vec<u8> {
     let mut out = header(root);
@@ -105,8 +105,7 @@ pub fn archive<'a>(root: &Cid, blocks: impl IntoIterator<Item = (&'a Cid, &'a By
     out
 }
 
-/// Sections of an archive that was verified when it was written, one after another, without its header: where each block's
-/// bytes stand. Nothing is hashed.
+/// Iterates over trusted CAR sections without a header. Hashes are not verified.
 #[derive(Debug, Clone)]
 pub struct Sections<'a> {
     bytes: &'a [u8],
@@ -114,7 +113,7 @@ pub struct Sections<'a> {
 }
 
 impl<'a> Sections<'a> {
-    /// Of these bytes, all of which are sections.
+    /// `bytes` must consist only of sections.
     #[must_use]
     pub fn new(bytes: &'a [u8]) -> Self {
         Self { bytes, at: 0 }
@@ -135,7 +134,7 @@ impl<'a> Sections<'a> {
 }
 
 impl Iterator for Sections<'_> {
-    /// A block's name, and where its bytes stand; or what is wrong, which ends it.
+    /// A block's CID and byte range. An error ends the iteration.
     type Item = Result<(Cid, Range<usize>), CarError>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -150,7 +149,7 @@ impl Iterator for Sections<'_> {
     }
 }
 
-/// Reads an archive in pieces, in whatever order its blocks stand, and verifies each block.
+/// An incremental CAR reader. It accepts blocks in any order and verifies each hash.
 #[derive(Debug, Default)]
 pub struct Reader {
     pending: BytesMut,
@@ -158,26 +157,26 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Before the first piece.
+    /// Creates an empty reader.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Takes the next piece.
+    /// Adds input.
     pub fn push(&mut self, piece: &[u8]) {
         self.pending.extend_from_slice(piece);
     }
 
-    /// The roots, once the header was read.
+    /// The roots, once the header has been read.
     #[must_use]
     pub fn roots(&self) -> Option<&[Cid]> {
         self.roots.as_deref()
     }
 
-    /// The next block; `None` until there is more.
+    /// Returns the next block, or `None` if more input is needed.
     /// # Errors
-    /// What is wrong with the archive; it cannot be read on.
+    /// The file is invalid and cannot be read further.
     pub fn block(&mut self) -> Result<Option<(Cid, Bytes)>, CarError> {
         if self.roots.is_none() {
             let Some(header) = self.section(HEADER_BYTES_MAX)? else { return Ok(None) };
@@ -191,9 +190,9 @@ impl Reader {
         if cid.names(&section) { Ok(Some((cid, section))) } else { Err(CarError::Block(cid)) }
     }
 
-    /// The end of the archive.
+    /// Ends the input and returns the roots.
     /// # Errors
-    /// `Short` if it is within a block or within the header.
+    /// `Short` if the input ends within a block or the header.
     pub fn finish(self) -> Result<Vec<Cid>, CarError> {
         self.roots.filter(|_| self.pending.is_empty()).ok_or(CarError::Short)
     }

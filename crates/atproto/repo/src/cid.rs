@@ -1,4 +1,4 @@
-//! Content identifiers: the names of blocks.
+//! Content identifiers (CIDs), which address blocks by their hash.
 
 use data_encoding::{Encoding, Specification};
 use sha2::{Digest, Sha256};
@@ -7,30 +7,30 @@ use std::str::FromStr;
 use std::sync::LazyLock;
 use thiserror::Error;
 
-/// Bytes of an identifier.
+/// The size of a binary CID.
 pub const CID_BYTES: usize = 36;
 
 static BASE32: LazyLock<Encoding> = LazyLock::new(|| {
     let specification = Specification { symbols: "abcdefghijklmnopqrstuvwxyz234567".into(), ..Specification::new() };
     specification.encoding().expect("32 distinct symbols")
 });
-/// The multibase prefix of base32 in lower case.
+/// The multibase prefix of lowercase base32.
 const PREFIX: char = 'b';
 const VERSION: u8 = 1;
 const SHA2_256: u8 = 0x12;
 const DIGEST_BYTES: u8 = 32;
 
-/// What a block holds.
+/// The encoding of a block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Codec {
-    /// Any bytes: a blob.
+    /// Raw bytes, used for blobs.
     Raw = 0x55,
-    /// A value of the data model: a record, a node of the tree, a commit.
+    /// DAG-CBOR, used for records, tree nodes and commits.
     DagCbor = 0x71,
 }
 
-/// The name of a block: version 1, one of two codecs, SHA-256 of its bytes. No other kind exists here.
+/// A version 1 CID with a SHA-256 hash and one of two codecs. No other kind is supported.
 ///
 /// Source: atproto data model specification, "Link and CID Formats".
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -39,34 +39,34 @@ pub struct Cid {
     digest: [u8; 32],
 }
 
-/// Why bytes or text are no identifier that this protocol uses.
+/// Why a CID is invalid or unsupported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum CidError {
-    /// Not 36 bytes, or not their text.
+    /// It is not 36 bytes long.
     #[error("a CID must be {CID_BYTES} bytes long")]
     Length,
-    /// Another version, codec or hash.
+    /// It has another version, codec or hash.
     #[error("a CID must be of version 1, dag-cbor or raw, with SHA-256")]
     Kind,
-    /// Not base32 in lower case with its prefix.
+    /// It is not prefixed lowercase base32.
     #[error("a CID must be lowercase base32 with the prefix b")]
     Text,
 }
 
 impl Cid {
-    /// The name of a block with these bytes.
+    /// Computes the CID of a block.
     #[must_use]
     pub fn of(codec: Codec, block: &[u8]) -> Self {
         Self { codec, digest: Sha256::digest(block).into() }
     }
 
-    /// What the block holds.
+    /// The block's codec.
     #[must_use]
     pub fn codec(&self) -> Codec {
         self.codec
     }
 
-    /// The identifier's bytes, as links and CAR sections hold them.
+    /// The binary form, as used in links and CAR sections.
     #[must_use]
     pub fn to_bytes(&self) -> [u8; CID_BYTES] {
         let mut bytes = [0; CID_BYTES];
@@ -75,7 +75,7 @@ impl Cid {
         bytes
     }
 
-    /// Reads an identifier's bytes.
+    /// Parses the binary form.
     /// # Errors
     /// `Length` or `Kind`.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, CidError> {
@@ -90,7 +90,7 @@ impl Cid {
         Ok(Self { codec, digest })
     }
 
-    /// Whether a block with these bytes has this name.
+    /// Whether this is the CID of `block`.
     #[must_use]
     pub fn names(&self, block: &[u8]) -> bool {
         Self::of(self.codec, block) == *self

@@ -1,4 +1,4 @@
-//! Commits: what an account signs about its records.
+//! Signed repository commits.
 //!
 //! Source: atproto repository specification, "Commit Objects", version 3.
 
@@ -19,26 +19,26 @@ const VERSION: u64 = 3;
 pub struct Commit {
     /// The account.
     pub did: Did,
-    /// Its revision, larger with every commit.
+    /// The revision, which increases with every commit.
     pub rev: Tid,
-    /// The root of the tree of its records.
+    /// The root of the record tree.
     pub data: Cid,
-    /// The commit before. Only repositories of older versions name one.
+    /// The previous commit. Only older repository versions set this.
     pub previous: Option<Cid>,
-    /// Over SHA-256 of the commit without it.
+    /// The signature over the SHA-256 hash of the unsigned commit.
     pub signature: Bytes,
 }
 
-/// Why a block is no commit.
+/// Why a block is not a valid commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum CommitError {
-    /// It is no commit at all.
+    /// It is malformed.
     #[error("invalid commit: {0}")]
     Data(#[from] DataError),
-    /// It is of another version.
+    /// Its version is unsupported.
     #[error("unsupported commit version {0}")]
     Version(u64),
-    /// Its account, revision or signature is none.
+    /// Its DID, revision or signature field is invalid.
     #[error("the commit's {0} is invalid")]
     Field(&'static str),
 }
@@ -52,14 +52,14 @@ impl Commit {
         commit
     }
 
-    /// Whether the account's key signed it.
+    /// Verifies the signature.
     /// # Errors
     /// [`SignatureError`].
     pub fn verify(&self, key: &PublicKey) -> Result<(), SignatureError> {
         key.verify(&self.encode(false), &self.signature)
     }
 
-    /// Its block, with the block's name.
+    /// Encodes the commit, and returns its CID and block.
     #[must_use]
     pub fn block(&self) -> (Cid, Bytes) {
         let block = self.encode(true);
@@ -78,9 +78,9 @@ impl Commit {
         out.into_vec()
     }
 
-    /// Reads a commit's block.
+    /// Decodes a commit block.
     /// # Errors
-    /// What is wrong with it.
+    /// [`CommitError`].
     pub fn decode(block: Bytes) -> Result<Self, CommitError> {
         let mut data = Decoder::new(block);
         if data.map()? != 6 {
@@ -109,22 +109,22 @@ impl Commit {
     }
 }
 
-/// A commit over a tree that did not change, with what readers are told of it.
+/// A fresh commit: an unchanged tree at a new revision.
 #[derive(Debug, Clone)]
 pub struct Fresh {
     /// The commit.
     pub commit: Commit,
-    /// Its block's name.
+    /// Its CID.
     pub cid: Cid,
     /// Its block.
     pub block: Bytes,
-    /// The archive of a `#sync`: the commit alone.
+    /// The CAR file for a `#sync` event, which holds only the commit.
     pub archive: Bytes,
-    /// Bytes of `archive` in which the commit's section stands, as in [`crate::write::Prepared`].
+    /// The range of the commit's section in `archive`, as in [`crate::write::Prepared`].
     pub stored: Range<usize>,
 }
 
-/// Signs a commit over a tree that is already there: what a restore or a lift says, so that readers leave what they had.
+/// Signs a new commit for an existing tree. After a restore or a lift, this supersedes whatever consumers hold.
 #[must_use]
 pub fn fresh(did: Did, rev: Tid, data: Cid, key: &SigningKey) -> Fresh {
     let commit = Commit::sign(did, rev, data, key);
@@ -134,7 +134,7 @@ pub fn fresh(did: Did, rev: Tid, data: Cid, key: &SigningKey) -> Fresh {
     Fresh { commit, cid, block, archive, stored }
 }
 
-/// The archive of a `#sync`: the commit's block alone, which is its root.
+/// Builds the CAR file for a `#sync` event. The commit is its root and only block.
 #[must_use]
 pub fn sync_archive(cid: &Cid, block: &Bytes) -> Bytes {
     car::archive(cid, [(cid, block)]).into()

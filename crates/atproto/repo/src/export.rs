@@ -1,4 +1,4 @@
-//! Archives of a repository, whole or of one record, and what it consists of.
+//! CAR exports of a whole repository or of one record's proof.
 
 use crate::car;
 use crate::cid::Cid;
@@ -6,38 +6,37 @@ use crate::mst::{Blocks, Step, Tree, TreeError, Walk};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// A whole repository as an archive, made while it is read: the commit, then every node before what lies below it and every
-/// record in order of its key, so that whoever reads it keeps no more than one path either.
+/// Streams a repository as a CAR file: the commit, then the tree in pre-order with records in key order. Both the
+/// writer and a reader need to keep only one tree path in memory.
 ///
 /// Source: atproto repository specification, "CAR File Serialization".
 #[derive(Clone)]
 pub struct Export {
-    /// The header and the commit, until they were taken.
+    /// The header and the commit, until they are emitted.
     beginning: Option<Vec<u8>>,
     walk: Walk,
-    /// A record whose block is still to come.
+    /// A record whose block has not been emitted yet.
     record: Option<Cid>,
 }
 
 impl Export {
-    /// Of a commit and its tree, which is sealed.
+    /// Starts an export of a commit and its sealed tree.
     #[must_use]
     pub fn new(commit: &Cid, block: &Bytes, tree: &Tree) -> Self {
         Self { beginning: Some(car::archive(commit, [(commit, block)])), walk: Walk::new(tree), record: None }
     }
 
-    /// Adds whole sections to `out` until it has `bytes_min` bytes or the archive ends; whether there may be more.
+    /// Appends whole sections until `out` has `bytes_min` bytes or the export ends. Returns whether more may follow.
     /// # Errors
-    /// A block that is missing or bad. What was added stays good, and the same call can be tried again.
+    /// A block is missing or invalid. The output so far is valid, and the call can be retried.
     pub fn fill(&mut self, out: &mut Vec<u8>, bytes_min: usize, blocks: &dyn Blocks) -> Result<bool, TreeError> {
         self.fill_unknown(out, bytes_min, blocks, |_| false)
     }
 
-    /// As [`Self::fill`], for a reader who holds an older state of the repository: without blocks that are `known` to it. Of a node
-    /// that is known, so is everything below it.
+    /// Like [`Self::fill`], but omits blocks that the reader already has. A `known` node implies its whole subtree.
+    /// This implements `since` in `com.atproto.sync.getRepo`.
     /// # Errors
     /// As [`Self::fill`].
-    /// Source: lexicon `com.atproto.sync.getRepo`, `since`.
     pub fn fill_unknown(
         &mut self,
         out: &mut Vec<u8>,
@@ -62,11 +61,10 @@ impl Export {
     }
 }
 
-/// An archive that proves to whoever trusts the commit what a key names, or that it names nothing: the commit, the nodes on the
-/// way, and the record.
+/// Builds the CAR file for `com.atproto.sync.getRecord`, which proves a record's presence or absence. It holds the
+/// commit, the path to the key and the record.
 /// # Errors
-/// A block that is missing or bad.
-/// Source: lexicon `com.atproto.sync.getRecord`.
+/// A block is missing or invalid.
 pub fn record(commit: &Cid, block: &Bytes, tree: &Tree, key: &str, blocks: &dyn Blocks) -> Result<Vec<u8>, TreeError> {
     let proof = tree.prove(key, blocks)?;
     let mut out = car::archive(commit, [(commit, block)]);
@@ -79,9 +77,9 @@ pub fn record(commit: &Cid, block: &Bytes, tree: &Tree, key: &str, blocks: &dyn 
     Ok(out)
 }
 
-/// Every block that a tree needs, nodes and records, with its bytes: what must be kept.
+/// Returns the CID and size of every node and record reachable from the tree.
 /// # Errors
-/// A block that is missing or bad.
+/// A block is missing or invalid.
 pub fn reachable(tree: &Tree, blocks: &dyn Blocks) -> Result<BTreeMap<Cid, usize>, TreeError> {
     let (mut walk, mut found) = (Walk::new(tree), BTreeMap::new());
     while let Some(step) = walk.next(blocks)? {

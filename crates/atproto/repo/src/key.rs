@@ -8,7 +8,7 @@ use p256::ecdsa as r1;
 use std::fmt;
 use thiserror::Error;
 
-/// Bytes of a signature.
+/// The size of a signature.
 pub const SIGNATURE_BYTES: usize = 64;
 
 /// Multicodec prefixes of the public keys.
@@ -16,7 +16,7 @@ const K256_PREFIX: [u8; 2] = [0xe7, 0x01];
 const P256_PREFIX: [u8; 2] = [0x80, 0x24];
 /// The multibase prefix of base58btc.
 const BASE58: char = 'z';
-/// Digits of a key's text at the most: its prefix and its point are 35 bytes, which take 48.
+/// The length limit of a key in base58. The 35 bytes of prefix and point take 48 digits.
 const BASE58_DIGITS_MAX: usize = 48;
 
 /// A curve.
@@ -28,28 +28,28 @@ pub enum Curve {
     P256,
 }
 
-/// Why bytes or text are no key.
+/// Why a key is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum KeyError {
-    /// Not in the form of a key.
+    /// It is malformed.
     #[error("invalid key: expected z followed by a base58 k256 or p256 multikey")]
     Form,
-    /// Not a point of the curve, or a number beyond its order.
+    /// The point is not on the curve, or the secret is out of range.
     #[error("the key is not valid for its curve")]
     Value,
 }
 
-/// A signature that does not stand: another message or key, or not 64 bytes with a low s.
+/// Verification failed: the message or key is wrong, or the signature is not 64 bytes with a low S.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("signature verification failed")]
 pub struct SignatureError;
 
-/// A secret key. It signs the same bytes always the same (RFC 6979), so that nothing random is needed.
+/// A secret key. Signing is deterministic (RFC 6979) and needs no randomness.
 #[derive(Clone)]
 pub enum SigningKey {
-    /// Of secp256k1.
+    /// A secp256k1 key.
     K256(k1::SigningKey),
-    /// Of P-256.
+    /// A P-256 key.
     P256(r1::SigningKey),
 }
 
@@ -60,9 +60,9 @@ impl fmt::Debug for SigningKey {
 }
 
 impl SigningKey {
-    /// The key with this secret, 32 bytes.
+    /// Creates a key from its secret.
     /// # Errors
-    /// `Value` if it is zero or beyond the curve's order: draw another one.
+    /// `Value` if the secret is zero or not below the curve's order. Generate another one.
     pub fn from_secret(curve: Curve, secret: &[u8; 32]) -> Result<Self, KeyError> {
         match curve {
             Curve::K256 => k1::SigningKey::from_slice(secret).map(Self::K256),
@@ -71,7 +71,7 @@ impl SigningKey {
         .map_err(|_| KeyError::Value)
     }
 
-    /// The secret, to be kept.
+    /// The secret, for storage.
     #[must_use]
     pub fn secret(&self) -> [u8; 32] {
         match self {
@@ -80,7 +80,7 @@ impl SigningKey {
         }
     }
 
-    /// The key's public half.
+    /// The public key.
     #[must_use]
     pub fn public(&self) -> PublicKey {
         match self {
@@ -108,14 +108,14 @@ impl SigningKey {
 /// A public key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PublicKey {
-    /// Of secp256k1.
+    /// A secp256k1 key.
     K256(k1::VerifyingKey),
-    /// Of P-256.
+    /// A P-256 key.
     P256(r1::VerifyingKey),
 }
 
 impl PublicKey {
-    /// The key as DID documents hold it (`publicKeyMultibase` of a Multikey): its curve's prefix and its point, compressed.
+    /// The `publicKeyMultibase` form used in DID documents: the curve's prefix and the compressed point.
     #[must_use]
     pub fn multibase(&self) -> String {
         let (prefix, point) = match self {
@@ -131,18 +131,18 @@ impl PublicKey {
         format!("did:key:{}", self.multibase())
     }
 
-    /// Reads a Multikey, or a `did:key:` of one.
+    /// Parses a Multikey, with or without the `did:key:` prefix.
     /// # Errors
     /// `Form` or `Value`.
     pub fn parse(text: &str) -> Result<Self, KeyError> {
         let text = text.strip_prefix("did:key:").unwrap_or(text).strip_prefix(BASE58).ok_or(KeyError::Form)?;
-        // To decode takes the square of the length: a document of a megabyte would take minutes.
+        // Base58 decoding takes quadratic time, which would be minutes for 1 MB.
         if text.len() > BASE58_DIGITS_MAX {
             return Err(KeyError::Form);
         }
         let bytes = bs58::decode(text).into_vec().map_err(|_| KeyError::Form)?;
         let (prefix, point) = bytes.split_first_chunk().ok_or(KeyError::Form)?;
-        // The point is compressed: other forms would give a key a second text.
+        // Require a compressed point, so that a key has only one text form.
         match *prefix {
             _ if point.len() != 33 => Err(KeyError::Form),
             K256_PREFIX => k1::VerifyingKey::from_sec1_bytes(point).map(Self::K256).map_err(|_| KeyError::Value),
@@ -151,9 +151,9 @@ impl PublicKey {
         }
     }
 
-    /// Whether the key signed these bytes.
+    /// Verifies a signature.
     /// # Errors
-    /// [`SignatureError`], also for a signature with a high s, which anybody could make from one with a low s.
+    /// [`SignatureError`], also for a high-S signature, which anyone can derive from a valid one.
     pub fn verify(&self, message: &[u8], signature: &[u8]) -> Result<(), SignatureError> {
         let sound = match self {
             Self::K256(key) => k1::Signature::from_slice(signature)

@@ -1,25 +1,24 @@
-//! Repositories of the AT Protocol: records under keys, in a tree whose root an account signs.
+//! AT Protocol repositories: records in a Merkle search tree whose root the account signs.
 //!
 //! # Purpose
-//! What a record, a commit and a tree are, byte for byte; what a write makes of them; and how somebody who holds nothing but
-//! a commit's blocks verifies it. Whoever serves repositories stores the blocks, orders the commits and tells the world.
+//! Defines the exact encoding of records, trees and commits, applies writes, and verifies a commit from its own blocks.
+//! The caller stores blocks, orders commits and publishes them.
 //!
 //! # Modules
-//! - [`cid`], [`data`]: names of blocks; values of the data model, their one encoding and their JSON
-//! - [`mst`]: the tree: edits, records in order, proofs, undoing, export order
-//! - [`mod@write`]: from writes to a signed commit with the blocks that readers are sent; all limits of size
-//! - [`commit`], [`key`]: commits; signing and verifying keys of both curves
-//! - [`car`], [`export`]: archives of blocks; those of whole repositories, of one record, and what a repository consists of
-//! - [`tid`], [`syntax`]: revisions; the texts that call accounts, kinds and records
-//! - [`record`]: what makes a value a record
-//! - [`lexicon`]: schemas, and validation of records against them
+//! - [`cid`], [`data`]: content identifiers; the data model in CBOR and JSON
+//! - [`mst`]: the tree, with edits, range scans, proofs, inversion and traversal
+//! - [`mod@write`]: turns writes into a signed commit, and enforces all size limits
+//! - [`commit`], [`key`]: commits and signing keys
+//! - [`car`], [`export`]: CAR files and repository exports
+//! - [`tid`], [`syntax`]: revisions and identifier syntax
+//! - [`record`], [`lexicon`]: validation of records, without and with a schema
 //!
 //! # Invariants
-//! The same records make the same tree, in whatever order they came. A value has one encoding, and no other is read. A tree
-//! changes as a whole or not at all. Every size is checked before a commit exists. The blocks of a commit suffice to undo it.
+//! The same records give the same tree in any insertion order. Only the canonical encoding is accepted. A tree edit is
+//! atomic. All sizes are checked before a commit is signed. A commit's blocks suffice to invert it.
 //!
 //! # Must not depend on
-//! Any crate of the workspace but `base`; clocks, entropy, files. No crate that implements the protocol: those check this one,
+//! Any workspace crate other than `base`; clocks, entropy or files. Other implementations of the protocol are used only
 //! in tests.
 
 pub mod car;

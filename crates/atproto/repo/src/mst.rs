@@ -1,7 +1,7 @@
-//! The Merkle search tree: a repository's records by their keys, under one name.
+//! The Merkle search tree (MST), which maps record paths to CIDs under one root hash.
 //!
-//! A key stands at the layer that its hash says, so that the same records make the same tree in whatever order they came. A
-//! [`Tree`] shares what it did not change with the tree that it was made from, and loads nodes as it meets them.
+//! A key's hash determines its layer, so the same records give the same tree in any insertion order. A [`Tree`] is
+//! persistent: it shares unchanged nodes with its predecessors and loads nodes on demand.
 //!
 //! Source: atproto repository specification, "MST Structure".
 
@@ -25,22 +25,22 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use thiserror::Error;
 
-/// Bytes of a key at the most: a kind of record, a slash, and a record key.
+/// The length limit of a key, which is `collection/record-key`.
 pub const KEY_BYTES_MAX: usize = 1024;
 
-/// Keys of a node at the most.
+/// The limit on keys per node.
 ///
-/// Of the keys that happen to be, three quarters go into the node at hand and one begins the next: a node of a hundred is
-/// rarer than one in 10^12. A longer one was made on purpose, by choosing keys that all stand at one layer, and costs every
-/// later write and every reader its whole length. The depth needs no such bound: no key stands above layer 128.
+/// A random key ends its node with probability 1/4, so a node of 100 keys has probability below 10^-12. A larger node
+/// comes from deliberately chosen keys, and slows every later read and write. Depth needs no limit, because no key is
+/// above layer 128.
 pub const ENTRIES_MAX: usize = 1024;
 
-/// Where blocks are found.
+/// A source of blocks.
 pub trait Blocks {
-    /// The bytes of a block. `None` if it is not here, which may mean that it must be fetched first.
+    /// Returns a block, or `None` if it is unavailable. It may need to be fetched first.
     fn block(&self, cid: &Cid) -> Option<Bytes>;
 
-    /// How many bytes a block has. `None` as above.
+    /// Returns a block's size, or `None` if it is unavailable.
     fn block_bytes(&self, cid: &Cid) -> Option<usize> {
         self.block(cid).map(|block| block.len())
     }
@@ -52,18 +52,18 @@ impl Blocks for BTreeMap<Cid, Bytes> {
     }
 }
 
-/// Why a tree could not be followed.
+/// Why a tree could not be traversed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum TreeError {
-    /// A node is not among the blocks.
+    /// A block is missing.
     #[error("block {0} is missing")]
     Missing(Cid),
-    /// A block is no node that may stand where it is named.
+    /// A block is not a valid node for its position.
     #[error("block {0} is not a valid repository tree node: {1}")]
     Node(Cid, NodeError),
 }
 
-/// The layer of a key: how many pairs of zero bits its hash begins with. Layer 0 is at the bottom.
+/// A key's layer: the number of leading zero bit pairs in its hash. Layer 0 is the bottom.
 #[must_use]
 pub fn layer_of(key: &str) -> u32 {
     let digest: [u8; 32] = Sha256::digest(key.as_bytes()).into();
@@ -72,7 +72,7 @@ pub fn layer_of(key: &str) -> u32 {
     whole as u32 * 4 + rest
 }
 
-/// Whether text may be a key of the tree: `kind/record-key`.
+/// Whether `text` is a valid key of the form `collection/record-key`.
 #[must_use]
 pub fn is_key(text: &str) -> bool {
     text.len() <= KEY_BYTES_MAX

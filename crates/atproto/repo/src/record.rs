@@ -1,30 +1,30 @@
-//! What makes a value a record, whatever its kind asks for beyond.
+//! The rules that every record must follow, regardless of its lexicon.
 //!
 //! Source: atproto data model specification, "blob Type" and "Important considerations"; Lexicon specification, "$type".
 
 use crate::data::{Map, Value};
 use thiserror::Error;
 
-/// Why a value is no record.
+/// Why a value is not a valid record.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum RecordError {
-    /// It is no map.
+    /// It is not a map.
     #[error("a record must be an object")]
     NoMap,
-    /// Its `$type` is missing, or the kind that it names is not that of the collection.
+    /// Its `$type` is missing or does not match the collection.
     #[error("the record's $type must be {0}")]
     Type(String),
-    /// A `$type` somewhere in it that is no text, or empty.
+    /// A nested `$type` is not a non-empty string.
     #[error("$type must be a non-empty string")]
     InnerType,
-    /// A blob that is none.
+    /// A blob reference is malformed.
     #[error("a blob must have ref, mimeType and size, and no other fields")]
     Blob,
 }
 
-/// Whether a value may be a record of the collection: a map whose `$type` names it, and sound inside.
+/// Checks that a value is a valid record of the collection.
 /// # Errors
-/// Why it may not.
+/// [`RecordError`].
 pub fn check(value: &Value, collection: &str) -> Result<(), RecordError> {
     let Value::Map(map) = value else { return Err(RecordError::NoMap) };
     match map.get("$type") {
@@ -33,7 +33,7 @@ pub fn check(value: &Value, collection: &str) -> Result<(), RecordError> {
     }
 }
 
-/// Whether every part of a value is sound: types are named by text, and blobs are whole.
+/// Checks all nested `$type` fields and blob references.
 /// # Errors
 /// `InnerType` or `Blob`.
 pub fn check_inside(value: &Value) -> Result<(), RecordError> {
@@ -52,8 +52,8 @@ pub fn check_inside(value: &Value) -> Result<(), RecordError> {
     }
 }
 
-/// A blob that is there always has a name of raw bytes. One of another kind is not refused here: repositories that others made
-/// hold such names, as the published vectors do.
+/// A stored blob always has a raw CID. Other codecs are still accepted here, because other servers' repositories and
+/// the published test vectors contain them.
 fn check_blob(map: &Map) -> Result<(), RecordError> {
     let reference = matches!(map.get("ref"), Some(Value::Link(_)));
     let mime_type = matches!(map.get("mimeType"), Some(Value::Text(text)) if !text.is_empty());

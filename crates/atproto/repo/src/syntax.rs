@@ -1,4 +1,4 @@
-//! The texts by which accounts, records and kinds of records are called.
+//! The syntax of identifiers: DIDs, handles, NSIDs and record keys.
 //!
 //! Source: atproto specifications of DID, handle, NSID, record key, AT URI, and "String Formats" of the Lexicon.
 
@@ -14,14 +14,14 @@ use std::fmt;
 use std::str::FromStr;
 use thiserror::Error;
 
-/// Bytes of a label between the dots of a name.
+/// The length limit of a DNS label.
 const LABEL_BYTES_MAX: usize = 63;
 
-/// Text that is not what it should be.
+/// A string that does not have the required syntax.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("invalid {0}")]
 pub struct SyntaxError(
-    /// What it should be.
+    /// The expected kind of identifier.
     pub &'static str,
 );
 
@@ -56,17 +56,17 @@ macro_rules! texts {
 }
 
 texts! {
-    /// An account's lasting identifier, such as `did:web:host.example`.
+    /// An account's permanent identifier, such as `did:web:host.example`.
     Did, "DID", is_did;
-    /// An account's name, a host name, such as `some-bot.host.example`.
+    /// An account's human-readable host name, such as `some-bot.host.example`.
     Handle, "handle", is_handle;
-    /// The name of a kind of record, such as `app.bsky.feed.post`.
+    /// A namespaced identifier for a record type, such as `app.bsky.feed.post`.
     Nsid, "NSID", is_nsid;
     /// A record's key within its collection, such as `self`.
     RecordKey, "record key", is_record_key;
 }
 
-/// Whether text is a DID: a method in lower case, and an identifier that ends neither in a colon nor in a percent sign.
+/// Whether `text` is a DID: a lowercase method, and an identifier that does not end in a colon or a percent sign.
 #[must_use]
 pub fn is_did(text: &str) -> bool {
     let Some((method, identifier)) = text.strip_prefix("did:").and_then(|rest| rest.split_once(':')) else {
@@ -99,7 +99,7 @@ pub fn is_handle(text: &str) -> bool {
     text.len() <= 253 && text.contains('.') && text.split('.').all(is_label) && begins_with_letter(last)
 }
 
-/// Whether text is an NSID: an authority of two labels or more, turned around, and a name.
+/// Whether `text` is an NSID: a reversed domain of at least two labels, followed by a name.
 #[must_use]
 pub fn is_nsid(text: &str) -> bool {
     let Some((authority, name)) = text.rsplit_once('.') else { return false };
@@ -120,7 +120,7 @@ pub fn is_record_key(text: &str) -> bool {
         && !matches!(text, "." | "..")
 }
 
-/// Whether text calls an account: by its DID or by its handle.
+/// Whether `text` is a DID or a handle.
 #[must_use]
 pub fn is_at_identifier(text: &str) -> bool {
     is_did(text) || is_handle(text)

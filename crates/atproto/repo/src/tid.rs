@@ -1,4 +1,4 @@
-//! Timestamp identifiers: revisions and the usual keys of records.
+//! Timestamp identifiers (TIDs), used as revisions and default record keys.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,22 +8,22 @@ const ALPHABET: &[u8; 32] = b"234567abcdefghijklmnopqrstuvwxyz";
 const DIGITS: usize = 13;
 const CLOCK_ID_BITS: u32 = 10;
 
-/// Microseconds since 1970 in 53 bits, and 10 bits that tell clocks apart. Its text sorts as it does.
+/// 53 bits of microseconds since 1970 and a 10-bit clock ID. The text form sorts in the same order.
 ///
 /// Source: atproto TID specification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Tid(u64);
 
-/// Text that is no timestamp identifier.
+/// An invalid TID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("a TID must be 13 characters from 234567abcdefghijklmnopqrstuvwxyz, the first no later than j")]
 pub struct TidError;
 
 impl Tid {
-    /// The first one that there is.
+    /// The smallest TID.
     pub const MIN: Self = Self(0);
 
-    /// Of a time in microseconds since 1970, of which 53 bits count, and of a clock's number, of which 10 do.
+    /// Builds a TID from the low 53 bits of `micros` and the low 10 bits of `clock_id`.
     #[must_use]
     pub fn new(micros: u64, clock_id: u16) -> Self {
         let time = micros & ((1 << 53) - 1);
@@ -36,20 +36,20 @@ impl Tid {
         self.0 >> CLOCK_ID_BITS
     }
 
-    /// As a number of 63 bits, for records that are stored.
+    /// The 63-bit integer form, for storage.
     #[must_use]
     pub fn bits(self) -> u64 {
         self.0
     }
 
-    /// The one that such a number is; `None` for a number of 64 bits.
+    /// Converts from the integer form. Returns `None` if the top bit is set.
     #[must_use]
     pub fn from_bits(bits: u64) -> Option<Self> {
         (bits >> 63 == 0).then_some(Self(bits))
     }
 
-    /// The identifier of a time, or the first one behind `last` with the same clock if that is later: what a clock that is
-    /// set back must not undo.
+    /// The TID for `micros`, or the next one after `last` if that is later. This keeps TIDs increasing when the clock
+    /// is set back.
     #[must_use]
     pub fn after(last: Option<Self>, micros: u64, clock_id: u16) -> Self {
         let wanted = Self::new(micros, clock_id);
@@ -76,7 +76,7 @@ impl FromStr for Tid {
         }
         let digit = |byte: u8| ALPHABET.iter().position(|digit| *digit == byte);
         let number = text.bytes().try_fold(0u128, |number, byte| Some(number << 5 | digit(byte)? as u128));
-        // 65 bits are written; the first two are zero.
+        // The text holds 65 bits, of which the first two must be zero.
         number.and_then(|number| u64::try_from(number).ok()).filter(|n| n >> 63 == 0).map(Self).ok_or(TidError)
     }
 }

@@ -1,4 +1,4 @@
-//! From writes to a commit: what the account signs, and what everybody is told of it.
+//! Applies writes to a tree and builds the signed commit with its CAR file.
 
 use crate::car;
 use crate::cid::{Cid, Codec};
@@ -12,125 +12,125 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use thiserror::Error;
 
-/// Bytes of a record at the most.
+/// The record size limit.
 pub const RECORD_BYTES_MAX: usize = 1_000_000;
-/// Operations of a commit at the most.
+/// The limit on operations per commit.
 pub const OPERATIONS_MAX: usize = 200;
-/// Bytes of a commit's archive of blocks at the most.
+/// The size limit of a commit's CAR file.
 pub const COMMIT_BLOCKS_BYTES_MAX: usize = 2_000_000;
-/// Bytes of a commit's block at the most: a DID of 2,048 bytes, and about 200 for the rest.
+/// The size limit of a commit block: a 2,048-byte DID and about 200 bytes for the rest.
 const COMMIT_BLOCK_BYTES_MAX: usize = 2_304;
 
-/// What to do at a key.
+/// A change to one record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// A record that is not there yet, encoded.
+    /// Create a record with this encoding.
     Create(Bytes),
-    /// Another record in the place of the one that is there.
+    /// Replace the record.
     Update(Bytes),
-    /// No record.
+    /// Delete the record.
     Delete,
 }
 
 /// One write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Write {
-    /// The key: `kind/record-key`.
+    /// The path, `collection/record-key`.
     pub path: String,
-    /// What to do at it.
+    /// The change.
     pub change: Change,
 }
 
-/// What a commit did at a key, as readers are told.
+/// One operation of a commit, as sent on the firehose.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Operation {
     /// The key.
     pub path: String,
-    /// The record that is there now.
+    /// The new record's CID.
     pub cid: Option<Cid>,
-    /// The record that was there before.
+    /// The previous record's CID.
     pub previous: Option<Cid>,
 }
 
-/// Why writes make no commit. Nothing changed.
+/// Why writes were rejected. Nothing changed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum WriteError {
-    /// A key that none may be.
+    /// A path is invalid.
     #[error("{0:?} is not a valid record path")]
     Key(String),
-    /// Two writes at one key: nobody could undo them in any order.
+    /// Two writes have the same path, so they could not be inverted in any order.
     #[error("the commit writes {0} twice")]
     Twice(String),
-    /// A create where a record is.
+    /// A create found an existing record.
     #[error("a record already exists at {0}")]
     Exists(String),
-    /// An update or a delete where none is.
+    /// An update or delete found no record.
     #[error("there is no record at {0}")]
     Absent(String),
-    /// A record beyond [`RECORD_BYTES_MAX`].
+    /// A record exceeds [`RECORD_BYTES_MAX`].
     #[error("the record at {path} has {bytes} bytes, more than {RECORD_BYTES_MAX}")]
     RecordTooLarge {
         /// The key.
         path: String,
-        /// Its bytes.
+        /// Its size.
         bytes: usize,
     },
     /// More than [`OPERATIONS_MAX`] writes, or none.
     #[error("a commit must have 1 to {OPERATIONS_MAX} writes, not {0}")]
     Count(usize),
-    /// What readers would be sent is beyond [`COMMIT_BLOCKS_BYTES_MAX`].
+    /// The commit's CAR file would exceed [`COMMIT_BLOCKS_BYTES_MAX`].
     #[error("the commit would have {bytes} bytes of blocks, more than {COMMIT_BLOCKS_BYTES_MAX}; write less at once")]
     CommitTooLarge {
-        /// Bytes of the archive.
+        /// Its size.
         bytes: usize,
     },
-    /// Too many keys that were chosen to stand side by side.
+    /// Too many keys would share one tree node.
     #[error("more than {ENTRIES_MAX} keys would share one repository tree node; use other record keys")]
     Crowded,
-    /// A block that is missing or bad.
+    /// A block is missing or invalid.
     #[error(transparent)]
     Tree(#[from] TreeError),
 }
 
-/// Writes that were tried on a tree and found good, before anything is signed.
+/// Validated writes that have been applied to a copy of the tree but not signed.
 #[derive(Debug, Clone)]
 pub struct Staged {
     /// The tree after them, sealed.
     pub tree: Tree,
-    /// What they did, in their order.
+    /// The operations, in order.
     pub operations: Vec<Operation>,
-    /// Blocks that are new, nodes and records, each once. A record may be one that another key names already.
+    /// The new nodes and records, without duplicates. A record may already exist under another key.
     pub made: Vec<(Cid, Bytes)>,
-    /// Moreover the nodes that readers need to undo the operations.
+    /// The additional nodes needed to invert the operations.
     proof: BTreeMap<Cid, Bytes>,
     data: Cid,
 }
 
-/// A commit with all that follows from it.
+/// A signed commit with its blocks and the resulting tree.
 #[derive(Debug, Clone)]
 pub struct Prepared {
     /// The commit.
     pub commit: Commit,
-    /// Its block's name.
+    /// Its CID.
     pub cid: Cid,
     /// Its block.
     pub block: Bytes,
-    /// The archive that readers are sent: the commit first, then new nodes and records, then what undoing needs beyond them.
+    /// The CAR file for the firehose: the commit, the new nodes and records, then the nodes needed for inversion.
     pub archive: Bytes,
-    /// Bytes of `archive` in which the sections of the commit and of the new blocks stand, and nothing else: whoever keeps
-    /// the archive has stored the commit, and finds its blocks with [`car::Sections`].
+    /// The range of `archive` that holds exactly the commit and the new blocks. Storing it stores the commit, and
+    /// [`car::Sections`] reads it.
     pub stored: Range<usize>,
     /// The tree after it.
     pub tree: Tree,
-    /// What it did.
+    /// Its operations.
     pub operations: Vec<Operation>,
-    /// Blocks that are new, each once, without the commit's.
+    /// The new blocks, without duplicates and without the commit block.
     pub made: Vec<(Cid, Bytes)>,
 }
 
-/// Tries writes on a sealed tree. All limits are checked here, before a commit exists.
+/// Applies writes to a copy of a sealed tree. All limits are checked here, before signing.
 /// # Errors
-/// Why they make no commit.
+/// [`WriteError`].
 pub fn stage(tree: &Tree, writes: &[Write], blocks: &dyn Blocks) -> Result<Staged, WriteError> {
     if !(1..=OPERATIONS_MAX).contains(&writes.len()) {
         return Err(WriteError::Count(writes.len()));
@@ -147,13 +147,13 @@ pub fn stage(tree: &Tree, writes: &[Write], blocks: &dyn Blocks) -> Result<Stage
         return Err(WriteError::Crowded);
     }
     let (data, nodes) = tree.seal();
-    // New nodes are part of what undoing needs, and have their blocks already.
+    // Inversion needs the new nodes too, and their blocks are already encoded.
     let mut proof: BTreeMap<Cid, Bytes> = nodes.iter().cloned().collect();
     for operation in &operations {
         tree.cover(&operation.path, blocks, &mut proof)?;
     }
     made.extend(nodes);
-    // A record that two keys name is sent once.
+    // Send a record only once even if two keys refer to it.
     let mut seen = BTreeSet::new();
     made.retain(|(cid, _)| seen.insert(*cid));
     proof.retain(|cid, _| !seen.contains(cid));
@@ -162,7 +162,7 @@ pub fn stage(tree: &Tree, writes: &[Write], blocks: &dyn Blocks) -> Result<Stage
     if bytes > COMMIT_BLOCKS_BYTES_MAX { Err(WriteError::CommitTooLarge { bytes }) } else { Ok(staged) }
 }
 
-/// Does one write.
+/// Applies one write.
 fn apply(
     tree: &mut Tree,
     write: &Write,

@@ -1,4 +1,4 @@
-//! What is held of one account, and what an event of it changes.
+//! The follower's state for one account, and how events change it.
 
 use super::verify::{self, Found};
 use super::{Cause, Options, Output};
@@ -11,22 +11,22 @@ use highwater_repo::syntax::{Did, Handle};
 use highwater_repo::{Cid, Commit, Tid};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Events of an account that wait for its key or its repository; what comes beyond is dropped, and found to be missing later.
+/// The limit on events queued while waiting for a key or a repository. Later ones are dropped and detected as a gap.
 const WAITING_MAX: usize = 1_000;
 
-/// Who, when and how.
+/// The account, time and options of the current step.
 pub(super) struct Context<'a> {
     pub did: &'a Did,
     pub now: Millis,
     pub options: Options,
 }
 
-/// The newest commit that was verified.
+/// The latest verified commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Head {
     /// Its revision.
     pub rev: Tid,
-    /// Its name.
+    /// Its CID.
     pub commit: Cid,
     /// The root of its tree.
     pub data: Cid,
@@ -35,91 +35,91 @@ pub struct Head {
 /// A record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
-    /// Its name.
+    /// Its CID.
     pub cid: Cid,
     /// Its bytes, if they are kept.
     pub bytes: Option<Bytes>,
 }
 
-/// What an account's events could not be verified for want of.
+/// What is missing to verify an account's events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lacks {
-    /// The key that its DID document names.
+    /// The signing key.
     Key,
-    /// The repository as a whole.
+    /// The whole repository.
     Repository,
 }
 
-/// Events of an account that are neither right nor wrong yet.
+/// An account's events that could not be verified yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Unverified {
     /// What is missing.
     pub lacks: Lacks,
-    /// How many events.
+    /// The number of events.
     pub events: u64,
 }
 
-/// A repository that is not what the server has.
+/// The state of a repository that is out of sync.
 #[derive(Debug, Clone, Default)]
 struct Lost {
-    /// The newest revision that must be in the repository: that of a `#sync`, or of the commit that showed the loss.
+    /// The minimum revision for the fetched repository: that of a `#sync`, or of the commit that revealed the problem.
     wanted: Option<Tid>,
-    /// While the repository is asked for, what it must not be older than.
+    /// While a fetch is pending, the value of `wanted` when it was requested.
     asked: Option<Option<Tid>>,
-    /// Commits that came since.
+    /// Commits received since.
     waiting: VecDeque<CommitFrame>,
 }
 
-/// What is held of one account.
+/// The follower's state for one account.
 #[derive(Debug, Clone, Default)]
 pub struct Account {
     position: Option<Position>,
     handle: Option<Handle>,
     head: Option<Head>,
-    /// `None` before the first commit that is held as a whole, and once the account was deleted.
+    /// `None` until a complete repository is known, and after the account is deleted.
     records: Option<BTreeMap<String, Record>>,
     key: Option<PublicKey>,
-    /// Whether the key was asked for.
+    /// Whether the key has been requested.
     resolving: bool,
-    /// Events that wait for the key, and all that came behind them.
+    /// Events waiting for the key, and all later events.
     waiting: VecDeque<Frame>,
-    /// How many came when no more could wait.
+    /// Events dropped because the queue was full.
     dropped: u64,
     /// A repository that waits for the key.
     archive: Option<Bytes>,
     lost: Option<Lost>,
     /// Whether events may have been missed since the last one that was applied.
     gap: bool,
-    /// The revision at which a repository was last taken as a whole.
+    /// The revision of the last fetched repository.
     fetched: Option<Tid>,
 }
 
 impl Account {
-    /// Where it stands, once an `#account` said so.
+    /// The status from the latest `#account`.
     #[must_use]
     pub fn position(&self) -> Option<Position> {
         self.position
     }
 
-    /// Its handle, as the last `#identity` said it.
+    /// The handle from the latest `#identity`.
     #[must_use]
     pub fn handle(&self) -> Option<&Handle> {
         self.handle.as_ref()
     }
 
-    /// The newest commit that was verified.
+    /// The latest verified commit.
     #[must_use]
     pub fn head(&self) -> Option<Head> {
         self.head
     }
 
-    /// Its records by key; `None` if they are not known, or gone with the account.
+    /// The records by path, or `None` if they are unknown or the account was deleted.
     #[must_use]
     pub fn records(&self) -> Option<&BTreeMap<String, Record>> {
         self.records.as_ref()
     }
 
-    /// Whether what is held is what the server has, as far as it told.
+    /// Whether the local copy matches everything the server has sent.
     #[must_use]
     pub fn is_synchronized(&self) -> bool {
         self.lost.is_none() && self.waiting.is_empty()
@@ -129,13 +129,13 @@ impl Account {
         self.lost.as_ref().is_some_and(|lost| lost.asked.is_none())
     }
 
-    /// What came and was not verified, because what it is verified with was not to be had.
+    /// The events that could not be verified for lack of a key or a repository.
     pub(super) fn unverified(&self) -> Option<Unverified> {
         let waiting = (self.waiting.len() as u64).saturating_add(self.dropped);
         if waiting > 0 {
             return Some(Unverified { lacks: Lacks::Key, events: waiting });
         }
-        // The event that showed the loss may be a `#sync`, which is not kept.
+        // Count at least one, because a `#sync` that revealed the problem is not queued.
         let lost = self.lost.as_ref()?;
         Some(Unverified { lacks: Lacks::Repository, events: (lost.waiting.len() as u64).max(1) })
     }
@@ -144,7 +144,7 @@ impl Account {
         self.gap = true;
     }
 
-    /// An event. What needs the key waits for it, and what came later waits behind it.
+    /// Handles an event. If it needs the key, it and all later events wait for that.
     pub(super) fn take(&mut self, context: &Context<'_>, event: Frame, out: &mut Vec<Output>) {
         let of_repository = matches!(event, Frame::Commit(_) | Frame::Sync(_));
         if !self.waiting.is_empty() || of_repository && self.key.is_none() {
@@ -171,7 +171,7 @@ impl Account {
         }
     }
 
-    /// The key, or that there is none to be had now.
+    /// Handles the response to a key request.
     pub(super) fn key(&mut self, context: &Context<'_>, key: Option<PublicKey>, out: &mut Vec<Output>) {
         self.resolving = false;
         self.key = key.or(self.key);
@@ -184,7 +184,7 @@ impl Account {
         for event in std::mem::take(&mut self.waiting) {
             self.take(context, event, out);
         }
-        // Only now: what waited is whole, and what follows it is not.
+        // Record the gap only now, because the queued events were contiguous.
         if std::mem::take(&mut self.dropped) > 0 {
             self.missed();
         }
@@ -194,7 +194,7 @@ impl Account {
         let AccountFrame { sequence, position, .. } = *frame;
         self.position = Some(position);
         if position.status() == Some(Status::Deleted) {
-            // Its revision stays: nothing older may come back.
+            // Keep the revision, so that older commits are still rejected.
             (self.records, self.lost) = (None, None);
         }
         out.push(Output::Account { sequence, did: context.did.clone(), position });
@@ -207,7 +207,7 @@ impl Account {
         out.push(Output::Identity { sequence, did: context.did.clone(), handle });
     }
 
-    /// Whether an event of the repository may be taken at all.
+    /// Checks the account's status and the revision before a repository event is applied.
     fn admits(&self, context: &Context<'_>, sequence: u64, rev: Tid, out: &mut Vec<Output>) -> bool {
         if let Some(position) = self.position.filter(|position| !position.is_active()) {
             if !self.gap {
@@ -251,7 +251,7 @@ impl Account {
         }
     }
 
-    /// Whether a commit follows what is held.
+    /// Checks that a commit follows the local head.
     fn follows(&self, frame: &CommitFrame) -> Result<(), (Cause, Option<Violation>)> {
         let (since, previous) = (frame.since, frame.previous_data);
         match self.head {
@@ -335,13 +335,13 @@ impl Account {
         out: &mut Vec<Output>,
     ) {
         out.push(Output::Desynchronized { sequence, did: context.did.clone(), cause });
-        // A server sends nothing that its own repository does not hold yet.
+        // The server's repository always includes every commit it has sent.
         let lost = self.lost.get_or_insert_default();
         lost.wanted = lost.wanted.max(frame.as_ref().map(|frame| frame.rev));
         self.ask(context, frame, out);
     }
 
-    /// Lets an event wait for the repository, which is asked for unless it was.
+    /// Queues an event, and requests the repository unless a request is pending.
     fn ask(&mut self, context: &Context<'_>, frame: Option<CommitFrame>, out: &mut Vec<Output>) {
         let lost = self.lost.get_or_insert_default();
         if lost.waiting.len() < WAITING_MAX {
@@ -353,7 +353,7 @@ impl Account {
         }
     }
 
-    /// A repository as a whole, or that it is not to be had now: then the next event asks again, or whoever asks by itself.
+    /// Handles the response to a repository request. After a failure, the next event or the caller retries.
     pub(super) fn repo(&mut self, context: &Context<'_>, archive: Option<Bytes>, out: &mut Vec<Output>) {
         if self.position.is_some_and(|position| position.status() == Some(Status::Deleted)) {
             return;
@@ -383,7 +383,7 @@ impl Account {
     fn regain(&mut self, context: &Context<'_>, whole: verify::Whole, out: &mut Vec<Output>) {
         let rev = whole.commit.rev;
         if self.lost.as_ref().is_some_and(|lost| lost.wanted > Some(rev)) {
-            // A #sync came after the repository had been asked for.
+            // A #sync arrived after the repository was requested.
             return self.ask(context, None, out);
         }
         let kept = |bytes: Bytes| context.options.bytes_kept.then_some(bytes);
@@ -400,7 +400,7 @@ impl Account {
     }
 }
 
-/// A rule that an event broke.
+/// Reports a violation by an event.
 fn blame(context: &Context<'_>, sequence: u64, violation: Violation) -> Output {
     Output::Violation { sequence: Some(sequence), did: Some(context.did.clone()), violation }
 }

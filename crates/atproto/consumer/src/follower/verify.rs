@@ -1,4 +1,4 @@
-//! What can be verified of a message or an archive by itself, with the account's key alone.
+//! Stateless verification of messages and CAR files, given only the account's key.
 
 use crate::frame::{CommitFrame, SyncFrame};
 use crate::violation::Violation;
@@ -11,15 +11,15 @@ use highwater_repo::write::Operation;
 use highwater_repo::{Cid, Commit, Tree, data, record};
 use std::collections::BTreeMap;
 
-/// Blocks by their names.
+/// Blocks by CID.
 pub(super) type Found = BTreeMap<Cid, Bytes>;
 
-/// A repository as it was asked for.
+/// A verified repository.
 #[derive(Debug)]
 pub(super) struct Whole {
-    /// Its newest commit.
+    /// Its latest commit.
     pub commit: Commit,
-    /// The commit's name.
+    /// The commit's CID.
     pub cid: Cid,
     /// Its records by key.
     pub records: BTreeMap<String, (Cid, Bytes)>,
@@ -30,7 +30,7 @@ pub(super) fn empty_root() -> Cid {
     Tree::new().seal().0
 }
 
-/// An archive's first root and its blocks.
+/// Decodes a CAR file into its first root and its blocks.
 fn archive(bytes: &[u8]) -> Result<(Cid, Found), Violation> {
     let (mut reader, mut blocks) = (Reader::new(), Found::new());
     reader.push(bytes);
@@ -41,13 +41,13 @@ fn archive(bytes: &[u8]) -> Result<(Cid, Found), Violation> {
     Ok((roots[0], blocks))
 }
 
-/// The commit that an archive begins with, whoever signed it.
+/// Decodes the root commit of a CAR file without verifying its signature.
 pub(crate) fn told_commit(bytes: &[u8]) -> Option<Commit> {
     let (root, blocks) = archive(bytes).ok()?;
     Commit::decode(blocks.get(&root)?.clone()).ok()
 }
 
-/// The commit among the blocks, of this account and signed by it.
+/// Decodes the commit, and verifies its DID and signature.
 fn signed(cid: Cid, blocks: &Found, did: &Did, key: &PublicKey) -> Result<Commit, Violation> {
     let block = blocks.get(&cid).ok_or(Violation::CommitMissing(cid))?;
     let commit = Commit::decode(block.clone())?;
@@ -61,7 +61,7 @@ fn signed(cid: Cid, blocks: &Found, did: &Did, key: &PublicKey) -> Result<Commit
     Ok(commit)
 }
 
-/// A `#sync`: returns its commit and the commit's name.
+/// Verifies a `#sync`, and returns its commit and CID.
 pub(super) fn sync(frame: &SyncFrame, key: &PublicKey) -> Result<(Commit, Cid), Violation> {
     let (root, blocks) = archive(&frame.blocks)?;
     let commit = signed(root, &blocks, &frame.did, key)?;
@@ -74,7 +74,7 @@ pub(super) fn sync(frame: &SyncFrame, key: &PublicKey) -> Result<(Commit, Cid), 
     Ok((commit, root))
 }
 
-/// The part of a `#commit` that only its account could have made: returns the commit and the blocks.
+/// Verifies the signed part of a `#commit`, and returns the commit and the blocks.
 pub(super) fn commit(frame: &CommitFrame, key: &PublicKey) -> Result<(Commit, Found), Violation> {
     let (root, blocks) = archive(&frame.blocks)?;
     if root != frame.commit {
@@ -87,8 +87,7 @@ pub(super) fn commit(frame: &CommitFrame, key: &PublicKey) -> Result<(Commit, Fo
     Ok((commit, blocks))
 }
 
-/// Whether a `#commit` says all that happened: its records are there, and undoing its operations leads from its tree to the
-/// one that it builds on.
+/// Verifies a `#commit`'s operations: their records are present, and inverting them gives the previous tree.
 pub(super) fn operations(frame: &CommitFrame, commit: &Commit, blocks: &Found) -> Result<(), Violation> {
     for operation in &frame.operations {
         if let Some(cid) = operation.cid {
@@ -108,7 +107,7 @@ pub(super) fn operations(frame: &CommitFrame, commit: &Commit, blocks: &Found) -
     }
 }
 
-/// A record that is among the blocks and is one of its collection.
+/// Returns a record after checking that it is present and valid for its collection.
 fn sound(path: &str, cid: Cid, blocks: &Found) -> Result<Bytes, Violation> {
     let missing = || Violation::RecordMissing { path: path.to_owned(), cid };
     let block = blocks.get(&cid).ok_or_else(missing)?;
@@ -118,7 +117,7 @@ fn sound(path: &str, cid: Cid, blocks: &Found) -> Result<Bytes, Violation> {
     Ok(block.clone())
 }
 
-/// An answer to `getRepo`: the whole tree is walked, and every record is there.
+/// Verifies a `getRepo` response by walking the whole tree.
 pub(super) fn whole(bytes: &[u8], did: &Did, key: &PublicKey) -> Result<Whole, Violation> {
     let (cid, blocks) = archive(bytes)?;
     let commit = signed(cid, &blocks, did, key)?;

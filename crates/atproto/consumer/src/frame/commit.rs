@@ -1,4 +1,4 @@
-//! Commits.
+//! Decodes `#commit` messages.
 
 use super::fields::Fields;
 use super::{COMMIT_BLOCKS_BYTES_MAX, Fault, FrameError, OPERATIONS_MAX};
@@ -25,17 +25,17 @@ pub struct CommitFrame {
     pub since: Option<Tid>,
     /// The root of the tree before it; `None` for an account's first commit.
     pub previous_data: Option<Cid>,
-    /// The commit's name.
+    /// The commit's CID.
     pub commit: Cid,
     /// When it was sent, as a datetime.
     pub time: String,
-    /// What it did, at each key once.
+    /// Its operations, at most one per path.
     pub operations: Vec<Operation>,
-    /// An archive of the commit, of what it made, and of what undoing it needs.
+    /// A CAR file with the commit, its new blocks and the nodes needed to invert it.
     pub blocks: Bytes,
 }
 
-/// Reads a body. Its keys are in the order of their encodings: shorter ones first.
+/// Decodes the body, whose keys are in canonical order (shortest first).
 pub(super) fn decode(data: Decoder) -> Result<CommitFrame, FrameError> {
     let (mut fields, keys) = Fields::begin(KIND, data, 11..=12)?;
     let operations = operations(&mut fields)?;

@@ -1,4 +1,4 @@
-//! Reading a body field by field, so that an error can name the field.
+//! Decodes a message body field by field, so that errors can name the field.
 
 use super::{Fault, FrameError, SEQUENCE_MAX};
 use bytes::Bytes;
@@ -8,21 +8,21 @@ use highwater_repo::{Cid, Value};
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
-/// A map of known keys, front to back.
+/// A decoder for a map with known keys.
 pub(super) struct Fields {
     kind: &'static str,
     data: Decoder,
 }
 
 impl Fields {
-    /// At the first of so many keys; returns how many there are.
+    /// Starts a body whose key count must be within `counts`, and returns the count.
     pub fn begin(kind: &'static str, data: Decoder, counts: RangeInclusive<u64>) -> Result<(Self, u64), FrameError> {
         let mut fields = Self { kind, data };
         let keys = fields.keys(kind, counts)?;
         Ok((fields, keys))
     }
 
-    /// The beginning of a map of so many keys, which is called `kind` if it has others.
+    /// Starts a map whose key count must be within `counts`. `kind` names it in errors.
     pub fn keys(&mut self, kind: &'static str, counts: RangeInclusive<u64>) -> Result<u64, FrameError> {
         let keys = self.data.map().map_err(|error| FrameError::Body { kind, error })?;
         if counts.contains(&keys) { Ok(keys) } else { Err(FrameError::Keys { kind, keys }) }
@@ -32,7 +32,7 @@ impl Fields {
         FrameError::Field { kind: self.kind, field, fault: fault.into() }
     }
 
-    /// A field, read as `read` does.
+    /// Decodes a field with `read`.
     pub fn read<T>(
         &mut self,
         field: &'static str,
@@ -61,13 +61,13 @@ impl Fields {
         text.parse().map_err(|_| self.fail(field, Fault::Syntax { expected, text }))
     }
 
-    /// Text that follows a syntax.
+    /// Decodes and parses a string field.
     pub fn parsed<T: FromStr>(&mut self, field: &'static str, expected: &'static str) -> Result<T, FrameError> {
         let text = self.text(field)?;
         self.parse(field, expected, text)
     }
 
-    /// Text that follows a syntax, or null.
+    /// Decodes and parses a nullable string field.
     pub fn parsed_or_null<T: FromStr>(
         &mut self,
         field: &'static str,
@@ -83,7 +83,7 @@ impl Fields {
 
     pub fn sequence(&mut self) -> Result<u64, FrameError> {
         let sequence = self.read("seq", Decoder::unsigned)?;
-        // The decoder refuses what is beyond the end; the beginning is this stream's.
+        // The decoder enforces the upper limit.
         const { assert!(SEQUENCE_MAX == (1 << 53) - 1) };
         if sequence == 0 { Err(self.fail("seq", Fault::Rule("sequence numbers start at 1"))) } else { Ok(sequence) }
     }
@@ -93,7 +93,7 @@ impl Fields {
         if is_datetime(&text) { Ok(text) } else { Err(self.fail("time", Fault::Syntax { expected: "datetime", text })) }
     }
 
-    /// Bytes of an archive, some and at most so many.
+    /// Decodes the `blocks` field, which must be non-empty and at most `bytes_max` bytes.
     pub fn blocks(&mut self, bytes_max: usize) -> Result<Bytes, FrameError> {
         let blocks = self.read("blocks", Decoder::bytes)?;
         match blocks.len() {
@@ -105,7 +105,7 @@ impl Fields {
         }
     }
 
-    /// The end of the message.
+    /// Checks that no bytes remain.
     pub fn finish(self) -> Result<(), FrameError> {
         let kind = self.kind;
         self.data.finish().map_err(|error| FrameError::Body { kind, error })

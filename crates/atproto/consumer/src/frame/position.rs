@@ -1,13 +1,13 @@
-//! Where an account stands.
+//! Account status, as sent in `#account` events.
 
 use highwater_repo::syntax::SyntaxError;
 use std::fmt;
 use std::str::FromStr;
 
-/// Why an account is not served as it is, in the words of the protocol.
+/// The protocol's `status` values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Status {
-    /// Taken down by whoever runs the server.
+    /// Taken down by the server's operator.
     Takendown,
     /// Suspended for a time.
     Suspended,
@@ -22,11 +22,11 @@ pub enum Status {
 }
 
 impl Status {
-    /// All that there are.
+    /// Every status.
     pub const ALL: [Self; 6] =
         [Self::Takendown, Self::Suspended, Self::Deleted, Self::Deactivated, Self::Desynchronized, Self::Throttled];
 
-    /// Its word.
+    /// The wire name.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -55,7 +55,7 @@ impl FromStr for Status {
     }
 }
 
-/// What an `#account` says, and what `getRepoStatus` must answer.
+/// The `active` and `status` fields of `#account` and `getRepoStatus`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Position {
     active: bool,
@@ -63,13 +63,12 @@ pub struct Position {
 }
 
 impl Position {
-    /// Served, without more to say.
+    /// Active, without a status.
     pub const ACTIVE: Self = Self { active: true, status: None };
 
-    /// Of the two fields.
+    /// Validates the two fields against the lexicon `com.atproto.sync.subscribeRepos#account`.
     /// # Errors
-    /// The rule that they break together.
-    /// Source: lexicon `com.atproto.sync.subscribeRepos#account`, the known values of `status`.
+    /// The rule that the combination violates.
     pub fn new(active: bool, status: Option<Status>) -> Result<Self, &'static str> {
         match (active, status) {
             (true, None | Some(Status::Desynchronized | Status::Throttled)) | (false, Some(_)) => {
@@ -80,19 +79,19 @@ impl Position {
         }
     }
 
-    /// Not served, for this reason.
+    /// Inactive, with this status.
     #[must_use]
     pub fn inactive(status: Status) -> Self {
         Self { active: false, status: Some(status) }
     }
 
-    /// Whether the account's records are handed on.
+    /// Whether the account is active.
     #[must_use]
     pub fn is_active(self) -> bool {
         self.active
     }
 
-    /// What else is said.
+    /// The status, if any.
     #[must_use]
     pub fn status(self) -> Option<Status> {
         self.status

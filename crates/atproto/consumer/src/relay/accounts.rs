@@ -1,4 +1,4 @@
-//! What the relay holds of a host's accounts, and what it makes of an event.
+//! The relay's per-account state, and its handling of each event.
 
 use crate::follower::{AHEAD_MS_MAX, told_commit};
 use crate::frame::{AccountFrame, CommitFrame, Frame, Position, SyncFrame};
@@ -6,55 +6,55 @@ use highwater_repo::syntax::Did;
 use highwater_repo::{Cid, Tid};
 use std::collections::BTreeMap;
 
-/// What the relay holds of an account.
+/// The relay's state for an account.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Held {
-    /// Whether it came when the host had as many accounts as the relay takes: nothing of its repository is handed on.
+    /// Whether the account is over the host's limit, so that its repository events are dropped.
     pub throttled: bool,
-    /// Where it stands at the host, as far as the relay knows.
+    /// Its last known status.
     pub position: Position,
-    /// The revision of the newest commit.
+    /// The revision of its latest commit.
     pub rev: Option<Tid>,
     /// The root of the tree at that commit.
     pub data: Option<Cid>,
 }
 
-/// What became of an event.
+/// The outcome of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// It was handed on.
+    /// It was forwarded.
     Forwarded,
-    /// It was handed on with a warning: it does not follow what the relay holds, which others will find.
+    /// It was forwarded with a warning that it does not follow the previous commit.
     Warned,
-    /// It was not handed on.
+    /// It was dropped.
     Dropped(Dropped),
-    /// It is no event, and nothing comes of it.
+    /// It was an informational message.
     Noted,
-    /// It was `FutureCursor`: the relay leaves the host.
+    /// It was `FutureCursor`, so the relay unsubscribes.
     Cancelled,
 }
 
-/// Why an event was not handed on.
+/// Why an event was dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Dropped {
-    /// The account is one beyond the limit.
+    /// The account is over the host's limit.
     Throttled,
-    /// The account is not active, and its host says so too, or does not answer.
+    /// The account is inactive, and its host confirms this or does not respond.
     Inactive,
-    /// The revision is not newer than the one that is held.
+    /// The revision is not newer than the stored one.
     Old,
     /// The revision is too far ahead of the clock.
     Future,
-    /// There is no commit in it, or another one than it says.
+    /// The commit block is missing or does not match the event.
     Broken,
-    /// A commit that is not the first says nothing of the tree before it.
+    /// A commit other than the first has no `prevData`.
     NoPreviousData,
 }
 
-/// What an event needs.
+/// The next step for an event.
 pub(super) enum Next {
     Done(Verdict),
-    /// The host says where the account stands.
+    /// Ask the host for the account's status.
     Ask(Did),
 }
 
@@ -63,7 +63,7 @@ pub(super) enum Next {
 pub(super) struct Accounts {
     limit: u64,
     held: BTreeMap<Did, Held>,
-    /// In the order in which they came, which is the order in which a raised limit lets them in.
+    /// In order of arrival, which is the order in which a raised limit admits them.
     order: Vec<Did>,
 }
 
@@ -105,7 +105,7 @@ impl Accounts {
         self.held.entry(did.clone()).or_insert(fresh)
     }
 
-    /// An event, with what the host answered if it was asked.
+    /// Processes an event. `answer` is the host's status response, if one was requested.
     pub fn process(&mut self, now: u64, frame: &Frame, answer: Option<Option<Position>>) -> Next {
         Next::Done(match frame {
             Frame::Account(AccountFrame { did, position, .. }) => {
@@ -150,7 +150,7 @@ impl Held {
             Frame::Sync(frame) => (frame.rev, &frame.blocks),
             _ => return Ok(Verdict::Noted),
         };
-        // A #sync is taken whatever its revision.
+        // A #sync is accepted at any revision.
         if matches!(frame, Frame::Commit(_)) && self.rev.is_some_and(|held| rev <= held) {
             return Err(Dropped::Old);
         }
@@ -167,7 +167,7 @@ impl Held {
         Ok(verdict)
     }
 
-    /// A chain that is broken is no reason to drop a commit; that it says nothing of its chain is.
+    /// A broken chain only causes a warning. A missing `prevData` drops the commit.
     fn follows(&self, frame: &CommitFrame) -> Result<Verdict, Dropped> {
         let Some(rev) = self.rev else { return Ok(Verdict::Forwarded) };
         if frame.previous_data.is_none() {

@@ -1,4 +1,4 @@
-//! One socket: its reader, its pings, and the workers behind it.
+//! One relay connection: its reader, pings and workers.
 
 use super::accounts::{Accounts, Next};
 use super::limits::Limits;
@@ -9,12 +9,12 @@ use bytes::Bytes;
 use highwater_repo::syntax::Did;
 use std::collections::VecDeque;
 
-/// Milliseconds between two pings.
+/// The ping interval.
 const PING_MS: u64 = 30_000;
-/// Milliseconds behind a pong within which the reader must have come back to the socket.
+/// The read deadline after a pong.
 const DEADLINE_MS: u64 = 60_000;
 
-/// What lies in the socket.
+/// An item in the socket.
 #[derive(Debug)]
 pub(super) enum Incoming {
     Message(Bytes),
@@ -22,22 +22,22 @@ pub(super) enum Incoming {
     End,
 }
 
-/// A socket that is open.
+/// An open connection.
 #[derive(Debug)]
 pub(super) struct Connection {
-    /// What came and was not read.
+    /// Received but unread items.
     inbox: VecDeque<Incoming>,
-    /// What the reader has in its hands while every worker is busy. It reads nothing then, pongs neither.
+    /// The frame that the reader holds while all workers are busy. It reads nothing meanwhile, not even pongs.
     blocked: Option<Frame>,
-    /// When a read fails. There is none before the first pong.
+    /// The read deadline, which is first set by a pong.
     deadline: Option<u64>,
     ping_at: u64,
     /// The number of the last event that was read.
     last: u64,
     workers: Workers,
-    /// Whether reading is over; the socket is closed once the workers are done.
+    /// Whether reading has ended. The socket closes once the workers are done.
     over: bool,
-    /// Whether the host answered `FutureCursor`.
+    /// Whether the host sent `FutureCursor`.
     cancelled: bool,
 }
 
@@ -71,7 +71,7 @@ impl Connection {
         self.workers.last()
     }
 
-    /// When there is something to do.
+    /// The time of the next action.
     pub fn due(&self, now: u64) -> u64 {
         let reader = match self.deadline {
             _ if !self.reads() => u64::MAX,
@@ -82,7 +82,7 @@ impl Connection {
         self.workers.due().unwrap_or(u64::MAX).min(reader).min(end).min(self.ping_at)
     }
 
-    /// Does what is due; returns whether the connection ended.
+    /// Performs the actions that are due, and returns whether the connection ended.
     pub fn turn(&mut self, now: u64, limits: &mut Limits, accounts: &mut Accounts, out: &mut Vec<Output>) -> bool {
         if self.ping_at <= now {
             self.ping_at = now + PING_MS;

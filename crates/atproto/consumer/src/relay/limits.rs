@@ -1,28 +1,28 @@
-//! How many events a host may send.
+//! The relay's event rate limits per host.
 
-/// Milliseconds of the three windows.
+/// The three window lengths.
 const WINDOWS_MS: [u64; 3] = [1_000, 3_600_000, 86_400_000];
 
-/// Events in a window that slides: what the window before had counts by the part of it that is still in sight.
+/// A sliding window counter. The previous window counts in proportion to its overlap.
 #[derive(Debug, Clone, Copy)]
 struct Window {
     span_ms: u64,
     most: u64,
-    /// When the present window began, a multiple of its span.
+    /// The start of the current window, a multiple of its length.
     began: u64,
     before: u64,
     count: u64,
 }
 
 impl Window {
-    /// Counts an event, if it is one that may pass.
+    /// Counts an event if the limit allows it.
     fn allow(&mut self, now: u64) -> bool {
         let began = now / self.span_ms * self.span_ms;
         if began > self.began {
             self.before = if began - self.began == self.span_ms { self.count } else { 0 };
             (self.began, self.count) = (began, 0);
         }
-        // The relay counts with floating point and cuts it off; spans and counts are small enough for it to be the same.
+        // The relay truncates a floating-point result. At these magnitudes integer arithmetic gives the same.
         let in_sight = self.before * (self.span_ms - (now - self.began)) / self.span_ms;
         let allowed = in_sight + self.count < self.most;
         self.count += u64::from(allowed);
@@ -30,15 +30,15 @@ impl Window {
     }
 }
 
-/// The limits per second, per hour and per day, for a host of so many accounts.
+/// A host's limits per second, hour and day.
 #[derive(Debug, Clone)]
 pub struct Limits([Window; 3]);
 
 impl Limits {
-    /// How many limits there are.
+    /// The number of limits.
     pub(super) const COUNT: usize = WINDOWS_MS.len();
 
-    /// Of a host whose accounts the relay takes up to a limit.
+    /// Creates the limits for a given account limit.
     #[must_use]
     pub fn new(account_limit: u64) -> Self {
         let window = |span_ms| Window { span_ms, most: 0, began: 0, before: 0, count: 0 };
@@ -47,7 +47,7 @@ impl Limits {
         limits
     }
 
-    /// Changes the limits; what was counted stays.
+    /// Changes the limits and keeps the counts.
     pub fn set(&mut self, account_limit: u64) {
         let most = Self::most(account_limit);
         self.0.iter_mut().zip(most).for_each(|(window, most)| window.most = most);
@@ -59,7 +59,7 @@ impl Limits {
         [50 + account_limit / 1_000, 2_500 + account_limit, 20_000 + 10 * account_limit]
     }
 
-    /// Lets an event pass one limit behind the other, from the one at which it waits: returns the one at which it waits now.
+    /// Passes an event through the limits from index `waits_at` on, and returns the index at which it now waits.
     pub(super) fn pass(&mut self, now: u64, mut waits_at: usize) -> usize {
         while self.0.get_mut(waits_at).is_some_and(|window| window.allow(now)) {
             waits_at += 1;
@@ -84,12 +84,12 @@ mod tests {
         let mut passed = |now: u64| (0..100).filter(|_| limits.pass(now, 0) == Limits::COUNT).count();
         assert_eq!(passed(1_000), 50);
         assert_eq!(passed(1_999), 0);
-        // Half of the second before is still in sight.
+        // Half of the previous second still counts.
         assert_eq!(passed(2_500), 25);
         assert_eq!(passed(9_000), 50);
     }
 
-    /// An event that waits for the hour was counted for its second.
+    /// An event that waits for the hourly limit has already counted against the per-second limit.
     #[test]
     fn what_passed_one_limit_waits_at_the_next() {
         let mut limits = Limits::new(100);

@@ -1,22 +1,22 @@
-//! Who processes events: so many at once, those of one account in their order.
+//! The relay's worker pool. Events run in parallel, but in order within an account.
 
 use super::limits::Limits;
 use crate::frame::Frame;
 use highwater_repo::syntax::Did;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Workers of one host.
+/// Workers per host.
 const WORKERS: usize = 40;
-/// Milliseconds between two tries at a limit.
+/// The retry interval at a rate limit.
 const RETRY_MS: u64 = 100;
 
-/// An event with its worker.
+/// An event assigned to a worker.
 #[derive(Debug)]
 pub(super) struct Work {
     pub frame: Frame,
-    /// The limit at which it waits; beyond the last one it is processed.
+    /// The index of the limit at which it waits. Past the last limit, it is processed.
     waits_at: usize,
-    /// When it tries again; `None` while it waits for an answer of the host.
+    /// The next retry, or `None` while it waits for the host's response.
     retry_at: Option<u64>,
 }
 
@@ -24,15 +24,15 @@ pub(super) struct Work {
 #[derive(Debug)]
 pub(super) struct Workers {
     slots: Vec<Option<Work>>,
-    /// Events behind the one of the same account that a worker has, without bound.
+    /// Unbounded per-account queues of events that wait for that account's worker.
     queues: BTreeMap<String, VecDeque<Frame>>,
     in_flight: BTreeSet<u64>,
     last: u64,
-    /// The worker that tries first. The relay leaves it to chance; in turn is what chance comes to.
+    /// The worker that tries first. Round-robin stands in for the relay's random order.
     first: usize,
 }
 
-/// Whose order an event keeps. What is about nobody keeps one of its own.
+/// An event's ordering key. Messages without an account share one.
 fn key(frame: &Frame) -> &str {
     frame.did().map_or("", Did::as_str)
 }
@@ -48,7 +48,7 @@ impl Workers {
         }
     }
 
-    /// The number behind which nothing is left to do, of those that were finished in order; 0 before the first.
+    /// All events up to this number are done, as far as in-order completions show. Initially 0.
     pub fn last(&self) -> u64 {
         self.last
     }
@@ -57,7 +57,8 @@ impl Workers {
         self.slots.iter().all(Option::is_none)
     }
 
-    /// Takes an event; gives it back if every worker has another account's: whoever brought it waits with it.
+    /// Assigns or queues an event. Returns it if all workers are busy with other accounts, and the reader must then
+    /// block.
     pub fn add(&mut self, frame: Frame, now: u64) -> Option<Frame> {
         self.in_flight.extend(frame.sequence());
         if let Some(queue) = self.queues.get_mut(key(&frame)) {
@@ -68,7 +69,7 @@ impl Workers {
         self.feed(frame, now)
     }
 
-    /// Takes an event that was given back.
+    /// Retries an event that [`Self::add`] returned.
     pub fn feed(&mut self, frame: Frame, now: u64) -> Option<Frame> {
         match self.slots.iter_mut().find(|slot| slot.is_none()) {
             Some(slot) => {
@@ -84,7 +85,7 @@ impl Workers {
         self.slots.iter().flatten().filter_map(|work| work.retry_at).min()
     }
 
-    /// The worker, of those that try now, whose event passed every limit.
+    /// Returns a worker whose event has now passed every limit.
     pub fn passed(&mut self, now: u64, limits: &mut Limits) -> Option<usize> {
         for slot in (0..WORKERS).map(|step| (self.first + step) % WORKERS) {
             let work = self.slots[slot].as_mut();
@@ -104,13 +105,13 @@ impl Workers {
         self.slots[slot].as_ref().map(|work| &work.frame)
     }
 
-    /// The worker that waits for the host's answer about an account.
+    /// The worker that is waiting for this account's status.
     pub fn asking(&self, did: &Did) -> Option<usize> {
         let waits = |work: &Work| work.waits_at == Limits::COUNT && work.frame.did() == Some(did);
         self.slots.iter().position(|slot| slot.as_ref().is_some_and(waits))
     }
 
-    /// A worker is done; it goes on with what waits behind it.
+    /// Completes a worker's event and starts the account's next one.
     pub fn finish(&mut self, slot: usize, now: u64) {
         let Some(Work { frame, .. }) = self.slots[slot].take() else { return };
         let next = self.queues.get_mut(key(&frame)).and_then(VecDeque::pop_front);
@@ -120,7 +121,7 @@ impl Workers {
         self.slots[slot] = next.map(|frame| Work { frame, waits_at: 0, retry_at: Some(now) });
         if let Some(sequence) = frame.sequence() {
             self.in_flight.remove(&sequence);
-            // What was finished before an older one is found to be done only when a later one is.
+            // An event that finishes before an older one is reflected only when a later one finishes.
             if self.in_flight.first().is_none_or(|oldest| *oldest > sequence) {
                 self.last = sequence;
             }

@@ -1,4 +1,4 @@
-//! A follower of streams that keep the rules.
+//! The follower on valid streams.
 
 use crate::stream::{BEGIN, Server, create, delete, did, error, info, path, update};
 use bytes::Bytes;
@@ -17,7 +17,7 @@ pub fn read(follower: &mut Follower, server: &mut Server, message: Bytes) -> Vec
     follower.follow(BEGIN, Input::Message(message), server)
 }
 
-/// Reads what the server sent behind the follower's cursor.
+/// Feeds the follower everything after its cursor.
 pub fn read_all(follower: &mut Follower, server: &mut Server) -> Vec<Output> {
     let cursor = follower.cursor().unwrap_or_default();
     let behind: Vec<Bytes> =
@@ -25,7 +25,7 @@ pub fn read_all(follower: &mut Follower, server: &mut Server) -> Vec<Output> {
     behind.into_iter().flat_map(|message| read(follower, server, message)).collect()
 }
 
-/// Nothing but the server's own records is held, at its own revisions.
+/// Asserts that the follower's records and revisions match the server's.
 pub fn agrees(follower: &Follower, server: &Server) {
     for (did, bot) in &server.bots {
         let account = follower.account(did).expect("it is held");
@@ -69,7 +69,7 @@ fn a_live_stream_is_followed_to_the_records_that_the_server_holds() {
     assert_eq!(follower.cursor(), Some(server.sequence));
 }
 
-/// Somebody who comes late gets the repository as a whole and goes on from there.
+/// A late follower fetches the repository and continues from there.
 #[test]
 fn whoever_connects_later_asks_for_each_repository_once() {
     let mut server = Server::with(&["one"]);
@@ -115,8 +115,7 @@ fn a_sync_of_an_empty_repository_is_where_the_first_commit_begins() {
     assert_eq!(server.exports, 0);
 }
 
-/// The server runs, is copied, runs on, and the copy is restored: the follower ends with the copy's records, at newer
-/// revisions than the lost ones, and the next write follows.
+/// After a restore, the follower has the backup's records at newer revisions and accepts the next write.
 #[test]
 fn whoever_followed_a_run_that_was_lost_ends_with_the_restored_records() {
     let (mut server, mut follower) = (Server::with(&["changed", "same"]), follower());
@@ -148,7 +147,7 @@ fn whoever_followed_a_run_that_was_lost_ends_with_the_restored_records() {
     agrees(&follower, &restored);
 }
 
-/// While a repository is on its way its commits wait, and those that it holds already are not applied twice.
+/// Commits wait during a fetch, and those included in the fetched repository are not applied twice.
 #[test]
 fn commits_wait_for_a_repository_that_was_asked_for() {
     let mut server = Server::with(&["one"]);
@@ -173,7 +172,7 @@ fn commits_wait_for_a_repository_that_was_asked_for() {
     agrees(&follower, &server);
 }
 
-/// An export may be ahead of the stream: what then comes was said already.
+/// An export may be ahead of the stream, so the next events are already applied.
 #[test]
 fn a_repository_that_is_ahead_of_the_stream_explains_what_is_ignored() {
     let mut server = Server::with(&["one"]);
@@ -211,7 +210,7 @@ fn a_sync_that_comes_while_a_repository_is_on_its_way_asks_again() {
     agrees(&follower, &server);
 }
 
-/// A repository that is not to be had now is asked for with the next event.
+/// The next event retries a failed fetch.
 #[test]
 fn an_export_that_fails_is_asked_for_again() {
     let mut server = Server::with(&["one"]);
@@ -233,7 +232,7 @@ fn an_export_that_fails_is_asked_for_again() {
     agrees(&follower, &server);
 }
 
-/// Events that nobody could verify were passed over without a word, and a follower that had verified nothing was content.
+/// Regression: unverifiable events were skipped silently, so a follower that had verified nothing reported success.
 #[test]
 fn what_could_not_be_verified_is_told_until_it_can_be() {
     let mut server = Server::with(&["one", "two"]);
@@ -252,7 +251,7 @@ fn what_could_not_be_verified_is_told_until_it_can_be() {
     sound(&follower.step(BEGIN, Input::Key { did: one.clone(), key }));
     let told: Vec<(_, Unverified)> = unverified(&follower);
     assert_eq!(told, []);
-    // A commit that nobody was told of breaks the chain.
+    // An unannounced commit breaks the chain.
     server.recommit("one");
     let message = server.write("one", &[create(9, 1)]);
     follower.step(BEGIN, Input::Message(message));
@@ -261,7 +260,8 @@ fn what_could_not_be_verified_is_told_until_it_can_be() {
     assert_eq!(told, [(one, Unverified { lacks: Lacks::Repository, events: 1 })]);
 }
 
-/// More events waited for a key than a follower keeps: it asked for the key no more, and blamed the server for what it had dropped.
+/// Regression: after its queue overflowed, the follower stopped requesting the key and blamed the server for the
+/// dropped events.
 #[test]
 fn a_key_that_comes_late_finds_the_server_without_blame() {
     let (mut server, mut follower) = (Server::with(&["one"]), follower());
@@ -291,7 +291,7 @@ fn an_account_that_was_deleted_takes_its_records_with_it_and_keeps_its_revision(
     sound(&read_all(&mut follower, &mut server));
     let account = follower.account(&did("one")).expect("held");
     assert_eq!((account.records(), account.position()), (None, Some(Position::inactive(Status::Deleted))));
-    // A restore brings it back: the tree is the one that was held, and its records must be fetched all the same.
+    // A restore brings the account back with the same tree, but its records must be fetched again.
     server.account("one", Position::ACTIVE);
     let commit = server.recommit("one");
     server.sync("one", &commit);
@@ -300,7 +300,7 @@ fn an_account_that_was_deleted_takes_its_records_with_it_and_keeps_its_revision(
     assert_eq!(server.exports, 1);
 }
 
-/// A key that an `#identity` announced is the one that counts from there on.
+/// After an `#identity`, the newly resolved key applies.
 #[test]
 fn an_identity_lets_the_key_be_asked_for_again() {
     let (mut server, mut follower) = (Server::with(&["one", "two"]), follower());

@@ -1,16 +1,16 @@
-//! Messages written byte by byte, and every one of them with a mistake.
+//! Decoding of byte-exact messages, valid and invalid.
 
 use bytes::Bytes;
 use highwater_consumer::Frame;
 use highwater_consumer::frame::{COMMIT_BLOCKS_BYTES_MAX, FRAME_BYTES_MAX, Position, SYNC_BLOCKS_BYTES_MAX, Status};
 
-/// Parts of a message by name, so that a test can put another one in a part's place.
+/// Named parts of a message, which a test can replace.
 type Parts = Vec<(&'static str, Vec<u8>)>;
 
 const TIME: &[u8] = b"\x64time\x78\x182026-11-30T11:07:00.000Z";
 const DID: &[u8] = b"\x63did\x73did:web:bot.example";
 
-/// A link to a block of which the digest is all of one byte.
+/// A link whose digest repeats one byte.
 fn link(digest: u8) -> Vec<u8> {
     [b"\xd8\x2a\x58\x25\x00\x01\x71\x12\x20".as_slice(), &[digest; 32]].concat()
 }
@@ -19,7 +19,7 @@ fn after(key: &[u8], value: &[u8]) -> Vec<u8> {
     [key, value].concat()
 }
 
-/// Bytes of a field, with a length of two bytes.
+/// A byte string field with a two-byte length.
 fn long(key: &[u8], length: u16) -> Vec<u8> {
     [key, b"\x59", &length.to_be_bytes(), &vec![7; usize::from(length)]].concat()
 }
@@ -115,7 +115,7 @@ fn error() -> Parts {
     ]
 }
 
-/// With other parts in the places of those of the same name.
+/// Encodes a message with some parts replaced.
 fn with(mut parts: Parts, others: &[(&'static str, &[u8])]) -> Bytes {
     for (name, bytes) in others {
         let part = parts.iter_mut().find(|(other, _)| other == name).expect("a part of this name");
@@ -186,7 +186,7 @@ fn every_message_that_is_cut_or_goes_on_is_refused() {
     }
 }
 
-/// What an error says of a message with other parts in it.
+/// Asserts the error for a message with some parts replaced.
 fn refuses(parts: &Parts, others: &[(&'static str, &[u8])], expected: &str) {
     let error = match Frame::decode(with(parts.clone(), others)) {
         Err(error) => error.to_string(),
@@ -278,7 +278,7 @@ fn operations_fit_their_actions() {
     refuses(&commit, &[("ops", b"\x63ops\x98\xc9")], "field ops: 201 exceeds the limit of 200");
 }
 
-/// No other words than those that the protocol knows leave a server.
+/// Only the protocol's status values are accepted.
 #[test]
 fn an_account_has_one_of_the_positions_that_there_are() {
     let account = account();

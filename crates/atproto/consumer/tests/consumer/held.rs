@@ -1,4 +1,4 @@
-//! The machine of the server, held to the rules by a follower through lives of accounts that chance made up.
+//! Checks the PDS state machine with a follower over random account histories.
 
 use crate::machine::Machine;
 use crate::stream::{BEGIN, create, delete, update};
@@ -13,15 +13,15 @@ use std::collections::BTreeSet;
 /// Milliseconds between two steps.
 const STEP_MS: u64 = 1_000;
 
-/// A server, whoever follows it, and chance.
+/// A server, its follower and a random source.
 struct Life {
     machine: Machine,
     follower: Follower,
     random: SplitMix,
-    /// How many events the follower has been brought.
+    /// The number of events delivered to the follower.
     read: usize,
     found: Vec<Output>,
-    /// Accounts of which the lost run told what the copy does not know.
+    /// Accounts that the lost run announced and the backup cannot correct.
     unknown: BTreeSet<AccountId>,
 }
 
@@ -52,11 +52,11 @@ impl Life {
             (true, 0) => delete(key),
             (true, _) => update(key, -1 - value),
         });
-        // An account that may not write does not.
+        // Writes by inactive accounts are rejected.
         self.machine.write(id, &writes.collect::<Vec<_>>()).err();
     }
 
-    /// Something happens to some account.
+    /// Applies a random action to a random account.
     fn happen(&mut self) {
         self.machine.now.0 += STEP_MS * 1_000;
         let (what, room) = (self.random.below(100), self.random.below(8) > 0);
@@ -84,7 +84,7 @@ impl Life {
         self.machine.change(id, change, room);
     }
 
-    /// The follower reads what was sent, and now and then connects anew.
+    /// Delivers new events to the follower, reconnecting occasionally.
     fn follow(&mut self) {
         if self.random.below(10) == 0 {
             self.connect();
@@ -111,7 +111,7 @@ impl Life {
         self.read = self.machine.sent.len();
     }
 
-    /// Nothing was found that the server must not do.
+    /// Asserts that the follower found no violation.
     fn blameless(&mut self) {
         let wrong = self.found.drain(..).find(|output| match output {
             Output::Violation { .. } | Output::Refused(_) | Output::Ignored { fetched: false, .. } => true,
@@ -121,7 +121,7 @@ impl Life {
         assert_eq!(wrong, None);
     }
 
-    /// Whatever the server would answer is what the follower holds.
+    /// Asserts that the follower's state matches the server's.
     fn agree(&self) {
         for account in self.machine.state.by_did_order().filter(|account| !self.unknown.contains(&account.id)) {
             let held = self.follower.account(&account.did);
@@ -153,8 +153,7 @@ impl Life {
     }
 }
 
-/// Accounts are made, written to, locked, lifted, taken down, deactivated, erased and decommissioned; frames find no room and go
-/// out later; the process ends and begins. Whoever follows holds what the server has, and finds no rule broken.
+/// Covers creation, writes, every status change, events that do not fit, and restarts.
 #[test]
 fn whatever_happens_to_accounts_a_follower_holds_what_the_server_has() {
     let mut events = 0;
@@ -164,7 +163,7 @@ fn whatever_happens_to_accounts_a_follower_holds_what_the_server_has() {
             life.happen();
             life.follow();
         }
-        // What found no room goes out with the next start, and the start behind it has nothing to say.
+        // The next startup sends the missed events, and the one after it sends nothing.
         life.machine.boot();
         life.follow();
         assert_eq!(life.machine.boot(), 0, "nothing changed");
@@ -175,8 +174,7 @@ fn whatever_happens_to_accounts_a_follower_holds_what_the_server_has() {
     assert!(events > 700, "{events} events");
 }
 
-/// A copy is made, the run goes on and is lost, and the copy is restored by starts of which some die on their way. Whoever
-/// followed the lost run ends with what the copy has, and goes on with it.
+/// The restore is interrupted by crashes. The lost run's follower must converge on the backup and continue.
 #[test]
 fn whoever_followed_a_lost_run_ends_with_what_the_restored_machine_has() {
     for seed in 100..108 {
@@ -204,7 +202,7 @@ fn whoever_followed_a_lost_run_ends_with_what_the_restored_machine_has() {
         let accounts: Vec<_> = copy.sent[told..].iter().map(|(_, account, kind, _)| (*account, *kind)).collect();
         let once: BTreeSet<_> = accounts.iter().map(|(account, kind)| (account.0, format!("{kind:?}"))).collect();
         assert_eq!(once.len(), accounts.len(), "no frame repeats, however often the start died");
-        // Of an account that has no position in the copy, and of one that had left it, nothing can be told.
+        // The restore sends nothing for accounts that are unannounced or decommissioned in the backup.
         let untold = |account: &&Account| account.announced.is_none() || account.standing.decommissioned;
         life.unknown = copy.state.by_did_order().filter(untold).map(|account| account.id).collect();
         copy.run = "new";

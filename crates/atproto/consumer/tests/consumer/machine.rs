@@ -1,4 +1,4 @@
-//! The machine of the server, in memory: everything that it hands over is durable at once, and is sent.
+//! An in-memory driver of the PDS state machine. Every transaction is durable and sent immediately.
 
 use crate::stream::did;
 use bytes::Bytes;
@@ -22,16 +22,16 @@ use std::collections::BTreeMap;
 #[derive(Clone)]
 pub struct Machine {
     pub now: Micros,
-    /// Names of accounts that it makes begin with this, so that two runs never give the same one.
+    /// A prefix for account names, so that two runs never use the same one.
     pub run: &'static str,
     pub state: State,
     sequence: Sequence,
     blocks: BTreeMap<Cid, Bytes>,
-    /// Every event, with what it is and whom it is about.
+    /// Every event, with its account and type.
     pub sent: Vec<(u64, AccountId, Kind, Bytes)>,
 }
 
-/// The key of the account with this number: no two are the same, and every second one is of the other curve.
+/// A distinct key per account, alternating between the curves.
 fn key(id: AccountId) -> SigningKey {
     let curve = if id.0.is_multiple_of(2) { Curve::K256 } else { Curve::P256 };
     SigningKey::from_secret(curve, &[id.0 as u8 + 1; 32]).expect("a secret")
@@ -49,7 +49,7 @@ impl Machine {
         }
     }
 
-    /// The milliseconds of its clock.
+    /// The current time in milliseconds.
     pub fn millis(&self) -> Millis {
         Millis(self.now.0 / 1_000)
     }
@@ -58,7 +58,7 @@ impl Machine {
         Signer { key, clock_id: 7, rev_min: self.state.rev_min() }
     }
 
-    /// Makes a turn durable, and sends its frames.
+    /// Commits a transaction and sends its events.
     pub fn turn(&mut self, draft: &Draft) {
         let bytes = draft.number(&mut self.sequence).expect("there are numbers");
         let record = Record::decode(bytes.clone()).expect("a record");
@@ -78,7 +78,7 @@ impl Machine {
         }
     }
 
-    /// Makes a turn durable; if there is no room for frames, what can be done without them.
+    /// Commits a status change, or its fallback if there is no space for events.
     fn turned(&mut self, turned: Turned, room: bool) {
         if room {
             self.turn(&turned.draft);
@@ -101,7 +101,7 @@ impl Machine {
         let handle = format!("{name}.pds.example").parse().expect("a handle");
         let account = Account::new((id, did(&name), handle), stored, self.now);
         let turned = lifecycle::create(account, activate, &self.signer(&key), self.now).expect("a new account");
-        // An account that cannot be announced is not made at all, or made without a word.
+        // Without space, the account is created unannounced or not at all.
         self.turned(turned, room);
     }
 
@@ -129,8 +129,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Its process ends and begins again: what was handed out and did not become durable is forgotten. Returns how many frames
-    /// the start sent.
+    /// Restarts, forgetting numbers that never became durable. Returns the number of events sent at startup.
     pub fn boot(&mut self) -> usize {
         self.sequence = self.state.sequence.clone();
         self.tell_due()
@@ -148,7 +147,7 @@ impl Machine {
         self.sent.len() - before
     }
 
-    /// A start that finds the marker, and dies behind so many accounts. Returns whether it came to the end.
+    /// Runs a restore that crashes after `accounts_max` accounts. Returns whether it finished.
     pub fn restore(&mut self, id: u64, accounts_max: usize) -> bool {
         self.sequence = self.state.sequence.clone();
         match Plan::new(&self.state, id, Lost::default(), self.now).expect("the clock is right") {
@@ -173,7 +172,7 @@ impl Machine {
         true
     }
 
-    /// What somebody who connects with a cursor gets of what was sent.
+    /// The frames that a subscriber with this cursor receives.
     pub fn subscribe(&self, cursor: Option<u64>) -> Vec<Bytes> {
         let (from, outdated) = match cursor::start(cursor, &self.state.events, &self.state.sequence) {
             Start::Live => return Vec::new(),
@@ -205,7 +204,7 @@ impl Source for Machine {
         self.state.by_did(did.as_str()).map(|account| PublicKey::parse(&account.key.public).expect("a key"))
     }
 
-    /// As `getRepo` does: nothing of an account that is not active.
+    /// Like `getRepo`, returns nothing for an inactive account.
     fn repo(&mut self, did: &Did) -> Option<Bytes> {
         let account = self.state.by_did(did.as_str()).filter(|account| account.position() == Some(Position::Active))?;
         let head = account.head?;

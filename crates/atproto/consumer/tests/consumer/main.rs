@@ -1,4 +1,4 @@
-//! Streams that are right, and streams with one mistake, each found and named.
+//! Tests of the follower and the relay model, on valid and invalid streams.
 
 mod following;
 mod frames;

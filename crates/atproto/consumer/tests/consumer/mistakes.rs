@@ -1,4 +1,4 @@
-//! Streams with one mistake each. Every one of them is found, by its name, and takes nothing with it.
+//! Streams with one violation each. The follower must name it and keep its state intact.
 
 use crate::following::{agrees, follower, read, read_all};
 use crate::stream::{BEGIN, Server, Told, create, delete, did, error, info, path, record, update};
@@ -8,7 +8,7 @@ use highwater_consumer::frame::{Position, Status};
 use highwater_repo::key::{Curve, SigningKey};
 use highwater_repo::{Cid, Codec, Commit, Tid, car};
 
-/// The rules that were broken, as they are told.
+/// The messages of the violations found.
 fn broken(found: &[Output]) -> Vec<String> {
     let told = found.iter().filter_map(|output| match output {
         Output::Violation { violation, .. } => Some(violation.to_string()),
@@ -22,7 +22,7 @@ fn says(found: &[Output], expected: &str) {
     assert!(matches!(&broken[..], [told] if told.contains(expected)), "{broken:?} does not say {expected:?}");
 }
 
-/// A server with many records that was followed up to now.
+/// A server with many records, and an up-to-date follower.
 fn followed() -> (Server, Follower) {
     let (mut server, mut follower) = (Server::with(&["one", "two"]), follower());
     let writes: Vec<_> = (0..100).map(|key| create(key, key as i64)).collect();
@@ -32,7 +32,7 @@ fn followed() -> (Server, Follower) {
     (server, follower)
 }
 
-/// A commit that is changed before it is sent.
+/// Sends a commit after modifying it.
 fn changed(change: impl FnOnce(&mut Told, &Server)) -> Vec<Output> {
     let (mut server, mut follower) = followed();
     let mut told = server.prepare("one", &[create(200, 1), update(7, -7), delete(50)]);
@@ -42,7 +42,7 @@ fn changed(change: impl FnOnce(&mut Told, &Server)) -> Vec<Output> {
     let found = read(&mut follower, &mut server, message);
     let committed = found.iter().any(|output| matches!(output, Output::Committed { .. }));
     assert!(!committed, "a commit with a mistake was taken");
-    // Whatever the mistake was, what is held is what it was, or what the server answers as a whole.
+    // After any violation, the local state is either unchanged or fully refetched.
     let head = follower.account(&did("one")).and_then(|account| account.head());
     if head != before {
         agrees(&follower, &server);
@@ -70,7 +70,7 @@ fn a_chain_with_a_wrong_link_is_found_and_the_repository_is_fetched() {
     assert!(matches!(found[1], Output::Desynchronized { cause: Cause::Chain, .. }), "{found:?}");
     let found = changed(|told, _| (told.since, told.previous_data) = (None, None));
     assert!(matches!(found[1], Output::Desynchronized { .. }), "{found:?}");
-    // It is right in itself, and builds on a commit that nobody was told.
+    // This commit is valid in itself, but builds on an unannounced one.
     let (mut server, mut follower) = followed();
     let hidden = server.prepare("one", &[create(200, 1)]);
     let mut told = server.prepare("one", &[create(201, 1)]);
@@ -93,7 +93,7 @@ fn blocks_that_are_missing_or_too_many_are_found() {
             says(&changed(|told, _| drop_it(told)), &missing);
             new += 1;
         } else {
-            // Not every neighbour is needed by every way of undoing.
+            // Not every inversion order needs every neighbour.
             let (mut server, mut follower) = followed();
             let mut told = server.prepare("one", &[create(200, 1), update(7, -7), delete(50)]);
             drop_it(&mut told);
@@ -149,7 +149,7 @@ fn a_commit_that_the_account_did_not_sign_is_dropped() {
     );
 }
 
-/// Anybody could make a second signature from one, with the other s: then a commit would have two names.
+/// Anyone can derive the high-S form of a signature, which would give a commit two CIDs.
 #[test]
 fn a_signature_with_a_high_s_is_found() {
     const ORDER: [u8; 32] = [
@@ -188,13 +188,13 @@ fn records_that_are_none_are_found() {
     }
 }
 
-/// cirrus#169: one commit without prevData, and a relay that takes none such let the repository stand still for 106 days.
+/// cirrus#169: one commit without `prevData` made a strict relay freeze a repository for 106 days.
 #[test]
 fn a_commit_without_prev_data_that_is_not_the_first_is_refused_by_name() {
     says(&changed(|told, _| told.previous_data = None), "field prevData: required except in the first commit");
 }
 
-/// atproto#3580: commits A, B and C of one account left the server as A, C, B.
+/// atproto#3580: commits A, B and C of one account were sent as A, C, B.
 #[test]
 fn commits_that_leave_in_another_order_are_found() {
     let (mut server, mut follower) = followed();
@@ -231,7 +231,7 @@ fn numbers_that_do_not_rise_are_found() {
         &read(&mut follower, &mut server, last.1.clone()),
         &format!("sequence number {} is not greater than {}", last.0, last.0),
     );
-    // The server begins with the event that the cursor names, instead of the one behind it.
+    // The server starts at the cursor instead of after it.
     follower.step(BEGIN, Input::Connected { cursor: Some(last.0) });
     says(&read(&mut follower, &mut server, last.1), "is not greater than");
     server.sequence = 3;
@@ -255,7 +255,7 @@ fn a_revision_from_the_future_is_found_and_an_old_one_is_ignored() {
     let found = read(&mut follower, &mut server, message);
     let sequence = server.sequence;
     assert_eq!(found, [Output::Ignored { sequence, did: did("one"), rev: told.rev, held: told.rev, fetched: false }]);
-    // What a restore without a fresh commit would send: its revision is one that everybody has.
+    // A restore without a fresh commit would send a revision that consumers already have.
     let message = server.sync("one", &told.commit);
     assert!(matches!(read(&mut follower, &mut server, message)[..], [Output::Ignored { .. }]));
 }
@@ -291,7 +291,7 @@ fn a_sync_holds_its_commit_and_nothing_else() {
     assert!(matches!(read(&mut follower, &mut server, message)[..], [Output::Advanced { .. }]));
 }
 
-/// A gap that was announced explains a chain that is broken; the server broke no rule.
+/// An announced gap explains a broken chain.
 #[test]
 fn a_gap_that_was_announced_is_no_mistake() {
     let (mut server, mut follower) = followed();
@@ -305,7 +305,7 @@ fn a_gap_that_was_announced_is_no_mistake() {
     agrees(&follower, &server);
 }
 
-/// What `getRepo` answers is held to the same rules.
+/// The same rules apply to `getRepo` responses.
 #[test]
 fn an_export_that_is_not_whole_or_too_old_is_found() {
     let (mut server, mut follower) = followed();

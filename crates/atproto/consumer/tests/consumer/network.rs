@@ -1,4 +1,4 @@
-//! A server and a relay in virtual time, with a socket between them that holds only so much.
+//! A server and a relay in virtual time, connected by a socket with a limited buffer.
 
 use crate::stream::{TIME, did, error, info};
 use bytes::Bytes;
@@ -10,14 +10,14 @@ use highwater_repo::syntax::Did;
 use highwater_repo::{Cid, Codec, Commit, Tid, car};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Bytes that lie between two programs at the most.
+/// The socket's buffer size.
 const SOCKET_BYTES: usize = 64 << 10;
-/// Live messages that may wait for a reader.
+/// The lag limit for live messages.
 const LIVE_MAX: usize = 4_096;
 /// Milliseconds without progress after which the server closes.
 const WRITE_MS_MAX: u64 = 120_000;
 
-/// What is on its way.
+/// An item in transit.
 enum Item {
     Message(Bytes),
     Pong,
@@ -27,11 +27,11 @@ enum Item {
 struct Socket {
     way: VecDeque<Item>,
     bytes: usize,
-    /// The number behind which the server has not written yet; `None` if it will write nothing more.
+    /// The last sequence number written, or `None` if nothing more will be.
     written: Option<u64>,
-    /// When something was read last.
+    /// The time of the last read.
     progress: u64,
-    /// Messages that were published since the reader had come to the end of what there was.
+    /// Messages published since the reader caught up.
     live: Option<usize>,
 }
 
@@ -39,14 +39,14 @@ struct Socket {
 pub struct Network {
     pub now: u64,
     pub relay: Relay,
-    /// The window, by number.
+    /// The retained events by sequence number.
     pub window: BTreeMap<u64, Bytes>,
-    /// The highest number that may have been handed out.
+    /// The highest sequence number that could have been issued.
     pub ceiling: u64,
-    /// Above which numbers a gap lies, and below which.
+    /// The bounds of a gap in the sequence.
     pub gap: Option<(u64, u64)>,
     pub positions: BTreeMap<Did, Position>,
-    /// Whether a dial leads anywhere.
+    /// Whether dials succeed.
     pub reachable: bool,
     /// Whether the server answers pings.
     pub pongs: bool,
@@ -89,7 +89,7 @@ impl Network {
         self.ceiling
     }
 
-    /// What a restored server does before anybody connects.
+    /// Simulates a restore.
     pub fn restore(&mut self, dids: &[Did], rev: Tid) {
         let before = self.ceiling;
         self.window.clear();
@@ -106,7 +106,7 @@ impl Network {
         self.input(Input::RequestCrawl);
     }
 
-    /// The process of the server ends: whoever is connected sees the end.
+    /// Simulates a server exit, which closes the connection.
     pub fn disconnect(&mut self) {
         if let Some(socket) = &mut self.socket {
             socket.written = None;
@@ -158,7 +158,7 @@ impl Network {
         self.socket = Some(socket);
     }
 
-    /// Writes what there is room for, and brings what the relay would read.
+    /// Fills the socket's buffer and delivers what the relay would read.
     fn transfer(&mut self) {
         loop {
             let Some(socket) = &mut self.socket else { return };
@@ -189,7 +189,7 @@ impl Network {
         }
     }
 
-    /// Lets time pass up to a moment.
+    /// Advances time to `end`.
     pub fn run_until(&mut self, end: u64) {
         loop {
             self.transfer();
@@ -246,7 +246,7 @@ pub fn account(who: &Did, sequence: u64, position: Position) -> Bytes {
     out.into_vec().into()
 }
 
-/// A `#sync` that nobody signed: the relay of the model does not look at signatures.
+/// An unsigned `#sync`. The relay model does not check signatures.
 pub fn sync(who: &Did, sequence: u64, rev: Tid) -> Bytes {
     let data = Cid::of(Codec::DagCbor, who.as_str().as_bytes());
     let commit = Commit { did: who.clone(), rev, data, previous: None, signature: vec![0; 64].into() };

@@ -1,4 +1,4 @@
-//! What the network's relay makes of a server, in virtual time.
+//! The relay model's behaviour, in virtual time.
 
 use crate::network::{Network, account, dids, sync};
 use crate::stream::{BEGIN, Server, create, did, update};
@@ -16,8 +16,7 @@ fn rev(ms: u64) -> Tid {
     Tid::new((BEGIN.0 + ms) * 1_000, 0)
 }
 
-/// A relay that has read a host before and finds it restored with so many accounts; returns the milliseconds until every
-/// message was processed.
+/// Restores a host that a relay has read before. Also returns the milliseconds until every message was processed.
 fn restored(accounts: usize, limit: u64, begin: Millis) -> (Network, u64) {
     let mut network = Network::new(Relay::resuming(begin, limit, 5_000), begin);
     network.ceiling = 4_000;
@@ -26,7 +25,7 @@ fn restored(accounts: usize, limit: u64, begin: Millis) -> (Network, u64) {
     let last = network.ceiling;
     for minute in 1..=300 {
         network.run_until(begin.0 + minute * MINUTE);
-        // Agents go on writing, a little.
+        // Accounts continue to write occasionally.
         network.publish(|sequence| account(&dids[minute as usize], sequence, Position::ACTIVE));
         let done: BTreeSet<u64> = network.verdicts().into_iter().map(|(sequence, _)| sequence).collect();
         if network.relay.host().1 >= last {
@@ -46,7 +45,7 @@ fn restored(accounts: usize, limit: u64, begin: Millis) -> (Network, u64) {
     );
 }
 
-/// A thousand accounts are 2,000 messages: the relay's limit per second lets them pass in 40 s and a little.
+/// 1,000 accounts send 2,000 messages, which take just over 40 s at the relay's per-second limit.
 #[test]
 fn a_restore_of_a_thousand_accounts_is_read_in_under_a_minute() {
     let (network, took) = restored(1_000, 100, BEGIN);
@@ -54,13 +53,13 @@ fn a_restore_of_a_thousand_accounts_is_read_in_under_a_minute() {
     assert_eq!((network.too_slow, network.dials().len()), (0, 1));
     let held = network.relay.account(&did("bot-00042")).expect("it came");
     assert_eq!((held.rev, held.throttled), (Some(rev(0)), false));
-    // Those beyond the limit of accounts cost as much and are not handed on.
+    // Accounts over the limit cost the same, but are not forwarded.
     assert!(network.relay.account(&did("bot-00900")).expect("it came").throttled);
     assert_eq!(network.relay.account_count(), 1_000);
 }
 
-/// Three thousand accounts are beyond the limit per hour: the relay stops reading, loses the connection, and reads the backlog
-/// again and again until hours have passed. Nothing is lost, and nobody is called too slow.
+/// 3,000 accounts exceed the hourly limit. The relay stalls, disconnects and rereads the backlog for hours, but loses
+/// nothing and never gets `ConsumerTooSlow`.
 #[test]
 fn a_restore_of_three_thousand_accounts_ends_complete_however_often_the_relay_begins_again() {
     let (network, took) = restored(3_000, 100, Millis(BEGIN.0 / HOUR * HOUR + 10 * MINUTE));
@@ -73,7 +72,7 @@ fn a_restore_of_three_thousand_accounts_ends_complete_however_often_the_relay_be
     assert!(network.outputs.iter().all(|(_, output)| !matches!(output, Output::Host(_))), "it stays active");
 }
 
-/// With a limit that fits the accounts every one of them is handed on.
+/// With a sufficient limit, every account is forwarded.
 #[test]
 fn a_relay_whose_limit_was_raised_takes_every_account() {
     let (network, took) = restored(3_000, 3_000, BEGIN);
@@ -84,15 +83,15 @@ fn a_relay_whose_limit_was_raised_takes_every_account() {
     assert_eq!(network.too_slow, 0);
 }
 
-/// A relay that has read a host up to 100 and lives on.
+/// A relay that resumes at cursor 100.
 fn resumed() -> Network {
     let mut network = Network::new(Relay::resuming(BEGIN, 100, 100), BEGIN);
     network.ceiling = 100;
     network
 }
 
-/// indigo#1231: the numbers of a server began again, the relay's cursor lay ahead, and no crawl could bring it back: each one
-/// dialed with the same cursor. What frees it is a floor above that cursor.
+/// indigo#1231: a server's numbers restarted below the relay's cursor, and every crawl request redialed with the same
+/// cursor. Only a floor above that cursor helps.
 #[test]
 fn a_relay_that_met_a_future_cursor_is_stuck_until_the_numbers_rise_above_it() {
     let mut network = resumed();
@@ -140,7 +139,7 @@ fn a_host_that_cannot_be_reached_is_given_up_with_the_sixteenth_dial() {
     assert_eq!(network.relay.host(), (HostStatus::Active, 101));
 }
 
-/// Failures of several outages add up while no event moves the cursor: a quiet host is given up after outages that are short.
+/// Failures accumulate while the cursor does not move, so several short outages can drop a quiet host.
 #[test]
 fn failures_are_forgotten_only_when_the_cursor_moves() {
     let outage = |network: &mut Network, ms: u64| {
@@ -182,7 +181,7 @@ fn a_crawl_of_a_host_that_is_read_or_redialed_does_nothing() {
     assert_eq!((network.dials().len(), network.relay.due()), (dials, next));
 }
 
-/// A relay that is new connects without a cursor: it sees nothing of what was sent before.
+/// A new relay connects without a cursor.
 #[test]
 fn a_relay_that_is_new_sees_what_comes_from_then_on() {
     let mut network = Network::new(Relay::new(BEGIN, 100), BEGIN);
@@ -216,7 +215,7 @@ fn the_cursor_is_stored_every_four_seconds_and_a_relay_that_restarts_begins_ther
     assert_eq!(network.dials().last(), Some(&Some(101)));
 }
 
-/// A frame is kept or dropped by what `getRepoStatus` answers when the relay gets to it, not by what was so when it was sent.
+/// The relay uses the account's status at processing time, not at sending time.
 #[test]
 fn the_relay_asks_where_an_inactive_account_stands_when_it_gets_to_a_commit() {
     let suspended = Position::inactive(Status::Suspended);
@@ -257,7 +256,7 @@ fn accounts_beyond_the_limit_are_throttled_until_it_is_raised() {
     assert_eq!(verdicts(&network)[4..], [taken, taken, taken, not]);
 }
 
-/// A commit is dropped for its revision; that its chain is broken is only warned of, and found by others.
+/// A bad revision drops a commit. A broken chain only causes a warning.
 #[test]
 fn the_relay_drops_and_warns_as_it_does() {
     let mut server = Server::with(&["one"]);
@@ -288,13 +287,13 @@ fn the_relay_drops_and_warns_as_it_does() {
         network.run(SECOND);
         assert_eq!(network.verdicts().last(), Some(&(sequence, verdict)));
     }
-    // A #sync is taken whatever its revision: what a server sends by mistake is what the relay then holds.
+    // A #sync is accepted at any revision, so a server's mistake becomes the relay's state.
     network.publish(|sequence| sync(&did("one"), sequence, rev(0)));
     network.run(SECOND);
     assert_eq!(network.relay.account(&did("one")).and_then(|held| held.rev), Some(rev(0)));
 }
 
-/// A number that does not rise is skipped within a socket, and taken in the next one.
+/// A non-increasing number is skipped within a connection, but accepted on the next one.
 #[test]
 fn numbers_must_rise_within_a_socket_alone() {
     let mut relay = Relay::resuming(BEGIN, 100, 100);
@@ -313,12 +312,12 @@ fn numbers_must_rise_within_a_socket_alone() {
     assert_eq!(closed, [Output::Close, Output::Dial { cursor: Some(103) }]);
     relay.step(BEGIN, Input::Dialed(true));
     assert_eq!(numbers(&mut relay, 5), 1);
-    // What is no message ends the connection.
+    // A malformed message ends the connection.
     let ended = relay.step(BEGIN, Input::Message(b"text".as_slice().into()));
     assert_eq!(ended.first(), Some(&Output::Close));
 }
 
-/// An idle stream stays up as long as pongs come; when they stop, the reader gives up a minute behind the last one.
+/// The reader times out one minute after the last pong.
 #[test]
 fn a_silent_stream_stays_up_while_the_server_answers_pings() {
     let mut network = resumed();

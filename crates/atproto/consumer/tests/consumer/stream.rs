@@ -1,4 +1,4 @@
-//! A server in memory that keeps its rules, whose messages a test may change before they are encoded.
+//! A conforming in-memory server whose messages a test can modify before encoding.
 
 use bytes::Bytes;
 use highwater_base::Millis;
@@ -21,7 +21,7 @@ pub fn did(name: &str) -> Did {
     format!("did:web:{name}.example").parse().expect("a DID")
 }
 
-/// A record of its own kind.
+/// A record whose type matches its collection.
 pub fn record(number: i64) -> Bytes {
     let kind = ("$type".to_owned(), Value::Text("com.example.kind".into()));
     let map: Map = [kind, ("number".to_owned(), Value::Integer(number))].into_iter().collect();
@@ -44,7 +44,7 @@ pub fn delete(key: u64) -> Write {
     Write { path: path(key), change: Change::Delete }
 }
 
-/// What a `#commit` will say.
+/// The contents of a `#commit` before encoding.
 #[derive(Clone)]
 pub struct Told {
     pub did: Did,
@@ -61,7 +61,7 @@ pub struct Told {
 }
 
 impl Told {
-    /// Puts another commit in the place of the one that is told, in every place.
+    /// Replaces the commit in every field.
     pub fn retell(&mut self, commit: Commit) {
         let (cid, block) = commit.block();
         (self.root, self.blocks[0], self.commit) = (cid, (cid, block), commit);
@@ -118,7 +118,7 @@ pub struct Server {
     pub sequence: u64,
     /// Every message that was sent, with its number.
     pub sent: Vec<(u64, Bytes)>,
-    /// How often a repository was asked for.
+    /// The number of repository fetches.
     pub exports: usize,
 }
 
@@ -127,7 +127,7 @@ impl Server {
         Self { now: BEGIN, bots: BTreeMap::new(), sequence: 0, sent: Vec::new(), exports: 0 }
     }
 
-    /// With active accounts of these names, announced.
+    /// Creates a server with these active, announced accounts.
     pub fn with(names: &[&str]) -> Self {
         let mut server = Self::new();
         for (number, name) in names.iter().enumerate() {
@@ -195,13 +195,13 @@ impl Server {
         self.event("#account", if position.status().is_some() { 5 } else { 4 }, rest, &did(name), None)
     }
 
-    /// A revision of now, or of the next moment.
+    /// The account's next revision.
     fn rev(&mut self, name: &str) -> Tid {
         let (now, bot) = (self.now.0, self.bot(name));
         Tid::after(bot.head.map(|(rev, _)| rev), now * 1_000, 7)
     }
 
-    /// Writes and does not send it yet.
+    /// Commits writes without sending the event.
     pub fn prepare(&mut self, name: &str, writes: &[Write]) -> Told {
         let rev = self.rev(name);
         let bot = self.bot(name);
@@ -230,7 +230,7 @@ impl Server {
         }
     }
 
-    /// Sends a commit as it is told.
+    /// Sends a prepared commit.
     pub fn tell(&mut self, told: &Told) -> Bytes {
         self.send(|sequence| told.encode(sequence))
     }
@@ -263,7 +263,7 @@ impl Server {
         self.event("#sync", 5, rest, &did(name), Some(rev))
     }
 
-    /// What a restored server does before anybody connects: the floor rises, and every account is told with a fresh commit.
+    /// Simulates a restore: raises the floor and announces every account with a fresh commit.
     pub fn restore(&mut self) {
         self.sequence += 1_000_000_000_000;
         self.sent.clear();
@@ -276,7 +276,7 @@ impl Server {
         }
     }
 
-    /// What `getRepo` answers.
+    /// The `getRepo` response.
     pub fn export(&self, who: &Did) -> Option<Bytes> {
         let bot = self.bots.get(who)?;
         let (cid, block) = bot.commit.as_ref()?.block();

@@ -1,4 +1,4 @@
-//! Reading values, and refusing every encoding but the one.
+//! A strict CBOR decoder that accepts only the canonical encoding.
 
 use super::{DEPTH_MAX, DataError, INTEGER_MAX, Map, Value};
 use crate::cid::{CID_BYTES, Cid};
@@ -9,27 +9,27 @@ const FALSE: u8 = 20;
 const TRUE: u8 = 21;
 const NULL: u8 = 22;
 
-/// A type with its length or number.
+/// A CBOR major type and its argument.
 #[derive(Debug, Clone, Copy)]
 struct Head {
     kind: u8,
     number: u64,
 }
 
-/// Reads parts of a value from its bytes, front to back.
+/// A pull decoder over CBOR bytes.
 #[derive(Debug, Clone)]
 pub struct Decoder {
     bytes: Bytes,
     at: usize,
 }
 
-/// What a value begins with: all of it, or how many parts follow of a list, or keys with their values of a map.
+/// One decoded item: a scalar, or the length of a list or map.
 #[derive(Debug)]
 pub(super) enum Part {
     Null,
     Bool(bool),
     Integer(i64),
-    /// Text, whose bytes were not looked at.
+    /// A string, not yet validated as UTF-8.
     Text(Bytes),
     Bytes(Bytes),
     Link(Cid),
@@ -38,21 +38,21 @@ pub(super) enum Part {
 }
 
 impl Decoder {
-    /// At the first byte.
+    /// Starts at the first byte.
     #[must_use]
     pub fn new(bytes: Bytes) -> Self {
         Self { bytes, at: 0 }
     }
 
-    /// Bytes that were not read.
+    /// The number of unread bytes.
     #[must_use]
     pub fn remaining(&self) -> usize {
         self.bytes.len() - self.at
     }
 
-    /// The end.
+    /// Ends decoding.
     /// # Errors
-    /// `Trailing` if it is not.
+    /// `Trailing` if bytes remain.
     pub fn finish(self) -> Result<(), DataError> {
         if self.remaining() == 0 { Ok(()) } else { Err(DataError::Trailing(self.remaining())) }
     }
@@ -79,7 +79,7 @@ impl Decoder {
         let long = self.bytes.get(self.at + 1..end).ok_or(DataError::Short)?;
         let number = long.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
         let number = if width == 0 { u64::from(short) } else { number };
-        // Simple values and floats have no number whose form could be shorter.
+        // The minimal-length rule does not apply to simple values and floats.
         if kind != 7 && super::head_bytes(number) != width + 1 {
             return Err(DataError::NotMinimal);
         }
@@ -95,55 +95,55 @@ impl Decoder {
         if head.kind == kind { Ok(head.number) } else { Err(DataError::Expected(what)) }
     }
 
-    /// The keys of a map: how many there are.
+    /// Reads a map header and returns the number of entries.
     /// # Errors
-    /// What is wrong with the bytes, here and below.
+    /// [`DataError`].
     pub fn map(&mut self) -> Result<u64, DataError> {
         self.expect(5, "a map")
     }
 
-    /// How many values a list has.
+    /// Reads a list header and returns the number of items.
     /// # Errors
-    /// As above.
+    /// [`DataError`].
     pub fn list(&mut self) -> Result<u64, DataError> {
         self.expect(4, "a list")
     }
 
-    /// A key of a map that has known keys.
+    /// Reads the given map key.
     /// # Errors
-    /// `Expected` if it is another one.
+    /// `Expected` if another key follows.
     pub fn key(&mut self, key: &'static str) -> Result<(), DataError> {
         let length = self.expect(3, "a key")?;
         if self.take(length)? == key.as_bytes() { Ok(()) } else { Err(DataError::Expected(key)) }
     }
 
-    /// Text.
+    /// Reads a string.
     /// # Errors
-    /// As above.
+    /// [`DataError`].
     pub fn text(&mut self) -> Result<String, DataError> {
         let length = self.expect(3, "text")?;
         text(&self.take(length)?)
     }
 
-    /// Bytes.
+    /// Reads a byte string.
     /// # Errors
-    /// As above.
+    /// [`DataError`].
     pub fn bytes(&mut self) -> Result<Bytes, DataError> {
         let length = self.expect(2, "bytes")?;
         self.take(length)
     }
 
-    /// A whole number that is not negative.
+    /// Reads a non-negative integer.
     /// # Errors
-    /// As above.
+    /// [`DataError`].
     pub fn unsigned(&mut self) -> Result<u64, DataError> {
         let number = self.expect(0, "a number")?;
         if number > INTEGER_MAX as u64 { Err(DataError::Range) } else { Ok(number) }
     }
 
-    /// A link.
+    /// Reads a link.
     /// # Errors
-    /// As above.
+    /// [`DataError`].
     pub fn link(&mut self) -> Result<Cid, DataError> {
         if self.expect(6, "a link")? != LINK_TAG {
             return Err(DataError::Unsupported);
@@ -159,9 +159,9 @@ impl Decoder {
         }
     }
 
-    /// A link, or `None` for null.
+    /// Reads a link, or `None` for null.
     /// # Errors
-    /// As above.
+    /// [`DataError`].
     pub fn optional_link(&mut self) -> Result<Option<Cid>, DataError> {
         if self.bytes.get(self.at) == Some(&(7 << 5 | NULL)) {
             self.at += 1;
@@ -170,14 +170,14 @@ impl Decoder {
         self.link().map(Some)
     }
 
-    /// Any value.
+    /// Reads any value.
     /// # Errors
-    /// As above.
+    /// [`DataError`].
     pub fn value(&mut self) -> Result<Value, DataError> {
         self.nested(0)
     }
 
-    /// What stands next.
+    /// Reads the next item.
     pub(super) fn part(&mut self) -> Result<Part, DataError> {
         let Head { kind, number } = self.head()?;
         match kind {
@@ -210,7 +210,7 @@ impl Decoder {
         }
     }
 
-    /// Room is asked for by what is there, never by what a length claims.
+    /// Limits preallocation by the remaining input, since a declared length cannot be trusted.
     fn room(&self, count: u64) -> usize {
         count.min(self.remaining() as u64) as usize
     }
@@ -244,9 +244,9 @@ fn text(bytes: &[u8]) -> Result<String, DataError> {
     std::str::from_utf8(bytes).map(str::to_owned).map_err(|_| DataError::Utf8)
 }
 
-/// The value that these bytes encode, all of them.
+/// Decodes one value that spans all of `bytes`.
 /// # Errors
-/// What is wrong with them first.
+/// The first [`DataError`].
 pub fn decode(bytes: Bytes) -> Result<Value, DataError> {
     let mut decoder = Decoder::new(bytes);
     let value = decoder.value()?;

@@ -1,4 +1,4 @@
-//! Writing values.
+//! The canonical CBOR encoder.
 
 use super::{Map, Value};
 use crate::cid::{CID_BYTES, Cid};
@@ -12,10 +12,10 @@ const MAP: u8 = 5 << 5;
 const FALSE: u8 = 0xf4;
 const TRUE: u8 = 0xf5;
 const NULL: u8 = 0xf6;
-/// Tag 42, then the bytes of a link: a zero and the identifier.
+/// The prefix of a link: tag 42, a byte string header and a zero byte.
 const LINK: [u8; 5] = [0xd8, 42, 0x58, CID_BYTES as u8 + 1, 0];
 
-/// Bytes that a length or a number takes with its type.
+/// The size of a CBOR header with this argument.
 #[must_use]
 pub fn head_bytes(number: u64) -> usize {
     match number {
@@ -27,12 +27,12 @@ pub fn head_bytes(number: u64) -> usize {
     }
 }
 
-/// Writes parts of a value. Whoever writes a map's keys writes them in their order.
+/// Writes CBOR items. The caller must write map keys in canonical order.
 #[derive(Debug, Default)]
 pub struct Encoder(Vec<u8>);
 
 impl Encoder {
-    /// Nothing yet, with room for so many bytes.
+    /// Creates an empty encoder with the given capacity.
     #[must_use]
     pub fn with_capacity(bytes: usize) -> Self {
         Self(Vec::with_capacity(bytes))
@@ -50,7 +50,7 @@ impl Encoder {
         self.0.is_empty()
     }
 
-    /// What was written.
+    /// Returns the encoded bytes.
     #[must_use]
     pub fn into_vec(self) -> Vec<u8> {
         self.0
@@ -74,19 +74,19 @@ impl Encoder {
         self
     }
 
-    /// Null.
+    /// Writes null.
     pub fn null(&mut self) -> &mut Self {
         self.0.push(NULL);
         self
     }
 
-    /// True or false.
+    /// Writes a boolean.
     pub fn bool(&mut self, value: bool) -> &mut Self {
         self.0.push(if value { TRUE } else { FALSE });
         self
     }
 
-    /// A whole number.
+    /// Writes an integer.
     pub fn integer(&mut self, value: i64) -> &mut Self {
         match u64::try_from(value) {
             Ok(value) => self.head(UNSIGNED, value),
@@ -94,26 +94,26 @@ impl Encoder {
         }
     }
 
-    /// Text.
+    /// Writes a string.
     pub fn text(&mut self, value: &str) -> &mut Self {
         self.head(TEXT, value.len() as u64).0.extend(value.as_bytes());
         self
     }
 
-    /// Bytes.
+    /// Writes a byte string.
     pub fn bytes(&mut self, value: &[u8]) -> &mut Self {
         self.head(BYTES, value.len() as u64).0.extend(value);
         self
     }
 
-    /// A link.
+    /// Writes a link.
     pub fn link(&mut self, value: &Cid) -> &mut Self {
         self.0.extend(LINK);
         self.0.extend(value.to_bytes());
         self
     }
 
-    /// A link, or null.
+    /// Writes a link, or null.
     pub fn optional_link(&mut self, value: Option<&Cid>) -> &mut Self {
         match value {
             Some(cid) => self.link(cid),
@@ -121,17 +121,17 @@ impl Encoder {
         }
     }
 
-    /// The beginning of a list of so many values, which follow.
+    /// Starts a list. `count` values must follow.
     pub fn list(&mut self, count: usize) -> &mut Self {
         self.head(LIST, count as u64)
     }
 
-    /// The beginning of a map of so many keys with their values, which follow.
+    /// Starts a map. `count` keys and values must follow.
     pub fn map(&mut self, count: usize) -> &mut Self {
         self.head(MAP, count as u64)
     }
 
-    /// Any value.
+    /// Writes any value.
     pub fn value(&mut self, value: &Value) -> &mut Self {
         match value {
             Value::Null => self.null(),
@@ -154,7 +154,7 @@ impl Encoder {
     }
 }
 
-/// A value's bytes.
+/// Encodes a value.
 #[must_use]
 pub fn encode(value: &Value) -> Vec<u8> {
     let mut encoder = Encoder::default();

@@ -18,7 +18,7 @@ use std::cell::RefCell;
 const LINK: &str = "$link";
 const BYTES: &str = "$bytes";
 
-/// Written without padding; read with or without, and whatever the bits say that belong to no byte, as the published vectors are.
+/// Encodes without padding. Decoding accepts padding and non-zero trailing bits, as the published test vectors require.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new()
@@ -48,7 +48,7 @@ fn wrapped<S: Serializer>(serializer: S, key: &str, text: &str) -> Result<S::Ok,
     map.end()
 }
 
-/// A value in its encoding, which becomes JSON without being built: a megabyte of small values would take fifty in memory.
+/// A CBOR value that serializes to JSON without being decoded into memory, where it could be fifty times larger.
 #[derive(Debug, Clone)]
 pub struct Encoded(pub Bytes);
 
@@ -61,10 +61,10 @@ impl Serialize for Encoded {
     }
 }
 
-/// The value that stands next.
+/// The decoder's next value.
 struct Next<'a> {
     decoder: &'a RefCell<Decoder>,
-    /// Lists and maps around it.
+    /// The nesting depth.
     depth: usize,
 }
 

@@ -77,7 +77,7 @@ fn bounded(text: &str, bytes_max: usize) -> Result<Result<Value, TooLarge>, Stri
     Ok(read)
 }
 
-/// Thirteen megabytes of nested lists became more than a gigabyte of values before their size was looked at.
+/// Regression: 13 MB of nested lists became over 1 GB of values before the size check.
 #[test]
 fn what_comes_behind_the_last_permitted_byte_is_not_even_looked_at() {
     let float = "1.5";
@@ -90,15 +90,15 @@ fn what_comes_behind_the_last_permitted_byte_is_not_even_looked_at() {
     let link = format!(r#"{{"$link":"{}"}}"#, Cid::of(crate::Codec::Raw, b"x"));
     assert_eq!(bounded(&link, 40), Ok(Err(TooLarge)));
     assert!(bounded(&link, 41).is_ok_and(|value| value.is_ok()));
-    // The reader of JSON text has a bound of its own; others need not.
+    // The JSON text parser has its own depth limit, but other deserializers may not.
     let nested = |depth: usize| (1..depth).fold(serde_json::json!([]), |inside, _| serde_json::json!([inside]));
     let read = |json: serde_json::Value| Bounded { bytes_max: 1_000 }.deserialize(json).map(|value| value.is_ok());
     assert!(read(nested(DEPTH_MAX)).expect("a value"));
     assert!(read(nested(DEPTH_MAX + 1)).is_err_and(|error| error.to_string().contains("nested")));
 }
 
-/// Each key moved all that had come before it. A megabyte of keys in descending order, which any session may send, took a processor
-/// most of a minute; the largest body took it for hours.
+/// Regression: inserting keys took quadratic time. 1 MB of descending keys took almost a minute, and the largest body
+/// hours.
 #[test]
 fn an_object_whose_keys_come_in_the_worst_order_is_read_in_one_go() {
     const KEYS: u32 = 600_000;

@@ -1,4 +1,4 @@
-//! Which nodes somebody needs who knows nothing else of the tree and undoes a change of it.
+//! Covering proofs: the nodes needed to invert a change without the rest of the tree.
 
 use super::tree::{Subtree, Tree};
 use super::{Blocks, TreeError};
@@ -7,12 +7,12 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 
 impl Tree {
-    /// Adds to `proof` the nodes on the way to a key and to its neighbours on both sides, of a tree that is sealed.
+    /// Adds to `proof` the paths to a key and to both its neighbours. The tree must be sealed.
     ///
-    /// To take a key out again, its neighbours' subtrees are joined along their facing sides; to put one back, what lies
-    /// on its way is split. Both meet these nodes and no others.
+    /// Removing a key joins its neighbours' subtrees along their facing edges, and inserting one splits the nodes on
+    /// its path. Both touch exactly these nodes.
     /// # Errors
-    /// A block that is missing or bad.
+    /// A block is missing or invalid.
     pub fn cover(&self, key: &str, blocks: &dyn Blocks, proof: &mut BTreeMap<Cid, Bytes>) -> Result<(), TreeError> {
         cover(&self.root, self.layer, key, blocks, proof)
     }

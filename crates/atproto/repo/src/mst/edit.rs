@@ -1,4 +1,4 @@
-//! Putting and removing keys.
+//! Inserts and removes keys.
 
 use super::node::{Leaf, Node};
 use super::tree::{Subtree, Tree};
@@ -7,7 +7,7 @@ use crate::cid::Cid;
 
 type Child = Option<Subtree>;
 
-/// A key on its way down to its layer.
+/// The context of one insertion or removal.
 struct Edit<'a> {
     key: &'a str,
     layer: u32,
@@ -15,9 +15,9 @@ struct Edit<'a> {
 }
 
 impl Tree {
-    /// Lets a key name a record; returns what it named before.
+    /// Sets a key's value and returns the previous one.
     /// # Errors
-    /// A block that is missing or bad; nothing changed then.
+    /// A block is missing or invalid. The tree is unchanged.
     pub fn put(&mut self, key: &str, value: Cid, blocks: &dyn Blocks) -> Result<Option<Cid>, TreeError> {
         let edit = Edit { key, layer: layer_of(key), blocks };
         let root = self.root.load(self.layer, blocks);
@@ -39,9 +39,9 @@ impl Tree {
         Ok(before)
     }
 
-    /// Removes a key; returns what it named.
+    /// Removes a key and returns its value.
     /// # Errors
-    /// A block that is missing or bad; nothing changed then.
+    /// A block is missing or invalid. The tree is unchanged.
     pub fn remove(&mut self, key: &str, blocks: &dyn Blocks) -> Result<Option<Cid>, TreeError> {
         let edit = Edit { key, layer: layer_of(key), blocks };
         if edit.layer > self.layer || self.root.load(self.layer, blocks)?.is_empty() {
@@ -49,7 +49,7 @@ impl Tree {
         }
         let Some((mut root, value)) = edit.remove(Some(&self.root), self.layer)? else { return Ok(None) };
         let mut layer = self.layer;
-        // A root without keys gives way to its child.
+        // Replace a root without keys by its child.
         while let Some(subtree) = &root {
             let node = subtree.load(layer, blocks)?;
             if !node.leaves.is_empty() {
@@ -62,7 +62,7 @@ impl Tree {
         Ok(Some(value))
     }
 
-    /// A part of this tree's root, under as many empty nodes as bring it to a layer: no link skips one.
+    /// Wraps part of the root in empty nodes up to `layer`, because links may not skip a layer.
     fn raised(&self, part: Child, layer: u32) -> Child {
         (self.layer..layer).fold(part, |part, _| Subtree::edited(Node { left: part, leaves: Vec::new() }))
     }
@@ -92,7 +92,7 @@ impl Edit<'_> {
         Ok((node, before))
     }
 
-    /// What is left of a subtree without the key, and what the key named; nothing if it is not there.
+    /// Returns the subtree without the key, and the key's value, or `None` if the key is absent.
     fn remove(&self, subtree: Option<&Subtree>, layer: u32) -> Result<Option<(Child, Cid)>, TreeError> {
         let Some(subtree) = subtree else { return Ok(None) };
         let mut node = self.load(Some(subtree), layer)?;
@@ -112,13 +112,13 @@ impl Edit<'_> {
         Ok(Some((Subtree::edited(node), value)))
     }
 
-    /// The parts of a subtree below and above the key.
+    /// Splits a subtree into the parts before and after the key.
     fn split(&self, subtree: Option<&Subtree>, layer: u32) -> Result<(Child, Child), TreeError> {
         let Some(subtree) = subtree else { return Ok((None, None)) };
         let mut lower = self.load(Some(subtree), layer)?;
         let at = lower.search(self.key).unwrap_or_else(|at| at);
         let (left, right) = self.split(lower.gap(at), layer.saturating_sub(1))?;
-        // One that lies on one side as a whole stays what it is, name and all.
+        // A subtree that is entirely on one side is unchanged and keeps its CID.
         match (at, left.is_none(), right.is_none()) {
             (0, true, _) => return Ok((None, Some(subtree.clone()))),
             (at, _, true) if at == lower.leaves.len() => return Ok((Some(subtree.clone()), None)),
@@ -129,7 +129,7 @@ impl Edit<'_> {
         Ok((Subtree::edited(lower), Subtree::edited(upper)))
     }
 
-    /// Two neighbours as one.
+    /// Merges two adjacent subtrees.
     fn join(&self, left: Option<&Subtree>, right: Option<&Subtree>, layer: u32) -> Result<Child, TreeError> {
         let (Some(left), Some(right)) = (left, right) else { return Ok(left.or(right).cloned()) };
         let (mut node, mut other) = (self.load(Some(left), layer)?, self.load(Some(right), layer)?);

@@ -1,17 +1,18 @@
-//! Undoing a commit's operations from its own blocks: how a reader knows that they say all that happened.
+//! Inverts a commit's operations using only its own blocks. This lets a consumer verify that the operation list is
+//! complete.
 
 use super::{Blocks, Tree, TreeError};
 use crate::cid::Cid;
 use crate::write::Operation;
 use thiserror::Error;
 
-/// Why operations could not be undone.
+/// Why operations could not be inverted.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum InvertError {
-    /// A node that is needed is missing or bad.
+    /// A required node is missing or invalid.
     #[error(transparent)]
     Tree(#[from] TreeError),
-    /// The tree does not hold what an operation says that it did.
+    /// The tree does not match an operation's result.
     #[error("the record at {path} does not match the operation's result")]
     Contradiction {
         /// The key.
@@ -19,12 +20,12 @@ pub enum InvertError {
     },
 }
 
-/// The name of the tree before the operations, from the tree after them and blocks that need hold no others than its commit's.
+/// Computes the tree root before the operations from the root after them. The commit's own blocks suffice, and the
+/// order of operations does not matter.
 ///
-/// The order of the operations does not matter.
-/// # Errors
-/// A node that is not there, or an operation that does not fit the tree.
 /// Source: atproto sync specification, "Operation inversion".
+/// # Errors
+/// A node is missing, or an operation does not match the tree.
 pub fn invert(after: Cid, operations: &[Operation], blocks: &dyn Blocks) -> Result<Cid, InvertError> {
     let mut tree = Tree::open(after, blocks)?;
     for operation in operations {

@@ -1,4 +1,4 @@
-//! One node, in memory and as a block.
+//! A tree node and its block encoding.
 
 use super::tree::Subtree;
 use super::{ENTRIES_MAX, KEY_BYTES_MAX, layer_of};
@@ -9,19 +9,19 @@ use thiserror::Error;
 
 use crate::cid::Cid;
 
-/// Bytes of an entry's names, types and link, without its key: what room is asked for.
+/// The approximate encoded size of an entry without its key, for preallocation.
 const ENTRY_BYTES: usize = 100;
 
-/// Why a block is no node of the tree.
+/// Why a block is not a valid tree node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum NodeError {
-    /// It is no node at all.
+    /// It is malformed.
     #[error("cannot decode the node: {0}")]
     Data(#[from] DataError),
-    /// A key is not text, or too long.
+    /// A key is not UTF-8 or is too long.
     #[error("a key is not UTF-8 or exceeds {KEY_BYTES_MAX} bytes")]
     Key,
-    /// A key shares more or less with the one before it than it says.
+    /// A key's prefix length is not the longest prefix shared with the previous key.
     #[error("a key's shared prefix is not the longest one")]
     Prefix,
     /// More keys than [`ENTRIES_MAX`].
@@ -30,15 +30,15 @@ pub enum NodeError {
     /// Keys out of order.
     #[error("its keys are out of order")]
     Order,
-    /// A key that belongs to another layer, or a child below the lowest.
+    /// A key belongs to another layer, or a bottom-layer node has a child.
     #[error("it is in the wrong layer")]
     Layer,
-    /// Neither a key nor a child, which only the root of an empty tree is.
+    /// It has no keys and no child. Only the root of an empty tree may be empty.
     #[error("it is empty")]
     Empty,
 }
 
-/// A key with what it names, and the subtree of the keys between it and the next one.
+/// A key, its value, and the subtree between it and the next key.
 #[derive(Debug, Clone)]
 pub(super) struct Leaf {
     pub key: Arc<str>,
@@ -49,13 +49,13 @@ pub(super) struct Leaf {
 /// Keys of one layer, in order, with the subtrees between them.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Node {
-    /// The keys below the first one.
+    /// The subtree before the first key.
     pub left: Option<Subtree>,
     pub leaves: Vec<Leaf>,
 }
 
 impl Node {
-    /// The subtree before the leaf `at`, which is behind the last one if there are no more.
+    /// The subtree before leaf `at`. With `at` equal to the number of leaves, the subtree after the last.
     pub fn gap(&self, at: usize) -> Option<&Subtree> {
         match at.checked_sub(1) {
             None => self.left.as_ref(),
@@ -70,7 +70,7 @@ impl Node {
         }
     }
 
-    /// Where a key stands, or before which leaf it would.
+    /// Binary-searches for a key, returning its index or insertion point.
     pub fn search(&self, key: &str) -> Result<usize, usize> {
         self.leaves.binary_search_by(|leaf| leaf.key.as_bytes().cmp(key.as_bytes()))
     }
@@ -84,7 +84,7 @@ impl Node {
         self.leaves.is_empty() && self.left.is_none()
     }
 
-    /// The block, if the name of every child is given by `name`.
+    /// Encodes the node, using `name` to get each child's CID.
     pub fn encode(&self, name: impl Fn(&Subtree) -> Cid) -> Vec<u8> {
         let name = |child: &Option<Subtree>| child.as_ref().map(&name);
         let mut out =
@@ -102,9 +102,9 @@ impl Node {
         out.into_vec()
     }
 
-    /// Reads a block, whose children are only named.
+    /// Decodes a node without loading its children.
     /// # Errors
-    /// What is wrong with it by itself.
+    /// The block is invalid, regardless of its position.
     pub fn decode(block: Bytes) -> Result<Self, NodeError> {
         let mut data = Decoder::new(block);
         expect_map(&mut data, 2)?;
@@ -126,7 +126,7 @@ impl Node {
         Ok(node)
     }
 
-    /// Whether the node may stand at a layer, as a part of a tree.
+    /// Checks that the node is valid at this layer.
     /// # Errors
     /// `Layer` or `Empty`.
     pub fn check(&self, layer: u32) -> Result<(), NodeError> {

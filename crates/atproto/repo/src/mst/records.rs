@@ -1,4 +1,4 @@
-//! Records in order of their keys, loading what lies between two bounds and nothing else.
+//! Range scans in key order, which load only the nodes within the range.
 
 use super::node::Node;
 use super::tree::{Subtree, Tree};
@@ -7,7 +7,7 @@ use crate::cid::Cid;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// In which direction records come.
+/// The direction of a scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Order {
     /// The smallest key first.
@@ -16,7 +16,7 @@ pub enum Order {
     Descending,
 }
 
-/// A key and what it names.
+/// A key and its value.
 pub type Record = (Arc<str>, Cid);
 
 #[derive(Debug, Clone)]
@@ -25,12 +25,12 @@ enum Pending {
     Record(Arc<str>, Cid),
 }
 
-/// Records of a tree between two bounds, one after another.
+/// An iterator over the records in a key range.
 ///
-/// A node is loaded when the way leads into it, so that a page costs its own nodes and one path.
+/// Nodes are loaded on demand, so a page costs its own nodes and one path.
 #[derive(Debug, Clone)]
 pub struct Records {
-    /// What is still to come, the next on top.
+    /// A stack of the items still to visit.
     pending: Vec<Pending>,
     low: Bound<Box<str>>,
     high: Bound<Box<str>>,
@@ -38,18 +38,18 @@ pub struct Records {
 }
 
 impl Tree {
-    /// The records whose keys lie between two bounds.
+    /// Scans the records between two bounds.
     #[must_use]
     pub fn records(&self, low: Bound<&str>, high: Bound<&str>, order: Order) -> Records {
         let pending = vec![Pending::Subtree(self.root.clone(), self.layer)];
         Records { pending, low: low.map(Box::from), high: high.map(Box::from), order }
     }
 
-    /// The records of a collection; those that come after the record key `beyond` in that order, if there is one.
+    /// Scans a collection, starting after the record key `beyond` if given.
     #[must_use]
     pub fn records_of(&self, collection: &str, beyond: Option<&str>, order: Order) -> Records {
         let first = format!("{collection}/");
-        // The byte after the slash: no key of the collection lies at or above it.
+        // `0` is the byte after `/`, so this is above every key of the collection.
         let end = format!("{collection}0");
         let beyond = beyond.map(|key| format!("{first}{key}"));
         let (mut low, mut high) = (Bound::Included(first.as_str()), Bound::Excluded(end.as_str()));
@@ -61,10 +61,9 @@ impl Tree {
         self.records(low, high, order)
     }
 
-    /// The first collections that hold a record, up to `limit`, in the order of their keys. It costs a path for each of them, however
-    /// many records there are.
+    /// Lists up to `limit` non-empty collections in key order. Each costs one path, regardless of its size.
     /// # Errors
-    /// A block that is missing or bad.
+    /// A block is missing or invalid.
     pub fn collections(&self, limit: usize, blocks: &dyn Blocks) -> Result<Vec<String>, TreeError> {
         let (mut collections, mut low) = (Vec::new(), Bound::Unbounded);
         loop {
@@ -73,7 +72,7 @@ impl Tree {
             }
             let mut records = self.records(low.as_ref().map(String::as_str), Bound::Unbounded, Order::Ascending);
             let Some((key, _)) = records.next(blocks)? else { return Ok(collections) };
-            // Another server's tree may hold a key without a slash, which is of no collection.
+            // Another server's tree may have a key without a slash, which belongs to no collection.
             low = match key.split_once('/') {
                 Some((collection, _)) => {
                     collections.push(collection.to_owned());
@@ -86,9 +85,9 @@ impl Tree {
 }
 
 impl Records {
-    /// The next record; `None` at the end.
+    /// Returns the next record, or `None` at the end.
     /// # Errors
-    /// A block that is missing or bad. The same step can be tried again.
+    /// A block is missing or invalid. The call can be retried.
     pub fn next(&mut self, blocks: &dyn Blocks) -> Result<Option<Record>, TreeError> {
         loop {
             match self.pending.last() {
@@ -107,9 +106,9 @@ impl Records {
         }
     }
 
-    /// Up to `limit` records more.
+    /// Returns up to `limit` more records.
     /// # Errors
-    /// As [`Records::next`]; begin again then.
+    /// As [`Records::next`]. Restart the scan after an error.
     pub fn page(&mut self, limit: usize, blocks: &dyn Blocks) -> Result<Vec<Record>, TreeError> {
         let mut page = Vec::new();
         while page.len() < limit {
@@ -121,7 +120,7 @@ impl Records {
         Ok(page)
     }
 
-    /// Puts off what lies in a node within the bounds.
+    /// Pushes the node's records and subtrees that are within the range.
     fn enter(&mut self, node: &Node, below: u32) {
         let start = self.pending.len();
         for at in 0..=node.leaves.len() {

@@ -7,7 +7,7 @@ fn value() -> Cid {
     Cid::of(Codec::DagCbor, b"record")
 }
 
-/// A node's block of keys, given as what they share with the one before and the rest.
+/// Encodes a node from prefix lengths and key suffixes.
 fn block(entries: &[(u64, &str)], left: Option<Cid>) -> Bytes {
     let mut out = Encoder::default();
     out.map(2).text("e").list(entries.len());
@@ -26,7 +26,7 @@ fn open(block: Bytes) -> Result<Tree, TreeError> {
 
 #[test]
 fn nodes_in_any_but_the_one_form_are_refused() {
-    // Both keys stand at layer 0.
+    // Both keys are at layer 0.
     let (one, other) = ("asdf", "asdz");
     assert_eq!((layer_of(one), layer_of(other)), (0, 0));
     assert!(open(block(&[(0, one), (3, "z")], None)).is_ok());
@@ -49,7 +49,7 @@ fn nodes_in_any_but_the_one_form_are_refused() {
 
 #[test]
 fn a_subtree_that_stands_at_another_layer_is_refused_when_it_is_met() {
-    // "blue" stands at layer 1; below it, left of it, may stand layer 0 alone.
+    // "blue" is at layer 1, so its left child must be at layer 0.
     assert_eq!(layer_of("blue"), 1);
     let sound = block(&[(0, "asdf")], None);
     let same = block(&[(0, "2653ae71")], None);
@@ -150,7 +150,7 @@ fn a_node_with_more_keys_than_there_may_be_is_refused_before_they_are_read() {
     assert!(open(of(ENTRIES_MAX)).is_ok());
     let error = open(of(ENTRIES_MAX + 1)).expect_err("too many");
     assert!(matches!(error, TreeError::Node(_, NodeError::Entries(1025))), "{error}");
-    // A count alone, with nothing behind it, asks for no memory.
+    // A large count without entries must not allocate.
     let count = Bytes::from_static(b"\xa2\x61e\x9b\x00\x00\x00\xff\xff\xff\xff\xff");
     assert!(matches!(open(count), Err(TreeError::Node(_, NodeError::Entries(0xff_ffff_ffff)))));
 }

@@ -1,4 +1,4 @@
-//! Trees and their parts.
+//! The tree handle and lazily loaded subtrees.
 
 use super::node::{Leaf, Node};
 use super::{Blocks, ENTRIES_MAX, NodeError, TreeError, layer_of};
@@ -6,7 +6,7 @@ use crate::cid::{Cid, Codec};
 use bytes::Bytes;
 use std::sync::Arc;
 
-/// A part of a tree: by its name, in memory, or both. One that was edited has no name until it is sealed.
+/// A subtree: its CID, its loaded node, or both. An edited subtree has no CID until it is sealed.
 #[derive(Debug, Clone)]
 pub(super) struct Subtree {
     name: Option<Cid>,
@@ -14,17 +14,17 @@ pub(super) struct Subtree {
 }
 
 impl Subtree {
-    /// One that is only named.
+    /// A subtree that is not loaded.
     pub fn stored(name: Cid) -> Self {
         Self { name: Some(name), node: None }
     }
 
-    /// One that was just made; nothing for an empty node.
+    /// A newly edited subtree, or `None` for an empty node.
     pub fn edited(node: Node) -> Option<Self> {
         (!node.is_empty()).then(|| Self { name: None, node: Some(Arc::new(node)) })
     }
 
-    /// Its node at a layer.
+    /// Loads the node, which must belong to `layer`.
     pub fn load(&self, layer: u32, blocks: &dyn Blocks) -> Result<Arc<Node>, TreeError> {
         match (&self.node, self.name) {
             (Some(node), _) => Ok(Arc::clone(node)),
@@ -33,7 +33,7 @@ impl Subtree {
         }
     }
 
-    /// Its node at a layer, with its block; of a subtree that is sealed.
+    /// Loads the node and its block. The subtree must be sealed.
     pub fn load_block(&self, layer: u32, blocks: &dyn Blocks) -> Result<(Arc<Node>, Bytes), TreeError> {
         match &self.node {
             Some(node) => Ok((Arc::clone(node), node.encode(Self::name).into())),
@@ -41,7 +41,7 @@ impl Subtree {
         }
     }
 
-    /// Its name, which it has once it is sealed.
+    /// The CID of a sealed subtree.
     pub fn name(&self) -> Cid {
         self.name.expect("children are sealed before their parent")
     }
@@ -51,7 +51,7 @@ impl Subtree {
         node.leaves.len() > ENTRIES_MAX || node.children().any(Self::is_crowded)
     }
 
-    /// Names what was edited, children first, and hands over the blocks.
+    /// Computes the CIDs of edited nodes, children first, and collects their blocks.
     fn seal(&mut self, made: &mut Vec<(Cid, Bytes)>) -> Cid {
         if let Some(name) = self.name {
             return name;
@@ -67,7 +67,7 @@ impl Subtree {
         name
     }
 
-    /// Whether there are nodes below so many layers that can be loaded again.
+    /// Whether any sealed nodes are loaded below the top `layers`.
     fn holds_below(&self, layers: u32) -> bool {
         let Some(node) = self.node.as_ref().filter(|node| self.name.is_some() && !node.is_empty()) else {
             return false;
@@ -75,7 +75,7 @@ impl Subtree {
         layers == 0 || node.children().any(|child| child.holds_below(layers - 1))
     }
 
-    /// Gives them up. What holds none is left alone, because it may be shared.
+    /// Unloads sealed nodes below the top `layers`. A subtree without any is not touched, because it may be shared.
     fn forget_below(&mut self, layers: u32) {
         if !self.holds_below(layers) {
             return;
@@ -91,7 +91,7 @@ impl Subtree {
     }
 }
 
-/// A node from its block, wherever it may stand.
+/// Loads a node without checking its layer.
 fn fetch_anywhere(name: Cid, blocks: &dyn Blocks) -> Result<(Node, Bytes), TreeError> {
     if name.codec() != Codec::DagCbor {
         return Err(TreeError::Missing(name));
@@ -101,29 +101,29 @@ fn fetch_anywhere(name: Cid, blocks: &dyn Blocks) -> Result<(Node, Bytes), TreeE
     Ok((node, block))
 }
 
-/// A node from its block, which must be one that may stand at a layer.
+/// Loads a node and checks that it is valid at `layer`.
 fn fetch(name: Cid, layer: u32, blocks: &dyn Blocks) -> Result<(Arc<Node>, Bytes), TreeError> {
     let (node, block) = fetch_anywhere(name, blocks)?;
     node.check(layer).map_err(|error| TreeError::Node(name, error))?;
     Ok((Arc::new(node), block))
 }
 
-/// Whether a key is in a tree, and how somebody who knows only the root's name can tell.
+/// A proof of a key's presence or absence, verifiable against the root CID.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Proof {
-    /// What the key names.
+    /// The key's value.
     pub value: Option<Cid>,
-    /// Nodes on the way to it, or to where it would be, the root first.
+    /// The nodes on the path to the key's position, root first.
     pub nodes: Vec<(Cid, Bytes)>,
 }
 
-/// Records by their keys. Cloning is cheap, and clones share what neither changed.
+/// A map from record paths to CIDs. Clones are cheap and share unchanged nodes.
 ///
-/// An operation that meets a missing or bad block changes nothing: fetch the block and try again.
+/// An operation that fails on a missing or invalid block changes nothing, so the caller can fetch the block and retry.
 #[derive(Debug, Clone)]
 pub struct Tree {
     pub(super) root: Subtree,
-    /// Of the root.
+    /// The root's layer.
     pub(super) layer: u32,
 }
 
@@ -134,15 +134,15 @@ impl Default for Tree {
 }
 
 impl Tree {
-    /// Without records.
+    /// Creates an empty tree.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The tree whose root has this name.
+    /// Opens the tree with this root.
     /// # Errors
-    /// If the root is missing, or is no root: one without keys has a child above its place.
+    /// The root is missing or invalid. A root without keys may not have a child.
     pub fn open(root: Cid, blocks: &dyn Blocks) -> Result<Self, TreeError> {
         let (node, _) = fetch_anywhere(root, blocks)?;
         let layer = node.leaves.first().map_or(0, |leaf| layer_of(&leaf.key));
@@ -153,9 +153,9 @@ impl Tree {
         Ok(Self { root: Subtree { name: Some(root), node: Some(Arc::new(node)) }, layer })
     }
 
-    /// What a key names.
+    /// Looks up a key.
     /// # Errors
-    /// A block that is missing or bad.
+    /// A block is missing or invalid.
     pub fn get(&self, key: &str, blocks: &dyn Blocks) -> Result<Option<Cid>, TreeError> {
         let wanted = layer_of(key);
         let (mut subtree, mut layer) = (self.root.clone(), self.layer);
@@ -173,10 +173,9 @@ impl Tree {
         Ok(None)
     }
 
-    /// What a key names, with the blocks of the nodes on the way to it or to the bottom, the root first: they prove that the
-    /// key is there or that it is not. Of a tree that is sealed.
+    /// Builds a proof of a key's presence or absence. The tree must be sealed.
     /// # Errors
-    /// A block that is missing or bad.
+    /// A block is missing or invalid.
     pub fn prove(&self, key: &str, blocks: &dyn Blocks) -> Result<Proof, TreeError> {
         let (mut subtree, mut layer) = (self.root.clone(), self.layer);
         let mut proof = Proof { value: None, nodes: Vec::new() };
@@ -187,7 +186,7 @@ impl Tree {
                 Ok(at) => return Ok(Proof { value: Some(node.leaves[at].value), ..proof }),
                 Err(at) => at,
             };
-            // Beyond the key's own layer too: not every reader knows that it cannot stand there.
+            // Continue below the key's own layer, because not every verifier knows that it cannot be there.
             let Some(child) = node.gap(at) else { return Ok(proof) };
             (subtree, layer) = (child.clone(), layer.saturating_sub(1));
         }
@@ -199,21 +198,21 @@ impl Tree {
         self.root.is_crowded()
     }
 
-    /// Names every node that was edited since the last call; returns the root's name, and the new nodes' blocks,
-    /// children before their parents.
+    /// Computes the CIDs of all nodes edited since the last call. Returns the root CID and the new blocks, children
+    /// first.
     pub fn seal(&mut self) -> (Cid, Vec<(Cid, Bytes)>) {
         let mut made = Vec::new();
         let name = self.root.seal(&mut made);
         (name, made)
     }
 
-    /// The root's name, if nothing was edited since it was sealed.
+    /// The root CID, or `None` if the tree has unsealed edits.
     #[must_use]
     pub fn name(&self) -> Option<Cid> {
         self.root.name
     }
 
-    /// Keeps so many layers in memory, from the root down, and gives up what lies below; what is not sealed stays.
+    /// Unloads sealed nodes below the top `layers`.
     pub fn keep_layers(&mut self, layers: u32) {
         self.root.forget_below(layers);
     }

@@ -1,4 +1,4 @@
-//! Going through a tree in the order in which it is exported.
+//! Traverses a tree in export order.
 
 use super::tree::{Subtree, Tree};
 use super::{Blocks, NodeError, TreeError};
@@ -6,27 +6,27 @@ use crate::cid::Cid;
 use bytes::Bytes;
 use std::sync::Arc;
 
-/// What comes next.
+/// The next item of a traversal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
-    /// A node, before everything below it.
+    /// A node, before its contents.
     Node(Cid, Bytes),
-    /// A record, in order of the keys.
+    /// A record, in key order.
     Record(Arc<str>, Cid),
 }
 
-/// What is still to come, the next on top.
+/// An item on the traversal stack.
 #[derive(Clone)]
 enum Pending {
     Subtree(Subtree, u32),
-    /// With the name of the node that it stands in.
+    /// A key, its value and the CID of its node.
     Record(Arc<str>, Cid, Cid),
 }
 
-/// A way through a sealed tree, every node before what is below it and every record in order of its key: a reader who gets the
-/// blocks in this order needs to keep no more than one path.
+/// A pre-order traversal of a sealed tree, with records in key order. A reader that gets blocks in this order needs to
+/// keep only one path.
 ///
-/// It verifies the tree on its way: that every node stands at its layer, and that the keys are in order over all of it.
+/// It verifies each node's layer and the order of keys across the whole tree.
 #[derive(Clone)]
 pub struct Walk {
     pending: Vec<Pending>,
@@ -34,15 +34,15 @@ pub struct Walk {
 }
 
 impl Walk {
-    /// From the root on.
+    /// Starts at the root.
     #[must_use]
     pub fn new(tree: &Tree) -> Self {
         Self { pending: vec![Pending::Subtree(tree.root.clone(), tree.layer)], last: None }
     }
 
-    /// The next step; `None` at the end.
+    /// Returns the next item, or `None` at the end.
     /// # Errors
-    /// A block that is missing or bad. The same step can be tried again.
+    /// A block is missing or invalid. The call can be retried.
     pub fn next(&mut self, blocks: &dyn Blocks) -> Result<Option<Step>, TreeError> {
         match self.pending.last() {
             None => Ok(None),
@@ -68,7 +68,7 @@ impl Walk {
         }
     }
 
-    /// Leaves out subtrees that come next for as long as `known` says so of them, with everything below: nothing of them is loaded.
+    /// Skips the next subtrees, without loading them, for as long as they are `known`.
     pub fn skip(&mut self, known: impl Fn(&Cid) -> bool) {
         while let Some(Pending::Subtree(subtree, _)) = self.pending.last()
             && known(&subtree.name())
@@ -77,7 +77,7 @@ impl Walk {
         }
     }
 
-    /// How many subtrees and records wait, which is what the walk holds in memory.
+    /// The size of the traversal stack, which is all that the walk keeps in memory.
     #[must_use]
     pub fn pending(&self) -> usize {
         self.pending.len()

@@ -1,11 +1,11 @@
-//! Points in time, as records write them.
+//! The syntax of datetime strings.
 
 use chrono::{DateTime, Datelike as _};
 
-/// Digits of a fraction of a second at the most.
+/// The limit on fractional second digits.
 const FRACTION_DIGITS_MAX: usize = 20;
 
-/// A number of so many digits, and what follows it.
+/// Parses a fixed-width number and returns it with the rest.
 fn number(text: &str, digits: usize) -> Option<(u32, &str)> {
     let (number, rest) = text.split_at_checked(digits)?;
     number.bytes().all(|byte| byte.is_ascii_digit()).then_some(())?;
@@ -16,7 +16,7 @@ fn zone(text: &str) -> Option<()> {
     let Some(offset) = text.strip_prefix(['+', '-']) else { return (text == "Z").then_some(()) };
     let (hours, rest) = number(offset, 2)?;
     let (minutes, rest) = number(rest.strip_prefix(':')?, 2)?;
-    // "-00:00" would say that the place is unknown.
+    // "-00:00" means an unknown offset.
     (rest.is_empty() && text != "-00:00" && hours < 30 && minutes < 60).then_some(())
 }
 
@@ -28,13 +28,13 @@ fn grammar(text: &str) -> Option<()> {
     zone(&fraction[digits..]).filter(|()| (1..=FRACTION_DIGITS_MAX).contains(&digits))
 }
 
-/// Whether text is written like a time: RFC 3339 with capital letters, a zone, and no unknown place.
+/// Whether `text` has datetime syntax: RFC 3339 with capital letters and a known offset.
 #[must_use]
 pub fn is_datetime_text(text: &str) -> bool {
     text.len() <= 64 && grammar(text).is_some()
 }
 
-/// Whether text is a time that there is, from the year 0 on.
+/// Whether `text` is also a real date and time, in year 0 or later.
 #[must_use]
 pub fn is_datetime(text: &str) -> bool {
     is_datetime_text(text) && DateTime::parse_from_rfc3339(text).is_ok_and(|time| time.naive_utc().year() >= 0)

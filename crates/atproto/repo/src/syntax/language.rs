@@ -1,10 +1,10 @@
-//! Tags of languages.
+//! The syntax of language tags.
 //!
 //! Source: RFC 5646 (BCP 47), sections 2.1 and 2.2.9.
 
 use std::collections::BTreeSet;
 
-/// Tags that were registered before the rules, and follow none.
+/// Grandfathered tags that do not follow the grammar.
 const IRREGULAR: [&str; 17] = [
     "en-GB-oed",
     "i-ami",
@@ -25,7 +25,7 @@ const IRREGULAR: [&str; 17] = [
     "sgn-CH-DE",
 ];
 
-/// What follows the language, in the order in which it may.
+/// The subtags that may not repeat.
 #[derive(Default)]
 struct Tag<'a> {
     variants: Vec<&'a str>,
@@ -48,7 +48,7 @@ fn is_variant(tag: &str) -> bool {
     (5..=8).contains(&tag.len()) || tag.len() == 4 && tag.as_bytes()[0].is_ascii_digit()
 }
 
-/// Takes tags off the front as long as they are of a kind.
+/// Skips up to `count_max` leading subtags that match `is`.
 fn skip<'a, 'b>(tags: &'b [&'a str], count_max: usize, is: impl Fn(&str) -> bool) -> &'b [&'a str] {
     let count = tags.iter().take(count_max).take_while(|tag| is(tag)).count();
     &tags[count..]
@@ -91,13 +91,13 @@ fn parse(text: &str) -> Option<Tag<'_>> {
     Some(tag)
 }
 
-/// Whether text is written like a language's tag.
+/// Whether `text` is a well-formed language tag.
 #[must_use]
 pub fn is_language_text(text: &str) -> bool {
     parse(text).is_some()
 }
 
-/// Whether it is one moreover that says nothing twice.
+/// Whether `text` is well-formed and repeats no variant or extension.
 #[must_use]
 pub fn is_language(text: &str) -> bool {
     let once = |tags: &[&str]| {

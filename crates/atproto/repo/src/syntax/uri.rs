@@ -1,10 +1,10 @@
-//! Addresses.
+//! The syntax of URIs and CID strings.
 
 use super::{is_at_identifier, is_nsid, is_record_key};
 
 const BYTES_MAX: usize = 8192;
 
-/// Whether text addresses an account, a collection of it, or a record: `at://account/collection/key`.
+/// Whether `text` is an AT URI of an account, collection or record: `at://account/collection/key`.
 #[must_use]
 pub fn is_at_uri(text: &str) -> bool {
     let Some(path) = text.strip_prefix("at://") else { return false };
@@ -16,7 +16,7 @@ pub fn is_at_uri(text: &str) -> bool {
         && parts.next().is_none()
 }
 
-/// Whether text is an address of any scheme, as far as a record is asked about it.
+/// Whether `text` is a URI of any scheme, as far as records need to check.
 #[must_use]
 pub fn is_uri(text: &str) -> bool {
     let Some((scheme, rest)) = text.split_once(':') else { return false };
@@ -28,7 +28,7 @@ pub fn is_uri(text: &str) -> bool {
         && rest.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
-/// Whether text may be a CID of any kind: links of this protocol are narrower, see [`crate::Cid`].
+/// Whether `text` could be any kind of CID. Links are stricter; see [`crate::Cid`].
 #[must_use]
 pub fn is_cid_text(text: &str) -> bool {
     (8..=256).contains(&text.len())

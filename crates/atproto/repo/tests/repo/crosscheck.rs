@@ -1,4 +1,4 @@
-//! Against an implementation that others wrote: `atrium-repo`.
+//! Cross-checks against an independent implementation, `atrium-repo`.
 
 use crate::plain;
 use crate::repository::{Repository, record};
@@ -17,7 +17,7 @@ use std::pin::pin;
 use std::str::FromStr;
 use std::task::{Context, Poll, Waker};
 
-/// Their calls wait for nothing when everything is in memory.
+/// Runs a future that never waits, as with in-memory storage.
 fn now<T>(future: impl Future<Output = T>) -> T {
     match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(value) => value,
@@ -25,12 +25,12 @@ fn now<T>(future: impl Future<Output = T>) -> T {
     }
 }
 
-/// A name as they hold it, and back.
+/// Converts a CID between the two libraries' types.
 fn renamed<T: FromStr>(cid: impl Display) -> T {
     cid.to_string().parse().ok().expect("a CID")
 }
 
-/// Keys of all layers up to 5 in one small set, so that trees are deep and have empty nodes between.
+/// A small set of keys from layers 0 to 5, so that trees are deep and have empty intermediate nodes.
 fn keys() -> Vec<String> {
     let mut rest = [40usize, 20, 10, 6, 3, 2];
     let take = |key: &String| {
@@ -78,8 +78,8 @@ proptest! {
         }
     }
 
-    /// They get the keys in order: one that belongs far above the others, and comes late, they put elsewhere (version 0.2.0),
-    /// where the plain tree of the test above agrees with ours.
+    /// `atrium-repo` 0.2.0 gets the keys sorted, because it misplaces a high-layer key that is inserted late. The
+    /// reference tree above agrees with ours in that case.
     #[test]
     fn the_other_implementation_finds_the_same_root_in_any_order(
         order in Just((0..81usize).collect::<Vec<_>>()).prop_shuffle(), count in 0..81usize

@@ -54,7 +54,7 @@ fn signatures_are_always_the_same_and_have_a_low_s() {
     assert!(PublicKey::parse("did:key:zQ3sh").is_err() && PublicKey::parse("").is_err());
 }
 
-/// A DID document of a megabyte kept whoever read it busy for minutes: decoding takes the square of the length.
+/// Regression: base58 decoding is quadratic, so a 1 MB key took minutes.
 #[test]
 fn a_key_of_a_million_digits_is_refused_unread() {
     let long = "2".repeat(4_000_000);

@@ -21,7 +21,7 @@ fn values_have_the_bytes_and_the_names_that_the_vectors_say() {
     }
 }
 
-/// As a record would be judged, but for the kind that it names.
+/// Validates like a record, without checking `$type` against a collection.
 fn judge(json: &serde_json::Value) -> Result<(), String> {
     let value = value(json)?;
     if !matches!(value, Value::Map(_)) {

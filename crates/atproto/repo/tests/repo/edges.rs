@@ -1,4 +1,4 @@
-//! Sizes and shapes at their bounds, and one beyond.
+//! Boundary tests of size limits and tree shapes.
 
 use crate::plain;
 use crate::repository::{Repository, create, path, record};
@@ -37,7 +37,7 @@ fn a_record_has_1_000_000_bytes_and_not_one_more() {
     }
 }
 
-/// What readers are sent is counted with the nodes that undoing needs, and with room for the largest commit block.
+/// The limit includes the inversion proof and the largest possible commit block.
 #[test]
 fn blocks_have_2_000_000_bytes_and_not_one_more() {
     let mut repository = Repository::new();
@@ -76,13 +76,13 @@ fn a_record_key_has_512_bytes_and_not_513() {
     }
 }
 
-/// The first key of a layer from a number on.
+/// Finds the first key at `layer`, searching from number `from`.
 fn key_at(layer: u32, from: u64) -> String {
     let key = |n| format!("com.example.kind/{n:07}");
     (from..).map(key).find(|key| layer_of(key) == layer).expect("there is one")
 }
 
-/// A key of a high layer among low ones: whatever lies between is a chain of nodes without keys.
+/// A high-layer key among low ones needs a chain of empty nodes.
 #[test]
 fn a_deep_tree_keeps_its_empty_nodes_and_loses_them_with_the_key_that_needed_them() {
     let high = key_at(6, 1_000);

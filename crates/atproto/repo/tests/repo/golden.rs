@@ -1,4 +1,4 @@
-//! Bytes that were made before must be made again: others signed for them, or keep them.
+//! Golden tests. These bytes must never change, because they are signed and stored by others.
 
 use crate::repository::{Repository, create, path, record};
 use highwater_repo::commit::fresh;

@@ -5,7 +5,7 @@ use highwater_repo::write::Operation;
 use highwater_repo::{Cid, Tree};
 use std::collections::BTreeMap;
 
-/// Every order of some things.
+/// Returns all permutations.
 pub fn orders<T: Clone>(things: &[T]) -> Vec<Vec<T>> {
     if things.is_empty() {
         return vec![Vec::new()];
@@ -45,7 +45,7 @@ fn keys_of_the_vectors_make_one_tree_in_any_order_and_share_what_they_share() {
     let (root, blocks) = build(&mut keys.iter());
     assert_eq!(build(&mut keys.iter().rev()).0, root);
     assert_eq!(build(&mut keys.iter().skip(70).chain(keys.iter().take(70))).0, root);
-    // What is read back from the blocks is the tree: decoding checks layers, order and prefixes.
+    // Reload the tree from its blocks, which checks layers, order and prefixes.
     let blocks: BTreeMap<Cid, Bytes> = blocks.into_iter().collect();
     let (mut walk, mut found) = (Walk::new(&Tree::open(root, &blocks).expect("a root")), Vec::new());
     while let Some(step) = walk.next(&blocks).expect("whole") {
@@ -63,7 +63,7 @@ fn keys_of_the_vectors_make_one_tree_in_any_order_and_share_what_they_share() {
     }
 }
 
-/// The tree changes as the vectors say, the proof holds what they say, and it suffices to undo the change in every order.
+/// Checks the resulting tree, the proof's blocks, and inversion in every order.
 #[test]
 fn a_commit_proves_itself_as_the_vectors_say() {
     for case in cases("firehose/commit-proof-fixtures.json", 6) {

@@ -1,4 +1,5 @@
-//! The tree as the specification's text says it, from the sorted list of its keys, without a line of the crate's own tree.
+//! A reference MST, built from sorted keys exactly as the specification describes. It shares no code with the crate's
+//! tree.
 //!
 //! Source: atproto repository specification, "MST Structure".
 
@@ -12,14 +13,14 @@ fn depth(key: &str) -> usize {
     bits.find('1').unwrap_or(bits.len()) / 2
 }
 
-/// The name of the tree with these records.
+/// The root CID of the tree with these records.
 pub fn root(records: &BTreeMap<String, Cid>) -> Cid {
     let records: Vec<_> = records.iter().map(|(key, cid)| (key.as_str(), *cid)).collect();
     let top = records.iter().map(|(key, _)| depth(key)).max();
     top.and_then(|top| node(&records, top)).unwrap_or_else(|| named(&entries_and_left(&[], None)))
 }
 
-/// The node of these keys at a layer, which is there even if all of them lie deeper.
+/// Builds the node at `layer`. It exists even if all its keys are deeper.
 fn node(records: &[(&str, Cid)], layer: usize) -> Option<Cid> {
     if records.is_empty() {
         return None;

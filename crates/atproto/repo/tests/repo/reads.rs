@@ -1,4 +1,4 @@
-//! What a server reads of a tree: records in order, collections, exports, proofs.
+//! Tree reads: range scans, collections, exports and proofs.
 
 use crate::repository::{Repository, create, record};
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-/// Blocks that count who is asked for.
+/// A block source that records each request.
 struct Counted<'a> {
     blocks: &'a BTreeMap<Cid, Bytes>,
     asked: RefCell<Vec<Cid>>,
@@ -31,7 +31,7 @@ impl Blocks for Counted<'_> {
     }
 }
 
-/// Blocks of which each is missing the first time that it is asked for.
+/// A block source that fails the first request for each block.
 struct Late<'a> {
     blocks: &'a BTreeMap<Cid, Bytes>,
     asked: RefCell<BTreeSet<Cid>>,
@@ -58,7 +58,7 @@ fn tree_of(keys: impl Iterator<Item = String>) -> (Tree, BTreeMap<Cid, Bytes>, B
     (tree, blocks, records)
 }
 
-/// Keys of several collections, some of whose names begin alike.
+/// Keys of several collections, some sharing a prefix.
 fn key(number: u64) -> String {
     let collection = ["com.example.a", "com.example.ab", "com.example.a-b.c", "com.example.b"][number as usize % 4];
     format!("{collection}/{:05}", number * 7_919 % 10_000)
@@ -111,7 +111,7 @@ fn a_collection_is_listed_page_by_page_from_both_ends_and_costs_its_own_nodes() 
         loop {
             let counted = Counted::new(&blocks);
             let page = tree.records_of("com.example.a", beyond.as_deref(), order).page(50, &counted).expect("whole");
-            // Nodes hold about four keys each: a page has a dozen, and two ways down.
+            // At about four keys per node, a page needs a dozen nodes and two paths.
             let asked = counted.asked.borrow().len();
             assert!(asked <= 60, "{asked} nodes were loaded for one page");
             let Some((last, _)) = page.last() else { break };
@@ -126,7 +126,7 @@ fn a_collection_is_listed_page_by_page_from_both_ends_and_costs_its_own_nodes() 
     }
     let counted = Counted::new(&blocks);
     let collections = tree.collections(100, &counted).expect("whole");
-    // In the order of their keys, in which a hyphen stands before a slash.
+    // Key order puts a hyphen before a slash.
     assert_eq!(collections, ["com.example.a-b.c", "com.example.a", "com.example.ab", "com.example.b"]);
     assert!(counted.asked.borrow().len() <= 120, "collections are skipped, not read: {}", counted.asked.borrow().len());
     assert_eq!(tree.collections(2, &blocks).expect("whole"), collections[..2]);
@@ -189,7 +189,7 @@ fn an_export_goes_before_what_lies_below_holds_a_path_and_survives_blocks_that_c
     }
     assert!(failures > 1_000 && again == whole, "{failures} failures");
 
-    // Whoever reads it knows the name of every block before the block comes.
+    // A reader learns each block's CID before the block arrives.
     let blocks = read(&whole);
     let commit = Commit::decode(blocks[0].1.clone()).expect("a commit");
     let read: BTreeMap<_, _> = blocks.iter().cloned().collect();
@@ -243,7 +243,7 @@ fn keys_that_were_chosen_to_crowd_one_node_are_refused_before_a_commit_exists() 
     assert_eq!(repository.write(&writes(1)).err(), Some(WriteError::Crowded));
     let root = repository.tree.name().expect("sealed");
     assert!(Tree::open(root, &repository.blocks).is_ok(), "what was written can be read");
-    // A key of a higher layer divides the node, so that there is room again.
+    // A higher-layer key splits the node.
     let above =
         (0u64..).map(|n| format!("com.example.kind/{n:08}")).find(|key| layer_of(key) == 1).expect("one in four");
     repository.write(&[Write { path: above, change: Change::Create(record(1)) }]).expect("a commit");

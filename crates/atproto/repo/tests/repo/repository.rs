@@ -1,4 +1,4 @@
-//! A repository as tests keep it.
+//! An in-memory repository for tests.
 
 use crate::mst::orders;
 use bytes::Bytes;
@@ -16,11 +16,11 @@ const DID: &str = "did:web:bot.example";
 pub struct Repository {
     pub tree: Tree,
     pub blocks: BTreeMap<Cid, Bytes>,
-    /// What should be there.
+    /// The expected records.
     pub records: BTreeMap<String, Cid>,
     pub key: SigningKey,
     pub rev: Option<Tid>,
-    /// The last commit's block, with its name.
+    /// The latest commit's CID and block.
     pub commit: Option<(Cid, Bytes)>,
 }
 
@@ -49,7 +49,7 @@ impl Repository {
         Ok(prepared)
     }
 
-    /// What somebody who follows the specification finds in a commit's archive.
+    /// Verifies a commit's CAR file as a consumer would.
     pub fn read(&self, prepared: &Prepared, before: Cid) {
         let mut reader = Reader::new();
         reader.push(&prepared.archive);
@@ -73,7 +73,7 @@ impl Repository {
 }
 
 impl Repository {
-    /// What a server that keeps a range of the archive finds in it: the commit and what is new, and nothing that others need.
+    /// Checks that the `stored` range holds exactly the commit and the new blocks.
     fn read_stored(&self, prepared: &Prepared) {
         let stored = &prepared.archive[prepared.stored.clone()];
         assert_eq!(prepared.stored.start, header(&prepared.cid).len());
@@ -102,7 +102,7 @@ pub fn create(number: u64, record: Bytes) -> Write {
     Write { path: path(number), change: Change::Create(record) }
 }
 
-/// Every order of up to six things, and some orders of more: as they are, backwards, and shuffled.
+/// All permutations of up to six items. For more, the original, reversed and shuffled orders.
 pub fn some_orders<T: Clone>(things: &[T]) -> Vec<Vec<T>> {
     if things.len() <= 6 {
         return orders(things);

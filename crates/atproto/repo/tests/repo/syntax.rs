@@ -42,6 +42,6 @@ fn times_and_languages_are_judged_by_their_form_and_by_their_meaning() {
 #[test]
 fn a_link_is_narrower_than_the_text_of_any_cid() {
     let links = lines("syntax/cid_syntax_valid.txt", 8).iter().filter(|line| line.parse::<Cid>().is_ok()).count();
-    // The others are of other codecs or bases.
+    // The other vectors use other codecs or bases.
     assert_eq!(links, 0);
 }

@@ -1,4 +1,4 @@
-//! The vectors' files.
+//! Loads the published test vectors.
 
 use serde_json::Value;
 use std::path::PathBuf;
@@ -12,14 +12,14 @@ pub fn text(name: &str) -> String {
     std::fs::read_to_string(path(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
 }
 
-/// A file's cases, of which there must be so many.
+/// Reads a file's cases and asserts their count.
 pub fn cases(name: &str, count: usize) -> Vec<Value> {
     let cases: Vec<Value> = serde_json::from_str(&text(name)).expect("a list of cases");
     assert_eq!(cases.len(), count, "{name}");
     cases
 }
 
-/// A file's lines, spaces and all, of which there must be so many; empty ones and comments are none.
+/// Reads a file's untrimmed lines, except blanks and comments, and asserts their count.
 pub fn lines(name: &str, count: usize) -> Vec<String> {
     let all = text(name);
     let lines: Vec<_> =

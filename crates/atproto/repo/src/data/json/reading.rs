@@ -1,4 +1,4 @@
-//! Values from JSON, of as many bytes as are permitted and no more.
+//! Parses JSON into values, with a limit on their encoded size.
 
 use super::super::{DEPTH_MAX, INTEGER_MAX, Map, Value, head_bytes};
 use super::{BASE64, BYTES, LINK};
@@ -9,18 +9,18 @@ use std::fmt;
 
 const ALONE: &str = "$link or $bytes must be a string and the only key of its object";
 
-/// Bytes that a link takes: its tag, its length, a zero and the identifier.
+/// The encoded size of a link: tag, length, zero byte and CID.
 const LINK_BYTES: usize = 41;
 
-/// The encoding of a value would have more bytes than are permitted.
+/// A value's encoding would exceed the size limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TooLarge;
 
-/// Reads a value whose encoding has so many bytes at the most. The rest of a larger one is looked through and not kept, so that
-/// whoever reads what stands around it learns of that, and nobody holds more values than he may have.
+/// Deserializes a value whose CBOR encoding has at most `bytes_max` bytes. The rest of a larger value is skipped
+/// without being stored, so that memory stays limited and the enclosing document can still be parsed.
 #[derive(Debug, Clone, Copy)]
 pub struct Bounded {
-    /// Bytes of the encoding.
+    /// The limit on the encoded size.
     pub bytes_max: usize,
 }
 
@@ -41,17 +41,17 @@ impl<'de> Deserialize<'de> for Value {
     }
 }
 
-/// Reads one value, in some list or map.
+/// Deserializes one value and charges it to the size budget.
 #[derive(Debug, Clone, Copy)]
 struct Reading<'a> {
-    /// Bytes that what follows may have; nothing once there was too much, and then whatever is read means nothing.
+    /// The remaining budget. After it is exceeded this is `None`, and values are discarded.
     left: &'a Cell<Option<usize>>,
-    /// Lists and maps around it.
+    /// The nesting depth.
     depth: usize,
 }
 
 impl Reading<'_> {
-    /// Spends bytes; whether they are there.
+    /// Charges `bytes`, and returns whether the budget still holds.
     fn spend(&self, bytes: usize) -> bool {
         self.left.set(self.left.get().and_then(|left| left.checked_sub(bytes)));
         self.left.get().is_some()
@@ -61,7 +61,7 @@ impl Reading<'_> {
         self.left.get().is_none()
     }
 
-    /// A value of so many bytes.
+    /// Charges `bytes`, and builds the value only if the budget holds.
     fn of(&self, bytes: usize, value: impl FnOnce() -> Value) -> Value {
         if self.spend(bytes) { value() } else { Value::Null }
     }
@@ -70,7 +70,7 @@ impl Reading<'_> {
         self.spend(head_bytes(text.len() as u64).saturating_add(text.len())).then(|| text.to_owned())
     }
 
-    /// Into a list or a map, of which the shortest head is spent.
+    /// Enters a list or map, and charges one byte for its header.
     fn enter<E: de::Error>(&self) -> Result<Self, E> {
         if self.depth == DEPTH_MAX {
             return Err(E::custom("lists and maps are nested too deeply"));
@@ -79,7 +79,7 @@ impl Reading<'_> {
         Ok(Self { left: self.left, depth: self.depth + 1 })
     }
 
-    /// Out of one that has so many parts.
+    /// Leaves a list or map, and charges the rest of its header.
     fn leave(&self, count: usize) {
         self.spend(head_bytes(count as u64) - 1);
     }
@@ -96,7 +96,7 @@ impl<'de> DeserializeSeed<'de> for Reading<'_> {
     }
 }
 
-/// Most lists and maps that are nested on purpose have one part, and the usual room is for four.
+/// Allocates one slot first instead of the default four, because deeply nested input mostly has single-item lists.
 fn push<T>(parts: &mut Vec<T>, part: T) {
     if parts.is_empty() {
         parts.reserve_exact(1);
@@ -131,7 +131,7 @@ impl<'de> Visitor<'de> for Reading<'_> {
         self.visit_i64(i64::try_from(value).unwrap_or(i64::MAX))
     }
 
-    /// JSON has one kind of number: `123.0` is a whole one.
+    /// JSON has only one number type, so `123.0` is an integer.
     fn visit_f64<E: de::Error>(self, value: f64) -> Result<Value, E> {
         if value.fract() == 0.0 && value.abs() <= INTEGER_MAX as f64 {
             return self.visit_i64(value as i64);
@@ -182,13 +182,13 @@ impl<'de> Visitor<'de> for Reading<'_> {
     }
 }
 
-/// What a map's key says of it.
+/// An ordinary map key, or `$link` or `$bytes`.
 enum Key {
     Name(String),
     Wraps(Kind),
 }
 
-/// What an object of one key may stand for.
+/// The types that JSON represents as a single-key object.
 #[derive(Clone, Copy)]
 enum Kind {
     Link,
@@ -221,10 +221,10 @@ impl Visitor<'_> for Keys<'_> {
     }
 }
 
-/// Reads what stands under `$link` or `$bytes`; what is wrong with it matters only if it stands alone.
+/// Deserializes the value of `$link` or `$bytes`. An invalid one matters only if it is the object's only entry.
 struct Wrapped<'a> {
     what: Kind,
-    /// The reading of the object around it, for whose head one byte is spent.
+    /// The enclosing object's state. One byte has been charged for its header.
     reading: Reading<'a>,
 }
 
@@ -250,7 +250,7 @@ impl Visitor<'_> for Wrapped<'_> {
             let link = text.parse().map(Value::Link).map_err(|error: crate::cid::CidError| error.to_string());
             return Ok(link.map(|link| reading.of(LINK_BYTES - 1, || link)));
         }
-        // Four characters make three bytes: what is too large is not even decoded.
+        // Check the size before decoding. Four characters encode three bytes.
         if reading.left.get().is_none_or(|left| text.len() / 4 * 3 > left.saturating_add(3)) {
             reading.left.set(None);
             return Ok(Ok(Value::Null));

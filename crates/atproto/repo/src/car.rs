@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn an_archive_reads_back_however_it_is_cut() {
+    fn car_round_trips_with_any_chunking() {
         let blocks = blocks();
         let archive = archive(&blocks[0].0, blocks.iter().map(|(cid, block)| (cid, block)));
         let sections: usize = blocks.iter().map(|(_, block)| section_bytes(block.len())).sum();
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_an_archive_is_said() {
+    fn invalid_car_is_rejected() {
         let (cid, block) = blocks().remove(2);
         let mut bad = archive(&cid, [(&cid, &block)]);
         *bad.last_mut().expect("not empty") ^= 1;
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn sections_say_where_blocks_stand_and_what_is_wrong() {
+    fn sections_report_ranges_and_errors() {
         let blocks = blocks();
         let archive = archive(&blocks[0].0, blocks.iter().map(|(cid, block)| (cid, block)));
         let sections = &archive[header(&blocks[0].0).len()..];
@@ -302,7 +302,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn lengths_read_back(number in prop_oneof![0usize..300, any::<u32>().prop_map(|n| n as usize)]) {
+        fn varints_round_trip(number in prop_oneof![0usize..300, any::<u32>().prop_map(|n| n as usize)]) {
             let mut out = Vec::new();
             put_varint(&mut out, number);
             prop_assert_eq!(varint(&out), Ok(Some((number, out.len()))));

@@ -126,7 +126,7 @@ mod tests {
     const TEXT: &str = "bafyreidfayvfuwqa7qlnopdjiqrxzs6blmoeu4rujcjtnci5beludirz2a";
 
     #[test]
-    fn a_name_reads_back_from_its_text_and_from_its_bytes() {
+    fn cid_round_trips_as_text_and_bytes() {
         let cid: Cid = TEXT.parse().expect("a CID");
         assert_eq!(cid.codec(), Codec::DagCbor);
         assert_eq!(cid.to_string(), TEXT);
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn another_kind_of_identifier_is_refused() {
+    fn unsupported_cids_are_rejected() {
         let parse = |text: &str| text.parse::<Cid>();
         assert_eq!(parse("QmbWqxBEKC3P8tqsKc98xmWNzrzDtRLMiMPL8wBuTGsMnR"), Err(CidError::Text));
         assert_eq!(parse(&TEXT.to_uppercase()), Err(CidError::Text));

@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_commit_reads_back_and_stands_under_its_key_alone() {
+    fn commit_round_trips_and_verifies_only_with_its_key() {
         for curve in [Curve::K256, Curve::P256] {
             let did: Did = "did:web:bot.example".parse().expect("a DID");
             let data = Cid::of(Codec::DagCbor, b"root");
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fresh_commit_stands_alone_in_its_archive() {
+    fn fresh_commit_is_the_only_block_in_its_car() {
         let did: Did = "did:web:bot.example".parse().expect("a DID");
         let key = key(Curve::K256);
         let fresh = fresh(did, Tid::new(5, 0), Cid::of(Codec::DagCbor, b"root"), &key);
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_commit_of_another_version_is_refused() {
+    fn unsupported_commit_version_is_rejected() {
         let did: Did = "did:web:bot.example".parse().expect("a DID");
         let (_, block) = Commit::sign(did, Tid::MIN, Cid::of(Codec::DagCbor, b""), &key(Curve::K256)).block();
         let mut bytes = block.to_vec();

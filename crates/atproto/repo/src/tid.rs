@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn its_text_sorts_as_its_time_and_reads_back() {
+    fn tid_text_sorts_by_time_and_round_trips() {
         let tids = [Tid::MIN, Tid::new(1, 0), Tid::new(1, 1023), Tid::new(2, 0), Tid::new((1 << 53) - 1, 1023)];
         for pair in tids.windows(2) {
             assert!(pair[0] < pair[1] && pair[0].to_string() < pair[1].to_string(), "{pair:?}");
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_set_back_never_goes_back() {
+    fn tids_increase_when_the_clock_is_set_back() {
         let last = Tid::new(1_000, 7);
         assert_eq!(Tid::after(Some(last), 2_000, 3), Tid::new(2_000, 3));
         assert_eq!(Tid::after(Some(last), 500, 3), Tid::new(1_001, 3));

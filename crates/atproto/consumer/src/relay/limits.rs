@@ -73,13 +73,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hosts_limits_grow_with_its_accounts() {
+    fn limits_grow_with_the_account_limit() {
         assert_eq!(Limits::most(100), [50, 2_600, 21_000]);
         assert_eq!(Limits::most(1_000), [51, 3_500, 30_000]);
     }
 
     #[test]
-    fn a_window_lets_so_many_pass_and_the_next_one_remembers() {
+    fn previous_window_counts_proportionally() {
         let mut limits = Limits::new(100);
         let mut passed = |now: u64| (0..100).filter(|_| limits.pass(now, 0) == Limits::COUNT).count();
         assert_eq!(passed(1_000), 50);
@@ -91,7 +91,7 @@ mod tests {
 
     /// An event that waits for the hourly limit has already counted against the per-second limit.
     #[test]
-    fn what_passed_one_limit_waits_at_the_next() {
+    fn event_passes_the_limits_in_sequence() {
         let mut limits = Limits::new(100);
         let passed = |limits: &mut Limits| {
             (0..600)

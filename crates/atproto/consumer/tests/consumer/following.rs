@@ -45,7 +45,7 @@ fn sound(found: &[Output]) {
 }
 
 #[test]
-fn a_live_stream_is_followed_to_the_records_that_the_server_holds() {
+fn follower_converges_on_a_live_stream() {
     let (mut server, mut follower) = (Server::with(&["one", "two"]), follower());
     for round in 0..30u64 {
         let number = round as i64;
@@ -71,7 +71,7 @@ fn a_live_stream_is_followed_to_the_records_that_the_server_holds() {
 
 /// A late follower fetches the repository and continues from there.
 #[test]
-fn whoever_connects_later_asks_for_each_repository_once() {
+fn late_follower_fetches_each_repository_once() {
     let mut server = Server::with(&["one"]);
     (0..50).for_each(|key| drop(server.write("one", &[create(key, 1)])));
     let mut follower = Follower::new(Options::default());
@@ -89,7 +89,7 @@ fn whoever_connects_later_asks_for_each_repository_once() {
 }
 
 #[test]
-fn a_sync_of_the_tree_that_is_held_moves_the_revision_alone_and_the_next_commit_follows_it() {
+fn sync_of_same_tree_only_advances_the_revision() {
     let (mut server, mut follower) = (Server::with(&["one"]), follower());
     server.write("one", &[create(1, 1)]);
     sound(&read_all(&mut follower, &mut server));
@@ -105,7 +105,7 @@ fn a_sync_of_the_tree_that_is_held_moves_the_revision_alone_and_the_next_commit_
 
 /// An account whose first event is the `#sync` of a repository without records needs no export.
 #[test]
-fn a_sync_of_an_empty_repository_is_where_the_first_commit_begins() {
+fn sync_of_empty_repository_needs_no_fetch() {
     let (mut server, mut follower) = (Server::with(&["one"]), follower());
     let commit = server.recommit("one");
     server.sync("one", &commit);
@@ -117,7 +117,7 @@ fn a_sync_of_an_empty_repository_is_where_the_first_commit_begins() {
 
 /// After a restore, the follower has the backup's records at newer revisions and accepts the next write.
 #[test]
-fn whoever_followed_a_run_that_was_lost_ends_with_the_restored_records() {
+fn follower_of_lost_run_converges_after_restore() {
     let (mut server, mut follower) = (Server::with(&["changed", "same"]), follower());
     server.write("changed", &[create(1, 1), create(2, 2)]);
     server.write("same", &[create(1, 1)]);
@@ -149,7 +149,7 @@ fn whoever_followed_a_run_that_was_lost_ends_with_the_restored_records() {
 
 /// Commits wait during a fetch, and those included in the fetched repository are not applied twice.
 #[test]
-fn commits_wait_for_a_repository_that_was_asked_for() {
+fn commits_wait_for_a_pending_fetch() {
     let mut server = Server::with(&["one"]);
     server.write("one", &[create(1, 1)]);
     let mut follower = Follower::new(Options::default());
@@ -174,7 +174,7 @@ fn commits_wait_for_a_repository_that_was_asked_for() {
 
 /// An export may be ahead of the stream, so the next events are already applied.
 #[test]
-fn a_repository_that_is_ahead_of_the_stream_explains_what_is_ignored() {
+fn events_older_than_a_fetch_are_ignored_as_expected() {
     let mut server = Server::with(&["one"]);
     server.write("one", &[create(1, 1)]);
     let mut follower = Follower::new(Options::default());
@@ -189,7 +189,7 @@ fn a_repository_that_is_ahead_of_the_stream_explains_what_is_ignored() {
 }
 
 #[test]
-fn a_sync_that_comes_while_a_repository_is_on_its_way_asks_again() {
+fn sync_during_a_fetch_triggers_another() {
     let mut server = Server::with(&["one"]);
     server.write("one", &[create(1, 1)]);
     let mut follower = Follower::new(Options::default());
@@ -212,7 +212,7 @@ fn a_sync_that_comes_while_a_repository_is_on_its_way_asks_again() {
 
 /// The next event retries a failed fetch.
 #[test]
-fn an_export_that_fails_is_asked_for_again() {
+fn failed_fetch_is_retried() {
     let mut server = Server::with(&["one"]);
     server.write("one", &[create(1, 1)]);
     let mut follower = Follower::new(Options::default());
@@ -234,7 +234,7 @@ fn an_export_that_fails_is_asked_for_again() {
 
 /// Regression: unverifiable events were skipped silently, so a follower that had verified nothing reported success.
 #[test]
-fn what_could_not_be_verified_is_told_until_it_can_be() {
+fn unverified_events_are_reported_until_verified() {
     let mut server = Server::with(&["one", "two"]);
     let (mut follower, one) = (follower(), did("one"));
     let unverified = |follower: &Follower| follower.unverified().map(|(did, found)| (did.clone(), found)).collect();
@@ -263,7 +263,7 @@ fn what_could_not_be_verified_is_told_until_it_can_be() {
 /// Regression: after its queue overflowed, the follower stopped requesting the key and blamed the server for the
 /// dropped events.
 #[test]
-fn a_key_that_comes_late_finds_the_server_without_blame() {
+fn late_key_causes_no_false_violation() {
     let (mut server, mut follower) = (Server::with(&["one"]), follower());
     for number in 0..1_010 {
         let message = server.write("one", &[create(number, 1)]);
@@ -281,7 +281,7 @@ fn a_key_that_comes_late_finds_the_server_without_blame() {
 }
 
 #[test]
-fn an_account_that_was_deleted_takes_its_records_with_it_and_keeps_its_revision() {
+fn deletion_drops_records_and_keeps_the_revision() {
     let (mut server, mut follower) = (Server::with(&["one"]), follower());
     server.write("one", &[create(1, 1)]);
     server.account("one", Position::inactive(Status::Suspended));
@@ -302,7 +302,7 @@ fn an_account_that_was_deleted_takes_its_records_with_it_and_keeps_its_revision(
 
 /// After an `#identity`, the newly resolved key applies.
 #[test]
-fn an_identity_lets_the_key_be_asked_for_again() {
+fn identity_event_refreshes_the_key() {
     let (mut server, mut follower) = (Server::with(&["one", "two"]), follower());
     server.write("one", &[create(1, 1)]);
     sound(&read_all(&mut follower, &mut server));
@@ -316,7 +316,7 @@ fn an_identity_lets_the_key_be_asked_for_again() {
 }
 
 #[test]
-fn an_error_ends_the_connection_and_a_new_one_goes_on() {
+fn follower_resumes_after_an_error_frame() {
     let (mut server, mut follower) = (Server::with(&["one"]), follower());
     read_all(&mut follower, &mut server);
     let found = read(&mut follower, &mut server, error("ConsumerTooSlow"));

@@ -129,7 +129,7 @@ fn decode(parts: Parts) -> Frame {
 }
 
 #[test]
-fn a_commit_is_read_from_its_bytes() {
+fn commit_decodes() {
     let Frame::Commit(frame) = decode(commit()) else { panic!("another kind") };
     let cid = |digest: u8| highwater_repo::Cid::from_bytes(&link(digest)[5..]).expect("a CID");
     assert_eq!((frame.sequence, frame.did.as_str()), (256, "did:web:bot.example"));
@@ -154,7 +154,7 @@ fn a_commit_is_read_from_its_bytes() {
 }
 
 #[test]
-fn the_other_messages_are_read_from_their_bytes() {
+fn other_messages_decode() {
     let Frame::Sync(frame) = decode(sync()) else { panic!("another kind") };
     assert_eq!((frame.sequence, frame.blocks.as_ref()), (1_000_000_000_001, b"abc".as_slice()));
     let Frame::Identity(frame) = decode(identity()) else { panic!("another kind") };
@@ -175,7 +175,7 @@ fn the_other_messages_are_read_from_their_bytes() {
 }
 
 #[test]
-fn every_message_that_is_cut_or_goes_on_is_refused() {
+fn truncated_or_extended_messages_are_rejected() {
     for parts in [commit(), sync(), identity(), account(), info(), error()] {
         let whole = with(parts.clone(), &[]);
         for cut in 0..whole.len() {
@@ -196,7 +196,7 @@ fn refuses(parts: &Parts, others: &[(&'static str, &[u8])], expected: &str) {
 }
 
 #[test]
-fn headers_are_those_that_there_are() {
+fn invalid_headers_are_rejected() {
     let account = account();
     for (header, expected) in [
         (b"\xa2\x61t\x67#labels\x62op\x01".as_slice(), "unknown message type \"#labels\""),
@@ -214,7 +214,7 @@ fn headers_are_those_that_there_are() {
 }
 
 #[test]
-fn fields_stand_in_their_order_and_hold_what_they_must() {
+fn misordered_or_invalid_fields_are_rejected() {
     let commit = commit();
     let swapped = [after(b"", &commit[7].1), after(b"", &commit[6].1)].concat();
     refuses(&commit, &[("rev", &swapped), ("seq", b"")], "#commit, field rev: expected rev");
@@ -247,7 +247,7 @@ fn fields_stand_in_their_order_and_hold_what_they_must() {
 }
 
 #[test]
-fn operations_fit_their_actions() {
+fn operations_must_match_their_actions() {
     let commit = commit();
     let operation = |keys: u8, cid: Option<u8>, path: &str, previous: Option<u8>, action: &str| {
         let mut bytes = vec![0xa0 | keys, 0x63, b'c', b'i', b'd'];
@@ -280,7 +280,7 @@ fn operations_fit_their_actions() {
 
 /// Only the protocol's status values are accepted.
 #[test]
-fn an_account_has_one_of_the_positions_that_there_are() {
+fn unknown_account_status_is_rejected() {
     let account = account();
     let status = |text: &str| [b"\x66status".as_slice(), &[0x60 | text.len() as u8], text.as_bytes()].concat();
     for text in ["takendown", "suspended", "deleted", "deactivated"] {
@@ -303,7 +303,7 @@ fn an_account_has_one_of_the_positions_that_there_are() {
 }
 
 #[test]
-fn sizes_end_where_the_protocol_says() {
+fn protocol_size_limits_are_enforced() {
     let (room, much) = (SYNC_BLOCKS_BYTES_MAX as u16, SYNC_BLOCKS_BYTES_MAX as u16 + 1);
     Frame::decode(with(sync(), &[("blocks", &long(b"\x66blocks", room))])).expect("the largest");
     refuses(&sync(), &[("blocks", &long(b"\x66blocks", much))], "field blocks: 10001 exceeds the limit of 10000");

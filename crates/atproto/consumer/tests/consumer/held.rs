@@ -155,7 +155,7 @@ impl Life {
 
 /// Covers creation, writes, every status change, events that do not fit, and restarts.
 #[test]
-fn whatever_happens_to_accounts_a_follower_holds_what_the_server_has() {
+fn follower_converges_over_random_histories() {
     let mut events = 0;
     for seed in 0..8 {
         let mut life = Life::new(seed);
@@ -176,7 +176,7 @@ fn whatever_happens_to_accounts_a_follower_holds_what_the_server_has() {
 
 /// The restore is interrupted by crashes. The lost run's follower must converge on the backup and continue.
 #[test]
-fn whoever_followed_a_lost_run_ends_with_what_the_restored_machine_has() {
+fn follower_converges_after_interrupted_restores() {
     for seed in 100..108 {
         let mut life = Life::new(seed);
         for _ in 0..120 {

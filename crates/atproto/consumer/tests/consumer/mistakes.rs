@@ -60,7 +60,7 @@ fn sign_again(told: &mut Told, key: &SigningKey, rev: Tid) {
 }
 
 #[test]
-fn a_chain_with_a_wrong_link_is_found_and_the_repository_is_fetched() {
+fn broken_chain_triggers_a_fetch() {
     let found = changed(|told, _| told.previous_data = Some(any_cid()));
     says(&found, "inverting the operations gives");
     assert!(matches!(found[1], Output::Desynchronized { cause: Cause::Broken, .. }), "{found:?}");
@@ -81,7 +81,7 @@ fn a_chain_with_a_wrong_link_is_found_and_the_repository_is_fetched() {
 }
 
 #[test]
-fn blocks_that_are_missing_or_too_many_are_found() {
+fn missing_or_extra_blocks_are_detected() {
     let records = |told: &Told| told.operations.iter().filter_map(|op| op.cid).collect::<Vec<_>>();
     let told = followed().0.prepare("one", &[create(200, 1), update(7, -7), delete(50)]);
     let (mut new, mut near) = (0, 0);
@@ -116,7 +116,7 @@ fn blocks_that_are_missing_or_too_many_are_found() {
 }
 
 #[test]
-fn operations_that_do_not_say_what_happened_are_found() {
+fn wrong_operations_are_detected() {
     says(&changed(|told, _| drop(told.operations.pop())), "inverting the operations gives");
     says(&changed(|told, _| told.operations[1].previous = Some(any_cid())), "inverting the operations gives");
     let other = path(201);
@@ -124,7 +124,7 @@ fn operations_that_do_not_say_what_happened_are_found() {
 }
 
 #[test]
-fn a_commit_that_the_account_did_not_sign_is_dropped() {
+fn commit_with_wrong_signature_is_dropped() {
     let stranger = SigningKey::from_secret(Curve::K256, &[77; 32]).expect("a secret");
     let found = changed(|told, _| sign_again(told, &stranger, told.commit.rev));
     says(&found, "signature by the account's key");
@@ -151,7 +151,7 @@ fn a_commit_that_the_account_did_not_sign_is_dropped() {
 
 /// Anyone can derive the high-S form of a signature, which would give a commit two CIDs.
 #[test]
-fn a_signature_with_a_high_s_is_found() {
+fn high_s_signature_is_detected() {
     const ORDER: [u8; 32] = [
         0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xfe, 0xba, 0xae,
         0xdc, 0xe6, 0xaf, 0x48, 0xa0, 0x3b, 0xbf, 0xd2, 0x5e, 0x8c, 0xd0, 0x36, 0x41, 0x41,
@@ -172,7 +172,7 @@ fn a_signature_with_a_high_s_is_found() {
 }
 
 #[test]
-fn records_that_are_none_are_found() {
+fn invalid_records_are_detected() {
     for (bytes, expected) in [
         (b"\xa1\x61a\xfb\x3f\xf8\x00\x00\x00\x00\x00\x00".as_slice(), "floats"),
         (b"\xa1\x65$type\x71com.example.other", "the record's $type must be com.example.kind"),
@@ -190,13 +190,13 @@ fn records_that_are_none_are_found() {
 
 /// cirrus#169: one commit without `prevData` made a strict relay freeze a repository for 106 days.
 #[test]
-fn a_commit_without_prev_data_that_is_not_the_first_is_refused_by_name() {
+fn missing_prev_data_is_detected() {
     says(&changed(|told, _| told.previous_data = None), "field prevData: required except in the first commit");
 }
 
 /// atproto#3580: commits A, B and C of one account were sent as A, C, B.
 #[test]
-fn commits_that_leave_in_another_order_are_found() {
+fn reordered_commits_are_detected() {
     let (mut server, mut follower) = followed();
     let first = server.prepare("one", &[create(200, 1)]);
     let second = server.prepare("one", &[create(201, 1)]);
@@ -214,7 +214,7 @@ fn commits_that_leave_in_another_order_are_found() {
 
 /// atproto#2400: a cursor skipped an event that was written at the same time as another.
 #[test]
-fn an_event_that_a_cursor_skipped_is_missed_by_the_next_one() {
+fn skipped_event_is_detected_by_the_next() {
     let (mut server, mut follower) = followed();
     server.write("one", &[create(200, 1)]);
     let cursor = Some(server.sequence);
@@ -224,7 +224,7 @@ fn an_event_that_a_cursor_skipped_is_missed_by_the_next_one() {
 }
 
 #[test]
-fn numbers_that_do_not_rise_are_found() {
+fn non_increasing_sequence_is_detected() {
     let (mut server, mut follower) = followed();
     let last = server.sent.last().expect("sent").clone();
     says(
@@ -241,7 +241,7 @@ fn numbers_that_do_not_rise_are_found() {
 }
 
 #[test]
-fn a_revision_from_the_future_is_found_and_an_old_one_is_ignored() {
+fn future_revision_is_a_violation_and_old_one_is_ignored() {
     let (mut server, mut follower) = followed();
     server.now = BEGIN.plus(5 * 60_000 + 1_000);
     let message = server.write("one", &[create(200, 1)]);
@@ -261,7 +261,7 @@ fn a_revision_from_the_future_is_found_and_an_old_one_is_ignored() {
 }
 
 #[test]
-fn nothing_of_a_repository_leaves_while_its_account_is_not_active() {
+fn repository_event_of_inactive_account_is_detected() {
     let (mut server, mut follower) = followed();
     server.account("one", Position::inactive(Status::Suspended));
     server.write("one", &[create(200, 1)]);
@@ -272,7 +272,7 @@ fn nothing_of_a_repository_leaves_while_its_account_is_not_active() {
 }
 
 #[test]
-fn a_sync_holds_its_commit_and_nothing_else() {
+fn sync_must_hold_exactly_its_commit() {
     let (mut server, mut follower) = followed();
     let commit = server.recommit("one");
     let ((cid, block), record) = (commit.block(), record(1));
@@ -293,7 +293,7 @@ fn a_sync_holds_its_commit_and_nothing_else() {
 
 /// An announced gap explains a broken chain.
 #[test]
-fn a_gap_that_was_announced_is_no_mistake() {
+fn announced_gap_is_not_a_violation() {
     let (mut server, mut follower) = followed();
     drop(server.prepare("one", &[create(200, 1)]));
     follower.step(BEGIN, Input::Connected { cursor: follower.cursor() });
@@ -307,7 +307,7 @@ fn a_gap_that_was_announced_is_no_mistake() {
 
 /// The same rules apply to `getRepo` responses.
 #[test]
-fn an_export_that_is_not_whole_or_too_old_is_found() {
+fn incomplete_or_stale_export_is_detected() {
     let (mut server, mut follower) = followed();
     let old = server.export(&did("one")).expect("an export");
     drop(server.prepare("one", &[create(200, 1)]));
@@ -330,7 +330,7 @@ fn an_export_that_is_not_whole_or_too_old_is_found() {
 }
 
 #[test]
-fn what_is_no_message_or_comes_behind_the_end_is_found() {
+fn malformed_or_post_error_messages_are_detected() {
     let (mut server, mut follower) = followed();
     says(&read(&mut follower, &mut server, Bytes::from_static(b"text")), "invalid frame header");
     let locked = Bytes::from_static(

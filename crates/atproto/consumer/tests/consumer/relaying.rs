@@ -47,7 +47,7 @@ fn restored(accounts: usize, limit: u64, begin: Millis) -> (Network, u64) {
 
 /// 1,000 accounts send 2,000 messages, which take just over 40 s at the relay's per-second limit.
 #[test]
-fn a_restore_of_a_thousand_accounts_is_read_in_under_a_minute() {
+fn restore_of_1000_accounts_is_read_within_a_minute() {
     let (network, took) = restored(1_000, 100, BEGIN);
     assert!((39 * SECOND..60 * SECOND).contains(&took), "{took} ms");
     assert_eq!((network.too_slow, network.dials().len()), (0, 1));
@@ -61,7 +61,7 @@ fn a_restore_of_a_thousand_accounts_is_read_in_under_a_minute() {
 /// 3,000 accounts exceed the hourly limit. The relay stalls, disconnects and rereads the backlog for hours, but loses
 /// nothing and never gets `ConsumerTooSlow`.
 #[test]
-fn a_restore_of_three_thousand_accounts_ends_complete_however_often_the_relay_begins_again() {
+fn restore_of_3000_accounts_eventually_completes() {
     let (network, took) = restored(3_000, 100, Millis(BEGIN.0 / HOUR * HOUR + 10 * MINUTE));
     assert!((HOUR..3 * HOUR).contains(&took), "{} min", took / MINUTE);
     assert!(network.dials().len() > 1, "the reader came back later than the deadline allows");
@@ -74,7 +74,7 @@ fn a_restore_of_three_thousand_accounts_ends_complete_however_often_the_relay_be
 
 /// With a sufficient limit, every account is forwarded.
 #[test]
-fn a_relay_whose_limit_was_raised_takes_every_account() {
+fn raised_limit_admits_every_account() {
     let (network, took) = restored(3_000, 3_000, BEGIN);
     assert!(took < 2 * HOUR, "{} min", took / MINUTE);
     for did in dids(3_000) {
@@ -93,7 +93,7 @@ fn resumed() -> Network {
 /// indigo#1231: a server's numbers restarted below the relay's cursor, and every crawl request redialed with the same
 /// cursor. Only a floor above that cursor helps.
 #[test]
-fn a_relay_that_met_a_future_cursor_is_stuck_until_the_numbers_rise_above_it() {
+fn future_cursor_sticks_until_numbers_pass_it() {
     let mut network = resumed();
     network.ceiling = 7;
     network.publish(|sequence| account(&did("one"), sequence, Position::ACTIVE));
@@ -117,7 +117,7 @@ fn a_relay_that_met_a_future_cursor_is_stuck_until_the_numbers_rise_above_it() {
 }
 
 #[test]
-fn a_host_that_cannot_be_reached_is_given_up_with_the_sixteenth_dial() {
+fn unreachable_host_is_dropped_after_16_dials() {
     let mut network = resumed();
     network.reachable = false;
     network.run(HOUR);
@@ -141,7 +141,7 @@ fn a_host_that_cannot_be_reached_is_given_up_with_the_sixteenth_dial() {
 
 /// Failures accumulate while the cursor does not move, so several short outages can drop a quiet host.
 #[test]
-fn failures_are_forgotten_only_when_the_cursor_moves() {
+fn failures_reset_only_when_the_cursor_moves() {
     let outage = |network: &mut Network, ms: u64| {
         network.reachable = false;
         network.disconnect();
@@ -166,7 +166,7 @@ fn failures_are_forgotten_only_when_the_cursor_moves() {
 }
 
 #[test]
-fn a_crawl_of_a_host_that_is_read_or_redialed_does_nothing() {
+fn crawl_request_is_ignored_while_subscribed() {
     let mut network = resumed();
     network.run(MINUTE);
     network.crawl();
@@ -183,7 +183,7 @@ fn a_crawl_of_a_host_that_is_read_or_redialed_does_nothing() {
 
 /// A new relay connects without a cursor.
 #[test]
-fn a_relay_that_is_new_sees_what_comes_from_then_on() {
+fn new_relay_sees_only_live_events() {
     let mut network = Network::new(Relay::new(BEGIN, 100), BEGIN);
     network.publish(|sequence| account(&did("one"), sequence, Position::ACTIVE));
     network.run(MINUTE);
@@ -199,7 +199,7 @@ fn a_relay_that_is_new_sees_what_comes_from_then_on() {
 }
 
 #[test]
-fn the_cursor_is_stored_every_four_seconds_and_a_relay_that_restarts_begins_there() {
+fn restarted_relay_resumes_from_its_stored_cursor() {
     let mut network = resumed();
     network.run(10 * SECOND);
     network.publish(|sequence| account(&did("one"), sequence, Position::ACTIVE));
@@ -217,7 +217,7 @@ fn the_cursor_is_stored_every_four_seconds_and_a_relay_that_restarts_begins_ther
 
 /// The relay uses the account's status at processing time, not at sending time.
 #[test]
-fn the_relay_asks_where_an_inactive_account_stands_when_it_gets_to_a_commit() {
+fn relay_checks_status_of_inactive_account_on_commit() {
     let suspended = Position::inactive(Status::Suspended);
     for (answer, verdict) in [
         (Some(Position::ACTIVE), Verdict::Forwarded),
@@ -238,7 +238,7 @@ fn the_relay_asks_where_an_inactive_account_stands_when_it_gets_to_a_commit() {
 }
 
 #[test]
-fn accounts_beyond_the_limit_are_throttled_until_it_is_raised() {
+fn accounts_over_the_limit_are_throttled_until_it_is_raised() {
     let mut network = Network::new(Relay::resuming(BEGIN, 2, 1), BEGIN);
     network.ceiling = 1;
     for did in dids(4) {
@@ -258,7 +258,7 @@ fn accounts_beyond_the_limit_are_throttled_until_it_is_raised() {
 
 /// A bad revision drops a commit. A broken chain only causes a warning.
 #[test]
-fn the_relay_drops_and_warns_as_it_does() {
+fn relay_drops_bad_revisions_and_warns_of_broken_chains() {
     let mut server = Server::with(&["one"]);
     let mut network = Network::new(Relay::resuming(BEGIN, 100, 1), BEGIN);
     network.ceiling = 1;
@@ -295,7 +295,7 @@ fn the_relay_drops_and_warns_as_it_does() {
 
 /// A non-increasing number is skipped within a connection, but accepted on the next one.
 #[test]
-fn numbers_must_rise_within_a_socket_alone() {
+fn sequence_order_is_checked_per_connection() {
     let mut relay = Relay::resuming(BEGIN, 100, 100);
     let open = |relay: &mut Relay| {
         let dialed = relay.step(BEGIN, Input::Tick);
@@ -319,7 +319,7 @@ fn numbers_must_rise_within_a_socket_alone() {
 
 /// The reader times out one minute after the last pong.
 #[test]
-fn a_silent_stream_stays_up_while_the_server_answers_pings() {
+fn idle_stream_stays_up_while_pongs_arrive() {
     let mut network = resumed();
     network.run(24 * HOUR);
     assert_eq!((network.dials().len(), network.relay.connections()), (1, 1));

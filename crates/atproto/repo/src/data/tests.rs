@@ -9,7 +9,7 @@ fn hex(text: &str) -> Bytes {
 }
 
 #[test]
-fn only_the_one_encoding_is_taken() {
+fn only_canonical_cbor_is_accepted() {
     for (bytes, error) in [
         ("", DataError::Short),
         ("18 17", DataError::NotMinimal),
@@ -43,7 +43,7 @@ fn only_the_one_encoding_is_taken() {
 }
 
 #[test]
-fn nesting_has_a_bound() {
+fn nesting_is_limited() {
     let nested = |depth: usize| Bytes::from([vec![0x81; depth], vec![0x80]].concat());
     assert!(decode(nested(DEPTH_MAX - 1)).is_ok());
     assert_eq!(decode(nested(DEPTH_MAX)), Err(DataError::Depth));
@@ -51,7 +51,7 @@ fn nesting_has_a_bound() {
 }
 
 #[test]
-fn json_says_what_it_will_not_take() {
+fn invalid_json_values_are_rejected_with_a_reason() {
     let parse = |text: &str| serde_json::from_str::<Value>(text).map_err(|error| error.to_string());
     assert_eq!(parse("9007199254740991"), Ok(Value::Integer(INTEGER_MAX)));
     assert_eq!(parse("123.0"), Ok(Value::Integer(123)));
@@ -79,7 +79,7 @@ fn bounded(text: &str, bytes_max: usize) -> Result<Result<Value, TooLarge>, Stri
 
 /// Regression: 13 MB of nested lists became over 1 GB of values before the size check.
 #[test]
-fn what_comes_behind_the_last_permitted_byte_is_not_even_looked_at() {
+fn input_after_the_size_limit_is_skipped() {
     let float = "1.5";
     assert!(bounded(&format!("[{float}]"), 100).expect_err("no data").contains("floats"));
     for long in ["[0,1,2,3", r#"["aaaa""#, r#"[{"aaaa":0}"#, r#"[{"$bytes":"aaaaaa"}"#, "[[[[0]]]", "[1000000"] {
@@ -100,7 +100,7 @@ fn what_comes_behind_the_last_permitted_byte_is_not_even_looked_at() {
 /// Regression: inserting keys took quadratic time. 1 MB of descending keys took almost a minute, and the largest body
 /// hours.
 #[test]
-fn an_object_whose_keys_come_in_the_worst_order_is_read_in_one_go() {
+fn descending_keys_are_parsed_in_one_sort() {
     const KEYS: u32 = 600_000;
     let keys = || (0..KEYS).rev().map(|number| format!("{number:06x}"));
     let entries: Vec<String> = keys().map(|key| format!("\"{key}\":0")).collect();
@@ -134,7 +134,7 @@ fn values() -> impl Strategy<Value = Value> {
 
 proptest! {
     #[test]
-    fn a_value_reads_back_from_both_forms(value in values()) {
+    fn values_round_trip_as_cbor_and_json(value in values()) {
         prop_assert_eq!(decode(encode(&value).into()), Ok(value.clone()));
         let text = serde_json::to_string(&value).expect("a value is JSON");
         prop_assert_eq!(serde_json::from_str::<Value>(&text).expect("its JSON is a value"), value.clone());
@@ -143,7 +143,7 @@ proptest! {
     }
 
     #[test]
-    fn json_is_read_up_to_the_bytes_of_its_encoding_and_not_one_more(value in values()) {
+    fn json_size_limit_is_exact(value in values()) {
         let (text, bytes) = (serde_json::to_string(&value).expect("a value is JSON"), encode(&value).len());
         prop_assert_eq!(bounded(&text, bytes), Ok(Ok(value)));
         for less in [bytes - 1, bytes / 2, 0] {
@@ -152,7 +152,7 @@ proptest! {
     }
 
     #[test]
-    fn bytes_that_are_a_value_are_its_encoding(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
+    fn accepted_bytes_are_canonical(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
         if let Ok(value) = decode(bytes.clone().into()) {
             prop_assert_eq!(encode(&value), bytes);
         }

@@ -25,7 +25,7 @@ fn open(block: Bytes) -> Result<Tree, TreeError> {
 }
 
 #[test]
-fn nodes_in_any_but_the_one_form_are_refused() {
+fn non_canonical_nodes_are_rejected() {
     // Both keys are at layer 0.
     let (one, other) = ("asdf", "asdz");
     assert_eq!((layer_of(one), layer_of(other)), (0, 0));
@@ -48,7 +48,7 @@ fn nodes_in_any_but_the_one_form_are_refused() {
 }
 
 #[test]
-fn a_subtree_that_stands_at_another_layer_is_refused_when_it_is_met() {
+fn subtree_at_wrong_layer_is_rejected_on_load() {
     // "blue" is at layer 1, so its left child must be at layer 0.
     assert_eq!(layer_of("blue"), 1);
     let sound = block(&[(0, "asdf")], None);
@@ -70,7 +70,7 @@ fn a_subtree_that_stands_at_another_layer_is_refused_when_it_is_met() {
 }
 
 #[test]
-fn a_chain_of_nodes_without_keys_is_as_long_as_the_layers_say() {
+fn empty_node_chain_matches_the_layers() {
     let high = "app.bsky.feed.post/9adeb165882c";
     let low = (0u64..).map(|n| format!("{n:04}")).find(|key| layer_of(key) == 0).expect("three in four");
     assert_eq!((layer_of(high), layer_of(&low)), (8, 0));
@@ -97,7 +97,7 @@ fn a_chain_of_nodes_without_keys_is_as_long_as_the_layers_say() {
 }
 
 #[test]
-fn one_subtree_under_two_keys_is_found_on_the_way_and_does_not_multiply() {
+fn shared_subtree_is_detected_during_the_walk() {
     let child = block(&[(0, "asdf")], None);
     let name = Cid::of(Codec::DagCbor, &child);
     let mut out = Encoder::default();
@@ -121,7 +121,7 @@ fn one_subtree_under_two_keys_is_found_on_the_way_and_does_not_multiply() {
 }
 
 #[test]
-fn keys_out_of_order_over_two_nodes_are_found_on_the_way() {
+fn key_order_is_checked_across_nodes() {
     // The child left of "blue" holds a key beyond it.
     let child = block(&[(0, "zzy")], None);
     assert_eq!(layer_of("zzy"), 0);
@@ -135,7 +135,7 @@ fn keys_out_of_order_over_two_nodes_are_found_on_the_way() {
 }
 
 #[test]
-fn a_node_with_more_keys_than_there_may_be_is_refused_before_they_are_read() {
+fn oversized_node_is_rejected_before_decoding() {
     let keys: Vec<String> =
         (0..).map(|n| format!("{n:06}")).filter(|key| layer_of(key) == 0).take(ENTRIES_MAX + 1).collect();
     let of = |count: usize| {
@@ -156,7 +156,7 @@ fn a_node_with_more_keys_than_there_may_be_is_refused_before_they_are_read() {
 }
 
 #[test]
-fn a_key_of_1024_bytes_is_the_longest_of_a_tree() {
+fn key_length_is_limited_to_1024_bytes() {
     let of = |bytes: usize| {
         let key = "k".repeat(bytes);
         let mut tree = Tree::new();
@@ -169,7 +169,7 @@ fn a_key_of_1024_bytes_is_the_longest_of_a_tree() {
 }
 
 #[test]
-fn a_node_is_one_block_in_both_directions() {
+fn node_round_trips() {
     let bytes = block(&[(0, "asdf"), (3, "z")], None);
     let node = Node::decode(bytes.clone()).expect("a node");
     assert_eq!(node.encode(tree::Subtree::name), bytes);

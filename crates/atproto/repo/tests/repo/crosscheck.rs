@@ -63,7 +63,7 @@ fn touches() -> impl Strategy<Value = Vec<Touch>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
     #[test]
-    fn the_tree_is_what_the_specification_says_after_every_operation(touches in touches()) {
+    fn tree_matches_the_reference_after_every_operation(touches in touches()) {
         let (keys, none) = (keys(), BTreeMap::new());
         let (mut ours, mut there) = (Tree::new(), BTreeMap::new());
         for touch in touches {
@@ -81,7 +81,7 @@ proptest! {
     /// `atrium-repo` 0.2.0 gets the keys sorted, because it misplaces a high-layer key that is inserted late. The
     /// reference tree above agrees with ours in that case.
     #[test]
-    fn the_other_implementation_finds_the_same_root_in_any_order(
+    fn atrium_computes_the_same_root(
         order in Just((0..81usize).collect::<Vec<_>>()).prop_shuffle(), count in 0..81usize
     ) {
         let keys = keys();
@@ -119,7 +119,7 @@ fn repository() -> Repository {
 }
 
 #[test]
-fn the_other_implementation_reads_an_export_and_finds_every_record_in_it() {
+fn atrium_reads_every_record_of_an_export() {
     let repository = repository();
     let (cid, block) = repository.commit.clone().expect("a commit");
     let mut archive = Vec::new();
@@ -141,7 +141,7 @@ fn the_other_implementation_reads_an_export_and_finds_every_record_in_it() {
 }
 
 #[test]
-fn the_other_implementation_finds_a_record_in_its_proof_and_misses_one_that_is_absent() {
+fn atrium_verifies_presence_and_absence_proofs() {
     let repository = repository();
     let (cid, block) = repository.commit.clone().expect("a commit");
     for key in keys() {

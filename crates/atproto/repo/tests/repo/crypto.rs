@@ -8,7 +8,7 @@ fn bytes(text: &serde_json::Value) -> Vec<u8> {
 }
 
 #[test]
-fn signatures_stand_or_fall_as_the_vectors_say() {
+fn signature_vectors_pass() {
     for case in cases("crypto/signature-fixtures.json", 6) {
         let key = PublicKey::parse(case["publicKeyDid"].as_str().expect("text")).expect("a key");
         let verified = key.verify(&bytes(&case["messageBase64"]), &bytes(&case["signatureBase64"]));
@@ -18,7 +18,7 @@ fn signatures_stand_or_fall_as_the_vectors_say() {
 }
 
 #[test]
-fn secrets_have_the_public_keys_that_the_vectors_say() {
+fn public_key_vectors_pass() {
     for case in cases("crypto/w3c_didkey_K256.json", 5) {
         let hex = case["privateKeyBytesHex"].as_str().expect("text");
         let digits: Vec<u8> = hex.bytes().map(|b| (b as char).to_digit(16).expect("hex") as u8).collect();
@@ -40,7 +40,7 @@ fn check(curve: Curve, secret: &[u8], case: &serde_json::Value) {
 }
 
 #[test]
-fn signatures_are_always_the_same_and_have_a_low_s() {
+fn signatures_are_deterministic_and_low_s() {
     for curve in [Curve::K256, Curve::P256] {
         let key = SigningKey::from_secret(curve, &[3; 32]).expect("a secret");
         for message in 0..64u8 {
@@ -56,7 +56,7 @@ fn signatures_are_always_the_same_and_have_a_low_s() {
 
 /// Regression: base58 decoding is quadratic, so a 1 MB key took minutes.
 #[test]
-fn a_key_of_a_million_digits_is_refused_unread() {
+fn oversized_key_is_rejected_before_decoding() {
     let long = "2".repeat(4_000_000);
     assert_eq!(PublicKey::parse(&format!("did:key:z{long}")), Err(KeyError::Form));
     assert_eq!(PublicKey::parse(&format!("z{long}")), Err(KeyError::Form));

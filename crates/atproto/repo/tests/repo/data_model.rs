@@ -10,7 +10,7 @@ fn value(json: &serde_json::Value) -> Result<Value, String> {
 }
 
 #[test]
-fn values_have_the_bytes_and_the_names_that_the_vectors_say() {
+fn encoding_and_cid_vectors_pass() {
     for case in cases("data-model/data-model-fixtures.json", 3) {
         let bytes = STANDARD_NO_PAD.decode(case["cbor_base64"].as_str().expect("text")).expect("base64");
         let value = value(&case["json"]).expect("a value");
@@ -31,7 +31,7 @@ fn judge(json: &serde_json::Value) -> Result<(), String> {
 }
 
 #[test]
-fn values_are_taken_and_refused_as_the_vectors_say() {
+fn validity_vectors_pass() {
     for case in cases("data-model/data-model-valid.json", 5) {
         assert_eq!(judge(&case["json"]), Ok(()), "{}", case["note"]);
     }
@@ -41,7 +41,7 @@ fn values_are_taken_and_refused_as_the_vectors_say() {
 }
 
 #[test]
-fn a_record_names_its_collection() {
+fn record_type_must_match_its_collection() {
     let of = |json: &str| record::check(&serde_json::from_str(json).expect("a value"), "com.example.kind");
     assert_eq!(of(r#"{"$type":"com.example.kind","a":1}"#), Ok(()));
     let wrong = Err(RecordError::Type("com.example.kind".into()));

@@ -12,7 +12,7 @@ fn sized(bytes: usize) -> Bytes {
 }
 
 #[test]
-fn a_commit_has_200_operations_and_not_201() {
+fn commit_is_limited_to_200_operations() {
     let mut repository = Repository::new();
     let many = |count: usize| (0..count as u64).map(|n| create(n, record(n))).collect::<Vec<_>>();
     assert_eq!(repository.write(&many(OPERATIONS_MAX + 1)).err(), Some(WriteError::Count(201)));
@@ -23,7 +23,7 @@ fn a_commit_has_200_operations_and_not_201() {
 }
 
 #[test]
-fn a_record_has_1_000_000_bytes_and_not_one_more() {
+fn record_is_limited_to_1_000_000_bytes() {
     let mut repository = Repository::new();
     let large = |bytes| [create(1_000, sized(bytes))];
     let error = WriteError::RecordTooLarge { path: path(1_000), bytes: 1_000_001 };
@@ -39,7 +39,7 @@ fn a_record_has_1_000_000_bytes_and_not_one_more() {
 
 /// The limit includes the inversion proof and the largest possible commit block.
 #[test]
-fn blocks_have_2_000_000_bytes_and_not_one_more() {
+fn commit_blocks_are_limited_to_2_000_000_bytes() {
     let mut repository = Repository::new();
     for batch in 0..5 {
         repository
@@ -66,7 +66,7 @@ fn blocks_have_2_000_000_bytes_and_not_one_more() {
 }
 
 #[test]
-fn a_record_key_has_512_bytes_and_not_513() {
+fn record_key_is_limited_to_512_bytes() {
     let mut repository = Repository::new();
     let kind = format!("com.{}.{}.{}.{}.kind", "a".repeat(63), "b".repeat(63), "c".repeat(63), "d".repeat(63));
     for (bytes, taken) in [(1, true), (512, true), (513, false), (0, false)] {
@@ -84,7 +84,7 @@ fn key_at(layer: u32, from: u64) -> String {
 
 /// A high-layer key among low ones needs a chain of empty nodes.
 #[test]
-fn a_deep_tree_keeps_its_empty_nodes_and_loses_them_with_the_key_that_needed_them() {
+fn empty_nodes_come_and_go_with_a_high_key() {
     let high = key_at(6, 1_000);
     let number: u64 = high[high.len() - 7..].parse().expect("a number");
     let (before, behind) = (key_at(0, 0), key_at(0, number));

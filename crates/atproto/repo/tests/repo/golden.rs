@@ -19,7 +19,7 @@ fn check(name: &str, bytes: &[u8]) {
 }
 
 #[test]
-fn commits_and_archives_are_the_bytes_of_the_golden_files() {
+fn commits_and_cars_match_golden_files() {
     let mut repository = Repository::new();
     repository.write(&(0..40).map(|n| create(n, record(n))).collect::<Vec<_>>()).expect("a commit");
     let writes = [

@@ -23,7 +23,7 @@ fn texts(list: &serde_json::Value) -> Vec<String> {
 }
 
 #[test]
-fn keys_stand_at_the_layers_that_the_vectors_say() {
+fn key_layer_vectors_pass() {
     for case in cases("mst/key_heights.json", 9) {
         let key = case["key"].as_str().expect("text");
         assert_eq!(u64::from(layer_of(key)), case["height"].as_u64().expect("a number"), "{key}");
@@ -31,7 +31,7 @@ fn keys_stand_at_the_layers_that_the_vectors_say() {
 }
 
 #[test]
-fn keys_of_the_vectors_make_one_tree_in_any_order_and_share_what_they_share() {
+fn example_keys_give_one_tree_in_any_order() {
     let keys = lines("mst/example_keys.txt", 156);
     let value = "bafyreie5cvv4h45feadgeuwhbcutmh6t2ceseocckahdoe6uat64zmz454".parse().expect("a CID");
     let none = BTreeMap::new();
@@ -65,7 +65,7 @@ fn keys_of_the_vectors_make_one_tree_in_any_order_and_share_what_they_share() {
 
 /// Checks the resulting tree, the proof's blocks, and inversion in every order.
 #[test]
-fn a_commit_proves_itself_as_the_vectors_say() {
+fn commit_proof_vectors_pass() {
     for case in cases("firehose/commit-proof-fixtures.json", 6) {
         let comment = &case["comment"];
         let value: Cid = case["leafValue"].as_str().expect("text").parse().expect("a CID");

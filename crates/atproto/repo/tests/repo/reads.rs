@@ -76,7 +76,7 @@ fn bounds() -> impl Strategy<Value = Bound<String>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
     #[test]
-    fn records_between_two_bounds_come_in_order(
+    fn range_scan_is_ordered(
         numbers in prop::collection::btree_set(0u64..400, 0..200), low in bounds(), high in bounds(), descending: bool
     ) {
         let (tree, blocks, records) = tree_of(numbers.into_iter().map(key));
@@ -100,7 +100,7 @@ proptest! {
 }
 
 #[test]
-fn a_collection_is_listed_page_by_page_from_both_ends_and_costs_its_own_nodes() {
+fn paging_works_both_ways_and_loads_few_nodes() {
     let (tree, blocks, records) = tree_of((0..8_000).map(key));
     let of = |collection: &str| {
         let prefix = format!("{collection}/");
@@ -162,7 +162,7 @@ fn read(archive: &[u8]) -> Vec<(Cid, Bytes)> {
 }
 
 #[test]
-fn an_export_goes_before_what_lies_below_holds_a_path_and_survives_blocks_that_come_late() {
+fn export_is_pre_order_and_retries_missing_blocks() {
     let repository = repository(2_000);
     let (cid, block) = repository.commit.clone().expect("a commit");
     let mut export = Export::new(&cid, &block, &repository.tree);
@@ -210,7 +210,7 @@ fn an_export_goes_before_what_lies_below_holds_a_path_and_survives_blocks_that_c
 }
 
 #[test]
-fn a_record_and_the_absence_of_one_are_proven_by_the_blocks_on_the_way() {
+fn proofs_show_presence_and_absence() {
     let repository = repository(1_000);
     let (cid, block) = repository.commit.clone().expect("a commit");
     let absent = (0..200).map(|n| format!("com.example.kind/absent{n}"));
@@ -230,7 +230,7 @@ fn a_record_and_the_absence_of_one_are_proven_by_the_blocks_on_the_way() {
 }
 
 #[test]
-fn keys_that_were_chosen_to_crowd_one_node_are_refused_before_a_commit_exists() {
+fn overfull_node_is_rejected_before_signing() {
     let mut repository = Repository::new();
     let mut keys = (0u64..).map(|n| format!("com.example.kind/{n:08}")).filter(|key| layer_of(key) == 0);
     let mut writes = |count: usize| -> Vec<Write> {

@@ -6,13 +6,13 @@ use proptest::prelude::*;
 use std::collections::BTreeMap;
 
 #[test]
-fn an_empty_repository_has_the_root_that_everybody_knows() {
+fn empty_repository_has_the_well_known_root() {
     let mut tree = Tree::new();
     assert_eq!(tree.seal().0.to_string(), "bafyreie5737gdxlw5i64vzichcalba3z2v5n6icifvx5xytvske7mr3hpm");
 }
 
 #[test]
-fn writes_that_do_not_fit_are_refused_and_change_nothing() {
+fn invalid_writes_change_nothing() {
     let mut repository = Repository::new();
     repository.write(&[create(1, record(1))]).expect("a commit");
     let root = repository.tree.name();
@@ -36,7 +36,7 @@ fn writes_that_do_not_fit_are_refused_and_change_nothing() {
 }
 
 #[test]
-fn a_tree_that_keeps_only_its_top_in_memory_loads_the_rest_and_says_what_is_missing() {
+fn pruned_tree_loads_on_demand_and_reports_missing_blocks() {
     let mut repository = Repository::new();
     for batch in 0..10 {
         repository
@@ -73,7 +73,7 @@ fn steps() -> impl Strategy<Value = Vec<Vec<Step2>>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(40))]
     #[test]
-    fn every_commit_can_be_undone_from_its_own_blocks_and_the_tree_depends_on_its_records_alone(batches in steps()) {
+    fn commits_are_invertible_and_trees_are_canonical(batches in steps()) {
         let mut repository = Repository::new();
         for batch in batches {
             let mut writes = BTreeMap::new();

@@ -12,7 +12,7 @@ fn check(name: &str, (valid, invalid): (usize, usize), is: impl Fn(&str) -> bool
 }
 
 #[test]
-fn texts_that_call_things_are_taken_and_refused_as_the_vectors_say() {
+fn identifier_syntax_vectors_pass() {
     check("aturi", (23, 72), is_at_uri);
     check("atidentifier", (11, 22), is_at_identifier);
     check("cid", (8, 10), is_cid_text);
@@ -25,7 +25,7 @@ fn texts_that_call_things_are_taken_and_refused_as_the_vectors_say() {
 }
 
 #[test]
-fn times_and_languages_are_judged_by_their_form_and_by_their_meaning() {
+fn datetime_and_language_vectors_pass() {
     check("datetime", (35, 45), is_datetime_text);
     check("datetime", (35, 45), is_datetime);
     for line in lines("syntax/datetime_parse_invalid.txt", 7) {
@@ -40,7 +40,7 @@ fn times_and_languages_are_judged_by_their_form_and_by_their_meaning() {
 }
 
 #[test]
-fn a_link_is_narrower_than_the_text_of_any_cid() {
+fn links_are_stricter_than_cid_strings() {
     let links = lines("syntax/cid_syntax_valid.txt", 8).iter().filter(|line| line.parse::<Cid>().is_ok()).count();
     // The other vectors use other codecs or bases.
     assert_eq!(links, 0);

@@ -25,7 +25,7 @@ mod account;
 mod verify;
 
 pub use account::{Account, Head, Lacks, Record, Unverified};
-pub(crate) use verify::told_commit;
+pub(crate) use verify::unverified_commit;
 
 use crate::frame::{ErrorFrame, Frame, Position};
 use crate::violation::Violation;

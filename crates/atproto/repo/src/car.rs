@@ -164,8 +164,8 @@ impl Reader {
     }
 
     /// Adds input.
-    pub fn push(&mut self, piece: &[u8]) {
-        self.pending.extend_from_slice(piece);
+    pub fn push(&mut self, chunk: &[u8]) {
+        self.pending.extend_from_slice(chunk);
     }
 
     /// The roots, once the header has been read.
@@ -240,10 +240,10 @@ mod tests {
     /// Roots and blocks.
     type Contents = (Vec<Cid>, Vec<(Cid, Bytes)>);
 
-    fn read(pieces: impl Iterator<Item = Vec<u8>>) -> Result<Contents, CarError> {
+    fn read(chunks: impl Iterator<Item = Vec<u8>>) -> Result<Contents, CarError> {
         let (mut reader, mut found) = (Reader::new(), Vec::new());
-        for piece in pieces {
-            reader.push(&piece);
+        for chunk in chunks {
+            reader.push(&chunk);
             while let Some(block) = reader.block()? {
                 found.push(block);
             }

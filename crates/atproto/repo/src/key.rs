@@ -155,12 +155,12 @@ impl PublicKey {
     /// # Errors
     /// [`SignatureError`], also for a high-S signature, which anyone can derive from a valid one.
     pub fn verify(&self, message: &[u8], signature: &[u8]) -> Result<(), SignatureError> {
-        let sound = match self {
+        let valid = match self {
             Self::K256(key) => k1::Signature::from_slice(signature)
                 .is_ok_and(|signature| signature.normalize_s() == signature && key.verify(message, &signature).is_ok()),
             Self::P256(key) => r1::Signature::from_slice(signature)
                 .is_ok_and(|signature| signature.normalize_s() == signature && key.verify(message, &signature).is_ok()),
         };
-        if sound { Ok(()) } else { Err(SignatureError) }
+        if valid { Ok(()) } else { Err(SignatureError) }
     }
 }

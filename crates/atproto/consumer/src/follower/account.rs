@@ -1,6 +1,6 @@
 //! The follower's state for one account, and how events change it.
 
-use super::verify::{self, Found};
+use super::verify::{self, BlockMap};
 use super::{Cause, Options, Output};
 use crate::frame::{AccountFrame, CommitFrame, Frame, IdentityFrame, Position, Status, SyncFrame};
 use crate::violation::Violation;
@@ -61,7 +61,7 @@ pub struct Unverified {
 
 /// The state of a repository that is out of sync.
 #[derive(Debug, Clone, Default)]
-struct Lost {
+struct Desync {
     /// The minimum revision for the fetched repository: that of a `#sync`, or of the commit that revealed the problem.
     wanted: Option<Tid>,
     /// While a fetch is pending, the value of `wanted` when it was requested.
@@ -87,7 +87,7 @@ pub struct Account {
     dropped: u64,
     /// A repository that waits for the key.
     archive: Option<Bytes>,
-    lost: Option<Lost>,
+    lost: Option<Desync>,
     /// Whether events may have been missed since the last one that was applied.
     gap: bool,
     /// The revision of the last fetched repository.
@@ -156,7 +156,7 @@ impl Account {
             return self.resolve(context, out);
         }
         match event {
-            Frame::Account(frame) => self.stand(context, &frame, out),
+            Frame::Account(frame) => self.set_status(context, &frame, out),
             Frame::Identity(frame) => self.identify(context, frame, out),
             Frame::Commit(frame) => self.commit(context, frame, out),
             Frame::Sync(frame) => self.sync(context, &frame, out),
@@ -190,7 +190,7 @@ impl Account {
         }
     }
 
-    fn stand(&mut self, context: &Context<'_>, frame: &AccountFrame, out: &mut Vec<Output>) {
+    fn set_status(&mut self, context: &Context<'_>, frame: &AccountFrame, out: &mut Vec<Output>) {
         let AccountFrame { sequence, position, .. } = *frame;
         self.position = Some(position);
         if position.status() == Some(Status::Deleted) {
@@ -211,7 +211,7 @@ impl Account {
     fn admits(&self, context: &Context<'_>, sequence: u64, rev: Tid, out: &mut Vec<Output>) -> bool {
         if let Some(position) = self.position.filter(|position| !position.is_active()) {
             if !self.gap {
-                out.push(blame(context, sequence, Violation::Inactive(position)));
+                out.push(violation_of(context, sequence, Violation::Inactive(position)));
             }
             return false;
         }
@@ -222,7 +222,7 @@ impl Account {
         }
         let ahead_ms = (rev.micros() / 1_000).saturating_sub(context.now.0);
         if ahead_ms > context.options.ahead_ms_max {
-            out.push(blame(context, sequence, Violation::Future { rev, ahead_ms }));
+            out.push(violation_of(context, sequence, Violation::Future { rev, ahead_ms }));
             return false;
         }
         true
@@ -233,19 +233,19 @@ impl Account {
         let Some(key) = self.key.filter(|_| self.admits(context, sequence, rev, out)) else { return };
         let (commit, blocks) = match verify::commit(&frame, &key) {
             Ok(verified) => verified,
-            Err(violation) => return out.push(blame(context, sequence, violation)),
+            Err(violation) => return out.push(violation_of(context, sequence, violation)),
         };
         if self.lost.is_some() {
             return self.ask(context, Some(frame), out);
         }
         if let Err(violation) = verify::operations(&frame, &commit, &blocks) {
-            out.push(blame(context, sequence, violation));
+            out.push(violation_of(context, sequence, violation));
             return self.lose(context, sequence, Cause::Broken, Some(frame), out);
         }
         match self.follows(&frame) {
             Ok(()) => self.apply(context, &frame, &commit, &blocks, out),
             Err((cause, violation)) => {
-                out.extend(violation.filter(|_| !self.gap).map(|violation| blame(context, sequence, violation)));
+                out.extend(violation.filter(|_| !self.gap).map(|violation| violation_of(context, sequence, violation)));
                 self.lose(context, sequence, cause, Some(frame), out);
             }
         }
@@ -273,7 +273,7 @@ impl Account {
         context: &Context<'_>,
         frame: &CommitFrame,
         commit: &Commit,
-        blocks: &Found,
+        blocks: &BlockMap,
         out: &mut Vec<Output>,
     ) {
         let records = self.records.get_or_insert_default();
@@ -305,7 +305,7 @@ impl Account {
         let Some(key) = self.key.filter(|_| self.admits(context, sequence, rev, out)) else { return };
         let (commit, cid) = match verify::sync(frame, &key) {
             Ok(verified) => verified,
-            Err(violation) => return out.push(blame(context, sequence, violation)),
+            Err(violation) => return out.push(violation_of(context, sequence, violation)),
         };
         let head = Head { rev, commit: cid, data: commit.data };
         if let Some(lost) = &mut self.lost {
@@ -321,7 +321,7 @@ impl Account {
             self.advance(head);
             out.push(Output::Resynchronized { did, rev });
         } else {
-            self.lost = Some(Lost { wanted: Some(rev), ..Lost::default() });
+            self.lost = Some(Desync { wanted: Some(rev), ..Desync::default() });
             self.lose(context, sequence, Cause::Sync, None, out);
         }
     }
@@ -368,19 +368,19 @@ impl Account {
         };
         let asked = self.lost.as_mut().and_then(|lost| lost.asked.take()).flatten();
         let told = asked.max(self.head.map(|head| head.rev));
-        let whole = verify::whole(&archive, context.did, &key).and_then(|whole| match told {
+        let whole = verify::repository(&archive, context.did, &key).and_then(|whole| match told {
             Some(told) if whole.commit.rev < told => Err(Violation::Stale { told, found: whole.commit.rev }),
             _ => Ok(whole),
         });
         match whole {
-            Ok(whole) => self.regain(context, whole, out),
+            Ok(whole) => self.resynchronize(context, whole, out),
             Err(violation) => {
                 out.push(Output::Violation { sequence: None, did: Some(context.did.clone()), violation });
             }
         }
     }
 
-    fn regain(&mut self, context: &Context<'_>, whole: verify::Whole, out: &mut Vec<Output>) {
+    fn resynchronize(&mut self, context: &Context<'_>, whole: verify::VerifiedRepo, out: &mut Vec<Output>) {
         let rev = whole.commit.rev;
         if self.lost.as_ref().is_some_and(|lost| lost.wanted > Some(rev)) {
             // A #sync arrived after the repository was requested.
@@ -401,6 +401,6 @@ impl Account {
 }
 
 /// Reports a violation by an event.
-fn blame(context: &Context<'_>, sequence: u64, violation: Violation) -> Output {
+fn violation_of(context: &Context<'_>, sequence: u64, violation: Violation) -> Output {
     Output::Violation { sequence: Some(sequence), did: Some(context.did.clone()), violation }
 }

@@ -12,11 +12,11 @@ use highwater_repo::{Cid, Commit, Tree, data, record};
 use std::collections::BTreeMap;
 
 /// Blocks by CID.
-pub(super) type Found = BTreeMap<Cid, Bytes>;
+pub(super) type BlockMap = BTreeMap<Cid, Bytes>;
 
 /// A verified repository.
 #[derive(Debug)]
-pub(super) struct Whole {
+pub(super) struct VerifiedRepo {
     /// Its latest commit.
     pub commit: Commit,
     /// The commit's CID.
@@ -31,8 +31,8 @@ pub(super) fn empty_root() -> Cid {
 }
 
 /// Decodes a CAR file into its first root and its blocks.
-fn archive(bytes: &[u8]) -> Result<(Cid, Found), Violation> {
-    let (mut reader, mut blocks) = (Reader::new(), Found::new());
+fn archive(bytes: &[u8]) -> Result<(Cid, BlockMap), Violation> {
+    let (mut reader, mut blocks) = (Reader::new(), BlockMap::new());
     reader.push(bytes);
     while let Some((cid, block)) = reader.block()? {
         blocks.insert(cid, block);
@@ -42,13 +42,13 @@ fn archive(bytes: &[u8]) -> Result<(Cid, Found), Violation> {
 }
 
 /// Decodes the root commit of a CAR file without verifying its signature.
-pub(crate) fn told_commit(bytes: &[u8]) -> Option<Commit> {
+pub(crate) fn unverified_commit(bytes: &[u8]) -> Option<Commit> {
     let (root, blocks) = archive(bytes).ok()?;
     Commit::decode(blocks.get(&root)?.clone()).ok()
 }
 
 /// Decodes the commit, and verifies its DID and signature.
-fn signed(cid: Cid, blocks: &Found, did: &Did, key: &PublicKey) -> Result<Commit, Violation> {
+fn signed(cid: Cid, blocks: &BlockMap, did: &Did, key: &PublicKey) -> Result<Commit, Violation> {
     let block = blocks.get(&cid).ok_or(Violation::CommitMissing(cid))?;
     let commit = Commit::decode(block.clone())?;
     if commit.did != *did {
@@ -75,7 +75,7 @@ pub(super) fn sync(frame: &SyncFrame, key: &PublicKey) -> Result<(Commit, Cid), 
 }
 
 /// Verifies the signed part of a `#commit`, and returns the commit and the blocks.
-pub(super) fn commit(frame: &CommitFrame, key: &PublicKey) -> Result<(Commit, Found), Violation> {
+pub(super) fn commit(frame: &CommitFrame, key: &PublicKey) -> Result<(Commit, BlockMap), Violation> {
     let (root, blocks) = archive(&frame.blocks)?;
     if root != frame.commit {
         return Err(Violation::Root { told: frame.commit, found: root });
@@ -88,10 +88,10 @@ pub(super) fn commit(frame: &CommitFrame, key: &PublicKey) -> Result<(Commit, Fo
 }
 
 /// Verifies a `#commit`'s operations: their records are present, and inverting them gives the previous tree.
-pub(super) fn operations(frame: &CommitFrame, commit: &Commit, blocks: &Found) -> Result<(), Violation> {
+pub(super) fn operations(frame: &CommitFrame, commit: &Commit, blocks: &BlockMap) -> Result<(), Violation> {
     for operation in &frame.operations {
         if let Some(cid) = operation.cid {
-            sound(&operation.path, cid, blocks)?;
+            valid_record(&operation.path, cid, blocks)?;
         }
     }
     let told = frame.previous_data.unwrap_or_else(empty_root);
@@ -108,7 +108,7 @@ pub(super) fn operations(frame: &CommitFrame, commit: &Commit, blocks: &Found) -
 }
 
 /// Returns a record after checking that it is present and valid for its collection.
-fn sound(path: &str, cid: Cid, blocks: &Found) -> Result<Bytes, Violation> {
+fn valid_record(path: &str, cid: Cid, blocks: &BlockMap) -> Result<Bytes, Violation> {
     let missing = || Violation::RecordMissing { path: path.to_owned(), cid };
     let block = blocks.get(&cid).ok_or_else(missing)?;
     let value = data::decode(block.clone()).map_err(|error| Violation::RecordData { path: path.to_owned(), error })?;
@@ -118,15 +118,15 @@ fn sound(path: &str, cid: Cid, blocks: &Found) -> Result<Bytes, Violation> {
 }
 
 /// Verifies a `getRepo` response by walking the whole tree.
-pub(super) fn whole(bytes: &[u8], did: &Did, key: &PublicKey) -> Result<Whole, Violation> {
+pub(super) fn repository(bytes: &[u8], did: &Did, key: &PublicKey) -> Result<VerifiedRepo, Violation> {
     let (cid, blocks) = archive(bytes)?;
     let commit = signed(cid, &blocks, did, key)?;
     let (mut walk, mut records) = (Walk::new(&Tree::open(commit.data, &blocks)?), BTreeMap::new());
     while let Some(step) = walk.next(&blocks)? {
         if let Step::Record(path, cid) = step {
-            let block = sound(&path, cid, &blocks)?;
+            let block = valid_record(&path, cid, &blocks)?;
             records.insert(path.to_string(), (cid, block));
         }
     }
-    Ok(Whole { commit, cid, records })
+    Ok(VerifiedRepo { commit, cid, records })
 }

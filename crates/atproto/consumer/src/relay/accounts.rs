@@ -1,6 +1,6 @@
 //! The relay's per-account state, and its handling of each event.
 
-use crate::follower::{AHEAD_MS_MAX, told_commit};
+use crate::follower::{AHEAD_MS_MAX, unverified_commit};
 use crate::frame::{AccountFrame, CommitFrame, Frame, Position, SyncFrame};
 use highwater_repo::syntax::Did;
 use highwater_repo::{Cid, Tid};
@@ -154,7 +154,7 @@ impl Held {
         if matches!(frame, Frame::Commit(_)) && self.rev.is_some_and(|held| rev <= held) {
             return Err(Dropped::Old);
         }
-        let commit = told_commit(blocks).filter(|commit| Some(&commit.did) == frame.did() && commit.rev == rev);
+        let commit = unverified_commit(blocks).filter(|commit| Some(&commit.did) == frame.did() && commit.rev == rev);
         let commit = commit.ok_or(Dropped::Broken)?;
         if (rev.micros() / 1_000).saturating_sub(now) > AHEAD_MS_MAX {
             return Err(Dropped::Future);

@@ -23,8 +23,8 @@ impl Window {
             (self.began, self.count) = (began, 0);
         }
         // The relay truncates a floating-point result. At these magnitudes integer arithmetic gives the same.
-        let in_sight = self.before * (self.span_ms - (now - self.began)) / self.span_ms;
-        let allowed = in_sight + self.count < self.most;
+        let overlap = self.before * (self.span_ms - (now - self.began)) / self.span_ms;
+        let allowed = overlap + self.count < self.most;
         self.count += u64::from(allowed);
         allowed
     }

@@ -7,7 +7,7 @@ use highwater_consumer::follower::Source;
 use highwater_pds::account::StoredKey;
 use highwater_pds::cursor::{self, Start};
 use highwater_pds::frame::{self, Kind};
-use highwater_pds::lifecycle::{self, Announce, Change, Turned};
+use highwater_pds::lifecycle::{self, Announce, Change, Transition};
 use highwater_pds::restore::{self, Lost, Plan};
 use highwater_pds::turn::{self, Refused, Signer};
 use highwater_pds::{Account, AccountId, Draft, Entry, Micros, Position, Record, Sequence, State, boot};
@@ -79,10 +79,10 @@ impl Machine {
     }
 
     /// Commits a status change, or its fallback if there is no space for events.
-    fn turned(&mut self, turned: Turned, room: bool) {
+    fn transition(&mut self, transition: Transition, room: bool) {
         if room {
-            self.turn(&turned.draft);
-        } else if let Some(fallback) = turned.fallback {
+            self.turn(&transition.draft);
+        } else if let Some(fallback) = transition.fallback {
             self.turn(&fallback);
         }
     }
@@ -100,16 +100,16 @@ impl Machine {
         };
         let handle = format!("{name}.pds.example").parse().expect("a handle");
         let account = Account::new((id, did(&name), handle), stored, self.now);
-        let turned = lifecycle::create(account, activate, &self.signer(&key), self.now).expect("a new account");
+        let transition = lifecycle::create(account, activate, &self.signer(&key), self.now).expect("a new account");
         // Without space, the account is created unannounced or not at all.
-        self.turned(turned, room);
+        self.transition(transition, room);
     }
 
     pub fn change(&mut self, id: AccountId, change: Change, room: bool) {
         let key = key(id);
         let decided = lifecycle::decide(&self.state.accounts[&id], change, &self.signer(&key), self.now);
-        if let Ok(Some(turned)) = decided {
-            self.turned(turned, room);
+        if let Ok(Some(transition)) = decided {
+            self.transition(transition, room);
         }
     }
 
@@ -132,14 +132,14 @@ impl Machine {
     /// Restarts, forgetting numbers that never became durable. Returns the number of events sent at startup.
     pub fn boot(&mut self) -> usize {
         self.sequence = self.state.sequence.clone();
-        self.tell_due()
+        self.announce_due()
     }
 
-    fn tell_due(&mut self) -> usize {
+    fn announce_due(&mut self) -> usize {
         let before = self.sent.len();
         let due: Vec<Account> = boot::due(&self.state).cloned().collect();
         for account in due {
-            let block = account.head_untold().and_then(|cid| self.blocks.get(&cid).cloned());
+            let block = account.unannounced_head().and_then(|cid| self.blocks.get(&cid).cloned());
             if let Some(draft) = boot::draft(&account, block.as_ref(), self.now).expect("its block is there") {
                 self.turn(&draft);
             }
@@ -167,7 +167,7 @@ impl Machine {
                 self.turn(&draft);
             }
         }
-        self.tell_due();
+        self.announce_due();
         self.turn(&restore::done(id, self.now));
         true
     }

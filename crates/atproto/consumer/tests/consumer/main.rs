@@ -1,10 +1,10 @@
 //! Tests of the follower and the relay model, on valid and invalid streams.
 
-mod following;
+mod follower;
 mod frames;
-mod held;
 mod machine;
-mod mistakes;
+mod model;
 mod network;
-mod relaying;
+mod relay;
 mod stream;
+mod violations;

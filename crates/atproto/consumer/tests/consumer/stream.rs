@@ -46,7 +46,7 @@ pub fn delete(key: u64) -> Write {
 
 /// The contents of a `#commit` before encoding.
 #[derive(Clone)]
-pub struct Told {
+pub struct CommitEvent {
     pub did: Did,
     pub rev: Tid,
     pub since: Option<Tid>,
@@ -60,9 +60,9 @@ pub struct Told {
     pub made: Vec<Cid>,
 }
 
-impl Told {
+impl CommitEvent {
     /// Replaces the commit in every field.
-    pub fn retell(&mut self, commit: Commit) {
+    pub fn replace_commit(&mut self, commit: Commit) {
         let (cid, block) = commit.block();
         (self.root, self.blocks[0], self.commit) = (cid, (cid, block), commit);
     }
@@ -202,7 +202,7 @@ impl Server {
     }
 
     /// Commits writes without sending the event.
-    pub fn prepare(&mut self, name: &str, writes: &[Write]) -> Told {
+    pub fn prepare(&mut self, name: &str, writes: &[Write]) -> CommitEvent {
         let rev = self.rev(name);
         let bot = self.bot(name);
         let staged = stage(&bot.tree, writes, &bot.blocks).expect("writes that fit");
@@ -217,7 +217,7 @@ impl Server {
             };
         }
         bot.commit = Some(prepared.commit.clone());
-        Told {
+        CommitEvent {
             did: did(name),
             rev,
             since: before.map(|(rev, _)| rev),
@@ -231,13 +231,13 @@ impl Server {
     }
 
     /// Sends a prepared commit.
-    pub fn tell(&mut self, told: &Told) -> Bytes {
-        self.send(|sequence| told.encode(sequence))
+    pub fn send_commit(&mut self, event: &CommitEvent) -> Bytes {
+        self.send(|sequence| event.encode(sequence))
     }
 
     pub fn write(&mut self, name: &str, writes: &[Write]) -> Bytes {
-        let told = self.prepare(name, writes);
-        self.tell(&told)
+        let event = self.prepare(name, writes);
+        self.send_commit(&event)
     }
 
     /// A fresh commit over the present tree, which is not sent yet.

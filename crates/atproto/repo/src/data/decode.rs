@@ -25,7 +25,7 @@ pub struct Decoder {
 
 /// One decoded item: a scalar, or the length of a list or map.
 #[derive(Debug)]
-pub(super) enum Part {
+pub(super) enum Item {
     Null,
     Bool(bool),
     Integer(i64),
@@ -178,45 +178,45 @@ impl Decoder {
     }
 
     /// Reads the next item.
-    pub(super) fn part(&mut self) -> Result<Part, DataError> {
+    pub(super) fn item(&mut self) -> Result<Item, DataError> {
         let Head { kind, number } = self.head()?;
         match kind {
             0 | 1 if number > INTEGER_MAX as u64 - u64::from(kind) => Err(DataError::Range),
-            0 => Ok(Part::Integer(number as i64)),
-            1 => Ok(Part::Integer(-1 - number as i64)),
-            2 => self.take(number).map(Part::Bytes),
-            3 => self.take(number).map(Part::Text),
-            4 => Ok(Part::List(number)),
-            5 => Ok(Part::Map(number)),
-            6 if number == LINK_TAG => self.link_of().map(Part::Link),
-            7 if number == u64::from(FALSE) => Ok(Part::Bool(false)),
-            7 if number == u64::from(TRUE) => Ok(Part::Bool(true)),
-            7 if number == u64::from(NULL) => Ok(Part::Null),
+            0 => Ok(Item::Integer(number as i64)),
+            1 => Ok(Item::Integer(-1 - number as i64)),
+            2 => self.take(number).map(Item::Bytes),
+            3 => self.take(number).map(Item::Text),
+            4 => Ok(Item::List(number)),
+            5 => Ok(Item::Map(number)),
+            6 if number == LINK_TAG => self.link_of().map(Item::Link),
+            7 if number == u64::from(FALSE) => Ok(Item::Bool(false)),
+            7 if number == u64::from(TRUE) => Ok(Item::Bool(true)),
+            7 if number == u64::from(NULL) => Ok(Item::Null),
             _ => Err(DataError::Unsupported),
         }
     }
 
     fn nested(&mut self, depth: usize) -> Result<Value, DataError> {
-        match self.part()? {
-            Part::Null => Ok(Value::Null),
-            Part::Bool(value) => Ok(Value::Bool(value)),
-            Part::Integer(value) => Ok(Value::Integer(value)),
-            Part::Text(bytes) => text(&bytes).map(Value::Text),
-            Part::Bytes(bytes) => Ok(Value::Bytes(bytes)),
-            Part::Link(cid) => Ok(Value::Link(cid)),
-            Part::List(_) | Part::Map(_) if depth == DEPTH_MAX => Err(DataError::Depth),
-            Part::List(count) => self.values(count, depth + 1),
-            Part::Map(count) => self.entries(count, depth + 1),
+        match self.item()? {
+            Item::Null => Ok(Value::Null),
+            Item::Bool(value) => Ok(Value::Bool(value)),
+            Item::Integer(value) => Ok(Value::Integer(value)),
+            Item::Text(bytes) => text(&bytes).map(Value::Text),
+            Item::Bytes(bytes) => Ok(Value::Bytes(bytes)),
+            Item::Link(cid) => Ok(Value::Link(cid)),
+            Item::List(_) | Item::Map(_) if depth == DEPTH_MAX => Err(DataError::Depth),
+            Item::List(count) => self.values(count, depth + 1),
+            Item::Map(count) => self.entries(count, depth + 1),
         }
     }
 
     /// Limits preallocation by the remaining input, since a declared length cannot be trusted.
-    fn room(&self, count: u64) -> usize {
+    fn capacity_for(&self, count: u64) -> usize {
         count.min(self.remaining() as u64) as usize
     }
 
     fn values(&mut self, count: u64, depth: usize) -> Result<Value, DataError> {
-        let mut values = Vec::with_capacity(self.room(count).min(64));
+        let mut values = Vec::with_capacity(self.capacity_for(count).min(64));
         for _ in 0..count {
             values.push(self.nested(depth)?);
         }

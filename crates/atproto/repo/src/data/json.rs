@@ -2,11 +2,11 @@
 //!
 //! Source: atproto data model specification, "JSON Representation".
 
-mod reading;
+mod parse;
 
-pub use reading::{Bounded, TooLarge};
+pub use parse::{Bounded, TooLarge};
 
-use super::decode::Part;
+use super::decode::Item;
 use super::{DEPTH_MAX, DataError, Decoder, Value};
 use base64::Engine;
 use base64::alphabet::STANDARD;
@@ -79,24 +79,24 @@ impl Next<'_> {
 
 impl Serialize for Next<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let part = self.decoder.borrow_mut().part().map_err(S::Error::custom)?;
+        let part = self.decoder.borrow_mut().item().map_err(S::Error::custom)?;
         match part {
-            Part::Null => serializer.serialize_unit(),
-            Part::Bool(value) => serializer.serialize_bool(value),
-            Part::Integer(value) => serializer.serialize_i64(value),
-            Part::Text(bytes) => serializer.serialize_str(text(&bytes)?),
-            Part::Bytes(bytes) => wrapped(serializer, BYTES, &BASE64.encode(bytes)),
-            Part::Link(cid) => wrapped(serializer, LINK, &cid.to_string()),
-            Part::List(count) => {
+            Item::Null => serializer.serialize_unit(),
+            Item::Bool(value) => serializer.serialize_bool(value),
+            Item::Integer(value) => serializer.serialize_i64(value),
+            Item::Text(bytes) => serializer.serialize_str(text(&bytes)?),
+            Item::Bytes(bytes) => wrapped(serializer, BYTES, &BASE64.encode(bytes)),
+            Item::Link(cid) => wrapped(serializer, LINK, &cid.to_string()),
+            Item::List(count) => {
                 let (inside, mut list) = (self.inside()?, serializer.serialize_seq(None)?);
                 (0..count).try_for_each(|_| list.serialize_element(&inside))?;
                 list.end()
             }
-            Part::Map(count) => {
+            Item::Map(count) => {
                 let (inside, mut map) = (self.inside()?, serializer.serialize_map(None)?);
                 for _ in 0..count {
-                    let key = self.decoder.borrow_mut().part().map_err(S::Error::custom)?;
-                    let Part::Text(key) = key else { return Err(S::Error::custom(DataError::Keys)) };
+                    let key = self.decoder.borrow_mut().item().map_err(S::Error::custom)?;
+                    let Item::Text(key) = key else { return Err(S::Error::custom(DataError::Keys)) };
                     map.serialize_entry(text(&key)?, &inside)?;
                 }
                 map.end()

@@ -68,16 +68,16 @@ impl Subtree {
     }
 
     /// Whether any sealed nodes are loaded below the top `layers`.
-    fn holds_below(&self, layers: u32) -> bool {
+    fn has_loaded_below(&self, layers: u32) -> bool {
         let Some(node) = self.node.as_ref().filter(|node| self.name.is_some() && !node.is_empty()) else {
             return false;
         };
-        layers == 0 || node.children().any(|child| child.holds_below(layers - 1))
+        layers == 0 || node.children().any(|child| child.has_loaded_below(layers - 1))
     }
 
     /// Unloads sealed nodes below the top `layers`. A subtree without any is not touched, because it may be shared.
-    fn forget_below(&mut self, layers: u32) {
-        if !self.holds_below(layers) {
+    fn unload_below(&mut self, layers: u32) {
+        if !self.has_loaded_below(layers) {
             return;
         }
         if layers == 0 {
@@ -85,14 +85,14 @@ impl Subtree {
         } else if let Some(node) = &mut self.node {
             let node = Arc::make_mut(node);
             for child in node.left.iter_mut().chain(node.leaves.iter_mut().filter_map(|leaf| leaf.right.as_mut())) {
-                child.forget_below(layers - 1);
+                child.unload_below(layers - 1);
             }
         }
     }
 }
 
 /// Loads a node without checking its layer.
-fn fetch_anywhere(name: Cid, blocks: &dyn Blocks) -> Result<(Node, Bytes), TreeError> {
+fn fetch_any_layer(name: Cid, blocks: &dyn Blocks) -> Result<(Node, Bytes), TreeError> {
     if name.codec() != Codec::DagCbor {
         return Err(TreeError::Missing(name));
     }
@@ -103,7 +103,7 @@ fn fetch_anywhere(name: Cid, blocks: &dyn Blocks) -> Result<(Node, Bytes), TreeE
 
 /// Loads a node and checks that it is valid at `layer`.
 fn fetch(name: Cid, layer: u32, blocks: &dyn Blocks) -> Result<(Arc<Node>, Bytes), TreeError> {
-    let (node, block) = fetch_anywhere(name, blocks)?;
+    let (node, block) = fetch_any_layer(name, blocks)?;
     node.check(layer).map_err(|error| TreeError::Node(name, error))?;
     Ok((Arc::new(node), block))
 }
@@ -144,7 +144,7 @@ impl Tree {
     /// # Errors
     /// The root is missing or invalid. A root without keys may not have a child.
     pub fn open(root: Cid, blocks: &dyn Blocks) -> Result<Self, TreeError> {
-        let (node, _) = fetch_anywhere(root, blocks)?;
+        let (node, _) = fetch_any_layer(root, blocks)?;
         let layer = node.leaves.first().map_or(0, |leaf| layer_of(&leaf.key));
         if !node.is_empty() {
             let sound = if node.leaves.is_empty() { Err(NodeError::Layer) } else { node.check(layer) };
@@ -214,7 +214,7 @@ impl Tree {
 
     /// Unloads sealed nodes below the top `layers`.
     pub fn keep_layers(&mut self, layers: u32) {
-        self.root.forget_below(layers);
+        self.root.unload_below(layers);
     }
 }
 

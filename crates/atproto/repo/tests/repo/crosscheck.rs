@@ -1,6 +1,6 @@
 //! Cross-checks against an independent implementation, `atrium-repo`.
 
-use crate::plain;
+use crate::reference_tree;
 use crate::repository::{Repository, record};
 use atrium_repo::Repository as Theirs;
 use atrium_repo::blockstore::{CarStore, MemoryBlockStore};
@@ -74,7 +74,7 @@ proptest! {
             } else {
                 prop_assert_eq!(ours.put(key, value, &none), Ok(there.insert(key.to_owned(), value)));
             }
-            prop_assert_eq!(ours.seal().0, plain::root(&there));
+            prop_assert_eq!(ours.seal().0, reference_tree::root(&there));
         }
     }
 

@@ -22,7 +22,7 @@ fn encoding_and_cid_vectors_pass() {
 }
 
 /// Validates like a record, without checking `$type` against a collection.
-fn judge(json: &serde_json::Value) -> Result<(), String> {
+fn validate(json: &serde_json::Value) -> Result<(), String> {
     let value = value(json)?;
     if !matches!(value, Value::Map(_)) {
         return Err(RecordError::NoMap.to_string());
@@ -33,10 +33,10 @@ fn judge(json: &serde_json::Value) -> Result<(), String> {
 #[test]
 fn validity_vectors_pass() {
     for case in cases("data-model/data-model-valid.json", 5) {
-        assert_eq!(judge(&case["json"]), Ok(()), "{}", case["note"]);
+        assert_eq!(validate(&case["json"]), Ok(()), "{}", case["note"]);
     }
     for case in cases("data-model/data-model-invalid.json", 12) {
-        assert!(judge(&case["json"]).is_err(), "{}", case["note"]);
+        assert!(validate(&case["json"]).is_err(), "{}", case["note"]);
     }
 }
 

@@ -3,12 +3,12 @@
 mod crosscheck;
 mod crypto;
 mod data_model;
-mod edges;
 mod golden;
 mod lexicon;
+mod limits;
 mod mst;
-mod plain;
 mod reads;
+mod reference_tree;
 mod repositories;
 mod repository;
 mod syntax;

@@ -32,12 +32,12 @@ impl Blocks for Counted<'_> {
 }
 
 /// A block source that fails the first request for each block.
-struct Late<'a> {
+struct FailOnce<'a> {
     blocks: &'a BTreeMap<Cid, Bytes>,
     asked: RefCell<BTreeSet<Cid>>,
 }
 
-impl Blocks for Late<'_> {
+impl Blocks for FailOnce<'_> {
     fn block(&self, cid: &Cid) -> Option<Bytes> {
         let first = self.asked.borrow_mut().insert(*cid);
         if first { None } else { self.blocks.block(cid) }
@@ -178,7 +178,7 @@ fn export_is_pre_order_and_retries_missing_blocks() {
     }
     assert!(pieces > 50, "{pieces} pieces");
 
-    let late = Late { blocks: &repository.blocks, asked: RefCell::default() };
+    let late = FailOnce { blocks: &repository.blocks, asked: RefCell::default() };
     let (mut export, mut again, mut failures) = (Export::new(&cid, &block, &repository.tree), Vec::new(), 0);
     loop {
         match export.fill(&mut again, usize::MAX, &late) {

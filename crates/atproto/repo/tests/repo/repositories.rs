@@ -57,15 +57,15 @@ fn pruned_tree_loads_on_demand_and_reports_missing_blocks() {
 }
 
 #[derive(Debug, Clone)]
-enum Step2 {
+enum Edit {
     Put(u64, u64),
     Delete(u64),
 }
 
-fn steps() -> impl Strategy<Value = Vec<Vec<Step2>>> {
+fn steps() -> impl Strategy<Value = Vec<Vec<Edit>>> {
     let step = prop_oneof![
-        3 => (0u64..60, 0u64..5).prop_map(|(key, value)| Step2::Put(key, value)),
-        2 => (0u64..60).prop_map(Step2::Delete),
+        3 => (0u64..60, 0u64..5).prop_map(|(key, value)| Edit::Put(key, value)),
+        2 => (0u64..60).prop_map(Edit::Delete),
     ];
     prop::collection::vec(prop::collection::vec(step, 1..8), 1..25)
 }
@@ -78,7 +78,7 @@ proptest! {
         for batch in batches {
             let mut writes = BTreeMap::new();
             for step in batch {
-                let (number, value) = match step { Step2::Put(key, value) => (key, Some(value)), Step2::Delete(key) => (key, None) };
+                let (number, value) = match step { Edit::Put(key, value) => (key, Some(value)), Edit::Delete(key) => (key, None) };
                 let there = repository.records.contains_key(&path(number));
                 let change = match (value, there) {
                     (Some(value), true) => Change::Update(record(value)),

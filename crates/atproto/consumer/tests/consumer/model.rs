@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 const STEP_MS: u64 = 1_000;
 
 /// A server, its follower and a random source.
-struct Life {
+struct History {
     machine: Machine,
     follower: Follower,
     random: SplitMix,
@@ -25,7 +25,7 @@ struct Life {
     unknown: BTreeSet<AccountId>,
 }
 
-impl Life {
+impl History {
     fn new(seed: u64) -> Self {
         let mut follower = Follower::new(Options::default());
         follower.step(BEGIN, Input::Connected { cursor: Some(0) });
@@ -112,7 +112,7 @@ impl Life {
     }
 
     /// Asserts that the follower found no violation.
-    fn blameless(&mut self) {
+    fn assert_no_violation(&mut self) {
         let wrong = self.found.drain(..).find(|output| match output {
             Output::Violation { .. } | Output::Refused(_) | Output::Ignored { fetched: false, .. } => true,
             Output::Desynchronized { cause, .. } => *cause != Cause::Sync,
@@ -130,11 +130,11 @@ impl Life {
                 continue;
             };
             let held = held.expect("it was announced");
-            let told = held.position().expect("it was announced");
+            let event = held.position().expect("it was announced");
             match position {
-                Position::Active => assert!(told.is_active(), "{}", account.did),
+                Position::Active => assert!(event.is_active(), "{}", account.did),
                 Position::Inactive(status) => {
-                    assert_eq!(told.status().map(Status::as_str), Some(status.as_str()), "{}", account.did);
+                    assert_eq!(event.status().map(Status::as_str), Some(status.as_str()), "{}", account.did);
                 }
             }
             let head = account.head.filter(|head| head.sent && position == Position::Active);
@@ -158,18 +158,18 @@ impl Life {
 fn follower_converges_over_random_histories() {
     let mut events = 0;
     for seed in 0..8 {
-        let mut life = Life::new(seed);
+        let mut history = History::new(seed);
         for _ in 0..250 {
-            life.happen();
-            life.follow();
+            history.happen();
+            history.follow();
         }
         // The next startup sends the missed events, and the one after it sends nothing.
-        life.machine.boot();
-        life.follow();
-        assert_eq!(life.machine.boot(), 0, "nothing changed");
-        life.blameless();
-        life.agree();
-        events += life.machine.sent.len();
+        history.machine.boot();
+        history.follow();
+        assert_eq!(history.machine.boot(), 0, "nothing changed");
+        history.assert_no_violation();
+        history.agree();
+        events += history.machine.sent.len();
     }
     assert!(events > 700, "{events} events");
 }
@@ -178,46 +178,46 @@ fn follower_converges_over_random_histories() {
 #[test]
 fn follower_converges_after_interrupted_restores() {
     for seed in 100..108 {
-        let mut life = Life::new(seed);
+        let mut history = History::new(seed);
         for _ in 0..120 {
-            life.happen();
-            life.follow();
+            history.happen();
+            history.follow();
         }
-        life.machine.boot();
-        life.follow();
-        let mut copy = life.machine.clone();
+        history.machine.boot();
+        history.follow();
+        let mut copy = history.machine.clone();
         for _ in 0..80 {
-            life.happen();
-            life.follow();
+            history.happen();
+            history.follow();
         }
-        life.blameless();
-        let lost = life.follower.cursor().expect("something was sent");
-        copy.now.0 = life.machine.now.0 + 60_000_000;
-        let told = copy.sent.len();
-        while !copy.restore(seed, life.random.below(4) as usize + 1) {
+        history.assert_no_violation();
+        let lost = history.follower.cursor().expect("something was sent");
+        copy.now.0 = history.machine.now.0 + 60_000_000;
+        let event = copy.sent.len();
+        while !copy.restore(seed, history.random.below(4) as usize + 1) {
             copy.now.0 += 1_000_000;
         }
         assert!(copy.restore(seed, 0), "a marker whose restore is done brings nothing");
-        assert!(copy.sent[told..].iter().all(|(sequence, ..)| *sequence > lost));
-        let accounts: Vec<_> = copy.sent[told..].iter().map(|(_, account, kind, _)| (*account, *kind)).collect();
+        assert!(copy.sent[event..].iter().all(|(sequence, ..)| *sequence > lost));
+        let accounts: Vec<_> = copy.sent[event..].iter().map(|(_, account, kind, _)| (*account, *kind)).collect();
         let once: BTreeSet<_> = accounts.iter().map(|(account, kind)| (account.0, format!("{kind:?}"))).collect();
         assert_eq!(once.len(), accounts.len(), "no frame repeats, however often the start died");
         // The restore sends nothing for accounts that are unannounced or decommissioned in the backup.
         let untold = |account: &&Account| account.announced.is_none() || account.standing.decommissioned;
-        life.unknown = copy.state.by_did_order().filter(untold).map(|account| account.id).collect();
+        history.unknown = copy.state.by_did_order().filter(untold).map(|account| account.id).collect();
         copy.run = "new";
-        life.machine = copy;
-        life.connect();
-        assert_eq!(life.found.first(), Some(&Output::Outdated));
-        life.blameless();
-        life.agree();
+        history.machine = copy;
+        history.connect();
+        assert_eq!(history.found.first(), Some(&Output::Outdated));
+        history.assert_no_violation();
+        history.agree();
         for _ in 0..80 {
-            life.happen();
-            life.follow();
+            history.happen();
+            history.follow();
         }
-        life.machine.boot();
-        life.follow();
-        life.blameless();
-        life.agree();
+        history.machine.boot();
+        history.follow();
+        history.assert_no_violation();
+        history.agree();
     }
 }

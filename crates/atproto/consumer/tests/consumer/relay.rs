@@ -262,27 +262,27 @@ fn relay_drops_bad_revisions_and_warns_of_broken_chains() {
     let mut server = Server::with(&["one"]);
     let mut network = Network::new(Relay::resuming(BEGIN, 100, 1), BEGIN);
     network.ceiling = 1;
-    let told = [
+    let event = [
         server.prepare("one", &[create(1, 1)]),
         server.prepare("one", &[update(1, 2)]),
         server.prepare("one", &[update(1, 3)]),
         server.prepare("one", &[update(1, 4)]),
     ];
-    let mut first_again = told[3].clone();
+    let mut first_again = event[3].clone();
     (first_again.since, first_again.previous_data) = (None, None);
     server.now = BEGIN.plus(10 * MINUTE);
     let future = server.prepare("one", &[update(1, 5)]);
-    for (told, verdict) in [
-        (&told[0], Verdict::Forwarded),
-        (&told[2], Verdict::Warned),
-        (&told[1], Verdict::Dropped(Dropped::Old)),
-        (&told[2], Verdict::Dropped(Dropped::Old)),
+    for (event, verdict) in [
+        (&event[0], Verdict::Forwarded),
+        (&event[2], Verdict::Warned),
+        (&event[1], Verdict::Dropped(Dropped::Old)),
+        (&event[2], Verdict::Dropped(Dropped::Old)),
         (&first_again, Verdict::Dropped(Dropped::NoPreviousData)),
-        (&told[3], Verdict::Forwarded),
+        (&event[3], Verdict::Forwarded),
         (&future, Verdict::Dropped(Dropped::Future)),
     ] {
         server.sequence = network.ceiling;
-        let message = server.tell(told);
+        let message = server.send_commit(event);
         let sequence = network.publish(|_| message);
         network.run(SECOND);
         assert_eq!(network.verdicts().last(), Some(&(sequence, verdict)));

@@ -1,6 +1,6 @@
 //! Boundary tests of size limits and tree shapes.
 
-use crate::plain;
+use crate::reference_tree;
 use crate::repository::{Repository, create, path, record};
 use bytes::Bytes;
 use highwater_repo::car::section_bytes;
@@ -94,7 +94,7 @@ fn empty_nodes_come_and_go_with_a_high_key() {
         let prepared = repository.write(&[Write { path: path.clone(), change }]).expect("a commit");
         repository.read(&prepared, root);
         repository.tree.keep_layers(0);
-        assert_eq!(repository.tree.name(), Some(plain::root(&repository.records)));
+        assert_eq!(repository.tree.name(), Some(reference_tree::root(&repository.records)));
         let mut walk = Walk::new(&repository.tree);
         let steps = std::iter::from_fn(|| walk.next(&repository.blocks).expect("whole")).count();
         assert_eq!(steps - repository.records.len(), nodes, "nodes with {:?}", repository.records.keys());

@@ -1,7 +1,7 @@
 //! Streams with one violation each. The follower must name it and keep its state intact.
 
-use crate::following::{agrees, follower, read, read_all};
-use crate::stream::{BEGIN, Server, Told, create, delete, did, error, info, path, record, update};
+use crate::follower::{agrees, follower, read, read_all};
+use crate::stream::{BEGIN, CommitEvent, Server, create, delete, did, error, info, path, record, update};
 use bytes::Bytes;
 use highwater_consumer::follower::{Cause, Follower, Input, Output};
 use highwater_consumer::frame::{Position, Status};
@@ -10,16 +10,16 @@ use highwater_repo::{Cid, Codec, Commit, Tid, car};
 
 /// The messages of the violations found.
 fn broken(found: &[Output]) -> Vec<String> {
-    let told = found.iter().filter_map(|output| match output {
+    let event = found.iter().filter_map(|output| match output {
         Output::Violation { violation, .. } => Some(violation.to_string()),
         _ => None,
     });
-    told.collect()
+    event.collect()
 }
 
 fn says(found: &[Output], expected: &str) {
     let broken = broken(found);
-    assert!(matches!(&broken[..], [told] if told.contains(expected)), "{broken:?} does not say {expected:?}");
+    assert!(matches!(&broken[..], [event] if event.contains(expected)), "{broken:?} does not say {expected:?}");
 }
 
 /// A server with many records, and an up-to-date follower.
@@ -33,11 +33,11 @@ fn followed() -> (Server, Follower) {
 }
 
 /// Sends a commit after modifying it.
-fn changed(change: impl FnOnce(&mut Told, &Server)) -> Vec<Output> {
+fn changed(change: impl FnOnce(&mut CommitEvent, &Server)) -> Vec<Output> {
     let (mut server, mut follower) = followed();
-    let mut told = server.prepare("one", &[create(200, 1), update(7, -7), delete(50)]);
-    change(&mut told, &server);
-    let message = server.tell(&told);
+    let mut event = server.prepare("one", &[create(200, 1), update(7, -7), delete(50)]);
+    change(&mut event, &server);
+    let message = server.send_commit(&event);
     let before = follower.account(&did("one")).and_then(|account| account.head());
     let found = read(&mut follower, &mut server, message);
     let committed = found.iter().any(|output| matches!(output, Output::Committed { .. }));
@@ -54,96 +54,96 @@ fn any_cid() -> Cid {
     Cid::of(Codec::DagCbor, b"something else")
 }
 
-fn sign_again(told: &mut Told, key: &SigningKey, rev: Tid) {
-    let commit = Commit::sign(told.commit.did.clone(), rev, told.commit.data, key);
-    told.retell(commit);
+fn sign_again(event: &mut CommitEvent, key: &SigningKey, rev: Tid) {
+    let commit = Commit::sign(event.commit.did.clone(), rev, event.commit.data, key);
+    event.replace_commit(commit);
 }
 
 #[test]
 fn broken_chain_triggers_a_fetch() {
-    let found = changed(|told, _| told.previous_data = Some(any_cid()));
+    let found = changed(|event, _| event.previous_data = Some(any_cid()));
     says(&found, "inverting the operations gives");
     assert!(matches!(found[1], Output::Desynchronized { cause: Cause::Broken, .. }), "{found:?}");
     assert!(matches!(found[2], Output::Resynchronized { .. }), "{found:?}");
-    let found = changed(|told, _| told.since = told.since.map(|since| Tid::new(since.micros() - 1, 7)));
+    let found = changed(|event, _| event.since = event.since.map(|since| Tid::new(since.micros() - 1, 7)));
     says(&found, ", but the last rev was 3n3ij");
     assert!(matches!(found[1], Output::Desynchronized { cause: Cause::Chain, .. }), "{found:?}");
-    let found = changed(|told, _| (told.since, told.previous_data) = (None, None));
+    let found = changed(|event, _| (event.since, event.previous_data) = (None, None));
     assert!(matches!(found[1], Output::Desynchronized { .. }), "{found:?}");
     // This commit is valid in itself, but builds on an unannounced one.
     let (mut server, mut follower) = followed();
     let hidden = server.prepare("one", &[create(200, 1)]);
-    let mut told = server.prepare("one", &[create(201, 1)]);
-    told.since = hidden.since;
-    let message = server.tell(&told);
+    let mut event = server.prepare("one", &[create(201, 1)]);
+    event.since = hidden.since;
+    let message = server.send_commit(&event);
     says(&read(&mut follower, &mut server, message), "prevData is bafy");
     agrees(&follower, &server);
 }
 
 #[test]
 fn missing_or_extra_blocks_are_detected() {
-    let records = |told: &Told| told.operations.iter().filter_map(|op| op.cid).collect::<Vec<_>>();
-    let told = followed().0.prepare("one", &[create(200, 1), update(7, -7), delete(50)]);
+    let records = |event: &CommitEvent| event.operations.iter().filter_map(|op| op.cid).collect::<Vec<_>>();
+    let event = followed().0.prepare("one", &[create(200, 1), update(7, -7), delete(50)]);
     let (mut new, mut near) = (0, 0);
-    let nodes = told.blocks.iter().skip(1).map(|(cid, _)| *cid).filter(|cid| !records(&told).contains(cid));
+    let nodes = event.blocks.iter().skip(1).map(|(cid, _)| *cid).filter(|cid| !records(&event).contains(cid));
     for node in nodes {
-        let drop_it = |told: &mut Told| told.blocks.retain(|(cid, _)| *cid != node);
+        let drop_it = |event: &mut CommitEvent| event.blocks.retain(|(cid, _)| *cid != node);
         let missing = format!("the operations cannot be inverted: block {node} is missing");
-        if told.made.contains(&node) {
-            says(&changed(|told, _| drop_it(told)), &missing);
+        if event.made.contains(&node) {
+            says(&changed(|event, _| drop_it(event)), &missing);
             new += 1;
         } else {
             // Not every inversion order needs every neighbour.
             let (mut server, mut follower) = followed();
-            let mut told = server.prepare("one", &[create(200, 1), update(7, -7), delete(50)]);
-            drop_it(&mut told);
-            let message = server.tell(&told);
+            let mut event = server.prepare("one", &[create(200, 1), update(7, -7), delete(50)]);
+            drop_it(&mut event);
+            let message = server.send_commit(&event);
             let found = read(&mut follower, &mut server, message);
             near += usize::from(broken(&found).first() == Some(&missing));
         }
     }
     assert!(new > 4 && near > 0, "{new} new nodes, {near} neighbours: a tree of several layers");
-    let found = changed(|told, _| {
-        let cid = records(told)[1];
-        told.blocks.retain(|(other, _)| *other != cid);
+    let found = changed(|event, _| {
+        let cid = records(event)[1];
+        event.blocks.retain(|(other, _)| *other != cid);
     });
     says(&found, &format!("at {} is missing among the blocks", path(7)));
-    says(&changed(|told, _| drop(told.blocks.remove(0))), "the block of commit");
+    says(&changed(|event, _| drop(event.blocks.remove(0))), "the block of commit");
     let gone = record(50);
-    let found = changed(|told, _| told.blocks.push((Cid::of(Codec::DagCbor, &gone), gone.clone())));
+    let found = changed(|event, _| event.blocks.push((Cid::of(Codec::DagCbor, &gone), gone.clone())));
     says(&found, &format!("is no longer at {}", path(50)));
-    says(&changed(|told, _| told.blocks[2].1 = Bytes::from_static(b"\xa0")), "does not match its CID");
+    says(&changed(|event, _| event.blocks[2].1 = Bytes::from_static(b"\xa0")), "does not match its CID");
 }
 
 #[test]
 fn wrong_operations_are_detected() {
-    says(&changed(|told, _| drop(told.operations.pop())), "inverting the operations gives");
-    says(&changed(|told, _| told.operations[1].previous = Some(any_cid())), "inverting the operations gives");
+    says(&changed(|event, _| drop(event.operations.pop())), "inverting the operations gives");
+    says(&changed(|event, _| event.operations[1].previous = Some(any_cid())), "inverting the operations gives");
     let other = path(201);
-    says(&changed(|told, _| told.operations[0].path = other.clone()), "does not match the operation's result");
+    says(&changed(|event, _| event.operations[0].path = other.clone()), "does not match the operation's result");
 }
 
 #[test]
 fn commit_with_wrong_signature_is_dropped() {
     let stranger = SigningKey::from_secret(Curve::K256, &[77; 32]).expect("a secret");
-    let found = changed(|told, _| sign_again(told, &stranger, told.commit.rev));
+    let found = changed(|event, _| sign_again(event, &stranger, event.commit.rev));
     says(&found, "signature by the account's key");
     assert_eq!(found.len(), 1, "nothing is fetched because of what a stranger sends");
     says(
-        &changed(|told, server| {
+        &changed(|event, server| {
             let key = server.bots[&did("one")].key.clone();
-            sign_again(told, &key, Tid::new(told.rev.micros() + 1, 7));
+            sign_again(event, &key, Tid::new(event.rev.micros() + 1, 7));
         }),
         "but the event says",
     );
-    says(&changed(|told, _| told.did = did("two")), "another account, did:web:one.example");
-    says(&changed(|told, _| told.blocks[0].1 = Bytes::from_static(b"\xa0")), "does not match its CID");
-    says(&changed(|told, _| told.root = told.blocks[1].0), "invalid commit");
+    says(&changed(|event, _| event.did = did("two")), "another account, did:web:one.example");
+    says(&changed(|event, _| event.blocks[0].1 = Bytes::from_static(b"\xa0")), "does not match its CID");
+    says(&changed(|event, _| event.root = event.blocks[1].0), "invalid commit");
     says(
-        &changed(|told, _| {
-            let mut commit = told.commit.clone();
+        &changed(|event, _| {
+            let mut commit = event.commit.clone();
             commit.previous = Some(any_cid());
-            told.retell(commit);
+            event.replace_commit(commit);
         }),
         "but must be null",
     );
@@ -157,15 +157,15 @@ fn high_s_signature_is_detected() {
         0xdc, 0xe6, 0xaf, 0x48, 0xa0, 0x3b, 0xbf, 0xd2, 0x5e, 0x8c, 0xd0, 0x36, 0x41, 0x41,
     ];
     says(
-        &changed(|told, _| {
-            let mut signature = told.commit.signature.to_vec();
+        &changed(|event, _| {
+            let mut signature = event.commit.signature.to_vec();
             let mut borrow = 0;
             for place in (0..32).rev() {
                 let difference = i16::from(ORDER[place]) - i16::from(signature[32 + place]) - borrow;
                 (signature[32 + place], borrow) = (difference.rem_euclid(256) as u8, i16::from(difference < 0));
             }
-            let commit = Commit { signature: signature.into(), ..told.commit.clone() };
-            told.retell(commit);
+            let commit = Commit { signature: signature.into(), ..event.commit.clone() };
+            event.replace_commit(commit);
         }),
         "no valid low-S signature",
     );
@@ -191,7 +191,7 @@ fn invalid_records_are_detected() {
 /// cirrus#169: one commit without `prevData` made a strict relay freeze a repository for 106 days.
 #[test]
 fn missing_prev_data_is_detected() {
-    says(&changed(|told, _| told.previous_data = None), "field prevData: required except in the first commit");
+    says(&changed(|event, _| event.previous_data = None), "field prevData: required except in the first commit");
 }
 
 /// atproto#3580: commits A, B and C of one account were sent as A, C, B.
@@ -201,8 +201,8 @@ fn reordered_commits_are_detected() {
     let first = server.prepare("one", &[create(200, 1)]);
     let second = server.prepare("one", &[create(201, 1)]);
     let third = server.prepare("one", &[create(202, 1)]);
-    for told in [&first, &third, &second] {
-        server.tell(told);
+    for event in [&first, &third, &second] {
+        server.send_commit(event);
     }
     let found = read_all(&mut follower, &mut server);
     says(&found, &format!("since is {}, but the last rev was {}", second.rev, first.rev));
@@ -248,15 +248,15 @@ fn future_revision_is_a_violation_and_old_one_is_ignored() {
     says(&read(&mut follower, &mut server, message), "is 301000 ms ahead of the clock");
     let (mut server, mut follower) = followed();
     server.now = BEGIN.plus(5 * 60_000 - 1_000);
-    let told = server.prepare("one", &[create(200, 1)]);
-    let message = server.tell(&told);
+    let event = server.prepare("one", &[create(200, 1)]);
+    let message = server.send_commit(&event);
     assert!(matches!(read(&mut follower, &mut server, message)[..], [Output::Committed { .. }]));
-    let message = server.tell(&told);
+    let message = server.send_commit(&event);
     let found = read(&mut follower, &mut server, message);
     let sequence = server.sequence;
-    assert_eq!(found, [Output::Ignored { sequence, did: did("one"), rev: told.rev, held: told.rev, fetched: false }]);
+    assert_eq!(found, [Output::Ignored { sequence, did: did("one"), rev: event.rev, held: event.rev, fetched: false }]);
     // A restore without a fresh commit would send a revision that consumers already have.
-    let message = server.sync("one", &told.commit);
+    let message = server.sync("one", &event.commit);
     assert!(matches!(read(&mut follower, &mut server, message)[..], [Output::Ignored { .. }]));
 }
 

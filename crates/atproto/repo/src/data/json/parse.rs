@@ -29,7 +29,7 @@ impl<'de> DeserializeSeed<'de> for Bounded {
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
         let left = Cell::new(Some(self.bytes_max));
-        let value = Reading { left: &left, depth: 0 }.deserialize(deserializer)?;
+        let value = ValueSeed { left: &left, depth: 0 }.deserialize(deserializer)?;
         Ok(left.get().map(|_| value).ok_or(TooLarge))
     }
 }
@@ -43,14 +43,14 @@ impl<'de> Deserialize<'de> for Value {
 
 /// Deserializes one value and charges it to the size budget.
 #[derive(Debug, Clone, Copy)]
-struct Reading<'a> {
+struct ValueSeed<'a> {
     /// The remaining budget. After it is exceeded this is `None`, and values are discarded.
     left: &'a Cell<Option<usize>>,
     /// The nesting depth.
     depth: usize,
 }
 
-impl Reading<'_> {
+impl ValueSeed<'_> {
     /// Charges `bytes`, and returns whether the budget still holds.
     fn spend(&self, bytes: usize) -> bool {
         self.left.set(self.left.get().and_then(|left| left.checked_sub(bytes)));
@@ -85,7 +85,7 @@ impl Reading<'_> {
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Reading<'_> {
+impl<'de> DeserializeSeed<'de> for ValueSeed<'_> {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
@@ -104,7 +104,7 @@ fn push<T>(parts: &mut Vec<T>, part: T) {
     parts.push(part);
 }
 
-impl<'de> Visitor<'de> for Reading<'_> {
+impl<'de> Visitor<'de> for ValueSeed<'_> {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -195,7 +195,7 @@ enum Kind {
     Bytes,
 }
 
-struct Keys<'a>(Reading<'a>);
+struct Keys<'a>(ValueSeed<'a>);
 
 impl<'de> DeserializeSeed<'de> for Keys<'_> {
     type Value = Key;
@@ -225,7 +225,7 @@ impl Visitor<'_> for Keys<'_> {
 struct Wrapped<'a> {
     what: Kind,
     /// The enclosing object's state. One byte has been charged for its header.
-    reading: Reading<'a>,
+    reading: ValueSeed<'a>,
 }
 
 impl<'de> DeserializeSeed<'de> for Wrapped<'_> {

@@ -238,26 +238,26 @@ fn unverified_events_are_reported_until_verified() {
     let mut server = Server::with(&["one", "two"]);
     let (mut follower, one) = (follower(), did("one"));
     let unverified = |follower: &Follower| follower.unverified().map(|(did, found)| (did.clone(), found)).collect();
-    let told: Vec<(_, Unverified)> = unverified(&follower);
-    assert_eq!(told, []);
+    let event: Vec<(_, Unverified)> = unverified(&follower);
+    assert_eq!(event, []);
     for number in 1..=2 {
         let message = server.write("one", &[create(number, 1)]);
         assert_eq!(follower.step(BEGIN, Input::Message(message)), [Output::Resolve { did: one.clone() }]);
         assert_eq!(follower.step(BEGIN, Input::Key { did: one.clone(), key: None }), []);
-        let told: Vec<(_, Unverified)> = unverified(&follower);
-        assert_eq!(told, [(one.clone(), Unverified { lacks: Lacks::Key, events: number })]);
+        let event: Vec<(_, Unverified)> = unverified(&follower);
+        assert_eq!(event, [(one.clone(), Unverified { lacks: Lacks::Key, events: number })]);
     }
     let key = Some(server.bot("one").key.public());
     sound(&follower.step(BEGIN, Input::Key { did: one.clone(), key }));
-    let told: Vec<(_, Unverified)> = unverified(&follower);
-    assert_eq!(told, []);
+    let event: Vec<(_, Unverified)> = unverified(&follower);
+    assert_eq!(event, []);
     // An unannounced commit breaks the chain.
     server.recommit("one");
     let message = server.write("one", &[create(9, 1)]);
     follower.step(BEGIN, Input::Message(message));
     follower.step(BEGIN, Input::Repo { did: one.clone(), archive: None });
-    let told: Vec<(_, Unverified)> = unverified(&follower);
-    assert_eq!(told, [(one, Unverified { lacks: Lacks::Repository, events: 1 })]);
+    let event: Vec<(_, Unverified)> = unverified(&follower);
+    assert_eq!(event, [(one, Unverified { lacks: Lacks::Repository, events: 1 })]);
 }
 
 /// Regression: after its queue overflowed, the follower stopped requesting the key and blamed the server for the

@@ -188,7 +188,7 @@ pub(crate) fn load(disk: &Arc<dyn Disk>, paths: &Paths, options: &Options, ident
     );
     read.map_err(|error| match error {
         ReplayError::Read(error) => OpenError::Record { lsn: lsn + 1, what: error.to_string() },
-        ReplayError::CompactionError(error) => error,
+        ReplayError::Given(error) => error,
     })?;
     Ok(Loaded { log, state, store, lsn, applied, replayed })
 }

@@ -5,7 +5,7 @@ use crate::blocks::{AccountBlocks, tree};
 use crate::error::{OpenError, ReadError};
 use crate::files;
 use crate::layout::{Paths, check_key, damaged, decode_layout, read_floor};
-use crate::open::{begin_store, fair_share, load, load_object};
+use crate::open::{begin_store, build_shared, load, load_object};
 use crate::options::{Dependencies, Options};
 use crate::read_cache::ReadCache;
 use crate::shared::{EVENTS, Fault, Shared};

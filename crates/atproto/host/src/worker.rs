@@ -392,7 +392,7 @@ impl Worker {
         });
         self.shared.ring.push(sent.inspect(|sent| self.count_event(sent.account)).collect());
         for (account, cid) in removed {
-            self.give(Job::RemoveBlob(account, cid));
+            self.dispatch(Job::RemoveBlob(account, cid));
         }
         Ok(())
     }

@@ -66,6 +66,3 @@ pub fn token_anything(bytes: &[u8]) -> bool {
     let key = SessionKey::new([7; 32]);
     key.verify(token, "did:web:pds.example", 0).is_ok() || parse_service(token).is_ok()
 }
-
-#[doc(hidden)]
-pub use self::UnverifiedToken as Unjudged;

@@ -182,7 +182,7 @@ impl From<error::Error> for Failure {
 
 pub(crate) type Outcome<T = Response> = Result<T, Failure>;
 
-pub(crate) fn answer(value: &Value) -> Response {
+pub(crate) fn json_response(value: &Value) -> Response {
     ([(header::CACHE_CONTROL, "no-store")], Json(value)).into_response()
 }
 

@@ -231,7 +231,7 @@ impl Authenticator for Auth {
         context.host.state(|state| {
             let account = state.by_did(&claims.subject).ok_or_else(ended)?;
             let authority = Authority::Session(claims.session);
-            authority.verify(account)?;
+            authority.check(account)?;
             let session = account.credentials.sessions.get(&claims.session).ok_or_else(ended)?;
             if TokenScope::of(&session.grant) != claims.scope {
                 return Err(Error::new(Name::InvalidToken, "the token's scope does not match its session"));

@@ -1,6 +1,6 @@
 //! Management routes that create, list and change accounts.
 
-use super::{Failure, Operator, Outcome, blocking, read, response};
+use super::{Failure, Operator, Outcome, blocking, json_response, read};
 use crate::admin::TAKEDOWN_REF;
 use crate::context::Context;
 use crate::identity;
@@ -58,7 +58,7 @@ pub(super) fn describe(account: &Account) -> Value {
 /// `GET /v1/pds/accounts`
 pub(super) async fn list(State(operator): State<Operator>) -> Response {
     let accounts: Vec<Value> = operator.context.host.state(|state| state.accounts.values().map(describe).collect());
-    answer(&json!({ "accounts": accounts }))
+    json_response(&json!({ "accounts": accounts }))
 }
 
 /// Finds an account by its DID, its handle or the first label of its handle.
@@ -80,7 +80,7 @@ fn row(host: &Host, id: AccountId) -> Outcome<Value> {
 /// `GET /v1/pds/accounts/{account}`
 pub(super) async fn one(State(operator): State<Operator>, Path(name): Path<String>) -> Outcome {
     let host = &operator.context.host;
-    Ok(answer(&row(host, find(host, &name)?)?))
+    Ok(json_response(&row(host, find(host, &name)?)?))
 }
 
 /// `POST /v1/pds/accounts/{account}/{what}`
@@ -109,7 +109,7 @@ pub(super) async fn change(State(operator): State<Operator>, Path((name, what)):
     let mut row = row(&host, id)?;
     row["changed"] = changed.into();
     tracing::info!(event = "account_changed", did = row["did"].as_str(), what, changed, "PDS account changed");
-    Ok(answer(&row))
+    Ok(json_response(&row))
 }
 
 /// Checks that the domain of a new account's custom handle names its DID. Neither the cache nor the AppView is trusted for that.
@@ -181,7 +181,7 @@ pub(super) async fn create(State(operator): State<Operator>, body: Body) -> Outc
     let tokens = if activate { Some(context.open_session(did, Grant::Full, Authority::Server).await?.1) } else { None };
     let (access, refresh) = tokens.map(|tokens| (tokens.access, tokens.refresh)).unzip();
     tracing::info!(event = "account_created", did = row["did"].as_str(), activate, "PDS account created");
-    Ok(answer(&json!({
+    Ok(json_response(&json!({
         "did": row["did"],
         "handle": row["handle"],
         "service": context.options.public_url,

@@ -1,6 +1,6 @@
 //! Management routes for the status, relay announcements and backups.
 
-use super::{Announcer, Asked, Failure, Operator, Outcome, accounts, blocking, read, response};
+use super::{Announcer, Asked, Failure, Operator, Outcome, accounts, blocking, json_response, read};
 use crate::context::Context;
 use axum::body::Body;
 use axum::extract::State;
@@ -109,7 +109,7 @@ fn subscriber(context: &Context, one: &Subscriber) -> Value {
 
 /// `GET /v1/pds/status`
 pub(super) async fn status_page(State(operator): State<Operator>) -> Outcome {
-    Ok(answer(&blocking(move || status(&operator.context, &*operator.announcer)).await?))
+    Ok(json_response(&blocking(move || status(&operator.context, &*operator.announcer)).await?))
 }
 
 #[derive(Debug, Deserialize)]
@@ -139,7 +139,9 @@ pub(super) async fn announce(State(operator): State<Operator>, body: Body) -> Ou
         .collect();
     let listed: Vec<Value> =
         report.failed_listed.into_iter().map(|(did, message)| json!({ "did": did, "message": message })).collect();
-    Ok(answer(&json!({ "frames": report.frames, "failed": report.failed, "failed_listed": listed, "relays": relays })))
+    Ok(json_response(
+        &json!({ "frames": report.frames, "failed": report.failed, "failed_listed": listed, "relays": relays }),
+    ))
 }
 
 /// The result of announcing every active account again.
@@ -202,5 +204,5 @@ pub(super) async fn backup(State(operator): State<Operator>, body: Body) -> Outc
     let folder = to.clone();
     let made = blocking(move || host.backup(&folder)).await??;
     tracing::info!(event = "pds_backup", to = %to.display(), files = made.files, bytes = made.bytes, "PDS backup complete");
-    Ok(answer(&json!({ "backup": to, "applied": made.applied, "files": made.files, "bytes": made.bytes })))
+    Ok(json_response(&json!({ "backup": to, "applied": made.applied, "files": made.files, "bytes": made.bytes })))
 }

@@ -1,6 +1,6 @@
 //! Account creation, activation, deactivation and status.
 
-use super::session::told_with;
+use super::session::session_response;
 use crate::call::{self, Call};
 use crate::error::{Error, Name, Result};
 use crate::limits::Points;
@@ -114,5 +114,5 @@ pub async fn create_account(mut call: Call) -> Result {
     let id = call::blocking(move || making.create_account(new)).await?.await?;
     let did = host.state(|state| state.accounts.get(&id).map(|account| account.did.to_string()));
     let (account, tokens) = call.context.open_session(&did.unwrap_or_default(), Grant::Full, Authority::Server).await?;
-    told_with(&call, &account, &tokens)
+    session_response(&call, &account, &tokens)
 }

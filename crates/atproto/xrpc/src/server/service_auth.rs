@@ -116,7 +116,7 @@ impl Call {
         let row = self.context.host.state(|state| state.by_did(token.issuer()).cloned());
         let row =
             row.ok_or_else(|| Error::new(Name::InvalidToken, "the token's issuer is not an account on this server"))?;
-        Authority::Key.verify(&row)?;
+        Authority::Key.check(&row)?;
         let key = PublicKey::parse(&row.key.public).map_err(|error| response::internal(&error))?;
         let now = self.context.clock.wall().0 / 1_000;
         token.verify(&key, &ServiceExpected { audience: auth.audience(), method, now })?;

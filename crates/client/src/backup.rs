@@ -1,28 +1,28 @@
-//! Taking a backup from a running server: what it consists of, and its files by range.
+//! Downloads a backup from a running server: its manifest, then its files by range.
 
 use crate::error_body::ErrorBody;
 use crate::exchange::{Client, Reply, Request};
 use bytes::Bytes;
 use ureq::http::Method;
 
-/// Bytes of a backup's description: room for a million files.
+/// The size limit of a backup manifest, enough for a million files.
 const PLAN_BYTES_MAX: u64 = 128 << 20;
-/// Bytes of every other answer that is not a file's.
+/// The size limit of other responses, except file contents.
 const ANSWER_BYTES_MAX: u64 = 64 << 10;
 
-/// A server from which backups are taken.
+/// A client for a server's backup API.
 #[derive(Debug)]
 pub struct BackupClient {
     client: Client,
     base: String,
 }
 
-/// What did not work.
+/// A failed backup request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupRefused {
-    /// The answer's status; 0 if there was none.
+    /// The HTTP status, or 0 if there was no response.
     pub status: u16,
-    /// Why, for people.
+    /// The human-readable cause.
     pub why: String,
 }
 
@@ -35,14 +35,13 @@ impl std::fmt::Display for BackupRefused {
 impl std::error::Error for BackupRefused {}
 
 impl BackupClient {
-    /// The server at `url`, its scheme, host and port.
+    /// `url` is the server's scheme, host and port.
     #[must_use]
     pub fn new(client: Client, url: &str) -> Self {
         Self { client, base: format!("{}/v1/admin/backups", url.trim_end_matches('/')) }
     }
 
-    /// Begins a backup; its description as the server sends it, in JSON. With `except_damaged` it leaves damaged groups out
-    /// and names them.
+    /// Starts a backup and returns its JSON manifest. With `except_damaged`, corrupt groups are omitted and listed.
     /// # Errors
     /// [`BackupRefused`].
     pub fn begin(&self, except_damaged: bool) -> Result<Bytes, BackupRefused> {
@@ -50,7 +49,7 @@ impl BackupClient {
         self.ask(Method::POST, format!("{}{query}", self.base), 201, PLAN_BYTES_MAX)
     }
 
-    /// Up to `length` bytes of a file from `offset` on.
+    /// Reads up to `length` bytes of a file at `offset`.
     /// # Errors
     /// [`BackupRefused`].
     pub fn read(&self, id: &str, path: &str, offset: u64, length: u64) -> Result<Bytes, BackupRefused> {
@@ -58,7 +57,7 @@ impl BackupClient {
         self.ask(Method::GET, url, 200, length)
     }
 
-    /// The BLAKE3 digest of a file, in hexadecimal digits.
+    /// Returns a file's BLAKE3 digest in hexadecimal.
     /// # Errors
     /// [`BackupRefused`].
     pub fn digest(&self, id: &str, path: &str) -> Result<String, BackupRefused> {
@@ -66,9 +65,9 @@ impl BackupClient {
         Ok(String::from_utf8_lossy(&answer).trim().to_owned())
     }
 
-    /// Ends a backup, so that the server may delete what it kept.
+    /// Ends a backup, so that the server can release its files.
     /// # Errors
-    /// [`BackupRefused`]; the backup then ends by itself.
+    /// [`BackupRefused`]. The backup then expires by itself.
     pub fn end(&self, id: &str) -> Result<(), BackupRefused> {
         self.ask(Method::DELETE, format!("{}/{id}", self.base), 204, ANSWER_BYTES_MAX).map(drop)
     }

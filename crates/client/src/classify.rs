@@ -1,4 +1,4 @@
-//! What one answer says about the write it answers.
+//! Classifies a response by what it proves about a write.
 
 use crate::error_body::ErrorBody;
 use crate::headers::Headers;
@@ -6,100 +6,100 @@ use crate::producer::{self, ProducerRefusal, Receipt};
 use crate::retry_after::retry_after_ms;
 use highwater_base::{Digest, Incarnation, Offset};
 
-/// What was written, which decides the typed answer that its success carries.
+/// The kind of write, which determines the headers that a success must have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriteKind {
-    /// An append, claim or close with a producer's key.
+    /// An append, claim or close with a producer key.
     Keyed,
     /// An append or close without one.
     Keyless,
-    /// A stream's creation.
+    /// Creating a stream.
     Create,
-    /// A snapshot, whole or as a commit of parts.
+    /// Publishing a snapshot, directly or from staged parts.
     SnapshotPublish,
-    /// One part of a snapshot.
+    /// Staging one part of a snapshot.
     PartStage,
-    /// The removal of staged parts.
+    /// Discarding staged parts.
     PartsDiscard,
-    /// An advance of retention.
+    /// Advancing the retention offset.
     Retention,
-    /// A stream's removal.
+    /// Deleting a stream.
     Delete,
-    /// A bucket's creation.
+    /// Creating a bucket.
     BucketCreate,
 }
 
-/// What a write's success says.
+/// The result of a successful write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Written {
-    /// Keyed: its receipt.
+    /// The receipt of a keyed write.
     Receipt(Receipt),
-    /// Keyless: the stream's end after it, and whether it is closed.
+    /// The result of a write without a key.
     Appended {
-        /// The end of the stream.
+        /// The stream's new end offset.
         next: Offset,
         /// Whether the stream is closed.
         closed: bool,
     },
-    /// Created, or staged parts discarded: the history's token.
+    /// The stream's incarnation ID, after a create or a discard of parts.
     Incarnation(Incarnation),
-    /// It holds; nothing else that is of use to a caller.
+    /// Success, with no further information.
     Holds,
 }
 
-/// A definite refusal of one request. It speaks for that request only, never for an earlier attempt.
+/// A definite rejection of one request. It says nothing about earlier attempts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
     /// The HTTP status.
     pub status: u16,
-    /// The producer answer's code, else the body's, else `INVALID_REQUEST`.
+    /// The code implied by the producer headers, else the body's code, else `INVALID_REQUEST`.
     pub code: String,
-    /// What it says about the key.
+    /// The producer-specific details.
     pub producer: Option<ProducerRefusal>,
-    /// The current token, where the refusal names one.
+    /// The current incarnation ID, if the response has one.
     pub incarnation: Option<Incarnation>,
-    /// `Stream-Next-Offset`, where the refusal names one: the tail, or at 410 the first retained byte.
+    /// `Stream-Next-Offset`, if present: the tail, or with status 410 the first retained byte.
     pub next: Option<Offset>,
-    /// The limit that was applied at 413, in bytes.
+    /// The size limit that caused a 413.
     pub request_bytes_max: Option<u64>,
 }
 
-/// What one answer, or its absence, proves.
+/// What a response, or its absence, proves.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome<T> {
-    /// The request succeeded, with the typed answer of its kind.
+    /// The request succeeded.
     Done(T),
-    /// Nothing of this request applied, and nothing of it ever will.
+    /// The request had no effect and never will.
     Refused(Refusal),
-    /// This target applied nothing and names another.
+    /// The request had no effect, and the server named another target.
     Redirected,
     /// The request may have applied, or may still apply.
     Unknown,
 }
 
-/// An answer, or its absence, with what a person or a timer needs to know besides.
+/// A request's outcome, with details for error messages and retry timers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer<T> {
-    /// What it proves.
+    /// What the response proves.
     pub outcome: Outcome<T>,
-    /// The HTTP status; 0 if no answer arrived.
+    /// The HTTP status, or 0 if there was no response.
     pub status: u16,
-    /// The body's code; empty if it names none.
+    /// The body's error code, or empty.
     pub code: String,
-    /// What the body or the failure says, for people.
+    /// The human-readable message from the body or the transport error.
     pub message: String,
-    /// The wait that the answer asks for, in milliseconds, uncapped.
+    /// The requested retry delay, uncapped.
     pub retry_after_ms: Option<u64>,
 }
 
 impl<T> Answer<T> {
-    /// The absence of an answer.
+    /// The result when no response arrived.
     #[must_use]
     pub fn none(message: String) -> Self {
         Self { outcome: Outcome::Unknown, status: 0, code: String::new(), message, retry_after_ms: None }
     }
 
-    /// The same answer with another outcome's type.
+    /// Maps the success value.
     pub fn map<U>(self, each: impl FnOnce(T) -> U) -> Answer<U> {
         let outcome = match self.outcome {
             Outcome::Done(done) => Outcome::Done(each(done)),
@@ -111,10 +111,10 @@ impl<T> Answer<T> {
         Answer { outcome, status, code, message, retry_after_ms }
     }
 
-    /// One line for people: what came back instead of success.
+    /// A one-line description of the failure.
     #[must_use]
     pub fn describe(&self) -> String {
-        // A refusal of HEAD has no body; the code that stands in for a missing one would mislead a reader.
+        // A rejected HEAD has no body, and the fallback code would be misleading.
         let code = match &self.outcome {
             Outcome::Refused(refusal) if refusal.producer.is_some() || !self.code.is_empty() => &refusal.code,
             _ => &self.code,
@@ -132,7 +132,7 @@ impl<T> Answer<T> {
     }
 }
 
-/// What the statuses mean that a refusal without a body may have.
+/// The reason phrase for a rejection without a body.
 fn reason(status: u16) -> Option<&'static str> {
     Some(match status {
         401 => "Unauthorized",
@@ -146,16 +146,16 @@ fn reason(status: u16) -> Option<&'static str> {
     })
 }
 
-/// Reads the answer to a write of `kind`.
+/// Classifies the response to a write.
 ///
-/// A success holds only with the typed answer of its kind; 307 and 308 redirect; a 4xx refuses, 408 excepted; 408 and
-/// 5xx refuse only where the code proves it at that very status. Everything else is unknown.
+/// A success counts only if it has the headers required for `kind`. 307 and 308 are redirects. Any 4xx except 408 is a
+/// rejection. 408 and 5xx are rejections only if [`proves_refusal`] holds. Everything else is unknown.
 #[must_use]
 pub fn classify(kind: WriteKind, status: u16, headers: &Headers, body: &[u8]) -> Answer<Written> {
     read(status, headers, body, |status| written(kind, status, headers))
 }
 
-/// As [`classify`], for an answer whose success `done` reads.
+/// Like [`classify`], with `done` parsing a success.
 pub(crate) fn read<T>(status: u16, headers: &Headers, body: &[u8], done: impl FnOnce(u16) -> Option<T>) -> Answer<T> {
     let success = (200..300).contains(&status);
     let said = if success { None } else { ErrorBody::parse(body) };
@@ -175,7 +175,7 @@ fn refusal(status: u16, headers: &Headers, code: &str) -> Refusal {
     let producer = producer::refusal(status, headers).ok().flatten();
     let code = match producer {
         Some(producer) => producer.code(),
-        // Without its headers the code of a fence comes from something that is not the stream.
+        // A fencing code without the producer headers did not come from the stream server.
         None if code.is_empty() || (status == 403 && producer::is_fence_code(code)) => "INVALID_REQUEST",
         None => code,
     };
@@ -189,10 +189,10 @@ fn refusal(status: u16, headers: &Headers, code: &str) -> Refusal {
     }
 }
 
-/// Whether `code` at `status`, one of 408 and 5xx, proves that nothing applied.
+/// Whether `code` with status 408 or 5xx proves that the request had no effect.
 ///
-/// A 503 is sent before a write is proposed and after it, so only its code tells which; at another status the same code
-/// proves nothing, because something between has answered.
+/// A 503 can be sent before or after a write is proposed, and only the code says which. With another status the same
+/// code proves nothing, because an intermediary produced the response.
 #[must_use]
 pub fn proves_refusal(status: u16, code: &str) -> bool {
     const UNAVAILABLE: [&str; 15] = [
@@ -220,20 +220,20 @@ pub fn proves_refusal(status: u16, code: &str) -> bool {
     }
 }
 
-/// The typed answer of a success, or nothing: a success without it was sent by something that is not the stream.
+/// Parses a success. Returns `None` if its headers are missing, since it then did not come from the stream server.
 fn written(kind: WriteKind, status: u16, headers: &Headers) -> Option<Written> {
     let next = || headers.offset("stream-next-offset").ok().flatten();
     let incarnation = || headers.incarnation("stream-incarnation").ok().flatten();
     match kind {
         WriteKind::Keyed => producer::receipt(status, headers).ok().map(Written::Receipt),
         WriteKind::Keyless => {
-            // The end alone is the typed answer; a flag that cannot be read does not make the write unknown.
+            // Only the offset is required. An invalid flag does not make the outcome unknown.
             let closed = headers.flag("stream-closed").unwrap_or(false);
             next().map(|next| Written::Appended { next, closed })
         }
         WriteKind::Create | WriteKind::PartsDiscard => incarnation().map(Written::Incarnation),
         WriteKind::SnapshotPublish => {
-            // A 200 is how a read of the same snapshot answers, with the same headers.
+            // Require 204, because a snapshot read returns 200 with the same headers.
             (status == 204).then_some(())?;
             headers.offset("stream-snapshot-offset").ok().flatten()?;
             headers.parsed("stream-snapshot-digest", Digest::parse).ok().flatten()?;

@@ -1,21 +1,21 @@
-//! The body of every refusal: `{"error":{"code":"CODE","message":"text"}}`.
+//! Parses error bodies: `{"error":{"code":"CODE","message":"text"}}`.
 
 use serde::Deserialize;
 
-/// Bytes of a refusal's body that are read; a longer body names no code.
+/// The size limit of an error body. A longer one is treated as having no code.
 ///
-/// A code and a sentence take a few hundred bytes; a proxy's page of HTML is not worth more memory.
+/// A real error takes a few hundred bytes, and a proxy's HTML page is not worth more memory.
 pub const ERROR_BODY_BYTES_MAX: usize = 16 << 10;
 
-/// Bytes of a code that are believed.
+/// The length limit of an error code.
 const CODE_BYTES_MAX: usize = 64;
 
-/// What a refusal says in its body.
+/// A parsed error body.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ErrorBody {
-    /// What a program switches on.
+    /// The machine-readable code.
     pub code: String,
-    /// What a person reads; may be empty.
+    /// The human-readable message, which may be empty.
     pub message: String,
 }
 
@@ -32,7 +32,7 @@ struct Inner {
 }
 
 impl ErrorBody {
-    /// Reads a body; `None` if it has another shape. Unknown members and unknown codes are taken.
+    /// Parses a body, or returns `None` if it has another shape. Unknown fields and codes are accepted.
     #[must_use]
     pub fn parse(body: &[u8]) -> Option<Self> {
         if body.len() > ERROR_BODY_BYTES_MAX {

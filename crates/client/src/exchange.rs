@@ -1,4 +1,5 @@
-//! One request and its answer over HTTP/1.1: no redirect followed, no write applied twice, nothing read without bound.
+//! Sends one HTTP/1.1 request at a time. It never follows redirects, never repeats a write that may have applied, and
+//! limits every read.
 
 use crate::failover::Failover;
 use crate::headers::Headers;
@@ -21,17 +22,17 @@ pub use crate::roots::SetupError;
 /// Time without progress after which a readiness probe fails.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Time without progress after which an attempt is given up, outcome unknown.
+/// The default timeout without progress. The attempt's outcome is then unknown.
 pub const PATIENCE: Duration = Duration::from_secs(10);
 
-/// How a client connects.
+/// Connection options.
 #[derive(Debug)]
 pub struct Options {
-    /// Time without progress after which an attempt is given up.
+    /// The timeout without progress.
     pub patience: Duration,
     /// Where the bearer token comes from.
     pub token: TokenSource,
-    /// A file of certificates in PEM form that are trusted besides the system's.
+    /// A PEM file of certificates to trust in addition to the system's.
     pub ca_file: Option<PathBuf>,
 }
 
@@ -42,7 +43,7 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Token and certificates as `HIGHWATER_TOKEN_FILE`, `HIGHWATER_TOKEN` and `HIGHWATER_CA_FILE` say.
+    /// Reads `HIGHWATER_TOKEN_FILE`, `HIGHWATER_TOKEN` and `HIGHWATER_CA_FILE`.
     #[must_use]
     pub fn from_environment() -> Self {
         let ca_file = std::env::var_os("HIGHWATER_CA_FILE").filter(|value| !value.is_empty()).map(PathBuf::from);
@@ -57,7 +58,7 @@ impl Unanswered {
     }
 }
 
-/// Sends requests one at a time, over one connection that is kept between them.
+/// Sends requests one at a time over a persistent connection.
 #[derive(Debug)]
 pub struct Client {
     agent: Mutex<Option<Agents>>,
@@ -69,9 +70,9 @@ pub struct Client {
 #[derive(Debug, Clone)]
 struct Agents {
     requests: Agent,
-    /// Only with further nodes.
+    /// Present only if failover nodes are configured.
     probes: Option<Agent>,
-    /// Whether they have roots. Loading those takes milliseconds, which plain HTTP is spared.
+    /// Whether root certificates are loaded. That takes milliseconds, so plain HTTP skips it.
     secure: bool,
 }
 
@@ -82,9 +83,9 @@ struct Connect {
 }
 
 impl Client {
-    /// A client; it connects with its first request.
+    /// Creates a client. It connects on the first request.
     /// # Errors
-    /// The file of certificates cannot be used.
+    /// The certificate file is unusable.
     pub fn new(options: Options) -> Result<Self, SetupError> {
         let extra_roots = options.ca_file.as_deref().map(roots::read).transpose()?.unwrap_or_default();
         let connect = Connect { patience: options.patience, extra_roots };
@@ -113,31 +114,31 @@ impl Client {
         self.connect.patience
     }
 
-    /// Closes the kept connection and frees its buffers; the next request opens another.
+    /// Closes the connection and frees its buffers. The next request reconnects.
     pub fn rest(&self) {
         *self.agent.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    /// Reads the token's file again before the next request.
+    /// Forces the token file to be read again before the next request.
     pub fn reread_token(&self) {
         self.token.reread();
     }
 
-    /// The id of the token that the next request carries; 0 for none.
+    /// The ID of the token that the next request will use, or 0 for none.
     #[must_use]
     pub fn token(&self) -> TokenId {
         token_id(self.token.current().ok().flatten().as_deref())
     }
 
-    /// Sends a request to the node in its URL and reads its answer to the end.
+    /// Sends a request to the node in its URL and reads the whole response.
     /// # Errors
-    /// Why there is no whole answer, for people; the request may have been carried out.
+    /// Why there is no complete response. The request may have been applied.
     pub(crate) fn exchange(&self, request: &Request<'_>) -> (TokenId, Result<Reply, String>) {
         let (id, reply) = self.attempt_with(request, &Failover::default());
         (id, reply.map_err(|unanswered| unanswered.said))
     }
 
-    /// The same with failover, and with what is known of a request that got no answer.
+    /// Like [`Self::exchange`], with failover and a typed error.
     pub(crate) fn attempt(&self, request: &Request<'_>) -> (TokenId, Result<Reply, Unanswered>) {
         self.attempt_with(request, &self.failover)
     }
@@ -203,7 +204,7 @@ impl Connect {
             .http_status_as_error(false)
             .max_redirects(0)
             .max_redirects_will_error(false)
-            // A proxy named by the host program's environment was not meant for us, least of all on loopback.
+            // Ignore proxy variables, which belong to the embedding program and are wrong for loopback.
             .proxy(None)
             .max_idle_connections(1)
             .max_idle_connections_per_host(1)
@@ -222,7 +223,7 @@ type Trust = (RootCerts, Arc<RustlsConnector>);
 /// The default roots, parsed once for all clients of the process.
 fn shared_trust() -> Trust {
     static SHARED: Mutex<Option<Trust>> = Mutex::new(None);
-    // Never waited for: in a forked child the one who held the lock may not exist. Parsing them twice costs little.
+    // Never block: in a forked child, the lock's holder may not exist. Parsing twice is cheap.
     match SHARED.try_lock() {
         Ok(mut shared) => shared.get_or_insert_with(|| trust(&[])).clone(),
         Err(_) => trust(&[]),
@@ -234,7 +235,7 @@ fn trust(extra: &[CertificateDer<'static>]) -> Trust {
     (RootCerts::from(all.map(|der| Certificate::from_der(&der).to_owned())), Arc::default())
 }
 
-/// The cause in plain words, down to the system's.
+/// Describes an error in plain words, including the system's message.
 fn describe(error: &ureq::Error) -> String {
     let said = match error {
         ureq::Error::Io(error) => error.to_string(),
@@ -254,8 +255,7 @@ fn describe(error: &ureq::Error) -> String {
     }
 }
 
-/// What to do about the two refusals of a certificate that everybody meets who makes the first one by hand, and whose
-/// names in the TLS library say too little.
+/// Advice for the two most common mistakes with self-made certificates, whose TLS error names are cryptic.
 fn certificate_advice(said: &str) -> Option<&'static str> {
     let (_, reason) = said.split_once("invalid peer certificate: ")?;
     if reason.contains("CaUsedAsEndEntity") {

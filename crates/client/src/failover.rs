@@ -1,4 +1,4 @@
-//! Which node gets a request, and when the next one may get it too. The caller does the I/O.
+//! Chooses the node for a request, and decides when it is safe to try the next. The caller does the I/O.
 
 use crate::error_body::{ERROR_BODY_BYTES_MAX, ErrorBody};
 use crate::head::identity;
@@ -16,7 +16,7 @@ pub(crate) struct Failover {
     /// The expected cluster id, or else the first one seen.
     pub(crate) cluster_id: OnceLock<String>,
     current: AtomicUsize,
-    /// Whether the current node answered the last request.
+    /// Whether the current node responded to the last request.
     confirmed: AtomicBool,
 }
 
@@ -34,7 +34,7 @@ impl Failover {
         send: impl Fn(&Request<'_>, &str) -> Result<Reply, Unanswered>,
     ) -> Result<Reply, Unanswered> {
         let (own, path) = split_origin(&request.url);
-        // A key that was meant for TLS never travels without it.
+        // Never send a token meant for TLS over plain HTTP.
         let usable = |node: &&str| *node != own && (node.starts_with("https:") || !own.starts_with("https:"));
         let further = self.nodes.as_slice().iter().map(String::as_str).filter(usable);
         let origins: Vec<&str> = std::iter::once(own).chain(further).collect();
@@ -75,7 +75,7 @@ impl Failover {
                     if failure.why == Why::Unknown {
                         why = Why::Unknown;
                         if !reads {
-                            // The write may apply, which outweighs any earlier refusal.
+                            // The write may have applied, which overrides any earlier rejection.
                             refusal = None;
                             break;
                         }

@@ -1,22 +1,22 @@
-//! A stream's head: who serves it, which history it has, and where it ends.
+//! Parses HEAD responses: the server's identity and the stream's state.
 
 use crate::headers::{Headers, canonical_decimal};
 use crate::stream::Expiry;
 use highwater_base::{Incarnation, Offset};
 
-/// The release line that this client speaks: 0.11, as major x 1000 + minor.
+/// The protocol version that this client speaks: 0.11, encoded as major x 1000 + minor.
 pub const PROTOCOL: u32 = 11;
 
-/// Who answers.
+/// The responding server's identity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// The release line.
+    /// The protocol version.
     pub protocol: u32,
-    /// The cluster, compared byte for byte.
+    /// The cluster ID, compared exactly.
     pub cluster_id: String,
 }
 
-/// Reads the identity of a HEAD's answer, a 404 included; `None` if it carries none, or half of one.
+/// Parses the identity from a HEAD response, including a 404. Returns `None` if either header is missing.
 #[must_use]
 pub fn identity(headers: &Headers) -> Option<Identity> {
     let protocol = headers.parsed("ursula-protocol", canonical_decimal).ok().flatten()?;
@@ -29,25 +29,25 @@ pub fn identity(headers: &Headers) -> Option<Identity> {
 /// A stream's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Head {
-    /// The token of its history.
+    /// Its incarnation ID.
     pub incarnation: Incarnation,
-    /// The offset behind its last byte.
+    /// The offset after its last byte.
     pub next: Offset,
-    /// The first byte that is still there.
+    /// The first retained offset.
     pub retained: Offset,
     /// Whether it is closed.
     pub closed: bool,
-    /// Its content type, as the server spells it; empty if it names none.
+    /// Its content type as the server sent it, or empty.
     pub content_type: String,
-    /// The history before this one, and the offset below which both hold the same bytes.
+    /// The previous incarnation, and the offset below which both have the same bytes.
     pub previous: Option<(Incarnation, Offset)>,
-    /// When the stream ends by itself.
+    /// When the stream expires.
     pub expiry: Option<Expiry>,
-    /// The largest request that the server, or a layer before it, takes, in bytes.
+    /// The request size limit of the server or an intermediary.
     pub request_bytes_max: Option<u64>,
 }
 
-/// Reads a successful HEAD; `None` if a field is missing or malformed.
+/// Parses a successful HEAD. Returns `None` if a header is missing or malformed.
 #[must_use]
 pub fn head(headers: &Headers) -> Option<Head> {
     let next = headers.offset("stream-next-offset").ok()??;
@@ -74,7 +74,7 @@ pub fn head(headers: &Headers) -> Option<Head> {
     })
 }
 
-/// When a stream ends by itself; `None` if that is malformed, or told twice.
+/// Parses the expiry. The outer `None` means that it is malformed or given twice.
 fn expiry(headers: &Headers) -> Option<Option<Expiry>> {
     let ttl_s = headers.parsed("stream-ttl", canonical_decimal).ok()?;
     let at = headers.text("stream-expires-at").ok()?;

@@ -1,26 +1,26 @@
-//! An answer's header fields, read strictly.
+//! Strict parsing of response headers.
 
 use highwater_base::{Incarnation, Offset, limits};
 use thiserror::Error;
 
-/// Why a header field does not hold what the contract says.
+/// Why a header is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum HeaderFault {
-    /// The field arrived more than once.
+    /// It is repeated.
     #[error("the header {0} is repeated")]
     Repeated(&'static str),
-    /// The field's value is not of its form.
+    /// Its value is malformed.
     #[error("the header {0} has an invalid value")]
     Malformed(&'static str),
-    /// The answer lacks a field that it must have.
+    /// It is required but missing.
     #[error("the header {0} is missing")]
     Missing(&'static str),
-    /// The answer has a field that it cannot have.
+    /// It is not allowed in this response.
     #[error("the header {0} is not allowed in this response")]
     Stray(&'static str),
 }
 
-/// Header fields in the order of their arrival; names compare without regard to case.
+/// Response headers in arrival order. Names are case-insensitive.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Headers(Vec<(String, Vec<u8>)>);
 
@@ -30,7 +30,7 @@ impl Headers {
         Self(fields.into_iter().map(|(name, value)| (name.into(), value.into())).collect())
     }
 
-    /// The only field of this name, without outer blanks.
+    /// Returns a header's single value, trimmed.
     /// # Errors
     /// `Repeated`; `Malformed` if the value is not text.
     pub fn text(&self, name: &'static str) -> Result<Option<&str>, HeaderFault> {
@@ -43,22 +43,22 @@ impl Headers {
         Ok(Some(text.trim_matches([' ', '\t'])))
     }
 
-    /// Whether a field of this name arrived, however often.
+    /// Whether the header is present.
     #[must_use]
     pub fn has(&self, name: &str) -> bool {
         self.0.iter().any(|(n, _)| n.eq_ignore_ascii_case(name))
     }
 
-    /// The field's value through `parse`.
+    /// Parses a header with `parse`.
     /// # Errors
-    /// As [`Headers::text`]; `Malformed` if `parse` does not take the value.
+    /// As [`Headers::text`]; `Malformed` if `parse` fails.
     pub fn parsed<T>(&self, name: &'static str, parse: fn(&str) -> Option<T>) -> Result<Option<T>, HeaderFault> {
         self.text(name)?.map(|text| parse(text).ok_or(HeaderFault::Malformed(name))).transpose()
     }
 
-    /// As [`Headers::parsed`], for a field that must be there.
+    /// Like [`Headers::parsed`], for a required header.
     /// # Errors
-    /// `Missing` besides.
+    /// As [`Headers::parsed`], or `Missing`.
     pub fn required<T>(&self, name: &'static str, parse: fn(&str) -> Option<T>) -> Result<T, HeaderFault> {
         self.parsed(name, parse)?.ok_or(HeaderFault::Missing(name))
     }
@@ -70,14 +70,14 @@ impl Headers {
         self.parsed(name, |text| (text == "true").then_some(())).map(|set| set.is_some())
     }
 
-    /// An offset in its 20-digit spelling.
+    /// Parses a 20-digit offset.
     /// # Errors
     /// As [`Headers::parsed`].
     pub fn offset(&self, name: &'static str) -> Result<Option<Offset>, HeaderFault> {
         self.parsed(name, Offset::parse_padded)
     }
 
-    /// An incarnation token.
+    /// Parses an incarnation ID.
     /// # Errors
     /// As [`Headers::parsed`].
     pub fn incarnation(&self, name: &'static str) -> Result<Option<Incarnation>, HeaderFault> {

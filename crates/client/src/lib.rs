@@ -1,36 +1,31 @@
 //! The blocking client for durable streams and queues.
 //!
 //! # Purpose
-//! One typed request, one typed answer. A write's answer says what it proves: done, refused, redirected, or unknown.
-//! The caller decides what to do next; the client never repeats a write that may have applied, and never follows
-//! a redirect.
+//! Sends typed requests and returns typed results. A write's result is done, rejected, redirected or unknown, and the
+//! caller decides what to do next. The client never repeats a write that may have applied, and never follows a
+//! redirect.
 //!
 //! # Modules
-//! - [`stream`]: create, append, claim, close, head, read, delete
-//! - [`snapshot`]: snapshots and retention
-//! - [`queue`]: send, receive and settle; the one module that retries, where a repeat is harmless
-//! - [`mod@classify`]: what an answer proves, as a pure function
-//! - [`producer`]: receipts, and refusals that speak of a producer's key
-//! - [`head`]: identity and state of a stream
-//! - [`headers`], [`error_body`], [`retry_after`], [`url`]: strict readers of what arrives and of what people give
-//! - [`manage`]: requests about keys, accounts and plans
-//! - [`exchange`]: one request over one kept connection
-//! - [`nodes`], `failover`: further addresses of a cluster, and which of them gets a request
-//! - `transport`: giving up for want of progress
-//! - [`backup`]: taking a backup
-//! - [`websocket`]: streams of messages that a server sends over a WebSocket
-//! - `roots`: trusted certificate authorities
-//! - [`token`]: the bearer token, reread when its file changes
+//! - [`stream`]: create, append, claim, close, head, read and delete; [`snapshot`]: snapshots and retention
+//! - [`queue`]: send, receive and settle. Only this module retries, and only when that is safe
+//! - [`mod@classify`]: what a response proves, as a pure function
+//! - [`producer`]: receipts and producer rejections; [`head`]: server identity and stream state
+//! - [`headers`], [`error_body`], [`retry_after`], [`url`]: strict parsers
+//! - [`manage`]: requests about keys, accounts and plans; [`backup`]: downloading backups
+//! - [`exchange`]: the HTTP connection; `transport`: its progress-based timeouts
+//! - [`nodes`], `failover`: the other nodes of a cluster, and the choice among them
+//! - [`websocket`]: a WebSocket reader
+//! - `roots`: trusted certificate authorities; [`token`]: the bearer token, reread when its file changes
 //!
 //! # Invariants
-//! - A success without the typed answer of its kind is unknown, never success.
-//! - An attempt ends after ten seconds without progress, however long it takes in all while it makes some.
-//! - What is read of an answer is bounded; an answer that breaks off is none.
-//! - A token is never logged, printed or kept in an error.
+//! - A success status without the required headers is an unknown outcome.
+//! - An attempt times out after ten seconds without progress. It has no total time limit.
+//! - Response sizes are limited, and a truncated response counts as no response.
+//! - A token is never logged, printed or stored in an error.
 //!
 //! # Must not depend on
-//! Any crate of the workspace but `base`. It holds no async runtime and starts no thread of its own: it lives inside
-//! other people's processes.
+//! Any workspace crate other than `base`. It is embedded in other programs, so it has no async runtime and starts no
+//! threads.
 
 pub mod backup;
 pub mod classify;

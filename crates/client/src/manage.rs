@@ -1,18 +1,18 @@
-//! Requests about keys, accounts and plans, which are JSON both ways.
+//! JSON management requests for keys, accounts and plans.
 
 use crate::exchange::{Client, Request, Unanswered};
 use bytes::Bytes;
 use ureq::http::Method;
 
-/// Bytes of an answer: a list of every key that a server may hold.
+/// The response size limit, enough to list the maximum number of keys.
 const ANSWER_BYTES_MAX: u64 = 64 << 20;
 
-/// What a request does.
+/// The HTTP method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verb {
     /// Reads.
     Get,
-    /// Makes.
+    /// Creates.
     Post,
     /// Changes.
     Patch,
@@ -22,7 +22,7 @@ pub enum Verb {
     Put,
 }
 
-/// An answer, whatever it is.
+/// A response with any status.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Managed {
     /// The HTTP status.
@@ -32,9 +32,9 @@ pub struct Managed {
 }
 
 impl Client {
-    /// Reads a resource of any server, with further headers and at most so many bytes.
+    /// Sends a GET to any server, with extra headers and a response size limit.
     /// # Errors
-    /// Why there is no whole answer, for people.
+    /// Why there is no complete response.
     pub fn fetch(&self, url: &str, headers: Vec<(&'static str, String)>, bytes_max: u64) -> Result<Managed, String> {
         let request =
             Request { method: Method::GET, url: url.to_owned(), headers, body: None, answer_bytes_max: bytes_max };
@@ -42,9 +42,9 @@ impl Client {
         reply.map(|reply| Managed { status: reply.status, body: reply.body })
     }
 
-    /// Sends one request below `/v1`. `request_id` makes one that creates something repeatable.
+    /// Sends one `/v1` request. With a `request_id`, a create can be retried safely.
     /// # Errors
-    /// [`Unanswered`]: there is no whole answer, and the request may have been carried out unless it says otherwise.
+    /// [`Unanswered`]. The request may have been applied unless the error says otherwise.
     pub fn manage(
         &self,
         verb: Verb,

@@ -1,22 +1,22 @@
-//! A request, its response, and the absence of one.
+//! Request and response types for the HTTP layer.
 
 use crate::headers::Headers;
 use bytes::Bytes;
 use thiserror::Error;
 use ureq::http::Method;
 
-/// A request as it is sent.
+/// An HTTP request.
 #[derive(Debug, Clone)]
 pub(crate) struct Request<'a> {
     pub(crate) method: Method,
     pub(crate) url: String,
     pub(crate) headers: Vec<(&'static str, String)>,
     pub(crate) body: Option<&'a [u8]>,
-    /// Bytes of the answer's body beyond which it is no answer.
+    /// The response size limit. A larger response counts as none.
     pub(crate) answer_bytes_max: u64,
 }
 
-/// An answer as it arrived, whole.
+/// A complete HTTP response.
 #[derive(Debug, Clone)]
 pub(crate) struct Reply {
     pub(crate) status: u16,
@@ -24,23 +24,23 @@ pub(crate) struct Reply {
     pub(crate) body: Bytes,
 }
 
-/// What is known of a request without a whole answer.
+/// What is known about a request that got no complete response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Why {
-    /// The token's file could not be read: nothing was sent.
+    /// The token file could not be read. Nothing was sent.
     Token,
-    /// Nothing listens at the address, or not yet: nothing was sent.
+    /// The connection was refused. Nothing was sent.
     Refused,
-    /// It may have been carried out.
+    /// The request may have been applied.
     Unknown,
 }
 
-/// A request got no whole answer.
+/// A request got no complete response.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("{said}")]
 pub struct Unanswered {
-    /// What is known of it.
+    /// Whether it was sent.
     pub why: Why,
-    /// The cause, for people.
+    /// The human-readable cause.
     pub said: String,
 }

@@ -1,4 +1,4 @@
-//! Further addresses of a cluster.
+//! The list of a cluster's node addresses, for failover.
 
 use std::fmt;
 use std::str::FromStr;

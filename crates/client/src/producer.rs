@@ -1,4 +1,4 @@
-//! The typed answers to a keyed write: receipts and the refusals that speak of its key.
+//! Parses responses to keyed writes: receipts and producer rejections.
 
 use crate::headers::{HeaderFault, Headers, producer_number};
 use highwater_base::{Incarnation, Offset};
@@ -8,24 +8,24 @@ use highwater_base::{Incarnation, Offset};
 pub struct ClosedEpoch {
     /// The closed epoch.
     pub epoch: u64,
-    /// Every number up to this one applied, none above ever will.
+    /// All numbers up to this one were applied, and no higher one will be.
     pub seq: u64,
 }
 
-/// What a keyed write's success says.
+/// The receipt of a successful keyed write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Receipt {
     /// The producer's current epoch.
     pub epoch: u64,
     /// The highest sequence number applied in that epoch.
     pub seq: u64,
-    /// What a claim closed, if it closed something.
+    /// The epoch that this claim closed, if any.
     pub closed: Option<ClosedEpoch>,
-    /// First byte and end of this write; `None` if the server no longer knows it (`receipt-evicted`).
+    /// The write's start and end offsets, or `None` if the server has evicted them (`receipt-evicted`).
     pub range: Option<(Offset, Offset)>,
-    /// The stream's history.
+    /// The stream's incarnation ID.
     pub incarnation: Incarnation,
-    /// Whether an earlier request of the same key had applied it.
+    /// Whether an earlier request with the same key had already applied it.
     pub repeat: bool,
     /// Whether the write closed the stream.
     pub closes_stream: bool,
@@ -36,20 +36,20 @@ pub struct Receipt {
 pub enum ClosedBy {
     /// A claim of a later epoch.
     Claim,
-    /// A restore, or an accepted loss, of the stream's history.
+    /// A restore, or an accepted data loss, that changed the stream's history.
     History,
 }
 
-/// A refusal that speaks of the write's key.
+/// A rejection that concerns the producer key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProducerRefusal {
     /// The epoch is closed.
     EpochClosed {
-        /// By what.
+        /// What closed it.
         by: ClosedBy,
         /// The producer's current epoch.
         epoch: u64,
-        /// The epoch that is closed, and how far it got.
+        /// The closed epoch and its last sequence number.
         closed: ClosedEpoch,
     },
     /// The epoch is below the current one.
@@ -57,29 +57,29 @@ pub enum ProducerRefusal {
         /// The current epoch.
         epoch: u64,
     },
-    /// The key holds other bytes.
+    /// The key was already used with different bytes.
     KeyConflict {
         /// The current epoch.
         epoch: u64,
     },
-    /// The server has no memory of the epoch.
+    /// The server no longer remembers the epoch.
     Expired {
         /// The stream's epoch floor: a claim must be above it.
         epoch: u64,
     },
     /// The sequence number skips ahead.
     SeqGap {
-        /// The number that would apply.
+        /// The next expected number.
         expected: u64,
         /// The number that was sent.
         received: u64,
     },
-    /// A number above 0 of an epoch that nobody claimed.
+    /// The sequence number is above 0, but the epoch was never claimed.
     EpochNotClaimed,
 }
 
 impl ProducerRefusal {
-    /// The code of the error body that goes with it.
+    /// The matching error code.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
@@ -93,15 +93,15 @@ impl ProducerRefusal {
     }
 }
 
-/// Whether a body's code speaks of a key at status 403, where only the producer headers may.
+/// Whether `code` is a fencing error, which is valid at status 403 only with the producer headers.
 #[must_use]
 pub fn is_fence_code(code: &str) -> bool {
     matches!(code, "PRODUCER_EPOCH_CLOSED" | "PRODUCER_EPOCH_STALE" | "PRODUCER_KEY_CONFLICT" | "PRODUCER_EXPIRED")
 }
 
-/// The receipt in the headers of a success to a keyed write.
+/// Parses the receipt of a successful keyed write.
 /// # Errors
-/// What is missing or malformed; the outcome of the write is then unknown.
+/// A header is missing or malformed. The write's outcome is then unknown.
 pub fn receipt(status: u16, headers: &Headers) -> Result<Receipt, HeaderFault> {
     let evicted = match headers.parsed("producer-outcome", outcome)? {
         None => false,
@@ -137,9 +137,9 @@ pub fn receipt(status: u16, headers: &Headers) -> Result<Receipt, HeaderFault> {
     })
 }
 
-/// The refusal in the headers of a 4xx to a keyed write; `None` if they speak of no key.
+/// Parses the producer headers of a 4xx response. Returns `None` if there are none.
 /// # Errors
-/// What is missing or malformed; the answer is then no producer's.
+/// A header is missing or malformed. The response is then not a producer rejection.
 pub fn refusal(status: u16, headers: &Headers) -> Result<Option<ProducerRefusal>, HeaderFault> {
     match status {
         400 => match headers.parsed("producer-expected-seq", producer_number)? {
@@ -160,7 +160,7 @@ pub fn refusal(status: u16, headers: &Headers) -> Result<Option<ProducerRefusal>
     }
 }
 
-/// A producer's 403 carries the current epoch and one outcome; a closed pair only with `epoch-closed`, nothing else.
+/// Parses a 403. It must have the current epoch and one outcome, and the closed epoch only with `epoch-closed`.
 fn forbidden(headers: &Headers) -> Result<Option<ProducerRefusal>, HeaderFault> {
     const PRODUCER: [&str; 4] = ["producer-epoch", "producer-outcome", "producer-closed-epoch", "producer-closed-seq"];
     const FOREIGN: [&str; 3] = ["producer-seq", "producer-expected-seq", "producer-received-seq"];
@@ -216,7 +216,7 @@ enum Outcome {
     StaleEpoch,
 }
 
-/// Reads `Producer-Outcome`: an item whose bare value is a token, with parameters of which only `by` counts.
+/// Parses `Producer-Outcome`, a structured-field token with parameters. Only the `by` parameter is used.
 ///
 /// Source: RFC 9651 section 3.3; a repeated parameter keeps its last value.
 fn outcome(text: &str) -> Option<Outcome> {
@@ -250,7 +250,7 @@ fn outcome(text: &str) -> Option<Outcome> {
     }
 }
 
-/// Splits at the semicolons that are not inside a quoted string; `None` if a string does not end.
+/// Splits at semicolons outside quoted strings. Returns `None` if a string is unterminated.
 fn split_parameters(text: &str) -> Option<Vec<&str>> {
     let (mut parts, mut start, mut quoted, mut escaped) = (Vec::new(), 0, false, false);
     for (at, byte) in text.bytes().enumerate() {
@@ -283,7 +283,7 @@ fn is_token(text: &str) -> bool {
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~:/".contains(&b))
 }
 
-/// Up to 15 digits, or up to 12 and, behind a dot, up to 3.
+/// An integer of up to 15 digits, or a decimal of up to 12 and 3 digits.
 fn is_number(text: &str) -> bool {
     let digits = |part: &str, most: usize| (1..=most).contains(&part.len()) && part.bytes().all(|b| b.is_ascii_digit());
     let text = text.strip_prefix('-').unwrap_or(text);
@@ -293,7 +293,7 @@ fn is_number(text: &str) -> bool {
     }
 }
 
-/// Visible ASCII and blanks in quotes; a backslash stands only before a quote or another one.
+/// Quoted printable ASCII, in which a backslash escapes only a quote or a backslash.
 fn is_string(text: &str) -> bool {
     let Some(inner) = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) else { return false };
     let mut bytes = inner.bytes();

@@ -42,14 +42,14 @@ pub enum QueueError {
 }
 
 impl QueueError {
-    /// Whether the cause may pass by itself. That does not make a retry safe.
+    /// Whether the cause may be temporary. That does not make a retry safe.
     #[must_use]
     pub fn is_transient(&self) -> bool {
         !matches!(self, Self::Rejected(problem) if !matches!(problem.status, 429 | 503 | 507))
     }
 }
 
-/// A message body as it travels.
+/// A message body in its wire encoding.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "encoding", content = "body", rename_all = "lowercase")]
 pub enum Body {

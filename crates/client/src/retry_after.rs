@@ -1,12 +1,12 @@
-//! `Retry-After`: seconds, or a date against the answer's own `Date`.
+//! Parses `Retry-After`, as seconds or as a date.
 
 use crate::headers::Headers;
 use httpdate::parse_http_date;
 
-/// Milliseconds that an answer asks to wait; `None` if it asks for nothing that can be understood.
+/// Returns the requested delay in milliseconds, or `None` if the header is absent or invalid.
 ///
-/// A date counts from the `Date` of the same answer, so that the clocks of two hosts are never compared; without that
-/// field it is not understood. The caller caps the wait.
+/// A date is measured from the response's own `Date` header, so that two hosts' clocks are never compared. Without that
+/// header it is ignored. The caller caps the delay.
 #[must_use]
 pub fn retry_after_ms(headers: &Headers) -> Option<u64> {
     let value = headers.text("retry-after").ok()??;

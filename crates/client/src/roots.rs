@@ -6,15 +6,15 @@ use rustls::pki_types::pem::PemObject as _;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
 
-/// Why a client cannot be made.
+/// Why a client could not be created.
 #[derive(Debug, Error)]
 pub enum SetupError {
-    /// The file of certificates cannot be read.
+    /// The certificate file cannot be read.
     #[error("cannot read the certificates in {path}: {source}")]
     CaUnreadable {
         /// The file.
         path: PathBuf,
-        /// The system's word.
+        /// The cause.
         source: std::io::Error,
     },
     /// The file holds no certificate.

@@ -12,25 +12,25 @@ use highwater_base::{Digest, Incarnation, Offset, limits};
 use std::sync::Arc;
 use ureq::http::Method;
 
-/// A producer's key of one write.
+/// The producer key that makes a write idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Key {
-    /// The producer.
+    /// The producer ID.
     pub id: String,
     /// Its epoch.
     pub epoch: u64,
-    /// The number of the write in that epoch; 0 claims the epoch.
+    /// The write's sequence number within the epoch. 0 claims the epoch.
     pub seq: u64,
 }
 
 /// An append, a claim or a close.
 #[derive(Debug, Clone)]
 pub struct Append<'a> {
-    /// The bytes; their digest goes with a key.
+    /// The data. A keyed write also sends its digest.
     pub body: &'a [u8],
-    /// What the stream holds.
+    /// The stream's content type.
     pub content_type: &'a str,
-    /// The history that the write is meant for.
+    /// The expected incarnation.
     pub incarnation: Option<Incarnation>,
     /// The producer's key.
     pub key: Option<Key>,
@@ -38,12 +38,12 @@ pub struct Append<'a> {
     pub close: bool,
 }
 
-/// When a stream ends by itself.
+/// When a stream expires.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Expiry {
-    /// So many seconds after it was last read or written.
+    /// This many seconds after its last read or write.
     Ttl(u64),
-    /// At this time, as RFC 3339 has it.
+    /// At this RFC 3339 time.
     At(String),
 }
 
@@ -56,14 +56,14 @@ impl Expiry {
     }
 }
 
-/// The settings of a stream to make.
+/// The settings of a new stream.
 #[derive(Debug, Clone)]
 pub struct Create<'a> {
-    /// What it holds.
+    /// Its content type.
     pub content_type: &'a str,
-    /// When it ends by itself; never without one.
+    /// Its expiry, if any.
     pub expiry: Option<Expiry>,
-    /// Whether it is made closed.
+    /// Whether to create it closed.
     pub close: bool,
     /// Its first bytes.
     pub body: Option<&'a [u8]>,
@@ -85,44 +85,43 @@ pub enum From {
 pub struct Read {
     /// Where it starts.
     pub from: From,
-    /// Bytes that are wanted at the most; the server may give fewer. Not for JSON streams, of which a server gives one
-    /// message whole.
+    /// The size limit of the response. Do not set it for JSON streams, whose messages are returned whole.
     pub bytes_max: Option<u64>,
-    /// Whether the leader must first confirm that it still leads, so that the read sees every acknowledged write.
+    /// Whether to confirm leadership first, so that the read sees every acknowledged write.
     pub leader: bool,
-    /// The history that is meant.
+    /// The expected incarnation.
     pub incarnation: Option<Incarnation>,
-    /// Milliseconds to wait at the tail for something new (a long-poll); never together with `leader`.
+    /// How long to wait at the tail for new data (a long poll). Cannot be combined with `leader`.
     pub wait_ms: Option<u64>,
 }
 
-/// What a read found.
+/// A chunk of a stream, as returned by one read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Piece {
-    /// The bytes; empty at the tail. Of a JSON stream, the array of its messages.
+    /// The data, which is empty at the tail. For a JSON stream, an array of messages.
     pub body: Bytes,
-    /// What they are; empty where there are none.
+    /// The content type, or empty if there is no data.
     pub content_type: String,
-    /// The offset behind them.
+    /// The offset after the data.
     pub next: Offset,
-    /// The history that they belong to.
+    /// The stream's incarnation ID.
     pub incarnation: Incarnation,
-    /// Whether nothing lay behind them when the answer was made.
+    /// Whether the read reached the tail.
     pub up_to_date: bool,
-    /// Whether nothing ever will.
+    /// Whether the read reached the end of a closed stream.
     pub closed: bool,
 }
 
-/// A HEAD's answer: who answered, and what.
+/// The result of a HEAD request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HeadAnswer {
-    /// Who answered; `None` without a whole identity.
+    /// The server's identity, if it sent a complete one.
     pub identity: Option<Identity>,
-    /// What.
+    /// The stream's state.
     pub answer: Answer<Head>,
 }
 
-/// One stream behind one client.
+/// A handle to one stream.
 ///
 /// ```no_run
 /// use highwater_client::{Client, From, Options, Outcome, Read, Stream, StreamUrl};
@@ -143,7 +142,7 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// The stream at this address.
+    /// Creates a handle without contacting the server.
     #[must_use]
     pub fn new(client: Arc<Client>, url: StreamUrl) -> Self {
         Self { client, url }
@@ -155,19 +154,19 @@ impl Stream {
         &self.url
     }
 
-    /// The client underneath.
+    /// The underlying client.
     #[must_use]
     pub fn client(&self) -> &Arc<Client> {
         &self.client
     }
 
-    /// Creates the stream, or finds it with the same settings. Done: its token.
+    /// Creates the stream, or confirms that it exists with the same settings. Returns its incarnation ID.
     #[must_use]
     pub fn create(&self, content_type: &str, body: Option<&[u8]>, close: bool) -> (TokenId, Answer<Written>) {
         self.create_with(&Create { content_type, expiry: None, close, body })
     }
 
-    /// As [`Self::create`], with everything that can be set.
+    /// Like [`Self::create`], with all settings.
     #[must_use]
     pub fn create_with(&self, create: &Create<'_>) -> (TokenId, Answer<Written>) {
         let mut headers = vec![("content-type", create.content_type.to_owned())];
@@ -175,7 +174,7 @@ impl Stream {
         if create.close {
             headers.push(("stream-closed", "true".to_owned()));
         }
-        // A body of no bytes, rather than none, makes the client send a length.
+        // An empty body, unlike none, makes the client send `Content-Length`.
         self.write(WriteKind::Create, Method::PUT, headers, Some(create.body.unwrap_or_default()))
     }
 
@@ -197,7 +196,7 @@ impl Stream {
         self.write(WriteKind::Create, Method::PUT, headers, Some(&[]))
     }
 
-    /// Appends, claims or closes. Done: a receipt with a key, the stream's new end without.
+    /// Appends, claims or closes. A keyed write returns a receipt, and any other the stream's new end.
     #[must_use]
     pub fn append(&self, append: &Append<'_>) -> (TokenId, Answer<Written>) {
         let mut headers = vec![("content-type", append.content_type.to_owned())];
@@ -218,14 +217,14 @@ impl Stream {
         self.write(kind, Method::POST, headers, Some(append.body))
     }
 
-    /// Removes the stream, of this history if one is named.
+    /// Deletes the stream. With `incarnation`, only if it matches.
     #[must_use]
     pub fn delete(&self, incarnation: Option<Incarnation>) -> (TokenId, Answer<Written>) {
         let headers = incarnation.map(|token| ("stream-incarnation", token.to_string())).into_iter().collect();
         self.write(WriteKind::Delete, Method::DELETE, headers, None)
     }
 
-    /// Asks for the stream's head, of this history if one is named.
+    /// Fetches the stream's state.
     #[must_use]
     pub fn head(&self) -> (TokenId, HeadAnswer) {
         let (token, reply) = self.exchange(Method::HEAD, String::new(), Vec::new(), None, ERROR_BODY_BYTES_MAX as u64);
@@ -239,14 +238,14 @@ impl Stream {
         (token, answer)
     }
 
-    /// Reads a range, or waits for something new at the tail. Done with no bytes: nothing was there.
+    /// Reads a range, or waits at the tail. An empty result means that there was no new data.
     #[must_use]
     pub fn read(&self, request: &Read) -> (TokenId, Answer<Piece>) {
         let query = query(request);
         let headers: Vec<_> =
             request.incarnation.map(|token| ("stream-incarnation", token.to_string())).into_iter().collect();
-        // A server that sends more than it was asked for, or than any server may, has given no answer. The most that
-        // one may send is one message of a JSON stream, in its array.
+        // A response larger than requested is invalid. Without a limit, the largest valid one is a single JSON message
+        // in its array.
         let most = request.bytes_max.unwrap_or(limits::REQUEST_BYTES_MAX + 2).max(ERROR_BODY_BYTES_MAX as u64);
         let (token, reply) = self.exchange(Method::GET, query, headers, None, most);
         let answer = match reply {
@@ -305,7 +304,7 @@ fn query(request: &Read) -> String {
     query
 }
 
-/// A piece of a stream; nothing if the answer lacks its typed headers, so that it proves nothing.
+/// Parses a read response. Returns `None` if the required headers are missing.
 fn piece(status: u16, headers: &Headers, body: Bytes) -> Option<Piece> {
     if !matches!(status, 200 | 204) || (status == 204 && !body.is_empty()) {
         return None;
@@ -321,7 +320,7 @@ fn piece(status: u16, headers: &Headers, body: Bytes) -> Option<Piece> {
 }
 
 impl<T> Answer<T> {
-    /// What was done, if it was.
+    /// The success value, if any.
     #[must_use]
     pub fn done(self) -> Option<T> {
         match self.outcome {

@@ -5,13 +5,13 @@ use std::sync::Mutex;
 use std::time::SystemTime;
 use std::{fs, io};
 
-/// Names a token without holding it: equal for equal tokens, 0 for none.
+/// A hash that identifies a token without revealing it. 0 means no token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct TokenId(pub u64);
 
-/// A token's source: a file, a fixed text, or nothing.
+/// The source of the bearer token: a file, a fixed string, or none.
 ///
-/// A file is read again when its time or length changes, so that a replaced token is used without a restart.
+/// A file is reread when its modification time or length changes, so a token can be rotated without a restart.
 #[derive(Debug, Default)]
 pub struct TokenSource {
     file: Option<PathBuf>,
@@ -39,7 +39,7 @@ impl TokenSource {
         Self { fixed: Some(token.into()), ..Self::default() }
     }
 
-    /// The token that the file holds at the time of a request.
+    /// Reads the token from a file.
     #[must_use]
     pub fn file(path: impl Into<PathBuf>) -> Self {
         Self { file: Some(path.into()), ..Self::default() }
@@ -56,9 +56,9 @@ impl TokenSource {
         }
     }
 
-    /// The token to send now, without the line's end.
+    /// The current token, without a trailing newline.
     /// # Errors
-    /// The system's, if the file cannot be read.
+    /// The file cannot be read.
     pub fn current(&self) -> io::Result<Option<String>> {
         let Some(path) = &self.file else { return Ok(self.fixed.clone()) };
         let metadata = fs::metadata(path)?;
@@ -75,7 +75,7 @@ impl TokenSource {
         Ok(token)
     }
 
-    /// Forgets what was read, so that the next request reads the file even if its time and length are unchanged.
+    /// Drops the cached token, so that the next request reads the file even if it looks unchanged.
     pub fn reread(&self) {
         *self.seen.lock().unwrap_or_else(|poisoned| poisoned.into_inner()) = None;
     }

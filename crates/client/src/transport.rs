@@ -1,4 +1,4 @@
-//! Connections on which an attempt is given up for want of progress, never for taking long.
+//! A TCP transport that times out when there is no progress, regardless of total time.
 
 use crate::failover::split_origin;
 use std::fmt;
@@ -14,16 +14,16 @@ use ureq::unversioned::transport::{
 };
 use ureq::{Agent, Error, Timeout};
 
-/// Bytes of a connection's buffer in each direction; large bodies pass through in pieces of it.
+/// The size of a connection's buffer in each direction. Larger bodies are streamed through it.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Waits are cut into this many pieces, after each of which the send queue is looked at.
+/// How often per timeout the socket's send queue is checked.
 const LOOKS_PER_WAIT: u32 = 4;
 
-/// With further nodes: the silence after which a node is probed, to tell a slow request from a lost node.
+/// With failover: the silence after which a node is probed, to distinguish a slow request from a lost node.
 const PROBE_AFTER: Duration = Duration::from_secs(1);
 
-/// With further nodes: the timeout for connecting. It allows for one lost SYN.
+/// With failover: the connect timeout. It allows for one lost SYN.
 const FAILOVER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whether the node at `origin` is ready. A proxy may hide the route, so only a server error counts against it.
@@ -48,7 +48,7 @@ impl Resolver for ResolveOnConnect {
     }
 }
 
-/// Opens TCP connections whose every wait ends after `patience` without progress, and wraps them in TLS for `https`.
+/// Opens TCP connections with a progress timeout, and wraps them in TLS for `https`.
 pub(crate) struct PatientConnector {
     patience: Duration,
     tls: Arc<RustlsConnector>,
@@ -88,11 +88,11 @@ impl Connector for PatientConnector {
     }
 }
 
-/// A TCP connection that watches its own progress.
+/// A TCP connection that tracks its own progress.
 pub(crate) struct PatientTransport {
     stream: TcpStream,
     buffers: LazyBuffers,
-    /// With further nodes: how to probe this one, and its origin.
+    /// With failover: the agent and origin for probing this node.
     probed: Option<(Agent, String)>,
     patience: Duration,
 }
@@ -144,7 +144,7 @@ impl Transport for PatientTransport {
     fn transmit_output(&mut self, amount: usize, _: NextTimeout) -> Result<(), Error> {
         let (mut sent, mut progressed) = (0, Instant::now());
         while sent < amount {
-            // The socket's timeout ends a call in which not one byte was taken; a call that took some returns them.
+            // The socket timeout fires only if no byte was written. A partial write returns normally.
             match self.stream.write(&self.buffers.output()[sent..amount]) {
                 Ok(0) => return Err(Error::Io(io::ErrorKind::WriteZero.into())),
                 Ok(taken) => (sent, progressed) = (sent + taken, Instant::now()),
@@ -169,8 +169,8 @@ impl Transport for PatientTransport {
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if waited_out(&error) => {
-                    // On a slow link the kernel holds megabytes that we have written and the peer has not yet got:
-                    // as long as that queue shrinks, the request makes progress.
+                    // On a slow link the kernel buffers megabytes of the request. A shrinking send queue counts as
+                    // progress.
                     let left = unsent_bytes(&self.stream);
                     if left < unsent {
                         progressed = Instant::now();
@@ -184,14 +184,14 @@ impl Transport for PatientTransport {
     }
 
     fn is_open(&mut self) -> bool {
-        // An idle connection has nothing to read: bytes, or an end, mean that it is of no more use.
+        // An idle connection has nothing to read. Data or EOF means that it cannot be reused.
         let quiet = self.stream.set_nonblocking(true).is_ok()
             && matches!(self.stream.peek(&mut [0]), Err(error) if error.kind() == io::ErrorKind::WouldBlock);
         quiet && self.stream.set_nonblocking(false).is_ok()
     }
 }
 
-/// Bytes written to a socket that the peer has not acknowledged; 0 where the system does not tell.
+/// Bytes written to the socket that the peer has not acknowledged, or 0 if unknown.
 #[cfg(any(target_os = "linux", target_os = "android"))]
 fn unsent_bytes(stream: &TcpStream) -> u64 {
     use std::os::fd::AsRawFd;
@@ -201,7 +201,7 @@ fn unsent_bytes(stream: &TcpStream) -> u64 {
     if result == 0 { u64::try_from(bytes).unwrap_or(0) } else { 0 }
 }
 
-/// Bytes written to a socket that the peer has not acknowledged; 0 where the system does not tell.
+/// This platform does not report unacknowledged bytes.
 #[cfg(not(any(target_os = "linux", target_os = "android")))]
 fn unsent_bytes(_: &TcpStream) -> u64 {
     0

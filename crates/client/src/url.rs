@@ -1,10 +1,10 @@
-//! The address of a stream.
+//! Stream URLs.
 
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use std::fmt;
 use thiserror::Error;
 
-/// Why a text is not the address of a stream.
+/// Why a string is not a stream URL.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum UrlError {
     /// It starts with neither `http://` nor `https://`.
@@ -16,22 +16,22 @@ pub enum UrlError {
     /// It has no path below `/v1/stream/`.
     #[error("{0:?} is not a stream URL: its path must be /v1/stream/ followed by the stream name")]
     Path(String),
-    /// It carries a user, a query or a fragment, or a character that an address cannot have.
+    /// It has a user, a query, a fragment or an invalid character.
     #[error("{0:?} is not a stream URL: remove any user, query or fragment, and percent-encode special characters")]
     Extra(String),
 }
 
-/// The address of a stream, as a person gave it.
+/// A validated stream URL.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamUrl(String);
 
 impl StreamUrl {
-    /// Checks an address: `http(s)://host[:port]/…/name`, nothing behind the path. Drops a trailing slash, and
-    /// percent-encodes spaces and non-ASCII characters.
+    /// Parses `http(s)://host[:port]/…/name`. Drops a trailing slash, and percent-encodes spaces and non-ASCII
+    /// characters.
     ///
-    /// Any path with a segment is taken, not only `/v1/stream/…`: other servers of the same contract choose their own.
+    /// Any non-empty path is accepted, not only `/v1/stream/…`, because other servers of the protocol choose their own.
     /// # Errors
-    /// What is wrong with it.
+    /// [`UrlError`].
     pub fn parse(text: &str) -> Result<Self, UrlError> {
         let given = || text.to_owned();
         let rest = text

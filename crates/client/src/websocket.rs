@@ -1,6 +1,6 @@
-//! A WebSocket, read without waiting longer than asked: for streams that a server sends and nobody answers.
+//! A receive-only WebSocket client with read timeouts.
 //!
-//! Source: RFC 6455. Pings are answered while reading; nothing else is sent but pings and the end. There are no extensions.
+//! It implements RFC 6455 without extensions, and sends only pings, pongs and the close frame.
 
 mod connect;
 
@@ -15,20 +15,20 @@ use tungstenite::error::CapacityError;
 use tungstenite::protocol::CloseFrame;
 use tungstenite::{Error as Failure, Message as Received};
 
-/// What came.
+/// A received message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Message {
-    /// A message of bytes.
+    /// A binary message.
     Binary(Bytes),
-    /// A message of text, which the streams here do not have.
+    /// A text message. Highwater's servers send none.
     Text(Bytes),
-    /// The answer to a ping.
+    /// The response to a ping.
     Pong,
-    /// The server closed, with a code and a reason; nothing follows.
+    /// The server closed the connection.
     Close {
-        /// 1005 if it gave none.
+        /// The close code, or 1005 if there was none.
         code: u16,
-        /// For people.
+        /// The human-readable reason.
         reason: String,
     },
 }
@@ -39,10 +39,10 @@ pub enum WebSocketError {
     /// The connection broke, or ended without a close.
     #[error("the connection failed: {0}")]
     Io(#[from] io::Error),
-    /// The server broke the protocol.
+    /// The server violated the protocol.
     #[error("the server violated the WebSocket protocol: {0}")]
     Protocol(&'static str),
-    /// A message beyond what is taken.
+    /// A message exceeds the size limit.
     #[error("a WebSocket message exceeds {0} bytes")]
     TooLarge(usize),
 }
@@ -61,21 +61,21 @@ impl From<Failure> for WebSocketError {
     }
 }
 
-/// A WebSocket that is open.
+/// An open WebSocket.
 #[derive(Debug)]
 pub struct WebSocket(tungstenite::WebSocket<Io>);
 
 impl WebSocket {
     /// Connects to `http(s)://host[:port]/path[?query]`, or the same with `ws(s)`.
     /// # Errors
-    /// Why there is no WebSocket; a server's refusal with its status and what it said.
+    /// [`ConnectError`], which includes the status and body of a rejection.
     pub fn connect(url: &str, options: &WebSocketOptions) -> Result<Self, ConnectError> {
         connect::connect(url, options).map(Self)
     }
 
-    /// The next message; `None` if none came whole within `wait`. What came of one is kept.
+    /// Returns the next message, or `None` if none is complete within `wait`. A partial message is kept.
     /// # Errors
-    /// Why nothing more can be read, also behind a close.
+    /// The connection failed or is closed.
     pub fn read(&mut self, wait: Duration) -> Result<Option<Message>, WebSocketError> {
         self.0.get_mut().deadline = Instant::now() + wait;
         while self.0.can_read() {
@@ -98,9 +98,9 @@ impl WebSocket {
         Err(Failure::AlreadyClosed.into())
     }
 
-    /// Asks the server for a sign of life, which comes as [`Message::Pong`].
+    /// Sends a ping. The response arrives as [`Message::Pong`].
     /// # Errors
-    /// If the connection broke.
+    /// The connection failed.
     pub fn ping(&mut self) -> Result<(), WebSocketError> {
         Ok(self.0.send(Received::Ping(Bytes::new()))?)
     }

@@ -31,7 +31,7 @@ fn their_kind(kind: WriteKind) -> TheirKind {
     }
 }
 
-/// Our reading, in the words of the published contract's test kit.
+/// Translates our classification into the terms of the contract's test kit.
 fn reading(answer: &Answer<Written>) -> (&'static str, String) {
     match &answer.outcome {
         Outcome::Done(Written::Receipt(receipt)) if receipt.repeat => ("repeat", String::new()),
@@ -91,7 +91,7 @@ fn a_fence_needs_its_headers() {
     assert!(matches!(answer.outcome, Outcome::Refused(Refusal { producer: None, .. })));
 }
 
-/// HEAD has no body: "INVALID_REQUEST" for a stream that is not there sent people looking for a mistake of their own.
+/// Regression: HEAD has no body, so a missing stream was reported as `INVALID_REQUEST`.
 #[test]
 fn a_refusal_without_a_body_is_described_by_its_status() {
     let gone = classify(WriteKind::Delete, 404, &Headers::default(), b"");
@@ -110,7 +110,7 @@ fn a_refusal_names_the_limit_and_the_token() {
 }
 
 proptest! {
-    /// Header by header, an answer of the inventory is damaged; both readings stay the same.
+    /// Corrupts each published response header by header, and compares both classifiers.
     #[test]
     fn damaged_answers_read_as_the_published_classifier_reads_them(
         row in 0..INVENTORY.len(),

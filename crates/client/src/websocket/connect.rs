@@ -1,4 +1,4 @@
-//! From an address to an open WebSocket.
+//! Opens a WebSocket connection.
 
 use rustls::pki_types::ServerName;
 use std::io::{self, Read, Write};
@@ -12,19 +12,19 @@ use tungstenite::http::{HeaderValue, header};
 use tungstenite::protocol::WebSocketConfig;
 use tungstenite::{Error as Failure, HandshakeError, WebSocket};
 
-/// Bytes of a refusal's body that are kept for people.
+/// Bytes of a rejection's body kept for the error message.
 const REFUSAL_BYTES_MAX: usize = 1_024;
 
-/// How to connect.
+/// Connection options.
 #[derive(Debug, Clone)]
 pub struct WebSocketOptions {
-    /// How long each step of connecting may take.
+    /// The timeout for each step of connecting.
     pub patience: Duration,
-    /// Bytes of a message at the most.
+    /// The message size limit.
     pub message_bytes_max: usize,
-    /// A file of further certificates that are trusted.
+    /// A file of additional certificates to trust.
     pub ca_file: Option<PathBuf>,
-    /// The `Host` to ask for, if it is another than the address says.
+    /// A `Host` header that overrides the URL's.
     pub host: Option<String>,
 }
 
@@ -34,32 +34,32 @@ impl Default for WebSocketOptions {
     }
 }
 
-/// Why there is no WebSocket.
+/// Why the connection could not be opened.
 #[derive(Debug, Error)]
 pub enum ConnectError {
-    /// The address is none.
+    /// The URL is invalid.
     #[error("{0:?} is not a server URL; expected http(s)://host[:port]/path")]
     Address(String),
-    /// The server cannot be reached, or what answers does not keep the protocol of TLS.
+    /// The TCP connection or the TLS handshake failed.
     #[error("cannot connect to {host}: {source}")]
     Io {
         /// The host and port.
         host: String,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
-    /// Its certificates cannot be checked.
+    /// TLS could not be configured.
     #[error("cannot set up TLS: {0}")]
     Tls(String),
-    /// The server answered something else.
+    /// The server rejected the upgrade.
     #[error("the server rejected the WebSocket upgrade with status {status}: {body}")]
     Refused {
         /// The status.
         status: u16,
-        /// The beginning of what it said.
+        /// The start of the response body.
         body: String,
     },
-    /// What answered is no HTTP, or agreed to something else.
+    /// The response is not a valid WebSocket handshake.
     #[error("invalid WebSocket handshake response: {0}")]
     Answer(&'static str),
 }

@@ -1,4 +1,4 @@
-//! Against servers that are a few written bytes.
+//! Tests against scripted servers.
 
 use super::*;
 use std::io::{Read, Write};
@@ -7,7 +7,7 @@ use std::thread::{self, JoinHandle};
 
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// A server of one connection that agrees, then sends these bytes; it returns what it was sent until the client was gone.
+/// Accepts one upgrade and sends `parts`. Returns what it received until the client disconnected.
 fn server(parts: Vec<Vec<u8>>) -> (String, JoinHandle<(String, Vec<u8>)>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let url = format!("http://{}/xrpc/stream?cursor=7", listener.local_addr().expect("bound"));
@@ -25,7 +25,7 @@ fn server(parts: Vec<Vec<u8>>) -> (String, JoinHandle<(String, Vec<u8>)>) {
         let answer = format!(
             "HTTP/1.1 101 Switching Protocols\r\nupgrade: WebSocket\r\nconnection: Upgrade\r\nsec-websocket-accept: {accept}\r\n\r\n"
         );
-        // The first part comes in one piece with the answer.
+        // Send the first part together with the handshake response.
         let mut bytes = answer.into_bytes();
         for part in parts {
             bytes.extend(part);
@@ -45,7 +45,7 @@ fn connect(url: &str) -> WebSocket {
         .expect("a WebSocket")
 }
 
-/// Unmasks what a client sent: one control frame behind the other.
+/// Unmasks the client's control frames.
 fn unmasked(mut sent: &[u8]) -> Vec<(u8, Vec<u8>)> {
     let mut frames = Vec::new();
     while let [first, second, rest @ ..] = sent {

@@ -74,7 +74,7 @@ impl Node {
     }
 }
 
-/// Its patience is so long that only a probe can end a wait.
+/// The timeout is so long that only a probe can end a wait.
 fn client(nodes: &[Arc<Node>]) -> Client {
     let list: String = nodes.iter().map(|node| format!("{},", node.url)).collect();
     let client = Client::new(Options { patience: Duration::from_secs(600), ..Options::default() }).expect("a client");

@@ -1,4 +1,4 @@
-//! The client over real sockets, against a server that answers by a script.
+//! The client over real sockets, against a scripted server.
 
 use highwater_client::{
     Append, Client, From, Incarnation, Key, Offset, Options, Outcome, Read, Stream, StreamUrl, TokenSource, Written,
@@ -10,7 +10,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// A server whose connections are handled, one after the other, by `script`; every request's head arrives at the test.
+/// Handles connections one at a time with `script`, and sends each request head to the test.
 fn serve(script: impl Fn(usize, &str, &mut TcpStream) + Send + 'static) -> (String, Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let url = format!("http://{}/v1/stream/app", listener.local_addr().expect("an address"));
@@ -156,7 +156,7 @@ fn a_server_that_accepts_and_never_answers_is_given_up_for_want_of_progress() {
 
 #[test]
 fn a_slow_link_that_takes_bytes_is_not_given_up() {
-    // The whole takes twice the patience; what fits into the receiver's buffer takes a third of it.
+    // The upload takes twice the timeout. Draining the receiver's buffer takes a third of it.
     const BODY: usize = 40 << 20;
     let (url, _heads) = serve(|_, head, connection| {
         let mut left = body_length(head);
@@ -203,7 +203,7 @@ fn a_refused_connection_is_no_answer() {
 fn an_endless_answer_is_no_answer() {
     let (url, _heads) = serve(|_, _, connection| {
         let huge = "HTTP/1.1 403 Forbidden\r\nContent-Length: 1000000000\r\n\r\n";
-        // The client may hang up at any of these; that is what it is meant to do.
+        // The client is expected to disconnect during these writes.
         let sent = connection.write_all(huge.as_bytes()).and_then(|()| connection.write_all(&vec![b'x'; 1 << 20]));
         drop(sent.and_then(|()| connection.shutdown(std::net::Shutdown::Both)));
     });

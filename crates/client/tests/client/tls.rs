@@ -1,7 +1,7 @@
-//! HTTPS over the client's own connections, with a root of one's own.
+//! HTTPS with a custom root certificate.
 //!
-//! The certificates in `tls/` are for `localhost` and 127.0.0.1 and good for a hundred years; their root's key was thrown
-//! away.
+//! The certificates in `tls/` are for `localhost` and 127.0.0.1 and are valid for a hundred years. The root's private
+//! key was discarded.
 
 use highwater_client::{Client, Options, Outcome, SetupError, Stream, StreamUrl, TokenSource};
 use rustls::pki_types::pem::PemObject;
@@ -18,7 +18,7 @@ fn file(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/tls").join(name)
 }
 
-/// A server that answers every request with an empty refusal, over TLS.
+/// A TLS server that rejects every request with an empty body.
 fn serve() -> String {
     let certificates = vec![CertificateDer::from_pem_file(file("server.pem")).expect("a certificate")];
     let key = PrivateKeyDer::from_pem_file(file("server.key")).expect("a key");
@@ -34,7 +34,7 @@ fn serve() -> String {
     thread::spawn(move || {
         for connection in listener.incoming().flatten() {
             let session = ServerConnection::new(Arc::clone(&config)).expect("a session");
-            // A client that does not trust us hangs up in the handshake.
+            // A client that does not trust the certificate disconnects during the handshake.
             drop(answer(StreamOwned::new(session, connection)));
         }
     });

@@ -8,7 +8,7 @@ use ureq::http::Method;
 /// The size limit of a backup manifest, enough for a million files.
 const PLAN_BYTES_MAX: u64 = 128 << 20;
 /// The size limit of other responses, except file contents.
-const ANSWER_BYTES_MAX: u64 = 64 << 10;
+const RESPONSE_BYTES_MAX: u64 = 64 << 10;
 
 /// A client for a server's backup API.
 #[derive(Debug)]
@@ -46,7 +46,7 @@ impl BackupClient {
     /// [`BackupRefused`].
     pub fn begin(&self, except_damaged: bool) -> Result<Bytes, BackupRefused> {
         let query = if except_damaged { "?except_damaged=true" } else { "" };
-        self.ask(Method::POST, format!("{}{query}", self.base), 201, PLAN_BYTES_MAX)
+        self.send(Method::POST, format!("{}{query}", self.base), 201, PLAN_BYTES_MAX)
     }
 
     /// Reads up to `length` bytes of a file at `offset`.
@@ -54,14 +54,14 @@ impl BackupClient {
     /// [`BackupRefused`].
     pub fn read(&self, id: &str, path: &str, offset: u64, length: u64) -> Result<Bytes, BackupRefused> {
         let url = format!("{}/{id}/files/{path}?offset={offset}&length={length}", self.base);
-        self.ask(Method::GET, url, 200, length)
+        self.send(Method::GET, url, 200, length)
     }
 
     /// Returns a file's BLAKE3 digest in hexadecimal.
     /// # Errors
     /// [`BackupRefused`].
     pub fn digest(&self, id: &str, path: &str) -> Result<String, BackupRefused> {
-        let answer = self.ask(Method::GET, format!("{}/{id}/digests/{path}", self.base), 200, ANSWER_BYTES_MAX)?;
+        let answer = self.send(Method::GET, format!("{}/{id}/digests/{path}", self.base), 200, RESPONSE_BYTES_MAX)?;
         Ok(String::from_utf8_lossy(&answer).trim().to_owned())
     }
 
@@ -69,11 +69,11 @@ impl BackupClient {
     /// # Errors
     /// [`BackupRefused`]. The backup then expires by itself.
     pub fn end(&self, id: &str) -> Result<(), BackupRefused> {
-        self.ask(Method::DELETE, format!("{}/{id}", self.base), 204, ANSWER_BYTES_MAX).map(drop)
+        self.send(Method::DELETE, format!("{}/{id}", self.base), 204, RESPONSE_BYTES_MAX).map(drop)
     }
 
-    fn ask(&self, method: Method, url: String, expected: u16, answer_bytes_max: u64) -> Result<Bytes, BackupRefused> {
-        let answer_bytes_max = answer_bytes_max.max(ANSWER_BYTES_MAX);
+    fn send(&self, method: Method, url: String, expected: u16, answer_bytes_max: u64) -> Result<Bytes, BackupRefused> {
+        let answer_bytes_max = answer_bytes_max.max(RESPONSE_BYTES_MAX);
         let body = (method == Method::POST).then_some(&[][..]);
         let request = Request { method, url, headers: Vec::new(), body, answer_bytes_max };
         match self.client.exchange(&request).1 {

@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_shape_of_the_contract_names_a_code() {
+    fn only_well_formed_bodies_have_a_code() {
         assert_eq!(code(r#"{"error":{"code":"NO_LEADER"}}"#).as_deref(), Some("NO_LEADER"));
         assert_eq!(code(r#"{"v":1,"error":{"code":"NEW_ONE","message":"m","more":[]}}"#).as_deref(), Some("NEW_ONE"));
         for other in

@@ -6,7 +6,7 @@ use crate::headers::Headers;
 use crate::nodes::Nodes;
 use crate::roots;
 use crate::token::{TokenId, TokenSource, token_id};
-use crate::transport::{PatientConnector, ResolveOnConnect, probe};
+use crate::transport::{ProgressConnector, ResolveOnConnect, probe};
 use rustls::pki_types::CertificateDer;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -212,7 +212,7 @@ impl Connect {
             .user_agent(concat!("highwater/", env!("CARGO_PKG_VERSION")))
             .tls_config(TlsConfig::builder().root_certs(roots.clone()).build())
             .build();
-        let connector = PatientConnector::new(patience, Arc::clone(tls), probes);
+        let connector = ProgressConnector::new(patience, Arc::clone(tls), probes);
         Agent::with_parts(config, connector, ResolveOnConnect)
     }
 }
@@ -272,7 +272,7 @@ mod tests {
     use super::certificate_advice;
 
     #[test]
-    fn a_certificate_that_is_refused_comes_with_what_to_do() {
+    fn certificate_errors_come_with_advice() {
         let own = "invalid peer certificate: Other(OtherError(CaUsedAsEndEntity))";
         assert!(certificate_advice(own).is_some_and(|advice| advice.contains("CA:FALSE")));
         assert!(certificate_advice("invalid peer certificate: certificate expired").is_none(), "it says enough");

@@ -1,7 +1,6 @@
 //! Parses HEAD responses: the server's identity and the stream's state.
 
 use crate::headers::{Headers, canonical_decimal};
-use crate::stream::Expiry;
 use highwater_base::{Incarnation, Offset};
 
 /// The protocol version that this client speaks: 0.11, encoded as major x 1000 + minor.
@@ -24,6 +23,24 @@ pub fn identity(headers: &Headers) -> Option<Identity> {
     let fits = (1..=64).contains(&cluster_id.len())
         && cluster_id.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b));
     fits.then_some(Identity { protocol: u32::try_from(protocol).ok()?, cluster_id: cluster_id.to_owned() })
+}
+
+/// When a stream expires.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Expiry {
+    /// This many seconds after its last read or write.
+    Ttl(u64),
+    /// At this RFC 3339 time.
+    At(String),
+}
+
+impl Expiry {
+    pub(crate) fn header(&self) -> (&'static str, String) {
+        match self {
+            Self::Ttl(ttl_s) => ("stream-ttl", ttl_s.to_string()),
+            Self::At(at) => ("stream-expires-at", at.clone()),
+        }
+    }
 }
 
 /// A stream's state.
@@ -97,7 +114,7 @@ mod tests {
     ];
 
     #[test]
-    fn a_head_is_whole_or_nothing() {
+    fn head_requires_all_headers() {
         let head_of = |fields: &[(&str, &str)]| head(&Headers::new(fields.iter().map(|&(n, v)| (n, v))));
         let whole = head_of(&FULL).expect("a whole head");
         assert_eq!((whole.next, whole.retained), (Offset(7), Offset(3)));
@@ -108,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn half_an_identity_is_none() {
+    fn partial_identity_is_ignored() {
         let identity_of = |fields: &[(&str, &str)]| identity(&Headers::new(fields.iter().map(|&(n, v)| (n, v))));
         let both = [("Ursula-Protocol", "11"), ("Ursula-Cluster-Id", "a.b_c-1")];
         assert_eq!(identity_of(&both), Some(Identity { protocol: 11, cluster_id: "a.b_c-1".to_owned() }));

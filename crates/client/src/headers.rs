@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_repeated_field_is_an_error_and_blanks_are_not() {
+    fn repeated_header_is_an_error_and_whitespace_is_trimmed() {
         let headers = Headers::new([("Stream-Closed", "\t true "), ("a", "1"), ("A", "1")]);
         assert_eq!(headers.flag("stream-closed"), Ok(true));
         assert_eq!(headers.text("a"), Err(HeaderFault::Repeated("a")));

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use ureq::http::Method;
 
 /// The response size limit, enough to list the maximum number of keys.
-const ANSWER_BYTES_MAX: u64 = 64 << 20;
+const RESPONSE_BYTES_MAX: u64 = 64 << 20;
 
 /// The HTTP method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,7 +62,7 @@ impl Client {
         let mut headers = vec![("accept", "application/json".to_owned())];
         headers.extend(body.map(|_| ("content-type", "application/json".to_owned())));
         headers.extend(request_id.map(|id| ("request-id", id.to_owned())));
-        let request = Request { method, url: url.to_owned(), headers, body, answer_bytes_max: ANSWER_BYTES_MAX };
+        let request = Request { method, url: url.to_owned(), headers, body, answer_bytes_max: RESPONSE_BYTES_MAX };
         let (_, reply) = self.attempt(&request);
         reply.map(|reply| Managed { status: reply.status, body: reply.body })
     }

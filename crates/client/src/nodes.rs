@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_is_accepted_as_people_type_it() {
+    fn node_list_accepts_common_formats() {
         let nodes: Nodes = "\u{feff}HTTP://A:1/, https://b\r\nhttp://[::1]:2,http://a:1,".parse().expect("valid");
         assert_eq!(nodes.to_string(), "http://a:1,https://b,http://[::1]:2");
         for bad in

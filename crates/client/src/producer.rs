@@ -322,7 +322,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn an_outcome_is_a_token_with_parameters() {
+    fn outcome_is_a_token_with_parameters() {
         assert_eq!(outcome("epoch-closed;by=claim"), Some(Outcome::EpochClosed(ClosedBy::Claim)));
         assert_eq!(outcome("epoch-closed; by=history"), Some(Outcome::EpochClosed(ClosedBy::History)));
         assert_eq!(outcome(r#"stale-epoch;why="a;b\"";n=-1.5;b=:aGk=:;t"#), Some(Outcome::StaleEpoch));
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn a_403_with_a_stray_header_speaks_of_no_key() {
+    fn stray_header_invalidates_a_producer_403() {
         let base = [("Producer-Epoch", "7"), ("Producer-Outcome", "stale-epoch")];
         assert_eq!(refusal(403, &Headers::new(base)), Ok(Some(ProducerRefusal::StaleEpoch { epoch: 7 })));
         for stray in [("Producer-Seq", "1"), ("Producer-Closed-Epoch", "6"), ("Producer-Epoch", "7")] {
@@ -355,7 +355,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_outcome_text_is_read_without_panic(text in "\\PC{0,60}") {
+        fn outcome_parser_never_panics(text in "\\PC{0,60}") {
             let _ = outcome(&text);
         }
 

@@ -39,7 +39,7 @@ mod tests {
     }
 
     #[test]
-    fn a_date_without_the_answers_own_date_is_not_understood() {
+    fn date_is_ignored_without_a_date_header() {
         assert_eq!(retry_after_ms(&Headers::new([("Retry-After", "Fri, 01 Mar 2024 00:00:15 GMT")])), None);
     }
 }

@@ -3,6 +3,7 @@
 use crate::classify::{Answer, Outcome, WriteKind, Written, classify, read};
 use crate::error_body::ERROR_BODY_BYTES_MAX;
 use crate::exchange::{Client, Reply, Request};
+pub use crate::head::Expiry;
 use crate::head::{Head, Identity, head, identity};
 use crate::headers::Headers;
 use crate::token::TokenId;
@@ -36,24 +37,6 @@ pub struct Append<'a> {
     pub key: Option<Key>,
     /// Whether it closes the stream.
     pub close: bool,
-}
-
-/// When a stream expires.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Expiry {
-    /// This many seconds after its last read or write.
-    Ttl(u64),
-    /// At this RFC 3339 time.
-    At(String),
-}
-
-impl Expiry {
-    fn header(&self) -> (&'static str, String) {
-        match self {
-            Self::Ttl(ttl_s) => ("stream-ttl", ttl_s.to_string()),
-            Self::At(at) => ("stream-expires-at", at.clone()),
-        }
-    }
 }
 
 /// The settings of a new stream.

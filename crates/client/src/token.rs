@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replaced_file_is_read_again() {
+    fn replaced_token_file_is_reread() {
         let path = std::env::temp_dir().join(format!("highwater-token-{}", std::process::id()));
         fs::write(&path, "\u{feff}first\r\n").expect("a writable directory");
         let source = TokenSource::file(&path);
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_named_without_being_shown() {
+    fn token_id_does_not_reveal_the_token() {
         assert_eq!(token_id(None), TokenId(0));
         assert_eq!(token_id(Some("a")), token_id(Some("a")));
         assert_ne!(token_id(Some("a")), token_id(Some("b")));

@@ -18,7 +18,7 @@ use ureq::{Agent, Error, Timeout};
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// How often per timeout the socket's send queue is checked.
-const LOOKS_PER_WAIT: u32 = 4;
+const CHECKS_PER_TIMEOUT: u32 = 4;
 
 /// With failover: the silence after which a node is probed, to distinguish a slow request from a lost node.
 const PROBE_AFTER: Duration = Duration::from_secs(1);
@@ -49,37 +49,37 @@ impl Resolver for ResolveOnConnect {
 }
 
 /// Opens TCP connections with a progress timeout, and wraps them in TLS for `https`.
-pub(crate) struct PatientConnector {
-    patience: Duration,
+pub(crate) struct ProgressConnector {
+    timeout: Duration,
     tls: Arc<RustlsConnector>,
     probes: Option<Agent>,
 }
 
-impl PatientConnector {
-    pub(crate) fn new(patience: Duration, tls: Arc<RustlsConnector>, probes: Option<Agent>) -> Self {
-        Self { patience, tls, probes }
+impl ProgressConnector {
+    pub(crate) fn new(timeout: Duration, tls: Arc<RustlsConnector>, probes: Option<Agent>) -> Self {
+        Self { timeout, tls, probes }
     }
 }
 
-impl fmt::Debug for PatientConnector {
+impl fmt::Debug for ProgressConnector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PatientConnector").field("patience", &self.patience).finish()
+        f.debug_struct("PatientConnector").field("patience", &self.timeout).finish()
     }
 }
 
-impl Connector for PatientConnector {
-    type Out = <RustlsConnector as Connector<PatientTransport>>::Out;
+impl Connector for ProgressConnector {
+    type Out = <RustlsConnector as Connector<ProgressTransport>>::Out;
 
     fn connect(&self, details: &ConnectionDetails, _: Option<()>) -> Result<Option<Self::Out>, Error> {
         let mut failure = io::Error::from(io::ErrorKind::AddrNotAvailable);
         let probed = self.probes.clone().map(|agent| (agent, split_origin(&details.uri.to_string()).0.to_owned()));
-        let timeout = if probed.is_some() { self.patience.min(FAILOVER_CONNECT_TIMEOUT) } else { self.patience };
-        let lookup = NextTimeout { after: self.patience.into(), reason: Timeout::Resolve, ..details.timeout };
+        let timeout = if probed.is_some() { self.timeout.min(FAILOVER_CONNECT_TIMEOUT) } else { self.timeout };
+        let lookup = NextTimeout { after: self.timeout.into(), reason: Timeout::Resolve, ..details.timeout };
         for address in &DefaultResolver::default().resolve(details.uri, details.config, lookup)? {
             match TcpStream::connect_timeout(address, timeout) {
                 Ok(stream) => {
                     stream.set_nodelay(true)?;
-                    return self.tls.connect(details, Some(PatientTransport::new(stream, self.patience, probed)?));
+                    return self.tls.connect(details, Some(ProgressTransport::new(stream, self.timeout, probed)?));
                 }
                 Err(error) => failure = error,
             }
@@ -89,27 +89,27 @@ impl Connector for PatientConnector {
 }
 
 /// A TCP connection that tracks its own progress.
-pub(crate) struct PatientTransport {
+pub(crate) struct ProgressTransport {
     stream: TcpStream,
     buffers: LazyBuffers,
     /// With failover: the agent and origin for probing this node.
     probed: Option<(Agent, String)>,
-    patience: Duration,
+    timeout: Duration,
 }
 
-impl PatientTransport {
-    fn new(stream: TcpStream, patience: Duration, probed: Option<(Agent, String)>) -> io::Result<Self> {
-        let longest = if probed.is_some() { patience.min(PROBE_AFTER) } else { patience };
-        stream.set_read_timeout(Some((patience / LOOKS_PER_WAIT).min(longest).max(Duration::from_millis(1))))?;
+impl ProgressTransport {
+    fn new(stream: TcpStream, timeout: Duration, probed: Option<(Agent, String)>) -> io::Result<Self> {
+        let longest = if probed.is_some() { timeout.min(PROBE_AFTER) } else { timeout };
+        stream.set_read_timeout(Some((timeout / CHECKS_PER_TIMEOUT).min(longest).max(Duration::from_millis(1))))?;
         stream.set_write_timeout(Some(longest))?;
-        Ok(Self { stream, buffers: LazyBuffers::new(BUFFER_BYTES, BUFFER_BYTES), probed, patience })
+        Ok(Self { stream, buffers: LazyBuffers::new(BUFFER_BYTES, BUFFER_BYTES), probed, timeout })
     }
 
     /// Fails if it is pointless to wait any longer.
     fn check_stall(&self, progressed: Instant, what: &str) -> Result<(), Error> {
         let silence = progressed.elapsed();
-        if silence >= self.patience {
-            return Err(no_progress(what, self.patience));
+        if silence >= self.timeout {
+            return Err(no_progress(what, self.timeout));
         }
         match &self.probed {
             // Half, because a socket timeout may fire slightly early.
@@ -121,22 +121,22 @@ impl PatientTransport {
     }
 }
 
-impl fmt::Debug for PatientTransport {
+impl fmt::Debug for ProgressTransport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PatientTransport").field("peer", &self.stream.peer_addr().ok()).finish()
     }
 }
 
-fn no_progress(what: &str, patience: Duration) -> Error {
-    let text = format!("no progress for {} ms while {what}", patience.as_millis());
+fn no_progress(what: &str, timeout: Duration) -> Error {
+    let text = format!("no progress for {} ms while {what}", timeout.as_millis());
     Error::Io(io::Error::new(io::ErrorKind::TimedOut, text))
 }
 
-fn waited_out(error: &io::Error) -> bool {
+fn is_timeout(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut)
 }
 
-impl Transport for PatientTransport {
+impl Transport for ProgressTransport {
     fn buffers(&mut self) -> &mut dyn Buffers {
         &mut self.buffers
     }
@@ -149,8 +149,8 @@ impl Transport for PatientTransport {
                 Ok(0) => return Err(Error::Io(io::ErrorKind::WriteZero.into())),
                 Ok(taken) => (sent, progressed) = (sent + taken, Instant::now()),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) if waited_out(&error) && self.probed.is_some() => self.check_stall(progressed, "sending")?,
-                Err(error) if waited_out(&error) => return Err(no_progress("sending", self.patience)),
+                Err(error) if is_timeout(&error) && self.probed.is_some() => self.check_stall(progressed, "sending")?,
+                Err(error) if is_timeout(&error) => return Err(no_progress("sending", self.timeout)),
                 Err(error) => return Err(Error::Io(error)),
             }
         }
@@ -168,7 +168,7 @@ impl Transport for PatientTransport {
                     return Ok(amount > 0);
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) if waited_out(&error) => {
+                Err(error) if is_timeout(&error) => {
                     // On a slow link the kernel buffers megabytes of the request. A shrinking send queue counts as
                     // progress.
                     let left = unsent_bytes(&self.stream);

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_addresses_of_streams_are_taken() {
+    fn only_stream_urls_are_accepted() {
         for good in ["http://127.0.0.1:4437/v1/stream/app", "https://db.example/v1/stream/a/b%20c", "http://[::1]:1/x"]
         {
             assert!(StreamUrl::parse(good).is_ok(), "{good}");

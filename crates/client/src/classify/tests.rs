@@ -58,7 +58,7 @@ fn classify_sample(kind: WriteKind, sample: &Sample) -> Answer<Written> {
 }
 
 #[test]
-fn every_answer_of_the_published_inventory_reads_as_it_says() {
+fn published_responses_are_classified_as_specified() {
     let mut rows = 0;
     for row in INVENTORY {
         let answer = match row.sample().expect("a sample is in range") {
@@ -72,7 +72,7 @@ fn every_answer_of_the_published_inventory_reads_as_it_says() {
 }
 
 #[test]
-fn a_proving_code_at_another_status_proves_nothing() {
+fn rejection_code_counts_only_at_its_own_status() {
     for row in INVENTORY {
         let Some(sample) = row.sample().expect("a sample is in range") else { continue };
         for status in [408, 500, 501, 502, 503, 504, 599] {
@@ -84,7 +84,7 @@ fn a_proving_code_at_another_status_proves_nothing() {
 }
 
 #[test]
-fn a_fence_needs_its_headers() {
+fn fencing_requires_producer_headers() {
     let body = br#"{"error":{"code":"PRODUCER_EPOCH_CLOSED","message":"m"}}"#;
     let answer = classify(WriteKind::Keyed, 403, &Headers::default(), body);
     assert_eq!(reading(&answer), ("refused", "INVALID_REQUEST".to_owned()));
@@ -93,7 +93,7 @@ fn a_fence_needs_its_headers() {
 
 /// Regression: HEAD has no body, so a missing stream was reported as `INVALID_REQUEST`.
 #[test]
-fn a_refusal_without_a_body_is_described_by_its_status() {
+fn rejection_without_body_is_described_by_its_status() {
     let gone = classify(WriteKind::Delete, 404, &Headers::default(), b"");
     assert_eq!(gone.describe(), "HTTP 404 Not Found");
     let told = classify(WriteKind::Delete, 404, &Headers::default(), br#"{"error":{"code":"STREAM_NOT_FOUND"}}"#);
@@ -101,7 +101,7 @@ fn a_refusal_without_a_body_is_described_by_its_status() {
 }
 
 #[test]
-fn a_refusal_names_the_limit_and_the_token() {
+fn rejection_carries_size_limit_and_incarnation() {
     let headers = Headers::new([("Ursula-Max-Request-Bytes", "4096"), ("Stream-Incarnation", "4503599627370497")]);
     let answer = classify(WriteKind::Keyed, 413, &headers, br#"{"error":{"code":"REQUEST_TOO_LARGE"}}"#);
     let Outcome::Refused(refusal) = answer.outcome else { panic!("a 413 refuses") };
@@ -112,7 +112,7 @@ fn a_refusal_names_the_limit_and_the_token() {
 proptest! {
     /// Corrupts each published response header by header, and compares both classifiers.
     #[test]
-    fn damaged_answers_read_as_the_published_classifier_reads_them(
+    fn corrupt_responses_match_the_published_classifier(
         row in 0..INVENTORY.len(),
         status in prop_oneof![Just(0u16), 100u16..600],
         dropped in 0usize..12,
@@ -141,7 +141,7 @@ proptest! {
     }
 
     #[test]
-    fn any_answer_is_read_without_panic(
+    fn classify_never_panics(
         status in 0u16..1000,
         fields in proptest::collection::vec(("[a-zA-Z-]{1,24}", proptest::collection::vec(any::<u8>(), 0..32)), 0..8),
         body in proptest::collection::vec(any::<u8>(), 0..200),

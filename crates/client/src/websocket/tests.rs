@@ -59,7 +59,7 @@ fn unmasked(mut sent: &[u8]) -> Vec<(u8, Vec<u8>)> {
 }
 
 #[test]
-fn messages_are_read_whole_and_pings_are_answered_meanwhile() {
+fn messages_are_reassembled_and_pings_answered() {
     let long = [b"\x82\x7e\x01\x00".as_slice(), &[7; 256]].concat();
     let longest = [b"\x82\x7f\x00\x00\x00\x00\x00\x01\x00\x01".as_slice(), &[8; 65_537]].concat();
     let (url, server) = server(vec![
@@ -85,7 +85,7 @@ fn messages_are_read_whole_and_pings_are_answered_meanwhile() {
 }
 
 #[test]
-fn what_does_not_come_in_time_is_not_waited_for() {
+fn read_times_out_on_a_partial_message() {
     let (url, server) = server(vec![b"\x82\x03on".to_vec()]);
     let mut socket = connect(&url);
     assert_eq!(socket.read(Duration::from_millis(50)).expect("it is open"), None);
@@ -97,7 +97,7 @@ fn what_does_not_come_in_time_is_not_waited_for() {
 }
 
 #[test]
-fn what_breaks_the_protocol_is_refused() {
+fn protocol_violations_are_rejected() {
     for (bytes, expected) in [
         (b"\x83\x00".as_slice(), "invalid frame"),
         (b"\xc2\x00", "invalid frame"),
@@ -124,7 +124,7 @@ fn what_breaks_the_protocol_is_refused() {
 }
 
 #[test]
-fn an_answer_that_is_no_websocket_says_what_it_is() {
+fn failed_handshake_reports_the_response() {
     for (answer, expected) in [
         ("HTTP/1.1 400 Bad Request\r\n\r\n{\"error\":\"InvalidRequest\"}", "upgrade with status 400: {\"error\""),
         ("HTTP/1.1 101 OK\r\nupgrade: h2c\r\nconnection: upgrade\r\n\r\n", "not an HTTP/1.1 upgrade"),

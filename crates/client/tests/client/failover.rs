@@ -159,7 +159,7 @@ fn a_slow_or_degraded_node_is_still_used() {
 }
 
 #[test]
-fn neither_a_backup_nor_a_tls_request_moves_to_an_unfit_node() {
+fn backups_and_tls_requests_do_not_fail_over_unsafely() {
     let (nodes, _) = cluster(&[Mode::HangsUp, Mode::Healthy]);
     assert!(BackupClient::new(client(&nodes), &nodes[0].url).digest("1", "file").is_err());
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");

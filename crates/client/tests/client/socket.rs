@@ -78,7 +78,7 @@ fn append_answer(stream: &Stream, body: &[u8]) -> highwater_client::Answer<Writt
 }
 
 #[test]
-fn a_keyed_append_carries_its_key_and_reads_its_receipt() {
+fn keyed_append_sends_its_key_and_parses_the_receipt() {
     let (url, heads) = serve(|_, _, connection| respond(connection, RECEIPT));
     let stream = stream(&url, 5_000, TokenSource::fixed("secret"));
     let Outcome::Done(Written::Receipt(receipt)) = append(&stream, b"four") else { panic!("a receipt") };
@@ -100,7 +100,7 @@ fn a_keyed_append_carries_its_key_and_reads_its_receipt() {
 }
 
 #[test]
-fn one_connection_is_kept_and_given_up_at_rest() {
+fn connection_is_reused_until_rest() {
     let (connections, counted) = channel();
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let url = format!("http://{}/v1/stream/app", listener.local_addr().expect("an address"));
@@ -128,7 +128,7 @@ fn one_connection_is_kept_and_given_up_at_rest() {
 }
 
 #[test]
-fn a_redirect_is_reported_and_never_followed() {
+fn redirect_is_reported_and_not_followed() {
     let (url, heads) = serve(|_, _, connection| {
         respond(
             connection,
@@ -143,7 +143,7 @@ fn a_redirect_is_reported_and_never_followed() {
 }
 
 #[test]
-fn a_server_that_accepts_and_never_answers_is_given_up_for_want_of_progress() {
+fn silent_server_times_out() {
     let (url, _heads) = serve(|_, _, _| thread::sleep(Duration::from_secs(30)));
     let stream = stream(&url, 300, TokenSource::none());
     let started = Instant::now();
@@ -155,7 +155,7 @@ fn a_server_that_accepts_and_never_answers_is_given_up_for_want_of_progress() {
 }
 
 #[test]
-fn a_slow_link_that_takes_bytes_is_not_given_up() {
+fn slow_link_with_progress_does_not_time_out() {
     // The upload takes twice the timeout. Draining the receiver's buffer takes a third of it.
     const BODY: usize = 40 << 20;
     let (url, _heads) = serve(|_, head, connection| {
@@ -177,7 +177,7 @@ fn a_slow_link_that_takes_bytes_is_not_given_up() {
 }
 
 #[test]
-fn an_answer_that_breaks_off_is_no_answer() {
+fn truncated_response_is_unknown() {
     for broken in [
         "HTTP/1.1 200 OK\r\nContent-Length: 100\r\nProducer-Epoch: 1\r\n\r\nonly this",
         "HTTP/1.1 200 OK\r\nContent-Le",
@@ -193,14 +193,14 @@ fn an_answer_that_breaks_off_is_no_answer() {
 }
 
 #[test]
-fn a_refused_connection_is_no_answer() {
+fn refused_connection_is_unknown() {
     let port = TcpListener::bind("127.0.0.1:0").expect("a free port").local_addr().expect("an address").port();
     let stream = stream(&format!("http://127.0.0.1:{port}/v1/stream/app"), 5_000, TokenSource::none());
     assert_eq!(append(&stream, b"four"), Outcome::Unknown);
 }
 
 #[test]
-fn an_endless_answer_is_no_answer() {
+fn oversized_response_is_unknown() {
     let (url, _heads) = serve(|_, _, connection| {
         let huge = "HTTP/1.1 403 Forbidden\r\nContent-Length: 1000000000\r\n\r\n";
         // The client is expected to disconnect during these writes.
@@ -211,7 +211,7 @@ fn an_endless_answer_is_no_answer() {
 }
 
 #[test]
-fn a_head_names_the_cluster_even_where_there_is_no_stream() {
+fn head_reports_the_cluster_even_on_404() {
     let (url, _heads) = serve(|number, _, connection| {
         respond(
             connection,

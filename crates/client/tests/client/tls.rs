@@ -61,7 +61,7 @@ fn head(url: &str, options: Options) -> highwater_client::HeadAnswer {
 }
 
 #[test]
-fn a_root_of_ones_own_is_trusted_when_it_is_named() {
+fn custom_root_is_trusted_only_when_configured() {
     let url = serve();
     let trusted = head(&url, options(Some(file("root.pem")))).answer;
     assert!(matches!(&trusted.outcome, Outcome::Refused(refusal) if refusal.status == 402), "{trusted:?}");
@@ -75,7 +75,7 @@ fn a_root_of_ones_own_is_trusted_when_it_is_named() {
 }
 
 #[test]
-fn a_handshake_that_stalls_is_given_up_like_everything_else() {
+fn stalled_tls_handshake_times_out() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let url = format!("https://{}/v1/stream/app", listener.local_addr().expect("an address"));
     thread::spawn(move || {
@@ -91,7 +91,7 @@ fn a_handshake_that_stalls_is_given_up_like_everything_else() {
 }
 
 #[test]
-fn a_file_without_certificates_is_named() {
+fn file_without_certificates_is_reported() {
     let refused = Client::new(options(Some(file("server.key")))).expect_err("a key is no certificate");
     assert!(matches!(&refused, SetupError::CaEmpty(path) if path.ends_with("server.key")), "{refused}");
     let missing = Client::new(options(Some(file("nowhere.pem")))).expect_err("no file");

@@ -361,13 +361,13 @@ pub fn xrpc_token(data: &[u8]) {
 
 /// A query, the input of a method that writes, or messages of a subscriber.
 pub fn xrpc_request(data: &[u8]) {
-    std::hint::black_box(highwater_xrpc::anything::request_anything(data));
+    std::hint::black_box(highwater_xrpc::fuzz::request_anything(data));
 }
 
 /// A key file, and a secret under a key: each is read or refused.
 pub fn host_secret(data: &[u8]) {
     use highwater_host::Sealer as _;
-    use highwater_host::seal::KeyFile;
+    use highwater_host::key_file::KeyFile;
     const KEY: &[u8] = include_bytes!("../corpus/host_secret/key");
     let key = KeyFile::parse(data).or_else(|| KeyFile::parse(KEY));
     std::hint::black_box(key.and_then(|key| key.open(data)));

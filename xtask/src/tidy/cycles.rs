@@ -7,11 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Imports that still close a cycle: crate directory, importing module, imported module.
 const EXCEPTIONS: &[(&str, &str, &str)] = &[
-    ("crates/atproto/pds", "account", "draft"),
-    ("crates/atproto/pds", "account", "record"),
     ("crates/atproto/xrpc", "auth", "context"),
     ("crates/atproto/xrpc", "auth", "sessions"),
-    ("crates/client", "head", "stream"),
     ("crates/sqlite", "engine::timer", "host::fork"),
     ("crates/sqlite", "host", "vfs"),
     ("crates/sqlite", "vfs::database", "host::fork"),

@@ -2,7 +2,7 @@
 
 use crate::error::{Error, Name};
 use axum::http::{HeaderValue, header};
-use highwater_host::share::{self, Full};
+use highwater_host::fair_share::{self, Full};
 use highwater_pds::AccountId;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -24,7 +24,7 @@ pub enum Party {
 /// A limited resource that clients share fairly.
 #[derive(Debug, Clone)]
 pub(crate) struct Pool {
-    shares: Arc<Mutex<share::Shares<Party>>>,
+    shares: Arc<Mutex<fair_share::Shares<Party>>>,
     /// The resource's name, for error messages.
     what: &'static str,
 }
@@ -39,10 +39,10 @@ pub(crate) struct Reservation {
 
 impl Pool {
     pub fn new(all_max: usize, what: &'static str) -> Self {
-        Self { shares: Arc::new(Mutex::new(share::Shares::new(all_max))), what }
+        Self { shares: Arc::new(Mutex::new(fair_share::Shares::new(all_max))), what }
     }
 
-    fn lock(&self) -> MutexGuard<'_, share::Shares<Party>> {
+    fn lock(&self) -> MutexGuard<'_, fair_share::Shares<Party>> {
         self.shares.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -4,7 +4,7 @@ use super::{Key, Settings};
 use anyhow::{Context as _, Result, bail};
 use highwater_disk::OsDisk;
 use highwater_host::Sealer;
-use highwater_host::seal::KeyFile;
+use highwater_host::key_file::KeyFile;
 use highwater_http::outbound::Outbound;
 use highwater_pds::names::Zone;
 use highwater_xrpc::dns::Dns;
@@ -409,7 +409,7 @@ fn origin(text: &str) -> Option<String> {
 mod tests {
     use super::*;
     use highwater_disk::{OsDisk, SystemRandom};
-    use highwater_host::seal::KeyFile;
+    use highwater_host::key_file::KeyFile;
 
     fn pds(file: &str) -> Result<Option<PdsSettings>> {
         Settings::resolve(&Default::default(), |_| None, Some(&file.parse()?))?.pds()

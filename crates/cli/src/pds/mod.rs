@@ -17,7 +17,7 @@ use arguments::PdsCommand;
 use highwater_client::Verb;
 use highwater_disk::{OsDisk, SystemRandom};
 use highwater_host::Sealer as _;
-use highwater_host::seal::{KeyFile, KeyFileError};
+use highwater_host::key_file::{KeyFile, KeyFileError};
 use serde_json::{Value, json};
 use std::path::Path;
 

@@ -9,7 +9,7 @@ use highwater_pds::cursor::{self, Start};
 use highwater_pds::frame::{self, Kind};
 use highwater_pds::lifecycle::{self, Announce, Change, Transition};
 use highwater_pds::restore::{self, Lost, Plan};
-use highwater_pds::turn::{self, Refused, Signer};
+use highwater_pds::transaction::{self, Refused, Signer};
 use highwater_pds::{Account, AccountId, Draft, Entry, Micros, Position, Record, Sequence, State, boot};
 use highwater_repo::car::{self, Sections};
 use highwater_repo::key::{Curve, PublicKey, SigningKey};
@@ -116,7 +116,7 @@ impl Machine {
     /// Writes, if the account may.
     pub fn write(&mut self, id: AccountId, writes: &[Write]) -> Result<(), Refused> {
         let account = self.state.accounts[&id].clone();
-        turn::may_write(&account)?;
+        transaction::may_write(&account)?;
         let key = key(id);
         let head = account.head.expect("it was activated");
         let tree = Tree::open(head.data, &self.blocks).expect("whole");
@@ -124,7 +124,7 @@ impl Machine {
         let rev = self.signer(&key).rev(&account, self.now);
         let prepared = staged.commit(account.did.clone(), rev, &key);
         let block = self.blocks.get(&head.commit).cloned();
-        let draft = turn::commit(&account, &prepared, Vec::new(), block.as_ref(), self.now)?;
+        let draft = transaction::commit(&account, &prepared, Vec::new(), block.as_ref(), self.now)?;
         self.turn(&draft);
         Ok(())
     }

@@ -3,7 +3,7 @@
 use crate::support::{Server, SetClock, options};
 use highwater_base::random::SplitMix;
 use highwater_disk::SimDisk;
-use highwater_host::seal::KeyFile;
+use highwater_host::key_file::KeyFile;
 use highwater_host::{Dependencies, Host, OpenError, SecretCipher};
 use highwater_pds::Fact;
 use std::path::Path;

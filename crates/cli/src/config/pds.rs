@@ -1,4 +1,4 @@
-//! What the settings say of the accounts of the AT Protocol.
+//! The `[pds]` settings and their validation.
 
 use super::{Key, Settings};
 use anyhow::{Context as _, Result, bail};
@@ -127,65 +127,67 @@ pub const KEYS: [Key; 28] = [
     },
 ];
 
-/// Bytes of events below which a server could not keep what one restore sends.
+/// The minimum event retention size, which must hold the events of one restore.
 const EVENTS_BYTES_MIN: u64 = 64 << 20;
 
-/// Bytes of a blob between which the limit lies: a picture of a phone, and the largest that memory and time are bounded for.
+/// The allowed range of the blob size limit: from a phone photo to the largest size that memory and timeouts are
+/// designed for.
 const BLOB_BYTES: std::ops::RangeInclusive<u64> = 1 << 20..=1 << 30;
 
-/// The accounts' settings, judged.
+/// The validated PDS settings.
 #[derive(Debug, Clone)]
 pub struct PdsSettings {
     /// The zone, if one is set.
     pub zone: Option<Zone>,
-    /// Where others reach it, if that is set, without a slash at the end.
+    /// The public URL, without a trailing slash.
     pub url_public: Option<String>,
-    /// Whom to write to.
+    /// The operator's contact address.
     pub contact: Option<String>,
-    /// The file of the administrator's password.
+    /// The admin password file.
     pub admin_password_file: Option<PathBuf>,
-    /// Whether relays hear of an account with its first write only.
+    /// Whether accounts are announced only on their first write.
     pub on_first_write: bool,
     /// Seconds for which events are kept.
     pub events_seconds: u64,
-    /// Bytes of events at the most.
+    /// The size limit for retained events.
     pub events_bytes_max: u64,
-    /// Bytes of a blob at the most.
+    /// The blob size limit.
     pub blob_bytes_max: u64,
-    /// The file of the key under which secrets are stored.
+    /// The key file that encrypts secrets.
     pub encryption_file: Option<PathBuf>,
-    /// The file that remembers the newest start.
+    /// The external witness file.
     pub witness_path: Option<PathBuf>,
-    /// The relays' URLs, without a slash at the end.
+    /// The relays' URLs, without a trailing slash.
     pub relays: Vec<String>,
-    /// Whether each start asks them.
+    /// Whether to check the relays at every startup.
     pub check_on_boot: bool,
-    /// Accounts that relays take.
+    /// The relays' account limit.
     pub account_limit: u64,
-    /// Requests in five minutes, points in an hour and in a day, sessions in five minutes, if they are limited.
+    /// The rate limits, if enabled: requests per five minutes, points per hour and per day, and logins per five
+    /// minutes.
     pub rates: Option<[u64; 4]>,
     /// Proxying, identity resolution, lexicons and the blob quota.
     pub services: Services,
 }
 
 impl PdsSettings {
-    /// The zone in use: the one that is set, or this machine's name with the port of a listener that this machine alone
-    /// reaches. None without either: nobody could find the accounts.
+    /// The configured zone, or else `localhost` with the port of a loopback listener. With neither, accounts could not
+    /// be resolved and this is `None`.
     #[must_use]
     pub fn zone_at(&self, local: Option<SocketAddr>) -> Option<Zone> {
         self.zone.clone().or_else(|| format!("localhost:{}", local?.port()).parse().ok())
     }
 
-    /// Whether others than this machine are meant to reach the accounts.
+    /// Whether the PDS is meant to be reachable from other machines.
     #[must_use]
     pub fn is_public(&self) -> bool {
         self.url_public.is_some() || self.zone.as_ref().is_some_and(|zone| zone.host() != "localhost")
     }
 
-    /// Reads the files that a start would read.
+    /// Checks the files that startup will read.
     ///
     /// # Errors
-    /// One that is not there, or may not be read, or is empty.
+    /// A file is missing, unreadable or empty.
     pub fn check_files(&self) -> Result<()> {
         let read =
             [("pds.admin_password_file", &self.admin_password_file), ("pds.encryption_file", &self.encryption_file)];
@@ -209,7 +211,7 @@ impl PdsSettings {
         Ok(())
     }
 
-    /// What is worth another look.
+    /// Warnings about settings that are valid but suspicious.
     #[must_use]
     pub fn notes(&self, data: &Path) -> Vec<String> {
         let mut notes = Vec::new();
@@ -239,7 +241,7 @@ impl PdsSettings {
     }
 }
 
-/// Whether a file lies below a directory; what is not there yet is judged by what is above it.
+/// Whether `path` is inside `directory`. A path that does not exist yet is resolved through its ancestors.
 fn is_inside(path: &Path, directory: &Path) -> bool {
     let real = |path: &Path| std::fs::canonicalize(path).ok();
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -247,10 +249,10 @@ fn is_inside(path: &Path, directory: &Path) -> bool {
 }
 
 impl Settings {
-    /// The accounts' settings; none if there are to be no accounts.
+    /// Returns the PDS settings, or `None` if the PDS is disabled.
     ///
     /// # Errors
-    /// What is wrong with which of them.
+    /// A setting is invalid.
     pub fn pds(&self) -> Result<Option<PdsSettings>> {
         let zone = Some(self.text("pds.zone")).filter(|text| !text.is_empty());
         let path = |name: &str| Some(self.text(name)).filter(|text| !text.is_empty()).map(PathBuf::from);
@@ -391,13 +393,13 @@ impl Settings {
     }
 }
 
-/// Whether a text can be a mail address: what stands before the last @ is its host's business.
+/// Whether `text` could be an email address. The part before the last @ is not validated.
 fn is_mail(text: &str) -> bool {
     let spaced = text.contains(|c: char| c.is_whitespace() || c.is_control());
     text.rsplit_once('@').is_some_and(|(name, host)| !name.is_empty() && !host.is_empty() && !spaced)
 }
 
-/// A URL of a scheme, a host and perhaps a port, without the slash at its end.
+/// Parses a URL with only a scheme, a host and an optional port, and drops a trailing slash.
 fn origin(text: &str) -> Option<String> {
     let url = text.trim_end_matches('/');
     let host = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"))?;

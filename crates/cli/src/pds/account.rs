@@ -52,7 +52,7 @@ fn create(handle: Option<String>, password: Option<String>, activate: bool, targ
         ("handle", text(&made["handle"])),
         ("password", text(&made["password"])),
     ])?;
-    // Where clients find it, which need not be where its operator asks.
+    // The public URL may differ from the one that the operator used.
     let service = text(&made["service"]);
     eprintln!("highwater: the password is shown only once; use it to log in at {service}");
     if made["verification"].is_object() {
@@ -66,7 +66,7 @@ fn create(handle: Option<String>, password: Option<String>, activate: bool, targ
     Ok(())
 }
 
-/// A position, as people read it.
+/// Formats an account status.
 pub fn position(value: &Value) -> String {
     match (value["active"].as_bool(), value["status"].as_str()) {
         (Some(true), _) => "active".to_owned(),
@@ -106,18 +106,18 @@ fn show(one: &One) -> Result<()> {
     ])
 }
 
-/// What relays were told of an account last, beside where it stands.
+/// Describes an account's last announced status relative to its current one.
 fn told(account: &Value) -> String {
     let (now, told) = (position(&account["position"]), position(&account["announced"]));
     if now == told { told } else { format!("{told} (announcement pending)") }
 }
 
-/// The path of an account.
+/// The API path of an account.
 fn place(account: &str) -> String {
     format!("/v1/pds/accounts/{}", segment(account.strip_prefix('@').unwrap_or(account)))
 }
 
-/// The path of what is done to an account.
+/// The API path of an action on an account.
 fn path(account: &str, what: &str) -> String {
     format!("{}/{what}", place(account))
 }

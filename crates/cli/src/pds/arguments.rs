@@ -1,4 +1,4 @@
-//! The command line of the accounts of the AT Protocol.
+//! The arguments of `highwater pds`.
 
 use crate::manage::arguments::Target;
 use clap::{Args, Subcommand};

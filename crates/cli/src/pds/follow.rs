@@ -1,4 +1,4 @@
-//! `highwater pds follow`: a consumer that takes nothing on trust.
+//! `highwater pds follow`: a firehose consumer that verifies every event.
 
 mod source;
 mod told;
@@ -16,20 +16,20 @@ use source::Server;
 use std::time::{Duration, Instant};
 use told::Counts;
 
-/// Between two attempts to connect.
+/// The delay between connection attempts.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// How long a connection may be silent before the server is asked for a sign of life, and again before it is given up: a stream
-/// that rests is quiet, and one whose other end is gone is, too.
+/// The silence after which a ping is sent, and again after which the connection is dropped. Without a ping, an idle
+/// stream looks like a dead one.
 const QUIET: Duration = Duration::from_secs(45);
 
-/// A connection without a message that ended sooner was none.
+/// A connection that ends sooner without a message counts as a failed attempt.
 const SETTLED: Duration = Duration::from_secs(5);
 
-/// Accounts whose events could not be verified, of which the error names so many.
+/// The limit on unverified accounts named in the error.
 const NAMED_MAX: usize = 10;
 
-/// Follows until it is stopped, or has come as far as it should.
+/// Follows the firehose until interrupted or until `--until` is reached.
 pub fn run(arguments: &FollowArguments) -> Result<()> {
     let url = arguments.url.trim_end_matches('/');
     if !url.starts_with("http://") && !url.starts_with("https://") {
@@ -51,11 +51,11 @@ pub fn run(arguments: &FollowArguments) -> Result<()> {
     following.judge(ended)
 }
 
-/// Why a connection ended before what was asked for had come.
+/// Why a connection ended early.
 enum Broken {
-    /// Another one may do better.
+    /// Reconnecting may help.
     Again(anyhow::Error),
-    /// None would.
+    /// Reconnecting will not help.
     Final(anyhow::Error),
 }
 
@@ -65,19 +65,19 @@ impl<E: Into<anyhow::Error>> From<E> for Broken {
     }
 }
 
-/// A follower with what it follows.
+/// The state of a running `follow` command.
 struct Following<'a> {
     arguments: &'a FollowArguments,
     url: &'a str,
     source: Server,
     follower: Follower,
     counts: Counts,
-    /// Since when the server is out of reach.
+    /// When the server became unreachable.
     unreachable: Option<Instant>,
 }
 
 impl Following<'_> {
-    /// Reads connection after connection.
+    /// Reads the firehose, reconnecting as needed.
     fn follow(&mut self) -> Result<()> {
         loop {
             let (begun, before) = (Instant::now(), self.counts.messages);
@@ -94,7 +94,7 @@ impl Following<'_> {
         }
     }
 
-    /// Says that a connection failed, and gives up after a while.
+    /// Reports a connection failure, and fails once the timeout has passed.
     fn endure(&mut self, error: &anyhow::Error) -> Result<()> {
         let patience_s = self.arguments.timeout_s;
         let Some(since) = self.unreachable else {
@@ -119,7 +119,7 @@ impl Following<'_> {
             let status = match &error {
                 ConnectError::Address(_) => Some(Status::Wrong),
                 ConnectError::Refused { status: 404, .. } => Some(Status::NotFound),
-                // A limit, a proxy's time limit: those pass.
+                // Rate limits and proxy timeouts are transient.
                 ConnectError::Refused { status: 408 | 429, .. } => None,
                 ConnectError::Refused { status: 400..500, .. } => Some(Status::Failed),
                 _ => None,
@@ -133,7 +133,7 @@ impl Following<'_> {
         Ok(connection)
     }
 
-    /// Reads one connection until what was asked for has come.
+    /// Reads one connection until `--until` is reached.
     fn read(&mut self, mut connection: WebSocket) -> Result<(), Broken> {
         let mut asked = false;
         loop {
@@ -171,12 +171,12 @@ impl Following<'_> {
         refused.map_or(Ok(()), |why| Err(Broken::Final(exit::with(Status::Failed, why))))
     }
 
-    /// Takes what happened and tells of it. Returns why nothing more will come, if that is so.
+    /// Feeds the follower and prints its findings. Returns the reason if the stream has ended permanently.
     fn take(&mut self, input: Input) -> Result<Option<String>> {
         let mut refused = None;
         for found in self.follower.follow(SystemClock::new().wall(), input, &mut self.source) {
             self.counts.violations += u64::from(matches!(found, Output::Violation { .. }));
-            // Whoever was too slow comes back with its cursor; nobody comes back from the future.
+            // A slow consumer can reconnect with its cursor, but a future cursor is permanent.
             if let Output::Refused(error) = &found
                 && error.error == "FutureCursor"
             {
@@ -188,7 +188,7 @@ impl Following<'_> {
         Ok(refused)
     }
 
-    /// Asks once more for the keys and repositories that were not to be had.
+    /// Retries the keys and repositories that could not be fetched.
     fn settle(&mut self) -> Result<()> {
         self.source.forget();
         let open: Vec<_> = self.follower.unverified().map(|(did, found)| (did.clone(), found.lacks)).collect();
@@ -204,7 +204,7 @@ impl Following<'_> {
         Ok(())
     }
 
-    /// What came of it all: what broke a rule first, then what kept it from going on, then what could not be verified.
+    /// Computes the final result. Violations take precedence over connection errors, and those over unverified events.
     fn judge(&self, ended: Result<()>) -> Result<()> {
         let unverified: u64 = self.follower.unverified().map(|(_, found)| found.events).sum();
         if self.arguments.json {

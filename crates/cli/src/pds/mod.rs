@@ -1,4 +1,4 @@
-//! `highwater pds …`: what an operator does with the accounts of the AT Protocol.
+//! The `highwater pds` commands.
 
 mod account;
 pub mod arguments;
@@ -115,7 +115,7 @@ fn status(target: &Target) -> Result<()> {
     lists(&status)
 }
 
-/// Whether relays have to be asked to read the server, and how.
+/// Describes whether and how a crawl must be requested.
 fn to_be_asked(status: &Value) -> &'static str {
     match (status["poke_pending"] == true, status["relays"].as_array().is_none_or(Vec::is_empty)) {
         (false, _) => "no",
@@ -124,7 +124,7 @@ fn to_be_asked(status: &Value) -> &'static str {
     }
 }
 
-/// What is listed below the table: relays, accounts of which they have yet to hear, subscribers.
+/// Prints the relays, unannounced accounts and subscribers below the status table.
 fn lists(status: &Value) -> Result<()> {
     let list = |value: &Value, heads: &[&str], row: &dyn Fn(&Value) -> Vec<String>| -> Result<()> {
         let Some(values) = value.as_array().filter(|values| !values.is_empty()) else { return Ok(()) };
@@ -164,7 +164,7 @@ fn restore_of(restore: &Value) -> String {
     format!("{} {done}, {} accounts, report {}", text(&restore["id"]), restore["accounts"], text(&restore["report"]))
 }
 
-/// What a restore would know of the run, if the volume went back.
+/// Describes the external witness, on which a restore of the volume would rely.
 fn witness_of(witness: &Value) -> String {
     match (witness["error"].as_str(), witness["path"].as_str()) {
         (Some(error), _) => format!("NOT WRITTEN, so a restore could reuse sequence numbers: {error}"),
@@ -198,7 +198,7 @@ fn announce(resync: bool, force: bool, yes: bool, target: &Target) -> Result<()>
     if relays.is_empty() {
         const NOBODY: &str = "no crawl was requested because pds.relays is empty";
         let status = server.get("/v1/pds/status")?;
-        // Nobody else could read one whose names are this machine's alone.
+        // No relay can reach a localhost PDS.
         if text(&status["zone"]).starts_with("localhost") {
             eprintln!("highwater: {NOBODY}");
             return all_told(untold);
@@ -219,7 +219,7 @@ fn announce(resync: bool, force: bool, yes: bool, target: &Target) -> Result<()>
     all_told(untold)
 }
 
-/// Frames that could not be sent are no success, even if all others were.
+/// Fails if any account could not be announced.
 fn all_told(untold: u64) -> Result<()> {
     if untold == 0 {
         return Ok(());

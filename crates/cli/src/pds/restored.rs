@@ -1,4 +1,4 @@
-//! `highwater pds mark-restored`: the operator's word that the accounts' directory is an older copy.
+//! `highwater pds mark-restored` and `forget`, which write the restore marker.
 
 use crate::exit::{self, Status};
 use crate::output;
@@ -24,19 +24,19 @@ struct Report {
     replaced: bool,
 }
 
-/// What an operator knows of a lost run.
+/// What the operator knows about the run that was lost.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Lost {
     /// The newest revision.
     pub min_rev: Option<Tid>,
-    /// The highest number of the stream.
+    /// The highest sequence number.
     pub min_seq: Option<u64>,
 }
 
-/// What the flags say of it.
+/// Validates `--min-rev` and `--min-seq`.
 ///
 /// # Errors
-/// If that is no revision, or a number above which there are not enough.
+/// The revision is invalid, or too few sequence numbers would remain.
 pub fn lost(min_rev: Option<&str>, min_seq: Option<u64>) -> Result<Lost> {
     let highest = SEQ_MAX - RESTORE_RAISE - 1;
     if let Some(seq) = min_seq.filter(|seq| *seq > highest) {
@@ -57,10 +57,10 @@ pub fn lost(min_rev: Option<&str>, min_seq: Option<u64>) -> Result<Lost> {
     Ok(Lost { min_rev, min_seq })
 }
 
-/// The directory of accounts in a data directory, or the directory itself if it is one.
+/// Finds the PDS directory, given either it or the data directory.
 ///
 /// # Errors
-/// If there is none.
+/// There is none.
 pub fn directory(data: &Path) -> Result<PathBuf> {
     let inside = data.join("pds");
     [inside, data.to_path_buf()].into_iter().find(|directory| Paths::new(directory).layout().is_file()).ok_or_else(
@@ -68,10 +68,10 @@ pub fn directory(data: &Path) -> Result<PathBuf> {
     )
 }
 
-/// Writes the marker. Returns its number, and whether there was one that no start had acted on.
+/// Writes the marker. Returns its ID, and whether it replaced a pending one.
 ///
 /// # Errors
-/// If a server has the directory open, or the marker cannot be written.
+/// A server has the directory open, or the marker cannot be written.
 pub fn mark(directory: &Path, lost: &Lost) -> Result<(u64, bool)> {
     refuse_in_use(directory)?;
     let replaced = Paths::new(directory).marker().exists();
@@ -80,10 +80,10 @@ pub fn mark(directory: &Path, lost: &Lost) -> Result<(u64, bool)> {
     Ok((id, replaced))
 }
 
-/// Refuses a directory that a server has open.
+/// Checks that no server has the directory open.
 ///
 /// # Errors
-/// If one has.
+/// It is in use.
 pub fn refuse_in_use(directory: &Path) -> Result<()> {
     let data = directory.parent().filter(|data| data.join("lock").exists());
     if data.map(crate::serve::data::in_use).transpose()?.unwrap_or(false) {
@@ -93,7 +93,7 @@ pub fn refuse_in_use(directory: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The revision of a flag.
+/// Parses `--min-rev`.
 fn revision(text: Option<&str>) -> Result<Option<Tid>> {
     let parse = |text: &str| {
         text.parse::<Tid>().map_err(|_| {
@@ -106,7 +106,7 @@ fn revision(text: Option<&str>) -> Result<Option<Tid>> {
     text.map(parse).transpose()
 }
 
-/// Marks the directory and says what follows.
+/// Marks the directory and explains what happens next.
 pub fn run(data: &Path, lost: &Lost, json: bool) -> Result<()> {
     let directory = directory(data)?;
     let (id, replaced) = mark(&directory, lost)?;
@@ -124,7 +124,7 @@ pub fn run(data: &Path, lost: &Lost, json: bool) -> Result<()> {
     Ok(())
 }
 
-/// Gives up accounts that are lost, so that the server begins without any.
+/// Abandons lost accounts, so that the server starts with an empty PDS.
 pub fn forget(data: &Path, min_seq: Option<u64>, yes: bool, json: bool) -> Result<()> {
     let directory = data.join(crate::serve::pds::DIRECTORY);
     refuse_in_use(&directory)?;
@@ -150,10 +150,10 @@ pub fn forget(data: &Path, min_seq: Option<u64>, yes: bool, json: bool) -> Resul
     Ok(())
 }
 
-/// Whether a directory is there and empty, or not there at all.
+/// Whether a directory is empty or missing.
 ///
 /// # Errors
-/// The system's.
+/// I/O errors.
 pub fn is_empty(directory: &Path) -> Result<bool> {
     match OsDisk::new().list(directory) {
         Ok(names) => Ok(names.is_empty()),

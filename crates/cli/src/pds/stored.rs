@@ -1,4 +1,4 @@
-//! `highwater pds backup`, `restore` and `verify`: copies of the accounts as folders of files.
+//! `highwater pds backup`, `restore` and `verify`.
 
 use super::restored::{self, Lost};
 use crate::exit::{self, Status};
@@ -16,10 +16,10 @@ use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Bytes that are copied at a time.
+/// Bytes copied per read.
 const PIECE_BYTES: u64 = 4 << 20;
 
-/// Has a running server copy its accounts.
+/// Asks a running server to back up its PDS.
 pub fn backup(to: &Path, target: &Target) -> Result<()> {
     let to = std::path::absolute(to).with_context(|| format!("{} is not a directory", to.display()))?;
     let made = Server::new(target)?.change(Verb::Post, "/v1/pds/backup", &json!({ "to": to }))?;
@@ -33,8 +33,7 @@ pub fn backup(to: &Path, target: &Target) -> Result<()> {
     ])
 }
 
-/// Copies a backup into a data directory, and marks it. What is copied was read and checked before anything is written, and is read and
-/// checked once more where it lies then.
+/// Copies a backup into a data directory and marks it as restored. The data is verified both before and after copying.
 pub fn restore(backup: &Path, data: &Path, lost: &Lost, encryption_file: Option<&Path>, json: bool) -> Result<()> {
     if !Paths::new(backup).layout().is_file() {
         let words = format!("{} is not a PDS backup: pds.layout is missing", backup.display());
@@ -69,7 +68,7 @@ pub fn restore(backup: &Path, data: &Path, lost: &Lost, encryption_file: Option<
     let (id, _) = restored::mark(&directory, lost)?;
     let checked = check(&directory, encryption_file).and_then(|found| sound(&directory, &found));
     if let Err(error) = checked {
-        // Without it no server starts on what was written.
+        // Remove the layout file, so that no server starts on the bad copy.
         disk.remove(&Paths::new(&directory).layout())?;
         disk.sync_directory(&directory)?;
         let words = format!(
@@ -104,7 +103,7 @@ pub fn restore(backup: &Path, data: &Path, lost: &Lost, encryption_file: Option<
     Ok(())
 }
 
-/// Copies everything; the file that makes a directory one of accounts comes last. How many files and bytes.
+/// Copies all files, the layout file last. Returns the number of files and bytes.
 fn copied(disk: &OsDisk, backup: &Path, directory: &Path) -> std::io::Result<(u64, u64)> {
     let mut done = (0, 0);
     copy_below(disk, backup, directory, &mut done)?;
@@ -140,10 +139,10 @@ fn copy(disk: &OsDisk, from: &Path, to: &Path) -> std::io::Result<u64> {
     Ok(length)
 }
 
-/// Reads all of a directory; nothing of it changes.
+/// Verifies a directory without changing it.
 pub fn check(directory: &Path, encryption_file: Option<&Path>) -> Result<Verified> {
     let sealer = encryption_file.map(crate::config::sealer).transpose()?;
-    // Which zone it gives names in is no matter of what it holds.
+    // Verification does not depend on the zone.
     let options = highwater_host::Options::new(directory, "localhost:1");
     let seams = Seams {
         disk: Arc::new(OsDisk::new()),
@@ -165,7 +164,7 @@ pub fn check(directory: &Path, encryption_file: Option<&Path>) -> Result<Verifie
     })
 }
 
-/// An error that names every fault, if there is one.
+/// Returns an error that lists every fault, if there is any.
 fn sound(directory: &Path, found: &Verified) -> Result<()> {
     if found.faults.is_empty() {
         return Ok(());
@@ -182,7 +181,7 @@ fn secrets_of(found: &Verified) -> String {
     }
 }
 
-/// Reads a backup, or a stopped server's accounts, and checks all of it.
+/// Verifies a backup or a stopped server's PDS directory.
 pub fn verify(directory: &Path, encryption_file: Option<&Path>, json: bool) -> Result<()> {
     let directory: PathBuf = restored::directory(directory)?;
     let found = check(&directory, encryption_file)?;

@@ -1,8 +1,8 @@
-//! Copies of the server's files, and what becomes of the world when one of them is put back.
+//! Backups and restores in the simulation.
 //!
-//! Several are kept, and any of them is put back, however often, whatever was put back before it, and with a clock that is behind: each time
-//! a run begins whose numbers and revisions must be above those of all runs that are lost. What lies outside the volume tells of those; where
-//! nothing does, and the copy itself is not enough, the operator has asked a relay.
+//! Any retained backup can be restored, repeatedly, in any order and with a slow clock. Each new run must issue
+//! sequence numbers and revisions above those of all lost runs. The external witness supplies them. Without one, and
+//! where the backup alone is not enough, the simulated operator gets them from a relay.
 
 use super::model::{Known, Shape};
 use super::seen::History;
@@ -18,18 +18,18 @@ use highwater_repo::Tid;
 use highwater_repo::syntax::Did;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Copies that are kept at the most.
+/// The number of backups retained.
 const COPIES_MAX: usize = 3;
-/// Milliseconds that it takes at least to put a copy back.
+/// The minimum duration of a restore.
 const PUT_BACK_MS_MIN: u64 = 120_000;
-/// Milliseconds by which a revision may be ahead of the clock, less a margin: a restore with such a clock is done.
+/// The greatest clock lag with which a restore succeeds: the relays' limit less a margin.
 const BEHIND_MS_MAX: u64 = 240_000;
-/// Milliseconds by which a clock is behind that makes a restore stop, at the most.
+/// The greatest clock lag used to make a restore fail.
 const BEHIND_MS_TOO_MUCH: u64 = 3_600_000;
 
-/// A copy of the server's files, and what was known when it was made.
+/// A backup, with the model's state at the time.
 pub(crate) struct Copied {
-    /// In the order in which they were made.
+    /// Its creation order.
     number: u64,
     disk: SimDisk,
     accounts: BTreeMap<AccountId, Known>,
@@ -37,41 +37,41 @@ pub(crate) struct Copied {
     history: History,
 }
 
-/// The copies, and which of them were put back.
+/// The backups and the history of restores.
 #[derive(Default)]
 pub(crate) struct Copies {
     kept: Vec<Copied>,
     made: u64,
-    /// Numbers of those that were put back, the last one last.
+    /// The numbers of the restored backups, in order.
     put_back: Vec<u64>,
-    /// Whether an operator ever said which numbers had been given out.
+    /// Whether the operator ever supplied a minimum sequence number.
     told: bool,
-    /// The newest revisions of the runs that restores took back.
+    /// The highest revisions of the lost runs.
     revs: BTreeMap<Did, Tid>,
 }
 
 impl Copies {
-    /// The newest revision that a lost run gave to an account.
+    /// An account's highest revision in any lost run.
     pub fn lost_rev(&self, did: &Did) -> Option<Tid> {
         self.revs.get(did).copied()
     }
 
-    /// Whether the copy that was just put back does not tell by itself which numbers lost runs gave out. A run that began with the same copy
-    /// gave out fewer than the time that passed makes up for, if the clock is right and the copy says of when it is; one that began with
-    /// another copy may be anywhere, and so may one that was told of those.
+    /// Whether the restored backup needs outside knowledge of the lost runs' numbers. Elapsed time covers earlier runs
+    /// from the same backup, if the clock is right and the backup has a timestamp. It does not cover runs from another
+    /// backup or runs that were given a minimum.
     fn are_untold(&self, has_time: bool) -> bool {
         let Some((last, before)) = self.put_back.split_last() else { return false };
         before.iter().any(|number| number != last) || !before.is_empty() && (!has_time || self.told)
     }
 
-    /// Whether a copy was put back at least once.
+    /// Whether any backup has been restored.
     pub fn is_restored(&self) -> bool {
         !self.put_back.is_empty()
     }
 }
 
 impl World {
-    /// Takes a copy of the files of a server that is down, or puts an earlier one in their place and says so.
+    /// Takes a backup of the stopped server, or restores and marks an earlier one.
     pub(crate) fn old_files(&mut self) -> Checked {
         if self.server.process.is_some() {
             let death = [Death::Process, Death::Power][self.random.below(2) as usize];
@@ -81,7 +81,7 @@ impl World {
             }
         }
         if self.copies.kept.is_empty() || self.random.below(3) == 0 {
-            // A directory that was put back and not yet started is none to take a copy of.
+            // Do not back up a restored directory that has not started yet.
             if !self.restoring {
                 self.take_copy();
             }
@@ -99,7 +99,7 @@ impl World {
         self.mark()
     }
 
-    /// Takes a copy of the files of a server that is down; an older one goes if there are too many.
+    /// Backs up the stopped server, dropping an older backup if necessary.
     pub(crate) fn take_copy(&mut self) {
         if self.copies.kept.len() == COPIES_MAX {
             let place = self.random.below(COPIES_MAX as u64) as usize;
@@ -112,7 +112,7 @@ impl World {
         self.copies.kept.push(Copied { number, disk, accounts, creating, history });
     }
 
-    /// A copy takes the place of the files that there are; what happened since it was made is lost, and whoever saw it remembers.
+    /// Replaces the files with a backup. Consumers still remember the lost events.
     pub(crate) fn put_back(&mut self, place: usize) -> Checked {
         self.trace.mix(self.server.disk.trace_hash());
         let copied = &self.copies.kept[place];
@@ -142,7 +142,7 @@ impl World {
         Ok(())
     }
 
-    /// The operator's step; the machine that the copy was put back on may have another clock.
+    /// Marks the restore as an operator would. The new machine's clock may differ.
     fn mark(&mut self) -> Checked {
         let behind_ms = match self.random.below(5) {
             0 => self.random.below(BEHIND_MS_MAX),
@@ -157,7 +157,7 @@ impl World {
         let newest = self.copies.revs.values().copied().max().max(self.seen.rev_max());
         let id = (self.random.below(2) == 0).then(|| self.random.next_u64());
         let rev_min = newest.filter(|_| behind_ms > 0 || self.random.below(3) == 0);
-        // The operator may say more than must be said.
+        // The operator may supply a minimum even when none is needed.
         let untold = !self.swarm.witness && self.copies.are_untold(behind_ms == 0 && !self.accounts.is_empty());
         let told = untold || self.random.below(4) == 0;
         let seq_min = self.seen.newest_ever().filter(|_| told);
@@ -170,7 +170,7 @@ impl World {
         Ok(())
     }
 
-    /// The directory says that it was restored.
+    /// Writes the restore marker.
     pub(crate) fn write_marker(&mut self, marker: &Marker) -> Checked {
         let behind_ms = self.server.clocks.behind_ms();
         self.note(format_args!("a copy is put back, the clock is {behind_ms} ms behind, the marker is {marker:?}"));

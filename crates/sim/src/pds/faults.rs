@@ -1,4 +1,4 @@
-//! What goes wrong, and what an operator does about it.
+//! Fault injection and restarts.
 
 use super::swarm::FaultKind;
 use super::world::World;
@@ -8,12 +8,12 @@ use highwater_base::Random;
 use highwater_disk::sim::{EIO, Operation};
 use highwater_host::OpenError;
 
-/// Bytes that a full disk still has, at the most.
+/// The most free space left on a full disk.
 const ROOM_BYTES_MAX: u64 = 300 << 10;
-/// Operations of the disk among which the one is at which it stops.
+/// A scheduled stop occurs within this many disk operations.
 const OPERATIONS: u64 = 40;
 
-/// What a disk fails; what happens most, most often.
+/// The disk operations that can fail, repeated to weight them.
 const FAILING: [Operation; 10] = [
     Operation::Write,
     Operation::Write,
@@ -28,13 +28,13 @@ const FAILING: [Operation; 10] = [
 ];
 
 impl World {
-    /// Something goes wrong.
+    /// Injects a fault.
     /// # Errors
-    /// A promise that broke over it.
+    /// A violated invariant.
     pub(crate) fn fault(&mut self) -> Checked {
         let kind = self.swarm.kinds[self.random.below(self.swarm.kinds.len() as u64) as usize];
         self.note(format_args!("fault: {kind:?}"));
-        // What an earlier fault left ends some time.
+        // Earlier faults end at random.
         match self.random.below(4) {
             0 => self.server.disk.set_capacity(None),
             1 => self.server.clocks.set_behind(0),
@@ -48,7 +48,7 @@ impl World {
             FaultKind::Eio => {
                 let operation = FAILING[self.random.below(FAILING.len() as u64) as usize];
                 let after = self.random.below(20);
-                // One failed read may pass; two in a row are a lost sector, which is damage and not this fault.
+                // Fail only one read. Two in a row would be a lost sector, which is a different fault.
                 self.server.disk.clear_faults();
                 self.server.disk.fail(operation, "", after, 1, EIO);
                 Ok(())
@@ -66,16 +66,16 @@ impl World {
         if self.server.process.is_some() && self.random.below(3) == 0 {
             return self.die(death);
         }
-        // In the middle of one of the next operations; of those of its next start, if it is down.
+        // Crash during one of the next operations, or during startup if the server is down.
         self.server.death_at_stop = death;
         let operation = self.server.disk.operations() + 1 + self.random.below(OPERATIONS);
         self.server.disk.stop_at(operation);
         Ok(())
     }
 
-    /// Starts the server, and sometimes once more.
+    /// Starts the server, and sometimes restarts it.
     /// # Errors
-    /// A promise that broke over it.
+    /// A violated invariant.
     pub(crate) fn start(&mut self) -> Checked {
         self.start_once()?;
         if self.server.process.is_none() || self.random.below(4) > 0 {
@@ -85,9 +85,9 @@ impl World {
         self.start_again(death)
     }
 
-    /// Starts the server; whatever its disk does, it starts in the end.
+    /// Starts the server, which must eventually succeed despite disk faults.
     /// # Errors
-    /// A promise that broke over it.
+    /// A violated invariant.
     pub(crate) fn start_once(&mut self) -> Checked {
         let resumed = self.restoring;
         match self.server.start() {
@@ -95,7 +95,7 @@ impl World {
                 if self.server.disk.stopped() {
                     return self.die(self.server.death_at_stop);
                 }
-                // From here on the disk does what it should until the next fault: what is read now must be there.
+                // Clear the faults, so that the checks can read everything.
                 self.server.disk.clear_faults();
                 self.note(format_args!("the server starts, and adds {} frames", boot.frames));
                 if resumed && boot.restored.as_ref().is_some_and(|restored| restored.resumed) {
@@ -128,9 +128,9 @@ impl World {
         }
     }
 
-    /// Nothing happens, and the server starts again: behind a death, or behind a stop in good order.
+    /// Restarts an idle server after a crash or a clean shutdown.
     /// # Errors
-    /// A promise that broke over it.
+    /// A violated invariant.
     pub(crate) fn start_again(&mut self, death: Option<Death>) -> Checked {
         let Some(before) = self.standing() else { return Ok(()) };
         match death {

@@ -1,15 +1,15 @@
-//! The world of accounts: a whole server of them on one simulated disk, and those who follow its stream.
+//! The PDS simulation: one server on a simulated disk, with firehose consumers.
 //!
-//! A run has the phases of every other world: faults, then healing, then a search for everything that anybody was told. What
-//! is special here are histories: a copy of the files is put back and marked, the lost run's frames are no more, and everybody who saw them
-//! must end where the restored server is, without a number or a revision that ever means two things.
+//! Like the other simulations, a run injects faults, heals, and then checks everything that was acknowledged. It also
+//! restores backups. Consumers of a lost run must converge on the restored server, and no sequence number or revision
+//! may ever have two meanings.
 //!
 //! Modules:
-//! - [`world`]: who is there and what happens next; [`faults`]: what goes wrong; `copies`: histories that begin again; [`phases`]: a run from its beginning to its end
-//! - [`stories`]: short lives, in which every operation of the disk may be the last one
-//! - [`swarm`]: what a run is made of
-//! - [`server`], [`observer`]: who takes part
-//! - [`model`], [`seen`], [`starts`]: what accounts must be, what the stream must show, and what a start may do
+//! - [`world`]: the state and the workload; [`swarm`]: a run's parameters; [`phases`]: the phases of a run
+//! - [`faults`]: fault injection; `backups`: backups and restores
+//! - [`stories`]: short scenarios that crash at every disk operation in turn
+//! - [`server`], [`observer`]: the server and its consumers
+//! - [`model`], [`seen`], [`starts`]: the checks of accounts, the firehose and startup
 
 mod copies;
 pub mod faults;
@@ -25,8 +25,8 @@ pub mod world;
 
 pub use phases::run;
 
-/// What runs are meant to meet. A row that changes without its frame is not among it: what the log keeps of a full disk holds a lock of every
-/// account here, with its frame. Nor are blocks that are written together, for which a story writes enough.
+/// The coverage points that runs should reach. A status change without its event is not one, because the WAL reserve
+/// fits a lock with its event for every account here. Compaction is covered by a scenario instead.
 pub const MEETINGS: [&str; 22] = [
     "a server of accounts died in the middle of an operation",
     "a server of accounts lost power",

@@ -1,4 +1,4 @@
-//! What accounts were asked to be, and what they may be when answers are missing.
+//! A model of each account, including the states possible while requests are unacknowledged.
 
 use crate::invariants::{Checked, Invariant, hold, violated};
 use highwater_host::{Action, Pending, Refused, Unsettled, WriteRefused, Written};
@@ -8,10 +8,10 @@ use highwater_repo::syntax::Did;
 use highwater_repo::{Blocks, Cid, Tid, Tree};
 use std::collections::{BTreeMap, VecDeque};
 
-/// What an account is, as far as its owner and its operator know.
+/// An account's expected state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Shape {
-    /// What was done to it.
+    /// Its status flags.
     pub standing: Standing,
     /// Its records.
     pub records: BTreeMap<String, Cid>,
@@ -22,24 +22,24 @@ pub struct Shape {
 /// One write of a batch.
 #[derive(Debug, Clone)]
 pub struct Wanted {
-    /// What to do.
+    /// The operation.
     pub action: Action,
-    /// At which key.
+    /// The record's path.
     pub path: String,
     /// The record.
     pub cid: Option<Cid>,
-    /// What the key must name.
+    /// The expected current record.
     pub swap: Option<Option<Cid>>,
 }
 
-/// What an account was asked.
+/// A request to an account.
 #[derive(Debug, Clone)]
 pub enum Asked {
-    /// To stand elsewhere.
+    /// A status change.
     Change(Change),
-    /// To write; never, if the newest commit must be one that does not exist.
+    /// A batch of writes, and whether its `swapCommit` can never match.
     Write(Vec<Wanted>, bool),
-    /// To log in with another password.
+    /// A password change.
     Password(String),
 }
 
@@ -51,7 +51,7 @@ impl Shape {
         activate.and_then(|announce| shape.after(&Asked::Change(Change::Activate(announce)))).unwrap_or(shape)
     }
 
-    /// The account after what it was asked; `None` if that is refused.
+    /// The state after a request, or `None` if it must be rejected.
     #[must_use]
     pub fn after(&self, asked: &Asked) -> Option<Self> {
         let mut after = self.clone();
@@ -81,7 +81,7 @@ impl Shape {
                         None => after.records.remove(path),
                     };
                 }
-                // Updates of a record to what it is are commits that change nothing but the revision.
+                // An update with identical content still creates a commit.
                 let commits =
                     after.records != self.records || wanted.iter().any(|wanted| wanted.action == Action::Update);
                 after.standing.until_first_write &= !commits;
@@ -90,7 +90,7 @@ impl Shape {
         Some(after)
     }
 
-    /// The name of the tree of its records.
+    /// The root CID of its records.
     #[must_use]
     pub fn data(&self) -> Cid {
         let (mut tree, nothing) = (Tree::new(), BTreeMap::new());
@@ -101,9 +101,9 @@ impl Shape {
         tree.seal().0
     }
 
-    /// Whether a row is this account; what differs, if not.
+    /// Checks that a row matches this state.
     /// # Errors
-    /// What differs.
+    /// The difference.
     pub fn is(&self, row: &Account) -> Result<(), String> {
         if row.standing != self.standing {
             return Err(format!("it stands at {:?}, and should at {:?}", row.standing, self.standing));
@@ -144,29 +144,29 @@ fn changed(before: Standing, change: Change) -> Option<Standing> {
     Some(after)
 }
 
-/// An answer that is still to come.
+/// A request's pending result.
 pub enum Waiting {
-    /// Of a change.
+    /// For a status change.
     Change(Pending<Result<bool, Refused>>),
-    /// Of a write.
+    /// For a write.
     Write(Pending<Result<Written, WriteRefused>>),
-    /// Of a fact.
+    /// For a fact.
     Fact(Pending<Result<(), Refused>>),
-    /// It came, while something that was asked before is not answered yet.
+    /// It arrived before the result of an earlier request.
     Answered(Answer),
-    /// None will come: the process ended first.
+    /// The process ended before it arrived.
     Lost,
 }
 
-/// How something was answered.
+/// A request's outcome.
 pub enum Answer {
-    /// It is done; what a write came to.
+    /// It succeeded, with the result if it was a write.
     Done(Option<Written>),
-    /// It cannot be done.
+    /// It was rejected.
     Refused(String),
-    /// It was not done, for want of space or time.
+    /// It was not applied, for a transient reason such as a full disk.
     Undone,
-    /// Nobody knows.
+    /// The outcome is unknown.
     Unknown,
 }
 
@@ -178,7 +178,7 @@ impl Waiting {
         };
         let refused = |refused: Refused| match &refused {
             Refused::Unsettled(why) => unsettled(why),
-            // What it builds on could not be read.
+            // The data it builds on could not be read.
             Refused::Read(_) => Answer::Undone,
             other => Answer::Refused(other.to_string()),
         };
@@ -204,17 +204,17 @@ impl Waiting {
     }
 }
 
-/// An account that is known of.
+/// The model of one account.
 pub struct Known {
-    /// Its name.
+    /// Its DID.
     pub did: Did,
-    /// What it surely is, before what is asked.
+    /// Its acknowledged state.
     pub settled: Shape,
-    /// What it was asked and did not answer yet, in order.
+    /// Its unacknowledged requests, in order.
     pub asked: VecDeque<(Asked, Waiting)>,
-    /// The newest revision that was durable.
+    /// The latest durable revision.
     pub rev: Option<Tid>,
-    /// Whether something changed since it was looked at.
+    /// Whether it has changed since the last check.
     pub changed: bool,
 }
 
@@ -225,22 +225,22 @@ impl Known {
         Self { did, settled, asked: VecDeque::new(), rev: None, changed: true }
     }
 
-    /// What it will be if all that it was asked is done.
+    /// The state if all pending requests succeed.
     #[must_use]
     pub fn ahead(&self) -> Shape {
         self.asked.iter().fold(self.settled.clone(), |shape, (asked, _)| shape.after(asked).unwrap_or(shape))
     }
 
-    /// The same account without its answers: what a copy of the files knows of it.
+    /// A copy for a backup, in which all pending results are lost.
     #[must_use]
     pub fn remembered(&self) -> Self {
         let asked = self.asked.iter().map(|(asked, _)| (asked.clone(), Waiting::Lost)).collect();
         Self { did: self.did.clone(), settled: self.settled.clone(), asked, rev: self.rev, changed: true }
     }
 
-    /// Takes the answers that are there.
+    /// Applies the results that have arrived.
     /// # Errors
-    /// [`Invariant::AccountsStay`] if one contradicts what was acknowledged before.
+    /// [`Invariant::AccountsStay`] if one contradicts an earlier acknowledgement.
     pub fn take_answers(&mut self) -> Checked {
         while let Some((asked, waiting)) = self.asked.front_mut() {
             let Some(answer) = waiting.take() else { break };
@@ -270,8 +270,8 @@ impl Known {
         self.look_ahead()
     }
 
-    /// Looks for answers that came before those of what was asked earlier. What they rest on may be undone by a power cut, unless it is
-    /// what was acknowledged: then an account may be told that it cannot be done, and nothing else.
+    /// Checks results that overtook earlier requests. Such a result must be a rejection that follows from the
+    /// acknowledged state, since a power failure can undo anything newer.
     /// # Errors
     /// [`Invariant::AnswersAreDurable`].
     fn look_ahead(&mut self) -> Checked {
@@ -290,16 +290,16 @@ impl Known {
         Ok(())
     }
 
-    /// The process ended: no answer comes any more. What was refused, or could not be done, is over.
+    /// Marks pending results as lost after the process ends, and drops requests known to have failed.
     pub fn lose_answers(&mut self) {
         self.asked.retain(|(_, waiting)| !matches!(waiting, Waiting::Answered(Answer::Refused(_) | Answer::Undone)));
         self.asked.iter_mut().for_each(|(_, waiting)| *waiting = Waiting::Lost);
         self.changed = true;
     }
 
-    /// After a start: the account is what was acknowledged and the first so many of what was asked.
+    /// After startup, checks that the row is the acknowledged state plus a prefix of the pending requests.
     /// # Errors
-    /// [`Invariant::AccountsStay`] if it is none of these.
+    /// [`Invariant::AccountsStay`] if no prefix matches.
     pub fn resolve(&mut self, row: &Account) -> Checked<usize> {
         let mut shape = self.settled.clone();
         let differs = shape.is(row).err();

@@ -1,4 +1,4 @@
-//! A consumer that follows the stream by the specification: it reads slowly, loses its connection, and comes back with its cursor.
+//! A simulated firehose consumer that reads slowly, disconnects and resumes from its cursor.
 
 use super::server::Server;
 use crate::invariants::{Checked, Invariant, violated};
@@ -16,44 +16,44 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// A consumer.
 #[derive(Default)]
 pub struct Observer {
-    /// What it holds.
+    /// Its verified state.
     pub follower: Follower,
     /// Each account's revision at a consumer that resynchronizes only on `#sync`, and whether its commits since then formed a
     /// chain. The follower also repairs a broken chain, which would hide a missing or stale `#sync`.
     chains: BTreeMap<Did, (Tid, bool)>,
     subscription: Option<Subscription>,
-    /// What was sent and it did not read yet.
+    /// Messages sent but not yet read.
     socket: VecDeque<Bytes>,
-    /// Whether something that it asked for was not to be had, so that it waits for the next event.
+    /// Whether a fetch failed, so that it is waiting for the next event to retry.
     pub missed: bool,
-    /// Whether frames that it never saw may be gone, so that nothing tells it where an account stands until that changes.
+    /// Whether events may have expired unseen, leaving account statuses unknown until they change.
     partial: bool,
-    /// Accounts that were erased when it read, so that frames of theirs may have been left out.
+    /// Accounts that were erased while it read, whose events may have been omitted.
     left_out: BTreeSet<Did>,
-    /// Those of them that a restore brought back: the next commit of such a one does not follow what it holds.
+    /// Those that a restore brought back. Their next commit will not follow its chain.
     revived: BTreeSet<Did>,
-    /// How often the stream went on behind a gap.
+    /// The number of `OutdatedCursor` messages received.
     pub outdated: u64,
-    /// How often it asked for a whole repository.
+    /// The number of repository fetches.
     pub fetched: u64,
 }
 
-/// Where it gets keys and repositories: from the server, while that runs.
+/// Fetches keys and repositories from the server while it runs.
 struct Net<'a> {
     host: Option<&'a Host>,
     missed: bool,
     fetched: u64,
 }
 
-/// The account with a DID.
+/// Finds an account by DID.
 #[must_use]
 pub fn account_of(host: &Host, did: &Did) -> Option<AccountId> {
     host.state(|state| state.by_did(did.as_str()).map(|account| account.id))
 }
 
-/// An account's repository as it is served; `None` if it is not.
+/// Exports an account's repository, or returns `None` if it is not served.
 /// # Errors
-/// [`Invariant::BlocksAreThere`] if it is served and is not whole.
+/// [`Invariant::BlocksAreThere`] if the export fails.
 pub fn repository(host: &Host, account: AccountId) -> Checked<Option<Bytes>> {
     use highwater_host::ReadError;
     let broken = |error: ReadError| violated(Invariant::BlocksAreThere, format!("account {}: {error}", account.0));
@@ -83,7 +83,7 @@ impl Source for Net<'_> {
 
     fn repo(&mut self, did: &Did) -> Option<Bytes> {
         self.fetched += 1;
-        // What cannot be read now may be read later: the disk may just have failed one call.
+        // A read failure may be a one-off disk fault, so treat it as unavailable.
         let archive = self.host.and_then(|host| repository(host, account_of(host, did)?).ok()?);
         self.missed |= archive.is_none();
         archive
@@ -103,13 +103,13 @@ impl Observer {
         self.subscription.is_some()
     }
 
-    /// Whether frames that it never saw may be gone.
+    /// Whether events may have expired unseen.
     #[must_use]
     pub fn is_partial(&self) -> bool {
         self.partial
     }
 
-    /// Its connection ends; what it did not read is lost.
+    /// Disconnects and discards unread messages.
     pub fn disconnect(&mut self) {
         self.subscription = None;
         self.socket.clear();
@@ -128,7 +128,7 @@ impl Observer {
         });
     }
 
-    /// Connects with its cursor; a new one takes everything that is kept, or what comes.
+    /// Connects at its cursor. A new consumer starts at the oldest event if `whole`, and otherwise live.
     /// # Errors
     /// [`Invariant::CursorsAreKnown`].
     pub fn connect(&mut self, host: &Host, whole: bool, now: Millis) -> Checked {
@@ -152,7 +152,7 @@ impl Observer {
         Ok(())
     }
 
-    /// Reads so many messages; how many there were.
+    /// Reads up to `most` messages and returns the count.
     /// # Errors
     /// [`Invariant::FollowersFindNoFault`].
     pub fn read(&mut self, server: &Server, most: usize) -> Checked<usize> {
@@ -207,7 +207,7 @@ impl Observer {
         self.fetched += net.fetched;
         for output in outputs {
             match output {
-                // It did not get the commits before this one, and has to ask for the repository; once.
+                // It missed the earlier commits and must fetch the repository. Allow this once.
                 Output::Violation { did: Some(did), violation: Violation::Since { .. }, .. }
                     if self.revived.remove(&did) => {}
                 Output::Violation { .. } | Output::Refused(_) => {
@@ -215,7 +215,7 @@ impl Observer {
                 }
                 Output::Outdated => {
                     self.outdated += 1;
-                    // Behind a gap nothing has to follow.
+                    // After a gap, any chain may be broken.
                     self.revived.clear();
                 }
                 Output::Resynchronized { did, .. } => drop(self.revived.remove(&did)),

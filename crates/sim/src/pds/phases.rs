@@ -1,4 +1,4 @@
-//! A run: faults, healing, and the search for everything that anybody was told.
+//! The phases of a run: faults, healing, convergence and the durability scan.
 
 use super::starts::told;
 use super::world::World;
@@ -8,15 +8,15 @@ use crate::server::Death;
 use highwater_base::Millis;
 use highwater_pds::{Account, Position};
 
-/// Messages that a consumer reads at the most in the end.
+/// The limit on messages read in the final phase.
 const READ_MAX: usize = 1 << 20;
 
-/// How a person runs a seed again.
+/// The command that replays a seed.
 fn replay(seed: u64) -> String {
     format!("replay: HIGHWATER_SIM_PDS_SEED={seed} cargo test -p highwater-sim --test sim random -- --nocapture")
 }
 
-/// Says which seed it was if something panics in a run.
+/// Prints the seed if a run panics.
 struct Named(u64);
 
 impl Drop for Named {
@@ -27,9 +27,9 @@ impl Drop for Named {
     }
 }
 
-/// Runs the world of accounts of a seed to its end; `print` shows the trace as it comes.
+/// Runs one seed to completion. `print` shows the trace as it is produced.
 /// # Errors
-/// The first promise that broke.
+/// The first violated invariant.
 pub fn run(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     let _named = Named(seed);
     let mut world = World::new(seed, print);
@@ -58,7 +58,7 @@ fn live(world: &mut World) -> Checked {
     scan(world)
 }
 
-/// Faults are over: the disk has space and does what it should, the clock is right, and the server runs.
+/// Ends all faults and makes sure that the server runs.
 pub(crate) fn heal(world: &mut World) -> Checked {
     world.note(format_args!("the faults are over"));
     world.healed = true;
@@ -77,7 +77,7 @@ pub(crate) fn heal(world: &mut World) -> Checked {
     }
     world.settle()?;
     if world.untold() {
-        // What found no room on the full disk is told by the next start.
+        // A restart sends the events that did not fit on the full disk.
         world.stop()?;
         world.start()?;
         hold(Invariant::Heals, !world.untold(), || "a start leaves something untold".to_owned())?;
@@ -85,7 +85,7 @@ pub(crate) fn heal(world: &mut World) -> Checked {
     Ok(())
 }
 
-/// Everybody who follows ends with what the server has: with what was sent so far, and with one more write of each account.
+/// Checks that all consumers converge, before and after one more write to each account.
 pub(crate) fn converge(world: &mut World) -> Checked {
     read_everything(world)?;
     for place in 0..world.observers.len() {
@@ -117,14 +117,14 @@ pub(crate) fn read_everything(world: &mut World) -> Checked {
     Ok(())
 }
 
-/// Whether a consumer holds what the server has, of all accounts or of the active ones.
+/// Checks that a consumer matches the server, for all accounts or only the active ones.
 fn agrees(world: &World, place: usize, of_all: bool) -> Checked {
     let Some(host) = world.server.host() else { return Ok(()) };
     let rows: Vec<Account> = host.state(|state| state.accounts.values().cloned().collect());
     for row in rows {
         let Some(position) = row.position() else { continue };
         let active = position == Position::Active;
-        // A restore says nothing of an account that went elsewhere, even if the lost run said something new of it.
+        // A restore does not announce decommissioned accounts, whatever the lost run sent.
         let elsewhere = row.standing.decommissioned && world.copies.is_restored();
         if elsewhere || !active && !of_all {
             continue;
@@ -157,7 +157,7 @@ fn agrees(world: &World, place: usize, of_all: bool) -> Checked {
     Ok(())
 }
 
-/// Power fails, and everything that anybody was ever told is looked for.
+/// Cuts power, then checks everything that was ever acknowledged.
 pub(crate) fn scan(world: &mut World) -> Checked {
     world.note(format_args!("the durability scan"));
     let Some(before) = world.standing() else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! What anybody saw of the stream, and what follows from it for whoever sees it again.
+//! Records every firehose event seen, and checks later deliveries against the record.
 
 use crate::invariants::{Checked, Invariant, hold, violated};
 use bytes::Bytes;
@@ -9,12 +9,12 @@ use highwater_repo::syntax::Did;
 use highwater_repo::{Cid, Tid};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a frame is, as far as it matters here.
+/// The type of an event, with the fields that the checks need.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// `#identity`.
     Identity,
-    /// `#account`, and where the account stands.
+    /// `#account`, and its status.
     Account(Position),
     /// `#commit`, and its revision.
     Commit(Tid),
@@ -27,44 +27,44 @@ pub enum Kind {
 pub struct Shown {
     /// The message.
     pub bytes: Bytes,
-    /// Whom it is about.
+    /// The account.
     pub did: Did,
-    /// What it is.
+    /// Its type.
     pub kind: Kind,
-    /// When it was made, as it says: these texts sort as their times do.
+    /// Its timestamp. These strings sort chronologically.
     pub time: String,
 }
 
-/// What is true of one history: a copy of the files takes a copy of it.
+/// The expectations for one history. A backup includes a copy of it.
 #[derive(Debug, Clone, Default)]
 pub struct History {
-    /// Frames that must be replayed while they are not too old.
+    /// Events that must be replayed until they expire.
     pub window: BTreeMap<u64, Shown>,
     /// The newest `#account` of each account.
     pub told: BTreeMap<Did, Position>,
-    /// Accounts that became active again, and of which the next frame must be a `#sync`.
+    /// Reactivated accounts whose next event must be a `#sync`.
     owed: BTreeSet<Did>,
-    /// Above which number the frames of the newest restore lie, and when it began.
+    /// The sequence floor and start time of the latest restore.
     pub restored: Option<(u64, Micros)>,
 }
 
-/// When frames may be gone.
+/// Which events may have expired.
 #[derive(Debug, Clone, Copy)]
 pub struct Keeping {
-    /// Frames that are not newer may be gone.
+    /// Events up to this time may have expired.
     pub before: Micros,
-    /// Whether older ones may be gone all the same, because they are many.
+    /// Whether the size limit may have expired others.
     pub capped: bool,
 }
 
 /// Everything that was seen, over all histories.
 #[derive(Debug, Default)]
 pub struct Seen {
-    /// What holds now.
+    /// The current history.
     pub history: History,
-    /// What each number meant.
+    /// The event for each sequence number.
     ever: BTreeMap<u64, Bytes>,
-    /// What each revision meant.
+    /// The commit for each revision.
     revs: BTreeMap<(Did, Tid), Cid>,
 }
 
@@ -94,17 +94,17 @@ impl Seen {
         self.revs.keys().map(|(_, rev)| *rev).max()
     }
 
-    /// A revision was seen, and what it means.
+    /// Records a revision and its commit.
     /// # Errors
-    /// [`Invariant::NumbersOnce`] if it meant another commit before.
+    /// [`Invariant::NumbersOnce`] if it had another commit before.
     pub fn rev(&mut self, did: &Did, rev: Tid, commit: Cid) -> Checked {
         let known = *self.revs.entry((did.clone(), rev)).or_insert(commit);
         hold(Invariant::NumbersOnce, known == commit, || format!("{rev} of {did} was {known} and is {commit}"))
     }
 
-    /// A frame that came live.
+    /// Records a live event.
     /// # Errors
-    /// What it breaks.
+    /// A violated invariant.
     pub fn take(&mut self, message: Bytes) -> Checked<u64> {
         let (seq, shown) = read(message)?;
         let newest = self.history.window.keys().next_back().copied().unwrap_or_default();
@@ -145,9 +145,9 @@ impl Seen {
         Ok(())
     }
 
-    /// Everything that is kept was replayed: what was seen must be there. Returns the numbers of the frames that are new.
+    /// Checks that a full replay includes every expected event, and returns the sequence numbers of new ones.
     /// # Errors
-    /// What it breaks.
+    /// A violated invariant.
     pub fn replayed(
         &mut self,
         messages: Vec<Bytes>,
@@ -200,7 +200,7 @@ impl Seen {
     }
 }
 
-/// What a message of the stream is.
+/// Decodes a message.
 fn read(message: Bytes) -> Checked<(u64, Shown)> {
     let frame = match Frame::decode(message.clone()) {
         Ok(frame) => frame,

@@ -1,4 +1,4 @@
-//! A server of accounts on a simulated disk, driven by hand.
+//! A PDS on a simulated disk, with a manually driven writer.
 
 use super::swarm::Swarm;
 use crate::server::Death;
@@ -10,14 +10,14 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Where the server keeps its accounts on its disk.
+/// The PDS directory.
 const DATA: &str = "/data/pds";
-/// What stays when the volume goes back.
+/// The external witness, which survives a restore.
 const WITNESS: &str = "/outside/pds.witness";
 /// Wall-clock milliseconds at the start of a run.
 const EPOCH_MS: u64 = 1_800_000_000_000;
 
-/// The machine's clocks: they go on by themselves, but a machine's wall clock may be behind.
+/// True time, and the machine's wall clock, which may lag it.
 #[derive(Debug)]
 pub struct Clocks {
     true_ms: AtomicU64,
@@ -25,22 +25,22 @@ pub struct Clocks {
 }
 
 impl Clocks {
-    /// Milliseconds since 1970, as they are.
+    /// The true time in milliseconds since 1970.
     pub fn true_ms(&self) -> u64 {
         self.true_ms.load(Ordering::Relaxed)
     }
 
-    /// Time passes.
+    /// Advances time.
     pub fn pass(&self, ms: u64) {
         self.true_ms.fetch_add(ms, Ordering::Relaxed);
     }
 
-    /// The machine's wall clock is so far behind from now on.
+    /// Sets the wall clock's lag.
     pub fn set_behind(&self, ms: u64) {
         self.behind_ms.store(ms, Ordering::Relaxed);
     }
 
-    /// How far it is behind.
+    /// The wall clock's lag.
     pub fn behind_ms(&self) -> u64 {
         self.behind_ms.load(Ordering::Relaxed)
     }
@@ -60,7 +60,7 @@ impl Clock for Clocks {
 pub struct Process {
     /// The handle.
     pub host: Host,
-    /// Its writer, which runs when the world says so.
+    /// Its writer, which the simulation drives.
     pub worker: Worker,
 }
 
@@ -70,11 +70,11 @@ pub struct Server {
     pub disk: SimDisk,
     /// Its clocks.
     pub clocks: Arc<Clocks>,
-    /// What becomes of the machine when the disk stops at a chosen operation.
+    /// The kind of crash when the disk stops at a scheduled operation.
     pub death_at_stop: Death,
     /// The process, while it runs.
     pub process: Option<Process>,
-    /// Operations of the disk that the last start took.
+    /// Disk operations used by the last startup.
     pub start_operations: u64,
     options: Options,
     random: SplitMix,
@@ -112,7 +112,7 @@ impl Server {
         }
     }
 
-    /// How it is kept.
+    /// Its options.
     #[must_use]
     pub fn options(&self) -> &Options {
         &self.options
@@ -126,7 +126,7 @@ impl Server {
 
     /// Starts the process.
     /// # Errors
-    /// Why it does not start.
+    /// [`OpenError`].
     pub fn start(&mut self) -> Result<Boot, OpenError> {
         let seams = Seams {
             disk: Arc::new(self.disk.clone()),
@@ -150,20 +150,20 @@ impl Server {
         }
     }
 
-    /// The process ends in good order; what was handed over is done.
+    /// Shuts down cleanly, committing queued transactions.
     pub fn stop(&mut self) {
         if let Some(Process { host, worker }) = self.process.take() {
-            // Why it did not end in order is seen at the next start.
+            // A failed shutdown shows at the next startup.
             drop(worker.stop());
             drop(host);
         }
         self.disk.crash_process();
     }
 
-    /// Lets the writer do what there is to do.
+    /// Runs the writer.
     pub fn pump(&mut self) {
         if let Some(process) = &mut self.process {
-            // A checkpoint may hand over turns of its own.
+            // Repeat, because background work may queue more transactions.
             for _ in 0..3 {
                 process.worker.run_once();
             }
@@ -180,14 +180,14 @@ impl Server {
         }
     }
 
-    /// A copy of the files of a server that is down.
+    /// Backs up the stopped server's disk.
     pub fn copy(&mut self) -> SimDisk {
         self.disk.fork(self.random.next_u64())
     }
 
-    /// Puts a copy in the place of the files that there are, but for what lies outside the volume.
+    /// Restores a backup, keeping the files outside the volume.
     /// # Errors
-    /// The disk's.
+    /// I/O errors.
     pub fn put_back(&mut self, copy: &SimDisk) -> io::Result<()> {
         self.process = None;
         let lost = std::mem::replace(&mut self.disk, copy.fork(self.random.next_u64()));
@@ -201,7 +201,7 @@ impl Server {
     }
 }
 
-/// Takes an answer, if it is there.
+/// Takes a result if it is available.
 pub fn taken<T>(pending: &mut Option<Pending<T>>) -> Option<T> {
     let answer = pending.as_mut()?.try_take();
     if answer.is_some() {

@@ -1,4 +1,4 @@
-//! What a start may do, and what it must.
+//! Checks of what startup must and must not do.
 
 use super::observer::{account_of, repository};
 use super::seen::{Keeping, Kind};
@@ -17,10 +17,10 @@ use highwater_repo::key::PublicKey;
 use highwater_repo::{Cid, Tid};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Milliseconds by which times of frames may be out of order where a clock was behind.
+/// The allowed disorder of event timestamps after a clock lag.
 const DISORDER_MS: u64 = 600_000;
 
-/// A position as consumers read it.
+/// Converts an account status to the consumer's type.
 #[must_use]
 pub fn told(position: Position) -> Told {
     match position {
@@ -34,9 +34,9 @@ pub fn told(position: Position) -> Told {
     }
 }
 
-/// Everything that there is to be sent from a cursor on.
+/// Reads all events after a cursor.
 /// # Errors
-/// [`Invariant::CursorsAreKnown`] if it is refused, [`Invariant::FollowersFindNoFault`] if it does not come.
+/// [`Invariant::CursorsAreKnown`] if the cursor is rejected; [`Invariant::FollowersFindNoFault`] if the replay fails.
 pub fn all_behind(host: &Host, cursor: u64) -> Checked<Vec<Bytes>> {
     let mut subscription = match host.subscribe(Some(cursor)) {
         Ok(subscription) => subscription,
@@ -54,7 +54,7 @@ pub fn all_behind(host: &Host, cursor: u64) -> Checked<Vec<Bytes>> {
     Ok(all)
 }
 
-/// How the server stood before a start.
+/// The server's state before a restart.
 pub struct Before {
     /// Heads of accounts.
     heads: BTreeMap<AccountId, Cid>,
@@ -63,9 +63,9 @@ pub struct Before {
 }
 
 impl World {
-    /// What a start that just succeeded did is held to the rules.
+    /// Checks a successful startup.
     /// # Errors
-    /// The rule that broke.
+    /// A violated invariant.
     pub(crate) fn check_start(&mut self, boot: &Boot) -> Checked {
         let now = Millis(self.server.clocks.true_ms());
         let Some(host) = self.server.host().cloned() else { return Ok(()) };
@@ -101,7 +101,7 @@ impl World {
         Keeping { before, capped: options.events_bytes_max < EVENTS_BYTES_UNBOUND }
     }
 
-    /// Accounts are what they were acknowledged to be, and there are no others.
+    /// Checks that exactly the expected accounts exist, in their acknowledged states.
     fn resolve(&mut self, host: &Host) -> Checked {
         let rows: Vec<Account> = host.state(|state| state.accounts.values().cloned().collect());
         for row in &rows {
@@ -127,7 +127,7 @@ impl World {
         hold(Invariant::AccountsStay, gone.is_none(), || format!("account {gone:?} is gone"))
     }
 
-    /// No cursor that anybody got is one of the future, and one of a lost run is told that it is behind.
+    /// Checks that no issued cursor is in the future, and that a lost run's cursor gets `OutdatedCursor`.
     fn check_cursors(&mut self, host: &Host, copied: Option<u64>, marked: bool) -> Checked {
         let numbers = self.seen.numbers();
         let Some(newest) = numbers.iter().rev().find(|seq| !marked || !self.seen.history.window.contains_key(seq))
@@ -135,7 +135,7 @@ impl World {
             return Ok(());
         };
         let floor = host.state(|state| state.sequence.floor);
-        // The newest that the copy held, whether anybody had seen it or not.
+        // The latest event in the backup, whether or not it was seen.
         let held = self.seen.history.window.range(..=floor).next_back().map(|(seq, _)| *seq).max(copied);
         let any = numbers[self.random_below(numbers.len() as u64) as usize];
         for cursor in [*newest, any] {
@@ -158,7 +158,7 @@ impl World {
         let Some(restore) = restore.filter(|restore| restore.done) else {
             return broken("no restore was done".to_owned());
         };
-        // Numbers of this restore's own earlier attempts are above the floor and were seen by nobody.
+        // Earlier attempts of this restore used numbers above the floor, but no consumer saw them.
         hold(Invariant::RestoreTellsOnce, newest_ever.is_none_or(|newest| newest <= floor), || {
             format!("the floor is {floor}, and the lost run had {newest_ever:?}")
         })?;
@@ -199,7 +199,7 @@ impl World {
         Ok(())
     }
 
-    /// A start without a marker sends what relays were not told, and nothing else.
+    /// Checks that a startup without a marker sends only unannounced changes.
     fn check_news(
         &mut self,
         boot: &Boot,
@@ -225,11 +225,11 @@ impl World {
         Ok(())
     }
 
-    /// Every active account can be read as a whole, and holds the records that it was acknowledged.
+    /// Checks that every active account exports completely, with its acknowledged records.
     fn check_blocks(&mut self, host: &Host, now: Millis) -> Checked {
         for (id, known) in &self.accounts {
             let archive = match repository(host, *id) {
-                // A call that was made to fail is no damage: the next one is looked at.
+                // An injected failure is not corruption, so retry once.
                 Err(_) if self.server.disk.stopped() => return Ok(()),
                 Err(_) => {
                     self.server.disk.clear_faults();
@@ -255,9 +255,9 @@ impl World {
         Ok(())
     }
 
-    /// Rows are what they were acknowledged to be, wherever nothing is under way.
+    /// Checks the rows of accounts that have no pending request.
     /// # Errors
-    /// What broke.
+    /// A violated invariant.
     pub(crate) fn check_rows(&mut self) -> Checked {
         let Some(host) = self.server.host().cloned() else { return Ok(()) };
         let changed: Vec<AccountId> =
@@ -290,7 +290,7 @@ impl World {
         Ok(())
     }
 
-    /// How the server stands now.
+    /// Captures the server's state.
     pub(crate) fn standing(&self) -> Option<Before> {
         let host = self.server.host()?;
         let heads = |state: &State| {
@@ -301,12 +301,12 @@ impl World {
         Some(Before { heads: host.state(heads), stored })
     }
 
-    /// A start where nothing changed since the one before: it stores, signs and sends nothing.
+    /// Checks that a restart without changes stores, signs and sends nothing.
     /// # Errors
     /// [`Invariant::StartTellsOnlyNews`].
     pub(crate) fn check_silence(&mut self, before: &Before, boot: &Boot) -> Checked {
         let Some(now) = self.standing() else { return Ok(()) };
-        // With a witness a start notes its own number in the log, which is no event and moves the newest time alone.
+        // With a witness, startup logs its nonce. That changes the latest timestamp but adds no event.
         let stored = if self.swarm.witness { now.stored.1 == before.stored.1 } else { now.stored == before.stored };
         let silent = boot.frames == 0 && now.heads == before.heads && stored;
         self.trace.meet("a start where nothing changed was silent");
@@ -315,7 +315,7 @@ impl World {
         })
     }
 
-    /// Every account's DID leads to its number.
+    /// Finds an account by DID.
     pub(crate) fn account_of(&self, did: &highwater_repo::syntax::Did) -> Option<AccountId> {
         account_of(self.server.host()?, did)
     }

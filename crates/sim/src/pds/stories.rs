@@ -1,4 +1,4 @@
-//! Short lives in which each operation of the disk is the last one in turn, so that no place in them is left to chance.
+//! Short scenarios that crash at each disk operation in turn, so that coverage does not depend on chance.
 
 use super::phases::{converge, heal, read_everything, scan};
 use super::swarm::{EVENTS_BYTES_UNBOUND, Swarm};
@@ -10,18 +10,18 @@ use highwater_pds::lifecycle::{Announce, Change};
 use highwater_pds::restore::Marker;
 use highwater_repo::key::Curve;
 
-/// Rounds of a life.
+/// Rounds per scenario.
 const ROUNDS: u64 = 8;
-/// Milliseconds between two of them: some of them pass a checkpoint.
+/// The time between rounds, long enough that some include a checkpoint.
 const ROUND_MS: u64 = 2_000;
-/// Writes after which an account's blocks are written together, at the most.
+/// The most writes needed to trigger a compaction.
 const WRITES_MAX: usize = 400;
-/// Writes behind that.
+/// Writes after the compaction.
 const WRITES_BEHIND: u64 = 3;
-/// Starts until one of them must have succeeded.
+/// The limit on startup attempts.
 const STARTS_MAX: usize = 3;
 
-/// A world in which nothing goes wrong by chance.
+/// Parameters with no random faults.
 fn shape(accounts_max: usize, witness: bool) -> Swarm {
     Swarm {
         steps: 0,
@@ -45,7 +45,7 @@ fn shape(accounts_max: usize, witness: bool) -> Swarm {
 }
 
 impl World {
-    /// The server runs, after a death at the operation that is its last one if that lies in a start.
+    /// Starts the server, crashing first if operation `last` falls within startup.
     fn up(&mut self, last: Option<u64>) -> Checked {
         for _ in 0..STARTS_MAX {
             self.stop_at(last);
@@ -65,10 +65,10 @@ impl World {
     }
 }
 
-/// Accounts are made, written to and changed, and consumers read; the server dies at the operation `last` of its disk, counted from the
-/// first one of its first start, and goes on. Returns how many operations there are.
+/// Creates, writes and changes accounts while consumers read. The server crashes at disk operation `last`, counted from
+/// its first startup, and continues. Returns the number of operations.
 /// # Errors
-/// The promise that broke.
+/// A violated invariant.
 pub fn life(last: Option<u64>, death: Death) -> Checked<u64> {
     let mut world = World::with(shape(3, false), 5, false);
     world.server.death_at_stop = death;
@@ -98,10 +98,10 @@ pub fn life(last: Option<u64>, death: Death) -> Checked<u64> {
     Ok(operations)
 }
 
-/// An account is written to until its blocks are written together, and a little longer; the server dies at the operation `last` of its disk.
-/// Returns how many operations there are until then.
+/// Writes to an account until just after it is compacted, crashing at disk operation `last`. Returns the number of
+/// operations.
 /// # Errors
-/// The promise that broke.
+/// A violated invariant.
 pub fn crowded(last: Option<u64>, death: Death) -> Checked<u64> {
     let shape = Swarm { record_bytes_max: 60 << 10, segment_bytes: 512 << 10, ..shape(1, false) };
     let mut world = World::with(shape, 7, false);
@@ -134,11 +134,11 @@ pub fn crowded(last: Option<u64>, death: Death) -> Checked<u64> {
     }
 }
 
-/// A server of so many active accounts, and of one each that is locked, erased, gone elsewhere and not active yet, is copied, goes on and
-/// is lost; the copy is put back, with a clock that is right. The first starts die at these operations of theirs, the one behind them
-/// does not, and one more comes before anybody read a frame. Returns how many operations the start took that did not die.
+/// Restores a backup with `active` active accounts and one each that is locked, erased, decommissioned and not
+/// activated. The first startups crash at the operations in `dying`. The next one succeeds, and the server restarts
+/// again before any consumer reads. Returns the number of operations of the successful startup.
 /// # Errors
-/// The promise that broke.
+/// A violated invariant.
 pub fn restore(active: u64, dying: &[u64], death: Death) -> Checked<u64> {
     let mut world = World::with(shape(active as usize + 4, true), 9, false);
     world.start_once()?;
@@ -182,7 +182,7 @@ fn accounts(world: &mut World, active: u64) -> Checked {
     world.settle()
 }
 
-/// What the lost run does: everybody writes, and what was locked is active.
+/// The lost run: every account writes, and the locked one is lifted.
 fn go_on(world: &mut World) -> Checked {
     let Some(host) = world.server.host().cloned() else { return violated(Invariant::Heals, "it does not run") };
     for id in world.accounts.keys().copied().collect::<Vec<_>>() {

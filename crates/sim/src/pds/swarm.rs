@@ -1,70 +1,70 @@
-//! What one run is made of: drawn from its seed, so that runs differ in kind and not only in luck.
+//! A run's parameters. They derive from the seed (swarm testing), so that runs differ in kind.
 
 use highwater_base::Random;
 use highwater_base::random::SplitMix;
 use highwater_pds::lifecycle::Announce;
 
-/// What can go wrong, or is done to the server as a whole.
+/// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FaultKind {
-    /// The process dies, now or in the middle of a later operation of its disk.
+    /// The process crashes, now or during a later disk operation.
     Crash,
     /// The machine loses power, in the same way.
     PowerLoss,
-    /// The process ends in good order.
+    /// The process shuts down cleanly.
     Stop,
     /// One operation of the disk fails.
     Eio,
     /// The disk is full for a while.
     Full,
-    /// A copy is made of the stopped server's files, or put back with a marker.
+    /// The stopped server is backed up, or restored with a marker.
     OldFiles,
 }
 
-/// The shape of a run.
+/// The parameters of a run.
 #[derive(Debug, Clone)]
 pub struct Swarm {
     /// Steps of the safety phase.
     pub steps: u64,
-    /// Accounts at the most.
+    /// The maximum number of accounts.
     pub accounts_max: usize,
     /// Consumers.
     pub observers: usize,
-    /// Keys of records for each account.
+    /// Record keys per account.
     pub keys: u64,
     /// Bytes of a large record.
     pub record_bytes_max: u64,
-    /// When relays hear of accounts.
+    /// When accounts are announced.
     pub announce: Announce,
     /// Seconds for which frames are kept.
     pub retention_seconds: u64,
-    /// Bytes of frames that are kept at the most.
+    /// The size limit for retained events.
     pub events_bytes_max: u64,
-    /// Bytes in the log that start a checkpoint.
+    /// WAL bytes that trigger a checkpoint.
     pub checkpoint_bytes: u64,
-    /// Seconds that start one.
+    /// Seconds that trigger a checkpoint.
     pub checkpoint_seconds: u64,
-    /// Bytes that trees and places may take.
+    /// The memory limit for account caches.
     pub memory_bytes_max: u64,
-    /// Bytes of a segment of the log.
+    /// The WAL segment size.
     pub segment_bytes: u64,
-    /// Segments at the most.
+    /// The maximum number of WAL segments.
     pub log_segments: u64,
-    /// Milliseconds that pass with a step at the most.
+    /// The most time that passes in one step.
     pub step_ms_max: u64,
-    /// Whether something outside the volume remembers what was handed out.
+    /// Whether there is an external witness.
     pub witness: bool,
-    /// A fault out of so many steps; 0 for none.
+    /// The mean number of steps per fault, or 0 for none.
     pub fault_every: u64,
-    /// Kinds of faults that happen.
+    /// The enabled faults.
     pub kinds: Vec<FaultKind>,
 }
 
-/// The bytes of frames that no run reaches.
+/// An event size limit that no run reaches.
 pub const EVENTS_BYTES_UNBOUND: u64 = 1 << 40;
 
 impl Swarm {
-    /// The shape of a seed's run.
+    /// Derives the parameters from a seed.
     #[must_use]
     pub fn draw(seed: u64) -> Self {
         let mut random = SplitMix::new(seed ^ 0x5a_4d1e);
@@ -80,7 +80,7 @@ impl Swarm {
             FaultKind::Full,
             FaultKind::OldFiles,
         ];
-        // Some runs lack a kind, so that the others get deep; restores are what this is for.
+        // Some runs omit a fault kind, so that the others are explored more deeply. Restores are the main target.
         let mut kinds: Vec<FaultKind> = all.into_iter().filter(|_| pick(&[0, 1, 1]) == 1).collect();
         if pick(&[0, 1, 1]) == 1 {
             kinds.extend([FaultKind::OldFiles, FaultKind::PowerLoss]);

@@ -1,4 +1,4 @@
-//! Who is there, and what happens next.
+//! The simulation's state and its random workload.
 
 use super::copies::Copies;
 use super::model::{Asked, Known, Shape, Waiting, Wanted};
@@ -20,34 +20,34 @@ use highwater_repo::key::Curve;
 use highwater_repo::{Cid, Codec};
 use std::collections::BTreeMap;
 
-/// The kind of all records.
+/// The collection of all records.
 const COLLECTION: &str = "app.example.note";
-/// Writes of a batch at the most.
+/// The most writes in a batch.
 const BATCH_MAX: u64 = 6;
-/// Checkpoints after which a log that was full has space.
+/// Checkpoints allowed for a full WAL to regain space.
 const ATTEMPTS_MAX: usize = 10;
-/// Milliseconds of a pause between two steps at the most.
+/// The longest pause between steps.
 const PAUSE_MS_MAX: u64 = 1_200_000;
 
-/// An account that is on its way.
+/// A pending account creation.
 pub(crate) type Creating = (Shape, Option<Pending<Result<AccountId, Refused>>>);
 
 /// The world of one seed.
 pub struct World {
     pub(crate) swarm: Swarm,
     pub(crate) random: SplitMix,
-    /// What happened.
+    /// The event trace.
     pub trace: Trace,
     /// The server.
     pub server: Server,
     pub(crate) accounts: BTreeMap<AccountId, Known>,
     pub(crate) creating: Vec<Creating>,
     pub(crate) seen: Seen,
-    /// Who sees every frame as soon as anybody can.
+    /// A subscriber that reads every event as early as possible.
     pub(crate) tap: Option<Subscription>,
     pub(crate) observers: Vec<Observer>,
     pub(crate) copies: Copies,
-    /// A marker lies in the directory.
+    /// Whether a restore marker exists.
     pub(crate) restoring: bool,
     pub(crate) clock_was_behind: bool,
     pub(crate) healed: bool,
@@ -55,13 +55,13 @@ pub struct World {
 }
 
 impl World {
-    /// The world of a seed, before anything happened.
+    /// Creates the initial world for a seed.
     #[must_use]
     pub fn new(seed: u64, print: bool) -> Self {
         Self::with(Swarm::draw(seed), seed, print)
     }
 
-    /// A world of this shape, before anything happened.
+    /// Creates the initial world with the given parameters.
     #[must_use]
     pub fn with(swarm: Swarm, seed: u64, print: bool) -> Self {
         let mut trace = Trace::new(print);
@@ -93,9 +93,9 @@ impl World {
         self.trace.note(self.server.clocks.true_ms() % 1_000_000_000, event);
     }
 
-    /// Something happens.
+    /// Performs one random step.
     /// # Errors
-    /// A promise that broke over it.
+    /// A violated invariant.
     pub fn step(&mut self) -> Checked {
         let ms = match self.random.below(40) {
             0 => self.random.below(PAUSE_MS_MAX),
@@ -123,7 +123,7 @@ impl World {
         self.bury()
     }
 
-    /// If the process died by its disk, it is dead from now on.
+    /// Ends the process if its disk has stopped or its WAL has failed.
     pub(crate) fn bury(&mut self) -> Checked {
         let Some(death) = self.server.must_die().filter(|_| self.server.process.is_some()) else { return Ok(()) };
         self.trace.meet(match self.server.disk.stopped() {
@@ -139,14 +139,14 @@ impl World {
         if death == Death::Power {
             self.trace.meet("a server of accounts lost power");
         }
-        // What was shown was shown, and what was answered was answered, whatever becomes of the process.
+        // Events and results that were already delivered count, even though the process dies.
         self.drain()?;
         self.leave();
         self.server.die(death);
         Ok(())
     }
 
-    /// The process ends in good order.
+    /// Shuts the process down cleanly.
     pub(crate) fn stop(&mut self) -> Checked {
         self.note(format_args!("the server stops"));
         self.server.stop();
@@ -162,7 +162,7 @@ impl World {
         self.creating.iter_mut().for_each(|(_, pending)| *pending = None);
     }
 
-    /// Takes every frame and every answer that is there.
+    /// Collects all available events and results.
     fn drain(&mut self) -> Checked {
         while let Some(delivery) = self.tap.as_mut().and_then(Subscription::take) {
             let Delivery::Frames(frames) = delivery else {
@@ -185,7 +185,7 @@ impl World {
         self.created()
     }
 
-    /// Accounts that were made since.
+    /// Adds newly created accounts to the model.
     fn created(&mut self) -> Checked {
         let mut waiting = Vec::new();
         for (shape, mut pending) in std::mem::take(&mut self.creating) {
@@ -197,7 +197,7 @@ impl World {
                         .and_then(|host| host.state(|state| state.accounts.get(&id).map(|row| row.did.clone())));
                     match did {
                         Some(did) => drop(self.accounts.insert(id, Known::new(did, shape))),
-                        // The process that made it just stopped.
+                        // The process that created it has just stopped.
                         None if self.server.process.is_none() => waiting.push((shape, None)),
                         None => return violated(Invariant::AccountsStay, format!("account {} is not there", id.0)),
                     }
@@ -211,7 +211,7 @@ impl World {
         Ok(())
     }
 
-    /// The writer runs once, and what it did is looked at.
+    /// Runs the writer once and checks the results.
     pub(crate) fn pump(&mut self) -> Checked {
         self.server.pump();
         self.drain()?;
@@ -225,7 +225,7 @@ impl World {
         Ok(())
     }
 
-    /// Counts what there is to be met.
+    /// Counts coverage points.
     fn meet(&mut self) {
         let Some(host) = self.server.host() else { return };
         let status = host.status();
@@ -241,7 +241,7 @@ impl World {
         }
     }
 
-    /// Whether an account stands elsewhere than relays were told.
+    /// Whether any account has an unannounced status.
     pub(crate) fn untold(&self) -> bool {
         let untold = |row: &highwater_pds::Account| row.position().is_some() && row.position() != row.announced;
         self.server.host().is_some_and(|host| host.state(|state| state.accounts.values().any(untold)))
@@ -262,7 +262,7 @@ impl World {
         self.make(&host, activate, curve);
     }
 
-    /// Somebody asks for an account.
+    /// Requests a new account.
     pub(crate) fn make(&mut self, host: &Host, activate: bool, curve: Curve) {
         let shape = Shape::new(activate.then_some(self.swarm.announce));
         self.note(format_args!("create, activate: {activate}, {curve:?}"));
@@ -270,7 +270,7 @@ impl World {
         self.creating.push((shape, Some(host.create_account(new))));
     }
 
-    /// A record that no other one is, or one of a few.
+    /// Generates a record that is either unique or one of a few common ones.
     fn record(&mut self) -> Bytes {
         self.records += 1;
         let (number, bytes) = match self.random.below(4) {
@@ -284,7 +284,7 @@ impl World {
         encode(&Value::Map(map)).into()
     }
 
-    /// Writes of a batch, each of another key.
+    /// Generates a batch of writes to distinct keys.
     fn draw_writes(&mut self, id: AccountId) -> Vec<(Wanted, RecordWrite)> {
         let ahead = self.accounts[&id].ahead();
         let count = if self.random.below(3) == 0 { 1 + self.random.below(BATCH_MAX) } else { 1 };
@@ -321,7 +321,7 @@ impl World {
         let wanted = self.draw_writes(id);
         let head = host.state(|state| state.accounts.get(&id).and_then(|row| row.head));
         let (swap_commit, wrong) = match self.random.below(15) {
-            // What the newest commit will be is known only while nothing is under way.
+            // The latest commit is known only while no request is pending.
             0 if settled => (head.map(|head| head.commit), false),
             1 => (Some(Cid::of(Codec::DagCbor, b"no commit")), true),
             _ => (None, false),
@@ -355,7 +355,7 @@ impl World {
             8..=9 => Change::Deactivate,
             10..=12 => Change::Reactivate,
             _ if !standing.activated => Change::Activate(self.swarm.announce),
-            // An account that cannot write has nothing to show: it is not left so for long.
+            // Soon reactivate an account that cannot write, since it exercises little.
             14..=19 if standing.taken_down => Change::Restore,
             14..=19 if standing.deactivated => Change::Reactivate,
             _ if standing.suspended => Change::Lift,
@@ -364,7 +364,7 @@ impl World {
         }
     }
 
-    /// Somebody asks for an account to stand elsewhere.
+    /// Requests a status change.
     pub(crate) fn ask_change(&mut self, host: &Host, id: AccountId, change: Change) -> Checked {
         if change == Change::Lift && self.accounts[&id].ahead().standing.suspended {
             self.trace.meet("an account was locked and lifted");
@@ -387,7 +387,7 @@ impl World {
         self.ask(id, Asked::Password(hash), waiting)
     }
 
-    /// The operator has relays told of an account once more. It changes nothing, so nobody waits for it.
+    /// Requests a resync. It changes no state, so the result is ignored.
     fn resync(&mut self) {
         if let Some((host, id)) = self.server.host().cloned().zip(self.pick()) {
             self.note(format_args!("account {}: told once more", id.0));
@@ -395,7 +395,7 @@ impl World {
         }
     }
 
-    /// A consumer does something.
+    /// Performs a random consumer action.
     pub(crate) fn observe(&mut self) -> Checked {
         let Some(host) = self.server.host().cloned() else { return Ok(()) };
         let place = self.random.below(self.observers.len() as u64) as usize;
@@ -427,9 +427,9 @@ impl World {
         Ok(())
     }
 
-    /// Everything that was asked for is answered.
+    /// Runs until every request has a result.
     /// # Errors
-    /// [`Invariant::Heals`] if it is not.
+    /// [`Invariant::Heals`] if one never does.
     pub(crate) fn settle(&mut self) -> Checked {
         for _ in 0..20 {
             let waits = self.accounts.values().any(|known| !known.asked.is_empty()) || !self.creating.is_empty();
@@ -470,9 +470,9 @@ impl World {
         self.settle()
     }
 
-    /// Every active account is announced again, and every account that may write does so.
+    /// Resyncs every active account and writes to every writable one.
     /// # Errors
-    /// [`Invariant::Heals`] if there is no space for that, although the disk has space again.
+    /// [`Invariant::Heals`] if that fails for lack of space although the disk is no longer full.
     pub(crate) fn write_everywhere(&mut self) -> Checked {
         let Some(host) = self.server.host().cloned() else { return Ok(()) };
         let writers = self.accounts.iter().filter(|(_, known)| known.settled.standing.may_write());
@@ -495,7 +495,7 @@ impl World {
         Ok(())
     }
 
-    /// A log that was full has space again once a checkpoint was made.
+    /// Resyncs an account, taking checkpoints until a full WAL has space.
     fn tell_again(&mut self, host: &Host, id: AccountId) -> Checked {
         for _ in 0..ATTEMPTS_MAX {
             let mut waiting = Some(host.resync(id));

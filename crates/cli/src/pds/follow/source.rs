@@ -1,4 +1,4 @@
-//! What a stream does not carry: keys and whole repositories.
+//! Fetches the keys and repositories that the follower needs.
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
@@ -10,48 +10,48 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// Bytes of a repository that is asked for, at the most.
+/// The size limit of a fetched repository.
 const REPO_BYTES_MAX: u64 = 1 << 30;
 
-/// Bytes of a DID document, at the most.
+/// The size limit of a DID document.
 const DOCUMENT_BYTES_MAX: u64 = 1 << 20;
 
-/// How long what was asked for in vain is not asked for again: an account that writes much, and whose document is not to be had,
-/// must not hold the stream up with every event.
+/// How long a failed fetch is not retried, so that a busy account with an unreachable document does not stall the
+/// stream at every event.
 const AGAIN: Duration = Duration::from_secs(30);
 
-/// The server that is followed, for what its stream does not carry.
+/// An HTTP client for the followed server.
 pub struct Server {
     client: Client,
     url: String,
-    /// Who was asked for in vain, and when: whoever has no key is not asked for with every event.
+    /// The time of each failed fetch.
     vain: BTreeMap<String, Instant>,
-    /// Accounts of which something was not to be had since [`Self::missed`] was last asked, in order.
+    /// Accounts with a failed fetch since the last call to [`Self::missed`].
     missed: BTreeSet<Did>,
 }
 
 impl Server {
-    /// The server at a URL without a slash at its end.
+    /// `url` has no trailing slash.
     ///
     /// # Errors
-    /// If HTTP cannot be spoken.
+    /// The HTTP client cannot be created.
     pub fn new(url: &str) -> Result<Self> {
         let options = Options { token: TokenSource::none(), ..Options::from_environment() };
         let client = Client::new(options).context("cannot set up the HTTP client")?;
         Ok(Self { client, url: url.to_owned(), vain: BTreeMap::new(), missed: BTreeSet::new() })
     }
 
-    /// Accounts of which something was not to be had since the last call.
+    /// Takes the accounts with a failed fetch since the last call.
     pub fn missed(&mut self) -> BTreeSet<Did> {
         std::mem::take(&mut self.missed)
     }
 
-    /// Asks at once for what was not to be had.
+    /// Allows failed fetches to be retried immediately.
     pub fn forget(&mut self) {
         self.vain.clear();
     }
 
-    /// What an account has at a URL; nothing if that was asked for in vain a moment ago.
+    /// Runs a fetch for an account, unless it failed recently.
     fn of<T>(&mut self, did: &Did, what: &str, get: impl FnOnce(&Self) -> Option<T>) -> Option<T> {
         let name = format!("{what} {}", did.as_str());
         let waits = self.vain.get(&name).is_some_and(|at| at.elapsed() < AGAIN);
@@ -68,7 +68,7 @@ impl Server {
         got
     }
 
-    /// A DID document. Names below localhost are in no DNS: their server is the one that is followed.
+    /// Fetches a DID document. Names under localhost are not in DNS, so they go to the followed server.
     fn document(&self, did: &Did) -> Option<Bytes> {
         let name = did.as_str();
         let (url, host) = match name.strip_prefix("did:web:").map(|host| host.replace("%3A", ":")) {

@@ -1,4 +1,4 @@
-//! What a follower found, for people and for programs.
+//! Prints the follower's findings as text or JSON.
 
 use crate::output;
 use anyhow::Result;
@@ -8,10 +8,10 @@ use highwater_repo::syntax::Did;
 use highwater_repo::write::Operation;
 use serde_json::{Value, json};
 
-/// Tells of one.
+/// Prints one finding.
 ///
 /// # Errors
-/// Standard output's.
+/// Writing to standard output failed.
 pub fn tell(found: &Output, json: bool) -> Result<()> {
     print(&describe(found), json)
 }
@@ -32,10 +32,10 @@ fn print(event: &Value, json: bool) -> Result<()> {
     Ok(())
 }
 
-/// Tells of an event that could not be verified, the last one of an account so far.
+/// Prints an account's latest unverified event.
 ///
 /// # Errors
-/// Standard output's.
+/// Writing to standard output failed.
 pub fn tell_unverified(sequence: Option<u64>, did: &Did, found: Unverified, json: bool) -> Result<()> {
     let mut event = nothing();
     event["event"] = "unverified".into();
@@ -45,7 +45,7 @@ pub fn tell_unverified(sequence: Option<u64>, did: &Did, found: Unverified, json
     print(&event, json)
 }
 
-/// What is missing, in words.
+/// Describes what is missing.
 pub fn lacks(lacks: Lacks) -> &'static str {
     match lacks {
         Lacks::Key => "cannot fetch its signing key",
@@ -53,10 +53,10 @@ pub fn lacks(lacks: Lacks) -> &'static str {
     }
 }
 
-/// Tells how it ended, as the last object.
+/// Prints the final summary object.
 ///
 /// # Errors
-/// Standard output's.
+/// Writing to standard output failed.
 pub fn tell_end(counts: &Counts, unverified: u64) -> Result<()> {
     let mut event = nothing();
     event["event"] = "end".into();
@@ -67,18 +67,18 @@ pub fn tell_end(counts: &Counts, unverified: u64) -> Result<()> {
     output::json(&event)
 }
 
-/// What came, and what of it was wrong.
+/// Totals for the summary.
 #[derive(Debug, Default)]
 pub struct Counts {
     /// The number of the last event.
     pub sequence: Option<u64>,
-    /// Messages that came.
+    /// Messages received.
     pub messages: u64,
-    /// Rules that the server broke.
+    /// Protocol violations.
     pub violations: u64,
 }
 
-/// An event of which nothing is known.
+/// An event object with every field null.
 fn nothing() -> Value {
     json!({
         "event": null, "sequence": null, "did": null, "rev": null, "active": null, "status": null, "handle": null,
@@ -86,7 +86,7 @@ fn nothing() -> Value {
     })
 }
 
-/// What was found, as JSON: every member is there, and `null` where the event has none.
+/// Converts a finding to JSON. Every field is present, and `null` if it does not apply.
 fn describe(found: &Output) -> Value {
     let mut event = nothing();
     let mut set = |name: &str, value: Value| event[name] = value;
@@ -146,13 +146,13 @@ fn describe(found: &Output) -> Value {
             set("did", did.as_ref().map(Did::as_str).into());
             set("reason", violation.to_string().into());
         }
-        // What is asked for is answered before it is told of.
+        // Requests are served before findings are printed.
         Output::Resolve { did } | Output::GetRepo { did } => set("did", did.as_str().into()),
     }
     event
 }
 
-/// Why a server closes a stream, in one line.
+/// Formats an error frame as one line.
 pub fn refusal(error: &ErrorFrame) -> String {
     let message = error.message.as_deref().map(|message| format!(": {message}")).unwrap_or_default();
     format!("{}{message}", error.error)

@@ -1,6 +1,7 @@
-//! The accounts of the AT Protocol beside the node: opened, served, and closed.
+//! Opens, serves and closes the PDS within the server process.
 //!
-//! Accounts that do not open keep nobody else from being served: their paths answer 503, and the status and the log say why.
+//! If the PDS fails to open, the other services still run. Its routes return 503, and the status and the log give the
+//! reason.
 
 mod relays;
 mod scrub;
@@ -21,19 +22,19 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The directory of the accounts in a data directory.
+/// The PDS directory's name within the data directory.
 pub const DIRECTORY: &str = "pds";
-/// What remembers them in the data directory, when that directory alone goes back or is gone.
+/// The witness file in the data directory, which detects a rollback or loss of the PDS directory alone.
 const WITNESS_BESIDE: &str = "pds.known";
 
 /// Why there is no PDS when no zone is set and no listener is for this machine alone.
 pub const NO_ZONE: &str =
     "it is not configured. Set pds.zone to host AT Protocol accounts, or pds.enabled = false to turn it off";
 
-/// How long sockets get to say goodbye: the surface bounds each by itself, and this is for all of them.
+/// The overall timeout for closing firehose sockets. Each socket also has its own.
 const CLOSING_WITHIN: Duration = Duration::from_secs(8);
 
-/// The accounts while the server runs.
+/// The running PDS.
 pub struct Accounts {
     /// What the listeners serve.
     pub mounted: Mounted,
@@ -47,7 +48,7 @@ struct Open {
     boot: Boot,
 }
 
-/// How the accounts are kept.
+/// Builds the runtime's options.
 fn host_options(settings: &PdsSettings, data: &Path, zone: &Zone) -> highwater_host::Options {
     highwater_host::Options {
         announce: if settings.on_first_write { Announce::OnFirstWrite } else { Announce::OnActivation },
@@ -60,7 +61,7 @@ fn host_options(settings: &PdsSettings, data: &Path, zone: &Zone) -> highwater_h
     }
 }
 
-/// How they are served.
+/// Builds the XRPC options.
 fn xrpc_options(settings: &PdsSettings, zone: &Zone) -> highwater_xrpc::Options {
     let mut options = highwater_xrpc::Options::new(zone);
     if let Some(url) = &settings.url_public {
@@ -80,10 +81,10 @@ fn xrpc_options(settings: &PdsSettings, zone: &Zone) -> highwater_xrpc::Options 
     options
 }
 
-/// Opens the accounts of a data directory, or makes them; none if the settings want none.
+/// Opens or creates the PDS, or returns `None` if it is disabled.
 ///
 /// # Errors
-/// If the settings are wrong. Accounts that do not open are no error of the server's.
+/// The settings are invalid. A PDS that fails to open is not an error here.
 pub async fn open(settings: &Settings, data: &Path, local: Option<SocketAddr>, node: u64) -> Result<Option<Accounts>> {
     let Some(pds) = settings.pds().map_err(exit::wrong)? else { return Ok(None) };
     if let Some(why) = super::data::pds_absent(data, node)? {
@@ -111,7 +112,7 @@ pub async fn open(settings: &Settings, data: &Path, local: Option<SocketAddr>, n
     })))
 }
 
-/// Opens them and does what a start does, on a thread that may wait for the disk.
+/// Opens the PDS and runs its startup sequence. This blocks.
 fn start(settings: &PdsSettings, data: &Path, zone: &Zone) -> Result<Accounts> {
     let sealer = settings.encryption_file.as_deref().map(sealer).transpose()?;
     let seams = Seams {
@@ -141,7 +142,7 @@ fn start(settings: &PdsSettings, data: &Path, zone: &Zone) -> Result<Accounts> {
     Ok(Accounts { mounted, open: Some(Open { context, running, relays, boot }) })
 }
 
-/// The first line of the administrator's file.
+/// Reads the first line of the admin password file.
 fn read_password(path: &Path) -> Result<String> {
     let text = std::fs::read(path)
         .and_then(highwater_base::text::decode)
@@ -150,8 +151,7 @@ fn read_password(path: &Path) -> Result<String> {
 }
 
 impl Accounts {
-    /// Begins what goes on in the background, now that the listeners are open: relays are told, and uploads that nobody
-    /// referred to are let go.
+    /// Starts relay monitoring and blob expiry. Call this once the listeners are open.
     pub fn begin(&self) {
         let Some(open) = &self.open else { return };
         tokio::spawn(highwater_xrpc::upkeep(open.context.clone()));
@@ -180,7 +180,7 @@ impl Accounts {
         self.open.as_ref().map(|open| open.context.host.clone())
     }
 
-    /// Lets the subscribers of the stream go. What writes goes on.
+    /// Disconnects the firehose subscribers. Writes continue.
     pub async fn part(&self) {
         let Some(open) = &self.open else { return };
         if tokio::time::timeout(CLOSING_WITHIN, open.context.close()).await.is_err() {
@@ -188,10 +188,10 @@ impl Accounts {
         }
     }
 
-    /// Closes the accounts, once nobody asks any more.
+    /// Shuts the PDS down, after requests have stopped.
     ///
     /// # Errors
-    /// If their log did not close cleanly.
+    /// Its WAL did not close cleanly.
     pub async fn stop(self) -> Result<()> {
         let Some(open) = self.open else { return Ok(()) };
         let stopped = tokio::task::spawn_blocking(move || open.running.stop()).await?;

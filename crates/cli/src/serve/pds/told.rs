@@ -1,4 +1,4 @@
-//! What the status page and the metrics tell of the accounts.
+//! The PDS section of the status page and the metrics.
 
 use super::relays::Relays;
 use highwater_host::Host;
@@ -7,7 +7,7 @@ use highwater_xrpc::{Context, operator};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// Accounts that serve.
+/// The status of a running PDS.
 pub struct Page(pub Host, pub Arc<Context>, pub Arc<Relays>);
 
 impl Told for Page {
@@ -37,7 +37,7 @@ impl Told for Page {
     }
 }
 
-/// Accounts that do not serve.
+/// The status of a PDS that failed to open.
 struct Refused(String);
 
 impl Told for Refused {
@@ -50,7 +50,7 @@ impl Told for Refused {
     }
 }
 
-/// What is mounted in the place of accounts that do not serve.
+/// The mount for a PDS that failed to open.
 pub fn refused(why: String) -> Mounted {
     Mounted { told: Arc::new(Refused(why.clone())), routers: Err(why) }
 }

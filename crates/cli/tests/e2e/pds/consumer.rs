@@ -1,4 +1,4 @@
-//! Who follows the stream by the rules, over a socket, and keeps what it holds from one connection to the next.
+//! A verifying firehose consumer that keeps its state across connections.
 
 use super::base;
 use crate::bed::{SOON, Server};
@@ -18,7 +18,7 @@ pub struct Consumer {
     follower: Follower,
     socket: Option<WebSocket>,
     place: Place,
-    /// What it found, in order.
+    /// Its findings, in order.
     pub found: Vec<Output>,
 }
 
@@ -55,13 +55,13 @@ fn now() -> Millis {
 }
 
 impl Consumer {
-    /// One that holds nothing and is not connected.
+    /// Creates a disconnected consumer.
     pub fn new(server: &Server) -> Self {
         let follower = Follower::new(Options { bytes_kept: true, ..Options::default() });
         Self { follower, socket: None, place: Place(base(server)), found: Vec::new() }
     }
 
-    /// Connects with the number of the last event that it has, or from the first event on.
+    /// Connects at its cursor, or from the first event.
     pub fn connect(&mut self) {
         let cursor = self.cursor();
         let url = format!("{}/xrpc/com.atproto.sync.subscribeRepos?cursor={cursor}", self.place.0);
@@ -74,7 +74,7 @@ impl Consumer {
         self.follower.cursor().unwrap_or(0)
     }
 
-    /// Takes the next message; whether one came in time.
+    /// Processes the next message, and returns whether one arrived in time.
     fn step(&mut self, wait: Duration) -> bool {
         let socket = self.socket.as_mut().expect("it is connected");
         match socket.read(wait).expect("the connection stands") {
@@ -88,7 +88,7 @@ impl Consumer {
         }
     }
 
-    /// Reads until it has the event with this number, and every repository that it asked for.
+    /// Reads up to this sequence number, and until all requested repositories are fetched.
     #[track_caller]
     pub fn read_to(&mut self, sequence: u64) {
         let deadline = Instant::now() + SOON;
@@ -99,19 +99,19 @@ impl Consumer {
         self.is_pleased();
     }
 
-    /// Whether nothing comes for a while.
+    /// Whether nothing arrives within 300 ms.
     pub fn is_quiet(&mut self) -> bool {
         !self.step(Duration::from_millis(300))
     }
 
-    /// That no rule was broken.
+    /// Asserts that there was no violation or error frame.
     #[track_caller]
     pub fn is_pleased(&self) {
         let broken = self.found.iter().find(|found| matches!(found, Output::Violation { .. } | Output::Refused(_)));
         assert!(broken.is_none(), "{broken:?}");
     }
 
-    /// What it holds of an account: its records by key, and their revision.
+    /// An account's records and revision.
     pub fn holds(&self, did: &str) -> (BTreeMap<String, Bytes>, Option<Tid>) {
         let account = self.follower.account(&did.parse().expect("a DID")).expect("it heard of the account");
         let records = account.records().into_iter().flatten();
@@ -119,7 +119,7 @@ impl Consumer {
         (records.collect(), account.head().map(|head| head.rev))
     }
 
-    /// Where an account stands, as it was last told.
+    /// An account's last announced status.
     pub fn position(&self, did: &str) -> (bool, Option<&'static str>) {
         let account = self.follower.account(&did.parse().expect("a DID")).expect("it heard of the account");
         let position = account.position().expect("it was told");

@@ -1,15 +1,15 @@
-//! What `highwater pds follow` says of a stream that it could not verify, or could not reach.
+//! `highwater pds follow` with unverifiable events or an unreachable server.
 
 use super::{Account, base};
 use crate::bed::{Ran, Server, folder, free_port, highwater, program, text};
 use serde_json::Value;
 
-/// Commits that nobody could verify, because the DID documents were not to be had, were passed over, and it ended with 0.
+/// Regression: commits whose DID documents were unavailable were skipped, and the exit status was 0.
 #[test]
 fn following_ends_with_6_if_a_key_was_not_to_be_had() {
     let folder = folder();
     let mut server = Server::new(folder.path());
-    // A zone that no name service knows; others are meant to reach it, so that its operator needs a key.
+    // The zone is not in DNS. It is public, so the operator needs an API key.
     server.options = ["--pds-zone", "pds.invalid"].map(str::to_owned).to_vec();
     let key = highwater(["key", "create", "--data", text(&server.data), "--scopes", "admin"]).ok().trim().to_owned();
     server.restart();
@@ -32,7 +32,7 @@ fn following_ends_with_6_if_a_key_was_not_to_be_had() {
     assert!(String::from_utf8_lossy(&words.stdout).contains("unverified"), "it is told as it comes");
 }
 
-/// It tried for ever, and did not say so.
+/// Regression: the command retried forever without saying so.
 #[test]
 fn following_a_server_that_is_not_there_ends_with_5_and_one_without_accounts_with_3() {
     let nobody = format!("http://127.0.0.1:{}", free_port());

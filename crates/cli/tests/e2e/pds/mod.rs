@@ -1,4 +1,4 @@
-//! Accounts of the AT Protocol through the real program: their clients, their operator, their consumers, their relays.
+//! End-to-end tests of the PDS, with clients, operators, consumers and relays.
 
 mod backup;
 mod consumer;
@@ -13,10 +13,10 @@ mod status;
 use crate::bed::{Server, highwater};
 use serde_json::{Value, json};
 
-/// A kind of record that nothing else is.
+/// The collection used by these tests.
 pub const NOTES: &str = "com.example.note";
 
-/// An account, as its owner has it.
+/// An account and its access token.
 pub struct Account {
     pub did: String,
     pub handle: String,
@@ -36,24 +36,24 @@ pub fn operate(server: &Server, words: &[&str]) -> Value {
     highwater(words).json()
 }
 
-/// Makes an account.
+/// Creates an account.
 pub fn create(server: &Server, more: &[&str]) -> Account {
     Account::of(&operate(server, &[&["account", "create"], more].concat()))
 }
 
-/// The newest number of the stream.
+/// The latest sequence number.
 pub fn newest(server: &Server) -> u64 {
     operate(server, &["status"])["stream"]["newest"].as_u64().expect("a number")
 }
 
-/// The status and the body of an answer.
+/// The status and JSON body of a response.
 pub fn answer(asked: Result<ureq::http::Response<ureq::Body>, ureq::Error>) -> (u16, Value) {
     let mut answer = asked.expect("an answer");
     let text = answer.body_mut().read_to_string().unwrap_or_default();
     (answer.status().as_u16(), serde_json::from_str(&text).unwrap_or(Value::String(text)))
 }
 
-/// Asks a method that reads.
+/// Calls an XRPC query.
 pub fn get(server: &Server, method: &str) -> (u16, Value) {
     let url = format!("{}/xrpc/{method}", base(server));
     answer(ureq::get(&url).config().http_status_as_error(false).build().call())
@@ -66,12 +66,12 @@ impl Account {
         Self { did: text("did"), handle: text("handle"), access: text("accessJwt") }
     }
 
-    /// The DID as a query has it.
+    /// The DID, escaped for a query string.
     pub fn query(&self) -> String {
         self.did.replace('%', "%25")
     }
 
-    /// Calls a method that writes.
+    /// Calls an XRPC procedure.
     pub fn call(&self, server: &Server, method: &str, body: &Value) -> (u16, Value) {
         let url = format!("{}/xrpc/{method}", base(server));
         let request = ureq::post(&url).config().http_status_as_error(false).build();
@@ -79,7 +79,7 @@ impl Account {
         answer(request.header("content-type", "application/json").send(body.to_string()))
     }
 
-    /// Writes a note under a key; status and answer.
+    /// Writes a note, and returns the status and body.
     pub fn try_write(&self, server: &Server, rkey: &str, text: &str) -> (u16, Value) {
         let record = json!({ "$type": NOTES, "text": text });
         let body = json!({ "repo": self.did, "collection": NOTES, "rkey": rkey, "record": record });

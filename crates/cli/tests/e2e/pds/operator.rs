@@ -1,4 +1,4 @@
-//! Copies, keys, and accounts that do not open.
+//! Backups, key files, and a PDS that fails to open.
 
 use super::{base, create, get, operate};
 use crate::bed::{Server, folder, highwater, text};
@@ -87,7 +87,7 @@ fn a_directory_with_a_key_file_serves_its_accounts_with_that_file_alone() {
     account.write(&server, "again", "the key is back");
 }
 
-/// A backup was copied into its place as it was, however damaged, and said to be restored; the server then refused to open it.
+/// Regression: a corrupt backup was reported as restored, and the server then could not open it.
 #[test]
 fn a_damaged_backup_is_not_restored_and_what_is_there_stays_as_it_is() {
     let folder = folder();
@@ -124,7 +124,7 @@ fn names(directory: &std::path::Path) -> Vec<std::ffi::OsString> {
     names
 }
 
-/// `pds` was removed, or its volume was not mounted: an empty server took its place, without a word.
+/// Regression: with `pds` removed or unmounted, the server silently created an empty PDS.
 #[test]
 fn accounts_that_are_gone_are_missed_and_given_up_only_by_a_word_of_the_operators() {
     let folder = folder();

@@ -1,4 +1,4 @@
-//! A server of accounts and the relays that it asks.
+//! Crawl requests to relays.
 
 use super::{create, operate};
 use crate::bed::{Ran, Server, folder, highwater, program, text, wait_for};
@@ -7,13 +7,13 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-/// A relay that says what it is told to say, and remembers what it was asked.
+/// A scripted relay that records its requests.
 #[derive(Clone)]
 struct Relay {
     url: String,
-    /// The status and the body that it answers to `getHostStatus`.
+    /// The status and body of its `getHostStatus` response.
     says: Arc<Mutex<(u16, String)>>,
-    /// The status that it answers to a request to crawl.
+    /// The status of its `requestCrawl` response.
     crawls_with: Arc<Mutex<u16>>,
     asked: Arc<Mutex<Vec<String>>>,
 }
@@ -33,13 +33,13 @@ impl Relay {
         *self.says.lock().expect("whole") = (status, body.to_owned());
     }
 
-    /// What it was asked since the last call that found so much: the method, and of a request to crawl the host.
+    /// Takes the recorded requests once there are `at_least`. Each is its method, plus the host for a crawl request.
     fn asked(&self, at_least: usize) -> Option<Vec<String>> {
         let mut asked = self.asked.lock().expect("whole");
         (asked.len() >= at_least).then(|| std::mem::take(&mut *asked))
     }
 
-    /// Whether it was asked to crawl.
+    /// The number of crawl requests.
     fn crawls(&self) -> usize {
         self.asked.lock().expect("whole").iter().filter(|asked| asked.starts_with("crawl")).count()
     }
@@ -74,12 +74,12 @@ impl Relay {
             "HTTP/1.1 {status} .\r\ncontent-type: application/json\r\nconnection: close\r\ncontent-length: {}\r\n\r\n",
             body.len()
         );
-        // A client that went away is no failure of the test's.
+        // A disconnected client does not fail the test.
         stream.write_all(format!("{head}{body}").as_bytes()).ok();
     }
 }
 
-/// A server whose relay it is.
+/// A server configured with this relay.
 fn asking(folder: &std::path::Path, relay: &Relay, on_boot: bool) -> Server {
     let mut server = Server::new(folder);
     server.options =
@@ -87,7 +87,7 @@ fn asking(folder: &std::path::Path, relay: &Relay, on_boot: bool) -> Server {
     server
 }
 
-/// A relay that gave up on a host is told by a start; one that reads it is left alone.
+/// Startup requests a crawl from a relay that gave up, but not from one that is reading.
 #[test]
 fn a_start_asks_a_relay_to_read_the_server_only_if_it_does_not() {
     let folder = folder();
@@ -113,7 +113,7 @@ fn a_start_asks_a_relay_to_read_the_server_only_if_it_does_not() {
     wait_for("the relay to be asked again", || (relay.crawls() > 0).then_some(()));
 }
 
-/// After a restore relays are asked whatever they say of themselves, once each has answered that is noted for good.
+/// After a restore every relay is asked to crawl regardless of its status, and its acceptance is stored.
 #[test]
 fn a_restore_has_every_relay_asked_once_and_announce_asks_when_told_to() {
     let folder = folder();
@@ -148,7 +148,7 @@ fn a_restore_has_every_relay_asked_once_and_announce_asks_when_told_to() {
     wait_for("that to be noted", || (operate(&server, &["status"])["poke_pending"] == false).then_some(()));
 }
 
-/// It ended with 0 where nobody was asked, and with --json also where a relay had failed.
+/// Regression: the exit status was 0 with no relay configured, and with `--json` even after a failure.
 #[test]
 fn announce_ends_as_it_says_whether_every_relay_was_asked() {
     let folder = folder();

@@ -1,4 +1,4 @@
-//! An older copy of a server of accounts takes its place, and its consumers end with what it holds.
+//! Restores of an older backup, after which consumers must converge.
 
 use super::consumer::Consumer;
 use super::{Account, base, create, get, newest, operate};
@@ -12,13 +12,13 @@ use serde_json::Value;
 use std::fs;
 use std::sync::Arc;
 
-/// A server that lived on behind a copy of itself, whose consumer heard of all of it.
+/// A server that kept running after a backup, and a consumer that saw all of it.
 struct Lost {
     server: Server,
     consumer: Consumer,
     accounts: Vec<Account>,
     copy: std::path::PathBuf,
-    /// What the copy holds of each account.
+    /// Each account's records in the backup.
     kept: Vec<std::collections::BTreeMap<String, bytes::Bytes>>,
     /// Where the lost run ended.
     cursor: u64,
@@ -93,7 +93,7 @@ fn drill(again: bool) {
         }
     }
     assert_eq!(consumer.position(&accounts[2].did), (false, Some("suspended")));
-    // A session of the copy's time goes on, and what it writes follows the commit that the restore made.
+    // A session from before the backup still works, and its write follows the restore's commit.
     let told = consumer.found.len();
     accounts[0].write(&server, "after", "after the restore");
     operate(&server, &["account", "lift", &accounts[2].did]);
@@ -115,13 +115,13 @@ fn a_consumer_of_the_lost_run_ends_with_the_restored_records_at_newer_revisions(
     drill(false);
 }
 
-/// What a restore sends used to be a matter of one run: a second start before anybody read it lost it.
+/// Regression: a second startup before any consumer connected lost the restore's events.
 #[test]
 fn a_second_start_before_anybody_read_what_a_restore_sends_loses_none_of_it() {
     drill(true);
 }
 
-/// Without the mark a lost run's cursor lies above every number: it is refused, and the log names the step.
+/// Without the marker, a lost run's cursor is in the future. It is rejected, and the log says what to do.
 #[test]
 fn a_copy_without_the_mark_says_what_was_forgotten_when_a_consumer_comes_from_ahead() {
     let folder = folder();
@@ -133,7 +133,7 @@ fn a_copy_without_the_mark_says_what_was_forgotten_when_a_consumer_comes_from_ah
     assert!(server.log().contains("highwater pds mark-restored"), "{url}: {}", server.log());
 }
 
-/// One word of the operator's is for streams and accounts.
+/// One command marks both streams and accounts.
 #[test]
 fn marking_the_whole_directory_marks_its_accounts_too() {
     let folder = folder();
@@ -150,7 +150,7 @@ fn marking_the_whole_directory_marks_its_accounts_too() {
     highwater(["pds", "mark-restored", "--data", text(&server.data), "--min-rev", "x"]).fails(2, &["--min-rev"]);
 }
 
-/// Frames of a start that nobody could have read yet are no live frames: whoever comes reads all of them.
+/// Events written at startup are replayed, and do not count as live lag.
 #[test]
 fn more_frames_than_memory_holds_that_a_start_numbered_reach_a_consumer_that_comes_later() {
     const ACCOUNTS: usize = 2_100;
@@ -190,7 +190,7 @@ fn more_frames_than_memory_holds_that_a_start_numbered_reach_a_consumer_that_com
     assert!(server.log().contains("relays accept 100"), "accounts beyond what relays take are warned of");
 }
 
-/// The restore drill: every repository that is listed is listed at a newer commit, over the records that the copy held.
+/// Every listed repository has a newer commit and the backup's records.
 #[test]
 fn after_a_restore_every_repository_is_listed_at_a_newer_head_over_the_same_records() {
     let folder = folder();

@@ -1,11 +1,11 @@
-//! A server of accounts from day to day: locks, kills, restarts.
+//! Routine operation: locks, kills and restarts.
 
 use super::consumer::Consumer;
 use super::{create, get, newest, operate};
 use crate::bed::{Server, folder, highwater, highwater_with};
 use highwater_consumer::follower::Output;
 
-/// Every start used to tell relays of every account, and each such frame counts for a relay's limit.
+/// Announcing every account at each startup would use up the relay's event limit.
 #[test]
 fn a_restart_where_nothing_changed_puts_no_frame_on_the_wire() {
     let folder = folder();
@@ -30,7 +30,7 @@ fn a_restart_where_nothing_changed_puts_no_frame_on_the_wire() {
     assert!(matches!(consumer.found[told], Output::Committed { sequence, .. } if sequence == before + 1));
 }
 
-/// A token is good for two hours, and a lock is for now.
+/// A lock must not wait for two-hour tokens to expire.
 #[test]
 fn a_lock_bites_at_once_and_a_lift_tells_from_where_the_account_goes_on() {
     let folder = folder();

@@ -1,11 +1,11 @@
-//! Mistakes in the settings of accounts, found before anything is made.
+//! Invalid PDS settings are rejected before anything is created.
 
 use super::{base, create, operate};
 use crate::bed::{Ran, Server, folder, free_port, highwater, program, text};
 use std::fs;
 use std::process::Stdio;
 
-/// A zone without a listener for it passed, and so did what no relay and no reader can use.
+/// Regression: a zone without a listener was accepted, as were settings that no relay or client can use.
 #[test]
 fn settings_of_accounts_that_cannot_work_are_refused_before_a_start() {
     let folder = folder();
@@ -18,7 +18,7 @@ fn settings_of_accounts_that_cannot_work_are_refused_before_a_start() {
             "[[listener]]\naddress = \"127.0.0.1:0\"\nservices = [\"streams\", \"admin\"]\n[pds]\nzone = \"pds.example.com\"",
             "no listener has the service xrpc",
         ),
-        // There is no key yet either, which is no mistake and must not hide one.
+        // The missing API key is not an error, and must not hide this one.
         ("[pds]\nzone = \"pds.example.com\"\nadmin_password_file = \"/none\"", "pds.admin_password_file"),
         ("[pds]\nzone = \"pds.example.com\"\nencryption_file = \"/none\"", "pds.encryption_file"),
         ("[pds]\nzone = \"pds.example.com\"", "highwater key create"),
@@ -32,8 +32,8 @@ fn settings_of_accounts_that_cannot_work_are_refused_before_a_start() {
     }
 }
 
-/// Another port gave the accounts of a server without a zone names that nobody could resolve, in silence; and `health` said nothing of
-/// accounts that are not served.
+/// Regression: changing the port silently made localhost accounts unresolvable, and `health` did not report an unserved
+/// PDS.
 #[test]
 fn accounts_are_not_served_at_another_port_than_that_in_their_names() {
     let folder = folder();
@@ -56,7 +56,7 @@ fn accounts_are_not_served_at_another_port_than_that_in_their_names() {
     assert_eq!(highwater(["health", &base(&server)]).ok().trim(), "ready");
 }
 
-/// `highwater serve &` and a command behind it raced.
+/// Regression: a command run right after `highwater serve &` raced with startup.
 #[test]
 fn a_command_given_while_the_server_starts_waits_for_it_and_one_to_nobody_says_that_nothing_was_sent() {
     let folder = folder();
@@ -82,7 +82,7 @@ fn a_command_given_while_the_server_starts_waits_for_it_and_one_to_nobody_says_t
         .fails(2, &["HIGHWATER_TOKEN_FILE", &file, "nothing was sent"]);
 }
 
-/// What nothing undoes was done at once.
+/// Regression: this irreversible action needed no confirmation.
 #[test]
 fn an_account_is_decommissioned_only_by_whoever_types_its_name() {
     let folder = folder();

@@ -1,4 +1,4 @@
-//! What the status, the list of accounts and the metrics tell an operator, and what the commands say of what they did.
+//! The status, the account list, the metrics and command output.
 
 use super::consumer::Consumer;
 use super::{base, create, newest, operate};
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-/// The accounts' families stand behind the others, which the tests of the listeners write.
+/// The PDS metrics follow the others, which the listener tests generate.
 const HEADING: &str = "\n## Accounts\n";
 
 /// Kind and help of each family, by its name.
@@ -35,7 +35,7 @@ fn rows(page: &str) -> Families {
     rows.map(|row| (row[1].trim_matches('`').to_owned(), (row[2].clone(), row[row.len() - 2].clone()))).collect()
 }
 
-/// The page had no family of the accounts at all.
+/// Regression: the reference page listed no PDS metrics.
 #[test]
 fn the_page_of_metrics_has_what_a_running_server_with_accounts_tells_and_nothing_else() {
     let folder = folder();
@@ -117,7 +117,7 @@ fn the_status_shows_where_each_account_stands_beside_what_was_announced_and_how_
     assert!(listed.contains("POSITION") && listed.contains("ANNOUNCED"), "{listed}");
 }
 
-/// `account create` takes the first word of a handle, and no other command did.
+/// Regression: only `account create` accepted the first label of a handle.
 #[test]
 fn an_account_is_found_by_the_word_that_it_was_made_with() {
     let folder = folder();
@@ -131,7 +131,7 @@ fn an_account_is_found_by_the_word_that_it_was_made_with() {
     assert_eq!(erased["state"], "erased");
 }
 
-/// A lift of what was not locked said that the account is active, as if it had done something.
+/// Regression: lifting an unlocked account looked like a change.
 #[test]
 fn what_changed_nothing_says_so() {
     let folder = folder();
@@ -145,7 +145,7 @@ fn what_changed_nothing_says_so() {
     assert_eq!(operate(&server, &["account", "lift", "agent-one"])["changed"], false);
 }
 
-/// The address at which the operator asked was named, also where that listener serves no clients.
+/// Regression: the command printed the operator's URL, even if that listener serves no clients.
 #[test]
 fn whoever_makes_an_account_is_told_where_clients_log_in() {
     let folder = folder();
@@ -167,7 +167,7 @@ fn whoever_makes_an_account_is_told_where_clients_log_in() {
     assert_eq!(made["service"], format!("http://localhost:{clients}"));
 }
 
-/// After a restore the status told to announce, also where that asks nobody.
+/// Regression: after a restore the status advised `announce`, even with no relay configured.
 #[test]
 fn relays_that_are_to_be_asked_and_are_not_set_are_said_to_be_missing() {
     let folder = folder();

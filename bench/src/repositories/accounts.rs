@@ -7,7 +7,9 @@ use crate::process::Usage;
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use highwater_disk::{OsDisk, SystemClock, SystemRandom};
-use highwater_host::{Action, NewAccount, Options, RecordWrite, Running, Seams, Status, WriteBatch, mark_restored};
+use highwater_host::{
+    Action, Dependencies, NewAccount, Options, RecordWrite, Running, Status, WriteBatch, mark_restored,
+};
 use highwater_pds::AccountId;
 use highwater_repo::data::{Map, Value, encode};
 use highwater_repo::key::Curve;
@@ -41,13 +43,13 @@ struct Inside {
 
 impl Inside {
     fn open(directory: &Path, zone: &str) -> Result<Self> {
-        let seams = Seams {
+        let dependencies = Dependencies {
             disk: Arc::new(OsDisk::new()),
             clock: Arc::new(SystemClock::new()),
             random: Box::new(SystemRandom),
             sealer: None,
         };
-        let (host, worker, _) = highwater_host::Host::open(Options::new(directory, zone), seams)?;
+        let (host, worker, _) = highwater_host::Host::open(Options::new(directory, zone), dependencies)?;
         Ok(Self { host, running: worker.spawn()? })
     }
 

@@ -3,7 +3,7 @@
 use super::{Key, Settings};
 use anyhow::{Context as _, Result, bail};
 use highwater_disk::OsDisk;
-use highwater_host::Sealer;
+use highwater_host::SecretCipher;
 use highwater_host::key_file::KeyFile;
 use highwater_http::outbound::Outbound;
 use highwater_pds::names::Zone;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Reads the key that encrypts the signing keys, from the file that `pds.encryption_file` names.
-pub fn sealer(path: &Path) -> Result<Arc<dyn Sealer>> {
+pub fn sealer(path: &Path) -> Result<Arc<dyn SecretCipher>> {
     let key = KeyFile::read(&OsDisk::new(), path).context("pds.encryption_file")?;
     Ok(Arc::new(key))
 }
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn without_settings_accounts_are_this_machines_at_the_listeners_port() {
+    fn default_zone_is_localhost_with_the_listener_port() {
         let settings = pds("").unwrap().unwrap();
         assert!(!settings.is_public() && settings.relays.is_empty() && !settings.check_on_boot);
         assert_eq!((settings.events_seconds, settings.rates), (72 * 3_600, Some([3_000, 5_000, 35_000, 30])));
@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn a_zone_makes_accounts_others_business() {
+    fn zone_makes_the_pds_public() {
         let file = "[pds]\nzone = \"pds.example.com\"\nrelays = [\"https://bsky.network/\", \"http://localhost:7\"]\n\
                     announce = \"on-first-write\"\nrate_limits = false\ncheck_on_boot = true";
         let settings = pds(file).unwrap().unwrap();
@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_a_setting_is_said_with_its_name() {
+    fn invalid_setting_is_reported_by_name() {
         for zone in
             ["pds", "pds.example.com:443", "https://pds.example.com", "127.0.0.1", "pds_.example.com", "localhost"]
         {
@@ -491,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn files_that_a_start_would_read_are_read() {
+    fn startup_files_are_checked() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("password");
         let check = |name: &str, path: &Path| {
@@ -514,7 +514,7 @@ mod tests {
     }
 
     #[test]
-    fn files_that_would_be_restored_with_the_data_are_told() {
+    fn files_inside_the_data_directory_cause_a_warning() {
         let folder = tempfile::tempdir().unwrap();
         let told = |path: &Path| {
             let settings = pds(&format!("[pds]\nwitness_path = {:?}", path.display().to_string())).unwrap().unwrap();

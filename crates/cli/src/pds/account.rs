@@ -81,7 +81,7 @@ fn list(target: &Target) -> Result<()> {
         return output::json(&answer);
     }
     let row = |account: &Value| {
-        let (now, told) = (position(&account["position"]), told(account));
+        let (now, told) = (position(&account["position"]), announcement(account));
         vec![text(&account["handle"]), text(&account["did"]), text(&account["state"]), now, told, text(&account["rev"])]
     };
     let rows: Vec<_> = answer["accounts"].as_array().into_iter().flatten().map(row).collect();
@@ -89,7 +89,7 @@ fn list(target: &Target) -> Result<()> {
 }
 
 fn show(one: &One) -> Result<()> {
-    let account = Server::new(&one.target)?.get(&place(&one.account))?;
+    let account = Server::new(&one.target)?.get(&account_path(&one.account))?;
     if one.target.json {
         return output::json(&account);
     }
@@ -98,7 +98,7 @@ fn show(one: &One) -> Result<()> {
         ("did", text(&account["did"])),
         ("state", text(&account["state"])),
         ("position", position(&account["position"])),
-        ("announced", told(&account)),
+        ("announced", announcement(&account)),
         ("head", text(&account["head"])),
         ("rev", text(&account["rev"])),
         ("blobs", output::bytes(account["blob_bytes"].as_u64().unwrap_or(0))),
@@ -107,27 +107,27 @@ fn show(one: &One) -> Result<()> {
 }
 
 /// Describes an account's last announced status relative to its current one.
-fn told(account: &Value) -> String {
+fn announcement(account: &Value) -> String {
     let (now, told) = (position(&account["position"]), position(&account["announced"]));
     if now == told { told } else { format!("{told} (announcement pending)") }
 }
 
 /// The API path of an account.
-fn place(account: &str) -> String {
+fn account_path(account: &str) -> String {
     format!("/v1/pds/accounts/{}", segment(account.strip_prefix('@').unwrap_or(account)))
 }
 
 /// The API path of an action on an account.
 fn path(account: &str, what: &str) -> String {
-    format!("{}/{what}", place(account))
+    format!("{}/{what}", account_path(account))
 }
 
 fn change(one: &One, what: &str) -> Result<()> {
     let account = Server::new(&one.target)?.change(Verb::Post, &path(&one.account, what), &json!({}))?;
-    tell(&account, &one.target)
+    print_result(&account, &one.target)
 }
 
-fn tell(account: &Value, target: &Target) -> Result<()> {
+fn print_result(account: &Value, target: &Target) -> Result<()> {
     if target.json {
         return output::json(account);
     }
@@ -147,24 +147,24 @@ fn tell(account: &Value, target: &Target) -> Result<()> {
 
 fn decommission(one: &One, yes: bool) -> Result<()> {
     let server = Server::new(&one.target)?;
-    let account = server.get(&place(&one.account))?;
+    let account = server.get(&account_path(&one.account))?;
     let (handle, did) = (text(&account["handle"]), text(&account["did"]));
     if !yes {
         eprintln!("{handle} ({did}) will no longer be served. This cannot be undone.");
         super::confirm(&handle, "nothing was changed")?;
     }
     let retired = server.change(Verb::Post, &path(&did, "decommission"), &json!({}))?;
-    tell(&retired, &one.target)
+    print_result(&retired, &one.target)
 }
 
 fn erase(one: &One, yes: bool) -> Result<()> {
     let server = Server::new(&one.target)?;
-    let account = server.get(&place(&one.account))?;
+    let account = server.get(&account_path(&one.account))?;
     let (handle, did) = (text(&account["handle"]), text(&account["did"]));
     if !yes {
         eprintln!("{handle} ({did}) will permanently lose its records, blobs and signing key.");
         super::confirm(&handle, "nothing was erased")?;
     }
     let erased = server.change(Verb::Post, &path(&did, "erase"), &json!({}))?;
-    tell(&erased, &one.target)
+    print_result(&erased, &one.target)
 }

@@ -1,7 +1,7 @@
 //! `highwater pds follow`: a firehose consumer that verifies every event.
 
+mod output;
 mod source;
-mod told;
 
 use super::arguments::FollowArguments;
 use crate::exit::{self, Status};
@@ -12,9 +12,9 @@ use highwater_client::Options;
 use highwater_client::websocket::{ConnectError, Message, WebSocket, WebSocketOptions};
 use highwater_consumer::follower::{Follower, Input, Lacks, Options as Rules, Output, Source as _};
 use highwater_disk::SystemClock;
+use output::Counts;
 use source::Server;
 use std::time::{Duration, Instant};
-use told::Counts;
 
 /// The delay between connection attempts.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -38,7 +38,7 @@ pub fn run(arguments: &FollowArguments) -> Result<()> {
             format!("{url} is not a server URL; use a form such as https://pds.example.com"),
         ));
     }
-    let mut following = Following {
+    let mut following = Session {
         arguments,
         url,
         source: Server::new(url)?,
@@ -48,25 +48,25 @@ pub fn run(arguments: &FollowArguments) -> Result<()> {
     };
     let ended = following.follow();
     following.settle()?;
-    following.judge(ended)
+    following.final_result(ended)
 }
 
 /// Why a connection ended early.
-enum Broken {
+enum Disconnect {
     /// Reconnecting may help.
     Again(anyhow::Error),
     /// Reconnecting will not help.
     Final(anyhow::Error),
 }
 
-impl<E: Into<anyhow::Error>> From<E> for Broken {
+impl<E: Into<anyhow::Error>> From<E> for Disconnect {
     fn from(error: E) -> Self {
         Self::Again(error.into())
     }
 }
 
 /// The state of a running `follow` command.
-struct Following<'a> {
+struct Session<'a> {
     arguments: &'a FollowArguments,
     url: &'a str,
     source: Server,
@@ -76,7 +76,7 @@ struct Following<'a> {
     unreachable: Option<Instant>,
 }
 
-impl Following<'_> {
+impl Session<'_> {
     /// Reads the firehose, reconnecting as needed.
     fn follow(&mut self) -> Result<()> {
         loop {
@@ -87,15 +87,15 @@ impl Following<'_> {
             }
             match ended {
                 Ok(()) => return Ok(()),
-                Err(Broken::Final(error)) => return Err(error),
-                Err(Broken::Again(error)) => self.endure(&error)?,
+                Err(Disconnect::Final(error)) => return Err(error),
+                Err(Disconnect::Again(error)) => self.report_failure(&error)?,
             }
             std::thread::sleep(PAUSE);
         }
     }
 
     /// Reports a connection failure, and fails once the timeout has passed.
-    fn endure(&mut self, error: &anyhow::Error) -> Result<()> {
+    fn report_failure(&mut self, error: &anyhow::Error) -> Result<()> {
         let patience_s = self.arguments.timeout_s;
         let Some(since) = self.unreachable else {
             self.unreachable = Some(Instant::now());
@@ -110,7 +110,7 @@ impl Following<'_> {
         Ok(())
     }
 
-    fn connect(&mut self) -> Result<WebSocket, Broken> {
+    fn connect(&mut self) -> Result<WebSocket, Disconnect> {
         let socket = format!("{}/xrpc/com.atproto.sync.subscribeRepos", self.url);
         let cursor = self.follower.cursor().or(self.arguments.cursor);
         let target = cursor.map_or_else(|| socket.clone(), |cursor| format!("{socket}?cursor={cursor}"));
@@ -125,8 +125,8 @@ impl Following<'_> {
                 _ => None,
             };
             match status {
-                Some(status) => Broken::Final(exit::with(status, format!("{}: {error}", self.url))),
-                None => Broken::Again(anyhow!(error)),
+                Some(status) => Disconnect::Final(exit::with(status, format!("{}: {error}", self.url))),
+                None => Disconnect::Again(anyhow!(error)),
             }
         })?;
         self.follower.follow(SystemClock::new().wall(), Input::Connected { cursor }, &mut self.source);
@@ -134,7 +134,7 @@ impl Following<'_> {
     }
 
     /// Reads one connection until `--until` is reached.
-    fn read(&mut self, mut connection: WebSocket) -> Result<(), Broken> {
+    fn read(&mut self, mut connection: WebSocket) -> Result<(), Disconnect> {
         let mut asked = false;
         loop {
             let read = connection.read(QUIET)?;
@@ -159,16 +159,16 @@ impl Following<'_> {
         }
     }
 
-    fn message(&mut self, bytes: Bytes) -> Result<(), Broken> {
+    fn message(&mut self, bytes: Bytes) -> Result<(), Disconnect> {
         self.counts.messages += 1;
         let refused = self.take(Input::Message(bytes))?;
         for did in self.source.missed() {
             let found = self.follower.unverified().find(|(other, _)| **other == did);
             if let Some((did, found)) = found {
-                told::tell_unverified(self.follower.cursor(), did, found, self.arguments.json)?;
+                output::print_unverified(self.follower.cursor(), did, found, self.arguments.json)?;
             }
         }
-        refused.map_or(Ok(()), |why| Err(Broken::Final(exit::with(Status::Failed, why))))
+        refused.map_or(Ok(()), |why| Err(Disconnect::Final(exit::with(Status::Failed, why))))
     }
 
     /// Feeds the follower and prints its findings. Returns the reason if the stream has ended permanently.
@@ -180,9 +180,9 @@ impl Following<'_> {
             if let Output::Refused(error) = &found
                 && error.error == "FutureCursor"
             {
-                refused = Some(format!("the server closed the firehose: {}", told::refusal(error)));
+                refused = Some(format!("the server closed the firehose: {}", output::refusal(error)));
             }
-            told::tell(&found, self.arguments.json)?;
+            output::print_result(&found, self.arguments.json)?;
         }
         self.counts.sequence = self.follower.cursor();
         Ok(refused)
@@ -205,15 +205,15 @@ impl Following<'_> {
     }
 
     /// Computes the final result. Violations take precedence over connection errors, and those over unverified events.
-    fn judge(&self, ended: Result<()>) -> Result<()> {
+    fn final_result(&self, ended: Result<()>) -> Result<()> {
         let unverified: u64 = self.follower.unverified().map(|(_, found)| found.events).sum();
         if self.arguments.json {
-            told::tell_end(&self.counts, unverified)?;
+            output::print_summary(&self.counts, unverified)?;
         }
         let accounts: Vec<String> = self
             .follower
             .unverified()
-            .map(|(did, found)| format!("{}: {}", did.as_str(), told::lacks(found.lacks)))
+            .map(|(did, found)| format!("{}: {}", did.as_str(), output::lacks(found.lacks)))
             .collect();
         let left = accounts.len().saturating_sub(NAMED_MAX);
         let more = if left > 0 { format!("; and {left} more") } else { String::new() };

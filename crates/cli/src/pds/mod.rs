@@ -2,11 +2,11 @@
 
 mod account;
 pub mod arguments;
+mod backups;
 mod follow;
 mod restored;
-mod stored;
 
-pub use stored::check;
+pub use backups::check;
 
 use crate::exit::{self, Status};
 use crate::manage::arguments::Target;
@@ -16,7 +16,7 @@ use anyhow::Result;
 use arguments::PdsCommand;
 use highwater_client::Verb;
 use highwater_disk::{OsDisk, SystemRandom};
-use highwater_host::Sealer as _;
+use highwater_host::SecretCipher as _;
 use highwater_host::key_file::{KeyFile, KeyFileError};
 use serde_json::{Value, json};
 use std::path::Path;
@@ -35,13 +35,13 @@ pub fn run(command: PdsCommand) -> Result<()> {
         PdsCommand::Forget { data, min_seq, yes, json } => {
             restored::forget(&data, restored::lost(None, min_seq)?.min_seq, yes, json)
         }
-        PdsCommand::Backup { to, target } => stored::backup(&to, &target),
+        PdsCommand::Backup { to, target } => backups::backup(&to, &target),
         PdsCommand::Restore { backup, data, min_rev, min_seq, encryption_file, json } => {
             let lost = restored::lost(min_rev.as_deref(), min_seq)?;
-            stored::restore(&backup, &data, &lost, encryption_file.as_deref(), json)
+            backups::restore(&backup, &data, &lost, encryption_file.as_deref(), json)
         }
         PdsCommand::Verify { directory, encryption_file, json } => {
-            stored::verify(&directory, encryption_file.as_deref(), json)
+            backups::verify(&directory, encryption_file.as_deref(), json)
         }
         PdsCommand::NewKey { file, json } => new_key(&file, json),
         PdsCommand::Follow(arguments) => follow::run(&arguments),
@@ -107,7 +107,7 @@ fn status(target: &Target) -> Result<()> {
         ("account memory", count(&status["memory_bytes"])),
         ("restore", restore_of(&status["restore"])),
         ("witness", witness_of(&status["witness"])),
-        ("crawl request pending", to_be_asked(&status).to_owned()),
+        ("crawl request pending", crawl_advice(&status).to_owned()),
     ])?;
     if let Some(failure) = status["failed"].as_str() {
         eprintln!("highwater: the PDS has stopped accepting writes: {failure}");
@@ -116,7 +116,7 @@ fn status(target: &Target) -> Result<()> {
 }
 
 /// Describes whether and how a crawl must be requested.
-fn to_be_asked(status: &Value) -> &'static str {
+fn crawl_advice(status: &Value) -> &'static str {
     match (status["poke_pending"] == true, status["relays"].as_array().is_none_or(Vec::is_empty)) {
         (false, _) => "no",
         (true, false) => "yes: highwater pds announce",
@@ -201,7 +201,7 @@ fn announce(resync: bool, force: bool, yes: bool, target: &Target) -> Result<()>
         // No relay can reach a localhost PDS.
         if text(&status["zone"]).starts_with("localhost") {
             eprintln!("highwater: {NOBODY}");
-            return all_told(untold);
+            return check_all_announced(untold);
         }
         return Err(exit::with(Status::Wrong, NOBODY));
     }
@@ -216,11 +216,11 @@ fn announce(resync: bool, force: bool, yes: bool, target: &Target) -> Result<()>
     if is("failed") {
         return Err(exit::with(Status::Later, "a relay did not respond correctly; announce again later"));
     }
-    all_told(untold)
+    check_all_announced(untold)
 }
 
 /// Fails if any account could not be announced.
-fn all_told(untold: u64) -> Result<()> {
+fn check_all_announced(untold: u64) -> Result<()> {
     if untold == 0 {
         return Ok(());
     }

@@ -11,7 +11,7 @@
 //! - [`server`], [`observer`]: the server and its consumers
 //! - [`model`], [`seen`], [`starts`]: the checks of accounts, the firehose and startup
 
-mod copies;
+mod backups;
 pub mod faults;
 pub mod model;
 pub mod observer;

@@ -1,9 +1,9 @@
 //! A model of each account, including the states possible while requests are unacknowledged.
 
 use crate::invariants::{Checked, Invariant, hold, violated};
-use highwater_host::{Action, Pending, Refused, Unsettled, WriteRefused, Written};
+use highwater_host::{Action, CommitError, Pending, Refused, WriteRefused, Written};
 use highwater_pds::lifecycle::{Announce, Change};
-use highwater_pds::{Account, Standing};
+use highwater_pds::{Account, StatusFlags};
 use highwater_repo::syntax::Did;
 use highwater_repo::{Blocks, Cid, Tid, Tree};
 use std::collections::{BTreeMap, VecDeque};
@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Shape {
     /// Its status flags.
-    pub standing: Standing,
+    pub standing: StatusFlags,
     /// Its records.
     pub records: BTreeMap<String, Cid>,
     /// Its password's hash.
@@ -122,7 +122,7 @@ impl Shape {
 }
 
 /// Source: atproto account specification; what an operator may do is decided in docs/pds/accounts.md.
-fn changed(before: Standing, change: Change) -> Option<Standing> {
+fn changed(before: StatusFlags, change: Change) -> Option<StatusFlags> {
     let mut after = before;
     match change {
         Change::Erase => after.erased = true,
@@ -172,9 +172,9 @@ pub enum Answer {
 
 impl Waiting {
     fn take(&mut self) -> Option<Answer> {
-        let unsettled = |why: &Unsettled| match why {
-            Unsettled::Stopped(_) => Answer::Unknown,
-            Unsettled::Full | Unsettled::Overtaken | Unsettled::Busy | Unsettled::Numbers => Answer::Undone,
+        let unsettled = |why: &CommitError| match why {
+            CommitError::Stopped(_) => Answer::Unknown,
+            CommitError::Full | CommitError::Overtaken | CommitError::Busy | CommitError::Numbers => Answer::Undone,
         };
         let refused = |refused: Refused| match &refused {
             Refused::Unsettled(why) => unsettled(why),

@@ -17,9 +17,9 @@ fn replay(seed: u64) -> String {
 }
 
 /// Prints the seed if a run panics.
-struct Named(u64);
+struct SeedOnPanic(u64);
 
-impl Drop for Named {
+impl Drop for SeedOnPanic {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("seed {} of the accounts panicked; {}", self.0, replay(self.0));
@@ -31,7 +31,7 @@ impl Drop for Named {
 /// # Errors
 /// The first violated invariant.
 pub fn run(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
-    let _named = Named(seed);
+    let _named = SeedOnPanic(seed);
     let mut world = World::new(seed, print);
     let began = world.server.clocks.true_ms();
     match live(&mut world) {
@@ -66,7 +66,7 @@ pub(crate) fn heal(world: &mut World) -> Checked {
         world.server.disk.clear_faults();
         world.server.disk.set_capacity(None);
         world.server.clocks.set_behind(0);
-        world.bury()?;
+        world.end_if_failed()?;
         if world.server.process.is_none() {
             world.server.clocks.pass(10_000);
             world.start()?;
@@ -125,7 +125,7 @@ fn agrees(world: &World, place: usize, of_all: bool) -> Checked {
         let Some(position) = row.position() else { continue };
         let active = position == Position::Active;
         // A restore does not announce decommissioned accounts, whatever the lost run sent.
-        let elsewhere = row.standing.decommissioned && world.copies.is_restored();
+        let elsewhere = row.standing.decommissioned && world.backups.is_restored();
         if elsewhere || !active && !of_all {
             continue;
         }

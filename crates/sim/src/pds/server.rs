@@ -5,7 +5,7 @@ use crate::server::Death;
 use highwater_base::random::SplitMix;
 use highwater_base::{Clock, Millis, Random};
 use highwater_disk::{SimDisk, create_directory_durably};
-use highwater_host::{Boot, Host, OpenError, Options, Pending, Seams, Worker, files};
+use highwater_host::{Boot, Dependencies, Host, OpenError, Options, Pending, Worker, files};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -128,14 +128,14 @@ impl Server {
     /// # Errors
     /// [`OpenError`].
     pub fn start(&mut self) -> Result<Boot, OpenError> {
-        let seams = Seams {
+        let dependencies = Dependencies {
             disk: Arc::new(self.disk.clone()),
             clock: Arc::clone(&self.clocks) as Arc<dyn Clock>,
             random: Box::new(SplitMix::new(self.random.next_u64())),
             sealer: None,
         };
         let before = self.disk.operations();
-        let (host, worker, boot) = Host::open(self.options.clone(), seams)?;
+        let (host, worker, boot) = Host::open(self.options.clone(), dependencies)?;
         self.start_operations = self.disk.operations() - before;
         self.process = Some(Process { host, worker });
         Ok(boot)

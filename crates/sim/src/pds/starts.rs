@@ -190,7 +190,7 @@ impl World {
             if row.position().is_some() && !active {
                 self.trace.meet("a restore told of an account that is not active");
             }
-            let newest = self.copies.lost_rev(&row.did);
+            let newest = self.backups.lost_rev(&row.did);
             if let Some(rev) = syncs.first().filter(|rev| newest.is_some_and(|newest| **rev <= newest)) {
                 return broken(format!("{} is at {rev}, and the lost run was at {newest:?}", row.did));
             }

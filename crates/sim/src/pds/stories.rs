@@ -89,7 +89,7 @@ pub fn life(last: Option<u64>, death: Death) -> Checked<u64> {
         world.pump()?;
         world.observe()?;
         world.observe()?;
-        world.bury()?;
+        world.end_if_failed()?;
     }
     let operations = world.server.disk.operations() - begin;
     heal(&mut world)?;
@@ -119,7 +119,7 @@ pub fn crowded(last: Option<u64>, death: Death) -> Checked<u64> {
         world.pump()?;
         let written = world.server.host().is_some_and(|host| host.status().compactions > 0);
         together = together.or(written.then(|| world.server.disk.operations() - begin));
-        world.bury()?;
+        world.end_if_failed()?;
         left -= u64::from(together.is_some());
         if left == 0 {
             break;
@@ -145,7 +145,7 @@ pub fn restore(active: u64, dying: &[u64], death: Death) -> Checked<u64> {
     accounts(&mut world, active)?;
     read_everything(&mut world)?;
     world.stop()?;
-    world.take_copy();
+    world.take_backup();
     world.start_once()?;
     go_on(&mut world)?;
     read_everything(&mut world)?;

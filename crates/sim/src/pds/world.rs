@@ -1,6 +1,6 @@
 //! The simulation's state and its random workload.
 
-use super::copies::Copies;
+use super::backups::Backups;
 use super::model::{Asked, Known, Shape, Waiting, Wanted};
 use super::observer::Observer;
 use super::seen::Seen;
@@ -46,7 +46,7 @@ pub struct World {
     /// A subscriber that reads every event as early as possible.
     pub(crate) tap: Option<Subscription>,
     pub(crate) observers: Vec<Observer>,
-    pub(crate) copies: Copies,
+    pub(crate) backups: Backups,
     /// Whether a restore marker exists.
     pub(crate) restoring: bool,
     pub(crate) clock_was_behind: bool,
@@ -77,7 +77,7 @@ impl World {
             seen: Seen::default(),
             tap: None,
             observers,
-            copies: Copies::default(),
+            backups: Backups::default(),
             restoring: false,
             clock_was_behind: false,
             healed: false,
@@ -120,11 +120,11 @@ impl World {
                 _ => self.observe()?,
             }
         }
-        self.bury()
+        self.end_if_failed()
     }
 
     /// Ends the process if its disk has stopped or its WAL has failed.
-    pub(crate) fn bury(&mut self) -> Checked {
+    pub(crate) fn end_if_failed(&mut self) -> Checked {
         let Some(death) = self.server.must_die().filter(|_| self.server.process.is_some()) else { return Ok(()) };
         self.trace.meet(match self.server.disk.stopped() {
             true => "a server of accounts died in the middle of an operation",
@@ -202,7 +202,7 @@ impl World {
                         None => return violated(Invariant::AccountsStay, format!("account {} is not there", id.0)),
                     }
                 }
-                Some(Err(Refused::Unsettled(highwater_host::Unsettled::Stopped(_)))) => waiting.push((shape, None)),
+                Some(Err(Refused::Unsettled(highwater_host::CommitError::Stopped(_)))) => waiting.push((shape, None)),
                 Some(Err(_)) => self.trace.meet("a turn found no space"),
                 None => waiting.push((shape, pending)),
             }
@@ -219,14 +219,14 @@ impl World {
             return Ok(());
         }
         self.check_rows()?;
-        self.meet();
+        self.count_coverage();
         let hash = self.server.disk.trace_hash();
         self.trace.mix(hash);
         Ok(())
     }
 
     /// Counts coverage points.
-    fn meet(&mut self) {
+    fn count_coverage(&mut self) {
         let Some(host) = self.server.host() else { return };
         let status = host.status();
         let given_up = host.state(|state| state.events.oldest().is_some_and(|point| point.ordinal > 0));
@@ -478,7 +478,7 @@ impl World {
         let writers = self.accounts.iter().filter(|(_, known)| known.settled.standing.may_write());
         for id in writers.map(|(id, _)| *id).collect::<Vec<_>>() {
             if self.active().contains(&id) {
-                self.tell_again(&host, id)?;
+                self.resync_with_retries(&host, id)?;
             }
             let (record, path) = (self.record(), format!("{COLLECTION}/last"));
             let cid = Some(Cid::of(Codec::DagCbor, &record));
@@ -496,7 +496,7 @@ impl World {
     }
 
     /// Resyncs an account, taking checkpoints until a full WAL has space.
-    fn tell_again(&mut self, host: &Host, id: AccountId) -> Checked {
+    fn resync_with_retries(&mut self, host: &Host, id: AccountId) -> Checked {
         for _ in 0..ATTEMPTS_MAX {
             let mut waiting = Some(host.resync(id));
             self.pump()?;

@@ -7,8 +7,8 @@ use highwater_base::random::SplitMix;
 use highwater_disk::sim::Operation;
 use highwater_disk::watched::{Call, WatchedDisk, Watcher};
 use highwater_disk::{Disk, OpenMode, SimDisk};
-use highwater_host::layout::{Paths, encode_layout};
 use highwater_host::key_file::KeyFile;
+use highwater_host::layout::{Paths, encode_layout};
 use highwater_host::{
     Dependencies, Host, OpenError, Options, Running, SecretCipher, Secrets, files, mark_restored, verify,
 };

@@ -25,7 +25,7 @@ pub struct Server {
     client: Client,
     url: String,
     /// The time of each failed fetch.
-    vain: BTreeMap<String, Instant>,
+    failed_at: BTreeMap<String, Instant>,
     /// Accounts with a failed fetch since the last call to [`Self::missed`].
     missed: BTreeSet<Did>,
 }
@@ -38,7 +38,7 @@ impl Server {
     pub fn new(url: &str) -> Result<Self> {
         let options = Options { token: TokenSource::none(), ..Options::from_environment() };
         let client = Client::new(options).context("cannot set up the HTTP client")?;
-        Ok(Self { client, url: url.to_owned(), vain: BTreeMap::new(), missed: BTreeSet::new() })
+        Ok(Self { client, url: url.to_owned(), failed_at: BTreeMap::new(), missed: BTreeSet::new() })
     }
 
     /// Takes the accounts with a failed fetch since the last call.
@@ -48,20 +48,20 @@ impl Server {
 
     /// Allows failed fetches to be retried immediately.
     pub fn forget(&mut self) {
-        self.vain.clear();
+        self.failed_at.clear();
     }
 
     /// Runs a fetch for an account, unless it failed recently.
     fn of<T>(&mut self, did: &Did, what: &str, get: impl FnOnce(&Self) -> Option<T>) -> Option<T> {
         let name = format!("{what} {}", did.as_str());
-        let waits = self.vain.get(&name).is_some_and(|at| at.elapsed() < AGAIN);
+        let waits = self.failed_at.get(&name).is_some_and(|at| at.elapsed() < AGAIN);
         let got = if waits { None } else { get(self) };
         match got {
-            Some(_) => drop(self.vain.remove(&name)),
+            Some(_) => drop(self.failed_at.remove(&name)),
             None => {
                 self.missed.insert(did.clone());
                 if !waits {
-                    self.vain.insert(name, Instant::now());
+                    self.failed_at.insert(name, Instant::now());
                 }
             }
         }

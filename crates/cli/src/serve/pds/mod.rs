@@ -5,13 +5,13 @@
 
 mod relays;
 mod scrub;
-mod told;
+mod status;
 
 use crate::config::{PdsSettings, Settings, sealer};
 use crate::exit;
 use anyhow::{Context as _, Result};
 use highwater_disk::{OsDisk, SystemClock, SystemRandom};
-use highwater_host::{Boot, Host, Running, Seams};
+use highwater_host::{Boot, Dependencies, Host, Running};
 use highwater_http::mount::{Mounted, Routers};
 use highwater_pds::lifecycle::Announce;
 use highwater_pds::names::Zone;
@@ -89,14 +89,14 @@ pub async fn open(settings: &Settings, data: &Path, local: Option<SocketAddr>, n
     let Some(pds) = settings.pds().map_err(exit::wrong)? else { return Ok(None) };
     if let Some(why) = super::data::pds_absent(data, node)? {
         tracing::info!(event = "pds_absent", "{why}");
-        return Ok(Some(Accounts { mounted: told::refused(why), open: None }));
+        return Ok(Some(Accounts { mounted: status::refused(why), open: None }));
     }
     pds.check_files().map_err(exit::wrong)?;
     for note in pds.notes(data) {
         tracing::warn!(event = "pds_settings", "{note}");
     }
     let Some(zone) = pds.zone_at(local) else {
-        return Ok(Some(Accounts { mounted: told::refused(NO_ZONE.to_owned()), open: None }));
+        return Ok(Some(Accounts { mounted: status::refused(NO_ZONE.to_owned()), open: None }));
     };
     let (opening, data) = (pds.clone(), data.to_path_buf());
     let opened = tokio::task::spawn_blocking(move || start(&opening, &data, &zone)).await?;
@@ -108,37 +108,37 @@ pub async fn open(settings: &Settings, data: &Path, local: Option<SocketAddr>, n
             "cannot open the PDS; its files are unchanged and streams are still served. See \
              docs/operations/corruption.md"
         );
-        Accounts { mounted: told::refused(why), open: None }
+        Accounts { mounted: status::refused(why), open: None }
     })))
 }
 
 /// Opens the PDS and runs its startup sequence. This blocks.
 fn start(settings: &PdsSettings, data: &Path, zone: &Zone) -> Result<Accounts> {
     let sealer = settings.encryption_file.as_deref().map(sealer).transpose()?;
-    let seams = Seams {
+    let dependencies = Dependencies {
         disk: Arc::new(OsDisk::private_in(&data.join(DIRECTORY))),
         clock: Arc::new(SystemClock::new()),
         random: Box::new(SystemRandom),
         sealer,
     };
-    let (host, worker, boot) = Host::open(host_options(settings, data, zone), seams)?;
+    let (host, worker, boot) = Host::open(host_options(settings, data, zone), dependencies)?;
     let running = worker.spawn().context("cannot start the PDS threads")?;
     let admin_password = settings.admin_password_file.as_deref().map(read_password).transpose()?;
     let auth = Auth::open(&host, AuthOptions { admin_password, ..AuthOptions::default() })?;
     let relays = Arc::new(Relays::new(settings, host.clone(), xrpc_options(settings, zone).public_url));
-    let seams = highwater_xrpc::Seams {
+    let dependencies = highwater_xrpc::Dependencies {
         clock: Arc::new(SystemClock::new()),
         random: Box::new(SystemRandom),
         gatekeeper: Arc::new(auth),
     };
     let context = Arc::new(
-        Context::new(host.clone(), xrpc_options(settings, zone), seams).with_services(settings.services.clone()),
+        Context::new(host.clone(), xrpc_options(settings, zone), dependencies).with_services(settings.services.clone()),
     );
     let routers = Routers {
         xrpc: highwater_xrpc::router(context.clone()),
         operator: operator::router(context.clone(), relays.clone()),
     };
-    let mounted = Mounted { routers: Ok(routers), told: Arc::new(told::Page(host, context.clone(), relays.clone())) };
+    let mounted = Mounted { routers: Ok(routers), told: Arc::new(status::Page(host, context.clone(), relays.clone())) };
     Ok(Accounts { mounted, open: Some(Open { context, running, relays, boot }) })
 }
 

@@ -19,7 +19,7 @@ fn corrupt(path: &Path) {
 }
 
 #[test]
-fn every_way_to_restore_brings_the_accounts_back_above_the_lost_sequence_numbers() {
+fn every_restore_method_raises_sequence_numbers() {
     let folder = folder();
     let [online, offline, separate] = ["online", "offline", "separate"].map(|name| folder.path().join(name));
     let mut server = Server::start(folder.path());
@@ -61,7 +61,7 @@ fn every_way_to_restore_brings_the_accounts_back_above_the_lost_sequence_numbers
 }
 
 #[test]
-fn the_scrub_and_the_next_backup_report_corrupt_data_files_and_blobs() {
+fn scrub_and_backup_report_corruption() {
     let folder = folder();
     let mut server = Server::start(folder.path());
     let (_, blob) = populate(&server);

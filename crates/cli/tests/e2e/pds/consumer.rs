@@ -17,15 +17,15 @@ use std::time::{Duration, Instant, SystemTime};
 pub struct Consumer {
     follower: Follower,
     socket: Option<WebSocket>,
-    place: Place,
+    place: Fetcher,
     /// Its findings, in order.
     pub found: Vec<Output>,
 }
 
 /// The server, for keys and repositories.
-struct Place(String);
+struct Fetcher(String);
 
-impl Place {
+impl Fetcher {
     fn get(&self, path: &str, host: Option<&str>) -> Option<Bytes> {
         let mut request = ureq::get(format!("{}{path}", self.0));
         if let Some(host) = host {
@@ -36,7 +36,7 @@ impl Place {
     }
 }
 
-impl Source for Place {
+impl Source for Fetcher {
     fn key(&mut self, did: &Did) -> Option<PublicKey> {
         let host = did.as_str().strip_prefix("did:web:")?.replace("%3A", ":");
         let document: Value = serde_json::from_slice(&self.get("/.well-known/did.json", Some(&host))?).ok()?;
@@ -58,7 +58,7 @@ impl Consumer {
     /// Creates a disconnected consumer.
     pub fn new(server: &Server) -> Self {
         let follower = Follower::new(Options { bytes_kept: true, ..Options::default() });
-        Self { follower, socket: None, place: Place(base(server)), found: Vec::new() }
+        Self { follower, socket: None, place: Fetcher(base(server)), found: Vec::new() }
     }
 
     /// Connects at its cursor, or from the first event.
@@ -96,7 +96,7 @@ impl Consumer {
             assert!(Instant::now() < deadline, "event {sequence} did not come; the last was {}", self.cursor());
             self.step(Duration::from_millis(200));
         }
-        self.is_pleased();
+        self.assert_no_violation();
     }
 
     /// Whether nothing arrives within 300 ms.
@@ -106,7 +106,7 @@ impl Consumer {
 
     /// Asserts that there was no violation or error frame.
     #[track_caller]
-    pub fn is_pleased(&self) {
+    pub fn assert_no_violation(&self) {
         let broken = self.found.iter().find(|found| matches!(found, Output::Violation { .. } | Output::Refused(_)));
         assert!(broken.is_none(), "{broken:?}");
     }

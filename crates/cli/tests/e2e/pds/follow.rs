@@ -6,7 +6,7 @@ use serde_json::Value;
 
 /// Regression: commits whose DID documents were unavailable were skipped, and the exit status was 0.
 #[test]
-fn following_ends_with_6_if_a_key_was_not_to_be_had() {
+fn follow_exits_6_if_a_key_is_unavailable() {
     let folder = folder();
     let mut server = Server::new(folder.path());
     // The zone is not in DNS. It is public, so the operator needs an API key.
@@ -34,7 +34,7 @@ fn following_ends_with_6_if_a_key_was_not_to_be_had() {
 
 /// Regression: the command retried forever without saying so.
 #[test]
-fn following_a_server_that_is_not_there_ends_with_5_and_one_without_accounts_with_3() {
+fn follow_exits_5_if_unreachable_and_3_without_a_pds() {
     let nobody = format!("http://127.0.0.1:{}", free_port());
     let ran = highwater(["pds", "follow", &nobody, "--timeout-s", "1", "--json"]);
     ran.fails(5, &["reconnecting every second, for 1 s", "was unreachable for 1 s"]);

@@ -6,7 +6,7 @@ use serde_json::json;
 use std::fs;
 
 #[test]
-fn a_backup_of_a_running_server_verifies_and_comes_back_marked() {
+fn online_backup_verifies_and_restores_with_a_marker() {
     let folder = folder();
     let mut server = Server::start(folder.path());
     let account = create(&server, &[]);
@@ -30,7 +30,7 @@ fn a_backup_of_a_running_server_verifies_and_comes_back_marked() {
 }
 
 #[test]
-fn accounts_that_do_not_open_say_why_and_the_streams_are_served() {
+fn streams_are_served_when_the_pds_fails_to_open() {
     let folder = folder();
     let mut server = Server::start(folder.path());
     let account = create(&server, &[]);
@@ -54,7 +54,7 @@ fn accounts_that_do_not_open_say_why_and_the_streams_are_served() {
 }
 
 #[test]
-fn a_directory_with_a_key_file_serves_its_accounts_with_that_file_alone() {
+fn encrypted_directory_needs_its_key_file() {
     let folder = folder();
     let (key, other) = (folder.path().join("pds.key"), folder.path().join("other.key"));
     highwater(["pds", "new-key", text(&key)]).ok();
@@ -89,7 +89,7 @@ fn a_directory_with_a_key_file_serves_its_accounts_with_that_file_alone() {
 
 /// Regression: a corrupt backup was reported as restored, and the server then could not open it.
 #[test]
-fn a_damaged_backup_is_not_restored_and_what_is_there_stays_as_it_is() {
+fn corrupt_backup_is_not_restored() {
     let folder = folder();
     let mut server = Server::start(folder.path());
     let account = create(&server, &[]);
@@ -126,7 +126,7 @@ fn names(directory: &std::path::Path) -> Vec<std::ffi::OsString> {
 
 /// Regression: with `pds` removed or unmounted, the server silently created an empty PDS.
 #[test]
-fn accounts_that_are_gone_are_missed_and_given_up_only_by_a_word_of_the_operators() {
+fn lost_accounts_block_startup_until_forgotten() {
     let folder = folder();
     let mut server = Server::start(folder.path());
     create(&server, &[]);

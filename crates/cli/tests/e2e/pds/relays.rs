@@ -89,7 +89,7 @@ fn asking(folder: &std::path::Path, relay: &Relay, on_boot: bool) -> Server {
 
 /// Startup requests a crawl from a relay that gave up, but not from one that is reading.
 #[test]
-fn a_start_asks_a_relay_to_read_the_server_only_if_it_does_not() {
+fn startup_requests_a_crawl_only_if_needed() {
     let folder = folder();
     let relay = Relay::start();
     let mut server = asking(folder.path(), &relay, true);
@@ -115,7 +115,7 @@ fn a_start_asks_a_relay_to_read_the_server_only_if_it_does_not() {
 
 /// After a restore every relay is asked to crawl regardless of its status, and its acceptance is stored.
 #[test]
-fn a_restore_has_every_relay_asked_once_and_announce_asks_when_told_to() {
+fn restore_and_announce_request_a_crawl() {
     let folder = folder();
     let relay = Relay::start();
     relay.say(200, r#"{"status":"active"}"#);
@@ -150,7 +150,7 @@ fn a_restore_has_every_relay_asked_once_and_announce_asks_when_told_to() {
 
 /// Regression: the exit status was 0 with no relay configured, and with `--json` even after a failure.
 #[test]
-fn announce_ends_as_it_says_whether_every_relay_was_asked() {
+fn announce_exit_status_reflects_every_relay() {
     let folder = folder();
     let relay = Relay::start();
     let mut server = asking(folder.path(), &relay, false);
@@ -191,7 +191,7 @@ fn announce_ends_as_it_says_whether_every_relay_was_asked() {
 }
 
 #[test]
-fn a_write_reconnects_a_relay_that_gave_up_while_the_server_ran() {
+fn write_reconnects_a_relay_that_gave_up() {
     let (folder, relay) = (folder(), Relay::start());
     relay.say(200, r#"{"status":"active"}"#);
     let mut server = asking(folder.path(), &relay, true);
@@ -208,7 +208,7 @@ fn a_write_reconnects_a_relay_that_gave_up_while_the_server_ran() {
 }
 
 #[test]
-fn an_account_that_uses_half_the_relay_budget_is_named_once() {
+fn half_the_relay_budget_logs_one_warning() {
     let folder = folder();
     let mut server = Server::new(folder.path());
     server.restart();

@@ -6,7 +6,7 @@ use crate::bed::{Server, copy_folder, folder, highwater, text};
 use highwater_base::random::SplitMix;
 use highwater_consumer::follower::Output;
 use highwater_disk::{OsDisk, SystemClock};
-use highwater_host::{Host, NewAccount, Options, Seams};
+use highwater_host::{Dependencies, Host, NewAccount, Options};
 use highwater_repo::key::Curve;
 use serde_json::Value;
 use std::fs;
@@ -111,19 +111,19 @@ fn drill(again: bool) {
 }
 
 #[test]
-fn a_consumer_of_the_lost_run_ends_with_the_restored_records_at_newer_revisions() {
+fn consumer_converges_at_newer_revisions_after_restore() {
     drill(false);
 }
 
 /// Regression: a second startup before any consumer connected lost the restore's events.
 #[test]
-fn a_second_start_before_anybody_read_what_a_restore_sends_loses_none_of_it() {
+fn restore_events_survive_a_second_startup() {
     drill(true);
 }
 
 /// Without the marker, a lost run's cursor is in the future. It is rejected, and the log says what to do.
 #[test]
-fn a_copy_without_the_mark_says_what_was_forgotten_when_a_consumer_comes_from_ahead() {
+fn unmarked_restore_logs_advice_on_a_future_cursor() {
     let folder = folder();
     let Lost { mut server, consumer, .. } = lost(folder.path());
     server.restart();
@@ -135,7 +135,7 @@ fn a_copy_without_the_mark_says_what_was_forgotten_when_a_consumer_comes_from_ah
 
 /// One command marks both streams and accounts.
 #[test]
-fn marking_the_whole_directory_marks_its_accounts_too() {
+fn marking_the_data_directory_marks_the_pds() {
     let folder = folder();
     let Lost { mut server, mut consumer, accounts, .. } = lost(folder.path());
     let marked = highwater(["mark-restored", "--data", text(&server.data), "--json"]).json();
@@ -152,20 +152,20 @@ fn marking_the_whole_directory_marks_its_accounts_too() {
 
 /// Events written at startup are replayed, and do not count as live lag.
 #[test]
-fn more_frames_than_memory_holds_that_a_start_numbered_reach_a_consumer_that_comes_later() {
+fn startup_events_beyond_the_ring_are_replayed() {
     const ACCOUNTS: usize = 2_100;
     let folder = folder();
     let mut server = Server::start(folder.path());
     server.terminate();
     let directory = server.data.join("pds");
-    let seams = Seams {
+    let dependencies = Dependencies {
         disk: Arc::new(OsDisk::private_in(&directory)),
         clock: Arc::new(SystemClock::new()),
         random: Box::new(SplitMix::new(7)),
         sealer: None,
     };
     let options = Options::new(&directory, format!("localhost:{}", server.port));
-    let (host, worker, _) = Host::open(options, seams).expect("it opens");
+    let (host, worker, _) = Host::open(options, dependencies).expect("it opens");
     let running = worker.spawn().expect("threads");
     let new = || NewAccount { handle: None, password_hash: None, curve: Curve::K256, activate: true };
     let waiting: Vec<_> = (0..ACCOUNTS).map(|_| host.create_account(new())).collect();
@@ -192,7 +192,7 @@ fn more_frames_than_memory_holds_that_a_start_numbered_reach_a_consumer_that_com
 
 /// Every listed repository has a newer commit and the backup's records.
 #[test]
-fn after_a_restore_every_repository_is_listed_at_a_newer_head_over_the_same_records() {
+fn list_repos_shows_newer_heads_after_restore() {
     let folder = folder();
     let mut server = Server::start(folder.path());
     let accounts: Vec<Account> = (0..3).map(|_| create(&server, &[])).collect();

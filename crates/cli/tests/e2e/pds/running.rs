@@ -7,7 +7,7 @@ use highwater_consumer::follower::Output;
 
 /// Announcing every account at each startup would use up the relay's event limit.
 #[test]
-fn a_restart_where_nothing_changed_puts_no_frame_on_the_wire() {
+fn restart_without_changes_sends_no_frame() {
     let folder = folder();
     let mut server = Server::start(folder.path());
     let account = create(&server, &[]);
@@ -32,7 +32,7 @@ fn a_restart_where_nothing_changed_puts_no_frame_on_the_wire() {
 
 /// A lock must not wait for two-hour tokens to expire.
 #[test]
-fn a_lock_bites_at_once_and_a_lift_tells_from_where_the_account_goes_on() {
+fn lock_is_immediate_and_lift_resynchronizes() {
     let folder = folder();
     let server = Server::start(folder.path());
     let account = create(&server, &["--handle", "Agent-Seven"]);
@@ -61,7 +61,7 @@ fn a_lock_bites_at_once_and_a_lift_tells_from_where_the_account_goes_on() {
 }
 
 #[test]
-fn what_was_acknowledged_is_there_after_a_kill_and_no_consumer_saw_what_is_not() {
+fn kill_loses_no_acknowledged_or_published_write() {
     let folder = folder();
     let mut server = Server::start(folder.path());
     let account = create(&server, &[]);
@@ -89,7 +89,7 @@ fn what_was_acknowledged_is_there_after_a_kill_and_no_consumer_saw_what_is_not()
 }
 
 #[test]
-fn an_erasure_asks_first_and_is_for_good() {
+fn erasure_needs_confirmation_and_is_permanent() {
     let folder = folder();
     let server = Server::start(folder.path());
     let account = create(&server, &["--handle", "gone"]);

@@ -7,7 +7,7 @@ use std::process::Stdio;
 
 /// Regression: a zone without a listener was accepted, as were settings that no relay or client can use.
 #[test]
-fn settings_of_accounts_that_cannot_work_are_refused_before_a_start() {
+fn unusable_settings_are_rejected_before_startup() {
     let folder = folder();
     let (file, data) = (folder.path().join("highwater.toml"), folder.path().join("data"));
     for (settings, words) in [
@@ -35,7 +35,7 @@ fn settings_of_accounts_that_cannot_work_are_refused_before_a_start() {
 /// Regression: changing the port silently made localhost accounts unresolvable, and `health` did not report an unserved
 /// PDS.
 #[test]
-fn accounts_are_not_served_at_another_port_than_that_in_their_names() {
+fn localhost_accounts_need_their_original_port() {
     let folder = folder();
     let mut server = Server::start(folder.path());
     let account = create(&server, &["--handle", "first"]);
@@ -58,7 +58,7 @@ fn accounts_are_not_served_at_another_port_than_that_in_their_names() {
 
 /// Regression: a command run right after `highwater serve &` raced with startup.
 #[test]
-fn a_command_given_while_the_server_starts_waits_for_it_and_one_to_nobody_says_that_nothing_was_sent() {
+fn command_waits_for_a_starting_server() {
     let folder = folder();
     let mut server = Server::new(folder.path());
     let command = |url: &str| {
@@ -84,7 +84,7 @@ fn a_command_given_while_the_server_starts_waits_for_it_and_one_to_nobody_says_t
 
 /// Regression: this irreversible action needed no confirmation.
 #[test]
-fn an_account_is_decommissioned_only_by_whoever_types_its_name() {
+fn decommission_needs_the_account_name_typed() {
     let folder = folder();
     let server = Server::start(folder.path());
     create(&server, &["--handle", "first"]);
@@ -100,7 +100,7 @@ fn an_account_is_decommissioned_only_by_whoever_types_its_name() {
 }
 
 #[test]
-fn health_behind_a_proxy_names_the_missing_zone_and_not_the_listener() {
+fn health_behind_a_proxy_reports_the_missing_zone() {
     let folder = folder();
     let mut server = Server::new(folder.path());
     let key = highwater(["key", "create", "--data", text(&server.data), "--scopes", "admin"]).ok().trim().to_owned();

@@ -37,7 +37,7 @@ fn rows(page: &str) -> Families {
 
 /// Regression: the reference page listed no PDS metrics.
 #[test]
-fn the_page_of_metrics_has_what_a_running_server_with_accounts_tells_and_nothing_else() {
+fn metrics_page_matches_a_running_pds() {
     let folder = folder();
     let server = Server::start(folder.path());
     create(&server, &[]).write(&server, "one", "one");
@@ -77,7 +77,7 @@ fn the_page_of_metrics_has_what_a_running_server_with_accounts_tells_and_nothing
 }
 
 #[test]
-fn the_status_shows_where_each_account_stands_beside_what_was_announced_and_how_far_each_subscriber_is() {
+fn status_shows_accounts_announcements_and_subscribers() {
     let folder = folder();
     let server = Server::start(folder.path());
     let account = create(&server, &["--handle", "agent-one"]);
@@ -119,7 +119,7 @@ fn the_status_shows_where_each_account_stands_beside_what_was_announced_and_how_
 
 /// Regression: only `account create` accepted the first label of a handle.
 #[test]
-fn an_account_is_found_by_the_word_that_it_was_made_with() {
+fn account_is_found_by_its_first_label() {
     let folder = folder();
     let server = Server::start(folder.path());
     let account = create(&server, &["--handle", "agent-one"]);
@@ -133,7 +133,7 @@ fn an_account_is_found_by_the_word_that_it_was_made_with() {
 
 /// Regression: lifting an unlocked account looked like a change.
 #[test]
-fn what_changed_nothing_says_so() {
+fn no_op_change_is_reported_as_such() {
     let folder = folder();
     let server = Server::start(folder.path());
     create(&server, &["--handle", "agent-one"]);
@@ -147,7 +147,7 @@ fn what_changed_nothing_says_so() {
 
 /// Regression: the command printed the operator's URL, even if that listener serves no clients.
 #[test]
-fn whoever_makes_an_account_is_told_where_clients_log_in() {
+fn create_prints_the_public_login_url() {
     let folder = folder();
     let mut server = Server::new(folder.path());
     let clients = free_port();
@@ -169,7 +169,7 @@ fn whoever_makes_an_account_is_told_where_clients_log_in() {
 
 /// Regression: after a restore the status advised `announce`, even with no relay configured.
 #[test]
-fn relays_that_are_to_be_asked_and_are_not_set_are_said_to_be_missing() {
+fn status_reports_missing_relay_configuration() {
     let folder = folder();
     let mut server = Server::start(folder.path());
     create(&server, &[]);

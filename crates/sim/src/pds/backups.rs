@@ -28,7 +28,7 @@ const BEHIND_MS_MAX: u64 = 240_000;
 const BEHIND_MS_TOO_MUCH: u64 = 3_600_000;
 
 /// A backup, with the model's state at the time.
-pub(crate) struct Copied {
+pub(crate) struct Backup {
     /// Its creation order.
     number: u64,
     disk: SimDisk,
@@ -39,8 +39,8 @@ pub(crate) struct Copied {
 
 /// The backups and the history of restores.
 #[derive(Default)]
-pub(crate) struct Copies {
-    kept: Vec<Copied>,
+pub(crate) struct Backups {
+    kept: Vec<Backup>,
     made: u64,
     /// The numbers of the restored backups, in order.
     put_back: Vec<u64>,
@@ -50,7 +50,7 @@ pub(crate) struct Copies {
     revs: BTreeMap<Did, Tid>,
 }
 
-impl Copies {
+impl Backups {
     /// An account's highest revision in any lost run.
     pub fn lost_rev(&self, did: &Did) -> Option<Tid> {
         self.revs.get(did).copied()
@@ -59,7 +59,7 @@ impl Copies {
     /// Whether the restored backup needs outside knowledge of the lost runs' numbers. Elapsed time covers earlier runs
     /// from the same backup, if the clock is right and the backup has a timestamp. It does not cover runs from another
     /// backup or runs that were given a minimum.
-    fn are_untold(&self, has_time: bool) -> bool {
+    fn needs_min_seq(&self, has_time: bool) -> bool {
         let Some((last, before)) = self.put_back.split_last() else { return false };
         before.iter().any(|number| number != last) || !before.is_empty() && (!has_time || self.told)
     }
@@ -80,17 +80,17 @@ impl World {
                 _ => self.die(death)?,
             }
         }
-        if self.copies.kept.is_empty() || self.random.below(3) == 0 {
+        if self.backups.kept.is_empty() || self.random.below(3) == 0 {
             // Do not back up a restored directory that has not started yet.
             if !self.restoring {
-                self.take_copy();
+                self.take_backup();
             }
             return Ok(());
         }
-        let place = self.random.below(self.copies.kept.len() as u64) as usize;
+        let place = self.random.below(self.backups.kept.len() as u64) as usize;
         self.put_back(place)?;
         let repeated =
-            self.copies.put_back.iter().rev().skip(1).any(|number| *number == self.copies.kept[place].number);
+            self.backups.put_back.iter().rev().skip(1).any(|number| *number == self.backups.kept[place].number);
         self.trace.meet(if repeated {
             "a copy of accounts was put back again"
         } else {
@@ -100,27 +100,27 @@ impl World {
     }
 
     /// Backs up the stopped server, dropping an older backup if necessary.
-    pub(crate) fn take_copy(&mut self) {
-        if self.copies.kept.len() == COPIES_MAX {
+    pub(crate) fn take_backup(&mut self) {
+        if self.backups.kept.len() == COPIES_MAX {
             let place = self.random.below(COPIES_MAX as u64) as usize;
-            self.copies.kept.remove(place);
+            self.backups.kept.remove(place);
         }
-        self.copies.made += 1;
+        self.backups.made += 1;
         let accounts = self.accounts.iter().map(|(id, known)| (*id, known.remembered())).collect();
         let creating = self.creating.iter().map(|(shape, _)| shape.clone()).collect();
-        let (number, history, disk) = (self.copies.made, self.seen.history.clone(), self.server.copy());
-        self.copies.kept.push(Copied { number, disk, accounts, creating, history });
+        let (number, history, disk) = (self.backups.made, self.seen.history.clone(), self.server.copy());
+        self.backups.kept.push(Backup { number, disk, accounts, creating, history });
     }
 
     /// Replaces the files with a backup. Consumers still remember the lost events.
     pub(crate) fn put_back(&mut self, place: usize) -> Checked {
         self.trace.mix(self.server.disk.trace_hash());
-        let copied = &self.copies.kept[place];
-        let latest = self.copies.put_back.iter().max();
+        let copied = &self.backups.kept[place];
+        let latest = self.backups.put_back.iter().max();
         if latest.is_some_and(|latest| *latest > copied.number) {
             self.trace.meet("a copy was put back that is older than one put back before");
         }
-        self.copies.put_back.push(copied.number);
+        self.backups.put_back.push(copied.number);
         let accounts = copied.accounts.iter().map(|(id, known)| (*id, known.remembered())).collect();
         let creating = copied.creating.iter().map(|shape| (shape.clone(), None)).collect();
         let lost = std::mem::replace(&mut self.accounts, accounts);
@@ -133,8 +133,8 @@ impl World {
         let revived: BTreeSet<Did> = revived.map(|(_, known)| known.did.clone()).collect();
         self.observers.iter_mut().for_each(|observer| observer.revive(&revived));
         for Known { did, rev, .. } in lost.into_values() {
-            let newest = rev.max(self.seen.newest_rev(&did)).max(self.copies.lost_rev(&did));
-            self.copies.revs.extend(newest.map(|newest| (did, newest)));
+            let newest = rev.max(self.seen.newest_rev(&did)).max(self.backups.lost_rev(&did));
+            self.backups.revs.extend(newest.map(|newest| (did, newest)));
         }
         hold(Invariant::Heals, witness.is_ok(), || format!("what lies outside the volume: {witness:?}"))?;
         let ms = PUT_BACK_MS_MIN + self.random.below(BEHIND_MS_TOO_MUCH);
@@ -154,14 +154,14 @@ impl World {
             self.clock_was_behind = true;
             self.trace.meet("a restored server's clock was behind");
         }
-        let newest = self.copies.revs.values().copied().max().max(self.seen.rev_max());
+        let newest = self.backups.revs.values().copied().max().max(self.seen.rev_max());
         let id = (self.random.below(2) == 0).then(|| self.random.next_u64());
         let rev_min = newest.filter(|_| behind_ms > 0 || self.random.below(3) == 0);
         // The operator may supply a minimum even when none is needed.
-        let untold = !self.swarm.witness && self.copies.are_untold(behind_ms == 0 && !self.accounts.is_empty());
+        let untold = !self.swarm.witness && self.backups.needs_min_seq(behind_ms == 0 && !self.accounts.is_empty());
         let told = untold || self.random.below(4) == 0;
         let seq_min = self.seen.newest_ever().filter(|_| told);
-        self.copies.told |= told;
+        self.backups.told |= told;
         self.write_marker(&Marker { id, rev_min, seq_min })?;
         if self.random.below(2) == 0 {
             let death = [Death::Process, Death::Power][self.random.below(2) as usize];

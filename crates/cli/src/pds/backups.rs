@@ -10,14 +10,14 @@ use highwater_base::Random as _;
 use highwater_client::Verb;
 use highwater_disk::{Disk, OpenMode, OsDisk, SystemClock, SystemRandom, create_directory_durably};
 use highwater_host::layout::Paths;
-use highwater_host::{OpenError, Seams, Secrets, Verified};
+use highwater_host::{Dependencies, OpenError, Secrets, Verified};
 use highwater_pds::restore::Marker;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Bytes copied per read.
-const PIECE_BYTES: u64 = 4 << 20;
+const CHUNK_BYTES: u64 = 4 << 20;
 
 /// Asks a running server to back up its PDS.
 pub fn backup(to: &Path, target: &Target) -> Result<()> {
@@ -51,7 +51,7 @@ pub fn restore(backup: &Path, data: &Path, lost: &Lost, encryption_file: Option<
         );
         return Err(exit::with(Status::Failed, words));
     }
-    let found = check(backup, encryption_file).and_then(|found| sound(backup, &found).map(|()| found));
+    let found = check(backup, encryption_file).and_then(|found| check_faults(backup, &found).map(|()| found));
     let found = found.context("nothing was restored, and nothing was changed")?;
     let disk = OsDisk::private_in(data);
     if unstarted {
@@ -66,7 +66,7 @@ pub fn restore(backup: &Path, data: &Path, lost: &Lost, encryption_file: Option<
     let (files, bytes) = copied
         .with_context(|| format!("{} was not restored; you can delete the partial files", directory.display()))?;
     let (id, _) = restored::mark(&directory, lost)?;
-    let checked = check(&directory, encryption_file).and_then(|found| sound(&directory, &found));
+    let checked = check(&directory, encryption_file).and_then(|found| check_faults(&directory, &found));
     if let Err(error) = checked {
         // Remove the layout file, so that no server starts on the bad copy.
         disk.remove(&Paths::new(&directory).layout())?;
@@ -130,7 +130,7 @@ fn copy(disk: &OsDisk, from: &Path, to: &Path) -> std::io::Result<u64> {
     let (source, target) = (disk.open(from, OpenMode::Read)?, disk.open(to, OpenMode::CreateNew)?);
     let (length, mut offset) = (source.length()?, 0);
     while offset < length {
-        let mut piece = vec![0; PIECE_BYTES.min(length - offset) as usize];
+        let mut piece = vec![0; CHUNK_BYTES.min(length - offset) as usize];
         source.read_exact_at(&mut piece, offset)?;
         target.write_at(&piece, offset)?;
         offset += piece.len() as u64;
@@ -144,13 +144,13 @@ pub fn check(directory: &Path, encryption_file: Option<&Path>) -> Result<Verifie
     let sealer = encryption_file.map(crate::config::sealer).transpose()?;
     // Verification does not depend on the zone.
     let options = highwater_host::Options::new(directory, "localhost:1");
-    let seams = Seams {
+    let dependencies = Dependencies {
         disk: Arc::new(OsDisk::new()),
         clock: Arc::new(SystemClock::new()),
         random: Box::new(SystemRandom),
         sealer,
     };
-    highwater_host::verify(options, seams).map_err(|error| {
+    highwater_host::verify(options, dependencies).map_err(|error| {
         let status = match &error {
             error if error.is_in_use() => {
                 let words = format!("{} is in use by a running server; stop it first", directory.display());
@@ -165,7 +165,7 @@ pub fn check(directory: &Path, encryption_file: Option<&Path>) -> Result<Verifie
 }
 
 /// Returns an error that lists every fault, if there is any.
-fn sound(directory: &Path, found: &Verified) -> Result<()> {
+fn check_faults(directory: &Path, found: &Verified) -> Result<()> {
     if found.faults.is_empty() {
         return Ok(());
     }
@@ -215,5 +215,5 @@ pub fn verify(directory: &Path, encryption_file: Option<&Path>, json: bool) -> R
             ("faults", found.faults.len().to_string()),
         ])?;
     }
-    sound(&directory, &found)
+    check_faults(&directory, &found)
 }

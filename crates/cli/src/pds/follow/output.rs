@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 ///
 /// # Errors
 /// Writing to standard output failed.
-pub fn tell(found: &Output, json: bool) -> Result<()> {
+pub fn print_result(found: &Output, json: bool) -> Result<()> {
     print(&describe(found), json)
 }
 
@@ -36,7 +36,7 @@ fn print(event: &Value, json: bool) -> Result<()> {
 ///
 /// # Errors
 /// Writing to standard output failed.
-pub fn tell_unverified(sequence: Option<u64>, did: &Did, found: Unverified, json: bool) -> Result<()> {
+pub fn print_unverified(sequence: Option<u64>, did: &Did, found: Unverified, json: bool) -> Result<()> {
     let mut event = nothing();
     event["event"] = "unverified".into();
     event["sequence"] = sequence.into();
@@ -57,7 +57,7 @@ pub fn lacks(lacks: Lacks) -> &'static str {
 ///
 /// # Errors
 /// Writing to standard output failed.
-pub fn tell_end(counts: &Counts, unverified: u64) -> Result<()> {
+pub fn print_summary(counts: &Counts, unverified: u64) -> Result<()> {
     let mut event = nothing();
     event["event"] = "end".into();
     event["sequence"] = counts.sequence.into();

@@ -26,6 +26,7 @@ use highwater_consumer::{Follower, Frame, Input};
 use highwater_disk::{Disk as _, OpenMode, SimDisk};
 use highwater_node::backup::{BackupPlan, Manifest, Source};
 use highwater_node::cluster_file::ClusterFile;
+use highwater_node::data_dir::clock_jump::ClockJump;
 use highwater_node::restored::{Mark, Place};
 use highwater_repo::key::{Curve, SigningKey};
 use highwater_sqlite::batch::{Sink, StreamReader};
@@ -234,13 +235,15 @@ pub fn node_cluster_file(data: &[u8]) {
     }
 }
 
-/// The mark of a restored data directory, as it is and with the digest that it should have.
+/// A small file of the data directory, as it is and with the digest that it should have.
 pub fn node_restored(data: &[u8]) {
     for digest in [&[][..], blake3::hash(data).as_bytes()] {
         let disk = disk_with("/data/restored", &[data, digest].concat());
         drop(Mark::read(&disk, Path::new("/data")));
         let disk = disk_with("/data/place", &[data, digest].concat());
         drop(Place::check(&disk, Path::new("/data")));
+        let disk = disk_with("/data/clock-jump", &[data, digest].concat());
+        drop(ClockJump::read(&disk, Path::new("/data")));
     }
 }
 

@@ -65,6 +65,10 @@ pub enum Bug {
     EmptyCopyVotes,
     /// A restarted primary resumes its epoch.
     ResumeEpoch,
+    /// A node expires data by its own system clock.
+    TrustOwnClock,
+    /// A node with a stalled or full disk, or a broken link, keeps its work.
+    IgnoreImpairment,
     /// A Raft replica applies a membership change without storing that it is committed.
     UnpersistedMembership,
     /// `cluster recover` lists the spools from the control entries that are known to be committed, and no others.

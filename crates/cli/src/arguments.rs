@@ -76,6 +76,9 @@ pub enum Tool {
     Pds(PdsCommand),
     /// Create a cluster, change its nodes and show its status
     Cluster(WithNodes<ClusterCommand>),
+    /// Accept a jump of a server's system clock
+    #[command(subcommand)]
+    Clock(crate::clock::Command),
     /// Run a cluster on this machine and inject faults
     Lab(LabArguments),
     /// Back up a running or stopped server, or verify a backup

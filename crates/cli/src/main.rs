@@ -4,6 +4,7 @@ mod allocator;
 mod arguments;
 mod backup;
 mod check_config;
+mod clock;
 mod cluster;
 mod config;
 mod db;
@@ -50,6 +51,7 @@ fn main() -> ExitCode {
         Tool::Spool(command) => command.run(queue::spool::run),
         Tool::Db(db) => db::run(db.command, db.nodes),
         Tool::Cluster(command) => command.run(cluster::run),
+        Tool::Clock(command) => clock::run(command),
         Tool::Lab(arguments) => lab::run(arguments),
         Tool::Backup(arguments) => backup::run(arguments),
         Tool::Restore { backup, data, except_damaged, json } => backup::restore(&backup, &data, except_damaged, json),

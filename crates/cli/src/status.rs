@@ -3,8 +3,10 @@
 use crate::exit::{self, Status};
 use crate::manage::arguments::Target;
 use crate::manage::{Server, text};
-use crate::{cluster, output, values};
+use crate::{clock, cluster, output, values};
 use anyhow::Result;
+use highwater_node::api::{ClockState, Impairment, NodeHealth, SKEW_MS_MAX};
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 /// Two WAL segments: below this, queues reject sends.
@@ -16,12 +18,17 @@ pub fn run(url: Option<&str>, mut target: Target) -> Result<()> {
     let status = server.get("/v1/admin/status")?;
     let (node, mut problems) = (&status["node"], problems(&status));
     problems.extend(match cluster::status::fetch(&server) {
-        Ok(cluster) => cluster::status::problem(&cluster),
-        Err(error) if exit::is(&error, Status::Later) => Some(format!("no cluster status: {error}")),
+        Ok(mut cluster) => {
+            // This node's own clock is already covered.
+            let own = cluster.node_id;
+            cluster.nodes.iter_mut().filter(|node| node.id == own).for_each(|node| node.clock_skew_ms = None);
+            Vec::from_iter(cluster::status::problem(&cluster).into_iter().chain(cluster::status::warnings(&cluster)))
+        }
+        Err(error) if exit::is(&error, Status::Later) => vec![format!("no cluster status: {error}")],
         // The key may have only the metrics scope.
         Err(error) => {
             eprintln!("highwater: other nodes and spools were not checked: {error}");
-            None
+            Vec::new()
         }
     });
     let groups = || list(&node["groups"]);
@@ -32,6 +39,7 @@ pub fn run(url: Option<&str>, mut target: Target) -> Result<()> {
             "healthy": problems.is_empty(), "problems": problems, "uptime_ms": node["uptime_ms"],
             "groups": groups().count(), "groups_serving": serving, "streams": sum("streams"),
             "store_bytes": sum("store_bytes"), "wal_bytes": node["wal_bytes"], "disk_free_bytes": node["disk_free_bytes"],
+            "clock_skew_ms": node["clock"]["skew_ms"],
         }))?;
     } else {
         let bytes = |field: &str| node[field].as_u64().map_or("unknown".to_owned(), output::bytes);
@@ -72,7 +80,16 @@ fn problems(status: &Value) -> Vec<String> {
     ];
     let mut problems = Vec::from_iter(node["failed"].as_str().map(|why| format!("the node has stopped: {why}")));
     problems.extend(conditions.iter().filter(|(holds, _)| *holds).map(|(_, problem)| (*problem).to_owned()));
-    for group in list(&node["groups"]).chain([&node["control"]]).filter(|group| group["state"] != "serving") {
+    // A server of version 0.1.0 reports no health.
+    if let Ok(health) = NodeHealth::deserialize(node) {
+        problems.extend(health_problems(&health));
+    }
+    let groups = || list(&node["groups"]).chain([&node["control"]]);
+    let leaderless = groups().filter(|group| group["state"] == "no_leader").count();
+    if leaderless > 0 {
+        problems.push(format!("this node reaches no leader of {leaderless} groups, and rejects their requests"));
+    }
+    for group in groups().filter(|group| group["state"] != "serving" && group["state"] != "no_leader") {
         let reason = group["reason"].as_str().map(|reason| format!(": {reason}")).unwrap_or_default();
         problems.push(format!("group {} is {}{reason}", group["id"], text(&group["state"])));
     }
@@ -87,6 +104,29 @@ fn problems(status: &Value) -> Vec<String> {
         && !["the PDS runs on node", crate::serve::pds::NO_ZONE].iter().any(|why| reason.contains(why))
     {
         problems.push(format!("the PDS is unavailable: {reason}"));
+    }
+    problems
+}
+
+fn health_problems(health: &NodeHealth) -> Vec<String> {
+    let mut problems = Vec::new();
+    // A full disk has its own message.
+    if let Some(impairment) = health.impairment.filter(|impairment| *impairment != Impairment::DiskFull) {
+        problems.push(format!("this node {impairment}"));
+    }
+    let skew = clock::skew(health.clock.skew_ms);
+    match health.clock.state {
+        ClockState::Jumped => problems.push(format!(
+            "the system clock jumped and is {skew}, so deletions are held. Correct it, or run `highwater clock accept`"
+        )),
+        ClockState::Unconfirmed => problems.push("no majority agrees on the time, so deletions are held".to_owned()),
+        _ if health.clock.skew_ms.unsigned_abs() > SKEW_MS_MAX => {
+            problems.push(format!("this node's system clock is {skew}, and is ignored"));
+        }
+        _ => {}
+    }
+    if let Some(max) = health.spool_copies_max.filter(|max| health.spool_copies >= *max) {
+        problems.push(format!("the limit on open files allows {max} spools, so new ones are refused"));
     }
     problems
 }

@@ -3,6 +3,7 @@
 //! Every node applies the control log, so committing a new epoch is the request to seal, and a copy's next report is its
 //! response. See `docs/internals/spools.md`.
 
+use crate::health::Health;
 use crate::lease::{DRIFT_MS, LEASE_MS};
 use crate::peers::{Peers, SILENCE_MS_MAX};
 use crate::report::{ReplicaId, ReplicaReport};
@@ -21,11 +22,16 @@ const STRAGGLER_MS: u64 = 500;
 /// The same for the successor of a handover, which is abandoned if another copy is elected.
 const SUCCESSOR_MS: u64 = 3_000;
 
+/// How soon after one election an impaired primary may be deposed. It can win again, if no other copy has its writes.
+const DEPOSE_PAUSE_MS: u64 = 5_000;
+
 /// When this leader first saw things. It assumes that they happened no earlier.
 #[derive(Debug, Clone, Copy, Default)]
 struct Seen {
     epoch: u64,
     epoch_at: u64,
+    /// The earliest time at which an impaired primary is deposed.
+    depose_from: u64,
     /// The end of the previous primary's lease. Later renewals tell it of this epoch.
     lease_end: u64,
     elected: u64,
@@ -55,6 +61,7 @@ impl Elections {
             if seen.epoch != spool.epoch {
                 let heard =
                     |last: &Elected| peers.get(last.primary.node()).map_or(0, |peer| peer.heard_at).max(self.since);
+                seen.depose_from = if seen.epoch == 0 { 0 } else { now + DEPOSE_PAUSE_MS };
                 (seen.epoch, seen.epoch_at) = (spool.epoch, now);
                 seen.lease_end = last.map_or(0, |last| heard(last) + LEASE_MS + DRIFT_MS);
             }
@@ -86,6 +93,17 @@ impl Case<'_> {
         self.peers.live(id, self.partition)
     }
 
+    fn is_unable(&self, id: ReplicaId) -> bool {
+        self.peers.health(id.node()).is_some_and(Health::is_unable)
+    }
+
+    /// Whether a primary cannot even hand over, and enough other copies can elect a successor without it.
+    fn should_depose(&self, primary: ReplicaId) -> bool {
+        let able = || self.spool.copies.iter().filter(|id| self.live(**id).is_some() && !self.is_unable(**id)).count();
+        let needed = if self.spool.sync == 0 { 1 } else { self.spool.seals_needed() };
+        self.is_unable(primary) && self.now >= self.seen.depose_from && able() >= needed
+    }
+
     fn decide(&self, wall: Millis) -> Option<Decision> {
         let spool = self.spool;
         // A backup copies the control group first, so a restored copy may have promised a later epoch.
@@ -98,6 +116,7 @@ impl Case<'_> {
         let same_process =
             self.peers.get(node).is_some_and(|peer| peer.process == elected.process) || active(Bug::ResumeEpoch);
         match self.live(elected.primary) {
+            Some(primary) if self.should_depose(primary.id) => Some(Decision::Begin(epoch + 1)),
             Some(primary) if same_process && primary.term < epoch => None,
             Some(primary) if same_process && primary.successor.is_none() => self.replace_copies(primary),
             // An only copy needs no lease, and may be serving beyond a partition.
@@ -130,18 +149,25 @@ impl Case<'_> {
         let returned = sealed.iter().find(|copy| Some(copy.id) == previous);
         let seals = sealed.len() + if active(Bug::EmptyCopyVotes) { lost } else { 0 };
         let safe = first || returned.is_some() || seals >= spool.seals_needed() || active(Bug::TooFewSeals);
-        let gave_up = spool.sync == 0 && spool.replicas > 1 && now >= seen.lease_end + ASYNC_WAIT_MS;
+        // Waiting for a deposed primary gains nothing if another copy has everything that it reports as committed.
+        let deposed = previous.and_then(|id| self.live(id)).filter(|old| self.is_unable(old.id));
+        let covered = deposed.is_some_and(|old| sealed.iter().any(|copy| copy.sealed >= Some((old.term, old.commit))));
+        let wait_ms = if covered { 0 } else { ASYNC_WAIT_MS };
+        let gave_up = spool.sync == 0 && spool.replicas > 1 && now >= seen.lease_end + wait_ms;
         if !(safe || gave_up || spool.forced && now >= seen.lease_end) {
             return None;
         }
         let furthest = |copy: &ReplicaReport| {
             copy.sealed.map(|(epoch, lsn)| (if active(Bug::FurthestByLsn) { 0 } else { epoch }, lsn))
         };
-        let rank =
-            |id: ReplicaId| Reverse(spool.nodes.iter().position(|node| *node == id.node()).unwrap_or(usize::MAX));
+        let rank = |id: ReplicaId| {
+            let preference = spool.nodes.iter().position(|node| *node == id.node()).unwrap_or(usize::MAX);
+            Reverse((peers.fitness(id.node()), preference))
+        };
         let winner = match returned {
             Some(old) => {
-                sealed.iter().find(|copy| Some(copy.id) == old.successor && copy.sealed == old.sealed).unwrap_or(old)
+                let relieves = |id| Some(id) == old.successor || self.is_unable(old.id) && !self.is_unable(id);
+                sealed.iter().find(|copy| relieves(copy.id) && copy.sealed == old.sealed).unwrap_or(old)
             }
             None => sealed.iter().max_by_key(|copy| (furthest(copy), rank(copy.id)))?,
         };

@@ -9,6 +9,9 @@
 //! - `placement`: spreading replicas and leaders evenly
 //! - [`report`]: what each node tells the others about its replicas
 //! - [`peers`]: liveness, leader routing and rollback detection, from those reports
+//! - [`clock`]: the time that a majority of the nodes' clocks supports
+//! - [`health`]: whether a node can do its work
+//! - [`lag`]: which replicas are stuck
 //! - [`spool`]: the replicated record of each spool, and which spool holds each queue
 //! - [`election`]: how the control leader elects primaries and replaces copies
 //! - [`lease`]: a node's time-limited right to act as a primary
@@ -21,7 +24,10 @@
 //! # Must not depend on
 //! Clocks, randomness or I/O.
 
+pub mod clock;
 pub mod election;
+pub mod health;
+pub mod lag;
 pub mod lease;
 pub mod membership;
 pub mod peers;

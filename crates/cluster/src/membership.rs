@@ -1,5 +1,6 @@
 //! The next step that brings a Raft group to its placement. Each leader decides for its own group.
 
+use crate::health::Fitness;
 use crate::peers::Peers;
 use crate::report::{ReplicaId, ReplicaReport};
 use crate::topology::Placement;
@@ -23,7 +24,7 @@ pub struct Leader<'a> {
     pub partition: u32,
     /// The leader's own state.
     pub own: &'a ReplicaReport,
-    /// Where the group should be.
+    /// Where the group should be. Empty if that is not known, and the leader then only gives way.
     pub placement: &'a Placement,
     /// All nodes.
     pub peers: &'a Peers,
@@ -43,8 +44,10 @@ impl Leader<'_> {
         if (self.yielding || self.own.corrupt) && successor.is_some() {
             return successor.map(Step::HandOver);
         }
+        let first = *self.placement.voters.first()?;
         let preferred = |to: &ReplicaId| {
-            self.placement.voters.first() == Some(&to.node()) || !self.placement.voters.contains(&self.own.id.node())
+            let returns = to.node() == first && self.peers.fitness(first) == Fitness::Fit;
+            returns || !self.placement.voters.contains(&self.own.id.node())
         };
         self.change().or(successor.filter(preferred).map(Step::HandOver))
     }
@@ -75,12 +78,15 @@ impl Leader<'_> {
         id == self.own.id || self.peers.live(id, self.partition).is_some() && (self.caught_up)(id)
     }
 
-    /// The most preferred other voter that can lead.
+    /// The fittest other voter that can lead, and of those the most preferred.
     fn successor(&self) -> Option<ReplicaId> {
-        let nodes = self.placement.voters.iter().filter(|node| self.peers.may_lead(**node, self.now));
-        let replicas = nodes.filter_map(|node| self.peers.replica(*node, self.partition));
+        let unplaced = self.own.voters.iter().map(|id| id.node()).filter(|_| self.yielding);
+        let nodes = self.placement.voters.iter().copied().chain(unplaced);
+        let nodes = nodes.filter(|node| self.peers.may_take_over(self.own.id.node(), *node, self.now));
+        let replicas = nodes.filter_map(|node| self.peers.replica(node, self.partition));
         // A replica ignores a transfer until it has applied its own promotion.
-        let mut able = replicas.filter(|other| !other.corrupt && other.voters == self.own.voters).map(|other| other.id);
-        able.find(|id| *id != self.own.id && self.own.voters.contains(id) && self.healthy(*id))
+        let able = replicas.filter(|other| !other.corrupt && other.voters == self.own.voters).map(|other| other.id);
+        let able = able.filter(|id| *id != self.own.id && self.own.voters.contains(id) && self.healthy(*id));
+        able.min_by_key(|id| self.peers.fitness(id.node()))
     }
 }

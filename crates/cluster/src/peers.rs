@@ -1,5 +1,6 @@
 //! Liveness, leader routing and rollback detection, from the nodes' reports.
 
+use crate::health::{Fitness, Health};
 use crate::report::{NodeReport, ReplicaId, ReplicaReport};
 use crate::version::OLDEST;
 use std::collections::BTreeMap;
@@ -19,6 +20,8 @@ pub struct Peer {
     pub report: NodeReport,
     /// When its last packet arrived.
     pub heard_at: u64,
+    /// When its latest report arrived.
+    pub reported_at: u64,
     /// Since when it has been up, if it is.
     pub up_since: Option<u64>,
     /// The highest position that each of its replicas reported, and the process that reported it.
@@ -27,6 +30,17 @@ pub struct Peer {
 }
 
 impl Peer {
+    /// What it last reported about itself. A peer of protocol version 2 reports nothing.
+    #[must_use]
+    pub fn health(&self) -> Option<&Health> {
+        self.report.v3.health.as_ref()
+    }
+
+    /// Whether it has reported, and without its health.
+    pub(crate) fn reports_no_health(&self) -> bool {
+        self.process != 0 && self.health().is_none()
+    }
+
     fn take(&mut self, mut report: NodeReport) {
         self.rolled_back.clear();
         report.replicas.retain(|partition, replica| {
@@ -64,6 +78,7 @@ impl Peers {
         (peer.process, peer.heard_at) = (process, now);
         peer.up_since.get_or_insert(now);
         if let Some(report) = report.filter(|report| !known || report.clock >= peer.report.clock) {
+            peer.reported_at = now;
             peer.take(report);
         }
         true
@@ -108,6 +123,37 @@ impl Peers {
     #[must_use]
     pub fn may_lead(&self, node: u64, now: u64) -> bool {
         self.get(node).is_some_and(|peer| !peer.report.yielding && peer.up_since.is_some_and(|at| now >= at + 1_000))
+    }
+
+    /// The health of a node that is up.
+    #[must_use]
+    pub fn health(&self, node: u64) -> Option<&Health> {
+        self.get(node).filter(|peer| peer.up_since.is_some())?.health()
+    }
+
+    /// Whether `listener` is up and hears `speaker`, as far as it says.
+    #[must_use]
+    pub fn hears(&self, listener: u64, speaker: u64) -> bool {
+        let hears = |health: &Health| listener == speaker || health.hears.contains(&speaker);
+        self.is_up(listener) && self.health(listener).is_none_or(hears)
+    }
+
+    /// How well a node can lead.
+    #[must_use]
+    pub fn fitness(&self, node: u64) -> Fitness {
+        match self.health(node) {
+            Some(health) => health.fitness(),
+            None if self.is_up(node) && self.get(node).is_some_and(|peer| !peer.report.yielding) => Fitness::Fit,
+            None => Fitness::Unable,
+        }
+    }
+
+    /// Whether a leadership may go from one node to another. An impaired node takes one only from a node that is worse off.
+    #[must_use]
+    pub fn may_take_over(&self, from: u64, to: u64, now: u64) -> bool {
+        let settled = self.get(to).and_then(|peer| peer.up_since).is_some_and(|since| now >= since + 1_000);
+        let fitness = self.fitness(to);
+        settled && self.hears(to, from) && (fitness <= Fitness::Recovering || fitness < self.fitness(from))
     }
 
     /// A node's replica of a partition, as last reported.

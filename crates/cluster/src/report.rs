@@ -1,5 +1,6 @@
 //! What each node tells the others, several times a second.
 
+use crate::health::Health;
 use highwater_base::codec::DecodeError;
 use highwater_base::wire;
 use serde::{Deserialize, Serialize};
@@ -84,7 +85,7 @@ pub struct NodeReport {
     pub clock: u64,
     /// Where peers reach it.
     pub peer_address: String,
-    /// It is shutting down or its disk is full, and should not be given leadership.
+    /// It is shutting down or impaired, and should not be given leadership.
     pub yielding: bool,
     /// Its open replicas, by partition number.
     pub replicas: BTreeMap<u32, ReplicaReport>,
@@ -102,6 +103,8 @@ pub struct NodeReport {
 pub struct NodeReportV3 {
     /// The newest protocol version that the node supports.
     pub version: u16,
+    /// Its clocks, disk and links.
+    pub health: Option<Health>,
 }
 
 impl NodeReport {

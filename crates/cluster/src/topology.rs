@@ -75,6 +75,8 @@ pub enum Change {
     Spool(SpoolChange),
     /// Records that every member supports this protocol version. It cannot be undone.
     RaiseVersion(u16),
+    /// Returns a draining node to service.
+    CancelDrain(u64),
 }
 
 impl Change {
@@ -231,7 +233,15 @@ impl Topology {
                 id
             }
             Change::Drained(id) => {
-                self.member(id)?.state = NodeState::Removed;
+                let node = self.member(id)?;
+                if node.state != NodeState::Draining {
+                    return Err(Rejection::Conflict(format!("the drain of node {id} was cancelled")));
+                }
+                node.state = NodeState::Removed;
+                id
+            }
+            Change::CancelDrain(id) => {
+                self.member(id)?.state = NodeState::Active;
                 id
             }
         };

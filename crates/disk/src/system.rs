@@ -3,7 +3,7 @@
 use crate::traits::{Disk, OpenMode};
 use highwater_base::{Clock, Millis, Random};
 use std::path::Path;
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Where the kernel says which boot of the machine this is.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
@@ -34,14 +34,26 @@ fn parse_boot_id(text: &str) -> Option<[u8; 16]> {
 /// The operating system's clocks.
 #[derive(Debug, Clone, Copy)]
 pub struct SystemClock {
-    start: Instant,
+    start: Duration,
+}
+
+/// Time since boot. It counts a suspend, which would otherwise look like a jump of the wall clock and extend leases.
+fn uptime() -> Duration {
+    #[cfg(target_os = "linux")]
+    const CLOCK: libc::clockid_t = libc::CLOCK_BOOTTIME;
+    #[cfg(not(target_os = "linux"))]
+    const CLOCK: libc::clockid_t = libc::CLOCK_MONOTONIC;
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: `time` outlives the call, which fails only for an unknown clock.
+    unsafe { libc::clock_gettime(CLOCK, &raw mut time) };
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
 impl SystemClock {
     /// Clocks whose monotonic time begins now.
     #[must_use]
     pub fn new() -> Self {
-        Self { start: Instant::now() }
+        Self { start: uptime() }
     }
 }
 
@@ -58,7 +70,7 @@ impl Clock for SystemClock {
     }
 
     fn monotonic(&self) -> u64 {
-        u64::try_from(self.start.elapsed().as_millis()).unwrap_or(u64::MAX)
+        u64::try_from(uptime().saturating_sub(self.start).as_millis()).unwrap_or(u64::MAX)
     }
 }
 

@@ -13,7 +13,7 @@ use crate::core::outbound::Outbound;
 use crate::core::paths::{below_streams, is_operator, is_queue_api, is_queues, is_xrpc};
 use crate::core::routes::{Answering, Routes};
 use crate::core::tls::Tls;
-use crate::core::{access, bounds, cors, drain};
+use crate::core::{access, bounds, cors, date_header, drain};
 use crate::error::{Code, Error};
 use crate::queues::{self, Queues};
 use crate::service::Service;
@@ -198,6 +198,7 @@ impl Exchange {
             cors::mark_shared(response.headers_mut());
         }
         cors::mark(response.headers_mut());
+        date_header::mark(response.headers_mut(), context.service.wall());
         self.observed.end(&context.counts, &context.traffic, &context.options, &response);
         if let Some(leftover) = self.leftover {
             response = leftover.follow(response, &context.options);
@@ -228,7 +229,11 @@ struct Judged {
 
 /// Whether a request may be answered, and by what right.
 fn judge<S: Service>(context: &Context<S>, head: &mut Parts, arrival: &Arrival, body: Body) -> Judged {
-    let view = context.guard.view();
+    let view = context.guard.view().or_else(|unavailable| {
+        // An operator needs these most while there is no majority, and they reveal no stored data.
+        let node = context.of_node().filter(|_| is_monitoring(head));
+        node.and_then(|node| node.service.stale_control_view()).ok_or(unavailable)
+    });
     let open = arrival.front.open && view.as_ref().is_ok_and(|view| !view.is_keyed());
     let pages = access::pages(head, &arrival.front, open);
     let fits = bounds::check_head(head).and_then(|()| access::check(head, arrival, &pages, open));
@@ -265,6 +270,11 @@ fn is_public(head: &Parts) -> bool {
         || head.method != Method::HEAD && streams::subscriptions::is_public(path)
         || is_xrpc(path)
         || head.method == Method::OPTIONS && below_streams(path).is_some()
+}
+
+fn is_monitoring(head: &Parts) -> bool {
+    matches!(head.method, Method::GET | Method::HEAD)
+        && matches!(head.uri.path(), "/metrics" | "/v1/admin/status" | "/v1/admin/cluster")
 }
 
 /// The scope that a path needs by itself; none for streams and queues. Whatever is not known here is administration.

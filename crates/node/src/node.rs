@@ -15,7 +15,7 @@ use highwater_base::{Clock, GroupId, Random};
 use highwater_disk::{Disk, File};
 use highwater_wal::Writer;
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock, mpsc};
 use std::thread::JoinHandle;
 use tokio::sync::{Semaphore, broadcast, watch};
@@ -60,6 +60,8 @@ impl Node {
         let writer = Writer::spawn(log);
         let shared = Arc::new(Shared {
             identity: Identity { cluster_id: cluster.cluster_id, node_id: cluster.node.0, protocol: PROTOCOL },
+            time_offset: AtomicI64::new(clock.wall().0.wrapping_sub(clock.monotonic()).cast_signed()),
+            health: Mutex::default(),
             opened_ms: clock.monotonic(),
             clock,
             random: Mutex::new(random),
@@ -89,6 +91,8 @@ impl Node {
             looks_restored,
             history_pending: AtomicBool::new(core.history_pending()),
             control: watch::Sender::new(None),
+            stale_control: Mutex::new(core.stored_keys()),
+            spool_activation: Default::default(),
             storage: Faults::new(config.scrub_bytes_per_second),
             backups: Default::default(),
             cleanups: broadcast::Sender::new(64),

@@ -3,6 +3,7 @@
 pub use crate::data_dir::OpenError;
 
 use crate::api::config::Config;
+use crate::data_dir::clock_jump::{self, ClockJump};
 use crate::data_dir::cluster_file::{self, ClusterFile};
 use crate::data_dir::member::{self, Invitation, Member};
 use crate::data_dir::restore_marker::{self, Mark, Place};
@@ -141,7 +142,10 @@ pub fn open<T: shard::Token>(
         hot_metadata_bytes: config.hot_metadata_bytes,
     };
     let addresses = member.as_ref().map(|member| member.addresses.clone()).unwrap_or_default();
-    let (core, readers) = ShardCore::recover_member(shard_options(config), &recovery, addresses, &log.reader(), random);
+    let jump = ClockJump::read(disk.as_ref(), data).map_err(io(&data.join(clock_jump::NAME)))?;
+    let (mut core, readers) =
+        ShardCore::recover_member(shard_options(config), &recovery, addresses, &log.reader(), random);
+    core.set_health_inputs(jump, config.spool_copies_max);
     Ok(Opened { cluster, lock, log, core, readers, looks_restored, cold, member })
 }
 

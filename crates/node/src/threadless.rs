@@ -2,6 +2,7 @@
 
 use crate::api::config::Config;
 use crate::api::{ReadAnswer, ScrubStatus};
+use crate::data_dir::clock_jump::ClockJump;
 use crate::data_dir::restore_marker::Mark;
 use crate::open::{OpenError, Opened, open};
 use crate::scrub::{Faults, scrub_group};
@@ -141,9 +142,26 @@ impl<T: Token> Solo<T> {
         self.take(out);
     }
 
-    /// Sets the wall clock, by which streams expire; [`Self::pass`] moves it on.
+    /// Sets the system clock and has the node accept it; [`Self::pass`] moves it on.
     pub fn set_wall(&mut self, wall: Millis) {
         self.wall = wall;
+        self.core.accept_clock(self.now());
+    }
+
+    /// Makes the system clock jump. The node notices at the next tick.
+    pub fn jump_clock(&mut self, milliseconds: i64) {
+        self.wall = Millis(self.wall.0.saturating_add_signed(milliseconds));
+    }
+
+    /// The time that the node's expiry follows.
+    #[must_use]
+    pub fn time(&self) -> Millis {
+        self.core.clock().time(self.monotonic)
+    }
+
+    /// Tells the core how much of the disk is free.
+    pub fn measure_disk(&mut self) {
+        self.core.set_disk_free(self.disk.free_bytes(&self.data).unwrap_or(u64::MAX));
     }
 
     /// Moves the clocks without a tick, as between two ticks or while the process is paused.
@@ -317,6 +335,7 @@ impl<T: Token> Solo<T> {
                 Output::Job(job) => self.jobs.push_back(job),
                 Output::Cleanup(steps) => self.cleanups.extend(steps),
                 Output::Routes(_) => {}
+                Output::ClockJump(jump) => ClockJump::store(jump, self.disk.as_ref(), &self.data),
                 Output::Unpublish => self.control = None,
                 Output::Reader(GroupId(number), reader) => {
                     self.readers.resize(self.readers.len().max(number as usize + 1), None);

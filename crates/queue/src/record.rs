@@ -47,6 +47,12 @@ pub(crate) enum Settlement {
 }
 
 impl Record {
+    /// Whether it deletes messages and dedup keys for their age.
+    #[must_use]
+    pub fn is_expiry(&self) -> bool {
+        matches!(self.operation, Operation::Expire)
+    }
+
     /// The encoded record, after `header`.
     #[must_use]
     pub fn encode_behind(&self, header: &[u8]) -> Vec<u8> {

@@ -15,6 +15,9 @@ const IN_FLIGHT_MAX: usize = 32;
 const HANDOVER_MS_MAX: u64 = 2_000;
 const HANDOVER_RETRY_MS: u64 = 10_000;
 
+/// The same pause for a primary that is impaired or shutting down.
+const YIELD_RETRY_MS: u64 = 3_000;
+
 /// What a copy is told by its node.
 #[derive(Clone, Copy)]
 pub struct Directive<'a> {
@@ -95,12 +98,14 @@ impl Primary {
         let since = self.handover_at.map_or(u64::MAX, |at| now - at);
         self.successor.take_if(|_| since > HANDOVER_MS_MAX);
         let leaves = yielding || self.retiring || !spool.nodes.contains(&own.node());
-        let nodes =
-            spool.nodes.iter().take(if leaves { usize::MAX } else { 1 }).filter(|node| peers.may_lead(**node, now));
-        let mut others = nodes.filter_map(|node| peers.replica(*node, partition)).filter(|copy| !copy.corrupt);
+        let nodes = spool.nodes.iter().take(if leaves { usize::MAX } else { 1 });
+        let nodes = nodes.filter(|node| peers.may_take_over(own.node(), **node, now));
+        let others = nodes.filter_map(|node| peers.replica(*node, partition)).filter(|copy| !copy.corrupt);
         let able = |copy: &Progress| copy.retired_at.is_none() && copy.confirmed >= self.recent[0];
-        if since > HANDOVER_RETRY_MS
-            && let Some(next) = others.find(|other| self.copies.get(&other.id).is_some_and(able))
+        let others = others.filter(|other| self.copies.get(&other.id).is_some_and(able));
+        let retry_ms = if yielding { YIELD_RETRY_MS } else { HANDOVER_RETRY_MS };
+        if since > retry_ms
+            && let Some(next) = others.min_by_key(|other| peers.fitness(other.id.node()))
         {
             (self.successor, self.handover_at) = (Some(next.id), Some(now));
         }

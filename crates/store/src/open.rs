@@ -180,7 +180,8 @@ impl Opening {
         tidy(&*disk, &directory, &listing, &here)?;
         let newest = listing.data.last().max(listing.markers.last()).map_or(0, |file| file + 1);
         let next_file = head.file_next.max(newest);
-        let files = Files::new(disk, directory, owner, options.handles_max);
+        let handles_max = if owner.as_spool().is_some() { options.spool_handles_max } else { options.handles_max };
+        let files = Files::new(disk, directory, owner, handles_max);
         let files = Arc::new(files.with_cold(options.cold.clone(), cold));
         let torn_bytes = loaded.torn_bytes;
         let mut store = Store::new(files, options, loaded, residents, laid, next_file);

@@ -17,6 +17,8 @@ pub struct Options {
     /// Data files that are kept open for reads. With 16 groups on a node, 16 each are 256 of the 1,024 descriptors that a
     /// process may have by default.
     pub handles_max: usize,
+    /// The same for the store of a spool, of which a node may have a thousand.
+    pub spool_handles_max: usize,
     /// Where data files may go that the disk is not to keep.
     pub cold: Option<ColdStore>,
 }
@@ -29,6 +31,7 @@ impl Default for Options {
             index_delta_bytes_max: 1 << 30,
             index_block_bytes: 8 << 10,
             handles_max: 16,
+            spool_handles_max: 16,
             cold: None,
         }
     }

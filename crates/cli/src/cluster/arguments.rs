@@ -42,6 +42,9 @@ pub enum ClusterCommand {
         /// Drain even if too few nodes remain for all replicas, or if the node runs the PDS
         #[arg(long)]
         force: bool,
+        /// Stop a drain that has not finished, and return the node to service
+        #[arg(long, conflicts_with = "force")]
+        cancel: bool,
         #[command(flatten)]
         target: Target,
     },

@@ -1,6 +1,7 @@
 //! `highwater cluster`: creates a cluster and changes its members.
 
 pub mod arguments;
+mod drain;
 mod recover;
 pub mod status;
 
@@ -12,7 +13,6 @@ use anyhow::{Context as _, Result};
 use arguments::{Addresses, ClusterCommand, NewNode};
 use highwater_client::{Nodes, Verb};
 use highwater_disk::OsDisk;
-use highwater_node::cluster::NodeState;
 use highwater_node::member::Invitation;
 use highwater_node::open;
 use serde::Serialize;
@@ -37,7 +37,8 @@ pub fn run(command: ClusterCommand, nodes: &Nodes) -> Result<()> {
             join(&connect(&target)?, &node, false, Some(id))?.print(target.json)
         }
         ClusterCommand::Recover(arguments) => recover::run(arguments),
-        ClusterCommand::Drain { id, force, target } => drain(connect(&target)?, id, force, target),
+        ClusterCommand::Drain { id, cancel: true, target, .. } => drain::cancel(&connect(&target)?, id, target.json),
+        ClusterCommand::Drain { id, force, target, .. } => drain::run(connect(&target)?, id, force, target),
         ClusterCommand::Status { wait: None, target } => {
             status::print(&status::fetch(&connect(&target)?)?, target.json)
         }
@@ -92,24 +93,4 @@ pub fn join(server: &Server, node: &NewNode, witness: bool, replaces: Option<u64
     open::join(&disk, data, &invitation).context("the cluster admitted the node; repeat the command to finish")?;
     let Invitation { cluster_id, node: node_id, member, .. } = invitation;
     Ok(Joined { cluster_id, node_id, pds_node: member.pds_node, data: data.display().to_string() })
-}
-
-fn drain(mut server: Server, id: u64, force: bool, mut target: Target) -> Result<()> {
-    let before = status::fetch(&server)?;
-    // The others stop talking to a removed node, so it may never learn of its own removal.
-    if before.node_id == id && before.nodes.len() > 1 {
-        let other = before.nodes.iter().find(|node| node.id != id && node.up && !node.info.url.is_empty());
-        let advice = || exit::with(Status::Wrong, format!("this is node {id} itself. Pass --url of another node"));
-        target.url.clone_from(&other.ok_or_else(advice)?.info.url);
-        server = Server::new(&target)?;
-    }
-    server.change(Verb::Post, &format!("/v1/admin/nodes/{id}/drain"), &json!({ "force": force }))?;
-    eprintln!("Draining node {id}. This continues if you interrupt the command.");
-    let after = status::wait(&server, Duration::MAX, |status| {
-        let removed = status.nodes.iter().any(|node| node.id == id && node.info.state == NodeState::Removed);
-        let spools = status.spools.iter().filter(|spool| spool.copies.contains(&id)).count();
-        (!removed).then(|| format!("node {id} still holds {} replicas", status.replicas(id).count() + spools))
-    })?;
-    eprintln!("Node {id} is removed. Stop it and delete its data directory.");
-    status::print(&after, target.json)
 }

@@ -2,10 +2,12 @@
 
 use crate::exit::{self, Status};
 use crate::manage::{Server, columns, text};
-use crate::output;
+use crate::{clock, output};
 use anyhow::{Context as _, Result};
-use highwater_node::cluster::{ClusterStatus, NodeState, NodeStatus};
+use highwater_node::api::SKEW_MS_MAX;
+use highwater_node::cluster::{ClusterStatus, NodeState, NodeStatus, ReplicaStatus, SpoolSummary};
 use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 pub const PATH: &str = "/v1/admin/cluster";
@@ -41,19 +43,35 @@ pub fn wait(
     }
 }
 
-/// Waits until the cluster is healthy and every replica has applied what was committed by then. Under load the lag itself
-/// never reaches zero.
+/// Waits until the cluster is healthy and every replica and spool copy has applied what was committed by then. Under load
+/// the lag itself never reaches zero.
 pub fn wait_caught_up(server: &Server, timeout: Duration) -> Result<ClusterStatus> {
-    let mut targets = None;
+    let mut targets = BTreeMap::new();
     wait(server, timeout, |status| {
         problem(status).or_else(|| {
-            let targets = targets.get_or_insert_with(|| Vec::from_iter(status.groups.iter().map(|group| group.commit)));
-            let behind = status.groups.iter().zip(targets).find_map(|(group, target)| {
-                group.replicas.iter().find(|replica| group.commit < *target + replica.lag)
-            })?;
-            Some(format!("node {} is {} entries behind", behind.node, status.lag(behind.node)))
+            if targets.is_empty() {
+                targets = logs(status).map(|(name, commit, _)| (name, commit)).collect();
+            }
+            logs(status).find_map(|(name, commit, replicas)| {
+                // A spool's commit index falls when an election accepts loss.
+                let target = commit.min(*targets.get(&name)?);
+                let behind = replicas.iter().find(|replica| commit < target + replica.lag)?;
+                Some(format!("node {} is {} entries behind in {name}", behind.node, behind.lag))
+            })
         })
     })
+}
+
+/// The name, commit index and replicas of every group and spool.
+fn logs(status: &ClusterStatus) -> impl Iterator<Item = (String, u64, &[ReplicaStatus])> {
+    let groups = status.groups.iter().chain([&status.control]);
+    let groups = groups.map(|group| (format!("group {}", group.id), group.commit, &group.replicas[..]));
+    groups.chain(status.spools.iter().map(|spool| (spool_name(spool), spool.commit, &spool.replicas[..])))
+}
+
+fn spool_name(spool: &SpoolSummary) -> String {
+    let account = if spool.account.is_empty() { String::new() } else { format!(" of account {}", spool.account) };
+    format!("spool {}{account}", spool.name)
 }
 
 fn members(status: &ClusterStatus) -> impl Iterator<Item = &NodeStatus> {
@@ -65,13 +83,34 @@ pub fn problem(status: &ClusterStatus) -> Option<String> {
     let groups = || status.groups.iter().chain([&status.control]);
     let counts = [
         ("groups without a leader", groups().filter(|group| group.leader.is_none()).count()),
-        ("groups with missing or moving replicas", groups().filter(|group| !group.healthy).count()),
-        ("spools without a primary or a copy", status.spools.iter().filter(|spool| !spool.healthy).count()),
+        ("groups with missing, stale or moving replicas", groups().filter(|group| !group.healthy).count()),
+        ("spools without a primary or a current copy", status.spools.iter().filter(|spool| !spool.healthy).count()),
         ("corrupt replicas", groups().flat_map(|group| &group.replicas).filter(|replica| replica.corrupt).count()),
     ];
     let counts = counts.iter().filter(|(_, count)| *count > 0).map(|(what, count)| format!("{what}: {count}"));
     let down = members(status).filter(|node| !node.up).map(|node| format!("node {} is down", node.id));
-    (!status.healthy).then(|| Vec::from_iter(down.chain(counts)).join("; "))
+    let impaired = members(status).filter_map(|node| Some(format!("node {} {}", node.id, node.impairment?)));
+    let stale = logs(status).flat_map(|(.., replicas)| replicas).filter(|replica| replica.up && replica.stale);
+    let stale = BTreeSet::from_iter(stale.map(|replica| replica.node)).into_iter();
+    let stale = stale.map(|node| format!("node {node} is {} entries behind", status.lag(node)));
+    (!status.healthy).then(|| Vec::from_iter(down.chain(impaired).chain(stale).chain(counts)).join("; "))
+}
+
+/// What needs an operator, even if the cluster is healthy.
+pub fn warnings(status: &ClusterStatus) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for node in members(status) {
+        if let Some(skew_ms) = node.clock_skew_ms.filter(|skew_ms| skew_ms.unsigned_abs() > SKEW_MS_MAX) {
+            warnings.push(format!("the system clock of node {} is {}", node.id, clock::skew(skew_ms)));
+        }
+        if let Some(why) = &node.drain_blocked {
+            warnings.push(format!("the drain of node {} cannot finish: {why}", node.id));
+        }
+        if node.impairment.is_some() {
+            warnings.extend(node.unheard.iter().map(|other| format!("node {} does not hear node {other}", node.id)));
+        }
+    }
+    warnings
 }
 
 pub fn print(status: &ClusterStatus, json: bool) -> Result<()> {
@@ -108,14 +147,17 @@ pub fn print(status: &ClusterStatus, json: bool) -> Result<()> {
     for error in members(status).filter_map(|node| node.error.as_ref()) {
         println!("{error}");
     }
+    for warning in warnings(status) {
+        println!("{warning}");
+    }
     for spool in &status.spools {
-        let account = if spool.account.is_empty() { String::new() } else { format!(" of account {}", spool.account) };
+        let name = spool_name(spool);
         if !spool.healthy {
-            println!("spool {}{account} lacks a primary or a copy; see `highwater spool show`", spool.name);
+            println!("{name} lacks a primary or a current copy; see `highwater spool show`");
         } else if status.clustered
             && let [node] = spool.copies[..]
         {
-            println!("spool {}{account} is not replicated: its only copy is on node {node}", spool.name);
+            println!("{name} is not replicated: its only copy is on node {node}");
         }
     }
     Ok(())

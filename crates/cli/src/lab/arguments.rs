@@ -59,8 +59,13 @@ pub enum Action {
     /// Continue a paused node
     Resume { node: u64 },
     /// Silently block a node's peer traffic in both directions; clients still reach it
-    Cut { node: u64 },
-    /// Undo a cut
+    Cut {
+        node: u64,
+        /// Block only what the node sends to this other node
+        #[arg(long, value_name = "NODE")]
+        to: Option<u64>,
+    },
+    /// Undo a node's cuts
     Heal { node: u64 },
     /// Stop all nodes and keep their data
     Down,

@@ -12,11 +12,13 @@ use std::time::Duration;
 const HEAL_POLL: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Default)]
-pub struct Network(Arc<Mutex<BTreeSet<u64>>>);
+pub struct Network(Arc<Mutex<BTreeSet<Cut>>>);
+
+/// A node, and the only node that it cannot send to. Without that, it is cut off from all in both directions.
+type Cut = (u64, Option<u64>);
 
 impl Network {
-    /// The nodes that are cut off.
-    pub fn cut(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+    pub fn cuts(&self) -> MutexGuard<'_, BTreeSet<Cut>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -35,7 +37,9 @@ impl Network {
     fn relay(&self, mut source: &TcpStream, node: Node) -> io::Result<()> {
         source.set_read_timeout(Some(Duration::from_secs(10)))?;
         let hello = Hello::read(&mut source)?;
-        let is_cut = || self.cut().iter().any(|id| [hello.from, node.id].contains(id));
+        // Each connection carries traffic in one direction.
+        let blocking = [(hello.from, None), (node.id, None), (hello.from, Some(node.id))];
+        let is_cut = || self.cuts().iter().any(|cut| blocking.contains(cut));
         source.set_read_timeout(Some(HEAL_POLL))?;
         while is_cut() {
             // Ends when the source gives up, so that its attempts do not pile up during a long cut.

@@ -79,8 +79,15 @@ impl Supervisor {
             Action::Stop { node } => self.signal(node, Signal::CONT).and_then(|()| self.signal(node, Signal::TERM))?,
             Action::Pause { node } => self.signal(node, Signal::STOP)?,
             Action::Resume { node } => self.signal(node, Signal::CONT)?,
-            Action::Cut { node } => drop(self.network.cut().insert(self.node(node)?.id)),
-            Action::Heal { node } => drop(self.network.cut().remove(&self.node(node)?.id)),
+            Action::Cut { node, to } => {
+                let cut = (self.node(node)?.id, to.map(|to| self.node(to)).transpose()?.map(|to| to.id));
+                ensure!(to != Some(node), "--to must name another node");
+                self.network.cuts().insert(cut);
+            }
+            Action::Heal { node } => {
+                let node = self.node(node)?.id;
+                self.network.cuts().retain(|(cut, _)| *cut != node);
+            }
             Action::Down => {
                 let (began, running) = (Instant::now(), Vec::from_iter(self.processes.keys().copied()));
                 running.into_iter().try_for_each(|node| self.act(Action::Stop { node }))?;
@@ -136,7 +143,7 @@ impl Supervisor {
     fn states(&self) -> States {
         let state = |node: &Node| match self.processes.get(&node.id) {
             Some(process) if process.paused => State::Paused,
-            Some(_) if self.network.cut().contains(&node.id) => State::Cut,
+            Some(_) if self.network.cuts().iter().any(|(cut, _)| *cut == node.id) => State::Cut,
             Some(_) => State::Running,
             None if node.data(&self.dir).join(highwater_node::cluster_file::NAME).exists() => State::Stopped,
             None => State::Wiped,

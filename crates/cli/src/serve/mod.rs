@@ -88,10 +88,10 @@ pub fn local(planned: &[Planned]) -> Option<std::net::SocketAddr> {
 }
 
 async fn serve(settings: &Settings) -> Result<()> {
-    let config = config(settings).map_err(exit::wrong)?;
+    let mut config = config(settings).map_err(exit::wrong)?;
     let options =
         HttpOptions { requests_logged: settings.log_requests().map_err(exit::wrong)?, ..HttpOptions::default() };
-    let options = descriptors::fit(options, &config);
+    let options = descriptors::fit(options, &mut config);
     let webhooks = highwater_http::outbound::Outbound::new(settings.webhook_allow().map_err(exit::wrong)?);
     let planned = plan(settings).await?;
     if let Some(pds) = settings.pds().map_err(exit::wrong)? {

@@ -129,6 +129,8 @@ pub struct Server {
     pub config: Option<PathBuf>,
     /// Its limits on open files, as `soft:hard`.
     pub open_files: Option<&'static str>,
+    /// A library for `LD_PRELOAD`.
+    pub preload: Option<PathBuf>,
     process: Option<Child>,
 }
 
@@ -141,6 +143,7 @@ impl Server {
             options: Vec::new(),
             config: None,
             open_files: None,
+            preload: None,
             process: None,
         }
     }
@@ -188,6 +191,7 @@ impl Server {
             let server = std::mem::replace(&mut command, program("prlimit"));
             command.arg(format!("--nofile={limits}")).arg(server.get_program()).args(server.get_args());
         }
+        command.envs(self.preload.iter().map(|library| ("LD_PRELOAD", library)));
         let process = command.args(&self.options).stdout(Stdio::null()).stderr(log).spawn();
         self.process = Some(process.expect("highwater can be run"));
     }

@@ -22,7 +22,8 @@ pub(crate) fn routes(context: Context<Handle>) -> Router {
     Router::new()
         .route("/v1/admin/cluster", only("GET, POST", get(status).post(init)))
         .route("/v1/admin/nodes", only("POST", post(invite)))
-        .route("/v1/admin/nodes/{id}/drain", only("POST", post(drain)))
+        .route("/v1/admin/nodes/{id}/drain", only("POST, DELETE", post(drain).delete(cancel_drain)))
+        .route("/v1/admin/clock/accept", only("POST", post(accept_clock)))
         .with_state(context)
 }
 
@@ -73,11 +74,28 @@ async fn invite(app: App, head: Parts, body: Body) -> Result<Response, Error> {
 }
 
 async fn drain(app: App, Path(id): Path<String>, head: Parts, body: Body) -> Result<Response, Error> {
-    let id = id.parse().map_err(|_| Error::new(Code::NodeNotFound, "a node ID is a whole number from 1"))?;
+    let id = node_id(&id)?;
     let Drain { force } = read(&app, &head, body).await?;
     app.service.drain(id, force).await.map_err(rejected)?;
     tracing::info!(event = "node_draining", node = id, force, by = by(&head), "draining a node");
     status(app).await
+}
+
+async fn cancel_drain(app: App, Path(id): Path<String>, head: Parts) -> Result<Response, Error> {
+    let id = node_id(&id)?;
+    app.service.cancel_drain(id).await.map_err(rejected)?;
+    tracing::info!(event = "drain_cancelled", node = id, by = by(&head), "a draining node returns to service");
+    status(app).await
+}
+
+fn node_id(text: &str) -> Result<u64, Error> {
+    text.parse().map_err(|_| Error::new(Code::NodeNotFound, "a node ID is a whole number from 1"))
+}
+
+async fn accept_clock(app: App, head: Parts) -> Result<Response, Error> {
+    let step_ms = app.service.accept_clock().await.map_err(rejected)?;
+    tracing::info!(event = "clock_accepted", step_ms, by = by(&head), "the server follows its system clock");
+    Ok(answered(StatusCode::OK, &json!({ "step_ms": step_ms })))
 }
 
 fn rejected(error: ClusterError) -> Error {
@@ -100,7 +118,8 @@ pub(super) fn render_metrics(status: &ClusterStatus, out: &mut String) {
         ("highwater_cluster_nodes_up", "Members that this node hears.", nodes().filter(|node| node.up).count()),
         ("highwater_cluster_groups_led", "Groups that this node leads.", led_by(Some(status.node_id))),
         ("highwater_cluster_groups_leaderless", "Groups without a known leader.", led_by(None)),
-        ("highwater_cluster_groups_unhealthy", "Groups with a missing, corrupt or moving replica.", unhealthy),
+        ("highwater_cluster_groups_unhealthy", "Groups with a missing, corrupt, stale or moving replica.", unhealthy),
+        ("highwater_cluster_healthy", "Whether the cluster is healthy.", status.healthy.into()),
     ] {
         number(out, name, "gauge", help, value as u64);
     }
@@ -111,6 +130,15 @@ pub(super) fn render_metrics(status: &ClusterStatus, out: &mut String) {
         family(out, name, kind, help, peers.map(|node| (label("node", node.id), value(node))));
     };
     per_peer("highwater_peer_up", "gauge", "Whether this node hears the peer.", &|node| node.up.into());
+    per_peer("highwater_peer_impaired", "gauge", "Whether the peer gives up its work.", &|node| {
+        node.impairment.is_some().into()
+    });
+    per_peer(
+        "highwater_peer_clock_skew_milliseconds",
+        "gauge",
+        "Distance between the peer's system clock and the cluster's time.",
+        &|node| node.clock_skew_ms.map_or(0, i64::unsigned_abs),
+    );
     per_peer("highwater_peer_lag_entries", "gauge", "Entries the peer has not applied.", &|node| status.lag(node.id));
     per_peer("highwater_peer_sent_bytes", "counter", "Bytes sent to the peer.", &|node| node.sent_bytes);
     per_peer("highwater_peer_dropped_frames", "counter", "Frames that were not sent.", &|node| node.dropped_frames);

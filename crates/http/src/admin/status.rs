@@ -1,6 +1,7 @@
 //! Health, readiness, metrics and status.
 
 use crate::admin::state::Admin;
+use crate::auth::Authority;
 use crate::core::front::Arrival;
 use crate::core::metrics::{self, family, label, number};
 use crate::core::mount::{Number, Told};
@@ -9,9 +10,11 @@ use crate::error::{Code, Error};
 use crate::service::Service;
 use axum::Json;
 use axum::extract::{Request, State};
+use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use highwater_base::Millis;
+use highwater_node::api::{ClockState, NodeHealth};
 use highwater_node::{GroupState, Status};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -35,7 +38,10 @@ pub(crate) async fn ready<S: Service>(State(app): State<Admin<S>>, request: Requ
     let member = app.of_node().is_some_and(|node| node.service.is_member());
     match ask(&app).await {
         Ok(status) if member && status.failed.is_none() && !app.service.ready() => {
-            let why = "this node is catching up, or cannot reach a majority of the cluster\n";
+            let why = match status.health.impairment {
+                Some(impairment) => format!("{}\n", reason(&arrival, &format!("this node {impairment}"))),
+                None => "this node is catching up, or cannot reach a majority of the cluster\n".to_owned(),
+            };
             (StatusCode::SERVICE_UNAVAILABLE, no_store, why).into_response()
         }
         Ok(status) if app.service.ready() && (member || serves(&status)) => match beside(&app, &arrival) {
@@ -82,26 +88,28 @@ fn why_not(status: &Status) -> String {
     if let Some(failure) = &status.failed {
         return format!("stopped: {failure}");
     }
+    let impairment = status.health.impairment.map(|impairment| format!("this node {impairment}"));
     let faults = status.groups.iter().filter_map(|group| match &group.state {
         GroupState::Serving => None,
+        GroupState::NoLeader => Some(format!("group {} has no leader", group.id)),
         GroupState::Starting => Some(format!("group {} is starting", group.id)),
         GroupState::HistoryPending => Some(format!("group {} is recording a restore", group.id)),
         GroupState::Damaged(reason) => Some(format!("group {} is corrupt: {reason}", group.id)),
         GroupState::Stopped(reason) => Some(format!("group {} has stopped: {reason}", group.id)),
     });
-    let faults: Vec<String> = faults.collect();
+    let faults: Vec<String> = faults.chain(impairment).collect();
     if faults.is_empty() { "starting".to_owned() } else { faults.join("; ") }
 }
 
 /// `/v1/admin/status`: the node, its groups and its log, as JSON.
-pub(crate) async fn status<S: Service>(State(app): State<Admin<S>>) -> Result<Response, Error> {
+pub(crate) async fn status<S: Service>(State(app): State<Admin<S>>, head: Parts) -> Result<Response, Error> {
     let now = app.service.wall();
     let status = json!({
         "node": ask(&app).await?,
         "disk_pressure": app.of_node().is_some_and(|node| node.service.disk_pressure()),
         "pds": told(&app, |told| told.status()).await?,
         "http": {
-            "mode": if app.guard.view()?.is_keyed() { "keyed" } else { "open" },
+            "mode": if Authority::of(&head)?.view.is_keyed() { "keyed" } else { "open" },
             "request_bytes_max": app.options.request_bytes_max,
             "certificates": app.certificates.iter().map(|tls| certificate(tls, now)).collect::<Vec<_>>(),
         },
@@ -152,6 +160,7 @@ pub(crate) async fn metrics<S: Service>(State(app): State<Admin<S>>) -> Result<R
     for (name, kind, help, value) in numbers(&status) {
         number(&mut out, name, kind, help, value);
     }
+    render_health(&status.health, &mut out);
     render_certificates(&app.certificates, &mut out);
     crate::admin::storage::render(&status, &mut out);
     // A stuck or failed shard must not take the other metrics with it.
@@ -172,6 +181,32 @@ pub(crate) async fn metrics<S: Service>(State(app): State<Admin<S>>) -> Result<R
     out.push_str("# EOF\n");
     let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
     Ok(([(header::CONTENT_TYPE, kind), (header::CACHE_CONTROL, "no-store")], out).into_response())
+}
+
+fn render_health(health: &NodeHealth, out: &mut String) {
+    let NodeHealth { impairment, clock, spool_copies, spool_copies_max } = *health;
+    let spools_max = spool_copies_max.unwrap_or(highwater_node::queues::ACTIVE_SPOOLS_MAX as u32);
+    for (name, help, value) in [
+        (
+            "highwater_impaired",
+            "Whether a stalled or full disk or a broken link keeps the node from working.",
+            impairment.is_some().into(),
+        ),
+        (
+            "highwater_clock_skew_milliseconds",
+            "Distance between the system clock and the time that expiry follows.",
+            clock.skew_ms.unsigned_abs(),
+        ),
+        (
+            "highwater_clock_confirmed",
+            "0 while deletions are held, because the clock jumped or no majority agrees on the time.",
+            (clock.state == ClockState::Confirmed).into(),
+        ),
+        ("highwater_spool_copies", "Spool copies on the node.", spool_copies.into()),
+        ("highwater_spool_copies_max", "Spool copies that the limit on open files allows.", spools_max.into()),
+    ] {
+        number(out, name, "gauge", help, value);
+    }
 }
 
 fn numbers(status: &Status) -> [(&'static str, &'static str, &'static str, u64); 16] {

@@ -8,6 +8,7 @@ pub mod closing;
 pub(crate) mod connection;
 pub mod cors;
 pub(crate) mod date;
+pub(crate) mod date_header;
 pub(crate) mod drain;
 pub mod front;
 mod head_timer;

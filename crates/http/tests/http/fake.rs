@@ -252,6 +252,7 @@ impl Service for Fake {
             },
             looks_restored: false,
             history_pending: false,
+            health: Default::default(),
         }
     }
 

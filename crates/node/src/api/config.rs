@@ -69,6 +69,8 @@ pub struct Config {
     ///
     /// Each may hold 9 MiB of memory for as long as that takes: half of what reads may hold, so that those of the disk go on.
     pub cold_reads_max: usize,
+    /// Spool copies that the limit on open files allows; `None` if it allows all that a cluster may have.
+    pub spool_copies_max: Option<u32>,
 }
 
 impl Config {
@@ -95,6 +97,7 @@ impl Config {
             scrub_interval_ms: 24 * 60 * 60 * 1_000,
             cold: None,
             cold_reads_max: 14,
+            spool_copies_max: None,
         }
     }
 }

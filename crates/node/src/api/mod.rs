@@ -2,6 +2,7 @@
 
 pub(crate) mod backup;
 pub mod config;
+mod health;
 pub mod json;
 mod offload;
 pub(crate) mod queue;
@@ -10,6 +11,7 @@ mod scrub;
 pub(crate) mod snapshot;
 pub mod usage;
 
+pub use health::{ClockState, ClockStatus, Impairment, NodeHealth, SKEW_MS_MAX};
 pub use offload::{ColdOptions, ColdStatus, OFFLOAD_INTERVAL_MS};
 pub use scrub::{ScrubPass, ScrubStatus, StorageFault};
 
@@ -191,6 +193,8 @@ pub enum GroupState {
     Damaged(String),
     /// Stopped while applying.
     Stopped(String),
+    /// The replica runs, and this node reaches no leader of its group.
+    NoLeader,
 }
 
 /// Where a group's bytes are.
@@ -328,4 +332,7 @@ pub struct Status {
     pub backups: u64,
     /// The object store, if there is one.
     pub object_store: Option<ColdStatus>,
+    /// Its disk, links, clock and descriptors.
+    #[serde(flatten)]
+    pub health: NodeHealth,
 }

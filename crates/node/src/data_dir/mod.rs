@@ -1,5 +1,6 @@
 //! The small files that identify a data directory: cluster file, member file and restore marker.
 
+pub mod clock_jump;
 pub mod cluster_file;
 mod error;
 pub mod member;

@@ -67,10 +67,16 @@ impl Handle {
         self.shared.random.lock().unwrap_or_else(PoisonError::into_inner).next_u64()
     }
 
-    /// The node's wall clock, which its commands carry.
+    /// The time that a majority of the cluster's clocks supports. On a single node, its system clock without jumps.
     #[must_use]
     pub fn wall(&self) -> Millis {
-        self.shared.clock.wall()
+        Millis(self.shared.clock.monotonic().saturating_add_signed(self.shared.time_offset.load(Ordering::Relaxed)))
+    }
+
+    /// The keys that were last current, or that a member started with. They may include revoked ones.
+    #[must_use]
+    pub fn stale_control_view(&self) -> Option<Arc<View>> {
+        self.shared.stale_control.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// What the control plane knows: every key, account and plan. Absent until the control group is known to be current;
@@ -93,7 +99,7 @@ impl Handle {
     /// # Errors
     /// [`Unavailable`]: whether it applied, its variants say.
     pub async fn control(&self, operation: highwater_control::Operation) -> Result<ControlAnswer, Unavailable> {
-        let proposal = Proposal::control(self.shared.clock.wall(), operation);
+        let proposal = Proposal::control(self.wall(), operation);
         let local = || self.control_here(Reply::Control, proposal.clone());
         self.routed(self.groups(), Retry::WRITE, || Request::Control(proposal.clone()), local).await
     }

@@ -5,7 +5,7 @@ use crate::api::Durability;
 use bytes::Bytes;
 use highwater_base::NodeId;
 use highwater_cluster::membership::{Leader, Step};
-use highwater_cluster::{ReplicaId, ReplicaReport};
+use highwater_cluster::{Placement, ReplicaId, ReplicaReport};
 use highwater_consensus::{Base, Entry, Group, MembershipChange, Message, Ready, Role, Standing, StepError};
 use std::collections::VecDeque;
 
@@ -14,6 +14,9 @@ const DRAIN_TICKS: u64 = 10;
 
 /// Ticks before a failed handover is tried again. Writes wait during each attempt.
 const HANDOVER_RETRY_TICKS: u64 = 100;
+
+/// The same on a node that is impaired or shutting down, where staying costs more than another attempt.
+const YIELD_RETRY_TICKS: u64 = 25;
 
 pub(crate) struct Raft {
     id: ReplicaId,
@@ -84,19 +87,22 @@ impl Replication for Raft {
 
     fn reconcile(&mut self, cluster: &Surroundings<'_>) {
         let Surroundings { partition, placement, peers, yielding, now, .. } = *cluster;
-        let (Some(term), Some(own)) = (self.current_term(), peers.live(self.id, partition)) else { return };
-        if self.successor.is_some() || placement.voters.is_empty() {
+        let Standing { role, term, .. } = self.group.standing();
+        let Some(own) = peers.live(self.id, partition).filter(|_| role == Role::Leader && self.successor.is_none())
+        else {
             return;
-        }
+        };
+        // A leader whose disk hangs may never apply its first entry, and must give way all the same.
+        let unknown = Placement::default();
+        let placement = if self.current_term().is_some() { placement } else { &unknown };
+        let retry_ticks = if yielding { YIELD_RETRY_TICKS } else { HANDOVER_RETRY_TICKS };
         let caught_up = |id: ReplicaId| self.group.matched(NodeId(id.0)) >= self.commits[0];
         let change =
             match (Leader { partition, own, placement, peers, caught_up: &caught_up, yielding, now }).next_step() {
                 Some(Step::Learner(id)) => MembershipChange::Learner(NodeId(id.0)),
                 Some(Step::Promote(id)) => MembershipChange::Voter(NodeId(id.0)),
                 Some(Step::Remove(id)) => MembershipChange::Remove(NodeId(id.0)),
-                Some(Step::HandOver(id))
-                    if self.handover.0 != term || self.ticks >= self.handover.1 + HANDOVER_RETRY_TICKS =>
-                {
+                Some(Step::HandOver(id)) if self.handover.0 != term || self.ticks >= self.handover.1 + retry_ticks => {
                     (self.successor, self.handover) = (Some(NodeId(id.0)), (term, self.ticks));
                     return self.hand_over();
                 }

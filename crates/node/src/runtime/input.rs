@@ -5,6 +5,7 @@ use super::load::Load;
 use crate::api::json;
 use crate::api::snapshot::{ObjectLocated, SnapshotAnswer, SnapshotQuestion};
 use crate::api::{ControlAnswer, ReadAnswer, ReadRequest, Unavailable, WriteAnswer};
+use crate::data_dir::clock_jump::ClockJump;
 use bytes::{Buf, Bytes};
 use highwater_base::codec::DecodeError;
 use highwater_base::wire;
@@ -28,7 +29,7 @@ use std::sync::Arc;
 pub struct Now {
     /// Monotonic milliseconds, for waits and deadlines.
     pub monotonic: u64,
-    /// The wall clock, by which streams expire.
+    /// The system clock for the shard, which passes the cluster's time to its services instead.
     pub wall: Millis,
 }
 
@@ -298,6 +299,8 @@ pub enum Input<T> {
     Corrupt(GroupId, std::path::PathBuf),
     /// The result of an [`Output::Job`].
     JobDone(Box<JobDone>),
+    /// An operator says that the system clock is right.
+    AcceptClock,
 }
 
 impl<T> Input<T> {
@@ -345,6 +348,8 @@ pub enum Output<T> {
     Job(Job),
     /// Send these fork steps, and those that their results name. Dropped ones are issued again.
     Cleanup(Vec<Cleanup>),
+    /// Record a jump of the system clock in the data directory, or that there is none.
+    ClockJump(Option<ClockJump>),
 }
 
 /// An answer to a request.

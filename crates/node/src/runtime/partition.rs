@@ -66,6 +66,7 @@ impl<T> Partition<T> {
     pub fn refusal(&self) -> Option<Unavailable> {
         match self.state {
             GroupState::Serving => self.serving.is_none().then(|| self.no_leader()),
+            GroupState::NoLeader => Some(self.no_leader()),
             GroupState::Starting => Some(Unavailable::GroupRestarting),
             GroupState::HistoryPending => Some(Unavailable::HistoryPending),
             GroupState::Damaged(_) | GroupState::Stopped(_) => Some(Unavailable::ApplyStopped),

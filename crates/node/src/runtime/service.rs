@@ -19,6 +19,8 @@ pub(crate) struct Context<'a, T> {
     pub may_write: bool,
     /// Whether it has room for a small record that frees space.
     pub may_free: bool,
+    /// Whether the time is certain enough to delete data for its age.
+    pub may_expire: bool,
     pub out: &'a mut Vec<Output<T>>,
 }
 

@@ -11,8 +11,8 @@ use highwater_cluster::election::Elections;
 use highwater_cluster::lease::Granter;
 use highwater_cluster::topology::{self, TAG, Topology};
 use highwater_cluster::{Change, NodeState, Peers, ReplicaId};
-use highwater_consensus::{Entry, ReadConfirmed};
-use highwater_control::{Command, Machine};
+use highwater_consensus::{Entry, EntryKind, ReadConfirmed};
+use highwater_control::{Command, Machine, View};
 use highwater_store::{Keep, Opening, Store};
 use highwater_wal::Location;
 use std::sync::Arc;
@@ -117,6 +117,18 @@ impl<T> Control<T> {
         for change in changes.chain(decisions.into_iter().map(Change::Spool)) {
             partition.propose(Proposal::topology(&change).record, &mut None, uncommitted);
         }
+    }
+
+    /// The keys after this replica's whole log. Without a majority it cannot learn how much of that is committed.
+    pub fn logged_keys(&self) -> Arc<View> {
+        let mut keys = self.state.keys.clone();
+        for entry in self.partition.replication.unapplied() {
+            let is_about_keys = entry.kind == EntryKind::Command && !entry.data().starts_with(&TAG);
+            if is_about_keys && let Ok(command) = Command::decode(entry.data()) {
+                keys.apply(&command);
+            }
+        }
+        keys.view()
     }
 
     pub fn set_current(&mut self, current: bool, out: &mut Vec<Output<T>>) {

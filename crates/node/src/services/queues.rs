@@ -264,7 +264,9 @@ impl<T: Token> Service<T> for Queues<T> {
         let woken = self.machine.tick();
         if cx.may_free && self.partition.replication.standing().applied >= self.upkeep_lsn {
             for record in self.machine.upkeep() {
-                self.upkeep_lsn = self.propose(&record, None, cx).unwrap_or(0);
+                if cx.may_expire || !record.is_expiry() {
+                    self.upkeep_lsn = self.propose(&record, None, cx).unwrap_or(0);
+                }
             }
         }
         woken

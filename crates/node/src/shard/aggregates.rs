@@ -92,7 +92,8 @@ impl<T: Token> ShardCore<T> {
     #[must_use]
     pub fn ready(&self) -> bool {
         let starting = if self.noted.stale { self.count_starting() } else { self.noted.starting };
-        self.failed.is_none() && if self.is_member() { self.cluster.ready } else { starting == 0 }
+        let serves = if self.is_member() { self.cluster.ready } else { starting == 0 };
+        serves && self.failed.is_none() && !self.is_out_of_service()
     }
 
     /// The oldest segment that holds something that is still needed.

@@ -31,6 +31,9 @@ impl<T: Token> ShardCore<T> {
         // A message is in the WAL and in a data file for a while.
         self.send_room = free.saturating_sub(unmoved + 2 * self.options.wal_segment_bytes) / 2;
         self.reclaim_due = self.send_room < self.options.wal_segment_bytes;
+        // Two thresholds, so that leaderships do not come and go with each WAL segment.
+        self.vitals.disk_low =
+            self.reclaim_due && (self.vitals.disk_low || self.send_room < self.options.wal_segment_bytes / 8);
     }
 
     /// As [`Self::pressure`], for a request to a queue. All but a send may use the WAL's reserve, since they can free space.

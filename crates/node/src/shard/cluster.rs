@@ -20,9 +20,6 @@ const UNREADY_MS: u64 = 3_000;
 /// Milliseconds without that contact before it rejects all keys: the longest that a revoked key works on a cut-off node.
 const STALE_KEYS_MS_MAX: u64 = 60_000;
 
-/// Ticks that one WAL sync may take before this node gives its Raft leaderships to others.
-const STALL_TICKS: u64 = 50;
-
 /// Ticks after a start for which readiness also waits for every group.
 const START_TICKS: u64 = 100;
 
@@ -40,9 +37,11 @@ pub(super) struct Cluster {
     report: Option<Box<NodeReport>>,
     report_due: bool,
     reconcile_due: bool,
-    leaving: bool,
+    pub leaving: bool,
     /// When the control replica was last level with its leader.
     current_at: Option<u64>,
+    /// When some stream group or spool last had a leader.
+    led_at: u64,
     pub ready: bool,
 }
 
@@ -61,6 +60,11 @@ impl Cluster {
 
     pub fn spool(&self, number: u32) -> Option<&Spool> {
         self.routes.topology.spools.by_number.get(&number).map(|spool| &**spool)
+    }
+
+    /// The other members.
+    pub fn others(&self) -> impl Iterator<Item = u64> {
+        self.addresses.keys().copied()
     }
 
     pub fn leave(&mut self) {
@@ -196,8 +200,7 @@ impl<T: Token> ShardCore<T> {
         if !std::mem::take(&mut self.cluster.reconcile_due) || self.failed.is_some() {
             return false;
         }
-        let stalled = self.in_flight.is_some() && self.ticks > self.in_flight_since + STALL_TICKS;
-        let yielding = self.cluster.leaving || stalled || self.log_room.is_some() || self.full.is_some();
+        let yielding = self.cluster.leaving || self.vitals.health.impairment.is_some();
         let groups = self.groups();
         let report = NodeReport {
             grants: match self.slots.get(&groups) {
@@ -209,7 +212,7 @@ impl<T: Token> ShardCore<T> {
             yielding,
             replicas: self.going_on().map(|partition| (partition.id.0, partition.report())).collect(),
             rolled_back: self.cluster.peers.rolled_back(),
-            v3: NodeReportV3 { version: version::NEWEST },
+            v3: NodeReportV3 { version: version::NEWEST, health: Some(self.reported_health(now)) },
         };
         let cluster = &mut self.cluster;
         if std::mem::take(&mut cluster.report_due) && !cluster.addresses.is_empty() {
@@ -291,11 +294,15 @@ impl<T: Token> ShardCore<T> {
         } else if cluster.current_at.take_if(|at| now.monotonic > *at + STALE_KEYS_MS_MAX).is_some() {
             tracing::warn!(
                 event = "keys_stale",
-                "no contact with the control group for 60 s: this node rejects requests until a majority is reachable"
+                "no contact with the control group for 60 s: this node serves only its status and metrics until a majority is reachable"
             );
             out.push(Output::Unpublish);
         }
-        cluster.ready = started && cluster.current_at.is_some_and(|at| now.monotonic <= at + UNREADY_MS);
+        if cluster.routes.leaders.keys().any(|number| *number != groups) {
+            cluster.led_at = now.monotonic;
+        }
+        let recent = |at: u64| now.monotonic <= at + UNREADY_MS;
+        cluster.ready = started && cluster.current_at.is_some_and(recent) && recent(cluster.led_at);
         if let Some(Slot::Control(control)) = self.slots.get_mut(&groups) {
             control.set_current(cluster.current_at.is_some(), out);
         }

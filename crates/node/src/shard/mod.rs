@@ -11,6 +11,7 @@ mod bulk;
 mod checkpoints;
 mod cluster;
 mod compaction;
+mod health;
 mod history;
 mod rebuild;
 mod recover;
@@ -28,7 +29,7 @@ pub(crate) use crate::runtime::stores::owner;
 pub use recover::{Recovery, bootstrap};
 pub(crate) use recover::{begin_group, open_group, replay};
 
-use crate::api::{GroupState, Unavailable};
+use crate::api::{ClockState, GroupState, Unavailable};
 use crate::data_dir::restore_marker::Mark;
 use crate::runtime::partition::Partition;
 use crate::runtime::replay::Opener;
@@ -76,6 +77,7 @@ pub struct ShardCore<T> {
     slots: BTreeMap<u32, Slot<T>>,
     cluster: cluster::Cluster,
     rebuilds: rebuild::Rebuilds,
+    vitals: health::Vitals,
     /// Partitions with an index lookup in flight.
     loading: BTreeSet<u32>,
     /// Groups that have something to do in this turn.
@@ -117,6 +119,7 @@ pub struct ShardCore<T> {
 impl<T: Token> ShardCore<T> {
     /// Starts every group: a lone voter leads as soon as its first entry is durable.
     pub fn start(&mut self, now: Now, out: &mut Vec<Output<T>>) {
+        self.start_clock(now);
         for (number, slot) in &self.slots {
             out.extend(slot.running().is_none().then(|| Output::Abandon(owner(*number, self.groups()))));
             self.dirty.insert(*number);
@@ -125,7 +128,11 @@ impl<T: Token> ShardCore<T> {
     }
 
     /// Takes one input. What it leads to may come out now or from [`Self::turn`].
-    pub fn step(&mut self, now: Now, input: Input<T>, out: &mut Vec<Output<T>>) {
+    pub fn step(&mut self, system: Now, input: Input<T>, out: &mut Vec<Output<T>>) {
+        if matches!(input, Input::Tick) {
+            self.update_clock(system);
+        }
+        let now = self.cluster_time(system);
         self.turn_due |= !input.is_write() && !matches!(input, Input::LogRoom(_));
         if matches!(
             input,
@@ -168,11 +175,17 @@ impl<T: Token> ShardCore<T> {
                 }
             }
             Input::JobDone(done) => self.job_done(*done, now, out),
+            Input::AcceptClock => self.accept_clock(system),
         }
     }
 
     /// Does what the inputs led to: confirms reads, hands frames to the log, applies, answers, begins a checkpoint.
-    pub fn turn(&mut self, now: Now, out: &mut Vec<Output<T>>) {
+    pub fn turn(&mut self, system: Now, out: &mut Vec<Output<T>>) {
+        // A starting node must know its peers' clocks before it can win an election, which takes less than a tick.
+        if self.vitals.clock.state() == ClockState::Unconfirmed {
+            self.update_clock(system);
+        }
+        let now = self.cluster_time(system);
         self.turn_due = false;
         self.note();
         if self.deadline().is_some_and(|deadline| deadline <= now.monotonic) {
@@ -224,7 +237,8 @@ impl<T: Token> ShardCore<T> {
         let Some(service) = service.filter(|service| service.partition().goes_on()) else { return Ok(()) };
         let applied = |partition: &Partition<T>| control.then(|| partition.replication.standing().applied);
         let (waiting, applied_before, outputs) = (service.waiting(), applied(service.partition()), out.len());
-        let mut cx = Context { now, uncommitted: &mut self.uncommitted_bytes, waiters_left, may_write, may_free, out };
+        let (uncommitted, may_expire) = (&mut self.uncommitted_bytes, self.vitals.clock.may_expire());
+        let mut cx = Context { now, uncommitted, waiters_left, may_write, may_free, may_expire, out };
         let changed = service.turn(&mut self.next, &mut cx)?;
         if changed || waiting != service.waiting() {
             self.noted.changed();
@@ -249,8 +263,8 @@ impl<T: Token> ShardCore<T> {
         self.ticks += 1;
         self.bulk.tick();
         let [may_write, may_free] = self.own_writes_allowed();
-        let mut cx =
-            Context { now, uncommitted: &mut self.uncommitted_bytes, waiters_left: &mut 0, may_write, may_free, out };
+        let (uncommitted, may_expire) = (&mut self.uncommitted_bytes, self.vitals.clock.may_expire());
+        let mut cx = Context { now, uncommitted, waiters_left: &mut 0, may_write, may_free, may_expire, out };
         for service in
             self.slots.values_mut().filter_map(Slot::service_mut).filter(|service| service.partition().goes_on())
         {
@@ -260,6 +274,7 @@ impl<T: Token> ShardCore<T> {
             self.dirty.extend((due || partition.replication.has_ready()).then_some(partition.id.0));
         }
         self.cluster.tick(self.ticks, now);
+        self.check_health(now, out);
         self.retry(out);
         self.give_up_waiting(out);
     }

@@ -84,6 +84,9 @@ impl<T: Token> ShardCore<T> {
     }
 
     fn plan_rebuild(&mut self, number: u32, current: bool, now: Now, out: &mut Vec<Output<T>>) {
+        if self.lacks_descriptors_for(number) {
+            return;
+        }
         let node = self.cluster.node;
         let (spool, spools) = (number.saturating_sub(self.groups()), &self.cluster.routes.topology.spools);
         match self.cluster.spool(spool).filter(|_| current) {

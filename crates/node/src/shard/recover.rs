@@ -166,6 +166,7 @@ impl<T> ShardCore<T> {
             log_room: None,
             send_room: u64::MAX,
             bulk: Default::default(),
+            vitals: Default::default(),
             reclaim_due: false,
             segment_newest,
             checkpoint_running: None,

@@ -104,7 +104,15 @@ impl<T: Token> ShardCore<T> {
                     token,
                     queue,
                     request,
-                    &mut Context { now, uncommitted, waiters_left, may_write: true, may_free: true, out },
+                    &mut Context {
+                        now,
+                        uncommitted,
+                        waiters_left,
+                        may_write: true,
+                        may_free: true,
+                        may_expire: false,
+                        out,
+                    },
                 );
                 if queues.waiting() != waiting {
                     self.noted.changed();

@@ -2,6 +2,8 @@
 
 use super::{ShardCore, Slot, Token};
 use crate::api::{GroupState, GroupStatus};
+use highwater_control::View;
+use std::sync::Arc;
 
 impl<T: Token> ShardCore<T> {
     /// Bytes that a bucket holds in all groups.
@@ -45,6 +47,23 @@ impl<T: Token> ShardCore<T> {
     fn group_status(&self, number: u32) -> GroupStatus {
         let slot = self.slots.get(&number);
         let state = if let Some(Slot::Down(state)) = slot { state.clone() } else { GroupState::Starting };
-        slot.and_then(Slot::service).map_or(GroupStatus::down(number, state), |service| service.status())
+        let mut status =
+            slot.and_then(Slot::service).map_or(GroupStatus::down(number, state), |service| service.status());
+        let reachable = |leader: &u64| self.peers().hears(*leader, self.cluster.node);
+        if self.is_member()
+            && status.state == GroupState::Serving
+            && !self.routes().leaders.get(&number).is_some_and(reachable)
+        {
+            status.state = GroupState::NoLeader;
+        }
+        status
+    }
+
+    /// The keys in a member's control replica, which may be outdated.
+    pub(crate) fn stored_keys(&self) -> Option<Arc<View>> {
+        match self.slots.get(&self.groups()) {
+            Some(Slot::Control(control)) if self.is_member() => Some(control.logged_keys()),
+            _ => None,
+        }
     }
 }

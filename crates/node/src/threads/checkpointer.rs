@@ -2,6 +2,7 @@
 
 use super::{Loud, Mail, Shard, Shared};
 use crate::api::StorageFault;
+use crate::data_dir::clock_jump::ClockJump;
 use crate::data_dir::restore_marker::Mark;
 use crate::shard::Input;
 use highwater_base::GroupId;
@@ -17,6 +18,7 @@ pub(crate) enum Work {
     Reclaim(Reclaim),
     /// Remove the mark of a restored directory.
     Unmark,
+    ClockJump(Option<ClockJump>),
 }
 
 /// A mark that cannot be removed does nothing at the next start: its history is recorded.
@@ -56,6 +58,7 @@ pub(crate) fn checkpointer(
             match work {
                 Work::Reclaim(reclaim) => drop(reclaim),
                 Work::Unmark => unmark(shard.shared()),
+                Work::ClockJump(jump) => ClockJump::store(jump, &*shard.shared().disk, &shard.shared().data),
                 Work::Checkpoint(group, checkpoint) => {
                     let result = checkpoint.run(&log);
                     if let Err(error) = result.as_ref() {

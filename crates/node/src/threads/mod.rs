@@ -26,7 +26,7 @@ pub(crate) use scrubber::{ScrubOptions, Scrubber};
 pub(crate) use shard::Shard;
 pub(crate) use snapshot_commits::Commits;
 
-use crate::api::{GroupStatus, Identity, Status, Unavailable};
+use crate::api::{GroupStatus, Identity, NodeHealth, Status, Unavailable};
 use crate::network::Network;
 use crate::offload::Standing;
 use crate::read_budget::Rooms;
@@ -41,7 +41,7 @@ use highwater_stream::fork::Cleanup;
 use highwater_wal::WriterHandle;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, mpsc};
 use tokio::sync::{Semaphore, broadcast, watch};
 
@@ -78,6 +78,10 @@ impl Drop for Loud {
 pub(crate) struct Shared {
     pub identity: Identity,
     pub clock: Arc<dyn Clock>,
+    /// The cluster's time minus the monotonic clock.
+    pub time_offset: AtomicI64,
+    /// As of the last tick.
+    pub health: Mutex<NodeHealth>,
     pub opened_ms: u64,
     pub random: Mutex<Box<dyn Random>>,
     /// A reader of each open partition.
@@ -113,6 +117,10 @@ pub(crate) struct Shared {
     pub history_pending: AtomicBool,
     /// What the control plane knows; absent until it is known to be current.
     pub control: watch::Sender<Option<Arc<View>>>,
+    /// What it last knew, while that is absent.
+    pub stale_control: Mutex<Option<Arc<View>>>,
+    /// Held while a spool gets its copies, so that two do not take a node's last descriptors.
+    pub spool_activation: tokio::sync::Mutex<()>,
     pub storage: Faults,
     pub backups: Backups,
     /// Fork cleanup that is due. The oldest batches are dropped when it is full.
@@ -198,6 +206,7 @@ impl Shared {
             snapshot_commits: self.commits.running(),
             backups: self.backups.count(),
             object_store: self.cold.as_ref().map(|cold| cold.status()),
+            health: self.health.lock().unwrap_or_else(PoisonError::into_inner).clone(),
         }
     }
 }

@@ -178,6 +178,7 @@ impl Shard {
             let now = self.now();
             engine.tick_at = now.monotonic + TICK_MS;
             engine.core.start(now, &mut engine.out);
+            self.publish_health(&engine.core);
             if engine.core.is_member() {
                 // A member becomes ready with its peers, which may start later.
                 drop(engine.started.send(Ok(())));
@@ -213,7 +214,8 @@ impl Shard {
             return self.wake();
         }
         let _watch = Watch(self);
-        let mut writes_here = driver != Driver::Log;
+        // The shard's thread never waits for a sync: it must keep ticking to notice one that hangs.
+        let mut writes_here = driver == Driver::Caller;
         for _ in 0..TURNS_MAX {
             let guard = match driver {
                 Driver::Shard => Ok(self.engine()),
@@ -324,7 +326,12 @@ impl Shard {
                 }
                 Output::Routes(routes) => drop(self.shared.routes.send_replace(routes)),
                 Output::Cleanup(steps) => drop(self.shared.cleanups.send(steps)),
-                Output::Unpublish => drop(self.shared.control.send_replace(None)),
+                Output::Unpublish => {
+                    if let Some(view) = self.shared.control.send_replace(None) {
+                        *self.shared.stale_control.lock().unwrap_or_else(PoisonError::into_inner) = Some(view);
+                    }
+                }
+                Output::ClockJump(jump) => self.background(&engine.work, Work::ClockJump(jump)),
                 Output::Job(job) => self.background(&engine.jobs, job),
                 Output::Reader(group, reader) => {
                     let mut readers = self.shared.readers.write().unwrap_or_else(PoisonError::into_inner);
@@ -369,6 +376,9 @@ impl Shard {
 
     fn publish(&self, engine: &mut Engine) {
         let (shared, core) = (&self.shared, &mut engine.core);
+        if core.clock().offset() != shared.time_offset.load(Ordering::Relaxed) {
+            self.publish_health(core);
+        }
         if core.take_refusals_changed() {
             for (code, refusal) in shared.refusals.iter().zip(core.refusals()) {
                 code.store(refusal_code(refusal.as_ref()), Ordering::Relaxed);
@@ -391,8 +401,15 @@ impl Shard {
         }
     }
 
+    fn publish_health(&self, core: &ShardCore<Reply>) {
+        self.shared.time_offset.store(core.clock().offset(), Ordering::Relaxed);
+        *self.shared.health.lock().unwrap_or_else(PoisonError::into_inner) = core.health();
+    }
+
     fn now(&self) -> Now {
-        Now { monotonic: self.shared.clock.monotonic(), wall: self.shared.clock.wall() }
+        // In this order, a pause between the two readings makes the time early and never late.
+        let wall = self.shared.clock.wall();
+        Now { monotonic: self.shared.clock.monotonic(), wall }
     }
 
     fn wake(&self) {
@@ -448,6 +465,7 @@ impl Engine {
                 }
             }
             core.step(now, Input::Tick, out);
+            shard.publish_health(core);
             self.count_buckets(&shard.shared);
             // After a pause the missed ticks are not made up for: they would look like silence of the others.
             self.tick_at = now.monotonic + TICK_MS;

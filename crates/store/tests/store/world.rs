@@ -36,6 +36,7 @@ pub fn small() -> Options {
         index_delta_bytes_max: 64 << 10,
         index_block_bytes: 2 << 10,
         handles_max: 2,
+        spool_handles_max: 2,
         cold: None,
     }
 }

@@ -1,5 +1,6 @@
 //! Creating a cluster, changing its nodes, and its status.
 
+mod drain;
 pub(crate) mod peering;
 mod quotas;
 mod status;
@@ -8,7 +9,7 @@ pub use highwater_cluster::{Node as NodeInfo, NodeState, Rejection, Spool, Spool
 pub use status::{ClusterStatus, NodeStatus, PartitionStatus, ReplicaStatus, SpoolSummary};
 
 use crate::api::usage::RateLimiter;
-use crate::api::{Durability, GroupState, Unavailable};
+use crate::api::{ClockState, Durability, GroupState, Unavailable};
 use crate::data_dir::member::{Invitation, Member};
 use crate::handle::Handle;
 use crate::handle::forward::{Request, Retry};
@@ -135,6 +136,31 @@ impl Handle {
         let addresses = others.chain([(id, listen.clone())]).collect();
         let member = Member { secret, listen, addresses, pds_node: routes.topology.pds_node };
         Ok(Invitation { cluster_id: self.identity().cluster_id.clone(), node: id, groups: self.groups(), member })
+    }
+
+    /// Takes the system clock as right after it jumped, and returns how far the time moved. Data may expire at once.
+    /// # Errors
+    /// `Conflict` if other nodes have a say in the time.
+    pub async fn accept_clock(&self) -> Result<i64, ClusterError> {
+        let clock = self.ask(|core| core.health().clock).await?;
+        if clock.state == ClockState::Jumped {
+            self.shard.post(Mail::Input(Input::AcceptClock));
+            // Returns after the shard has taken the input.
+            self.ask(|_| ()).await?;
+            return Ok(clock.skew_ms);
+        }
+        if self.routes().addresses.is_empty() {
+            return Ok(0);
+        }
+        conflict("a cluster follows the majority of its clocks. Correct the system clocks instead")
+    }
+
+    /// Returns a draining node to service.
+    /// # Errors
+    /// [`ClusterError`]. Repeating a successful call changes nothing.
+    pub async fn cancel_drain(&self, id: u64) -> Result<(), ClusterError> {
+        self.shared.network.get().ok_or(Rejection::NotInitialized)?;
+        Ok(self.change_topology(Change::CancelDrain(id)).await?.map(drop)?)
     }
 
     /// Begins to move every replica off a node, up or down. Its state becomes `removed` when that is done.

@@ -1,9 +1,9 @@
 //! The cluster as one node sees it, from the reports of all nodes.
 
-use crate::api::Unavailable;
+use crate::api::{Impairment, Unavailable};
 use crate::handle::Handle;
 use crate::shard::{ShardCore, Token};
-use highwater_cluster::{Node, ReplicaId, Spool};
+use highwater_cluster::{Node, NodeState, ReplicaId, Spool};
 use serde::{Deserialize, Serialize};
 
 /// The whole cluster. A single node is shown as a cluster of one.
@@ -15,7 +15,7 @@ pub struct ClusterStatus {
     pub node_id: u64,
     /// Whether `cluster init` was run.
     pub clustered: bool,
-    /// Whether every group and spool is healthy.
+    /// Whether every group and spool is healthy, and no node is impaired.
     pub healthy: bool,
     /// The node that runs the PDS, which is not replicated.
     pub pds_node: u64,
@@ -50,8 +50,14 @@ pub struct SpoolSummary {
     pub epoch: u64,
     /// The nodes that hold a copy.
     pub copies: Vec<u64>,
-    /// Whether it is inactive, or has a primary and an intact copy on each of its nodes.
+    /// Whether it is inactive, or has a primary and an intact, current copy on each of its nodes.
     pub healthy: bool,
+    /// The last committed LSN.
+    #[serde(default)]
+    pub commit: u64,
+    /// The state of each copy.
+    #[serde(default)]
+    pub replicas: Vec<ReplicaStatus>,
 }
 
 impl ClusterStatus {
@@ -61,10 +67,11 @@ impl ClusterStatus {
         replicas.filter(move |replica| replica.node == node)
     }
 
-    /// Committed entries that those replicas have not applied.
+    /// Committed entries that those replicas and its spool copies have not applied.
     #[must_use]
     pub fn lag(&self, node: u64) -> u64 {
-        self.replicas(node).map(|replica| replica.lag).sum()
+        let copies = self.spools.iter().flat_map(|spool| &spool.replicas).filter(|copy| copy.node == node);
+        self.replicas(node).chain(copies).map(|replica| replica.lag).sum()
     }
 }
 
@@ -84,6 +91,15 @@ pub struct NodeStatus {
     pub sent_bytes: u64,
     /// Frames for it that were dropped.
     pub dropped_frames: u64,
+    /// Why it gives up its work.
+    pub impairment: Option<Impairment>,
+    /// How far its system clock is ahead of the cluster's time, if it is up and reports it.
+    pub clock_skew_ms: Option<i64>,
+    /// The members that it does not hear.
+    #[serde(default)]
+    pub unheard: Vec<u64>,
+    /// Why its drain cannot finish.
+    pub drain_blocked: Option<String>,
 }
 
 /// One group.
@@ -103,7 +119,7 @@ pub struct PartitionStatus {
     pub placement: Vec<u64>,
     /// Its voters and learners.
     pub replicas: Vec<ReplicaStatus>,
-    /// Whether it has a leader, its members match its placement, and all are up and intact.
+    /// Whether it has a leader, its members match its placement, and all are up, intact and current.
     pub healthy: bool,
 }
 
@@ -118,6 +134,9 @@ pub struct ReplicaStatus {
     pub corrupt: bool,
     /// Committed entries that it had not applied at its last report.
     pub lag: u64,
+    /// Whether it lacks entries that were committed five seconds ago.
+    #[serde(default)]
+    pub stale: bool,
 }
 
 impl<T: Token> ShardCore<T> {
@@ -127,7 +146,9 @@ impl<T: Token> ShardCore<T> {
         copies.sort_unstable();
         let intact = spool.copies.iter().all(|id| self.peers().live(*id, partition).is_some_and(|copy| !copy.corrupt));
         let placed = spool.nodes.iter().all(|node| copies.contains(node));
-        let healthy = spool.epoch == 0 || primary.is_some() && intact && placed;
+        let PartitionStatus { commit, replicas, .. } = self.partition_status(partition);
+        let current = replicas.iter().all(|copy| !copy.stale);
+        let healthy = spool.epoch == 0 || primary.is_some() && intact && placed && current;
         SpoolSummary {
             account: spool.account.clone(),
             name: spool.name.clone(),
@@ -135,6 +156,8 @@ impl<T: Token> ShardCore<T> {
             epoch: spool.epoch,
             copies,
             healthy,
+            commit,
+            replicas,
         }
     }
 
@@ -148,7 +171,8 @@ impl<T: Token> ShardCore<T> {
             let known = peers.last_known(member.node(), id).filter(|known| known.id == member);
             let (lag, corrupt) =
                 known.map_or((best.commit, false), |known| (best.commit.saturating_sub(known.applied), known.corrupt));
-            ReplicaStatus { node: member.node(), up: peers.live(member, id).is_some(), corrupt, lag }
+            let stale = self.commits().is_stale(id, best.commit - lag, best.commit);
+            ReplicaStatus { node: member.node(), up: peers.live(member, id).is_some(), corrupt, lag, stale }
         };
         let (mut replicas, mut voters) =
             (Vec::from_iter(best.members().map(replica)), Vec::from_iter(best.voters.iter().map(|id| id.node())));
@@ -157,7 +181,8 @@ impl<T: Token> ShardCore<T> {
         let agrees = |member| peers.live(member, id).is_some_and(|known| !known.corrupt && known.voters == best.voters);
         let placed =
             replicas.len() == placement.nodes().count() && placement.voters.iter().all(|node| voters.contains(node));
-        let healthy = leader.is_some() && placed && best.members().all(agrees);
+        let current = replicas.iter().all(|replica| !replica.stale);
+        let healthy = leader.is_some() && placed && current && best.members().all(agrees);
         PartitionStatus {
             id,
             leader,
@@ -189,14 +214,33 @@ impl Handle {
             let nodes = nodes.into_iter().map(|(id, info)| {
                 let highwater_peer::LinkStatus { error, sent_bytes, dropped_frames } =
                     links.remove(&id).unwrap_or_default();
-                NodeStatus { id, info, up: routes.up.contains(&id), error, sent_bytes, dropped_frames }
+                let (peers, up) = (core.peers(), routes.up.contains(&id));
+                let members = routes.topology.members().map(|(other, _)| other);
+                NodeStatus {
+                    id,
+                    up,
+                    error,
+                    sent_bytes,
+                    dropped_frames,
+                    impairment: peers.health(id).and_then(|health| health.impairment),
+                    clock_skew_ms: core.clock().peer_skew_ms(peers, id).filter(|_| up),
+                    unheard: members.filter(|other| up && !peers.hears(id, *other)).collect(),
+                    drain_blocked: (info.state == NodeState::Draining)
+                        .then(|| core.drain_obstacle(id, count))
+                        .flatten(),
+                    info,
+                }
             });
+            let nodes = Vec::from_iter(nodes);
             let (groups, control) =
                 (Vec::from_iter((0..count).map(|id| core.partition_status(id))), core.partition_status(count));
             let spools = routes.topology.spools.by_number.iter();
             let spools = Vec::from_iter(spools.map(|(number, spool)| core.spool_summary(count + number, spool)));
-            let healthy =
-                control.healthy && groups.iter().all(|group| group.healthy) && spools.iter().all(|spool| spool.healthy);
+            let impaired = nodes.iter().any(|node| node.info.state != NodeState::Removed && node.impairment.is_some());
+            let healthy = !impaired
+                && control.healthy
+                && groups.iter().all(|group| group.healthy)
+                && spools.iter().all(|spool| spool.healthy);
             let pds_node = if clustered { routes.topology.pds_node } else { node_id };
             ClusterStatus {
                 cluster_id: identity.cluster_id,
@@ -205,7 +249,7 @@ impl Handle {
                 healthy,
                 pds_node,
                 protocol: routes.topology.version(),
-                nodes: nodes.collect(),
+                nodes,
                 groups,
                 control,
                 spools,

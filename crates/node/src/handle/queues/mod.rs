@@ -11,7 +11,7 @@ mod stats;
 
 pub use crate::api::queue::QueueAnswer;
 pub use diverged::DivergedCopy;
-pub use highwater_cluster::spool::REPLICAS_MAX;
+pub use highwater_cluster::spool::{ACTIVE_SPOOLS_MAX, REPLICAS_MAX};
 pub use spools::{CopyState, CopyStatus, DEFAULT_SPOOL, SpoolStatus};
 
 use crate::api::{Durability, Unavailable};

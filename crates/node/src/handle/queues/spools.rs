@@ -5,7 +5,7 @@ use crate::handle::Handle;
 use crate::handle::cluster::ClusterError;
 use crate::shard::{ShardCore, Token};
 use highwater_cluster::spool::REPLICAS_MAX;
-use highwater_cluster::{Rejection, Spool, SpoolChange};
+use highwater_cluster::{Change, Rejection, Spool, SpoolChange, Topology};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -82,6 +82,33 @@ impl<T: Token> ShardCore<T> {
         let need_copies = if primary.is_some() { spool.sync + 1 } else { spool.seals_needed() };
         SpoolStatus { copies: nodes.into_iter().map(copy).collect(), spool, primary, need_copies, have_copies }
     }
+
+    /// The change that gives a spool its copies, on nodes whose limit on open files allows another.
+    fn activation(&self, number: u32) -> Result<SpoolChange, Rejection> {
+        let topology = &self.routes().topology;
+        let limit_reached = |node: &u64| {
+            let max = self.peers().get(*node)?.health()?.spools_max?;
+            let copies =
+                topology.spools.active().filter(|(other, spool)| *other != number && spool.nodes.contains(node));
+            (copies.count() >= max as usize).then(|| {
+                Rejection::Limit(format!(
+                    "node {node} has open files for {max} spools. Delete a spool, or raise its limit (LimitNOFILE, ulimit -n)"
+                ))
+            })
+        };
+        let up = &self.routes().up;
+        let preferred = Vec::from_iter(up.iter().copied().filter(|node| limit_reached(node).is_none()));
+        let change = SpoolChange::Activate(number, preferred.clone());
+        let chosen = if preferred.is_empty() {
+            Vec::from_iter(up.iter().copied())
+        } else {
+            let mut planned = Topology::clone(topology);
+            // The control leader decides, and may know more than this node.
+            drop(planned.apply(Change::Spool(change.clone())));
+            planned.spools.by_number.get(&number).map(|spool| spool.nodes.clone()).unwrap_or_default()
+        };
+        chosen.iter().find_map(limit_reached).map_or(Ok(change), Err)
+    }
 }
 
 impl Handle {
@@ -139,7 +166,9 @@ impl Handle {
     pub(super) async fn active_spool(&self, account: &str, name: &str) -> Result<u32, QueueError> {
         let (number, routes) = (self.spool_number(account, name).await?, self.routes());
         if routes.topology.spools.by_number.get(&number).is_none_or(|spool| spool.epoch == 0) {
-            self.change_spool(SpoolChange::Activate(number, routes.up.iter().copied().collect())).await?;
+            let guard = self.shared.spool_activation.lock().await;
+            self.change_spool(self.ask(move |core| core.activation(number)).await??).await?;
+            drop(guard);
             let (mut routes, partition) = (self.shared.routes.subscribe(), self.groups() + number);
             drop(
                 tokio::time::timeout(
@@ -169,15 +198,21 @@ impl Handle {
         if let Some(limit) = self.plan_replicas(account).filter(|limit| replicas > *limit) {
             return Err(QueueError::PlanLimit(limit));
         }
-        self.record_spool(Spool {
-            account: account.to_owned(),
-            name: name.to_owned(),
-            replicas,
-            sync,
-            ..Spool::default()
-        })
-        .await?;
-        self.active_spool(account, name).await
+        let number = self
+            .record_spool(Spool {
+                account: account.to_owned(),
+                name: name.to_owned(),
+                replicas,
+                sync,
+                ..Spool::default()
+            })
+            .await?;
+        let activated = self.active_spool(account, name).await;
+        if matches!(activated, Err(QueueError::Control(ClusterError::Rejected(Rejection::Limit(_))))) {
+            // A spool that was refused must not keep its name.
+            self.change_spool(SpoolChange::Delete(number)).await?;
+        }
+        activated
     }
 
     /// An account's spools, by name. Needs no quorum.

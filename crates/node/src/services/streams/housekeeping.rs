@@ -4,6 +4,7 @@ use super::Streams;
 use super::cache::Parked;
 use super::wait::Waiter;
 use crate::runtime::input::{Answer, Now, Output};
+use crate::runtime::service::Context;
 
 use crate::api::GroupState;
 use crate::data_dir::restore_marker::Mark;
@@ -106,7 +107,7 @@ impl<T> Streams<T> {
     }
 
     /// Proposes what expiry asks for: touches for those who wait, and the end of what is over.
-    pub fn sweep(&mut self, now: Now, uncommitted: &mut u64, out: &mut Vec<Output<T>>) {
+    pub fn sweep(&mut self, cx: &mut Context<'_, T>) {
         // Followers sweep too, which drops their entries for deleted streams. They cannot propose.
         let prepares = self.partition.serving.is_none()
             && self.partition.replication.standing().role == highwater_consensus::Role::Leader;
@@ -116,17 +117,20 @@ impl<T> Streams<T> {
         let waiters = &self.waiters;
         self.own.waited_for.retain(|path| waiters.any(path));
         self.own.reached.extend(self.own.waited_for.iter().cloned());
+        if !cx.may_expire {
+            return;
+        }
         let stored = |object| self.partition.store.residence(object) == Residence::Stored;
         let mut missing = Vec::new();
-        let due = self.state.machine.take_due(now.wall, SWEEP_STREAMS_MAX, &stored, &mut missing);
+        let due = self.state.machine.take_due(cx.now.wall, SWEEP_STREAMS_MAX, &stored, &mut missing);
         self.hot.sweep_waits |= !missing.is_empty();
         self.hot.want(missing);
         let cleanups = self.state.machine.take_cleanups();
         if self.partition.serving.is_some() && !cleanups.is_empty() {
-            out.push(Output::Cleanup(cleanups));
+            cx.out.push(Output::Cleanup(cleanups));
         }
         for Due { path, incarnation } in due {
-            self.propose_own(path, Operation::Expire { incarnation }, now.wall, uncommitted);
+            self.propose_own(path, Operation::Expire { incarnation }, cx.now.wall, cx.uncommitted);
         }
     }
 

@@ -149,7 +149,7 @@ impl<T: Token> Service<T> for Streams<T> {
     fn begin_turn(&mut self, cx: &mut Context<'_, T>) {
         self.resume_parked(cx.now, cx.waiters_left, cx.out);
         if self.hot.take_sweep_due() && cx.may_free {
-            self.sweep(cx.now, cx.uncommitted, cx.out);
+            self.sweep(cx);
         }
         self.confirm_asked(cx.out);
     }
@@ -174,7 +174,7 @@ impl<T: Token> Service<T> for Streams<T> {
 
     fn tick(&mut self, ticks: u64, cx: &mut Context<'_, T>) -> bool {
         if cx.may_free {
-            self.sweep(cx.now, cx.uncommitted, cx.out);
+            self.sweep(cx);
         }
         self.feed.tick();
         if ticks.is_multiple_of(ABANDONED_TICKS) {

@@ -1,0 +1,38 @@
+//! `highwater clock`: what to do after a server's system clock jumped.
+
+use crate::manage::Server;
+use crate::manage::arguments::Target;
+use crate::output;
+use anyhow::Result;
+use clap::Subcommand;
+use highwater_client::Verb;
+use serde_json::json;
+use std::time::Duration;
+
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Make a single node follow its system clock after a jump; data that has expired by that clock is deleted
+    Accept {
+        #[command(flatten)]
+        target: Target,
+    },
+}
+
+pub fn run(Command::Accept { target }: Command) -> Result<()> {
+    let accepted = Server::new(&target)?.change(Verb::Post, "/v1/admin/clock/accept", &json!({}))?;
+    if target.json {
+        return output::json(&accepted);
+    }
+    match accepted["step_ms"].as_i64().unwrap_or(0) {
+        0 => println!("The server already follows its system clock."),
+        step_ms => println!("The server now follows its system clock, which was {}.", skew(step_ms)),
+    }
+    Ok(())
+}
+
+/// A clock's error, such as `5days ahead`.
+pub fn skew(milliseconds: i64) -> String {
+    let length =
+        humantime::format_duration(Duration::from_secs(milliseconds.unsigned_abs().saturating_add(500) / 1_000));
+    format!("{length} {}", if milliseconds < 0 { "behind" } else { "ahead" })
+}

@@ -1,0 +1,298 @@
+//! The time that expiry, retention, delays and dedup windows follow.
+//!
+//! It runs on the monotonic clock, and steps only to a time that a majority of the nodes' system clocks supports. A node
+//! without peers follows its own system clock, except across a jump. See `docs/operations/clocks.md`.
+
+use crate::peers::{Peer, Peers};
+use highwater_base::Millis;
+use highwater_base::planted::{Bug, active};
+use serde::{Deserialize, Serialize};
+
+/// A system clock that is further off than this is wrong. Corrections by NTP are far smaller.
+pub const SKEW_MS_MAX: u64 = 30_000;
+
+/// Clocks this close count as equal. Covers the delay of a report.
+const EQUAL_MS: u64 = 1_000;
+
+/// Delayed reports make peers look slow, so a step back waits until the majority has asked for it this long.
+const STEP_BACK_DELAY_MS: u64 = 2_000;
+
+/// What supports a node's time.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum ClockState {
+    /// No majority has agreed on the time since this process started.
+    #[default]
+    Unconfirmed,
+    /// A majority has, or the node is alone and its system clock has not jumped.
+    Confirmed,
+    /// The node is alone, and its system clock jumped. The time continues from before the jump.
+    Jumped,
+}
+
+/// One node's view of the cluster's time. Times are kept as offsets from the monotonic clock, so they run by themselves.
+#[derive(Debug, Clone, Default)]
+pub struct ClusterClock {
+    offset: i64,
+    system_offset: i64,
+    state: ClockState,
+    ahead_since: Option<u64>,
+}
+
+fn offset_of(time: Millis, monotonic: u64) -> i64 {
+    time.0.wrapping_sub(monotonic).cast_signed()
+}
+
+impl ClusterClock {
+    /// The time at this reading of the monotonic clock.
+    #[must_use]
+    pub fn time(&self, monotonic: u64) -> Millis {
+        Millis(monotonic.saturating_add_signed(self.offset))
+    }
+
+    /// The system clock, continued from its last reading.
+    #[must_use]
+    pub fn system_time(&self, monotonic: u64) -> Millis {
+        Millis(monotonic.saturating_add_signed(self.system_offset))
+    }
+
+    /// The time minus the monotonic clock.
+    #[must_use]
+    pub fn offset(&self) -> i64 {
+        self.offset
+    }
+
+    /// How far the system clock is ahead of the time.
+    #[must_use]
+    pub fn skew_ms(&self) -> i64 {
+        self.system_offset.saturating_sub(self.offset)
+    }
+
+    /// How far a peer's system clock is ahead of the time, if it reports its clock.
+    #[must_use]
+    pub fn peer_skew_ms(&self, peers: &Peers, node: u64) -> Option<i64> {
+        let peer = peers.get(node)?;
+        Some(offset_of(peer.health()?.system_time, peer.reported_at).saturating_sub(self.offset))
+    }
+
+    /// What supports the time.
+    #[must_use]
+    pub fn state(&self) -> ClockState {
+        self.state
+    }
+
+    /// Whether data may be deleted for its age. After a jump forwards, both clocks agree on what the earlier one expires.
+    #[must_use]
+    pub fn may_expire(&self) -> bool {
+        match self.state {
+            ClockState::Unconfirmed => false,
+            ClockState::Confirmed => true,
+            ClockState::Jumped => self.skew_ms() > 0,
+        }
+    }
+
+    /// Takes the system clock as right.
+    pub fn accept(&mut self, monotonic: u64, system: Millis) {
+        self.system_offset = offset_of(system, monotonic);
+        self.confirm(self.system_offset);
+    }
+
+    /// Continues after a jump that an earlier process noticed.
+    pub fn resume_after_jump(&mut self, monotonic: u64, time: Millis) {
+        self.offset = offset_of(time, monotonic);
+        self.state = ClockState::Jumped;
+    }
+
+    fn confirm(&mut self, offset: i64) {
+        self.offset = offset;
+        self.state = ClockState::Confirmed;
+        self.ahead_since = None;
+    }
+
+    /// Compares the system clock with the monotonic clock, and with the clocks of the `others` in the cluster.
+    pub fn update(&mut self, monotonic: u64, system: Millis, peers: &Peers, others: impl Iterator<Item = u64>) {
+        if active(Bug::TrustOwnClock) {
+            return self.accept(monotonic, system);
+        }
+        self.system_offset = offset_of(system, monotonic);
+        let mut voters = 1;
+        let mut clocks = vec![self.system_offset];
+        let mut inherited = None;
+        for node in others {
+            let peer = peers.get(node);
+            // A peer of an older version reports no clock, and has no say.
+            if peer.is_some_and(Peer::reports_no_health) {
+                continue;
+            }
+            voters += 1;
+            if let Some(peer) = peer.filter(|_| peers.is_up(node))
+                && let Some(health) = peer.health()
+            {
+                clocks.push(offset_of(health.system_time, peer.reported_at));
+                inherited = inherited.or(health.time.map(|time| offset_of(time, peer.reported_at)));
+            }
+        }
+        if voters == 1 {
+            return self.follow_system_clock();
+        }
+        match (self.state, inherited) {
+            (ClockState::Unconfirmed, Some(offset)) => self.confirm(offset),
+            (ClockState::Jumped, _) => self.state = ClockState::Confirmed,
+            _ => {}
+        }
+        clocks.sort_unstable();
+        if self.state == ClockState::Unconfirmed {
+            // Writes are stamped meanwhile, and a late stamp would expire data as it is applied.
+            self.offset = clocks[0];
+        }
+        let majority = voters / 2 + 1;
+        if clocks.len() >= majority {
+            self.follow_majority(&clocks, majority, monotonic);
+        }
+    }
+
+    fn follow_system_clock(&mut self) {
+        if self.state == ClockState::Unconfirmed || self.skew_ms().unsigned_abs() <= SKEW_MS_MAX {
+            self.confirm(self.system_offset);
+        } else {
+            self.state = ClockState::Jumped;
+        }
+    }
+
+    /// `clocks` is sorted, and has at least `majority` elements.
+    fn follow_majority(&mut self, clocks: &[i64], majority: usize, monotonic: u64) {
+        let equal = clocks.iter().filter(|clock| clock.abs_diff(self.system_offset) <= EQUAL_MS).count();
+        if equal >= majority {
+            return self.confirm(self.system_offset);
+        }
+        // A majority says that it is at least `earliest`, and a majority that it is at most `latest`.
+        let earliest = clocks[clocks.len() - majority];
+        let latest = clocks[majority - 1];
+        if self.state == ClockState::Unconfirmed {
+            self.offset = earliest;
+            if latest.abs_diff(earliest) <= SKEW_MS_MAX {
+                self.confirm(earliest);
+            }
+        } else if self.offset <= latest {
+            self.confirm(self.offset.max(earliest));
+        } else if monotonic >= *self.ahead_since.get_or_insert(monotonic) + STEP_BACK_DELAY_MS {
+            self.confirm(latest);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::health::Health;
+    use crate::report::NodeReport;
+
+    const DAY: i64 = 86_400_000;
+    const EPOCH: i64 = 1_000 * DAY;
+
+    /// Node 1. Clocks are given as their error from the true time.
+    #[derive(Default)]
+    struct Node {
+        clock: ClusterClock,
+        monotonic: u64,
+    }
+
+    #[derive(Clone, Copy)]
+    enum Other {
+        Down,
+        Old,
+        Starting(i64),
+        /// Its system clock's error. Its time is right.
+        Running(i64),
+    }
+
+    impl Node {
+        fn at(&self, error: i64) -> Millis {
+            Millis(self.monotonic.strict_add_signed(EPOCH + error))
+        }
+
+        /// Lets a second pass, and returns the error of the node's time.
+        fn tick(&mut self, own: i64, others: &[Other]) -> i64 {
+            self.monotonic += 1_000;
+            let mut peers = Peers::default();
+            for (node, other) in (2..).zip(others) {
+                let mut report = NodeReport::default();
+                report.v3.health = match *other {
+                    Other::Down => continue,
+                    Other::Old => None,
+                    Other::Starting(error) => Some(Health { system_time: self.at(error), ..Health::default() }),
+                    Other::Running(error) => {
+                        Some(Health { system_time: self.at(error), time: Some(self.at(0)), ..Health::default() })
+                    }
+                };
+                peers.admit(node, 1, Some(report), self.monotonic);
+            }
+            self.clock.update(self.monotonic, self.at(own), &peers, (2..).take(others.len()));
+            self.clock.offset() - EPOCH
+        }
+    }
+
+    #[test]
+    fn one_wrong_clock_moves_no_time_even_while_another_node_is_down() {
+        for error in [5 * DAY, -5 * DAY] {
+            let mut node = Node::default();
+            assert_eq!(node.tick(0, &[Other::Starting(0), Other::Starting(0)]), 0);
+            for third in [Other::Running(0), Other::Down, Other::Old] {
+                for _ in 0..5 {
+                    assert_eq!(node.tick(error, &[Other::Running(0), third]), 0);
+                    assert_eq!(node.clock.skew_ms(), error);
+                    assert_eq!(node.tick(0, &[Other::Running(error), third]), 0);
+                }
+            }
+            assert_eq!(node.tick(error, &[Other::Down, Other::Down]), 0);
+            assert!(node.clock.may_expire());
+        }
+    }
+
+    #[test]
+    fn a_node_that_starts_with_a_wrong_clock_takes_the_time_of_its_peers() {
+        for error in [5 * DAY, -5 * DAY] {
+            for others in [[Other::Starting(0), Other::Starting(0)], [Other::Running(0), Other::Down]] {
+                let mut node = Node::default();
+                node.tick(error, &[Other::Down, Other::Down]);
+                assert!(!node.clock.may_expire());
+                assert_eq!(node.tick(error, &others), 0);
+                assert!(node.clock.may_expire());
+            }
+        }
+    }
+
+    #[test]
+    fn two_starting_nodes_that_disagree_hold_deletions() {
+        let mut node = Node::default();
+        assert_eq!(node.tick(5 * DAY, &[Other::Starting(0), Other::Down]), 0);
+        assert!(!node.clock.may_expire());
+    }
+
+    #[test]
+    fn the_time_follows_a_majority_forwards_at_once_and_back_after_a_delay() {
+        let mut node = Node::default();
+        node.tick(0, &[Other::Starting(0); 2]);
+        assert_eq!(node.tick(0, &[Other::Running(DAY); 2]), DAY);
+        let errors = [(); 3].map(|()| node.tick(0, &[Other::Running(-DAY); 2]));
+        assert_eq!(errors, [DAY, DAY, -DAY]);
+    }
+
+    #[test]
+    fn a_single_node_follows_small_steps_and_not_jumps() {
+        for others in [&[][..], &[Other::Old; 2]] {
+            let mut node = Node::default();
+            assert_eq!([0, 20_000, 0].map(|error| node.tick(error, others)), [0, 20_000, 0]);
+            assert_eq!(node.tick(DAY, others), 0);
+            assert_eq!(node.clock.state(), ClockState::Jumped);
+            assert_eq!(node.tick(-DAY, others), 0);
+            assert!(!node.clock.may_expire());
+            assert_eq!(node.tick(0, others), 0);
+            assert_eq!(node.clock.state(), ClockState::Confirmed);
+
+            node.clock.accept(node.monotonic, node.at(DAY));
+            assert_eq!(node.tick(DAY, others), DAY);
+        }
+    }
+}

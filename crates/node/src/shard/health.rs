@@ -1,0 +1,178 @@
+//! The node's view of itself: its clock, its disk and its links.
+
+use super::{Now, Output, ShardCore, Token};
+use crate::api::{ClockStatus, NodeHealth};
+use crate::data_dir::clock_jump::ClockJump;
+use highwater_base::planted::{Bug, active};
+use highwater_cluster::clock::{ClockState, ClusterClock, SKEW_MS_MAX};
+use highwater_cluster::health::{Health, Impairment, Monitor, Symptoms};
+use highwater_cluster::lag::CommitHistory;
+
+/// Ticks that one WAL sync may take before the node gives up its work. Ticks, because none pass while it is paused.
+const STALL_TICKS: u64 = 40;
+
+#[derive(Default)]
+pub(super) struct Vitals {
+    pub clock: ClusterClock,
+    /// The jump that the data directory records.
+    pub jump: Option<ClockJump>,
+    clock_wrong: bool,
+    monitor: Monitor,
+    /// As of the last tick.
+    pub health: Health,
+    pub commits: CommitHistory,
+    /// So little space is left that sends are about to be rejected.
+    pub disk_low: bool,
+    /// How many spool copies the limit on open files allows, if it is too low for all.
+    pub spools_max: Option<u32>,
+}
+
+impl<T> ShardCore<T> {
+    /// Passes on what the data directory and the settings say. Call it before the start.
+    pub(crate) fn set_health_inputs(&mut self, jump: Option<ClockJump>, spools_max: Option<u32>) {
+        self.vitals.jump = jump;
+        self.vitals.spools_max = spools_max;
+    }
+
+    /// The time that expiry follows.
+    #[must_use]
+    pub fn clock(&self) -> &ClusterClock {
+        &self.vitals.clock
+    }
+
+    /// The recent commit indexes of all partitions.
+    pub(crate) fn commits(&self) -> &CommitHistory {
+        &self.vitals.commits
+    }
+
+    /// Takes the system clock as right.
+    pub(crate) fn accept_clock(&mut self, system: Now) {
+        self.vitals.clock.accept(system.monotonic, system.wall);
+    }
+
+    /// Replaces the system clock with the cluster's time. Services see no other.
+    pub(super) fn cluster_time(&self, system: Now) -> Now {
+        Now { wall: self.vitals.clock.time(system.monotonic), ..system }
+    }
+}
+
+impl<T: Token> ShardCore<T> {
+    pub(super) fn start_clock(&mut self, system: Now) {
+        if let Some(time) = self.vitals.jump.and_then(|jump| jump.time_at(system.wall)) {
+            self.vitals.clock.resume_after_jump(system.monotonic, time);
+        }
+        self.update_clock(system);
+    }
+
+    pub(super) fn update_clock(&mut self, system: Now) {
+        self.vitals.clock.update(system.monotonic, system.wall, &self.cluster.peers, self.cluster.others());
+    }
+
+    /// Runs at every tick.
+    pub(super) fn check_health(&mut self, now: Now, out: &mut Vec<Output<T>>) {
+        self.log_clock();
+        self.record_jump(now, out);
+        let (node, peers) = (self.cluster.node, &self.cluster.peers);
+        let symptoms = Symptoms {
+            node,
+            peers,
+            control_voters: peers.replica(node, self.groups()).map_or(&[], |control| &control.voters),
+            stalled: self.in_flight.is_some() && self.ticks > self.in_flight_since + STALL_TICKS,
+            disk_full: self.vitals.disk_low || self.log_room.is_some() || self.full.is_some(),
+            now: now.monotonic,
+        };
+        let mut health = self.vitals.monitor.assess(&symptoms);
+        if active(Bug::IgnoreImpairment) {
+            health = Health { impairment: None, stalled: false, recovering: false, ..health };
+        }
+        if self.is_member() {
+            self.vitals.commits.observe(peers, now.monotonic);
+        }
+        if health.impairment != self.vitals.health.impairment {
+            self.cluster.changed();
+            match health.impairment {
+                Some(impairment) => tracing::warn!(event = "node_impaired", "this node {impairment}"),
+                None => tracing::info!(event = "node_recovered", "this node is no longer impaired"),
+            }
+        }
+        self.vitals.health = health;
+    }
+
+    fn log_clock(&mut self) {
+        let skew_ms = self.vitals.clock.skew_ms();
+        let wrong = skew_ms.unsigned_abs() > SKEW_MS_MAX;
+        if std::mem::replace(&mut self.vitals.clock_wrong, wrong) == wrong {
+            return;
+        }
+        if !wrong {
+            tracing::info!(event = "clock_agrees", "the system clock agrees with the server's time again");
+        } else if self.vitals.clock.state() == ClockState::Jumped {
+            tracing::error!(
+                event = "clock_jumped",
+                skew_ms,
+                "the system clock jumped, and nothing is deleted by its new time. Correct it, or run `highwater clock accept` if it is right"
+            );
+        } else {
+            tracing::warn!(
+                event = "clock_skewed",
+                skew_ms,
+                "the system clock disagrees with other nodes and is ignored"
+            );
+        }
+    }
+
+    /// Keeps a jump forwards on disk, or a restart would take the new time as right.
+    fn record_jump(&mut self, now: Now, out: &mut Vec<Output<T>>) {
+        let clock = &self.vitals.clock;
+        let ahead = clock.state() == ClockState::Jumped && clock.skew_ms() > 0;
+        let jump = ahead.then(|| ClockJump { time: now.wall, system_time: clock.system_time(now.monotonic) });
+        let recorded = match (jump, self.vitals.jump) {
+            (Some(jump), Some(known)) => jump.length_ms().abs_diff(known.length_ms()) <= SKEW_MS_MAX,
+            (jump, known) => jump == known,
+        };
+        if !recorded {
+            self.vitals.jump = jump;
+            out.push(Output::ClockJump(jump));
+        }
+    }
+
+    /// This node's health, for its report.
+    pub(super) fn reported_health(&self, now: Now) -> Health {
+        let clock = &self.vitals.clock;
+        Health {
+            system_time: clock.system_time(now.monotonic),
+            time: (clock.state() != ClockState::Unconfirmed).then(|| clock.time(now.monotonic)),
+            leaving: self.cluster.leaving,
+            spools_max: self.vitals.spools_max,
+            ..self.vitals.health.clone()
+        }
+    }
+
+    /// Whether an impairment makes requests to this node fail. A full disk still serves reads and deletions.
+    pub(super) fn is_out_of_service(&self) -> bool {
+        matches!(self.vitals.health.impairment, Some(Impairment::DiskStalled | Impairment::Isolated))
+    }
+
+    fn spool_copies(&self) -> usize {
+        self.slots.len() - self.slots.range(..=self.groups()).count()
+    }
+
+    /// Whether opening this partition would take descriptors that the WAL and the connections need.
+    pub(super) fn lacks_descriptors_for(&self, number: u32) -> bool {
+        self.vitals.spools_max.is_some_and(|max| {
+            number > self.groups() && !self.slots.contains_key(&number) && self.spool_copies() >= max as usize
+        })
+    }
+
+    /// This node's health, for its status.
+    #[must_use]
+    pub fn health(&self) -> NodeHealth {
+        let clock = &self.vitals.clock;
+        NodeHealth {
+            impairment: self.vitals.health.impairment,
+            clock: ClockStatus { state: clock.state(), skew_ms: clock.skew_ms() },
+            spool_copies: self.spool_copies() as u32,
+            spool_copies_max: self.vitals.spools_max,
+        }
+    }
+}

@@ -45,6 +45,10 @@ pub enum Invariant {
     /// Once the faults are over everything converges: writes succeed, replicators drain, `synced()` resolves, and a server of
     /// accounts starts again whatever its disk did.
     Heals,
+    /// A node with a stalled or full disk or a broken link has given its work to others within ten seconds.
+    WorkMoves,
+    /// A disk that is slow and works causes no election.
+    LeadershipIsStable,
     /// A frame that anybody saw is in every later replay of its window with its bytes, in its place.
     FramesStay,
     /// What an account was acknowledged, by a write, a change or a fact, is so after every start.
@@ -121,6 +125,8 @@ impl Invariant {
             Self::ConfirmedSurvives => "what was confirmed under a sync, or sent, survives a loss of power",
             Self::StopHasACause => "a database stops only because somebody took its stream from it",
             Self::Heals => "once the faults are over everything converges",
+            Self::WorkMoves => "a node that cannot work gives its work to others within ten seconds",
+            Self::LeadershipIsStable => "a disk that is slow and works causes no election",
             Self::FramesStay => "a frame that anybody saw is in every later replay of its window, with its bytes",
             Self::AccountsStay => "what an account was acknowledged is so after every start",
             Self::AnswersAreDurable => "no answer, nor a refusal, rests on what a power cut can still undo",

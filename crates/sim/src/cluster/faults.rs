@@ -130,7 +130,7 @@ pub(super) fn episode(cluster: &mut Cluster, workload: &mut dyn Workload) -> Che
 }
 
 /// Half of the time a leader.
-fn victim(cluster: &mut Cluster) -> u64 {
+pub(super) fn victim(cluster: &mut Cluster) -> u64 {
     let partition = cluster.random.below(u64::from(GROUPS) + 2) as u32;
     let leader = cluster.leader(partition).filter(|node| cluster.chance(50) && cluster.disks.contains_key(node));
     leader.or_else(|| cluster.pick(cluster.disks.keys().copied().collect())).expect("a cluster has nodes")

@@ -5,6 +5,7 @@
 
 mod faults;
 mod forks;
+mod impairments;
 mod queues;
 mod streams;
 mod world;
@@ -24,11 +25,28 @@ const EPISODES: u32 = 4;
 /// # Errors
 /// The first invariant that broke.
 pub fn run<W: Workload + Default>(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    run_phases::<W>(seed, print, phases, "random")
+}
+
+/// Runs one seed in which nodes stay up and work badly: wrong clocks, stalled and full disks, and one-way links.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_impaired<W: Workload + Default>(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    run_phases::<W>(seed, print, impairments::phases, "impair")
+}
+
+/// `tests` is the prefix of the tests that run these phases.
+fn run_phases<W: Workload + Default>(
+    seed: u64,
+    print: bool,
+    phases: fn(&mut Cluster, &mut dyn Workload) -> Checked,
+    tests: &str,
+) -> Result<Report, Box<Failure>> {
     let mut cluster = Cluster::new(seed, print);
     let result = phases(&mut cluster, &mut W::default());
     let (trace, elapsed_ms) = (&cluster.trace, cluster.now());
     let replay = format!(
-        "replay: HIGHWATER_SIM_CLUSTER_SEED={seed} cargo test -p highwater-sim --test sim cluster::random -- --nocapture"
+        "replay: HIGHWATER_SIM_CLUSTER_SEED={seed} cargo test -p highwater-sim --test sim cluster::{tests} -- --nocapture"
     );
     result.map_err(|violation| Box::new(Failure { seed, violation, lines: trace.lines(), replay }))?;
     Ok(Report {

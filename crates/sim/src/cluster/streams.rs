@@ -1,13 +1,13 @@
 //! Appends and reads through any leader, checked against one history per stream.
 
-use super::world::{Cluster, GROUPS, Workload};
+use super::world::{Cluster, EPOCH, GROUPS, Workload};
 use crate::invariants::{Checked, Invariant, hold};
 use bytes::Bytes;
 use highwater_base::{Incarnation, Millis, Offset, Random as _};
 use highwater_node::route::group_of;
 use highwater_node::shard::{Answer, Input, Proposal};
 use highwater_node::{ReadAnswer, ReadRequest, Unavailable};
-use highwater_stream::{Append, Create, Operation, Outcome, ReadFrom};
+use highwater_stream::{Append, Create, Expiry, Operation, Outcome, ReadFrom};
 use std::collections::{BTreeMap, BTreeSet};
 
 const PATHS: [&str; 4] = ["b/a", "b/b", "b/c", "b/d"];
@@ -60,8 +60,13 @@ impl Workload for Streams {
             (self.end(path), cluster.random.below(5), Incarnation::issue(&mut cluster.random));
         let write =
             |token, operation| Input::Write { token, proposal: Proposal::new(Millis(0), path.to_owned(), operation) };
+        // No run lasts a day, so only a wrong clock can end the stream.
+        let create = Create {
+            expiry: Some(Expiry::At(EPOCH.plus(86_400_000))),
+            ..Create::plain(CONTENT_TYPE, incarnation, Bytes::new())
+        };
         let token = cluster.request(node, |token| match (end, kind) {
-            (None, _) => write(token, Operation::Create(Create::plain(CONTENT_TYPE, incarnation, Bytes::new()))),
+            (None, _) => write(token, Operation::Create(create)),
             (Some(end), 0) => read(token, path, end.saturating_sub(64), true),
             (Some(end), 1) => read(token, path, end, false),
             _ => write(token, Operation::Append(Append::plain(CONTENT_TYPE, token.to_le_bytes().to_vec().into()))),

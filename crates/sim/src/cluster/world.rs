@@ -1,5 +1,6 @@
 //! The nodes, the network between them, and the invariants that hold for any workload.
 
+use super::impairments::Impairments;
 use crate::invariants::{Checked, Invariant, Violation, hold};
 use crate::schedule::Schedule;
 use crate::trace::Trace;
@@ -18,6 +19,9 @@ use std::sync::Arc;
 /// Stream groups, and so the number of the control group.
 pub(super) const GROUPS: u32 = 2;
 pub(super) const DATA: &str = "/data";
+
+/// The true time at which a run begins. Far from zero, so that a clock can be days behind.
+pub(super) const EPOCH: Millis = Millis(1_700_000_000_000);
 
 /// Clients, with an oracle of what they were promised.
 pub trait Workload {
@@ -88,6 +92,7 @@ pub struct Cluster {
     pub(super) chaos: u64,
     /// Nodes whose replicas may be found corrupt or rolled back.
     pub(super) tampered: BTreeSet<u64>,
+    pub(super) impairments: Impairments,
     pub(super) size: usize,
     token: u64,
     /// The token that [`Self::call`] waits for, and its response.
@@ -113,6 +118,7 @@ impl Cluster {
             up,
             cuts,
             chaos: 0,
+            impairments: Impairments::default(),
             tampered,
             size,
             token: 0,
@@ -205,7 +211,9 @@ impl Cluster {
         disk.set_capacity(None);
         let (wal_segment_bytes, wal_bytes_max, checkpoint_bytes) = (128 << 10, 1 << 20, 4 << 10);
         let config = Config { groups: GROUPS, wal_segment_bytes, wal_bytes_max, checkpoint_bytes, ..Config::new(DATA) };
-        let (disk, wall) = (Arc::new(disk.clone()) as Arc<dyn Disk>, Millis(self.now() + self.random.below(5_000)));
+        let disk = Arc::new(disk.clone()) as Arc<dyn Disk>;
+        let wall = EPOCH.plus(self.now() + self.random.below(5_000));
+        let wall = Millis(wall.0.saturating_add_signed(self.impairments.clock_error(node)));
         let solo = Solo::open_at(&config, &disk, &mut self.random, wall)
             .map_err(|error| Invariant::RestartAgrees.broken(format!("node {node}: {error}")))?;
         let (id, rate) = (self.random.next_u64(), 990 + self.random.below(21));
@@ -253,17 +261,22 @@ impl Cluster {
         }
         let reading = now * process.clock.0 / 1_000;
         process.solo.advance(reading - std::mem::replace(&mut process.clock.1, reading));
+        let stalled = self.impairments.stalled.contains(&node);
         match event {
             Local::Input(input) => process.solo.turn([*input]),
+            Local::Sync if stalled => self.later(100, node, Local::Sync),
             Local::Sync => {
                 process.syncing = false;
                 process.solo.sync();
             }
             Local::Tick => {
                 process.solo.turn([Input::Tick]);
-                process.solo.make_spare();
-                process.solo.checkpoint();
-                self.run_job(node);
+                if !stalled {
+                    process.solo.measure_disk();
+                    process.solo.make_spare();
+                    process.solo.checkpoint();
+                    self.run_job(node);
+                }
                 self.later(100, node, Local::Tick);
                 self.check(node)?;
             }
@@ -314,7 +327,8 @@ impl Cluster {
         let (packets, mut voted) = (process.solo.packets(), false);
         let answers = Vec::from_iter(process.answers.drain(..).chain(process.solo.answers()));
         if process.solo.appends_waiting() > 0 && !std::mem::replace(&mut process.syncing, true) {
-            let delay_ms = self.delay(8, 400);
+            let delay_ms =
+                if self.impairments.slow == Some(node) { self.delay(2_500, 2_500) } else { self.delay(8, 400) };
             self.later(delay_ms, node, Local::Sync);
         }
         for (to, packet) in packets {

@@ -4,7 +4,7 @@
 use crate::worlds::Run;
 use highwater_base::planted::{Bug, plant};
 use highwater_sim::Invariant::{self, *};
-use highwater_sim::cluster::{Forks, Queues, Streams, run};
+use highwater_sim::cluster::{Forks, Queues, Streams, run, run_impaired};
 use std::collections::BTreeMap;
 
 const FAULTS: [&str; 12] = [
@@ -22,7 +22,24 @@ const FAULTS: [&str; 12] = [
     "snapshot fetched",
 ];
 
+const IMPAIRMENTS: [&str; 10] = [
+    "clock ahead",
+    "clock behind",
+    "disk slow",
+    "disk stalled",
+    "disk nearly full",
+    "one-way link",
+    "hears nothing",
+    "is not heard",
+    "nine nodes",
+    "handover checked",
+];
+
 fn random(run: Run, seeds: u64, expected: &[&str]) {
+    explore(run, seeds, &[&FAULTS, expected].concat());
+}
+
+fn explore(run: Run, seeds: u64, expected: &[&str]) {
     let number = |name| std::env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
     let clean = |seed, print| run(seed, print).unwrap_or_else(|failure| panic!("{failure}"));
     if let Some(seed) = number("HIGHWATER_SIM_CLUSTER_SEED") {
@@ -34,7 +51,7 @@ fn random(run: Run, seeds: u64, expected: &[&str]) {
         clean(seed, false).met.into_iter().for_each(|(what, times)| *met.entry(what).or_default() += times);
     }
     println!("{met:?}");
-    FAULTS.iter().chain(expected).for_each(|what| assert!(met.contains_key(what), "never happened: {what}"));
+    expected.iter().for_each(|what| assert!(met.contains_key(what), "never happened: {what}"));
     assert_eq!(clean(first, false), clean(first, false), "one seed gives one run");
 }
 
@@ -110,4 +127,25 @@ fn weakened_copy_identity_is_found() {
 #[test]
 fn weakened_restart_rule_is_found() {
     found(run::<Queues>, Bug::ResumeEpoch, 1, &[OneLeader]);
+}
+
+#[test]
+fn impaired_nodes_lose_no_stream_and_give_up_their_groups() {
+    explore(run_impaired::<Streams>, 8, &IMPAIRMENTS);
+}
+
+#[test]
+fn impaired_nodes_lose_no_message_and_give_up_their_spools() {
+    explore(run_impaired::<Queues>, 8, &IMPAIRMENTS);
+}
+
+#[test]
+fn deletion_by_a_wrong_clock_is_found() {
+    found(run_impaired::<Streams>, Bug::TrustOwnClock, 1, &[AcknowledgedIsThere, ReadsAreCurrent]);
+    found(run_impaired::<Queues>, Bug::TrustOwnClock, 1, &[AcknowledgedIsThere]);
+}
+
+#[test]
+fn an_impaired_node_that_keeps_its_work_is_found() {
+    found(run_impaired::<Queues>, Bug::IgnoreImpairment, 1, &[WorkMoves]);
 }

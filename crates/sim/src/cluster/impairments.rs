@@ -1,0 +1,224 @@
+//! Faults that leave a node running: a wrong clock, a stalled, slow or nearly full disk, and links that work one way.
+//!
+//! Two happen at a time. Wherever enough replicas are unaffected, the work must have moved to them after ten seconds.
+
+use super::faults::{self, heal, victim};
+use super::world::{Cluster, DATA, EPOCH, GROUPS, Workload};
+use crate::invariants::{Checked, Invariant, hold};
+use highwater_base::Random as _;
+use highwater_cluster::clock::SKEW_MS_MAX;
+use highwater_disk::Disk as _;
+use highwater_node::shard::ShardCore;
+use std::collections::BTreeSet;
+
+const EPISODES: u32 = 4;
+const HANDOVER_MS: u64 = 10_000;
+
+/// Longer than the retention of messages, the dedup window and the lifetime of streams in the workloads.
+const JUMP_MS: i64 = 5 * 86_400_000;
+
+/// A little less than the two WAL segments that sends must leave free.
+const NEARLY_FULL_BYTES: u64 = 250 << 10;
+
+/// The faults that are in effect. They outlast a restart.
+#[derive(Default)]
+pub(super) struct Impairments {
+    /// The one node whose system clock is wrong, and its error.
+    wrong_clock: Option<(u64, i64)>,
+    /// Nodes on which no sync returns.
+    pub stalled: BTreeSet<u64>,
+    /// The node on which syncs take seconds.
+    pub slow: Option<u64>,
+}
+
+impl Impairments {
+    pub fn clock_error(&self, node: u64) -> i64 {
+        self.wrong_clock.filter(|(wrong, _)| *wrong == node).map_or(0, |(_, error)| error)
+    }
+}
+
+/// The nodes that an episode's faults keep from working.
+#[derive(Default)]
+struct Affected {
+    nodes: BTreeSet<u64>,
+    /// The ends of one-way links. They still store and vote.
+    link_ends: BTreeSet<u64>,
+}
+
+pub(super) fn phases(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+    cluster.size = cluster.pick(vec![3, 3, 3, 5, 5, 9]).unwrap_or(3);
+    cluster.trace.count(if cluster.size == 9 { "nine nodes" } else { "three or five nodes" });
+    faults::grow(cluster, workload)?;
+    workload.begin(cluster)?;
+    slow_disk(cluster, workload)?;
+    // Reported last, so that data which a wrong time deleted is reported as that.
+    let mut time = Ok(());
+    for _ in 0..EPISODES {
+        episode(cluster, workload)?;
+        time = time.and(check_time(cluster));
+        cluster.impairments.stalled.clear();
+        heal(cluster, workload)?;
+    }
+    faults::black_out(cluster, workload)?;
+    workload.finish(cluster)?;
+    time.and(check_time(cluster))
+}
+
+/// A disk that is slow and works causes no election.
+fn slow_disk(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+    let node = victim(cluster);
+    cluster.run_for(2_000, workload)?;
+    // Leaderships that are still to return to their preferred nodes would change the terms too.
+    let settled = cluster.up.values().all(|process| {
+        let core = process.solo.core();
+        partitions(core).all(|number| core.routes().leaders.get(&number) == core.placement(number).voters.first())
+    });
+    if !settled {
+        return Ok(());
+    }
+    let terms = |cluster: &Cluster| {
+        let core = cluster.up[&node].solo.core();
+        Vec::from_iter(partitions(core).map(|number| core.partition_status(number).term))
+    };
+    let before = terms(cluster);
+    cluster.note("disk slow", node);
+    cluster.impairments.slow = Some(node);
+    cluster.run_for(HANDOVER_MS, workload)?;
+    cluster.impairments.slow = None;
+    let after = terms(cluster);
+    hold(Invariant::LeadershipIsStable, after == before, || format!("terms went from {before:?} to {after:?}"))?;
+    heal(cluster, workload)
+}
+
+fn episode(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+    let mut affected = Affected::default();
+    for _ in 0..2 {
+        inject(cluster, &mut affected);
+    }
+    cluster.run_for(300, workload)?;
+    // A stall shows only once the node has something to store.
+    let idle = |node: &u64| cluster.up.get(node).is_none_or(|process| process.solo.appends_waiting() == 0);
+    let noticeable = !cluster.impairments.stalled.iter().any(idle);
+    cluster.run_for(HANDOVER_MS - 300, workload)?;
+    if noticeable {
+        check_handover(cluster, &affected)?;
+    }
+    let longer_ms = cluster.random.below(5_000);
+    cluster.run_for(longer_ms, workload)
+}
+
+fn inject(cluster: &mut Cluster, affected: &mut Affected) {
+    let node = victim(cluster);
+    let others = Vec::from_iter(cluster.disks.keys().copied().filter(|other| *other != node));
+    match cluster.random.below(10) {
+        0..=2 => {
+            let error = if cluster.chance(70) { JUMP_MS } else { -JUMP_MS };
+            return set_wrong_clock(cluster, node, error);
+        }
+        3 => {
+            let other = cluster.pick(others).expect("a cluster has several nodes");
+            cluster.note("one-way link", node * 100 + other);
+            cluster.cuts.insert((node, other));
+            return affected.link_ends.extend([node, other]);
+        }
+        4 | 5 => {
+            cluster.note("disk stalled", node);
+            cluster.impairments.stalled.insert(node);
+        }
+        6 => {
+            cluster.note("disk nearly full", node);
+            let disk = &cluster.disks[&node];
+            disk.set_capacity(Some(disk.used_bytes() + NEARLY_FULL_BYTES / 2));
+        }
+        7 => {
+            cluster.note("hears nothing", node);
+            cluster.cuts.extend(others.iter().map(|other| (*other, node)));
+        }
+        8 => {
+            cluster.note("is not heard", node);
+            cluster.cuts.extend(others.iter().map(|other| (node, *other)));
+        }
+        _ => {
+            let down_ms = cluster.random.below(2 * HANDOVER_MS);
+            cluster.crash(node, true, down_ms);
+        }
+    }
+    affected.nodes.insert(node);
+}
+
+/// Only one node's clock is ever wrong in a run, because two wrong clocks of three are a majority.
+fn set_wrong_clock(cluster: &mut Cluster, node: u64, error: i64) {
+    let (node, before) = cluster.impairments.wrong_clock.unwrap_or((node, 0));
+    let (what, error) = match error {
+        _ if error == before => ("clock corrected", 0),
+        1.. => ("clock ahead", error),
+        _ => ("clock behind", error),
+    };
+    cluster.note(what, node);
+    cluster.impairments.wrong_clock = Some((node, error));
+    if let Some(process) = cluster.up.get_mut(&node) {
+        process.solo.jump_clock(error - before);
+    }
+}
+
+fn partitions(core: &ShardCore<u64>) -> impl Iterator<Item = u32> {
+    (0..=GROUPS).chain(core.routes().topology.spools.active().map(|(spool, _)| GROUPS + spool))
+}
+
+/// Every partition that has enough unaffected replicas is served by one of them, and the status shows the trouble.
+fn check_handover(cluster: &mut Cluster, affected: &Affected) -> Checked {
+    let unaffected = |node: &u64| !affected.nodes.contains(node) && !affected.link_ends.contains(node);
+    // The ends of a single link each form a majority with a third node.
+    let one_link = affected.nodes.is_empty() && affected.link_ends.len() == 2;
+    let Some((observer, process)) = cluster.up.iter().find(|(node, _)| unaffected(node)) else { return Ok(()) };
+    let core = process.solo.core();
+    let can_work = |number: u32| {
+        let nodes = core.placement(number).voters;
+        let needed = match core.routes().topology.spools.by_number.get(&number.saturating_sub(GROUPS)) {
+            // An asynchronous spool waits longer, because a failover may lose writes.
+            Some(spool) if spool.sync == 0 => return false,
+            Some(spool) => spool.seals_needed().max(spool.sync + 1),
+            None => nodes.len() / 2 + 1,
+        };
+        let able = nodes.iter().filter(|node| unaffected(node)).count();
+        able >= needed || one_link && able > 0 && needed < nodes.len()
+    };
+    if !can_work(GROUPS) {
+        return Ok(());
+    }
+    for number in partitions(core).filter(|number| can_work(*number)) {
+        let leader = core.routes().leaders.get(&number);
+        let impaired = |node: &u64| {
+            affected.link_ends.contains(node)
+                || core.peers().health(*node).is_none_or(|health| health.impairment.is_some())
+        };
+        // A node that was restarted may have come back in time.
+        let moved = leader.is_some_and(|node| unaffected(node) || is_restored(cluster, *node) && !impaired(node));
+        hold(Invariant::WorkMoves, moved, || {
+            let reports = Vec::from_iter(
+                cluster.disks.keys().map(|node| (core.peers().health(*node), core.peers().replica(*node, number))),
+            );
+            format!("node {observer} sees partition {number} led by {leader:?}: {reports:?}")
+        })?;
+    }
+    cluster.trace.count("handover checked");
+    Ok(())
+}
+
+/// Whether a node has none of the faults, apart from a clock.
+fn is_restored(cluster: &Cluster, node: u64) -> bool {
+    let full = cluster.disks[&node].free_bytes(DATA.as_ref()).is_ok_and(|free| free < NEARLY_FULL_BYTES);
+    let cut = cluster.cuts.iter().filter(|(from, to)| *from == node || *to == node).count() + 1 >= cluster.size;
+    !(full || cut || cluster.impairments.stalled.contains(&node))
+}
+
+/// A node that deletes data for its age knows the true time.
+fn check_time(cluster: &Cluster) -> Checked {
+    let now = EPOCH.plus(cluster.now());
+    cluster.up.iter().filter(|(_, process)| process.solo.core().clock().may_expire()).try_for_each(|(node, process)| {
+        let time = process.solo.time();
+        hold(Invariant::TimeIsKept, time.0.abs_diff(now.0) <= SKEW_MS_MAX, || {
+            format!("node {node} is at {time:?} at {now:?}")
+        })
+    })
+}

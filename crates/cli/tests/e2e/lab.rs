@@ -4,7 +4,7 @@ use crate::bed::{Ran, folder, highwater, highwater_with, program, text, wait_for
 use serde_json::{Value, json};
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 
 /// A healthy cluster with four groups, on free ports. Dropping it kills the nodes.
 pub struct Lab {
@@ -29,7 +29,18 @@ impl Lab {
 
     /// Runs the lab with another executable. Each node starts from the file that is at that path then.
     pub fn of(executable: &Path, folder: &Path, up: &[&str], serve: &[&str]) -> Self {
-        let (dir, mut command) = (folder.join("lab"), program(executable));
+        Self::launch(program(executable), folder, up, serve)
+    }
+
+    /// Three nodes whose clocks and disks [`crate::shim::Injected`] can break.
+    pub fn with_shim(folder: &Path) -> Self {
+        let mut command = program(env!("CARGO_BIN_EXE_highwater"));
+        command.env("LD_PRELOAD", crate::shim::build(folder));
+        Self::launch(command, folder, &[], &[])
+    }
+
+    fn launch(mut command: Command, folder: &Path, up: &[&str], serve: &[&str]) -> Self {
+        let dir = folder.join("lab");
         command.args(["lab", "up", "--port", "0", "--dir", text(&dir)]).args(up).arg("--").args(serve);
         let log = std::fs::File::create(dir.with_extension("log")).expect("a log file");
         let process = command.env("HIGHWATER_GROUPS", "4").stdout(Stdio::piped()).stderr(log).spawn().expect("it runs");

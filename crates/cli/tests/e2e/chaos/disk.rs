@@ -26,11 +26,12 @@ impl Disk {
         disk.result().map(|_| disk)
     }
 
-    pub fn fill(&mut self) {
+    /// Shrinks the file system to what it holds and `free_bytes` more.
+    pub fn fill(&mut self, free_bytes: u64) {
         // Shrinking fails if the node allocated more in the meantime.
         crate::bed::wait_for("the disk to shrink", || {
             let space = rustix::fs::statvfs(&self.path).expect("it is mounted");
-            self.resize(&((space.f_blocks - space.f_bfree) * space.f_frsize).to_string())
+            self.resize(&((space.f_blocks - space.f_bfree) * space.f_frsize + free_bytes).to_string())
         });
     }
 

@@ -4,9 +4,10 @@ use super::clients::{Clients, TEXT, below};
 use super::disk::Disk;
 use crate::bed::{Ran, highwater, program, text, wait_for};
 use crate::lab::Lab;
+use crate::shim::Injected;
 use std::io::Write as _;
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 #[derive(Debug, Clone, Copy)]
 pub enum Fault {
@@ -15,11 +16,22 @@ pub enum Fault {
     Partition,
     Wipe,
     KillAll,
+    StalledDisk,
+    OneWayLink,
+    /// Nearly full at first.
     FullDisk,
 }
 
-pub const FAULTS: [Fault; 6] =
-    [Fault::Kill, Fault::Pause, Fault::Partition, Fault::Wipe, Fault::KillAll, Fault::FullDisk];
+pub const FAULTS: [Fault; 8] = [
+    Fault::Kill,
+    Fault::Pause,
+    Fault::Partition,
+    Fault::Wipe,
+    Fault::KillAll,
+    Fault::StalledDisk,
+    Fault::OneWayLink,
+    Fault::FullDisk,
+];
 
 pub struct Injector<'a> {
     lab: &'a Lab,
@@ -51,6 +63,12 @@ impl<'a> Injector<'a> {
             Fault::Partition => ("cut", "heal", node..=node),
             Fault::Wipe => ("wipe", "start", node..=node),
             Fault::KillAll => ("kill", "start", 1..=3),
+            Fault::StalledDisk => {
+                let _stall = Injected::stalled_disk(&self.lab.data(node));
+                wait_for_handover(clients, &[node]);
+                return sleep(duration / 3);
+            }
+            Fault::OneWayLink => return self.cut_one_way(clients, node, duration),
             Fault::FullDisk => return self.fill_disk(clients, node, duration),
         };
         nodes.clone().for_each(|node| self.lab.act(action, node));
@@ -58,6 +76,15 @@ impl<'a> Injector<'a> {
             sleep(duration);
         }
         nodes.for_each(|node| self.lab.act(repair, node));
+    }
+
+    fn cut_one_way(&self, clients: &Clients, node: u64, duration: Duration) {
+        let other = (node + below(2) as u64) % 3 + 1;
+        let [from, to] = if below(2) == 0 { [node, other] } else { [other, node] };
+        highwater(["lab", "cut", &from.to_string(), "--to", &to.to_string(), "--dir", text(&self.lab.dir)]).ok();
+        wait_for_handover(clients, &[from, to]);
+        sleep(duration / 3);
+        self.lab.act("heal", from);
     }
 
     fn fill_disk(&mut self, clients: &Clients, node: u64, duration: Duration) {
@@ -78,7 +105,9 @@ impl<'a> Injector<'a> {
             || std::fs::read_to_string(data.with_extension("log")).expect("a log").matches("disk is full").count();
         let before = reports();
         clients.insist(client, "PUT", filler, &[TEXT], "");
-        disk.fill();
+        disk.fill(100 << 20);
+        wait_for_handover(clients, &[node]);
+        disk.fill(0);
         // Uses up both preallocated WAL segments. The other nodes must keep accepting writes.
         let leader = lab.leader("chaos/filler");
         for _ in 0..(128 << 20) / chunk.len() {
@@ -104,4 +133,19 @@ impl<'a> Injector<'a> {
         self.lab.act("kill", node);
         self.lab.act("start", node);
     }
+}
+
+/// Waits until another node reports these nodes as impaired, and every group and spool as served elsewhere.
+fn wait_for_handover(clients: &Clients, impaired: &[u64]) {
+    let (began, observer) = (Instant::now(), (1..=3).find(|node| !impaired.contains(node)).expect("a third node"));
+    wait_for("the handover", || {
+        let status = clients.send(observer as usize - 1, "GET", "/v1/admin/cluster", &[], "").json();
+        let groups = status["groups"].as_array()?.iter().chain([&status["control"]]).map(|group| &group["leader"]);
+        let spools = status["spools"].as_array()?.iter().filter(|spool| spool["epoch"] != 0);
+        let mut leaders = groups.chain(spools.map(|spool| &spool["primary"]));
+        let moved = leaders.all(|leader| leader.as_u64().is_some_and(|node| !impaired.contains(&node)));
+        let reported = impaired.iter().any(|node| status["nodes"][*node as usize - 1]["impairment"].is_string());
+        (moved && reported && status["healthy"] == false).then_some(())
+    });
+    println!("         handed over after {:.1} s", began.elapsed().as_secs_f64());
 }

@@ -10,6 +10,7 @@ mod upgrade;
 
 use crate::bed::folder;
 use crate::lab::Lab;
+use crate::shim::Injected;
 use clients::{Clients, Outcome};
 use faults::{FAULTS, Injector};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -44,20 +45,29 @@ fn check_during(folder: &Path, lab: &Lab, disturb: impl FnOnce(&Clients)) -> (st
     (streams, queues)
 }
 
-/// Injects each fault once, and then random ones until `HIGHWATER_CHAOS_MINUTES` have passed.
+/// Injects each fault once, and then random ones until `HIGHWATER_CHAOS_MINUTES` have passed. During two faults of
+/// three, one clock is also five days ahead.
 #[test]
 fn histories_hold_under_faults() {
     let minutes = std::env::var("HIGHWATER_CHAOS_MINUTES").map_or(0, |text| text.parse().expect("whole minutes"));
     let folder = folder();
-    let lab = Lab::start(folder.path());
+    let lab = Lab::with_shim(folder.path());
     let (mut injector, began) = (Injector::new(&lab), Instant::now());
     check_during(folder.path(), &lab, |clients| {
+        let skewed = clients::below(3) as u64 + 1;
         // The full disk, which is last, costs the most and comes a third as often as the others.
         let random = std::iter::repeat_with(|| FAULTS[clients::below(FAULTS.len() * 3 - 2) / 3]);
         let random = random.take_while(|_| began.elapsed().as_secs() < minutes * 60);
         for (round, fault) in FAULTS.into_iter().chain(random).enumerate() {
             let (node, seconds) = (injector.victim(round), began.elapsed().as_secs());
-            println!("{seconds:>5} s, {} requests: fault {}, {fault:?} on node {node}", clients.requests(), round + 1);
+            // Always the same node's clock, because two wrong clocks of three are a majority.
+            let clock = (round % 3 > 0).then(|| Injected::clock_ahead(&lab.data(skewed)));
+            let second = if clock.is_some() { format!(", clock ahead on node {skewed}") } else { String::new() };
+            println!(
+                "{seconds:>5} s, {} requests: fault {}, {fault:?} on node {node}{second}",
+                clients.requests(),
+                round + 1
+            );
             let millis = if round < FAULTS.len() { 2_500 } else { 200 + clients::below(6_000) };
             injector.inject(clients, fault, node, Duration::from_millis(millis as u64));
             lab.healthy();

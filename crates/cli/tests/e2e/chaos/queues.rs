@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
 const QUEUE: &str = "/v1/queues/chaos";
+/// Holds one message that nobody receives, and that only a wrong clock can expire.
+const IDLE_QUEUE: &str = "/v1/queues/idle";
 const JSON: (&str, &str) = ("Content-Type", "application/json");
 const LEASE_MS: u64 = 2_000;
 /// The server reads its clock once per batch of requests, so a lease may begin slightly before its request.
@@ -35,6 +37,8 @@ pub fn create(clients: &Clients) {
     let queue =
         json!({ "spool": "chaos", "leaseSeconds": LEASE_MS / 1000, "dedupWindowSeconds": 3600, "maxAttempts": 100 });
     clients.insist(0, "PUT", QUEUE, &[JSON], &queue.to_string());
+    clients.insist(0, "PUT", IDLE_QUEUE, &[JSON], r#"{"spool":"chaos"}"#);
+    clients.insist(0, "POST", &format!("{IDLE_QUEUE}/messages"), &[JSON], r#"{"body":"kept"}"#);
 }
 
 fn post(clients: &Clients, client: usize, operation: &str, body: &Value) -> Response {
@@ -58,6 +62,8 @@ pub fn run(clients: &Clients) -> History {
         let stats = clients.insist(0, "GET", &format!("{QUEUE}/stats"), &[], "").json();
         ["ready", "leased", "delayed"].iter().all(|state| stats[state] == 0).then_some(())
     });
+    let idle = clients.insist(0, "GET", &format!("{IDLE_QUEUE}/stats"), &[], "").json();
+    assert_ne!(idle["ready"], 0, "a message expired early");
     shared.into_inner().expect("not poisoned")
 }
 

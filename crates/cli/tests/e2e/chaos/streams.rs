@@ -35,7 +35,9 @@ fn path(stream: usize) -> String {
 }
 
 pub fn create(clients: &Clients) {
-    (0..STREAMS).for_each(|stream| drop(clients.insist(0, "PUT", &path(stream), &[TEXT], "")));
+    // Only a wrong clock can make them expire.
+    let headers = [TEXT, ("Stream-TTL", "86400")];
+    (0..STREAMS).for_each(|stream| drop(clients.insist(0, "PUT", &path(stream), &headers, "")));
 }
 
 pub fn run(clients: &Clients) -> History {

@@ -58,11 +58,12 @@ fn explore(run: Run, seeds: u64, expected: &[&str]) {
 /// The search begins at `first`, a seed that is known to find the bug, to keep the test short.
 fn found(run: Run, bug: Bug, first: u64, by: &[Invariant]) {
     plant(Some(bug));
-    let failure = (first..first + 300).find_map(|seed| run(seed, false).err());
+    // A bug can also break other invariants, which does not show that these work.
+    let mut failures = (first..first + 300).filter_map(|seed| run(seed, false).err());
+    let failure = failures.find(|failure| by.contains(&failure.violation.invariant));
     plant(None);
     let failure = failure.unwrap_or_else(|| panic!("{bug:?} was not found"));
     println!("{bug:?}: seed {} broke {}", failure.seed, failure.violation);
-    assert!(by.contains(&failure.violation.invariant), "{bug:?} was found by accident: {failure}");
     run(failure.seed, false).unwrap_or_else(|failure| panic!("{failure}"));
 }
 
@@ -87,7 +88,7 @@ fn a_commit_on_a_minority_is_found() {
 
 #[test]
 fn an_unsynced_vote_is_found() {
-    found(run::<Streams>, Bug::UnsyncedVote, 1, &[VotesAreDurable]);
+    found(run::<Streams>, Bug::UnsyncedVote, 2, &[VotesAreDurable]);
 }
 
 #[test]
@@ -111,7 +112,7 @@ fn weakened_seal_count_is_found() {
 
 #[test]
 fn weakened_fencing_is_found() {
-    found(run::<Queues>, Bug::SealIgnored, 5, &[AcknowledgedIsThere, AckIsFinal, OneLeader]);
+    found(run::<Queues>, Bug::SealIgnored, 6, &[AcknowledgedIsThere, AckIsFinal, OneLeader]);
 }
 
 #[test]
@@ -121,7 +122,7 @@ fn weakened_log_comparison_is_found() {
 
 #[test]
 fn weakened_copy_identity_is_found() {
-    found(run::<Queues>, Bug::EmptyCopyVotes, 36, &[AcknowledgedIsThere, AckIsFinal, DeliveryInOrder]);
+    found(run::<Queues>, Bug::EmptyCopyVotes, 42, &[AcknowledgedIsThere, AckIsFinal, DeliveryInOrder]);
 }
 
 #[test]

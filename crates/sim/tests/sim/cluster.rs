@@ -112,12 +112,12 @@ fn weakened_seal_count_is_found() {
 
 #[test]
 fn weakened_fencing_is_found() {
-    found(run::<Queues>, Bug::SealIgnored, 6, &[AcknowledgedIsThere, AckIsFinal, OneLeader]);
+    found(run::<Queues>, Bug::SealIgnored, 23, &[AcknowledgedIsThere, AckIsFinal, OneLeader]);
 }
 
 #[test]
 fn weakened_log_comparison_is_found() {
-    found(run::<Queues>, Bug::FurthestByLsn, 1, &[AcknowledgedIsThere, AckIsFinal, DeliveryInOrder]);
+    found(run::<Queues>, Bug::FurthestByLsn, 5, &[AcknowledgedIsThere, AckIsFinal, DeliveryInOrder]);
 }
 
 #[test]

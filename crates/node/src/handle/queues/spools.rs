@@ -4,6 +4,7 @@ use super::{QueueError, check_name};
 use crate::handle::Handle;
 use crate::handle::cluster::ClusterError;
 use crate::shard::{ShardCore, Token};
+use highwater_cluster::health::Health;
 use highwater_cluster::spool::REPLICAS_MAX;
 use highwater_cluster::{Change, Rejection, Spool, SpoolChange, Topology};
 use std::collections::BTreeSet;
@@ -49,13 +50,14 @@ pub enum CopyState {
     Rebuilding,
     /// Corruption was found in its files.
     Corrupt,
-    /// Its node is down or cut off.
+    /// Its node is down, cut off, or has a stalled disk.
     Unreachable,
 }
 
 impl<T: Token> ShardCore<T> {
     pub(super) fn spool_status(&self, partition: u32, spool: Spool) -> SpoolStatus {
         let (peers, primary) = (self.peers(), self.routes().leaders.get(&partition).copied());
+        let works = |node: u64| peers.is_up(node) && !peers.health(node).is_some_and(Health::is_unable);
         let copy = |node: u64| {
             let (known, leader) = (
                 peers.last_known(node, partition).filter(|copy| spool.copies.contains(&copy.id)),
@@ -65,7 +67,7 @@ impl<T: Token> ShardCore<T> {
                 leader.and_then(|leader| leader.confirmed.get(&copy.id)).map_or(copy.commit, |lsn| *lsn)
             });
             let state = match known {
-                _ if !peers.is_up(node) => CopyState::Unreachable,
+                _ if !works(node) => CopyState::Unreachable,
                 None => CopyState::Rebuilding,
                 Some(copy) if copy.corrupt => CopyState::Corrupt,
                 Some(_) => CopyState::Active,
@@ -78,7 +80,8 @@ impl<T: Token> ShardCore<T> {
             }
         };
         let nodes = BTreeSet::from_iter(spool.copies.iter().map(|id| id.node()).chain(spool.nodes.iter().copied()));
-        let have_copies = spool.copies.iter().filter(|id| peers.live(**id, partition).is_some()).count();
+        let have_copies =
+            spool.copies.iter().filter(|id| works(id.node()) && peers.live(**id, partition).is_some()).count();
         let need_copies = if primary.is_some() { spool.sync + 1 } else { spool.seals_needed() };
         SpoolStatus { copies: nodes.into_iter().map(copy).collect(), spool, primary, need_copies, have_copies }
     }

@@ -31,6 +31,7 @@ usage: cargo xtask <command>
   suite   the published conformance suite; a pattern selects tests by name,
           --cluster runs it through each of three nodes
   clients the programs on published clients, all or those whose names contain a word
+  sweep   the simulators and crash tests, with many more seeds than in the gate
   chaos   check histories of a cluster under faults; --minutes N, 20 by default
   upgrade upgrade a cluster of the previous release under load; --from DIRECTORY holds a build of it
   bench   all|streams|growth|cluster|queues|pds [--only ROW] [--seconds N], on builds with the dist profile
@@ -69,6 +70,7 @@ fn run() -> Result<()> {
         ["clients", rest @ ..] => {
             tools::check(&["clients"]).and_then(|()| process::build()).and_then(|()| interop::clients(rest))
         }
+        ["sweep"] => process::sweep(),
         ["chaos"] => process::chaos("20"),
         ["chaos", "--minutes", minutes] if minutes.parse::<u32>().is_ok() => process::chaos(minutes),
         ["upgrade", rest @ ..] => upgrade::check(rest),

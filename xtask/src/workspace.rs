@@ -12,6 +12,9 @@ use std::time::Instant;
 /// Cargo runs one test binary at a time, which leaves cores idle while tests sleep or the last one finishes.
 const PARALLEL_BINARIES: usize = 2;
 
+/// The end-to-end tests mostly wait for servers, so they get more threads than there are cores.
+const END_TO_END: &str = "e2e";
+
 /// A compiled test harness.
 struct TestBinary {
     name: String,
@@ -35,7 +38,11 @@ impl TestBinary {
         let name = format!("{} in {}", self.name, self.package.display());
         println!("-- started {name}");
         let begun = Instant::now();
-        let output = command(&self.executable).current_dir(&self.package).output().context(name.clone())?;
+        let mut harness = command(&self.executable);
+        if self.name == END_TO_END && std::env::var_os("RUST_TEST_THREADS").is_none() {
+            harness.arg(format!("--test-threads={}", std::thread::available_parallelism()?.get() + 1));
+        }
+        let output = harness.current_dir(&self.package).output().context(name.clone())?;
         let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
         println!("-- finished {name} in {} s{stdout}{stderr}", begun.elapsed().as_secs());
         let failed = stdout.lines().filter_map(|line| line.strip_prefix("test ")?.strip_suffix(" ... FAILED"));
@@ -96,7 +103,7 @@ fn run_tests(messages: &[u8]) -> Result<()> {
     let mut binaries = test_binaries(messages)?;
     ensure!(!binaries.is_empty(), "cargo reported no test binaries");
     // The slowest start first.
-    binaries.sort_by_key(|binary| (binary.name != "e2e", !binary.integration, binary.name.clone()));
+    binaries.sort_by_key(|binary| (binary.name != END_TO_END, !binary.integration, binary.name.clone()));
     let failures = run_all(&binaries);
     ensure!(failures.is_empty(), "tests failed:\n{}", failures.join("\n"));
     Ok(())

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// Seconds of the budget unless the environment says otherwise.
-const SECONDS: u64 = 20;
+const SECONDS: u64 = 5;
 /// Runs after which everything that the simulator is for must have happened.
 const COVERING_SEEDS: u64 = 500;
 

@@ -4,8 +4,8 @@
 //! after each sync and is itself synced only on close. It may lag or be unreadable after a power failure, but it is never
 //! ahead of the log.
 
-use crate::files::{Failure, Files, tried};
-use crate::format::state::Spot;
+use crate::files::{Files, IoFailure, with_context};
+use crate::format::state::LogOffset;
 use crate::format::u64_at;
 use highwater_base::codec::Writer;
 use highwater_disk::{File, OpenMode};
@@ -21,7 +21,7 @@ const BYTES: usize = 38;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Anchor {
     pub identity: u64,
-    pub synced: Spot,
+    pub synced: LogOffset,
 }
 
 impl Anchor {
@@ -35,24 +35,24 @@ impl Anchor {
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let bytes = bytes.get(..BYTES)?;
-        let synced = Spot { segment: u64_at(bytes, 18), offset: u64_at(bytes, 26) };
+        let synced = LogOffset { segment: u64_at(bytes, 18), offset: u64_at(bytes, 26) };
         Some(Self { identity: u64_at(bytes, 10), synced }).filter(|anchor| anchor.encode() == bytes)
     }
 
     /// `None` if the file is missing or torn.
-    pub(crate) fn read(files: &Files, path: &Path) -> Result<Option<Self>, Failure> {
+    pub(crate) fn read(files: &Files, path: &Path) -> Result<Option<Self>, IoFailure> {
         let mut bytes = [0; BYTES];
         match files.disk.open(path, OpenMode::Read).and_then(|file| file.read_at(&mut bytes, 0)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            read => tried(read, "reading", path).map(|length| Self::decode(&bytes[..length])),
+            read => with_context(read, "reading", path).map(|length| Self::decode(&bytes[..length])),
         }
     }
 
     /// Writes the file and keeps it open. `None` on a full disk, where the log must still open.
-    pub(crate) fn create(self, files: &Files, path: &Path) -> Result<Option<Arc<dyn File>>, Failure> {
+    pub(crate) fn create(self, files: &Files, path: &Path) -> Result<Option<Arc<dyn File>>, IoFailure> {
         let written =
             files.disk.open(path, OpenMode::Create).and_then(|file| file.write_at(&self.encode(), 0).map(|()| file));
-        match tried(written, "writing", path) {
+        match with_context(written, "writing", path) {
             Err(failure) if failure.is_full() => Ok(None),
             Err(failure) => Err(failure),
             Ok(file) => sync_name(files, path).map(|()| Some(file)),
@@ -60,13 +60,13 @@ impl Anchor {
     }
 
     /// Removes the file durably.
-    pub(crate) fn remove(files: &Files, path: &Path) -> Result<(), Failure> {
+    pub(crate) fn remove(files: &Files, path: &Path) -> Result<(), IoFailure> {
         files.remove(path)?;
         sync_name(files, path)
     }
 }
 
-fn sync_name(files: &Files, path: &Path) -> Result<(), Failure> {
+fn sync_name(files: &Files, path: &Path) -> Result<(), IoFailure> {
     let parent = path.parent().unwrap_or(Path::new(""));
-    tried(files.disk.sync_directory(parent), "syncing", parent)
+    with_context(files.disk.sync_directory(parent), "syncing", parent)
 }

@@ -1,36 +1,40 @@
-//! The write-ahead log: one per data directory, shared by everyone who must not lose what was acknowledged.
+//! The write-ahead log (WAL): one per data directory, shared by all of its partitions.
 //!
 //! # Purpose
-//! Appends frames of many owners in batches, makes them durable with one `fdatasync` for all that wait, finds out after
-//! a crash what of it stands, and gives space back once its owners need it no longer. `docs/formats/wal.md` describes
-//! every byte.
+//! Appends the frames of many owners in batches, and makes each batch durable with one `fdatasync`. After a crash it
+//! finds which frames survived. It reclaims segments that no owner needs. `docs/formats/wal.md` describes the format.
+//!
+//! An *owner* is a partition or store that appends frames. An owner is *marked* when its recorded [`Verdict`] says that
+//! it may have lost frames.
 //!
 //! # Modules
-//! - `format`: the bytes; `files`: the directory; `scan`, `merge`: what stands of a segment, and of the whole log
-//! - `anchor`: the file beside the directory that reveals a rollback
+//! - `format`: encoding and decoding; `files`: the directory
+//! - `scan`, `verdicts`: recovery of one segment, and of the whole log
+//! - `anchor`: a file outside the directory that reveals a rollback
 //! - [`types`]: frames, locations, options and errors
-//! - [`log`]: the log itself, blocking and without threads or clocks
-//! - [`recovered`]: what opening found: each owner's verdict, and the surviving frames
-//! - [`reader`]: frames by location, from any thread
-//! - [`writer`]: the one writer in production: a thread, or a lone caller where it is
+//! - [`log`]: the log itself, with blocking calls and no threads or clocks
+//! - [`recovered`]: the result of recovery: each owner's verdict, and the surviving frames
+//! - [`reader`]: reads frames by location, from any thread
+//! - [`writer`]: group commit on a writer thread
 //!
 //! # Invariants
-//! `write_pos >= record_pos >= flush_pos`. A frame that was reported durable is found by every later open, or its owner
-//! is marked. After the first failed write or sync nothing is written again. The record that justifies the end of a
-//! segment is durable before the segment ends.
+//! - `write_pos >= record_pos >= flush_pos`.
+//! - Every later open finds a frame that was reported durable, or marks its owner.
+//! - After the first failed write or sync, no frame is written again.
+//! - A segment is removed only after the state file that drops it is durable.
 //!
 //! # Must not depend on
-//! Any crate of the workspace but `base` and `disk`; it knows nothing of what a frame says.
+//! Any workspace crate except `base` and `disk`. Payloads are opaque to it.
 
 mod anchor;
 mod files;
 mod format;
 pub mod log;
-mod merge;
 pub mod reader;
 pub mod recovered;
 mod scan;
 pub mod types;
+mod verdicts;
 pub mod writer;
 
 pub use log::Log;
@@ -41,8 +45,7 @@ pub use types::{
 };
 pub use writer::{Done, Metrics, Writer, WriterHandle};
 
-/// Hands bytes to every decoder of the log's format, for fuzzers, and says how many take them for something. None may
-/// panic.
+/// Runs every decoder on `bytes`, for fuzzing, and returns how many accept them. None may panic.
 #[doc(hidden)]
 #[must_use]
 pub fn decode_anything(bytes: &[u8], offset: u64) -> usize {

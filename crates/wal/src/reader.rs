@@ -1,6 +1,6 @@
-//! Frames by location.
+//! Reads frames by location.
 
-use crate::format::Place;
+use crate::format::SegmentId;
 use crate::format::batch::{BATCH_HEADER, FRAME_HEADER, FrameHeader};
 use crate::format::sector::{DATA, PAGE_DATA, SECTOR, data_offset, file_offset};
 use crate::types::{Location, ReadError};
@@ -9,7 +9,7 @@ use highwater_disk::File;
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
-/// Reads frames, from any thread, while the log goes on.
+/// Reads frames from any thread, concurrently with appends.
 #[derive(Clone)]
 pub struct LogReader {
     identity: u64,
@@ -38,21 +38,21 @@ impl LogReader {
 
     /// Reads a frame's payload, synced or not, and verifies its checksums.
     /// # Errors
-    /// `Reclaimed` if its segment was given back, `Damaged` if the bytes are not what was appended, or the system's.
+    /// `Reclaimed` if its segment is gone, `Damaged` if a checksum fails, or `Io`.
     pub fn read(&self, location: Location) -> Result<Bytes, ReadError> {
         let mut payload = Vec::with_capacity(location.length as usize);
         self.read_into(location, &mut payload, &mut Vec::new())?;
         Ok(payload.into())
     }
 
-    /// The same, appended to `out`; `scratch` is memory that is used again from one read to the next.
+    /// As [`Self::read`], but appends to `out`. `scratch` is a buffer that the caller reuses between reads.
     /// # Errors
-    /// As [`Self::read`]; `out` is then as it was.
+    /// As [`Self::read`]; `out` is then unchanged.
     pub fn read_into(&self, location: Location, out: &mut Vec<u8>, scratch: &mut Vec<u8>) -> Result<(), ReadError> {
         let Location { segment, offset, length } = location;
         let Readable { file, bytes } = self.readable(segment)?;
         let damaged = ReadError::Damaged { segment, offset };
-        // Before anything is allocated: is there room for such a frame at all?
+        // Check the bounds before allocating.
         if offset % SECTOR >= DATA || offset >= bytes {
             return Err(damaged);
         }
@@ -70,12 +70,12 @@ impl LogReader {
         file.read_exact_at(raw, start).map_err(|error| ReadError::Io { segment, error })?;
         let begun = out.len();
         let header = gather(raw, start, out);
-        let place = Place { identity: self.identity, segment };
-        let header = FrameHeader::decode(&header, place, start).filter(|header| header.length == length);
+        let segment_id = SegmentId { identity: self.identity, segment };
+        let header = FrameHeader::decode(&header, segment_id, start).filter(|header| header.length == length);
         let body = &out[begun..];
         match header {
             Some(header) if body.len() == length as usize && crc32c::crc32c(body) == header.payload_crc => Ok(()),
-            // The file may have begun its next life while it was read.
+            // The file may have been recycled during the read.
             _ => {
                 out.truncate(begun);
                 self.readable(segment).and(Err(damaged))
@@ -89,7 +89,7 @@ impl LogReader {
     }
 }
 
-/// Takes the marks out of a frame that starts at the file offset `start`: gives its header and appends its payload.
+/// Strips the sector marks from a frame at file offset `start`. Returns its header and appends its payload.
 fn gather(bytes: &[u8], start: u64, payload: &mut Vec<u8>) -> [u8; FRAME_HEADER as usize] {
     let mut header = [0; FRAME_HEADER as usize];
     let (mut from, mut headed) = (0, 0);

@@ -1,4 +1,6 @@
-//! What opening a log found.
+//! The result of recovery.
+
+pub use crate::types::Verdict;
 
 use crate::reader::LogReader;
 use crate::types::{Location, ReadError};
@@ -7,79 +9,43 @@ use highwater_base::OwnerId;
 use std::collections::BTreeMap;
 use thiserror::Error;
 
-/// How an owner's frames came through.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
-    /// Every frame that was ever reported durable, and is still needed, is there.
-    Whole,
-    /// A frame at the log's end is complete but bad: it may have been acknowledged, and is lost.
-    Recovering {
-        /// Where.
-        segment: u64,
-        /// Where in the segment, in bytes.
-        offset: u64,
-    },
-    /// Frames that were durable are lost.
-    Damaged {
-        /// Where.
-        segment: u64,
-        /// Where in the segment, in bytes.
-        offset: u64,
-    },
-}
-
-impl Verdict {
-    /// Whether nothing is missing.
-    #[must_use]
-    pub fn is_whole(self) -> bool {
-        self == Self::Whole
-    }
-
-    /// Whether it is not a frame that is missing but the state file, without which nobody knows what is: every owner has
-    /// this verdict then. No frame begins at a segment's first byte, and a missing segment is `Damaged`.
-    #[must_use]
-    pub fn is_state_lost(self) -> bool {
-        matches!(self, Self::Recovering { offset: 0, .. })
-    }
-}
-
-/// What is known about one owner.
+/// What recovery found for one owner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnerRecovery {
-    /// How its frames came through. Durably recorded where it is not `Whole`.
+    /// Any verdict other than `Whole` is recorded durably.
     pub verdict: Verdict,
-    /// The position below which the owner said it needs nothing, as far as that was recorded.
+    /// The last recorded position below which the owner needs nothing.
     pub first_needed: u64,
-    /// Frames that survive.
+    /// The number of surviving frames.
     pub frames: u64,
 }
 
-/// How the log's last user ended.
+/// How the previous run ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LastRun {
-    /// There was none.
+    /// The log is new.
     New,
-    /// It closed the log.
+    /// The log was closed.
     Clean,
-    /// It did not; whether the machine went down with it, as far as the boot id tells.
+    /// The log was not closed.
     Crashed {
-        /// The boot id is the same.
+        /// The boot ID is unchanged, so only the process crashed.
         same_boot: bool,
     },
     /// A write or a sync had failed.
     Poisoned(String),
 }
 
-/// A frame that survives.
+/// A recovered frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplayedFrame {
-    /// Whose it is.
+    /// Its owner.
     pub owner: OwnerId,
-    /// What it is, in the owner's own numbering.
+    /// Its type, as the owner defines it.
     pub kind: u8,
-    /// Where it stands in the owner's own order.
+    /// Its position in the owner's log.
     pub position: u64,
-    /// Where its payload lies.
+    /// The location of its payload.
     pub location: Location,
     /// The payload, verified.
     pub payload: Bytes,
@@ -91,7 +57,7 @@ pub enum ReplayError<E> {
     /// A frame could not be read.
     #[error(transparent)]
     Read(ReadError),
-    /// The caller gave up.
+    /// The callback returned an error.
     #[error("WAL replay was aborted")]
     Given(E),
 }
@@ -105,7 +71,7 @@ pub(crate) struct Survivor {
     pub location: Location,
 }
 
-/// What opening found.
+/// The result of recovery.
 pub struct Recovered {
     pub(crate) owners: BTreeMap<OwnerId, OwnerRecovery>,
     pub(crate) unlisted: Verdict,
@@ -116,41 +82,40 @@ pub struct Recovered {
 }
 
 impl Recovered {
-    /// Every owner that the log has heard of.
+    /// Every owner that the log knows.
     #[must_use]
     pub fn owners(&self) -> &BTreeMap<OwnerId, OwnerRecovery> {
         &self.owners
     }
 
-    /// An owner's verdict, for one that the log has not heard of too: it is not whole if a damage may have taken
-    /// every trace of an owner.
+    /// An owner's verdict. An unknown owner is not `Whole` if corruption may have removed all frames of some owner.
     #[must_use]
     pub fn verdict(&self, owner: OwnerId) -> Verdict {
         self.owners.get(&owner).map_or(self.unlisted, |owner| owner.verdict)
     }
 
-    /// How the log's last user ended.
+    /// How the previous run ended.
     #[must_use]
     pub fn last_run(&self) -> &LastRun {
         &self.last_run
     }
 
-    /// Segment and offset from which a torn end was cut off, if there was one. Nothing in it was ever acknowledged.
+    /// The segment and offset at which a torn tail was cut, if any. Nothing in that tail was acknowledged.
     #[must_use]
     pub fn cut(&self) -> Option<(u64, u64)> {
         self.cut
     }
 
-    /// Where an owner's surviving frames stand in its own order, in the order of the log.
+    /// The positions of an owner's surviving frames, in log order.
     pub fn positions(&self, owner: OwnerId) -> impl Iterator<Item = u64> {
         self.survivors.iter().filter(move |survivor| survivor.owner == owner).map(|survivor| survivor.position)
     }
 
-    /// Hands every surviving frame of the owners that `wanted` names to `each`, in the order of the log.
+    /// Calls `each`, in log order, for every surviving frame of the owners that `wanted` selects.
     ///
-    /// A damaged owner's frames are handed over too, with gaps.
+    /// A damaged owner's frames are included, with gaps.
     /// # Errors
-    /// `Read` if a frame that opening found good cannot be read any more; `Given` with what `each` returned.
+    /// `Read` if a frame that recovery found valid can no longer be read; `Given` with the error of `each`.
     pub fn replay<E>(
         &self,
         wanted: impl Fn(OwnerId) -> bool,

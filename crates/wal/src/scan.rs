@@ -1,35 +1,35 @@
-//! Walks one segment and finds out what of it stands.
+//! Scans one segment for valid frames, corruption and a torn tail.
 
 use crate::format::batch::{BATCH_HEADER, BatchHeader, BatchKind, FRAME_HEADER, FrameHeader, Table};
-use crate::format::sector::{Class, DATA, PAGE_DATA, SECTOR, classify, file_offset, mark};
-use crate::format::{PAGE, Place};
+use crate::format::sector::{DATA, PAGE_DATA, SECTOR, SectorState, classify, file_offset, mark};
+use crate::format::{PAGE, SegmentId};
 use crate::types::Location;
 use highwater_base::OwnerId;
 use highwater_disk::File;
 use std::io;
 
 const SECTORS: u64 = PAGE / SECTOR;
-/// Bytes of one read while a segment is loaded.
+/// The read size for loading a segment.
 const CHUNK: u64 = 1 << 20;
 
-/// A segment's file in memory, sectors taken apart.
-pub(crate) struct Image {
-    place: Place,
-    /// Data of all pages, page 0 included, so that data offsets index it.
+/// A segment in memory, with its data separated from its sector marks.
+pub(crate) struct SegmentImage {
+    segment_id: SegmentId,
+    /// The data of all pages. Page 0 is included, so that data offsets are indexes.
     data: Vec<u8>,
     /// One per sector.
-    classes: Vec<Class>,
+    classes: Vec<SectorState>,
     pages: u64,
 }
 
-impl Image {
-    /// Reads a file; a page that cannot be read is garbage.
+impl SegmentImage {
+    /// Loads a file. Unreadable pages count as garbage.
     /// # Errors
-    /// The system's, if not even the length is known.
-    pub(crate) fn load(file: &dyn File, place: Place) -> io::Result<Self> {
+    /// If the file's length cannot be read.
+    pub(crate) fn load(file: &dyn File, segment_id: SegmentId) -> io::Result<Self> {
         let pages = file.length()? / PAGE;
         let mut image = Self {
-            place,
+            segment_id,
             data: Vec::with_capacity((pages * PAGE_DATA) as usize),
             classes: Vec::with_capacity((pages * SECTORS) as usize),
             pages,
@@ -58,23 +58,24 @@ impl Image {
     fn take(&mut self, bytes: &[u8], offset: u64) {
         for (index, sector) in bytes.chunks_exact(SECTOR as usize).enumerate() {
             self.data.extend_from_slice(&sector[..DATA as usize]);
-            self.classes.push(classify(self.place, offset / SECTOR + index as u64, sector));
+            self.classes.push(classify(self.segment_id, offset / SECTOR + index as u64, sector));
         }
     }
 
     fn take_unreadable(&mut self) {
         self.data.resize(self.data.len() + PAGE_DATA as usize, 0xa5);
-        self.classes.resize(self.classes.len() + SECTORS as usize, Class::Garbage);
+        self.classes.resize(self.classes.len() + SECTORS as usize, SectorState::Garbage);
     }
 
-    fn any(&self, pages: std::ops::Range<u64>, class: Class) -> bool {
+    fn any(&self, pages: std::ops::Range<u64>, class: SectorState) -> bool {
         self.classes[(pages.start * SECTORS) as usize..(pages.end * SECTORS) as usize].contains(&class)
     }
 
-    /// File offset behind the last page that was touched in this life.
-    fn remains_end(&self) -> u64 {
-        let touched =
-            |page: &u64| self.any(*page..*page + 1, Class::Written) || self.any(*page..*page + 1, Class::Garbage);
+    /// The file offset after the last page that has a written or corrupt sector.
+    fn written_end(&self) -> u64 {
+        let touched = |page: &u64| {
+            self.any(*page..*page + 1, SectorState::Written) || self.any(*page..*page + 1, SectorState::Garbage)
+        };
         (1..self.pages).rev().find(touched).map_or(PAGE, |page| (page + 1) * PAGE)
     }
 
@@ -82,25 +83,25 @@ impl Image {
     /// the last batch at a restart, so there it is padding and not a hole.
     fn is_padding(&self, page: u64) -> bool {
         let data = &self.data[(page * PAGE_DATA) as usize..][..PAGE_DATA as usize];
-        mark(self.place, page * SECTORS).count_ones() <= 2 && data.iter().all(|byte| *byte == 0)
+        mark(self.segment_id, page * SECTORS).count_ones() <= 2 && data.iter().all(|byte| *byte == 0)
     }
 
     fn batch_at(&self, page: u64) -> Option<(BatchHeader, u64)> {
         let data = self.data.get((page * PAGE_DATA) as usize..)?;
-        let header = BatchHeader::decode(data, self.place, page * PAGE)?;
+        let header = BatchHeader::decode(data, self.segment_id, page * PAGE)?;
         let end = page.checked_add(header.length.div_ceil(PAGE_DATA))?;
         (end <= self.pages).then_some((header, end))
     }
 }
 
-/// What others say about a segment.
+/// What the state file and the next segment say about a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Known {
-    /// It is the newest of the log.
+pub(crate) struct ScanHints {
+    /// Whether it is the log's newest segment.
     pub newest: bool,
-    /// File offset below which everything was synced, as far as others tell.
+    /// The file offset before which everything is known to be synced.
     pub synced: u64,
-    /// Where its frames end, as the next segment's header has it.
+    /// Where its frames end, according to the next segment's header.
     pub frames_end: Option<u64>,
 }
 
@@ -115,47 +116,47 @@ pub(crate) struct FoundFrame {
     pub location: Location,
 }
 
-/// What was found, in the order of the segment.
+/// One finding of a scan. Findings are in file order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Event {
     Frame(FoundFrame),
-    /// A frame that is bad, and whose it is; `certain` if it was synced once.
+    /// A corrupt frame whose owner is known. It is `certain` if it is known to have been synced.
     Bad {
         frame: FoundFrame,
         certain: bool,
     },
-    /// Frames may be missing here, and nothing says whose.
+    /// Frames of unknown owners may be missing here.
     Hole {
         offset: u64,
         certain: bool,
     },
 }
 
-/// What stands of a segment.
+/// The result of scanning a segment.
 pub(crate) struct Scan {
     pub events: Vec<Event>,
     pub table: Option<(u64, Table)>,
-    /// File offset behind the last batch of frames that stands.
+    /// The file offset after the last batch of frames that was kept.
     pub frames_end: u64,
-    /// File offset behind everything that was touched in this life of the file.
-    pub remains_end: u64,
-    /// Below, everything was synced.
-    pub witnessed: u64,
-    /// Where a torn end was cut off.
+    /// The file offset after everything that was written for this segment.
+    pub written_end: u64,
+    /// Everything before this offset is known to be synced.
+    pub known_synced: u64,
+    /// Where a torn tail was cut.
     pub cut: Option<u64>,
-    /// Somewhere in the file, in use or not, lie bytes that no life of it left whole.
+    /// The file has corrupt sectors, possibly in unused space.
     pub garbage: bool,
 }
 
-/// A stretch of pages, before it is judged.
+/// Consecutive pages of one kind.
 #[derive(Debug, Clone, Copy)]
-enum Stretch {
+enum PageRun {
     Batch {
         page: u64,
         end: u64,
         header: BatchHeader,
     },
-    /// Touched or padding, and no batch's header.
+    /// Written or padding, but without a valid batch header.
     Bad {
         page: u64,
     },
@@ -164,7 +165,7 @@ enum Stretch {
     },
 }
 
-impl Stretch {
+impl PageRun {
     fn page(&self) -> u64 {
         match self {
             Self::Batch { page, .. } | Self::Bad { page } | Self::Unwritten { page } => *page,
@@ -172,108 +173,108 @@ impl Stretch {
     }
 }
 
-fn stretches(image: &Image) -> Vec<Stretch> {
-    let mut found: Vec<Stretch> = Vec::new();
+fn page_runs(image: &SegmentImage) -> Vec<PageRun> {
+    let mut found: Vec<PageRun> = Vec::new();
     let mut page = 1;
     while page < image.pages {
         if let Some((header, end)) = image.batch_at(page) {
-            // A start that cut off a torn batch may have sealed the segment within the pages that the batch was to fill.
+            // A restart that cut a torn batch may have written the table into the pages that the batch claims.
             let table = |page: &u64| image.batch_at(*page).is_some_and(|(found, _)| found.kind == BatchKind::Table);
             let end = (page + 1..end).find(table).unwrap_or(end);
-            found.push(Stretch::Batch { page, end, header });
+            found.push(PageRun::Batch { page, end, header });
             page = end;
             continue;
         }
-        let unwritten = image.classes[(page * SECTORS) as usize] == Class::Unwritten;
+        let unwritten = image.classes[(page * SECTORS) as usize] == SectorState::Unwritten;
         match (found.last(), unwritten) {
-            (Some(Stretch::Unwritten { .. }), true) | (Some(Stretch::Bad { .. }), false) => {}
-            (_, true) if !image.is_padding(page) => found.push(Stretch::Unwritten { page }),
-            _ => found.push(Stretch::Bad { page }),
+            (Some(PageRun::Unwritten { .. }), true) | (Some(PageRun::Bad { .. }), false) => {}
+            (_, true) if !image.is_padding(page) => found.push(PageRun::Unwritten { page }),
+            _ => found.push(PageRun::Bad { page }),
         }
         page += 1;
     }
     found
 }
 
-/// Judges a segment.
-pub(crate) fn scan(image: &Image, known: Known) -> Scan {
-    let mut found = stretches(image);
-    let table = found.iter().rev().find_map(|stretch| match stretch {
-        Stretch::Batch { page, header, .. } if header.kind == BatchKind::Table => {
+/// Scans a segment.
+pub(crate) fn scan(image: &SegmentImage, hints: ScanHints) -> Scan {
+    let mut found = page_runs(image);
+    let table = found.iter().rev().find_map(|run| match run {
+        PageRun::Batch { page, header, .. } if header.kind == BatchKind::Table => {
             let data = &image.data[(page * PAGE_DATA) as usize..];
-            Table::decode(header, data, image.place, page * PAGE).map(|table| (page * PAGE, table))
+            Table::decode(header, data, image.segment_id, page * PAGE).map(|table| (page * PAGE, table))
         }
         _ => None,
     });
-    let frames_end = table.as_ref().map(|(_, table)| table.frames_end).or(known.frames_end);
-    let witnessed = match frames_end {
-        _ if !known.newest => u64::MAX,
+    let frames_end = table.as_ref().map(|(_, table)| table.frames_end).or(hints.frames_end);
+    let known_synced = match frames_end {
+        _ if !hints.newest => u64::MAX,
         Some(_) => u64::MAX,
-        None => found.iter().fold(known.synced, |synced, stretch| match stretch {
-            Stretch::Batch { header, .. } => synced.max(header.synced),
+        None => found.iter().fold(hints.synced, |synced, run| match run {
+            PageRun::Batch { header, .. } => synced.max(header.synced),
             _ => synced,
         }),
     };
     if let Some(frames_end) = frames_end {
-        found.retain(|stretch| stretch.page() * PAGE < frames_end);
+        found.retain(|run| run.page() * PAGE < frames_end);
     }
-    let mut judge = Judge { image, known, frames_end, witnessed, events: Vec::new(), end: PAGE, cut: None };
-    for (index, stretch) in found.iter().enumerate() {
-        let next = found.get(index + 1).map(Stretch::page);
-        if !judge.take(*stretch, next) {
+    let mut scanner = Scanner { image, hints, frames_end, known_synced, events: Vec::new(), end: PAGE, cut: None };
+    for (index, run) in found.iter().enumerate() {
+        let next = found.get(index + 1).map(PageRun::page);
+        if !scanner.take(*run, next) {
             break;
         }
     }
     Scan {
-        events: judge.events,
+        events: scanner.events,
         table,
-        frames_end: frames_end.unwrap_or(judge.end),
-        remains_end: image.remains_end(),
-        witnessed,
-        cut: judge.cut,
-        garbage: image.pages > 1 && image.any(1..image.pages, Class::Garbage),
+        frames_end: frames_end.unwrap_or(scanner.end),
+        written_end: image.written_end(),
+        known_synced,
+        cut: scanner.cut,
+        garbage: image.pages > 1 && image.any(1..image.pages, SectorState::Garbage),
     }
 }
 
-struct Judge<'a> {
-    image: &'a Image,
-    known: Known,
+struct Scanner<'a> {
+    image: &'a SegmentImage,
+    hints: ScanHints,
     frames_end: Option<u64>,
-    witnessed: u64,
+    known_synced: u64,
     events: Vec<Event>,
     end: u64,
     cut: Option<u64>,
 }
 
-impl Judge<'_> {
-    /// Judges one stretch, which ends where the `next` begins; `false` if the log ends before it.
-    fn take(&mut self, stretch: Stretch, next: Option<u64>) -> bool {
-        let offset = stretch.page() * PAGE;
-        let certain = offset < self.witnessed;
-        match stretch {
-            Stretch::Unwritten { .. } if !certain => {
-                self.cut = (next.is_some() || self.image.remains_end() > offset).then_some(offset);
+impl Scanner<'_> {
+    /// Scans one run of pages, which ends at page `next`. Returns `false` if the log ends before the run.
+    fn take(&mut self, run: PageRun, next: Option<u64>) -> bool {
+        let offset = run.page() * PAGE;
+        let certain = offset < self.known_synced;
+        match run {
+            PageRun::Unwritten { .. } if !certain => {
+                self.cut = (next.is_some() || self.image.written_end() > offset).then_some(offset);
                 return false;
             }
-            Stretch::Unwritten { .. } => {
-                // Without a table and a next header, a segment that is not the newest just ends here.
-                if next.is_some() || self.frames_end.is_some() || self.known.newest {
+            PageRun::Unwritten { .. } => {
+                // An older segment with neither a table nor a successor's header simply ends here.
+                if next.is_some() || self.frames_end.is_some() || self.hints.newest {
                     self.events.push(Event::Hole { offset, certain });
                 }
             }
-            // A table that is bad, or void: no frames come behind a table.
-            Stretch::Batch { header, .. } if header.kind == BatchKind::Table => return !self.known.newest,
-            Stretch::Batch { page, end, header } => {
+            // A corrupt or obsolete table. No frames follow a table.
+            PageRun::Batch { header, .. } if header.kind == BatchKind::Table => return !self.hints.newest,
+            PageRun::Batch { page, end, header } => {
                 let before = self.events.len();
                 let clean = self.walk(page, end, Some(header.count), Some(header.length), certain);
-                if !clean && !certain && self.image.any(page..end, Class::Unwritten) {
+                if !clean && !certain && self.image.any(page..end, SectorState::Unwritten) {
                     self.events.truncate(before);
                     self.cut = Some(offset);
                     return false;
                 }
                 self.end = end * PAGE;
             }
-            Stretch::Bad { page } => {
+            PageRun::Bad { page } => {
                 let limit = self.frames_end.map_or(self.image.pages, |end| (end / PAGE).min(self.image.pages));
                 let end = next.unwrap_or(limit).max(page + 1).min(self.image.pages);
                 self.walk(page, end, None, None, certain);
@@ -283,8 +284,8 @@ impl Judge<'_> {
         true
     }
 
-    /// Walks the frames of a batch. Without a `count` it ends where only zeros are left of its page, and the next
-    /// page may begin another batch. Says whether nothing is bad or missing.
+    /// Scans the frames of a batch, and returns whether all are present and valid. Without a `count`, a batch ends
+    /// where the rest of its page is zeros, and another may start on the next page.
     fn walk(&mut self, page: u64, end: u64, count: Option<u32>, length: Option<u64>, certain: bool) -> bool {
         let (mut at, start) = (page * PAGE_DATA + BATCH_HEADER, page * PAGE_DATA);
         let end = length.map_or(end * PAGE_DATA, |length| start + length);
@@ -316,25 +317,25 @@ impl Judge<'_> {
         clean
     }
 
-    /// Whether a frame with a good header begins at a data offset.
+    /// Whether a valid frame header starts at a data offset.
     fn begins_at(&self, at: u64, end: u64) -> bool {
         let data = &self.image.data[at as usize..end as usize];
-        let header = FrameHeader::decode(data, self.image.place, file_offset(at));
+        let header = FrameHeader::decode(data, self.image.segment_id, file_offset(at));
         header.is_some_and(|header| FRAME_HEADER + u64::from(header.length) <= end - at)
     }
 
-    /// The frame at a data offset, whether it is good, and where the next begins.
+    /// The frame at a data offset, whether it is valid, and the offset of the next one.
     fn frame_at(&self, at: u64, end: u64) -> Option<(FoundFrame, bool, u64)> {
         let data = &self.image.data[at as usize..end as usize];
-        let (place, offset) = (self.image.place, file_offset(at));
-        let (header, good) = match FrameHeader::decode(data, place, offset) {
+        let (segment_id, offset) = (self.image.segment_id, file_offset(at));
+        let (header, good) = match FrameHeader::decode(data, segment_id, offset) {
             Some(header) => (header, true),
-            None => (FrameHeader::attribute(data, place, offset)?, false),
+            None => (FrameHeader::decode_with_bit_flip(data, segment_id, offset)?, false),
         };
         let payload = data[FRAME_HEADER as usize..].get(..header.length as usize)?;
         let good = good && crc32c::crc32c(payload) == header.payload_crc;
         let location =
-            Location { segment: place.segment, offset: file_offset(at + FRAME_HEADER), length: header.length };
+            Location { segment: segment_id.segment, offset: file_offset(at + FRAME_HEADER), length: header.length };
         let FrameHeader { owner, kind, position, sequence, .. } = header;
         let next = at + FRAME_HEADER + u64::from(header.length);
         Some((FoundFrame { offset, owner, kind, position, sequence, location }, good, next))

@@ -1,4 +1,4 @@
-//! Frames, locations, options and errors.
+//! Frames, locations, options, verdicts, metrics and errors.
 
 use bytes::Bytes;
 use highwater_base::OwnerId;
@@ -7,20 +7,20 @@ use std::io;
 use std::path::PathBuf;
 use thiserror::Error;
 
-/// What an owner appends.
+/// A record that an owner appends.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frame {
-    /// Whose it is.
+    /// Its owner.
     pub owner: OwnerId,
-    /// What it is, in the owner's own numbering.
+    /// Its type, as the owner defines it.
     pub kind: u8,
-    /// Where it stands in the owner's own order, such as a Raft index. May repeat and go back.
+    /// Its position in the owner's log, such as a Raft index. Positions may repeat or decrease.
     pub position: u64,
     /// The owner's bytes.
     pub payload: Bytes,
 }
 
-/// Where a frame's payload lies.
+/// The location of a frame's payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Location {
     /// The segment's number.
@@ -40,35 +40,33 @@ impl Location {
         writer.u64(self.segment).u64(self.offset).u32(self.length);
     }
 
-    /// Takes a location off a record.
+    /// Decodes a location from a record.
     /// # Errors
-    /// `Short` if the record ends before.
+    /// `Short` if the record is too short.
     pub fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
         Ok(Self { segment: reader.u64()?, offset: reader.u64()?, length: reader.u32()? })
     }
 }
 
-/// How a log is kept.
+/// The log's settings.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// Bytes of a segment's file, a multiple of 4 KiB.
     pub segment_bytes: u64,
-    /// Bytes of all segments' files, spare ones not counted, beyond which an append is answered [`AppendError::Full`].
+    /// The limit on the total size of the segments, without spares. Beyond it, an append returns [`AppendError::Full`].
     pub log_bytes_max: u64,
-    /// Segments that are kept for reuse when nobody needs them any more.
+    /// How many reclaimed segment files are kept for reuse.
     pub spare_segments_max: usize,
-    /// The running system's boot id, such as the kernel's; recorded, so that a restart can say whether the machine
-    /// went down with the process. Up to 64 bytes.
+    /// The system's boot ID, up to 64 bytes. It is recorded so that a restart can distinguish a process crash from a
+    /// machine crash.
     pub boot_id: String,
-    /// The name of a log that is made now: random bits, so that no segment of another log is ever taken for one of
-    /// this. A log that exists keeps its own. `None` derives it from the boot id, as tests may: all logs that are made in
-    /// one boot are then one.
+    /// The identity of a new log; an existing log keeps its own. It should be random, so that no log accepts another's
+    /// segments. `None` derives it from the boot ID, which suits only tests: all logs of one boot then share it.
     pub identity_new: Option<u64>,
 }
 
 impl Default for Options {
-    /// Segments of 64 MiB: 35 batches of 1 MiB a second fill one in two seconds, and zeroing one ahead takes a tenth
-    /// of that.
+    /// Segments of 64 MiB. At 35 MiB/s one fills in two seconds, and zeroing the next takes a tenth of that.
     fn default() -> Self {
         Self {
             segment_bytes: 64 << 20,
@@ -89,24 +87,24 @@ pub enum Rollback {
     Accept,
 }
 
-/// The log has met an error that it cannot judge, and takes no more.
+/// The log stopped after an I/O error that left its state on disk unknown.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("the WAL stopped: {reason}")]
 pub struct Poisoned {
-    /// What failed, and the system's words.
+    /// The failed operation and its error.
     pub reason: String,
 }
 
 /// Why frames were not appended.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum AppendError {
-    /// There is no space for another segment. Nothing was claimed, and a later append may succeed.
+    /// There is no space for another segment. Nothing was written, and a later append may succeed.
     #[error("the WAL is full: {bytes} bytes are in use and no new segment can be allocated")]
     Full {
         /// Bytes of the segments in use.
         bytes: u64,
     },
-    /// A frame does not fit into a segment. Nothing was claimed.
+    /// A frame is larger than a segment. Nothing was written.
     #[error("a frame of {bytes} bytes exceeds the WAL segment capacity of {bytes_max}")]
     TooLarge {
         /// Bytes of the frame's payload.
@@ -114,7 +112,7 @@ pub enum AppendError {
         /// Bytes of the largest payload that fits.
         bytes_max: u64,
     },
-    /// The log has stopped; whether earlier frames that were not reported durable are durable is unknown.
+    /// The log has stopped. Frames that were not yet reported durable may or may not survive.
     #[error(transparent)]
     Poisoned(#[from] Poisoned),
 }
@@ -125,7 +123,7 @@ pub enum OpenError {
     /// Another process has it open.
     #[error("{0} is locked: another process has this WAL open")]
     Locked(PathBuf),
-    /// A later program wrote it.
+    /// A file has an unsupported format version.
     #[error("{path} has unsupported format version {version}; use the Highwater version that wrote it")]
     Version {
         /// The file.
@@ -133,13 +131,13 @@ pub enum OpenError {
         /// Its version.
         version: u16,
     },
-    /// The options contradict themselves.
+    /// The options are invalid.
     #[error("invalid WAL options: {0}")]
     Options(&'static str),
-    /// The system failed.
+    /// A file operation failed.
     #[error("{what} failed: {error}")]
     Io {
-        /// What was tried, and on which file.
+        /// The operation and its file.
         what: String,
         /// The system's error.
         error: io::Error,
@@ -174,18 +172,18 @@ pub enum OpenError {
 /// Why a frame was not read.
 #[derive(Debug, Error)]
 pub enum ReadError {
-    /// The segment was given back: the caller's knowledge of where the bytes lie is old.
+    /// The segment was reclaimed, so the location is stale.
     #[error("WAL segment {0} was already reclaimed")]
     Reclaimed(u64),
-    /// The bytes do not match their checksums, or there is no frame.
+    /// A checksum failed, or there is no frame at the location.
     #[error("the frame at offset {offset} of WAL segment {segment} is corrupt")]
     Damaged {
         /// The segment's number.
         segment: u64,
-        /// The payload's place in it.
+        /// The payload's offset in the segment.
         offset: u64,
     },
-    /// The system failed.
+    /// The read failed.
     #[error("cannot read WAL segment {segment}: {error}")]
     Io {
         /// The segment's number.
@@ -195,7 +193,7 @@ pub enum ReadError {
     },
 }
 
-/// What a release gave back.
+/// What a release reclaimed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Released {
     /// Segments that are no longer part of the log.
@@ -204,13 +202,74 @@ pub struct Released {
     pub bytes: u64,
 }
 
-/// Why space was not given back.
+/// Why space was not reclaimed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ReleaseError {
-    /// The record that justifies it found no space. Nothing is lost; a later release tries again.
+    /// The disk has no space for the state file. Nothing is lost, and a later release tries again.
     #[error("cannot save the WAL state: the disk is full")]
     Full,
     /// The log has stopped.
     #[error(transparent)]
     Poisoned(#[from] Poisoned),
+}
+
+/// Whether an owner's frames survived.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    /// Every frame that was reported durable and is still needed is present.
+    Whole,
+    /// A frame at the log's end was fully written but is corrupt. It may have been acknowledged.
+    Recovering {
+        /// The segment's number.
+        segment: u64,
+        /// The byte offset in the segment.
+        offset: u64,
+    },
+    /// Frames that were durable are lost.
+    Damaged {
+        /// The segment's number.
+        segment: u64,
+        /// The byte offset in the segment.
+        offset: u64,
+    },
+}
+
+impl Verdict {
+    /// Whether nothing is missing.
+    #[must_use]
+    pub fn is_whole(self) -> bool {
+        self == Self::Whole
+    }
+
+    /// Whether the state file was lost, so that it is unknown which frames are missing. Every owner then has this
+    /// verdict. Offset 0 identifies the case: no frame starts there, and a missing segment is `Damaged`.
+    #[must_use]
+    pub fn is_state_lost(self) -> bool {
+        matches!(self, Self::Recovering { offset: 0, .. })
+    }
+}
+
+/// Counters and gauges of the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Metrics {
+    /// `fdatasync` calls for batches.
+    pub syncs: u64,
+    /// Batches written.
+    pub batches: u64,
+    /// Frames written.
+    pub frames: u64,
+    /// Bytes of payload written.
+    pub bytes: u64,
+    /// Submissions rejected because the log was full.
+    pub refused: u64,
+    /// Segment files created.
+    pub segments_made: u64,
+    /// Segments reclaimed.
+    pub segments_released: u64,
+    /// Segments quarantined for marked owners.
+    pub segments_kept: u64,
+    /// Bytes of the segments in use.
+    pub log_bytes: u64,
+    /// As [`Log::room`](crate::Log::room).
+    pub room: Option<u64>,
 }

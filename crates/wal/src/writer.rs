@@ -1,10 +1,12 @@
-//! The one writer of the log in production.
+//! Group commit: the log's single writer in production.
 //!
-//! Group commit is natural: while a sync runs, submissions pile up, and the next batch takes all of them. A lone
-//! submission never waits for company, nor for another thread: whoever brings it may write and sync it where it is
-//! ([`WriterHandle::write_here`]). There is still one writer at a time, the thread or that caller.
+//! Submissions queue while a sync runs, and the next batch takes all of them. There is no delay to fill a batch. A lone
+//! submission need not wait for the writer thread either: its caller may write and sync it inline
+//! ([`WriterHandle::write_here`]). Only one of the two writes at a time.
 
 mod worker;
+
+pub use crate::types::Metrics;
 
 use crate::log::{Log, SpareDone};
 use crate::types::{AppendError, Frame, Location, Poisoned};
@@ -14,76 +16,50 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use worker::{Round, Worker};
 
-/// What is called once frames are durable, or never will be.
+/// Called when frames are durable or have failed.
 pub type Done = Box<dyn FnOnce(Result<Vec<Location>, AppendError>) + Send>;
 
-/// What is called once an owner is forgotten durably, or could not be.
+/// Called with whether an owner was dropped durably.
 pub type Forgotten = Box<dyn FnOnce(bool) + Send>;
 
-/// Bytes of payload that one batch takes, but for a single larger submission.
+/// The payload limit of a batch. A single submission may exceed it.
 ///
-/// At 1.7 GB/s it is written and synced in about 3 ms, well inside a round's latency target, and larger batches are
+/// At 1.7 GB/s such a batch is written and synced in about 3 ms, well within the latency target, and larger batches are
 /// no faster per byte. Metric: `bytes / batches`.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
-/// Frames that are written where they are brought: one write and what its group has to record with it.
-const HERE_FRAMES_MAX: usize = 4;
+/// The frame limit of an inline write: one entry and the records that its group writes with it.
+const INLINE_FRAMES_MAX: usize = 4;
 
-/// Bytes of payload that are written where they are brought. Writing so much takes a few hundredths of a millisecond,
-/// no longer than to wake another thread for it.
-const HERE_BYTES_MAX: u64 = 64 << 10;
-
-/// What was done so far.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Metrics {
-    /// `fdatasync` calls for batches.
-    pub syncs: u64,
-    /// Batches written.
-    pub batches: u64,
-    /// Frames written.
-    pub frames: u64,
-    /// Bytes of payload written.
-    pub bytes: u64,
-    /// Submissions refused because the log was full.
-    pub refused: u64,
-    /// Files made for segments.
-    pub segments_made: u64,
-    /// Segments given back.
-    pub segments_released: u64,
-    /// Segments set aside for owners that could not be believed any more.
-    pub segments_kept: u64,
-    /// Bytes of the segments in use.
-    pub log_bytes: u64,
-    /// As [`Log::room`].
-    pub room: Option<u64>,
-}
+/// The payload limit of an inline write. Writing this much takes tens of microseconds, no longer than waking a thread.
+const INLINE_BYTES_MAX: u64 = 64 << 10;
 
 struct Submission {
     frames: Vec<Frame>,
-    done: Answer<Result<Vec<Location>, AppendError>>,
+    done: Completion<Result<Vec<Location>, AppendError>>,
 }
 
-/// Whoever waits for a result. One who is dropped unanswered, as a panic does it, hears that the log has stopped.
-struct Answer<R: FromEnd>(Option<Box<dyn FnOnce(R) + Send>>);
+/// A completion callback. If it is dropped without a result, as in a panic, it reports that the log has stopped.
+struct Completion<R: PanicResult>(Option<Box<dyn FnOnce(R) + Send>>);
 
-/// A result that says that the writer's thread is gone.
-trait FromEnd {
+/// A result type that can report a panic of the writer.
+trait PanicResult {
     fn panicked() -> Self;
 }
 
-impl FromEnd for Result<Vec<Location>, AppendError> {
+impl PanicResult for Result<Vec<Location>, AppendError> {
     fn panicked() -> Self {
         Err(panicked().into())
     }
 }
 
-impl FromEnd for bool {
+impl PanicResult for bool {
     fn panicked() -> Self {
         false
     }
 }
 
-impl<R: FromEnd> Answer<R> {
+impl<R: PanicResult> Completion<R> {
     fn send(mut self, result: R) {
         if let Some(done) = self.0.take() {
             done(result);
@@ -91,7 +67,7 @@ impl<R: FromEnd> Answer<R> {
     }
 }
 
-impl<R: FromEnd> Drop for Answer<R> {
+impl<R: PanicResult> Drop for Completion<R> {
     fn drop(&mut self) {
         if let Some(done) = self.0.take() {
             done(R::panicked());
@@ -103,12 +79,12 @@ fn panicked() -> Poisoned {
     Poisoned { reason: "the WAL writer thread panicked".to_owned() }
 }
 
-/// What was asked of the writer.
+/// A request to the writer.
 enum Work {
     Submit(Submission),
     Release(OwnerId, u64),
     Abandon(OwnerId),
-    Forget(OwnerId, Answer<bool>),
+    Forget(OwnerId, Completion<bool>),
 }
 
 #[derive(Default)]
@@ -118,11 +94,11 @@ struct Queue {
     retry_space: bool,
     spare: Option<SpareDone>,
     stopping: bool,
-    /// Somebody does a round: the thread, or a caller of [`WriterHandle::write_here`].
+    /// The writer thread, or a caller of [`WriterHandle::write_here`], is using the log.
     busy: bool,
-    /// Bytes of file that a batch may take now so that it costs one write and one short sync.
+    /// The largest batch, in bytes on disk, that now costs one write and one short sync.
     brief_bytes: u64,
-    /// Nobody takes submissions any more, and why.
+    /// Why the writer no longer accepts work.
     ended: Option<Poisoned>,
     metrics: Metrics,
     needs: Vec<(OwnerId, u64)>,
@@ -133,8 +109,8 @@ impl Queue {
         !self.work.is_empty() || self.retry_space || self.spare.is_some() || self.stopping
     }
 
-    /// Takes the oldest work: as many submissions as one batch should have, and behind a forget only others of it. What
-    /// was asked for after a forget must not be forgotten with the rest.
+    /// Takes the oldest work, up to one batch of submissions. After a forget it takes only further forgets, because a
+    /// forget runs last and must not drop frames that were submitted after it.
     fn take_round(&mut self) -> Round {
         let last = self.stopping && self.work.is_empty() && !self.retry_space && self.spare.is_none();
         let retry_space = std::mem::take(&mut self.retry_space);
@@ -165,7 +141,7 @@ impl Queue {
 struct Shared {
     queue: Mutex<Queue>,
     work: Condvar,
-    /// The log, for whoever set `busy`; gone when the writer has ended.
+    /// Used by the thread that set `busy`. `None` once the writer has ended.
     worker: Mutex<Option<Worker>>,
 }
 
@@ -178,13 +154,13 @@ impl Shared {
         self.worker.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Nobody is served any more: notes why, unless it is known, and tells whoever waits.
+    /// Stops accepting work and fails all queued work. An earlier reason takes precedence.
     fn end(&self, reason: Poisoned) {
         let mut queue = self.lock();
         let reason = queue.ended.get_or_insert(reason).clone();
         let waiting = std::mem::take(&mut queue.work);
         drop(queue);
-        // The thread, if it is not the one that ends here, has nothing to wait for.
+        // Wake the writer thread so that it exits.
         self.work.notify_all();
         for work in waiting {
             match work {
@@ -196,17 +172,17 @@ impl Shared {
     }
 }
 
-/// The right to write, held by a caller of [`WriterHandle::write_here`].
-struct Here<'a>(&'a Shared);
+/// Exclusive use of the log by a caller of [`WriterHandle::write_here`].
+struct InlineWrite<'a>(&'a Shared);
 
-impl Drop for Here<'_> {
+impl Drop for InlineWrite<'_> {
     fn drop(&mut self) {
         let mut queue = self.0.lock();
         queue.busy = false;
         let waits = queue.has_work();
         drop(queue);
         if std::thread::panicking() {
-            // What the log is in the middle of, nobody knows.
+            // The log may be in the middle of an operation.
             drop(self.0.worker().take());
             self.0.end(panicked());
         } else if waits {
@@ -221,14 +197,14 @@ pub struct Writer {
     thread: std::io::Result<JoinHandle<Result<(), Poisoned>>>,
 }
 
-/// Gives work to the writer; any number of clones.
+/// Submits work to the writer. Cheap to clone.
 #[derive(Clone)]
 pub struct WriterHandle {
     shared: Arc<Shared>,
 }
 
 impl Writer {
-    /// Starts the thread. If the system gives none, every submission is answered with an error.
+    /// Starts the thread. If that fails, every submission gets an error.
     #[must_use]
     pub fn spawn(log: Log) -> Self {
         let queue = Queue { needs: log.oldest_segment_needs(), ..Queue::default() };
@@ -248,9 +224,9 @@ impl Writer {
         self.handle.clone()
     }
 
-    /// Finishes what was submitted, closes the log and ends the thread. Later submissions are refused.
+    /// Finishes the queued work, closes the log and joins the thread. Later submissions are rejected.
     /// # Errors
-    /// `Poisoned` if the log had stopped, or did so now.
+    /// `Poisoned` if the log had failed, or fails while closing.
     pub fn stop(self) -> Result<(), Poisoned> {
         self.handle.shared.lock().stopping = true;
         self.handle.shared.work.notify_all();
@@ -262,43 +238,43 @@ impl Writer {
 }
 
 impl WriterHandle {
-    /// Hands frames over. `done` runs on the writer's thread once they are durable, or never will be; it must not wait.
-    /// After the writer's end it runs here, with an error.
+    /// Queues frames. `done` runs on the writer thread when they are durable or have failed, and must not block. If the
+    /// writer has ended, it runs at once with an error.
     ///
-    /// Submissions that wait together share a batch. If there is no room for one of them, those of its owners that wait
-    /// with it behind it are refused as it is, so that an owner's frames have no hole.
+    /// Queued submissions share a batch. If one does not fit, later ones of the same owners in that batch are rejected
+    /// too, so that no owner's frames have a gap.
     pub fn submit(&self, frames: Vec<Frame>, done: Done) {
         let mut queue = self.shared.lock();
         if let Some(ended) = queue.ended.clone() {
             drop(queue);
             return done(Err(ended.into()));
         }
-        queue.work.push_back(Work::Submit(Submission { frames, done: Answer(Some(done)) }));
+        queue.work.push_back(Work::Submit(Submission { frames, done: Completion(Some(done)) }));
         drop(queue);
         self.shared.work.notify_one();
     }
 
-    /// Writes and syncs frames here and now, if that is no slower than to hand them over: nobody else waits or writes,
-    /// they are small, and the log's last sync was short. Otherwise gives them back, for [`Self::submit`].
+    /// Writes and syncs frames on the calling thread, if that is no slower than queueing them: the writer is idle, they
+    /// are small, and the last sync was short. Otherwise returns them, for [`Self::submit`].
     ///
-    /// Blocks for one sync of the disk. What is submitted meanwhile goes to the writer's thread afterwards.
+    /// Blocks for one sync. The writer thread takes whatever is submitted meanwhile.
     /// # Errors
     /// The frames, if they were not written.
     pub fn write_here(&self, frames: Vec<Frame>) -> Result<Result<Vec<Location>, AppendError>, Vec<Frame>> {
         let bytes: u64 = frames.iter().map(|frame| frame.payload.len() as u64).sum();
         let mut queue = self.shared.lock();
         // The other half is for headers, checksums and whole pages.
-        let small = bytes < HERE_BYTES_MAX.min(queue.brief_bytes / 2) && frames.len() <= HERE_FRAMES_MAX;
+        let small = bytes < INLINE_BYTES_MAX.min(queue.brief_bytes / 2) && frames.len() <= INLINE_FRAMES_MAX;
         if !small || queue.busy || queue.ended.is_some() || queue.has_work() {
             return Err(frames);
         }
         queue.busy = true;
         drop(queue);
-        let _here = Here(&self.shared);
+        let _here = InlineWrite(&self.shared);
         let mut worker = self.shared.worker();
         let Some(worker) = worker.as_mut() else { return Err(frames) };
         let result = worker.write(&frames);
-        worker.ask_for_spare(&self.shared);
+        worker.start_spare(&self.shared);
         worker.publish(&self.shared);
         if let Err(AppendError::Poisoned(poisoned)) = &result {
             self.shared.end(poisoned.clone());
@@ -306,57 +282,57 @@ impl WriterHandle {
         Ok(result)
     }
 
-    /// As [`Log::release`], in the background; what a full disk kept from being given back is tried again with the next.
+    /// As [`Log::release`], in the background. If a full disk prevents it, the next release tries again.
     pub fn release(&self, owner: OwnerId, first_needed: u64) {
-        self.ask(Work::Release(owner, first_needed));
+        self.enqueue(Work::Release(owner, first_needed));
         self.shared.work.notify_one();
     }
 
     /// As [`Log::abandon`], with the next round.
     pub fn abandon(&self, owner: OwnerId) {
-        self.ask(Work::Abandon(owner));
+        self.enqueue(Work::Abandon(owner));
     }
 
-    /// Has the log look for space on the disk again, if it had none: somebody may have made some.
+    /// Makes the log try again to allocate a segment after the disk was full.
     pub fn retry_space(&self) {
         self.shared.lock().retry_space = true;
         self.shared.work.notify_one();
     }
 
-    /// Queues what nobody waits for.
-    fn ask(&self, work: Work) {
+    /// Queues work that has no result.
+    fn enqueue(&self, work: Work) {
         let mut queue = self.shared.lock();
         if queue.ended.is_none() {
             queue.work.push_back(work);
         }
     }
 
-    /// As [`Log::forget`], in the background; `done` hears on the writer's thread whether it is durable. Drops what was
-    /// submitted before, and nothing that is submitted after.
+    /// As [`Log::forget`], in the background. `done` runs on the writer thread. Frames submitted earlier are dropped,
+    /// and frames submitted later are kept.
     pub fn forget(&self, owner: OwnerId, done: Forgotten) {
         let mut queue = self.shared.lock();
         if queue.ended.is_some() {
             drop(queue);
             return done(false);
         }
-        queue.work.push_back(Work::Forget(owner, Answer(Some(done))));
+        queue.work.push_back(Work::Forget(owner, Completion(Some(done))));
         drop(queue);
         self.shared.work.notify_one();
     }
 
-    /// As [`Log::oldest_segment_needs`], as it was after the last batch.
+    /// As [`Log::oldest_segment_needs`], as of the last batch.
     #[must_use]
     pub fn oldest_segment_needs(&self) -> Vec<(OwnerId, u64)> {
         self.shared.lock().needs.clone()
     }
 
-    /// Why the writer takes nothing any more, if it does not: an error of the disk, a panic, or its end.
+    /// Why the writer no longer accepts work: a disk error, a panic or a shutdown. `None` while it runs.
     #[must_use]
     pub fn ended(&self) -> Option<Poisoned> {
         self.shared.lock().ended.clone()
     }
 
-    /// What was done so far.
+    /// The metrics as of the last batch.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
         self.shared.lock().metrics

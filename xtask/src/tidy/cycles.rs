@@ -20,9 +20,6 @@ const EXCEPTIONS: &[(&str, &str, &str)] = &[
     ("crates/store", "moving", "checkpoint"),
     ("crates/store", "residence", "store"),
     ("crates/stream", "append", "machine"),
-    ("crates/wal", "log", "log::open"),
-    ("crates/wal", "log", "writer"),
-    ("crates/wal", "recovered", "reader"),
 ];
 
 /// Each crate's modules with their text, by the crate's directory. Test files and `compat.rs` are left out.

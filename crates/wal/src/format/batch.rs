@@ -1,7 +1,7 @@
-//! Batches, their frames, and the table that ends a segment.
+//! Batch headers, frame headers, and the table that ends a segment.
 
 use super::sector::SectorWriter;
-use super::{PAGE, Place, u32_at, u64_at};
+use super::{PAGE, SegmentId, u32_at, u64_at};
 use highwater_base::OwnerId;
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ pub(crate) const BATCH_HEADER: u64 = 32;
 pub(crate) const FRAME_HEADER: u64 = 40;
 const TABLE_ENTRY: u64 = 40;
 
-/// What a batch holds.
+/// The contents of a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BatchKind {
     Frames,
@@ -22,7 +22,7 @@ pub(crate) enum BatchKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BatchHeader {
     pub kind: BatchKind,
-    /// Frames, or entries.
+    /// The number of frames or table entries.
     pub count: u32,
     /// Bytes of data, this header included.
     pub length: u64,
@@ -31,7 +31,7 @@ pub(crate) struct BatchHeader {
 }
 
 impl BatchHeader {
-    pub(crate) fn encode(&self, place: Place, offset: u64) -> [u8; BATCH_HEADER as usize] {
+    pub(crate) fn encode(&self, segment_id: SegmentId, offset: u64) -> [u8; BATCH_HEADER as usize] {
         let mut bytes = [0; BATCH_HEADER as usize];
         bytes[4..8].copy_from_slice(&MAGIC);
         bytes[8] = match self.kind {
@@ -41,15 +41,15 @@ impl BatchHeader {
         bytes[12..16].copy_from_slice(&self.count.to_le_bytes());
         bytes[16..24].copy_from_slice(&self.length.to_le_bytes());
         bytes[24..].copy_from_slice(&self.synced.to_le_bytes());
-        let crc = place.crc(offset, &bytes[4..]);
+        let crc = segment_id.crc(offset, &bytes[4..]);
         bytes[..4].copy_from_slice(&crc.to_le_bytes());
         bytes
     }
 
-    /// Reads the header of a batch at the file offset `offset`; `None` if there is none.
-    pub(crate) fn decode(bytes: &[u8], place: Place, offset: u64) -> Option<Self> {
+    /// Decodes the batch header at file offset `offset`; `None` if it is not valid.
+    pub(crate) fn decode(bytes: &[u8], segment_id: SegmentId, offset: u64) -> Option<Self> {
         let bytes = bytes.get(..BATCH_HEADER as usize)?;
-        if bytes[4..8] != MAGIC || u32_at(bytes, 0) != place.crc(offset, &bytes[4..]) {
+        if bytes[4..8] != MAGIC || u32_at(bytes, 0) != segment_id.crc(offset, &bytes[4..]) {
             return None;
         }
         let kind = match bytes[8..12] {
@@ -73,7 +73,7 @@ pub(crate) struct FrameHeader {
 }
 
 impl FrameHeader {
-    pub(crate) fn encode(&self, place: Place, offset: u64) -> [u8; FRAME_HEADER as usize] {
+    pub(crate) fn encode(&self, segment_id: SegmentId, offset: u64) -> [u8; FRAME_HEADER as usize] {
         let mut bytes = [0; FRAME_HEADER as usize];
         bytes[4..8].copy_from_slice(&self.payload_crc.to_le_bytes());
         bytes[8..12].copy_from_slice(&self.length.to_le_bytes());
@@ -81,15 +81,15 @@ impl FrameHeader {
         bytes[16..24].copy_from_slice(&self.owner.0.to_le_bytes());
         bytes[24..32].copy_from_slice(&self.position.to_le_bytes());
         bytes[32..].copy_from_slice(&self.sequence.to_le_bytes());
-        let crc = place.crc(offset, &bytes[4..]);
+        let crc = segment_id.crc(offset, &bytes[4..]);
         bytes[..4].copy_from_slice(&crc.to_le_bytes());
         bytes
     }
 
-    /// Reads the header of a frame at the file offset `offset`; `None` if there is none.
-    pub(crate) fn decode(bytes: &[u8], place: Place, offset: u64) -> Option<Self> {
+    /// Decodes the frame header at file offset `offset`; `None` if it is not valid.
+    pub(crate) fn decode(bytes: &[u8], segment_id: SegmentId, offset: u64) -> Option<Self> {
         let bytes = bytes.get(..FRAME_HEADER as usize)?;
-        if bytes[13..16] != [0; 3] || u32_at(bytes, 0) != place.crc(offset, &bytes[4..]) {
+        if bytes[13..16] != [0; 3] || u32_at(bytes, 0) != segment_id.crc(offset, &bytes[4..]) {
             return None;
         }
         Some(Self {
@@ -102,15 +102,15 @@ impl FrameHeader {
         })
     }
 
-    /// Reads a header that one turned bit has spoilt, to know whose it was.
+    /// Decodes a header with one flipped bit, to find the frame's owner.
     ///
-    /// Over so few bytes any two valid CRC-32C codewords differ in more than four bits, so the answer is the only one.
+    /// At this length, any two valid CRC-32C codewords differ in more than four bits, so the correction is unique.
     /// Source: Koopman, "32-Bit Cyclic Redundancy Codes for Internet Applications", DSN 2002.
-    pub(crate) fn attribute(bytes: &[u8], place: Place, offset: u64) -> Option<Self> {
+    pub(crate) fn decode_with_bit_flip(bytes: &[u8], segment_id: SegmentId, offset: u64) -> Option<Self> {
         let mut bytes: [u8; FRAME_HEADER as usize] = bytes.get(..FRAME_HEADER as usize)?.try_into().ok()?;
         for bit in 0..bytes.len() * 8 {
             bytes[bit / 8] ^= 1 << (bit % 8);
-            if let Some(header) = Self::decode(&bytes, place, offset) {
+            if let Some(header) = Self::decode(&bytes, segment_id, offset) {
                 return Some(header);
             }
             bytes[bit / 8] ^= 1 << (bit % 8);
@@ -119,7 +119,7 @@ impl FrameHeader {
     }
 }
 
-/// An owner's part of a segment.
+/// The positions and sequence numbers of one owner's frames in a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Range {
     pub position_min: u64,
@@ -141,7 +141,7 @@ impl Range {
     }
 }
 
-/// What a segment held when it ended.
+/// The summary that is written when a segment is sealed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Table {
     /// File offset where the last batch of frames ends.
@@ -150,13 +150,13 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    /// Bytes of the file that the table of so many owners takes.
+    /// The size on disk of a table with `owners` entries.
     pub(crate) fn file_bytes(owners: usize) -> u64 {
         file_bytes(BATCH_HEADER + 8 + TABLE_ENTRY * owners as u64 + 4)
     }
 
-    /// Lays the table out for the file offset `offset`.
-    pub(crate) fn encode(&self, place: Place, offset: u64, bytes: &mut Vec<u8>) {
+    /// Encodes the table for file offset `offset`.
+    pub(crate) fn encode(&self, segment_id: SegmentId, offset: u64, bytes: &mut Vec<u8>) {
         let mut body = self.frames_end.to_le_bytes().to_vec();
         for (owner, range) in &self.owners {
             let Range { position_min, position_max, sequence_first, sequence_last } = *range;
@@ -164,27 +164,27 @@ impl Table {
                 body.extend_from_slice(&field.to_le_bytes());
             }
         }
-        body.extend_from_slice(&place.crc(offset, &body).to_le_bytes());
+        body.extend_from_slice(&segment_id.crc(offset, &body).to_le_bytes());
         let header = BatchHeader {
             kind: BatchKind::Table,
             count: self.owners.len() as u32,
             length: BATCH_HEADER + body.len() as u64,
             synced: self.frames_end,
         };
-        let mut writer = SectorWriter::new(place, offset, bytes);
-        writer.write(&header.encode(place, offset));
+        let mut writer = SectorWriter::new(segment_id, offset, bytes);
+        writer.write(&header.encode(segment_id, offset));
         writer.write(&body);
         writer.finish();
     }
 
-    /// Reads the table whose batch has these data bytes, header included; `None` if it is not whole.
-    pub(crate) fn decode(header: &BatchHeader, data: &[u8], place: Place, offset: u64) -> Option<Self> {
+    /// Decodes a table from its batch's data, header included; `None` if it is not valid.
+    pub(crate) fn decode(header: &BatchHeader, data: &[u8], segment_id: SegmentId, offset: u64) -> Option<Self> {
         let length = BATCH_HEADER.checked_add(8 + 4)?.checked_add(TABLE_ENTRY.checked_mul(u64::from(header.count))?)?;
         if header.length != length || (data.len() as u64) < length {
             return None;
         }
         let body = &data[BATCH_HEADER as usize..length as usize - 4];
-        if u32_at(data, length as usize - 4) != place.crc(offset, body) {
+        if u32_at(data, length as usize - 4) != segment_id.crc(offset, body) {
             return None;
         }
         let mut table = Self { frames_end: u64_at(body, 0), owners: BTreeMap::new() };
@@ -201,7 +201,7 @@ impl Table {
     }
 }
 
-/// Bytes of the file that so many bytes of a batch's data take.
+/// The size on disk of a batch with `data` bytes.
 pub(crate) fn file_bytes(data: u64) -> u64 {
     data.div_ceil(super::sector::PAGE_DATA) * PAGE
 }

@@ -1,4 +1,4 @@
-//! The bytes of a log, as `docs/formats/wal.md` lays them down: encoding and decoding, no I/O.
+//! Encoding and decoding of the format in `docs/formats/wal.md`. No I/O.
 
 pub(crate) mod batch;
 pub(crate) mod sector;
@@ -10,20 +10,20 @@ mod tests;
 /// The format version that this program writes and reads.
 pub(crate) const VERSION: u16 = 1;
 
-/// Bytes of a page: batches start on its multiples.
+/// The page size. Batches start at page boundaries.
 pub(crate) const PAGE: u64 = 4096;
 
-/// Which segment of which log: what every checksum in it is seeded with.
+/// Identifies a segment among all logs. Every checksum in the segment is seeded with it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct SegmentId {
     /// The log's identity.
     pub identity: u64,
     /// The segment's number.
     pub segment: u64,
 }
 
-impl Place {
-    /// The CRC of bytes that belong at this file offset of this segment and nowhere else.
+impl SegmentId {
+    /// A CRC that is valid only at this offset of this segment.
     pub(crate) fn crc(self, offset: u64, bytes: &[u8]) -> u32 {
         let mut seed = [0; 24];
         seed[..8].copy_from_slice(&self.identity.to_le_bytes());
@@ -47,19 +47,19 @@ pub(crate) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(field)
 }
 
-/// Hands bytes to every decoder, and says how many take them for something.
+/// Runs every decoder on `bytes`, and returns how many accept them.
 pub(crate) fn decode_anything(bytes: &[u8], offset: u64) -> usize {
-    let place = Place { identity: u64::from(crc32c::crc32c(bytes)), segment: offset % 9 };
-    let header = batch::BatchHeader::decode(bytes, place, offset);
+    let segment_id = SegmentId { identity: u64::from(crc32c::crc32c(bytes)), segment: offset % 9 };
+    let header = batch::BatchHeader::decode(bytes, segment_id, offset);
     let made_up = batch::BatchHeader {
         kind: batch::BatchKind::Table,
         count: bytes.first().map_or(u32::MAX, |byte| u32::from(*byte)),
         length: bytes.len() as u64,
         synced: offset,
     };
-    let table = batch::Table::decode(&header.unwrap_or(made_up), bytes, place, offset);
-    let frame = batch::FrameHeader::decode(bytes, place, offset);
-    let attributed = batch::FrameHeader::attribute(bytes, place, offset);
+    let table = batch::Table::decode(&header.unwrap_or(made_up), bytes, segment_id, offset);
+    let frame = batch::FrameHeader::decode(bytes, segment_id, offset);
+    let attributed = batch::FrameHeader::decode_with_bit_flip(bytes, segment_id, offset);
     let segment = segment::SegmentHeader::decode(bytes);
     let state = state::State::decode(bytes.to_vec());
     let mut reader = highwater_base::codec::Reader::new(bytes.to_vec().into());

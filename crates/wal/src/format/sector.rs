@@ -1,6 +1,9 @@
-//! Sectors: 508 bytes of data and a mark that says in which life of the file they were written.
+//! Sectors: 508 bytes of data and a 4-byte mark.
+//!
+//! Segment files are recycled. The mark identifies the segment that wrote the sector, which distinguishes a torn write
+//! from corruption.
 
-use super::{PAGE, Place};
+use super::{PAGE, SegmentId};
 
 /// Bytes of a sector.
 pub(crate) const SECTOR: u64 = 512;
@@ -10,11 +13,11 @@ pub(crate) const DATA: u64 = 508;
 pub(crate) const PAGE_DATA: u64 = DATA * (PAGE / SECTOR);
 
 const SPREAD: u32 = 0x9e37_79b1;
-/// The inverse of `SPREAD` modulo 2^32, to get a segment's number back from a mark.
+/// The inverse of `SPREAD` modulo 2^32, which recovers the segment number from a mark.
 const GATHER: u32 = inverse(SPREAD);
 
 const fn inverse(odd: u32) -> u32 {
-    // Newton's iteration doubles the number of right bits; an odd number is its own inverse modulo 8.
+    // Each Newton iteration doubles the number of correct bits. An odd number is its own inverse modulo 8.
     let mut result = odd;
     let mut round = 0;
     while round < 5 {
@@ -26,71 +29,71 @@ const fn inverse(odd: u32) -> u32 {
 
 const _: () = assert!(SPREAD.wrapping_mul(GATHER) == 1);
 
-/// What became of a sector.
+/// What a sector's mark says about it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Class {
-    /// Written in this life of the file.
+pub(crate) enum SectorState {
+    /// Written for this segment.
     Written,
-    /// Still what an earlier life of the file left, to its end at least.
+    /// At least its end is unused, or left from an earlier segment.
     Unwritten,
-    /// Written, and damaged since; or unreadable.
+    /// Corrupt or unreadable.
     Garbage,
 }
 
-/// The file offset of a data offset.
+/// Converts a data offset to a file offset.
 pub(crate) fn file_offset(data: u64) -> u64 {
     data / DATA * SECTOR + data % DATA
 }
 
-/// The data offset of a file offset, which is not inside a mark.
+/// Converts a file offset, which must not be inside a mark, to a data offset.
 pub(crate) fn data_offset(file: u64) -> u64 {
     file / SECTOR * DATA + file % SECTOR
 }
 
-fn mix(place: Place, sector: u64) -> u32 {
-    let product = (place.identity ^ sector).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+fn mix(segment_id: SegmentId, sector: u64) -> u32 {
+    let product = (segment_id.identity ^ sector).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (product >> 32) as u32 ^ product as u32
 }
 
 /// The mark of a sector.
-pub(crate) fn mark(place: Place, sector: u64) -> u32 {
-    (place.segment as u32).wrapping_mul(SPREAD) ^ mix(place, sector)
+pub(crate) fn mark(segment_id: SegmentId, sector: u64) -> u32 {
+    (segment_id.segment as u32).wrapping_mul(SPREAD) ^ mix(segment_id, sector)
 }
 
-/// What became of a sector, given its 512 bytes.
-pub(crate) fn classify(place: Place, sector: u64, bytes: &[u8]) -> Class {
+/// Classifies a sector by its 512 bytes.
+pub(crate) fn classify(segment_id: SegmentId, sector: u64, bytes: &[u8]) -> SectorState {
     let found = super::u32_at(bytes, DATA as usize);
     let set = |bytes: &[u8]| bytes.iter().map(|byte| byte.count_ones()).sum::<u32>();
     // A mark can be nearly zero, so the sector must also be closer to it than to an unused one.
-    let off = (found ^ mark(place, sector)).count_ones();
+    let off = (found ^ mark(segment_id, sector)).count_ones();
     if off <= 2 && (off < found.count_ones() || off < set(bytes)) {
-        return Class::Written;
+        return SectorState::Written;
     }
-    // A write that failed within the sector left its end as it was: with an earlier life's mark, or with none in a new file.
-    let cut_short = found.count_ones() <= 1 || is_earlier(place, sector, found);
-    if set(bytes) <= 2 || cut_short { Class::Unwritten } else { Class::Garbage }
+    // A write that failed inside the sector left the old mark: an earlier segment's, or zeros in a new file.
+    let cut_short = found.count_ones() <= 1 || is_earlier(segment_id, sector, found);
+    if set(bytes) <= 2 || cut_short { SectorState::Unwritten } else { SectorState::Garbage }
 }
 
-/// Whether a mark is that of an earlier life, with at most one bit off.
-fn is_earlier(place: Place, sector: u64, found: u32) -> bool {
-    let segment = |found: u32| (found ^ mix(place, sector)).wrapping_mul(GATHER);
+/// Whether a mark is an earlier segment's, with at most one flipped bit.
+fn is_earlier(segment_id: SegmentId, sector: u64, found: u32) -> bool {
+    let segment = |found: u32| (found ^ mix(segment_id, sector)).wrapping_mul(GATHER);
     let variants = std::iter::once(found).chain((0..32).map(|bit| found ^ 1 << bit));
-    variants.map(segment).any(|segment| segment != 0 && u64::from(segment) < place.segment)
+    variants.map(segment).any(|segment| segment != 0 && u64::from(segment) < segment_id.segment)
 }
 
-/// Lays data out in sectors, from a page boundary on.
+/// Splits data into marked sectors, starting at a page boundary.
 pub(crate) struct SectorWriter<'a> {
-    place: Place,
+    segment_id: SegmentId,
     /// File offset of `bytes[0]`.
     start: u64,
     bytes: &'a mut Vec<u8>,
 }
 
 impl<'a> SectorWriter<'a> {
-    /// Begins at the file offset `start`, a page boundary, with an empty buffer.
-    pub(crate) fn new(place: Place, start: u64, bytes: &'a mut Vec<u8>) -> Self {
+    /// Clears the buffer and starts at file offset `start`, which must be a page boundary.
+    pub(crate) fn new(segment_id: SegmentId, start: u64, bytes: &'a mut Vec<u8>) -> Self {
         bytes.clear();
-        Self { place, start, bytes }
+        Self { segment_id, start, bytes }
     }
 
     /// The file offset of the next byte of data.
@@ -112,7 +115,7 @@ impl<'a> SectorWriter<'a> {
     fn mark_if_full(&mut self) {
         if self.bytes.len() as u64 % SECTOR == DATA {
             let sector = (self.start + self.bytes.len() as u64) / SECTOR;
-            self.bytes.extend_from_slice(&mark(self.place, sector).to_le_bytes());
+            self.bytes.extend_from_slice(&mark(self.segment_id, sector).to_le_bytes());
         }
     }
 
@@ -132,13 +135,13 @@ impl<'a> SectorWriter<'a> {
 mod tests {
     use super::*;
 
-    const PLACE: Place = Place { identity: 77, segment: 5 };
+    const SEGMENT_ID: SegmentId = SegmentId { identity: 77, segment: 5 };
 
     #[test]
-    fn data_comes_back_and_every_sector_is_marked() {
+    fn data_round_trips_and_every_sector_is_marked() {
         let data: Vec<u8> = (0..10_000u32).map(|n| n as u8).collect();
         let mut bytes = Vec::new();
-        let mut writer = SectorWriter::new(PLACE, 8192, &mut bytes);
+        let mut writer = SectorWriter::new(SEGMENT_ID, 8192, &mut bytes);
         data.chunks(333).for_each(|part| writer.write(part));
         writer.finish();
         assert_eq!(bytes.len() % PAGE as usize, 0);
@@ -146,28 +149,28 @@ mod tests {
         assert_eq!(back[..data.len()], data);
         assert!(back[data.len()..].iter().all(|byte| *byte == 0));
         for (index, sector) in bytes.chunks(512).enumerate() {
-            assert_eq!(classify(PLACE, 16 + index as u64, sector), Class::Written);
+            assert_eq!(classify(SEGMENT_ID, 16 + index as u64, sector), SectorState::Written);
         }
     }
 
     #[test]
-    fn a_mark_tells_an_earlier_life_from_damage() {
+    fn mark_distinguishes_recycled_sector_from_corruption() {
         let mut sector = [7; 512];
         let mut marked = |segment| {
-            sector[508..].copy_from_slice(&mark(Place { segment, ..PLACE }, 9).to_le_bytes());
+            sector[508..].copy_from_slice(&mark(SegmentId { segment, ..SEGMENT_ID }, 9).to_le_bytes());
             sector
         };
-        assert_eq!(classify(PLACE, 9, &marked(4)), Class::Unwritten);
-        assert_eq!(classify(PLACE, 9, &marked(6)), Class::Garbage, "no later segment was here before");
-        assert_eq!(classify(PLACE, 10, &marked(5)), Class::Garbage, "a sector knows its place");
+        assert_eq!(classify(SEGMENT_ID, 9, &marked(4)), SectorState::Unwritten);
+        assert_eq!(classify(SEGMENT_ID, 9, &marked(6)), SectorState::Garbage, "no later segment was here before");
+        assert_eq!(classify(SEGMENT_ID, 10, &marked(5)), SectorState::Garbage, "a sector knows its place");
         for bit in 0..32 {
             let mut flipped = marked(5);
             flipped[508 + bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(classify(PLACE, 9, &flipped), Class::Written, "bit {bit}");
+            assert_eq!(classify(SEGMENT_ID, 9, &flipped), SectorState::Written, "bit {bit}");
         }
-        assert_eq!(classify(PLACE, 9, &[0; 512]), Class::Unwritten);
+        assert_eq!(classify(SEGMENT_ID, 9, &[0; 512]), SectorState::Unwritten);
         sector[508..].fill(0);
-        assert_eq!(classify(PLACE, 9, &sector), Class::Unwritten, "a write ended within it, in a new file");
+        assert_eq!(classify(SEGMENT_ID, 9, &sector), SectorState::Unwritten, "a write ended within it, in a new file");
     }
 
     #[test]

@@ -1,26 +1,26 @@
-//! A segment's header and its file's names.
+//! Segment headers and file names.
 
-use super::{Place, VERSION, u32_at, u64_at};
+use super::{SegmentId, VERSION, u32_at, u64_at};
 
 const MAGIC: [u8; 8] = *b"HWLOGSEG";
-/// Bytes of the header that mean something.
+/// The size of the header, without its padding.
 pub(crate) const SEGMENT_HEADER: usize = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
-    pub place: Place,
+    pub segment_id: SegmentId,
     pub bytes: u64,
-    /// Where the segment before ends its last batch of frames; 0 without one.
+    /// Where the previous segment's last batch of frames ends; 0 if there is no previous segment.
     pub previous_end: u64,
-    /// Where the segment before has its table; 0 if it has none.
+    /// The offset of the previous segment's table; 0 if it has none.
     pub previous_table: u64,
 }
 
-/// What the first bytes of a segment say.
+/// The result of decoding a segment header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HeaderFound {
     Good(SegmentHeader),
-    /// A later program wrote it.
+    /// The header has an unsupported format version.
     Version(u16),
     Damaged,
 }
@@ -30,9 +30,9 @@ impl SegmentHeader {
         let mut bytes = [0; SEGMENT_HEADER];
         bytes[..8].copy_from_slice(&MAGIC);
         bytes[8..10].copy_from_slice(&VERSION.to_le_bytes());
-        bytes[16..24].copy_from_slice(&self.place.segment.to_le_bytes());
+        bytes[16..24].copy_from_slice(&self.segment_id.segment.to_le_bytes());
         bytes[24..32].copy_from_slice(&self.bytes.to_le_bytes());
-        bytes[32..40].copy_from_slice(&self.place.identity.to_le_bytes());
+        bytes[32..40].copy_from_slice(&self.segment_id.identity.to_le_bytes());
         bytes[40..48].copy_from_slice(&self.previous_end.to_le_bytes());
         bytes[48..56].copy_from_slice(&self.previous_table.to_le_bytes());
         let crc = crc32c::crc32c(&bytes[..60]);
@@ -50,7 +50,7 @@ impl SegmentHeader {
             return HeaderFound::Version(version);
         }
         HeaderFound::Good(Self {
-            place: Place { segment: u64_at(bytes, 16), identity: u64_at(bytes, 32) },
+            segment_id: SegmentId { segment: u64_at(bytes, 16), identity: u64_at(bytes, 32) },
             bytes: u64_at(bytes, 24),
             previous_end: u64_at(bytes, 40),
             previous_table: u64_at(bytes, 48),
@@ -63,12 +63,12 @@ pub(crate) fn segment_name(number: u64) -> String {
     format!("{number:016x}.segment")
 }
 
-/// The name of a segment that was set aside for an owner that could not be believed any more.
-pub(crate) fn kept_name(number: u64) -> String {
+/// The file name of a quarantined segment, which holds frames of a marked owner.
+pub(crate) fn quarantined_name(number: u64) -> String {
     format!("{number:016x}.kept")
 }
 
-/// The number of the segment that has this name.
+/// Parses a segment's file name.
 pub(crate) fn segment_number(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".segment")?;
     let number = u64::from_str_radix(digits, 16).ok()?;

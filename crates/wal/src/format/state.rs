@@ -1,25 +1,25 @@
 //! The state file.
 
 use super::VERSION;
-use crate::recovered::Verdict;
+use crate::types::Verdict;
 use highwater_base::OwnerId;
 use highwater_base::codec::{DecodeError, Reader, Writer};
 use std::collections::BTreeMap;
 
 const MAGIC: [u8; 8] = *b"HWLOGSTA";
 
-/// How the log's user ended, as recorded.
+/// The log's recorded run state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Condition {
-    /// It has the log open, or went down with it.
+    /// The log is open, or its process crashed.
     Open,
     Clean,
     Poisoned(String),
 }
 
-/// A place in the log. Places compare in the order in which they were written.
+/// A byte position in the log, ordered by time of writing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub(crate) struct Spot {
+pub(crate) struct LogOffset {
     pub segment: u64,
     pub offset: u64,
 }
@@ -27,17 +27,17 @@ pub(crate) struct Spot {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct OwnerState {
     pub first_needed: u64,
-    /// Frames before are no part of the log.
-    pub base: Spot,
+    /// The owner's frames before this offset are no longer part of the log.
+    pub base: LogOffset,
     /// The sequence of the first frame after `base`.
     pub base_sequence: u64,
     pub mark: Verdict,
 }
 
 impl Default for OwnerState {
-    /// An owner that the log never heard of.
+    /// The state of an owner without frames.
     fn default() -> Self {
-        Self { first_needed: 0, base: Spot::default(), base_sequence: 1, mark: Verdict::Whole }
+        Self { first_needed: 0, base: LogOffset::default(), base_sequence: 1, mark: Verdict::Whole }
     }
 }
 
@@ -47,9 +47,9 @@ pub(crate) struct State {
     pub condition: Condition,
     pub boot_id: String,
     pub first_segment: u64,
-    /// Everything before was synced when this was written.
-    pub synced: Spot,
-    /// The mark of owners that are not listed.
+    /// Everything before this offset was synced when the state was written.
+    pub synced: LogOffset,
+    /// The verdict for owners that are not listed.
     pub unlisted: Verdict,
     pub owners: BTreeMap<OwnerId, OwnerState>,
 }
@@ -79,7 +79,7 @@ impl State {
     }
 
     /// # Errors
-    /// `Version` only if the record is whole; anything else for one that is not.
+    /// `Version` only if the checksum is valid. Any other error means corruption.
     pub(crate) fn decode(record: Vec<u8>) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(record.into());
         if reader.array()? != MAGIC {
@@ -106,7 +106,7 @@ impl State {
             _ => return Err(DecodeError::Invalid("condition")),
         };
         let first_segment = reader.u64()?;
-        let synced = Spot { segment: reader.u64()?, offset: reader.u64()? };
+        let synced = LogOffset { segment: reader.u64()?, offset: reader.u64()? };
         let unlisted = decode_mark(&mut reader)?;
         let count = reader.u32()?;
         let mut owners = BTreeMap::new();
@@ -120,7 +120,7 @@ impl State {
 
     fn decode_owner(reader: &mut Reader) -> Result<OwnerState, DecodeError> {
         let first_needed = reader.u64()?;
-        let base = Spot { segment: reader.u64()?, offset: reader.u64()? };
+        let base = LogOffset { segment: reader.u64()?, offset: reader.u64()? };
         let base_sequence = reader.u64()?;
         let mark = decode_mark(reader)?;
         reader.u64()?;
@@ -148,7 +148,7 @@ fn decode_mark(reader: &mut Reader) -> Result<Verdict, DecodeError> {
     }
 }
 
-/// The version is covered too, so that a turned bit in it is not taken for a later program's file.
+/// The CRC covers the version, so that a flipped bit there is not taken for a newer format.
 fn crc(version: u16, body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&version.to_le_bytes()), body)
 }

@@ -1,9 +1,9 @@
-//! Random bytes to every decoder, and every encoder back.
+//! Property tests: decoders accept random bytes without a panic, and every encoding round-trips.
 
 use super::batch::{BatchHeader, BatchKind, FrameHeader, Range, Table};
 use super::segment::{HeaderFound, SegmentHeader, segment_name, segment_number};
-use super::state::{Condition, OwnerState, Spot, State};
-use super::{Place, sector};
+use super::state::{Condition, LogOffset, OwnerState, State};
+use super::{SegmentId, sector};
 use crate::Location;
 use crate::recovered::Verdict;
 use highwater_base::OwnerId;
@@ -11,9 +11,9 @@ use highwater_base::codec::{Reader, Writer};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 
-const PLACE: Place = Place { identity: 0x1234_5678_9abc_def0, segment: 7 };
+const SEGMENT_ID: SegmentId = SegmentId { identity: 0x1234_5678_9abc_def0, segment: 7 };
 
-/// Data bytes of what was laid out in sectors.
+/// Strips the sector marks.
 fn data_of(bytes: &[u8]) -> Vec<u8> {
     bytes.chunks(512).flat_map(|sector| &sector[..508]).copied().collect()
 }
@@ -38,7 +38,7 @@ fn verdict() -> impl Strategy<Value = Verdict> {
 fn owner_state() -> impl Strategy<Value = OwnerState> {
     (any::<[u64; 4]>(), verdict()).prop_map(|([first_needed, segment, offset, base_sequence], mark)| OwnerState {
         first_needed,
-        base: Spot { segment, offset },
+        base: LogOffset { segment, offset },
         base_sequence,
         mark,
     })
@@ -54,7 +54,7 @@ fn state() -> impl Strategy<Value = State> {
             condition,
             boot_id,
             first_segment,
-            synced: Spot { segment, offset },
+            synced: LogOffset { segment, offset },
             unlisted,
             owners,
         },
@@ -63,49 +63,49 @@ fn state() -> impl Strategy<Value = State> {
 
 proptest! {
     #[test]
-    fn random_bytes_panic_no_decoder(bytes in vec(any::<u8>(), 0..600), offset in any::<u64>()) {
+    fn decoders_do_not_panic_on_random_bytes(bytes in vec(any::<u8>(), 0..600), offset in any::<u64>()) {
         prop_assert!(crate::decode_anything(&bytes, offset) <= 7);
     }
 
     #[test]
-    fn a_frame_header_reads_back_only_where_it_belongs(
+    fn frame_header_decodes_only_at_its_own_offset(
         fields in any::<[u64; 3]>(), crc in any::<u32>(), length in any::<u32>(), kind in any::<u8>(), bit in 0usize..320,
     ) {
         let [owner, position, sequence] = fields;
         let header = FrameHeader { payload_crc: crc, length, kind, owner: OwnerId(owner), position, sequence };
-        let bytes = header.encode(PLACE, 4128);
-        prop_assert_eq!(FrameHeader::decode(&bytes, PLACE, 4128), Some(header));
-        prop_assert_eq!(FrameHeader::decode(&bytes, PLACE, 4129), None);
-        prop_assert_eq!(FrameHeader::decode(&bytes, Place { segment: 8, ..PLACE }, 4128), None);
-        prop_assert_eq!(FrameHeader::decode(&bytes, Place { identity: 1, ..PLACE }, 4128), None);
+        let bytes = header.encode(SEGMENT_ID, 4128);
+        prop_assert_eq!(FrameHeader::decode(&bytes, SEGMENT_ID, 4128), Some(header));
+        prop_assert_eq!(FrameHeader::decode(&bytes, SEGMENT_ID, 4129), None);
+        prop_assert_eq!(FrameHeader::decode(&bytes, SegmentId { segment: 8, ..SEGMENT_ID }, 4128), None);
+        prop_assert_eq!(FrameHeader::decode(&bytes, SegmentId { identity: 1, ..SEGMENT_ID }, 4128), None);
         let mut flipped = bytes;
         flipped[bit / 8] ^= 1 << (bit % 8);
-        prop_assert_eq!(FrameHeader::decode(&flipped, PLACE, 4128), None);
-        prop_assert_eq!(FrameHeader::attribute(&flipped, PLACE, 4128), Some(header));
+        prop_assert_eq!(FrameHeader::decode(&flipped, SEGMENT_ID, 4128), None);
+        prop_assert_eq!(FrameHeader::decode_with_bit_flip(&flipped, SEGMENT_ID, 4128), Some(header));
     }
 
     #[test]
-    fn a_batch_header_reads_back(count in any::<u32>(), length in 32u64.., synced in any::<u64>(), table in any::<bool>()) {
+    fn batch_header_round_trips(count in any::<u32>(), length in 32u64.., synced in any::<u64>(), table in any::<bool>()) {
         let kind = if table { BatchKind::Table } else { BatchKind::Frames };
         let header = BatchHeader { kind, count, length, synced };
-        let bytes = header.encode(PLACE, 8192);
-        prop_assert_eq!(BatchHeader::decode(&bytes, PLACE, 8192), Some(header));
-        prop_assert_eq!(BatchHeader::decode(&bytes, PLACE, 4096), None);
+        let bytes = header.encode(SEGMENT_ID, 8192);
+        prop_assert_eq!(BatchHeader::decode(&bytes, SEGMENT_ID, 8192), Some(header));
+        prop_assert_eq!(BatchHeader::decode(&bytes, SEGMENT_ID, 4096), None);
     }
 
     #[test]
-    fn a_table_reads_back(frames_end in any::<u64>(), owners in btree_map(any::<u64>().prop_map(OwnerId), range(), 0..300)) {
+    fn table_round_trips(frames_end in any::<u64>(), owners in btree_map(any::<u64>().prop_map(OwnerId), range(), 0..300)) {
         let table = Table { frames_end, owners };
         let mut bytes = Vec::new();
-        table.encode(PLACE, 8192, &mut bytes);
+        table.encode(SEGMENT_ID, 8192, &mut bytes);
         prop_assert_eq!(bytes.len() as u64, Table::file_bytes(table.owners.len()));
         let data = data_of(&bytes);
-        let header = BatchHeader::decode(&data, PLACE, 8192).expect("a header");
-        prop_assert_eq!(Table::decode(&header, &data, PLACE, 8192), Some(table));
+        let header = BatchHeader::decode(&data, SEGMENT_ID, 8192).expect("a header");
+        prop_assert_eq!(Table::decode(&header, &data, SEGMENT_ID, 8192), Some(table));
     }
 
     #[test]
-    fn a_state_reads_back_and_a_turned_bit_is_noticed(state in state(), bit in any::<prop::sample::Index>()) {
+    fn state_round_trips_and_detects_bit_flip(state in state(), bit in any::<prop::sample::Index>()) {
         let bytes = state.encode();
         prop_assert_eq!(State::decode(bytes.clone()), Ok(state));
         let mut flipped = bytes;
@@ -116,9 +116,9 @@ proptest! {
     }
 
     #[test]
-    fn a_segment_header_reads_back_and_a_turned_bit_is_noticed(fields in any::<[u64; 5]>(), bit in 0usize..512) {
+    fn segment_header_round_trips_and_detects_bit_flip(fields in any::<[u64; 5]>(), bit in 0usize..512) {
         let [identity, segment, bytes, previous_end, previous_table] = fields;
-        let header = SegmentHeader { place: Place { identity, segment }, bytes, previous_end, previous_table };
+        let header = SegmentHeader { segment_id: SegmentId { identity, segment }, bytes, previous_end, previous_table };
         let mut encoded = header.encode();
         prop_assert_eq!(SegmentHeader::decode(&encoded), HeaderFound::Good(header));
         encoded[bit / 8] ^= 1 << (bit % 8);
@@ -127,7 +127,7 @@ proptest! {
     }
 
     #[test]
-    fn a_location_reads_back(segment in any::<u64>(), offset in any::<u64>(), length in any::<u32>()) {
+    fn location_round_trips(segment in any::<u64>(), offset in any::<u64>(), length in any::<u32>()) {
         let location = Location { segment, offset, length };
         let mut writer = Writer::new();
         location.encode(&mut writer);
@@ -137,16 +137,16 @@ proptest! {
     }
 
     #[test]
-    fn a_mark_is_never_taken_for_that_of_another_life(segment in 1u64..1_000_000, other in 1u64..1_000_000, sector in 8u64..1_000_000) {
-        let place = Place { segment, ..PLACE };
+    fn mark_identifies_its_segment(segment in 1u64..1_000_000, other in 1u64..1_000_000, sector in 8u64..1_000_000) {
+        let segment_id = SegmentId { segment, ..SEGMENT_ID };
         let mut bytes = [0x5a; 512];
-        bytes[508..].copy_from_slice(&sector::mark(Place { segment: other, ..PLACE }, sector).to_le_bytes());
+        bytes[508..].copy_from_slice(&sector::mark(SegmentId { segment: other, ..SEGMENT_ID }, sector).to_le_bytes());
         let expected = match other.cmp(&segment) {
-            std::cmp::Ordering::Equal => sector::Class::Written,
-            std::cmp::Ordering::Less => sector::Class::Unwritten,
-            // A later segment's mark does not occur; whether it looks like one turned bit of an earlier is chance.
+            std::cmp::Ordering::Equal => sector::SectorState::Written,
+            std::cmp::Ordering::Less => sector::SectorState::Unwritten,
+            // A later segment's mark cannot occur, and may by chance be one bit away from an earlier one.
             std::cmp::Ordering::Greater => return Ok(()),
         };
-        prop_assert_eq!(sector::classify(place, sector, &bytes), expected);
+        prop_assert_eq!(sector::classify(segment_id, sector, &bytes), expected);
     }
 }

@@ -1,12 +1,12 @@
-//! Appending: batches, segments, and the files they are made of.
+//! Appends batches, starts new segments and preallocates their files.
 
 use super::{Log, Owner, Segment, Tail};
-use crate::files::{Failure, Files, Spare};
+use crate::files::{Files, IoFailure, Spare};
 use crate::format::batch::{BATCH_HEADER, BatchHeader, BatchKind, FRAME_HEADER, FrameHeader, Range, Table, file_bytes};
 use crate::format::sector::{PAGE_DATA, SectorWriter};
 use crate::format::segment::SegmentHeader;
 use crate::format::state::OwnerState;
-use crate::format::{PAGE, Place};
+use crate::format::{PAGE, SegmentId};
 use crate::types::{AppendError, Frame, Location, Poisoned, ReleaseError};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// metadata update to its sync, which doubles the time of a small batch but costs a large one less than its zeros would.
 const LARGE_BATCH_BYTES: u64 = 128 << 10;
 
-/// A file that should be made before it is needed, away from the thread that appends.
+/// Preallocates a segment file. Run it on another thread, so that appends do not wait for it.
 pub struct SpareJob {
     files: Files,
     name: String,
@@ -22,19 +22,19 @@ pub struct SpareJob {
     zeroed: bool,
 }
 
-/// A file that [`SpareJob`] made, or why it could not.
-pub struct SpareDone(Result<Spare, Failure>);
+/// The result of a [`SpareJob`].
+pub struct SpareDone(Result<Spare, IoFailure>);
 
 impl SpareJob {
-    /// Makes the file.
+    /// Creates the file.
     #[must_use]
     pub fn run(self) -> SpareDone {
-        SpareDone(self.files.make_spare(&self.name, self.bytes, self.zeroed))
+        SpareDone(self.files.create_spare(&self.name, self.bytes, self.zeroed))
     }
 }
 
-/// Which frames go into one batch, and whether it needs a new segment.
-struct Part {
+/// The frames of one batch, and whether it starts a new segment.
+struct PlannedBatch {
     frames: std::ops::Range<usize>,
     fresh: bool,
 }
@@ -50,7 +50,7 @@ impl Log {
             return Ok(Vec::new());
         }
         let parts = self.plan(frames)?;
-        self.claim(parts.iter().filter(|part| part.fresh).count())?;
+        self.reserve_segments(parts.iter().filter(|part| part.fresh).count())?;
         let mut locations = Vec::with_capacity(frames.len());
         for part in parts {
             if part.fresh {
@@ -61,15 +61,15 @@ impl Log {
         Ok(locations)
     }
 
-    /// Deals frames out to segments: all to this one, or all to the next, or as they fit from the next one on.
-    fn plan(&self, frames: &[Frame]) -> Result<Vec<Part>, AppendError> {
+    /// Assigns frames to segments: all to the current one if they fit, and otherwise to one or more new ones.
+    fn plan(&self, frames: &[Frame]) -> Result<Vec<PlannedBatch>, AppendError> {
         let here = self.segments.last().filter(|_| self.tail.open);
         if let Some(segment) = here {
             let new = frames.iter().map(|frame| frame.owner).filter(|owner| !segment.ranges.contains_key(owner));
             let owners = segment.ranges.len() + new.collect::<BTreeSet<_>>().len();
             let needed = file_bytes(data_bytes(frames)) + Table::file_bytes(owners);
             if self.tail.write_pos + needed <= segment.bytes {
-                return Ok(vec![Part { frames: 0..frames.len(), fresh: false }]);
+                return Ok(vec![PlannedBatch { frames: 0..frames.len(), fresh: false }]);
             }
         }
         let mut parts = Vec::new();
@@ -81,18 +81,18 @@ impl Log {
             }
             let count = owners.len() + usize::from(!owners.contains(&frame.owner));
             if !self.fits(data + more, count) {
-                parts.push(Part { frames: start..index, fresh: true });
+                parts.push(PlannedBatch { frames: start..index, fresh: true });
                 (start, data) = (index, BATCH_HEADER);
                 owners.clear();
             }
             owners.insert(frame.owner);
             data += more;
         }
-        parts.push(Part { frames: start..frames.len(), fresh: true });
+        parts.push(PlannedBatch { frames: start..frames.len(), fresh: true });
         Ok(parts)
     }
 
-    /// Whether a batch of so much data of so many owners fits into an empty segment.
+    /// Whether a batch of `data` bytes from `owners` owners fits into an empty segment.
     fn fits(&self, data: u64, owners: usize) -> bool {
         PAGE + file_bytes(data) + Table::file_bytes(owners) <= self.options.segment_bytes
     }
@@ -103,14 +103,14 @@ impl Log {
         AppendError::TooLarge { bytes: frame.payload.len() as u64, bytes_max }
     }
 
-    /// Makes sure that so many segments can be had.
-    fn claim(&mut self, segments: usize) -> Result<(), AppendError> {
+    /// Ensures that the size limit permits `segments` more segments, and that their files exist.
+    fn reserve_segments(&mut self, segments: usize) -> Result<(), AppendError> {
         if segments == 0 {
             return Ok(());
         }
         let added = segments as u64 * self.options.segment_bytes;
         if self.bytes() + added > self.options.log_bytes_max {
-            match self.make_room() {
+            match self.quarantine_abandoned() {
                 Ok(_) | Err(ReleaseError::Full) => {}
                 Err(ReleaseError::Poisoned(error)) => return Err(error.into()),
             }
@@ -135,26 +135,26 @@ impl Log {
         SpareJob { files: self.files.clone(), name, bytes: self.options.segment_bytes, zeroed }
     }
 
-    /// The file that should be made now, so that the next segment is there when this one is full; `None` if there is
-    /// one already, or it is early, or the disk had no space for it and nobody said that there may be some again.
+    /// Returns a job that preallocates the next segment's file, if one is due. After the disk was full, no job is due
+    /// until [`Log::retry_space`] is called or a segment is reclaimed.
     pub fn prepare(&mut self) -> Option<SpareJob> {
-        // At full speed a segment is written in about the time that it takes to make one.
+        // Start early: at full speed, filling a segment takes about as long as creating one.
         let begun = self.segments.last().is_some_and(|segment| self.tail.write_pos > segment.bytes / 4);
         let room = self.bytes() + self.options.segment_bytes <= self.options.log_bytes_max;
         let needed = self.spares.is_empty() && room && (begun || self.no_space || !self.tail.open);
         if self.poisoned.is_some() || !needed {
             return None;
         }
-        // A full disk is not asked without end.
+        // Retry a full disk only once per request.
         let may = std::mem::take(&mut self.retry_space) || !self.no_space;
         may.then(|| self.spare_job())
     }
 
-    /// Takes a file that was made; `false` if there was no space for it.
+    /// Accepts the result of a [`SpareJob`]. Returns `false` if the disk was full.
     /// # Errors
-    /// `Poisoned` if it failed for another reason.
+    /// `Poisoned` if the job failed for another reason.
     pub fn take_spare(&mut self, done: SpareDone) -> Result<bool, Poisoned> {
-        self.alive()?;
+        self.check_not_poisoned()?;
         match done.0 {
             Ok(spare) => {
                 self.spares.push(spare);
@@ -170,17 +170,17 @@ impl Log {
         }
     }
 
-    /// Ends the newest segment and begins the next, from a spare that is there.
+    /// Seals the newest segment and starts the next. A spare must exist.
     fn roll(&mut self) -> Result<(), Poisoned> {
         self.seal()?;
         let Some(spare) = self.spares.pop() else {
             let error = std::io::Error::other("no spare segment was allocated");
-            return Err(self.poison(&Failure { what: "beginning a segment".to_owned(), error, unsettled: true }));
+            return Err(self.poison(&IoFailure { what: "beginning a segment".to_owned(), error, indeterminate: true }));
         };
         let number = self.next_number;
         let adjacent = self.segments.last().is_some_and(|segment| segment.number + 1 == number);
         let header = SegmentHeader {
-            place: Place { identity: self.identity, segment: number },
+            segment_id: SegmentId { identity: self.identity, segment: number },
             bytes: self.options.segment_bytes,
             previous_end: if adjacent { self.tail.record_pos } else { 0 },
             previous_table: self.tail.table.filter(|_| adjacent).unwrap_or(0),
@@ -200,7 +200,7 @@ impl Log {
         Ok(())
     }
 
-    /// Syncs the newest segment and writes its table, if it has none and there is room behind what was written.
+    /// Syncs the newest segment, and writes its table if it has none and the table fits.
     fn seal(&mut self) -> Result<(), Poisoned> {
         self.flush()?;
         let Some(segment) = self.segments.last().filter(|_| self.tail.table.is_none()) else { return Ok(()) };
@@ -211,7 +211,7 @@ impl Log {
         }
         let table = Table { frames_end: self.tail.record_pos, owners: segment.ranges.clone() };
         let mut buffer = std::mem::take(&mut self.buffer);
-        table.encode(Place { identity: self.identity, segment: number }, at, &mut buffer);
+        table.encode(SegmentId { identity: self.identity, segment: number }, at, &mut buffer);
         let written = file.write_at(&buffer, at);
         self.buffer = buffer;
         self.check(written, "writing the table of", number)?;
@@ -223,7 +223,7 @@ impl Log {
     fn write_batch(&mut self, frames: &[Frame], locations: &mut Vec<Location>) -> Result<(), Poisoned> {
         let Some(segment) = self.segments.last_mut() else { return Ok(()) };
         let (number, file) = (segment.number, segment.file.clone());
-        let place = Place { identity: self.identity, segment: number };
+        let segment_id = SegmentId { identity: self.identity, segment: number };
         let start = self.tail.write_pos;
         let header = BatchHeader {
             kind: BatchKind::Frames,
@@ -231,8 +231,8 @@ impl Log {
             length: data_bytes(frames),
             synced: self.tail.flush_pos,
         };
-        let mut writer = SectorWriter::new(place, start, &mut self.buffer);
-        writer.write(&header.encode(place, start));
+        let mut writer = SectorWriter::new(segment_id, start, &mut self.buffer);
+        writer.write(&header.encode(segment_id, start));
         for frame in frames {
             let owner = self
                 .owners
@@ -253,7 +253,7 @@ impl Log {
                 .or_insert_with(|| Range::of(frame.position, header.sequence));
             owner.next_sequence += 1;
             let offset = writer.offset();
-            writer.write(&header.encode(place, offset));
+            writer.write(&header.encode(segment_id, offset));
             let location = Location { segment: number, offset: writer.offset(), length: header.length };
             locations.push(location);
             writer.write(&frame.payload);
@@ -266,7 +266,7 @@ impl Log {
         self.tail.write_pos = start + self.buffer.len() as u64;
         self.tail.record_pos = self.tail.write_pos;
         self.metrics.batches += 1;
-        // Capped, so that one huge batch among small ones does not decide.
+        // Capped, so that one huge batch among small ones does not dominate the mean.
         let bytes = (self.buffer.len() as u64).min(4 * LARGE_BATCH_BYTES);
         self.batch_bytes_mean = (self.batch_bytes_mean * 15 + bytes) / 16;
         Ok(())

@@ -1,22 +1,23 @@
-//! The log itself: blocking calls on a disk, without a thread or a clock.
+//! The log itself: blocking calls on a disk, without threads or clocks.
 
 mod append;
 mod open;
-mod release;
+mod reclaim;
 #[cfg(test)]
 mod tests;
 
 pub use append::{SpareDone, SpareJob};
 
 use crate::anchor::Anchor;
-use crate::files::{Failure, Files, Spare, tried};
+use crate::files::{Files, IoFailure, Spare, with_context};
 use crate::format::PAGE;
 use crate::format::batch::{Range, Table};
-use crate::format::state::{Condition, OwnerState, Spot, State};
+use crate::format::state::{Condition, LogOffset, OwnerState, State};
 use crate::reader::LogReader;
 use crate::recovered::{Recovered, Verdict};
-use crate::types::{AppendError, Frame, Location, OpenError, Options, Poisoned, ReleaseError, Released, Rollback};
-use crate::writer::Metrics;
+use crate::types::{
+    AppendError, Frame, Location, Metrics, OpenError, Options, Poisoned, ReleaseError, Released, Rollback,
+};
 use highwater_base::OwnerId;
 use highwater_base::planted::{Bug, active};
 use highwater_disk::{Disk, File};
@@ -30,25 +31,25 @@ pub struct Log {
     options: Options,
     identity: u64,
     owners: BTreeMap<OwnerId, Owner>,
-    /// Owners that release nothing any more in this run.
+    /// Owners that will release nothing more in this run.
     abandoned: BTreeSet<OwnerId>,
-    /// Oldest first; the last one takes frames, if `tail` says so.
+    /// Oldest first. The last one accepts frames while `tail.open` is set.
     segments: Vec<Segment>,
     tail: Tail,
-    /// Segments below are no part of the log.
+    /// Segments with lower numbers are no longer part of the log.
     first_segment: u64,
-    /// The mark of owners that the log never heard of, until the segment where they may be lost is given back.
+    /// The verdict for unknown owners, until the segment in which all their frames may have been lost is reclaimed.
     unlisted: Verdict,
     next_number: u64,
     spares: Vec<Spare>,
     next_spare: u64,
-    /// The last attempt at making a file found no space on the disk.
+    /// The last attempt to create a spare found the disk full.
     no_space: bool,
-    /// The next attempt may be made.
+    /// Permits one more attempt.
     retry_space: bool,
     reader: LogReader,
     poisoned: Option<Poisoned>,
-    /// Batches are laid out here, one after another in the same memory: fresh memory costs more than the copy.
+    /// Reused to encode every batch, because fresh memory costs more than the copy.
     buffer: Vec<u8>,
     /// A moving average of the size of batches.
     batch_bytes_mean: u64,
@@ -68,31 +69,31 @@ struct Segment {
     file: Arc<dyn File>,
     bytes: u64,
     ranges: BTreeMap<OwnerId, Range>,
-    /// Its file holds bytes that no life of it left whole. Behind the end of a later life they would look like a write
-    /// that the disk lost.
+    /// The file contains corrupt sectors and must not be recycled. Past the end of a later segment they would look like
+    /// a lost write.
     garbage: bool,
 }
 
-/// The end of the newest segment, in bytes of its file. `write_pos >= record_pos >= flush_pos`.
+/// File offsets at the end of the newest segment. `write_pos >= record_pos >= flush_pos`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct Tail {
-    /// Where the next batch goes. After a cut it lies behind the remains, and takes nothing but the table.
+    /// Where the next batch goes. After a torn tail was cut, this is past the torn bytes, and only the table is written
+    /// there.
     write_pos: u64,
     /// Where the last batch of frames ends.
     record_pos: u64,
-    /// Below, everything is durable.
+    /// Everything before this offset is durable.
     flush_pos: u64,
-    /// The segment takes more frames.
+    /// Whether the segment accepts more frames.
     open: bool,
     /// Where its table starts, once it has one.
     table: Option<u64>,
 }
 
 impl Log {
-    /// Opens the log in `directory`, made if there is none, and finds out what survived. What is reported as surviving
-    /// is durable.
+    /// Opens or creates the log in `directory`, and recovers it. The frames that it reports are durable.
     /// # Errors
-    /// `Locked`, `Version`, `Options`, `Truncated`, or the system's.
+    /// `Locked`, `Version`, `Options`, `Truncated` or `Io`.
     pub fn open(disk: Arc<dyn Disk>, directory: &Path, options: Options) -> Result<(Self, Recovered), OpenError> {
         open::open(Files { disk, directory: directory.to_path_buf() }, options, None)
     }
@@ -110,9 +111,9 @@ impl Log {
         open::open(Files { disk, directory: directory.to_path_buf() }, options, Some((anchor, rollback)))
     }
 
-    /// Whether `directory` holds a state file or a segment. Opening would create a new log otherwise.
+    /// Whether `directory` holds a state file or a segment. If not, opening creates a new log.
     /// # Errors
-    /// The system's.
+    /// If the directory cannot be listed.
     pub fn exists(disk: &Arc<dyn Disk>, directory: &Path) -> std::io::Result<bool> {
         match (Files { disk: Arc::clone(disk), directory: directory.to_path_buf() }).list() {
             Ok(listing) => Ok(listing.has_state || !listing.segments.is_empty()),
@@ -121,20 +122,20 @@ impl Log {
         }
     }
 
-    /// Writes frames as one batch and says where each payload lies. Durable after [`Log::sync`]. Frames that do not fit
-    /// into one segment together are written as several batches.
+    /// Writes frames as one batch, or as several if they exceed a segment, and returns each payload's location. They
+    /// are durable after [`Log::sync`].
     /// # Errors
-    /// `Full` or `TooLarge`, which claim nothing, or `Poisoned`.
+    /// `Full` or `TooLarge`, after which no frame was written, or `Poisoned`.
     pub fn append(&mut self, frames: &[Frame]) -> Result<Vec<Location>, AppendError> {
-        self.alive()?;
+        self.check_not_poisoned()?;
         self.append_frames(frames)
     }
 
-    /// Makes everything that was appended durable.
+    /// Makes all appended frames durable.
     /// # Errors
-    /// `Poisoned`; nothing that was not reported durable before may be reported so now.
+    /// `Poisoned`. The caller must not report any further frame as durable.
     pub fn sync(&mut self) -> Result<(), Poisoned> {
-        self.alive()?;
+        self.check_not_poisoned()?;
         if active(Bug::AcknowledgeBeforeSync) {
             return Ok(());
         }
@@ -147,35 +148,36 @@ impl Log {
         self.reader.clone()
     }
 
-    /// Notes that `owner` needs nothing below `first_needed`, and gives back the oldest segments if nobody needs them.
-    /// The note itself is not durable before a segment goes.
+    /// Records that `owner` needs no position below `first_needed`, and reclaims the oldest segments that no owner
+    /// needs. The position becomes durable only when a segment is reclaimed.
     /// # Errors
-    /// `Full` if the disk has no space for the record that justifies it, or `Poisoned`.
+    /// `Full` if the disk has no space for the state file, or `Poisoned`.
     pub fn release(&mut self, owner: OwnerId, first_needed: u64) -> Result<Released, ReleaseError> {
-        self.alive()?;
+        self.check_not_poisoned()?;
         if let Some(owner) = self.owners.get_mut(&owner) {
             owner.state.first_needed = owner.state.first_needed.max(first_needed);
         }
         self.reclaim()
     }
 
-    /// Drops everything of `owner` so far, and its mark, durably: it starts anew, under a new identity.
+    /// Durably drops all frames of `owner` and clears its mark, so that it can start again under a new identity.
     /// # Errors
     /// As [`Log::release`].
     pub fn forget(&mut self, owner: OwnerId) -> Result<Released, ReleaseError> {
-        self.alive()?;
+        self.check_not_poisoned()?;
         self.forget_owner(owner)
     }
 
-    /// Notes that `owner` will append and release nothing any more in this run. Its frames stay where they are for as long
-    /// as the others have room. When the log would be full for them, the segments that it alone needs are set aside,
-    /// and it is marked damaged, durably: its frames are then no part of the log any more, and their files are kept.
+    /// Records that `owner` will neither append nor release again in this run.
+    ///
+    /// Its frames stay while the log has space. When the log would be full, the segments that only it needs are
+    /// quarantined: their files are kept, they leave the log, and the owner is durably marked as damaged.
     pub fn abandon(&mut self, owner: OwnerId) {
         self.abandoned.insert(owner);
     }
 
-    /// The owners that still need the oldest segment, each with its highest position there: once all of them have
-    /// released past that, the segment can go. Empty while there is only the segment that is being written.
+    /// The owners that still need the oldest segment, each with its highest position there. The segment is reclaimed
+    /// once all have released past that position. Empty if the oldest segment is still being written.
     #[must_use]
     pub fn oldest_segment_needs(&self) -> Vec<(OwnerId, u64)> {
         match self.segments.first() {
@@ -190,38 +192,38 @@ impl Log {
         self.segments.iter().map(|segment| segment.bytes).sum()
     }
 
-    /// Bytes of file that batches can still take, if there is no space on the disk for a further segment; `None` while
-    /// nothing is known to be in the way of one. Batches take whole pages of 4 KiB.
+    /// The bytes left for batches when the disk has no space for another segment; `None` if no attempt to create one
+    /// has failed. Batches take whole 4 KiB pages.
     #[must_use]
     pub fn room(&self) -> Option<u64> {
-        (self.no_space && self.spares.is_empty()).then(|| self.room_here())
+        (self.no_space && self.spares.is_empty()).then(|| self.tail_free_bytes())
     }
 
-    /// The same, also while the log may not grow beyond `log_bytes_max`: bytes that batches can take before something is released.
+    /// As [`Log::room`], but also limited by `log_bytes_max`: the bytes left for batches until something is released.
     #[must_use]
     pub fn room_unreleased(&self) -> Option<u64> {
         let grows = self.bytes() + self.options.segment_bytes <= self.options.log_bytes_max;
-        if grows { self.room() } else { Some(self.room_here()) }
+        if grows { self.room() } else { Some(self.tail_free_bytes()) }
     }
 
-    /// Bytes of file that batches can still take in the newest segment.
-    fn room_here(&self) -> u64 {
+    /// The bytes left for batches in the newest segment.
+    fn tail_free_bytes(&self) -> u64 {
         self.segments.last().filter(|_| self.tail.open).map_or(0, |segment| {
             let table = Table::file_bytes(self.owners.len());
             segment.bytes.saturating_sub(self.tail.write_pos + table)
         })
     }
 
-    /// Whether the newest segment ends soon and there is no file for the next one: whether one can be had should be known
-    /// before more is taken.
+    /// Whether the newest segment is nearly full and there is no spare. The caller should find out whether one can be
+    /// created before it accepts more writes.
     #[must_use]
     pub fn ends_soon(&self) -> bool {
         let soon = |segment: &Segment| self.tail.write_pos > segment.bytes / 4 * 3;
         self.spares.is_empty() && self.segments.last().is_some_and(soon)
     }
 
-    /// Bytes of file that a batch can take with one write into the newest segment, so that nothing has to be made, synced
-    /// or waited for besides.
+    /// The largest batch, in bytes on disk, that needs only one write to the newest segment, and no new segment or
+    /// spare.
     #[must_use]
     pub fn bytes_at_once(&self) -> u64 {
         let left = |segment: &Segment| {
@@ -232,12 +234,12 @@ impl Log {
         self.segments.last().filter(|_| takes).map_or(0, left)
     }
 
-    /// Has the next [`Log::prepare`] look for space again, after the disk had none.
+    /// Lets the next [`Log::prepare`] try again after the disk was full.
     pub fn retry_space(&mut self) {
         self.retry_space = true;
     }
 
-    /// What was done since the log was opened.
+    /// Counters since the log was opened.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
         Metrics { log_bytes: self.bytes(), room: self.room(), ..self.metrics }
@@ -247,14 +249,14 @@ impl Log {
     /// # Errors
     /// `Poisoned`.
     pub fn close(mut self) -> Result<(), Poisoned> {
-        self.alive()?;
+        self.check_not_poisoned()?;
         self.flush()?;
         self.on_anchor(|file| file.sync_data())?;
         let state = self.state(Condition::Clean);
         self.files.write_state(&state).map_err(|failure| self.poison(&failure))
     }
 
-    fn alive(&self) -> Result<(), Poisoned> {
+    fn check_not_poisoned(&self) -> Result<(), Poisoned> {
         self.poisoned.clone().map_or(Ok(()), Err)
     }
 
@@ -280,27 +282,27 @@ impl Log {
     /// A full disk only makes the anchor lag. Any other error poisons the log, as for its other files.
     fn on_anchor(&mut self, operation: impl FnOnce(&dyn File) -> std::io::Result<()>) -> Result<(), Poisoned> {
         let Some((file, path)) = &self.anchor else { return Ok(()) };
-        match tried(operation(&**file), "writing", path) {
+        match with_context(operation(&**file), "writing", path) {
             Err(failure) if !failure.is_full() => Err(self.poison(&failure)),
             _ => Ok(()),
         }
     }
 
-    /// Passes a result on, after stopping the log for good if it is an error.
+    /// Poisons the log if `result` is an error.
     fn check<T>(&mut self, result: std::io::Result<T>, verb: &str, segment: u64) -> Result<T, Poisoned> {
         result.or_else(|error| {
             let path = self.files.segment_path(segment);
-            tried(Err(error), verb, &path).map_err(|failure| self.poison(&failure))
+            with_context(Err(error), verb, &path).map_err(|failure| self.poison(&failure))
         })
     }
 
-    /// Stops the log for good, and records it if the disk still takes a record.
-    fn poison(&mut self, failure: &Failure) -> Poisoned {
+    /// Stops the log permanently, and records that in the state file if possible.
+    fn poison(&mut self, failure: &IoFailure) -> Poisoned {
         let poisoned = Poisoned { reason: failure.to_string() };
         self.poisoned = Some(poisoned.clone());
         let state = self.state(Condition::Poisoned(poisoned.reason.clone()));
         if let Err(second) = self.files.write_state(&state) {
-            // The caller learns of the first failure; the record is a help for people, and recovery does without it.
+            // The record only helps operators. Recovery does not depend on it.
             return Poisoned { reason: format!("{}; recording this failure also failed: {second}", poisoned.reason) };
         }
         poisoned
@@ -318,16 +320,15 @@ impl Log {
         }
     }
 
-    /// The place below which everything is durable.
-    fn flushed(&self) -> Spot {
-        self.segments.last().map_or(Spot { segment: self.first_segment.max(1) - 1, offset: PAGE }, |segment| Spot {
-            segment: segment.number,
-            offset: self.tail.flush_pos,
+    /// The offset before which everything is durable.
+    fn flushed(&self) -> LogOffset {
+        self.segments.last().map_or(LogOffset { segment: self.first_segment.max(1) - 1, offset: PAGE }, |segment| {
+            LogOffset { segment: segment.number, offset: self.tail.flush_pos }
         })
     }
 
-    /// The owners that need something in a segment and can still release it, each with its highest position there. One
-    /// that is marked starts anew or never again: it holds nobody up, and its segments are set aside.
+    /// The owners that keep a segment in the log, each with its highest position there. Marked owners do not count:
+    /// they never release, so their segments are quarantined.
     fn holds(&self, segment: &Segment) -> impl Iterator<Item = (OwnerId, u64)> {
         self.needs(segment).filter(|(owner, _)| !self.is_marked(*owner))
     }
@@ -336,7 +337,7 @@ impl Log {
         self.owners.get(&owner).is_some_and(|owner| !owner.state.mark.is_whole())
     }
 
-    /// The owners that need something in a segment, each with its highest position there.
+    /// The owners with unreleased frames in a segment, each with its highest position there.
     fn needs(&self, segment: &Segment) -> impl Iterator<Item = (OwnerId, u64)> {
         let needed = |(owner, range): (&OwnerId, &Range)| {
             let first_needed = self.owners.get(owner).map_or(0, |owner| owner.state.first_needed);

@@ -1,17 +1,16 @@
-//! Opening: what survived, and what is made sure before anything is appended.
+//! Opens and recovers the log, and makes what survived durable before anything is appended.
 
 use super::{Log, Owner, Segment, Tail};
 use crate::anchor::Anchor;
-use crate::files::{Files, Listing, Spare, tried};
+use crate::files::{Files, Listing, Spare, with_context};
 use crate::format::segment::{HeaderFound, SEGMENT_HEADER, SegmentHeader};
-use crate::format::state::{Condition, Spot, State};
-use crate::format::{PAGE, Place};
-use crate::merge::Merged;
+use crate::format::state::{Condition, LogOffset, State};
+use crate::format::{PAGE, SegmentId};
 use crate::reader::LogReader;
 use crate::recovered::{LastRun, Recovered, Verdict};
-use crate::scan::{Event, Image, Known, Scan, scan};
-use crate::types::{OpenError, Options, Rollback};
-use crate::writer::Metrics;
+use crate::scan::{Event, Scan, ScanHints, SegmentImage, scan};
+use crate::types::{Metrics, OpenError, Options, Rollback};
+use crate::verdicts::Merged;
 use highwater_base::codec::DecodeError;
 use highwater_disk::{File, OpenMode, create_directory_durably};
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,21 +19,21 @@ use std::sync::Arc;
 
 /// Pages of the smallest segment: enough for a header, a frame and the table of some owners.
 const SEGMENT_PAGES_MIN: u64 = 4;
-/// Bytes of the largest segment: the length of a frame's payload has four bytes, and opening reads a segment whole.
+/// The largest segment size. A frame's length has four bytes, and recovery loads each segment into memory.
 const SEGMENT_BYTES_MAX: u64 = 1 << 30;
-/// Bytes of one read and write while the end of the log is made durable.
+/// The chunk size for rewriting the log's tail.
 const CHUNK: u64 = 1 << 20;
 
-/// The state file, or what stands in for it.
-struct Before {
+/// The state file as it was found, or a substitute if it is lost.
+struct PriorState {
     state: State,
     last_run: LastRun,
-    /// There were segments without a readable state file.
+    /// The state file is corrupt, or is missing although segments exist.
     lost: bool,
 }
 
-/// A segment's file before it is judged.
-struct Candidate {
+/// A segment file that has not been scanned yet.
+struct SegmentFile {
     number: u64,
     file: Arc<dyn File>,
     header: HeaderFound,
@@ -63,44 +62,45 @@ pub(super) fn open(
 ) -> Result<(Log, Recovered), OpenError> {
     check(&options)?;
     let directory = &files.directory;
-    tried(create_directory_durably(&*files.disk, directory), "making", directory)?;
+    with_context(create_directory_durably(&*files.disk, directory), "making", directory)?;
     let lock_path = files.path("lock");
     let lock = files.open(&lock_path, OpenMode::Create)?;
-    if !tried(lock.try_lock(), "locking", &lock_path)? {
+    if !with_context(lock.try_lock(), "locking", &lock_path)? {
         return Err(OpenError::Locked(lock_path));
     }
     let listing = files.list()?;
     for name in &listing.unfinished {
         files.remove(&files.path(name))?;
     }
-    let candidates = candidates(&files, &listing)?;
-    let before = before(&files, &listing, &candidates, &options)?;
-    let first = before.state.first_segment;
-    // A crash came between the record and the file. It may have been one to set aside.
-    let marked = before.state.owners.values().any(|owner| !owner.mark.is_whole());
+    let candidates = open_segments(&files, &listing)?;
+    let prior = prior_state(&files, &listing, &candidates, &options)?;
+    let first = prior.state.first_segment;
+    // A crash came after the state file dropped these segments and before they were disposed of. If any owner is
+    // marked, they may have been due for quarantine.
+    let marked = prior.state.owners.values().any(|owner| !owner.mark.is_whole());
     for number in listing.segments.iter().filter(|number| **number < first) {
         match marked {
-            true => files.set_aside(*number)?,
+            true => files.quarantine(*number)?,
             false => files.remove(&files.segment_path(*number))?,
         }
     }
     let candidates: Vec<_> = candidates.into_iter().filter(|found| found.number >= first).collect();
-    let (merged, newest) = judge(&files, &before, &candidates)?;
+    let (merged, newest) = scan_segments(&files, &prior, &candidates)?;
     if let Some(anchor) = anchor {
         let end = candidates.last().zip(newest.as_ref());
         check_anchor(
             &files,
-            &before,
-            end.map(|(last, scan)| Spot { segment: last.number, offset: scan.frames_end }),
+            &prior,
+            end.map(|(last, scan)| LogOffset { segment: last.number, offset: scan.frames_end }),
             anchor,
         )?;
     }
     if let (Some(newest), Some(last)) = (&newest, candidates.last())
-        && before.state.condition != Condition::Clean
+        && prior.state.condition != Condition::Clean
     {
         make_durable(&files, last, newest)?;
     }
-    let mut log = assemble(files, options, &before.state, candidates, &merged, newest.as_ref(), lock)?;
+    let mut log = assemble(files, options, &prior.state, candidates, &merged, newest.as_ref(), lock)?;
     log.files.write_state(&log.state(Condition::Open))?;
     log.files.restore_reserve()?;
     if let Some((path, _)) = anchor {
@@ -109,7 +109,7 @@ pub(super) fn open(
     let recovered = Recovered {
         owners: merged.owners.iter().map(|(owner, tracker)| (*owner, tracker.recovery())).collect(),
         unlisted: log.unlisted,
-        last_run: before.last_run,
+        last_run: prior.last_run,
         cut: newest.and_then(|newest| Some((log.segments.last()?.number, newest.cut?))),
         survivors: merged.survivors,
         reader: log.reader.clone(),
@@ -120,14 +120,15 @@ pub(super) fn open(
 /// Compares the anchor with the `end` of the frames that were found.
 fn check_anchor(
     files: &Files,
-    before: &Before,
-    end: Option<Spot>,
+    prior: &PriorState,
+    end: Option<LogOffset>,
     (path, rollback): (&Path, Rollback),
 ) -> Result<(), OpenError> {
     let Some(Anchor { identity, synced }) = Anchor::read(files, path)? else { return Ok(()) };
-    let Before { state, lost, .. } = before;
+    let PriorState { state, lost, .. } = prior;
     // A loss that the state file reveals, or the loss of that file, is reported in the owners' verdicts.
-    let accounted = end.unwrap_or_default().max(state.synced).max(Spot { segment: state.first_segment, offset: 0 });
+    let accounted =
+        end.unwrap_or_default().max(state.synced).max(LogOffset { segment: state.first_segment, offset: 0 });
     if identity == state.identity && synced <= accounted {
         Ok(())
     } else if *lost || rollback == Rollback::Accept {
@@ -138,7 +139,7 @@ fn check_anchor(
 }
 
 /// Whether a segment's file is shorter than it was created, and frames may have been in the missing part.
-fn is_truncated(found: &Candidate, bytes: u64, scan: &Scan, known: Known) -> bool {
+fn is_truncated(found: &SegmentFile, bytes: u64, scan: &Scan, known: ScanHints) -> bool {
     let readable = bytes - bytes % PAGE;
     let created = match found.header {
         HeaderFound::Good(header) => header.bytes,
@@ -148,18 +149,17 @@ fn is_truncated(found: &Candidate, bytes: u64, scan: &Scan, known: Known) -> boo
         _ if scan.table.is_some() => false,
         Some(end) => end > readable.max(PAGE),
         // An unwritten page after the last batch shows that only unused space is missing.
-        None => known.synced > readable || (bytes < created && scan.remains_end >= readable),
+        None => known.synced > readable || (bytes < created && scan.written_end >= readable),
     }
 }
 
-fn candidates(files: &Files, listing: &Listing) -> Result<Vec<Candidate>, OpenError> {
+fn open_segments(files: &Files, listing: &Listing) -> Result<Vec<SegmentFile>, OpenError> {
     let mut found = Vec::new();
     for number in &listing.segments {
         let path = files.segment_path(*number);
         let file = files.open(&path, OpenMode::Write)?;
         let mut header = [0; SEGMENT_HEADER];
-        // A sector is lost if it cannot be read twice in a row; without this one, what was cut off the segment before
-        // would count again.
+        // Retry once. Without this header, a tail that was cut off the previous segment would count again.
         let read = file.read_exact_at(&mut header, 0).or_else(|_| file.read_exact_at(&mut header, 0));
         let header = match read {
             Ok(()) => SegmentHeader::decode(&header),
@@ -168,12 +168,12 @@ fn candidates(files: &Files, listing: &Listing) -> Result<Vec<Candidate>, OpenEr
         if let HeaderFound::Version(version) = header {
             return Err(OpenError::Version { path, version });
         }
-        found.push(Candidate { number: *number, file, header });
+        found.push(SegmentFile { number: *number, file, header });
     }
     Ok(found)
 }
 
-/// A new log's identity, so that a segment of another log is not taken for its own.
+/// The identity of a new log, which keeps it from accepting another log's segments.
 fn identity_new(options: &Options) -> u64 {
     options.identity_new.unwrap_or_else(|| identity_of_boot(&options.boot_id))
 }
@@ -182,7 +182,12 @@ fn identity_of_boot(boot_id: &str) -> u64 {
     boot_id.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
 }
 
-fn before(files: &Files, listing: &Listing, candidates: &[Candidate], options: &Options) -> Result<Before, OpenError> {
+fn prior_state(
+    files: &Files,
+    listing: &Listing,
+    candidates: &[SegmentFile],
+    options: &Options,
+) -> Result<PriorState, OpenError> {
     let read = listing.has_state.then(|| files.read_state().map(State::decode));
     let path = files.path("state");
     match read {
@@ -192,15 +197,15 @@ fn before(files: &Files, listing: &Listing, candidates: &[Candidate], options: &
                 Condition::Poisoned(reason) => LastRun::Poisoned(reason.clone()),
                 Condition::Open => LastRun::Crashed { same_boot: state.boot_id == options.boot_id },
             };
-            return Ok(Before { state, last_run, lost: false });
+            return Ok(PriorState { state, last_run, lost: false });
         }
         Some(Ok(Err(DecodeError::Version(version)))) => return Err(OpenError::Version { path, version }),
-        // A read that fails may succeed the next time. Without the file every owner would be marked, for good.
+        // The error may be transient, and treating the file as lost would mark every owner permanently.
         Some(Err(failure)) => return Err(failure.into()),
         Some(Ok(Err(_))) | None => {}
     }
     let headers = candidates.iter().filter_map(|found| match found.header {
-        HeaderFound::Good(header) => Some(header.place.identity),
+        HeaderFound::Good(header) => Some(header.segment_id.identity),
         _ => None,
     });
     let state = State {
@@ -208,18 +213,22 @@ fn before(files: &Files, listing: &Listing, candidates: &[Candidate], options: &
         condition: Condition::Open,
         boot_id: options.boot_id.clone(),
         first_segment: listing.segments.first().copied().unwrap_or(1),
-        synced: Spot::default(),
+        synced: LogOffset::default(),
         unlisted: Verdict::Whole,
         owners: BTreeMap::new(),
     };
     let lost = !listing.segments.is_empty() || listing.has_state;
     let last_run = if lost { LastRun::Crashed { same_boot: false } } else { LastRun::New };
-    Ok(Before { state, last_run, lost })
+    Ok(PriorState { state, last_run, lost })
 }
 
-/// Judges all segments, and the owners by them; what stands of the newest comes with it.
-fn judge(files: &Files, before: &Before, candidates: &[Candidate]) -> Result<(Merged, Option<Scan>), OpenError> {
-    let Before { state, lost, .. } = before;
+/// Scans all segments and derives each owner's verdict. Also returns the scan of the newest segment.
+fn scan_segments(
+    files: &Files,
+    prior: &PriorState,
+    candidates: &[SegmentFile],
+) -> Result<(Merged, Option<Scan>), OpenError> {
+    let PriorState { state, lost, .. } = prior;
     let mut merged = Merged::new(&state.owners);
     let mut newest = None;
     let mut expected = state.first_segment;
@@ -234,59 +243,62 @@ fn judge(files: &Files, before: &Before, candidates: &[Candidate]) -> Result<(Me
             _ => None,
         };
         let synced = if found.number == state.synced.segment { state.synced.offset } else { 0 };
-        let known =
-            Known { newest: index + 1 == candidates.len() && state.synced.segment <= found.number, synced, frames_end };
-        let place = Place { identity: state.identity, segment: found.number };
+        let known = ScanHints {
+            newest: index + 1 == candidates.len() && state.synced.segment <= found.number,
+            synced,
+            frames_end,
+        };
+        let segment_id = SegmentId { identity: state.identity, segment: found.number };
         let path = files.segment_path(found.number);
-        let image = tried(Image::load(&*found.file, place), "reading", &path)?;
-        let mut judged = scan(&image, known);
-        let bytes = tried(found.file.length(), "reading", &path)?;
-        if is_truncated(found, bytes, &judged, known) {
-            // Every owner would be marked for good. An error lets the operator put the complete file back.
+        let image = with_context(SegmentImage::load(&*found.file, segment_id), "reading", &path)?;
+        let mut scanned = scan(&image, known);
+        let bytes = with_context(found.file.length(), "reading", &path)?;
+        if is_truncated(found, bytes, &scanned, known) {
+            // Continuing would mark every owner permanently. An error lets the operator restore the complete file.
             if known.newest {
                 return Err(OpenError::Truncated { path, bytes });
             }
-            judged.events.push(Event::Hole { offset: bytes, certain: true });
+            scanned.events.push(Event::Hole { offset: bytes, certain: true });
         }
-        merged.add(found.number, Some(&judged));
-        newest = Some(judged);
+        merged.add(found.number, Some(&scanned));
+        newest = Some(scanned);
     }
     if state.synced.segment >= expected {
         merged.add(expected, None);
     }
     merged.finish();
     if *lost {
-        merged.distrust(Spot { segment: state.first_segment, offset: 0 });
+        merged.mark_all(LogOffset { segment: state.first_segment, offset: 0 });
     }
     Ok((merged, newest))
 }
 
-/// Writes what was not witnessed as synced again, in place, and syncs it: after a failed sync the page cache may show
-/// bytes that the disk never got, and would take a second sync for done.
-fn make_durable(files: &Files, found: &Candidate, scan: &Scan) -> Result<(), OpenError> {
+/// Rewrites in place, and syncs, everything that is not known to be synced. After a failed sync, the page cache may
+/// hold bytes that never reached the disk, and a second sync would not write them.
+fn make_durable(files: &Files, found: &SegmentFile, scan: &Scan) -> Result<(), OpenError> {
     let path = files.segment_path(found.number);
-    let mut offset = scan.witnessed.min(scan.frames_end).max(PAGE);
+    let mut offset = scan.known_synced.min(scan.frames_end).max(PAGE);
     let mut chunk = vec![0; CHUNK as usize];
-    while offset < scan.remains_end {
-        let length = CHUNK.min(scan.remains_end - offset) as usize;
+    while offset < scan.written_end {
+        let length = CHUNK.min(scan.written_end - offset) as usize;
         if found.file.read_exact_at(&mut chunk[..length], offset).is_ok() {
-            tried(found.file.write_at(&chunk[..length], offset), "rewriting", &path)?;
+            with_context(found.file.write_at(&chunk[..length], offset), "rewriting", &path)?;
         }
         offset += length as u64;
     }
-    Ok(tried(found.file.sync_data(), "syncing", &path)?)
+    Ok(with_context(found.file.sync_data(), "syncing", &path)?)
 }
 
-/// The newest segment takes more frames only if nothing in it is bad, missing or left over.
-fn tail(found: &Candidate, scan: &Scan, bytes: u64) -> Tail {
+/// The newest segment accepts more frames only if it has no corruption, holes or leftover bytes.
+fn tail(found: &SegmentFile, scan: &Scan, bytes: u64) -> Tail {
     let whole = |event: &Event| matches!(event, Event::Frame(_));
     let open = matches!(found.header, HeaderFound::Good(header) if header.bytes == bytes)
         && scan.table.is_none()
         && scan.cut.is_none()
-        && scan.remains_end <= scan.frames_end
+        && scan.written_end <= scan.frames_end
         && scan.events.iter().all(whole);
     Tail {
-        write_pos: scan.frames_end.max(scan.remains_end),
+        write_pos: scan.frames_end.max(scan.written_end),
         record_pos: scan.frames_end,
         flush_pos: scan.frames_end,
         open,
@@ -298,7 +310,7 @@ fn assemble(
     files: Files,
     options: Options,
     state: &State,
-    candidates: Vec<Candidate>,
+    candidates: Vec<SegmentFile>,
     merged: &Merged,
     newest: Option<&Scan>,
     lock: Arc<dyn File>,
@@ -318,7 +330,7 @@ fn assemble(
         tail: Tail::default(),
         first_segment: state.first_segment,
         unlisted: match (state.unlisted, merged.unlisted) {
-            (Verdict::Whole, Some(hit)) => hit.verdict(),
+            (Verdict::Whole, Some(loss)) => loss.verdict(),
             (mark, _) => mark,
         },
         next_number: state.first_segment.max(state.synced.segment + 1),
@@ -338,7 +350,7 @@ fn assemble(
     };
     for found in candidates {
         let path = log.files.segment_path(found.number);
-        let bytes = tried(found.file.length(), "reading", &path)?;
+        let bytes = with_context(found.file.length(), "reading", &path)?;
         if let Some(newest) = newest {
             log.tail = tail(&found, newest, bytes);
         }
@@ -348,12 +360,12 @@ fn assemble(
         let garbage = merged.garbage.contains(&found.number);
         log.segments.push(Segment { number: found.number, file: found.file, bytes, ranges, garbage });
     }
-    // A segment that was lost behind the newest one leaves its number unused.
+    // If a later segment was lost, its number is skipped and the tail stays closed.
     log.tail.open &= log.segments.last().is_some_and(|segment| segment.number + 1 == log.next_number);
     Ok(log)
 }
 
-/// Opens the files that wait to become segments; one of another size is no use.
+/// Opens the spare files, and deletes those that have the wrong size or exceed the limit.
 fn spares(files: &Files, options: &Options) -> Result<(Vec<Spare>, u64), OpenError> {
     let mut spares = Vec::new();
     let mut next = 0;
@@ -362,7 +374,7 @@ fn spares(files: &Files, options: &Options) -> Result<(Vec<Spare>, u64), OpenErr
         next = next.max(number);
         let path = files.path(&name);
         let file = files.open(&path, OpenMode::Write)?;
-        let length = tried(file.length(), "reading", &path)?;
+        let length = with_context(file.length(), "reading", &path)?;
         if length == options.segment_bytes && spares.len() < options.spare_segments_max.max(1) {
             spares.push(Spare { path, file });
         } else {

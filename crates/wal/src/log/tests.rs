@@ -27,7 +27,7 @@ fn survivors(recovered: &Recovered) -> Vec<Frame> {
 }
 
 #[test]
-fn what_was_appended_reads_back_and_survives() {
+fn appended_frames_survive_power_loss() {
     let disk = SimDisk::new(1);
     let (mut log, recovered) = open_log(&disk);
     assert_eq!(recovered.last_run(), &crate::LastRun::New);

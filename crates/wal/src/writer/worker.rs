@@ -1,20 +1,19 @@
-//! Rounds of work on the log, done by the writer's thread or by whoever writes where they are.
+//! Performs queued work on the log, for the writer thread and for inline writes.
 
-use super::{Answer, Shared, Submission, panicked};
+use super::{Completion, Shared, Submission, panicked};
 use crate::log::{Log, SpareDone, SpareJob};
-use crate::types::{AppendError, Frame, Location, Poisoned, ReleaseError};
-use crate::writer::Metrics;
+use crate::types::{AppendError, Frame, Location, Metrics, Poisoned, ReleaseError};
 use highwater_base::OwnerId;
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// The longest sync of a disk that a caller is made to wait for where it is. A thread that serves others too should be
-/// back within about a millisecond; behind a slower disk the price of a hand-over does not show.
+/// The longest sync that permits inline writes. A thread that serves other requests should be back within about a
+/// millisecond, and on a slower disk a thread switch costs comparatively little.
 const SYNC_BRIEF: Duration = Duration::from_millis(1);
 
-/// The log and what is needed to write it.
+/// The log and the state of its writer.
 pub(super) struct Worker {
     log: Log,
     spare_thread: Option<JoinHandle<()>>,
@@ -22,22 +21,22 @@ pub(super) struct Worker {
     sync_last: Duration,
 }
 
-/// What one round does.
+/// The work of one iteration of the writer's loop.
 #[derive(Default)]
 pub(super) struct Round {
     pub submissions: Vec<Submission>,
     pub releases: BTreeMap<OwnerId, u64>,
     pub abandoned: Vec<OwnerId>,
     pub retry_space: bool,
-    pub forgets: Vec<(OwnerId, Answer<bool>)>,
+    pub forgets: Vec<(OwnerId, Completion<bool>)>,
     pub spare: Option<SpareDone>,
     pub last: bool,
 }
 
-/// The writer's thread.
+/// The main loop of the writer thread.
 pub(super) fn run(shared: &Arc<Shared>) -> Result<(), Poisoned> {
-    // Whatever ends this thread, a panic in a callback included, nobody may wait for it in vain, and the log is let go.
-    let _end = End(shared);
+    // However this thread ends, even by a panic in a callback, queued work must fail and the log must be dropped.
+    let _end = ExitGuard(shared);
     let ended = loop {
         let round = match next_round(shared) {
             Ok(round) => round,
@@ -58,14 +57,14 @@ pub(super) fn run(shared: &Arc<Shared>) -> Result<(), Poisoned> {
         }
     };
     shared.lock().ended = Some(ended.clone());
-    // Nobody may be making files in the directory once the log's lock is gone.
+    // No thread may create files in the directory after the log's lock is released.
     if let Some(mut worker) = shared.worker().take() {
         worker.join_spare_thread();
     }
     Err(ended)
 }
 
-/// Waits for work and for the right to do it.
+/// Waits until there is work and no inline write is running.
 fn next_round(shared: &Shared) -> Result<Round, Poisoned> {
     let mut queue = shared.lock();
     queue.busy = false;
@@ -100,7 +99,7 @@ impl Worker {
         result
     }
 
-    /// Does a round; the error that ended the log, if one did.
+    /// Performs a round. Returns the error that poisoned the log, if any.
     fn do_round(&mut self, round: Round, shared: &Arc<Shared>) -> Option<Poisoned> {
         for owner in round.abandoned {
             self.log.abandon(owner);
@@ -127,11 +126,11 @@ impl Worker {
         {
             poisoned = Some(error);
         }
-        self.ask_for_spare(shared);
+        self.start_spare(shared);
         poisoned
     }
 
-    /// Appends what was submitted, syncs once, and tells everyone.
+    /// Appends the submissions, syncs once, and runs their callbacks.
     fn commit(&mut self, submissions: Vec<Submission>, shared: &Arc<Shared>) -> Option<Poisoned> {
         if submissions.is_empty() {
             return None;
@@ -147,7 +146,7 @@ impl Worker {
         if poisoned.is_none() && self.log.ends_soon() {
             poisoned = self.await_spare(shared).err();
         }
-        // Before anyone is told, so that whoever is told finds itself counted, and knows what room there is.
+        // Publish first, so that callbacks see current metrics and free space.
         self.publish(shared);
         for (submission, result) in submissions.into_iter().zip(results) {
             submission.done.send(result);
@@ -169,7 +168,7 @@ impl Worker {
                 }
                 results
             }
-            // One that does not fit must not take the others with it.
+            // A submission that does not fit must not fail the others.
             Err(_) => {
                 let mut refused = BTreeMap::new();
                 submissions.iter().map(|submission| self.append_alone(&submission.frames, &mut refused)).collect()
@@ -177,8 +176,8 @@ impl Worker {
         }
     }
 
-    /// Appends one submission, unless an earlier one of an owner of its was refused: a smaller one may fit where that
-    /// did not, and the owner's frames would have a hole.
+    /// Appends one submission, unless an earlier one of the same owner was rejected. A smaller submission might fit,
+    /// and would leave a gap in the owner's frames.
     fn append_alone(
         &mut self,
         frames: &[Frame],
@@ -192,7 +191,7 @@ impl Worker {
         result
     }
 
-    /// Tells how the log stands.
+    /// Publishes the log's metrics and state to the handles.
     pub fn publish(&self, shared: &Shared) {
         let (metrics, needs) = (self.log.metrics(), self.log.oldest_segment_needs());
         let brief_bytes = if self.sync_last <= SYNC_BRIEF { self.log.bytes_at_once() } else { 0 };
@@ -202,8 +201,8 @@ impl Worker {
         queue.brief_bytes = brief_bytes;
     }
 
-    /// Has the next segment's file made on another thread, so that no append waits for it to be zeroed.
-    pub fn ask_for_spare(&mut self, shared: &Arc<Shared>) {
+    /// Preallocates the next segment on another thread, so that no append waits for it to be zeroed.
+    pub fn start_spare(&mut self, shared: &Arc<Shared>) {
         if self.spare_thread.is_some() {
             return;
         }
@@ -214,14 +213,14 @@ impl Worker {
             shared.lock().spare = Some(done);
             shared.work.notify_one();
         };
-        // Without a thread the append that needs the file makes it.
+        // If no thread starts, the append that needs the file creates it.
         self.spare_thread = std::thread::Builder::new().name("wal-spare".to_owned()).spawn(move || make(job)).ok();
     }
 
-    /// Waits for the next segment's file: whoever is told after this is not taken by surprise by a full disk. It costs no
-    /// more than to wait where the file is needed.
+    /// Waits for the next segment's file, so that callbacks learn of a full disk in time. An append would otherwise
+    /// wait just as long for it.
     fn await_spare(&mut self, shared: &Arc<Shared>) -> Result<(), Poisoned> {
-        self.ask_for_spare(shared);
+        self.start_spare(shared);
         self.join_spare_thread();
         let made = shared.lock().spare.take();
         made.map_or(Ok(()), |done| self.take_spare(done))
@@ -240,10 +239,10 @@ impl Worker {
     }
 }
 
-/// Answers whoever still waits when the thread ends.
-struct End<'a>(&'a Shared);
+/// Fails all queued work when the writer thread exits.
+struct ExitGuard<'a>(&'a Shared);
 
-impl Drop for End<'_> {
+impl Drop for ExitGuard<'_> {
     fn drop(&mut self) {
         drop(self.0.worker().take());
         self.0.end(panicked());

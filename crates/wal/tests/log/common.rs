@@ -1,4 +1,4 @@
-//! A log on a simulated disk, and what every test asks of it.
+//! Shared helpers: a log on a simulated disk, and common assertions.
 
 use bytes::Bytes;
 use highwater_base::OwnerId;
@@ -18,7 +18,7 @@ pub fn options() -> Options {
     Options { segment_bytes: SEGMENT, log_bytes_max: 1 << 20, spare_segments_max: 2, boot_id, ..Options::default() }
 }
 
-/// A frame whose payload follows from its owner, position and length.
+/// A frame whose payload is derived from its owner, position and length.
 pub fn frame(owner: u64, position: u64, length: usize) -> Frame {
     let seed = owner.wrapping_mul(31).wrapping_add(position.wrapping_mul(7));
     let payload: Vec<u8> = (0..length as u64).map(|at| (seed + at * at) as u8).collect();
@@ -45,17 +45,17 @@ pub fn survivors(recovered: &Recovered) -> Vec<Frame> {
     frames
 }
 
-/// Owner and position of each frame: what a failed assertion should print.
+/// The owner and position of each frame, for readable assertion messages.
 pub fn names(frames: &[Frame]) -> Vec<(u64, u64)> {
     frames.iter().map(|frame| (frame.owner.0, frame.position)).collect()
 }
 
-/// Where `part` begins in `whole`, compared byte by byte.
+/// The index at which `part` occurs in `whole`.
 pub fn found_in(part: &[Frame], whole: &[Frame]) -> Option<usize> {
     (0..=whole.len().checked_sub(part.len())?).find(|start| whole[*start..*start + part.len()] == *part)
 }
 
-/// No owner is marked.
+/// Asserts that no owner is marked.
 pub fn assert_whole(recovered: &Recovered, story: &str) {
     for (owner, found) in recovered.owners() {
         assert!(found.verdict.is_whole(), "{story}: {owner} is {:?}", found.verdict);

@@ -1,4 +1,4 @@
-//! The disk says no: errors stop the log for good, a full disk does not.
+//! I/O errors poison the log, but a full disk does not.
 
 use crate::common::{SEGMENT, assert_whole, found_in, frame, open, survivors, try_open};
 use highwater_base::OwnerId;
@@ -8,7 +8,7 @@ use highwater_wal::{AppendError, Frame, LastRun, OpenError, ReleaseError};
 use std::path::Path;
 
 #[test]
-fn the_first_failed_sync_stops_the_log_and_no_later_one_is_believed() {
+fn failed_sync_poisons_the_log() {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk);
     log.append(&[frame(1, 1, 100)]).expect("append");
@@ -22,8 +22,7 @@ fn the_first_failed_sync_stops_the_log_and_no_later_one_is_believed() {
     assert!(matches!(log.release(OwnerId(1), 9), Err(ReleaseError::Poisoned(_))));
     assert_eq!(disk.operations(), operations, "a stopped log leaves the disk alone");
     drop(log);
-    // The process ends and another opens the log on the same machine: the page cache shows the second frame, and the
-    // disk may never have got it.
+    // A new process reopens the log. The page cache shows the second frame, which may never have reached the disk.
     let (log, recovered) = open(&disk);
     assert!(matches!(recovered.last_run(), LastRun::Poisoned(reason) if reason.contains("syncing")));
     let seen = survivors(&recovered);
@@ -36,7 +35,7 @@ fn the_first_failed_sync_stops_the_log_and_no_later_one_is_believed() {
 }
 
 #[test]
-fn a_failed_write_stops_the_log_wherever_it_hits() {
+fn any_failed_write_poisons_the_log() {
     let count = {
         let disk = SimDisk::new(0);
         run_until_it_stops(&disk);
@@ -62,7 +61,7 @@ fn a_failed_write_stops_the_log_wherever_it_hits() {
     }
 }
 
-/// Appends until the log stops; what was durable then. `None` if opening failed already.
+/// Appends until the log fails, and returns the durable frames. `None` if opening failed.
 fn run_until_it_stops(disk: &SimDisk) -> Option<Vec<Frame>> {
     let (mut log, _) = try_open(disk).ok()?;
     let mut durable = Vec::new();
@@ -83,7 +82,7 @@ fn run_until_it_stops(disk: &SimDisk) -> Option<Vec<Frame>> {
 }
 
 #[test]
-fn a_full_disk_is_an_answer_and_the_log_goes_on_when_there_is_space() {
+fn full_disk_rejects_appends_until_space_returns() {
     for seed in 0..20 {
         let disk = SimDisk::new(seed);
         disk.set_capacity(Some(3 * SEGMENT + (80 << 10)));
@@ -102,7 +101,7 @@ fn a_full_disk_is_an_answer_and_the_log_goes_on_when_there_is_space() {
         let unchanged = log.bytes();
         log.append(&[frame(1, 99, 2500)]).expect_err("still full");
         assert_eq!(log.bytes(), unchanged);
-        // Either the owner checkpoints and releases, or someone makes room.
+        // Either the owner checkpoints and releases, or the disk gains space.
         if seed % 2 == 0 {
             let needs = log.oldest_segment_needs();
             assert_eq!(needs.len(), 1);
@@ -124,9 +123,9 @@ fn a_full_disk_is_an_answer_and_the_log_goes_on_when_there_is_space() {
     }
 }
 
-/// One read of the state file failed while a server started, and all of its groups were marked as lost, durably.
+/// One failed read of the state file at startup marked every owner permanently.
 #[test]
-fn a_state_file_that_cannot_be_read_refuses_this_start_and_marks_nobody() {
+fn unreadable_state_file_fails_open_without_marking() {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk);
     log.append(&[frame(1, 1, 100)]).expect("append");
@@ -139,10 +138,10 @@ fn a_state_file_that_cannot_be_read_refuses_this_start_and_marks_nobody() {
     assert!(survivors(&recovered) == [frame(1, 1, 100)]);
 }
 
-/// One read failed while a server started, and never again. It was that of the newest segment's header, which says where
-/// the segment before ends: what had been cut off there came back, and a group was marked as damaged for good.
+/// One transient read error hit the newest segment's header, which records where the previous segment ends. A tail that
+/// had been cut came back, and its owner was marked permanently.
 #[test]
-fn one_failed_read_while_opening_marks_nobody() {
+fn transient_read_error_at_open_marks_no_owner() {
     let mut cuts = 0;
     for seed in 0..30 {
         let disk = SimDisk::new(seed);
@@ -175,7 +174,7 @@ fn one_failed_read_while_opening_marks_nobody() {
 }
 
 #[test]
-fn a_disk_too_full_for_the_state_file_is_helped_by_the_reserve() {
+fn reserve_file_makes_space_for_the_state_file() {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk);
     for round in 1..=20 {
@@ -190,7 +189,7 @@ fn a_disk_too_full_for_the_state_file_is_helped_by_the_reserve() {
 }
 
 #[test]
-fn a_release_that_finds_no_space_loses_nothing_and_stops_nothing() {
+fn release_on_full_disk_is_harmless() {
     let disk = SimDisk::new(2);
     let (mut log, _) = open(&disk);
     for round in 1..=20 {
@@ -203,10 +202,10 @@ fn a_release_that_finds_no_space_loses_nothing_and_stops_nothing() {
     log.append(&[frame(1, 21, 2500)]).expect("append");
 }
 
-/// The story: a forget whose rename had happened, and whose directory sync found the disk full, counted as not having
-/// happened. The log went on, and after a crash the forgotten state dropped what was acknowledged since.
+/// A forget whose directory sync hit a full disk after the rename counted as failed. The log went on, and after a crash
+/// the new state file dropped frames that had been acknowledged since.
 #[test]
-fn a_disk_that_is_full_once_the_state_may_have_changed_stops_the_log() {
+fn full_disk_during_state_replacement_poisons_the_log() {
     let hits = [(Operation::Rename, "state.new"), (Operation::SyncDirectory, ""), (Operation::Sync, "state.new")];
     for (operation, path) in hits {
         for seed in 0..10 {
@@ -230,7 +229,7 @@ fn a_disk_that_is_full_once_the_state_may_have_changed_stops_the_log() {
 }
 
 #[test]
-fn a_frame_larger_than_a_segment_is_refused_and_a_large_batch_is_split() {
+fn oversized_frame_is_rejected_and_large_batch_is_split() {
     let disk = SimDisk::new(3);
     let (mut log, _) = open(&disk);
     let AppendError::TooLarge { bytes_max, .. } = log.append(&[frame(1, 1, 1 << 20)]).expect_err("too large") else {
@@ -251,7 +250,7 @@ fn a_frame_larger_than_a_segment_is_refused_and_a_large_batch_is_split() {
 }
 
 #[test]
-fn a_batch_that_would_need_more_segments_than_there_is_room_for_claims_nothing() {
+fn batch_over_the_size_limit_writes_nothing() {
     let disk = SimDisk::new(4);
     let (mut log, _) = open(&disk);
     log.append(&[frame(1, 1, 100)]).expect("append");
@@ -270,7 +269,7 @@ fn a_batch_that_would_need_more_segments_than_there_is_room_for_claims_nothing()
 }
 
 #[test]
-fn a_second_opener_is_told_that_the_log_is_locked() {
+fn second_open_finds_the_log_locked() {
     let disk = SimDisk::new(5);
     let (log, _) = open(&disk);
     assert!(matches!(try_open(&disk), Err(OpenError::Locked(_))));

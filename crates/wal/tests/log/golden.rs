@@ -1,5 +1,5 @@
-//! Files that earlier programs wrote must open, for good. They lie in `golden/`, one folder per format version, and are
-//! never rewritten; `HIGHWATER_WRITE_GOLDEN=1 cargo test -p highwater-wal golden` adds the folder of a new version.
+//! Files of earlier versions must always open. They are in `golden/`, one directory per format version, and are never
+//! rewritten. `HIGHWATER_WRITE_GOLDEN=1 cargo test -p highwater-wal golden` adds the directory of a new version.
 
 use crate::common::{DIRECTORY, frame, names, survivors};
 use highwater_base::OwnerId;
@@ -22,7 +22,7 @@ fn open(disk: &SimDisk) -> (Log, highwater_wal::Recovered) {
     Log::open(Arc::new(disk.clone()), Path::new(DIRECTORY), options()).expect("the log opens")
 }
 
-/// A log with three segments, one given back, one owner forgotten, another damaged, and the machine gone down.
+/// A crashed log with three segments, of which one is reclaimed, one forgotten owner and one damaged owner.
 fn written_today() -> Vec<(String, Vec<u8>)> {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk);
@@ -60,7 +60,7 @@ fn log_file(number: u64) -> PathBuf {
 }
 
 #[test]
-fn golden_files_of_version_1_are_still_what_is_written() {
+fn version_1_output_matches_golden_files() {
     let today = written_today();
     if std::env::var_os("HIGHWATER_WRITE_GOLDEN").is_some() && !golden(1).exists() {
         fs::create_dir_all(golden(1)).expect("a folder");

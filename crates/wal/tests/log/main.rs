@@ -1,12 +1,12 @@
-//! The log from outside: crashes, faults, damage, old files.
+//! Integration tests of the log: crashes, I/O errors, corruption and golden files.
 
 mod common;
+mod corruption;
 mod crash;
-mod damage;
 mod faults;
 mod golden;
-mod marks;
 mod reclaim;
 mod rollback;
+mod sector_marks;
 mod unzeroed;
 mod writer;

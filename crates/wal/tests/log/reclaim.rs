@@ -1,4 +1,4 @@
-//! Space comes back, and nothing that was needed goes with it.
+//! Reclamation frees space and never drops a needed frame.
 
 use crate::common::{
     DIRECTORY, PAGE, SEGMENT, assert_whole, frame, names, open, options, segment_path, survivors, try_open,
@@ -10,9 +10,8 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The story: a log removed a segment whose entries a later record had made needless, and the file system made the
-/// removal durable before the record (Ursula, 2026). After a power loss the record was gone, the segment too, and the
-/// replica could not say what it had acknowledged. Here the record is the state file, and it is synced first.
+/// Another log deleted a segment that a later record made obsolete, and the deletion became durable before that record
+/// (Ursula, 2026). A power loss then left neither. Here the record is the state file, which is synced first.
 #[test]
 fn segment_deleted_before_its_purge_record_was_synced() {
     for stop in 0..12 {
@@ -48,14 +47,14 @@ fn segment_deleted_before_its_purge_record_was_synced() {
 }
 
 #[test]
-fn a_recycled_segment_shows_nothing_of_its_earlier_life() {
+fn recycled_segment_exposes_no_old_frames() {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk);
     let mut position = 0;
     for life in 0..6 {
         for _ in 0..12 {
             position += 1;
-            // Frames of one size, so that those of the earlier life lie exactly where later ones will.
+            // Equal sizes put the old frames exactly where new ones will go.
             log.append(&[frame(1, position, 3000)]).expect("append");
             log.sync().expect("sync");
         }
@@ -73,7 +72,7 @@ fn a_recycled_segment_shows_nothing_of_its_earlier_life() {
 }
 
 #[test]
-fn a_reader_is_told_when_its_segment_was_given_back_and_reused() {
+fn read_from_recycled_segment_reports_reclaimed() {
     let disk = SimDisk::new(2);
     let (mut log, _) = open(&disk);
     let reader = log.reader();
@@ -93,7 +92,7 @@ fn a_reader_is_told_when_its_segment_was_given_back_and_reused() {
 }
 
 #[test]
-fn the_oldest_segment_names_those_who_need_it() {
+fn oldest_segment_lists_owners_that_need_it() {
     let disk = SimDisk::new(3);
     let (mut log, _) = open(&disk);
     // An idle owner with one frame, and a busy one.
@@ -112,7 +111,7 @@ fn the_oldest_segment_names_those_who_need_it() {
 }
 
 #[test]
-fn a_segment_is_whole_on_the_disk_before_it_has_a_name() {
+fn segment_is_durable_before_it_is_named() {
     let intact = SimDisk::new(4);
     let operations = {
         let disk = intact.fork(0);
@@ -141,10 +140,10 @@ fn append_some(disk: &SimDisk) {
     }
 }
 
-/// The story this prevents: an owner is forgotten while its last frames are not synced. The power fails, the log ends
-/// before them, and what the owner appends in its new life lies below the place from which it counts.
+/// If a forget did not sync first, a power loss could move the log's end before the owner's base, and its later frames
+/// would be ignored.
 #[test]
-fn an_owner_forgotten_before_its_frames_were_synced_keeps_its_new_life() {
+fn frames_after_forget_survive_power_loss() {
     for seed in 0..60 {
         let disk = SimDisk::new(seed);
         let (mut log, _) = open(&disk);
@@ -166,11 +165,10 @@ fn an_owner_forgotten_before_its_frames_were_synced_keeps_its_new_life() {
     }
 }
 
-/// The story: bytes turned in a part of a segment that held nothing, which harmed nobody. The segment was given back and
-/// its file used again, and after the next crash what had turned lay behind the log's end, where it looked like a write
-/// that the disk had lost: every owner was marked, and none had lost anything.
+/// A segment with flipped bits in unused space was recycled. After the next crash those bits were past the log's end
+/// and looked like a lost write, so every owner was marked.
 #[test]
-fn a_segment_with_turned_bytes_is_not_used_again() {
+fn corrupt_segment_is_not_recycled() {
     let disk = SimDisk::new(1);
     let (mut log, _) = open(&disk);
     for round in 1..=24 {
@@ -188,7 +186,7 @@ fn a_segment_with_turned_bytes_is_not_used_again() {
     assert_whole(&recovered, "turned where nothing was");
     log.release(OwnerId(1), 20).expect("released");
     assert!(!disk.exists(&segment_path(1)).expect("a disk"), "it was not given back");
-    // The log goes on into files that were used before, and stops at every point of them.
+    // Continue into recycled files, and crash after every append.
     for round in 25..=60 {
         log.append(&[frame(1, round, 2000)]).expect("append");
         log.sync().expect("sync");
@@ -198,8 +196,8 @@ fn a_segment_with_turned_bytes_is_not_used_again() {
     }
 }
 
-/// Owner 1 has frames in the first segments and is abandoned; owner 2 goes on until the log would be full, `rounds` of
-/// it. Returns the last one that was durable.
+/// Abandons owner 1, which has frames in the first segments, and appends `rounds` for owner 2. Returns the last durable
+/// round.
 fn go_on_beside_an_abandoned_owner(disk: &SimDisk, rounds: RangeInclusive<u64>) -> u64 {
     let options = Options { log_bytes_max: 8 * SEGMENT, ..options() };
     let Ok((mut log, _)) = Log::open(Arc::new(disk.clone()), Path::new(DIRECTORY), options) else { return 0 };
@@ -226,10 +224,10 @@ fn with_a_stopped_owner(seed: u64) -> SimDisk {
     disk
 }
 
-/// The story: one group of sixteen was damaged, and released nothing any more. The log filled up behind its oldest
-/// frame, and refused every write of the other fifteen for good.
+/// One damaged group stopped releasing. The log filled up after its oldest frame, and permanently rejected the writes
+/// of all other groups.
 #[test]
-fn an_owner_that_went_down_does_not_hold_up_the_others_and_its_segments_are_kept() {
+fn abandoned_owner_is_quarantined_and_blocks_no_other() {
     let disk = with_a_stopped_owner(1);
     let before: Vec<_> = segments(&disk);
     assert_eq!(go_on_beside_an_abandoned_owner(&disk, 1..=120), 120, "the log was full");
@@ -241,13 +239,13 @@ fn an_owner_that_went_down_does_not_hold_up_the_others_and_its_segments_are_kept
         "a part is gone, and it knows"
     );
     assert!(recovered.verdict(OwnerId(2)).is_whole());
-    // The same bytes, under the name that nobody touches. The last one goes on with the log.
+    // The quarantined files are unchanged. The last segment stays in the log.
     for (number, bytes) in &before[..before.len() - 1] {
         let kept = Path::new(DIRECTORY).join(format!("{number:016x}.kept"));
         let (_, found) = disk.files().into_iter().find(|(path, _)| *path == kept).expect("it is kept");
         assert!(found == *bytes, "segment {number} was changed");
     }
-    // It holds nobody up after the restart either, and nothing else of it is in the way.
+    // After a restart the abandoned owner still blocks no other.
     drop((log, recovered));
     assert_eq!(go_on_beside_an_abandoned_owner(&disk, 121..=240), 240);
 }
@@ -258,7 +256,7 @@ fn segments(disk: &SimDisk) -> Vec<(u64, Vec<u8>)> {
 }
 
 #[test]
-fn a_crash_while_segments_are_set_aside_loses_no_file_and_believes_no_owner_without_its_frames() {
+fn crash_during_quarantine_keeps_files_and_marks_owner() {
     let intact = with_a_stopped_owner(2);
     let owned: Vec<_> = segments(&intact).into_iter().map(|(number, _)| number).collect();
     let owned = &owned[..owned.len() - 1];

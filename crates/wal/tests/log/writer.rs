@@ -1,4 +1,4 @@
-//! The writer's thread.
+//! The writer thread and inline writes.
 
 use crate::common::{SEGMENT, frame, names, open, options, survivors};
 use highwater_base::OwnerId;
@@ -11,7 +11,7 @@ use std::time::Duration;
 type Answers = (mpsc::Sender<Result<Vec<Location>, AppendError>>, mpsc::Receiver<Result<Vec<Location>, AppendError>>);
 
 #[test]
-fn submissions_that_wait_share_one_sync() {
+fn queued_submissions_share_one_sync() {
     let folder = tempfile::tempdir().expect("a folder");
     let (log, _) = Log::open(Arc::new(OsDisk::new()), folder.path(), options()).expect("open");
     let reader = log.reader();
@@ -36,7 +36,7 @@ fn submissions_that_wait_share_one_sync() {
     assert_eq!(recovered.last_run(), &highwater_wal::LastRun::Clean);
 }
 
-/// Keeps the writer in the callback of a first submission until the answer is used.
+/// Blocks the writer in a callback until the returned sender is used.
 fn hold(handle: &WriterHandle) -> mpsc::Sender<()> {
     let (entered, inside) = mpsc::channel::<()>();
     let (gate, wait) = mpsc::channel::<()>();
@@ -57,7 +57,7 @@ fn assert_reads(reader: &LogReader, frames: &[Frame], locations: &[Location]) {
 }
 
 #[test]
-fn a_full_log_refuses_the_one_that_does_not_fit_and_takes_the_rest() {
+fn full_log_rejects_only_what_does_not_fit() {
     let disk = SimDisk::new(1);
     disk.set_capacity(Some(SEGMENT + (80 << 10)));
     let (log, _) = open(&disk);
@@ -75,17 +75,16 @@ fn a_full_log_refuses_the_one_that_does_not_fit_and_takes_the_rest() {
     let results: Vec<_> = answers.iter().take(4).collect();
     assert!(results[0].is_ok() && results[2].is_ok());
     assert!(matches!(results[1], Err(AppendError::Full { .. })), "{results:?}");
-    // It would fit. But its owner would find it after a restart, and not the one in front of it.
+    // This one would fit, but would leave a gap in its owner's frames.
     assert_eq!(results[3], results[1]);
     writer.stop().expect("a full disk stops nothing");
     let (_, recovered) = open(&disk);
     assert_eq!(names(&survivors(&recovered)), [(9, 1), (1, 10), (2, 20)]);
 }
 
-/// The story: a forget ran behind all that waited with it, and dropped the first frames of the owner's new life, which
-/// then were reported durable.
+/// A forget ran after all the work that was queued with it, and dropped later frames that were then reported durable.
 #[test]
-fn a_forget_drops_what_was_submitted_before_it_and_nothing_after() {
+fn forget_drops_only_earlier_submissions() {
     let disk = SimDisk::new(1);
     let (log, _) = open(&disk);
     let writer = Writer::spawn(log);
@@ -111,7 +110,7 @@ fn a_forget_drops_what_was_submitted_before_it_and_nothing_after() {
 }
 
 #[test]
-fn a_forget_that_stops_the_log_ends_the_writer() {
+fn failed_forget_ends_the_writer() {
     let disk = SimDisk::new(1);
     let (log, _) = open(&disk);
     let writer = Writer::spawn(log);
@@ -129,7 +128,7 @@ fn a_forget_that_stops_the_log_ends_the_writer() {
 }
 
 #[test]
-fn a_failed_sync_answers_everyone_and_nobody_after_waits() {
+fn failed_sync_fails_queued_and_later_submissions() {
     let disk = SimDisk::new(2);
     let (log, _) = open(&disk);
     let writer = Writer::spawn(log);
@@ -148,10 +147,10 @@ fn a_failed_sync_answers_everyone_and_nobody_after_waits() {
     writer.stop().expect_err("the log had stopped");
 }
 
-/// The story: a panic on the log's thread, in the middle of a round. Those of the round who were not told yet waited for
-/// ever, and the server with them: it went on saying that it serves.
+/// After a panic in the middle of a round, its remaining callers waited forever while the server reported that it was
+/// ready.
 #[test]
-fn a_panic_of_the_logs_thread_leaves_nobody_of_its_round_waiting() {
+fn writer_panic_fails_the_whole_round() {
     let disk = SimDisk::new(2);
     let (log, _) = open(&disk);
     let writer = Writer::spawn(log);
@@ -175,7 +174,7 @@ fn a_panic_of_the_logs_thread_leaves_nobody_of_its_round_waiting() {
 }
 
 #[test]
-fn the_next_segment_is_made_before_it_is_needed_and_releases_give_space_back() {
+fn writer_preallocates_and_reclaims_segments() {
     let disk = SimDisk::new(3);
     let (log, _) = open(&disk);
     let writer = Writer::spawn(log);
@@ -196,10 +195,10 @@ fn the_next_segment_is_made_before_it_is_needed_and_releases_give_space_back() {
     answers.recv().expect("an answer").expect_err("the writer has ended");
 }
 
-/// A lone submission is written and synced by whoever brings it, once the disk is known to be quick; it is counted, read
-/// back and found again like any other.
+/// Once the disk is known to be fast, a lone submission is written inline. It is counted, readable and recovered like
+/// any other.
 #[test]
-fn a_lone_small_submission_is_written_where_it_is_brought() {
+fn lone_small_submission_is_written_inline() {
     let disk = SimDisk::new(4);
     let (log, _) = open(&disk);
     let reader = log.reader();
@@ -231,7 +230,7 @@ fn through_the_thread(handle: &WriterHandle, position: u64) {
     answers.recv().expect("an answer").expect("durable");
 }
 
-/// Writes here, as soon as the thread has let go of the log.
+/// Writes inline as soon as the writer thread is idle.
 fn here(handle: &WriterHandle, position: u64) -> Vec<Location> {
     let mut frames = vec![frame(1, position, 300)];
     for _ in 0..2_000 {
@@ -245,7 +244,7 @@ fn here(handle: &WriterHandle, position: u64) -> Vec<Location> {
 }
 
 #[test]
-fn a_sync_that_fails_where_it_is_done_ends_the_writer_for_everyone() {
+fn failed_inline_sync_ends_the_writer() {
     let disk = SimDisk::new(5);
     let (log, _) = open(&disk);
     let writer = Writer::spawn(log);

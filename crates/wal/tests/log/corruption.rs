@@ -1,4 +1,4 @@
-//! Bits turn over, pages cannot be read, files vanish: each owner gets the verdict that its own frames deserve.
+//! Flipped bits, unreadable pages and missing files must mark exactly the owners that they affect.
 
 use crate::common::{DIRECTORY, PAGE, SEGMENT, assert_whole, frame, names, open, segment_path, survivors, try_open};
 use highwater_base::OwnerId;
@@ -9,14 +9,14 @@ use proptest::prelude::*;
 use std::path::Path;
 use std::sync::Arc;
 
-/// A frame with the place of its payload.
-struct Laid {
+/// A frame with its location.
+struct Appended {
     frame: Frame,
     location: Location,
 }
 
-/// Three owners in several segments, all of it synced; owner 3 only at the beginning. Then the machine dies.
-fn laid(seed: u64) -> (SimDisk, Vec<Laid>) {
+/// Syncs frames of three owners across several segments, then crashes. Owner 3 writes only at the start.
+fn populated_log(seed: u64) -> (SimDisk, Vec<Appended>) {
     let disk = SimDisk::new(seed);
     let (mut log, _) = open(&disk);
     let mut all = Vec::new();
@@ -27,14 +27,14 @@ fn laid(seed: u64) -> (SimDisk, Vec<Laid>) {
         }
         let locations = log.append(&batch).expect("append");
         log.sync().expect("sync");
-        all.extend(batch.into_iter().zip(locations).map(|(frame, location)| Laid { frame, location }));
+        all.extend(batch.into_iter().zip(locations).map(|(frame, location)| Appended { frame, location }));
     }
     drop(log);
     disk.power_loss();
     (disk, all)
 }
 
-fn newest(all: &[Laid]) -> u64 {
+fn newest(all: &[Appended]) -> u64 {
     all.last().expect("frames").location.segment
 }
 
@@ -42,7 +42,7 @@ fn verdicts(recovered: &Recovered) -> Vec<(u64, Verdict)> {
     recovered.owners().iter().map(|(owner, found)| (owner.0, found.verdict)).collect()
 }
 
-/// Marks are durable, and later lives add to the log without changing them.
+/// Marks are durable, and later runs append without changing them.
 fn assert_sticks(disk: &SimDisk, before: &[(u64, Verdict)]) {
     disk.power_loss();
     for life in 0..3u64 {
@@ -60,16 +60,16 @@ fn assert_sticks(disk: &SimDisk, before: &[(u64, Verdict)]) {
 }
 
 #[test]
-fn a_turned_bit_in_a_sealed_segment_damages_the_owner_it_hits_and_no_other() {
-    let (intact, all) = laid(1);
+fn bit_flip_in_sealed_segment_marks_only_its_owner() {
+    let (intact, all) = populated_log(1);
     for offset in (0..SEGMENT).step_by(61) {
         let disk = intact.fork(offset);
         disk.flip_bit(&segment_path(2), offset).expect("flip");
         let (_, recovered) = open(&disk);
         let found = survivors(&recovered);
-        let lost: Vec<_> = all.iter().filter(|laid| !found.contains(&laid.frame)).collect();
+        let lost: Vec<_> = all.iter().filter(|appended| !found.contains(&appended.frame)).collect();
         for (owner, state) in recovered.owners() {
-            let hit = lost.iter().any(|laid| laid.frame.owner == *owner);
+            let hit = lost.iter().any(|appended| appended.frame.owner == *owner);
             match state.verdict {
                 Verdict::Whole => assert!(!hit, "{offset}: {owner} lost frames and is not marked"),
                 Verdict::Damaged { segment, .. } => {
@@ -84,8 +84,8 @@ fn a_turned_bit_in_a_sealed_segment_damages_the_owner_it_hits_and_no_other() {
 }
 
 #[test]
-fn a_turned_bit_in_the_newest_segment_marks_the_owner_it_hits_and_no_other() {
-    let (intact, all) = laid(2);
+fn bit_flip_in_newest_segment_marks_only_its_owner() {
+    let (intact, all) = populated_log(2);
     let last_batch = all[all.len() - 2].location.offset / PAGE * PAGE;
     let (mut damaged, mut recovering) = (0, 0);
     for offset in (0..SEGMENT).step_by(61) {
@@ -93,9 +93,9 @@ fn a_turned_bit_in_the_newest_segment_marks_the_owner_it_hits_and_no_other() {
         disk.flip_bit(&segment_path(newest(&all)), offset).expect("flip");
         let (_, recovered) = open(&disk);
         let found = survivors(&recovered);
-        let lost: Vec<_> = all.iter().filter(|laid| !found.contains(&laid.frame)).collect();
+        let lost: Vec<_> = all.iter().filter(|appended| !found.contains(&appended.frame)).collect();
         for (owner, state) in recovered.owners() {
-            let hit = lost.iter().any(|laid| laid.frame.owner == *owner);
+            let hit = lost.iter().any(|appended| appended.frame.owner == *owner);
             assert_eq!(hit, !state.verdict.is_whole(), "{offset}: {owner} {:?}", state.verdict);
             match state.verdict {
                 Verdict::Damaged { offset, .. } => {
@@ -118,9 +118,9 @@ fn a_turned_bit_in_the_newest_segment_marks_the_owner_it_hits_and_no_other() {
 }
 
 #[test]
-fn a_turned_bit_in_the_state_file_or_a_spare_loses_no_frame() {
-    let (intact, all) = laid(3);
-    let all: Vec<_> = all.into_iter().map(|laid| laid.frame).collect();
+fn bit_flip_in_state_file_or_spare_loses_no_frame() {
+    let (intact, all) = populated_log(3);
+    let all: Vec<_> = all.into_iter().map(|appended| appended.frame).collect();
     for (path, bytes) in intact.files() {
         let name = path.file_name().expect("a name").to_string_lossy().into_owned();
         if name.ends_with(".segment") {
@@ -131,7 +131,7 @@ fn a_turned_bit_in_the_state_file_or_a_spare_loses_no_frame() {
             disk.flip_bit(&path, offset).expect("flip");
             let (_, recovered) = open(&disk);
             assert!(survivors(&recovered) == all, "{name} {offset}");
-            // Without the state file nobody knows who was marked before.
+            // Without the state file, it is unknown which owners were marked.
             let marked = name == "state";
             assert!(recovered.owners().values().all(|owner| owner.verdict.is_whole() != marked), "{name} {offset}");
             assert_eq!(recovered.verdict(OwnerId(77)).is_whole(), !marked);
@@ -140,20 +140,20 @@ fn a_turned_bit_in_the_state_file_or_a_spare_loses_no_frame() {
 }
 
 #[test]
-fn an_unreadable_page_counts_as_damage_and_the_rest_is_read() {
-    let (intact, all) = laid(4);
+fn unreadable_page_is_corruption_and_scan_continues() {
+    let (intact, all) = populated_log(4);
     for segment in [2, newest(&all)] {
         for page in 0..SEGMENT / PAGE {
             let disk = intact.fork(page);
-            // The whole first read fails, then the page itself among the single ones.
+            // Fail the read of the whole chunk, then the read of that one page.
             disk.fail(Operation::Read, &format!("{segment:x}.segment"), 1, 1, EIO);
             disk.fail(Operation::Read, &format!("{segment:x}.segment"), 2 + page, 1, EIO);
             let (_, recovered) = open(&disk);
             disk.clear_faults();
             let found = survivors(&recovered);
-            for laid in &all {
-                let verdict = recovered.verdict(laid.frame.owner);
-                assert!(found.contains(&laid.frame) || !verdict.is_whole(), "{segment} {page}");
+            for appended in &all {
+                let verdict = recovered.verdict(appended.frame.owner);
+                assert!(found.contains(&appended.frame) || !verdict.is_whole(), "{segment} {page}");
             }
             assert!(found.len() + 6 >= all.len(), "{segment} {page}: {} of {}", found.len(), all.len());
         }
@@ -161,23 +161,25 @@ fn an_unreadable_page_counts_as_damage_and_the_rest_is_read() {
 }
 
 #[test]
-fn a_segment_that_vanished_damages_those_it_held() {
-    let (intact, all) = laid(5);
+fn missing_segment_marks_its_owners() {
+    let (intact, all) = populated_log(5);
     for segment in 1..=newest(&all) {
         let disk = intact.fork(segment);
         disk.remove(&segment_path(segment)).expect("remove");
         disk.sync_directory(Path::new(crate::common::DIRECTORY)).expect("sync");
         let (mut log, recovered) = open(&disk);
         let found = survivors(&recovered);
-        for laid in &all {
-            let verdict = recovered.verdict(laid.frame.owner);
-            if laid.location.segment == segment && segment < newest(&all) {
+        for appended in &all {
+            let verdict = recovered.verdict(appended.frame.owner);
+            if appended.location.segment == segment && segment < newest(&all) {
                 assert!(matches!(verdict, Verdict::Damaged { segment: at, .. } if at == segment));
             }
-            assert_eq!(found.contains(&laid.frame), laid.location.segment != segment);
+            assert_eq!(found.contains(&appended.frame), appended.location.segment != segment);
         }
-        let held = |owner| all.iter().any(|laid| laid.location.segment == segment && laid.frame.owner == owner);
-        let goes_on = |owner| all.iter().any(|laid| laid.location.segment > segment && laid.frame.owner == owner);
+        let held =
+            |owner| all.iter().any(|appended| appended.location.segment == segment && appended.frame.owner == owner);
+        let goes_on =
+            |owner| all.iter().any(|appended| appended.location.segment > segment && appended.frame.owner == owner);
         for owner in [OwnerId(1), OwnerId(2), OwnerId(3)] {
             if !held(owner) && goes_on(owner) {
                 assert!(recovered.verdict(owner).is_whole(), "{owner} goes on behind segment {segment}");
@@ -188,8 +190,8 @@ fn a_segment_that_vanished_damages_those_it_held() {
 }
 
 #[test]
-fn a_newest_segment_that_vanished_after_a_clean_close_is_noticed() {
-    let (disk, all) = laid(6);
+fn missing_newest_segment_is_detected_after_clean_close() {
+    let (disk, all) = populated_log(6);
     let (log, _) = open(&disk);
     log.close().expect("close");
     disk.remove(&segment_path(newest(&all))).expect("remove");
@@ -204,11 +206,11 @@ fn a_newest_segment_that_vanished_after_a_clean_close_is_noticed() {
 }
 
 #[test]
-fn where_the_table_is_bad_too_owners_that_go_on_behind_it_are_proven_whole() {
-    let (intact, all) = laid(7);
-    let first: Vec<_> = all.iter().filter(|laid| laid.location.segment == 1).collect();
+fn later_frames_clear_owners_when_table_is_corrupt() {
+    let (intact, all) = populated_log(7);
+    let first: Vec<_> = all.iter().filter(|appended| appended.location.segment == 1).collect();
     let disk = intact.fork(1);
-    // A frame of owner 1 is bad beyond reading whose it was, and so is the table behind the last frame.
+    // Corrupt a header of owner 1 beyond repair, and the segment's table too.
     let header = first[0].location.offset - 40;
     for offset in [header, header + 17, header + 25] {
         disk.flip_bit(&segment_path(1), offset).expect("flip");
@@ -219,16 +221,17 @@ fn where_the_table_is_bad_too_owners_that_go_on_behind_it_are_proven_whole() {
     let (_, recovered) = open(&disk);
     assert!(matches!(recovered.verdict(OwnerId(1)), Verdict::Damaged { segment: 1, .. }));
     assert!(recovered.verdict(OwnerId(2)).is_whole(), "owner 2 goes on without a gap");
-    let only_before = all.iter().filter(|laid| laid.frame.owner == OwnerId(3)).all(|laid| laid.location.segment == 1);
-    let behind = first.iter().any(|laid| laid.frame.owner == OwnerId(3));
+    let only_before =
+        all.iter().filter(|appended| appended.frame.owner == OwnerId(3)).all(|appended| appended.location.segment == 1);
+    let behind = first.iter().any(|appended| appended.frame.owner == OwnerId(3));
     assert!(only_before && behind && recovered.verdict(OwnerId(3)).is_whole(), "its frames lie behind the bad one");
     assert!(!recovered.verdict(OwnerId(77)).is_whole(), "an owner with that one frame alone would be lost");
 }
 
 #[test]
-fn a_marked_owner_is_whole_again_once_it_was_forgotten_and_starts_anew() {
-    let (disk, all) = laid(8);
-    let victim = all.iter().find(|laid| laid.location.segment == 2).expect("a frame");
+fn forget_clears_the_mark() {
+    let (disk, all) = populated_log(8);
+    let victim = all.iter().find(|appended| appended.location.segment == 2).expect("a frame");
     disk.flip_bit(&segment_path(2), victim.location.offset).expect("flip");
     let owner = victim.frame.owner;
     let (mut log, recovered) = open(&disk);
@@ -245,10 +248,10 @@ fn a_marked_owner_is_whole_again_once_it_was_forgotten_and_starts_anew() {
     assert_eq!(names(&own), [(owner.0, 1)]);
 }
 
-/// A damage that may have taken every trace of an owner is remembered for the owners nobody heard of, until such an
-/// owner starts anew, or the segment is given back.
+/// Corruption that may have removed all frames of an owner marks unknown owners, until such an owner is forgotten or
+/// the segment is reclaimed.
 #[test]
-fn an_owner_that_may_be_lost_without_a_trace_stays_marked() {
+fn unknown_owner_stays_marked_after_possible_loss() {
     let disk = SimDisk::new(10);
     let (mut log, _) = open(&disk);
     log.append(&[frame(1, 1, 500)]).expect("append");
@@ -286,8 +289,8 @@ fn an_owner_that_may_be_lost_without_a_trace_stays_marked() {
 }
 
 #[test]
-fn a_later_version_is_refused_and_nothing_is_touched() {
-    let (intact, _) = laid(9);
+fn newer_format_version_is_rejected_without_changes() {
+    let (intact, _) = populated_log(9);
     for name in ["0000000000000002.segment", "state"] {
         let disk = intact.fork(0);
         let path = Path::new(crate::common::DIRECTORY).join(name);
@@ -313,10 +316,9 @@ fn a_later_version_is_refused_and_nothing_is_touched() {
     }
 }
 
-/// The story: all logs that were made in one boot had one identity, so that a segment which an operator copied into the
-/// wrong directory read back as this log's own.
+/// Logs created in one boot shared an identity, so a segment copied into the wrong directory was accepted.
 #[test]
-fn a_segment_of_another_log_of_the_same_boot_is_not_taken_for_its_own() {
+fn segment_of_another_log_is_rejected() {
     let written = |identity: u64, length: usize| {
         let disk = SimDisk::new(identity);
         let options = || Options { identity_new: Some(identity), ..crate::common::options() };
@@ -333,7 +335,7 @@ fn a_segment_of_another_log_of_the_same_boot_is_not_taken_for_its_own() {
     let (path, foreign) = files.iter().find(|(path, _)| *path == segment_path(1)).expect("a segment");
     let file = disk.open(path, highwater_disk::OpenMode::Write).expect("open");
     file.write_at(foreign, 0).expect("write");
-    // Whichever identity a later start would draw, a log keeps its own.
+    // An existing log ignores the identity in the options.
     let (_, recovered) = open(&disk);
     assert_eq!(names(&survivors(&recovered)), []);
     assert!(matches!(recovered.verdict(OwnerId(1)), Verdict::Damaged { .. }));
@@ -342,13 +344,13 @@ fn a_segment_of_another_log_of_the_same_boot_is_not_taken_for_its_own() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
-    /// Whatever happens to the bytes, opening says so or refuses; it never panics, and never invents a frame.
+    /// Whatever the corruption, opening reports it or fails. It never panics or returns a frame that was not appended.
     #[test]
     fn random_bytes_over_any_file_invent_no_frame(
         seed in 0u64..8,
         spots in prop::collection::vec((any::<prop::sample::Index>(), any::<prop::sample::Index>(), prop::collection::vec(any::<u8>(), 1..900)), 1..5),
     ) {
-        let (disk, all) = laid(seed);
+        let (disk, all) = populated_log(seed);
         let files = disk.files();
         for (which, place, bytes) in &spots {
             let (path, content) = &files[which.index(files.len())];
@@ -360,10 +362,10 @@ proptest! {
             let found = survivors(&recovered);
             let mut rest = all.iter();
             for frame in &found {
-                prop_assert!(rest.any(|laid| laid.frame == *frame), "invented or out of order");
+                prop_assert!(rest.any(|appended| appended.frame == *frame), "invented or out of order");
             }
-            for laid in &all {
-                prop_assert!(found.contains(&laid.frame) || !recovered.verdict(laid.frame.owner).is_whole());
+            for appended in &all {
+                prop_assert!(found.contains(&appended.frame) || !recovered.verdict(appended.frame.owner).is_whole());
             }
             log.append(&[frame(9, 1, 10)]).expect("append");
             log.sync().expect("sync");

@@ -1,39 +1,39 @@
-//! Giving space back.
+//! Reclaims segments, and drops owners.
 
 use super::{Log, Owner, Segment};
-use crate::files::{Failure, Spare};
+use crate::files::{IoFailure, Spare};
 use crate::format::PAGE;
-use crate::format::state::{Condition, Spot};
+use crate::format::state::{Condition, LogOffset};
 use crate::recovered::Verdict;
 use crate::types::{ReleaseError, Released};
 use highwater_base::OwnerId;
 
 impl Log {
-    /// Gives back the oldest segments that nobody needs, and sets aside those that only marked owners do; never the one
-    /// that is being written.
+    /// Reclaims the oldest segments that no owner needs, and quarantines those that only marked owners need. The
+    /// segment that is being written stays.
     pub(super) fn reclaim(&mut self) -> Result<Released, ReleaseError> {
         let free = self.free(|log, segment| log.holds(segment).next().is_none());
-        self.take_out(free, &[])
+        self.remove_oldest(free, &[])
     }
 
-    /// Sets aside the oldest segments that only abandoned owners need, and marks these: the log would be full for the
-    /// others.
-    pub(super) fn make_room(&mut self) -> Result<Released, ReleaseError> {
+    /// Quarantines the oldest segments that only abandoned owners need, and marks those owners. Called when the log is
+    /// full.
+    pub(super) fn quarantine_abandoned(&mut self) -> Result<Released, ReleaseError> {
         let free = self.free(|log, segment| log.holds(segment).all(|(owner, _)| log.abandoned.contains(&owner)));
         let segments = &self.segments[..free];
         let lost = segments.iter().flat_map(|segment| self.holds(segment).map(|(owner, _)| (owner, segment.number)));
         let lost: Vec<_> = lost.collect();
-        self.take_out(free, &lost)
+        self.remove_oldest(free, &lost)
     }
 
-    /// How many of the oldest ended segments are `free`.
+    /// Counts the oldest sealed segments for which `free` holds.
     fn free(&self, free: impl Fn(&Self, &Segment) -> bool) -> usize {
         let ended = self.segments.len() - usize::from(self.tail.open && !self.segments.is_empty());
         self.segments[..ended].iter().take_while(|segment| free(self, segment)).count()
     }
 
-    /// Takes the `free` oldest segments out of the log, and marks the owners that `lost` names, each with a segment.
-    fn take_out(&mut self, free: usize, lost: &[(OwnerId, u64)]) -> Result<Released, ReleaseError> {
+    /// Removes the `free` oldest segments, and marks each owner in `lost` as damaged in the given segment.
+    fn remove_oldest(&mut self, free: usize, lost: &[(OwnerId, u64)]) -> Result<Released, ReleaseError> {
         if free == 0 {
             return Ok(Released::default());
         }
@@ -52,7 +52,7 @@ impl Log {
         {
             self.unlisted = Verdict::Whole;
         }
-        if let Err(error) = self.record() {
+        if let Err(error) = self.persist_state() {
             (self.first_segment, self.unlisted) = (first_segment, unlisted);
             for (owner, state) in before {
                 self.owners.entry(owner).and_modify(|known| known.state = state);
@@ -63,7 +63,7 @@ impl Log {
         for segment in self.segments.drain(..free).collect::<Vec<_>>() {
             released.segments += 1;
             released.bytes += segment.bytes;
-            self.put_away(segment).map_err(|failure| self.poison(&failure))?;
+            self.dispose(segment).map_err(|failure| self.poison(&failure))?;
         }
         self.metrics.segments_released += released.segments;
         self.retry_space = true;
@@ -71,13 +71,12 @@ impl Log {
         Ok(released)
     }
 
-    /// Does with the file of a segment that is no part of the log any more what is due: keeps it for an owner that still
-    /// needed it, or uses it again, or removes it.
-    fn put_away(&mut self, segment: Segment) -> Result<(), Failure> {
+    /// Quarantines a removed segment if an owner still needs it. Otherwise recycles or deletes its file.
+    fn dispose(&mut self, segment: Segment) -> Result<(), IoFailure> {
         self.reader.remove(segment.number);
         if self.needs(&segment).next().is_some() {
             self.metrics.segments_kept += 1;
-            return self.files.set_aside(segment.number);
+            return self.files.quarantine(segment.number);
         }
         let path = self.files.segment_path(segment.number);
         let reuse = !segment.garbage
@@ -94,9 +93,9 @@ impl Log {
         Ok(())
     }
 
-    /// Moves every owner's base to the start of segment `first`, the one behind the `free` oldest.
+    /// Advances each owner's base to the start of segment `first`, which follows the `free` oldest.
     fn rebase(&mut self, free: usize, first: u64) {
-        let base = Spot { segment: first, offset: 0 };
+        let base = LogOffset { segment: first, offset: 0 };
         for (owner, known) in &mut self.owners {
             let kept = self.segments[free..].iter().find_map(|segment| segment.ranges.get(owner));
             if known.state.base < base {
@@ -106,8 +105,8 @@ impl Log {
         }
     }
 
-    /// Makes the state durable. Without space for it nothing is lost but the call.
-    fn record(&mut self) -> Result<(), ReleaseError> {
+    /// Writes the state file. A full disk fails the call but does not poison the log.
+    fn persist_state(&mut self) -> Result<(), ReleaseError> {
         let state = self.state(Condition::Open);
         match self.files.write_state(&state) {
             Ok(()) => Ok(()),
@@ -117,21 +116,22 @@ impl Log {
     }
 
     pub(super) fn forget_owner(&mut self, owner: OwnerId) -> Result<Released, ReleaseError> {
-        // The base must lie in what is durable: a crash would set the log's end back, and later frames before the base.
+        // The base must be durable. Otherwise a crash could move the log's end back, and later frames would land before
+        // the base.
         self.flush()?;
         let known = self.owners.get(&owner);
         let mut after = known.map(|known| known.state).unwrap_or_default();
         let next_sequence = known.map_or(1, |known| known.next_sequence);
         let before = known.map(|known| known.state);
         after.base = match self.segments.last() {
-            Some(segment) if self.tail.open => Spot { segment: segment.number, offset: self.tail.write_pos },
-            _ => Spot { segment: self.next_number, offset: PAGE },
+            Some(segment) if self.tail.open => LogOffset { segment: segment.number, offset: self.tail.write_pos },
+            _ => LogOffset { segment: self.next_number, offset: PAGE },
         };
         after.base_sequence = next_sequence;
         after.first_needed = 0;
         after.mark = Verdict::Whole;
         self.owners.insert(owner, Owner { state: after, next_sequence });
-        if let Err(error) = self.record() {
+        if let Err(error) = self.persist_state() {
             match before {
                 Some(state) => self.owners.insert(owner, Owner { state, next_sequence }),
                 None => self.owners.remove(&owner),

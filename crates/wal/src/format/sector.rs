@@ -92,6 +92,7 @@ pub(crate) struct SectorWriter<'a> {
 impl<'a> SectorWriter<'a> {
     /// Clears the buffer and starts at file offset `start`, which must be a page boundary.
     pub(crate) fn new(segment_id: SegmentId, start: u64, bytes: &'a mut Vec<u8>) -> Self {
+        assert!(start.is_multiple_of(PAGE), "offset {start} is not a page boundary");
         bytes.clear();
         Self { segment_id, start, bytes }
     }

@@ -58,6 +58,7 @@ impl Log {
             }
             self.write_batch(&frames[part.frames], &mut locations)?;
         }
+        assert_eq!(locations.len(), frames.len(), "every frame is written exactly once");
         Ok(locations)
     }
 
@@ -178,6 +179,8 @@ impl Log {
             return Err(self.poison(&IoFailure { what: "beginning a segment".to_owned(), error, indeterminate: true }));
         };
         let number = self.next_number;
+        assert_eq!(self.tail.flush_pos, self.tail.record_pos, "only the newest segment may have unsynced frames");
+        assert!(self.segments.last().is_none_or(|last| last.number < number), "segment numbers only increase");
         let adjacent = self.segments.last().is_some_and(|segment| segment.number + 1 == number);
         let header = SegmentHeader {
             segment_id: SegmentId { identity: self.identity, segment: number },
@@ -221,7 +224,11 @@ impl Log {
     }
 
     fn write_batch(&mut self, frames: &[Frame], locations: &mut Vec<Location>) -> Result<(), Poisoned> {
-        let Some(segment) = self.segments.last_mut() else { return Ok(()) };
+        assert!(self.poisoned.is_none(), "a poisoned log writes no frames");
+        assert!(self.tail.open && self.tail.table.is_none(), "a sealed segment takes no frames: {:?}", self.tail);
+        assert!(self.tail.write_pos.is_multiple_of(PAGE), "a batch starts on its own page: {:?}", self.tail);
+        assert!(self.tail.write_pos >= self.tail.flush_pos, "durable bytes are never overwritten: {:?}", self.tail);
+        let segment = self.segments.last_mut().expect("an open tail has a segment");
         let (number, file) = (segment.number, segment.file.clone());
         let segment_id = SegmentId { identity: self.identity, segment: number };
         let start = self.tail.write_pos;
@@ -261,9 +268,11 @@ impl Log {
             self.metrics.bytes += frame.payload.len() as u64;
         }
         writer.finish();
+        let end = start + self.buffer.len() as u64;
+        assert!(end + Table::file_bytes(segment.ranges.len()) <= segment.bytes, "a batch leaves space for the table");
         let written = file.write_at(&self.buffer, start);
         self.check(written, "writing to", number)?;
-        self.tail.write_pos = start + self.buffer.len() as u64;
+        self.tail.write_pos = end;
         self.tail.record_pos = self.tail.write_pos;
         self.metrics.batches += 1;
         // Capped, so that one huge batch among small ones does not dominate the mean.

@@ -252,6 +252,7 @@ impl Log {
         self.check_not_poisoned()?;
         self.flush()?;
         self.on_anchor(|file| file.sync_data())?;
+        assert_eq!(self.tail.flush_pos, self.tail.record_pos, "a log that is recorded as clean is fully synced");
         let state = self.state(Condition::Clean);
         self.files.write_state(&state).map_err(|failure| self.poison(&failure))
     }

@@ -40,6 +40,8 @@ impl Log {
         let before: Vec<_> = self.owners.iter().map(|(owner, known)| (*owner, known.state)).collect();
         let (first_segment, unlisted) = (self.first_segment, self.unlisted);
         let first = self.segments.get(free).map_or(self.next_number, |segment| segment.number);
+        assert!(free < self.segments.len() || !self.tail.open, "the segment that is being written stays");
+        assert!(first > self.first_segment, "the start of the log only advances");
         self.rebase(free, first);
         self.first_segment = first;
         for (owner, segment) in lost {
@@ -73,6 +75,8 @@ impl Log {
 
     /// Quarantines a removed segment if an owner still needs it. Otherwise recycles or deletes its file.
     fn dispose(&mut self, segment: Segment) -> Result<(), IoFailure> {
+        assert!(segment.number < self.first_segment, "the state file drops a segment before its file goes");
+        assert!(self.holds(&segment).next().is_none(), "an owner that loses needed frames is marked");
         self.reader.remove(segment.number);
         if self.needs(&segment).next().is_some() {
             self.metrics.segments_kept += 1;

@@ -1,28 +1,28 @@
-//! Memory that reads use again.
+//! A pool of read buffers.
 //!
-//! A fresh buffer costs a page fault for every 4 KiB, as much as copying what is read into it. So buffers of the usual
-//! sizes of pieces go back when the last reader of their bytes drops them, and the next read takes them.
+//! A fresh buffer costs a page fault per 4 KiB, which is as much as copying data into it. So buffers of common sizes
+//! return to the pool when their last reference is dropped.
 
 use bytes::Bytes;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 
-/// Bytes of the largest buffer that is kept: a piece of a long answer, which ends with a whole frame of the log.
+/// The largest pooled buffer: one chunk of a long response, which may end with a whole WAL frame.
 pub(crate) const BUFFER_BYTES_MAX: usize = 2 << 20;
 
-/// Smaller buffers are the allocator's, which has them at hand.
+/// The allocator already caches smaller buffers.
 const BUFFER_BYTES_MIN: usize = 64 << 10;
 
-/// Bytes of all that are kept: what eight readers use who read as fast as they can.
+/// The pool's capacity: enough for eight readers at full speed.
 const KEPT_BYTES_MAX: usize = 16 << 20;
 
-/// Buffers that nobody uses.
+/// Idle buffers.
 #[derive(Debug, Default)]
 pub(crate) struct Buffers(Mutex<Kept>);
 
-/// One for all stores of the process: each group has one, and they share its memory.
+/// All stores of the process share one pool.
 static SHARED: LazyLock<Arc<Buffers>> = LazyLock::new(Arc::default);
 
-/// The buffers of every store.
+/// The process-wide pool.
 pub(crate) fn shared() -> &'static Arc<Buffers> {
     &SHARED
 }
@@ -45,7 +45,7 @@ impl Buffers {
         buffer
     }
 
-    /// A buffer of at least `bytes`, whatever is in it.
+    /// A buffer of at least `bytes`, with arbitrary contents.
     pub(crate) fn filled(&self, bytes: usize) -> Vec<u8> {
         let mut buffer = self.take(bytes);
         if buffer.len() < bytes {
@@ -57,7 +57,7 @@ impl Buffers {
     fn take(&self, bytes: usize) -> Vec<u8> {
         if (BUFFER_BYTES_MIN..=BUFFER_BYTES_MAX).contains(&bytes) {
             let mut kept = self.kept();
-            // The last one to come back is the likeliest to be in a processor's cache.
+            // The most recently returned buffer is the most likely to be in the CPU cache.
             if let Some(at) = kept.buffers.iter().rposition(|buffer| buffer.capacity() >= bytes) {
                 let buffer = kept.buffers.remove(at);
                 kept.bytes -= buffer.capacity();
@@ -67,8 +67,8 @@ impl Buffers {
         Vec::with_capacity(bytes)
     }
 
-    /// Takes a buffer back, if it is one of those that are kept and there is room.
-    pub(crate) fn give(&self, buffer: Vec<u8>) {
+    /// Returns a buffer to the pool, if its size qualifies and the pool is not full.
+    pub(crate) fn recycle(&self, buffer: Vec<u8>) {
         let bytes = buffer.capacity();
         if !(BUFFER_BYTES_MIN..=BUFFER_BYTES_MAX).contains(&bytes) {
             return;
@@ -80,30 +80,30 @@ impl Buffers {
         }
     }
 
-    /// The bytes of a buffer, which comes back when the last of them is dropped.
+    /// Wraps a buffer so that it returns to the pool when its last reference is dropped.
     pub(crate) fn lend(self: &Arc<Self>, buffer: Vec<u8>) -> Bytes {
         if buffer.capacity() < BUFFER_BYTES_MIN || buffer.capacity() > BUFFER_BYTES_MAX {
             return buffer.into();
         }
-        Bytes::from_owner(Lent { buffer, home: Arc::clone(self) })
+        Bytes::from_owner(PooledBuffer { buffer, pool: Arc::clone(self) })
     }
 }
 
 /// A buffer in use.
-struct Lent {
+struct PooledBuffer {
     buffer: Vec<u8>,
-    home: Arc<Buffers>,
+    pool: Arc<Buffers>,
 }
 
-impl AsRef<[u8]> for Lent {
+impl AsRef<[u8]> for PooledBuffer {
     fn as_ref(&self) -> &[u8] {
         &self.buffer
     }
 }
 
-impl Drop for Lent {
+impl Drop for PooledBuffer {
     fn drop(&mut self) {
-        self.home.give(std::mem::take(&mut self.buffer));
+        self.pool.recycle(std::mem::take(&mut self.buffer));
     }
 }
 
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_buffer_comes_back_with_the_last_of_its_bytes_and_is_used_again() {
+    fn buffer_is_reused_after_its_last_reference_drops() {
         let buffers = Arc::new(Buffers::default());
         let mut buffer = buffers.empty(100 << 10);
         buffer.extend_from_slice(&[7; 100 << 10]);
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_is_kept_than_may_be() {
+    fn pool_size_is_bounded() {
         let buffers = Arc::new(Buffers::default());
         let taken: Vec<_> = (0..40).map(|_| buffers.empty(BUFFER_BYTES_MAX)).collect();
         taken.into_iter().for_each(|buffer| drop(buffers.lend(buffer)));

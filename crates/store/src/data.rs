@@ -1,11 +1,11 @@
-//! The bytes of a data file (`docs/formats/store.md`): its header page and its blocks.
+//! The data file format (`docs/formats/store.md`): a header page, then blocks.
 
 use highwater_base::OwnerId;
 use thiserror::Error;
 
-/// Bytes of a data file at the most.
+/// The maximum size of a data file.
 ///
-/// Small enough that a file dies whole now and then, large enough that a terabyte is 16 thousand names.
+/// Small enough that whole files often become dead, and large enough that a terabyte is only 16,000 files.
 pub const FILE_BYTES_MAX: u32 = 64 << 20;
 
 /// The format version of data files.
@@ -22,25 +22,25 @@ const FILE_HEADER_BYTES: usize = 28;
 // Positions are 32 bits wide, and a file has room for its header page and at least one full block.
 const _: () = assert!(PAGE_BYTES as usize + BLOCK_BYTES <= FILE_BYTES_MAX as usize && FILE_BYTES_MAX < u32::MAX / 2);
 
-/// What is wrong with bytes of a data file.
+/// A kind of corruption in a data file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum DataFault {
-    /// They do not begin as a data file does, or the header's checksum is wrong.
+    /// The header's magic number or checksum is wrong.
     #[error("invalid data file header")]
     Header,
-    /// A later program wrote the file.
+    /// The file has an unsupported format version.
     #[error("the data file has unsupported format version {0}")]
     Version(u16),
     /// Another owner's file, or one with another number.
     #[error("the data file header identifies another group or file")]
     Identity,
-    /// A block's checksum does not fit its bytes.
+    /// A block's checksum is wrong.
     #[error("block checksum mismatch")]
     Checksum,
-    /// A whole block, of other bytes than those expected here.
+    /// A valid block, but not the expected one.
     #[error("the block does not match the index")]
     Misplaced,
-    /// The file ends before.
+    /// The file is too short.
     #[error("the file is truncated")]
     Short,
     /// The file is not there.
@@ -94,7 +94,7 @@ pub(crate) fn encode_block(out: &mut Vec<u8>, file: u32, object: u64, start: u64
     out[at..at + 4].copy_from_slice(&sum.to_le_bytes());
 }
 
-/// The payload of a block that must be exactly `block`, `length` bytes of `object` from `start` on.
+/// Verifies that `block` holds exactly `length` bytes of `object` from offset `start`, and returns them.
 pub(crate) fn check_block(block: &[u8], file: u32, object: u64, start: u64, length: usize) -> Result<&[u8], DataFault> {
     if block.len() != BLOCK_HEADER_BYTES + length {
         return Err(DataFault::Short);
@@ -109,7 +109,7 @@ pub(crate) fn check_block(block: &[u8], file: u32, object: u64, start: u64, leng
     Ok(&block[BLOCK_HEADER_BYTES..])
 }
 
-/// Bytes from the beginning of a sound block of `file` to the next one, if `bytes` begin with one.
+/// The size of the block at the start of `bytes`, if it is a valid block of `file`.
 pub(crate) fn next_block(bytes: &[u8], file: u32) -> Option<u64> {
     let header = bytes.get(..BLOCK_HEADER_BYTES)?;
     let length = u32_at(header, 24) as usize;
@@ -118,17 +118,17 @@ pub(crate) fn next_block(bytes: &[u8], file: u32) -> Option<u64> {
     sound.then_some(block.len() as u64)
 }
 
-/// Whether `bytes` begin with a sound block of `file`.
+/// Whether `bytes` start with a valid block of `file`.
 pub(crate) fn is_block(bytes: &[u8], file: u32) -> bool {
     next_block(bytes, file).is_some()
 }
 
-/// Bytes in the file of a run with `payload` bytes.
+/// The size on disk of a run with `payload` bytes.
 pub(crate) fn run_bytes(payload: u64) -> u64 {
     payload + payload.div_ceil(BLOCK_PAYLOAD_BYTES as u64) * BLOCK_HEADER_BYTES as u64
 }
 
-/// The most payload of a run that takes no more than `space` bytes of a file.
+/// The largest payload of a run that fits into `space` bytes on disk.
 pub(crate) fn payload_within(space: u64) -> u64 {
     let full = space / BLOCK_BYTES as u64;
     let rest = (space % BLOCK_BYTES as u64).saturating_sub(BLOCK_HEADER_BYTES as u64);
@@ -155,7 +155,7 @@ mod tests {
     const OWNER: OwnerId = OwnerId(7);
 
     #[test]
-    fn a_data_file_of_a_later_version_is_refused() {
+    fn newer_data_file_version_is_rejected() {
         let mut page = encode_file_header(OWNER, 3);
         assert_eq!(check_file_header(&page, OWNER, 3), Ok(()));
         page[8] = 2;
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_data_file_of_another_owner_is_refused() {
+    fn data_file_of_another_owner_is_rejected() {
         let page = encode_file_header(OWNER, 3);
         assert_eq!(check_file_header(&page, OwnerId(8), 3), Err(DataFault::Identity));
         assert_eq!(check_file_header(&page, OWNER, 4), Err(DataFault::Identity));
@@ -181,7 +181,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_flipped_bit_of_a_block_is_found(payload in prop::collection::vec(any::<u8>(), 1..300), bit in any::<prop::sample::Index>()) {
+        fn any_bit_flip_in_a_block_is_detected(payload in prop::collection::vec(any::<u8>(), 1..300), bit in any::<prop::sample::Index>()) {
             let mut block = Vec::new();
             encode_block(&mut block, 1, 2, 3, &payload);
             prop_assert_eq!(check_block(&block, 1, 2, 3, payload.len()), Ok(&payload[..]));
@@ -192,7 +192,7 @@ mod tests {
         }
 
         #[test]
-        fn random_bytes_are_no_block(bytes in prop::collection::vec(any::<u8>(), 0..200), length in 0usize..200) {
+        fn random_bytes_are_not_a_block(bytes in prop::collection::vec(any::<u8>(), 0..200), length in 0usize..200) {
             prop_assert!(check_block(&bytes, 1, 2, 3, length).is_err());
             prop_assert!(check_file_header(&bytes, OWNER, 1).is_err());
         }

@@ -1,20 +1,20 @@
-//! Where the bytes of an object lie, and which of its extents the next run takes in.
+//! Extents locate an object's bytes. A size-tiered policy decides which ones the next run merges.
 
 use crate::data::{BLOCK_BYTES, BLOCK_PAYLOAD_BYTES};
 use highwater_wal::Location;
 use std::ops::Range;
 
-/// Bytes of payload below which a trailing extent always moves into the next run.
+/// A trailing extent below this size is always merged into the next run.
 ///
-/// One page: reading and writing it again costs no more than the write that happens anyway.
+/// Copying one page costs no more than the write that happens anyway.
 pub(crate) const SMALL_BYTES: u64 = 4 << 10;
 
-/// Bytes of payload from which an extent stays where it is.
+/// An extent of this size is *settled*: it is never merged.
 ///
-/// At 24 bytes in memory for each, 4 MiB cost 6 bytes for every MiB that is stored.
+/// At 24 bytes per extent, that costs 6 bytes of memory per stored MiB.
 pub(crate) const SETTLED_BYTES: u64 = 4 << 20;
 
-/// Trailing extents of one size class that a run of that class leaves alone.
+/// How many trailing extents of one size class may accumulate before they are merged.
 pub(crate) const CLASS_EXTENTS_MAX: usize = 3;
 
 /// Runs of the two largest classes wait until they add up to a settled extent, which saves a busy stream a copy.
@@ -23,7 +23,7 @@ const LARGE_BYTES: u64 = 256 << 10;
 /// Unsettled extents that may wait for that.
 const LARGE_EXTENTS_MAX: usize = 2 * CLASS_EXTENTS_MAX;
 
-/// A contiguous part of an object, laid down by one checkpoint as one run of blocks of a data file.
+/// A contiguous part of an object, which one checkpoint wrote as one run of blocks in a data file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FileExtent {
     /// Object offset of the first byte.
@@ -37,15 +37,15 @@ pub(crate) struct FileExtent {
 }
 
 impl FileExtent {
-    /// Object offset behind the last byte.
+    /// The object offset after the last byte.
     pub fn end(&self) -> u64 {
         self.start + u64::from(self.length)
     }
 
-    /// The rest of it when the blocks that end at or below `front`, an object offset within it, are given up.
+    /// The extent without the blocks that end at or before object offset `front`, which must be inside it.
     ///
-    /// What is left begins with a whole block, so that it is read like any other extent.
-    fn behind(self, front: u64) -> Self {
+    /// The result starts at a block boundary, so it is read like any other extent.
+    fn without_front(self, front: u64) -> Self {
         let blocks = front.saturating_sub(self.start) / BLOCK_PAYLOAD_BYTES as u64;
         let bytes = blocks * BLOCK_PAYLOAD_BYTES as u64;
         Self {
@@ -57,7 +57,7 @@ impl FileExtent {
     }
 }
 
-/// A part of an object that one frame of the log holds.
+/// A part of an object in one WAL frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LogExtent {
     /// Object offset of the first byte.
@@ -74,12 +74,12 @@ impl LogExtent {
         u64::from(self.within.end - self.within.start)
     }
 
-    /// Object offset behind the last byte.
+    /// The object offset after the last byte.
     pub fn end(&self) -> u64 {
         self.start + self.length()
     }
 
-    /// Takes in an extent that continues this one in the same frame; `false` if it does not.
+    /// Extends this extent by `next`, if that continues it in the same frame. Returns whether it did.
     pub fn join(&mut self, next: &LogExtent) -> bool {
         let continues = self.end() == next.start && self.source == next.source && self.within.end == next.within.start;
         if continues {
@@ -98,7 +98,7 @@ fn class(length: u64) -> u32 {
     }
 }
 
-/// How many of an object's extents stay when `added` bytes are moved behind them; the others go into the new run.
+/// How many of an object's extents stay when `added` bytes follow them. The rest are merged into the new run.
 ///
 /// Afterwards at most 16 extents follow the last settled one: [`LARGE_EXTENTS_MAX`] up to the last large one,
 /// [`CLASS_EXTENTS_MAX`] of each lower class, and one small one.
@@ -128,14 +128,13 @@ pub(crate) fn kept(extents: &[FileExtent], added: u64) -> usize {
     }
 }
 
-/// Gives up what lies below the object offset `front`: whole extents, and of the one that `front` lies in its whole blocks.
-/// `freed` is told each part that went.
+/// Drops the extents, and whole blocks of an extent, below object offset `front`. Calls `freed` with each dropped part.
 ///
-/// The result depends on the highest `front` alone, in however many steps it was reached.
+/// The result depends only on the highest `front`, not on the steps that led to it.
 pub(crate) fn release(extents: &mut Vec<FileExtent>, front: u64, mut freed: impl FnMut(FileExtent)) {
     extents.drain(..find(extents, front, FileExtent::end)).for_each(&mut freed);
     if let Some(first) = extents.first_mut().filter(|first| first.start < front) {
-        let rest = first.behind(front);
+        let rest = first.without_front(front);
         if rest != *first {
             freed(FileExtent { length: first.length - rest.length, ..*first });
             *first = rest;
@@ -143,7 +142,7 @@ pub(crate) fn release(extents: &mut Vec<FileExtent>, front: u64, mut freed: impl
     }
 }
 
-/// The same for what lies in the log, to the byte; returns how many bytes went.
+/// As [`release`], for extents in the WAL and exact to the byte. Returns the bytes dropped.
 pub(crate) fn release_logged(extents: &mut Vec<LogExtent>, front: u64) -> u64 {
     let mut bytes: u64 = extents.drain(..find(extents, front, LogExtent::end)).map(|gone| gone.length()).sum();
     if let Some(first) = extents.first_mut().filter(|first| first.start < front) {
@@ -155,7 +154,7 @@ pub(crate) fn release_logged(extents: &mut Vec<LogExtent>, front: u64) -> u64 {
     bytes
 }
 
-/// Forgets the extents that a run from object offset `from` on took in or took the place of.
+/// Drops the extents that a run starting at object offset `from` merged or replaced.
 pub(crate) fn truncate(extents: &mut Vec<FileExtent>, from: u64) {
     extents.truncate(extents.partition_point(|extent| extent.end() <= from));
 }
@@ -175,8 +174,8 @@ mod tests {
         FileExtent { start, length: length as u32, file: 1, position: 4096 }
     }
 
-    /// Adds runs of the lengths that `draw` gives; returns the largest number of unsettled extents behind the last settled
-    /// one, and how often the average byte was written.
+    /// Adds runs with the lengths that `draw` returns. Returns the largest number of trailing unsettled extents, and
+    /// the write amplification.
     fn grow(runs: usize, mut draw: impl FnMut() -> u64) -> (usize, f64) {
         let (mut extents, mut end, mut written, mut worst) = (Vec::new(), 0, 0, 0);
         for _ in 0..runs {
@@ -194,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_fed_by_trickles_keeps_few_extents_and_is_seldom_rewritten() {
+    fn small_appends_bound_extents_and_write_amplification() {
         for added in [4096, 5000, 16_384, 65_536, 100_000, 1 << 20] {
             let (worst, written) = grow(3000, || added);
             assert!(worst <= 16 && written <= 7.0, "{added}: {worst} extents, each byte written {written} times");
@@ -234,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn releasing_in_steps_or_at_once_leaves_the_same_extents_and_frees_the_same_bytes() {
+    fn stepwise_release_equals_single_release() {
         let extents = [extent(0, 100), extent(100, 300_000), extent(300_100, 5)];
         for last in [0, 1, 99, 100, 65_604, 65_605, 131_107, 131_108, 300_000, 300_100, 300_104, 300_105] {
             let (mut stepwise, mut stepped) = (extents.to_vec(), 0);

@@ -1,6 +1,8 @@
-//! The data files of one store: their names, and the handles through which they are read.
+//! One store's data files: names, open handles, reads and verification.
 
-use crate::cold::{self, Cold, ColdError, ColdFile, ColdStore};
+pub(crate) use crate::names::{number, path};
+
+use crate::cold::{self, ColdError, ColdFile, ColdStore, RemoteLocation};
 use crate::data::{self, BLOCK_BYTES, BLOCK_HEADER_BYTES, BLOCK_PAYLOAD_BYTES, DataFault};
 use crate::extent::FileExtent;
 use highwater_base::OwnerId;
@@ -8,34 +10,20 @@ use highwater_disk::{Disk, File, OpenMode};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use thiserror::Error;
 
-const PREFIX: &str = "data-";
-
-/// Bytes that a check of everything reads from a data file with one call, and a read from one in an object store.
+/// The read size for verification, and for files in an object store.
 const READ_BYTES: usize = 1 << 20;
 
-/// Bytes that a read from the disk for somebody does: few enough that they are still in a processor's cache when they are verified and
-/// copied.
+/// The read size for serving from disk: small enough that the bytes are still in the CPU cache when they are verified
+/// and copied.
 pub(crate) const READ_STEP_BYTES: usize = 256 << 10;
 
 // One call reads whole blocks.
 const _: () = assert!(READ_BYTES.is_multiple_of(BLOCK_BYTES) && READ_STEP_BYTES.is_multiple_of(BLOCK_BYTES));
-
-/// The path of a data file.
-pub(crate) fn path(directory: &Path, file: u32) -> PathBuf {
-    directory.join(format!("{PREFIX}{file:08x}"))
-}
-
-/// The number of the data file with this name, if it is one.
-pub(crate) fn number(name: &str) -> Option<u32> {
-    let digits = name.strip_prefix(PREFIX)?;
-    let canonical = digits.len() == 8 && digits.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
-    canonical.then(|| u32::from_str_radix(digits, 16).ok()).flatten()
-}
 
 /// Why payload could not be read from a data file.
 #[derive(Debug, Error)]
@@ -43,13 +31,13 @@ pub(crate) enum FileError {
     /// The file was deleted since the read was planned.
     #[error("the data file was deleted")]
     Deleted,
-    /// What is there is not what the index says.
+    /// The file does not hold what the index says.
     #[error("{}, byte {position}: {fault}", path.display())]
     Damaged { path: PathBuf, position: u64, fault: DataFault },
-    /// The file lies in the object store, which does not answer.
+    /// The file is in the object store, which is unavailable.
     #[error("{object}: {why}")]
     Unreachable { object: String, why: String },
-    /// The file lies in the object store, and was asked for on the disk alone.
+    /// The file is in the object store, and the caller wanted only local files.
     #[error("the data file was moved to the object store")]
     Away,
     /// The disk's error.
@@ -57,19 +45,19 @@ pub(crate) enum FileError {
     Io { path: PathBuf, source: io::Error },
 }
 
-/// Handles kept open, and the files that may be opened.
+/// Open handles, and what is known about each file.
 #[derive(Default)]
 struct Handles {
     /// Least recently used first.
     open: Vec<(u32, Arc<dyn File>)>,
-    /// Files that the store names; a missing one of them is damage, a missing other one was deleted.
-    named: BTreeSet<u32>,
+    /// The files that the store references. If one is missing, that is corruption; any other was deleted.
+    referenced: BTreeSet<u32>,
     /// Pins that are held.
     pins: usize,
     /// Files that are deleted once no pin is held.
     deferred: Vec<u32>,
-    /// Files that have an object, or the beginning of one. Those of them that are not named have one to be deleted.
-    cold: BTreeMap<u32, Cold>,
+    /// Files with a complete or partial object. The objects of unreferenced files are due for deletion.
+    cold: BTreeMap<u32, RemoteLocation>,
 }
 
 /// The data files of one store, shared by the store, its readers and its checkpoints.
@@ -80,7 +68,7 @@ pub(crate) struct Files {
     handles_max: usize,
     handles: Mutex<Handles>,
     pub tier: Option<ColdStore>,
-    /// Whether a file came back since compactions were last planned.
+    /// Whether a file was recalled since the last compaction was planned.
     recalled: AtomicBool,
 }
 
@@ -91,15 +79,15 @@ impl Files {
         Self { disk, directory, owner, handles_max, handles, tier: None, recalled }
     }
 
-    /// The same, of which some lie in an object store.
-    pub fn with_cold(mut self, tier: Option<ColdStore>, cold: BTreeMap<u32, Cold>) -> Self {
+    /// Adds the object store and the files that have markers.
+    pub fn with_cold(mut self, tier: Option<ColdStore>, cold: BTreeMap<u32, RemoteLocation>) -> Self {
         self.tier = tier;
         self.handles().cold = cold;
         self
     }
 
     fn handles(&self) -> MutexGuard<'_, Handles> {
-        // Nothing panics while it holds the lock, and the state is whole between any two statements.
+        // The state is consistent between any two statements, so a poisoned lock is harmless.
         self.handles.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -108,19 +96,19 @@ impl Files {
         path(&self.directory, file)
     }
 
-    /// The store names this file from now on.
+    /// Marks a file as referenced.
     pub fn name(&self, file: u32) {
-        self.handles().named.insert(file);
+        self.handles().referenced.insert(file);
     }
 
-    /// The store names this file no more; its handle is closed, so that its space is freed with its name.
+    /// Marks a file as unreferenced, and closes its handle so that deleting it frees its space.
     pub fn forget(&self, file: u32) {
         let mut handles = self.handles();
-        handles.named.remove(&file);
+        handles.referenced.remove(&file);
         handles.open.retain(|(open, _)| *open != file);
     }
 
-    /// Deletes files, or puts that off while a pin is held.
+    /// Deletes files, or defers that while a pin is held.
     pub fn delete(&self, mut numbers: Vec<u32>) {
         let mut handles = self.handles();
         if handles.pins > 0 {
@@ -128,7 +116,7 @@ impl Files {
         }
         drop(handles);
         for number in numbers {
-            // A file that cannot be deleted now is an orphan like any other.
+            // A file that stays is an orphan, which the next open removes.
             drop(self.disk.remove(&self.path(number)));
         }
     }
@@ -159,9 +147,9 @@ impl Files {
     fn io(&self, file: u32, source: io::Error) -> FileError {
         match cold::cause(&source) {
             None => FileError::Io { path: self.path(file), source },
-            // It came back, or died, while it was read.
-            Some(ColdError::Missing) if !self.is_away(file) => FileError::Deleted,
-            Some(ColdError::Missing) if !self.is_named(file) => FileError::Deleted,
+            // It was recalled or deleted during the read.
+            Some(ColdError::Missing) if !self.is_offloaded(file) => FileError::Deleted,
+            Some(ColdError::Missing) if !self.is_referenced(file) => FileError::Deleted,
             Some(ColdError::Missing) => self.damaged(file, 0, DataFault::Missing),
             Some(ColdError::Unreachable(why) | ColdError::Source(why)) => {
                 let object = self.cold(file).map_or_else(String::new, |cold| self.object_place(file, &cold));
@@ -170,7 +158,7 @@ impl Files {
         }
     }
 
-    /// A handle of the file, whose header was verified when it was opened.
+    /// A handle of the file. Its header is verified when it is first opened.
     fn open(&self, file: u32) -> Result<Arc<dyn File>, FileError> {
         if let Some(handle) = self.kept(file) {
             return Ok(handle);
@@ -183,21 +171,21 @@ impl Files {
         self.checked(file, handle)
     }
 
-    /// The same of a file on the disk, and of no other.
+    /// As [`Self::open`], but fails for an offloaded file.
     fn open_local(&self, file: u32) -> Result<Arc<dyn File>, FileError> {
-        if self.is_away(file) { Err(FileError::Away) } else { self.open(file) }
+        if self.is_offloaded(file) { Err(FileError::Away) } else { self.open(file) }
     }
 
-    /// A handle of a file that was not found.
+    /// Opens a file that was not found on disk.
     fn open_elsewhere(&self, file: u32) -> Result<Arc<dyn File>, FileError> {
         if let Some(object) = self.object_of(file) {
             return Ok(object);
         }
-        // It may have come back in between.
+        // It may have been recalled meanwhile.
         match self.disk.open(&self.path(file), OpenMode::Read) {
             Ok(handle) => self.checked(file, handle),
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(self.io(file, error)),
-            Err(_) if self.is_named(file) => Err(self.damaged(file, 0, DataFault::Missing)),
+            Err(_) if self.is_referenced(file) => Err(self.damaged(file, 0, DataFault::Missing)),
             Err(_) => Err(FileError::Deleted),
         }
     }
@@ -222,7 +210,7 @@ impl Files {
     fn keep(&self, file: u32, handle: &Arc<dyn File>) {
         let mut handles = self.handles();
         let known = handles.open.iter().any(|(number, _)| *number == file);
-        if known || !handles.named.contains(&file) || self.handles_max == 0 {
+        if known || !handles.referenced.contains(&file) || self.handles_max == 0 {
             return;
         }
         if handles.open.len() >= self.handles_max {
@@ -231,10 +219,10 @@ impl Files {
         handles.open.push((file, handle.clone()));
     }
 
-    /// Appends to `out` the bytes of `object` at the object offsets `range`, which lie in `extent`. `scratch` is memory that
-    /// is used again from one call to the next.
+    /// Appends the bytes of `object` in `range`, which must be inside `extent`, to `out`. `scratch` is a reusable
+    /// buffer.
     ///
-    /// Reads and verifies the blocks that hold them, and no other.
+    /// Reads and verifies only the blocks that hold them.
     pub fn read(
         &self,
         object: u64,
@@ -251,7 +239,7 @@ impl Files {
         self.read_from(&*handle, object, extent, range, out, scratch)
     }
 
-    /// The same from the disk alone: a checkpoint never waits for an object store.
+    /// As [`Self::read`], but only from disk, because a checkpoint must not wait for an object store.
     pub fn read_local(
         &self,
         object: u64,
@@ -275,7 +263,7 @@ impl Files {
         let payload = BLOCK_PAYLOAD_BYTES as u64;
         let run = u64::from(extent.length);
         let (from, to) = (range.start - extent.start, range.end - extent.start);
-        let step = if self.is_away(extent.file) { READ_BYTES } else { READ_STEP_BYTES };
+        let step = if self.is_offloaded(extent.file) { READ_BYTES } else { READ_STEP_BYTES };
         let mut block = from / payload;
         while block * payload < to {
             let blocks = (to.div_ceil(payload) - block).min((step / BLOCK_BYTES) as u64);
@@ -305,11 +293,10 @@ impl Files {
 }
 
 impl Files {
-    /// Verifies every block of an extent, as the disk has it and not as the page cache does, and goes on behind a bad one;
-    /// nothing of a file in an object store, which would be fetched for it:
-    /// each is reported with its position, the object's offsets that it holds, and what is wrong.
+    /// Verifies every block of an extent, bypassing the page cache. Reports each corrupt block with its position, its
+    /// object offsets and the fault, and continues. Offloaded and deleted files are skipped.
     ///
-    /// Returns the bytes read; `None` if `pace` said to stop. A file that was deleted meanwhile has no fault.
+    /// Returns the bytes read, or `None` if `pace` asked to stop.
     pub fn check(
         &self,
         object: u64,
@@ -341,12 +328,12 @@ impl Files {
             if !pace(length) {
                 return None;
             }
-            // Advice only: a disk that cannot follow it is read as it is.
+            // Only a hint. If it fails, the read may come from the cache.
             drop(handle.forget_cached(position, length));
             buffer.resize(length as usize, 0);
             match handle.read_at(&mut buffer, position) {
                 Ok(read) => self.check_blocks(object, extent, from..to, &buffer[..read], position, report),
-                Err(_) => self.check_singly(&*handle, object, extent, from..to, position, report),
+                Err(_) => self.check_block_by_block(&*handle, object, extent, from..to, position, report),
             }
             drop(handle.forget_cached(position, length));
             (from, bytes) = (to, bytes + length);
@@ -376,8 +363,8 @@ impl Files {
         }
     }
 
-    /// The same where the disk refuses to read them all: a bad sector is one block's.
-    fn check_singly(
+    /// Reads and checks block by block after a large read failed, so that a bad sector affects only one block.
+    fn check_block_by_block(
         &self,
         handle: &dyn File,
         object: u64,
@@ -399,33 +386,33 @@ impl Files {
     }
 }
 
-/// What lies in an object store.
+/// Offloaded files.
 impl Files {
-    pub fn cold(&self, file: u32) -> Option<Cold> {
+    pub fn cold(&self, file: u32) -> Option<RemoteLocation> {
         self.handles().cold.get(&file).copied()
     }
 
-    pub fn is_named(&self, file: u32) -> bool {
-        self.handles().named.contains(&file)
+    pub fn is_referenced(&self, file: u32) -> bool {
+        self.handles().referenced.contains(&file)
     }
 
-    /// Whether a file lies in the object store and not on the disk.
-    pub fn is_away(&self, file: u32) -> bool {
+    /// Whether a file is in the object store and not on disk.
+    pub fn is_offloaded(&self, file: u32) -> bool {
         self.cold(file).is_some_and(|cold| cold.moved)
     }
 
-    /// The files that do.
-    pub fn away(&self) -> BTreeSet<u32> {
+    /// The offloaded files.
+    pub fn offloaded(&self) -> BTreeSet<u32> {
         self.handles().cold.iter().filter(|(_, cold)| cold.moved).map(|(file, _)| *file).collect()
     }
 
-    /// Whether something of a file is or was on its way to the object store.
+    /// Whether an upload of the file was ever started.
     pub fn has_marker(&self, file: u32) -> bool {
         self.handles().cold.contains_key(&file)
     }
 
-    /// Notes where a file is; a handle of the one on disk is closed.
-    pub fn set_cold(&self, file: u32, cold: Cold) {
+    /// Records a file's new location, and closes its local handle.
+    pub fn set_cold(&self, file: u32, cold: RemoteLocation) {
         let mut handles = self.handles();
         handles.cold.insert(file, cold);
         handles.open.retain(|(open, _)| *open != file);
@@ -435,31 +422,31 @@ impl Files {
         self.handles().cold.remove(&file);
     }
 
-    /// Whether a file may move now: what is known of an earlier attempt, if it may.
-    pub fn may_leave(&self, file: u32) -> Option<Option<Cold>> {
+    /// `Some` if the file may be offloaded now, with the marker of an earlier attempt if there was one.
+    pub fn may_offload(&self, file: u32) -> Option<Option<RemoteLocation>> {
         let handles = self.handles();
         let cold = handles.cold.get(&file).copied();
-        let may = handles.pins == 0 && handles.named.contains(&file) && !cold.is_some_and(|cold| cold.moved);
+        let may = handles.pins == 0 && handles.referenced.contains(&file) && !cold.is_some_and(|cold| cold.moved);
         may.then_some(cold)
     }
 
-    /// Whether nothing needs a file any more that has an object.
+    /// Whether a file's object is no longer needed.
     pub fn may_be_erased(&self, file: u32) -> bool {
         let handles = self.handles();
-        handles.pins == 0 && !handles.named.contains(&file)
+        handles.pins == 0 && !handles.referenced.contains(&file)
     }
 
-    /// The files of which that is so.
+    /// The files whose objects are no longer needed.
     pub fn erasable(&self) -> Vec<u32> {
         let handles = self.handles();
         if handles.pins > 0 {
             return Vec::new();
         }
-        handles.cold.keys().filter(|file| !handles.named.contains(file)).copied().collect()
+        handles.cold.keys().filter(|file| !handles.referenced.contains(file)).copied().collect()
     }
 
-    /// Where a file's object is, for people.
-    pub fn object_place(&self, file: u32, cold: &Cold) -> String {
+    /// The URL of a file's object, for messages.
+    pub fn object_place(&self, file: u32, cold: &RemoteLocation) -> String {
         let place = self.tier.as_ref().map_or_else(String::new, |tier| tier.0.place());
         format!("{}/{}", place.trim_end_matches('/'), cold.name(self.owner, file))
     }
@@ -470,7 +457,7 @@ impl Files {
         Some(Arc::new(ColdFile { tier, name: cold.name(self.owner, file), bytes: cold.bytes }))
     }
 
-    /// A handle of any file of the folder by its name, unverified.
+    /// Opens any file of the store by name, without verifying it.
     pub fn open_named(&self, name: &str) -> io::Result<Arc<dyn File>> {
         let path = self.directory.join(name);
         match self.disk.open(&path, OpenMode::Read) {
@@ -481,7 +468,7 @@ impl Files {
         }
     }
 
-    /// A file came back: what is dead in it can be given back.
+    /// Records that a file was recalled, so that a compaction is due.
     pub fn note_recalled(&self) {
         self.recalled.store(true, Ordering::Relaxed);
     }
@@ -490,22 +477,8 @@ impl Files {
         self.recalled.load(Ordering::Relaxed)
     }
 
-    /// The same, and not any more.
+    /// Returns and clears that flag.
     pub fn take_recalled(&self) -> bool {
         self.recalled.swap(false, Ordering::Relaxed)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_names_of_data_files_are_taken_for_them() {
-        assert_eq!(number("data-0000001f"), Some(31));
-        for other in ["data-1f", "data-0000001F", "data-+000001f", "index-0000001f", "data-0000001f.tmp"] {
-            assert_eq!(number(other), None, "{other}");
-        }
-        assert_eq!(path(Path::new("/s"), 31), Path::new("/s/data-0000001f"));
     }
 }

@@ -1,41 +1,43 @@
-//! Where the payload and the state of one owner live, whatever their size.
+//! Long-term storage for the payload and state of one WAL owner.
 //!
 //! # Purpose
-//! The log is for durability; this is the storage behind it. A [`Store`] knows where each byte of an object lies, in the
-//! log or in data files; a [`Checkpoint`] moves applied payload from the log into data files and records the places
-//! in an index, so that the log can be released. `docs/formats/store.md` describes every byte.
+//! The WAL makes writes durable; the store keeps them. An *object* is a byte sequence with a key and an opaque state,
+//! such as a stream. A [`Store`] knows where each of its bytes is, in the WAL or in a data file. A [`Checkpoint`] moves
+//! applied payload into data files and records it in an index, so that the WAL can be released. `docs/formats/store.md`
+//! describes the format.
 //!
 //! # Modules
 //! - [`store`]: the store as the thread that applies commands uses it; no I/O
-//! - [`open`]: reading the index, cutting its torn tail, removing leftovers
-//! - [`checkpoint`], `moving`: all the I/O of a checkpoint, for any thread
-//! - `compaction`, `sweep`, `usage`: which files are mostly dead, and what moves out of them
-//! - [`residence`], `residents`: which objects are in memory, and how others get there
-//! - [`plan`], [`reader`]: what a read will fetch; fetching and verifying it, for any thread; `buffers`: its memory
-//! - [`cold`]: data files that lie in an object store
-//! - [`scrub`], [`mod@verify`]: reading everything, of a store in use and of one that nobody has open
-//! - [`pin`]: a checkpoint's files, kept while they are copied
-//! - [`log`]: what is asked of the log
-//! - [`options`]: sizes and bounds
-//! - `extent`, `data`, `runs`, `files`, `index`: places, and the files that hold payload and places
+//! - [`open`]: loads the index, cuts its torn tail and removes leftover files
+//! - [`checkpoint`]: all I/O of a checkpoint, on any thread
+//! - `usage`, `victims`, `compaction`: finds mostly dead files and chooses what to copy out of them
+//! - [`residence`], `residents`: loads objects into memory and evicts them
+//! - [`plan`], [`reader`]: plans a read, then fetches and verifies it on any thread; `buffers`: a buffer pool
+//! - [`cold`]: offloads data files to an object store
+//! - [`scrub`], [`mod@verify`]: verifies all data of an open store, or of a closed one
+//! - [`pin`]: keeps a checkpoint's files while they are copied
+//! - [`log`]: the interface to the WAL
+//! - [`options`]: sizes and limits
+//! - `extent`, `data`, `runs`, `files`, `names`, `index`: extents, data files and the index
 //!
 //! # Invariants
-//! Payload is never held in memory. The order of a checkpoint is payload, sync, names, sync, index, sync, report; so a
-//! crash anywhere leaves the state of the last one that was reported or of the one under way. A data file is deleted only
-//! when a synced index no longer names it, and its object in an object store likewise. No checkpoint, and nothing that a
-//! command waits for, asks an object store for anything. A file whose sync failed is not written again.
+//! - Payload is never held in memory.
+//! - A checkpoint syncs the payload, then the directory, then the index, and only then reports success. So a crash
+//!   leaves either the last reported checkpoint or the one in progress.
+//! - A data file, or its offloaded object, is deleted only when a synced index no longer references it.
+//! - Neither a checkpoint nor anything that a command waits for calls the object store.
+//! - A file whose sync failed is not written again.
+//! - An object is evicted only when the index holds its latest state. Lookup results from an older index are discarded.
+//! - A corrupt block is never copied, which would give it a valid checksum.
+//! - A marker is synced before a file is offloaded, and one generation of a directory never modifies another's objects.
 //!
-//! An object may be evicted only when the index holds its latest state. Lookups read the base and its deltas, and discard
-//! results from an older one. A corrupt block is never copied, which would give it a valid checksum. A marker is synced
-//! before a file is offloaded, and one generation of a directory never modifies another's objects.
-//!
-//! # A checkpoint's course
-//! [`Store::begin_checkpoint`], then [`Checkpoint::run`] on a thread for I/O, then [`Store::finish_checkpoint`] or, with the
-//! error, [`Store::fail_checkpoint`]; a failed one loses nothing, the next one does its work too. After a finished one the
-//! log may be released up to [`CheckpointDone::applied`], and the returned [`Reclaim`] is dropped on the thread for I/O.
+//! # Running a checkpoint
+//! Call [`Store::begin_checkpoint`], then [`Checkpoint::run`] on an I/O thread, then [`Store::finish_checkpoint`] or
+//! [`Store::fail_checkpoint`]. A failure loses nothing: the next checkpoint includes its work. After a success, release
+//! the WAL up to [`CheckpointDone::applied`], and drop the returned [`Reclaim`] on the I/O thread.
 //!
 //! # Must not depend on
-//! Any crate of the workspace but `base`, `disk` and `wal`; it knows nothing of what states and payload say.
+//! Any workspace crate except `base`, `disk` and `wal`. States and payload are opaque to it.
 
 mod buffers;
 pub mod checkpoint;
@@ -46,7 +48,7 @@ mod extent;
 mod files;
 mod index;
 pub mod log;
-mod moving;
+mod names;
 pub mod open;
 pub mod options;
 pub mod pin;
@@ -57,9 +59,9 @@ mod residents;
 mod runs;
 pub mod scrub;
 pub mod store;
-mod sweep;
 mod usage;
 pub mod verify;
+mod victims;
 
 pub use checkpoint::{Checkpoint, CheckpointDone, CheckpointError, CheckpointFault};
 pub use cold::{

@@ -1,31 +1,31 @@
-//! What the store asks of the log: a frame's payload.
+//! The store's interface to the WAL: reading a frame's payload.
 
 use bytes::Bytes;
 use highwater_wal::{Location, LogReader, ReadError};
 use std::sync::Arc;
 use thiserror::Error;
 
-/// Why the log did not give a frame's payload.
+/// Why a frame could not be read.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum LogError {
-    /// The segment was freed since: what it held lies in data files now.
+    /// The segment was reclaimed, so its data is now in data files.
     #[error("the WAL segment was already reclaimed")]
     Reclaimed,
-    /// The log's own reason.
+    /// The WAL's error.
     #[error("cannot read the WAL: {0}")]
     Failed(String),
 }
 
-/// A log whose frames can be read by their place. Reads verify the frame's checksums.
+/// A log whose frames can be read by location. Reads verify the frame's checksums.
 pub trait LogSource: Send + Sync {
-    /// The payload of a frame, whole.
+    /// Reads a frame's whole payload.
     /// # Errors
-    /// As [`LogError`] says.
+    /// [`LogError`].
     fn read(&self, location: Location) -> Result<Bytes, LogError>;
 
-    /// Appends the payload of a frame, whole, to `out`; `scratch` is memory that is used again.
+    /// Appends a frame's whole payload to `out`. `scratch` is a reusable buffer.
     /// # Errors
-    /// As [`LogError`] says; `out` is then as it was.
+    /// [`LogError`]; `out` is then unchanged.
     fn read_into(&self, location: Location, out: &mut Vec<u8>, _scratch: &mut Vec<u8>) -> Result<(), LogError> {
         out.extend_from_slice(&self.read(location)?);
         Ok(())

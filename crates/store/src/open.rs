@@ -1,13 +1,13 @@
-//! Opening a store: the index is read and the folder tidied, the payload is left alone.
+//! Opens a store: reads the index and removes leftover files. Payload is not read.
 
-use crate::cold::{Cold, marker};
+use crate::cold::{RemoteLocation, marker};
 use crate::files::{self, Files};
 use crate::index::{self, Name, Opened, ScanError};
 use crate::options::Options;
 use crate::residence::{Keep, Visited};
 use crate::residents::Residents;
 use crate::store::Store;
-use crate::usage::Laid;
+use crate::usage::FileSurvey;
 use bytes::Bytes;
 use highwater_base::OwnerId;
 use highwater_disk::{Disk, OpenMode};
@@ -17,21 +17,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use thiserror::Error;
 
-/// What a store holds, for the one who applies commands.
+/// The contents of a store's last checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Loaded {
     /// The position that the last checkpoint covers; the log is replayed from the next one on.
     pub applied: u64,
-    /// The caller's bytes of that checkpoint.
+    /// The caller's metadata of that checkpoint.
     pub meta: Bytes,
-    /// Every object's key and state, in order of the keys; the state is empty if the object was never given one.
+    /// Every object's key and state, in key order. The state is empty if none was stored.
     pub objects: Vec<(u64, Bytes)>,
 }
 
-/// Why a store was not opened. Its files are as they were.
+/// Why a store did not open. Its files are unchanged.
 #[derive(Debug, Error)]
 pub enum OpenError {
-    /// A later program wrote a file.
+    /// A file has an unsupported format version.
     #[error("{} has unsupported format version {version}; use the Highwater version that wrote it", path.display())]
     Version {
         /// The file.
@@ -39,23 +39,23 @@ pub enum OpenError {
         /// Its version.
         version: u16,
     },
-    /// A file is not what it was.
+    /// A file is corrupt or missing.
     #[error("{} is corrupt: {what}", path.display())]
     Damaged {
         /// The file or folder.
         path: PathBuf,
-        /// Where in it, and what is wrong.
+        /// The position and the fault.
         what: String,
     },
-    /// The caller does not take an object's state.
+    /// The caller rejected an object's state.
     #[error("object {key}: {what}")]
     Refused {
         /// The object's key.
         key: u64,
-        /// What the caller says.
+        /// The caller's reason.
         what: String,
     },
-    /// Data files were moved to an object store, and none is given.
+    /// Data files are offloaded, but no object store is configured.
     #[error("{}: {files} data files are in an object store, but `object_store` is not set", path.display())]
     NoObjectStore {
         /// The folder.
@@ -87,7 +87,7 @@ pub(crate) fn scan_error(path: PathBuf, error: ScanError) -> OpenError {
     }
 }
 
-/// The folder's files, by what they are.
+/// The directory's files, by kind.
 #[derive(Default)]
 pub(crate) struct Listing {
     pub generations: BTreeSet<u64>,
@@ -116,9 +116,9 @@ impl Listing {
     }
 }
 
-/// Makes the folder and an empty index in it, durably.
+/// Durably creates the directory and an empty index.
 ///
-/// The names above come first, so that an index that can be seen has durable names above it.
+/// The parent directories are synced first, so that the whole path of a visible index is durable.
 fn create(disk: &dyn Disk, directory: &Path, owner: OwnerId, options: &Options) -> Result<(), OpenError> {
     disk.create_directory(directory).map_err(io_error(directory))?;
     for above in directory.ancestors().skip(1).take(2).filter(|above| !above.as_os_str().is_empty()) {
@@ -131,7 +131,7 @@ fn create(disk: &dyn Disk, directory: &Path, owner: OwnerId, options: &Options) 
     disk.rename(&index::temporary_path(directory, 1), &path).map_err(io_error(&path))
 }
 
-/// A store whose index was looked at and not loaded yet.
+/// A store whose last checkpoint is known, but whose objects are not loaded yet.
 pub struct Opening {
     disk: Arc<dyn Disk>,
     directory: PathBuf,
@@ -149,22 +149,22 @@ impl Opening {
         self.opened.head.applied
     }
 
-    /// The caller's bytes of that checkpoint.
+    /// The caller's metadata of that checkpoint.
     #[must_use]
     pub fn meta(&self) -> &Bytes {
         &self.opened.head.meta
     }
 
-    /// Goes through all objects, in order of their keys, and asks of each whether it is to be resident. Removes what a crash
-    /// left behind.
+    /// Calls `visit` for each object in key order, to decide whether it stays in memory. Then removes what a crash
+    /// left.
     /// # Errors
-    /// A damaged index, a missing data file, the disk's error, or `Refused` with what `visit` said. No file was changed then,
-    /// unless the disk failed while leftovers were removed.
+    /// A corrupt index, a missing data file, an I/O error, or `Refused` with the error of `visit`. No file has changed,
+    /// unless removing the leftovers failed.
     pub fn load(self, visit: &mut dyn FnMut(Visited) -> Result<Keep, String>) -> Result<Store, OpenError> {
         let Self { disk, directory, owner, options, listing, index, opened } = self;
-        let (head, mut residents, mut laid) = (opened.head.clone(), Residents::default(), Laid::default());
+        let (head, mut residents, mut survey) = (opened.head.clone(), Residents::default(), FileSurvey::default());
         let loaded = opened.read(&mut |key, image| {
-            image.extents.iter().for_each(|extent| laid.add(extent));
+            image.extents.iter().for_each(|extent| survey.add(extent));
             let visited = Visited { key, state: image.state, evictable: true };
             let keep = visit(visited).map_err(|what| ScanError::Refused { key, what })?;
             if keep == Keep::Resident {
@@ -173,19 +173,19 @@ impl Opening {
             Ok(())
         });
         let loaded = loaded.map_err(|error| scan_error(index.clone(), error))?;
-        let named: BTreeSet<u32> = laid.usage.iter().map(|(file, _)| file).collect();
-        let cold = read_markers(&*disk, &directory, owner, &listing, &named)?;
-        let here = here(&directory, &listing, &named, &cold, &options)?;
+        let referenced: BTreeSet<u32> = survey.usage.iter().map(|(file, _)| file).collect();
+        let cold = read_markers(&*disk, &directory, owner, &listing, &referenced)?;
+        let here = local_files(&directory, &listing, &referenced, &cold, &options)?;
         loaded.settle().map_err(io_error(&index))?;
-        tidy(&*disk, &directory, &listing, &here)?;
+        remove_leftovers(&*disk, &directory, &listing, &here)?;
         let newest = listing.data.last().max(listing.markers.last()).map_or(0, |file| file + 1);
         let next_file = head.file_next.max(newest);
         let handles_max = if owner.as_spool().is_some() { options.spool_handles_max } else { options.handles_max };
         let files = Files::new(disk, directory, owner, handles_max);
         let files = Arc::new(files.with_cold(options.cold.clone(), cold));
         let torn_bytes = loaded.torn_bytes;
-        let mut store = Store::new(files, options, loaded, residents, laid, next_file);
-        store.measure(&named);
+        let mut store = Store::new(files, options, loaded, residents, survey, next_file);
+        store.measure(&referenced);
         store.applied = head.applied;
         store.torn_bytes = torn_bytes;
         Ok(store)
@@ -193,9 +193,10 @@ impl Opening {
 }
 
 impl Store {
-    /// Begins to open the store in `directory`, or makes an empty one. The caller holds the data directory's lock.
+    /// Starts to open the store in `directory`, or creates an empty one. The caller must hold the data directory's
+    /// lock.
     /// # Errors
-    /// A damaged or unknown index, or the disk's error. No file was changed then.
+    /// A corrupt or unsupported index, or an I/O error. No file has changed.
     pub fn opening(
         disk: Arc<dyn Disk>,
         directory: &Path,
@@ -241,9 +242,9 @@ impl Store {
 }
 
 impl Store {
-    /// Learns how long the data files are. What the disk refuses to say of one is known from its extents, less exactly.
-    fn measure(&mut self, named: &BTreeSet<u32>) {
-        for file in named {
+    /// Reads the data files' sizes. If that fails for a file, the estimate from its extents stays.
+    fn measure(&mut self, referenced: &BTreeSet<u32>) {
+        for file in referenced {
             let away = self.files.cold(*file).filter(|cold| cold.moved).map(|cold| cold.bytes);
             let opened = || self.files.disk.open(&self.files.path(*file), OpenMode::Read);
             let bytes = away.map_or_else(|| opened().and_then(|opened| opened.length()), Ok);
@@ -251,22 +252,22 @@ impl Store {
                 self.usage.grown(*file, bytes);
             }
         }
-        self.judge_files();
+        self.update_compaction_due();
     }
 }
 
-/// Where the data files with a marker are. A marker that does not read matters only where the file is not.
+/// Reads the markers. An unreadable marker is an error only if its file is needed and not on disk.
 fn read_markers(
     disk: &dyn Disk,
     directory: &Path,
     owner: OwnerId,
     listing: &Listing,
-    named: &BTreeSet<u32>,
-) -> Result<BTreeMap<u32, Cold>, OpenError> {
+    referenced: &BTreeSet<u32>,
+) -> Result<BTreeMap<u32, RemoteLocation>, OpenError> {
     let mut cold = BTreeMap::new();
     for file in &listing.markers {
         let path = marker::path(directory, *file);
-        let needed = named.contains(file) && !listing.data.contains(file);
+        let needed = referenced.contains(file) && !listing.data.contains(file);
         match marker::Marker::read(disk, directory, owner, *file) {
             Ok(marker) => drop(cold.insert(*file, marker.cold)),
             Err(_) if !needed => {}
@@ -278,17 +279,17 @@ fn read_markers(
     Ok(cold)
 }
 
-/// Those of the named files that count where they are, in the folder. One that moved and is there all the same was about to
-/// be removed.
-fn here(
+/// The referenced files that must be on disk. A local copy of an offloaded file is not among them: it was about to be
+/// removed.
+fn local_files(
     directory: &Path,
     listing: &Listing,
-    named: &BTreeSet<u32>,
-    cold: &BTreeMap<u32, Cold>,
+    referenced: &BTreeSet<u32>,
+    cold: &BTreeMap<u32, RemoteLocation>,
     options: &Options,
 ) -> Result<BTreeSet<u32>, OpenError> {
     let (away, here): (BTreeSet<_>, BTreeSet<_>) =
-        named.iter().partition(|file| cold.get(file).is_some_and(|cold| cold.moved));
+        referenced.iter().partition(|file| cold.get(file).is_some_and(|cold| cold.moved));
     if let Some(missing) = here.difference(&listing.data).next() {
         let path = files::path(directory, *missing);
         return Err(OpenError::Damaged { path, what: "the file is missing".into() });
@@ -300,12 +301,17 @@ fn here(
 }
 
 /// Removes what a crash left behind.
-fn tidy(disk: &dyn Disk, directory: &Path, listing: &Listing, named: &BTreeSet<u32>) -> Result<(), OpenError> {
-    // The newest index may have been renamed and its name not be durable yet: it must be before an older one goes.
+fn remove_leftovers(
+    disk: &dyn Disk,
+    directory: &Path,
+    listing: &Listing,
+    referenced: &BTreeSet<u32>,
+) -> Result<(), OpenError> {
+    // The newest index's rename must be durable before an older index is removed.
     disk.sync_directory(directory).map_err(io_error(directory))?;
     let indexes = listing.generations.iter().map(|generation| index::path(directory, *generation));
     let temporary = listing.temporary.iter().map(|name| directory.join(name));
-    let orphans = listing.data.difference(named).map(|file| files::path(directory, *file));
+    let orphans = listing.data.difference(referenced).map(|file| files::path(directory, *file));
     for path in indexes.chain(temporary).chain(orphans) {
         disk.remove(&path).map_err(io_error(&path))?;
     }

@@ -1,4 +1,4 @@
-//! Files that must stay as they are while somebody copies them.
+//! Pins keep a checkpoint's files unchanged while they are copied.
 
 use crate::files::{self, Files};
 use crate::index;
@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A file of a pinned store: its bytes up to a length are what the pinned checkpoint consists of.
+/// A file of a pinned checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PinnedFile {
     /// Its name in the store's folder.
@@ -17,10 +17,9 @@ pub struct PinnedFile {
     pub bytes: u64,
 }
 
-/// One checkpoint of a store, kept whole: no file of it is deleted or changed until this is dropped.
+/// Keeps one checkpoint's files from being deleted or changed until it is dropped.
 ///
-/// Data files are only ever written behind what a checkpoint names, and the index is only appended to; so this keeps back
-/// nothing but deletions, and the store goes on meanwhile.
+/// Data files and the index are append-only, so a pin only defers deletions. The store keeps working.
 pub struct Pin {
     store: Arc<Files>,
     applied: u64,
@@ -74,7 +73,7 @@ impl Drop for Pin {
 }
 
 impl Store {
-    /// Pins the last checkpoint. `None` while one is under way, whose end may replace the index.
+    /// Pins the last checkpoint. `None` while a checkpoint runs, because it may replace the index.
     #[must_use]
     pub fn pin(&self) -> Option<Pin> {
         if self.checkpoint_running() {

@@ -1,16 +1,16 @@
-//! What a read will fetch, and from where.
+//! Read plans: which bytes a read fetches, and from where.
 
 use crate::data::BLOCK_PAYLOAD_BYTES;
 use crate::extent::FileExtent;
 use highwater_wal::Location;
 use std::ops::Range;
 
-/// Pieces of one plan at the most; a read that needs more answers less.
+/// The most pieces in a plan. A read that needs more returns fewer bytes.
 ///
-/// A piece is about 48 bytes, so a plan stays below 200 KB; 4,096 appends of 256 bytes are an answer of 1 MiB.
+/// A piece takes about 48 bytes, so a plan stays below 200 KB. 4,096 appends of 256 bytes make a 1 MiB response.
 pub const PIECES_MAX: usize = 4096;
 
-/// A contiguous part of a plan that lies in one place.
+/// A contiguous part of a plan, in one data file or one WAL frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Piece {
     /// These object offsets, in a data file.
@@ -19,7 +19,7 @@ pub(crate) enum Piece {
     Log { source: Location, within: Range<u32> },
 }
 
-/// Which bytes of an object a read fetches, and where they lay when it was planned.
+/// The bytes of an object that a read fetches, and their locations when it was planned.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReadPlan {
     pub(crate) object: u64,
@@ -40,33 +40,33 @@ impl ReadPlan {
         self.range.start
     }
 
-    /// Object offset behind the last byte.
+    /// The object offset after the last byte.
     #[must_use]
     pub fn end(&self) -> u64 {
         self.range.end
     }
 
-    /// Bytes that the read answers.
+    /// The number of bytes that the read returns.
     #[must_use]
     pub fn length(&self) -> u64 {
         self.range.end - self.range.start
     }
 
-    /// Bytes of memory that the read takes while it is fetched: of the log whole frames are read, to check them.
+    /// The peak memory of the read. WAL frames are read whole, to verify them.
     #[must_use]
     pub fn memory(&self) -> u64 {
         let whole = |piece: &Piece| match piece {
             Piece::File { range, .. } => range.end - range.start,
             Piece::Log { source, .. } => u64::from(source.length),
         };
-        // One frame at a time is read besides the answer itself.
+        // One frame at a time is held in addition to the result.
         let frame = self.pieces.iter().map(whole).max().unwrap_or(0);
         let alone = matches!(self.pieces[..], [Piece::Log { .. }]);
         if alone { frame.max(self.length()) } else { self.length() + frame }
     }
 
-    /// Cuts the plan behind about `length` bytes, at a place where what follows reads nothing a second time: at the end of a
-    /// block, which is the last one within `length` unless that leaves nothing, or of a frame's part, which is read whole.
+    /// Shortens the plan to about `length` bytes, so that the next read repeats no I/O. It ends at the last block
+    /// boundary within `length`, at the first boundary if there is none, or at the end of a frame's part.
     pub fn cut(&mut self, length: u64) {
         let stop = self.range.start.saturating_add(length.max(1));
         let (mut at, mut kept) = (self.range.start, 0);
@@ -92,7 +92,7 @@ impl ReadPlan {
         self.range.end = at;
     }
 
-    /// Whether there is nothing at the offset that was asked for.
+    /// Whether there is no data at the requested offset.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.range.is_empty()
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plan_is_cut_where_nothing_is_read_twice() {
+    fn plan_is_cut_at_block_or_frame_boundaries() {
         const BLOCK: u64 = BLOCK_PAYLOAD_BYTES as u64;
         let extent = FileExtent { start: 0, length: 3 * BLOCK as u32, file: 1, position: 4096 };
         let source = Location { segment: 1, offset: 4096, length: 60 };

@@ -1,4 +1,4 @@
-//! Reading payload by plan.
+//! Executes read plans.
 
 use crate::buffers;
 use crate::data::{BLOCK_BYTES, DataFault};
@@ -11,10 +11,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use thiserror::Error;
 
-/// Why a read has no answer.
+/// Why a read failed.
 #[derive(Debug, Error)]
 pub enum ReadError {
-    /// The bytes were moved since the plan was made: plan again.
+    /// The data moved after the plan was made. Plan again.
     #[error("the data was relocated during the read")]
     Moved,
     /// The data file does not hold what the index says.
@@ -27,18 +27,18 @@ pub enum ReadError {
         /// What is wrong.
         fault: DataFault,
     },
-    /// The bytes lie in the object store, which does not answer. They are safe, as far as is known: try again.
+    /// The data is in the object store, which is unavailable. It is not known to be lost, so try again.
     #[error("{object}: {why}")]
     Unreachable {
-        /// The object, with the place of its store.
+        /// The object's full URL.
         object: String,
-        /// What was said, or not.
+        /// The cause.
         why: String,
     },
-    /// The log holds other bytes than it was given, or cannot be read there; it says where.
+    /// The WAL frame is corrupt or unreadable. The message gives its location.
     #[error("{0}")]
     LogDamaged(String),
-    /// The log could not give the bytes; it says why.
+    /// The WAL read failed for another reason.
     #[error("{0}")]
     Log(String),
     /// The disk's error.
@@ -79,25 +79,25 @@ pub struct StoreReader {
 }
 
 impl StoreReader {
-    /// Whether a read of this plan asks an object store, so that it may take long.
+    /// Whether this plan reads from the object store, and so may be slow.
     #[must_use]
     pub fn reaches_out(&self, plan: &ReadPlan) -> bool {
         plan.pieces.iter().any(|piece| match piece {
-            Piece::File { extent, .. } => self.files.is_away(extent.file),
+            Piece::File { extent, .. } => self.files.is_offloaded(extent.file),
             Piece::Log { .. } => false,
         })
     }
 
-    /// The bytes of a plan, all of them, verified.
+    /// Reads and verifies all bytes of a plan.
     /// # Errors
-    /// `Moved` if the plan is too old; otherwise what is wrong, and where.
+    /// `Moved` if the plan is stale; otherwise the fault and its location.
     pub fn read(&self, plan: &ReadPlan) -> Result<Bytes, ReadError> {
         let small = plan.length() <= KEPT_BYTES_MAX as u64;
         if let ([Piece::Log { source, within }], true) = (&plan.pieces[..], small) {
             return read_log(&*self.log, *source, within.clone());
         }
         let buffers = buffers::shared();
-        let mut bytes = buffers.empty(room_bytes(plan));
+        let mut bytes = buffers.empty(capacity_bytes(plan));
         let mut scratch = buffers.filled(plan.pieces.iter().map(scratch_bytes).max().unwrap_or(0));
         for piece in &plan.pieces {
             match piece {
@@ -109,18 +109,18 @@ impl StoreReader {
                 }
             }
         }
-        buffers.give(scratch);
+        buffers.recycle(scratch);
         assert_eq!(bytes.len() as u64, plan.length(), "the pieces of a plan make up its length");
         Ok(buffers.lend(bytes))
     }
 }
 
-/// Bytes of a frame that an answer may keep in memory besides its own, to spare a copy.
+/// A result may keep this many extra bytes of its frame in memory, to avoid a copy.
 const KEPT_BYTES_MAX: usize = 64 << 10;
 
-/// Bytes that a plan's answer takes while it is put together: of a frame of the log all is read, and what is not asked for is cut
-/// off. A buffer that had to grow would be copied, and would come back larger than what it is asked for the next time.
-fn room_bytes(plan: &ReadPlan) -> usize {
+/// The buffer capacity that a plan needs. WAL frames are read whole and then trimmed. A buffer that had to grow would
+/// be copied, and would return to the pool oversized.
+fn capacity_bytes(plan: &ReadPlan) -> usize {
     let (mut at, mut room) = (0, 0);
     for piece in &plan.pieces {
         let (bytes, read) = match piece {
@@ -137,7 +137,7 @@ fn room_bytes(plan: &ReadPlan) -> usize {
 fn scratch_bytes(piece: &Piece) -> usize {
     match piece {
         Piece::File { range, .. } => READ_STEP_BYTES.min((range.end - range.start) as usize + 2 * BLOCK_BYTES),
-        // Its marks, and the header in front of it, are less than a fortieth of a frame and a page.
+        // Sector marks and the frame header add less than a fortieth of the frame, plus a page.
         Piece::Log { source, .. } => source.length as usize / 40 * 41 + (4 << 10),
     }
 }

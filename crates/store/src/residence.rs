@@ -1,39 +1,36 @@
-//! Which objects are in memory, and how others get there.
+//! Loads objects into memory and evicts them.
 //!
-//! The store knows of every object, and has the places of some in memory: those are *resident*. The newest that is known of
-//! any other stands in the index on disk. The caller's own bytes of an object (its state) are the caller's: it keeps
-//! them for as long as the object is resident, and gets them with it.
+//! An object is *resident* if its extents are in memory. For any other object, the index on disk is current. The caller
+//! holds a resident object's state, and receives it when the object is loaded.
 //!
-//! # What the caller does
-//! Before it asks for an object or changes it, it asks [`Store::residence`]. For a [`Residence::Stored`] one it takes a
-//! [`Store::lookup`], lets it [`Lookup::find`] the object on a thread for I/O, and gives what that found to
-//! [`Store::admit`]; if that is `false`, the index has changed meanwhile, and it asks again. An object that comes into
-//! being is told to [`Store::create`] when it does. What is not needed any more goes by [`Store::evict`], which never does I/O.
+//! # Usage
+//! 1. Before reading or changing an object, call [`Store::residence`].
+//! 2. If it is [`Residence::Stored`], take a [`Store::lookup`] and call [`Lookup::find`] on an I/O thread.
+//! 3. Pass the result to [`Store::admit`]. If that returns `false`, the index has changed: start again.
 //!
-//! # What may be evicted
-//! An object that has not changed since the last checkpoint.
+//! Call [`Store::create`] for each new object. [`Store::evict`] does no I/O, and succeeds only for an object that has
+//! not changed since the last checkpoint.
 
-use crate::index::{Identity, Image, ScanError, View};
+use crate::index::{Identity, ObjectEntry, ScanError, View};
 use crate::store::Store;
 use bytes::Bytes;
-use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use thiserror::Error;
 
-/// Where the newest that is known of an object stands.
+/// Where an object's current version is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Residence {
     /// In memory.
     Resident,
     /// Nowhere: the store has neither state nor payload of it.
     Absent,
-    /// On disk alone. Of a hundred objects that are absent, about one is said to be stored; looking it up tells.
+    /// Only on disk. About one absent object in a hundred is also reported as stored, until it is looked up.
     Stored,
 }
 
-/// What becomes of an object that an open came by.
+/// Whether an object stays in memory when the store opens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Keep {
     /// It is resident.
@@ -42,24 +39,24 @@ pub enum Keep {
     Stored,
 }
 
-/// An object that an open came by.
+/// An object found while the store opens.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Visited {
     /// Its key.
     pub key: u64,
-    /// Its state; empty if it was never given one. A slice of a block: whoever keeps it for long copies it.
+    /// Its state; empty if none was stored. It is a slice of an index block, so copy it to keep it for long.
     pub state: Bytes,
     /// Whether it may be left on disk; always true.
     pub evictable: bool,
 }
 
-/// What a lookup found out about one object.
+/// The result of looking up one object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found {
-    /// The index that said so.
+    /// The version of the index that was searched.
     version: (Identity, usize),
     key: u64,
-    image: Option<Image>,
+    image: Option<ObjectEntry>,
 }
 
 impl Found {
@@ -76,10 +73,10 @@ impl Found {
     }
 }
 
-/// Why a lookup found nothing out. The store is as before.
+/// Why a lookup failed. The store is unchanged.
 #[derive(Debug, Error)]
 pub enum LookupError {
-    /// The index does not hold what was written to it.
+    /// The index is corrupt.
     #[error("{} is corrupt at byte {position}: {what}", path.display())]
     Damaged {
         /// The index file.
@@ -109,7 +106,7 @@ impl LookupError {
     }
 }
 
-/// Finds objects on disk, in the index as it was when this was taken; for any thread.
+/// A snapshot of the index, for looking up objects from any thread.
 #[derive(Debug, Clone)]
 pub struct Lookup {
     view: Arc<View>,
@@ -126,9 +123,9 @@ impl Lookup {
         })
     }
 
-    /// Reads what the index says of these objects, in the order of `keys`. Blocks that hold several are read once.
+    /// Looks up objects, in the order of `keys`. A block that holds several is read once.
     /// # Errors
-    /// A damaged index, by its place, or the disk's error; nothing was found out about any of them then.
+    /// A corrupt index, with the position, or an I/O error. There are no partial results.
     pub fn find(&self, keys: &[u64]) -> Result<Vec<Found>, LookupError> {
         let images = self.view.find(keys).map_err(|error| LookupError::new(self.view.path.clone(), error))?;
         let found = |(key, image)| Found { version: self.view.version(), key, image };
@@ -136,37 +133,8 @@ impl Lookup {
     }
 }
 
-/// Objects that are remembered as absent at the most, the last ones: they are used at once, or looked up again.
-const KNOWN_ABSENT_MAX: usize = 4096;
-
-/// Absent objects of which the index's table could not tell.
-#[derive(Debug, Default)]
-pub(crate) struct KnownAbsent {
-    keys: BTreeSet<u64>,
-    /// Oldest first.
-    order: VecDeque<u64>,
-}
-
-impl KnownAbsent {
-    fn insert(&mut self, key: u64) {
-        if self.keys.insert(key) {
-            self.order.push_back(key);
-        }
-        if self.order.len() > KNOWN_ABSENT_MAX
-            && let Some(oldest) = self.order.pop_front()
-        {
-            self.keys.remove(&oldest);
-        }
-    }
-
-    /// Another index says something else.
-    pub fn clear(&mut self) {
-        *self = Self::default();
-    }
-}
-
 impl Store {
-    /// Where the newest that is known of an object stands. Does no I/O.
+    /// Where an object's current version is. Does no I/O.
     #[must_use]
     pub fn residence(&self, key: u64) -> Residence {
         if self.is_resident(key) {
@@ -185,22 +153,22 @@ impl Store {
         assert!(self.residence(key) != Residence::Stored, "object {key} is on disk and was not looked up");
     }
 
-    /// What finds the objects that are not resident. Cheap, and does no I/O.
+    /// A snapshot of the index, for finding objects that are not resident. Cheap, and does no I/O.
     #[must_use]
     pub fn lookup(&self) -> Lookup {
         Lookup { view: Arc::clone(&self.index.view) }
     }
 
-    /// Takes in what a lookup found: the object is resident then, or, if there is none, known to be absent.
+    /// Applies a lookup's result: the object becomes resident, or is known to be absent.
     ///
-    /// `false` if it changed nothing: the object is not (or no more) one that is only stored, or the index has changed
-    /// since the lookup was taken. [`Self::residence`] tells which; a stored one is looked up again.
+    /// Returns `false`, and changes nothing, if the object is not [`Residence::Stored`] or the index has changed since
+    /// the lookup. Call [`Self::residence`] again, and repeat the lookup if necessary.
     pub fn admit(&mut self, found: &Found) -> bool {
-        // What an older index said may be what an object was before it changed, moved or went.
+        // A result from an older index may predate a change, move or removal.
         if found.version != self.index.view.version() {
             return false;
         }
-        // The filters need not be asked about what was just found.
+        // An object that was just found needs no filter check.
         let stored = match found.image {
             Some(_) => !self.is_resident(found.key) && !self.is_known_absent(found.key),
             None => self.residence(found.key) == Residence::Stored,
@@ -215,15 +183,15 @@ impl Store {
         true
     }
 
-    /// Takes note that there is no such object unless it is resident, whatever the index's table says of it: for a caller that keeps every
-    /// object in memory, and so knows of all that there are. Does no I/O.
+    /// Records that an object is absent unless it is resident, whatever the filters say. For callers that keep every
+    /// object in memory. Does no I/O.
     pub fn note_absent(&mut self, key: u64) {
         if self.residence(key) == Residence::Stored {
             self.known_absent.insert(key);
         }
     }
 
-    /// Takes note of an object that comes into being without payload. For one with payload [`Self::append`] does it too.
+    /// Registers a new object without payload. [`Self::append`] registers one that has payload.
     ///
     /// # Panics
     /// If it is stored and not resident.
@@ -240,8 +208,8 @@ impl Store {
         self.residents.ensure(key);
     }
 
-    /// Lets an object leave memory. `false` if it must stay: it is not resident, or changed since the index was
-    /// written. A change that only the caller knows of yet counts: it does not evict what the next checkpoint is to be told.
+    /// Evicts an object. Returns `false` if it is not resident, or has changed since the index was written. The caller
+    /// must not evict an object with changes that it has not yet passed to a checkpoint.
     pub fn evict(&mut self, key: u64) -> bool {
         if !self.residents.contains(key) || self.is_changed(key) {
             return false;
@@ -254,13 +222,13 @@ impl Store {
         true
     }
 
-    /// Objects that are resident, and about how many bytes of memory the store itself takes for them.
+    /// The number of resident objects, and the store's approximate memory for them in bytes.
     #[must_use]
     pub fn resident(&self) -> (u64, u64) {
         (self.residents.count(), self.residents.bytes())
     }
 
-    /// Bytes of memory that all other objects take: the index's table.
+    /// The memory of the index's tables in bytes, which is all that evicted objects cost.
     #[must_use]
     pub fn table_bytes(&self) -> u64 {
         self.index.view.layers.iter().map(|layer| layer.bytes()).sum()

@@ -1,15 +1,15 @@
-//! The objects whose places are in memory.
+//! The extents of resident objects.
 
 use crate::extent::FileExtent;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Bytes of memory of a map's entry for each byte of it: the nodes of a B-tree are two thirds full.
+/// B-tree nodes are about two thirds full, so an entry costs 3/2 of its size.
 const TREE_SPARE: u64 = 3;
 const TREE_FULL: u64 = 2;
 
-/// Objects that are in memory, and where their payload lies in data files.
+/// Resident objects, and their extents in data files.
 ///
-/// One without extents takes 12 bytes of memory, one with extents about 48, and 24 an extent.
+/// An object takes 12 bytes without extents, and otherwise about 48 plus 24 per extent.
 #[derive(Debug, Default)]
 pub(crate) struct Residents {
     /// No list is empty.
@@ -29,14 +29,14 @@ impl Residents {
         self.placed.get(&key).map_or(&[], Vec::as_slice)
     }
 
-    /// Takes an object in that is new, or leaves it as it is.
+    /// Adds an object if it is new.
     pub fn ensure(&mut self, key: u64) {
         if !self.placed.contains_key(&key) {
             self.bare.insert(key);
         }
     }
 
-    /// Takes an object in, with these extents in place of those it had.
+    /// Adds an object, or replaces its extents.
     pub fn insert(&mut self, key: u64, mut extents: Vec<FileExtent>) {
         self.remove(key);
         if extents.is_empty() {
@@ -48,7 +48,7 @@ impl Residents {
         }
     }
 
-    /// Changes the extents of an object that is here; nothing happens to any other.
+    /// Changes an object's extents, if it is resident.
     pub fn change(&mut self, key: u64, change: impl FnOnce(&mut Vec<FileExtent>)) {
         let Some(extents) = self.placed.get_mut(&key) else {
             let mut extents = Vec::new();
@@ -108,6 +108,35 @@ impl Residents {
     }
 }
 
+/// The capacity of the negative cache. Its entries are used at once, or looked up again.
+const KNOWN_ABSENT_MAX: usize = 4096;
+
+/// A negative cache: absent keys that pass the index's filters.
+#[derive(Debug, Default)]
+pub(crate) struct KnownAbsent {
+    pub keys: BTreeSet<u64>,
+    /// Oldest first.
+    order: VecDeque<u64>,
+}
+
+impl KnownAbsent {
+    pub fn insert(&mut self, key: u64) {
+        if self.keys.insert(key) {
+            self.order.push_back(key);
+        }
+        if self.order.len() > KNOWN_ABSENT_MAX
+            && let Some(oldest) = self.order.pop_front()
+        {
+            self.keys.remove(&oldest);
+        }
+    }
+
+    /// Called when the index changes.
+    pub fn clear(&mut self) {
+        *self = Self::default();
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -117,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_keeps_its_place_whether_it_has_extents_or_not() {
+    fn object_stays_resident_with_or_without_extents() {
         let mut residents = Residents::default();
         residents.change(1, |extents| extents.push(extent(0)));
         assert!(!residents.contains(1), "nobody took it in");

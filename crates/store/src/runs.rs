@@ -1,4 +1,4 @@
-//! Laying payload down in data files.
+//! Writes payload to data files. A *run* is a sequence of blocks with consecutive bytes of one object.
 
 use crate::data::{self, BLOCK_PAYLOAD_BYTES, PAGE_BYTES};
 use crate::extent::FileExtent;
@@ -10,11 +10,12 @@ use std::sync::Arc;
 
 /// Bytes collected for one write.
 const WRITE_BYTES: usize = 1 << 20;
-/// Bytes that are written before they are synced, so that a checkpoint that has much to do neither fills the system's cache
-/// nor lets one sync of the log wait for all of it. Smaller pieces make a checkpoint slower than the log at its fastest: each
-/// waits behind a batch of the log. With two mebibytes the log filled up.
+/// Bytes written between syncs. A large checkpoint must neither fill the page cache nor make a WAL sync wait for all of
+/// it. Each sync waits behind a WAL batch, so small values make checkpoints slower than the WAL: at 2 MiB the WAL
+/// filled up.
 const SYNC_BYTES: u64 = 32 << 20;
-/// The smallest part of a run that is split off to fill a file; less is left unused, at most 0.4 % of it.
+/// The smallest part of a run that is split off to fill a file. Less space stays unused, which is at most 0.4 % of the
+/// file.
 const SPLIT_BYTES_MIN: u64 = 256 << 10;
 
 /// The data file that the next run goes into.
@@ -22,20 +23,20 @@ const SPLIT_BYTES_MIN: u64 = 256 << 10;
 pub(crate) struct Active {
     /// Its number.
     pub file: u32,
-    /// Position behind the last byte that an index names or may name.
+    /// The position after the last byte that an index may reference.
     pub end: u32,
 }
 
-/// What a step on a data file failed with.
+/// A failed operation on a data file.
 #[derive(Debug)]
 pub(crate) struct WriteFault {
     pub path: PathBuf,
     pub source: io::Error,
-    /// Whether a sync failed: what of the file is on disk is unknown then.
+    /// Whether a sync failed, which leaves the file's contents on disk unknown.
     pub sync: bool,
 }
 
-/// An open file and what was not written to it yet.
+/// An open data file with its write buffer.
 struct Output {
     number: u32,
     file: Arc<dyn File>,
@@ -44,7 +45,7 @@ struct Output {
     buffer: Vec<u8>,
     /// Bytes before `position` that were not synced.
     unsynced: u64,
-    /// Where the first byte of this writer goes: behind the file's end, on a page of its own.
+    /// Where this writer started: on a fresh page after the file's previous end.
     begin: u32,
 }
 
@@ -53,36 +54,36 @@ impl Output {
         u64::from(self.position) + self.buffer.len() as u64
     }
 
-    /// The file and its bytes, if something was written to it. One that was opened and had no room ends where it did.
+    /// The file's number and size, if anything was written to it.
     fn grown(&self) -> Option<(u32, u64)> {
         (self.end() > u64::from(self.begin)).then(|| (self.number, self.end()))
     }
 }
 
-/// A run on its way: its extents are decided before its bytes come.
+/// The run being written. Its extents are allocated before its bytes arrive.
 struct Run {
     object: u64,
     /// Object offset of the next byte.
     next: u64,
-    /// Object offset behind the last one.
+    /// The object offset after the last byte.
     end: u64,
     extents: Vec<FileExtent>,
     /// Payload of the block being filled.
     block: Vec<u8>,
 }
 
-/// Writes runs into data files; each file is synced once it is left, and the last one by [`RunWriter::sync`].
+/// Writes runs into data files. Each file is synced when it is full, and the last one by [`RunWriter::sync`].
 pub(crate) struct RunWriter<'a> {
     files: &'a Files,
     file_bytes_max: u32,
-    /// Where the writer began.
+    /// The active file when the writer started.
     before: Option<Active>,
     next_file: u32,
     output: Option<Output>,
     run: Option<Run>,
-    /// Files that this writer made.
+    /// The files that this writer created.
     made: Vec<u32>,
-    /// Files that this writer has left, and their bytes.
+    /// The files that this writer has finished, with their sizes.
     left: Vec<(u32, u64)>,
 }
 
@@ -100,7 +101,7 @@ impl<'a> RunWriter<'a> {
         }
     }
 
-    /// Files that this writer made.
+    /// The files that this writer created.
     pub fn made(&self) -> &[u32] {
         &self.made
     }
@@ -145,14 +146,14 @@ impl<'a> RunWriter<'a> {
         Ok(())
     }
 
-    /// Ends the run, all of whose bytes were pushed; returns where it lies.
+    /// Ends the run and returns its extents. All its bytes must have been pushed.
     pub fn end(&mut self) -> Vec<FileExtent> {
         let run = self.run.take().expect("a run was begun");
         assert!(run.next == run.end && run.block.is_empty(), "every byte of the run was pushed");
         run.extents
     }
 
-    /// Decides where the next extent of at most `length` bytes goes; opens a file if it must.
+    /// Allocates the next extent, of at most `length` bytes, and opens a new file if necessary.
     fn place(&mut self, start: u64, length: u64) -> Result<FileExtent, WriteFault> {
         if self.output.is_none()
             && let Some(active) = self.before
@@ -166,7 +167,7 @@ impl<'a> RunWriter<'a> {
         if !self.output.as_ref().is_some_and(fits) {
             self.sync()?;
             self.left.extend(self.output.as_ref().and_then(Output::grown));
-            self.output = Some(self.make()?);
+            self.output = Some(self.create_file()?);
         }
         let output = self.output.as_ref().expect("opened above");
         let room = data::payload_within(u64::from(self.file_bytes_max) - output.end());
@@ -174,7 +175,7 @@ impl<'a> RunWriter<'a> {
         Ok(FileExtent { start, length, file: output.number, position: output.end() as u32 })
     }
 
-    /// The active file, unless it is too full for anything.
+    /// Reopens the active file, unless it is full.
     fn reopen(&self, active: Active) -> Result<Option<Output>, WriteFault> {
         let position = active.end.next_multiple_of(PAGE_BYTES);
         if position >= self.file_bytes_max {
@@ -182,8 +183,8 @@ impl<'a> RunWriter<'a> {
         }
         let path = self.files.path(active.file);
         let opened = self.files.disk.open(&path, OpenMode::Write).and_then(|file| {
-            // What a failed sync left behind the end makes the file seem longer than the disk has it, and no later sync would
-            // make that length durable: it must change.
+            // After a failed sync, the cached file may be longer than the one on disk. A later sync persists the length
+            // only if it changes, so truncate first.
             if file.length()? > u64::from(active.end) {
                 file.set_length(u64::from(active.end))?;
             }
@@ -202,10 +203,10 @@ impl<'a> RunWriter<'a> {
         }
     }
 
-    fn make(&mut self) -> Result<Output, WriteFault> {
+    fn create_file(&mut self) -> Result<Output, WriteFault> {
         let number = self.next_file;
         let path = self.files.path(number);
-        // The number is spent even if this fails: the name may be there all the same.
+        // Use up the number even on failure, because the file may exist anyway.
         self.next_file += 1;
         self.made.push(number);
         let opened = self.files.disk.open(&path, OpenMode::CreateNew);
@@ -232,15 +233,15 @@ impl<'a> RunWriter<'a> {
         if output.unsynced >= SYNC_BYTES { self.settle() } else { Ok(()) }
     }
 
-    /// Syncs what was written. It leaves the system's cache: it was read once from the log, which is still there, and
-    /// whatever is read often comes back by itself. Memory that a file takes for good is new memory, which costs a
-    /// virtual machine ten times as much as the copy.
+    /// Syncs the written data and drops it from the page cache. The WAL still has it, and data that is read often
+    /// returns to the cache anyway. Keeping it would take fresh memory, which in a virtual machine costs ten times as
+    /// much as the copy.
     fn settle(&mut self) -> Result<(), WriteFault> {
         let Some(output) = &mut self.output else { return Ok(()) };
         let synced = output.file.sync_data();
         synced.map_err(|source| WriteFault { path: self.files.path(output.number), source, sync: true })?;
         let length = std::mem::take(&mut output.unsynced);
-        // Advice only.
+        // Only a hint.
         drop(output.file.forget_cached(u64::from(output.position) - length, length));
         Ok(())
     }
@@ -251,15 +252,15 @@ impl<'a> RunWriter<'a> {
         self.settle()
     }
 
-    /// The file that the next checkpoint goes on with.
+    /// The active file for the next checkpoint.
     pub fn active(&self) -> Option<Active> {
         let written = self.output.as_ref().map(|output| Active { file: output.number, end: output.end() as u32 });
         written.or(self.before)
     }
 
-    /// Takes away what was written, as far as that is possible; nothing names it.
+    /// Removes what was written, as far as possible. Nothing references it.
     ///
-    /// Returns the file to go on with: the one of before, if it is `sound` and could be cut to what it was.
+    /// Returns the previous active file, if it is `sound` and could be truncated to its old length.
     pub fn undo(mut self, sound: bool) -> Option<Active> {
         let touched = self.output.take().is_some();
         for file in &self.made {

@@ -1,9 +1,8 @@
-//! Reading everything that is stored, to find damage before somebody needs the bytes.
+//! The scrub reads all stored data, to find corruption before a client needs the bytes.
 //!
-//! A scrub goes through the objects in order of their keys, a slice at a time: the thread that applies commands says what it
-//! knows ([`Store::plan_scrub`]), another thread finds the objects that are not in memory, reads and verifies
-//! ([`StoreReader::scrub`]), and says where the next slice begins. What moves in between is verified at its new place by the
-//! next scrub, and was verified when it was copied.
+//! It visits objects in key order, one slice at a time. The thread that applies commands lists the resident objects
+//! ([`Store::plan_scrub`]). Another thread adds the evicted ones, verifies the data, and returns the next cursor
+//! ([`StoreReader::scrub`]). Data that moves meanwhile is verified when it is copied, and again by the next scrub.
 
 use crate::extent::{FileExtent, find};
 use crate::files::Files;
@@ -16,11 +15,10 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Objects in memory, and extents of them, in one slice at the most, so that making it takes the thread that applies commands
-/// some microseconds.
+/// The most resident objects, and extents, in a slice. Planning one then takes only microseconds.
 const SLICE_EXTENTS_MAX: usize = 1024;
 
-/// Where a scrub goes on. The default is the beginning.
+/// A scrub's position. The default is the start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct ScrubCursor {
     object: u64,
@@ -35,20 +33,20 @@ pub struct ScrubSlice {
     /// Where it ends at the latest; `None` if it may reach the last object.
     until: Option<ScrubCursor>,
     bytes_max: u64,
-    /// Objects of which memory says the newest, in order.
+    /// Resident objects, in order. Their entries in the index may be outdated.
     known: Vec<u64>,
     /// Their extents.
     extents: Vec<(u64, FileExtent)>,
 }
 
-/// What became of a slice.
+/// The result of scrubbing a slice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Scrubbed {
     /// Bytes of data files and of the index that were read.
     pub bytes: u64,
     /// Bytes of payload that were to be read.
     pub payload_bytes: u64,
-    /// Where the next slice begins; `None` behind the last one.
+    /// Where the next slice starts; `None` after the last one.
     pub next: Option<ScrubCursor>,
 }
 
@@ -66,14 +64,14 @@ impl Gathered {
         self.extents.push((key, extent));
     }
 
-    /// Whether an extent more would be too much.
+    /// Whether adding `extent` would exceed the limit.
     fn is_full(&self, extent: &FileExtent, bytes_max: u64) -> bool {
         !self.extents.is_empty() && self.payload_bytes + u64::from(extent.length) > bytes_max
     }
 }
 
 impl ScrubSlice {
-    /// Finds the objects on disk between those of memory, up to `bytes_max` bytes of payload and as much of the index.
+    /// Merges evicted objects with the resident ones, up to `bytes_max` bytes of payload and as many of the index.
     fn gather(&self, path: &Path, faults: &mut Vec<Fault>) -> Gathered {
         let mut gathered = Gathered { extents: Vec::new(), payload_bytes: 0, index_bytes: 0, next: self.until };
         let mut known = self.extents.iter().copied().peekable();
@@ -95,7 +93,7 @@ impl ScrubSlice {
             }
             let offset = if key == self.from.object { self.from.offset } else { 0 };
             for extent in &image.extents[find(&image.extents, offset, FileExtent::end)..] {
-                // Each slice reads the records of a huge object anew, so that it takes more of it.
+                // Every slice of a huge object rereads its records, so take more of it at once.
                 let few = image.extents.len() > SLICE_EXTENTS_MAX && gathered.extents.len() < SLICE_EXTENTS_MAX;
                 if gathered.is_full(extent, self.bytes_max) && !few {
                     gathered.next = Some(ScrubCursor { object: key, offset: extent.start });
@@ -121,7 +119,7 @@ pub struct IndexSlice {
     position: Position,
 }
 
-/// Bytes that cannot be believed.
+/// A corrupt range of a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fault {
     /// The file.
@@ -130,11 +128,11 @@ pub struct Fault {
     pub position: u64,
     /// What is wrong.
     pub what: String,
-    /// Whose bytes they are, and which: the object's key and its offsets. `None` if the index is damaged.
+    /// The affected object's key and offsets. `None` if the index is corrupt.
     pub object: Option<(u64, Range<u64>)>,
 }
 
-/// Called before bytes are read, with their number: waits as long as they may not be read yet, and says whether to go on.
+/// A rate limiter. It is called with a byte count before each read, may sleep, and returns whether to continue.
 pub type Pace<'a> = &'a mut dyn FnMut(u64) -> bool;
 
 impl Store {
@@ -161,7 +159,7 @@ impl Store {
         slice
     }
 
-    /// The first objects from a key on of which memory says the newest, and the next one behind them.
+    /// The first resident objects from `key`, and the key of the next one.
     fn known_from(&self, key: u64) -> (Vec<u64>, Option<u64>) {
         let some = SLICE_EXTENTS_MAX + 1;
         let placed = self.residents.placed_from(key).map(|(key, _)| key).take(some);
@@ -182,16 +180,16 @@ impl Store {
 }
 
 impl StoreReader {
-    /// Reads a slice from the disk, not from the page cache, and verifies every block of it.
+    /// Verifies every block of a slice, bypassing the page cache.
     ///
-    /// What was deleted since the slice was made is passed over.
+    /// Data that was deleted after the slice was planned is skipped.
     pub fn scrub(&self, slice: &ScrubSlice, pace: Pace<'_>, faults: &mut Vec<Fault>) -> Scrubbed {
         let Gathered { extents, payload_bytes, index_bytes, next } = slice.gather(&slice.view.path, faults);
         let read = if pace(index_bytes) { check_extents(&self.files, &extents, pace, faults) } else { 0 };
         Scrubbed { bytes: read + index_bytes, payload_bytes, next }
     }
 
-    /// Verifies the index file; returns its bytes. An index that was replaced since is passed over.
+    /// Verifies the index file and returns its size. An index that has been replaced is skipped.
     pub fn scrub_index(&self, slice: &IndexSlice, pace: Pace<'_>, faults: &mut Vec<Fault>) -> u64 {
         let IndexSlice { position } = slice;
         if !pace(position.end) {
@@ -231,7 +229,7 @@ pub(crate) fn check_extents(
     for (object, extent) in extents {
         let mut report = |position: u64, range: Range<u64>, what: String| {
             let path = files.path(extent.file);
-            // Blocks beside each other with one fault are one: a lost file is one line and not a thousand.
+            // Merge adjacent blocks with the same fault, so that a lost file is one report and not a thousand.
             if let Some(Fault { path: last, what: said, object: Some((of, known)), .. }) = faults.last_mut()
                 && (&*last, &*said, *of, known.end) == (&path, &what, *object, range.start)
             {

@@ -1,6 +1,7 @@
 //! The store of one owner, as the thread that applies its commands uses it.
 
-use crate::checkpoint::{After, Checkpoint, CheckpointDone, CheckpointError, LogExtents, Work};
+use crate::checkpoint::sweep::Sweep;
+use crate::checkpoint::{Checkpoint, CheckpointDone, CheckpointError, FileState, LogExtents, Work};
 use crate::compaction::Plan;
 use crate::extent::{self, FileExtent, LogExtent};
 use crate::files::Files;
@@ -9,11 +10,9 @@ use crate::log::LogSource;
 use crate::options::Options;
 use crate::plan::{PIECES_MAX, Piece, ReadPlan};
 use crate::reader::StoreReader;
-use crate::residence::KnownAbsent;
-use crate::residents::Residents;
+use crate::residents::{KnownAbsent, Residents};
 use crate::runs::Active;
-use crate::sweep::Sweep;
-use crate::usage::{Laid, Usage};
+use crate::usage::{FileSurvey, Usage};
 use bytes::Bytes;
 use highwater_base::limits::READ_BYTES_MAX;
 use highwater_wal::Location;
@@ -21,36 +20,35 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Where the payload of one owner's objects lies.
+/// Tracks where the payload of one owner's objects is.
 ///
-/// Memory holds places, never payload, and of resident objects alone: for each 24 bytes an extent and about 50 more;
-/// for each append that was not moved yet about 40 bytes. Any other object takes about
-/// two bytes ([`crate::residence`]).
+/// Memory holds locations, never payload. A resident object takes about 50 bytes, plus 24 per extent and about 40 per
+/// append that is still only in the WAL. An evicted object takes about two bytes ([`crate::residence`]).
 pub struct Store {
     pub(crate) files: Arc<Files>,
     pub(crate) options: Options,
     /// Objects in memory, with their extents in data files.
     pub(crate) residents: Residents,
-    /// What was appended since the last checkpoint was begun.
+    /// Appends since the last checkpoint began.
     fresh: LogExtents,
     fresh_bytes: u64,
-    /// Objects removed since then; one of them may have been made again.
+    /// Objects removed since then. Some may have been created again.
     removed: BTreeSet<u64>,
-    /// Fronts of objects that were released since then, and are not durable yet.
+    /// Start offsets that were raised since then, and are not durable yet.
     fronts: BTreeMap<u64, u64>,
-    /// States that a failed checkpoint did not get to store.
+    /// States that a failed checkpoint did not store.
     carried: BTreeMap<u64, Option<Bytes>>,
-    /// Objects that came into being and have no record in the index yet.
+    /// New objects that have no record in the index yet.
     pub(crate) created: BTreeSet<u64>,
-    /// Objects that a lookup did not find in this index, although its table could not tell.
+    /// Keys that passed the filters but are not in this index.
     pub(crate) known_absent: KnownAbsent,
-    /// What each data file holds that memory or the index on disk names.
+    /// The live bytes of each data file: those that memory or the index on disk references.
     pub(crate) usage: Usage,
-    /// Files with a damaged extent, which therefore cannot be emptied.
+    /// Files that cannot be compacted because they have a corrupt extent.
     pub(crate) stuck: BTreeSet<u32>,
-    /// Whether a compaction would free something; judged whenever `usage` changed.
+    /// Whether a compaction would free space. Recomputed whenever `usage` changes.
     pub(crate) compaction_due: bool,
-    /// What memory names no more, and the index on disk still does.
+    /// Extents that only the index on disk still references.
     dying: Vec<FileExtent>,
     orphans: Vec<u32>,
     pub(crate) index: Position,
@@ -61,17 +59,17 @@ pub struct Store {
     in_flight: Option<InFlight>,
 }
 
-/// A checkpoint that was begun.
+/// A running checkpoint.
 struct InFlight {
     moving: Arc<LogExtents>,
     moving_bytes: u64,
-    /// What it stores: the states of changed objects, which are gone, and the fronts of those that are not whole any more.
+    /// The states of changed objects. With `removed` and `fronts`, this is what it stores.
     changed: BTreeMap<u64, Option<Bytes>>,
     removed: BTreeSet<u64>,
     fronts: BTreeMap<u64, u64>,
-    /// Objects removed since it was begun: what it does about them is void.
+    /// Objects removed since it began. Its work on them is discarded.
     removed_since: BTreeSet<u64>,
-    /// The objects of which it writes records, in order, and whether they are there after it.
+    /// The objects that it writes records for, in order, and whether each exists afterwards.
     recorded: Vec<(u64, bool)>,
     dying: Vec<FileExtent>,
 }
@@ -84,7 +82,7 @@ struct Changes<'a> {
     moving: &'a LogExtents,
 }
 
-/// The objects of which a checkpoint writes records, and whether they are there after it.
+/// The objects that a checkpoint writes records for, and whether each exists afterwards.
 fn recorded(work: &[Work]) -> Vec<(u64, bool)> {
     let mut recorded: Vec<(u64, bool)> = Vec::with_capacity(work.len());
     for work in work {
@@ -100,14 +98,14 @@ fn recorded(work: &[Work]) -> Vec<(u64, bool)> {
     recorded
 }
 
-/// Figures for a status page.
+/// A store's statistics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct StoreStatus {
     /// The position that the last checkpoint covers.
     pub applied: u64,
     /// Number of that checkpoint.
     pub checkpoint: u64,
-    /// Whether a checkpoint was begun and not ended.
+    /// Whether a checkpoint is running.
     pub checkpoint_running: bool,
     /// Objects in memory that have payload in data files.
     pub objects: u64,
@@ -115,23 +113,23 @@ pub struct StoreStatus {
     pub extents: u64,
     /// Data files.
     pub files: u64,
-    /// Payload in data files, in bytes; what was removed since the last checkpoint is counted.
+    /// Payload in data files, in bytes, including what was removed since the last checkpoint.
     pub stored_bytes: u64,
     /// Bytes of the data files.
     pub file_bytes: u64,
-    /// Bytes of the data files that nothing needs, and that compaction gives back.
+    /// Bytes of the data files that compaction can reclaim.
     pub dead_bytes: u64,
-    /// Payload that lies in the log alone, in bytes.
+    /// Payload that is only in the WAL, in bytes.
     pub unmoved_bytes: u64,
     /// Bytes of the index file.
     pub index_bytes: u64,
-    /// Bytes of a torn checkpoint that opening cut off the index. It was normally never reported; if the log begins above
-    /// `applied`, it was, and the owner must not serve.
+    /// The size of the torn checkpoint that opening cut off the index. Normally it was never reported. If the WAL
+    /// starts above `applied`, it was, and the owner must not serve.
     pub torn_bytes: u64,
 }
 
-/// Data files that nothing names any more; dropping this deletes them. Deleting many takes time: drop it where I/O is
-/// done. A crash before that leaves orphans, which the next open removes.
+/// Unreferenced data files, which are deleted when this is dropped. That can be slow, so drop it on an I/O thread. A
+/// crash before then leaves orphans, which the next open removes.
 pub struct Reclaim {
     files: Arc<Files>,
     numbers: Vec<u32>,
@@ -149,12 +147,12 @@ impl Store {
         options: Options,
         index: index::Loaded,
         residents: Residents,
-        laid: Laid,
+        survey: FileSurvey,
         next_file: u32,
     ) -> Self {
-        let Laid { usage, active } = laid;
+        let FileSurvey { usage, active } = survey;
         usage.iter().for_each(|(file, _)| files.name(file));
-        // What left, or began to, is not written on.
+        // Never append to a file whose upload has started.
         let active = active.filter(|active| !files.has_marker(active.file));
         Self {
             files,
@@ -181,11 +179,11 @@ impl Store {
         }
     }
 
-    /// Takes note of bytes appended to an object, at `start` in it: the part `within` of a frame's payload.
+    /// Records an append to an object at offset `start`. The bytes are the range `within` of a frame's payload.
     ///
     /// # Panics
-    /// If the object's bytes do not end at `start`: a gap or an overlap would be served as data. If the object is stored and
-    /// not resident: what it had would not be served.
+    /// If the object does not end at `start`, because a gap or overlap would be served as data. If the object is stored
+    /// and not resident, because its earlier bytes would not be served.
     pub fn append(&mut self, object: u64, start: u64, source: Location, within: Range<u32>) {
         if within.is_empty() {
             return;
@@ -224,10 +222,10 @@ impl Store {
         self.removed.insert(object);
     }
 
-    /// Gives up the bytes of an object below the object offset `front`, which no one will read again. Offsets stay as they are.
+    /// Releases an object's bytes below offset `front`. Offsets do not change.
     ///
-    /// They leave the disk with the data files that hold nothing else, after the next checkpoint. Until then, and of the block
-    /// that `front` lies in for longer, a read from below may still find them.
+    /// After the next checkpoint, data files that hold nothing else are deleted. A read below `front` may succeed until
+    /// then, and for longer within the block that contains `front`.
     ///
     /// # Panics
     /// As [`Self::remove`].
@@ -244,7 +242,7 @@ impl Store {
         *known = front.max(*known);
     }
 
-    /// The part of an object that a checkpoint under way is moving.
+    /// The part of an object that the running checkpoint is moving.
     fn moving(&self, object: u64) -> &[LogExtent] {
         let flight = self.in_flight.as_ref().filter(|flight| !flight.removed_since.contains(&object));
         flight.and_then(|flight| flight.moving.get(&object)).map_or(&[], Vec::as_slice)
@@ -256,11 +254,11 @@ impl Store {
         (stored, self.moving(object), fresh)
     }
 
-    /// Object offset behind an object's last byte, if it has bytes.
+    /// The offset after an object's last byte, if it has any.
     fn end(&self, object: u64) -> Option<u64> {
         let logged = self.fresh.get(&object).and_then(|fresh| fresh.last()).or_else(|| self.moving(object).last());
         let end = logged.map(LogExtent::end).or_else(|| self.residents.extents(object).last().map(FileExtent::end))?;
-        // What a checkpoint is moving stays although all of it, and what was behind it, was given up.
+        // The running checkpoint's extents stay listed even if a release has passed their end.
         Some(self.fronts.get(&object).map_or(end, |front| end.max(*front)))
     }
 
@@ -299,12 +297,12 @@ impl Store {
         plan
     }
 
-    /// Whether memory has the newest that is known of an object.
+    /// Whether an object's current version is in memory.
     pub(crate) fn is_resident(&self, object: u64) -> bool {
         self.residents.contains(object) || self.fresh.contains_key(&object) || !self.moving(object).is_empty()
     }
 
-    /// Whether an object changed since the last checkpoint, so that the index does not say the newest.
+    /// Whether an object has changed since the last checkpoint, so that its index entry is outdated.
     pub(crate) fn is_changed(&self, object: u64) -> bool {
         let since = self.fresh.contains_key(&object) || self.fronts.contains_key(&object);
         let whole =
@@ -319,7 +317,7 @@ impl Store {
         StoreReader { files: self.files.clone(), log: Arc::new(log) }
     }
 
-    /// Payload that lies in the log alone, in bytes.
+    /// Payload that is only in the WAL, in bytes.
     #[must_use]
     pub fn unmoved_bytes(&self) -> u64 {
         self.fresh_bytes + self.in_flight.as_ref().map_or(0, |flight| flight.moving_bytes)
@@ -331,21 +329,21 @@ impl Store {
         self.in_flight.is_some()
     }
 
-    /// Begins a checkpoint of everything up to `applied`: the payload appended so far, `meta`, and the states of the objects
-    /// that changed since the last one was begun (`None`: the object is gone). Does no I/O.
+    /// Begins a checkpoint of everything up to `applied`: the appended payload, `meta`, and the states that changed
+    /// since the last checkpoint began (`None` for a removed object). Does no I/O.
     ///
     /// # Panics
-    /// If one is under way.
+    /// If a checkpoint is running.
     #[must_use]
     pub fn begin_checkpoint(&mut self, applied: u64, meta: Bytes, changed: Vec<(u64, Option<Bytes>)>) -> Checkpoint {
         self.begin_compaction(applied, meta, changed, 0)
     }
 
-    /// As [`Self::begin_checkpoint`]; moreover the checkpoint moves about `bytes_max` bytes of payload out of data files
-    /// that are mostly dead, so that these can be deleted.
+    /// As [`Self::begin_checkpoint`], and also copies about `bytes_max` bytes out of mostly dead files, so that they
+    /// can be deleted.
     ///
     /// # Panics
-    /// If one is under way.
+    /// If a checkpoint is running.
     #[must_use]
     pub fn begin_compaction(
         &mut self,
@@ -400,18 +398,18 @@ impl Store {
         }
     }
 
-    /// What a checkpoint does, in order of the keys.
+    /// A checkpoint's work, in key order.
     fn work(&self, changes: Changes<'_>, compaction: &Plan) -> Vec<Work> {
         let Changes { states, removed, fronts, moving } = changes;
         let changed = states.keys().chain(moving.keys()).chain(fronts.keys()).copied();
         let keys: BTreeSet<u64> = changed.chain(compaction.objects()).collect();
-        let away = self.files.away();
+        let away = self.files.offloaded();
         let mut work = Vec::with_capacity(keys.len());
         for key in keys {
             let state = states.get(&key);
             let moved = moving.get(&key);
             let gone = state.is_some_and(Option::is_none) && moved.is_none();
-            // One that was made again is another object: the index must not join the two.
+            // A recreated object is a new one. The index must not merge the two.
             if gone || removed.contains(&key) {
                 work.push(Work::Remove { key });
             }
@@ -419,17 +417,17 @@ impl Store {
                 let stored = self.residents.extents(key);
                 let added: u64 = moved.into_iter().flatten().map(LogExtent::length).sum();
                 let kept = if added > 0 { extent::kept(stored, added) } else { stored.len() };
-                // What lies in an object store is not fetched to be merged.
+                // Offloaded extents are never fetched for a merge.
                 let kept = stored.iter().rposition(|e| away.contains(&e.file)).map_or(kept, |last| kept.max(last + 1));
                 let (state, front) = (state.cloned().flatten(), fronts.get(&key).copied().unwrap_or_default());
-                let (relaid, absorbed) = (compaction.relaid(key, &stored[..kept]), stored[kept..].to_vec());
-                work.push(Work::Store { key, state, front, relaid, absorbed });
+                let (relocations, absorbed) = (compaction.relocations(key, &stored[..kept]), stored[kept..].to_vec());
+                work.push(Work::Store { key, state, front, relocations, absorbed });
             }
         }
         work
     }
 
-    fn take_in(&mut self, after: After) {
+    fn apply_file_state(&mut self, after: FileState) {
         self.index = after.index;
         self.active = after.active;
         self.next_file = after.next_file;
@@ -439,13 +437,13 @@ impl Store {
         }
     }
 
-    /// Takes a durable checkpoint in. Afterwards the log may be released up to [`CheckpointDone::applied`].
+    /// Applies a durable checkpoint. The WAL may then be released up to [`CheckpointDone::applied`].
     ///
-    /// Plans of before stay good for data files until the returned value is dropped, and beyond that answer
+    /// Earlier plans can read data files until the returned value is dropped. After that they fail with
     /// [`crate::ReadError::Moved`].
     ///
     /// # Panics
-    /// If none is under way.
+    /// If no checkpoint is running.
     pub fn finish_checkpoint(&mut self, done: CheckpointDone) -> Reclaim {
         let flight = self.in_flight.take().expect("a checkpoint is under way");
         let mut released = flight.dying;
@@ -466,7 +464,7 @@ impl Store {
             }
             let from = placed.added.first().map_or(u64::MAX, |first| first.start);
             let mut added = placed.added;
-            // What was given up since it was begun went to where it had no names any more.
+            // Bytes released since the checkpoint began were written anyway, and are already dead.
             if let Some(front) = self.fronts.get(&placed.key) {
                 extent::release(&mut added, *front, |gone| self.dying.push(gone));
             }
@@ -483,10 +481,10 @@ impl Store {
             });
         }
         self.applied = done.applied;
-        self.take_in(done.after);
+        self.apply_file_state(done.after);
         self.note_recorded(&flight.recorded);
         released.iter().for_each(|extent| self.usage.release(extent));
-        // The file that is written on goes too once nothing lives in it: a deleted stream gives all its bytes back.
+        // Delete even the active file once it has no live data, so that a deleted stream frees all its space.
         self.active = self.active.filter(|active| self.usage.get(active.file).is_some_and(|file| file.payload > 0));
         let mut numbers = self.usage.take_dead(self.active.map(|active| active.file));
         numbers.append(&mut self.orphans);
@@ -495,11 +493,11 @@ impl Store {
             self.files.forget(*file);
             self.stuck.remove(file);
         }
-        self.judge_files();
+        self.update_compaction_due();
         Reclaim { files: self.files.clone(), numbers }
     }
 
-    /// Takes note of the objects that the index has records of now, in a delta or in a new base.
+    /// Records which objects are now in the index.
     fn note_recorded(&mut self, recorded: &[(u64, bool)]) {
         for (key, _) in recorded.iter().filter(|(_, alive)| *alive) {
             self.created.remove(key);
@@ -507,13 +505,13 @@ impl Store {
         self.known_absent.clear();
     }
 
-    /// Takes a failed checkpoint back: everything is as before it was begun, and the next one does its work too.
+    /// Undoes a failed checkpoint. The next one includes its work.
     ///
     /// # Panics
-    /// If none is under way.
+    /// If no checkpoint is running.
     pub fn fail_checkpoint(&mut self, error: CheckpointError) {
         let flight = self.in_flight.take().expect("a checkpoint is under way");
-        self.take_in(*error.after);
+        self.apply_file_state(*error.after);
         self.fresh_bytes += flight.moving_bytes;
         let moving = Arc::try_unwrap(flight.moving).unwrap_or_else(|shared| (*shared).clone());
         for (key, mut extents) in moving {
@@ -540,7 +538,7 @@ impl Store {
         self.carried.retain(|key, _| !flight.removed_since.contains(key));
     }
 
-    /// Figures for a status page.
+    /// The store's statistics.
     #[must_use]
     pub fn status(&self) -> StoreStatus {
         StoreStatus {

@@ -1,4 +1,4 @@
-//! How much of each data file is still needed.
+//! The live and dead bytes of each data file.
 
 use crate::data::run_bytes;
 use crate::extent::FileExtent;
@@ -8,18 +8,18 @@ use std::collections::BTreeMap;
 /// One data file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct FileUse {
-    /// Payload that memory or the index on disk names, in bytes.
+    /// Payload that memory or the index on disk references, in bytes.
     pub payload: u64,
-    /// The same with the headers of its blocks: what a copy of it would take.
-    pub laid: u64,
+    /// That payload with its block headers, which is the size of a copy.
+    pub live_bytes: u64,
     /// Bytes of the file.
     pub bytes: u64,
 }
 
 impl FileUse {
-    /// Bytes that nothing needs: dead payload, its blocks' headers, and what lies between runs.
+    /// Bytes of dead payload, of its block headers, and of padding between runs.
     pub fn dead(&self) -> u64 {
-        self.bytes.saturating_sub(self.laid)
+        self.bytes.saturating_sub(self.live_bytes)
     }
 
     /// Whether half of the file or more is dead.
@@ -28,29 +28,27 @@ impl FileUse {
     }
 }
 
-/// The data files of one store.
-///
-/// A file is listed from the moment when something in it is named until nothing is.
+/// The data files that hold referenced extents.
 #[derive(Debug, Default)]
 pub(crate) struct Usage(BTreeMap<u32, FileUse>);
 
 impl Usage {
-    /// Something in the file is named that was not.
+    /// Counts a newly referenced extent.
     pub fn add(&mut self, extent: &FileExtent) {
         let file = self.0.entry(extent.file).or_default();
         file.payload += u64::from(extent.length);
-        file.laid += run_bytes(u64::from(extent.length));
+        file.live_bytes += run_bytes(u64::from(extent.length));
         file.bytes = file.bytes.max(u64::from(extent.position) + run_bytes(u64::from(extent.length)));
     }
 
-    /// It is named no more, not even by the index on disk.
+    /// Stops counting an extent that neither memory nor the index on disk references.
     pub fn release(&mut self, extent: &FileExtent) {
         let file = self.0.entry(extent.file).or_default();
         file.payload -= u64::from(extent.length);
-        file.laid -= run_bytes(u64::from(extent.length));
+        file.live_bytes -= run_bytes(u64::from(extent.length));
     }
 
-    /// The file has this many bytes.
+    /// Updates a file's size.
     pub fn grown(&mut self, file: u32, bytes: u64) {
         if let Some(file) = self.0.get_mut(&file) {
             file.bytes = file.bytes.max(bytes);
@@ -65,7 +63,7 @@ impl Usage {
         self.0.iter().map(|(file, found)| (*file, *found))
     }
 
-    /// Forgets the files in which nothing is named, but for one, and returns them.
+    /// Removes and returns the files without live data, except `but`.
     pub fn take_dead(&mut self, but: Option<u32>) -> Vec<u32> {
         self.0.extract_if(.., |file, found| found.payload == 0 && Some(*file) != but).map(|(file, _)| file).collect()
     }
@@ -87,16 +85,16 @@ impl Usage {
     }
 }
 
-/// What is learnt of the data files while an index is read.
+/// What loading the index reveals about the data files.
 #[derive(Debug, Default)]
-pub(crate) struct Laid {
+pub(crate) struct FileSurvey {
     pub usage: Usage,
-    /// The newest file, and the position behind the last byte in it that the index names.
+    /// The newest file, and the end of its last referenced extent.
     pub active: Option<Active>,
 }
 
-impl Laid {
-    /// The index names this extent.
+impl FileSurvey {
+    /// Counts an extent of the index.
     pub fn add(&mut self, extent: &FileExtent) {
         self.usage.add(extent);
         let end = extent.position + run_bytes(u64::from(extent.length)) as u32;

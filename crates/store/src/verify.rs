@@ -1,4 +1,4 @@
-//! Checking a store that nobody has open.
+//! Verifies a store that is not open.
 
 use crate::files::Files;
 use crate::index;
@@ -10,24 +10,24 @@ use highwater_disk::{Disk, OpenMode};
 use std::path::Path;
 use std::sync::Arc;
 
-/// What a store holds, all of it verified.
+/// The contents of a verified store.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Verified {
     /// The position that its checkpoint covers.
     pub applied: u64,
-    /// The caller's bytes of that checkpoint.
+    /// The caller's metadata of that checkpoint.
     pub meta: Bytes,
     /// Every object's key and state.
     pub objects: Vec<(u64, Bytes)>,
     /// Bytes of payload and index that were read.
     pub bytes: u64,
-    /// What cannot be believed.
+    /// The corruption that was found.
     pub faults: Vec<Fault>,
 }
 
-/// Reads a store's index and every block that it names. Changes nothing.
+/// Reads a store's index and every block that it references. Changes nothing.
 /// # Errors
-/// As [`crate::Store::open`], for an index that cannot be read; damaged payload is in [`Verified::faults`].
+/// As [`crate::Store::open`], if the index cannot be read. Corrupt payload is listed in [`Verified::faults`].
 pub fn verify(disk: Arc<dyn Disk>, directory: &Path, owner: OwnerId, pace: Pace<'_>) -> Result<Verified, OpenError> {
     let listing = Listing::of(&*disk, directory)?;
     let Some(generation) = listing.generations.last().copied() else {

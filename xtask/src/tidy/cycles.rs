@@ -13,12 +13,6 @@ const EXCEPTIONS: &[(&str, &str, &str)] = &[
     ("crates/sqlite", "host", "vfs"),
     ("crates/sqlite", "vfs::database", "host::fork"),
     ("crates/sqlite", "vfs::registry", "host::fork"),
-    ("crates/store", "files", "cold"),
-    ("crates/store", "cold::file", "cold"),
-    ("crates/store", "checkpoint", "sweep"),
-    ("crates/store", "compaction", "store"),
-    ("crates/store", "moving", "checkpoint"),
-    ("crates/store", "residence", "store"),
     ("crates/stream", "append", "machine"),
 ];
 

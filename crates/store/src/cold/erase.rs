@@ -1,27 +1,27 @@
-//! Deleting the objects of data files that nothing names any more.
+//! Deletes the objects of data files that are no longer referenced.
 
-use super::outward::MoveError;
+use super::upload::MoveError;
 use super::{Life, marker};
 use crate::reader::StoreReader;
 use std::io;
 
-/// What became of an object that nothing needs.
+/// The result of erasing an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Erased {
     /// It was deleted.
     Deleted,
-    /// It was written in another life of the directory, in which it may still be needed: it stays, and is forgotten here.
+    /// Another generation of the directory wrote it and may still need it. It stays, and this store forgets it.
     Left,
-    /// It is needed again, or still.
+    /// It is still needed.
     Kept,
 }
 
 impl StoreReader {
-    /// Deletes the object of a data file that no synced index names, then its marker.
+    /// Deletes the object of a data file that no synced index references, then its marker.
     ///
-    /// One move, recall or erasure of a store at a time.
+    /// Run only one move, recall or erasure per store at a time.
     /// # Errors
-    /// [`MoveError`]; the marker stays, and the next attempt finds it.
+    /// [`MoveError`]. The marker stays for the next attempt.
     pub fn erase(&self, file: u32, life: Life) -> Result<Erased, MoveError> {
         let files = &self.files;
         let Some(cold) = files.cold(file).filter(|_| files.may_be_erased(file)) else { return Ok(Erased::Kept) };

@@ -1,18 +1,18 @@
-//! An object, read like a file.
+//! Reads an object through the `File` trait.
 
 use super::{ColdError, ColdTier};
 use highwater_disk::File;
 use std::io;
 use std::sync::Arc;
 
-/// A data file that lies in an object store. It is never written.
+/// A read-only data file in an object store.
 pub(crate) struct ColdFile {
     pub tier: Arc<dyn ColdTier>,
     pub name: String,
     pub bytes: u64,
 }
 
-/// What an object store said, if an error is its.
+/// The object store error inside `error`, if any.
 pub(crate) fn cause(error: &io::Error) -> Option<&ColdError> {
     error.get_ref()?.downcast_ref()
 }
@@ -21,7 +21,7 @@ impl File for ColdFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let read = self.tier.read(&self.name, offset, buffer.len() as u64);
         let bytes = read.map_err(io::Error::other)?;
-        // An object store that answers more than it was asked for has answered something else.
+        // A response longer than the requested range cannot be that range.
         let fits = buffer.get_mut(..bytes.len());
         fits.ok_or_else(|| {
             io::Error::other(ColdError::Unreachable("the object store returned more bytes than requested".to_owned()))

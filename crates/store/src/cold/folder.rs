@@ -1,4 +1,4 @@
-//! A folder as object store: another disk of the machine, or one that the network brings.
+//! An object store in a directory, such as another disk or a network mount.
 
 use super::{ColdError, ColdTier, Pieces};
 use bytes::Bytes;
@@ -7,15 +7,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Objects as files below a folder, which somebody made: it is never made here, so that a folder whose disk is not mounted
-/// is not taken for an empty one.
+/// Stores objects as files below an existing directory. It never creates that directory, so that an unmounted disk is
+/// not taken for an empty store.
 pub struct Folder {
     disk: Arc<dyn Disk>,
     root: PathBuf,
 }
 
 impl Folder {
-    /// The folder `root` of a disk.
+    /// An object store in the directory `root`.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>, root: impl Into<PathBuf>) -> Self {
         Self { disk, root: root.into() }
@@ -25,7 +25,7 @@ impl Folder {
         ColdError::Unreachable(format!("{}: {error}", path.display()))
     }
 
-    /// Why a name is not there: the object is missing, or the whole folder.
+    /// Distinguishes a missing object from a missing root directory.
     fn absent(&self, path: &Path, error: &io::Error) -> ColdError {
         let root = self.disk.list(&self.root);
         match (error.kind(), root) {
@@ -35,7 +35,7 @@ impl Folder {
         }
     }
 
-    /// The file that becomes an object when it is whole.
+    /// The path under which an object is written until it is complete.
     fn temporary(path: &Path) -> PathBuf {
         path.with_extension("tmp")
     }
@@ -67,7 +67,7 @@ impl ColdTier for Folder {
         let path = self.root.join(name);
         let written = self.write(&path, pieces);
         if written.is_err() {
-            // The next attempt writes it anew; a disk that is full is given its space back now.
+            // Free the space now, in case the disk is full. The next attempt starts again.
             drop(self.disk.remove(&Self::temporary(&path)));
         }
         written

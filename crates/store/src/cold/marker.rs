@@ -1,6 +1,6 @@
-//! The file that says where a data file went (`docs/formats/store.md`).
+//! The marker file that records where an offloaded data file is (`docs/formats/store.md`).
 
-use super::{Cold, Life};
+use super::{Life, RemoteLocation};
 use highwater_base::OwnerId;
 use highwater_disk::{Disk, OpenMode};
 use std::io;
@@ -20,7 +20,7 @@ const MOVED: u8 = 2;
 /// BLAKE3 of a data file's bytes.
 pub(crate) type FileDigest = [u8; blake3::OUT_LEN];
 
-/// Why a marker is not believed.
+/// Why a marker is invalid.
 #[derive(Debug, Error)]
 pub(crate) enum MarkerError {
     #[error("the object store marker is corrupt")]
@@ -36,8 +36,8 @@ pub(crate) enum MarkerError {
 /// A marker's content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Marker {
-    pub cold: Cold,
-    /// Of the object's bytes; zeros while it is under way.
+    pub cold: RemoteLocation,
+    /// The object's digest; zeros while the upload is in progress.
     pub digest: FileDigest,
 }
 
@@ -45,14 +45,14 @@ pub(crate) fn path(directory: &Path, file: u32) -> PathBuf {
     directory.join(format!("data-{file:08x}{SUFFIX}"))
 }
 
-/// The data file of the marker with this name, if it is one.
+/// Parses a marker's file name into its data file's number.
 pub(crate) fn number(name: &str) -> Option<u32> {
-    crate::files::number(name.strip_suffix(SUFFIX)?)
+    crate::names::number(name.strip_suffix(SUFFIX)?)
 }
 
-/// Whether a file with this name was being written when the machine stopped.
+/// Whether this is the name of a marker that was not completely written.
 pub(crate) fn is_temporary(name: &str) -> bool {
-    name.strip_suffix(SUFFIX_TEMPORARY).and_then(crate::files::number).is_some()
+    name.strip_suffix(SUFFIX_TEMPORARY).and_then(crate::names::number).is_some()
 }
 
 pub(crate) fn temporary_path(directory: &Path, file: u32) -> PathBuf {
@@ -61,7 +61,7 @@ pub(crate) fn temporary_path(directory: &Path, file: u32) -> PathBuf {
 
 impl Marker {
     pub fn encode(&self, owner: OwnerId, file: u32) -> Vec<u8> {
-        let Cold { life, nonce, bytes, moved } = self.cold;
+        let RemoteLocation { life, nonce, bytes, moved } = self.cold;
         let mut out = Vec::with_capacity(BYTES);
         out.extend_from_slice(&MAGIC);
         out.extend_from_slice(&VERSION.to_le_bytes());
@@ -106,7 +106,7 @@ impl Marker {
             return Err(MarkerError::Identity);
         }
         let digest = array(take(blake3::OUT_LEN)?);
-        Ok(Self { cold: Cold { life, nonce, bytes: length, moved }, digest })
+        Ok(Self { cold: RemoteLocation { life, nonce, bytes: length, moved }, digest })
     }
 
     pub fn read(disk: &dyn Disk, directory: &Path, owner: OwnerId, file: u32) -> Result<Self, MarkerError> {
@@ -116,7 +116,7 @@ impl Marker {
         Self::decode(&bytes[..length], owner, file)
     }
 
-    /// Puts this in place of the file's marker, at once and durably.
+    /// Replaces the file's marker atomically and durably.
     pub fn write(&self, disk: &dyn Disk, directory: &Path, owner: OwnerId, file: u32) -> io::Result<()> {
         let temporary = temporary_path(directory, file);
         let opened = disk.open(&temporary, OpenMode::Create)?;
@@ -142,12 +142,13 @@ mod tests {
     const OWNER: OwnerId = OwnerId(7);
 
     fn marker(moved: bool) -> Marker {
-        let cold = Cold { life: Life(0x0102), nonce: 0x0304, bytes: if moved { 67_108_864 } else { 0 }, moved };
+        let cold =
+            RemoteLocation { life: Life(0x0102), nonce: 0x0304, bytes: if moved { 67_108_864 } else { 0 }, moved };
         Marker { cold, digest: [if moved { 9 } else { 0 }; 32] }
     }
 
     #[test]
-    fn markers_are_the_bytes_that_were_always_written() {
+    fn markers_match_golden_files() {
         for (moved, golden) in [
             (false, include_bytes!("../../golden/cold/under-way-1.bin")),
             (true, include_bytes!("../../golden/cold/moved-1.bin")),
@@ -158,14 +159,14 @@ mod tests {
     }
 
     #[test]
-    fn a_marker_of_a_later_version_is_refused_by_its_number() {
+    fn newer_marker_version_is_rejected() {
         let mut bytes = marker(true).encode(OWNER, 3);
         bytes[8] = 2;
         assert!(matches!(Marker::decode(&bytes, OWNER, 3), Err(MarkerError::Version(2))));
     }
 
     #[test]
-    fn a_marker_of_another_file_or_owner_is_refused() {
+    fn marker_of_another_file_or_owner_is_rejected() {
         let bytes = marker(true).encode(OWNER, 3);
         assert!(matches!(Marker::decode(&bytes, OWNER, 4), Err(MarkerError::Identity)));
         assert!(matches!(Marker::decode(&bytes, OwnerId(8), 3), Err(MarkerError::Identity)));
@@ -174,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn only_names_of_markers_are_taken_for_them() {
+    fn marker_names_are_parsed_strictly() {
         assert_eq!(number("data-0000001f.cold"), Some(31));
         assert!(is_temporary("data-0000001f.cold.tmp") && !is_temporary("data-0000001f.cold"));
         for other in ["data-0000001f", "data-1f.cold", "data-0000001f.cold.tmp", "index-0000001f.cold"] {
@@ -184,14 +185,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_flipped_bit_of_a_marker_is_found(bit in 0..BYTES * 8, moved: bool) {
+        fn any_bit_flip_in_a_marker_is_detected(bit in 0..BYTES * 8, moved: bool) {
             let mut bytes = marker(moved).encode(OWNER, 3);
             bytes[bit / 8] ^= 1 << (bit % 8);
             prop_assert!(Marker::decode(&bytes, OWNER, 3).is_err());
         }
 
         #[test]
-        fn random_bytes_are_no_marker(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn random_bytes_are_not_a_marker(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             prop_assert!(Marker::decode(&bytes, OWNER, 3).is_err());
         }
     }

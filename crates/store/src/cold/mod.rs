@@ -1,30 +1,34 @@
-//! Data files that lie in an object store.
+//! Offloads data files to an object store.
 //!
-//! A data file that is full and old may move to an object store, so that the disk holds what is written and read now. It
-//! moves whole and keeps its number and its bytes: the index says the same as before, and a *marker* beside it says where
-//! it went. What reads a block reads it from there. `docs/formats/store.md` has the bytes and the order of steps.
+//! A full, old data file may move to an object store, so that the disk holds only recent data. It keeps its number and
+//! its bytes, so the index does not change. A *marker* file records where it went, and reads fetch its blocks from
+//! there. `docs/formats/store.md` describes the format.
 //!
-//! A file's way out: its blocks are verified; a marker that says "under way" is synced, which fixes the object's name; the
-//! object is written and read back; a marker that says "moved" is synced; the file is removed. So at every moment one whole
-//! copy is known, and a name in the object store that was given once is always in a marker, until its object is deleted.
-//! Nothing is ever deleted that no marker of this directory named, and nothing of another *life* of the directory: one that
-//! was restored from an older copy draws a new life, and leaves what the other one wrote alone.
+//! A move has these steps:
+//! 1. Verify the file's blocks.
+//! 2. Sync an "under way" marker, which fixes the object's name.
+//! 3. Upload the object and read it back.
+//! 4. Sync a "moved" marker, then remove the file.
 //!
-//! No checkpoint asks the object store for anything: extents that lie there are not merged, and a file of which half is dead
-//! comes back first and is emptied then. So the log is never held up by it.
+//! So one complete copy is always known, and every object is named by a marker until it is deleted. Only objects that a
+//! marker of this directory names are deleted. A directory that is restored from a backup gets a new generation
+//! ([`Life`]) and never changes the objects of another.
+//!
+//! Checkpoints never call the object store, so it cannot block the WAL. Offloaded extents are not merged, and a file
+//! that is half dead is recalled before it is compacted.
 
 mod erase;
 mod file;
 mod folder;
 pub(crate) mod marker;
-mod outward;
 mod plan;
 mod recall;
+mod upload;
 
 pub use erase::Erased;
 pub use folder::Folder;
-pub use outward::{MoveError, Outward};
 pub use plan::{ColdCandidate, ColdPlan};
+pub use upload::{MoveError, Outward};
 
 pub(crate) use file::{ColdFile, cause};
 
@@ -38,32 +42,31 @@ use std::path::Path;
 use std::sync::Arc;
 use thiserror::Error;
 
-/// Why an object store did not do what it was asked for.
+/// An object store error.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ColdError {
-    /// It answered that there is no such object.
+    /// The object does not exist.
     #[error("object not found")]
     Missing,
-    /// It did not answer, answered too late, refused, or is not the one that it was. What it holds may be sound.
+    /// The object store failed, timed out, rejected the request, or belongs to another cluster. Its data may be intact.
     #[error("{0}")]
     Unreachable(String),
-    /// The bytes to be written could not be had.
+    /// The data to upload could not be read.
     #[error("{0}")]
     Source(String),
 }
 
-/// Gives the next bytes of an object that is written; none at its end.
+/// Returns the next chunk of an upload; an empty chunk ends it.
 pub type Pieces<'a> = &'a mut dyn FnMut() -> io::Result<Bytes>;
 
-/// An object store. Calls block; they come from threads for I/O only, never from one that applies commands, writes the log
-/// or makes checkpoints.
+/// An object store. Calls block, so only I/O threads make them, never one that applies commands, writes the WAL or runs
+/// checkpoints.
 ///
-/// Names consist of segments of `[a-z0-9-]` with `/` between them. Every call ends: an implementation bounds the time that it
-/// waits for bytes.
+/// Names are segments of `[a-z0-9-]`, separated by `/`. An implementation must put a timeout on every call.
 pub trait ColdTier: Send + Sync + 'static {
-    /// Writes an object, in place of one that had this name. On return it is durable.
+    /// Writes an object durably, replacing any with the same name.
     /// # Errors
-    /// `Unreachable`, with nothing, a part or the whole object there; `Source` if `pieces` failed.
+    /// `Unreachable`, after which none, part or all of the object may exist; `Source` if `pieces` failed.
     fn put(&self, name: &str, bytes: u64, pieces: Pieces<'_>) -> Result<(), ColdError>;
 
     /// Reads up to `length` bytes of an object from `offset` on; fewer only at its end.
@@ -71,12 +74,12 @@ pub trait ColdTier: Send + Sync + 'static {
     /// `Missing` or `Unreachable`.
     fn read(&self, name: &str, offset: u64, length: u64) -> Result<Bytes, ColdError>;
 
-    /// Deletes an object, and whatever a `put` that broke off left of it; one that is not there is fine.
+    /// Deletes an object and any remains of an interrupted `put`. A missing object is not an error.
     /// # Errors
     /// `Unreachable`.
     fn delete(&self, name: &str) -> Result<(), ColdError>;
 
-    /// Where it is, for people; without credentials.
+    /// Its location for display, without credentials.
     fn place(&self) -> String;
 }
 
@@ -90,11 +93,11 @@ impl fmt::Debug for ColdStore {
     }
 }
 
-/// One life of a data directory: drawn when it first has an object store, and anew when it was restored from an older copy.
+/// The generation ID of a data directory. It is random, and changes when the directory is restored from a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Life(pub u64);
 
-/// A marker's bytes, read and written again, if they are one of this file; for fuzzers.
+/// Decodes and re-encodes a marker, for fuzzing. `None` if it is not a valid marker of this file.
 #[doc(hidden)]
 #[must_use]
 pub fn marker_again(bytes: &[u8], owner: OwnerId, file: u32) -> Option<Vec<u8>> {
@@ -102,33 +105,33 @@ pub fn marker_again(bytes: &[u8], owner: OwnerId, file: u32) -> Option<Vec<u8>> 
     Some(marker.encode(owner, file))
 }
 
-/// How many data files of the store in `directory` are in an object store. Reads names only.
+/// Counts the offloaded data files of the store in `directory`, from file names alone.
 /// # Errors
-/// The disk's, but not for a folder that is not there.
+/// If the directory cannot be listed. A missing directory has no files.
 pub fn moved_files(disk: &dyn Disk, directory: &Path) -> io::Result<u64> {
     let names = match disk.list(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
         names => names?,
     };
-    let here: BTreeSet<u32> = names.iter().filter_map(|name| crate::files::number(name)).collect();
+    let here: BTreeSet<u32> = names.iter().filter_map(|name| crate::names::number(name)).collect();
     let away = names.iter().filter_map(|name| marker::number(name)).filter(|file| !here.contains(file));
     Ok(away.count() as u64)
 }
 
-/// A data file's place in the object store.
+/// A data file's location in the object store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Cold {
-    /// Whose object it is.
+pub(crate) struct RemoteLocation {
+    /// The generation that wrote the object.
     pub life: Life,
-    /// Drawn for each object, so that no name is given twice, whatever became of the directory in between.
+    /// Random for each object, so that no name is reused even if the directory is rolled back.
     pub nonce: u64,
-    /// Bytes of the object; 0 while it is under way.
+    /// The object's size; 0 while the upload is in progress.
     pub bytes: u64,
-    /// Whether the object is whole and the file is gone, or its move is under way.
+    /// Whether the upload is complete and replaces the local file.
     pub moved: bool,
 }
 
-impl Cold {
+impl RemoteLocation {
     /// The object's name.
     pub fn name(&self, owner: OwnerId, file: u32) -> String {
         format!("life-{:016x}/{owner}/data-{file:08x}-{:016x}", self.life.0, self.nonce)

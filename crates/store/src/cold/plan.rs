@@ -1,4 +1,4 @@
-//! Which data files may move, come back, or be deleted.
+//! Chooses the data files to offload, recall or erase.
 
 use crate::reader::StoreReader;
 use crate::store::Store;
@@ -13,19 +13,19 @@ pub struct ColdCandidate {
     pub bytes: u64,
 }
 
-/// The data files of a store, as the one sees them who moves them.
+/// The offloading work that is possible for one store.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ColdPlan {
-    /// Those that may move, oldest first: nothing is written to them any more, none is mostly dead, nobody copies them, and
-    /// none is known to be damaged.
+    /// The files that may move, oldest first. They are no longer written, mostly live, not pinned, and not known to be
+    /// corrupt.
     pub candidates: Vec<ColdCandidate>,
-    /// Files in the object store of which half or more is dead, so that they should come back and be emptied.
+    /// Offloaded files that are at least half dead, and should be recalled for compaction.
     pub recalls: Vec<u32>,
-    /// Files whose objects nothing needs any more.
+    /// Files whose objects are no longer needed.
     pub erasable: Vec<u32>,
-    /// Bytes of the data files that lie on the disk.
+    /// The size of the local data files.
     pub local_bytes: u64,
-    /// Files in the object store that are still named.
+    /// Offloaded files that are still referenced.
     pub cold_files: u64,
     /// Their bytes.
     pub cold_bytes: u64,
@@ -44,15 +44,15 @@ impl Store {
     /// Bytes of the files in the object store.
     #[must_use]
     pub fn cold_bytes(&self) -> u64 {
-        let away = self.files.away();
+        let away = self.files.offloaded();
         let bytes = away.iter().filter_map(|file| self.usage.get(*file));
         bytes.map(|found| found.bytes).sum()
     }
 
-    /// What may be done now. Touches no disk.
+    /// The work that is possible now. Does no I/O.
     #[must_use]
     pub fn plan_cold(&self) -> ColdPlan {
-        let away = self.files.away();
+        let away = self.files.offloaded();
         let mut plan = ColdPlan { erasable: self.files.erasable(), ..ColdPlan::default() };
         let pinned = self.files.pinned();
         let active = self.active.map(|active| active.file);

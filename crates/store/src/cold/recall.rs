@@ -1,23 +1,25 @@
-//! Bringing a data file back from the object store.
+//! Downloads an offloaded data file.
 
 use super::marker::{Marker, temporary_path};
-use super::outward::{MoveError, PIECE_BYTES};
-use super::{Cold, cause};
+use super::upload::{MoveError, PIECE_BYTES};
+use super::{RemoteLocation, cause};
 use crate::reader::StoreReader;
 use crate::scrub::Pace;
 use highwater_disk::{File, OpenMode};
 use std::io;
 
 impl StoreReader {
-    /// Brings a data file back, so that what lives of it can be copied out of it; returns its bytes, or `None` if it is not
-    /// in the object store or nothing names it any more. Its object stays until the file is deleted.
+    /// Downloads a data file so that it can be compacted, and returns its size. `None` if it is not offloaded or no
+    /// longer referenced. Its object stays until the file is deleted.
     ///
-    /// One move, recall or erasure of a store at a time.
+    /// Run only one move, recall or erasure per store at a time.
     /// # Errors
-    /// [`MoveError`]; the file is where it was.
+    /// [`MoveError`]. The file stays offloaded.
     pub fn bring_back(&self, file: u32, pace: Pace<'_>) -> Result<Option<u64>, MoveError> {
         let files = &self.files;
-        let Some(cold) = files.cold(file).filter(|cold| cold.moved && files.is_named(file)) else { return Ok(None) };
+        let Some(cold) = files.cold(file).filter(|cold| cold.moved && files.is_referenced(file)) else {
+            return Ok(None);
+        };
         let marker_path = super::marker::path(&files.directory, file);
         let marker = Marker::read(&*files.disk, &files.directory, files.owner, file)
             .map_err(|error| MoveError::Io { path: marker_path, source: io::Error::other(error) })?;
@@ -51,8 +53,8 @@ impl StoreReader {
         local.sync_all().map_err(io)?;
         files.disk.rename(&temporary, &path).map_err(io)?;
         files.disk.sync_directory(&files.directory).map_err(io)?;
-        // Until this is synced the file on disk is superfluous, and a start removes it.
-        let back = Cold { bytes: 0, moved: false, ..cold };
+        // Until this marker is synced, the local file is redundant and an open removes it.
+        let back = RemoteLocation { bytes: 0, moved: false, ..cold };
         files.write_marker(file, back, [0; blake3::OUT_LEN])?;
         files.set_cold(file, back);
         files.note_recalled();

@@ -1,4 +1,4 @@
-//! Blocks of the index file: their headers, and the writer that lays a checkpoint's records down in them.
+//! Index blocks: their headers, and the writer that packs a checkpoint's records into them.
 
 use super::record::Record;
 use super::table::{Table, TableBuilder};
@@ -14,8 +14,8 @@ pub const VERSION: u16 = 3;
 pub(crate) const HEADER_BYTES: usize = 48;
 /// Deltas begin on multiples of this, so that a write never touches a page that was synced before.
 pub(crate) const ALIGNMENT: u64 = 4096;
-/// A body never asks for more memory than this; it is checked before anything is allocated. Sixteen times the largest
-/// record that any caller makes (a stream with 4,096 producers, below 4 MiB).
+/// The largest block body, checked before allocating. It is 16 times the largest record that callers write: a stream
+/// with 4,096 producers, which is below 4 MiB.
 pub(crate) const BODY_BYTES_MAX: usize = 64 << 20;
 /// Blocks are collected up to about this much for one write.
 const WRITE_BYTES: usize = 256 << 10;
@@ -30,7 +30,7 @@ pub(crate) enum Kind {
     Delta = 2,
 }
 
-/// Whose index file it is.
+/// Identifies an index file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Identity {
     pub owner: OwnerId,
@@ -49,12 +49,12 @@ pub(crate) struct BlockHeader {
     pub body_sum: u32,
 }
 
-/// Why bytes are no block header.
+/// Why a block header is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HeaderFault {
-    /// Not one, or damaged.
+    /// It is corrupt, or not a header.
     Damaged,
-    /// One that a later program wrote.
+    /// It has an unsupported format version.
     Version(u16),
 }
 
@@ -115,14 +115,14 @@ pub(crate) struct BlockWriter<'a> {
     checkpoint: u64,
     number: u32,
     body: Writer,
-    /// A body ends before it would outgrow this, unless one record does.
+    /// The target size of a body. A single record may exceed it.
     body_bytes: usize,
     table: TableBuilder,
     /// Finished blocks that end at `position`.
     unwritten: Vec<u8>,
 }
 
-/// Which checkpoint's blocks are written, and how large they become.
+/// The identity and size of the blocks to write.
 pub(crate) struct Layout {
     pub kind: Kind,
     pub identity: Identity,
@@ -155,8 +155,7 @@ impl<'a> BlockWriter<'a> {
         self.table.record(record).map_err(io::Error::other)
     }
 
-    /// Adds the checkpoint record and writes what is left; returns the position behind the last block, and where the
-    /// records lie. Syncs nothing.
+    /// Adds the checkpoint record and flushes, without syncing. Returns the end position and the table of blocks.
     /// # Errors
     /// As [`BlockWriter::record`].
     pub fn finish(mut self, head: &super::Head) -> io::Result<(u64, Table)> {
@@ -190,9 +189,9 @@ impl<'a> BlockWriter<'a> {
     }
 }
 
-/// The body of the block whose header was read at `position`, verified; `None` if it ends early or is damaged.
+/// Reads and verifies the body of the block at `position`. `None` if it is truncated or corrupt.
 /// # Errors
-/// The disk's.
+/// If the read fails.
 pub(crate) fn read_body(
     file: &dyn File,
     position: u64,
@@ -226,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_of_another_version_says_so() {
+    fn header_reports_unsupported_version() {
         let mut bytes = header().encode();
         assert_eq!(BlockHeader::decode(&bytes), Ok(header()));
         bytes[4] = 9;
@@ -234,14 +233,14 @@ mod tests {
     }
 
     #[test]
-    fn a_body_of_gigabytes_is_refused_before_it_is_allocated() {
+    fn oversized_body_is_rejected_before_allocation() {
         let bytes = BlockHeader { body_bytes: BODY_BYTES_MAX as u32 + 1, ..header() }.encode();
         assert_eq!(BlockHeader::decode(&bytes), Err(HeaderFault::Damaged));
     }
 
     proptest! {
         #[test]
-        fn every_flipped_bit_of_a_header_is_found(bit in 0usize..HEADER_BYTES * 8) {
+        fn any_bit_flip_in_a_header_is_detected(bit in 0usize..HEADER_BYTES * 8) {
             let mut bytes = header().encode();
             bytes[bit / 8] ^= 1 << (bit % 8);
             prop_assert!(BlockHeader::decode(&bytes).is_err());

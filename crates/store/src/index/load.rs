@@ -1,8 +1,8 @@
-//! Reading an index file from start to end, object by object.
+//! Loads an index file, object by object.
 
 use super::Position;
 use super::block::Identity;
-use super::record::{Head, Image};
+use super::record::{Head, ObjectEntry};
 use super::scan::{Scan, ScanError};
 use super::table::Table;
 use super::view::View;
@@ -12,26 +12,26 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// An index file whose end and whose deltas were read, and whose base is still to be.
+/// An index file whose deltas have been read, but not yet its base.
 pub(crate) struct Opened {
     file: Arc<dyn File>,
     path: PathBuf,
     identity: Identity,
     deltas: Vec<Table>,
     pub head: Head,
-    /// Number of the last whole checkpoint.
+    /// The number of the last complete checkpoint.
     pub checkpoint: u64,
-    /// Position behind it.
+    /// The position after it.
     pub end: u64,
     /// Position of its first block; 0 if that is the base.
     last_start: u64,
-    /// Bytes behind it, which are no part of the index.
+    /// The size of the torn tail after it.
     pub torn_bytes: u64,
 }
 
-/// Looks through an index file: where its base ends, and all that stands behind it.
+/// Finds the end of an index file's base, and reads the deltas after it.
 /// # Errors
-/// As [`Scan`] says.
+/// As [`Scan::base`] and [`Scan::deltas`].
 pub(crate) fn open(file: Arc<dyn File>, path: PathBuf, owner: OwnerId, generation: u64) -> Result<Opened, ScanError> {
     let identity = Identity { owner, generation };
     let scan = Scan::new(&*file, identity)?;
@@ -50,20 +50,20 @@ pub(crate) fn open(file: Arc<dyn File>, path: PathBuf, owner: OwnerId, generatio
     })
 }
 
-/// What an index file was found to be.
+/// A completely read index file.
 pub(crate) struct Loaded {
     pub position: Position,
     last_start: u64,
-    /// Bytes behind the last whole checkpoint, which are no part of the index.
+    /// The size of the torn tail after the last complete checkpoint.
     pub torn_bytes: u64,
 }
 
 impl Opened {
-    /// Reads the base, and hands over every object in order of the keys: the base's with the deltas laid over it.
+    /// Reads the base and calls `each` for every object in key order, with the deltas applied.
     ///
     /// # Errors
     /// Corruption, the disk's error, or what `each` returns.
-    pub fn read(self, each: &mut dyn FnMut(u64, Image) -> Result<(), ScanError>) -> Result<Loaded, ScanError> {
+    pub fn read(self, each: &mut dyn FnMut(u64, ObjectEntry) -> Result<(), ScanError>) -> Result<Loaded, ScanError> {
         let (base, table) = Scan::new(&*self.file, self.identity)?.base()?;
         let layers = std::iter::once(table).chain(self.deltas).map(Arc::new).collect();
         let view = View { identity: self.identity, base_bytes: base.end, path: self.path, file: self.file, layers };
@@ -74,13 +74,13 @@ impl Opened {
 }
 
 impl Loaded {
-    /// Makes durable what was found, and nothing else of the file.
+    /// Cuts off the torn tail and makes the rest durable.
     ///
-    /// The process before may have died with its last delta in the page cache alone, even after a sync of it failed: the kernel
-    /// takes such pages for written. So the delta is written again as it is, and then synced. All before it was synced well:
-    /// after a failed sync nothing is appended.
+    /// The last delta may exist only in the page cache. If its sync failed, the kernel considers those pages clean, so
+    /// the delta is rewritten before the sync. Earlier deltas are durable, because nothing is appended after a failed
+    /// sync.
     /// # Errors
-    /// The disk's.
+    /// If a file operation fails.
     pub fn settle(&self) -> io::Result<()> {
         let (file, end) = (&self.position.view.file, self.position.end);
         if self.torn_bytes > 0 {

@@ -1,6 +1,6 @@
 //! The objects of an index in key order: a merge of its layers that holds one block of each.
 
-use super::record::{Image, Record};
+use super::record::{ObjectEntry, Record};
 use super::scan::{ScanError, damaged, deliver};
 use super::view::View;
 use std::cmp::Reverse;
@@ -46,7 +46,7 @@ impl Objects<'_> {
     }
 
     /// Applies a layer's next record, or reads its next block.
-    fn advance(&mut self, layer: usize, image: &mut Option<Image>, skip: bool) -> Result<(), ScanError> {
+    fn advance(&mut self, layer: usize, image: &mut Option<ObjectEntry>, skip: bool) -> Result<(), ScanError> {
         let (view, from, (next, records)) = (self.view, self.from, &mut self.cursors[layer]);
         match records.pop_front() {
             Some(_) if skip => Ok(()),
@@ -72,7 +72,7 @@ impl Objects<'_> {
 }
 
 impl Iterator for Objects<'_> {
-    type Item = Result<(u64, Image), ScanError>;
+    type Item = Result<(u64, ObjectEntry), ScanError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {

@@ -1,4 +1,4 @@
-//! The index file: which objects there are, their state, and where their payload lies.
+//! The index file: each object's state and extents. It is a sorted base followed by one sorted delta per checkpoint.
 
 mod block;
 mod load;
@@ -13,7 +13,7 @@ mod view;
 pub(crate) use block::Identity;
 pub use block::VERSION;
 pub(crate) use load::{Loaded, Opened, open};
-pub(crate) use record::{Head, Image, Record};
+pub(crate) use record::{Head, ObjectEntry, Record};
 pub(crate) use scan::ScanError;
 pub(crate) use view::View;
 
@@ -38,7 +38,7 @@ pub(crate) fn temporary_path(directory: &Path, generation: u64) -> PathBuf {
     directory.join(format!("{PREFIX}{generation:016x}{TEMPORARY}"))
 }
 
-/// What a name in the folder is to the index.
+/// The kind of a file name in the store's directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Name {
     Generation(u64),
@@ -46,7 +46,7 @@ pub(crate) enum Name {
     Other,
 }
 
-/// Reads a file's name.
+/// Parses a file name.
 pub(crate) fn name(text: &str) -> Name {
     let Some(rest) = text.strip_prefix(PREFIX) else { return Name::Other };
     let (digits, temporary) = rest.strip_suffix(TEMPORARY).map_or((rest, false), |digits| (digits, true));
@@ -58,22 +58,22 @@ pub(crate) fn name(text: &str) -> Name {
     }
 }
 
-/// Which index file counts, and how far it is known to be whole and synced.
+/// The current index file, and how far it is complete and synced.
 #[derive(Debug, Clone)]
 pub(crate) struct Position {
     pub view: Arc<View>,
     /// Number of the last checkpoint in it.
     pub checkpoint: u64,
-    /// Position behind the last whole delta.
+    /// The position after the last complete delta.
     pub end: u64,
-    /// Whether deltas may be appended: false after a failed sync, until a new base takes the file's place.
+    /// Whether deltas may be appended. False from a failed sync until a new base replaces the file.
     pub appendable: bool,
-    /// Other generations whose names may still be there.
+    /// Other generations whose files may still exist.
     pub stale: Vec<u64>,
 }
 
 impl Position {
-    /// A new base's.
+    /// The position of a new base.
     pub fn of(view: View, stale: Vec<u64>) -> Self {
         Self {
             checkpoint: view.layers[0].checkpoint,
@@ -94,9 +94,9 @@ impl Position {
     }
 }
 
-/// Reads an index file up to a position and verifies all of it.
+/// Verifies an index file up to a position.
 /// # Errors
-/// As [`Scan`] says.
+/// As [`Scan::base`] and [`Scan::deltas`].
 pub(crate) fn check(file: &dyn File, position: &Position) -> Result<(), ScanError> {
     let scan = Scan::new(file, position.view.identity)?.up_to(position.end)?;
     let (reached, _) = scan.deltas(scan.base()?.0)?;
@@ -107,11 +107,11 @@ pub(crate) fn check(file: &dyn File, position: &Position) -> Result<(), ScanErro
     Ok(())
 }
 
-/// Writes and syncs an index file with nothing but a base, under its temporary name.
+/// Writes and syncs an index file with only a base, under its temporary name.
 ///
-/// Its blocks are about `body_bytes` large, so that one is read quickly. The handle that wrote it goes on to read it.
+/// Blocks are about `body_bytes` long, so that a lookup reads little. The returned view reads through the same handle.
 /// # Errors
-/// The disk's.
+/// If a file operation or `fill` fails.
 pub(crate) fn write_base(
     disk: &dyn Disk,
     directory: &Path,
@@ -121,7 +121,7 @@ pub(crate) fn write_base(
     fill: impl FnOnce(&mut dyn FnMut(&Record) -> Result<(), ScanError>) -> Result<Head, ScanError>,
 ) -> Result<View, ScanError> {
     let temporary = temporary_path(directory, generation);
-    // Whatever an earlier attempt left: a file whose sync failed is not written again.
+    // Remove an earlier attempt's file: a file whose sync failed is never written again.
     match disk.remove(&temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
         _ => {}
@@ -157,20 +157,20 @@ pub(crate) fn fold(
     })
 }
 
-/// Where appending a delta stopped.
+/// A failure to append a delta.
 #[derive(Debug)]
 pub(crate) enum AppendFault {
-    /// The delta is certainly not there.
+    /// The delta is certainly not on disk.
     Clean(io::Error),
-    /// It may or may not be there.
+    /// The delta may be on disk.
     Unknown(io::Error),
 }
 
-/// Appends sorted records as a delta behind `position` and syncs it; returns the position behind it.
+/// Appends sorted records as a delta after `position`, syncs it, and returns the new position.
 ///
-/// A failed write is cut off again, and the cut synced. After a failed sync the file must not be written again.
+/// A failed write is truncated away durably. After a failed sync the file must not be written again.
 /// # Errors
-/// Whether the delta can be there.
+/// The error says whether the delta may be on disk.
 pub(crate) fn append_delta(
     disk: &dyn Disk,
     directory: &Path,

@@ -1,4 +1,4 @@
-//! Records of the index: what changed about one object, or the end of a checkpoint.
+//! Index records: a change to one object, or the end of a checkpoint.
 
 use crate::data;
 use crate::extent::{self, FileExtent};
@@ -6,7 +6,7 @@ use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};
 use std::cmp::Ordering;
 
-/// Extents of one record at the most, so that a record of a huge object stays far below a block's limit.
+/// The most extents in one record, so that a huge object's records stay far below the block limit.
 const EXTENTS_PER_RECORD_MAX: usize = 32 << 10;
 const EXTENT_BYTES: usize = 24;
 
@@ -14,12 +14,12 @@ const CHECKPOINT: u8 = 1;
 const OBJECT: u8 = 2;
 const REMOVED: u8 = 3;
 
-/// What one checkpoint says beside its objects.
+/// A checkpoint's metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Head {
     /// The caller's position that the checkpoint covers.
     pub applied: u64,
-    /// The caller's own bytes.
+    /// Opaque metadata of the caller.
     pub meta: Bytes,
     /// Number of the next data file.
     pub file_next: u32,
@@ -30,15 +30,15 @@ pub(crate) struct Head {
 pub(crate) enum Record {
     /// The end of a checkpoint.
     Checkpoint(Head),
-    /// An object's change: give up what lies below `front`, let these extents take the place of what lies from the first of
-    /// them on, take the state if there is one.
+    /// A change to an object: drop the bytes below `front`, replace the extents from the first of `added`, and set the
+    /// state if there is one.
     Object { key: u64, state: Option<Bytes>, front: u64, added: Vec<FileExtent> },
     /// The object is gone.
     Removed { key: u64 },
 }
 
 impl Record {
-    /// The object that it is about.
+    /// The key of its object.
     pub fn key(&self) -> Option<u64> {
         match self {
             Self::Checkpoint(_) => None,
@@ -78,10 +78,10 @@ impl Record {
         }
     }
 
-    /// Changes its object.
+    /// Applies the record to its object.
     /// # Errors
     /// `Invalid` if it contradicts the earlier records.
-    pub fn apply(self, image: &mut Option<Image>) -> Result<(), DecodeError> {
+    pub fn apply(self, image: &mut Option<ObjectEntry>) -> Result<(), DecodeError> {
         match self {
             Self::Object { state, front, added, .. } => {
                 return image.get_or_insert_default().apply(state, front, &added);
@@ -129,9 +129,9 @@ impl Record {
         Some((key, body.split_off(..length)?))
     }
 
-    /// Takes one record off the front.
+    /// Decodes the next record.
     /// # Errors
-    /// What is wrong with it.
+    /// If it is truncated or invalid.
     pub fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
         match reader.u8()? {
             CHECKPOINT => {
@@ -165,16 +165,16 @@ fn decode_extent(reader: &mut Reader) -> Result<FileExtent, DecodeError> {
     Ok(extent)
 }
 
-/// All that the index knows of one object.
+/// One object's entry in the index.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Image {
-    /// The caller's bytes; empty if it never gave any.
+pub(crate) struct ObjectEntry {
+    /// Opaque state of the caller; empty if none was stored.
     pub state: Bytes,
     /// In order, without gaps.
     pub extents: Vec<FileExtent>,
 }
 
-/// Adds extents behind others, of which those that they took the place of are gone.
+/// Appends extents, which must continue the existing ones without a gap.
 fn extend(extents: &mut Vec<FileExtent>, added: &[FileExtent]) -> Result<(), DecodeError> {
     for extent in added {
         if extents.last().is_some_and(|last| last.end() != extent.start) {
@@ -185,10 +185,10 @@ fn extend(extents: &mut Vec<FileExtent>, added: &[FileExtent]) -> Result<(), Dec
     Ok(())
 }
 
-impl Image {
-    /// Takes an object record in.
+impl ObjectEntry {
+    /// Applies an object record.
     /// # Errors
-    /// `Invalid` if the record contradicts what is known.
+    /// `Invalid` if it contradicts the existing extents.
     pub fn apply(&mut self, state: Option<Bytes>, front: u64, added: &[FileExtent]) -> Result<(), DecodeError> {
         extent::release(&mut self.extents, front, |_| ());
         if let Some(first) = added.first() {
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_reads_back() {
+    fn record_round_trips() {
         let records = [
             Record::Checkpoint(Head { applied: 9, meta: Bytes::from_static(b"meta"), file_next: 4 }),
             Record::Object {
@@ -250,10 +250,10 @@ mod tests {
     }
 
     #[test]
-    fn a_huge_object_is_split_over_records_and_comes_back() {
+    fn huge_object_round_trips_through_several_records() {
         let extents = (0..70_000).map(|index| extent(index * 10)).collect();
-        let image = Image { state: Bytes::from_static(b"state"), extents };
-        let mut back = Image::default();
+        let image = ObjectEntry { state: Bytes::from_static(b"state"), extents };
+        let mut back = ObjectEntry::default();
         let records: Vec<_> = image.records(5).collect();
         assert_eq!(records.len(), 3);
         for record in records {
@@ -263,14 +263,14 @@ mod tests {
         assert_eq!(back, image);
     }
 
-    /// What is left of an extent begins where a block does, and what moved from there on takes its place.
+    /// The rest of a released extent starts at a block boundary, where a relocated extent can replace it.
     #[test]
-    fn an_extent_released_in_part_and_then_moved_is_no_contradiction() {
+    fn partly_released_extent_can_be_relocated() {
         let whole = FileExtent { start: 100, length: 300_000, file: 1, position: 4096 };
         let mut left = vec![whole];
         extent::release(&mut left, 70_000, |_| ());
         let moved = FileExtent { file: 2, position: 4096, ..left[0] };
-        let base = Image { state: Bytes::from_static(b"state"), extents: vec![whole] };
+        let base = ObjectEntry { state: Bytes::from_static(b"state"), extents: vec![whole] };
         let mut image = base.clone();
         assert_eq!((image.apply(None, 70_000, &[moved]), &image.extents[..]), (Ok(()), &[moved][..]));
         assert_eq!(image.apply(None, 200_000, &[]), Ok(()));

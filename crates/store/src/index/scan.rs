@@ -1,4 +1,4 @@
-//! Reading an index file: the base, record by record; then the deltas, each whole or not at all.
+//! Reads an index file: the base record by record, then each delta atomically.
 
 use super::block::{self, ALIGNMENT, BlockHeader, HEADER_BYTES, HeaderFault, Identity, Kind};
 use super::record::{Head, Record};
@@ -17,13 +17,13 @@ pub(crate) enum ScanError {
     /// A record contradicts those before it.
     #[error(transparent)]
     Contradiction(#[from] DecodeError),
-    /// A later program wrote the file.
+    /// The file has an unsupported format version.
     #[error("unsupported format version {0}")]
     Version(u16),
-    /// Whoever was handed an object does not take it.
+    /// The caller's visitor rejected an object.
     #[error("object {key}: {what}")]
     Refused { key: u64, what: String },
-    /// What is at this position is wrong.
+    /// The file is corrupt at this position.
     #[error("at byte {position}: {what}")]
     Damaged { position: u64, what: String },
 }
@@ -32,25 +32,25 @@ pub(super) fn damaged<T>(position: u64, what: impl Into<String>) -> Result<T, Sc
     Err(ScanError::Damaged { position, what: what.into() })
 }
 
-/// The state up to which an index file was read.
+/// The last complete checkpoint that a scan found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Reached {
-    /// Number of the last whole checkpoint.
+    /// The checkpoint's number.
     pub checkpoint: u64,
     /// Position of its first block.
     pub start: u64,
-    /// Position behind its last block.
+    /// The position after its last block.
     pub end: u64,
     pub head: Head,
 }
 
-/// What a torn or damaged delta begins with, when its blocks are read.
+/// The blocks of a delta, or `Bad` if it is torn or corrupt.
 enum Delta {
     Whole { bodies: Vec<(u64, Bytes)>, end: u64 },
     Bad,
 }
 
-/// How far a base was read.
+/// A cursor in a base.
 #[derive(Default)]
 struct At {
     position: u64,
@@ -67,14 +67,14 @@ pub(crate) struct Scan<'a> {
 
 impl<'a> Scan<'a> {
     /// # Errors
-    /// The disk's.
+    /// If the file's length cannot be read.
     pub fn new(file: &'a dyn File, identity: Identity) -> Result<Self, ScanError> {
         Ok(Self { file, file_bytes: file.length()?, identity })
     }
 
-    /// The same file, as if it ended at `end`.
+    /// Limits the scan to the first `end` bytes.
     /// # Errors
-    /// `Damaged` if it ends before.
+    /// `Damaged` if the file is shorter.
     pub fn up_to(self, end: u64) -> Result<Self, ScanError> {
         if self.file_bytes < end {
             return damaged(self.file_bytes, "the index file is truncated");
@@ -87,7 +87,7 @@ impl<'a> Scan<'a> {
         self.file_bytes
     }
 
-    /// Finds the end of the base, and reads what its last block says; the other blocks' bodies are passed over.
+    /// Finds the end of the base and reads its last block. Other blocks' bodies are skipped.
     /// # Errors
     /// As [`Scan::base`].
     pub fn base_end(&self) -> Result<Reached, ScanError> {
@@ -154,12 +154,12 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Reads the deltas behind `reached`, and builds a table for each complete one that has records.
+    /// Reads the deltas after `reached`, and builds a table for each complete one that has records.
     ///
-    /// What follows the last whole delta is a torn tail, unless a block of a later checkpoint stands behind it: that one
-    /// was begun after the bad one was synced.
+    /// An invalid delta is a torn tail, unless a block of a later checkpoint follows it. That checkpoint started after
+    /// the invalid one was synced, which makes it corruption.
     /// # Errors
-    /// Corruption before the tail, or the disk's error.
+    /// Corruption before the tail, or an I/O error.
     pub fn deltas(&self, mut reached: Reached) -> Result<(Reached, Vec<Table>), ScanError> {
         let mut tables = Vec::new();
         loop {
@@ -210,7 +210,7 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Whether a delta of a checkpoint behind this one begins at `position` or after it.
+    /// Whether a delta of a later checkpoint starts at or after `position`.
     fn later_block(&self, position: u64, checkpoint: u64) -> Result<bool, ScanError> {
         let mut at = position;
         while at < self.file_bytes {
@@ -232,7 +232,7 @@ impl<'a> Scan<'a> {
     }
 }
 
-/// Hands over the records of a verified block; the last block ends in the checkpoint record, and no other has one.
+/// Calls `each` for the records of a verified block. Only the last block ends with a checkpoint record.
 pub(super) fn deliver(
     body: Bytes,
     position: u64,

@@ -1,4 +1,5 @@
-//! Where the blocks of a base or a delta are, and which keys may be in them: all that memory holds of evicted objects.
+//! The in-memory table of a base or a delta: each block's position, first key and Bloom filter. This is all that memory
+//! holds of evicted objects.
 //!
 //! A block takes 24 bytes and each key 10 bits of its filter, so an object of a base takes about two bytes.
 
@@ -6,7 +7,7 @@ use super::record::Record;
 use highwater_base::codec::DecodeError;
 use std::ops::Range;
 
-/// Bits of a filter for each key, of which a key sets [`HASHES`]: of keys that are not there it lets one in 120 pass.
+/// Bloom filter bits per key. With [`HASHES`] hashes, one absent key in 120 passes.
 const BITS_PER_KEY: usize = 10;
 /// A lookup tries every delta, so their filters let only one in 5,000 pass.
 const DELTA_BITS_PER_KEY: usize = 20;
@@ -36,9 +37,9 @@ pub(crate) struct Table {
     filters: Vec<u64>,
 }
 
-/// The bits of a key in a filter of so many words.
+/// The bits that a key sets in a filter of `words` words.
 fn bits(key: u64, words: usize) -> impl Iterator<Item = usize> {
-    // Keys are random or hashes in life; tests count them from 0, so they are mixed (SplitMix64's finalizer).
+    // Production keys are random, but tests count from 0, so mix them with SplitMix64's finalizer.
     let mut mixed = key;
     mixed = (mixed ^ mixed >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -56,7 +57,7 @@ impl Table {
         self.entries.len()
     }
 
-    /// Position and bytes of a block.
+    /// The position and size of a block.
     pub fn place(&self, number: usize) -> (u64, u32) {
         let entry = &self.entries[number];
         (entry.position, entry.length)
@@ -67,16 +68,16 @@ impl Table {
         self.firsts[number]
     }
 
-    /// The blocks that hold all keys from this one on begin here.
+    /// The first block that may hold `key` or a later key.
     pub fn start(&self, key: u64) -> usize {
-        // An object may begin at the end of the block before the first one that begins with it.
+        // An object may start in the block before the first one whose first key it is.
         self.firsts.partition_point(|first| *first < key).saturating_sub(1)
     }
 
-    /// The blocks in which a key may be, in order: none if it is certainly nowhere.
+    /// The blocks that may hold a key, in order.
     pub fn candidates(&self, key: u64) -> impl Iterator<Item = usize> {
         let end = self.firsts.partition_point(|first| *first <= key);
-        // An object may begin in the block before the first one that begins with it.
+        // An object may start in the block before the first one whose first key it is.
         let start = self.firsts[..end].iter().rposition(|first| *first < key).unwrap_or(0);
         (start..end).filter(move |number| self.passes(*number, key))
     }
@@ -103,13 +104,13 @@ impl Table {
     }
 }
 
-/// Learns of blocks as they are written or read.
+/// Builds a table while blocks are written or read.
 #[derive(Debug, Default)]
 pub(crate) struct TableBuilder {
     table: Table,
     delta: bool,
     previous: Option<u64>,
-    /// Keys of the block under way, each once.
+    /// The distinct keys of the current block.
     keys: Vec<u64>,
 }
 
@@ -137,14 +138,14 @@ impl TableBuilder {
         self.keys.len() >= 32
     }
 
-    /// The block under way holds a record of this key.
+    /// Adds a key to the current block.
     fn key(&mut self, key: u64) {
         if self.keys.last() != Some(&key) {
             self.keys.push(key);
         }
     }
 
-    /// The block is complete. The last one of a base may hold no object; it is not listed.
+    /// Ends the current block. A block without objects, such as the last of a base, is not listed.
     pub fn block(&mut self, position: u64, length: u32) {
         let Some(first) = self.keys.first().copied() else { return };
         let filter = self.table.filters.len();
@@ -159,7 +160,7 @@ impl TableBuilder {
         self.table.entries.push(Entry { position, length, filter: filter as u32 });
     }
 
-    /// What was learnt.
+    /// The finished table.
     pub fn finish(mut self, checkpoint: u64) -> Table {
         self.table.entries.shrink_to_fit();
         self.table.firsts.shrink_to_fit();
@@ -183,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn every_key_is_found_in_its_block_and_nearly_no_other_is_looked_for() {
+    fn filter_finds_every_key_with_few_false_positives() {
         let (blocks, keys) = (50, 160);
         let table = table(blocks, keys);
         let mut passed = 0;
@@ -201,13 +202,13 @@ mod tests {
     }
 
     #[test]
-    fn an_object_of_several_blocks_is_looked_for_in_all_of_them() {
+    fn object_that_spans_blocks_is_found_in_all() {
         let mut builder = TableBuilder::default();
         for (number, keys) in [&[1, 5][..], &[5], &[5, 9], &[9, 12]].into_iter().enumerate() {
             keys.iter().for_each(|key| builder.key(*key));
             builder.block(number as u64 * 100, 100);
         }
-        // Its end holds no object.
+        // The last block holds no object.
         builder.block(400, 100);
         let table = builder.finish(0);
         assert_eq!(table.blocks(), 4);

@@ -42,7 +42,7 @@ const BLOCK_BYTES: usize = 1 << 20;
 struct Contents {
     head: Head,
     loaded: Loaded,
-    objects: BTreeMap<u64, Image>,
+    objects: BTreeMap<u64, ObjectEntry>,
 }
 
 fn open(disk: &SimDisk, generation: u64) -> Contents {
@@ -64,7 +64,7 @@ fn position_on(disk: &SimDisk, position: &Position) -> Position {
 }
 
 #[test]
-fn a_checkpoint_of_several_blocks_is_there_whole_or_not_at_all() {
+fn multi_block_checkpoint_is_atomic() {
     let disk = SimDisk::new(1);
     let base: Vec<_> = (0..10).map(|key| record(key, 1)).collect();
     let position = new_index(&disk, &base);
@@ -86,7 +86,7 @@ fn a_checkpoint_of_several_blocks_is_there_whole_or_not_at_all() {
 }
 
 #[test]
-fn a_fold_holds_what_base_and_deltas_held_in_order_of_the_keys() {
+fn fold_merges_base_and_deltas_in_key_order() {
     let disk = SimDisk::new(1);
     let base: Vec<_> = (10..14).map(|key| record(key, 1)).collect();
     let mut position = new_index(&disk, &base);
@@ -107,7 +107,7 @@ fn a_fold_holds_what_base_and_deltas_held_in_order_of_the_keys() {
 }
 
 #[test]
-fn a_fold_of_a_damaged_index_fails_and_names_the_place() {
+fn fold_of_corrupt_index_reports_the_position() {
     let disk = SimDisk::new(1);
     let mut position = new_index(&disk, &[record(1, 1)]);
     let start = position.end.next_multiple_of(ALIGNMENT);
@@ -123,7 +123,7 @@ fn a_fold_of_a_damaged_index_fails_and_names_the_place() {
 }
 
 #[test]
-fn only_names_of_index_files_are_taken_for_them() {
+fn index_file_names_are_parsed_strictly() {
     assert_eq!(name("index-00000000000000ff"), Name::Generation(255));
     assert_eq!(name("index-00000000000000ff.tmp"), Name::Temporary);
     for other in ["index-ff", "index-00000000000000FF", "index-00000000000000ff.bak", "data-00000001"] {
@@ -131,9 +131,9 @@ fn only_names_of_index_files_are_taken_for_them() {
     }
 }
 
-/// A write that failed may have written everything; the delta that it left would name payload that is taken away.
+/// A failed write may have written the whole delta, which would reference payload that is then removed.
 #[test]
-fn a_delta_whose_write_failed_is_cut_off_durably_before_it_is_called_gone() {
+fn failed_delta_write_is_truncated_durably() {
     for seed in 0..64 {
         let disk = SimDisk::new(seed);
         disk.create_directory(directory()).expect("create");

@@ -1,7 +1,7 @@
 //! The index as of one checkpoint, for any thread to search.
 
 use super::block::{self, BlockHeader, HEADER_BYTES, Identity, Kind};
-use super::record::{Image, Record};
+use super::record::{ObjectEntry, Record};
 use super::scan::{ScanError, damaged};
 use super::table::Table;
 use bytes::Bytes;
@@ -39,10 +39,10 @@ impl View {
         self.layers[removed.map_or(0, |layer| layer + 1)..].iter().any(|layer| layer.candidates(key).next().is_some())
     }
 
-    /// What it says of these objects, in the order of `keys`. A block that holds several is read once.
+    /// Looks up objects, in the order of `keys`. A block that holds several is read once.
     /// # Errors
-    /// A corrupt block, or the disk's error.
-    pub fn find(&self, keys: &[u64]) -> Result<Vec<Option<Image>>, ScanError> {
+    /// A corrupt block, or an I/O error.
+    pub fn find(&self, keys: &[u64]) -> Result<Vec<Option<ObjectEntry>>, ScanError> {
         let mut order = Vec::from_iter(keys.iter().copied().zip(0..));
         order.sort_unstable();
         let (mut found, mut block) = (Vec::with_capacity(keys.len()), Vec::new());
@@ -84,7 +84,7 @@ impl View {
         Ok((Bytes::from(bytes).slice(HEADER_BYTES..), last))
     }
 
-    /// The same with its header, into a reused buffer.
+    /// Reads and verifies a block with its header, into a reused buffer.
     fn read_block(&self, layer: usize, number: usize, bytes: &mut Vec<u8>) -> Result<bool, ScanError> {
         let table = &self.layers[layer];
         let (position, length) = table.place(number);

@@ -1,6 +1,6 @@
-//! Data files in an object store: what moves, what reads find, and what a bad or absent object store does to it.
+//! Offloading: moves, reads, and an object store that fails or is absent.
 
-use crate::tier::{Fake, LIFE, Wrong, damage, folder, make_folder, names, with};
+use crate::object_stores::{Fake, Injected, LIFE, damage, folder, make_folder, names, with};
 use crate::world::{DIRECTORY, World, disk as new_disk};
 use highwater_base::Random;
 use highwater_base::random::SplitMix;
@@ -9,7 +9,7 @@ use highwater_store::{DataFault, Erased, Life, MoveError, OpenError, ReadError};
 use std::path::Path;
 use std::sync::Arc;
 
-/// A store of five objects in several files of 256 KiB, the last of which is written on.
+/// Five objects in several 256 KiB files, of which the last is active.
 fn filled(disk: &SimDisk, options: highwater_store::Options) -> World {
     let mut world = World::new(disk, options);
     for _ in 0..3 {
@@ -25,7 +25,7 @@ fn local_files(disk: &SimDisk) -> Vec<String> {
 }
 
 #[test]
-fn a_moved_file_leaves_the_disk_and_reads_the_same_before_and_after_a_restart() {
+fn offloaded_file_is_readable_across_a_restart() {
     let (disk, fake) = (new_disk(1), Arc::new(Fake::default()));
     let mut world = filled(&disk, with(fake.clone()));
     let before = (local_files(&disk).len(), world.store.plan_cold());
@@ -41,44 +41,51 @@ fn a_moved_file_leaves_the_disk_and_reads_the_same_before_and_after_a_restart() 
     let mut world = world.reopen().expect("sound");
     assert_eq!(world.store.plan_cold(), plan);
     assert_eq!(world.store.status().file_bytes, before.1.local_bytes);
-    // Life goes on, and what is written on is no file that left.
+    // New appends must not go to an offloaded file.
     (0..5).for_each(|object| world.append(object, 30));
     world.checkpoint().expect("sound");
     world.reopen().expect("sound").check_payload();
 }
 
 #[test]
-fn an_object_store_that_does_not_keep_what_it_is_given_never_costs_the_file_on_disk() {
-    for wrong in [Wrong::Down, Wrong::Loses, Wrong::Truncates, Wrong::Flips, Wrong::AnswersShort, Wrong::BreaksOff] {
+fn failed_upload_verification_keeps_the_local_file() {
+    for injected in [
+        Injected::Down,
+        Injected::Loses,
+        Injected::Truncates,
+        Injected::Flips,
+        Injected::AnswersShort,
+        Injected::BreaksOff,
+    ] {
         let (disk, fake) = (new_disk(1), Arc::new(Fake::default()));
         let mut world = filled(&disk, with(fake.clone()));
         let (before, plan) = (local_files(&disk), world.store.plan_cold());
-        fake.set(wrong);
+        fake.set(injected);
         let error = world.move_all().expect_err("what is wrong is noticed");
-        assert!(matches!(error, MoveError::Tier { .. } | MoveError::Differs(_)), "{wrong:?}: {error}");
-        assert_eq!((local_files(&disk), world.store.plan_cold()), (before, plan), "{wrong:?}");
+        assert!(matches!(error, MoveError::Tier { .. } | MoveError::Differs(_)), "{injected:?}: {error}");
+        assert_eq!((local_files(&disk), world.store.plan_cold()), (before, plan), "{injected:?}");
         world.check_payload();
         let mut world = world.reopen().expect("sound");
-        fake.set(Wrong::Nothing);
+        fake.set(Injected::Nothing);
         assert!(world.move_all().expect("sound again") > 0);
         world.check_payload();
         // The attempt that failed left no object under another name.
         let plan = world.store.plan_cold();
-        assert_eq!(fake.objects().len() as u64, plan.cold_files, "{wrong:?}");
+        assert_eq!(fake.objects().len() as u64, plan.cold_files, "{injected:?}");
     }
 }
 
 #[test]
-fn without_its_object_store_a_store_writes_checkpoints_compacts_and_reads_what_is_local() {
+fn store_works_while_object_store_is_down() {
     let (disk, fake) = (new_disk(1), Arc::new(Fake::default()));
     let mut world = filled(&disk, with(fake.clone()));
-    // Small ends of objects, which a later checkpoint would like to merge, leave with their files.
+    // Small trailing extents, which a later checkpoint would merge, are offloaded with their files.
     (20..60).for_each(|object| world.append(object, 900));
     world.checkpoint().expect("sound");
     world.append(9, 250_000);
     world.checkpoint().expect("sound");
     world.move_all().expect("sound");
-    fake.set(Wrong::Down);
+    fake.set(Injected::Down);
     let mut world = world.reopen_unchecked();
     (20..60).for_each(|object| world.append(object, 50));
     world.append(9, 1000);
@@ -100,13 +107,13 @@ fn without_its_object_store_a_store_writes_checkpoints_compacts_and_reads_what_i
     let plan = world.plan(9, end - 1000, 1000);
     assert!(!world.reader.reaches_out(&plan));
     world.read(9, end - 1000, 1000).expect("it lies on the disk");
-    fake.set(Wrong::Nothing);
+    fake.set(Injected::Nothing);
     world.check_payload();
     world.reopen().expect("sound").check_payload();
 }
 
 #[test]
-fn objects_that_are_gone_short_or_altered_are_damage_by_name() {
+fn missing_truncated_or_altered_object_is_corruption() {
     let (disk, fake) = (new_disk(1), Arc::new(Fake::default()));
     let mut world = filled(&disk, with(fake.clone()));
     world.move_all().expect("sound");
@@ -138,7 +145,7 @@ fn objects_that_are_gone_short_or_altered_are_damage_by_name() {
 }
 
 #[test]
-fn a_folder_that_is_not_there_is_not_taken_for_one_that_lost_its_objects_and_is_never_made() {
+fn missing_root_directory_is_unreachable_and_not_created() {
     let disk = new_disk(1);
     let mut world = filled(&disk, folder(&disk));
     assert!(matches!(world.move_all(), Err(MoveError::Tier { .. })));
@@ -157,7 +164,7 @@ fn a_folder_that_is_not_there_is_not_taken_for_one_that_lost_its_objects_and_is_
 }
 
 #[test]
-fn a_file_that_is_mostly_dead_comes_back_is_emptied_and_leaves_nothing_behind() {
+fn mostly_dead_file_is_recalled_and_compacted() {
     let disk = new_disk(1);
     make_folder(&disk);
     let mut world = filled(&disk, folder(&disk));
@@ -186,7 +193,7 @@ fn a_file_that_is_mostly_dead_comes_back_is_emptied_and_leaves_nothing_behind() 
 }
 
 #[test]
-fn an_object_goes_when_a_synced_index_no_longer_names_it_and_nobody_copies_it() {
+fn object_is_erased_only_when_unreferenced_and_unpinned() {
     let (disk, fake) = (new_disk(1), Arc::new(Fake::default()));
     let mut world = filled(&disk, with(fake.clone()));
     world.move_all().expect("sound");
@@ -200,23 +207,23 @@ fn an_object_goes_when_a_synced_index_no_longer_names_it_and_nobody_copies_it() 
     assert_eq!(pin.read(&name.name, 0, 6).expect("readable"), &b"HWDATA"[..], "a copy reads through");
     drop(pin);
     assert_eq!(world.store.plan_cold().erasable.len(), before);
-    fake.set(Wrong::Down);
+    fake.set(Injected::Down);
     assert!(world.erase_all().is_err());
     let world = world.reopen().expect("sound");
-    fake.set(Wrong::Nothing);
+    fake.set(Injected::Nothing);
     assert_eq!(world.erase_all().expect("sound"), before, "a restart forgets none");
     assert!(fake.objects().is_empty());
     assert_eq!(world.reopen().expect("sound").store.plan_cold().erasable, []);
 }
 
-/// Two lives of one directory share one object store: an older copy was restored while the newer one may still run.
+/// Two generations share one object store: a backup was restored while the original may still run.
 #[test]
-fn a_life_never_deletes_nor_writes_over_what_another_life_wrote() {
+fn generation_never_changes_objects_of_another() {
     let (disk, fake) = (new_disk(1), Arc::new(Fake::default()));
     let mut world = filled(&disk, with(fake.clone()));
     let first = world.store.plan_cold().candidates[0].file;
     world.move_one(first, LIFE, 1).expect("sound");
-    // The copy is taken here; the newer life goes on and moves more.
+    // Take the backup here. The original goes on to offload more.
     let copy = disk.fork(9);
     world.move_all().expect("sound");
     let newer = fake.objects().clone();
@@ -238,9 +245,9 @@ fn a_life_never_deletes_nor_writes_over_what_another_life_wrote() {
     world.check_payload();
 }
 
-/// As above, but nobody said that the directory was restored: the life is the same.
+/// As above, but the restore was not declared, so the generation is the same.
 #[test]
-fn a_directory_that_went_back_in_time_unnoticed_writes_over_no_object() {
+fn undetected_rollback_overwrites_no_object() {
     let (disk, fake) = (new_disk(1), Arc::new(Fake::default()));
     let world = filled(&disk, with(fake.clone()));
     let copy = disk.fork(9);
@@ -256,7 +263,7 @@ fn a_directory_that_went_back_in_time_unnoticed_writes_over_no_object() {
 }
 
 #[test]
-fn a_damaged_file_stays_where_the_scrub_sees_it() {
+fn corrupt_file_is_not_offloaded() {
     let (disk, fake) = (new_disk(1), Arc::new(Fake::default()));
     let world = filled(&disk, with(fake.clone()));
     let file = world.store.plan_cold().candidates[0].file;
@@ -268,7 +275,7 @@ fn a_damaged_file_stays_where_the_scrub_sees_it() {
 }
 
 #[test]
-fn a_file_with_the_torn_end_of_a_crash_moves() {
+fn file_with_torn_tail_is_offloaded() {
     let (disk, fake) = (new_disk(1), Arc::new(Fake::default()));
     let mut world = filled(&disk, with(fake.clone()));
     let candidate = world.store.plan_cold().candidates[0];
@@ -280,7 +287,7 @@ fn a_file_with_the_torn_end_of_a_crash_moves() {
 }
 
 #[test]
-fn a_store_with_files_away_does_not_open_without_its_object_store_or_with_a_marker_that_does_not_read() {
+fn open_needs_object_store_and_valid_markers() {
     let (disk, fake) = (new_disk(1), Arc::new(Fake::default()));
     let world = filled(&disk, with(fake.clone()));
     let moved = world.move_all().expect("sound");
@@ -301,9 +308,9 @@ fn a_store_with_files_away_does_not_open_without_its_object_store_or_with_a_mark
     assert!(matches!(&error, Some(OpenError::Version { path, version: 2 }) if *path == marker), "{error:?}");
 }
 
-/// The newest file that is left is in the object store, and nothing is written on there.
+/// The newest remaining file is offloaded, so it must not become the active file.
 #[test]
-fn after_a_restart_no_file_is_written_on_that_left() {
+fn offloaded_file_is_not_appended_to_after_restart() {
     let (disk, fake) = (new_disk(1), Arc::new(Fake::default()));
     let mut world = World::new(&disk, with(fake.clone()));
     world.append(1, 300_000);
@@ -324,16 +331,16 @@ fn after_a_restart_no_file_is_written_on_that_left() {
     world.reopen().expect("sound").check_payload();
 }
 
-/// Everything at once, in random order, through restarts and losses of power, with an object store that fails now and then.
+/// Random operations, restarts and power losses, with an object store that sometimes fails.
 #[test]
-fn random_lives_with_a_failing_object_store_lose_nothing_and_leave_no_orphan() {
+fn random_offloading_loses_nothing_and_leaves_no_orphan() {
     for seed in 0..8 {
         let (mut random, disk) = (SplitMix::new(seed), new_disk(seed));
         let fake = Arc::new(Fake::default());
         let mut world = World::new(&disk, with(fake.clone()));
         for step in 0..100 {
             let object = random.next_u64() % 6;
-            let wrong = [Wrong::Down, Wrong::Flips, Wrong::Truncates, Wrong::BreaksOff, Wrong::Loses];
+            let injected = [Injected::Down, Injected::Flips, Injected::Truncates, Injected::BreaksOff, Injected::Loses];
             match random.next_u64() % 16 {
                 0..6 => world.append(object, 1 + random.next_u64() % 60_000),
                 6 => world.release(object, random.next_u64() % 1001),
@@ -341,10 +348,10 @@ fn random_lives_with_a_failing_object_store_lose_nothing_and_leave_no_orphan() {
                 8 | 9 => world.checkpoint().expect("sound"),
                 10 => drop(world.compact(200_000).expect("sound")),
                 11 | 12 => {
-                    fake.set(wrong[random.next_u64() as usize % 5]);
+                    fake.set(injected[random.next_u64() as usize % 5]);
                     // What fails now is tried again later.
                     drop((world.move_all(), world.recall_all(), world.erase_all()));
-                    fake.set(Wrong::Nothing);
+                    fake.set(Injected::Nothing);
                 }
                 13 => drop((world.move_all(), world.recall_all(), world.erase_all())),
                 14 => {
@@ -363,7 +370,7 @@ fn random_lives_with_a_failing_object_store_lose_nothing_and_leave_no_orphan() {
         world.erase_all().expect("sound");
         let plan = world.store.plan_cold();
         let held: Vec<_> = fake.objects().keys().cloned().collect();
-        // Objects of files that came back stay until these are deleted.
+        // The objects of recalled files stay until those files are deleted.
         assert!(held.len() as u64 >= plan.cold_files, "seed {seed}");
         for object in 0..6 {
             if world.model.objects.contains_key(&object) {

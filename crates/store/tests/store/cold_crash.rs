@@ -1,6 +1,6 @@
-//! The machine dies at every operation of moving files to an object store, of bringing them back, and of deleting them.
+//! Crashes at every operation of offloading, recalling and erasing.
 
-use crate::tier::{folder as folder_of, make_folder, names};
+use crate::object_stores::{folder as folder_of, make_folder, names};
 use crate::world::{DIRECTORY, World, disk as new_disk};
 use highwater_disk::{Disk, SimDisk};
 use highwater_store::Options;
@@ -11,9 +11,9 @@ fn folder(disk: &SimDisk) -> Options {
     Options { file_bytes_max: 128 << 10, ..folder_of(disk) }
 }
 
-/// Files move, some die, some come back and are emptied, some move again.
+/// Offloads files, removes some, recalls and compacts some, and offloads again.
 ///
-/// Returns how many were erased and how many came back.
+/// Returns how many were erased and how many were recalled.
 fn script(world: &mut World) -> Result<(usize, usize), String> {
     let text = |error: highwater_store::MoveError| error.to_string();
     for round in 0..2u64 {
@@ -35,7 +35,7 @@ fn script(world: &mut World) -> Result<(usize, usize), String> {
     Ok((erased, recalled))
 }
 
-fn life(disk: &SimDisk, stop: u64) -> Option<World> {
+fn run_script(disk: &SimDisk, stop: u64) -> Option<World> {
     make_folder(disk);
     disk.stop_at(stop);
     let mut world = World::open(Arc::new(disk.clone()), folder(disk), Arc::default(), Vec::new()).ok()?;
@@ -56,7 +56,7 @@ fn operations() -> (u64, u64) {
     (before, disk.operations())
 }
 
-/// Opening checks every byte against the commands that the found state covers, so that a file is in one place at the least.
+/// Opening checks every byte against the model, so each file must exist in at least one place.
 fn check_after(disk: &SimDisk, dead: Option<World>, context: &str) {
     let (log, commands) = dead.map(|world| (world.log, world.commands)).unwrap_or_default();
     let mut world = World::open(Arc::new(disk.clone()), folder(disk), log, commands)
@@ -65,7 +65,7 @@ fn check_after(disk: &SimDisk, dead: Option<World>, context: &str) {
     script_rest(&mut world, disk, context);
 }
 
-/// The store goes on, and in the end nothing is left that nobody needs.
+/// The store keeps working, and leaves no orphans in the end.
 fn script_rest(world: &mut World, disk: &SimDisk, context: &str) {
     let failed = |error: highwater_store::MoveError| panic!("{context}: {error}");
     world.append(5, 30_000);
@@ -84,13 +84,13 @@ fn script_rest(world: &mut World, disk: &SimDisk, context: &str) {
 }
 
 #[test]
-fn the_power_fails_at_every_operation_of_a_move_and_no_byte_is_lost_and_no_object_forgotten() {
+fn power_loss_during_offloading_loses_no_data_or_object() {
     let (before, total) = operations();
     assert!(total - before > 100, "{total} operations are no matrix");
     for stop in before + 1..=total {
         for seed in 0..2 {
             let disk = new_disk(seed * 1000 + stop);
-            let dead = life(&disk, stop);
+            let dead = run_script(&disk, stop);
             assert!(disk.stopped());
             disk.power_loss();
             check_after(&disk, dead, &format!("operation {stop}, seed {seed}"));
@@ -99,14 +99,14 @@ fn the_power_fails_at_every_operation_of_a_move_and_no_byte_is_lost_and_no_objec
 }
 
 #[test]
-fn the_process_dies_at_every_operation_of_a_move_and_later_the_power_fails() {
+fn process_crash_during_offloading_then_power_loss() {
     let (before, total) = operations();
     for stop in before + 1..=total {
         let disk = new_disk(stop);
-        let dead = life(&disk, stop);
+        let dead = run_script(&disk, stop);
         disk.crash_process();
         let (log, commands) = dead.as_ref().map(|w| (w.log.clone(), w.commands.clone())).unwrap_or_default();
-        // A start that dies itself: what it tidied may come back.
+        // This open crashes too, so the files that it removed may reappear.
         drop(World::open(Arc::new(disk.clone()), folder(&disk), log, commands));
         disk.power_loss();
         check_after(&disk, dead, &format!("operation {stop}"));

@@ -1,4 +1,4 @@
-//! Data files that are mostly dead give their space back.
+//! Compaction reclaims the space of mostly dead data files.
 
 use crate::world::{DIRECTORY, World, disk as new_disk, small};
 use highwater_base::Random;
@@ -23,7 +23,7 @@ fn mostly_dead(disk: &SimDisk) -> World {
 }
 
 #[test]
-fn a_file_that_is_mostly_dead_is_rewritten_and_its_space_given_back() {
+fn mostly_dead_file_is_compacted() {
     let disk = new_disk(1);
     let mut world = mostly_dead(&disk);
     let before = world.store.status();
@@ -40,9 +40,9 @@ fn a_file_that_is_mostly_dead_is_rewritten_and_its_space_given_back() {
     assert!(!world.store.compaction_due());
 }
 
-/// A reader keeps its plan while the file goes, and the next plan finds the bytes.
+/// A reader's plan outlives the file, and a new plan finds the bytes.
 #[test]
-fn a_reader_of_a_rewritten_file_plans_again_and_gets_the_same_bytes() {
+fn read_during_compaction_replans_and_succeeds() {
     let mut world = mostly_dead(&new_disk(1));
     let plan = world.plan(0, 0, 60_000);
     let bytes = world.reader.read(&plan).expect("readable");
@@ -54,9 +54,9 @@ fn a_reader_of_a_rewritten_file_plans_again_and_gets_the_same_bytes() {
     assert_eq!(world.read(0, 0, 60_000).expect("the new place"), bytes);
 }
 
-/// Copied, a bad block would get a good checksum.
+/// A copy would give a corrupt block a valid checksum.
 #[test]
-fn a_damaged_extent_stays_where_it_is_and_the_others_move() {
+fn compaction_skips_only_the_corrupt_extent() {
     let disk = new_disk(1);
     let mut world = mostly_dead(&disk);
     // The first bytes of object 0, which is the first of the first file.
@@ -72,7 +72,7 @@ fn a_damaged_extent_stays_where_it_is_and_the_others_move() {
 }
 
 #[test]
-fn what_is_removed_or_grows_while_its_file_is_rewritten_is_neither_brought_back_nor_lost() {
+fn changes_during_compaction_are_preserved() {
     for fails in [false, true] {
         let disk = new_disk(1);
         let mut world = mostly_dead(&disk);
@@ -96,7 +96,7 @@ fn what_is_removed_or_grows_while_its_file_is_rewritten_is_neither_brought_back_
     }
 }
 
-/// A life in which files die in part and are rewritten, with everything else going on.
+/// Makes files partly dead and compacts them, among other operations.
 fn script(world: &mut World, done: &mut u64, begun: &mut u64) -> Result<(), String> {
     for round in 0..7u64 {
         for object in 0..6 {
@@ -112,7 +112,7 @@ fn script(world: &mut World, done: &mut u64, begun: &mut u64) -> Result<(), Stri
     Ok(())
 }
 
-fn life(disk: &SimDisk, stop: u64) -> (u64, u64, Option<World>) {
+fn run_script(disk: &SimDisk, stop: u64) -> (u64, u64, Option<World>) {
     disk.stop_at(stop);
     let (mut done, mut begun) = (0, 0);
     let opened = World::open(Arc::new(disk.clone()), small(), Arc::default(), Vec::new());
@@ -122,9 +122,9 @@ fn life(disk: &SimDisk, stop: u64) -> (u64, u64, Option<World>) {
 }
 
 #[test]
-fn the_power_fails_at_every_operation_of_a_compaction_and_nothing_is_lost() {
+fn power_loss_during_compaction_loses_nothing() {
     let disk = new_disk(0);
-    let (done, _, world) = life(&disk, u64::MAX);
+    let (done, _, world) = run_script(&disk, u64::MAX);
     let world = world.expect("a sound disk");
     assert_eq!(done, world.commands.len() as u64);
     let total = disk.operations();
@@ -132,7 +132,7 @@ fn the_power_fails_at_every_operation_of_a_compaction_and_nothing_is_lost() {
     for (stop, seed) in (1..=total).flat_map(|stop| (0..3).map(move |seed| (stop, seed))) {
         let context = format!("operation {stop}, seed {seed}");
         let disk = new_disk(seed * 1000 + stop);
-        let (done, begun, dead) = life(&disk, stop);
+        let (done, begun, dead) = run_script(&disk, stop);
         match seed {
             0 => disk.crash_process(),
             _ => disk.power_loss(),
@@ -150,10 +150,10 @@ fn the_power_fails_at_every_operation_of_a_compaction_and_nothing_is_lost() {
     }
 }
 
-/// Ursula's reports 107 and 111: the log and the journal never shrank, however much was deleted. Here a long life of
-/// streams that come, grow and go keeps no more on disk than a small multiple of what lives.
+/// In Ursula's reports 107 and 111, the log and the journal never shrank after deletions. Here streams are created,
+/// grown and deleted for a long time, and disk use stays within a small multiple of the live data.
 #[test]
-fn bytes_on_disk_stay_bounded_by_live_data_over_a_long_life() {
+fn disk_use_stays_bounded_by_live_data() {
     let disk = new_disk(1);
     let mut world = World::new(&disk, small());
     let mut random = SplitMix::new(7);
@@ -172,7 +172,7 @@ fn bytes_on_disk_stay_bounded_by_live_data_over_a_long_life() {
         copied += world.compact(200_000).expect("sound");
         if round > 50 {
             let status = world.store.status();
-            // Two files' worth stands for the one that is written on and the one that was just left.
+            // Allow two more files: the active one and its predecessor.
             let bound = 2 * status.stored_bytes + 2 * (256 << 10) + status.index_bytes;
             assert!(disk.used_bytes() <= bound + (64 << 10), "round {round}: {} of {bound}", disk.used_bytes());
             highest = highest.max(disk.used_bytes());

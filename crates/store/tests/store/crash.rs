@@ -1,15 +1,15 @@
-//! The machine dies at every operation of a life that passes through every step of checkpoints.
+//! Crashes at every operation of a script that covers every step of a checkpoint.
 
 use crate::world::{World, disk as new_disk, small};
 use highwater_disk::SimDisk;
 use std::sync::Arc;
 
-/// How far a life came.
+/// How far the script got.
 #[derive(Default)]
 struct Reported {
     /// Commands that the last checkpoint reported as done covers.
     done: u64,
-    /// Those that the one under way would cover.
+    /// The commands that the running checkpoint would cover.
     begun: u64,
 }
 
@@ -36,7 +36,7 @@ fn script(world: &mut World, reported: &mut Reported) -> Result<(), String> {
 }
 
 /// Runs the script on a disk that dies at operation `stop`; returns how far it came, and the world unless it did not open.
-fn life(disk: &SimDisk, stop: u64) -> (Reported, Option<World>) {
+fn run_script(disk: &SimDisk, stop: u64) -> (Reported, Option<World>) {
     disk.stop_at(stop);
     let mut reported = Reported::default();
     let opened = World::open(Arc::new(disk.clone()), small(), Arc::default(), Vec::new());
@@ -45,7 +45,7 @@ fn life(disk: &SimDisk, stop: u64) -> (Reported, Option<World>) {
     (reported, Some(world))
 }
 
-/// After the crash: one of the two states, whole, and a store that goes on.
+/// After a crash, the store must hold one of the two checkpoints completely, and keep working.
 fn check_after(disk: &SimDisk, reported: &Reported, dead: Option<World>, context: &str) {
     let (log, commands) = dead.map(|world| (world.log, world.commands)).unwrap_or_default();
     let open = || World::open(Arc::new(disk.clone()), small(), log.clone(), commands.clone());
@@ -54,7 +54,7 @@ fn check_after(disk: &SimDisk, reported: &Reported, dead: Option<World>, context
     let applied = world.store.status().applied;
     assert!(applied == reported.done || applied == reported.begun, "{context}: {applied} is no reported boundary");
     world.check_payload();
-    // What an open says is what the caller releases the log by: no later failure may take it back.
+    // The caller releases the WAL by the position that open reports, so no later crash may lower it.
     let fork = disk.fork(applied);
     fork.power_loss();
     let again = World::open(Arc::new(fork), small(), log.clone(), commands.clone());
@@ -71,7 +71,7 @@ fn check_after(disk: &SimDisk, reported: &Reported, dead: Option<World>, context
 
 fn operations() -> u64 {
     let disk = new_disk(0);
-    let (reported, world) = life(&disk, u64::MAX);
+    let (reported, world) = run_script(&disk, u64::MAX);
     let world = world.expect("a sound disk");
     assert_eq!(reported.done, world.commands.len() as u64);
     let status = world.store.status();
@@ -80,13 +80,13 @@ fn operations() -> u64 {
 }
 
 #[test]
-fn the_power_fails_at_every_operation_and_a_reported_checkpoint_is_there() {
+fn power_loss_at_any_operation_keeps_reported_checkpoint() {
     let total = operations();
     assert!(total > 60, "{total} operations are no matrix");
     for stop in 1..=total {
         for seed in 0..4 {
             let disk = new_disk(seed * 1000 + stop);
-            let (reported, dead) = life(&disk, stop);
+            let (reported, dead) = run_script(&disk, stop);
             assert!(disk.stopped());
             disk.power_loss();
             check_after(&disk, &reported, dead, &format!("operation {stop}, seed {seed}"));
@@ -94,13 +94,13 @@ fn the_power_fails_at_every_operation_and_a_reported_checkpoint_is_there() {
     }
 }
 
-/// What the page cache showed to the next process need not be durable: names above all.
+/// What the next process sees in the page cache may not be durable, especially directory entries.
 #[test]
-fn the_process_dies_at_every_operation_and_later_the_power_fails() {
+fn process_crash_at_any_operation_then_power_loss() {
     for stop in 1..=operations() {
         for seed in 0..2 {
             let disk = new_disk(seed * 1000 + stop);
-            let (reported, dead) = life(&disk, stop);
+            let (reported, dead) = run_script(&disk, stop);
             disk.crash_process();
             check_after(&disk, &reported, dead, &format!("operation {stop}, seed {seed}"));
         }
@@ -111,7 +111,7 @@ fn the_process_dies_at_every_operation_and_later_the_power_fails() {
 fn one_seed_gives_one_trace() {
     let trace = |seed| {
         let disk = new_disk(seed);
-        let (reported, dead) = life(&disk, 40);
+        let (reported, dead) = run_script(&disk, 40);
         disk.power_loss();
         check_after(&disk, &reported, dead, "trace");
         disk.trace_hash()

@@ -1,12 +1,13 @@
-//! The disk fails or is full, and the store goes on.
+//! The store survives I/O errors and a full disk.
 
 use crate::world::{DIRECTORY, World, disk as new_disk, small};
 use highwater_disk::Disk;
 use highwater_disk::sim::{EIO, ENOSPC, Operation};
 use std::path::Path;
 
-/// One life with a failure after `after` operations of a kind: what failed is tried again, and nothing is lost.
-fn life(seed: u64, operation: Operation, after: u64, times: u64, error: i32) -> u32 {
+/// Runs a script with a failure after `after` operations of one kind. Failed steps are retried, and nothing may be
+/// lost.
+fn run_script(seed: u64, operation: Operation, after: u64, times: u64, error: i32) -> u32 {
     let context = format!("{operation:?} {after} {times} {error}");
     let disk = new_disk(seed);
     let mut world = World::new(&disk, small());
@@ -47,7 +48,7 @@ fn life(seed: u64, operation: Operation, after: u64, times: u64, error: i32) -> 
 }
 
 #[test]
-fn whatever_fails_once_or_twice_is_survived_and_nothing_reported_is_lost() {
+fn transient_errors_lose_nothing() {
     let operations = [
         Operation::Open,
         Operation::Write,
@@ -61,15 +62,15 @@ fn whatever_fails_once_or_twice_is_survived_and_nothing_reported_is_lost() {
     for operation in operations {
         for after in 0..14 {
             for (times, error) in [(1, EIO), (2, EIO), (3, ENOSPC)] {
-                failures += life(after, operation, after, times, error);
+                failures += run_script(after, operation, after, times, error);
             }
         }
     }
     assert!(failures > 100, "{failures} failures are no matrix");
 }
 
-/// After a failed sync the kernel may have dropped the pages and taken them for written: syncing the same file again
-/// would succeed and make nothing durable.
+/// After a failed sync the kernel may mark the pages clean. Another sync would then succeed without making them
+/// durable.
 #[test]
 fn a_data_file_whose_sync_failed_is_not_written_again() {
     for seed in 0..16 {
@@ -90,10 +91,10 @@ fn a_data_file_whose_sync_failed_is_not_written_again() {
     }
 }
 
-/// The sync failed, the process died, and the next one wrote into the longer file that the page cache showed it: its sync made
-/// the pages durable and not the length, which the failed one had taken for written.
+/// A sync failed and the process crashed. The next process wrote into the longer file that the page cache showed. Its
+/// sync persisted the pages but not the length, which the kernel considered already written.
 #[test]
-fn a_data_file_that_a_failed_sync_left_longer_is_cut_before_it_is_written_again() {
+fn data_file_is_truncated_after_failed_sync() {
     for seed in 0..16 {
         let disk = new_disk(seed);
         let mut world = World::new(&disk, small());
@@ -112,10 +113,10 @@ fn a_data_file_that_a_failed_sync_left_longer_is_cut_before_it_is_written_again(
     }
 }
 
-/// A delta whose sync failed may be on disk and name what its checkpoint wrote: neither may that go, nor may a later attempt
-/// write over it, until a newer index is durable.
+/// A delta whose sync failed may be on disk. The data that it references must not be removed or overwritten until a
+/// newer index is durable.
 #[test]
-fn an_index_whose_sync_failed_is_replaced_before_anything_is_reported_or_written_over() {
+fn index_is_replaced_after_failed_sync() {
     let mut found = [0; 4];
     for (seed, stop) in (0..160).map(|number| (number, number % 20)) {
         let disk = new_disk(seed);
@@ -126,7 +127,7 @@ fn an_index_whose_sync_failed_is_replaced_before_anything_is_reported_or_written
         world.append(3, 300_000);
         disk.fail_next(Operation::Sync, "index-");
         world.checkpoint().expect_err("the sync failed");
-        // The next attempt lays other bytes down first.
+        // The next attempt writes different bytes first.
         world.append(0, 7000);
         disk.stop_at(disk.operations() + stop);
         let done = world.checkpoint().is_ok();
@@ -140,7 +141,7 @@ fn an_index_whose_sync_failed_is_replaced_before_anything_is_reported_or_written
 }
 
 #[test]
-fn what_was_removed_before_a_failed_checkpoint_is_freed_by_the_next() {
+fn removal_survives_a_failed_checkpoint() {
     let disk = new_disk(1);
     let mut world = World::new(&disk, small());
     world.append(1, 250_000);
@@ -155,10 +156,10 @@ fn what_was_removed_before_a_failed_checkpoint_is_freed_by_the_next() {
     world.reopen().expect("sound").check_payload();
 }
 
-/// The kernel takes pages of a failed sync for written: the next process reads the delta from the page cache, and a mere
-/// sync of it does nothing.
+/// The kernel marks the pages of a failed sync clean. The next process reads the delta from the page cache, and a sync
+/// alone does nothing.
 #[test]
-fn a_delta_found_after_a_failed_sync_and_a_dead_process_is_made_durable_by_the_open() {
+fn open_rewrites_delta_after_failed_sync() {
     let mut found = 0;
     for seed in 0..16 {
         let disk = new_disk(seed);
@@ -181,7 +182,7 @@ fn a_delta_found_after_a_failed_sync_and_a_dead_process_is_made_durable_by_the_o
 }
 
 #[test]
-fn a_full_disk_leaves_no_trace_and_a_later_checkpoint_does_the_work() {
+fn checkpoint_on_full_disk_is_undone_and_retried() {
     let disk = new_disk(1);
     let mut world = World::new(&disk, small());
     world.append(1, 100_000);

@@ -1,4 +1,4 @@
-//! Files of today's format versions open, and those of before are refused by their version.
+//! Files of the current format version open, and older versions are rejected.
 
 use crate::world::{DIRECTORY, World, disk as new_disk, small};
 use highwater_disk::{Disk, OpenMode, SimDisk};
@@ -6,8 +6,8 @@ use highwater_store::OpenError;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The life whose files were kept.
-fn life(disk: &SimDisk) -> World {
+/// The script that produced the golden files.
+fn run_script(disk: &SimDisk) -> World {
     let mut world = World::new(disk, small());
     world.append(1, 70_000);
     world.append(2, 20);
@@ -18,7 +18,7 @@ fn life(disk: &SimDisk) -> World {
     world.append(2, 30);
     world.append(4, 5000);
     world.checkpoint().expect("sound");
-    // A base of several blocks, and a delta behind it.
+    // A base of several blocks, followed by a delta.
     (10..80).for_each(|object| world.append(object, 20));
     world.checkpoint().expect("sound");
     world.remove(10);
@@ -36,8 +36,8 @@ const FILES: [&str; 2] = ["data-00000001", "index-0000000000000002"];
 const BEFORE: &str = "index-0000000000000001";
 
 #[test]
-fn the_files_of_version_3_open_and_hold_what_was_put_in() {
-    let today = life(&new_disk(0));
+fn version_3_golden_files_open() {
+    let today = run_script(&new_disk(0));
     let disk = new_disk(0);
     disk.create_directory(Path::new(DIRECTORY)).expect("create");
     for name in FILES {
@@ -50,9 +50,9 @@ fn the_files_of_version_3_open_and_hold_what_was_put_in() {
     world.check_payload();
 }
 
-/// No release wrote them, so that nothing reads them any more.
+/// No release wrote these versions, so they are not supported.
 #[test]
-fn indexes_of_versions_1_and_2_are_refused_by_their_version() {
+fn index_versions_1_and_2_are_rejected() {
     for before in [1, 2] {
         let disk = new_disk(0);
         disk.create_directory(Path::new(DIRECTORY)).expect("create");
@@ -66,9 +66,9 @@ fn indexes_of_versions_1_and_2_are_refused_by_their_version() {
 
 /// Fails when the bytes change without a new version. To add the files of a new one, copy them from the folder named.
 #[test]
-fn todays_files_are_those_of_version_3() {
+fn output_matches_version_3_golden_files() {
     let disk = new_disk(0);
-    life(&disk);
+    run_script(&disk);
     let made = Path::new(env!("CARGO_TARGET_TMPDIR")).join("store-golden");
     std::fs::create_dir_all(&made).expect("create");
     for name in FILES {

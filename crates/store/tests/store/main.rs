@@ -1,20 +1,20 @@
-//! The store against a naive model: in good times, through crashes and with failing disks.
+//! Tests the store against a simple model, with and without crashes and disk failures.
 
 mod cold;
 mod cold_crash;
 mod compaction;
+mod corruption;
 mod crash;
-mod damage;
 mod failure;
-mod front;
 mod golden;
 mod memory;
 mod model;
-mod moved;
+mod object_stores;
 mod pinned;
+mod release;
 mod residence;
 mod restart;
 mod scrub;
-mod tier;
+mod stale_plans;
 mod with_log;
 mod world;

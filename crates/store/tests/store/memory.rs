@@ -43,7 +43,7 @@ fn an_idle_object_costs_less_than_a_hundred_bytes() {
     let mut world = World::new(&disk, Options::default());
     let objects = 4000u64;
     for object in 0..objects {
-        // Keys are random tokens in life.
+        // Production keys are random.
         world.append(object.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 12, 100);
     }
     world.checkpoint().expect("sound");
@@ -67,13 +67,13 @@ fn payload_is_not_kept_in_memory() {
     let before = HELD.get();
     world.checkpoint().expect("sound");
     world.log.free_all();
-    // The simulated disk now holds what the log held; nobody holds it twice.
+    // The simulated disk now holds what the log held, and there is no second copy.
     let grown = HELD.get() - before;
     assert!(grown < 1 << 20, "{grown} bytes more");
 }
 
-/// What stays of an object that is on disk alone: the table of the index's base. Beside it the store has nothing that grows
-/// with the objects, and what a start takes meanwhile is a block and the table.
+/// An evicted object costs only its share of the index's table. Nothing else grows with the number of objects, and
+/// opening needs only one more block.
 #[test]
 fn an_object_on_disk_alone_costs_less_than_three_bytes() {
     let disk = new_disk(1);

@@ -18,7 +18,7 @@ enum Step {
     },
     Release {
         object: u64,
-        /// Of a thousand, of what is left.
+        /// In thousandths of the remaining bytes.
         part: u64,
     },
     Checkpoint,
@@ -60,7 +60,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A checkpoint that has run and was not taken in yet.
+/// A checkpoint that has run but is not finished yet.
 type Running = Option<CheckpointDone>;
 
 fn end(world: &mut World, running: &mut Running) {
@@ -74,7 +74,7 @@ fn read(world: &mut World, object: u64, from: u64, length: u64) {
     let expected = world.model.objects.get(&object).filter(|modelled| (modelled.start..modelled.end).contains(&from));
     let Some(modelled) = expected else { return assert!(bytes.is_empty(), "{object} has nothing at {from}") };
     if from < modelled.front {
-        // What was given up may be gone in part; what is still found is what it was.
+        // Released bytes may be partly gone. Those that remain must be unchanged.
         let found = from..from + bytes.len() as u64;
         return assert!(bytes == payload(object ^ modelled.salt << 8, found), "{object} from {from}");
     }
@@ -127,7 +127,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, max_shrink_iters: 2000, ..Default::default() })]
 
     #[test]
-    fn a_store_is_a_vec_of_bytes_for_each_object(seed: u64, steps in prop::collection::vec(step(), 1..60)) {
+    fn store_matches_the_model(seed: u64, steps in prop::collection::vec(step(), 1..60)) {
         let disk = new_disk(seed);
         let (mut world, mut running) = (World::new(&disk, small()), None);
         for step in steps {

@@ -25,7 +25,7 @@ fn copy(pin: &Pin, mut between: impl FnMut()) -> highwater_disk::SimDisk {
 }
 
 #[test]
-fn a_pinned_checkpoint_is_copied_whole_while_streams_grow_go_and_move() {
+fn pinned_checkpoint_is_stable_while_the_store_changes() {
     let disk = new_disk(1);
     let mut world = World::new(&disk, small());
     for object in 0..10 {
@@ -50,7 +50,7 @@ fn a_pinned_checkpoint_is_copied_whole_while_streams_grow_go_and_move() {
     restored.check_payload();
     let verified = verify(Arc::new(copied), Path::new(DIRECTORY), owner(), &mut |_| true).expect("an index");
     assert_eq!(verified.faults, []);
-    // With the pin, what was kept for it goes.
+    // Dropping the pin runs the deferred deletions.
     let kept = disk.list(Path::new(DIRECTORY)).expect("a folder").len();
     drop(pin);
     (20..60).for_each(|object| world.append(object, 10));
@@ -64,10 +64,10 @@ fn a_pinned_checkpoint_is_copied_whole_while_streams_grow_go_and_move() {
     world.reopen().expect("sound").check_payload();
 }
 
-/// The story: a checkpoint opened the file that was written on, found no room in it, and left it; from then on the file
-/// counted as longer than it was, by a part of a page, and every backup of it ended early.
+/// A checkpoint opened the active file, found it full, and wrote nothing. The file's recorded size still grew by part
+/// of a page, so every backup of it hit an early end of file.
 #[test]
-fn a_file_that_was_opened_and_left_unwritten_is_pinned_with_the_bytes_that_it_has() {
+fn pin_reports_true_size_of_reopened_full_file() {
     let disk = new_disk(1);
     let mut world = World::new(&disk, small());
     world.append(1, 200_001);

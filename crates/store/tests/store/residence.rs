@@ -1,4 +1,4 @@
-//! Objects that leave memory and come back.
+//! Eviction and loading of objects.
 
 use crate::world::{DIRECTORY, World, disk as new_disk, owner, payload, small};
 use highwater_base::Random;
@@ -29,7 +29,7 @@ fn base(disk: &SimDisk) -> PathBuf {
 }
 
 #[test]
-fn an_object_that_left_memory_comes_back_as_it_was() {
+fn evicted_object_loads_unchanged() {
     let mut world = folded(&new_disk(1));
     evict_all(&mut world);
     for object in 0..100 {
@@ -38,7 +38,7 @@ fn an_object_that_left_memory_comes_back_as_it_was() {
         assert_eq!(world.store.residence(object), Residence::Resident);
         assert!(world.store.evict(object));
     }
-    // All at once, in any order, those that are not there too.
+    // Look up several at once, unordered, including absent keys.
     let keys = [77, 3, 5000, 99, 0, 6000];
     let found = world.store.lookup().find(&keys).expect("sound");
     let there: Vec<_> = found.iter().map(|found| (found.key(), found.state().is_some())).collect();
@@ -47,7 +47,7 @@ fn an_object_that_left_memory_comes_back_as_it_was() {
 }
 
 #[test]
-fn what_changed_may_leave_memory_after_the_next_checkpoint() {
+fn changed_object_is_evictable_after_checkpoint() {
     let mut world = folded(&new_disk(1));
     let (generation, stale) = (base_generation(&world), world.store.lookup().find(&[7]).expect("sound"));
     world.append(7, 10);
@@ -82,9 +82,9 @@ fn base_generation(world: &World) -> String {
     pin.files()[0].name.clone()
 }
 
-/// The base that was searched is not the one that counts: what it says of an object may be what that was before.
+/// A lookup in a replaced base may return an outdated version of an object.
 #[test]
-fn what_an_older_base_said_is_not_taken_in() {
+fn stale_lookup_is_not_admitted() {
     let mut world = folded(&new_disk(1));
     evict_all(&mut world);
     let stale = world.store.lookup().find(&[5, 6]).expect("sound");
@@ -101,7 +101,7 @@ fn what_an_older_base_said_is_not_taken_in() {
     assert_eq!((world.store.residence(5), world.store.residence(6)), (Residence::Stored, Residence::Stored));
     assert!(stale.iter().all(|found| !world.store.admit(found)), "it is of an older base");
     world.check_payload();
-    // In the base that counts, twice is no harm.
+    // With the current base, admitting twice is harmless.
     world.store.evict(5);
     let found = world.store.lookup().find(&[5]).expect("sound");
     assert!(world.store.admit(&found[0]) && !world.store.admit(&found[0]));
@@ -112,9 +112,9 @@ fn what_an_older_base_said_is_not_taken_in() {
     assert_eq!(world.store.residence(5), Residence::Absent);
 }
 
-/// A table lets a few keys pass that are not there; looking one up must end the asking.
+/// The filters pass a few absent keys. One lookup must settle such a key.
 #[test]
-fn an_object_that_only_seems_to_be_stored_is_absent_once_it_was_looked_up() {
+fn false_positive_is_absent_after_lookup() {
     let mut world = World::new(&new_disk(1), small());
     (0..100).for_each(|object| world.append(object * 200, 10));
     world.checkpoint().expect("a fold");
@@ -137,9 +137,9 @@ fn an_object_on_disk_is_not_appended_to_as_if_it_were_new() {
     world.store.append(5, 0, source, 0..10);
 }
 
-/// Every bit of the base, met by a lookup of every object: an error that names the place, or the right answer.
+/// For a bit flip anywhere in the base, a lookup returns the right result or an error with the position.
 #[test]
-fn a_damaged_base_block_is_an_error_with_its_place_and_never_other_bytes() {
+fn corrupt_base_never_yields_wrong_data() {
     let disk = new_disk(1);
     let mut world = folded(&disk);
     evict_all(&mut world);
@@ -190,15 +190,15 @@ fn restore(disk: &SimDisk, path: &Path, offset: u64) {
     panic!("no bit of byte {offset} makes it sound");
 }
 
-/// Files whose live payload belongs to objects that nobody has in memory: they must be emptied all the same.
+/// Files whose live payload belongs to evicted objects must be compacted too.
 #[test]
-fn files_whose_objects_are_on_disk_alone_give_their_space_back() {
+fn evicted_objects_are_compacted() {
     let disk = new_disk(1);
     let mut world = World::new(&disk, small());
     (0..90).for_each(|object| world.append(object, 20_000));
     world.checkpoint().expect("sound");
     (0..90).filter(|object| object % 3 != 0).for_each(|object| world.remove(object));
-    // A fold, behind which everything may leave.
+    // After a fold, every object can be evicted.
     (100..200).for_each(|object| world.append(object, 1));
     world.checkpoint().expect("sound");
     let before = world.store.status();
@@ -226,9 +226,9 @@ fn files_whose_objects_are_on_disk_alone_give_their_space_back() {
     world.check_payload();
 }
 
-/// What moves on the checkpoint's thread is nobody's until it ends; meanwhile its objects may come, change and go.
+/// Objects may be loaded, changed and removed while the checkpoint thread moves their payload.
 #[test]
-fn objects_that_come_change_and_go_while_their_payload_moves_keep_their_bytes() {
+fn objects_changed_during_a_sweep_keep_their_bytes() {
     for (seed, fails) in (0..40).map(|seed| (seed, seed % 4 == 3)) {
         let disk = new_disk(seed);
         let mut world = World::new(&disk, small());
@@ -274,7 +274,7 @@ fn objects_that_come_change_and_go_while_their_payload_moves_keep_their_bytes() 
 }
 
 #[test]
-fn what_a_scrub_finds_does_not_depend_on_what_is_in_memory() {
+fn scrub_result_does_not_depend_on_residence() {
     let disk = new_disk(1);
     let mut world = folded(&disk);
     evict_all(&mut world);

@@ -1,4 +1,4 @@
-//! What a start reads, and how the index grows.
+//! What opening reads, and how the index grows.
 
 use crate::world::{DIRECTORY, World, disk as new_disk, owner, small};
 use highwater_disk::Disk;
@@ -45,7 +45,7 @@ fn start(objects: u64, length: u64) -> (u64, u64) {
 }
 
 #[test]
-fn a_start_reads_the_index_and_none_of_the_payload() {
+fn open_reads_the_index_but_no_payload() {
     let (reads, bytes) = start(20, 100);
     let (reads_large, bytes_large) = start(20, 500_000);
     // The states say the objects' lengths in decimal, hence the few bytes.

@@ -1,4 +1,4 @@
-//! A scrub finds damage that nobody has read yet.
+//! A scrub finds corruption that no read has hit yet.
 
 use crate::world::{DIRECTORY, World, disk as new_disk, owner, small};
 use highwater_disk::sim::Operation;
@@ -38,7 +38,7 @@ fn scrub(world: &World, bytes_max: u64) -> (u64, Vec<Fault>) {
 }
 
 #[test]
-fn a_scrub_reads_every_stored_byte_once_whatever_its_slices() {
+fn scrub_reads_each_byte_once_for_any_slice_size() {
     let world = world(&new_disk(1));
     for bytes_max in [1, 5000, 100_000, 1 << 30] {
         assert_eq!(scrub(&world, bytes_max), (world.store.status().stored_bytes, Vec::new()));
@@ -46,7 +46,7 @@ fn a_scrub_reads_every_stored_byte_once_whatever_its_slices() {
 }
 
 #[test]
-fn a_flipped_bit_anywhere_is_found_with_its_place_and_whose_bytes_it_hits() {
+fn scrub_reports_position_and_object_of_a_bit_flip() {
     let disk = new_disk(1);
     let world = world(&disk);
     for offset in (4096..4096 + 200_128).step_by(997) {
@@ -67,7 +67,7 @@ fn a_flipped_bit_anywhere_is_found_with_its_place_and_whose_bytes_it_hits() {
 }
 
 #[test]
-fn a_file_cut_short_is_one_fault_of_each_object_in_it_and_the_scrub_goes_on() {
+fn truncated_file_is_one_fault_per_object() {
     let disk = new_disk(1);
     let world = world(&disk);
     disk.open(&file("data-00000001"), highwater_disk::OpenMode::Write)
@@ -80,7 +80,7 @@ fn a_file_cut_short_is_one_fault_of_each_object_in_it_and_the_scrub_goes_on() {
 }
 
 #[test]
-fn a_sector_that_cannot_be_read_is_a_fault_of_its_block_alone() {
+fn unreadable_sector_affects_only_its_block() {
     let disk = new_disk(1);
     let world = world(&disk);
     // The read of a mebibyte fails, then that of its second block.
@@ -92,7 +92,7 @@ fn a_sector_that_cannot_be_read_is_a_fault_of_its_block_alone() {
 }
 
 #[test]
-fn a_damaged_index_is_found_while_resident_objects_are_still_served() {
+fn scrub_finds_corrupt_index_while_reads_continue() {
     let disk = new_disk(1);
     let mut world = world(&disk);
     let from = world.model.objects[&1].end - 100;
@@ -106,7 +106,7 @@ fn a_damaged_index_is_found_while_resident_objects_are_still_served() {
 }
 
 #[test]
-fn what_was_deleted_since_the_slice_was_made_is_no_damage() {
+fn scrub_skips_data_deleted_after_planning() {
     let mut world = world(&new_disk(1));
     let (slice, index) = (world.store.plan_scrub(ScrubCursor::default(), 1 << 30), world.store.plan_index_scrub());
     for object in [1, 2, 3] {
@@ -124,7 +124,7 @@ fn what_was_deleted_since_the_slice_was_made_is_no_damage() {
 }
 
 #[test]
-fn a_scrub_that_is_told_to_stop_reads_no_further() {
+fn scrub_stops_on_request() {
     let world = world(&new_disk(1));
     let slice = world.store.plan_scrub(ScrubCursor::default(), 1 << 30);
     let mut calls = 0;
@@ -138,7 +138,7 @@ fn a_scrub_that_is_told_to_stop_reads_no_further() {
 }
 
 #[test]
-fn a_store_that_nobody_has_open_is_verified_without_being_changed() {
+fn verify_does_not_change_the_store() {
     let disk = new_disk(1);
     let live = world(&disk);
     let stored = live.store.status().stored_bytes;

@@ -1,4 +1,4 @@
-//! The store with the log that it is made for.
+//! The store together with the real WAL.
 
 use crate::world::{DIRECTORY, disk as new_disk, owner, payload, small};
 use highwater_disk::{Disk, OsDisk, SimDisk};
@@ -124,7 +124,7 @@ fn a_stream_ten_times_larger_than_the_log_lives_on_a_real_disk() {
 }
 
 /// Opens, appends and checkpoints until the disk dies; how many bytes were acknowledged.
-fn life(disk: &SimDisk) -> u64 {
+fn run_script(disk: &SimDisk) -> u64 {
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     let Ok(mut node) = Node::open(&shared, &root(), small(), log_options()) else { return 0 };
     for round in 0..12 {
@@ -141,16 +141,16 @@ fn root() -> PathBuf {
 }
 
 #[test]
-fn what_was_acknowledged_is_there_wherever_the_power_fails_in_log_or_store() {
+fn power_loss_in_wal_or_store_keeps_acknowledged_bytes() {
     let total = {
         let disk = new_disk(0);
-        assert!(life(&disk) > 400_000);
+        assert!(run_script(&disk) > 400_000);
         disk.operations()
     };
     for stop in 1..=total {
         let disk = new_disk(stop);
         disk.stop_at(stop);
-        let acknowledged = life(&disk);
+        let acknowledged = run_script(&disk);
         disk.power_loss();
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         let opened = Node::open(&shared, &root(), small(), log_options());

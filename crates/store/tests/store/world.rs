@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex};
 
 pub const DIRECTORY: &str = "/data/store/g3";
 
-/// An empty disk with a durable `/data`, which is the caller's to make.
+/// An empty disk with a durable `/data`, which callers of the store must create.
 pub fn disk(seed: u64) -> SimDisk {
     let disk = SimDisk::new(seed);
     disk.create_directory(Path::new("/data")).expect("create");
@@ -93,11 +93,11 @@ pub struct Modelled {
     /// Object offset of the first byte.
     pub start: u64,
     pub end: u64,
-    /// Object offset below which bytes were given up.
+    /// The object offset below which bytes were released.
     pub front: u64,
     /// Position of the last command on it.
     pub touched: u64,
-    /// Tells the bytes of one object from those of another with the same key.
+    /// Distinguishes the bytes of objects that reuse a key.
     pub salt: u64,
 }
 
@@ -149,14 +149,14 @@ pub struct World {
     pub model: Model,
     /// Objects changed since the last checkpoint was begun.
     pub changed: BTreeSet<u64>,
-    /// Draws what leaves memory before each step.
+    /// Chooses the objects to evict before each step.
     random: SplitMix,
-    /// What lookups found earlier, to be admitted when it may be wrong.
+    /// Earlier lookup results, to be offered again when they may be stale.
     pub stale: Vec<Found>,
-    /// Objects that left memory, and that came back.
+    /// Counts of evictions and loads.
     pub evicted: u64,
     pub admitted: u64,
-    /// Whether the disk died while an object was looked up: nothing is done any more.
+    /// Whether the disk crashed during a lookup. Later steps then do nothing.
     pub dead: bool,
 }
 
@@ -214,7 +214,7 @@ impl World {
         Self::open(self.disk, self.options, self.log, self.commands)
     }
 
-    /// The same where what is stored cannot all be read.
+    /// Reopens without checking, for a store that is partly unreadable.
     pub fn reopen_unchecked(self) -> Self {
         drop((self.store, self.reader));
         let (store, loaded) =
@@ -230,8 +230,8 @@ impl World {
         assert_eq!(loaded.objects, expected, "the states of the objects");
     }
 
-    /// Lets some objects leave memory, as far as the store lets them, and offers it what was found earlier.
-    pub fn shake(&mut self) {
+    /// Evicts some objects, and offers the store earlier lookup results.
+    pub fn evict_some(&mut self) {
         // Going through thousands of objects at each step would take most of a test.
         if self.model.objects.len() > 200 && !self.random.next_u64().is_multiple_of(500) {
             return;
@@ -251,7 +251,7 @@ impl World {
         }
     }
 
-    /// What is admitted is what the object is now.
+    /// An admitted result must match the object's current state.
     fn check_found(&mut self, found: &Found) {
         self.admitted += 1;
         let expected = self.model.objects.get(&found.key()).map(Modelled::state);
@@ -262,11 +262,11 @@ impl World {
     pub fn warm(&mut self, object: u64) -> Result<(), LookupError> {
         let mut retries = 3;
         while self.store.residence(object) == Residence::Stored {
-            // Others are found on the way, and kept for later.
+            // Look up other objects too, and keep their results for later.
             let others = (0..2).map(|_| self.random.next_u64() % 64);
             let keys: Vec<u64> = others.chain([object]).collect();
             let mut found = match self.store.lookup().find(&keys) {
-                // A disk that fails once answers the next time.
+                // The error is transient, so retry.
                 Err(LookupError::Io { .. }) if retries > 0 => {
                     retries -= 1;
                     continue;
@@ -285,7 +285,7 @@ impl World {
     }
 
     fn apply(&mut self, command: Command) {
-        self.shake();
+        self.evict_some();
         let (Command::Append { object, .. } | Command::Remove { object } | Command::Release { object, .. }) = &command;
         self.dead |= self.warm(*object).is_err();
         if self.dead {
@@ -325,7 +325,7 @@ impl World {
         self.apply(Command::Remove { object });
     }
 
-    /// Gives up `part` of a thousand of what is left of an object, if it is there.
+    /// Releases `part` thousandths of an object's remaining bytes, if it exists.
     pub fn release(&mut self, object: u64, part: u64) {
         if let Some(modelled) = self.model.objects.get(&object) {
             let front = modelled.front + (modelled.end - modelled.front) * part / 1000;
@@ -339,7 +339,7 @@ impl World {
 
     /// Begins a checkpoint that moves so many bytes out of mostly dead files.
     pub fn begin_compaction(&mut self, bytes_max: u64) -> Checkpoint {
-        self.shake();
+        self.evict_some();
         let applied = self.commands.len() as u64;
         let state = |key: u64| (key, self.model.objects.get(&key).map(Modelled::state));
         let changed = std::mem::take(&mut self.changed).into_iter().map(state).collect();
@@ -409,13 +409,13 @@ impl World {
     /// Every byte of every object, in parts.
     pub fn check_payload(&mut self) {
         let mut retries = 3;
-        self.shake();
+        self.evict_some();
         for (object, modelled) in &self.model.objects.clone() {
             self.warm(*object).expect("readable");
             let mut at = modelled.front;
             while at < modelled.end {
                 let bytes = match self.read(*object, at, 100_000) {
-                    // The disk failed once: the answer is an error, and the next one is sound.
+                    // The error is transient, so retry.
                     Err(ReadError::Io { .. }) if retries > 0 => {
                         retries -= 1;
                         continue;

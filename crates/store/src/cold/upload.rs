@@ -1,7 +1,7 @@
-//! Moving a data file to the object store.
+//! Uploads a data file to the object store.
 
 use super::marker::{FileDigest, Marker};
-use super::{Cold, ColdError, ColdFile, ColdTier, Life};
+use super::{ColdError, ColdFile, ColdTier, Life, RemoteLocation};
 use crate::data::{BLOCK_BYTES, BLOCK_HEADER_BYTES, DataFault, PAGE_BYTES};
 use crate::data::{check_file_header, is_block, next_block};
 use crate::files::Files;
@@ -17,24 +17,24 @@ use thiserror::Error;
 /// Bytes that are read or written at a time.
 pub(super) const PIECE_BYTES: u64 = 1 << 20;
 
-/// Why a file was not moved, brought back, or its object not deleted. It is where it was, whole.
+/// Why a move, recall or erasure failed. The data is intact where it was.
 #[derive(Debug, Error)]
 pub enum MoveError {
     /// The store was opened without an object store.
     #[error("no object store is configured")]
     NoStore,
-    /// The object store.
+    /// The object store failed.
     #[error("{object}: {error}")]
     Tier {
-        /// The object, with the place of its store.
+        /// The object's full URL.
         object: String,
-        /// What it said.
+        /// The error.
         error: ColdError,
     },
-    /// What was read back from the object store is not what was written to it.
+    /// The object that was read back differs from the file.
     #[error("{0} failed verification after upload")]
     Differs(String),
-    /// The file on disk is damaged: it stays, where the scrub sees it.
+    /// The local file is corrupt. It stays on disk, where the scrub finds it.
     #[error("{}, byte {position}: {fault}; the corrupt file was not offloaded", path.display())]
     Damaged {
         /// The file.
@@ -44,7 +44,7 @@ pub enum MoveError {
         /// What is wrong.
         fault: DataFault,
     },
-    /// The disk.
+    /// A local file operation failed.
     #[error("{}: {source}", path.display())]
     Io {
         /// The file.
@@ -52,22 +52,22 @@ pub enum MoveError {
         /// Its error.
         source: io::Error,
     },
-    /// It was told to stop.
+    /// The `pace` callback asked to stop.
     #[error("stopped")]
     Stopped,
 }
 
-/// As what a file moves.
+/// The parts of a new object's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Outward {
-    /// This life of the directory.
+    /// The directory's current generation.
     pub life: Life,
-    /// A number drawn for this move. One that was begun and broke off goes on with its own.
+    /// A random number for this move. A resumed move keeps its earlier one.
     pub nonce: u64,
 }
 
 impl Files {
-    pub(super) fn tier_error(&self, file: u32, cold: &Cold) -> impl Fn(ColdError) -> MoveError + use<> {
+    pub(super) fn tier_error(&self, file: u32, cold: &RemoteLocation) -> impl Fn(ColdError) -> MoveError + use<> {
         let object = self.object_place(file, cold);
         move |error| MoveError::Tier { object: object.clone(), error }
     }
@@ -76,12 +76,12 @@ impl Files {
         self.tier.as_ref().map(|store| &store.0).ok_or(MoveError::NoStore)
     }
 
-    pub(super) fn object(&self, file: u32, cold: &Cold) -> Result<ColdFile, MoveError> {
+    pub(super) fn object(&self, file: u32, cold: &RemoteLocation) -> Result<ColdFile, MoveError> {
         let tier = Arc::clone(self.tier()?);
         Ok(ColdFile { tier, name: cold.name(self.owner, file), bytes: cold.bytes })
     }
 
-    pub(super) fn write_marker(&self, file: u32, cold: Cold, digest: FileDigest) -> Result<(), MoveError> {
+    pub(super) fn write_marker(&self, file: u32, cold: RemoteLocation, digest: FileDigest) -> Result<(), MoveError> {
         let written = Marker { cold, digest }.write(&*self.disk, &self.directory, self.owner, file);
         let path = super::marker::path(&self.directory, file);
         written.map_err(|source| MoveError::Io { path, source })
@@ -89,16 +89,16 @@ impl Files {
 }
 
 impl StoreReader {
-    /// Moves a data file to the object store; returns its bytes, or `None` if it is not to be moved any more. Blocks on the
-    /// disk and on the object store; `pace` is asked before bytes are sent or fetched.
+    /// Moves a data file to the object store and returns its size, or `None` if it is no longer eligible. Blocks on the
+    /// disk and the object store. `pace` is called before each transfer.
     ///
-    /// One move, recall or erasure of a store at a time.
+    /// Run only one move, recall or erasure per store at a time.
     /// # Errors
-    /// [`MoveError`]; the file is where it was.
+    /// [`MoveError`]. The file stays on disk.
     pub fn move_outward(&self, file: u32, as_: Outward, pace: Pace<'_>) -> Result<Option<u64>, MoveError> {
         let files = &self.files;
         let tier = Arc::clone(files.tier()?);
-        let Some(begun) = files.may_leave(file) else { return Ok(None) };
+        let Some(begun) = files.may_offload(file) else { return Ok(None) };
         let path = files.path(file);
         let io = |source| MoveError::Io { path: path.clone(), source };
         let local = match files.disk.open(&path, OpenMode::Read) {
@@ -106,11 +106,11 @@ impl StoreReader {
             opened => opened.map_err(io)?,
         };
         let bytes = local.length().map_err(io)?;
-        self.survey(file, &*local, bytes)?;
+        self.verify_blocks(file, &*local, bytes)?;
         let digest = digest(&*local, bytes, &mut |_| true).map_err(io)?.ok_or(MoveError::Stopped)?;
 
-        // The name stands in a synced marker before the first byte is sent under it: what a crash leaves behind has an owner.
-        let fresh = Cold { life: as_.life, nonce: as_.nonce, bytes: 0, moved: false };
+        // Sync the name in a marker before uploading, so that a crash leaves no unknown object.
+        let fresh = RemoteLocation { life: as_.life, nonce: as_.nonce, bytes: 0, moved: false };
         let under_way = begun.filter(|begun| begun.life == as_.life).unwrap_or(fresh);
         if begun != Some(under_way) {
             files.write_marker(file, under_way, [0; blake3::OUT_LEN])?;
@@ -136,7 +136,7 @@ impl StoreReader {
         }
         put.map_err(&failed)?;
 
-        let moved = Cold { bytes, moved: true, ..under_way };
+        let moved = RemoteLocation { bytes, moved: true, ..under_way };
         let object = files.object(file, &moved)?;
         let read_back = digest_of_object(&object, bytes, pace).map_err(&failed)?.ok_or(MoveError::Stopped)?;
         if read_back != digest {
@@ -146,7 +146,7 @@ impl StoreReader {
             return Err(MoveError::Stopped);
         }
         files.write_marker(file, moved, digest)?;
-        // From here on whoever does not find the file looks there.
+        // From now on, a reader that misses the file goes to the object store.
         files.set_cold(file, moved);
         match files.disk.remove(&path) {
             // A checkpoint may have deleted it during the upload.
@@ -155,8 +155,8 @@ impl StoreReader {
         }
     }
 
-    /// Verifies the blocks of a file. What a crash left behind the last whole one is no damage.
-    fn survey(&self, file: u32, local: &dyn File, bytes: u64) -> Result<(), MoveError> {
+    /// Verifies a file's blocks. A torn tail after the last complete block is not corruption.
+    fn verify_blocks(&self, file: u32, local: &dyn File, bytes: u64) -> Result<(), MoveError> {
         let path = self.files.path(file);
         let io = |source| MoveError::Io { path: path.clone(), source };
         let damaged = |position, fault| MoveError::Damaged { path: path.clone(), position, fault };
@@ -168,7 +168,7 @@ impl StoreReader {
         while at + (BLOCK_HEADER_BYTES as u64) < bytes {
             let block = window.at(at).map_err(io)?;
             if let Some(next) = next_block(block, file) {
-                // Sound bytes behind bad ones: those were not left by a crash.
+                // A valid block follows invalid bytes, so those are not a torn tail.
                 if let Some(position) = bad {
                     return Err(damaged(position, DataFault::Checksum));
                 }
@@ -189,7 +189,7 @@ impl StoreReader {
     }
 }
 
-/// A part of a file, with room for the largest block.
+/// A buffered part of a file, large enough for any block.
 struct Window<'a> {
     local: &'a dyn File,
     start: u64,
@@ -197,7 +197,7 @@ struct Window<'a> {
 }
 
 impl Window<'_> {
-    /// The bytes from `at` on: a whole block's at the least, or all to the end of the file.
+    /// The bytes from `at`: at least one block's worth, or the rest of the file.
     fn at(&mut self, at: u64) -> io::Result<&[u8]> {
         let end = self.start + self.bytes.len() as u64;
         if at < self.start || at + BLOCK_BYTES as u64 > end {

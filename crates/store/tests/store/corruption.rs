@@ -1,4 +1,4 @@
-//! Flipped bits, missing files and files of later programs.
+//! Flipped bits, missing files and unsupported format versions.
 
 use crate::world::{DIRECTORY, World, disk as new_disk, owner, small};
 use highwater_disk::{Disk, OpenMode, SimDisk};
@@ -30,7 +30,7 @@ fn open(disk: &SimDisk) -> Result<u64, OpenError> {
 }
 
 #[test]
-fn a_flipped_bit_of_payload_is_found_when_it_is_read_and_its_place_is_named() {
+fn payload_bit_flip_is_reported_with_its_position() {
     let block = 65_536;
     for (offset, bad_block) in [(4096, 0), (4096 + 40, 0), (4096 + block + 7, 1), (4096 + 2 * block + 65_000, 2)] {
         let (disk, mut world) = world(1);
@@ -49,9 +49,9 @@ fn a_flipped_bit_of_payload_is_found_when_it_is_read_and_its_place_is_named() {
     }
 }
 
-/// One bad sector must not keep the log of a whole group from being released.
+/// One bad sector must not keep a whole group's WAL from being released.
 #[test]
-fn a_damaged_extent_that_would_be_merged_stays_where_it_is_and_the_checkpoint_goes_on() {
+fn corrupt_extent_does_not_block_a_checkpoint() {
     let disk = new_disk(1);
     let mut world = World::new(&disk, Options::default());
     world.append(1, 100);
@@ -70,7 +70,7 @@ fn a_damaged_extent_that_would_be_merged_stays_where_it_is_and_the_checkpoint_go
 }
 
 #[test]
-fn a_damaged_base_is_refused_with_its_place() {
+fn corrupt_base_is_rejected_with_its_position() {
     let (disk, mut world) = world(1);
     for object in 10..100 {
         world.append(object, 10);
@@ -96,7 +96,7 @@ fn a_damaged_base_is_refused_with_its_place() {
 }
 
 #[test]
-fn a_bad_delta_with_a_later_one_behind_it_is_damage_and_not_a_torn_tail() {
+fn invalid_delta_before_a_valid_one_is_corruption() {
     let (disk, _) = world(1);
     disk.flip_bit(&file(INDEX), 4096 + 60).expect("a byte of the first delta");
     let error = open(&disk).expect_err("the second delta stands behind it");
@@ -118,9 +118,9 @@ fn a_torn_tail_is_cut_and_reported() {
     }
 }
 
-/// A torn tail that came back after newer blocks were written in its place could be taken for their continuation.
+/// If a cut tail reappeared after newer blocks were written, it could be taken for their continuation.
 #[test]
-fn a_torn_tail_that_was_cut_does_not_come_back() {
+fn cut_tail_does_not_reappear() {
     for seed in 0..32 {
         let (disk, world) = world(seed);
         let index = disk.open(&file(INDEX), OpenMode::Write).expect("open");
@@ -137,7 +137,7 @@ fn a_torn_tail_that_was_cut_does_not_come_back() {
 }
 
 #[test]
-fn an_index_of_a_later_version_is_refused_and_nothing_is_touched() {
+fn newer_index_version_is_rejected_without_changes() {
     let (disk, _) = world(1);
     let index = disk.open(&file(INDEX), OpenMode::Write).expect("open");
     index.write_at(&[4, 0], 4).expect("write");
@@ -147,7 +147,7 @@ fn an_index_of_a_later_version_is_refused_and_nothing_is_touched() {
 }
 
 #[test]
-fn a_data_file_of_a_later_version_is_refused_when_it_is_read() {
+fn newer_data_file_version_fails_the_read() {
     let (disk, world) = world(1);
     let world = world.reopen();
     let data = disk.open(&file("data-00000001"), OpenMode::Write).expect("open");
@@ -160,7 +160,7 @@ fn a_data_file_of_a_later_version_is_refused_when_it_is_read() {
 }
 
 #[test]
-fn a_missing_data_file_is_refused_by_name() {
+fn missing_data_file_fails_open() {
     let (disk, _) = world(1);
     disk.remove(&file("data-00000001")).expect("remove");
     let error = open(&disk).expect_err("a file is missing");
@@ -168,7 +168,7 @@ fn a_missing_data_file_is_refused_by_name() {
 }
 
 #[test]
-fn data_files_without_an_index_are_no_new_store() {
+fn data_files_without_an_index_fail_open() {
     let (disk, _) = world(1);
     disk.remove(&file(INDEX)).expect("remove");
     assert!(matches!(open(&disk), Err(OpenError::Damaged { .. })));
@@ -176,7 +176,7 @@ fn data_files_without_an_index_are_no_new_store() {
 }
 
 #[test]
-fn the_store_of_another_owner_is_refused() {
+fn store_of_another_owner_is_rejected() {
     let (disk, _) = world(1);
     let other = highwater_base::OwnerId::group(highwater_base::GroupId(4));
     let opened = Store::open(Arc::new(disk), Path::new(DIRECTORY), other, small());
@@ -187,7 +187,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 128, ..Default::default() })]
 
     #[test]
-    fn an_index_of_random_bytes_is_refused(bytes in prop::collection::vec(any::<u8>(), 0..500), magic: bool) {
+    fn random_bytes_are_not_an_index(bytes in prop::collection::vec(any::<u8>(), 0..500), magic: bool) {
         let disk = new_disk(0);
         disk.create_directory(Path::new(DIRECTORY)).expect("create");
         let index = disk.open(&file(INDEX), OpenMode::CreateNew).expect("create");
@@ -198,9 +198,9 @@ proptest! {
         prop_assert!(open(&disk).is_err());
     }
 
-    /// Whatever is changed in an index, it is read as what it was, refused, or read without its last delta.
+    /// A modified index is read correctly, rejected, or read without its last delta.
     #[test]
-    fn a_changed_index_is_never_read_as_something_else(at in any::<prop::sample::Index>(), with in prop::collection::vec(any::<u8>(), 1..40)) {
+    fn modified_index_never_yields_wrong_data(at in any::<prop::sample::Index>(), with in prop::collection::vec(any::<u8>(), 1..40)) {
         let (disk, world) = world(1);
         let index = disk.open(&file(INDEX), OpenMode::Write).expect("open");
         let length = index.length().expect("length");

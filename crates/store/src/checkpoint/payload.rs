@@ -1,7 +1,7 @@
-//! The part of a checkpoint that writes payload: what lies in the log, what joins it, and what leaves mostly dead files.
+//! Writes a checkpoint's payload: data from the WAL, the extents merged with it, and compacted extents.
 
-use crate::checkpoint::{Checkpoint, CheckpointFault, Placed, Work, file_fault, io_fault, write_fault};
-use crate::compaction::Relaid;
+use super::{Checkpoint, CheckpointFault, Placed, Work, file_fault, io_fault, write_fault};
+use crate::compaction::Relocation;
 use crate::data::BLOCK_PAYLOAD_BYTES;
 use crate::extent::FileExtent;
 use crate::files::FileError;
@@ -12,18 +12,18 @@ use crate::runs::RunWriter;
 /// Bytes of payload that are copied at a time: whole blocks, about a mebibyte.
 const COPY_BYTES: u64 = 16 * BLOCK_PAYLOAD_BYTES as u64;
 
-/// What failed, and whether the file that was active is sound.
+/// The fault, and whether the active file can still be used.
 pub(crate) type Failure = (CheckpointFault, bool);
 
-/// How an extent was found.
+/// The result of verifying an extent.
 enum Condition {
     Sound,
     Damaged,
-    /// It moved to the object store since this was planned.
+    /// It was offloaded after the checkpoint was planned.
     Away,
 }
 
-/// What moving payload came to.
+/// The result of writing the payload.
 #[derive(Default)]
 pub(crate) struct Moved {
     pub records: Vec<Record>,
@@ -35,17 +35,18 @@ pub(crate) struct Moved {
 }
 
 impl Checkpoint {
-    /// Copies what moves, and makes it durable.
+    /// Writes the payload and makes it durable.
     pub(crate) fn move_payload(&self, log: &dyn LogSource, writer: &mut RunWriter<'_>) -> Result<Moved, Failure> {
         let mut moved = Moved::default();
         for work in &self.work {
             match work {
                 Work::Remove { key } => moved.records.push(Record::Removed { key: *key }),
-                Work::Store { key, state, front, relaid, absorbed } => {
-                    let mut added = self.relay(*key, relaid, writer, &mut moved)?;
+                Work::Store { key, state, front, relocations, absorbed } => {
+                    let mut added = self.relocate(*key, relocations, writer, &mut moved)?;
                     let (joined, run) = self.move_object(*key, absorbed, log, writer)?;
-                    // Behind extents that lie elsewhere now, those that stay are named again.
-                    if !joined && !relaid.is_empty() {
+                    // A record replaces everything from its first extent, so it must list the unmoved extents that
+                    // follow.
+                    if !joined && !relocations.is_empty() {
                         added.extend_from_slice(absorbed);
                     }
                     added.extend(run);
@@ -65,21 +66,22 @@ impl Checkpoint {
         Ok(moved)
     }
 
-    /// Copies extents out of mostly dead files; neighbours become one run. Returns where all of `relaid` lie then.
+    /// Copies extents out of mostly dead files, merging neighbours into one run. Returns the new location of all
+    /// `relocations`.
     ///
-    /// A damaged extent stays where it is, and its file with it: copied, its blocks would bear good checksums.
-    pub(crate) fn relay(
+    /// A corrupt extent stays, and so does its file. A copy would give its blocks valid checksums.
+    pub(crate) fn relocate(
         &self,
         key: u64,
-        relaid: &[Relaid],
+        relocations: &[Relocation],
         writer: &mut RunWriter<'_>,
         moved: &mut Moved,
     ) -> Result<Vec<FileExtent>, Failure> {
-        let mut extents = Vec::with_capacity(relaid.len());
+        let mut extents = Vec::with_capacity(relocations.len());
         let mut run: Vec<FileExtent> = Vec::new();
-        for relaid in relaid {
-            let extent = match relaid {
-                Relaid::Copy(extent) => match self.condition(key, extent)? {
+        for relocation in relocations {
+            let extent = match relocation {
+                Relocation::Copy(extent) => match self.condition(key, extent)? {
                     Condition::Sound => {
                         run.push(*extent);
                         continue;
@@ -90,7 +92,7 @@ impl Checkpoint {
                     }
                     Condition::Away => extent,
                 },
-                Relaid::Stay(extent) => extent,
+                Relocation::Stay(extent) => extent,
             };
             self.copy_run(key, &mut run, writer, moved, &mut extents)?;
             extents.push(*extent);
@@ -99,7 +101,7 @@ impl Checkpoint {
         Ok(extents)
     }
 
-    /// Whether every block of an extent is what it should be.
+    /// Verifies every block of an extent.
     fn condition(&self, key: u64, extent: &FileExtent) -> Result<Condition, Failure> {
         let mut buffer = Vec::new();
         let mut from = extent.start;
@@ -116,7 +118,7 @@ impl Checkpoint {
         Ok(Condition::Sound)
     }
 
-    /// Copies extents that follow each other in their object, and empties the list.
+    /// Copies consecutive extents of an object as one run, and clears `run`.
     fn copy_run(
         &self,
         key: u64,
@@ -144,8 +146,8 @@ impl Checkpoint {
         Ok(())
     }
 
-    /// Writes one object's run: the extents that it takes in, then what lies in the log. Returns whether it took them in,
-    /// and where it lies.
+    /// Writes one object's run: the `absorbed` extents, then its data from the WAL. Returns whether they were merged,
+    /// and the run's extents.
     fn move_object(
         &self,
         key: u64,
@@ -155,11 +157,11 @@ impl Checkpoint {
     ) -> Result<(bool, Vec<FileExtent>), Failure> {
         let moving = self.moving.get(&key).map_or(&[][..], Vec::as_slice);
         let (Some(first), Some(last)) = (moving.first(), moving.last()) else { return Ok((true, Vec::new())) };
-        let taken_in = self.take_in(key, absorbed)?;
-        let joined = taken_in.is_some();
-        let taken_in = taken_in.unwrap_or_default();
-        writer.begin(key, first.start - taken_in.len() as u64, last.end());
-        writer.push(&taken_in).map_err(write_fault)?;
+        let absorbed_bytes = self.read_absorbed(key, absorbed)?;
+        let joined = absorbed_bytes.is_some();
+        let absorbed_bytes = absorbed_bytes.unwrap_or_default();
+        writer.begin(key, first.start - absorbed_bytes.len() as u64, last.end());
+        writer.push(&absorbed_bytes).map_err(write_fault)?;
         let (mut payload, mut scratch) = (Vec::new(), Vec::new());
         for extent in moving {
             payload.clear();
@@ -174,11 +176,11 @@ impl Checkpoint {
         Ok((joined, writer.end()))
     }
 
-    /// The bytes of the extents that a run takes in. They are unsettled, so that this is a buffer of at most 20 MiB.
+    /// Reads the extents that a run merges. They are unsettled, so the buffer is at most 20 MiB.
     ///
-    /// If one is damaged, all stay where they are: whoever reads them hears of it, and the log is not held up. So they do if
-    /// one has moved to the object store since.
-    fn take_in(&self, key: u64, absorbed: &[FileExtent]) -> Result<Option<Vec<u8>>, Failure> {
+    /// Returns `None` if one is corrupt or was offloaded. All then stay where they are: readers get the error, and the
+    /// WAL is not blocked.
+    fn read_absorbed(&self, key: u64, absorbed: &[FileExtent]) -> Result<Option<Vec<u8>>, Failure> {
         let mut bytes = Vec::with_capacity(absorbed.iter().map(|extent| extent.length as usize).sum());
         for extent in absorbed {
             match self.files.read_local(key, extent, extent.start..extent.end(), &mut bytes) {

@@ -1,28 +1,31 @@
-//! A checkpoint: payload moves from the log into data files, and the index learns of it.
+//! A checkpoint moves payload from the WAL into data files and records it in the index.
 
-use crate::compaction::Relaid;
+mod payload;
+pub(crate) mod sweep;
+
+use crate::compaction::Relocation;
 use crate::extent::{FileExtent, LogExtent};
 use crate::files::{FileError, Files};
 use crate::index::{self, AppendFault, Head, Position, Record, ScanError};
 use crate::log::{LogError, LogSource};
-use crate::moving::Moved;
 use crate::options::Options;
 use crate::runs::{Active, RunWriter, WriteFault};
-use crate::sweep::Sweep;
 use bytes::Bytes;
+use payload::Moved;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use sweep::Sweep;
 use thiserror::Error;
 
 /// A lookup checks a filter of each delta, and a scan holds a block of each.
 const DELTAS_MAX: usize = 128;
 
-/// Why a checkpoint came to nothing.
+/// Why a checkpoint failed.
 #[derive(Debug, Error)]
 pub enum CheckpointFault {
-    /// The disk is full. What was written is taken away again; the next checkpoint may succeed.
+    /// The disk is full. Partial writes are undone, and the next checkpoint may succeed.
     #[error("{}: the disk is full", path.display())]
     Full {
         /// The file that did not grow.
@@ -36,88 +39,88 @@ pub enum CheckpointFault {
         /// The error.
         source: io::Error,
     },
-    /// A file of the store does not hold what it should.
+    /// A file of the store is corrupt.
     #[error("{}: {what}", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
-        /// Where in it, and what.
+        /// The position and the fault.
         what: String,
     },
-    /// The log did not give an object's payload.
+    /// An object's payload could not be read from the WAL.
     #[error("object {object}: {source}")]
     Log {
         /// The object's key.
         object: u64,
-        /// The log's reason.
+        /// The WAL's error.
         source: LogError,
     },
 }
 
-/// A checkpoint that came to nothing; [`crate::Store::fail_checkpoint`] takes it back.
+/// A failed checkpoint. Pass it to [`crate::Store::fail_checkpoint`].
 #[derive(Debug, Error)]
 #[error("the checkpoint failed: {fault}")]
 pub struct CheckpointError {
-    /// Why.
+    /// The cause.
     pub fault: CheckpointFault,
-    pub(crate) after: Box<After>,
+    pub(crate) after: Box<FileState>,
 }
 
 impl CheckpointError {
-    /// Whether bytes that it needs are not what was written, so that no later attempt finds them either.
+    /// Whether data that it needs is corrupt, so that a retry will also fail.
     #[must_use]
     pub fn is_damage(&self) -> bool {
         self.is_log_damage() || matches!(self.fault, CheckpointFault::Damaged { .. })
     }
 
-    /// Whether these bytes lie in the log: the object's payload is nowhere else.
+    /// Whether the corrupt data is in the WAL, which has the only local copy.
     #[must_use]
     pub fn is_log_damage(&self) -> bool {
         matches!(self.fault, CheckpointFault::Log { source: LogError::Failed(_), .. })
     }
 
-    /// Whether the disk was full, so that a later attempt needs nothing but space.
+    /// Whether the disk was full, so that a retry needs only space.
     #[must_use]
     pub fn is_full(&self) -> bool {
         matches!(self.fault, CheckpointFault::Full { .. })
     }
 }
 
-/// How the store's files stand after a checkpoint, done or failed.
+/// The state of the store's files after a checkpoint, whether it succeeded or failed.
 #[derive(Debug)]
-pub(crate) struct After {
+pub(crate) struct FileState {
     pub index: Position,
     pub active: Option<Active>,
     pub next_file: u32,
-    /// Data files that an index of an attempt may name, so that they stay until a later one is durable.
+    /// Data files that a failed attempt's index may reference. They stay until a later index is durable.
     pub orphans: Vec<u32>,
-    /// Data files that were written, and their bytes now.
+    /// The data files that were written, with their new sizes.
     pub grown: Vec<(u32, u64)>,
 }
 
-/// Where an object's payload lies now.
+/// The new location of an object's payload.
 #[derive(Debug)]
 pub(crate) struct Placed {
     pub key: u64,
-    /// Not empty; what lay from the first one's start on lies here now.
+    /// Not empty. These extents replace everything from the first one's start.
     pub added: Vec<FileExtent>,
-    /// What lay there before, if the checkpoint had that from the index and not from memory.
+    /// The replaced extents, if the checkpoint read them from the index instead of memory.
     pub replaced: Option<Vec<FileExtent>>,
 }
 
-/// A checkpoint that is durable; [`crate::Store::finish_checkpoint`] takes it in.
+/// A durable checkpoint. Pass it to [`crate::Store::finish_checkpoint`].
 #[derive(Debug)]
 pub struct CheckpointDone {
     pub(crate) applied: u64,
     pub(crate) placed: Vec<Placed>,
-    pub(crate) after: After,
+    pub(crate) after: FileState,
     pub(crate) copied_bytes: u64,
-    /// Data files that keep an extent which could not be copied out of them.
+    /// Data files with an extent that could not be copied.
     pub(crate) stuck: Vec<u32>,
 }
 
 impl CheckpointDone {
-    /// The position up to which the log is no longer needed, once the store has taken the checkpoint in.
+    /// The position up to which the WAL can be released, after the store has finished the checkpoint.
     #[must_use]
     pub fn applied(&self) -> u64 {
         self.applied
@@ -130,27 +133,27 @@ impl CheckpointDone {
     }
 }
 
-/// What a checkpoint does about one object.
+/// What a checkpoint does for one object.
 #[derive(Debug)]
 pub(crate) enum Work {
     Remove {
         key: u64,
     },
-    /// What lies below `front` was given up. Of its extents those before the ones that are `relaid` stay, and `absorbed` go into
-    /// the run of what lies in the log.
+    /// Bytes below `front` were released. Extents before `relocations` stay, and `absorbed` extents are merged with the
+    /// data from the WAL into one run.
     Store {
         key: u64,
         state: Option<Bytes>,
         front: u64,
-        relaid: Vec<Relaid>,
+        relocations: Vec<Relocation>,
         absorbed: Vec<FileExtent>,
     },
 }
 
-/// The log's part of objects.
+/// Each object's extents in the WAL.
 pub(crate) type LogExtents = BTreeMap<u64, Vec<LogExtent>>;
 
-/// A checkpoint begun: all of its I/O is still to be done, on any thread.
+/// A checkpoint whose I/O is still to be done. It can run on any thread.
 pub struct Checkpoint {
     pub(crate) files: Arc<Files>,
     pub(crate) options: Options,
@@ -160,15 +163,15 @@ pub struct Checkpoint {
     pub(crate) applied: u64,
     pub(crate) meta: Bytes,
     pub(crate) work: Vec<Work>,
-    /// What moves of objects that are not in memory.
+    /// Compaction of objects that are not in memory.
     pub(crate) sweep: Option<Box<Sweep>>,
     pub(crate) moving: Arc<LogExtents>,
 }
 
 impl Checkpoint {
-    /// Does it: payload into data files, these synced, their names synced, the index written and synced.
+    /// Writes and syncs the data files, syncs their directory, then writes and syncs the index.
     /// # Errors
-    /// What failed. The store is as before on disk, and whatever was written is taken away or never named.
+    /// The store on disk is unchanged. Whatever was written is removed or unreferenced.
     pub fn run(self, log: &dyn LogSource) -> Result<CheckpointDone, CheckpointError> {
         let mut writer = RunWriter::new(&self.files, self.options.file_bytes_max, self.active, self.next_file);
         let Moved { records, placed, copied_bytes, stuck } = match self.move_payload(log, &mut writer) {
@@ -176,7 +179,7 @@ impl Checkpoint {
             Err((fault, sound)) => {
                 let next_file = writer.next_file();
                 let active = writer.undo(sound);
-                let after = After { index: self.index, active, next_file, orphans: Vec::new(), grown: Vec::new() };
+                let after = FileState { index: self.index, active, next_file, orphans: Vec::new(), grown: Vec::new() };
                 return Err(CheckpointError { fault, after: Box::new(after) });
             }
         };
@@ -184,19 +187,19 @@ impl Checkpoint {
         match self.write_index(records, &head) {
             Ok(index) => {
                 let (active, next_file, grown) = (writer.active(), writer.next_file(), writer.grown());
-                let after = After { index, active, next_file, orphans: Vec::new(), grown };
+                let after = FileState { index, active, next_file, orphans: Vec::new(), grown };
                 Ok(CheckpointDone { applied: self.applied, placed, after, copied_bytes, stuck })
             }
             Err(IndexFault { fault, index: Some(index) }) => {
-                // An index on disk may name what was written: it stays, and nothing is written into those files again.
+                // The index on disk may reference the new data, so keep it, and never write to those files again.
                 let (orphans, next_file, grown) = (writer.made().to_vec(), writer.next_file(), writer.grown());
-                let after = After { index, active: None, next_file, orphans, grown };
+                let after = FileState { index, active: None, next_file, orphans, grown };
                 Err(CheckpointError { fault, after: Box::new(after) })
             }
             Err(IndexFault { fault, index: None }) => {
                 let next_file = writer.next_file();
                 let active = writer.undo(true);
-                let after = After { index: self.index, active, next_file, orphans: Vec::new(), grown: Vec::new() };
+                let after = FileState { index: self.index, active, next_file, orphans: Vec::new(), grown: Vec::new() };
                 Err(CheckpointError { fault, after: Box::new(after) })
             }
         }
@@ -251,14 +254,14 @@ impl Checkpoint {
         })?;
         let path = index::path(directory, generation);
         let mut stale = self.index.stale.clone();
-        let named = disk.rename(&temporary, &path).and_then(|()| disk.sync_directory(directory));
-        if let Err(error) = named {
+        let renamed = disk.rename(&temporary, &path).and_then(|()| disk.sync_directory(directory));
+        if let Err(error) = renamed {
             stale.push(generation);
             let index = Position { appendable: false, stale, ..self.index.clone() };
             return Err(IndexFault { fault: io_fault(path, error), index: Some(index) });
         }
         stale.push(self.index.generation());
-        // One that is pinned is copied by somebody; a later base takes its place all the same.
+        // A pinned index is being copied, so it stays until a later base is written.
         if !self.files.pinned() {
             stale.retain(|old| match disk.remove(&index::path(directory, *old)) {
                 Ok(()) => false,
@@ -269,7 +272,7 @@ impl Checkpoint {
     }
 }
 
-/// Why the index was not written; with a position if it may have been written all the same.
+/// A failed index write. It has a position if the write may have reached the disk anyway.
 struct IndexFault {
     fault: CheckpointFault,
     index: Option<Position>,
@@ -282,7 +285,8 @@ pub(crate) fn io_fault(path: PathBuf, source: io::Error) -> CheckpointFault {
     }
 }
 
-/// A full disk leaves a file sound, whose end can be cut off; any other failure does not, nor does any failed sync.
+/// Also returns whether the file can still be used. After a full disk it can be truncated; after any other error, or a
+/// failed sync, it cannot.
 pub(crate) fn write_fault(fault: WriteFault) -> (CheckpointFault, bool) {
     let synced = !fault.sync;
     let fault = io_fault(fault.path, fault.source);

@@ -1,4 +1,4 @@
-//! Objects whose first bytes were given up.
+//! Releasing the first bytes of an object.
 
 use crate::world::{DIRECTORY, FakeLog, World, disk as new_disk, owner, small};
 use highwater_disk::Disk;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 /// A stream that is trimmed as fast as it grows must not fill the disk.
 #[test]
-fn an_object_that_is_released_as_it_grows_keeps_its_files_few() {
+fn trimmed_object_keeps_few_files() {
     let disk = new_disk(1);
     let mut world = World::new(&disk, small());
     let mut files_max = 0;
@@ -33,7 +33,7 @@ fn an_object_that_is_released_as_it_grows_keeps_its_files_few() {
 }
 
 #[test]
-fn what_is_released_before_its_checkpoint_is_never_stored() {
+fn bytes_released_before_checkpoint_are_not_stored() {
     let mut world = World::new(&new_disk(1), small());
     for _ in 0..10 {
         world.append(1, 30_000);
@@ -46,7 +46,7 @@ fn what_is_released_before_its_checkpoint_is_never_stored() {
 }
 
 #[test]
-fn an_object_released_to_its_end_has_nothing_and_grows_on_from_there() {
+fn fully_released_object_can_grow() {
     for fails in [false, true] {
         let disk = new_disk(1);
         let mut world = World::new(&disk, small());
@@ -70,9 +70,9 @@ fn an_object_released_to_its_end_has_nothing_and_grows_on_from_there() {
     }
 }
 
-/// What a checkpoint is moving was placed by the time at which it was begun.
+/// A checkpoint's data is fixed when it begins.
 #[test]
-fn a_front_released_while_a_checkpoint_runs_holds_whether_that_ends_well_or_not() {
+fn release_during_checkpoint_survives_success_and_failure() {
     for fails in [false, true] {
         let disk = new_disk(1);
         let mut world = World::new(&disk, small());
@@ -104,9 +104,9 @@ fn a_front_released_while_a_checkpoint_runs_holds_whether_that_ends_well_or_not(
     }
 }
 
-/// What is being moved stays until the checkpoint ends, so that it looked as if the object ended with it.
+/// A checkpoint's extents stay listed until it ends, which made the object appear to end with them.
 #[test]
-fn an_object_grows_on_behind_what_was_given_up_while_a_checkpoint_moves_it() {
+fn append_after_release_during_checkpoint() {
     let mut world = World::new(&new_disk(1), small());
     world.append(1, 500);
     let checkpoint = world.begin();
@@ -121,9 +121,9 @@ fn an_object_grows_on_behind_what_was_given_up_while_a_checkpoint_moves_it() {
     world.reopen().expect("sound").check_payload();
 }
 
-/// A part of a snapshot has no state of its own: the stream that it belongs to names it.
+/// A snapshot part has no state of its own. Its stream references it.
 #[test]
-fn an_object_without_a_state_keeps_its_bytes_and_is_listed_without() {
+fn object_without_state_keeps_its_bytes() {
     let disk = new_disk(1);
     let open = || Store::open(Arc::new(disk.clone()), Path::new(DIRECTORY), owner(), small()).expect("sound");
     let log = Arc::new(FakeLog::default());

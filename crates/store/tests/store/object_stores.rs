@@ -1,4 +1,4 @@
-//! Object stores for tests, and what moves files to them.
+//! Fake object stores, and helpers that offload files to them.
 
 use crate::world::{World, small};
 use bytes::Bytes;
@@ -11,22 +11,22 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 pub const LIFE: Life = Life(7);
 
-/// What an object store does wrong.
+/// An injected object store fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Wrong {
+pub enum Injected {
     #[default]
     Nothing,
-    /// It answers nothing.
+    /// It is unreachable.
     Down,
-    /// It says that it wrote, and keeps nothing.
+    /// It acknowledges an upload and stores nothing.
     Loses,
-    /// It keeps a part and says that it wrote.
+    /// It acknowledges an upload and stores only a part.
     Truncates,
     /// It flips a bit of what it keeps.
     Flips,
-    /// It answers fewer bytes than it has.
+    /// It returns short reads.
     AnswersShort,
-    /// It takes half and breaks off.
+    /// An upload fails halfway.
     BreaksOff,
 }
 
@@ -34,23 +34,23 @@ pub enum Wrong {
 #[derive(Default)]
 pub struct Fake {
     pub objects: Mutex<BTreeMap<String, Vec<u8>>>,
-    pub wrong: Mutex<Wrong>,
+    pub injected: Mutex<Injected>,
     /// Names that were ever written, in order.
     pub written: Mutex<Vec<String>>,
 }
 
 impl Fake {
-    pub fn set(&self, wrong: Wrong) {
-        *self.wrong.lock().expect("no test panics with it") = wrong;
+    pub fn set(&self, injected: Injected) {
+        *self.injected.lock().expect("no test panics with it") = injected;
     }
 
     pub fn objects(&self) -> MutexGuard<'_, BTreeMap<String, Vec<u8>>> {
         self.objects.lock().expect("no test panics with it")
     }
 
-    fn wrong(&self) -> Result<Wrong, ColdError> {
-        match *self.wrong.lock().expect("no test panics with it") {
-            Wrong::Down => Err(ColdError::Unreachable("connection refused".to_owned())),
+    fn injected(&self) -> Result<Injected, ColdError> {
+        match *self.injected.lock().expect("no test panics with it") {
+            Injected::Down => Err(ColdError::Unreachable("connection refused".to_owned())),
             other => Ok(other),
         }
     }
@@ -58,7 +58,7 @@ impl Fake {
 
 impl ColdTier for Fake {
     fn put(&self, name: &str, bytes: u64, pieces: &mut dyn FnMut() -> io::Result<Bytes>) -> Result<(), ColdError> {
-        let wrong = self.wrong()?;
+        let injected = self.injected()?;
         let mut object = Vec::new();
         loop {
             let piece = pieces().map_err(|error| ColdError::Source(error.to_string()))?;
@@ -68,32 +68,32 @@ impl ColdTier for Fake {
             object.extend_from_slice(&piece);
         }
         assert_eq!(object.len() as u64, bytes);
-        match wrong {
-            Wrong::Loses => return Ok(()),
-            Wrong::Truncates | Wrong::BreaksOff => object.truncate(object.len() / 2),
-            Wrong::Flips => object[bytes as usize / 2] ^= 4,
+        match injected {
+            Injected::Loses => return Ok(()),
+            Injected::Truncates | Injected::BreaksOff => object.truncate(object.len() / 2),
+            Injected::Flips => object[bytes as usize / 2] ^= 4,
             _ => {}
         }
         self.written.lock().expect("no test panics with it").push(name.to_owned());
         self.objects().insert(name.to_owned(), object);
-        match wrong {
-            Wrong::BreaksOff => Err(ColdError::Unreachable("connection reset".to_owned())),
+        match injected {
+            Injected::BreaksOff => Err(ColdError::Unreachable("connection reset".to_owned())),
             _ => Ok(()),
         }
     }
 
     fn read(&self, name: &str, offset: u64, length: u64) -> Result<Bytes, ColdError> {
-        let wrong = self.wrong()?;
+        let injected = self.injected()?;
         let objects = self.objects();
         let object = objects.get(name).ok_or(ColdError::Missing)?;
         let from = object.len().min(offset as usize);
         let to = object.len().min(from + length as usize);
-        let to = if wrong == Wrong::AnswersShort { from + (to - from) / 2 } else { to };
+        let to = if injected == Injected::AnswersShort { from + (to - from) / 2 } else { to };
         Ok(Bytes::copy_from_slice(&object[from..to]))
     }
 
     fn delete(&self, name: &str) -> Result<(), ColdError> {
-        self.wrong()?;
+        self.injected()?;
         self.objects().remove(name);
         Ok(())
     }

@@ -1,10 +1,10 @@
-//! Reads that were planned before things moved.
+//! Reads whose data moved after they were planned.
 
 use crate::world::{World, disk as new_disk, small};
 use highwater_store::ReadError;
 
 #[test]
-fn a_plan_made_before_the_log_was_freed_says_moved_and_the_next_one_answers() {
+fn plan_into_released_wal_reports_moved() {
     let mut world = World::new(&new_disk(1), small());
     world.append(1, 500);
     let plan = world.plan(1, 1000, 500);
@@ -16,7 +16,7 @@ fn a_plan_made_before_the_log_was_freed_says_moved_and_the_next_one_answers() {
 }
 
 #[test]
-fn a_plan_of_a_deleted_file_says_moved_and_not_damaged() {
+fn plan_into_deleted_file_reports_moved() {
     let mut world = World::new(&new_disk(1), small());
     world.append(1, 250_000);
     world.checkpoint().expect("sound");
@@ -31,7 +31,7 @@ fn a_plan_of_a_deleted_file_says_moved_and_not_damaged() {
     assert!(world.plan(1, 1000, 500).is_empty());
 }
 
-/// Deleting what an index on disk still names would make that index refuse to open after a crash.
+/// Deleting a file that the index on disk references would keep the store from opening after a crash.
 #[test]
 fn a_dead_file_stays_until_an_index_without_it_is_synced() {
     for stored_before in [true, false] {
@@ -58,7 +58,7 @@ fn a_dead_file_stays_until_an_index_without_it_is_synced() {
 
 /// A removed object must not come back when the checkpoint that was moving it ends.
 #[test]
-fn an_object_removed_and_made_again_while_a_checkpoint_runs_keeps_its_new_bytes_only() {
+fn object_recreated_during_checkpoint_keeps_only_new_bytes() {
     for fails in [false, true] {
         let disk = new_disk(1);
         let mut world = World::new(&disk, small());

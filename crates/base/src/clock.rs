@@ -1,10 +1,10 @@
-//! Time as a value.
+//! Timestamps, and the clock interface.
 
 use serde::{Deserialize, Serialize};
 
-/// Milliseconds since the Unix epoch, as the leader's clock told them when a command was proposed.
+/// Milliseconds since the Unix epoch.
 ///
-/// Machines compare and store it; none of them asks for it.
+/// A command carries the leader's time of proposal. State machines compare and store it, and never read a clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Millis(pub u64);
 

@@ -1,12 +1,12 @@
-//! The one byte codec of records that are stored or sent between nodes.
+//! The binary codec for records that are stored or sent between nodes.
 //!
-//! Integers are little-endian and of fixed width; byte strings carry a `u32` length. A reader never allocates more
-//! than its input is long, and a record is whole only when [`Reader::finish`] says that nothing is left over.
+//! Integers are little-endian and of fixed width, and byte strings have a `u32` length. A reader never allocates more
+//! than the size of its input. Call [`Reader::finish`] to reject trailing bytes.
 
 use bytes::{Buf as _, Bytes};
 use thiserror::Error;
 
-/// Why bytes are not the record they were taken for.
+/// Why a record could not be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum DecodeError {
     /// The record ends before the field does.
@@ -15,10 +15,10 @@ pub enum DecodeError {
     /// Bytes follow the last field.
     #[error("{0} bytes follow the record's last field")]
     Trailing(usize),
-    /// A field holds a value that its type does not have; the field's name.
+    /// The named field has an invalid value.
     #[error("invalid value in field {0}")]
     Invalid(&'static str),
-    /// A later program wrote this record.
+    /// The record has an unsupported format version.
     #[error("the record has unsupported format version {0}; use the Highwater version that wrote it")]
     Version(u16),
 }
@@ -36,7 +36,7 @@ impl Writer {
         Self::default()
     }
 
-    /// An empty record with room for so many bytes, so that it need not grow.
+    /// An empty record with this capacity.
     #[must_use]
     pub fn with_capacity(bytes: usize) -> Self {
         Self { bytes: Vec::with_capacity(bytes) }
@@ -77,7 +77,7 @@ impl Writer {
         self.u32(length).raw(value)
     }
 
-    /// Appends a flag, and the value behind it if there is one.
+    /// Appends a flag, followed by the value if there is one.
     pub fn option<T>(&mut self, value: Option<T>, write: impl FnOnce(&mut Self, T)) -> &mut Self {
         self.bool(value.is_some());
         if let Some(value) = value {
@@ -111,7 +111,7 @@ impl Writer {
     }
 }
 
-/// Takes fields off the front of a record.
+/// Reads a record's fields in order.
 #[derive(Debug, Clone)]
 pub struct Reader {
     rest: Bytes,
@@ -197,7 +197,7 @@ impl Reader {
         String::from_utf8(self.bytes()?.to_vec()).map_err(|_| DecodeError::Invalid("text"))
     }
 
-    /// Takes a flag, and the value behind it if it is set.
+    /// Takes a flag, and the following value if it is set.
     /// # Errors
     /// `Short` or `Invalid`, from the flag or from `read`.
     pub fn option<T>(

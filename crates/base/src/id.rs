@@ -1,4 +1,4 @@
-//! Who: nodes, groups, and the owners of log frames.
+//! Identifiers of nodes, Raft groups and WAL owners.
 
 use std::fmt;
 
@@ -10,9 +10,9 @@ pub struct NodeId(pub u64);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupId(pub u32);
 
-/// Who a frame of the write-ahead log belongs to: a kind in the top byte, the kind's own number below.
+/// The owner of a WAL frame: its kind in the top byte, and its number in the rest.
 ///
-/// The spelling is part of the log's format (`docs/formats/wal.md`).
+/// The encoding is part of the WAL format (`docs/formats/wal.md`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OwnerId(pub u64);
 
@@ -20,31 +20,31 @@ impl OwnerId {
     const GROUP: u64 = 1 << 56;
     const SPOOL: u64 = 4 << 56;
 
-    /// The owner that stands for the one group of the control plane.
+    /// The control group.
     pub const CONTROL: Self = Self(2 << 56);
 
-    /// The owner that stands for the server of accounts, which has a log and a store of its own.
+    /// The PDS, which has its own WAL and store.
     pub const PDS: Self = Self(3 << 56);
 
-    /// The owner that stands for a Raft group.
+    /// The owner ID of a Raft group.
     #[must_use]
     pub fn group(group: GroupId) -> Self {
         Self(Self::GROUP | u64::from(group.0))
     }
 
-    /// The owner that stands for this node's copy of a spool.
+    /// The owner ID of this node's replica of a spool.
     #[must_use]
     pub fn spool(number: u32) -> Self {
         Self(Self::SPOOL | u64::from(number))
     }
 
-    /// The spool this owner stands for, if any.
+    /// The spool number, if this owner is a spool.
     #[must_use]
     pub fn as_spool(self) -> Option<u32> {
         u32::try_from(self.0 ^ Self::SPOOL).ok()
     }
 
-    /// The Raft group this owner stands for, if it stands for one.
+    /// The group ID, if this owner is a Raft group.
     #[must_use]
     pub fn as_group(self) -> Option<GroupId> {
         (self.0 & (0xff << 56) == Self::GROUP)

@@ -1,35 +1,36 @@
-//! The token of one history of a stream.
+//! Incarnation IDs of streams.
 
 use crate::random::Random;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Names one history of a stream: it changes when the stream is deleted and created again, and at a history event.
+/// Identifies one history of a stream. It changes when the stream is deleted and created again, or restored from a
+/// backup.
 ///
-/// Canonical decimal in `1..2^53`; tokens issued here are at least 2^52, so that they never meet small numbers that
-/// a person might type. Compared for equality only.
+/// It is written as canonical decimal in `1..2^53`, and compared only for equality. Issued IDs are at least 2^52, so
+/// they never collide with a small number that a person might type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Incarnation(u64);
 
 impl Incarnation {
-    /// One more than the largest token.
+    /// One more than the largest ID.
     pub const END: u64 = 1 << 53;
 
-    /// The smallest token, which is never issued.
+    /// The smallest ID, which is never issued.
     pub const MIN: Self = Self(1);
 
-    /// A fresh token.
+    /// A new random ID.
     pub fn issue(random: &mut dyn Random) -> Self {
         Self((1 << 52) | (random.next_u64() >> 12))
     }
 
-    /// The token with this number, if it is in range.
+    /// The ID with this number, if it is in range.
     #[must_use]
     pub fn new(number: u64) -> Option<Self> {
         (1..Self::END).contains(&number).then_some(Self(number))
     }
 
-    /// The token's number.
+    /// The ID's number.
     #[must_use]
     pub fn get(self) -> u64 {
         self.0
@@ -55,7 +56,7 @@ mod tests {
     use crate::random::SplitMix;
 
     #[test]
-    fn issued_tokens_are_in_the_upper_half() {
+    fn issued_ids_are_in_the_upper_half() {
         let mut random = SplitMix::new(1);
         for _ in 0..1000 {
             let token = Incarnation::issue(&mut random);
@@ -65,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn only_canonical_decimal_is_a_token() {
+    fn only_canonical_decimal_parses() {
         for bad in ["", "0", "01", "-1", "+1", "9007199254740992", "1 "] {
             assert_eq!(Incarnation::parse(bad), None, "{bad:?}");
         }

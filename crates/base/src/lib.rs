@@ -1,22 +1,24 @@
-//! The words every other crate of Highwater speaks.
+//! Basic types that every other Highwater crate uses.
 //!
 //! # Purpose
-//! Identifiers, stream offsets, incarnation tokens, digests, the byte codec, the limits with their reasons, and the
-//! seams through which time and entropy enter.
+//! Identifiers, stream offsets, digests, the binary codecs, the system's limits, and the interfaces through which time
+//! and entropy are injected.
 //!
 //! # Modules
-//! - [`id`]: nodes, Raft groups and the owners of log frames
-//! - [`offset`]: a position in a stream, with its two spellings
-//! - [`incarnation`]: the token of one history of a stream
-//! - [`digest`]: BLAKE3-256 and its spelling
+//! - [`id`]: nodes, Raft groups and WAL owners
+//! - [`offset`]: a position in a stream, and its text forms
+//! - [`incarnation`]: the ID of one history of a stream
+//! - [`digest`]: BLAKE3-256 digests
 //! - [`wire`]: the serde encoding of peer messages and cluster metadata
-//! - [`codec`]: the one byte codec of records that are stored or sent
-//! - [`clock`], [`random`]: what production reads from the machine and the simulator makes up
-//! - [`limits`]: every bound, and why it has that value
-//! - [`planted`]: faults for the simulator to find
+//! - [`codec`]: the binary codec of stored and transmitted records
+//! - [`text`]: text files with byte-order marks
+//! - [`clock`], [`random`]: time and entropy, real in production and simulated in tests
+//! - [`limits`]: the limits, each with its reason
+//! - [`planted`]: deliberate bugs that the simulator must find
 //!
 //! # Invariants
-//! Nothing here performs I/O, reads a clock or draws entropy; a decoder never allocates more than its input is long.
+//! Nothing here performs I/O, reads a clock or draws entropy. A decoder never allocates more than the size of its
+//! input.
 //!
 //! # Must not depend on
 //! Any other crate of the workspace.

@@ -1,9 +1,9 @@
-//! Every bound of the system, with its reason.
+//! The system's limits, each with its reason.
 
-/// Bytes of one request's body, advertised as `Ursula-Max-Request-Bytes`.
+/// The largest request body, advertised as `Ursula-Max-Request-Bytes`.
 ///
-/// Eight times the largest batch that a replicator seals (4 MiB), so that no client of ours meets it; one request in
-/// flight holds this much memory at the most.
+/// It is eight times the largest batch of a database replicator (4 MiB), so our own clients never reach it. It also
+/// bounds the memory of one request.
 pub const REQUEST_BYTES_MAX: u64 = 32 << 20;
 
 /// Bytes of one snapshot, advertised as `Ursula-Max-Snapshot-Bytes`.
@@ -14,24 +14,24 @@ pub const SNAPSHOT_BYTES_MAX: u64 = 1 << 30;
 /// With parts of 256 KiB the largest snapshot still fits; a list of them is 32 KiB in a stream's record.
 pub const SNAPSHOT_PARTS_MAX: usize = 4_096;
 
-/// Parts staged for one stream and not used: two whole snapshots under way.
+/// Unused staged parts of one stream: enough for two snapshot uploads in progress.
 pub const STAGED_PARTS_MAX: u64 = 8_192;
 
 /// Bytes of these parts; the same two snapshots.
 pub const STAGED_BYTES_MAX: u64 = 2 * SNAPSHOT_BYTES_MAX;
 
-/// Milliseconds after which a part that no snapshot took is removed: one day.
+/// Milliseconds after which an unused staged part is removed: one day.
 pub const STAGED_MS_MAX: u64 = 24 * 3_600_000;
 
-/// Bytes of the body of one read's answer; a longer range is read in several requests.
+/// The largest body of a read response. A longer range takes several requests.
 ///
 /// Two batches of 4 MiB, so that a restore moves at full speed with a bounded buffer.
 pub const READ_BYTES_MAX: u64 = 8 << 20;
 
-/// Milliseconds that a long-poll waits at the most.
+/// The longest wait of a long-poll, in milliseconds.
 pub const LONG_POLL_MS_MAX: u64 = 60_000;
 
-/// Milliseconds that a long-poll waits unless it says otherwise.
+/// The default wait of a long-poll, in milliseconds.
 ///
 /// The published suite gives a test five seconds, and a second is short enough for a client that polls in a loop.
 pub const LONG_POLL_MS_DEFAULT: u64 = 1_000;
@@ -44,7 +44,7 @@ pub const PATH_BYTES_MAX: usize = 1_024;
 /// Bytes of a producer's id, and of a `Stream-Seq`.
 pub const PRODUCER_ID_BYTES_MAX: usize = 256;
 
-/// Producers remembered for one stream; a new one then takes the place of those idle for an hour.
+/// Producers remembered per stream. At the limit, a new one replaces those that have been idle for an hour.
 pub const PRODUCERS_PER_STREAM_MAX: usize = 4_096;
 
 /// Milliseconds after which an idle producer is forgotten: seven days.
@@ -62,5 +62,5 @@ pub const PRODUCER_NUMBER_MAX: u64 = (1 << 53) - 1;
 /// Raft groups of a cluster unless its creator says otherwise. A group is a unit of leadership, not of throughput.
 pub const GROUPS_DEFAULT: u32 = 16;
 
-// A batch of a replicator always fits in a request, and an answer always moves a whole batch.
+// A replicator's batch always fits into one request, and into one read response.
 const _: () = assert!(4 << 20 <= READ_BYTES_MAX && READ_BYTES_MAX <= REQUEST_BYTES_MAX);

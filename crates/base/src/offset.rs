@@ -5,12 +5,12 @@ use std::fmt;
 
 /// A byte position in a stream, counted from its first byte.
 ///
-/// Answers spell it with exactly 20 digits, so that offsets compare as strings.
+/// Responses write it with exactly 20 digits, so that offsets compare as strings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Offset(pub u64);
 
 impl Offset {
-    /// Reads the 20-digit spelling of headers and immutable paths.
+    /// Parses the 20-digit form of headers and immutable paths.
     #[must_use]
     pub fn parse_padded(text: &str) -> Option<Self> {
         (text.len() == 20).then(|| Self::parse_decimal(text)).flatten()
@@ -29,7 +29,7 @@ impl Offset {
         self.0.checked_add(length).map(Self)
     }
 
-    /// Bytes from `earlier` to `self`, zero if `earlier` lies behind.
+    /// Bytes from `earlier` to `self`, or zero if `earlier` is larger.
     #[must_use]
     pub fn since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)

@@ -5,49 +5,49 @@
 /// A fault that can be planted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Bug {
-    /// The log's writer reports a batch as durable before it synced.
+    /// The WAL reports a batch as durable before the sync.
     AcknowledgeBeforeSync,
-    /// The log makes a segment without syncing the directory.
+    /// The WAL creates a segment without syncing the directory.
     SkipDirectorySync,
-    /// The stream machine takes a write of an older producer epoch.
+    /// The stream machine accepts a write from an older producer epoch.
     ForgetEpochCheck,
-    /// The replicator seals a batch anew when it sends it again.
+    /// The replicator encodes a batch again for a retry.
     RecompressOnRetry,
     /// The replicator leaves one part of a large commit out.
     DropPart,
-    /// A stream is stored without the offset below which it is given up.
+    /// A stream is stored without its retention start offset.
     ForgetRetained,
-    /// The control machine revokes a key and does not note that the key changed.
+    /// The control machine revokes a key without marking it as changed.
     ForgetRevocation,
     /// The stream machine publishes a snapshot whose bytes have another digest.
     SkipSnapshotDigest,
     /// Discarded parts still count as stored.
     MiscountParts,
-    /// A stream keeps its token through a restore of the server's files.
+    /// A stream keeps its incarnation ID after a restore from backup.
     KeepTokens,
-    /// A restore raises the floor behind its own frames.
+    /// A PDS restore raises the sequence floor only after its own events.
     RaiseFloorLate,
-    /// A restore removes its marker before relays are told.
+    /// A PDS restore removes its marker before it has logged its events.
     RemoveMarkerEarly,
-    /// A fresh commit has the revision of the one before it.
+    /// A new commit reuses the previous revision.
     RepeatRevision,
-    /// A replay begins with what is in memory.
+    /// A firehose replay skips the events that are no longer in memory.
     CutReplay,
-    /// The frame at which a replay meets what comes live is sent twice.
+    /// The event at the switch from replay to live delivery is sent twice.
     RepeatAtCutover,
-    /// A lift does not say what the account holds.
+    /// Lifting an account lock sends no `#sync` event.
     LiftWithoutSync,
-    /// Cursors are held against the newest frame, not against what could have been numbered.
+    /// Cursors are checked against the newest event instead of the highest number that may have been used.
     ForgetCeiling,
-    /// The machine of accounts sends where one stands and does not note that it did.
+    /// The PDS announces an account's status without recording that it did.
     ForgetAnnounced,
-    /// A restore does not raise the floor of the stream's numbers.
+    /// A PDS restore does not raise the sequence floor.
     KeepFloor,
-    /// A restore signs nothing, and tells where accounts stand alone.
+    /// A PDS restore announces statuses but signs no new commits.
     SkipFreshCommits,
-    /// A turn that changes nothing, a refusal for example, is answered before what it rests on is durable.
+    /// A no-op or a rejection is returned before the state that it depends on is durable.
     AnswerEarly,
-    /// A restore does not heed what lies outside the volume.
+    /// A PDS restore ignores the witness file.
     ForgetWitness,
     /// A Raft leader commits an entry that only it has stored.
     MinorityCommit,

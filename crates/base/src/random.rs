@@ -1,4 +1,4 @@
-//! Entropy as a value.
+//! The entropy interface, and a seeded generator.
 
 /// Where random numbers come from: the operating system in production, a seed in tests.
 pub trait Random: Send + 'static {

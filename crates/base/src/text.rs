@@ -1,4 +1,4 @@
-//! Text files as editors save them.
+//! Decodes text files that may have a byte-order mark.
 
 /// Removes a byte-order mark, and converts the UTF-16 that one announces to UTF-8. Other bytes are returned unchanged.
 #[must_use]

@@ -1,25 +1,25 @@
-//! The only way to a file.
+//! All file access, behind one trait.
 //!
 //! # Purpose
-//! One trait between everything that stores bytes and the place where they lie: [`OsDisk`] is the operating system,
-//! [`SimDisk`] a disk in memory that forgets, tears, reorders and flips what was not synced, and runs full.
+//! Everything that stores bytes uses [`Disk`]. [`OsDisk`] is the operating system. [`SimDisk`] is an in-memory disk
+//! that loses, tears and reorders unsynced writes, flips bits, and runs full.
 //!
 //! # Modules
-//! - [`traits`]: [`Disk`], [`File`] and what each call promises
-//! - [`system`]: the machine's clocks and entropy, which are no files and have the same two lives
+//! - [`traits`]: [`Disk`], [`File`] and their guarantees
+//! - [`system`]: the machine's clocks and entropy, which tests also replace
 //! - [`os`]: the operating system's files
 //! - [`memory`]: memory shared between processes
 //! - [`sim`]: the simulated disk and its faults
-//! - [`overlay`]: any disk, read alone: what is changed stays in memory
-//! - [`watched`]: any disk with somebody who watches its calls, for tests
+//! - [`overlay`]: a copy-on-write view of another disk
+//! - [`watched`]: a disk with hooks around its calls, for tests
 //!
 //! # Invariants
-//! A byte is durable once `sync_data` or `sync_all` returned for its file after the write, and a name once
-//! `sync_directory` returned for its directory after the change. Nothing else is promised, and the simulated disk
-//! takes away everything that is not.
+//! A write is durable once a later `sync_data` or `sync_all` of its file has returned. A directory entry is durable
+//! once a later `sync_directory` has returned. Nothing else is guaranteed, and the simulated disk may lose everything
+//! else.
 //!
 //! # Must not depend on
-//! Any crate of the workspace but `base`; it knows no format.
+//! Any workspace crate except `base`. It knows no file format.
 
 pub mod memory;
 pub mod os;

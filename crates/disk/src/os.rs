@@ -25,21 +25,20 @@ struct Owner {
 }
 
 impl OsDisk {
-    /// The one there is. What it makes may be read by whom the process's umask lets.
+    /// A disk that creates files with the process's umask.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// As [`Self::new`], except that what it makes is its user's alone, whatever the umask says: directories 0700, files
-    /// 0600.
+    /// A disk that creates directories with mode 0700 and files with mode 0600, whatever the umask.
     #[must_use]
     pub fn private() -> Self {
         Self { private: true, owner: None }
     }
 
-    /// As [`Self::private`], for `directory` and what lies in it: where root works on another user's directory, what it
-    /// makes there is that user's, who could open none of it otherwise.
+    /// As [`Self::private`]. If the process is root, new files and directories belong to the owner of `directory`, who
+    /// could not open them otherwise.
     #[must_use]
     pub fn private_in(directory: &Path) -> Self {
         let found = fs::metadata(directory).ok().filter(|_| rustix::process::geteuid().is_root());
@@ -56,15 +55,15 @@ impl OsDisk {
         options
     }
 
-    /// Makes a file that is not there yet.
-    fn make(self, path: &Path) -> io::Result<fs::File> {
+    /// Creates a file that must not exist.
+    fn create_new_file(self, path: &Path) -> io::Result<fs::File> {
         let file = self.options().write(true).create_new(true).open(path)?;
-        self.give(&file)?;
+        self.set_owner(&file)?;
         Ok(file)
     }
 
-    /// Gives the owner what was just made.
-    fn give(self, file: &fs::File) -> io::Result<()> {
+    /// Changes a new file's owner, if one is set.
+    fn set_owner(self, file: &fs::File) -> io::Result<()> {
         let Some(Owner { user, group }) = self.owner else { return Ok(()) };
         std::os::unix::fs::fchown(file, Some(user), Some(group))
     }
@@ -109,9 +108,10 @@ impl Disk for OsDisk {
         let file = match mode {
             OpenMode::Read => self.options().open(path)?,
             OpenMode::Write => self.options().write(true).open(path)?,
-            OpenMode::CreateNew => self.make(path)?,
-            // Only what is known to be new is given away: somebody else's directory may hold a link to anything.
-            OpenMode::Create if self.owner.is_some() => match self.make(path) {
+            OpenMode::CreateNew => self.create_new_file(path)?,
+            // Change the owner only of a file that is known to be new. Another user's directory may hold a link to any
+            // file.
+            OpenMode::Create if self.owner.is_some() => match self.create_new_file(path) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => self.options().write(true).open(path)?,
                 made => made?,
             },
@@ -137,11 +137,11 @@ impl Disk for OsDisk {
         }
         builder.create(path)?;
         let flags = (OFlags::DIRECTORY | OFlags::NOFOLLOW).bits() as i32;
-        self.give(&fs::OpenOptions::new().read(true).custom_flags(flags).open(path)?)
+        self.set_owner(&fs::OpenOptions::new().read(true).custom_flags(flags).open(path)?)
     }
 
     fn sync_directory(&self, path: &Path) -> io::Result<()> {
-        // A relative name alone has an empty parent, which means the process's directory.
+        // The parent of a bare file name is empty, which means the working directory.
         let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
         fs::File::open(path)?.sync_all()
     }
@@ -216,14 +216,13 @@ impl File for OsFile {
         Ok(self.0.metadata()?.len())
     }
 
-    /// The inode's number and, where the file system tells it, when it was made: numbers are given again, and a copy that
-    /// is laid over a file keeps its number. Not the device's: that one changes with the order in which a machine finds
-    /// its disks.
+    /// Combines the inode number with the creation time, if the file system has one, because inode numbers are reused.
+    /// The device number is left out: it depends on the order in which disks are detected.
     fn identity(&self) -> io::Result<Option<u64>> {
         let metadata = self.0.metadata()?;
         let made = metadata.created().ok().and_then(|made| made.duration_since(std::time::UNIX_EPOCH).ok());
         let made_ns = made.map_or(0, |made| u64::try_from(made.as_nanos()).unwrap_or(u64::MAX));
-        // An odd factor spreads the number over all bits, so that the two do not cancel each other out.
+        // The odd factor spreads the inode number over all bits, so that the two values do not cancel out.
         Ok(Some(metadata.ino().wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ made_ns))
     }
 
@@ -326,7 +325,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_reads_back_and_a_hole_reads_as_zeros() {
+    fn file_round_trips_and_holes_read_as_zeros() {
         let folder = tempfile::tempdir().expect("a folder");
         let disk = OsDisk::new();
         let path = folder.path().join("a");
@@ -346,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn an_allocated_file_has_its_length_and_its_blocks_and_reads_as_zeros() {
+    fn allocated_file_has_blocks_and_reads_as_zeros() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("a");
         let file = OsDisk::new().open(&path, OpenMode::CreateNew).expect("new");
@@ -360,9 +359,9 @@ mod tests {
         fs::metadata(path).expect("it is there").mode() & 0o777
     }
 
-    /// Keys are worth nothing where every user of the machine reads the files.
+    /// Key files must not be readable by other users.
     #[test]
-    fn what_is_made_in_private_is_its_users_alone_whatever_the_umask() {
+    fn private_disk_ignores_the_umask() {
         let folder = tempfile::tempdir().expect("a folder");
         let disk = OsDisk::private();
         let (above, below) = (folder.path().join("data"), folder.path().join("data/wal"));
@@ -375,9 +374,9 @@ mod tests {
         assert_eq!((mode(&above), mode(&below)), (0o700, 0o700));
     }
 
-    /// A key that root made in a service's directory used to keep the service from starting.
+    /// A key file that root created in a service's directory kept the service from starting.
     #[test]
-    fn what_root_makes_in_somebodys_directory_is_theirs() {
+    fn root_creates_files_for_the_directory_owner() {
         let folder = tempfile::tempdir().expect("a folder");
         if !rustix::process::geteuid().is_root() {
             // Only root may give files away; for other users, the refusal shows that it is attempted.

@@ -1,7 +1,6 @@
-//! Another disk that is only read: what is changed here lies in memory, and is forgotten with it.
+//! A copy-on-write view of another disk. Changes stay in memory.
 //!
-//! For looking at files with the very code that would tidy them up: a directory that is checked stays as it was, byte for byte, and may
-//! lie on a disk that takes no writes.
+//! It lets the normal recovery code inspect a directory without modifying it, even on a read-only disk.
 
 use crate::traits::{Disk, File, OpenMode};
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 const PAGE: usize = 4096;
 
-/// The disk, and what was changed on it.
+/// A disk whose changes never reach the disk below it.
 pub struct OverlayDisk {
     below: Arc<dyn Disk>,
     changed: Mutex<Changed>,
@@ -19,14 +18,14 @@ pub struct OverlayDisk {
 
 #[derive(Default)]
 struct Changed {
-    /// Files that were opened for writing, by their names; `None` where one was removed.
+    /// The files that were opened for writing; `None` for a removed file.
     files: BTreeMap<PathBuf, Option<Arc<Layer>>>,
-    /// Directories that were made.
+    /// The directories that were created.
     made: BTreeSet<PathBuf>,
 }
 
 impl OverlayDisk {
-    /// A disk that shows what is on `below`.
+    /// An overlay of `below`.
     #[must_use]
     pub fn new(below: Arc<dyn Disk>) -> Self {
         Self { below, changed: Mutex::default() }
@@ -36,7 +35,7 @@ impl OverlayDisk {
         self.changed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The file of a name, to be changed here.
+    /// The writable layer of a file.
     fn layer(&self, changed: &mut Changed, path: &Path) -> io::Result<Arc<Layer>> {
         match changed.files.get(path) {
             Some(Some(layer)) => return Ok(Arc::clone(layer)),
@@ -45,8 +44,10 @@ impl OverlayDisk {
         }
         let below = self.below.open(path, OpenMode::Read)?;
         let length = below.length()?;
-        let layer =
-            Arc::new(Layer { below: Some(below), kept: Mutex::new(Kept { length, below: length, ..Kept::default() }) });
+        let layer = Arc::new(Layer {
+            below: Some(below),
+            kept: Mutex::new(LayerState { length, below: length, ..LayerState::default() }),
+        });
         changed.files.insert(path.to_path_buf(), Some(Arc::clone(&layer)));
         Ok(layer)
     }
@@ -139,28 +140,28 @@ impl Disk for OverlayDisk {
     }
 }
 
-/// A file: what is below, and pages above it.
+/// A file of the lower disk, with modified pages on top.
 struct Layer {
     below: Option<Arc<dyn File>>,
-    kept: Mutex<Kept>,
+    kept: Mutex<LayerState>,
 }
 
 #[derive(Default)]
-struct Kept {
+struct LayerState {
     length: u64,
-    /// So much of the file below shows, in bytes: what was cut off does not come back.
+    /// How many bytes of the lower file are visible. Truncated bytes do not reappear.
     below: u64,
-    /// Pages that are not as they are below, by their number.
+    /// The modified pages, by number.
     pages: BTreeMap<u64, Box<[u8; PAGE]>>,
 }
 
 impl Layer {
-    fn kept(&self) -> MutexGuard<'_, Kept> {
+    fn kept(&self) -> MutexGuard<'_, LayerState> {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A page as it is now, zeros where nothing is.
-    fn page(&self, kept: &Kept, number: u64) -> io::Result<Box<[u8; PAGE]>> {
+    /// A page's current contents, padded with zeros.
+    fn page(&self, kept: &LayerState, number: u64) -> io::Result<Box<[u8; PAGE]>> {
         if let Some(page) = kept.pages.get(&number) {
             return Ok(page.clone());
         }
@@ -174,7 +175,7 @@ impl Layer {
     }
 }
 
-/// The pages that a range of bytes touches: of each its number, and where in it and in the range its bytes are.
+/// For each page that a byte range touches: its number, the offset within it, and the part of the range.
 fn pieces(offset: u64, length: usize) -> impl Iterator<Item = (u64, usize, std::ops::Range<usize>)> {
     let mut done = 0;
     std::iter::from_fn(move || {
@@ -194,7 +195,7 @@ impl File for Layer {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let kept = self.kept();
         let length = kept.length.saturating_sub(offset).min(buffer.len() as u64) as usize;
-        // Most of a file is as it is below.
+        // The common case: the file is unmodified.
         if kept.pages.is_empty() && offset + length as u64 <= kept.below {
             return self.below.as_ref().map_or(Ok(0), |below| below.read_at(&mut buffer[..length], offset));
         }
@@ -210,7 +211,7 @@ impl File for Layer {
         for (number, within, range) in pieces(offset, bytes.len()) {
             let mut page = self.page(&kept, number)?;
             let there = &mut page[within..within + range.len()];
-            // A log writes what it is not sure of again as it is.
+            // WAL recovery rewrites its tail unchanged, which need not take memory.
             if *there != bytes[range.clone()] {
                 there.copy_from_slice(&bytes[range]);
                 kept.pages.insert(number, page);
@@ -250,8 +251,8 @@ impl File for Layer {
         Ok(())
     }
 
-    /// The lock of the file below, so that nobody who writes there is overlooked. A file system that locks only what is open for
-    /// writing has nobody who writes.
+    /// Takes the lower file's lock, to detect a running writer. An error counts as success: a file system that locks
+    /// only writable files has no writer here.
     fn try_lock(&self) -> io::Result<bool> {
         self.below.as_ref().map_or(Ok(true), |below| below.try_lock().or(Ok(true)))
     }
@@ -275,9 +276,9 @@ mod tests {
         bytes
     }
 
-    /// Whatever is done is what another disk does, and the disk below does not change.
+    /// The overlay behaves like any other disk, and the lower disk does not change.
     #[test]
-    fn files_change_as_on_any_disk_and_nothing_below_does() {
+    fn overlay_matches_a_disk_and_leaves_the_lower_unchanged() {
         let (below, other) = (SimDisk::new(1), SimDisk::new(2));
         let names: Vec<PathBuf> = (0..5).map(|name| format!("/data/{name}").into()).collect();
         for disk in [&below, &other] {
@@ -320,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn directories_are_made_in_memory_and_locks_are_those_below() {
+    fn directories_stay_in_memory_and_locks_pass_through() {
         let below = SimDisk::new(1);
         create_directory_durably(&below, Path::new("/data")).expect("made");
         let lock = below.open(Path::new("/data/lock"), OpenMode::Create).expect("made");

@@ -1,5 +1,4 @@
-//! Another disk, and somebody who watches what is asked of it: for tests that count, that panic, or that do something
-//! while a call is under way.
+//! A disk with hooks around its calls, for tests that count calls, panic in them, or act while one is in progress.
 
 use crate::memory::Memory;
 use crate::traits::{Disk, File, OpenMode};
@@ -7,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// What is watched.
+/// A call that has hooks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Call {
     /// [`Disk::open`].
@@ -22,13 +21,12 @@ pub enum Call {
     SyncDirectory,
 }
 
-/// Who watches. Both calls are made by the thread that asks, and may block or panic as a disk does.
+/// The hooks. They run on the calling thread, and may block or panic.
 pub trait Watcher: Send + Sync + 'static {
-    /// A call is about to be carried out; `bytes` are those to be read or written.
+    /// Runs before a call. `bytes` is the size to be read or written.
     fn before(&self, _call: Call, _path: &Path, _bytes: u64) {}
 
-    /// A call was carried out, whether it succeeded or not, and its caller does not know yet; `bytes` are those that
-    /// were read or written.
+    /// Runs after a call, successful or not, before it returns. `bytes` is the size that was read or written.
     fn after(&self, _call: Call, _path: &Path, _bytes: u64) {}
 
     /// A file was opened.

@@ -1,4 +1,4 @@
-//! The simulated disk without faults does what the operating system does.
+//! Without faults, the simulated disk behaves like the operating system.
 
 use highwater_disk::{Disk, File, OpenMode, OsDisk, SimDisk};
 use proptest::prelude::*;
@@ -61,13 +61,13 @@ impl World {
         self.root.join(NAMES[name])
     }
 
-    /// Does a step and says what an observer sees of it.
+    /// Performs a step and returns its observable result.
     fn step(&mut self, step: &Step) -> Result<Vec<u8>, io::ErrorKind> {
         let count = self.open.len().max(1);
         let file = |index: usize| self.open.get(index % count).cloned();
         let result = match step {
             Step::Open(name, mode) => self.disk.open(&self.path(*name), *mode).map(|file| self.open.push(file)),
-            // Nothing written to a handle for reading is an error only where there is a call for it.
+            // An empty write to a read-only handle fails only if it reaches a system call.
             Step::Write(index, offset, bytes) if bytes.is_empty() => {
                 file(*index).map_or(Ok(()), |file| file.write_at(bytes, *offset).or(Ok(())))
             }
@@ -92,7 +92,7 @@ impl World {
             Step::Sync => self.disk.sync_directory(&self.root),
         };
         result.map(|()| Vec::new()).map_err(|error| match error.raw_os_error() {
-            // A handle for reading: EBADF of one call and EINVAL of another tell the same.
+            // On a read-only handle, some calls fail with EBADF and others with EINVAL.
             Some(9 | 22) => io::ErrorKind::PermissionDenied,
             _ => error.kind(),
         })
@@ -109,7 +109,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(150))]
 
     #[test]
-    fn the_simulated_disk_without_faults_is_a_disk(steps in prop::collection::vec(step(), 1..60)) {
+    fn simulated_disk_matches_the_operating_system(steps in prop::collection::vec(step(), 1..60)) {
         let folder = tempfile::tempdir().expect("a folder");
         let mut real = World::new(Arc::new(OsDisk::new()), folder.path());
         let mut simulated = World::new(Arc::new(SimDisk::new(1)), Path::new("/root"));

@@ -1,12 +1,12 @@
-//! What goes wrong, and when.
+//! Injected I/O errors and crashes.
 
 use std::io;
 use std::path::Path;
 
-/// What is asked of a disk, as a pattern for faults.
+/// A kind of disk operation, for matching faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Operation {
-    /// `Disk::open`; a mutating operation only if it made a file.
+    /// `Disk::open`. It counts as mutating only if it creates a file.
     Open,
     /// `File::read_at`.
     Read,
@@ -29,22 +29,22 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// Whether it can change what a disk holds, and so counts.
+    /// Whether it can change the disk's contents. Only such operations are counted.
     #[must_use]
     pub fn mutates(self) -> bool {
         self != Self::Read
     }
 }
 
-/// An error that waits for its operation.
+/// A scheduled error.
 #[derive(Debug, Clone)]
 struct Fault {
     operation: Operation,
     /// Part of the path; empty for any.
     path: String,
-    /// Matching operations that still succeed.
+    /// How many matching operations succeed first.
     after: u64,
-    /// Matching operations that fail then.
+    /// How many then fail.
     times: u64,
     error: i32,
 }
@@ -53,7 +53,7 @@ struct Fault {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Faults {
     waiting: Vec<Fault>,
-    /// The number of the mutating operation at which the machine dies.
+    /// The number of the mutating operation at which the machine crashes.
     pub stop_at: Option<u64>,
     pub stopped: bool,
 }
@@ -72,8 +72,8 @@ impl Faults {
         *self = Self::default();
     }
 
-    /// The error that this operation meets, if one waits for it.
-    pub(super) fn meet(&mut self, operation: Operation, paths: &[&Path]) -> io::Result<()> {
+    /// Fails if an error is scheduled for this operation.
+    pub(super) fn inject(&mut self, operation: Operation, paths: &[&Path]) -> io::Result<()> {
         let mut met = None;
         for fault in self.waiting.iter_mut().filter(|fault| fault.operation == operation) {
             let matches = paths.iter().any(|path| path.to_string_lossy().contains(&fault.path));
@@ -92,7 +92,7 @@ impl Faults {
     }
 }
 
-/// What every call says once the machine has died.
+/// The error of every call after the machine has crashed.
 pub(super) fn dead() -> io::Error {
     io::Error::new(io::ErrorKind::BrokenPipe, "the machine is down")
 }

@@ -1,4 +1,4 @@
-//! The bytes of one simulated file: what the page cache holds, and what the platter would hold without it.
+//! One simulated file: its contents in the page cache and on the device.
 
 use highwater_base::Random;
 use highwater_base::random::SplitMix;
@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 
-/// Bytes of a page, the unit in which changes are remembered.
+/// The page size. Changes are tracked per page.
 pub(super) const PAGE: usize = 4096;
-/// Bytes of a sector, the unit that is written whole or not at all.
+/// The sector size. A sector is written atomically.
 pub(super) const SECTOR: usize = 512;
 
 pub(super) type Page = Arc<[u8; PAGE]>;
@@ -16,45 +16,45 @@ pub(super) type Page = Arc<[u8; PAGE]>;
 /// The page of every hole; shared, so that a zeroed file costs no memory.
 static ZEROS: LazyLock<Page> = LazyLock::new(|| Arc::new([0; PAGE]));
 
-/// How the page cache is treated when the power fails.
+/// What a power loss does to unsynced changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fate {
-    /// Nothing that was not synced is there.
+    /// All are lost.
     Lost,
-    /// All of it happens to be there.
+    /// All survive.
     Kept,
-    /// Each page, sector and name goes its own way.
+    /// Each page, sector and directory entry survives or not independently.
     Mixed,
 }
 
-/// What a page was before the cache changed it.
+/// The earlier versions of a dirty page.
 #[derive(Debug, Clone)]
-struct Before {
-    /// As the platter has it; `None` beyond the end of the durable file.
+struct DirtyPage {
+    /// The version on the device; `None` beyond the file's durable length.
     durable: Option<Page>,
-    /// A state between the two that may have reached the platter on its own.
+    /// An intermediate version that writeback may have stored.
     between: Option<Page>,
-    /// A sync that failed took this page for written: the next one will not write it.
+    /// A failed sync marked this page clean, so the next sync will not write it.
     forgotten: bool,
 }
 
 /// A file without its names.
 #[derive(Debug, Clone)]
 pub(super) struct Inode {
-    /// A number that no other file of this disk ever has.
+    /// Unique on this disk, and never reused.
     pub number: u64,
-    /// The name it was given last, for faults and the trace.
+    /// Its most recent name, for faults and the trace.
     pub path: PathBuf,
-    /// Names that the running system sees.
+    /// The number of its names in the running system.
     pub links: u32,
-    /// Handles of this life of the system.
+    /// The number of open handles since the last crash.
     pub handles: u32,
     pub sharing: super::sharing::Sharing,
     length: u64,
     pages: Vec<Option<Page>>,
     durable_length: u64,
     length_forgotten: bool,
-    before: BTreeMap<usize, Before>,
+    before: BTreeMap<usize, DirtyPage>,
     reserved_pages: usize,
     charged_pages: usize,
 }
@@ -81,12 +81,12 @@ impl Inode {
         self.length
     }
 
-    /// Bytes this file claims of the disk's capacity.
+    /// The disk space that this file uses.
     pub(super) fn charged_bytes(&self) -> u64 {
         (self.charged_pages * PAGE) as u64
     }
 
-    /// Bytes it would claim more if `bytes` of them were written at `offset`.
+    /// The additional space that writing `bytes` at `offset` would use.
     pub(super) fn growth_of_write(&self, offset: u64, bytes: usize) -> u64 {
         if bytes == 0 {
             return 0;
@@ -101,7 +101,7 @@ impl Inode {
         page < self.reserved_pages || self.pages.get(page).is_some_and(Option::is_some)
     }
 
-    /// Pages a reservation up to `end` would add, in bytes.
+    /// The additional space that a reservation up to `end` would use.
     pub(super) fn growth_of_reserve(&self, end: u64) -> u64 {
         let until = end.div_ceil(PAGE as u64) as usize;
         ((self.reserved_pages..until).filter(|page| !self.is_charged(*page)).count() * PAGE) as u64
@@ -157,17 +157,17 @@ impl Inode {
             done += length;
         }
         let end = offset + bytes.len() as u64;
-        // As a page that is written again is dirty again, so is the length once the file's end is.
+        // Writing the file's end makes its length dirty again, as rewriting a page does for the page.
         self.length_forgotten = self.length_forgotten && end < self.length;
         self.length = self.length.max(end);
     }
 
-    /// Notes what a page was before it is changed.
+    /// Saves a page's version before it changes.
     fn remember(&mut self, page: usize, random: &mut SplitMix) {
         let now = self.pages.get(page).cloned().flatten();
         match self.before.get_mut(&page) {
             None => {
-                self.before.insert(page, Before { durable: now, between: None, forgotten: false });
+                self.before.insert(page, DirtyPage { durable: now, between: None, forgotten: false });
             }
             Some(before) => {
                 if before.forgotten {
@@ -206,7 +206,7 @@ impl Inode {
         self.charged_pages = self.reserved_pages + written;
     }
 
-    /// All that the cache holds is on the platter now, but what an earlier failed sync forgot.
+    /// Makes all dirty pages durable, except those that a failed sync marked clean.
     pub(super) fn sync(&mut self) {
         self.before.retain(|_, before| before.forgotten);
         if !self.length_forgotten {
@@ -215,7 +215,7 @@ impl Inode {
         self.length_forgotten = self.length_forgotten && self.durable_length != self.length;
     }
 
-    /// A sync failed: the cache takes its pages for written, and the platter may not have them.
+    /// Marks the dirty pages clean without making them durable, as Linux does after a failed sync.
     ///
     /// Source: Rebello et al., "Can Applications Recover from fsync Failures?", ATC 2020.
     pub(super) fn sync_failed(&mut self) {
@@ -223,7 +223,7 @@ impl Inode {
         self.length_forgotten = self.durable_length != self.length;
     }
 
-    /// The page cache goes away; what of it reached the platter, `fate` and `random` decide.
+    /// Drops the page cache. `fate` and `random` decide which changes reached the device.
     pub(super) fn lose_power(&mut self, fate: Fate, random: &mut SplitMix) {
         let length = self.length_after(fate, random);
         let cached = std::mem::take(&mut self.before);
@@ -267,13 +267,13 @@ impl Inode {
         }
     }
 
-    /// No handle and no lock outlives the process that had it.
+    /// Drops all handles and locks.
     pub(super) fn restart(&mut self) {
         self.handles = 0;
         self.sharing = Default::default();
     }
 
-    /// Turns one bit over, on the platter and in the cache; `false` beyond the end.
+    /// Flips one bit on the device and in the cache. Returns `false` beyond the end of the file.
     pub(super) fn flip(&mut self, offset: u64, bit: u32) -> bool {
         if offset >= self.length {
             return false;
@@ -283,15 +283,15 @@ impl Inode {
             self.pages.resize(page + 1, None);
         }
         Arc::make_mut(self.pages[page].get_or_insert_with(|| ZEROS.clone()))[within] ^= 1 << bit;
-        if let Some(Before { durable: Some(durable), .. }) = self.before.get_mut(&page) {
+        if let Some(DirtyPage { durable: Some(durable), .. }) = self.before.get_mut(&page) {
             Arc::make_mut(durable)[within] ^= 1 << bit;
         }
         true
     }
 }
 
-/// Which of its states a page is found in, sector by sector where it tore.
-fn mixed(before: Before, now: Option<Page>, random: &mut SplitMix) -> Option<Page> {
+/// Chooses a page's version after a power loss, sector by sector if it is torn.
+fn mixed(before: DirtyPage, now: Option<Page>, random: &mut SplitMix) -> Option<Page> {
     match random.below(8) {
         0..=2 => before.durable,
         3..=4 => now,

@@ -1,10 +1,9 @@
-//! A disk in memory that keeps only what it promised.
+//! An in-memory disk that guarantees only what was synced.
 //!
-//! # How it differs from a disk that is kind
-//! After [`SimDisk::power_loss`] a file holds what was synced, and of the rest whatever the seed says: nothing,
-//! everything, or each page new, old, as it was in between, or torn at 512 bytes; lengths go their own way. A name
-//! exists as its directory was last synced, and every later change of names may or may not have happened, in any order.
-//! A failed sync takes its pages for written, so that the next sync succeeds and they are lost all the same.
+//! After [`SimDisk::power_loss`], a file holds everything that was synced. The seed decides about the rest: it is all
+//! lost, or all kept, or each page is old, new, intermediate, or torn at 512 bytes. Lengths change independently of
+//! contents. Each unsynced change to a directory may or may not have happened, in any order. A failed sync marks its
+//! pages clean, so the next sync succeeds and they can still be lost.
 
 mod faults;
 mod inode;
@@ -25,7 +24,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// What is free on a disk without a capacity, in bytes.
+/// The free bytes that a disk without a capacity reports.
 const ENDLESS: u64 = 1 << 50;
 
 /// The simulated disk. A clone is the same disk.
@@ -38,8 +37,8 @@ struct State {
     random: SplitMix,
     names: Names,
     faults: Faults,
-    /// One more after every crash; a handle of an earlier life is dead.
-    life: u64,
+    /// Increases with every crash, which invalidates older handles.
+    boot: u64,
     next_number: u64,
     operations: u64,
     trace: u64,
@@ -47,28 +46,28 @@ struct State {
     used: u64,
 }
 
-/// A lock whose holder panicked protects plain data that is still the truth about the disk.
+/// Ignores poisoning: the state is plain data, and stays valid after a panic.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What becomes of a mutating operation.
-enum Course {
-    /// It happens.
+/// The outcome of a mutating operation.
+enum Outcome {
+    /// It succeeds.
     Done,
-    /// It fails with this error, and happens in part or not at all.
+    /// It fails with this error, and takes effect partly or not at all.
     Failed(io::Error),
-    /// The machine dies in the middle of it: it has happened, or not.
+    /// The machine crashes during it.
     Died { happened: bool },
 }
 
 impl State {
-    fn alive(&self, life: u64) -> io::Result<()> {
-        if self.faults.stopped || self.life != life { Err(dead()) } else { Ok(()) }
+    fn alive(&self, boot: u64) -> io::Result<()> {
+        if self.faults.stopped || self.boot != boot { Err(dead()) } else { Ok(()) }
     }
 
-    /// Counts a mutating operation, adds it to the trace, and says how it goes.
-    fn begin(&mut self, operation: Operation, paths: &[&Path], numbers: [u64; 3]) -> io::Result<Course> {
+    /// Counts a mutating operation, adds it to the trace, and decides its outcome.
+    fn begin(&mut self, operation: Operation, paths: &[&Path], numbers: [u64; 3]) -> io::Result<Outcome> {
         if self.faults.stopped {
             return Err(dead());
         }
@@ -79,13 +78,13 @@ impl State {
         if self.faults.stop_at.is_some_and(|stop| self.operations >= stop) {
             self.faults.stopped = true;
             self.note(u64::MAX);
-            return Ok(Course::Died { happened: self.random.below(2) == 0 });
+            return Ok(Outcome::Died { happened: self.random.below(2) == 0 });
         }
-        Ok(match self.faults.meet(operation, paths) {
-            Ok(()) => Course::Done,
+        Ok(match self.faults.inject(operation, paths) {
+            Ok(()) => Outcome::Done,
             Err(error) => {
                 self.note(u64::MAX - 1);
-                Course::Failed(error)
+                Outcome::Failed(error)
             }
         })
     }
@@ -110,16 +109,16 @@ impl State {
         Ok(())
     }
 
-    /// Gives a file's space back once no name and no handle is left.
+    /// Frees a file's space once it has no name and no handle.
     fn free_if_gone(&mut self, inode: &Inode) {
         if inode.links == 0 && inode.handles == 0 {
             self.used = self.used.saturating_sub(inode.charged_bytes());
         }
     }
 
-    /// Drops handles and locks, and counts names and space anew.
+    /// Drops handles and locks, and recounts links and space.
     fn restart(&mut self) {
-        self.life += 1;
+        self.boot += 1;
         self.faults.stopped = false;
         self.faults.stop_at = None;
         self.used = 0;
@@ -139,7 +138,7 @@ impl State {
         }
     }
 
-    /// Takes one name from a file.
+    /// Removes one of a file's names.
     fn unlink(&mut self, file: &Shared) {
         let mut inode = lock(file);
         inode.links = inode.links.saturating_sub(1);
@@ -148,14 +147,14 @@ impl State {
 }
 
 impl SimDisk {
-    /// An empty disk; all that chance decides follows from `seed`.
+    /// An empty disk. `seed` determines all random choices.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         let state = State {
             random: SplitMix::new(seed),
             names: Names::default(),
             faults: Faults::default(),
-            life: 0,
+            boot: 0,
             next_number: 1,
             operations: 0,
             trace: 0,
@@ -165,8 +164,8 @@ impl SimDisk {
         Self { state: Arc::new(Mutex::new(state)) }
     }
 
-    /// Another disk that holds what this one holds, synced or not, without its handles, faults and stop; its chances
-    /// follow from `seed`. Pages are shared until one of the two changes them.
+    /// A copy of this disk with its synced and unsynced state, but without its handles, faults and scheduled crash.
+    /// `seed` determines its random choices. Pages are copied on write.
     #[must_use]
     pub fn fork(&self, seed: u64) -> Self {
         let state = lock(&self.state);
@@ -174,7 +173,7 @@ impl SimDisk {
             random: SplitMix::new(seed),
             names: state.names.fork(),
             faults: Faults::default(),
-            life: state.life,
+            boot: state.boot,
             next_number: state.next_number,
             operations: state.operations,
             trace: state.trace,
@@ -185,8 +184,8 @@ impl SimDisk {
         Self { state: Arc::new(Mutex::new(forked)) }
     }
 
-    /// The power fails and comes back: what was not synced is lost, kept, torn or reordered as the seed says. Every
-    /// handle and lock is gone, and a stop is over; faults that wait remain.
+    /// Simulates a power loss and a restart. Unsynced changes are lost, kept, torn or reordered at random. All handles
+    /// and locks are dropped and the crash is cleared, but scheduled errors remain.
     pub fn power_loss(&self) {
         let mut guard = lock(&self.state);
         let state = &mut *guard;
@@ -202,19 +201,18 @@ impl SimDisk {
         state.restart();
     }
 
-    /// The process dies and the machine does not: all that was written is there, handles and locks are gone, and a
-    /// stop is over.
+    /// Simulates a process crash. All written data stays, handles and locks are dropped, and the crash is cleared.
     pub fn crash_process(&self) {
         lock(&self.state).restart();
     }
 
-    /// Bounds the bytes that the disk holds; `None` takes the bound away. A page counts as soon as it is written or
-    /// reserved, and no longer once its file has neither a name nor a handle.
+    /// Sets the disk's capacity; `None` is unlimited. A page counts from when it is written or reserved until its file
+    /// has neither a name nor a handle.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         lock(&self.state).capacity = bytes;
     }
 
-    /// Bytes that the disk holds, in whole pages.
+    /// The space in use, in bytes of whole pages.
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
         lock(&self.state).used
@@ -236,27 +234,27 @@ impl SimDisk {
         lock(&self.state).faults.add(operation, path, after, times, error);
     }
 
-    /// Takes away all faults that wait, and a stop.
+    /// Clears all scheduled errors and the crash.
     pub fn clear_faults(&self) {
         lock(&self.state).faults.clear();
     }
 
-    /// The machine dies during the mutating operation number `operation`, counted from 1 as [`SimDisk::operations`]
-    /// counts: that one happens wholly, in whole sectors or not at all, and fails, as does every later call of any kind until
+    /// Schedules a crash during mutating operation number `operation`, counted from 1 as in [`SimDisk::operations`].
+    /// That operation takes effect fully, in whole sectors or not at all. It and every later call fail, until
     /// [`SimDisk::power_loss`] or [`SimDisk::crash_process`].
     pub fn stop_at(&self, operation: u64) {
         lock(&self.state).faults.stop_at = Some(operation);
     }
 
-    /// Whether the machine died at the operation of [`SimDisk::stop_at`].
+    /// Whether the crash of [`SimDisk::stop_at`] has happened.
     #[must_use]
     pub fn stopped(&self) -> bool {
         lock(&self.state).faults.stopped
     }
 
-    /// Turns one bit of the byte at `offset` over, durably.
+    /// Durably flips one bit of the byte at `offset`.
     /// # Errors
-    /// `NotFound` without such a file, `UnexpectedEof` if it ends before.
+    /// `NotFound` if there is no such file, `UnexpectedEof` if it is too short.
     pub fn flip_bit(&self, path: &Path, offset: u64) -> io::Result<()> {
         let mut state = lock(&self.state);
         let file = state.file(&normal(path))?;
@@ -265,14 +263,13 @@ impl SimDisk {
         if flipped { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
     }
 
-    /// Mutating operations asked for so far, opens that made a file among them.
+    /// The number of mutating operations so far, including opens that created a file.
     #[must_use]
     pub fn operations(&self) -> u64 {
         lock(&self.state).operations
     }
 
-    /// A number that two runs share only if they asked for the same mutating operations with the same bytes in the
-    /// same order and met the same faults.
+    /// A hash of all mutating operations, their data, their order and their faults. Equal runs have equal hashes.
     #[must_use]
     pub fn trace_hash(&self) -> u64 {
         lock(&self.state).trace

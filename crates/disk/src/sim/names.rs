@@ -1,4 +1,4 @@
-//! The names of the simulated disk: those the system sees, and those that would be left without power.
+//! The simulated disk's directory entries: the current ones and the durable ones.
 
 use super::inode::{Fate, Inode};
 use highwater_base::Random;
@@ -9,16 +9,16 @@ use std::sync::{Arc, Mutex};
 
 pub(super) type Shared = Arc<Mutex<Inode>>;
 
-/// What a name stands for.
+/// What a name refers to.
 #[derive(Debug, Clone)]
 pub(super) enum Entry {
     /// A file.
     File(Shared),
-    /// A directory, with its own names.
+    /// A directory.
     Directory,
 }
 
-/// A change of one directory's names that it has not been synced after.
+/// An unsynced change to a directory.
 #[derive(Debug, Clone)]
 enum Change {
     Add { path: PathBuf, entry: Entry },
@@ -31,7 +31,7 @@ enum Change {
 pub(super) struct Names {
     seen: BTreeMap<PathBuf, Entry>,
     durable: BTreeMap<PathBuf, Entry>,
-    /// By directory, in the order in which they were made.
+    /// Unsynced changes by directory, in order.
     pending: BTreeMap<PathBuf, Vec<Change>>,
 }
 
@@ -81,7 +81,7 @@ impl Names {
         self.pend(&parent(path), Change::Remove { path: path.to_path_buf() });
     }
 
-    /// Moves a file's name; durable once the directory of the new name was synced.
+    /// Renames a file. That is durable once the new name's directory is synced.
     pub(super) fn rename(&mut self, from: &Path, to: &Path) {
         if let Some(entry) = self.seen.remove(from) {
             self.seen.insert(to.to_path_buf(), entry.clone());
@@ -100,7 +100,7 @@ impl Names {
         }
     }
 
-    /// The names right in this directory.
+    /// The entries of this directory.
     pub(super) fn list(&self, directory: &Path) -> Vec<String> {
         let below = self.seen.range(directory.to_path_buf()..).take_while(|(path, _)| path.starts_with(directory));
         let direct = below.filter(|(path, _)| parent(path) == directory && !is_root(path));
@@ -110,10 +110,10 @@ impl Names {
         names
     }
 
-    /// Leaves the durable names and those of the changes after them that `fate` and `random` let through.
+    /// Keeps the durable entries, and the unsynced changes that `fate` and `random` choose.
     pub(super) fn lose_power(&mut self, fate: Fate, random: &mut SplitMix) {
         for changes in std::mem::take(&mut self.pending).into_values() {
-            // A file system that orders its journal keeps a prefix; nothing promises even that.
+            // A file system with an ordered journal keeps a prefix, but even that is not guaranteed.
             let prefix = (random.below(2) == 0).then(|| random.below(changes.len() as u64 + 1));
             for (index, change) in changes.into_iter().enumerate() {
                 let survives = match (fate, prefix) {
@@ -138,7 +138,7 @@ impl Names {
         above.into_iter().all(|path| matches!(self.durable.get(path), Some(Entry::Directory)))
     }
 
-    /// The files that have a name, each with how many; by their number.
+    /// The named files by inode number, each with its link count.
     pub(super) fn files(&self) -> BTreeMap<u64, (Shared, u32)> {
         let mut files = BTreeMap::new();
         for entry in self.seen.values() {
@@ -158,7 +158,7 @@ impl Names {
         files.collect()
     }
 
-    /// The same names for copies of the files.
+    /// A deep copy.
     pub(super) fn fork(&self) -> Self {
         let mut copies: BTreeMap<u64, Shared> = BTreeMap::new();
         let mut copy = |entry: &Entry| match entry {

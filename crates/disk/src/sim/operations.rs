@@ -1,9 +1,9 @@
-//! The simulated disk's calls.
+//! The simulated disk's implementation of `Disk` and `File`.
 
 use super::faults::{Operation, dead};
 use super::inode::{Inode, SECTOR};
 use super::names::{Entry, Shared, normal};
-use super::{Course, ENDLESS, SimDisk, State, lock};
+use super::{ENDLESS, Outcome, SimDisk, State, lock};
 use crate::memory::Memory;
 use crate::traits::{Disk, File, OpenMode};
 use highwater_base::Random;
@@ -15,7 +15,7 @@ struct SimFile {
     state: Arc<Mutex<State>>,
     inode: Shared,
     number: u64,
-    life: u64,
+    boot: u64,
     writable: bool,
 }
 
@@ -27,7 +27,7 @@ impl SimDisk {
             state: self.state.clone(),
             inode: file,
             number: state.next_number,
-            life: state.life,
+            boot: state.boot,
             writable: mode != OpenMode::Read,
         })
     }
@@ -36,17 +36,17 @@ impl SimDisk {
         if !state.names.has_parent(path) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        let course = state.begin(Operation::Open, &[path], [0; 3])?;
-        if let Course::Failed(error) = course {
+        let planned = state.begin(Operation::Open, &[path], [0; 3])?;
+        if let Outcome::Failed(error) = planned {
             return Err(error);
         }
-        if !matches!(course, Course::Died { happened: false }) {
+        if !matches!(planned, Outcome::Died { happened: false }) {
             state.next_number += 1;
             let mut inode = Inode::new(state.next_number, path);
             inode.links = 1;
             state.names.add(path, Entry::File(Arc::new(Mutex::new(inode))));
         }
-        if let Course::Died { .. } = course {
+        if let Outcome::Died { .. } = planned {
             return Err(dead());
         }
         let file = state.file(path)?;
@@ -65,7 +65,7 @@ impl Disk for SimDisk {
             (Some(_), OpenMode::CreateNew) => Err(io::ErrorKind::AlreadyExists.into()),
             (Some(Entry::Directory), _) => Err(io::ErrorKind::IsADirectory.into()),
             (Some(Entry::File(file)), _) => {
-                state.faults.meet(Operation::Open, &[&path])?;
+                state.faults.inject(Operation::Open, &[&path])?;
                 Ok(self.handle(&mut state, file, mode))
             }
             (None, OpenMode::Create | OpenMode::CreateNew) => self.create(&mut state, &path, mode),
@@ -88,16 +88,16 @@ impl Disk for SimDisk {
             if !state.names.has_parent(directory) {
                 return Err(io::ErrorKind::NotADirectory.into());
             }
-            let course = state.begin(Operation::CreateDirectory, &[directory], [0; 3])?;
-            match course {
-                Course::Failed(error) => return Err(error),
-                Course::Died { happened } => {
+            let planned = state.begin(Operation::CreateDirectory, &[directory], [0; 3])?;
+            match planned {
+                Outcome::Failed(error) => return Err(error),
+                Outcome::Died { happened } => {
                     if happened {
                         state.names.add(directory, Entry::Directory);
                     }
                     return Err(dead());
                 }
-                Course::Done => state.names.add(directory, Entry::Directory),
+                Outcome::Done => state.names.add(directory, Entry::Directory),
             }
         }
         Ok(())
@@ -113,14 +113,14 @@ impl Disk for SimDisk {
             return Err(io::ErrorKind::NotFound.into());
         }
         match state.begin(Operation::SyncDirectory, &[&path], [0; 3])? {
-            Course::Failed(error) => Err(error),
-            Course::Died { happened } => {
+            Outcome::Failed(error) => Err(error),
+            Outcome::Died { happened } => {
                 if happened {
                     state.names.sync(&path);
                 }
                 Err(dead())
             }
-            Course::Done => {
+            Outcome::Done => {
                 state.names.sync(&path);
                 Ok(())
             }
@@ -140,8 +140,8 @@ impl Disk for SimDisk {
         if state.names.is_directory(&to) {
             return Err(io::ErrorKind::IsADirectory.into());
         }
-        let course = state.begin(Operation::Rename, &[&from, &to], [0; 3])?;
-        let (happens, result) = outcome(course);
+        let planned = state.begin(Operation::Rename, &[&from, &to], [0; 3])?;
+        let (happens, result) = outcome(planned);
         if happens && from != to {
             if let Ok(replaced) = state.file(&to) {
                 state.unlink(&replaced);
@@ -159,8 +159,8 @@ impl Disk for SimDisk {
             return Err(dead());
         }
         let file = state.file(&path)?;
-        let course = state.begin(Operation::Remove, &[&path], [0; 3])?;
-        let (happens, result) = outcome(course);
+        let planned = state.begin(Operation::Remove, &[&path], [0; 3])?;
+        let (happens, result) = outcome(planned);
         if happens {
             state.names.remove(&path);
             state.unlink(&file);
@@ -180,8 +180,8 @@ impl Disk for SimDisk {
         if !state.names.list(&path).is_empty() {
             return Err(io::ErrorKind::DirectoryNotEmpty.into());
         }
-        let course = state.begin(Operation::Remove, &[&path], [0; 3])?;
-        let (happens, result) = outcome(course);
+        let planned = state.begin(Operation::Remove, &[&path], [0; 3])?;
+        let (happens, result) = outcome(planned);
         if happens {
             state.names.remove(&path);
         }
@@ -218,16 +218,16 @@ impl Disk for SimDisk {
     }
 }
 
-/// Whether an operation without parts happens, and what its caller hears.
-fn outcome(course: Course) -> (bool, io::Result<()>) {
-    match course {
-        Course::Done => (true, Ok(())),
-        Course::Failed(error) => (false, Err(error)),
-        Course::Died { happened } => (happened, Err(dead())),
+/// Whether an atomic operation takes effect, and its result.
+fn outcome(planned: Outcome) -> (bool, io::Result<()>) {
+    match planned {
+        Outcome::Done => (true, Ok(())),
+        Outcome::Failed(error) => (false, Err(error)),
+        Outcome::Died { happened } => (happened, Err(dead())),
     }
 }
 
-/// Bytes that a write leaves which the machine's death cut short: it ends with a sector, or wholly.
+/// How many bytes of a write survive a crash: all of them, or those up to a sector boundary.
 fn torn_length(offset: u64, bytes: usize, random: &mut impl Random) -> usize {
     let length = random.below(bytes as u64 + 1);
     if length == bytes as u64 {
@@ -245,18 +245,18 @@ impl SimFile {
 
     fn sync(&self) -> io::Result<()> {
         let mut state = lock(&self.state);
-        state.alive(self.life)?;
+        state.alive(self.boot)?;
         let mut inode = lock(&self.inode);
         match state.begin(Operation::Sync, &[&inode.path], [inode.number, 0, 0])? {
-            Course::Done => {
+            Outcome::Done => {
                 inode.sync();
                 Ok(())
             }
-            Course::Failed(error) => {
+            Outcome::Failed(error) => {
                 inode.sync_failed();
                 Err(error)
             }
-            Course::Died { happened } => {
+            Outcome::Died { happened } => {
                 if happened {
                     inode.sync();
                 }
@@ -269,9 +269,9 @@ impl SimFile {
 impl File for SimFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let mut state = lock(&self.state);
-        state.alive(self.life)?;
+        state.alive(self.boot)?;
         let inode = lock(&self.inode);
-        state.faults.meet(Operation::Read, &[&inode.path])?;
+        state.faults.inject(Operation::Read, &[&inode.path])?;
         Ok(inode.read(buffer, offset))
     }
 
@@ -279,15 +279,15 @@ impl File for SimFile {
         self.writable()?;
         let mut guard = lock(&self.state);
         let state = &mut *guard;
-        state.alive(self.life)?;
+        state.alive(self.boot)?;
         let mut inode = lock(&self.inode);
-        let course = state.begin(Operation::Write, &[&inode.path], [inode.number, offset, bytes.len() as u64])?;
+        let planned = state.begin(Operation::Write, &[&inode.path], [inode.number, offset, bytes.len() as u64])?;
         state.note_bytes(bytes);
-        let (length, result) = match course {
-            Course::Done => (bytes.len(), Ok(())),
-            Course::Failed(error) => (state.random.below(bytes.len() as u64 + 1) as usize, Err(error)),
-            Course::Died { happened: true } => (bytes.len(), Err(dead())),
-            Course::Died { happened: false } => (torn_length(offset, bytes.len(), &mut state.random), Err(dead())),
+        let (length, result) = match planned {
+            Outcome::Done => (bytes.len(), Ok(())),
+            Outcome::Failed(error) => (state.random.below(bytes.len() as u64 + 1) as usize, Err(error)),
+            Outcome::Died { happened: true } => (bytes.len(), Err(dead())),
+            Outcome::Died { happened: false } => (torn_length(offset, bytes.len(), &mut state.random), Err(dead())),
         };
         if let Err(full) = state.claim(inode.growth_of_write(offset, length)) {
             let part = state.random.below(length as u64) as usize;
@@ -312,10 +312,10 @@ impl File for SimFile {
         self.writable()?;
         let mut guard = lock(&self.state);
         let state = &mut *guard;
-        state.alive(self.life)?;
+        state.alive(self.boot)?;
         let mut inode = lock(&self.inode);
-        let course = state.begin(Operation::SetLength, &[&inode.path], [inode.number, length, 0])?;
-        let (happens, result) = outcome(course);
+        let planned = state.begin(Operation::SetLength, &[&inode.path], [inode.number, length, 0])?;
+        let (happens, result) = outcome(planned);
         if happens {
             let before = inode.charged_bytes();
             inode.set_length(length, &mut state.random);
@@ -325,17 +325,17 @@ impl File for SimFile {
     }
 
     fn length(&self) -> io::Result<u64> {
-        lock(&self.state).alive(self.life)?;
+        lock(&self.state).alive(self.boot)?;
         Ok(lock(&self.inode).length())
     }
 
     fn reserve(&self, offset: u64, length: u64) -> io::Result<()> {
         self.writable()?;
         let mut state = lock(&self.state);
-        state.alive(self.life)?;
+        state.alive(self.boot)?;
         let mut inode = lock(&self.inode);
-        let course = state.begin(Operation::Reserve, &[&inode.path], [inode.number, offset, length])?;
-        let (happens, result) = outcome(course);
+        let planned = state.begin(Operation::Reserve, &[&inode.path], [inode.number, offset, length])?;
+        let (happens, result) = outcome(planned);
         if happens {
             state.claim(inode.growth_of_reserve(offset + length))?;
             inode.reserve(offset + length);
@@ -349,22 +349,22 @@ impl File for SimFile {
     }
 
     fn try_lock(&self) -> io::Result<bool> {
-        lock(&self.state).alive(self.life)?;
+        lock(&self.state).alive(self.boot)?;
         Ok(lock(&self.inode).sharing.lock(self.number, true))
     }
 
     fn try_lock_shared(&self) -> io::Result<bool> {
-        lock(&self.state).alive(self.life)?;
+        lock(&self.state).alive(self.boot)?;
         Ok(lock(&self.inode).sharing.lock(self.number, false))
     }
 
     fn try_lock_range(&self, offset: u64, length: u64) -> io::Result<bool> {
-        lock(&self.state).alive(self.life)?;
+        lock(&self.state).alive(self.boot)?;
         Ok(lock(&self.inode).sharing.lock_range(self.number, offset..offset + length))
     }
 
     fn is_range_locked(&self, offset: u64, length: u64) -> io::Result<bool> {
-        lock(&self.state).alive(self.life)?;
+        lock(&self.state).alive(self.boot)?;
         Ok(lock(&self.inode).sharing.is_range_locked(self.number, &(offset..offset + length)))
     }
 
@@ -373,7 +373,7 @@ impl File for SimFile {
     }
 
     fn map(&self, offset: u64, bytes: usize) -> io::Result<Arc<dyn Memory>> {
-        lock(&self.state).alive(self.life)?;
+        lock(&self.state).alive(self.boot)?;
         Ok(lock(&self.inode).sharing.map(offset, bytes))
     }
 }
@@ -381,7 +381,7 @@ impl File for SimFile {
 impl Drop for SimFile {
     fn drop(&mut self) {
         let mut state = lock(&self.state);
-        if state.life != self.life {
+        if state.boot != self.boot {
             return;
         }
         let mut inode = lock(&self.inode);

@@ -21,7 +21,7 @@ fn contents(disk: &SimDisk, name: &str) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn what_was_synced_stays_and_what_was_not_may_go() {
+fn only_synced_data_is_certain_to_survive() {
     let (mut kept, mut gone) = (0, 0);
     for seed in 0..64 {
         let disk = disk(seed);
@@ -44,7 +44,7 @@ fn what_was_synced_stays_and_what_was_not_may_go() {
 }
 
 #[test]
-fn what_a_failed_sync_forgot_is_durable_once_it_was_written_again_and_not_before() {
+fn pages_of_a_failed_sync_need_rewriting() {
     let (mut lost, bytes) = (0, [7; 6000]);
     for (seed, again) in (0..64).map(|seed| (seed, seed % 2 == 0)) {
         let disk = disk(seed);
@@ -65,7 +65,7 @@ fn what_a_failed_sync_forgot_is_durable_once_it_was_written_again_and_not_before
     assert!(lost > 0, "a second sync alone is no good");
 }
 
-/// How often each of these happened over the seeds: what a power loss may do, it does to someone.
+/// Counts each outcome over many seeds, to show that every possible one occurs.
 fn count_over_seeds(what: impl Fn(&SimDisk) -> &'static str) -> std::collections::BTreeMap<&'static str, u32> {
     let mut counts = std::collections::BTreeMap::new();
     for seed in 0..300 {
@@ -86,7 +86,7 @@ fn sync(disk: &SimDisk, file: &dyn File) {
 }
 
 #[test]
-fn an_overwritten_page_is_found_old_new_in_between_or_torn_at_sectors() {
+fn overwritten_page_is_old_new_intermediate_or_torn() {
     let counts = count_over_seeds(|disk| {
         let file = write_new(disk, "a", &[1; 4096]);
         sync(disk, &*file);
@@ -109,7 +109,7 @@ fn an_overwritten_page_is_found_old_new_in_between_or_torn_at_sectors() {
 }
 
 #[test]
-fn a_write_in_which_the_machine_dies_tears_between_sectors_only() {
+fn interrupted_write_tears_at_sector_boundaries() {
     let counts = count_over_seeds(|disk| {
         let file = write_new(disk, "a", &[1; 4096]);
         sync(disk, &*file);
@@ -152,7 +152,7 @@ fn pages_of_one_write_survive_in_any_order() {
 }
 
 #[test]
-fn a_name_is_there_for_certain_only_after_its_directory_was_synced() {
+fn directory_entry_is_durable_only_after_directory_sync() {
     let counts = count_over_seeds(|disk| {
         write_new(disk, "a", b"x").sync_all().expect("sync");
         write_new(disk, "b", b"x").sync_all().expect("sync");
@@ -168,7 +168,7 @@ fn a_name_is_there_for_certain_only_after_its_directory_was_synced() {
 }
 
 #[test]
-fn a_rename_is_whole_or_not_at_all() {
+fn rename_is_atomic() {
     let counts = count_over_seeds(|disk| {
         sync(disk, &*write_new(disk, "a", b"old"));
         sync(disk, &*write_new(disk, "b", b"new"));
@@ -185,7 +185,7 @@ fn a_rename_is_whole_or_not_at_all() {
 }
 
 #[test]
-fn a_removal_may_come_back_and_a_directory_may_go_with_all_it_holds() {
+fn unsynced_removal_and_directory_may_be_undone() {
     let counts = count_over_seeds(|disk| {
         sync(disk, &*write_new(disk, "a", b"x"));
         disk.remove(&path("a")).expect("remove");
@@ -205,7 +205,7 @@ fn a_removal_may_come_back_and_a_directory_may_go_with_all_it_holds() {
 }
 
 #[test]
-fn a_killed_process_loses_no_byte_but_its_handles_and_locks() {
+fn process_crash_keeps_data_and_drops_locks() {
     let disk = disk(1);
     let file = write_new(&disk, "a", b"unsynced");
     assert!(file.try_lock().expect("lock"));
@@ -219,7 +219,7 @@ fn a_killed_process_loses_no_byte_but_its_handles_and_locks() {
 }
 
 #[test]
-fn a_stop_ends_everything_until_the_power_comes_back() {
+fn crash_fails_all_calls_until_restart() {
     let script = |disk: &SimDisk| -> io::Result<()> {
         let file = disk.open(&path("a"), OpenMode::Create)?;
         file.write_at(&[1; 5000], 0)?;
@@ -248,7 +248,7 @@ fn a_stop_ends_everything_until_the_power_comes_back() {
 }
 
 #[test]
-fn a_disk_is_full_at_its_capacity_and_has_space_again_after_a_removal() {
+fn capacity_is_enforced_and_removal_frees_space() {
     let disk = disk(1);
     disk.set_capacity(Some(5 * 4096));
     let file = write_new(&disk, "a", &[1; 3 * 4096]);
@@ -269,7 +269,7 @@ fn a_disk_is_full_at_its_capacity_and_has_space_again_after_a_removal() {
 }
 
 #[test]
-fn faults_hit_what_they_name_and_nothing_else() {
+fn faults_match_only_their_operation_and_path() {
     let disk = disk(1);
     let (a, b) = (write_new(&disk, "a", b"a"), write_new(&disk, "b", b"b"));
     disk.fail(Operation::Write, "d/b", 1, 2, ENOSPC);
@@ -309,7 +309,7 @@ fn one_seed_gives_one_history() {
 }
 
 #[test]
-fn a_fork_shares_the_past_and_not_the_future() {
+fn fork_is_an_independent_copy() {
     let disk = disk(1);
     let file = write_new(&disk, "a", &[1; 9000]);
     let fork = disk.fork(2);
@@ -322,7 +322,7 @@ fn a_fork_shares_the_past_and_not_the_future() {
 }
 
 #[test]
-fn a_directory_goes_once_it_is_empty_and_not_before() {
+fn only_an_empty_directory_can_be_removed() {
     let folder = tempfile::tempdir().expect("a folder");
     let disks: [(Box<dyn Disk>, PathBuf); 2] =
         [(Box::new(disk(1)), path("sub")), (Box::new(crate::OsDisk::new()), folder.path().join("sub"))];

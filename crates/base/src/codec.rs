@@ -43,27 +43,32 @@ impl Writer {
     }
 
     /// Appends one byte.
+    #[inline]
     pub fn u8(&mut self, value: u8) -> &mut Self {
         self.bytes.push(value);
         self
     }
 
     /// Appends a flag as one byte, 0 or 1.
+    #[inline]
     pub fn bool(&mut self, value: bool) -> &mut Self {
         self.u8(u8::from(value))
     }
 
     /// Appends two bytes.
+    #[inline]
     pub fn u16(&mut self, value: u16) -> &mut Self {
         self.raw(&value.to_le_bytes())
     }
 
     /// Appends four bytes.
+    #[inline]
     pub fn u32(&mut self, value: u32) -> &mut Self {
         self.raw(&value.to_le_bytes())
     }
 
     /// Appends eight bytes.
+    #[inline]
     pub fn u64(&mut self, value: u64) -> &mut Self {
         self.raw(&value.to_le_bytes())
     }
@@ -72,6 +77,7 @@ impl Writer {
     ///
     /// # Panics
     /// If there are 4 GiB or more of them; every caller's limit is far below.
+    #[inline]
     pub fn bytes(&mut self, value: &[u8]) -> &mut Self {
         let length = u32::try_from(value.len()).expect("a field is below 4 GiB");
         self.u32(length).raw(value)
@@ -87,6 +93,7 @@ impl Writer {
     }
 
     /// Appends bytes as they are.
+    #[inline]
     pub fn raw(&mut self, value: &[u8]) -> &mut Self {
         self.bytes.extend_from_slice(value);
         self
@@ -127,6 +134,7 @@ impl Reader {
     /// Takes `length` bytes.
     /// # Errors
     /// `Short` if there are fewer.
+    #[inline]
     pub fn raw(&mut self, length: usize) -> Result<Bytes, DecodeError> {
         if length > self.rest.len() {
             return Err(DecodeError::Short);
@@ -146,6 +154,7 @@ impl Reader {
     /// Takes one byte.
     /// # Errors
     /// `Short` at the end.
+    #[inline]
     pub fn u8(&mut self) -> Result<u8, DecodeError> {
         self.array::<1>().map(|[byte]| byte)
     }
@@ -153,6 +162,7 @@ impl Reader {
     /// Takes a flag.
     /// # Errors
     /// `Short` at the end; `Invalid` for anything but 0 and 1.
+    #[inline]
     pub fn bool(&mut self) -> Result<bool, DecodeError> {
         match self.u8()? {
             0 => Ok(false),
@@ -164,6 +174,7 @@ impl Reader {
     /// Takes two bytes.
     /// # Errors
     /// `Short` at the end.
+    #[inline]
     pub fn u16(&mut self) -> Result<u16, DecodeError> {
         self.array().map(u16::from_le_bytes)
     }
@@ -171,6 +182,7 @@ impl Reader {
     /// Takes four bytes.
     /// # Errors
     /// `Short` at the end.
+    #[inline]
     pub fn u32(&mut self) -> Result<u32, DecodeError> {
         self.array().map(u32::from_le_bytes)
     }
@@ -178,6 +190,7 @@ impl Reader {
     /// Takes eight bytes.
     /// # Errors
     /// `Short` at the end.
+    #[inline]
     pub fn u64(&mut self) -> Result<u64, DecodeError> {
         self.array().map(u64::from_le_bytes)
     }
@@ -185,6 +198,7 @@ impl Reader {
     /// Takes a byte string with its length.
     /// # Errors
     /// `Short` if the record is shorter than it says.
+    #[inline]
     pub fn bytes(&mut self) -> Result<Bytes, DecodeError> {
         let length = self.u32()? as usize;
         self.raw(length)
@@ -216,6 +230,7 @@ impl Reader {
     /// Ends the record.
     /// # Errors
     /// `Trailing` if bytes are left.
+    #[inline]
     pub fn finish(self) -> Result<(), DecodeError> {
         if self.rest.is_empty() { Ok(()) } else { Err(DecodeError::Trailing(self.rest.len())) }
     }

@@ -157,10 +157,15 @@ impl<'a> Call<'a> {
 
     /// The body of a POST, PUT or PATCH; otherwise the query.
     pub async fn input<T: DeserializeOwned>(&mut self, body: Body) -> Result<T, Problem> {
-        let (head, node, context) = (self.head, self.node, &self.app.context);
-        if !matches!(head.method, Method::POST | Method::PUT | Method::PATCH) {
-            return input::query(head.uri.query().unwrap_or_default());
+        if !matches!(self.head.method, Method::POST | Method::PUT | Method::PATCH) {
+            return input::query(self.head.uri.query().unwrap_or_default());
         }
+        input::json(&self.read_body(body).await?)
+    }
+
+    /// Separate from [`Self::input`], so that it is compiled once and not for each input type.
+    async fn read_body(&mut self, body: Body) -> Result<Bytes, Problem> {
+        let (head, node, context) = (self.head, self.node, &self.app.context);
         check_media_type(head)?;
         let send = is_send(head.uri.path());
         let options = if send { &self.app.send_options } else { &self.app.other_options };
@@ -175,7 +180,7 @@ impl<'a> Call<'a> {
             body::read(body, |bytes| self.app.bodies.take_now(bytes, asker).ok_or_else(full), options).await?.bytes
         };
         auth::still(&context.guard, node, head)?;
-        input::json(&bytes)
+        Ok(bytes)
     }
 
     /// How long a write waits. RFC 7240 says to ignore a preference that is not understood.

@@ -2,12 +2,14 @@
 
 use crate::arguments::{BackupArguments, BackupCommand};
 use crate::exit::{self, Status};
+use crate::manage::Server;
+use crate::manage::arguments::Target;
 use crate::object_store;
 use crate::output::{self, Progress};
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use highwater_base::Digest;
-use highwater_client::{BackupClient, BackupRefused, Client, Options};
+use highwater_client::{BackupClient, BackupRefused, Client, Options, Verb};
 use highwater_disk::{Disk, OsDisk, SystemClock, SystemRandom, system};
 use highwater_host::snapshot::Snapshot;
 use highwater_host::{Host, Secrets};
@@ -15,6 +17,7 @@ use highwater_node::backup::{self, AbsentGroup, BackupFault, BackupPlan, Copied,
 use highwater_node::cluster_file::ClusterFile;
 use highwater_node::{ColdOptions, Config, Handle, Node, OpenError};
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +28,7 @@ pub fn run(arguments: BackupArguments) -> Result<()> {
         return verify(&backup, json);
     }
     let BackupArguments { places, data, object_store, since, except_damaged, json, .. } = arguments;
-    let (Taken { copied, pds_error }, to) = match (data, &places[..]) {
+    let (mut taken, to) = match (data, &places[..]) {
         (Some(data), [to]) => {
             let cold =
                 object_store.as_deref().map(object_store::open).transpose().map_err(exit::wrong)?.map(ColdOptions::new);
@@ -41,9 +44,18 @@ pub fn run(arguments: BackupArguments) -> Result<()> {
             ));
         }
     };
-    let instead = pds_error.as_ref().map(|_| "back up the PDS separately with `highwater pds backup`");
     // What the server's disk gave is checked here: a block that went bad there is bad in the backup too.
-    let (verified, accounts) = check(&to)?;
+    let (mut verified, mut accounts) = check(&to)?;
+    if let [url, _] = &places[..]
+        && replace_corrupt_leaders(url, &verified.faults)
+    {
+        eprintln!("highwater: a node had corrupt data; taking the backup again from other replicas");
+        empty(&to).with_context(|| format!("cannot delete the corrupt backup in {}", to.display()))?;
+        taken = of_server(url, &to, since.as_deref(), except_damaged)?;
+        (verified, accounts) = check(&to)?;
+    }
+    let Taken { copied, pds_error } = taken;
+    let instead = pds_error.as_ref().map(|_| "back up the PDS separately with `highwater pds backup`");
     let Copied { manifest, copied_bytes, shared_bytes } = copied;
     if json {
         output::json(&json!({
@@ -77,6 +89,34 @@ pub fn run(arguments: BackupArguments) -> Result<()> {
     sound(&to, &verified.faults)?;
     whole(&to, &manifest.absent)?;
     instead.map_or(Ok(()), |instead| Err(exit::with(Status::Partly, instead)))
+}
+
+/// Has a cluster verify the partitions that are corrupt in a backup. Returns whether any of them has a new leader now.
+fn replace_corrupt_leaders(url: &str, faults: &[BackupFault]) -> bool {
+    let partitions = faults.iter().filter_map(|fault| fault.file.strip_prefix("store/")?.split('/').next());
+    let target = Target { url: crate::values::url(url), key: None, json: false };
+    let mut replaced = false;
+    for partition in BTreeSet::from_iter(partitions) {
+        let body = json!({ "partition": partition });
+        match Server::new(&target).and_then(|server| server.change(Verb::Post, "/v1/admin/cluster/verify", &body)) {
+            Ok(response) => replaced |= response["replaced"] == true,
+            Err(error) => eprintln!("highwater: cannot look for an intact replica of {partition}: {error}"),
+        }
+    }
+    replaced
+}
+
+/// Deletes what this command wrote. The directory itself may be a mount point.
+fn empty(directory: &Path) -> std::io::Result<()> {
+    for entry in std::fs::read_dir(directory)? {
+        let path = entry?.path();
+        if path.is_dir() {
+            std::fs::remove_dir_all(path)?;
+        } else {
+            std::fs::remove_file(path)?;
+        }
+    }
+    Ok(())
 }
 
 /// A backup, and why it lacks the PDS if that failed.

@@ -16,6 +16,8 @@
 //! - [`election`]: how the control leader elects primaries and replaces copies
 //! - [`lease`]: a node's time-limited right to act as a primary
 //! - [`membership`]: the next membership change or leadership transfer of a Raft group
+//! - [`history`]: checksums of a replica's applied entries
+//! - [`divergence`]: which replicas disagree about their history, and which of them is wrong
 //! - [`version`]: versions of the peer protocol
 //!
 //! # Invariants
@@ -25,8 +27,10 @@
 //! Clocks, randomness or I/O.
 
 pub mod clock;
+pub mod divergence;
 pub mod election;
 pub mod health;
+pub mod history;
 pub mod lag;
 pub mod lease;
 pub mod membership;

@@ -1,6 +1,7 @@
 //! What each node tells the others, several times a second.
 
 use crate::health::Health;
+use crate::history::Point;
 use highwater_base::codec::DecodeError;
 use highwater_base::wire;
 use serde::{Deserialize, Serialize};
@@ -69,7 +70,12 @@ pub struct ReplicaReport {
 
 /// What protocol version 3 adds to a [`ReplicaReport`]. The default for an older peer.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReplicaReportV3 {}
+pub struct ReplicaReportV3 {
+    /// Checksums of its history, its last applied entry last.
+    pub history: Vec<Point>,
+    /// The replicas whose history differs from its own.
+    pub conflicts: Vec<ReplicaId>,
+}
 
 impl ReplicaReport {
     /// Voters and learners.
@@ -105,6 +111,8 @@ pub struct NodeReportV3 {
     pub version: u16,
     /// Its clocks, disk and links.
     pub health: Option<Health>,
+    /// Replicas that it keeps in `divergent/`.
+    pub divergent_copies: u32,
 }
 
 impl NodeReport {

@@ -81,6 +81,18 @@ impl Spool {
         self.copies.len().saturating_sub(self.sync).max(1)
     }
 
+    /// Whether an election that accepted loss may have dropped entries of a log that ends here.
+    #[must_use]
+    pub fn may_have_dropped(&self, epoch: u64, lsn: u64) -> bool {
+        self.history.iter().any(|past| past.possible_loss && past.epoch > epoch && past.lsn < lsn)
+    }
+
+    /// Whether a primary inherited a log that ended here. It applies such entries before they are confirmed.
+    #[must_use]
+    pub fn was_inherited(&self, epoch: u64, lsn: u64) -> bool {
+        self.history.iter().any(|past| past.epoch > epoch && past.lsn == lsn)
+    }
+
     fn prefer(&mut self, node: u64) {
         self.nodes.sort_by_key(|other| *other != node);
     }

@@ -1,4 +1,4 @@
-//! Recovery from a lost majority: makes one stopped member a single node, with the furthest replica of each partition.
+//! Recovery from a lost majority: makes one stopped member a single node, with the furthest intact replica of each partition.
 //!
 //! The other survivors' replicas are copied, never changed. The member file is removed last, so an interrupted recovery
 //! can be repeated.
@@ -10,17 +10,21 @@ use crate::data_dir::restore_marker::{self, Mark};
 use crate::open::{OpenError, log_options, settle_stores};
 use crate::runtime::meta::Meta;
 use crate::runtime::replay::{Opener, Replay};
-use crate::runtime::stores::{Stores, is_marker};
+use crate::runtime::stores::{DIVERGENT, Stores, divergent_name};
 use crate::services::control::ControlState;
 use crate::shard::{Recovery, open_group, replay};
-use highwater_base::Random;
+use highwater_base::planted::{Bug, active};
+use highwater_base::{NodeId, Random};
 use highwater_cluster::ReplicaId;
+use highwater_cluster::history::History;
+use highwater_cluster::spool::Spools;
 use highwater_consensus::Base;
-use highwater_disk::{Disk, File, OpenMode};
-use highwater_wal::{Log, Recovered, Rollback};
+use highwater_disk::{Disk, File};
+use highwater_store::ScrubCursor;
+use highwater_wal::{Log, LogReader, Recovered, Rollback};
 use serde::Serialize;
 use std::any::Any;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,7 +33,7 @@ use std::sync::Arc;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "source", rename_all = "snake_case")]
 pub enum Source {
-    /// The furthest replica among the survivors.
+    /// The furthest intact replica among the survivors.
     Replica {
         /// Its node.
         node: u64,
@@ -38,7 +42,7 @@ pub enum Source {
     },
     /// No survivor has a usable replica. It starts empty.
     Empty,
-    /// No other survivor has a usable replica, and this one's is corrupt. It is kept and rejects requests.
+    /// No survivor has an intact replica. The best one is kept, and rejects requests for what is corrupt.
     Corrupt {
         /// What is wrong with it.
         reason: String,
@@ -53,13 +57,47 @@ pub struct Choice {
     /// Where it comes from.
     #[serde(flatten)]
     pub source: Source,
+    /// Replicas that are not used although they may hold more.
+    pub skipped: Vec<Skipped>,
+}
+
+/// A replica that may hold writes which the recovered node lacks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Skipped {
+    /// Its node.
+    pub node: u64,
+    /// Why it is not used.
+    pub reason: String,
+    /// Where it is kept, relative to the recovered data directory.
+    pub kept: String,
 }
 
 /// A recovery that has not changed any replica yet. Holds the survivors' locks.
 pub struct Plan {
     /// The first becomes the single node.
     survivors: Vec<Survivor>,
-    choices: Vec<(u32, Choice)>,
+    steps: Vec<Step>,
+}
+
+struct Step {
+    number: u32,
+    choice: Choice,
+    /// The survivor whose replica is used.
+    from: Option<usize>,
+    /// The survivors whose replicas are in `choice.skipped`.
+    kept: Vec<usize>,
+    /// Whether the recovered control group lists the partition.
+    listed: bool,
+}
+
+/// A replica that opens.
+struct Replica {
+    /// The term and index of its last entry.
+    end: (u64, u64),
+    /// Of its committed entries.
+    history: History,
+    /// The first corruption in its files.
+    fault: Option<String>,
 }
 
 struct Survivor {
@@ -68,10 +106,10 @@ struct Survivor {
     member: Member,
     opener: Opener,
     recovered: Recovered,
-    /// The term and index of each replica's last entry, or why it is unusable.
-    replicas: BTreeMap<u32, Result<(u64, u64), String>>,
-    /// The partitions of the spools that its control replica knows.
-    spools: Vec<u32>,
+    /// Each replica, or why it does not open.
+    replicas: BTreeMap<u32, Result<Replica, String>>,
+    /// The spools that its control replica knows.
+    spools: Spools,
     _held: (Log, Arc<dyn File>),
 }
 
@@ -112,19 +150,120 @@ impl Survivor {
         let open = |number: &u32| (stores.owner(*number), open_group(&recovery, &opener, *number, true));
         let mut replays = numbers.iter().map(open).collect();
         replay(&recovered, &mut replays);
-        let (mut replicas, mut spools) = (BTreeMap::new(), Vec::new());
+        let (mut replicas, mut spools) = (BTreeMap::new(), Spools::default());
         for number in numbers {
             let Some(found) = replays.remove(&stores.owner(number)).and_then(Result::transpose) else { continue };
-            let end = found.and_then(|Replay { machine, log, begun, .. }| {
-                if let Some(control) = (&*machine as &dyn Any).downcast_ref::<ControlState>() {
-                    spools.extend(control.topology.spools.active().map(|(spool, _)| groups + spool));
+            let replica = found.and_then(|mut replay| {
+                let replica = Replica::check(&replay, &opener.log)?;
+                // The recovery applies the whole log. The stored commit index usually lags behind the latest spools.
+                if number == groups && !active(Bug::RecoverOmitsSpools) {
+                    replay.apply_all()?;
                 }
-                let end = (log.term(log.last()).unwrap_or(log.base().term), log.last());
-                begun.then_some(end).ok_or_else(|| "its checkpoint is missing".to_owned())
+                if let Some(control) = (&*replay.machine as &dyn Any).downcast_ref::<ControlState>() {
+                    spools = control.topology.spools.clone();
+                }
+                Ok(replica)
             });
-            replicas.insert(number, end);
+            replicas.insert(number, replica);
         }
         Ok(Self { data: data.to_owned(), cluster, member, opener, recovered, replicas, spools, _held: (log, lock) })
+    }
+
+    fn replica(&self, number: u32) -> Option<&Replica> {
+        self.replicas.get(&number)?.as_ref().ok()
+    }
+
+    /// Copies a replica for the operator, in place of what an interrupted recovery left there.
+    fn keep(&self, number: u32, path: &Path, progress: &mut dyn FnMut(u64, u64)) -> io::Result<()> {
+        let disk = &*self.opener.stores.disk;
+        if self.opener.stores.current(number)?.is_none() {
+            return Ok(());
+        }
+        for name in disk.list(path).unwrap_or_default() {
+            disk.remove(&path.join(name))?;
+        }
+        self.copy_to(number, path, self.cluster.node, progress)
+    }
+
+    /// Copies a replica to `path` and, if it opens, applies its WAL records there as a single node's.
+    fn copy_to(&self, number: u32, path: &Path, node: NodeId, progress: &mut dyn FnMut(u64, u64)) -> io::Result<()> {
+        let stores = &self.opener.stores;
+        stores.copy(&stores.current(number)?.ok_or(io::ErrorKind::NotFound)?, path, progress)?;
+        if self.replica(number).is_none() {
+            return Ok(());
+        }
+        let opened = self.opener.open(number, path.to_owned(), None, false);
+        let mut replays = [(stores.owner(number), opened.map(Some))].into();
+        replay(&self.recovered, &mut replays);
+        for replica in replays.into_values().filter_map(Result::transpose) {
+            replica.and_then(|mut replica| replica.detach(node, &self.opener.log)).map_err(io::Error::other)?;
+        }
+        Ok(())
+    }
+}
+
+impl Replica {
+    /// Reads and verifies every block of a replica.
+    fn check(replay: &Replay, wal: &LogReader) -> Result<Self, String> {
+        let Replay { store, log, journal, begun, .. } = replay;
+        if !begun {
+            return Err("its checkpoint is missing".to_owned());
+        }
+        let (reader, mut faults) = (store.reader(wal.clone()), Vec::new());
+        reader.scrub_index(&store.plan_index_scrub(), &mut |_| true, &mut faults);
+        let mut cursor = Some(ScrubCursor::default());
+        while let Some(from) = cursor.filter(|_| faults.is_empty()) {
+            cursor = reader.scrub(&store.plan_scrub(from, 8 << 20), &mut |_| true, &mut faults).next;
+        }
+        Ok(Self {
+            end: (log.term(log.last()).unwrap_or(log.base().term), log.last()),
+            history: journal.history.clone(),
+            fault: faults.first().map(|fault| format!("{}: {}", fault.path.display(), fault.what)),
+        })
+    }
+}
+
+/// The survivor with the best replica of a partition: intact before corrupt, then the furthest.
+fn best(survivors: &[Survivor], number: u32) -> Option<(usize, &Replica)> {
+    // In reverse, so that a tie needs no copy.
+    let replicas = survivors.iter().enumerate().rev().filter_map(|(at, one)| Some((at, one.replica(number)?)));
+    replicas.max_by_key(|(_, replica)| (replica.fault.is_none(), replica.end))
+}
+
+impl Step {
+    fn new(survivors: &[Survivor], number: u32, listed: bool) -> Self {
+        let (own, best) = (&survivors[0], best(survivors, number).filter(|_| listed));
+        let owner = own.opener.stores.owner(number);
+        let (source, from) = match (best, own.replicas.get(&number).filter(|_| listed)) {
+            (Some((at, Replica { fault: Some(reason), .. })), _) => {
+                (Source::Corrupt { reason: reason.clone() }, Some(at))
+            }
+            (Some((at, best)), _) => {
+                (Source::Replica { node: survivors[at].cluster.node.0, index: best.end.1 }, Some(at))
+            }
+            (None, Some(Err(reason))) => (Source::Corrupt { reason: reason.clone() }, Some(0)),
+            (None, _) => (Source::Empty, None),
+        };
+        let (mut skipped, mut kept) = (Vec::new(), Vec::new());
+        for (at, survivor) in survivors.iter().enumerate().filter(|(at, _)| Some(*at) != from) {
+            let reason = match (survivor.replicas.get(&number), best) {
+                (None, _) => continue,
+                (Some(Err(reason)), _) => reason.clone(),
+                (Some(Ok(replica)), None) if replica.end.1 == 1 => continue,
+                (Some(Ok(_)), None) => "the recovered control group does not list this spool".to_owned(),
+                (Some(Ok(replica)), Some((_, best))) => match &replica.fault {
+                    Some(fault) if replica.end > best.end || best.fault.is_some() => fault.clone(),
+                    _ if best.history.contradicts(&replica.history.summary()) => "its history differs".to_owned(),
+                    _ => continue,
+                },
+            };
+            let (node, (term, index)) =
+                (survivor.cluster.node.0, survivor.replica(number).map_or((0, 0), |replica| replica.end));
+            let name = divergent_name(owner, term, index);
+            skipped.push(Skipped { node, reason, kept: format!("{DIVERGENT}/{name}-node-{node}") });
+            kept.push(at);
+        }
+        Self { number, choice: Choice { name: owner.to_string(), source, skipped }, from, kept, listed }
     }
 }
 
@@ -152,32 +291,26 @@ impl Plan {
             }
             survivors.push(Survivor::open(config, disk, data, random)?);
         }
-        let furthest = |number| {
-            // In reverse, so that a tie needs no copy.
-            let ends = survivors.iter().rev().filter_map(|one| Some((one, one.replicas.get(&number)?.clone().ok()?)));
-            ends.max_by_key(|(_, end)| *end)
-        };
-        let (own, groups) = (&survivors[0], survivors[0].cluster.groups);
-        let (control, _) = furthest(groups).ok_or_else(|| {
+        let groups = survivors[0].cluster.groups;
+        let (control, _) = best(&survivors, groups).ok_or_else(|| {
             OpenError::Settings(
                 "no survivor has an intact control group, which holds the keys. Restore a backup".into(),
             )
         })?;
-        let choose = |number| {
-            let source = match (furthest(number), own.replicas.get(&number)) {
-                (Some((survivor, (_, index))), _) => Source::Replica { node: survivor.cluster.node.0, index },
-                (None, Some(Err(reason))) => Source::Corrupt { reason: reason.clone() },
-                (None, _) => Source::Empty,
-            };
-            (number, Choice { name: own.opener.stores.owner(number).to_string(), source })
-        };
-        let choices = (0..=groups).chain(control.spools.iter().copied()).map(choose).collect();
-        Ok(Self { survivors, choices })
+        let spools = &survivors[control].spools;
+        let listed = BTreeSet::from_iter((0..=groups).chain(spools.active().map(|(spool, _)| groups + spool)));
+        let deleted = |spool: u32| spool <= spools.last_number && !spools.by_number.contains_key(&spool);
+        let held = survivors.iter().flat_map(|one| one.replicas.keys().copied());
+        let unlisted = held.filter(|number| *number > groups && !deleted(number - groups));
+        let numbers =
+            BTreeSet::from_iter(listed.iter().copied().chain(unlisted.filter(|_| !active(Bug::RecoverOmitsSpools))));
+        let steps = numbers.into_iter().map(|number| Step::new(&survivors, number, listed.contains(&number))).collect();
+        Ok(Self { survivors, steps })
     }
 
     /// What happens to each partition.
     pub fn choices(&self) -> impl Iterator<Item = &Choice> {
-        self.choices.iter().map(|(_, choice)| choice)
+        self.steps.iter().map(|step| &step.choice)
     }
 
     /// The node that ran the PDS, unless it is the one being recovered.
@@ -196,30 +329,20 @@ impl Plan {
         let (disk, newest) = (&*stores.disk, stores.list()?.iter().map(|(_, generation)| *generation).max());
         restore_marker::write_mark(disk, &own.data, random)?;
         restore_marker::take_place(disk, &own.data)?;
-        for (number, Choice { source, .. }) in &self.choices {
+        for Step { number, choice, from, kept, listed } in &self.steps {
+            for (skipped, at) in choice.skipped.iter().zip(kept) {
+                self.survivors[*at].keep(*number, &own.data.join(&skipped.kept), progress)?;
+            }
             let path = stores.path(*number, newest.unwrap_or(0) + 1);
-            let chosen =
-                |other: &&Survivor| matches!(source, Source::Replica { node, .. } if *node == other.cluster.node.0);
-            if let Some(other) = self.survivors[1..].iter().find(chosen) {
-                copy_store(
-                    disk,
-                    &other.opener.stores.current(*number)?.ok_or(io::ErrorKind::NotFound)?,
-                    &path,
-                    progress,
-                )?;
-                let opened = other.opener.open(*number, path.clone(), None, false);
-                let mut replays = [(stores.owner(*number), opened.map(Some))].into();
-                replay(&other.recovered, &mut replays);
-                for replica in replays.into_values().filter_map(Result::transpose) {
-                    replica
-                        .and_then(|mut replica| replica.detach(node, &other.opener.log))
-                        .map_err(io::Error::other)?;
+            match from {
+                Some(0) => continue,
+                Some(at) => self.survivors[*at].copy_to(*number, &path, node, progress)?,
+                // An unlisted spool's number is given out again, and must not find old data.
+                None if *listed || own.replicas.contains_key(number) => {
+                    let empty = Meta::new(Base::bootstrap(node), ReplicaId(node.0));
+                    own.opener.open(*number, path.clone(), Some(empty), false).map_err(io::Error::other)?;
                 }
-            } else if *source == Source::Empty {
-                let empty = Meta::new(Base::bootstrap(node), ReplicaId(node.0));
-                own.opener.open(*number, path.clone(), Some(empty), false).map_err(io::Error::other)?;
-            } else {
-                continue;
+                None => continue,
             }
             stores.stage(&path)?;
         }
@@ -229,25 +352,4 @@ impl Plan {
         disk.remove(&own.data.join(member::NAME))?;
         disk.sync_directory(&own.data)
     }
-}
-
-fn copy_store(disk: &dyn Disk, from: &Path, to: &Path, progress: &mut dyn FnMut(u64, u64)) -> io::Result<()> {
-    const CHUNK_BYTES: u64 = 2 << 20;
-    let names = Vec::from_iter(disk.list(from)?.into_iter().filter(|name| !is_marker(name)));
-    let open = |name| disk.open(&from.join(name), OpenMode::Read);
-    let (mut copied, total) = (0, names.iter().map(|name| open(name)?.length()).sum::<io::Result<u64>>()?);
-    disk.create_directory(to)?;
-    for name in &names {
-        let (source, target) = (open(name)?, disk.open(&to.join(name), OpenMode::CreateNew)?);
-        let length = source.length()?;
-        for offset in (0..length).step_by(CHUNK_BYTES as usize) {
-            let mut chunk = vec![0; CHUNK_BYTES.min(length - offset) as usize];
-            source.read_exact_at(&mut chunk, offset)?;
-            target.write_at(&chunk, offset)?;
-            copied += chunk.len() as u64;
-            progress(copied, total);
-        }
-        target.sync_all()?;
-    }
-    disk.sync_directory(to)
 }

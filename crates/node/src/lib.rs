@@ -18,6 +18,7 @@
 //! - `scrub`: finds and records corruption on disk
 //! - [`open`]: creates, locks and recovers a data directory
 //! - [`disaster_recovery`]: turns a member into a single node after the loss of a majority
+//! - [`divergent`]: counts and exports replicas that held writes which their group lost
 //! - `threads`: the threads that drive the shard in production, and their shared state
 //! - [`handle`]: what front ends call: streams, snapshots, queues, cluster administration, forwarding
 //! - [`backup`]: taking, verifying and restoring backups
@@ -39,6 +40,7 @@ pub mod backup;
 mod compat;
 pub mod data_dir;
 pub mod disaster_recovery;
+pub mod divergent;
 pub mod handle;
 mod network;
 pub mod node;

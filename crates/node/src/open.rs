@@ -115,9 +115,6 @@ pub fn open<T: shard::Token>(
         drop((log, recovered));
         (log, recovered) = open_log()?;
     }
-    if retire {
-        Mark::remove(disk.as_ref(), data).map_err(io(data))?;
-    }
     let first_start = !cluster.bootstrapped;
     if first_start {
         if member.is_none() {
@@ -127,7 +124,7 @@ pub fn open<T: shard::Token>(
         cluster.write(disk.as_ref(), data).map_err(io(&data.join(cluster_file::NAME)))?;
     }
     report(&cluster, &recovered);
-    let recovery = Recovery {
+    let mut recovery = Recovery {
         disk: Arc::clone(disk),
         directory: &store_path,
         node: cluster.node,
@@ -138,9 +135,14 @@ pub fn open<T: shard::Token>(
             cold: cold.as_ref().map(|cold| ColdStore(Arc::clone(&cold.tier) as _)),
             ..config.store.clone()
         },
-        mark: mark.filter(|_| !retire),
+        mark,
         hot_metadata_bytes: config.hot_metadata_bytes,
     };
+    if retire {
+        shard::checkpoint_spools(&recovery, &log.reader());
+        Mark::remove(disk.as_ref(), data).map_err(io(data))?;
+        recovery.mark = None;
+    }
     let addresses = member.as_ref().map(|member| member.addresses.clone()).unwrap_or_default();
     let jump = ClockJump::read(disk.as_ref(), data).map_err(io(&data.join(clock_jump::NAME)))?;
     let (mut core, readers) =

@@ -84,6 +84,10 @@ pub enum Invariant {
     ReplicasAgree,
     /// A message has at most one live lease, on all nodes together.
     OneLease,
+    /// Any majority of intact replicas elects a leader.
+    MajorityServes,
+    /// Acknowledged writes that a group lost are kept in `divergent/`.
+    LostWritesAreKept,
     /// A message is never delivered after its ack was acknowledged.
     AckIsFinal,
     /// Messages are first delivered in the order of their sends, and those of an ordered group one at a time.
@@ -99,6 +103,8 @@ impl Invariant {
     #[must_use]
     pub fn sentence(self) -> &'static str {
         match self {
+            Self::MajorityServes => "any majority of intact replicas elects a leader",
+            Self::LostWritesAreKept => "acknowledged writes that a group lost are kept for the operator",
             Self::OneLease => "a message has at most one live lease",
             Self::AckIsFinal => "an acked message is not delivered again",
             Self::DeliveryInOrder => "messages are delivered in order",

@@ -9,7 +9,7 @@ use std::process::Command;
 const PURE: [(&str, &[&str]); 10] = [
     ("highwater-queue", &["blake3", "bytes", "serde", "thiserror"]),
     ("highwater-replica", &["highwater-cluster", "highwater-consensus", "bytes", "serde"]),
-    ("highwater-cluster", &["serde", "thiserror"]),
+    ("highwater-cluster", &["serde", "thiserror", "crc32c"]),
     ("highwater-base", &["serde", "postcard", "bytes", "thiserror", "zerocopy", "blake3", "crc32c"]),
     ("highwater-stream", &["serde", "bytes", "thiserror", "zerocopy", "blake3", "crc32c"]),
     ("highwater-control", &["serde", "bytes", "thiserror", "zerocopy", "blake3", "crc32c"]),

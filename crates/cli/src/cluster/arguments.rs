@@ -58,6 +58,14 @@ pub enum ClusterCommand {
     },
     /// Make a stopped member a single node, after a majority is lost for good
     Recover(Recover),
+    /// Create a single node's data directory from a group that was kept in DATA/divergent
+    ExportLost {
+        /// The kept group, such as DATA/divergent/g3-term-2-index-57
+        directory: PathBuf,
+        /// The new data directory; empty, or created
+        #[arg(long, value_name = "DIR")]
+        to: PathBuf,
+    },
 }
 
 #[derive(Debug, Args)]

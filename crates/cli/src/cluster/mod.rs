@@ -37,6 +37,7 @@ pub fn run(command: ClusterCommand, nodes: &Nodes) -> Result<()> {
             join(&connect(&target)?, &node, false, Some(id))?.print(target.json)
         }
         ClusterCommand::Recover(arguments) => recover::run(arguments),
+        ClusterCommand::ExportLost { directory, to } => recover::export_lost(&directory, &to),
         ClusterCommand::Drain { id, cancel: true, target, .. } => drain::cancel(&connect(&target)?, id, target.json),
         ClusterCommand::Drain { id, force, target, .. } => drain::run(connect(&target)?, id, force, target),
         ClusterCommand::Status { wait: None, target } => {

@@ -7,8 +7,10 @@ use crate::output::{self, Progress};
 use crate::serve;
 use anyhow::{Context as _, Result};
 use highwater_disk::{Disk, OsDisk, SystemRandom};
-use highwater_node::cluster::recover::{Plan, Source};
+use highwater_node::cluster::recover::{Plan, Skipped, Source};
+use highwater_node::divergent;
 use serde_json::json;
+use std::path::Path;
 use std::sync::Arc;
 
 const WARNING: &str = "nothing was recovered. Recovery loses acknowledged writes that reached only the lost nodes, \
@@ -25,7 +27,7 @@ pub fn run(Recover { data, from, config, accept_loss, json }: Recover) -> Result
     let flags = [("data".to_owned(), data.display().to_string())].into();
     let config = serve::config(&serve::settings(&ServeArguments { config, flags, print_config: false })?)?;
     let disk: Arc<dyn Disk> = Arc::new(OsDisk::private_in(&data));
-    eprintln!("comparing the survivors' replicas");
+    eprintln!("verifying and comparing the survivors' replicas");
     let plan = Plan::new(&config, &from, &disk, &mut SystemRandom)?;
     let (choices, pds_elsewhere) = (Vec::from_iter(plan.choices().cloned()), plan.pds_elsewhere());
     if accept_loss {
@@ -37,6 +39,14 @@ pub fn run(Recover { data, from, config, accept_loss, json }: Recover) -> Result
         output::json(&json!({ "recovered": accept_loss, "partitions": choices, "pds_elsewhere": pds_elsewhere }))?;
     } else {
         output::table(&Vec::from_iter(choices.iter().map(|choice| (&*choice.name, describe(&choice.source)))))?;
+    }
+    for choice in &choices {
+        for Skipped { node, reason, kept } in &choice.skipped {
+            eprintln!(
+                "{} of node {node} may hold more, but is not used: {reason}. Recovery keeps it in {kept}.",
+                choice.name
+            );
+        }
     }
     if let Some(node) = pds_elsewhere {
         eprintln!("The PDS ran on node {node} and is not included. Restore it with `highwater pds restore`.");
@@ -52,10 +62,19 @@ pub fn run(Recover { data, from, config, accept_loss, json }: Recover) -> Result
     Ok(())
 }
 
+pub fn export_lost(directory: &Path, to: &Path) -> Result<()> {
+    let directory = directory.canonicalize().with_context(|| format!("cannot open {}", directory.display()))?;
+    let disk: Arc<dyn Disk> = Arc::new(OsDisk::private_in(to));
+    let mut progress = Progress::new("copying");
+    divergent::export(&disk, &directory, to, &mut SystemRandom, &mut |copied, total| progress.set(copied, total))?;
+    eprintln!("Next: highwater serve --data {} --listen 127.0.0.1:14437", to.display());
+    Ok(())
+}
+
 fn describe(source: &Source) -> String {
     match source {
         Source::Replica { node, index } => format!("from node {node}, through entry {index}"),
         Source::Empty => "LOST: no survivor has a usable replica, so it starts empty".to_owned(),
-        Source::Corrupt { reason } => format!("CORRUPT, and stays unavailable: {reason}"),
+        Source::Corrupt { reason } => format!("CORRUPT: no survivor has an intact replica: {reason}"),
     }
 }

@@ -85,6 +85,7 @@ pub fn problem(status: &ClusterStatus) -> Option<String> {
         ("groups without a leader", groups().filter(|group| group.leader.is_none()).count()),
         ("groups with missing, stale or moving replicas", groups().filter(|group| !group.healthy).count()),
         ("spools without a primary or a current copy", status.spools.iter().filter(|spool| !spool.healthy).count()),
+        ("diverged replicas", groups().flat_map(|group| &group.replicas).filter(|replica| replica.diverged).count()),
         ("corrupt replicas", groups().flat_map(|group| &group.replicas).filter(|replica| replica.corrupt).count()),
     ];
     let counts = counts.iter().filter(|(_, count)| *count > 0).map(|(what, count)| format!("{what}: {count}"));
@@ -105,6 +106,10 @@ pub fn warnings(status: &ClusterStatus) -> Vec<String> {
         }
         if let Some(why) = &node.drain_blocked {
             warnings.push(format!("the drain of node {} cannot finish: {why}", node.id));
+        }
+        if node.divergent_copies > 0 {
+            warnings
+                .push(format!("node {} keeps lost writes in divergent/; see docs/operations/divergence.md", node.id));
         }
         if node.impairment.is_some() {
             warnings.extend(node.unheard.iter().map(|other| format!("node {} does not hear node {other}", node.id)));

@@ -7,7 +7,7 @@ use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use ureq::http::{Request, Response};
 
-fn send(method: &str, url: &str, key: &str, body: &str) -> Response<ureq::Body> {
+pub fn send(method: &str, url: &str, key: &str, body: &str) -> Response<ureq::Body> {
     let config = ureq::Agent::config_builder().http_status_as_error(false).timeout_global(Some(crate::bed::SOON));
     let mut request = Request::builder().method(method).uri(url).header("content-type", "text/plain");
     if !key.is_empty() {
@@ -16,7 +16,7 @@ fn send(method: &str, url: &str, key: &str, body: &str) -> Response<ureq::Body> 
     config.build().new_agent().run(request.body(body).expect("a request")).expect("a response")
 }
 
-fn get(url: &str) -> String {
+pub fn get(url: &str) -> String {
     send("GET", url, "", "").body_mut().read_to_string().expect("a body")
 }
 
@@ -39,7 +39,7 @@ fn create_key(lab: &Lab, node: u64, flags: &[&str]) -> String {
 }
 
 /// Recovers a stopped member as a single node, which shows what its own disk holds.
-fn recover(data: &Path, flags: &[&str]) -> Server {
+pub fn recover(data: &Path, flags: &[&str]) -> Server {
     highwater([&["cluster", "recover", "--accept-loss", "--data", text(data)], flags].concat()).ok();
     let mut server = Server::new(data);
     server.data = data.to_owned();

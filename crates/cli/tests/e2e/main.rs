@@ -10,6 +10,7 @@ mod content;
 mod crash;
 mod database;
 mod database_files;
+mod divergence;
 mod documentation;
 mod edge;
 mod existing;

@@ -21,6 +21,7 @@ type App = State<Context<Handle>>;
 pub(crate) fn routes(context: Context<Handle>) -> Router {
     Router::new()
         .route("/v1/admin/cluster", only("GET, POST", get(status).post(init)))
+        .route("/v1/admin/cluster/verify", only("POST", post(verify)))
         .route("/v1/admin/nodes", only("POST", post(invite)))
         .route("/v1/admin/nodes/{id}/drain", only("POST, DELETE", post(drain).delete(cancel_drain)))
         .route("/v1/admin/clock/accept", only("POST", post(accept_clock)))
@@ -50,6 +51,18 @@ struct Invite {
 struct Drain {
     #[serde(default)]
     force: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Verify {
+    partition: String,
+}
+
+async fn verify(app: App, head: Parts, body: Body) -> Result<Response, Error> {
+    let Verify { partition } = read(&app, &head, body).await?;
+    let replaced = app.service.replace_corrupt_leader(&partition).await?;
+    Ok(answered(StatusCode::OK, &json!({ "replaced": replaced })))
 }
 
 async fn status(app: App) -> Result<Response, Error> {
@@ -123,6 +136,16 @@ pub(super) fn render_metrics(status: &ClusterStatus, out: &mut String) {
     ] {
         number(out, name, "gauge", help, value as u64);
     }
+    let diverged = groups().flat_map(|group| &group.replicas).filter(|replica| replica.diverged).count() as u64;
+    number(
+        out,
+        "highwater_cluster_replicas_diverged",
+        "gauge",
+        "Replicas whose history differs from another's.",
+        diverged,
+    );
+    let kept = nodes().map(|node| u64::from(node.divergent_copies)).sum();
+    number(out, "highwater_cluster_divergent_copies", "gauge", "Kept copies that hold lost writes.", kept);
     let terms = groups().map(|group| group.term).sum();
     number(out, "highwater_cluster_terms", "gauge", "Sum of all Raft terms. Rises with each election.", terms);
     let mut per_peer = |name, kind, help, value: &dyn Fn(&NodeStatus) -> u64| {

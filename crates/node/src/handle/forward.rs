@@ -8,6 +8,7 @@ use crate::shard::{Export, Proposal, SnapshotQuestion};
 use bytes::Bytes;
 use highwater_base::Incarnation;
 use highwater_cluster::Change;
+use highwater_cluster::version::V3;
 use highwater_stream::tail::Position;
 use highwater_stream::{ProducerKey, SnapshotHead};
 use serde::de::DeserializeOwned;
@@ -60,6 +61,8 @@ pub(crate) enum Request {
         length: u64,
     },
     Changes(u32, Option<Position>),
+    /// Since version 3: scrubs a replica, and responds whether it is corrupt.
+    Verify(u32),
 }
 
 /// A byte string in a response.
@@ -176,6 +179,7 @@ impl Handle {
 pub(crate) struct RemoteExport {
     network: Arc<Network>,
     call: CallId,
+    partition: u32,
     files: Vec<(String, u64)>,
 }
 
@@ -187,7 +191,7 @@ impl RemoteExport {
         backup: bool,
     ) -> Result<Result<Box<dyn Export>, Unavailable>, CallError> {
         let opened = network.call(node, &Request::Export { partition, backup }).await?;
-        Ok(opened.map(|(id, files)| Box::new(Self { network, call: (node, id), files }) as _))
+        Ok(opened.map(|(id, files)| Box::new(Self { network, call: (node, id), partition, files }) as _))
     }
 
     /// Opens a snapshot for a replica. Blocks.
@@ -205,6 +209,14 @@ impl Export for RemoteExport {
         let (network, (node, call)) = (Arc::clone(&self.network), self.call);
         let request = Request::ReadExport { call, name: name.to_owned(), offset, length };
         block_on(&self.network, node, async move { network.call(node, &request).await }).map(|Chunk(bytes)| bytes)
+    }
+
+    fn report_corrupt(&self) {
+        let (network, node, request) = (Arc::clone(&self.network), self.call.0, Request::Verify(self.partition));
+        if network.transport.version(node) >= Some(V3) {
+            // The result is not needed: the next attempt goes to whichever replica leads then.
+            drop(block_on::<bool>(&self.network, node, async move { network.call(node, &request).await }));
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! How a partition orders and copies its log.
 
+pub(crate) mod frozen;
 pub(crate) mod primary_copy;
 pub(crate) mod raft;
 

@@ -301,6 +301,8 @@ pub enum Input<T> {
     JobDone(Box<JobDone>),
     /// An operator says that the system clock is right.
     AcceptClock,
+    /// The number of replicas in `divergent/` has changed.
+    DivergentCopies(u32),
 }
 
 impl<T> Input<T> {

@@ -2,8 +2,10 @@
 
 use super::meta::Meta;
 use super::replay::{Opener, Replay};
+use super::stores::divergent_name;
 use bytes::Bytes;
 use highwater_base::{GroupId, OwnerId};
+use highwater_cluster::Spool;
 use highwater_disk::OpenMode;
 use highwater_store::Pin;
 use std::collections::BTreeMap;
@@ -28,6 +30,9 @@ pub trait Export: Send + Sync {
     /// # Errors
     /// The disk's or the network's.
     fn read(&self, name: &str, offset: u64, length: u64) -> io::Result<Bytes>;
+
+    /// Says that the copied files failed verification, so that their node checks them and lets another replica lead.
+    fn report_corrupt(&self) {}
 }
 
 impl Export for Pin {
@@ -50,20 +55,33 @@ pub(crate) enum Task {
         from: u64,
         generation: u64,
     },
-    /// Make that directory the partition's. `keep` is a checkpoint to copy into `divergent/` first, and its name there.
+    /// Make that directory the partition's.
     Install {
         generation: u64,
         meta: Box<Meta>,
-        keep: Option<(Arc<Pin>, String)>,
+        keep: Keep,
     },
     /// Delete a fetched directory that is not needed after all.
     Discard,
-    Retire,
+    /// `keep` is a checkpoint to copy into `divergent/` first, and its name there.
+    Retire {
+        keep: Option<(Arc<Pin>, String)>,
+    },
     Remove,
 }
 
+/// What goes into `divergent/` before a replica is replaced.
+#[derive(Debug, Clone)]
+pub(crate) enum Keep {
+    Nothing,
+    /// This checkpoint, under this name.
+    Checkpoint(Arc<Pin>, String),
+    /// The closed store of this spool, if the spool gave up writes that it may hold.
+    IfDropped(Box<Spool>),
+}
+
 pub(crate) enum Outcome {
-    Fetched(Meta),
+    Fetched(Box<Meta>),
     Installed(Box<Replay>),
     Done,
 }
@@ -101,14 +119,13 @@ impl Job {
         match &self.task {
             Task::Fetch { from, generation } => {
                 let fetched = self.fetch(&stores.path(number, *generation), &mut || export(*from, GroupId(number)));
-                return fetched.map(Outcome::Fetched).inspect_err(|_| drop(tidy()));
+                return fetched.map(|meta| Outcome::Fetched(Box::new(meta))).inspect_err(|_| drop(tidy()));
             }
             Task::Install { generation, meta, keep } => {
-                if let Some((pin, name)) = keep {
-                    let path = stores.root.with_file_name("divergent").join(name);
-                    highwater_disk::create_directory_durably(&*stores.disk, &path)?;
-                    self.copy(&**pin, &path, &mut BTreeMap::new())?;
-                    stores.disk.sync_directory(&path)?;
+                match keep {
+                    Keep::Nothing => {}
+                    Keep::Checkpoint(pin, name) => self.keep_checkpoint(pin, name)?,
+                    Keep::IfDropped(spool) => self.keep_if_dropped(spool)?,
                 }
                 let path = stores.path(number, *generation);
                 let replay =
@@ -121,7 +138,12 @@ impl Job {
                 return Ok(Outcome::Installed(Box::new(replay)));
             }
             Task::Discard => tidy()?,
-            Task::Retire => stores.retire(number)?,
+            Task::Retire { keep } => {
+                if let Some((pin, name)) = keep {
+                    self.keep_checkpoint(pin, name)?;
+                }
+                stores.retire(number)?;
+            }
             Task::Remove => {
                 tidy()?;
                 stores.retire(number)?;
@@ -132,22 +154,55 @@ impl Job {
         Ok(Outcome::Done)
     }
 
+    fn keep_checkpoint(&self, pin: &Pin, name: &str) -> io::Result<()> {
+        let stores = &self.opener.stores;
+        let path = stores.divergent(name);
+        highwater_disk::create_directory_durably(&*stores.disk, &path)?;
+        self.copy(pin, &path, &mut BTreeMap::new())?;
+        stores.disk.sync_directory(&path)
+    }
+
+    fn keep_if_dropped(&self, spool: &Spool) -> io::Result<()> {
+        let (stores, owner) = (&self.opener.stores, self.opener.stores.owner(self.number));
+        let Some(path) = stores.current(self.number)? else { return Ok(()) };
+        let index = highwater_store::verify(Arc::clone(&stores.disk), &path, owner, &mut |_| false).ok();
+        let end = index.and_then(|index| Meta::decode(index.meta).ok()).map(|meta| (meta.base.term, meta.base.index));
+        // Files that cannot be read may hold anything.
+        let (epoch, lsn) = end.unwrap_or((0, u64::MAX));
+        let restarts_empty = spool.rewound && spool.copies.is_empty();
+        if lsn > 1 && (restarts_empty || spool.may_have_dropped(epoch, lsn)) {
+            let name = divergent_name(owner, epoch, end.map_or(0, |(_, lsn)| lsn));
+            stores.copy(&path, &stores.divergent(&name), &mut |_, _| {})?;
+            tracing::warn!(
+                event = "divergent_tail",
+                spool = spool.name,
+                "this copy has writes that its spool lost; they are kept in divergent/{name}"
+            );
+        }
+        Ok(())
+    }
+
     fn fetch(&self, path: &Path, open: &mut dyn FnMut() -> io::Result<Box<dyn Export>>) -> io::Result<Meta> {
         let (disk, owner) = (&self.opener.stores.disk, self.opener.stores.owner(self.number));
         disk.create_directory(path)?;
         let mut have = BTreeMap::new();
-        for _ in 0..ROUNDS_MAX {
-            if self.copy(&*open()?, path, &mut have)? <= FINAL_ROUND_BYTES {
+        let mut export = open()?;
+        for round in 1..=ROUNDS_MAX {
+            if self.copy(&*export, path, &mut have)? <= FINAL_ROUND_BYTES || round == ROUNDS_MAX {
                 break;
             }
+            export = open()?;
         }
         disk.sync_directory(path)?;
-        let verified =
-            highwater_store::verify(Arc::clone(disk), path, owner, &mut |_| true).map_err(io::Error::other)?;
-        match verified.faults.first() {
-            Some(fault) => Err(io::Error::other(format!("the snapshot is corrupt: {}", fault.what))),
-            None => Meta::decode(verified.meta).map_err(io::Error::other),
-        }
+        let fault = match highwater_store::verify(Arc::clone(disk), path, owner, &mut |_| true) {
+            Ok(verified) => match verified.faults.first() {
+                None => return Meta::decode(verified.meta).map_err(io::Error::other),
+                Some(fault) => fault.what.clone(),
+            },
+            Err(error) => error.to_string(),
+        };
+        export.report_corrupt();
+        Err(io::Error::other(format!("the snapshot is corrupt: {fault}")))
     }
 
     /// Copies what `have` lacks and returns how much that was. A store only appends to its files.

@@ -5,6 +5,7 @@
 //! replaced entry is neither replayed nor kept.
 
 use highwater_base::OwnerId;
+use highwater_cluster::history::History;
 use highwater_consensus::{Archive, Batch, Entry};
 use highwater_wal::{Frame, Location, LogReader};
 use std::collections::VecDeque;
@@ -103,6 +104,8 @@ pub(crate) struct Journal {
     /// Whether applied entries are retained. A single node has nobody to send them to.
     pub retains: bool,
     pub retained: Arc<Retained>,
+    /// Checksums of the applied entries.
+    pub history: History,
 }
 
 impl Journal {
@@ -118,6 +121,7 @@ impl Journal {
             applied: base.0,
             unapplied: VecDeque::new(),
             retains,
+            history: History::new(base.0, base.1),
             retained: Arc::new(Retained { log, window: Mutex::new(Window { base, entries: VecDeque::new() }) }),
         }
     }
@@ -170,6 +174,7 @@ impl Journal {
 
     pub fn applied(&mut self, entry: &Entry) {
         self.applied = entry.index;
+        self.history.apply(entry.index, entry.term, &entry.record);
         let mut window = self.retained.window();
         match self.unapplied.pop_front().filter(|_| self.retains) {
             Some(stored) => window.entries.push_back((entry.term, stored)),

@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};
+use highwater_base::wire;
 use highwater_cluster::ReplicaId;
+use highwater_cluster::history::History;
 use highwater_consensus::{Base, HardState};
 
 #[derive(Debug, Clone)]
@@ -13,12 +15,14 @@ pub(crate) struct Meta {
     pub replica: ReplicaId,
     /// The WAL position at which replay begins.
     pub position: u64,
+    /// Stored only by cluster members, once every node supports protocol version 3.
+    pub history: Option<History>,
 }
 
 impl Meta {
     /// The start of a log.
     pub fn new(base: Base, replica: ReplicaId) -> Self {
-        Self { position: base.index.saturating_add(1), base, machine: Bytes::new(), replica }
+        Self { position: base.index.saturating_add(1), base, machine: Bytes::new(), replica, history: None }
     }
 
     pub fn encode(&self) -> Bytes {
@@ -26,8 +30,11 @@ impl Meta {
         let hard_state = HardState { commit: self.base.index, ..self.base.hard_state };
         let mut writer = Writer::new();
         writer.bytes(&Base { hard_state, ..self.base.clone() }.encode()).bytes(&self.machine);
-        if (self.replica, self.position) != (ReplicaId(1), self.base.index + 1) {
+        if self.history.is_some() || (self.replica, self.position) != (ReplicaId(1), self.base.index + 1) {
             writer.u64(self.replica.0).u64(self.position);
+        }
+        if let Some(history) = &self.history {
+            writer.bytes(&wire::encode(&[], history));
         }
         writer.into_vec().into()
     }
@@ -39,6 +46,31 @@ impl Meta {
         if reader.remaining() > 0 {
             (meta.replica, meta.position) = (ReplicaId(reader.u64()?), reader.u64()?);
         }
+        if reader.remaining() > 0 {
+            meta.history = Some(wire::decode(&reader.bytes()?)?);
+        }
         reader.finish().map(|()| meta)
+    }
+
+    /// The stored history, or one that knows only the last entry.
+    pub fn history(&self) -> History {
+        self.history.clone().unwrap_or_else(|| History::new(self.base.index, self.base.term))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use highwater_base::NodeId;
+
+    #[test]
+    fn a_checkpoint_with_a_history_keeps_its_bytes() {
+        let mut history = History::new(1, 1);
+        (2..=6).for_each(|index| history.apply(index, 2, b"record"));
+        let base = Base { index: 6, term: 2, ..Base::bootstrap(NodeId(1)) };
+        let meta = Meta { history: Some(history), ..Meta::new(base, ReplicaId(1)) };
+        let golden = Bytes::from_static(include_bytes!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/meta-2.bin")));
+        assert_eq!(meta.encode(), golden);
+        assert_eq!(Meta::decode(golden).expect("readable").history, meta.history);
     }
 }

@@ -8,6 +8,7 @@ use super::replay::Changes;
 use crate::api::{GroupState, GroupStatus, StorageBytes, Unavailable};
 use crate::replication::Replication;
 use highwater_base::{GroupId, OwnerId};
+use highwater_cluster::report::ReplicaReportV3;
 use highwater_cluster::{ReplicaId, ReplicaReport};
 use highwater_consensus::Entry;
 use highwater_store::{CheckpointDone, CheckpointError, Store};
@@ -31,6 +32,16 @@ impl<T> Waiting<T> {
     }
 }
 
+/// A replica that is closed as soon as its whole log is in a checkpoint.
+pub(crate) struct Leaving {
+    /// Why it is down afterwards.
+    pub reason: &'static str,
+    /// The name under which the checkpoint is kept in `divergent/`.
+    pub keep_as: Option<String>,
+    /// Whether its replication has stopped.
+    pub frozen: bool,
+}
+
 pub(crate) struct Partition<T> {
     pub id: GroupId,
     pub owner: OwnerId,
@@ -45,6 +56,10 @@ pub(crate) struct Partition<T> {
     pub serving: Option<u64>,
     /// Since when its data files are known to be corrupt.
     pub corrupt_since: Option<u64>,
+    /// The replicas whose history differs from this one's.
+    pub conflicts: Vec<ReplicaId>,
+    /// Set when the replica is leaving its group. It then takes no messages.
+    pub leaving: Option<Leaving>,
     /// What was proposed here and is not yet applied, by index.
     pub proposals: BTreeMap<u64, Waiting<T>>,
     /// Committed entries that wait for the service.
@@ -120,10 +135,16 @@ impl<T> Partition<T> {
     }
 
     /// Begins a checkpoint of everything applied, which moves `compaction_bytes_max` bytes out of mostly dead files.
-    pub fn begin_checkpoint(&mut self, (machine, changed): Changes, compaction_bytes_max: u64) -> Output<T> {
+    pub fn begin_checkpoint(
+        &mut self,
+        (machine, changed): Changes,
+        compaction_bytes_max: u64,
+        with_history: bool,
+    ) -> Output<T> {
         self.pins_running.append(&mut self.pins);
         let position = self.journal.resume_position();
-        let meta = Meta { base: self.replication.base(), machine, replica: self.replica, position };
+        let history = with_history.then(|| self.journal.history.clone());
+        let meta = Meta { base: self.replication.base(), machine, replica: self.replica, position, history };
         self.checkpoint.begin(position, self.journal.unapplied().front().map(|stored| stored.location.segment));
         Output::Checkpoint(
             self.id,
@@ -178,6 +199,7 @@ impl<T> Partition<T> {
             position: self.journal.durable,
             position_at_open: self.position_at_open,
             corrupt: self.corrupt_since.is_some(),
+            v3: ReplicaReportV3 { history: self.journal.history.summary(), conflicts: self.conflicts.clone() },
             ..self.replication.report()
         }
     }

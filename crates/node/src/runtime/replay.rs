@@ -60,6 +60,8 @@ pub(crate) struct Replay {
     pub begun: bool,
     /// Frames before this position are covered by the checkpoint.
     pub start: u64,
+    /// Whether its checkpoint has a history, and the next one therefore may.
+    stores_history: bool,
     /// An entry's position minus its index, wrapping.
     offset: u64,
 }
@@ -77,14 +79,18 @@ impl Opener {
         }
         let (adopted, begun) = (adopt.is_some(), adopt.is_some() || stored.is_some());
         let meta = adopt.or(stored).unwrap_or_else(|| Meta::new(Base::bootstrap(self.node), ReplicaId(self.node.0)));
-        let Meta { base, machine, replica, position } = meta;
+        let mut journal =
+            Journal::new(owner, self.log.clone(), (meta.base.index, meta.base.term), meta.position, retains);
+        journal.history = meta.history();
+        let Meta { base, machine, replica, position, history } = meta;
         let (machine, store) = (self.load)(owner, machine, opening, self.hot_bytes_max)?;
         let mut replay = Replay {
             directory,
             replica,
             store,
             machine,
-            journal: Journal::new(owner, self.log.clone(), (base.index, base.term), position, retains),
+            journal,
+            stores_history: history.is_some(),
             checkpoint: CheckpointState::default(),
             begun,
             start: position,
@@ -153,22 +159,33 @@ impl Replay {
         changed || self.replica.0 != node.0 || base.conf_state != ConfState::lone(node)
     }
 
-    /// Applies the whole log and makes `node` the only member, durably. For a restore or a forced recovery.
-    pub fn detach(&mut self, node: NodeId, wal: &LogReader) -> Result<(), String> {
+    /// Applies the whole log, committed or not. The replica must never take part in its group again.
+    pub fn apply_all(&mut self) -> Result<(), String> {
         let (mut base, entries) = self.log.clone().into_parts();
         for entry in &entries {
             self.apply(entry)?;
             (base.index, base.term) = (entry.index, entry.term);
         }
-        (base.conf_state, base.hard_state.commit) = (ConfState::lone(node), base.index);
-        (self.log, self.replica, self.journal.next_index) = (RecoveredLog::new(base), ReplicaId(node.0), None);
+        base.hard_state.commit = base.index;
+        self.log = RecoveredLog::new(base);
+        self.journal.next_index = None;
+        Ok(())
+    }
+
+    /// Applies the whole log and makes `node` the only member, durably. For a restore or a forced recovery.
+    pub fn detach(&mut self, node: NodeId, wal: &LogReader) -> Result<(), String> {
+        self.apply_all()?;
+        self.log = RecoveredLog::new(Base { conf_state: ConfState::lone(node), ..self.log.base().clone() });
+        self.replica = ReplicaId(node.0);
         self.machine.detach(node);
         self.write_checkpoint(wal)
     }
 
-    fn write_checkpoint(&mut self, wal: &LogReader) -> Result<(), String> {
+    /// Stores everything that was applied.
+    pub fn write_checkpoint(&mut self, wal: &LogReader) -> Result<(), String> {
         let ((machine, changed), base) = (self.machine.checkpoint(), self.log.base().clone());
-        let meta = Meta { base, machine, replica: self.replica, position: self.journal.resume_position() };
+        let history = self.stores_history.then(|| self.journal.history.clone());
+        let meta = Meta { base, machine, replica: self.replica, position: self.journal.resume_position(), history };
         let done = self.store.begin_checkpoint(meta.base.index, meta.encode(), changed).run(wal);
         drop(self.store.finish_checkpoint(done.map_err(|error| error.to_string())?));
         Ok(())

@@ -16,7 +16,19 @@ const ACTIVE: &str = "active";
 /// The replica must never vote again.
 const RETIRED: &str = "retired";
 
-pub(crate) fn is_marker(name: &str) -> bool {
+/// The directory, next to the stores, of replicas that held writes which their partition lost.
+pub(crate) const DIVERGENT: &str = "divergent";
+
+/// The name in [`DIVERGENT`] of a replica whose log ends with this term and index.
+pub(crate) fn divergent_name(owner: OwnerId, term: u64, index: u64) -> String {
+    if owner.as_spool().is_some() {
+        format!("{owner}-epoch-{term}-lsn-1-{index}")
+    } else {
+        format!("{owner}-term-{term}-index-{index}")
+    }
+}
+
+fn is_marker(name: &str) -> bool {
     [STAGED, ACTIVE, RETIRED].contains(&name)
 }
 
@@ -44,6 +56,34 @@ impl Stores {
     pub fn path(&self, number: u32, generation: u64) -> PathBuf {
         let owner = self.owner(number);
         self.root.join(if generation == 0 { owner.to_string() } else { format!("{owner}.{generation}") })
+    }
+
+    /// Where a diverged replica is kept.
+    pub fn divergent(&self, name: &str) -> PathBuf {
+        self.root.with_file_name(DIVERGENT).join(name)
+    }
+
+    /// Copies a closed store without its markers, durably. `progress` gets the bytes copied and the total.
+    pub fn copy(&self, from: &Path, to: &Path, progress: &mut dyn FnMut(u64, u64)) -> io::Result<()> {
+        const CHUNK_BYTES: u64 = 2 << 20;
+        let disk = &*self.disk;
+        let names = Vec::from_iter(disk.list(from)?.into_iter().filter(|name| !is_marker(name)));
+        let open = |name| disk.open(&from.join(name), OpenMode::Read);
+        let (mut copied, total) = (0, names.iter().map(|name| open(name)?.length()).sum::<io::Result<u64>>()?);
+        highwater_disk::create_directory_durably(disk, to)?;
+        for name in &names {
+            let (source, target) = (open(name)?, disk.open(&to.join(name), OpenMode::Create)?);
+            let length = source.length()?;
+            for offset in (0..length).step_by(CHUNK_BYTES as usize) {
+                let mut chunk = vec![0; CHUNK_BYTES.min(length - offset) as usize];
+                source.read_exact_at(&mut chunk, offset)?;
+                target.write_at(&chunk, offset)?;
+                copied += chunk.len() as u64;
+                progress(copied, total);
+            }
+            target.sync_all()?;
+        }
+        disk.sync_directory(to)
     }
 
     /// The partition and generation of every directory.

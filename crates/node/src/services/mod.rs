@@ -83,6 +83,8 @@ impl<T> Slot<T> {
             state: GroupState::Starting,
             serving: None,
             corrupt_since: None,
+            conflicts: Vec::new(),
+            leaving: None,
             proposals: Default::default(),
             committed: Default::default(),
             read_context: 0,

@@ -1,6 +1,7 @@
 //! Which partition makes a checkpoint next, so that none holds the WAL.
 
 use super::{Now, Output, ShardCore, Slot, Token};
+use highwater_cluster::version::V3;
 use highwater_consensus::Batch;
 use highwater_store::{CheckpointDone, CheckpointError};
 
@@ -50,9 +51,11 @@ impl<T: Token> ShardCore<T> {
         let compacting = if urgent.is_none() { self.compaction_wanted(now) } else { None };
         let Some(id) = urgent.or(compacting) else { return };
         let bytes_max = if compacting.is_some() { self.compaction.begun() } else { 0 };
+        // Other nodes may install this checkpoint.
+        let with_history = self.is_member() && self.routes().topology.supports(V3);
         if let Some(service) = self.slots.get_mut(&id.0).and_then(Slot::service_mut) {
             let changes = service.machine().checkpoint();
-            out.push(service.partition_mut().begin_checkpoint(changes, bytes_max));
+            out.push(service.partition_mut().begin_checkpoint(changes, bytes_max, with_history));
             self.checkpoint_running = Some(id.0);
         }
     }
@@ -99,6 +102,7 @@ impl<T: Token> ShardCore<T> {
         // Far enough back that the copy itself does not call for another.
         let old = |segment: u64| segment + 2 + 2 * bytes / segment_bytes <= self.segment_newest;
         if !full
+            && partition.leaving.is_none()
             && journal.next == journal.durable
             && journal.unapplied().front().is_some_and(|first| old(first.location.segment))
         {

@@ -43,6 +43,8 @@ pub(super) struct Cluster {
     /// When some stream group or spool last had a leader.
     led_at: u64,
     pub ready: bool,
+    /// Replicas that are kept in `divergent/`.
+    pub divergent_copies: u32,
 }
 
 impl Cluster {
@@ -172,6 +174,9 @@ impl<T: Token> ShardCore<T> {
                 self.retire(number, out);
             }
         }
+        if reported {
+            self.compare_histories(from);
+        }
         for Envelope { partition: number, from: sender, to, message } in messages {
             // A replica counts only after a report has shown that it was not rolled back.
             let known = sender.node() == from && self.cluster.peers.live(sender, number).is_some();
@@ -179,6 +184,9 @@ impl<T: Token> ShardCore<T> {
             let Some(partition) = self.running_mut(number).filter(|partition| known && partition.replica == to) else {
                 continue;
             };
+            if partition.leaving.is_some() || partition.conflicts.contains(&sender) {
+                continue;
+            }
             if partition.replication.step(sender, message, has_room).is_err() {
                 self.retire(number, out);
             }
@@ -210,9 +218,17 @@ impl<T: Token> ShardCore<T> {
             clock: now.monotonic,
             peer_address: self.cluster.address.clone().unwrap_or_default(),
             yielding,
-            replicas: self.going_on().map(|partition| (partition.id.0, partition.report())).collect(),
+            replicas: self
+                .going_on()
+                .filter(|partition| partition.leaving.is_none())
+                .map(|partition| (partition.id.0, partition.report()))
+                .collect(),
             rolled_back: self.cluster.peers.rolled_back(),
-            v3: NodeReportV3 { version: version::NEWEST, health: Some(self.reported_health(now)) },
+            v3: NodeReportV3 {
+                version: version::NEWEST,
+                health: Some(self.reported_health(now)),
+                divergent_copies: self.cluster.divergent_copies,
+            },
         };
         let cluster = &mut self.cluster;
         if std::mem::take(&mut cluster.report_due) && !cluster.addresses.is_empty() {

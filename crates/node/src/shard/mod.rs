@@ -11,6 +11,7 @@ mod bulk;
 mod checkpoints;
 mod cluster;
 mod compaction;
+mod divergence;
 mod health;
 mod history;
 mod rebuild;
@@ -27,7 +28,7 @@ pub use crate::runtime::job::{Export, Job, JobDone, OpenExport};
 pub use crate::runtime::load::Load;
 pub(crate) use crate::runtime::stores::owner;
 pub use recover::{Recovery, bootstrap};
-pub(crate) use recover::{begin_group, open_group, replay};
+pub(crate) use recover::{begin_group, checkpoint_spools, open_group, replay};
 
 use crate::api::{ClockState, GroupState, Unavailable};
 use crate::data_dir::restore_marker::Mark;
@@ -166,6 +167,7 @@ impl<T: Token> ShardCore<T> {
             Input::Peer(from, packet) => self.receive(from, packet, now, out),
             Input::Disconnected(node) => self.disconnected(node),
             Input::Member(addresses) => self.become_member(addresses),
+            Input::DivergentCopies(count) => self.cluster.divergent_copies = count,
             Input::Leave => self.cluster.leave(),
             Input::Corrupt(group, file) => {
                 if let Some(partition) =

@@ -5,7 +5,7 @@
 
 use super::{Job, JobDone, Now, Output, Partition, ShardCore, Slot, Token};
 use crate::api::{GroupState, Unavailable};
-use crate::runtime::job::{Outcome, Task};
+use crate::runtime::job::{Keep, Outcome, Task};
 use crate::runtime::meta::Meta;
 use highwater_base::random::SplitMix;
 use highwater_base::{GroupId, NodeId, Random as _};
@@ -43,16 +43,24 @@ impl Rebuilds {
 impl<T: Token> ShardCore<T> {
     /// Takes a rolled-back replica out of its group for good.
     pub(super) fn retire(&mut self, number: u32, out: &mut Vec<Output<T>>) {
+        if self.running(number).is_some_and(|partition| partition.leaving.is_some()) {
+            return;
+        }
         if self.rebuilds.queued.is_empty() {
             tracing::error!(
                 event = "replica_rolled_back",
                 "this node has less data than it confirmed earlier: its disk was restored or cloned. The affected replicas are rebuilt from other nodes"
             );
         }
-        self.close_for(number, Task::Retire, GroupState::Damaged(ROLLED_BACK.to_owned()), out);
+        if number > self.groups() {
+            // It may turn out to be the spool's last copy.
+            self.begin_leaving(number, ROLLED_BACK, None);
+        } else {
+            self.close_for(number, Task::Retire { keep: None }, GroupState::Damaged(ROLLED_BACK.to_owned()), out);
+        }
     }
 
-    fn close_for(&mut self, number: u32, task: Task, state: GroupState, out: &mut Vec<Output<T>>) {
+    pub(super) fn close_for(&mut self, number: u32, task: Task, state: GroupState, out: &mut Vec<Output<T>>) {
         self.abandon(number, &Unavailable::NoLeader { group: number }, out);
         self.slots.insert(number, Slot::Down(state));
         self.rebuilds.queued.insert(number, task);
@@ -84,6 +92,9 @@ impl<T: Token> ShardCore<T> {
     }
 
     fn plan_rebuild(&mut self, number: u32, current: bool, now: Now, out: &mut Vec<Output<T>>) {
+        if self.running(number).is_some_and(|partition| partition.leaving.is_some()) {
+            return self.continue_leaving(number, out);
+        }
         if self.lacks_descriptors_for(number) {
             return;
         }
@@ -101,8 +112,13 @@ impl<T: Token> ShardCore<T> {
         let Some(leader) = self.cluster.peers.leader(number).filter(|leader| leader.id.node() != node) else { return };
         let placed = number == self.groups() || self.placement(number).contains(node);
         if !placed && leader.members().all(|id| id.node() != node) {
-            if current && leader.serves && self.slots.contains_key(&number) {
-                self.close_for(number, Task::Remove, GroupState::Starting, out);
+            let disputed = self.running(number).is_some_and(|partition| !partition.conflicts.is_empty());
+            if current && leader.serves && self.slots.contains_key(&number) && !disputed {
+                if self.holds_dropped_writes(number) {
+                    self.set_aside(number);
+                } else {
+                    self.close_for(number, Task::Remove, GroupState::Starting, out);
+                }
             }
             return;
         }
@@ -123,7 +139,16 @@ impl<T: Token> ShardCore<T> {
         let id = if self.is_member() { ReplicaId::new(node, self.rebuilds.random.next_u64()) } else { ReplicaId(node) };
         self.rebuilds.generation += 1;
         let (generation, meta) = (self.rebuilds.generation, Box::new(Meta::new(Base::bootstrap(NodeId(id.0)), id)));
-        self.close_for(number, Task::Install { generation, meta, keep: None }, GroupState::Starting, out);
+        let keep = self.closed_copy(number);
+        self.close_for(number, Task::Install { generation, meta, keep }, GroupState::Starting, out);
+    }
+
+    /// What to keep of a spool's files that are not open and are about to be replaced.
+    fn closed_copy(&self, number: u32) -> Keep {
+        match self.cluster.spool(number.saturating_sub(self.groups())) {
+            Some(spool) if self.running(number).is_none() => Keep::IfDropped(Box::new(spool.clone())),
+            _ => Keep::Nothing,
+        }
     }
 
     /// The name under which a diverged copy is kept: its spool, its last epoch, and the LSNs that the spool lacks.
@@ -162,7 +187,7 @@ impl<T: Token> ShardCore<T> {
         self.noted.forget();
         match (task, result) {
             (Task::Fetch { generation, .. }, Ok(Outcome::Fetched(meta))) => {
-                self.fetched(number, generation, meta, now, out)
+                self.fetched(number, generation, *meta, now, out)
             }
             (_, Ok(Outcome::Installed(mut replay))) => {
                 replay.journal.retains = self.is_member();
@@ -187,14 +212,25 @@ impl<T: Token> ShardCore<T> {
 
     /// Decides under which identity a fetched snapshot is installed, if at all: the replica kept running meanwhile.
     fn fetched(&mut self, number: u32, generation: u64, mut meta: Meta, now: Now, out: &mut Vec<Output<T>>) {
+        if let Some(partition) = self.running(number) {
+            let leaving = partition.leaving.is_some();
+            let drops_writes = !leaving && self.snapshot_drops_writes(partition, &meta);
+            if drops_writes {
+                self.set_aside(number);
+            }
+            if leaving || drops_writes {
+                self.rebuilds.queued.insert(number, Task::Discard);
+                return;
+            }
+        }
         let diverged = self.running(number).filter(|partition| partition.replication.holds_lost_writes());
         let pin =
             diverged.filter(|partition| !partition.has_unsaved_tail()).and_then(|partition| partition.store.pin());
-        let (saved, mut keep) = (diverged.is_none() || pin.is_some(), None);
+        let (saved, mut keep) = (diverged.is_none() || pin.is_some(), self.closed_copy(number));
         let mut state = HardState { term: meta.base.term, vote: 0, commit: meta.base.index };
         match self.running(number) {
             Some(partition) if saved && partition.replication.accepts_snapshot(&meta.base) => {
-                keep = pin.map(|pin| (Arc::new(pin), self.divergent_name(partition)));
+                keep = pin.map_or(Keep::Nothing, |pin| Keep::Checkpoint(Arc::new(pin), self.divergent_name(partition)));
                 let own = partition.replication.base().hard_state;
                 if own.term >= state.term {
                     (state.term, state.vote) = (own.term, own.vote);

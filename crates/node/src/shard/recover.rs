@@ -225,6 +225,28 @@ pub(crate) fn open_group(
     Ok(Some(replay))
 }
 
+/// Moves the WAL records of a restored member's spools into their stores, before the copies are retired. One of them may be
+/// its spool's last copy.
+pub(crate) fn checkpoint_spools(recovery: &Recovery<'_>, log: &LogReader) {
+    let opener = recovery.opener(log);
+    let stored = opener.stores.list().unwrap_or_default();
+    let spools =
+        BTreeSet::from_iter(stored.iter().map(|(number, _)| *number).filter(|number| *number > recovery.groups));
+    let open = |number: u32| (owner(number, recovery.groups), open_group(recovery, &opener, number, true));
+    let mut replays = spools.into_iter().map(open).collect();
+    replay(recovery.recovered, &mut replays);
+    for (owner, found) in replays {
+        let Some(copy) = found.transpose() else { continue };
+        let stored = copy.and_then(|mut copy| {
+            copy.apply_all()?;
+            copy.write_checkpoint(log)
+        });
+        if let Err(error) = stored {
+            tracing::warn!(event = "checkpoint_failed", group = %owner, error, "cannot store the latest writes of a restored copy");
+        }
+    }
+}
+
 /// Reads every surviving frame once, in the log's order; returns the newest segment.
 pub(crate) fn replay(recovered: &Recovered, replays: &mut BTreeMap<OwnerId, Result<Option<Replay>, String>>) -> u64 {
     let mut newest = 0;

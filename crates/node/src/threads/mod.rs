@@ -22,7 +22,7 @@ pub(crate) use checkpointer::{Work, checkpointer};
 pub(crate) use loader::{loaders, pool};
 pub(crate) use offloader::Mover;
 pub(crate) use reply::Reply;
-pub(crate) use scrubber::{ScrubOptions, Scrubber};
+pub(crate) use scrubber::{ScrubOptions, Scrubber, scrub_now};
 pub(crate) use shard::Shard;
 pub(crate) use snapshot_commits::Commits;
 

@@ -29,7 +29,7 @@ pub(super) fn change(cluster: &mut Cluster, workload: &mut dyn Workload, change:
 }
 
 /// Gives a node an empty disk.
-fn provision(cluster: &mut Cluster, node: u64) {
+pub(super) fn provision(cluster: &mut Cluster, node: u64) {
     let disk = SimDisk::new(cluster.random.next_u64());
     cluster.disks.insert(node, disk.clone());
     let invitation = Invitation { cluster_id: "simulated".to_owned(), node, groups: GROUPS, member: member(cluster) };

@@ -6,7 +6,10 @@
 mod faults;
 mod forks;
 mod impairments;
+mod operations;
 mod queues;
+mod recovery;
+mod snapshot;
 mod streams;
 mod world;
 
@@ -33,6 +36,27 @@ pub fn run<W: Workload + Default>(seed: u64, print: bool) -> Result<Report, Box<
 /// The first invariant that broke.
 pub fn run_impaired<W: Workload + Default>(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     run_phases::<W>(seed, print, impairments::phases, "impair")
+}
+
+/// Runs one seed of operator commands and other changes, each followed by a restart of only a majority.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_operations<W: Workload + Default>(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    run_phases::<W>(seed, print, operations::phases, "operations")
+}
+
+/// Runs one seed in which a majority is lost for good, and `cluster recover` must keep what the survivors hold.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_recovery(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    run_phases::<recovery::Idle>(seed, print, recovery::lost_majority, "recovery")
+}
+
+/// Runs one seed in which a disk is rolled back in place while no peer can notice it.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_rollback(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    run_phases::<recovery::Idle>(seed, print, recovery::unnoticed_rollback, "rollback")
 }
 
 /// `tests` is the prefix of the tests that run these phases.

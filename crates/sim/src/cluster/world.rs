@@ -1,6 +1,7 @@
 //! The nodes, the network between them, and the invariants that hold for any workload.
 
 use super::impairments::Impairments;
+use super::snapshot::{Snapshot, scrub};
 use crate::invariants::{Checked, Invariant, Violation, hold};
 use crate::schedule::Schedule;
 use crate::trace::Trace;
@@ -22,6 +23,11 @@ pub(super) const DATA: &str = "/data";
 
 /// The true time at which a run begins. Far from zero, so that a clock can be days behind.
 pub(super) const EPOCH: Millis = Millis(1_700_000_000_000);
+
+pub(super) fn config() -> Config {
+    let (wal_segment_bytes, wal_bytes_max, checkpoint_bytes) = (128 << 10, 1 << 20, 4 << 10);
+    Config { groups: GROUPS, wal_segment_bytes, wal_bytes_max, checkpoint_bytes, ..Config::new(DATA) }
+}
 
 /// Clients, with an oracle of what they were promised.
 pub trait Workload {
@@ -209,12 +215,10 @@ impl Cluster {
     fn start(&mut self, node: u64) -> Checked {
         let Some(disk) = self.disks.get(&node).filter(|_| !self.up.contains_key(&node)) else { return Ok(()) };
         disk.set_capacity(None);
-        let (wal_segment_bytes, wal_bytes_max, checkpoint_bytes) = (128 << 10, 1 << 20, 4 << 10);
-        let config = Config { groups: GROUPS, wal_segment_bytes, wal_bytes_max, checkpoint_bytes, ..Config::new(DATA) };
         let disk = Arc::new(disk.clone()) as Arc<dyn Disk>;
         let wall = EPOCH.plus(self.now() + self.random.below(5_000));
         let wall = Millis(wall.0.saturating_add_signed(self.impairments.clock_error(node)));
-        let solo = Solo::open_at(&config, &disk, &mut self.random, wall)
+        let solo = Solo::open_at(&config(), &disk, &mut self.random, wall)
             .map_err(|error| Invariant::RestartAgrees.broken(format!("node {node}: {error}")))?;
         let (id, rate) = (self.random.next_u64(), 990 + self.random.below(21));
         let clock = (rate, self.now() * rate / 1_000);
@@ -287,6 +291,7 @@ impl Cluster {
     /// Runs a job at once and reports it later, so that the cluster moves on in between.
     fn run_job(&mut self, node: u64) {
         let Some(mut process) = self.up.remove(&node) else { return };
+        let (corrupt, reported) = std::sync::mpsc::channel();
         let done = process.solo.run_job(&mut |from, group| {
             let source = self
                 .up
@@ -300,9 +305,12 @@ impl Cluster {
             source.answers.extend(others);
             let Some((_, Answer::Pin(Ok(pin)))) = pins.pop() else { return Err(io::ErrorKind::TimedOut.into()) };
             self.note("snapshot fetched", node);
-            Ok(Box::new(pin) as Box<dyn Export>)
+            Ok(Box::new(Snapshot { pin: Box::new(pin), from, corrupt: corrupt.clone() }) as Box<dyn Export>)
         });
         self.up.insert(node, process);
+        for source in reported.try_iter() {
+            scrub(self, source);
+        }
         if let Some(done) = done {
             let delay_ms = self.delay(30, 1_000);
             self.later(delay_ms, node, Local::Input(Box::new(done)));

@@ -4,7 +4,7 @@
 use crate::worlds::Run;
 use highwater_base::planted::{Bug, plant};
 use highwater_sim::Invariant::{self, *};
-use highwater_sim::cluster::{Forks, Queues, Streams, run, run_impaired};
+use highwater_sim::cluster::{Forks, Queues, Streams, run, run_impaired, run_operations, run_recovery, run_rollback};
 use std::collections::BTreeMap;
 
 const FAULTS: [&str; 12] = [
@@ -79,6 +79,41 @@ fn random_faults_neither_break_nor_leak_a_fork() {
         24,
         &["inherited bytes read", "cleanup by the sweep", "late commit rejected", "deleted source kept"],
     );
+}
+
+#[test]
+fn operations_lose_no_append_and_any_majority_restarts() {
+    explore(run_operations::<Streams>, 6, &["majority restarted", "replaced"]);
+}
+
+#[test]
+fn operations_lose_no_message_and_any_majority_restarts() {
+    explore(run_operations::<Queues>, 6, &["majority restarted", "replaced"]);
+}
+
+#[test]
+fn an_unpersisted_promotion_is_found() {
+    found(run_operations::<Streams>, Bug::UnpersistedMembership, 1, &[MajorityServes]);
+}
+
+#[test]
+fn recovery_keeps_what_any_intact_survivor_holds() {
+    explore(run_recovery, 10, &["recovered", "bad block", "bad block found"]);
+}
+
+#[test]
+fn a_recovery_that_omits_spools_is_found() {
+    found(run_recovery, Bug::RecoverOmitsSpools, 1, &[AcknowledgedIsThere]);
+}
+
+#[test]
+fn rollback_in_place_keeps_the_lost_writes_for_export() {
+    explore(run_rollback, 8, &["rolled back unnoticed"]);
+}
+
+#[test]
+fn silent_divergence_is_found() {
+    found(run_rollback, Bug::UncheckedHistory, 1, &[LostWritesAreKept]);
 }
 
 #[test]

@@ -4,6 +4,7 @@ mod drain;
 pub(crate) mod peering;
 mod quotas;
 mod status;
+mod verify;
 
 pub use highwater_cluster::{Node as NodeInfo, NodeState, Rejection, Spool, SpoolChange};
 pub use status::{ClusterStatus, NodeStatus, PartitionStatus, ReplicaStatus, SpoolSummary};

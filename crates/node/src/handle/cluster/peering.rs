@@ -3,6 +3,7 @@
 use super::quotas;
 use crate::api::Unavailable;
 use crate::data_dir::member::Member;
+use crate::divergent;
 use crate::handle::Handle;
 use crate::handle::forward::{Chunk, RemoteExport, Request};
 use crate::handle::snapshots::PartsCommit;
@@ -46,8 +47,21 @@ pub(crate) fn start(handle: &Handle, member: Member, listener: TcpListener) -> i
     });
     runtime.spawn(quotas::share_rates(Arc::clone(&local), Arc::clone(network)));
     runtime.spawn(quotas::count_stored(Arc::clone(&local), Arc::clone(network)));
+    runtime.spawn(count_divergent(Arc::clone(&local)));
     runtime.spawn(follow_routes(local, Arc::clone(network), member));
     Ok(runtime)
+}
+
+/// Polls `divergent/`, because the operator empties it while the server runs.
+async fn count_divergent(handle: Arc<Handle>) {
+    let mut reported = 0;
+    loop {
+        let count = tokio::task::block_in_place(|| divergent::count(&*handle.shared.disk, &handle.shared.data));
+        if count != reported && handle.send(Input::DivergentCopies(count)).is_ok() {
+            reported = count;
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
 }
 
 /// Keeps the connections and the member file in line with the cluster.
@@ -208,6 +222,7 @@ async fn serve(handle: Arc<Handle>, network: Arc<Network>, call: CallId, request
         }
         Request::List(group, from, limit) => network.respond(call, &handle.list_here(group, from, limit).await),
         Request::Changes(group, since) => network.respond(call, &handle.changes(group, since).await),
+        Request::Verify(partition) => network.respond(call, &handle.verify_here(partition).await),
         Request::Head(path) => network.respond(call, &handle.head(&path).await),
         Request::Read(request, bytes) => network.respond(call, &handle.read_here(request, bytes, Asker::NOBODY).await),
         Request::Early(path, incarnation, key) => network.respond(call, &handle.early(&path, incarnation, &key).await),

@@ -100,6 +100,9 @@ pub struct NodeStatus {
     pub unheard: Vec<u64>,
     /// Why its drain cannot finish.
     pub drain_blocked: Option<String>,
+    /// Replicas that it keeps in `divergent/`, because they hold writes that their group or spool lost.
+    #[serde(default)]
+    pub divergent_copies: u32,
 }
 
 /// One group.
@@ -132,6 +135,9 @@ pub struct ReplicaStatus {
     pub up: bool,
     /// Whether corruption was found in its files.
     pub corrupt: bool,
+    /// Whether its history differs from another replica's.
+    #[serde(default)]
+    pub diverged: bool,
     /// Committed entries that it had not applied at its last report.
     pub lag: u64,
     /// Whether it lacks entries that were committed five seconds ago.
@@ -148,7 +154,8 @@ impl<T: Token> ShardCore<T> {
         let placed = spool.nodes.iter().all(|node| copies.contains(node));
         let PartitionStatus { commit, replicas, .. } = self.partition_status(partition);
         let current = replicas.iter().all(|copy| !copy.stale);
-        let healthy = spool.epoch == 0 || primary.is_some() && intact && placed && current;
+        let diverged = replicas.iter().any(|copy| copy.diverged);
+        let healthy = spool.epoch == 0 || primary.is_some() && !diverged && intact && placed && current;
         SpoolSummary {
             account: spool.account.clone(),
             name: spool.name.clone(),
@@ -171,8 +178,9 @@ impl<T: Token> ShardCore<T> {
             let known = peers.last_known(member.node(), id).filter(|known| known.id == member);
             let (lag, corrupt) =
                 known.map_or((best.commit, false), |known| (best.commit.saturating_sub(known.applied), known.corrupt));
+            let diverged = known.is_some_and(|known| best.members().any(|id| known.v3.conflicts.contains(&id)));
             let stale = self.commits().is_stale(id, best.commit - lag, best.commit);
-            ReplicaStatus { node: member.node(), up: peers.live(member, id).is_some(), corrupt, lag, stale }
+            ReplicaStatus { node: member.node(), up: peers.live(member, id).is_some(), corrupt, diverged, lag, stale }
         };
         let (mut replicas, mut voters) =
             (Vec::from_iter(best.members().map(replica)), Vec::from_iter(best.voters.iter().map(|id| id.node())));
@@ -181,8 +189,9 @@ impl<T: Token> ShardCore<T> {
         let agrees = |member| peers.live(member, id).is_some_and(|known| !known.corrupt && known.voters == best.voters);
         let placed =
             replicas.len() == placement.nodes().count() && placement.voters.iter().all(|node| voters.contains(node));
+        let diverged = replicas.iter().any(|replica| replica.diverged);
         let current = replicas.iter().all(|replica| !replica.stale);
-        let healthy = leader.is_some() && placed && current && best.members().all(agrees);
+        let healthy = leader.is_some() && !diverged && placed && current && best.members().all(agrees);
         PartitionStatus {
             id,
             leader,
@@ -228,6 +237,7 @@ impl Handle {
                     drain_blocked: (info.state == NodeState::Draining)
                         .then(|| core.drain_obstacle(id, count))
                         .flatten(),
+                    divergent_copies: peers.get(id).map_or(0, |peer| peer.report.v3.divergent_copies),
                     info,
                 }
             });

@@ -1,0 +1,101 @@
+//! Acknowledged data that only one node still holds is served again or kept for export.
+
+use crate::bed::{Server, copy_folder, folder, highwater, highwater_with, text, wait_for};
+use crate::cluster::{corrupt, get, recover, send};
+use crate::lab::Lab;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+fn append(lab: &Lab, node: u64, body: &str) {
+    let url = lab.stream(node, "a/s");
+    wait_for("the stream", || send("PUT", &url, "", "").status().is_success().then_some(()));
+    highwater_with(["stream", "append", &url], body.as_bytes()).ok();
+}
+
+/// The kept replica whose name begins with `prefix`.
+fn kept(data: &Path, prefix: &str) -> Option<PathBuf> {
+    let mut entries = fs::read_dir(data.join("divergent")).ok()?.map_while(Result::ok);
+    entries.find(|entry| entry.file_name().to_string_lossy().starts_with(prefix)).map(|entry| entry.path())
+}
+
+#[test]
+fn writes_lost_to_a_rollback_are_reported_and_can_be_exported() {
+    let folder = folder();
+    let (lab, snapshot) = (Lab::with(folder.path(), &[], &["--groups", "1"]), folder.path().join("snapshot"));
+    append(&lab, 1, "old");
+    lab.act("stop", 3);
+    lab.act("pause", 2);
+    copy_folder(&lab.data(2), &snapshot);
+    lab.act("resume", 2);
+    (0..3).for_each(|_| append(&lab, 1, " lost"));
+    (1..=2).for_each(|node| lab.act("kill", node));
+    copy_folder(&snapshot, &lab.data(2));
+    (2..=3).for_each(|node| lab.act("start", node));
+    append(&lab, 2, " new");
+    lab.act("start", 1);
+
+    wait_for("the report", || {
+        (lab.run(3, &["status"]).status == 5 && kept(&lab.data(1), "g0-").is_some()).then_some(())
+    });
+    lab.healthy();
+    assert_eq!(get(&lab.stream(1, "a/s")), "old new");
+    wait_for("the count", || get(&format!("{}/metrics", lab.url(3))).contains("divergent_copies 1\n").then_some(()));
+    lab.run(3, &["status"]).fails(5, &["node 1", "divergent/"]);
+    assert!(fs::read_to_string(lab.data(1).with_extension("log")).expect("a log").contains("replica_diverged"));
+
+    let (copy, mut export) = (kept(&lab.data(1), "g0-").expect("kept"), Server::new(folder.path()));
+    highwater(["cluster", "export-lost", text(&lab.data(1)), "--to", text(&export.data)])
+        .fails(1, &["not a kept group"]);
+    highwater(["cluster", "export-lost", text(&copy), "--to", text(&export.data)]).ok();
+    export.restart();
+    assert_eq!(get(&export.url("a/s")), "old lost lost lost");
+    fs::remove_dir_all(copy).expect("removable");
+    wait_for("a healthy status", || (lab.run(3, &["status"]).status == 0).then_some(()));
+}
+
+#[test]
+fn a_backup_and_a_recovery_pass_over_a_corrupt_replica() {
+    let folder = folder();
+    let lab = Lab::with(folder.path(), &[], &["--groups", "1", "--scrub-bytes-per-second", "0"]);
+    let backup = |name: &str| highwater(["backup", lab.url(1), text(&folder.path().join(name))]);
+    let corrupt_store = |node| assert!(corrupt(&lab.data(node).join("store"), b"precious") > 0);
+    append(&lab, 1, "precious");
+    // A backup moves the leader's bytes into a data file.
+    backup("first").ok();
+    let leader = lab.leader("a/s");
+    corrupt_store(leader);
+    let second = backup("second");
+    second.ok();
+    assert!(second.stderr.contains("from other replicas"));
+    lab.healthy();
+
+    let other = leader % 3 + 1;
+    lab.act("stop", other);
+    append(&lab, leader, " tail");
+    let (data, from) = (lab.data(leader), lab.data(other));
+    lab.act("kill", leader);
+    corrupt_store(leader);
+    drop(lab);
+    let recovered = recover(&data, &["--from", text(&from)]);
+    assert_eq!(get(&recovered.url("a/s")), "precious");
+    assert!(corrupt(&kept(&data, "g0-").expect("the further replica is kept"), b" tail") > 0);
+}
+
+#[test]
+fn the_only_copy_of_a_spool_on_a_restored_member_is_kept_for_export() {
+    let folder = folder();
+    let lab = Lab::with(folder.path(), &[], &["--groups", "1"]);
+    lab.run(1, &["spool", "create", "one", "--replicas", "1", "--sync", "0"]).ok();
+    lab.run(1, &["queue", "create", "jobs", "--spool", "one"]).ok();
+    lab.run(1, &["queue", "send", "jobs", "precious"]).ok();
+    let node = lab.run(1, &["spool", "show", "one", "--json"]).json()["primary"].as_u64().expect("a primary");
+    lab.act("kill", node);
+    highwater(["mark-restored", "--data", text(&lab.data(node))]).ok();
+    lab.act("start", node);
+    wait_for("the election", || {
+        (lab.run(node, &["spool", "promote", "one", "--accept-loss"]).status == 0).then_some(())
+    });
+    lab.healthy();
+    let copy = kept(&lab.data(node), "s").expect("the copy is kept");
+    assert!(highwater(["spool", "export-lost", text(&copy)]).ok().contains("precious"));
+}

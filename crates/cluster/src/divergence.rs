@@ -1,0 +1,75 @@
+//! Which replicas disagree about their history, and which of them is wrong.
+//!
+//! Two replicas in conflict exchange no messages, so neither counts as a copy for the other. One gives way only when
+//! a majority agrees against it.
+
+use crate::history::History;
+use crate::peers::Peers;
+use crate::report::{ReplicaId, ReplicaReport};
+use highwater_base::planted::{Bug, active};
+
+/// One replica's view of its partition.
+pub struct Comparison<'a> {
+    /// The partition.
+    pub partition: u32,
+    /// Whether it is a spool.
+    pub spool: bool,
+    /// This replica.
+    pub id: ReplicaId,
+    /// All nodes.
+    pub peers: &'a Peers,
+}
+
+impl Comparison<'_> {
+    /// Whether either replica has found that the other's history differs.
+    #[must_use]
+    pub fn conflicts_with(&self, history: &History, other: &ReplicaReport) -> bool {
+        // A spool's copy may apply entries that a later epoch drops. Its protocol repairs that before the copy reaches the epoch.
+        let same_epoch = other.v3.history.last().is_some_and(|last| last.term == history.last().term);
+        let differs = (same_epoch || !self.spool) && history.contradicts(&other.v3.history);
+        (differs || other.v3.conflicts.contains(&self.id)) && !active(Bug::UncheckedHistory)
+    }
+
+    /// Whether a majority of the voters agree with each other and conflict with this replica.
+    #[must_use]
+    pub fn is_outvoted(&self, conflicts: &[ReplicaId]) -> bool {
+        let Self { partition, peers, .. } = *self;
+        let leader = peers.leader(partition);
+        let Some(voters) = leader.or(peers.live(self.id, partition)).map(|replica| &replica.voters) else {
+            return false;
+        };
+        let opposed = voters.iter().filter(|id| conflicts.contains(id));
+        let opposed = Vec::from_iter(opposed.filter_map(|id| peers.live(*id, partition)));
+        let united = opposed.iter().all(|one| opposed.iter().all(|other| !one.v3.conflicts.contains(&other.id)));
+        // Two copies have no majority. The control group's election of the primary decides.
+        let loses_tie = self.spool && voters.len() == 2 && leader.is_some_and(|leader| conflicts.contains(&leader.id));
+        united && opposed.len() > voters.len() / 2 || loses_tie
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::NodeReport;
+
+    /// Whether replica 1 gives way, given the conflicts of each replica that is up.
+    fn outvoted(conflicts: &[&[u64]]) -> bool {
+        let ids = |nodes: &[u64]| Vec::from_iter(nodes.iter().copied().map(ReplicaId));
+        let mut peers = Peers::default();
+        for (node, conflicts) in (1..).zip(conflicts) {
+            let mut replica = ReplicaReport { id: ReplicaId(node), voters: ids(&[1, 2, 3]), ..Default::default() };
+            replica.leads = node == 2;
+            replica.v3.conflicts = ids(conflicts);
+            peers.admit(node, 1, Some(NodeReport { replicas: [(0, replica)].into(), ..NodeReport::default() }), 0);
+        }
+        Comparison { partition: 0, spool: false, id: ReplicaId(1), peers: &peers }.is_outvoted(&ids(conflicts[0]))
+    }
+
+    #[test]
+    fn a_replica_gives_way_only_to_a_majority_that_agrees() {
+        assert!(outvoted(&[&[2, 3], &[1], &[1]]));
+        assert!(!outvoted(&[&[2], &[1]]), "the third replica is down");
+        assert!(!outvoted(&[&[2], &[1, 3], &[2]]), "the leader is the odd one");
+        assert!(!outvoted(&[&[2, 3], &[1, 3], &[1, 2]]), "all three differ");
+    }
+}

@@ -1,0 +1,106 @@
+//! A replica that has left its group. It applies the rest of its log, so that one checkpoint holds everything it had.
+
+use super::{Replication, RolledBack, Surroundings};
+use crate::api::Durability;
+use bytes::Bytes;
+use highwater_cluster::{ReplicaId, ReplicaReport};
+use highwater_consensus::{Base, Entry, Ready, Role, Standing};
+
+pub(crate) struct Frozen {
+    id: ReplicaId,
+    base: Base,
+    unapplied: Vec<Entry>,
+    /// Whether they were handed out to be applied.
+    delivered: bool,
+}
+
+impl Frozen {
+    /// Takes over from a replica whose entries are all durable.
+    pub fn new(id: ReplicaId, replica: &dyn Replication) -> Self {
+        Self { id, base: replica.base(), unapplied: replica.unapplied(), delivered: false }
+    }
+}
+
+impl Replication for Frozen {
+    fn propose(&mut self, _: Vec<u8>) -> Option<u64> {
+        None
+    }
+
+    fn read_index(&mut self, _: u64) -> bool {
+        false
+    }
+
+    fn step(&mut self, _: ReplicaId, _: Bytes, _: bool) -> Result<(), RolledBack> {
+        Ok(())
+    }
+
+    fn tick(&mut self) {}
+
+    fn reconcile(&mut self, _: &Surroundings<'_>) {}
+
+    fn has_ready(&self) -> bool {
+        !self.delivered
+    }
+
+    fn ready(&mut self) -> Ready {
+        let committed = if self.delivered { Vec::new() } else { self.unapplied.clone() };
+        self.delivered = true;
+        Ready { committed, ..Ready::default() }
+    }
+
+    fn take_messages(&mut self) -> Vec<(ReplicaId, Vec<u8>)> {
+        Vec::new()
+    }
+
+    fn persisted(&mut self, _: u64) {}
+
+    fn apply_membership(&mut self, _: &Entry) -> Result<(), String> {
+        Ok(())
+    }
+
+    fn applied(&mut self, index: u64) {
+        if let Some(entry) = self.unapplied.iter().find(|entry| entry.index == index) {
+            self.base.index = entry.index;
+            self.base.term = entry.term;
+        }
+        self.unapplied.retain(|entry| entry.index > index);
+    }
+
+    fn standing(&self) -> Standing {
+        let last = self.base.index + self.unapplied.len() as u64;
+        let term = self.base.hard_state.term;
+        Standing { role: Role::Follower, leader: None, term, commit: last, applied: self.base.index, last }
+    }
+
+    fn current_term(&self) -> Option<u64> {
+        None
+    }
+
+    fn durability(&self, _: u64) -> Durability {
+        Durability { synced: 1, of: 1 }
+    }
+
+    fn report(&self) -> ReplicaReport {
+        ReplicaReport { id: self.id, ..ReplicaReport::default() }
+    }
+
+    fn base(&self) -> Base {
+        self.base.clone()
+    }
+
+    fn unapplied(&self) -> Vec<Entry> {
+        self.unapplied.clone()
+    }
+
+    fn needs_snapshot(&self) -> bool {
+        false
+    }
+
+    fn holds_lost_writes(&self) -> bool {
+        true
+    }
+
+    fn accepts_snapshot(&self, _: &Base) -> bool {
+        false
+    }
+}

@@ -1,0 +1,104 @@
+//! Compares this node's replicas with those of its peers, and sets aside one that holds writes which its group lost.
+
+use super::{Output, Partition, ShardCore, Slot, Token};
+use crate::api::{GroupState, Unavailable};
+use crate::replication::frozen::Frozen;
+use crate::runtime::job::Task;
+use crate::runtime::meta::Meta;
+use crate::runtime::partition::Leaving;
+use crate::runtime::stores::divergent_name;
+use highwater_base::planted::{Bug, active};
+use highwater_cluster::divergence::Comparison;
+use std::sync::Arc;
+
+const DIVERGED: &str = "its history differs from its group's, so it must not vote. It is rebuilt from the other nodes";
+
+impl<T: Token> ShardCore<T> {
+    /// Checks every replica against a node's latest report.
+    pub(super) fn compare_histories(&mut self, node: u64) {
+        let (groups, peers, mut outvoted) = (self.groups(), &self.cluster.peers, Vec::new());
+        for partition in self.slots.values_mut().filter_map(Slot::running_mut) {
+            let number = partition.id.0;
+            let Some(other) = peers.replica(node, number).filter(|_| partition.leaving.is_none()) else { continue };
+            let comparison = Comparison { partition: number, spool: number > groups, id: partition.replica, peers };
+            partition.conflicts.retain(|id| id.node() != node || *id == other.id);
+            if !partition.conflicts.contains(&other.id) && comparison.conflicts_with(&partition.journal.history, other)
+            {
+                tracing::error!(
+                    event = "history_mismatch",
+                    group = %partition.owner,
+                    node,
+                    "this node and another applied different entries, so acknowledged writes may be lost. See docs/operations/divergence.md"
+                );
+                partition.conflicts.push(other.id);
+            }
+            if !partition.conflicts.is_empty() && comparison.is_outvoted(&partition.conflicts) {
+                outvoted.push(number);
+            }
+        }
+        for number in outvoted {
+            self.set_aside(number);
+        }
+    }
+
+    /// Whether installing this snapshot would drop applied entries, although no election accepted that.
+    pub(super) fn snapshot_drops_writes(&self, partition: &Partition<T>, snapshot: &Meta) -> bool {
+        let (own, last) = (&partition.journal.history, partition.journal.history.last());
+        let spool = self.cluster.spool(partition.id.0.saturating_sub(self.groups()));
+        let expected = partition.replication.holds_lost_writes()
+            || spool.is_some_and(|spool| spool.was_inherited(last.term, last.index));
+        !expected && snapshot.history().contradicts(&own.summary()) && !active(Bug::UncheckedHistory)
+    }
+
+    /// Whether a copy that is to be removed may hold writes that an election gave up.
+    pub(super) fn holds_dropped_writes(&self, number: u32) -> bool {
+        let spool = self.cluster.spool(number.saturating_sub(self.groups()));
+        spool.zip(self.running(number)).is_some_and(|(spool, partition)| {
+            spool.may_have_dropped(partition.journal.history.last().term, partition.replication.standing().last)
+        })
+    }
+
+    /// Takes a diverged replica out of its group, and keeps its data for the operator.
+    pub(super) fn set_aside(&mut self, number: u32) {
+        let Some(partition) = self.running_mut(number) else { return };
+        let name = divergent_name(
+            partition.owner,
+            partition.journal.history.last().term,
+            partition.replication.standing().last,
+        );
+        tracing::error!(
+            event = "replica_diverged",
+            group = %partition.owner,
+            "this replica holds writes that its group lost. It is kept in divergent/{name} and rebuilt. See docs/operations/divergence.md"
+        );
+        self.begin_leaving(number, DIVERGED, Some(name));
+    }
+
+    /// Stops a replica's messages. [`Self::continue_leaving`] then stores its whole log and closes it.
+    pub(super) fn begin_leaving(&mut self, number: u32, reason: &'static str, keep_as: Option<String>) {
+        if let Some(partition) = self.running_mut(number) {
+            partition.leaving.get_or_insert(Leaving { reason, keep_as, frozen: false });
+        }
+        self.cluster.changed();
+    }
+
+    pub(super) fn continue_leaving(&mut self, number: u32, out: &mut Vec<Output<T>>) {
+        let Some(partition) = self.running_mut(number) else { return };
+        let Some(leaving) = &mut partition.leaving else { return };
+        if !leaving.frozen {
+            // A batch in flight could still replace entries.
+            if partition.journal.next == partition.journal.durable {
+                leaving.frozen = true;
+                partition.replication = Box::new(Frozen::new(partition.replica, &*partition.replication));
+                self.abandon(number, &Unavailable::NoLeader { group: number }, out);
+                self.dirty.insert(number);
+            }
+            return;
+        }
+        let (reason, keep_as) = (leaving.reason, leaving.keep_as.clone());
+        if let Some(pin) = partition.store.pin().filter(|_| !partition.has_unsaved_tail()) {
+            let keep = keep_as.map(|name| (Arc::new(pin), name));
+            self.close_for(number, Task::Retire { keep }, GroupState::Damaged(reason.to_owned()), out);
+        }
+    }
+}

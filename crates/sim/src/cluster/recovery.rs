@@ -1,0 +1,205 @@
+//! Disasters in which acknowledged writes survive on one node only. They must be served again or kept for export.
+
+use super::faults::{change, grow, heal, provision};
+use super::streams::read;
+use super::world::{Cluster, DATA, Event, GROUPS, Workload, config};
+use crate::invariants::{Checked, Invariant, hold};
+use bytes::Bytes;
+use highwater_base::{GroupId, Incarnation, Millis, Random as _};
+use highwater_cluster::{Change, SpoolChange};
+use highwater_disk::{Disk, OpenMode, SimDisk, create_directory_durably};
+use highwater_node::disaster_recovery::Plan;
+use highwater_node::route::group_of;
+use highwater_node::shard::{Answer, Input, Proposal};
+use highwater_queue::api::Manage;
+use highwater_queue::{Batch, Content, Message, Request, Response, Settings};
+use highwater_stream::{Append, Create, Operation};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+const PATH: &str = "b/a";
+const CONTENT_TYPE: &str = "application/octet-stream";
+const SPOOL: u32 = 1;
+
+/// Longer than any run.
+const FOREVER_MS: u64 = 3_600_000;
+
+/// No background clients: each scenario makes its own writes.
+#[derive(Default)]
+pub(super) struct Idle;
+
+impl Workload for Idle {
+    fn act(&mut self, _: &mut Cluster) -> Checked {
+        Ok(())
+    }
+
+    fn response(&mut self, _: &mut Cluster, _: u64, _: u64, _: Answer) -> Checked {
+        Ok(())
+    }
+
+    fn finish(&mut self, _: &mut Cluster) -> Checked {
+        Ok(())
+    }
+}
+
+fn stream(cluster: &mut Cluster, operation: &Operation) -> Checked {
+    let write = |token| Input::Write { token, proposal: Proposal::new(Millis(0), PATH.to_owned(), operation.clone()) };
+    let accept = |_: &_, answer| matches!(answer, Answer::Write(Ok(written)) if written.result.is_ok()).then_some(());
+    cluster.call(&mut Idle, group_of(PATH, GROUPS).0, write, accept)
+}
+
+fn queue(cluster: &mut Cluster, request: &Request) -> Checked<Response> {
+    let input = |token| Input::Queue { token, spool: SPOOL, queue: "q".to_owned(), request: request.clone() };
+    cluster.call(&mut Idle, GROUPS + SPOOL, input, |solo, answer| match answer {
+        Answer::Queue(Ok(located)) => solo.fetch_messages(located).ok()?.result.ok(),
+        _ => None,
+    })
+}
+
+/// Three nodes with one stream and one queue.
+fn set_up(cluster: &mut Cluster) -> Checked {
+    cluster.size = 3;
+    grow(cluster, &mut Idle)?;
+    let create = SpoolChange::Create { account: String::new(), name: "s".to_owned(), replicas: 3, sync: 1 };
+    change(cluster, &mut Idle, &Change::Spool(create))?;
+    change(cluster, &mut Idle, &Change::Spool(SpoolChange::Activate(SPOOL, Vec::new())))?;
+    queue(cluster, &Request::Manage(Manage::Put { settings: Settings::default(), unlisted: false }))?;
+    let incarnation = Incarnation::issue(&mut cluster.random);
+    stream(cluster, &Operation::Create(Create::plain(CONTENT_TYPE, incarnation, Bytes::new())))?;
+    heal(cluster, &mut Idle)
+}
+
+/// Writes records to the stream and the queue, and returns them.
+fn write(cluster: &mut Cluster, name: &str, count: u64) -> Checked<Vec<Bytes>> {
+    let records = Vec::from_iter((0..count).map(|number| Bytes::from(format!("<{name} {number}>"))));
+    for record in &records {
+        stream(cluster, &Operation::Append(Append::plain(CONTENT_TYPE, record.clone())))?;
+        let message = Message { content: Content { body: record.clone(), ..Content::default() }, ..Message::default() };
+        queue(cluster, &Request::Send(Batch::new(vec![message]).expect("a valid message")))?;
+    }
+    Ok(records)
+}
+
+/// The bytes of the stream and of the queue's messages.
+fn served(cluster: &mut Cluster) -> Checked<[Vec<u8>; 2]> {
+    let whole = |token| read(token, PATH, 0, true);
+    let stream = cluster.call(&mut Idle, group_of(PATH, GROUPS).0, whole, |solo, answer| match answer {
+        Answer::Read(Ok(Ok(located))) => solo.fetch(located).ok(),
+        _ => None,
+    })?;
+    let mut bodies = Vec::new();
+    if let Response::Messages(messages, _) = queue(cluster, &Request::Browse { state: None, from: 0, limit: 100 })? {
+        messages.iter().for_each(|message| bodies.extend_from_slice(&message.content.body));
+    }
+    Ok([stream.body.to_vec(), bodies])
+}
+
+fn contains(bytes: &[u8], record: &[u8]) -> bool {
+    bytes.windows(record.len()).any(|window| window == record)
+}
+
+fn check_served(cluster: &mut Cluster, records: &[Bytes]) -> Checked {
+    let served = served(cluster)?;
+    let missing = records.iter().find(|record| !served.iter().all(|bytes| contains(bytes, record)));
+    hold(Invariant::AcknowledgedIsThere, missing.is_none(), || format!("{missing:?} is missing"))
+}
+
+/// Moves a node's copy of the stream into a data file, and flips a bit of `record` there.
+fn corrupt(cluster: &mut Cluster, node: u64, record: &[u8]) -> Checked {
+    let group = group_of(PATH, GROUPS).0;
+    cluster.request(node, |token| Input::Export { token, group: GroupId(group) });
+    cluster.run_for(500, &mut Idle)?;
+    let (disk, prefix) = (cluster.disks[&node].clone(), format!("{DATA}/store/g{group}"));
+    for (path, bytes) in disk.files().into_iter().filter(|(path, _)| path.to_string_lossy().starts_with(&prefix)) {
+        if let Some(at) = bytes.windows(record.len()).position(|window| window == record) {
+            disk.flip_bit(&path, at as u64).expect("the file exists");
+            cluster.note("bad block", node);
+        }
+    }
+    Ok(())
+}
+
+/// Copies a stopped node's data directory to another disk.
+fn mount(from: &SimDisk, to: &SimDisk, at: &Path) -> std::io::Result<()> {
+    for (path, bytes) in from.files() {
+        let path = at.join(path.strip_prefix(DATA).expect("a file of the data directory"));
+        create_directory_durably(to, path.parent().expect("a directory"))?;
+        to.open(&path, OpenMode::CreateNew)?.write_at(&bytes, 0)?;
+    }
+    Ok(())
+}
+
+/// A rebuild from a leader with a bad block, and then a recovery from two survivors of which one lags.
+pub(super) fn lost_majority(cluster: &mut Cluster, _: &mut dyn Workload) -> Checked {
+    set_up(cluster)?;
+    let mut records = write(cluster, "early", 3)?;
+    if cluster.chance(50) {
+        let leader = cluster.leader(group_of(PATH, GROUPS).0).expect("a healthy cluster");
+        corrupt(cluster, leader, &records[0])?;
+        cluster.crash(leader % 3 + 1, true, 1);
+        provision(cluster, leader % 3 + 1);
+        heal(cluster, &mut Idle)?;
+        check_served(cluster, &records)?;
+    }
+    cluster.run_for(500, &mut Idle)?;
+    let [own, other] = if cluster.chance(50) { [2, 3] } else { [3, 2] };
+    if cluster.chance(30) {
+        corrupt(cluster, own, &records[0])?;
+    } else {
+        cluster.crash(own, true, FOREVER_MS);
+        records.extend(write(cluster, "late", 5)?);
+    }
+    (1..=3).for_each(|node| cluster.crash(node, true, FOREVER_MS));
+
+    let (disk, mounted) = (cluster.disks[&own].clone(), PathBuf::from("/mnt"));
+    mount(&cluster.disks[&other], &disk, &mounted).expect("a healthy disk");
+    let failed = |error: String| Invariant::RestartAgrees.broken(format!("the recovery failed: {error}"));
+    let plan = Plan::new(&config(), &[mounted], &(Arc::new(disk) as Arc<dyn Disk>), &mut cluster.random);
+    let plan = plan.map_err(|error| failed(error.to_string()))?;
+    plan.execute(&mut cluster.random, &mut |_, _| {}).map_err(|error| failed(error.to_string()))?;
+    cluster.note("recovered", own);
+    cluster.disks.retain(|node, _| *node == own);
+    // The recovered node begins a new history, in which terms repeat.
+    cluster.tampered.insert(own);
+    cluster.schedule.after(1, Event::Start(own));
+    check_served(cluster, &records)
+}
+
+/// Nodes 1 and 2 acknowledge writes. Node 2 is rolled back and forms a majority with node 3, and node 1 returns later.
+pub(super) fn unnoticed_rollback(cluster: &mut Cluster, _: &mut dyn Workload) -> Checked {
+    set_up(cluster)?;
+    cluster.crash(3, true, FOREVER_MS);
+    let early = write(cluster, "early", 1)?;
+    let old = cluster.disks[&2].fork(2);
+    let lost = write(cluster, "lost", 4)?;
+    let create = |name: String| SpoolChange::Create { account: String::new(), name, replicas: 1, sync: 0 };
+    for number in 0..3 {
+        change(cluster, &mut Idle, &Change::Spool(create(format!("lost-spool-{number}"))))?;
+    }
+    cluster.run_for(500, &mut Idle)?;
+    (1..=2).for_each(|node| cluster.crash(node, true, FOREVER_MS));
+    old.power_loss();
+    cluster.disks.insert(2, old);
+    cluster.note("rolled back unnoticed", 2);
+    cluster.tampered.extend(1..=3);
+    (2..=3).for_each(|node| cluster.schedule.after(1, Event::Start(node)));
+    // Fewer or more entries than were lost.
+    let count = 1 + cluster.random.below(8);
+    let later = write(cluster, "later", count)?;
+    cluster.schedule.after(1, Event::Start(1));
+    let healed = heal(cluster, &mut Idle);
+
+    let files = cluster.disks[&1].files();
+    let kept = |owner: &str, record: &[u8]| {
+        let prefix = format!("{DATA}/divergent/{owner}-");
+        files.iter().any(|(path, bytes)| path.to_string_lossy().starts_with(&prefix) && contains(bytes, record))
+    };
+    let group = format!("g{}", group_of(PATH, GROUPS).0);
+    let expected = lost.iter().flat_map(|record| [(&*group, &record[..]), ("s1", &record[..])]);
+    let missing = expected.chain([("control", &b"lost-spool-2"[..])]).find(|(owner, record)| !kept(owner, record));
+    hold(Invariant::LostWritesAreKept, missing.is_none(), || {
+        format!("{:?} is gone", missing.map(|(owner, record)| (owner, String::from_utf8_lossy(record))))
+    })?;
+    healed?;
+    check_served(cluster, &[early, later].concat())
+}

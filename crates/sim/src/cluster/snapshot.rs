@@ -1,0 +1,39 @@
+//! A snapshot in transit, whose receiver can report that it is corrupt.
+
+use super::world::Cluster;
+use bytes::Bytes;
+use highwater_base::GroupId;
+use highwater_node::shard::{Export, Input};
+use std::io;
+use std::sync::mpsc::Sender;
+
+pub(super) struct Snapshot {
+    pub pin: Box<dyn Export>,
+    /// The node that sends it.
+    pub from: u64,
+    /// Takes that node, if the snapshot is corrupt.
+    pub corrupt: Sender<u64>,
+}
+
+impl Export for Snapshot {
+    fn list(&self) -> Vec<(String, u64)> {
+        self.pin.list()
+    }
+
+    fn read(&self, name: &str, offset: u64, length: u64) -> io::Result<Bytes> {
+        self.pin.read(name, offset, length)
+    }
+
+    fn report_corrupt(&self) {
+        self.corrupt.send(self.from).expect("the job is still running");
+    }
+}
+
+/// Scrubs a node and reports the faults to its shard, as its threads do.
+pub(super) fn scrub(cluster: &mut Cluster, node: u64) {
+    let faults = cluster.up.get(&node).map(|process| process.solo.scrub().faults).unwrap_or_default();
+    for fault in faults {
+        cluster.note("bad block found", node);
+        cluster.request(node, |_| Input::Corrupt(GroupId(fault.group), fault.file.into()));
+    }
+}

@@ -18,6 +18,8 @@
 //! - [`membership`]: the next membership change or leadership transfer of a Raft group
 //! - [`history`]: checksums of a replica's applied entries
 //! - [`divergence`]: which replicas disagree about their history, and which of them is wrong
+//! - [`zones`]: failure domains
+//! - `upkeep`: changes that the control leader makes when nodes move, fail and return
 //! - [`version`]: versions of the peer protocol
 //!
 //! # Invariants
@@ -40,7 +42,9 @@ mod rejection;
 pub mod report;
 pub mod spool;
 pub mod topology;
+mod upkeep;
 pub mod version;
+pub mod zones;
 
 pub use peers::Peers;
 pub use rejection::Rejection;

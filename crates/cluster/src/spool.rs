@@ -2,6 +2,7 @@
 
 use crate::rejection::Rejection;
 use crate::report::ReplicaId;
+use crate::zones::Zones;
 use highwater_base::Millis;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -219,14 +220,14 @@ impl Spools {
     }
 
     /// `nodes` are the data nodes; a single node has none listed.
-    pub(crate) fn apply(&mut self, change: SpoolChange, nodes: &[u64]) -> Result<u64, Rejection> {
+    pub(crate) fn apply(&mut self, change: SpoolChange, nodes: &[u64], zones: &Zones) -> Result<u64, Rejection> {
         let conflict = |message: String| Err(Rejection::Conflict(message));
         let number = match change {
             SpoolChange::Create { account, name, replicas, sync } => {
                 self.create(Spool { account, name, replicas, sync, ..Spool::default() }, nodes.len().max(1))?
             }
             SpoolChange::Activate(number, up) => {
-                self.activate(number, if nodes.is_empty() { &up } else { nodes }, &up)?
+                self.activate(number, if nodes.is_empty() { &up } else { nodes }, &up, zones)?
             }
             SpoolChange::Delete(number) => {
                 if self.queues.values().flat_map(BTreeMap::values).any(|spool| *spool == number) {
@@ -300,16 +301,18 @@ impl Spools {
         Ok(self.last_number)
     }
 
-    fn activate(&mut self, number: u32, nodes: &[u64], up: &[u64]) -> Result<u32, Rejection> {
-        let (mut nodes, active) = (self.by_load(nodes), self.active().count());
-        nodes.sort_by_key(|node| !up.contains(node));
+    fn activate(&mut self, number: u32, nodes: &[u64], up: &[u64], zones: &Zones) -> Result<u32, Rejection> {
+        let (running, down): (Vec<u64>, Vec<u64>) = self.by_load(nodes).into_iter().partition(|node| up.contains(node));
+        let active = self.active().count();
         let primaries = Vec::from_iter(self.active().filter_map(|(_, spool)| spool.nodes.first().copied()));
         let spool = self.get_mut(number)?;
         if spool.epoch == 0 {
             if active >= ACTIVE_SPOOLS_MAX {
                 return Err(Rejection::Limit(format!("a cluster has at most {ACTIVE_SPOOLS_MAX} spools in use")));
             }
-            nodes.truncate(spool.replicas);
+            let mut nodes = Vec::new();
+            zones.fill(&mut nodes, &running, spool.replicas);
+            zones.fill(&mut nodes, &down, spool.replicas);
             nodes.sort_by_key(|node| (!up.contains(node), primaries.iter().filter(|other| *other == node).count()));
             (spool.nodes, spool.epoch) = (nodes, 1);
         }
@@ -343,15 +346,41 @@ impl Spools {
         nodes
     }
 
-    /// Gives every spool as many of these data nodes as it wants. Copies on them stay where they are.
-    pub(crate) fn place(&mut self, nodes: &[u64]) {
-        let misplaced = |spool: &Spool| spool.nodes.iter().filter(|node| nodes.contains(node)).count() < spool.replicas;
+    /// Gives every spool as many of the `present` data nodes as it wants. Copies on them stay, unless they share a zone.
+    /// A copy on an `absent` node stays if it is the only one, or if there is no other node for it.
+    pub(crate) fn place(&mut self, present: &[u64], absent: &[u64], zones: &Zones) {
+        let misplaced = |spool: &Spool| {
+            let held = || spool.nodes.iter().filter(|node| present.contains(node));
+            let waits = spool.replicas == 1 && spool.nodes.iter().any(|node| absent.contains(node));
+            !waits && (held().count() < spool.replicas || held().any(|node| zones.shared(*node, &spool.nodes) > 0))
+        };
         for number in Vec::from_iter(self.active().filter(|(_, spool)| misplaced(spool)).map(|(number, _)| number)) {
-            let mut chosen = self.by_load(nodes);
+            let (mut candidates, mut chosen) = (self.by_load(present), Vec::new());
             let Ok(spool) = self.get_mut(number) else { continue };
-            chosen.sort_by_key(|node| spool.nodes.iter().position(|held| held == node).unwrap_or(usize::MAX));
-            chosen.truncate(spool.replicas);
+            candidates.sort_by_key(|node| spool.nodes.iter().position(|held| held == node).unwrap_or(usize::MAX));
+            zones.fill(&mut chosen, &candidates, spool.replicas);
+            spool.nodes.retain(|node| absent.contains(node));
+            zones.fill(&mut chosen, &spool.nodes, spool.replicas);
             spool.nodes = chosen;
+        }
+    }
+
+    /// Sets `numSync` to 0 in every spool, and adds the values that it replaced to `suspended`.
+    pub(crate) fn suspend_sync(&mut self, suspended: &mut BTreeMap<u32, usize>) {
+        for (number, spool) in self.by_number.iter_mut().filter(|(_, spool)| spool.sync > 0) {
+            suspended.insert(*number, spool.sync);
+            Arc::make_mut(spool).sync = 0;
+        }
+    }
+
+    /// Restores `numSync` in the spools that have enough copies again.
+    pub(crate) fn resume_sync(&mut self, suspended: &mut BTreeMap<u32, usize>) {
+        suspended.retain(|number, _| self.by_number.contains_key(number));
+        for (number, spool) in &mut self.by_number {
+            if let Some(sync) = suspended.get(number).copied().filter(|sync| spool.copies.len() > *sync) {
+                Arc::make_mut(spool).sync = sync;
+                suspended.remove(number);
+            }
         }
     }
 

@@ -6,10 +6,11 @@ use crate::rejection::Rejection;
 use crate::report::ReplicaId;
 use crate::spool::{SpoolChange, Spools};
 use crate::version::{NEWEST, OLDEST, V3};
+use crate::zones::{self, Zones};
 use highwater_base::codec::DecodeError;
 use highwater_base::wire;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Nodes of a cluster. Each node connects to every other.
 pub const NODES_MAX: usize = 32;
@@ -75,6 +76,14 @@ pub enum Change {
     Spool(SpoolChange),
     /// Records that every member supports this protocol version. It cannot be undone.
     RaiseVersion(u16),
+    /// Sets a node's zone; an empty name removes it. A single node may set its own before `Init`.
+    SetZone(u64, String),
+    /// Sets after how many milliseconds the replicas of a node that is down move to other nodes. `None` is never.
+    SetReplaceAfter(Option<u64>),
+    /// Records that a node has been down for that long, or that it is back.
+    SetAbsent(u64, bool),
+    /// Lets a single node confirm writes to every spool, until the spool has enough copies again.
+    AcceptSingleCopy,
     /// Returns a draining node to service.
     CancelDrain(u64),
 }
@@ -138,6 +147,14 @@ pub struct Topology {
 pub struct TopologyV3 {
     /// The protocol version that every member supports; 0 until it is first raised.
     pub version: u16,
+    /// The nodes' zones.
+    pub zones: Zones,
+    /// Milliseconds for which a node may be down before its replicas move.
+    pub replace_after_ms: Option<u64>,
+    /// Nodes that have been down for longer. They take no replicas until they return.
+    pub absent: BTreeSet<u64>,
+    /// The `numSync` of each spool that confirms writes with a single copy for now.
+    pub suspended_sync: BTreeMap<u32, usize>,
 }
 
 /// Decodes a [`Topology`] or a [`Change`] that was encoded after [`TAG`].
@@ -209,7 +226,37 @@ impl Topology {
                 self.groups = vec![Vec::new(); groups.min(4096) as usize];
                 id
             }
-            Change::Spool(change) => return self.spools.apply(change, &self.data_nodes()),
+            Change::Spool(change) => {
+                let number = self.spools.apply(change, &self.data_nodes(), &self.v3.zones)?;
+                if !self.v3.suspended_sync.is_empty() {
+                    self.spools.resume_sync(&mut self.v3.suspended_sync);
+                }
+                return Ok(number);
+            }
+            Change::AcceptSingleCopy => return self.accept_single_copy(),
+            Change::SetReplaceAfter(milliseconds) => {
+                self.v3.replace_after_ms = milliseconds;
+                return Ok(0);
+            }
+            Change::SetZone(id, zone) => {
+                zones::check_name(&zone)?;
+                if self.nodes.is_empty() {
+                    self.v3.zones.set(id, zone);
+                    return Ok(id);
+                }
+                self.member(id)?;
+                self.v3.zones.set(id, zone);
+                id
+            }
+            Change::SetAbsent(id, absent) => {
+                self.member(id)?;
+                if absent {
+                    self.v3.absent.insert(id);
+                } else {
+                    self.v3.absent.remove(&id);
+                }
+                id
+            }
             Change::RaiseVersion(version) => {
                 self.v3.version = self.v3.version.max(version);
                 return Ok(version.into());
@@ -245,10 +292,31 @@ impl Topology {
                 id
             }
         };
+        let in_service = |id: &u64| self.nodes.get(id).is_some_and(|node| node.state == NodeState::Active);
+        self.v3.absent.retain(in_service);
         let nodes = self.data_nodes();
-        rebalance(&mut self.groups, &nodes);
-        self.spools.place(&nodes);
+        rebalance(&mut self.groups, &nodes, &self.v3.zones);
+        self.spools.place(&nodes, &Vec::from_iter(self.v3.absent.iter().copied()), &self.v3.zones);
         Ok(id)
+    }
+
+    fn accept_single_copy(&mut self) -> Result<u64, Rejection> {
+        if self.members().filter(|(_, node)| !node.witness).count() > 1 {
+            return Err(Rejection::Conflict(
+                "this is for a single node, and the cluster has several data nodes".to_owned(),
+            ));
+        }
+        self.spools.suspend_sync(&mut self.v3.suspended_sync);
+        Ok(self.v3.suspended_sync.len() as u64)
+    }
+
+    /// What remains on `node` alone after a restore or a recovery.
+    #[must_use]
+    pub fn restored(&self, node: u64) -> Self {
+        let mut restored = Self { spools: self.spools.clone(), ..Self::default() };
+        restored.spools.restore(node);
+        restored.v3.suspended_sync.clone_from(&self.v3.suspended_sync);
+        restored
     }
 
     fn join(&mut self, node: Node) -> Result<u64, Rejection> {
@@ -287,7 +355,7 @@ impl Topology {
     }
 
     fn active(&self) -> impl Iterator<Item = (u64, &Node)> {
-        self.members().filter(|(_, node)| node.state == NodeState::Active)
+        self.members().filter(|(id, node)| node.state == NodeState::Active && !self.v3.absent.contains(id))
     }
 
     /// The nodes that take streams and spools.
@@ -300,7 +368,8 @@ impl Topology {
     #[must_use]
     pub fn control_placement(&self) -> Placement {
         let count = if self.active().count() >= 5 { 5 } else { 3 };
-        let voters: Vec<u64> = self.active().map(|(id, _)| id).take(count).collect();
+        let mut voters = Vec::new();
+        self.v3.zones.fill(&mut voters, &Vec::from_iter(self.active().map(|(id, _)| id)), count);
         let learners = self.members().map(|(id, _)| id).filter(|id| !voters.contains(id)).collect();
         Placement { voters, learners }
     }
@@ -357,6 +426,31 @@ mod tests {
         topology.apply(topology.upgrade(&peers).expect("due")).expect("accepted");
         assert!(topology.supports(NEWEST) && topology.upgrade(&peers).is_none());
         assert_eq!(Topology::decode(&topology.encode()), Ok(topology));
+    }
+
+    #[test]
+    fn changes_and_their_result_keep_the_bytes_of_version_2() {
+        let node = |id: u64| Node { peer_address: format!("n{id}:4439"), ..Node::default() };
+        let create = SpoolChange::Create { account: "a".into(), name: "s".into(), replicas: 2, sync: 1 };
+        let changes = vec![
+            Change::Init { id: 1, node: node(1), groups: 2 },
+            Change::RaiseVersion(3),
+            Change::Join(node(2)),
+            Change::Spool(create),
+            Change::Drain { id: 2, force: true },
+            Change::Drained(2),
+            Change::AcceptSingleCopy,
+            Change::Join(node(3)),
+            Change::SetZone(3, "b".into()),
+            Change::SetReplaceAfter(Some(600_000)),
+            Change::SetAbsent(3, true),
+        ];
+        let mut topology = Topology::default();
+        changes.iter().for_each(|change| _ = topology.apply(change.clone()).expect("accepted"));
+        let golden: (Vec<Change>, Vec<u8>) =
+            wire::decode(include_bytes!("../golden/topology-2.bin")).expect("readable");
+        assert_eq!(golden, (changes, topology.encode()));
+        assert_eq!(Topology::decode(&golden.1), Ok(topology));
     }
 
     #[test]

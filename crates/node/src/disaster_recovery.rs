@@ -7,6 +7,7 @@ use crate::api::config::Config;
 use crate::data_dir::cluster_file::ClusterFile;
 use crate::data_dir::member::{self, Member};
 use crate::data_dir::restore_marker::{self, Mark};
+use crate::data_dir::rotation;
 use crate::open::{OpenError, log_options, settle_stores};
 use crate::runtime::meta::Meta;
 use crate::runtime::replay::{Opener, Replay};
@@ -223,6 +224,12 @@ impl Replica {
     }
 }
 
+/// Whether two members share a secret. During a rotation, each accepts several.
+fn same_cluster(disk: &dyn Disk, one: (&Path, &Member), other: (&Path, &Member)) -> bool {
+    let accepts = |data, secret| rotation::load(disk, data).is_ok_and(|accepted| accepted.contains(secret));
+    one.1.secret == other.1.secret || accepts(one.0, &other.1.secret) || accepts(other.0, &one.1.secret)
+}
+
 /// The survivor with the best replica of a partition: intact before corrupt, then the furthest.
 fn best(survivors: &[Survivor], number: u32) -> Option<(usize, &Replica)> {
     // In reverse, so that a tie needs no copy.
@@ -282,7 +289,7 @@ impl Plan {
             let reject = |why| Err(OpenError::Settings(format!("{} {why}", data.display())));
             let (node, member) = (ClusterFile::read(&**disk, data)?.map(|file| file.node), Member::read(&**disk, data));
             if let (Some(first), Ok(Some(member))) = (survivors.first(), member)
-                && first.member.secret != member.secret
+                && !same_cluster(&**disk, (&first.data, &first.member), (data, &member))
             {
                 return reject("belongs to another cluster");
             }
@@ -350,6 +357,7 @@ impl Plan {
             member::mark_pds_lost(disk, &own.data)?;
         }
         disk.remove(&own.data.join(member::NAME))?;
+        rotation::store(disk, &own.data, &[])?;
         disk.sync_directory(&own.data)
     }
 }

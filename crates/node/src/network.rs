@@ -3,6 +3,7 @@
 //! A frame of the call channel is a kind byte, a call ID of eight bytes, and the encoded request or response.
 
 use crate::api::Unavailable;
+use crate::data_dir::member::Member;
 use bytes::Bytes;
 use highwater_base::wire;
 use highwater_peer::{Channel, Transport};
@@ -45,7 +46,8 @@ pub(crate) struct Network {
     pub transport: Arc<Transport>,
     /// Runs the calls of other nodes.
     pub runtime: tokio::runtime::Handle,
-    pub secret: [u8; 32],
+    /// The member file. Held while that, or the list of accepted secrets, is written.
+    pub member: Mutex<Member>,
     /// Starts at a random value, so that a response to an earlier process matches no call.
     pub next_id: AtomicU64,
     /// A caller has undertaken to flush the queued calls.
@@ -78,6 +80,10 @@ impl Drop for Flush<'_> {
 impl Network {
     pub fn calls(&self) -> MutexGuard<'_, Calls> {
         self.calls.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn member(&self) -> MutexGuard<'_, Member> {
+        self.member.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn send(&self, kind: u8, (node, id): CallId, body: &impl Serialize) -> bool {

@@ -142,6 +142,11 @@ impl Link {
         self.wake();
     }
 
+    pub fn reconnect(&self) {
+        self.state().disconnect();
+        self.wake();
+    }
+
     pub fn wake(&self) {
         self.wake.notify_one();
     }

@@ -18,17 +18,28 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 /// PKCS #8 header of an Ed25519 seed (RFC 8410, section 7).
 const PKCS8_ED25519: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 
-pub(crate) fn configs(
-    secret: &[u8; 32],
-) -> Result<(Arc<ClientConfig>, Arc<ServerConfig>), Box<dyn Error + Send + Sync>> {
+type Failure = Box<dyn Error + Send + Sync>;
+
+fn authority(secret: &[u8; 32]) -> Result<(CertificateParams, KeyPair), Failure> {
     let seed = blake3::derive_key("highwater peer certificate authority 1", secret);
-    let ca_key = PrivatePkcs8KeyDer::from([&PKCS8_ED25519[..], &seed].concat());
-    let ca_key = KeyPair::from_pkcs8_der_and_sign_algo(&ca_key, &PKCS_ED25519)?;
+    let key = PrivatePkcs8KeyDer::from([&PKCS8_ED25519[..], &seed].concat());
     let mut ca = CertificateParams::default();
     ca.distinguished_name.push(DnType::CommonName, "Highwater cluster");
     ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    Ok((ca, KeyPair::from_pkcs8_der_and_sign_algo(&key, &PKCS_ED25519)?))
+}
+
+/// Presents a certificate of `secret`, and accepts those of `secret` and of `others`.
+pub(crate) fn configs(
+    secret: &[u8; 32],
+    others: &[[u8; 32]],
+) -> Result<(Arc<ClientConfig>, Arc<ServerConfig>), Failure> {
     let mut roots = RootCertStore::empty();
-    roots.add(ca.self_signed(&ca_key)?.into())?;
+    for accepted in others.iter().chain([secret]) {
+        let (ca, key) = authority(accepted)?;
+        roots.add(ca.self_signed(&key)?.into())?;
+    }
+    let (ca, ca_key) = authority(secret)?;
     let roots = Arc::new(roots);
 
     let key = KeyPair::generate_for(&PKCS_ED25519)?;

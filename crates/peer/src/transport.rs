@@ -10,7 +10,7 @@ use socket2::SockRef;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
 /// Connections that have not authenticated yet. A further one closes the oldest.
@@ -29,7 +29,7 @@ struct Connections {
 /// A node's connections. They run until [`Transport::stop`].
 pub struct Transport {
     identity: SharedIdentity,
-    listener: TcpListener,
+    listener: Mutex<Arc<TcpListener>>,
     receiver: Arc<dyn Receiver>,
     connections: RwLock<Connections>,
     rejection_logged: Mutex<Option<Instant>>,
@@ -46,7 +46,7 @@ impl Transport {
         secret: &[u8; 32],
         receiver: Arc<dyn Receiver>,
     ) -> io::Result<Arc<Self>> {
-        let (client, server) = tls::configs(secret).map_err(io::Error::other)?;
+        let (client, server) = tls::configs(secret, &[]).map_err(io::Error::other)?;
         let hello = Hello {
             version: VERSION_OLDEST,
             newest: VERSION,
@@ -57,10 +57,53 @@ impl Transport {
         };
         let identity = SharedIdentity::new(Identity { hello, client, server });
         let (connections, rejection_logged) = Default::default();
-        let transport = Arc::new(Self { identity, listener, receiver, connections, rejection_logged });
-        let of_thread = Arc::clone(&transport);
-        std::thread::Builder::new().name("peer-accept".to_owned()).spawn(move || of_thread.listen())?;
+        let listener = Arc::new(listener);
+        let current = Mutex::new(Arc::clone(&listener));
+        let transport = Arc::new(Self { identity, listener: current, receiver, connections, rejection_logged });
+        transport.spawn_listener(listener)?;
         Ok(transport)
+    }
+
+    fn spawn_listener(self: &Arc<Self>, listener: Arc<TcpListener>) -> io::Result<()> {
+        let transport = Arc::clone(self);
+        std::thread::Builder::new().name("peer-accept".to_owned()).spawn(move || transport.listen(&listener)).map(drop)
+    }
+
+    fn listener(&self) -> MutexGuard<'_, Arc<TcpListener>> {
+        self.listener.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Stops accepting peers, which frees the port. Established connections stay.
+    pub fn close_listener(&self) {
+        drop(SockRef::from(&**self.listener()).shutdown(Shutdown::Both));
+    }
+
+    /// Accepts peers on another listener.
+    /// # Errors
+    /// If no thread can be created.
+    pub fn set_listener(self: &Arc<Self>, listener: TcpListener) -> io::Result<()> {
+        let listener = Arc::new(listener);
+        self.close_listener();
+        *self.listener() = Arc::clone(&listener);
+        self.spawn_listener(listener)
+    }
+
+    /// For new connections: presents `secret`, and accepts it and `others`.
+    /// # Errors
+    /// If no certificate can be created.
+    pub fn set_secrets(&self, secret: &[u8; 32], others: &[[u8; 32]]) -> io::Result<()> {
+        let (client, server) = tls::configs(secret, others).map_err(io::Error::other)?;
+        let mut identity = self.identity.lock();
+        identity.client = client;
+        identity.server = server;
+        Ok(())
+    }
+
+    /// Closes every connection, so that each peer has to authenticate again.
+    pub fn reconnect(&self) {
+        let connections = self.read();
+        connections.links.values().for_each(|link| link.reconnect());
+        connections.accepted.iter().for_each(|(socket, _)| drop(socket.shutdown(Shutdown::Both)));
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Connections> {
@@ -144,14 +187,14 @@ impl Transport {
         connections.stopped = true;
         std::mem::take(&mut connections.links).values().for_each(|link| link.stop());
         connections.accepted.iter().for_each(|(socket, _)| drop(socket.shutdown(Shutdown::Both)));
-        drop(SockRef::from(&self.listener).shutdown(Shutdown::Both));
+        self.close_listener();
     }
 
-    fn listen(self: Arc<Self>) {
+    fn listen(self: Arc<Self>, listener: &Arc<TcpListener>) {
         loop {
-            let accepted = self.listener.accept();
+            let accepted = listener.accept();
             let mut connections = self.write();
-            if connections.stopped {
+            if connections.stopped || !Arc::ptr_eq(listener, &self.listener()) {
                 return;
             }
             let Ok((socket, _)) = accepted else {
@@ -228,7 +271,7 @@ mod tests {
             let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
             Transport::start(listener, cluster, node, &[secret; 32], Arc::new(Inbox(sender.clone()))).expect("starts")
         });
-        pair[0].set_peers(&[(2, pair[1].listener.local_addr().expect("bound").to_string())].into()).expect("threads");
+        pair[0].set_peers(&[(2, pair[1].listener().local_addr().expect("bound").to_string())].into()).expect("threads");
         (pair, inbox)
     }
 
@@ -250,6 +293,18 @@ mod tests {
         let accepted = (1..200).take_while(send).count();
         assert!((31..100).contains(&accepted), "{accepted} MiB were accepted");
         assert!((0..=accepted).all(|number| inbox.recv_timeout(Duration::from_secs(30)) == Ok(frame(number))));
+        pair.iter().for_each(|transport| transport.stop());
+    }
+
+    #[test]
+    fn two_secrets_work_together_until_the_old_one_is_dropped() {
+        let (pair, _inbox) = pair("a", 2, 9);
+        pair[0].set_secrets(&[1; 32], &[[9; 32]]).expect("certificates");
+        pair[1].set_secrets(&[9; 32], &[[1; 32]]).expect("certificates");
+        until(|| pair[1].hears(1, Channel::Calls).then_some(()));
+        pair[1].set_secrets(&[9; 32], &[]).expect("certificates");
+        pair[1].reconnect();
+        until(|| pair[0].status().remove(&2)?.error.filter(|_| !pair[1].hears(1, Channel::Calls)));
         pair.iter().for_each(|transport| transport.stop());
     }
 

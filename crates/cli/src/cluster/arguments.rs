@@ -9,10 +9,13 @@ const PEER_PORT: u16 = 4439;
 
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Make a running single node the first member of a cluster
+    /// Make a running single node the first member of a cluster; until a node joins, repeat it to correct a mistake
     Init {
         #[command(flatten)]
         addresses: Addresses,
+        /// The node's failure domain, such as a rack or an availability zone
+        #[arg(long)]
+        zone: Option<String>,
         #[command(flatten)]
         target: Target,
     },
@@ -56,6 +59,45 @@ pub enum ClusterCommand {
         #[command(flatten)]
         target: Target,
     },
+    /// Change the address of the node at --url, or of a stopped node, and keep its data
+    SetAddress {
+        #[command(flatten)]
+        addresses: Addresses,
+        /// Change it in a stopped node's data directory
+        #[arg(long, value_name = "DIR", conflicts_with = "advertise_url")]
+        data: Option<PathBuf>,
+        /// With --data: another member's new address; repeatable
+        #[arg(long, value_name = "ID=HOST[:PORT]", requires = "data", value_parser = peer)]
+        peer: Vec<(u64, String)>,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Set a node's zone; replicas move so that they are in distinct zones
+    SetZone {
+        /// The node's ID
+        id: u64,
+        /// Its zone; an empty name removes it
+        zone: String,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Set how long a node may be down before its replicas move to a spare node
+    SetReplaceAfter {
+        /// A duration such as 15m, or `never`, which is the default
+        delay: String,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Replace the cluster secret, which locks out removed and replaced nodes
+    RotateSecret {
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Let a restored single node confirm queue writes, until its spools have enough copies again
+    AcceptSingleCopy {
+        #[command(flatten)]
+        target: Target,
+    },
     /// Make a stopped member a single node, after a majority is lost for good
     Recover(Recover),
     /// Create a single node's data directory from a group that was kept in DATA/divergent
@@ -94,6 +136,9 @@ pub struct NewNode {
     pub data: PathBuf,
     #[command(flatten)]
     pub addresses: Addresses,
+    /// The node's failure domain, such as a rack or an availability zone
+    #[arg(long)]
+    pub zone: Option<String>,
 }
 
 #[derive(Debug, Args)]
@@ -107,6 +152,19 @@ pub struct Addresses {
     /// Where clients reach this node; shown in the status
     #[arg(long, value_name = "URL")]
     pub advertise_url: Option<String>,
+}
+
+impl Addresses {
+    /// As the fields of a request.
+    pub fn body(&self) -> serde_json::Value {
+        serde_json::json!({ "peer_address": self.peer_address, "peer_listen": self.peer_listen, "url": self.advertise_url })
+    }
+}
+
+fn peer(text: &str) -> Result<(u64, String), &'static str> {
+    let expected = "expected a node ID and its address, such as 2=node2.example.com";
+    let (id, address) = text.split_once('=').ok_or(expected)?;
+    Ok((id.trim().parse().map_err(|_| expected)?, peer_address(address)?))
 }
 
 fn peer_listen(text: &str) -> Result<String, &'static str> {

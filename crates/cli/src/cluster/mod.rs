@@ -3,6 +3,7 @@
 pub mod arguments;
 mod drain;
 mod recover;
+mod settings;
 pub mod status;
 
 use crate::exit::{self, Status};
@@ -23,10 +24,10 @@ use std::time::Duration;
 pub fn run(command: ClusterCommand, nodes: &Nodes) -> Result<()> {
     let connect = |target: &Target| anyhow::Ok(Server::new(target)?.with_nodes(nodes));
     match command {
-        ClusterCommand::Init { addresses, target } => {
+        ClusterCommand::Init { addresses, zone, target } => {
             // No failover: the addresses are those of one particular node.
             let server = Server::new(&target)?;
-            init(&server, &addresses)?;
+            init(&server, &addresses, zone.as_deref())?;
             eprintln!("Next: run `highwater cluster join` on each further machine.");
             status::print(&status::fetch(&server)?, target.json)
         }
@@ -36,6 +37,26 @@ pub fn run(command: ClusterCommand, nodes: &Nodes) -> Result<()> {
         ClusterCommand::Replace { id, node, target } => {
             join(&connect(&target)?, &node, false, Some(id))?.print(target.json)
         }
+        ClusterCommand::SetAddress { addresses, data: Some(data), peer, target } => {
+            settings::set_address_in(&data, &addresses, &peer, target.json)
+        }
+        // No failover, as for `init`.
+        ClusterCommand::SetAddress { addresses, target, .. } => {
+            settings::change(&Server::new(&target)?, "/v1/admin/cluster/address", &addresses.body(), target.json)
+        }
+        ClusterCommand::SetZone { id, zone, target } => settings::change(
+            &connect(&target)?,
+            &format!("/v1/admin/nodes/{id}/zone"),
+            &json!({ "zone": zone }),
+            target.json,
+        ),
+        ClusterCommand::SetReplaceAfter { delay, target } => {
+            settings::set_replace_after(&connect(&target)?, &delay, target.json)
+        }
+        ClusterCommand::RotateSecret { target } => {
+            settings::change(&connect(&target)?, "/v1/admin/cluster/rotate-secret", &json!({}), target.json)
+        }
+        ClusterCommand::AcceptSingleCopy { target } => settings::accept_single_copy(&connect(&target)?, target.json),
         ClusterCommand::Recover(arguments) => recover::run(arguments),
         ClusterCommand::ExportLost { directory, to } => recover::export_lost(&directory, &to),
         ClusterCommand::Drain { id, cancel: true, target, .. } => drain::cancel(&connect(&target)?, id, target.json),
@@ -50,10 +71,16 @@ pub fn run(command: ClusterCommand, nodes: &Nodes) -> Result<()> {
     }
 }
 
-pub fn init(server: &Server, addresses: &Addresses) -> Result<()> {
-    let Addresses { peer_address, peer_listen, advertise_url } = addresses;
-    let body = json!({ "peer_address": peer_address, "peer_listen": peer_listen, "url": advertise_url });
-    server.change(Verb::Post, status::PATH, &body).map(drop)
+pub fn init(server: &Server, addresses: &Addresses, zone: Option<&str>) -> Result<()> {
+    server.change(Verb::Post, status::PATH, &with_zone(addresses.body(), zone)).map(drop)
+}
+
+/// Omits an absent zone, because a server of version 0.1.0 rejects the field.
+fn with_zone(mut body: serde_json::Value, zone: Option<&str>) -> serde_json::Value {
+    if let Some(zone) = zone {
+        body["zone"] = zone.into();
+    }
+    body
 }
 
 /// A data directory that is ready to be served as a member.
@@ -81,7 +108,7 @@ impl Joined {
 
 /// Local checks come first, so that a mistake does not leave the cluster with a member that cannot start.
 pub fn join(server: &Server, node: &NewNode, witness: bool, replaces: Option<u64>) -> Result<Joined> {
-    let NewNode { data, addresses: Addresses { peer_address, peer_listen, advertise_url } } = node;
+    let NewNode { data, zone, addresses: Addresses { peer_address, peer_listen, advertise_url } } = node;
     let (disk, listen) = (OsDisk::private_in(data), peer_listen.as_ref().unwrap_or(peer_address));
     open::check_joinable(&disk, data).map_err(|error| exit::wrong(error.into()))?;
     TcpListener::bind(listen).map_err(|error| {
@@ -89,6 +116,7 @@ pub fn join(server: &Server, node: &NewNode, witness: bool, replaces: Option<u64
         exit::with(Status::Wrong, format!("cannot listen for peers on {listen}: {error}. {advice}"))
     })?;
     let body = json!({ "peer_address": peer_address, "url": advertise_url, "witness": witness, "replaces": replaces });
+    let body = with_zone(body, zone.as_deref());
     let mut invitation: Invitation = serde_json::from_value(server.change(Verb::Post, "/v1/admin/nodes", &body)?)?;
     invitation.member.listen.clone_from(listen);
     open::join(&disk, data, &invitation).context("the cluster admitted the node; repeat the command to finish")?;

@@ -56,7 +56,8 @@ pub fn run(Recover { data, from, config, accept_loss, json }: Recover) -> Result
     }
     eprintln!(
         "{} is now a single node. Start it, run `highwater cluster init`, and join the other machines with empty \
-         directories. Never start their old directories again. Spools with numSync above 0 confirm no write until then.",
+         directories. Never start their old directories again. Spools with numSync above 0 confirm no write until then, unless you run \
+         `highwater cluster accept-single-copy`.",
         data.display()
     );
     Ok(())

@@ -107,6 +107,12 @@ pub fn warnings(status: &ClusterStatus) -> Vec<String> {
         if let Some(why) = &node.drain_blocked {
             warnings.push(format!("the drain of node {} cannot finish: {why}", node.id));
         }
+        if node.absent {
+            warnings.push(format!(
+                "node {} is absent, and other nodes take its replicas. Start, replace or drain it",
+                node.id
+            ));
+        }
         if node.divergent_copies > 0 {
             warnings
                 .push(format!("node {} keeps lost writes in divergent/; see docs/operations/divergence.md", node.id));
@@ -131,6 +137,12 @@ pub fn print(status: &ClusterStatus, json: bool) -> Result<()> {
         ("protocol", status.protocol.to_string()),
         ("groups", status.groups.len().to_string()),
         ("voters", format!("{voters} per group{tolerance}")),
+        (
+            "replace after",
+            status.replace_after_s.map_or("never".to_owned(), |seconds| {
+                humantime::format_duration(Duration::from_secs(seconds)).to_string()
+            }),
+        ),
         ("spools", status.spools.len().to_string()),
         ("PDS", format!("on node {} only; not replicated", status.pds_node)),
     ])?;
@@ -139,6 +151,7 @@ pub fn print(status: &ClusterStatus, json: bool) -> Result<()> {
             node.id.to_string(),
             text(&json!(node.info.state)) + if node.info.witness { " witness" } else { "" },
             if node.up { "yes" } else { "no" }.to_owned(),
+            node.zone.clone().unwrap_or_else(|| "-".to_owned()),
             status.groups.iter().filter(|group| group.leader == Some(node.id)).count().to_string(),
             status.replicas(node.id).count().to_string(),
             status.lag(node.id).to_string(),
@@ -147,7 +160,7 @@ pub fn print(status: &ClusterStatus, json: bool) -> Result<()> {
         ]
     };
     println!();
-    let heading = ["NODE", "STATE", "UP", "LEADS", "REPLICAS", "LAG", "PEER", "URL"];
+    let heading = ["NODE", "STATE", "UP", "ZONE", "LEADS", "REPLICAS", "LAG", "PEER", "URL"];
     columns(&heading, &Vec::from_iter(members(status).map(row)))?;
     for error in members(status).filter_map(|node| node.error.as_ref()) {
         println!("{error}");

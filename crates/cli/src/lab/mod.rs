@@ -80,7 +80,7 @@ fn form_cluster(dir: &Path) -> Result<()> {
     present.iter().try_for_each(|(node, _)| launch(dir, node.id))?;
     if !first.data(dir).join(highwater_node::member::NAME).exists() {
         ensure!(first.id == 1, "node {} is no longer a member of this lab. Use `highwater serve` for it", first.id);
-        cluster::init(&status::server(first)?, &first.addresses())?;
+        cluster::init(&status::server(first)?, &first.addresses(), None)?;
     }
     absent.iter().try_for_each(|(node, _)| start(dir, node.id))?;
     // Once somebody injects a fault, the cluster may never settle. That must not end the lab.
@@ -108,7 +108,7 @@ fn start(dir: &Path, id: u64) -> Result<()> {
     if let Some((node, _)) = states.iter().find(|(node, state)| node.id == id && *state == State::Wiped) {
         let running = states.iter().find(|(_, state)| *state == State::Running);
         let server = status::server(&running.context("a wiped node needs a running majority. Start the others")?.0)?;
-        let new = NewNode { data: node.data(dir), addresses: node.addresses() };
+        let new = NewNode { data: node.data(dir), addresses: node.addresses(), zone: None };
         let pending = |status: &ClusterStatus| match status.control.leader {
             None => Some("a wiped node needs a running majority. See docs/operations/lost-majority.md".to_owned()),
             Some(_) => status.nodes.iter().any(|node| node.id == id && node.up).then(|| format!("node {id} seems up")),

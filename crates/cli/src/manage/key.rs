@@ -7,10 +7,11 @@ use crate::exit::{self, Status};
 use crate::output;
 use crate::{serve, values};
 use anyhow::{Context as _, Result, bail};
-use highwater_base::Random as _;
+use highwater_base::{Clock as _, Millis, Random as _};
 use highwater_client::{Nodes, Verb};
-use highwater_control::{CreateKey, Credential, KeyId, Operation, Outcome, Scope, Scopes};
-use highwater_disk::SystemRandom;
+use highwater_control::{Command, CreateKey, Credential, KeyId, Machine, Operation, Outcome, Scope, Scopes};
+use highwater_disk::{OsDisk, SystemClock, SystemRandom};
+use highwater_node::data_dir::pending_keys;
 use serde_json::{Value, json};
 use std::path::Path;
 
@@ -80,44 +81,77 @@ impl New {
         })
     }
 
-    /// Makes it in a data directory that no server has open, so that a server may start where others reach it.
-    fn make_in(&self, data: &Path) -> Result<Value> {
-        serve::data::check_single(data)?;
-        let flags = [("data".to_owned(), data.display().to_string())].into();
-        let config = serve::config(&serve::settings(&ServeArguments { flags, ..ServeArguments::default() })?)?;
+    /// Draws the key's secret and returns it with the request that creates the key.
+    fn draw(&self, now: Millis) -> Result<(Credential, CreateKey)> {
         let names = self.scopes.join(",");
         let scopes = Scopes::parse(&names).with_context(|| format!("--scopes {names} includes an unknown scope"))?;
+        let mut random = SystemRandom;
+        let drawn = std::array::from_fn(|_| random.next_u64());
+        let credential = Credential::new(KeyId::new(random.next_u64()), drawn);
+        let request = CreateKey {
+            id: credential.id,
+            secret: credential.hash(),
+            scopes,
+            prefixes: self.prefixes.clone(),
+            account: self.account.clone(),
+            expires: self.expires_in_s.map(|seconds| now.plus(seconds.saturating_mul(1_000))),
+            note: self.note.clone(),
+            request: None,
+        };
+        Ok((credential, request))
+    }
+
+    /// Makes it in a data directory that no server has open, so that a server may start where others reach it.
+    fn make_in(&self, data: &Path) -> Result<Value> {
+        if serve::data::is_member(data) {
+            return self.leave_in(data);
+        }
+        let flags = [("data".to_owned(), data.display().to_string())].into();
+        let config = serve::config(&serve::settings(&ServeArguments { flags, ..ServeArguments::default() })?)?;
         let runtime = tokio::runtime::Runtime::new().context("cannot start the runtime")?;
         runtime.block_on(async {
             let node = serve::open(config, data).await?;
             let handle = node.handle();
-            let mut random = SystemRandom;
-            let drawn = std::array::from_fn(|_| random.next_u64());
-            let credential = Credential::new(KeyId::new(random.next_u64()), drawn);
-            let operation = Operation::CreateKey(CreateKey {
-                id: credential.id,
-                secret: credential.hash(),
-                scopes,
-                prefixes: self.prefixes.clone(),
-                account: self.account.clone(),
-                expires: self.expires_in_s.map(|seconds| handle.wall().plus(seconds.saturating_mul(1_000))),
-                note: self.note.clone(),
-                request: None,
-            });
-            let answer = handle.control(operation).await;
+            let (credential, request) = self.draw(handle.wall())?;
+            let answer = handle.control(Operation::CreateKey(request)).await;
             serve::stop(node).await?;
-            let Outcome::Key(key) = answer.context("cannot create the key")?.result? else {
-                bail!("unexpected result while creating the key");
-            };
-            let scopes: Vec<&str> = key.scopes.iter().map(|scope| scope.name()).collect();
-            let spelled = credential.with_id(key.id).reveal();
-            Ok(json!({
-                "id": key.id.to_string(), "key": spelled, "scopes": scopes, "prefixes": key.prefixes,
-                "account": key.account, "note": key.note, "state": "active", "created_ms": key.created.0,
-                "expires_ms": key.expires.map(|at| at.0), "revoked_ms": null,
-            }))
+            describe(&credential, answer.context("cannot create the key")?.result?)
         })
     }
+
+    /// A member cannot change the keys alone, so it gets a request that it proposes after its next start.
+    fn leave_in(&self, data: &Path) -> Result<Value> {
+        if self.account.is_some() || !self.scopes.iter().any(|scope| scope == Scope::Admin.name()) {
+            let advice =
+                "only an admin key without an account can be created there. For others, give the URL of a running node";
+            return Err(exit::with(
+                Status::Wrong,
+                format!("{} is a cluster member's directory: {advice}", data.display()),
+            ));
+        }
+        if serve::data::in_use(data)? {
+            return Err(exit::with(Status::Later, format!("{} is in use. Stop its server first", data.display())));
+        }
+        let at = SystemClock::new().wall();
+        let (credential, request) = self.draw(at)?;
+        // A trial run rejects now what the cluster would reject later.
+        let outcome = Machine::new().apply(&Command { at, operation: Operation::CreateKey(request.clone()) }).result?;
+        pending_keys::add(&OsDisk::private_in(data), data, request)?;
+        eprintln!("highwater: the key works on every node once this node has started and reaches a majority");
+        describe(&credential, outcome)
+    }
+}
+
+/// A new key, as the server would describe it.
+fn describe(credential: &Credential, outcome: Outcome) -> Result<Value> {
+    let Outcome::Key(key) = outcome else { bail!("unexpected result while creating the key") };
+    let scopes: Vec<&str> = key.scopes.iter().map(|scope| scope.name()).collect();
+    let spelled = credential.clone().with_id(key.id).reveal();
+    Ok(json!({
+        "id": key.id.to_string(), "key": spelled, "scopes": scopes, "prefixes": key.prefixes,
+        "account": key.account, "note": key.note, "state": "active", "created_ms": key.created.0,
+        "expires_ms": key.expires.map(|at| at.0), "revoked_ms": null,
+    }))
 }
 
 fn create(new: &New, target: &Target, nodes: &Nodes) -> Result<()> {

@@ -122,7 +122,7 @@ fn live_readers_snapshots_expiry_and_backups_survive_a_leader_change() {
 
     let (backup, mut single) = (folder.path().join("backup"), Server::new(folder.path()));
     highwater(["backup", "--data", text(&lab.data(1)), text(&backup)]).fails(2, &["cluster member"]);
-    highwater(["key", "create", "--scopes", "admin", "--data", text(&lab.data(1))]).fails(2, &["cluster member"]);
+    highwater(["key", "create", "--scopes", "read", "--data", text(&lab.data(1))]).fails(2, &["cluster member"]);
     highwater(["backup", lab.url(3), text(&backup)]).fails(6, &["the PDS runs on node 1"]);
     highwater(["restore", text(&backup), "--data", text(&single.data)]).ok();
     single.restart();

@@ -24,6 +24,7 @@ mod interrupted;
 mod keyed;
 mod lab;
 mod load;
+mod operations;
 mod packaging;
 mod pds;
 mod processes;

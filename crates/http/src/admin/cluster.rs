@@ -21,6 +21,11 @@ type App = State<Context<Handle>>;
 pub(crate) fn routes(context: Context<Handle>) -> Router {
     Router::new()
         .route("/v1/admin/cluster", only("GET, POST", get(status).post(init)))
+        .route("/v1/admin/cluster/address", only("POST", post(set_address)))
+        .route("/v1/admin/cluster/replace-after", only("POST", post(set_replace_after)))
+        .route("/v1/admin/cluster/rotate-secret", only("POST", post(rotate_secret)))
+        .route("/v1/admin/cluster/accept-single-copy", only("POST", post(accept_single_copy)))
+        .route("/v1/admin/nodes/{id}/zone", only("POST", post(set_zone)))
         .route("/v1/admin/cluster/verify", only("POST", post(verify)))
         .route("/v1/admin/nodes", only("POST", post(invite)))
         .route("/v1/admin/nodes/{id}/drain", only("POST, DELETE", post(drain).delete(cancel_drain)))
@@ -34,6 +39,27 @@ struct Init {
     peer_address: String,
     peer_listen: Option<String>,
     url: Option<String>,
+    zone: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Address {
+    peer_address: String,
+    peer_listen: Option<String>,
+    url: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Zone {
+    zone: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ReplaceAfter {
+    seconds: Option<u64>,
 }
 
 #[derive(Deserialize)]
@@ -44,6 +70,7 @@ struct Invite {
     #[serde(default)]
     witness: bool,
     replaces: Option<u64>,
+    zone: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -70,7 +97,10 @@ async fn status(app: App) -> Result<Response, Error> {
 }
 
 async fn init(app: App, head: Parts, body: Body) -> Result<Response, Error> {
-    let Init { peer_address, peer_listen, url } = read(&app, &head, body).await?;
+    let Init { peer_address, peer_listen, url, zone } = read(&app, &head, body).await?;
+    if let Some(zone) = zone {
+        app.service.set_zone(app.service.identity().node_id, zone).await.map_err(rejected)?;
+    }
     let node = NodeInfo { peer_address, url: url.unwrap_or_default(), ..NodeInfo::default() };
     app.service.init_cluster(node, peer_listen).await.map_err(rejected)?;
     tracing::info!(event = "cluster_initialized", by = by(&head), "this node is the first member of a cluster");
@@ -79,11 +109,51 @@ async fn init(app: App, head: Parts, body: Body) -> Result<Response, Error> {
 
 /// The response holds the cluster secret. It must not be logged or cached.
 async fn invite(app: App, head: Parts, body: Body) -> Result<Response, Error> {
-    let Invite { peer_address, url, witness, replaces } = read(&app, &head, body).await?;
+    let Invite { peer_address, url, witness, replaces, zone } = read(&app, &head, body).await?;
+    if let Some(zone) = &zone {
+        app.service.check_zone(zone).map_err(rejected)?;
+    }
     let node = NodeInfo { peer_address, url: url.unwrap_or_default(), witness, ..NodeInfo::default() };
     let invitation = app.service.invite(node, replaces).await.map_err(rejected)?;
+    if let Some(zone) = zone {
+        app.service.set_zone(invitation.node, zone).await.map_err(rejected)?;
+    }
     tracing::info!(event = "node_invited", node = invitation.node, replaces, by = by(&head), "admitted a node");
     Ok(answered(StatusCode::CREATED, &json!(invitation)))
+}
+
+async fn set_address(app: App, head: Parts, body: Body) -> Result<Response, Error> {
+    let Address { peer_address, peer_listen, url } = read(&app, &head, body).await?;
+    app.service.set_address(peer_address.clone(), peer_listen, url).await.map_err(rejected)?;
+    tracing::info!(event = "address_changed", peer_address, by = by(&head), "this node has a new address");
+    status(app).await
+}
+
+async fn set_zone(app: App, Path(id): Path<String>, head: Parts, body: Body) -> Result<Response, Error> {
+    let id = node_id(&id)?;
+    let Zone { zone } = read(&app, &head, body).await?;
+    app.service.set_zone(id, zone.clone()).await.map_err(rejected)?;
+    tracing::info!(event = "zone_changed", node = id, zone, by = by(&head), "a node has a new zone");
+    status(app).await
+}
+
+async fn set_replace_after(app: App, head: Parts, body: Body) -> Result<Response, Error> {
+    let ReplaceAfter { seconds } = read(&app, &head, body).await?;
+    app.service.set_replace_after(seconds.map(|seconds| seconds.saturating_mul(1_000))).await.map_err(rejected)?;
+    tracing::info!(event = "replace_after_changed", seconds, by = by(&head), "the delay before re-replication changed");
+    status(app).await
+}
+
+async fn rotate_secret(app: App, head: Parts) -> Result<Response, Error> {
+    tracing::info!(event = "secret_rotation_began", by = by(&head), "rotating the cluster secret");
+    app.service.rotate_secret().await.map_err(rejected)?;
+    status(app).await
+}
+
+async fn accept_single_copy(app: App, head: Parts) -> Result<Response, Error> {
+    let spools = app.service.accept_single_copy().await.map_err(rejected)?;
+    tracing::warn!(event = "single_copy_accepted", spools, by = by(&head), "spools confirm writes with one copy");
+    Ok(answered(StatusCode::OK, &json!({ "spools": spools })))
 }
 
 async fn drain(app: App, Path(id): Path<String>, head: Parts, body: Body) -> Result<Response, Error> {

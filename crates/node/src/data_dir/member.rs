@@ -2,9 +2,11 @@
 //!
 //! A backup does not hold it, so a restored backup starts as a single node that cannot reach the old cluster.
 
-use crate::data_dir::small_file::{checked, with_digest, write};
+use crate::data_dir::small_file::{read, with_digest, write};
+use crate::data_dir::{OpenError, restore_marker};
 use highwater_base::codec::Writer;
 use highwater_base::wire;
+use highwater_cluster::topology::{Node, check_node};
 use highwater_disk::{Disk, OpenMode};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -17,7 +19,6 @@ pub const NAME: &str = "member";
 pub const NAME_PDS_LOST: &str = "pds.lost";
 const MAGIC: &[u8; 8] = b"HWMEMBER";
 const VERSION: u16 = 1;
-const FILE_BYTES_MAX: usize = 64 << 10;
 
 /// What a node needs to reach its peers. Holds a secret, and so has no `Debug`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,20 +51,40 @@ pub(crate) fn mark_pds_lost(disk: &dyn Disk, data: &Path) -> io::Result<()> {
     disk.sync_directory(data)
 }
 
+/// Changes where a stopped member listens, where it is reached, and where it looks for `peers`.
+/// Returns its node ID. The cluster learns of the change when the node starts.
+/// # Errors
+/// If the directory is in use or not a member's, or an address is invalid or names no member.
+pub fn set_addresses(
+    disk: &dyn Disk,
+    data: &Path,
+    own: &str,
+    listen: &str,
+    peers: &[(u64, String)],
+) -> Result<u64, OpenError> {
+    let (cluster, _lock) = restore_marker::stopped(disk, data)?;
+    let failed = |error| OpenError::Io { path: data.join(NAME), error };
+    let single =
+        || OpenError::Settings(format!("{} is a single node's directory and has no peer address", data.display()));
+    let mut member = Member::read(disk, data).map_err(failed)?.ok_or_else(single)?;
+    for (id, address) in peers.iter().cloned().chain([(cluster.node.0, own.to_owned())]) {
+        let node = Node { peer_address: address, ..Node::default() };
+        check_node(&node).map_err(|why| OpenError::Settings(why.to_string()))?;
+        let unknown = || OpenError::Settings(format!("node {id} is not a member of this cluster"));
+        *member.addresses.get_mut(&id).ok_or_else(unknown)? = node.peer_address;
+    }
+    listen.clone_into(&mut member.listen);
+    member.write(disk, data).map_err(failed)?;
+    Ok(cluster.node.0)
+}
+
 impl Member {
     /// Reads a directory's file; `None` for a single node.
     /// # Errors
     /// The disk's, or what is wrong with the file.
     pub fn read(disk: &dyn Disk, data: &Path) -> io::Result<Option<Self>> {
-        let file = match disk.open(&data.join(NAME), OpenMode::Read) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            opened => opened?,
-        };
-        let mut bytes = vec![0; FILE_BYTES_MAX];
-        let length = file.read_at(&mut bytes, 0)?;
-        bytes.truncate(length);
-        let mut reader = checked(MAGIC, VERSION, &bytes.into()).map_err(io::Error::other)?;
-        reader.raw(reader.remaining()).and_then(|body| wire::decode(&body)).map(Some).map_err(io::Error::other)
+        let body = read(disk, &data.join(NAME), MAGIC, VERSION)?;
+        body.map(|body| wire::decode(&body)).transpose().map_err(io::Error::other)
     }
 
     /// Replaces the directory's file, durably.

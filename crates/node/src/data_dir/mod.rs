@@ -4,7 +4,9 @@ pub mod clock_jump;
 pub mod cluster_file;
 mod error;
 pub mod member;
+pub mod pending_keys;
 pub mod restore_marker;
+pub(crate) mod rotation;
 pub(crate) mod small_file;
 
 pub use error::OpenError;

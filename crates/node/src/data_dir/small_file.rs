@@ -28,6 +28,20 @@ pub(crate) fn checked(magic: &[u8; 8], version: u16, bytes: &Bytes) -> Result<Re
     }
 }
 
+/// The fields of the record in a file; `None` if there is no such file.
+pub(crate) fn read(disk: &dyn Disk, path: &Path, magic: &[u8; 8], version: u16) -> io::Result<Option<Bytes>> {
+    const FILE_BYTES_MAX: usize = 64 << 10;
+    let file = match disk.open(path, OpenMode::Read) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        opened => opened?,
+    };
+    let mut bytes = vec![0; FILE_BYTES_MAX];
+    let length = file.read_at(&mut bytes, 0)?;
+    bytes.truncate(length);
+    let mut reader = checked(magic, version, &bytes.into()).map_err(io::Error::other)?;
+    reader.raw(reader.remaining()).map(Some).map_err(io::Error::other)
+}
+
 /// Replaces the file `name` in `data`, durably.
 pub(crate) fn write(disk: &dyn Disk, data: &Path, temporary: &str, name: &str, record: &[u8]) -> io::Result<()> {
     let temporary = data.join(temporary);

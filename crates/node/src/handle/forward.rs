@@ -63,6 +63,19 @@ pub(crate) enum Request {
     Changes(u32, Option<Position>),
     /// Since version 3: scrubs a replica, and responds whether it is corrupt.
     Verify(u32),
+    /// Since version 3: one step of a rotation of the cluster secret.
+    Rotate(RotationStep),
+}
+
+/// The steps of a rotation, each with the new secret. Every member takes one before any takes the next.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum RotationStep {
+    /// Accept it, as well as the current one.
+    Accept([u8; 32]),
+    /// Present it.
+    Present([u8; 32]),
+    /// Accept no other.
+    Finish([u8; 32]),
 }
 
 /// A byte string in a response.

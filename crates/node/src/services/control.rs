@@ -65,9 +65,7 @@ impl StateMachine for ControlState {
     }
 
     fn detach(&mut self, node: NodeId) {
-        let mut spools = self.topology.spools.clone();
-        spools.restore(node.0);
-        self.topology = Arc::new(Topology { spools, ..Topology::default() });
+        self.topology = Arc::new(self.topology.restored(node.0));
     }
 }
 
@@ -79,6 +77,8 @@ pub(crate) struct Control<T> {
     elections: Elections,
     pub granter: Granter,
     granted: bool,
+    /// The monotonic time at which this replica last became the leader.
+    leading_since: u64,
 }
 
 impl<T> Control<T> {
@@ -90,6 +90,7 @@ impl<T> Control<T> {
             elections: Elections::new(0),
             granter: Granter::default(),
             granted: false,
+            leading_since: 0,
         }
     }
 
@@ -113,7 +114,16 @@ impl<T> Control<T> {
         };
         let drained = topology.members().filter(|(id, node)| node.state == NodeState::Draining && empty(*id));
         let decisions = self.elections.decide(&topology.spools, groups, peers, now.monotonic, now.wall);
-        let changes = drained.map(|(id, _)| Change::Drained(id)).chain(topology.upgrade(peers));
+        let absence = topology.absence_change(peers, self.leading_since, now.monotonic);
+        if let Some(Change::SetAbsent(node, true)) = absence {
+            tracing::warn!(
+                event = "node_absent",
+                node,
+                "a node has been down for too long; its replicas move to other nodes"
+            );
+        }
+        let upkeep = [topology.upgrade(peers), topology.address_change(peers), absence];
+        let changes = drained.map(|(id, _)| Change::Drained(id)).chain(upkeep.into_iter().flatten());
         for change in changes.chain(decisions.into_iter().map(Change::Spool)) {
             partition.propose(Proposal::topology(&change).record, &mut None, uncommitted);
         }
@@ -163,6 +173,7 @@ impl<T> Service<T> for Control<T> {
     }
 
     fn lead(&mut self, _: u64, cx: &mut Context<'_, T>) -> bool {
+        self.leading_since = cx.now.monotonic;
         (self.elections, self.granter) = (Elections::new(cx.now.monotonic), Granter::default());
         true
     }

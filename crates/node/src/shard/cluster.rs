@@ -106,10 +106,15 @@ impl Cluster {
         }
     }
 
-    /// A running node knows its own address best; this node's topology may be old.
+    /// A running node knows its own address best. The topology may be older than the member file, so only its changes count.
     fn learn_addresses(&mut self, topology: &Topology) {
-        let listed = topology.members().map(|(id, node)| (id, node.peer_address.clone()));
-        self.addresses.extend(listed.chain(self.peers.up().map(|(id, peer)| (id, peer.report.peer_address.clone()))));
+        let before = &self.routes.topology.nodes;
+        let moved = |id: &u64, address: &str| before.get(id).is_some_and(|node| node.peer_address != address);
+        let listed =
+            topology.members().filter(|(id, node)| !self.addresses.contains_key(id) || moved(id, &node.peer_address));
+        let listed = Vec::from_iter(listed.map(|(id, node)| (id, node.peer_address.clone())));
+        self.addresses
+            .extend(listed.into_iter().chain(self.peers.up().map(|(id, peer)| (id, peer.report.peer_address.clone()))));
         let removed = |id: &u64| topology.nodes.get(id).is_some_and(|node| node.state == NodeState::Removed);
         self.addresses.retain(|id, _| *id != self.node && !removed(id));
     }

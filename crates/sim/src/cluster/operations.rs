@@ -1,10 +1,13 @@
 //! Operator commands and other changes. After each, the power fails and only a majority starts again.
 
-use super::faults::{episode, grow, heal, provision, victim};
-use super::world::{Cluster, GROUPS, Workload};
-use crate::invariants::{Checked, Invariant};
+use super::faults::{change, episode, grow, heal, provision, victim};
+use super::world::{Cluster, DATA, GROUPS, Workload};
+use crate::invariants::{Checked, Invariant, hold};
 use highwater_base::Random as _;
+use highwater_cluster::Change;
+use highwater_node::data_dir::member;
 use std::collections::BTreeSet;
+use std::path::Path;
 
 /// Changes in one run.
 const CHANGES: u32 = 3;
@@ -13,11 +16,20 @@ const CHANGES: u32 = 3;
 const OUTAGE_MS: u64 = 12_000;
 
 pub(super) fn phases(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+    let zoned = cluster.chance(20);
+    if zoned {
+        cluster.size = 9;
+    }
     grow(cluster, workload)?;
     workload.begin(cluster)?;
-    for _ in 0..CHANGES {
-        match cluster.random.below(2) {
+    if zoned {
+        lose_zone(cluster, workload)?;
+    }
+    for _ in 0..if zoned { 1 } else { CHANGES } {
+        match cluster.random.below(5) {
             0 => episode(cluster, workload)?,
+            1 => change_address(cluster, workload)?,
+            2 | 3 if cluster.size > 3 => lose_node(cluster, workload)?,
             _ => replace(cluster, workload)?,
         }
         restart_majority(cluster, workload)?;
@@ -30,6 +42,52 @@ fn replace(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     cluster.note("replaced", node);
     cluster.crash(node, true, 1);
     provision(cluster, node);
+    heal(cluster, workload)
+}
+
+/// Gives a stopped node another address. The cluster must record it.
+fn change_address(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+    let (node, address) = (victim(cluster), format!("moved-at-{}:4439", cluster.now()));
+    cluster.note("address changed", node);
+    cluster.crash(node, true, 100);
+    member::set_addresses(&cluster.disks[&node], Path::new(DATA), &address, &address, &[]).expect("a stopped member");
+    heal(cluster, workload)?;
+    let mut views = cluster.up.values().map(|process| &process.solo.core().routes().topology);
+    let recorded = views.all(|topology| topology.nodes[&node].peer_address == address);
+    hold(Invariant::Heals, recorded, || format!("node {node} is not listed at {address}"))
+}
+
+/// A node stays down. Its groups must become healthy on the others, and take it back when it returns.
+fn lose_node(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+    change(cluster, workload, &Change::SetReplaceAfter(Some(5_000)))?;
+    let node = victim(cluster);
+    cluster.note("node lost", node);
+    cluster.crash(node, true, OUTAGE_MS + 500);
+    cluster.run_for(OUTAGE_MS, workload)?;
+    let core = cluster.up.values().next().expect("the other nodes run").solo.core();
+    let spools = core.routes().topology.spools.active().filter(|(_, spool)| spool.replicas < cluster.size);
+    for number in (0..GROUPS).chain(spools.map(|(spool, _)| GROUPS + spool)) {
+        let status = core.partition_status(number);
+        hold(Invariant::Heals, status.healthy, || format!("without node {node}: {status:?}"))?;
+    }
+    change(cluster, workload, &Change::SetReplaceAfter(None))?;
+    heal(cluster, workload)
+}
+
+/// Puts nine nodes into three zones. Every Raft group must then survive the loss of a whole zone.
+fn lose_zone(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+    let zone = |node: u64| (node - 1) / 3;
+    for node in 1..=9 {
+        change(cluster, workload, &Change::SetZone(node, format!("zone-{}", zone(node))))?;
+    }
+    heal(cluster, workload)?;
+    let lost = cluster.random.below(3);
+    let down = BTreeSet::from_iter((1..=9).filter(|node| zone(*node) == lost));
+    let mut expected = partitions_that_survive(cluster, &down);
+    expected.extend(0..=GROUPS);
+    cluster.note("zone lost", lost);
+    down.iter().for_each(|node| cluster.crash(*node, true, OUTAGE_MS));
+    await_leaders(cluster, workload, &expected, &down)?;
     heal(cluster, workload)
 }
 

@@ -162,6 +162,8 @@ pub(super) fn lost_majority(cluster: &mut Cluster, _: &mut dyn Workload) -> Chec
     // The recovered node begins a new history, in which terms repeat.
     cluster.tampered.insert(own);
     cluster.schedule.after(1, Event::Start(own));
+    change(cluster, &mut Idle, &Change::AcceptSingleCopy)?;
+    records.extend(write(cluster, "alone", 1)?);
     check_served(cluster, &records)
 }
 

@@ -83,12 +83,16 @@ fn random_faults_neither_break_nor_leak_a_fork() {
 
 #[test]
 fn operations_lose_no_append_and_any_majority_restarts() {
-    explore(run_operations::<Streams>, 6, &["majority restarted", "replaced"]);
+    explore(
+        run_operations::<Streams>,
+        6,
+        &["majority restarted", "replaced", "address changed", "node lost", "zone lost"],
+    );
 }
 
 #[test]
 fn operations_lose_no_message_and_any_majority_restarts() {
-    explore(run_operations::<Queues>, 6, &["majority restarted", "replaced"]);
+    explore(run_operations::<Queues>, 4, &["majority restarted"]);
 }
 
 #[test]

@@ -3,6 +3,9 @@
 mod drain;
 pub(crate) mod peering;
 mod quotas;
+mod rescue;
+mod rotation;
+mod settings;
 mod status;
 mod verify;
 
@@ -19,6 +22,9 @@ use crate::threads::{Mail, Reply};
 use highwater_cluster::{Change, topology};
 use std::sync::Arc;
 use thiserror::Error;
+
+const UPGRADE_FIRST: &str =
+    "this needs a newer release on every node. Finish the upgrade first; see docs/operations/upgrades.md";
 
 /// Why the cluster was not changed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -64,12 +70,18 @@ impl Handle {
 
     pub(crate) async fn change_topology(&self, change: Change) -> Result<Result<u64, Rejection>, Unavailable> {
         if !self.routes().topology.supports(change.version()) {
-            let advice =
-                "this needs a newer release on every node. Finish the upgrade first; see docs/operations/upgrades.md";
-            return Ok(Err(Rejection::Conflict(advice.to_owned())));
+            return Ok(Err(Rejection::Conflict(UPGRADE_FIRST.to_owned())));
         }
         let local = || self.control_here(Reply::Topology, Proposal::topology(&change));
         self.routed(self.groups(), Retry::WRITE, || Request::Topology(change.clone()), local).await
+    }
+
+    /// Checks a zone before a node is admitted to it.
+    /// # Errors
+    /// If the name is invalid, or not every node supports zones.
+    pub fn check_zone(&self, zone: &str) -> Result<(), ClusterError> {
+        highwater_cluster::zones::check_name(zone)?;
+        if self.routes().topology.supports(highwater_cluster::version::V3) { Ok(()) } else { conflict(UPGRADE_FIRST) }
     }
 
     /// Changes a spool or the place of a queue, and returns the spool's number. Every node that is up knows of it then.
@@ -81,16 +93,18 @@ impl Handle {
 
     /// Makes this single node the first member of a cluster, while it serves. `listen` defaults to the peer address.
     /// # Errors
-    /// [`ClusterError`]. Repeating a successful call changes nothing.
+    /// [`ClusterError`]. Until another node joins, repeating the call corrects the addresses.
     pub async fn init_cluster(&self, node: NodeInfo, listen: Option<String>) -> Result<(), ClusterError> {
         let (shared, id, node) = (&self.shared, self.identity().node_id, NodeInfo { witness: false, ..node });
         let mut runtime = shared.peer_runtime.lock().await;
         if self.is_member() {
-            let same = self.routes().topology.nodes.get(&id) == Some(&node);
-            return if same {
+            let topology = Arc::clone(&self.routes().topology);
+            return if topology.members().count() == 1 {
+                self.set_address(node.peer_address, listen, Some(node.url)).await
+            } else if topology.nodes.get(&id) == Some(&node) {
                 Ok(())
             } else {
-                conflict("this node is already a cluster member. See `highwater cluster status`")
+                conflict("this node is already a cluster member. To move it, use `highwater cluster set-address`")
             };
         }
         if !self
@@ -123,7 +137,7 @@ impl Handle {
     /// # Errors
     /// [`ClusterError`].
     pub async fn invite(&self, node: NodeInfo, replaces: Option<u64>) -> Result<Invitation, ClusterError> {
-        let secret = self.shared.network.get().ok_or(Rejection::NotInitialized)?.secret;
+        let secret = self.shared.network.get().ok_or(Rejection::NotInitialized)?.member().secret;
         let (routes, listen) = (self.routes(), node.peer_address.clone());
         let known = routes.topology.members().find(|(_, known)| known.peer_address == listen).map(|(id, _)| id);
         if let Some(id) = replaces.or(known).filter(|id| routes.up.contains(id)) {

@@ -1,8 +1,9 @@
 //! A member's side of the network: starts and stops the transport, and serves what other nodes send.
 
-use super::quotas;
+use super::{quotas, rescue};
 use crate::api::Unavailable;
 use crate::data_dir::member::Member;
+use crate::data_dir::rotation;
 use crate::divergent;
 use crate::handle::Handle;
 use crate::handle::forward::{Chunk, RemoteExport, Request};
@@ -15,9 +16,10 @@ use bytes::Bytes;
 use highwater_base::{GroupId, wire};
 use highwater_cluster::version;
 use highwater_peer::{Channel, Receiver, Transport, hello};
+use std::collections::BTreeMap;
 use std::io;
 use std::net::TcpListener;
-use std::sync::{Arc, Weak, mpsc};
+use std::sync::{Arc, Mutex, Weak, mpsc};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
@@ -35,6 +37,7 @@ pub(crate) fn start(handle: &Handle, member: Member, listener: TcpListener) -> i
     let (identity, local) = (handle.identity(), Arc::new(Handle { forwards: false, ..handle.clone() }));
     let inbox = Arc::new(Inbox(Arc::downgrade(&local)));
     let transport = Transport::start(listener, &identity.cluster_id, identity.node_id, &member.secret, inbox)?;
+    transport.set_secrets(&member.secret, &rotation::load(&*handle.shared.disk, &handle.shared.data)?)?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .thread_name("peer-calls")
@@ -43,12 +46,13 @@ pub(crate) fn start(handle: &Handle, member: Member, listener: TcpListener) -> i
     let network = handle.shared.network.get_or_init(|| {
         let (runtime, next_id, (flush_due, calls)) =
             (runtime.handle().clone(), handle.draw().into(), Default::default());
-        Arc::new(Network { transport, runtime, secret: member.secret, next_id, flush_due, calls })
+        Arc::new(Network { transport, runtime, member: Mutex::new(member), next_id, flush_due, calls })
     });
     runtime.spawn(quotas::share_rates(Arc::clone(&local), Arc::clone(network)));
     runtime.spawn(quotas::count_stored(Arc::clone(&local), Arc::clone(network)));
+    runtime.spawn(rescue::propose_pending_keys(handle.clone()));
     runtime.spawn(count_divergent(Arc::clone(&local)));
-    runtime.spawn(follow_routes(local, Arc::clone(network), member));
+    runtime.spawn(follow_routes(local, Arc::clone(network)));
     Ok(runtime)
 }
 
@@ -65,19 +69,16 @@ async fn count_divergent(handle: Arc<Handle>) {
 }
 
 /// Keeps the connections and the member file in line with the cluster.
-async fn follow_routes(handle: Arc<Handle>, network: Arc<Network>, mut member: Member) {
+async fn follow_routes(handle: Arc<Handle>, network: Arc<Network>) {
     let (shared, mut watch) = (&handle.shared, handle.shared.routes.subscribe());
     loop {
         let routes = Arc::clone(&watch.borrow_and_update());
         network.fail_calls(|node| !routes.up.contains(&node));
         // An older node could not apply the records that are now in use.
         network.transport.require_version(routes.topology.v3.version.max(version::OLDEST));
-        let mut addresses = routes.addresses.clone();
-        let mut result = network.transport.set_peers(&addresses);
-        addresses.extend(member.addresses.get_key_value(&shared.identity.node_id).map(|(id, own)| (*id, own.clone())));
-        if addresses != member.addresses && !routes.up.is_empty() {
-            member.addresses = addresses;
-            result = result.and(tokio::task::block_in_place(|| member.write(&*shared.disk, &shared.data)));
+        let mut result = network.transport.set_peers(&routes.addresses);
+        if !routes.up.is_empty() {
+            result = result.and(store_addresses(shared, &network, routes.addresses.clone()));
         }
         if let Err(error) = result {
             tracing::warn!(event = "peers_not_updated", %error, "cannot update the list of peers");
@@ -86,6 +87,18 @@ async fn follow_routes(handle: Arc<Handle>, network: Arc<Network>, mut member: M
             return;
         }
     }
+}
+
+fn store_addresses(shared: &Shared, network: &Network, mut addresses: BTreeMap<u64, String>) -> io::Result<()> {
+    let mut member = network.member();
+    if let Some(own) = member.addresses.get(&shared.identity.node_id) {
+        addresses.insert(shared.identity.node_id, own.clone());
+    }
+    if addresses == member.addresses {
+        return Ok(());
+    }
+    member.addresses = addresses;
+    tokio::task::block_in_place(|| member.write(&*shared.disk, &shared.data))
 }
 
 /// Gives this node's leaderships to others before it shuts down. Blocks.
@@ -223,6 +236,7 @@ async fn serve(handle: Arc<Handle>, network: Arc<Network>, call: CallId, request
         Request::List(group, from, limit) => network.respond(call, &handle.list_here(group, from, limit).await),
         Request::Changes(group, since) => network.respond(call, &handle.changes(group, since).await),
         Request::Verify(partition) => network.respond(call, &handle.verify_here(partition).await),
+        Request::Rotate(step) => network.respond(call, &tokio::task::block_in_place(|| handle.rotate_here(step))),
         Request::Head(path) => network.respond(call, &handle.head(&path).await),
         Request::Read(request, bytes) => network.respond(call, &handle.read_here(request, bytes, Asker::NOBODY).await),
         Request::Early(path, incarnation, key) => network.respond(call, &handle.early(&path, incarnation, &key).await),

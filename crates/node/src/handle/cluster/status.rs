@@ -22,6 +22,8 @@ pub struct ClusterStatus {
     /// The peer protocol version that every node supports.
     #[serde(default = "oldest_protocol")]
     pub protocol: u16,
+    /// Seconds for which a node may be down before its replicas move to other nodes; `None` is never.
+    pub replace_after_s: Option<u64>,
     /// Every node, removed ones included.
     pub nodes: Vec<NodeStatus>,
     /// The stream groups.
@@ -83,6 +85,11 @@ pub struct NodeStatus {
     /// Its addresses and state.
     #[serde(flatten)]
     pub info: Node,
+    /// Its zone.
+    pub zone: Option<String>,
+    /// Whether it has been down for so long that its replicas move to other nodes.
+    #[serde(default)]
+    pub absent: bool,
     /// Whether it was heard from in the last 1.5 seconds.
     pub up: bool,
     /// Why this node cannot connect to it.
@@ -228,6 +235,8 @@ impl Handle {
                 NodeStatus {
                     id,
                     up,
+                    zone: routes.topology.v3.zones.get(id).map(str::to_owned),
+                    absent: routes.topology.v3.absent.contains(&id),
                     error,
                     sent_bytes,
                     dropped_frames,
@@ -258,6 +267,7 @@ impl Handle {
                 clustered,
                 healthy,
                 pds_node,
+                replace_after_s: routes.topology.v3.replace_after_ms.map(|delay| delay / 1_000),
                 protocol: routes.topology.version(),
                 nodes,
                 groups,

@@ -1,0 +1,163 @@
+//! Changes to a cluster's addresses, zones, keys and secret.
+
+use crate::bed::{Server, copy_folder, folder, free_port, highwater, highwater_with, text, wait_for};
+use crate::cluster::{get, recover, send};
+use crate::lab::Lab;
+use serde_json::Value;
+use std::path::Path;
+
+fn peer() -> String {
+    format!("127.0.0.1:{}", free_port())
+}
+
+fn url(server: &Server) -> String {
+    format!("http://127.0.0.1:{}", server.port)
+}
+
+/// Runs `highwater cluster` against a server, and returns the JSON that it prints.
+#[track_caller]
+fn cluster(server: &Server, arguments: &[&str]) -> Value {
+    highwater([&["cluster"], arguments, &["--json", "--url", &url(server)]].concat()).json()
+}
+
+/// A server in its own folder that is not started yet.
+fn server(folder: &Path, name: &str) -> Server {
+    std::fs::create_dir(folder.join(name)).expect("a folder");
+    Server::new(&folder.join(name))
+}
+
+fn join(first: &Server, mut new: Server, flags: &[&str]) -> Server {
+    cluster(first, &[&["join", "--peer-address", &peer(), "--data", text(&new.data)], flags].concat());
+    new.restart();
+    new
+}
+
+#[test]
+fn addresses_change_and_the_data_stays() {
+    let folder = folder();
+    let (mut first, listen) = (server(folder.path(), "1"), peer());
+    first.restart();
+    assert_eq!(send("PUT", &first.url("a/s"), "", "kept").status(), 201);
+    cluster(&first, &["init", "--peer-address", &peer(), "--peer-listen", &peer()]);
+    assert_eq!(cluster(&first, &["init", "--peer-address", &listen])["nodes"][0]["peer_address"], listen);
+    let mut second = join(&first, server(folder.path(), "2"), &[]);
+    cluster(&first, &["status", "--wait", "30"]);
+
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let taken = taken.local_addr().expect("bound").to_string();
+    highwater(["cluster", "set-address", "--peer-address", &taken, "--url", &url(&second)])
+        .fails(1, &["cannot listen"]);
+    highwater(["cluster", "set-address", "--peer-address", &listen, "--url", &url(&second)])
+        .fails(1, &["node 1 already"]);
+    let moved = peer();
+    cluster(&second, &["set-address", "--peer-address", &moved]);
+    wait_for("the new address", || (cluster(&first, &["status"])["nodes"][1]["peer_address"] == moved).then_some(()));
+
+    // Every node moves at once, so none finds another at its old address.
+    let (one, two) = (peer(), peer());
+    let offline = |server: &Server, own: &str, other: &str| {
+        highwater(["cluster", "set-address", "--data", text(&server.data), "--peer-address", own, "--peer", other])
+    };
+    offline(&first, &one, &format!("2={two}")).fails(5, &["in use"]);
+    first.kill();
+    second.kill();
+    offline(&first, &one, &format!("7={two}")).fails(1, &["not a member"]);
+    offline(&first, &one, &format!("2={two}")).ok();
+    offline(&second, &two, &format!("1={one}")).ok();
+    first.launch();
+    second.restart();
+    assert_eq!(cluster(&second, &["status", "--wait", "30"])["nodes"][0]["peer_address"], one);
+    assert_eq!(get(&second.url("a/s")), "kept");
+}
+
+#[test]
+fn a_key_created_on_a_stopped_member_works_everywhere() {
+    let folder = folder();
+    let lab = Lab::with(folder.path(), &[], &["--groups", "1"]);
+    lab.run(1, &["key", "create", "--scopes", "admin"]).ok();
+    let create = || highwater(["key", "create", "--scopes", "admin", "--data", text(&lab.data(2))]);
+    create().fails(5, &["in use"]);
+    lab.act("kill", 2);
+    let key = create().ok();
+    lab.act("start", 2);
+    let status = |key: &str| send("GET", &format!("{}/v1/keys", lab.url(3)), key, "").status();
+    wait_for("the key", || (status(key.trim()) == 200).then_some(()));
+    assert_eq!(status(""), 401);
+}
+
+#[test]
+fn a_rotation_locks_out_a_replaced_node() {
+    let folder = folder();
+    let (lab, old) = (Lab::with(folder.path(), &[], &["--groups", "1"]), folder.path().join("old"));
+    lab.act("kill", 3);
+    wait_for("node 3 to be down", || lab.run(1, &["cluster", "status"]).ok().contains("3 is down").then_some(()));
+    lab.run(1, &["cluster", "rotate-secret"]).fails(1, &["node 3 is down"]);
+    copy_folder(&lab.data(3), &old);
+    lab.act("wipe", 3);
+    lab.act("start", 3);
+    lab.healthy();
+    lab.run(2, &["cluster", "rotate-secret"]).ok();
+    lab.act("kill", 1);
+    lab.act("start", 1);
+    lab.healthy();
+    highwater(["stream", "create", &lab.stream(3, "a/s")]).ok();
+
+    lab.act("wipe", 3);
+    copy_folder(&old, &lab.data(3));
+    highwater(["mark-restored", "--moved", "--data", text(&lab.data(3))]).ok();
+    lab.act("start", 3);
+    let shown = wait_for("the rejection", || {
+        Some(lab.run(1, &["cluster", "status"]).ok()).filter(|shown| shown.contains("wrong certificate"))
+    });
+    assert!(shown.contains("node 3 is down"), "{shown}");
+}
+
+#[test]
+fn replicas_span_zones_and_move_to_a_spare_node() {
+    let folder = folder();
+    let lab = Lab::with(folder.path(), &["--nodes", "4"], &["--groups", "2"]);
+    lab.run(1, &["cluster", "set-zone", "1", "no spaces"]).fails(1, &["zone's name"]);
+    lab.run(1, &["cluster", "set-replace-after", "1s"]).fails(1, &["at least 5 s"]);
+    for (node, zone) in [("1", "a"), ("2", "a"), ("3", "b"), ("4", "c")] {
+        lab.run(1, &["cluster", "set-zone", node, zone]).ok();
+    }
+    lab.run(1, &["cluster", "set-replace-after", "5s"]).ok();
+    let all_groups = |expected: &dyn Fn(&[Value]) -> bool| {
+        let status = lab.run(1, &["cluster", "status", "--json"]).json();
+        let groups = status["groups"].as_array()?.iter().chain([&status["control"]]);
+        groups.filter_map(|group| group["voters"].as_array()).all(|voters| expected(voters)).then_some(())
+    };
+    wait_for("one voter in each zone", || all_groups(&|voters| voters.len() == 3 && voters[1..] == [3, 4]));
+    highwater(["stream", "create", &lab.stream(1, "a/s")]).ok();
+    highwater_with(["stream", "append", &lab.stream(1, "a/s")], b"kept").ok();
+
+    lab.act("wipe", 4);
+    wait_for("re-replication", || all_groups(&|voters| *voters == [1, 2, 3]));
+    lab.act("kill", 3);
+    assert_eq!(highwater(["stream", "read", &lab.stream(1, "a/s")]).ok(), "kept");
+}
+
+#[test]
+fn a_recovered_node_confirms_queue_writes_until_it_has_peers_again() {
+    let folder = folder();
+    let lab = Lab::with(folder.path(), &[], &["--groups", "1"]);
+    lab.run(1, &["spool", "create", "orders", "--replicas", "3", "--sync", "1"]).ok();
+    lab.run(1, &["queue", "create", "jobs", "--spool", "orders"]).ok();
+    lab.run(1, &["cluster", "accept-single-copy"]).fails(1, &["several data nodes"]);
+    lab.healthy();
+    lab.act("kill", 1);
+    let data = lab.data(1);
+    drop(lab);
+
+    let first = recover(&data, &[]);
+    let sync = || highwater(["spool", "show", "orders", "--json", "--url", &url(&first)]).json()["numSync"].clone();
+    assert_eq!(sync(), 1);
+    assert_eq!(cluster(&first, &["accept-single-copy"])["spools"], 1);
+    highwater(["queue", "send", "jobs", "confirmed", "--url", &url(&first)]).ok();
+    cluster(&first, &["init", "--peer-address", &peer(), "--zone", "a"]);
+    wait_for("the protocol", || (cluster(&first, &["status"])["protocol"] == 3).then_some(()));
+    let _second = join(&first, server(folder.path(), "2"), &["--zone", "b"]);
+    wait_for("numSync to return", || (sync() == 1).then_some(()));
+    let nodes = cluster(&first, &["status"])["nodes"].clone();
+    assert_eq!([&nodes[0]["zone"], &nodes[1]["zone"]], ["a", "b"]);
+}

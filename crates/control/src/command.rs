@@ -1,4 +1,4 @@
-//! What can be asked of the control plane.
+//! The commands of the control plane, and their encoding.
 
 use crate::credential::KeyId;
 use crate::limits::{BUCKETS_MAX, PREFIXES_MAX};
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};
 use highwater_base::{Digest, Millis};
 
-/// One change, as it is proposed, ordered and applied. The time and every random number were made by the proposer.
+/// One replicated change. The proposer supplies the time and all random values.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Command {
     /// The leader's wall clock when it proposed this.
@@ -20,50 +20,50 @@ pub struct Command {
 /// What a change does.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Operation {
-    /// Makes a key.
+    /// Creates a key.
     CreateKey(CreateKey),
-    /// Refuses a key from now on, for good. A key that is revoked stays listed.
+    /// Permanently revokes a key. It remains listed.
     RevokeKey {
-        /// Which.
+        /// The key.
         id: KeyId,
-        /// Even if it is the last that could make another, or the last of all.
+        /// Whether to allow revoking the last admin key, or the last key of all.
         last: bool,
     },
-    /// Gives a key an end.
+    /// Sets a key's expiry.
     ExpireKey {
-        /// Which.
+        /// The key.
         id: KeyId,
-        /// From when on it is refused; absent takes its end away.
+        /// The expiry time, or `None` to remove it.
         expires: Option<Millis>,
     },
-    /// Makes an account, or finds one with the same plan and buckets.
+    /// Creates an account, or confirms that one with the same plan and buckets exists.
     CreateAccount(CreateAccount),
     /// Changes an account.
     PatchAccount(PatchAccount),
-    /// Makes a plan, or finds one with the same limits.
+    /// Creates a plan, or confirms that one with the same limits exists.
     CreatePlan {
-        /// Drawn; names it in the store.
+        /// A random number for its store key.
         number: u64,
         /// Its name.
         name: String,
-        /// What it grants. Those that are [`Change::Keep`] have no bound.
+        /// Its limits. [`Change::Keep`] means unlimited.
         limits: PlanChanges,
     },
-    /// Changes limits of a plan, at once and for every account that has it.
+    /// Changes a plan's limits, with immediate effect on all its accounts.
     PatchPlan {
-        /// Which.
+        /// The plan.
         name: String,
         /// The new limits.
         limits: PlanChanges,
     },
-    /// Removes an account that has neither buckets nor keys that are not revoked.
+    /// Removes an account that has no buckets and no unrevoked keys.
     DeleteAccount {
-        /// Which.
+        /// The account.
         name: String,
     },
     /// Removes a plan that no account has.
     DeletePlan {
-        /// Which.
+        /// The plan.
         name: String,
     },
 }
@@ -71,64 +71,64 @@ pub enum Operation {
 /// A new key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CreateKey {
-    /// The id that was drawn; the key gets the first free one from it on.
+    /// A random ID. The key gets the first free ID from this one on.
     pub id: KeyId,
-    /// The hash of the secret that was drawn.
+    /// The hash of its random secret.
     pub secret: Digest,
     /// What it may do.
     pub scopes: Scopes,
-    /// Where; everywhere if there are none.
+    /// The path prefixes it may access. Empty means all.
     pub prefixes: Vec<String>,
-    /// Whose it is.
+    /// Its account.
     pub account: Option<String>,
-    /// From when on it is refused.
+    /// Its expiry time.
     pub expires: Option<Millis>,
-    /// For people.
+    /// A free-text note.
     pub note: String,
-    /// The request's id: the same one twice is one key.
+    /// The request ID, which makes creation idempotent.
     pub request: Option<String>,
 }
 
 /// A new account.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CreateAccount {
-    /// Drawn; names it in the store.
+    /// A random number for its store key.
     pub number: u64,
     /// Its name.
     pub name: String,
-    /// The name of its plan, which must be there.
+    /// The name of an existing plan.
     pub plan: String,
     /// Its buckets.
     pub buckets: Vec<String>,
 }
 
-/// Changes of an account; what is absent stays.
+/// Changes to an account. Absent fields are unchanged.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PatchAccount {
-    /// Which.
+    /// The account.
     pub name: String,
     /// Its new plan.
     pub plan: Option<String>,
     /// Its new buckets, in place of those it had.
     pub buckets: Option<Vec<String>>,
-    /// Whether its keys are refused.
+    /// Whether its keys are rejected.
     pub revoked: Option<bool>,
 }
 
-/// What becomes of a limit.
+/// A change to one limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Change {
-    /// It stays.
+    /// Leave it unchanged.
     #[default]
     Keep,
-    /// It has no bound any more.
+    /// Remove the limit.
     Clear,
-    /// It is this.
+    /// Set it to this value.
     Set(u64),
 }
 
 impl Change {
-    /// The limit after it.
+    /// Applies the change.
     #[must_use]
     pub fn apply(self, limit: Option<u64>) -> Option<u64> {
         match self {
@@ -139,7 +139,7 @@ impl Change {
     }
 }
 
-/// What becomes of each limit of a plan.
+/// Changes to each limit of a plan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PlanChanges {
     /// Of [`crate::PlanLimits::storage_bytes_max`].
@@ -155,7 +155,7 @@ pub struct PlanChanges {
 }
 
 impl PlanChanges {
-    /// All of them, in the order of the formats.
+    /// All changes, in encoding order.
     pub(crate) fn all(&self) -> [Change; 5] {
         let Self { storage_bytes_max, requests_per_second, requests_burst, append_bytes_per_second, replicas } = *self;
         [storage_bytes_max, requests_per_second, requests_burst, append_bytes_per_second, replicas]
@@ -167,7 +167,7 @@ impl PlanChanges {
     }
 }
 
-/// The only version of the encoding that there is (`docs/formats/control.md`).
+/// The only supported encoding version. See `docs/formats/control.md`.
 const VERSION: u16 = 1;
 
 const CREATE_KEY: u8 = 1;
@@ -181,13 +181,13 @@ const DELETE_ACCOUNT: u8 = 8;
 const DELETE_PLAN: u8 = 9;
 
 impl Command {
-    /// The command's bytes, as the log keeps them.
+    /// Encodes the command for the log.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         self.encode_behind(&[])
     }
 
-    /// As [`Command::encode`], behind a header that another record needs.
+    /// Like [`Command::encode`], after an enclosing record's header.
     #[must_use]
     pub fn encode_behind(&self, header: &[u8]) -> Vec<u8> {
         let mut w = Writer::new();
@@ -229,10 +229,10 @@ impl Command {
         w.into_vec()
     }
 
-    /// Reads a command back. Whatever [`Command::encode`] wrote of a command that [`crate::Machine`] could take reads
-    /// back, so that none that was ordered can stop the group that applies it.
+    /// Decodes a command. Every command that [`crate::Machine`] accepts must round-trip, so that no committed command
+    /// can stop the group.
     /// # Errors
-    /// `Version` for a later program's record, otherwise whatever the codec says.
+    /// `Version` for a newer version, or another decoding error.
     pub fn decode(record: Bytes) -> Result<Self, DecodeError> {
         let mut r = Reader::new(record);
         let version = r.u16()?;

@@ -1,30 +1,30 @@
-//! The spelling of a key: `hw_<id>_<secret>`.
+//! The text form of an API key: `hw_<id>_<secret>`.
 
 use highwater_base::Digest;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The digits of ids and secrets: Crockford's base 32 in lower case, without the letters that read like digits.
+/// Lowercase Crockford base 32, which omits letters that look like digits.
 const DIGITS: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
 
-/// Digits of an id: 60 bits, so that the four above are free for the kind of an object in the store.
+/// An ID has 60 bits, which leaves four bits of a store key for the record kind.
 const ID_DIGITS: usize = 12;
 
 /// Digits of a secret: 256 bits, and four of padding.
 const SECRET_DIGITS: usize = 52;
 
-/// What every key begins with, so that a scanner of source code finds one that leaked.
+/// The prefix of every key, so that secret scanners can find leaked ones.
 const MARK: &str = "hw_";
 
-/// Names a key; not a secret. 60 bits, spelled as 12 digits.
+/// A key's public 60-bit ID, written as 12 digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct KeyId(u64);
 
 impl KeyId {
-    /// The largest number of an id.
+    /// The largest ID.
     pub const NUMBER_MAX: u64 = (1 << 60) - 1;
 
-    /// The id of a drawn number, of which the lower 60 bits count.
+    /// Builds an ID from the low 60 bits of `number`.
     #[must_use]
     pub const fn new(number: u64) -> Self {
         Self(number & Self::NUMBER_MAX)
@@ -42,7 +42,7 @@ impl KeyId {
         Self::new(self.0 + 1)
     }
 
-    /// Reads the spelling, in lower case only.
+    /// Parses the lowercase text form.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         if text.len() != ID_DIGITS {
@@ -63,16 +63,16 @@ impl fmt::Display for KeyId {
     }
 }
 
-/// What a request presents. Its secret is nowhere printed.
+/// An API key as a client presents it. Its secret is never printed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credential {
-    /// Which key.
+    /// The key's ID.
     pub id: KeyId,
     secret: String,
 }
 
 impl Credential {
-    /// The key of a drawn id and 256 drawn bits.
+    /// Builds a key from an ID and 256 random bits.
     #[must_use]
     pub fn new(id: KeyId, drawn: [u64; 4]) -> Self {
         let bits: Vec<u8> = drawn.iter().flat_map(|word| word.to_be_bytes()).chain([0]).collect();
@@ -84,13 +84,13 @@ impl Credential {
         Self { id, secret: (0..SECRET_DIGITS).map(digit).collect() }
     }
 
-    /// The same secret under another id, which the key got because this one was taken.
+    /// Keeps the secret and changes the ID, for when the first ID was taken.
     #[must_use]
     pub fn with_id(self, id: KeyId) -> Self {
         Self { id, ..self }
     }
 
-    /// Reads what a request presents.
+    /// Parses an API key.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (id, secret) = text.strip_prefix(MARK)?.split_once('_')?;
@@ -98,23 +98,22 @@ impl Credential {
         Some(Self { id: KeyId::parse(id)?, secret: whole.then(|| secret.to_owned())? })
     }
 
-    /// The hash under which the secret is kept.
+    /// The hash that is stored instead of the secret.
     ///
-    /// One round of BLAKE3 without salt: a secret of 256 drawn bits cannot be guessed, so that there is nothing that a
-    /// slow hash would slow down.
+    /// Unsalted BLAKE3 suffices, because 256 random bits cannot be guessed at any speed.
     #[must_use]
     pub fn hash(&self) -> Digest {
         Digest::of(self.secret.as_bytes())
     }
 
-    /// Whether this is the secret of `hash`, in a time that does not tell how much of it was right.
+    /// Checks the secret against `hash` in constant time.
     #[must_use]
     pub fn matches(&self, hash: Digest) -> bool {
-        // The comparison of these is one that takes equal time.
+        // `blake3::Hash` compares in constant time.
         blake3::hash(self.secret.as_bytes()) == blake3::Hash::from_bytes(hash.0)
     }
 
-    /// The whole spelling, to be shown once.
+    /// The full key including its secret, to be shown once.
     #[must_use]
     pub fn reveal(&self) -> String {
         format!("{MARK}{}_{}", self.id, self.secret)

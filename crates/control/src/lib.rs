@@ -1,26 +1,23 @@
-//! The control plane: keys, accounts and plans, and who may do what.
+//! The control plane: API keys, accounts, plans and permissions.
 //!
 //! # Purpose
-//! The pure machine of the cluster's one control group. A command goes in, the state moves, an outcome comes out; what
-//! front ends ask about a request, they ask an immutable [`View`] of the state.
+//! The state machine of the cluster's control group. Commands change the state, and front ends authorize requests
+//! against an immutable [`View`] of it.
 //!
 //! # Modules
-//! - [`command`]: what can be asked, one enum, with its codec
-//! - [`record`]: keys, accounts and plans, and the bytes in which they are stored
-//! - [`credential`]: the spelling of a key, `hw_<id>_<secret>`
-//! - [`scope`]: what a key may do
-//! - [`limits`]: how many of what there may be, and the syntax of names
-//! - [`machine`]: what each command does to the state
-//! - [`outcome`]: what can be answered, refusals included
-//! - [`view`]: the state as it is published, and its verdicts
+//! - [`command`], [`outcome`]: commands with their encoding, and results
+//! - [`machine`]: applies commands; [`view`]: the published state, with authentication and authorization
+//! - [`record`]: keys, accounts and plans, and their stored form
+//! - [`credential`]: the text form of a key; [`scope`]: permissions
+//! - [`limits`]: size limits and name syntax
 //!
 //! # Invariants
-//! Equal states given equal commands end equal. A refusal changes nothing. No secret is in a command, in the state or
-//! in an answer: only its hash. A server that ever had a key is open again only once each of its keys was revoked;
-//! that time passes opens nothing.
+//! The same commands give the same state. A rejection changes nothing. Commands, state and results hold only hashes of
+//! secrets. A server that has had a key accepts anonymous requests again only after every key is revoked; expiry alone
+//! never opens it.
 //!
 //! # Must not depend on
-//! Anything that reads a clock, draws entropy or does I/O; the time and every random number are in the command.
+//! Clocks, entropy or I/O. Commands carry the time and all random values.
 
 pub mod command;
 pub mod credential;

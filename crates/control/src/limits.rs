@@ -1,31 +1,31 @@
-//! How many of what there may be, and the syntax of names.
+//! Size limits and name syntax.
 
 use highwater_base::limits::PATH_BYTES_MAX;
 
-/// Keys that are kept, revoked ones included. A key costs about 300 bytes of memory, so that these take 6 MiB.
+/// The limit on keys, including revoked ones. At about 300 bytes each they take 6 MiB.
 ///
-/// A new one takes the place of the one that was revoked longest ago; only if none was is it refused.
+/// At the limit, a new key replaces the one revoked longest ago, and is rejected only if none is revoked.
 pub const KEYS_MAX: usize = 20_000;
 
-/// Accounts, and plans. Each costs about 200 bytes and its buckets.
+/// The limit on accounts, and on plans. Each takes about 200 bytes plus its buckets.
 pub const ACCOUNTS_MAX: usize = 20_000;
 
-/// Path prefixes of one key, and buckets of one account: a request looks at each of its key's.
+/// The limit on a key's path prefixes. Every request checks each of them.
 pub const PREFIXES_MAX: usize = 64;
 
-/// Buckets of one account. An account with more groups its streams below fewer.
+/// The limit on an account's buckets. Streams can be grouped under fewer.
 pub const BUCKETS_MAX: usize = 256;
 
-/// Bytes of the name of an account or a plan.
+/// The length limit of an account or plan name.
 pub const NAME_BYTES_MAX: usize = 64;
 
-/// Bytes of the note that a key carries for people.
+/// The length limit of a key's note.
 pub const NOTE_BYTES_MAX: usize = 256;
 
-/// Bytes of a request's id.
+/// The length limit of a request ID.
 pub const REQUEST_ID_BYTES_MAX: usize = 64;
 
-/// Whether a text can name an account or a plan: letters of lower case, digits, `-`, `_` and `.`.
+/// Whether `text` is a valid account or plan name: lowercase letters, digits, `-`, `_` and `.`.
 #[must_use]
 pub fn is_name(text: &str) -> bool {
     let allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'-' | b'_' | b'.');
@@ -38,13 +38,13 @@ pub fn is_segment(text: &str) -> bool {
     !matches!(text, "" | "." | "..") && !text.contains('/') && !text.chars().any(char::is_control)
 }
 
-/// Whether a text is a path prefix: one or more segments joined by `/`, with none in front and none behind.
+/// Whether `text` is a path prefix: segments joined by `/`, with no leading or trailing slash.
 #[must_use]
 pub fn is_prefix(text: &str) -> bool {
     text.len() <= PATH_BYTES_MAX && text.split('/').all(is_segment)
 }
 
-/// Whether `path` is `prefix` or lies below it: `app` covers `app` and `app/db`, and not `apple`.
+/// Whether `path` is `prefix` or under it. `app` covers `app` and `app/db`, but not `apple`.
 #[must_use]
 pub fn covers(prefix: &str, path: &str) -> bool {
     path.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))

@@ -1,4 +1,4 @@
-//! What each command does to the state.
+//! Applies control commands.
 
 use crate::command::{Command, CreateAccount, CreateKey, Operation, PatchAccount, PlanChanges};
 use crate::credential::KeyId;
@@ -17,15 +17,15 @@ use highwater_base::{Digest, Millis};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Names of what needs something that a refusal lists.
+/// The limit on dependants named in an error.
 const NAMES_SHOWN: usize = 8;
 
-/// What became of a command.
+/// The result of applying a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
-    /// Its answer.
+    /// The outcome or rejection.
     pub result: Result<Outcome, Refusal>,
-    /// Whether the state moved.
+    /// Whether the state changed.
     pub changed: bool,
 }
 
@@ -33,26 +33,26 @@ pub struct Applied {
 #[derive(Debug, Clone, Default)]
 pub struct Machine {
     view: Arc<View>,
-    /// Keys by the id of the request that made them.
+    /// Keys by the ID of the request that created them.
     requests: BTreeMap<String, KeyId>,
     /// Objects of accounts and plans.
     objects: BTreeSet<u64>,
-    /// Records that were put, to tell whether a command moved something.
+    /// A count of record updates, to detect whether a command changed anything.
     moves: u64,
-    /// Objects whose stored state is no longer the present one; absent ones are gone.
+    /// Records changed since the last checkpoint. `None` means deleted.
     changed: BTreeMap<u64, Option<Bytes>>,
 }
 
 impl Machine {
-    /// Nothing.
+    /// Creates an empty machine.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The machine whose records were stored as `objects`, each with its number.
+    /// Loads the machine from its stored records.
     /// # Errors
-    /// What the codec says of the first bad one; `Invalid` if two of them contradict each other.
+    /// A record does not decode, or two records conflict.
     pub fn load(objects: Vec<(u64, Bytes)>) -> Result<Self, DecodeError> {
         let mut machine = Self::new();
         for (object, record) in objects {
@@ -84,13 +84,13 @@ impl Machine {
         Ok(machine)
     }
 
-    /// The state now, to be published.
+    /// The current state, for publishing.
     #[must_use]
     pub fn view(&self) -> Arc<View> {
         Arc::clone(&self.view)
     }
 
-    /// Applies one command, the only way in which the state moves. A refusal changes nothing.
+    /// Applies one command. Nothing else changes the state, and a rejection changes nothing.
     pub fn apply(&mut self, command: &Command) -> Applied {
         let before = self.moves;
         let result = match &command.operation {
@@ -123,7 +123,7 @@ impl Machine {
                 Err(Refusal::RequestReused)
             };
         }
-        // The first key with an end that is over would close the server to everybody.
+        // A first key that has already expired would lock everyone out.
         if create.expires.is_some_and(|end| end <= at) {
             return Err(Refusal::Invalid(
                 "a new key's expiry must be in the future; times are milliseconds since 1970",
@@ -155,7 +155,7 @@ impl Machine {
         Ok(Outcome::Key(self.put_key(key)))
     }
 
-    /// Forgets the key that was revoked longest ago if there are as many as there may be.
+    /// At the key limit, drops the key that was revoked longest ago.
     fn make_room_for_key(&mut self) -> Result<(), Refusal> {
         if self.view.keys.len() < KEYS_MAX {
             return Ok(());
@@ -191,7 +191,7 @@ impl Machine {
         if key.expires == expires {
             return Ok(Outcome::Key(Arc::clone(key)));
         }
-        // An end that is over is a revocation by another name.
+        // An expiry in the past is equivalent to a revocation.
         let ends = expires.is_some_and(|end| end <= at);
         if ends && key.scopes.contains(Scope::Admin) && !self.administered(at, Some(id)) {
             return Err(Refusal::AdminKeyLast);
@@ -200,7 +200,7 @@ impl Machine {
         Ok(Outcome::Key(self.put_key(key)))
     }
 
-    /// Whether a key with the scope `admin`, other than `except`, is in force at `at`.
+    /// Whether an admin key other than `except` is valid at `at`.
     fn administered(&self, at: Millis, except: Option<KeyId>) -> bool {
         let other = |key: &&Arc<Key>| Some(key.id) != except && key.scopes.contains(Scope::Admin);
         self.view.keys().filter(other).any(|key| key.is_active(at))
@@ -249,7 +249,7 @@ impl Machine {
         Ok(Outcome::Account { account: self.put_account(account), created: false })
     }
 
-    /// Buckets are taken off an account first: whoever removes it sees which streams will count for nobody.
+    /// The account's buckets must be removed first, so that the operator sees which streams become unowned.
     fn delete_account(&mut self, name: &str) -> Result<Outcome, Refusal> {
         let account = self.view.account(name).ok_or_else(|| Refusal::AccountNotFound(name.to_owned()))?;
         let what = || format!("the account {name}");
@@ -317,7 +317,7 @@ impl Machine {
         self.view.plan(name).ok_or_else(|| Refusal::PlanNotFound(name.to_owned()))
     }
 
-    /// Refuses buckets that belong to another account than `name`.
+    /// Rejects buckets that belong to an account other than `name`.
     fn check_owners(&self, name: &str, buckets: &[String]) -> Result<(), Refusal> {
         let owner = |bucket: &String| self.view.owners.get(bucket).filter(|owner| owner.name != name);
         match buckets.iter().find_map(|bucket| owner(bucket).map(|owner| (bucket, owner))) {
@@ -326,7 +326,7 @@ impl Machine {
         }
     }
 
-    /// The first object from the drawn number on that is not taken.
+    /// The first unused object key from `drawn` on.
     fn new_object(&mut self, drawn: u64, object: fn(u64) -> u64) -> u64 {
         let mut number = drawn;
         while !self.objects.insert(object(number)) {
@@ -371,12 +371,12 @@ impl Machine {
         plan
     }
 
-    /// The state of the records that changed since the last call, with their objects; absent for one that is gone.
+    /// Takes the records changed since the last call. `None` means deleted.
     pub fn take_changed(&mut self) -> Vec<(u64, Option<Bytes>)> {
         std::mem::take(&mut self.changed).into_iter().collect()
     }
 
-    /// A digest of everything the machine knows; equal on nodes that applied the same commands.
+    /// A digest of the state, equal on nodes that applied the same commands.
     #[must_use]
     pub fn fingerprint(&self) -> Digest {
         let mut hasher = blake3::Hasher::new();
@@ -390,7 +390,7 @@ impl Machine {
     }
 }
 
-/// Whether a repeated request asks for the key that it made. The secret was drawn anew, and does not count.
+/// Whether a retried request matches the key it created. The secret is new each time and is ignored.
 fn asks_for(create: &CreateKey, key: &Key) -> bool {
     (create.scopes, &create.prefixes, &create.account, create.expires, &create.note)
         == (key.scopes, &key.prefixes, &key.account, key.expires, &key.note)
@@ -425,7 +425,7 @@ fn check_name(name: &str) -> Result<(), Refusal> {
     if is_name(name) { Ok(()) } else { Err(Refusal::Invalid("a name is 1 to 64 of a-z, 0-9, '-', '_' and '.'")) }
 }
 
-/// The buckets in order, each once.
+/// Validates, sorts and deduplicates buckets.
 fn check_buckets(buckets: &[String]) -> Result<Vec<String>, Refusal> {
     if buckets.len() > BUCKETS_MAX || !buckets.iter().all(|bucket| is_segment(bucket)) {
         return Err(Refusal::Invalid("an account has at most 256 buckets, each a single path segment"));
@@ -433,7 +433,7 @@ fn check_buckets(buckets: &[String]) -> Result<Vec<String>, Refusal> {
     Ok(buckets.iter().cloned().collect::<BTreeSet<_>>().into_iter().collect())
 }
 
-/// The first few of some names, and how many more there are.
+/// Lists the first few names and counts the rest.
 fn some(names: &[String]) -> String {
     let shown = names.iter().take(NAMES_SHOWN).cloned().collect::<Vec<_>>().join(", ");
     match names.len().checked_sub(NAMES_SHOWN) {

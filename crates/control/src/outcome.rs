@@ -1,4 +1,4 @@
-//! What the control plane answers.
+//! The results and rejections of control commands.
 
 use crate::record::{Account, Key, Plan};
 use serde::{Deserialize, Serialize};
@@ -9,22 +9,22 @@ use thiserror::Error;
 /// What a change did.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// A key was made, or changed.
+    /// A key was created or changed.
     Key(Arc<Key>),
-    /// The request had made this key before. Its secret was told then.
+    /// The request had already created this key. Its secret was returned then.
     KeyRepeated(Arc<Key>),
     /// An account as it is now.
     Account {
         /// The account.
         account: Arc<Account>,
-        /// Whether this made it.
+        /// Whether this command created it.
         created: bool,
     },
     /// A plan as it is now.
     Plan {
         /// The plan.
         plan: Arc<Plan>,
-        /// Whether this made it.
+        /// Whether this command created it.
         created: bool,
     },
     /// An account as it was before it was removed.
@@ -33,16 +33,16 @@ pub enum Outcome {
     PlanDeleted(Arc<Plan>),
 }
 
-/// Why nothing was changed.
+/// Why a command was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub enum Refusal {
-    /// A field cannot be what it is.
+    /// A field is invalid.
     #[error("{0}")]
     Invalid(#[serde(deserialize_with = "intern")] StaticText),
     /// No key has this id.
     #[error("there is no such key")]
     KeyNotFound,
-    /// The key was revoked, which is for good.
+    /// The key was permanently revoked.
     #[error("the key was revoked")]
     KeyRevoked,
     /// No account has this name.
@@ -59,10 +59,10 @@ pub enum Refusal {
     BucketTaken {
         /// The bucket.
         bucket: String,
-        /// Whose it is.
+        /// Its owner.
         account: String,
     },
-    /// Something still needs what was to be removed.
+    /// The item to be removed is still in use.
     #[error("{what} is still used: {by}")]
     InUse {
         /// What was to be removed.
@@ -70,16 +70,16 @@ pub enum Refusal {
         /// What needs it, and what to do about that.
         by: String,
     },
-    /// The request's id made a key with other settings.
+    /// The request ID was already used for a key with other settings.
     #[error("this Request-Id was already used for a key with other settings")]
     RequestReused,
-    /// Without an administrator's key nobody could make another, or revoke one.
+    /// The first key must be an admin key, or keys could never be managed.
     #[error("the first key must have the scope admin, which is needed to manage keys")]
     AdminKeyFirst,
-    /// Nobody could make or revoke keys afterwards, or the server would be open.
+    /// The change would leave no admin key, or would open the server.
     #[error("this is the last active admin key; create another one first")]
     AdminKeyLast,
-    /// There are as many as there may be.
+    /// A limit was reached.
     #[error("the limit on the number of {0} is reached")]
     Full(#[serde(deserialize_with = "intern")] StaticText),
 }

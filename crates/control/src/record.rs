@@ -1,4 +1,4 @@
-//! Keys, accounts and plans, and the bytes in which they are stored (`docs/formats/control.md`).
+//! Keys, accounts and plans, and their stored form. See `docs/formats/control.md`.
 
 use crate::credential::KeyId;
 use crate::limits::{BUCKETS_MAX, PREFIXES_MAX};
@@ -11,71 +11,71 @@ use serde::{Deserialize, Serialize};
 /// A key, without its secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Key {
-    /// Its name.
+    /// Its ID.
     pub id: KeyId,
     /// The hash of its secret.
     pub secret: Digest,
     /// What it may do.
     pub scopes: Scopes,
-    /// Where it may do that; everywhere if there are none.
+    /// The path prefixes it may access. Empty means all.
     pub prefixes: Vec<String>,
-    /// Whose it is: it reaches that account's buckets only, and its requests count for that account's plan.
+    /// Its account. The key can access only that account's buckets, and its requests count against that account's plan.
     pub account: Option<String>,
-    /// When it was made.
+    /// The creation time.
     pub created: Millis,
-    /// From when on it is refused.
+    /// The expiry time.
     pub expires: Option<Millis>,
-    /// Since when it is refused for good.
+    /// When it was revoked.
     pub revoked: Option<Millis>,
-    /// For people.
+    /// A free-text note.
     pub note: String,
-    /// The id of the request that made it, so that a repeat makes no second one.
+    /// The ID of the request that created it, which makes creation idempotent.
     pub request: Option<String>,
 }
 
 impl Key {
-    /// Whether it is taken at `at`.
+    /// Whether it is valid at `at`.
     #[must_use]
     pub fn is_active(&self, at: Millis) -> bool {
         self.revoked.is_none() && !self.is_expired(at)
     }
 
-    /// Whether its time is over at `at`.
+    /// Whether it has expired at `at`.
     #[must_use]
     pub fn is_expired(&self, at: Millis) -> bool {
         self.expires.is_some_and(|expires| at >= expires)
     }
 }
 
-/// Who pays for some buckets, and by which plan.
+/// A tenant, which owns buckets and has a plan.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Account {
     /// Its name.
     pub name: String,
     /// The name of its plan.
     pub plan: String,
-    /// Buckets that are its own; no other account has one of them.
+    /// Its buckets. Each bucket has at most one owner.
     pub buckets: Vec<String>,
-    /// When it was made.
+    /// The creation time.
     pub created: Millis,
-    /// Since when the keys of this account are refused; may be taken back.
+    /// When its keys were suspended. This can be undone.
     pub revoked: Option<Millis>,
     /// Its object in the store.
     pub(crate) object: u64,
 }
 
-/// What accounts of a kind may use. What is absent has no bound.
+/// The quotas of a plan. `None` means unlimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct PlanLimits {
-    /// Bytes that all buckets of an account may hold together.
+    /// The total size of an account's buckets.
     pub storage_bytes_max: Option<u64>,
-    /// Requests a second, on average, of all keys of an account together.
+    /// The average request rate over all of an account's keys.
     pub requests_per_second: Option<u64>,
-    /// Requests that may come at once after a pause; as many as a second's if absent.
+    /// The request burst size. It defaults to one second's worth.
     pub requests_burst: Option<u64>,
-    /// Bytes a second, on average, that may be appended.
+    /// The average append rate.
     pub append_bytes_per_second: Option<u64>,
-    /// Nodes that hold a new spool of an account.
+    /// The number of replicas of an account's new spools.
     pub replicas: Option<u64>,
 }
 
@@ -84,22 +84,22 @@ pub struct PlanLimits {
 pub struct Plan {
     /// Its name.
     pub name: String,
-    /// What it grants.
+    /// Its limits.
     pub limits: PlanLimits,
-    /// When it was made.
+    /// The creation time.
     pub created: Millis,
     /// Its object in the store.
     pub(crate) object: u64,
 }
 
-/// The only version of the encoding that there is.
+/// The only supported encoding version.
 const VERSION: u16 = 1;
 
 const KIND_KEY: u8 = 1;
 const KIND_ACCOUNT: u8 = 2;
 const KIND_PLAN: u8 = 3;
 
-/// Where the kind of a record stands in its object's number, above the 60 bits of its own.
+/// An object key has the record kind above a 60-bit number.
 const KIND_SHIFT: u32 = 60;
 
 /// A stored record of any kind.
@@ -115,12 +115,12 @@ pub(crate) fn key_object(id: KeyId) -> u64 {
     u64::from(KIND_KEY) << KIND_SHIFT | id.get()
 }
 
-/// The object of an account for which `number` was drawn.
+/// The object key of an account.
 pub(crate) fn account_object(number: u64) -> u64 {
     u64::from(KIND_ACCOUNT) << KIND_SHIFT | KeyId::new(number).get()
 }
 
-/// The object of a plan for which `number` was drawn.
+/// The object key of a plan.
 pub(crate) fn plan_object(number: u64) -> u64 {
     u64::from(KIND_PLAN) << KIND_SHIFT | KeyId::new(number).get()
 }
@@ -162,13 +162,13 @@ impl Plan {
 }
 
 impl PlanLimits {
-    /// All of them, in the order of the stored formats.
+    /// All limits, in encoding order.
     pub(crate) fn all(&self) -> [Option<u64>; 5] {
         let Self { storage_bytes_max, requests_per_second, requests_burst, append_bytes_per_second, replicas } = *self;
         [storage_bytes_max, requests_per_second, requests_burst, append_bytes_per_second, replicas]
     }
 
-    /// The limits of [`Self::all`].
+    /// The inverse of [`Self::all`].
     pub(crate) fn of(all: [Option<u64>; 5]) -> Self {
         let [storage_bytes_max, requests_per_second, requests_burst, append_bytes_per_second, replicas] = all;
         Self { storage_bytes_max, requests_per_second, requests_burst, append_bytes_per_second, replicas }
@@ -176,7 +176,7 @@ impl PlanLimits {
 }
 
 impl Record {
-    /// Reads the record of an object back. Its number must be one of the record's kind.
+    /// Decodes a record, whose kind must match its object key.
     pub(crate) fn decode(object: u64, record: Bytes) -> Result<Self, DecodeError> {
         let mut r = Reader::new(record);
         let version = r.u16()?;

@@ -1,11 +1,11 @@
-//! What a key may do.
+//! The permissions of API keys.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
 macro_rules! scopes {
     ($($variant:ident $bit:literal $name:literal $what:literal;)+) => {
-        /// One thing that a key may do; its number is part of the stored formats.
+        /// One permission. Its number is part of the stored format.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Scope {
             $(#[doc = $what] $variant = $bit,)+
@@ -15,7 +15,7 @@ macro_rules! scopes {
             /// Every scope, in the order in which they are listed.
             pub const ALL: &[Self] = &[$(Self::$variant,)+];
 
-            /// As requests and answers spell it.
+            /// Its name in requests and responses.
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self { $(Self::$variant => $name,)+ }
@@ -48,7 +48,7 @@ scopes! {
 pub struct Scopes(u16);
 
 impl Scopes {
-    /// Whether `scope` is among them, or `admin`, which includes every other.
+    /// Whether the set has `scope` or `admin`, which implies all others.
     #[must_use]
     pub fn allow(self, scope: Scope) -> bool {
         self.contains(scope) || self.contains(Scope::Admin)
@@ -66,20 +66,20 @@ impl Scopes {
         self.0 == 0
     }
 
-    /// Reads names, separated by commas or spaces.
+    /// Parses names separated by commas or spaces.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let names = text.split([',', ' ']).filter(|name| !name.is_empty());
         names.map(|name| Scope::ALL.iter().find(|scope| scope.name() == name).copied()).collect()
     }
 
-    /// Its stored number.
+    /// The stored bit mask.
     #[must_use]
     pub fn bits(self) -> u16 {
         self.0
     }
 
-    /// The set of a stored number; `None` if it has a scope that this program does not know.
+    /// Converts from a bit mask. Returns `None` if it has an unknown scope.
     #[must_use]
     pub fn from_bits(bits: u16) -> Option<Self> {
         let known = Scope::ALL.iter().fold(0, |bits, scope| bits | bit(*scope));

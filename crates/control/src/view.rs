@@ -1,4 +1,4 @@
-//! The state as it is published, and its verdicts.
+//! The published state, with authentication and authorization checks.
 
 use crate::credential::{Credential, KeyId};
 use crate::limits::{bucket_of, covers};
@@ -16,19 +16,19 @@ pub struct View {
     pub(crate) keys: BTreeMap<KeyId, Arc<Key>>,
     pub(crate) accounts: BTreeMap<String, Arc<Account>>,
     pub(crate) plans: BTreeMap<String, Arc<Plan>>,
-    /// Which account has a bucket.
+    /// The owner of each bucket.
     pub(crate) owners: BTreeMap<String, Arc<Account>>,
     /// Keys that are not revoked.
     pub(crate) unrevoked: usize,
 }
 
-/// Why a credential is not taken.
+/// Why a credential was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum Denied {
-    /// There is no such key, its secret is another, or it was revoked.
+    /// The key is unknown or revoked, or the secret is wrong.
     #[error("the API key is unknown or was revoked")]
     Invalid,
-    /// It was one, and its time is over.
+    /// The key has expired.
     #[error("the key has expired")]
     Expired,
     /// Its account was revoked.
@@ -37,16 +37,16 @@ pub enum Denied {
 }
 
 impl View {
-    /// Whether requests need a key: some key is not revoked. One that expired still counts, so that time alone never
+    /// Whether requests need a key, which holds while any key is unrevoked. Expired keys count, so that expiry never
     /// opens a server.
     #[must_use]
     pub fn is_keyed(&self) -> bool {
         self.unrevoked > 0
     }
 
-    /// The key that a credential is, if it is in force at `at`.
+    /// Returns the key for a credential, if it is valid at `at`.
     /// # Errors
-    /// [`Denied`]; that a key expired is told to those only who have its secret.
+    /// [`Denied`]. Expiry is reported only if the secret is right.
     pub fn authenticate(&self, credential: &Credential, at: Millis) -> Result<Arc<Key>, Denied> {
         let key = self.keys.get(&credential.id).ok_or(Denied::Invalid)?;
         if !credential.matches(key.secret) {
@@ -55,7 +55,7 @@ impl View {
         self.in_force(key, at).map(|()| Arc::clone(key))
     }
 
-    /// Whether a key that was taken before still is.
+    /// Checks that a previously authenticated key is still valid.
     /// # Errors
     /// As [`Self::authenticate`].
     pub fn recheck(&self, id: KeyId, at: Millis) -> Result<(), Denied> {
@@ -75,7 +75,7 @@ impl View {
         }
     }
 
-    /// Whether a key may do `scope` on the stream at `path`, which need not be there.
+    /// Whether a key has `scope` on the stream at `path`, which need not exist.
     #[must_use]
     pub fn permits(&self, key: &Key, scope: Scope, path: &str) -> bool {
         if key.scopes.contains(Scope::Admin) {
@@ -85,7 +85,7 @@ impl View {
         key.scopes.contains(scope) && below && self.own_bucket(key, path)
     }
 
-    /// Whether a key without an account asks, or one of the account that has the path's bucket.
+    /// Whether the key has no account, or its account owns the path's bucket.
     fn own_bucket(&self, key: &Key, path: &str) -> bool {
         let Some(name) = &key.account else { return true };
         bucket_of(path).and_then(|bucket| self.owners.get(bucket)).is_some_and(|owner| owner.name == *name)
@@ -103,7 +103,7 @@ impl View {
         bucket_of(path).and_then(|bucket| self.owners.get(bucket))
     }
 
-    /// Up to `count` buckets that accounts have, in order, behind one of them, or from the first on.
+    /// Lists up to `count` owned buckets in order, starting after `bucket`.
     pub fn buckets_behind(&self, bucket: Option<&str>, count: usize) -> impl Iterator<Item = &str> {
         let from = bucket.map_or(Bound::Unbounded, Bound::Excluded);
         self.owners.range::<str, _>((from, Bound::Unbounded)).map(|(bucket, _)| bucket.as_str()).take(count)

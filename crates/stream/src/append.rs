@@ -1,4 +1,4 @@
-//! The order in which an append is judged.
+//! Validates and applies appends.
 
 use crate::command::{Append, BodyFault, ProducerKey};
 use crate::history::Group;
@@ -8,24 +8,23 @@ use crate::producer::{Circumstances, Producer, Verdict, judge};
 use crate::state::Stream;
 use highwater_base::{Incarnation, Millis, Offset};
 
-/// A write that passed every check, and what applying it changes beside the bytes.
+/// A write that passed every check, and its effects other than the data.
 struct Admitted<'a> {
     start: Offset,
     next: Offset,
     producer: Option<(&'a ProducerKey, Verdict)>,
-    /// The floor once the producer's own idle record is retired.
+    /// The epoch floor after the producer's own idle record has expired.
     floor: Option<u64>,
-    /// Producers idle for an hour make room for this one.
+    /// Whether producers idle for an hour are evicted to admit this one.
     evicts: bool,
 }
 
-/// Judges an append to an existing stream and, if nothing speaks against it, applies it; `Ok` with `true` if the
-/// stream changed.
+/// Validates and applies an append to an existing stream. The flag in the result says whether the stream changed.
 ///
-/// The order is: token, retirement of the producer's own idle record, key table, closed, producer limit, digest,
-/// empty body, content type, JSON, `Stream-Seq`. So a write that applied is never refused when it is repeated, and a fault
-/// of the content is reported only for a write that would otherwise apply. The producer limit stands behind closed
-/// because closed is final and the limit is not. A refusal changes nothing, the retirement included.
+/// The checks run in this order: incarnation, expiry of the producer's idle record, producer key, closed, producer
+/// limit, digest, empty body, content type, JSON, `Stream-Seq`. A retry of an applied write is therefore never
+/// rejected, and content errors are reported only for writes that would otherwise apply. Closed comes before the
+/// producer limit because it is permanent. A rejection changes nothing, not even the idle record.
 pub(crate) fn append(
     stream: &mut Stream,
     group: &Group,
@@ -87,12 +86,12 @@ fn admit<'a>(
     Ok(Judged::Admitted(Admitted { start: stream.next, next, producer, floor, evicts }))
 }
 
-/// What the key table is told of a stream.
+/// The stream state that the producer key check needs.
 pub(crate) fn circumstances(stream: &Stream, group: &Group, tokened: bool, floor: Option<u64>) -> Circumstances {
     Circumstances { tokened, floor, history: group.events, incarnation: stream.identity(group).incarnation }
 }
 
-/// Holds a precondition against the stream's token, and tells which that is.
+/// Checks an incarnation precondition, and returns the current incarnation.
 pub(crate) fn check_token(stream: &Stream, group: &Group, asked: Option<Incarnation>) -> Result<Incarnation, Refusal> {
     let current = stream.identity(group).incarnation;
     match asked {
@@ -105,7 +104,7 @@ fn check_content(stream: &Stream, append: &Append) -> Result<(), Refusal> {
     if append.body_fault == Some(BodyFault::DigestMismatch) {
         return Err(Refusal::DigestMismatch);
     }
-    // A body that is no message is a body all the same, though nothing of it is in the command.
+    // An invalid body still counts as a body, although the command does not carry it.
     let has_body = !append.body.is_empty() || append.body_fault.is_some();
     if !has_body && !append.close {
         return Err(Refusal::EmptyAppend);
@@ -165,7 +164,7 @@ fn apply(stream: &mut Stream, options: &Options, at: Millis, append: &Append, ad
     Outcome::Applied(receipt)
 }
 
-/// The producer's record after a write. The floor is the one that the key was judged by.
+/// Builds the producer's record after a write, using the floor that the key was checked against.
 fn recorded(
     stream: &Stream,
     at: Millis,
@@ -175,7 +174,7 @@ fn recorded(
     receipt: &Receipt,
 ) -> Producer {
     let forbidden_to_tokened = stream.floor().is_some_and(|floor| key.epoch <= floor);
-    // A claim that ends no epoch found no record, or one that idleness had ended.
+    // A claim that closes no epoch found no record, or an expired one.
     let earlier = match verdict {
         Verdict::Claim { closes: None } => None,
         _ => stream.producers.get(&key.id),
@@ -194,7 +193,7 @@ fn recorded(
         newest_digest: key.digest,
         closed_epoch: if claims { receipt.closed_epoch } else { earlier.and_then(|earlier| earlier.closed_epoch) },
         history: earlier.filter(|_| !claims).map_or(stream.history, |earlier| earlier.history),
-        // The clock of a new leader may be behind; idleness never starts before the newest write.
+        // A new leader's clock may be behind, so never move this time backwards.
         last_applied: earlier.map_or(at, |earlier| earlier.last_applied.max(at)),
     }
 }

@@ -1,4 +1,4 @@
-//! What can be asked of a stream.
+//! The commands of the stream state machine.
 
 use crate::fork::Step;
 use bytes::Bytes;
@@ -10,72 +10,72 @@ mod codec;
 pub use crate::expiry::Expiry;
 pub(crate) use codec::{take_postcard, take_token};
 
-/// One write, as it is proposed, ordered and applied. The time and every random choice were made by the proposer.
+/// One replicated write. The proposer supplies the time and all random values.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Command {
     /// The leader's wall clock when it proposed this.
     pub at: Millis,
-    /// Which stream: a clean path of at most `PATH_BYTES_MAX` bytes, without a leading slash. Empty where the operation
-    /// is the whole group's.
+    /// A normalized path of at most `PATH_BYTES_MAX` bytes, without a leading slash. Empty for operations on the whole
+    /// group.
     pub path: String,
-    /// What to do with it.
+    /// The operation.
     pub operation: Operation,
 }
 
 /// What a write does.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Operation {
-    /// Makes a stream, or finds one with the same settings.
+    /// Creates a stream, or confirms that one with the same settings exists.
     Create(Create),
     /// Appends bytes, claims an epoch, closes, or several of these at once.
     Append(Append),
     /// Removes the stream and its bytes.
     Delete {
-        /// Only if this is the stream's token.
+        /// The expected incarnation.
         incarnation: Option<Incarnation>,
     },
-    /// A read or write reached a stream whose expiry slides: its window starts anew at the command's time.
+    /// Restarts a sliding expiry at the command's time, after a read or write.
     Touch {
-        /// Only if this is the stream's token.
+        /// The expected incarnation.
         incarnation: Incarnation,
     },
-    /// Removes the stream if it has expired at the command's time, and otherwise its staged parts that have waited for
-    /// too long. Proposed by the leader's sweep.
+    /// Removes the stream if it has expired, and otherwise its expired staged parts. The leader's sweep proposes this.
     Expire {
-        /// Only if this is the stream's token.
+        /// The expected incarnation.
         incarnation: Incarnation,
     },
-    /// Keeps a part of a snapshot to come.
+    /// Stages one part of a future snapshot.
     StagePart {
-        /// Only if this is the stream's token.
+        /// The expected incarnation.
         incarnation: Option<Incarnation>,
-        /// Drawn like a token; the part's object in the store and, in decimal, the id that the client is told. If it is
-        /// in use the next number that is not.
+        /// A random number that becomes the part's object key and, in decimal, its ID. If it is in use, the next free
+        /// one is taken.
         part: Incarnation,
         /// The part's bytes.
         body: Bytes,
     },
-    /// Removes all parts that no snapshot took.
+    /// Removes all staged parts that are not in a snapshot.
     DiscardParts {
-        /// Only if this is the stream's token.
+        /// The expected incarnation.
         incarnation: Option<Incarnation>,
     },
-    /// Puts a snapshot in the place of the latest one.
+    /// Replaces the latest snapshot.
     PublishSnapshot(PublishSnapshot),
-    /// Gives up the bytes below an offset.
+    /// Discards the bytes below an offset.
     Retain {
-        /// Only if this is the stream's token.
+        /// The expected incarnation.
         incarnation: Option<Incarnation>,
         /// The first offset that stays readable.
         offset: Offset,
     },
-    /// The whole group begins a new history: every token changes, and every producer's epoch is closed.
+    /// Starts a new history for the whole group, as after a restore. Every incarnation ID changes and every producer
+    /// epoch is closed.
     History {
-        /// Drawn once for the event; the same nonce twice in a row is one event.
+        /// Identifies the event. Repeating the latest nonce has no effect.
         nonce: u64,
     },
-    /// A leader begins: expiries that slide get one whole window from the command's time, because touches of the leader
-    /// before may be missing.
+    /// A new leader takes over. Sliding expiries restart at the command's time, because the previous leader's touches
+    /// may be lost.
     Lead,
     /// A step in creating or removing a fork.
     Fork {
@@ -93,18 +93,18 @@ pub struct Create {
     pub content_type: String,
     /// Created closed.
     pub closed: bool,
-    /// Only if this is the token of an existing stream; on a missing one it refuses.
+    /// The expected incarnation of an existing stream. If set, a missing stream is an error.
     pub incarnation: Option<Incarnation>,
-    /// The token that the stream gets if it is new.
+    /// The incarnation ID to use if the stream is new.
     pub new_incarnation: Incarnation,
-    /// When it ends by itself.
+    /// When it expires.
     pub expiry: Option<Expiry>,
     /// The first bytes; may be empty.
     pub body: Bytes,
 }
 
 impl Create {
-    /// A stream that asks for nothing but its content type, which is normalised already, and its first bytes.
+    /// A create with only a normalised content type and initial bytes.
     #[must_use]
     pub fn plain(content_type: &str, new_incarnation: Incarnation, body: Bytes) -> Self {
         let content_type = content_type.to_owned();
@@ -115,11 +115,11 @@ impl Create {
 /// An append.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Append {
-    /// Only if this is the stream's token. A write that carries it is *tokened*.
+    /// The expected incarnation. A write that has one is called *conditional*.
     pub incarnation: Option<Incarnation>,
-    /// Who writes, if they want repeats recognised.
+    /// The producer key, for idempotent retries.
     pub producer: Option<ProducerKey>,
-    /// What is wrong with the body, as far as it can be told without knowing the stream.
+    /// A problem with the body that the proposer found without reading the stream.
     pub body_fault: Option<BodyFault>,
     /// Normalised like [`Create::content_type`]; absent if the request had none.
     pub content_type: Option<String>,
@@ -132,7 +132,7 @@ pub struct Append {
 }
 
 impl Append {
-    /// Bytes of a content type, which is normalised already, from a writer who asks for nothing else.
+    /// An append with only a normalised content type and a body.
     #[must_use]
     pub fn plain(content_type: &str, body: Bytes) -> Self {
         Self {
@@ -150,18 +150,18 @@ impl Append {
 /// What is wrong with a body. It is reported only for a write that would otherwise apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BodyFault {
-    /// It does not have the digest that the key states.
+    /// It does not match the producer key's digest.
     DigestMismatch,
-    /// It was sent as JSON and is none.
+    /// It is not valid JSON.
     InvalidJson,
-    /// It is a JSON array without a message.
+    /// It is an empty JSON array.
     EmptyArray,
 }
 
 /// A snapshot to publish.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PublishSnapshot {
-    /// Only if this is the stream's token.
+    /// The expected incarnation.
     pub incarnation: Option<Incarnation>,
     /// Everything below it is in the snapshot.
     pub offset: Offset,
@@ -180,12 +180,12 @@ pub struct PublishSnapshot {
 pub enum SnapshotSource {
     /// They are in the command.
     Body {
-        /// Drawn like a token: the object in the store.
+        /// A random object key for the snapshot.
         part: Incarnation,
         /// The whole snapshot.
         body: Bytes,
     },
-    /// They were staged before; in this order they are the snapshot.
+    /// They are these staged parts, in order.
     Parts(Vec<Incarnation>),
 }
 
@@ -209,7 +209,7 @@ impl From<Step> for Operation {
 }
 
 impl Operation {
-    /// The bytes that are to be kept; empty for what carries none.
+    /// The data to store, or empty.
     #[must_use]
     pub fn body(&self) -> &Bytes {
         static NONE: Bytes = Bytes::new();
@@ -223,7 +223,7 @@ impl Operation {
         }
     }
 
-    /// The token that must be the stream's, where one is named.
+    /// The expected incarnation, if any.
     #[must_use]
     pub fn precondition(&self) -> Option<Incarnation> {
         match self {

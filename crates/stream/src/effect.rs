@@ -1,8 +1,8 @@
-//! What a command changed, for those who keep bytes and those who wait.
+//! The effects of a command, for the store and for waiting readers.
 
 use highwater_base::Offset;
 
-/// A change of what a stream holds. An object is the key under which `store` keeps bytes.
+/// A change to a stream's data. An object is the key under which `store` keeps bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
     /// A new stream; its first `length` bytes are the command's body.
@@ -47,28 +47,28 @@ pub enum Effect {
         /// The snapshot's offset.
         offset: Offset,
     },
-    /// The stream's bytes below the offset are given up.
+    /// The stream's bytes below the offset are discarded.
     Retained {
         /// The stream's object.
         object: u64,
         /// The first offset that stays.
         offset: Offset,
     },
-    /// The stream's window began anew.
+    /// The stream's sliding expiry restarted.
     Touched {
         /// The stream's object.
         object: u64,
     },
-    /// Every stream of the group has another token now.
+    /// Every stream of the group has a new incarnation ID.
     HistoryBegun,
-    /// Every sliding expiry has a whole window from here.
+    /// Every sliding expiry restarted.
     Led,
     /// The stream is deleted, and its record stays until fork cleanup is done.
     Hidden,
 }
 
 impl Effect {
-    /// Whether a reader at the tail of the stream may have an answer now.
+    /// Whether readers waiting at the tail should be woken.
     #[must_use]
     pub fn wakes(&self) -> bool {
         matches!(self, Self::Created { .. } | Self::Append { .. } | Self::Removed { .. } | Self::Hidden)

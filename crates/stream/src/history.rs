@@ -1,21 +1,21 @@
-//! What belongs to a group as a whole: which history it is in, and since when it is led.
+//! Group-wide state: the current history, and when the current leader took over.
 
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};
 use highwater_base::{Incarnation, Millis};
 
-/// The group beside its streams.
+/// The group's state apart from its streams.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Group {
-    /// History events so far.
+    /// The number of history events, such as restores.
     pub events: u64,
-    /// The nonce of the newest one; there is one if there are events.
+    /// The nonce of the latest history event, if there is one.
     pub nonce: u64,
-    /// When the newest leader began: no sliding expiry ends within its window from here.
+    /// When the current leader took over. Sliding expiries count from no earlier than this.
     pub lead: Millis,
 }
 
-/// The only version of the encoding that there is.
+/// The only supported encoding version.
 const VERSION: u16 = 1;
 
 impl Group {
@@ -25,7 +25,7 @@ impl Group {
         w.into_vec().into()
     }
 
-    /// Reads it back; of a group that stored nothing yet, the beginning.
+    /// Decodes the state. An empty record gives the initial state.
     pub fn decode(record: Bytes) -> Result<Self, DecodeError> {
         if record.is_empty() {
             return Ok(Self::default());
@@ -43,10 +43,10 @@ impl Group {
         Ok(group)
     }
 
-    /// The token that a stream has in the present history, if it was last written in an earlier one under `token`.
+    /// The current incarnation ID of a stream that was last written under `token` in an earlier history.
     ///
-    /// Follows from both alone, so that an event costs nothing for a stream that nobody asks about. Two events on one
-    /// token differ in their nonces, also where a restore undid the first of them.
+    /// It is derived on demand, so a history event costs nothing per stream. The nonce distinguishes two events even if
+    /// a restore undid the first.
     pub fn token(&self, token: Incarnation) -> Incarnation {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&token.get().to_le_bytes()).update(&self.nonce.to_le_bytes());
@@ -72,7 +72,7 @@ mod tests {
         let tokens = |nonce| (0..100).map(move |n| event(nonce).token(token(n)));
         assert!(tokens(7).zip(0..).all(|(renewed, n)| renewed != token(n) && renewed.get() >= 1 << 52));
         assert!(tokens(7).zip(tokens(8)).all(|(one, other)| one != other));
-        // Part of the data's meaning: nodes and restarts must agree.
+        // This value is part of the format, because all nodes and versions must agree on it.
         assert_eq!(event(7).token(token(1)).get(), 8_363_109_058_962_727);
     }
 

@@ -1,29 +1,27 @@
-//! Durable streams: what an append, a claim, a close or a delete means.
+//! The state machine of durable streams, behind `/v1/stream`.
 //!
 //! # Purpose
-//! The pure machine behind `/v1/stream`: a command goes in, the state moves, an outcome comes out. It holds no
-//! payload; an append is given its offset here and its bytes are kept by `store`.
+//! Applies commands such as create, append, claim, close and delete, and returns their outcomes. It assigns offsets but
+//! holds no data, which is kept by `store`.
 //!
 //! # Modules
-//! - [`command`]: what can be asked, one enum, with its codec
-//! - [`outcome`], [`effect`]: what can be answered, refusals included; what changed for the keeper of the bytes
-//! - [`machine`]: the streams of one group, and what each command does to them
+//! - [`command`]: commands and their encoding; [`outcome`], [`effect`]: results, rejections and effects on the store
+//! - [`machine`]: the streams of one group; `options`: its limits
+//! - `append`, `producer`: validation of appends, and producer deduplication and fencing
 //! - [`fork`]: the steps that create and remove a fork
 //! - [`subscription`], [`tail`]: the state machine of all subscriptions, and what it observes of streams
-//! - [`usage`]: what each bucket holds
-//! - `append`: the order in which an append is judged
-//! - `producer`: the record of one producer and the key table
-//! - `history`: the group as a whole, and the tokens of its histories
-//! - `record`, `state`: what is stored under a key: a stream, a part, or the name that leads to a stream
+//! - [`usage`]: storage use per bucket
+//! - `history`: group-wide state and incarnation IDs
+//! - `record`, `state`: the stored records of streams, parts and names
 //!
 //! # Invariants
-//! Equal states given equal commands end equal, on every node and in every order of maps. A refusal changes nothing.
-//! No acknowledged write is ever answered as refused, and none applies twice. Under one token the byte at an offset
-//! never changes. Expiry is judged by the command's or the question's time alone: a stream that is over is as if it
-//! were not there, whoever removes it. What is in memory and what is stored alone changes no answer.
+//! The same commands give the same state on every node. A rejection changes nothing. A retry of an acknowledged write
+//! is never rejected or applied twice. Within one incarnation, the byte at an offset never changes. Expiry depends only
+//! on the time in the command or query, and an expired stream is invisible even before it is removed. Results do not
+//! depend on which records are in memory.
 //!
 //! # Must not depend on
-//! Anything that reads a clock, draws entropy or does I/O; the time and the new token are in the command.
+//! Clocks, entropy or I/O. Commands carry the time and all random values.
 
 mod append;
 pub mod command;

@@ -32,27 +32,27 @@ pub use residence::Resident;
 
 use residence::Residence;
 
-/// What a command that was not refused did.
+/// The outcome and effects of a successful command.
 type Done = (Outcome, Vec<Effect>);
 
-/// The bounds of what a stream remembers of its producers; equal on every node of a cluster.
+/// Limits on producers and snapshots. They must be equal on every node of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Options {
     /// Producers remembered for one stream.
     pub producers_max: usize,
-    /// Idleness after which a producer is forgotten when it writes again, in milliseconds.
+    /// The idle time after which a producer's record expires at its next write.
     pub producer_idle_ms_max: u64,
-    /// Idleness after which a producer makes room for another one, in milliseconds.
+    /// The idle time after which a producer can be evicted for a new one.
     pub producer_evictable_ms_min: u64,
-    /// Parts of one snapshot.
+    /// The limit on parts per snapshot.
     pub snapshot_parts_max: usize,
-    /// Bytes of one snapshot.
+    /// The snapshot size limit.
     pub snapshot_bytes_max: u64,
-    /// Parts of one stream that no snapshot took.
+    /// The limit on staged parts per stream.
     pub staged_parts_max: u64,
-    /// Their bytes.
+    /// The limit on their total size.
     pub staged_bytes_max: u64,
-    /// Milliseconds after which such a part may be removed.
+    /// The time after which a staged part may be removed.
     pub staged_ms_max: u64,
 }
 
@@ -71,30 +71,30 @@ impl Default for Options {
     }
 }
 
-/// All streams of one group: what they are called, where they end, who wrote last. Never their bytes.
+/// The metadata of all streams in one group: paths, offsets and producers, but no data.
 ///
-/// An *object* is the key under which `store` keeps bytes and states. A stream's is the number of the token that it was
-/// created with, whatever its token is now; a part of a snapshot has one of its own, and so has a name ([`crate::links`]).
+/// An *object* is a key under which `store` keeps bytes and state. A stream's object is the incarnation ID it was
+/// created with. Each snapshot part and each name record ([`crate::links`]) has its own.
 ///
-/// Not all of them must be in memory. Before [`Self::apply`] or a question, [`Self::missing`] and its like say which must
-/// be given back by [`Self::admit`]; then the answer is the same, whatever else is in memory.
+/// Records need not all be in memory. Before [`Self::apply`] or a query, [`Self::missing`] and its variants list those
+/// to load with [`Self::admit`]. The result then does not depend on what else is in memory.
 #[derive(Debug, Clone, Default)]
 pub struct Machine {
     options: Options,
     group: Group,
-    /// For each name in memory its key with each of its streams: all of them or none.
+    /// Pairs of name key and stream object. A name has either all its pairs here or none.
     names: BTreeSet<(u64, u64)>,
-    /// Those in memory.
+    /// The streams in memory.
     streams: BTreeMap<u64, Box<Stream>>,
-    /// Objects of parts in memory, staged or of a snapshot, and of the stream whose they are.
+    /// The stream object of each staged or snapshot part in memory.
     parts: BTreeMap<u64, u64>,
     content_types: BTreeSet<Arc<str>>,
     usages: Usages,
     totals: Totals,
-    /// When to look at a stream next; not part of the state. A stream that may expire, or has staged parts, is in here
-    /// no later than that can happen, in memory or not.
+    /// When to check each stream for expiry, whether or not it is in memory. An entry is never later than the expiry of
+    /// the stream or its staged parts. This is derived state.
     due: BTreeSet<(Millis, u64)>,
-    /// Objects whose stored state is no longer the present one.
+    /// Objects changed since the last checkpoint.
     changed: BTreeSet<u64>,
     residence: Residence,
     hands: eviction::Hands,
@@ -102,25 +102,24 @@ pub struct Machine {
     cleanups: Vec<Cleanup>,
 }
 
-/// What is counted of all streams, in memory or not.
+/// Counts of all streams, in memory or not.
 #[derive(Debug, Clone, Copy, Default)]
 struct Totals {
     streams: u64,
-    /// Streams whose expiry slides.
+    /// Streams with a sliding expiry.
     sliding: u64,
 }
 
 impl Machine {
-    /// No streams.
+    /// Creates an empty machine.
     #[must_use]
     pub fn new(options: Options) -> Self {
         Self { options, ..Self::default() }
     }
 
-    /// The machine whose group was stored as `meta` and whose records as `objects`, each with its key, in rising order; all
-    /// of it in memory.
+    /// Loads the whole machine into memory from the group's `meta` and its records, in key order.
     /// # Errors
-    /// As [`Loading`] says.
+    /// As for [`Loading`].
     pub fn load(options: Options, meta: Bytes, objects: Vec<(u64, Bytes)>) -> Result<Self, DecodeError> {
         let mut loading = Loading::new(options);
         for (key, record) in objects {
@@ -129,13 +128,13 @@ impl Machine {
         loading.finish(meta)
     }
 
-    /// What belongs to the group as a whole, to be stored with the states of one moment.
+    /// Encodes the group-wide state for a checkpoint.
     #[must_use]
     pub fn meta(&self) -> Bytes {
         self.group.encode()
     }
 
-    /// Counts a stream that was not counted yet, and sees to it that it is looked at in time.
+    /// Adds a stream to the totals and schedules its expiry check.
     fn count(&mut self, object: u64, stream: &Stream) {
         self.totals.streams += 1;
         self.totals.sliding += u64::from(stream.slides());
@@ -149,7 +148,7 @@ impl Machine {
         self.usages.change(&stream.path, Some(stream.held_bytes()), None);
     }
 
-    /// Applies one command, the only way in which the state moves. A refusal changes nothing.
+    /// Applies one command. Nothing else changes the state, and a rejection changes nothing.
     pub fn apply(&mut self, command: &Command) -> Applied {
         let Command { at, path, operation } = command;
         let at = *at;
@@ -244,7 +243,7 @@ impl Machine {
         Ok((cleanup.unwrap_or(Outcome::Deleted), effects))
     }
 
-    /// Every token changes at once, without a look at any stream. The nonce of the newest event again is that event.
+    /// Changes every incarnation ID at once, without touching any stream. Repeating the latest nonce has no effect.
     fn begin_history(&mut self, nonce: u64) -> Done {
         if self.group.events > 0 && self.group.nonce == nonce {
             return (Outcome::HistoryBegun, Vec::new());
@@ -262,7 +261,7 @@ impl Machine {
         (Outcome::Led, vec![Effect::Led])
     }
 
-    /// Takes a stream out of every index, and out of the store.
+    /// Removes a stream from every index and from the store.
     fn remove(&mut self, object: u64) -> Vec<Effect> {
         let Some(stream) = self.take_out(object) else { return Vec::new() };
         self.uncount(&stream);
@@ -278,7 +277,7 @@ impl Machine {
         effects
     }
 
-    /// Keeps a part of a stream.
+    /// Registers a part of a stream.
     fn keep_part(&mut self, part: u64, stream: u64) {
         self.parts.insert(part, stream);
         self.changed.insert(part);
@@ -289,48 +288,48 @@ impl Machine {
         self.changed.insert(part);
     }
 
-    /// What a bucket holds; the bucket of streams with a path of one segment is the empty one.
+    /// A bucket's usage. Streams with a one-segment path are in the empty bucket.
     #[must_use]
     pub fn usage(&self, bucket: &str) -> Usage {
         self.usages.of(bucket)
     }
 
-    /// What every bucket holds that holds something, in order of their names.
+    /// The usage of every non-empty bucket, in name order.
     pub fn usages(&self) -> impl Iterator<Item = (&str, Usage)> {
         self.usages.iter()
     }
 
-    /// Streams that the group holds, those included that are over and not yet removed.
+    /// The number of streams, including expired ones not yet removed.
     #[must_use]
     pub fn streams(&self) -> u64 {
         self.totals.streams
     }
 
-    /// Streams among them whose expiry slides.
+    /// The number of streams with a sliding expiry.
     #[must_use]
     pub fn streams_sliding(&self) -> u64 {
         self.totals.sliding
     }
 
-    /// History events that the group went through.
+    /// The number of history events.
     #[must_use]
     pub fn history_events(&self) -> u64 {
         self.group.events
     }
 
-    /// The nonce of the newest one.
+    /// The nonce of the latest history event.
     #[must_use]
     pub fn history_nonce(&self) -> Option<u64> {
         (self.group.events > 0).then_some(self.group.nonce)
     }
 
-    /// The records that changed since the last call, with their keys; absent for what is gone.
+    /// Takes the records changed since the last call. `None` means deleted.
     pub fn take_changed(&mut self) -> Vec<(u64, Option<Bytes>)> {
         let changed = std::mem::take(&mut self.changed);
         changed.iter().map(|key| (*key, self.record(*key))).collect()
     }
 
-    /// What is to be stored under a key.
+    /// Encodes the record for a key.
     fn record(&self, key: u64) -> Option<Bytes> {
         if record::is_name(key) {
             let objects: Vec<u64> = self.named(key).collect();
@@ -342,14 +341,13 @@ impl Machine {
         self.parts.get(&key).map(|stream| record::encode_part(*stream))
     }
 
-    /// A digest of everything the machine knows; equal on nodes that applied the same commands. Of a machine that has all of
-    /// it in memory.
+    /// A digest of the state, equal on nodes that applied the same commands. All records must be in memory.
     #[must_use]
     pub fn fingerprint(&self) -> Digest {
         self.fingerprint_over(&BTreeMap::new())
     }
 
-    /// The same of a machine whose other records are among `stored`.
+    /// Like [`Self::fingerprint`], taking the records that are not in memory from `stored`.
     #[must_use]
     pub fn fingerprint_over(&self, stored: &BTreeMap<u64, Bytes>) -> Digest {
         let outdated = |key: &u64| self.changed.contains(key);
@@ -366,20 +364,20 @@ impl Machine {
         Digest(*hasher.finalize().as_bytes())
     }
 
-    /// The streams of a name in memory.
+    /// The stream objects of a name that is in memory.
     fn named(&self, name: u64) -> impl Iterator<Item = u64> + '_ {
         // An open range searches the tree once.
         self.names.range((name, 0)..).take_while(move |(key, _)| *key == name).map(|(_, object)| *object)
     }
 
-    /// The object of the stream at a path, over or not.
+    /// The object of the stream at a path, even if expired.
     fn object_at(&self, path: &str) -> Option<u64> {
         let at_path =
             |object: &u64| self.streams.get(object).is_some_and(|stream| *stream.path == *path && stream.owns_path());
         self.named(record::name_key(path)).find(at_path)
     }
 
-    /// The stream at a path, unless it is over.
+    /// The stream at a path, unless it has expired.
     fn find(&self, path: &str, at: Millis) -> Option<(u64, &Stream)> {
         let object = self.object_at(path)?;
         let stream = self.streams.get(&object)?;
@@ -387,7 +385,7 @@ impl Machine {
         (stream.phase() == Phase::Live && !stream.ended(at, self.group.lead)).then_some((object, stream.as_ref()))
     }
 
-    /// The same, held against a precondition.
+    /// Like [`Self::find`], with an incarnation precondition.
     fn checked(&self, path: &str, at: Millis, asked: Option<Incarnation>) -> Result<(u64, Incarnation), Refusal> {
         let (object, stream) = self.find(path, at).ok_or_else(|| self.absent(path))?;
         Ok((object, append::check_token(stream, &self.group, asked)?))
@@ -399,8 +397,7 @@ impl Machine {
         if kept { Refusal::SoftDeleted } else { Refusal::StreamNotFound }
     }
 
-    /// The first number from `drawn` on that is no object. Two equal draws are rare, and would join the bytes of two
-    /// streams.
+    /// The first unused object key from `drawn` on. Collisions are rare, but would mix two streams' data.
     fn unused(&self, drawn: Incarnation) -> Incarnation {
         let mut token = drawn;
         while self.uses(token.get()) {
@@ -409,7 +406,7 @@ impl Machine {
         token
     }
 
-    /// Whether a number is an object in memory.
+    /// Whether an object in memory has this key.
     fn uses(&self, number: u64) -> bool {
         self.streams.contains_key(&number) || self.parts.contains_key(&number)
     }
@@ -423,9 +420,9 @@ impl Machine {
         shared
     }
 
-    /// Drops a removed stream's content type, and the shared one if no other stream has it.
+    /// Drops a removed stream's content type, and the interned copy if no other stream uses it.
     fn forget_content_type(&mut self, content_type: Arc<str>) {
-        // The set's own and this one.
+        // One reference is the set's, and the other is this one.
         if Arc::strong_count(&content_type) == 2 {
             self.content_types.remove(&content_type);
         }
@@ -441,7 +438,7 @@ impl Machine {
     }
 }
 
-/// The next token, from the last one on to the smallest that is ever issued.
+/// The next incarnation ID, wrapping around to the smallest one that is issued.
 fn following(token: Incarnation) -> Incarnation {
     Incarnation::new(token.get() + 1).or_else(|| Incarnation::new(1 << 52)).unwrap_or(token)
 }

@@ -1,4 +1,4 @@
-//! What can be answered.
+//! The results and rejections of commands and queries.
 
 use crate::command::Expiry;
 use crate::effect::Effect;
@@ -7,83 +7,83 @@ use highwater_base::{Digest, Incarnation, Offset};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// A write that did what was asked, now or earlier.
+/// The result of a successful write or of its retry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     /// The stream is new.
     Created(Created),
-    /// A stream with the same settings was there.
+    /// A stream with the same settings already existed.
     Matched(Created),
-    /// Bytes were appended without a key; the stream's end, and whether it is closed now.
+    /// Bytes were appended without a producer key.
     Appended {
         /// Where the bytes begin.
         start: Offset,
         /// The end of the stream.
         next: Offset,
-        /// The stream's token.
+        /// The stream's incarnation ID.
         incarnation: Incarnation,
         /// Whether the stream is closed.
         closed: bool,
     },
     /// A keyed write applied just now.
     Applied(Receipt),
-    /// The newest keyed write, repeated: its original receipt.
+    /// A retry of the latest keyed write, with its original receipt.
     Repeated(Receipt),
-    /// A keyed write that applied earlier and whose range is forgotten.
+    /// A retry of an older keyed write, whose range is no longer known.
     Evicted {
         /// The producer's epoch.
         epoch: u64,
         /// The highest applied sequence number.
         seq: u64,
-        /// The stream's token.
+        /// The stream's incarnation ID.
         incarnation: Incarnation,
         /// For a repeated claim: the epoch it closed and that epoch's last sequence number.
         closed: Option<ClosedEpoch>,
     },
     /// The stream is gone.
     Deleted,
-    /// A part of a snapshot is kept.
+    /// A snapshot part was staged.
     PartStaged {
         /// Its number; in decimal, its id.
         part: Incarnation,
-        /// The stream's token.
+        /// The stream's incarnation ID.
         incarnation: Incarnation,
     },
-    /// No part waits for a snapshot any more.
+    /// All staged parts were discarded.
     PartsDiscarded {
-        /// The stream's token.
+        /// The stream's incarnation ID.
         incarnation: Incarnation,
     },
-    /// This snapshot is the latest one, since now or before.
+    /// This snapshot is now, or already was, the latest.
     Published {
         /// The snapshot.
         snapshot: SnapshotHead,
-        /// The stream's token.
+        /// The stream's incarnation ID.
         incarnation: Incarnation,
     },
-    /// What is below the offset is given up, since now or before.
+    /// The bytes below the offset are now, or already were, discarded.
     Retained {
         /// The first offset that can be read.
         offset: Offset,
-        /// The stream's token.
+        /// The stream's incarnation ID.
         incarnation: Incarnation,
     },
-    /// The stream's window began anew, or goes on for longer already.
+    /// The sliding expiry was restarted, or was already later.
     Touched,
-    /// The sweep looked at the stream.
+    /// An expiry check ran.
     Expired {
-        /// Whether the stream was over and is gone.
+        /// Whether the stream had expired and was removed.
         stream: bool,
     },
-    /// The group is in the history that the event begins.
+    /// The group is in the event's history.
     HistoryBegun,
-    /// Sliding expiries have a whole window from here.
+    /// Sliding expiries were restarted.
     Led,
     /// A fork step was applied, or a fork was deleted.
     Fork(Progress),
 }
 
-/// What names a snapshot.
+/// Identifies a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotHead {
     /// Everything below it is in the snapshot.
@@ -95,7 +95,7 @@ pub struct SnapshotHead {
 /// A stream after a create.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Created {
-    /// Its token.
+    /// Its incarnation ID.
     pub incarnation: Incarnation,
     /// Its end.
     pub next: Offset,
@@ -105,7 +105,7 @@ pub struct Created {
     pub content_type: String,
 }
 
-/// What a keyed write is answered with, whenever it is asked.
+/// The receipt of a keyed write, which retries also get.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receipt {
     /// The producer's epoch.
@@ -116,13 +116,13 @@ pub struct Receipt {
     pub start: Offset,
     /// Where they end.
     pub next: Offset,
-    /// The stream's token.
+    /// The stream's incarnation ID.
     pub incarnation: Incarnation,
     /// For a claim that closed an epoch: which, and its last sequence number.
     pub closed_epoch: Option<ClosedEpoch>,
     /// Whether this write closed the stream.
     pub closed_stream: bool,
-    /// Whether the write had a body (a close alone is answered 204).
+    /// Whether the write had a body. A close without one gets status 204.
     pub had_body: bool,
 }
 
@@ -135,7 +135,7 @@ pub struct ClosedEpoch {
     pub last_seq: u64,
 }
 
-/// Why a write or read was not done. Nothing changed.
+/// Why a write or read was rejected. Nothing changed.
 #[derive(Debug, Clone, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub enum Refusal {
     /// `STREAM_NOT_FOUND`, 404.
@@ -144,7 +144,7 @@ pub enum Refusal {
     /// `INCARNATION_MISMATCH`, 412: deleted and created again, or a new history.
     #[error("Stream-Incarnation does not match: the stream was recreated or the server was restored")]
     IncarnationMismatch {
-        /// The stream's token, absent where there is no stream.
+        /// The stream's incarnation ID, if it exists.
         current: Option<Incarnation>,
     },
     /// `STREAM_ALREADY_EXISTS_CONFLICT`, 409.
@@ -239,7 +239,7 @@ pub enum Refusal {
     OffsetOutOfRange {
         /// The stream's end.
         next: Offset,
-        /// Its token.
+        /// Its incarnation ID.
         incarnation: Incarnation,
     },
     /// `STREAM_GONE`, 410: below the retained offset.
@@ -247,15 +247,15 @@ pub enum Refusal {
     Gone {
         /// The first offset that can still be read.
         retained: Offset,
-        /// The stream's token.
+        /// The stream's incarnation ID.
         incarnation: Incarnation,
     },
-    /// `SNAPSHOT_CONFLICT`, 409: another snapshot is the latest one, or none reaches so far.
+    /// `SNAPSHOT_CONFLICT`, 409: another snapshot is the latest, or none covers the offset.
     #[error("the offset conflicts with the latest snapshot, or no snapshot covers it")]
     SnapshotConflict {
         /// The latest one.
         latest: Option<SnapshotHead>,
-        /// The stream's token.
+        /// The stream's incarnation ID.
         incarnation: Incarnation,
     },
     /// `SNAPSHOT_CONFLICT`, 409, too: a snapshot of bytes that the stream does not have.
@@ -263,13 +263,13 @@ pub enum Refusal {
     SnapshotBeyondEnd {
         /// The stream's end.
         next: Offset,
-        /// The stream's token.
+        /// The stream's incarnation ID.
         incarnation: Incarnation,
     },
     /// `SNAPSHOT_NOT_FOUND`, 404.
     #[error("there is no snapshot at this offset")]
     SnapshotNotFound {
-        /// The stream's token.
+        /// The stream's incarnation ID.
         incarnation: Incarnation,
     },
     /// `SNAPSHOT_DIGEST_MISMATCH`, 400.
@@ -278,21 +278,21 @@ pub enum Refusal {
     /// `SNAPSHOT_TOO_LARGE`, 413.
     #[error("the snapshot exceeds the limit of {bytes_max} bytes")]
     SnapshotTooLarge {
-        /// Bytes of the largest one.
+        /// The size limit.
         bytes_max: u64,
     },
     /// `UNKNOWN_PART`, 400.
     #[error("a listed snapshot part is not staged; upload it again")]
     UnknownPart {
-        /// The stream's token.
+        /// The stream's incarnation ID.
         incarnation: Incarnation,
     },
     /// `STAGED_PARTS_LIMIT`, 429.
     #[error("too many staged snapshot parts; publish or discard them")]
     StagedPartsLimit {
-        /// Which bound was met.
+        /// The limit that was reached.
         limit: StagedLimit,
-        /// The stream's token.
+        /// The stream's incarnation ID.
         incarnation: Incarnation,
     },
     /// `STREAM_GONE`, 410, without an offset.
@@ -338,7 +338,7 @@ impl From<ForkError> for Refusal {
     }
 }
 
-/// The bounds of what is staged for one stream and not used.
+/// A limit on a stream's staged parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StagedLimit {
     /// Parts.
@@ -350,16 +350,16 @@ pub enum StagedLimit {
 /// What applying a command did.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
-    /// The answer.
+    /// The result.
     pub result: Result<Outcome, Refusal>,
-    /// What the keeper of the bytes and the waiting readers must hear of, in order; empty where nothing changed.
+    /// The effects on the store and on waiting readers, in order. Empty if nothing changed.
     pub effects: Vec<Effect>,
 }
 
-/// What `HEAD` tells of a stream.
+/// A stream's state, as reported by `HEAD`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Head {
-    /// Its token.
+    /// Its incarnation ID.
     pub incarnation: Incarnation,
     /// Its end.
     pub next: Offset,
@@ -369,9 +369,9 @@ pub struct Head {
     pub closed: bool,
     /// Its content type, normalised.
     pub content_type: String,
-    /// After a history event: the token before it, and the offset below which the bytes are the same under both.
+    /// After a history event: the previous incarnation ID, and the offset below which both have the same bytes.
     pub previous: Option<(Incarnation, Offset)>,
-    /// When it ends by itself, as it was asked for.
+    /// Its expiry setting.
     pub expiry: Option<Expiry>,
     /// The latest snapshot.
     pub snapshot: Option<SnapshotHead>,
@@ -388,10 +388,10 @@ pub enum ReadFrom {
     At(Offset),
 }
 
-/// What a read may take, as the stream is now.
+/// The range that a read may return.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadScope {
-    /// The stream's token.
+    /// The stream's incarnation ID.
     pub incarnation: Incarnation,
     /// The stream's object.
     pub object: u64,
@@ -399,7 +399,7 @@ pub struct ReadScope {
     pub start: Offset,
     /// The first offset that can be read.
     pub retained: Offset,
-    /// The stream's end; the read takes at most the bytes between.
+    /// The stream's end, which limits the read.
     pub next: Offset,
     /// Whether the stream is closed.
     pub closed: bool,
@@ -410,9 +410,9 @@ pub struct ReadScope {
 /// The latest snapshot, as a reader needs it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotScope {
-    /// The stream's token.
+    /// The stream's incarnation ID.
     pub incarnation: Incarnation,
-    /// What names it.
+    /// Its offset and digest.
     pub head: SnapshotHead,
     /// Its content type, normalised.
     pub content_type: String,
@@ -422,11 +422,11 @@ pub struct SnapshotScope {
     pub parts: Vec<SnapshotPart>,
 }
 
-/// Bytes of a snapshot that lie in an object of their own, from its first byte on.
+/// One part of a snapshot, stored as a whole object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotPart {
     /// The object.
     pub object: u64,
-    /// Bytes in it; the store knows no object for none.
+    /// Its length. An empty part has no object in the store.
     pub length: u64,
 }

@@ -1,7 +1,7 @@
-//! The record of one producer and the key table.
+//! Producer records, and the rules for deduplication and fencing.
 //!
-//! A stream remembers of each producer the epoch, the highest applied sequence number, and the receipt and digest of
-//! the newest write only; that is enough because a producer has at most one write whose answer it does not know.
+//! A stream keeps each producer's epoch, its highest sequence number, and the receipt and digest of only its latest
+//! write. That suffices because a producer has at most one write with an unknown outcome.
 
 use crate::command::ProducerKey;
 use crate::outcome::{ClosedEpoch, Outcome, Receipt, Refusal};
@@ -20,10 +20,10 @@ pub(crate) struct Producer {
     pub next: Offset,
     pub had_body: bool,
     pub closed_stream: bool,
-    /// The record was opened without a token, at an epoch that the floor forbids to tokened writes: the producer may
-    /// have had epochs up to the floor that nobody remembers, so tokened writes must not be judged by this record.
+    /// Whether an unconditional write created this record at an epoch not above the floor. The producer may have had
+    /// forgotten epochs up to the floor, so conditional writes must not trust this record.
     pub below_floor: bool,
-    /// The digests that the epoch's claim and the newest write stated; the same one while the claim is the newest.
+    /// The digests of the epoch's claim and of its latest write, which may be the claim.
     pub claim_digest: Option<Digest>,
     pub newest_digest: Option<Digest>,
     /// The epoch that the current epoch's claim ended.
@@ -49,10 +49,9 @@ impl Producer {
     }
 }
 
-/// The producers of one stream, in the order of their ids.
+/// A stream's producers, sorted by ID.
 ///
-/// A sorted vector, because nearly every stream has one producer or none, and a tree's first node would make room for
-/// eleven.
+/// This is a vector because most streams have at most one producer, and a B-tree node would allocate eleven.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Producers(Vec<Producer>);
 
@@ -61,7 +60,7 @@ impl Producers {
         self.find(id).ok().and_then(|at| self.0.get(at))
     }
 
-    /// Puts a record in its place, over an earlier one of the same producer.
+    /// Inserts or replaces a producer's record.
     pub fn put(&mut self, producer: Producer) {
         match self.find(&producer.id) {
             Ok(at) => self.0[at] = producer,
@@ -72,7 +71,7 @@ impl Producers {
         }
     }
 
-    /// Appends a record that was stored behind the others; `false` if its id is not above the last one's.
+    /// Appends a decoded record. Returns `false` if it is out of order.
     pub fn push_stored(&mut self, producer: Producer) -> bool {
         let in_order = self.0.last().is_none_or(|last| last.id < producer.id);
         if in_order {
@@ -90,7 +89,7 @@ impl Producers {
         self.0.iter()
     }
 
-    /// Forgets every producer that had no write applied for `idle_ms`; the highest epoch among them.
+    /// Evicts producers idle for `idle_ms`, and returns their highest epoch.
     pub fn evict(&mut self, at: Millis, idle_ms: u64) -> Option<u64> {
         let mut highest = None;
         self.0.retain(|producer| {
@@ -103,7 +102,7 @@ impl Producers {
         highest
     }
 
-    /// Room for one more, and an eighth: a vector left to itself starts with room for four.
+    /// Grows by one plus an eighth, because a vector would otherwise start with four slots.
     fn make_room(&mut self) {
         if self.0.len() == self.0.capacity() {
             self.0.reserve_exact(1 + self.0.len() / 8);
@@ -115,31 +114,31 @@ impl Producers {
     }
 }
 
-/// What a key means to a stream.
+/// The result of checking a producer key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// It claims its epoch and ends another one, if the producer had one.
+    /// It claims its epoch, closing the previous one if any.
     Claim { closes: Option<ClosedEpoch> },
     /// It is the next write of the current epoch.
     Next,
-    /// It applied already; this is the answer.
+    /// It has already applied, with this outcome.
     Known(Outcome),
 }
 
-/// What the key table needs to know of the stream and of the write beside its key.
+/// The context for checking a producer key.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Circumstances {
-    /// Whether the write carries the stream's token.
+    /// Whether the write has an incarnation precondition.
     pub tokened: bool,
-    /// The highest epoch that the stream forgot.
+    /// The highest epoch of any forgotten producer.
     pub floor: Option<u64>,
-    /// How many history events the stream went through.
+    /// The stream's history number.
     pub history: u64,
     pub incarnation: Incarnation,
 }
 
-/// The key table: the first row that matches decides. The epoch is judged before repeats are recognised, so that a
-/// write of an older epoch is never answered as a repeat.
+/// Checks a producer key. The first matching rule decides. The epoch is checked before retries are recognised, so a
+/// write of an older epoch is never reported as a retry.
 pub(crate) fn judge(
     record: Option<&Producer>,
     key: &ProducerKey,
@@ -185,7 +184,7 @@ pub(crate) fn judge(
     if key.seq == expected { Ok(Verdict::Next) } else { Err(Refusal::SeqGap { expected, received: key.seq }) }
 }
 
-/// The answer to a key of the current epoch at or below its newest write: all of these applied.
+/// The result for a key in the current epoch that has already applied.
 fn known(record: &Producer, key: &ProducerKey, incarnation: Incarnation) -> Option<Result<Outcome, Refusal>> {
     if key.seq > record.seq {
         return None;
@@ -202,7 +201,7 @@ fn known(record: &Producer, key: &ProducerKey, incarnation: Incarnation) -> Opti
     })
 }
 
-/// Whether a verdict can be given before the body is read: a repeat or a key conflict, which the head alone proves.
+/// Returns the result if the headers alone determine it, which holds for a retry or a key conflict.
 pub(crate) fn early(verdict: Result<Verdict, Refusal>) -> Option<Result<Outcome, Refusal>> {
     match verdict {
         Ok(Verdict::Known(outcome)) => Some(Ok(outcome)),

@@ -1,7 +1,7 @@
-//! What is stored under a key: a stream, a part of a snapshot, or a name (docs/formats/stream-command.md).
+//! Stored records: streams, snapshot parts and names. See `docs/formats/stream-command.md`.
 //!
-//! A stream lies under its object, which a path does not tell. A *name* is the way from one to the other: it lies under
-//! a key that follows from the path, and lists the streams whose paths have that key: normally one.
+//! A stream is stored under its object key, which cannot be derived from its path. A *name* record is the index between
+//! them. Its key is a hash of the path, and it lists the streams with that hash, normally one.
 
 use crate::command::take_postcard;
 use crate::state::{self, Stream};
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};
 use highwater_base::wire;
 
-/// The only version of the encoding that there is.
+/// The only supported encoding version.
 const VERSION: u16 = 3;
 
 const KIND_STREAM: u8 = 1;
@@ -18,20 +18,20 @@ const KIND_NAME: u8 = 3;
 /// A stream that is a fork or has forks.
 const KIND_LINKED: u8 = 4;
 
-/// The bit that a name's key has and no object's.
+/// The bit that distinguishes name keys from object keys.
 const NAME: u64 = 1 << 63;
 
 /// A stored record.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Record {
     Stream(Box<Stream>),
-    /// A part, staged or of a snapshot, and the object of the stream whose it is.
+    /// A staged or snapshot part, with its stream's object.
     Part(u64),
-    /// The objects of the streams with one name's key, in rising order.
+    /// The objects of the streams with this name key, in ascending order.
     Name(Vec<u64>),
 }
 
-/// The key of the name of a path: of its BLAKE3 hash other bytes than those that choose the group.
+/// The name key of a path. It uses different bytes of the BLAKE3 hash than the choice of group does.
 pub(crate) fn name_key(path: &str) -> u64 {
     let hash = blake3::hash(path.as_bytes());
     let second = hash.as_bytes()[8..16].try_into().expect("a hash has 32 bytes");
@@ -43,8 +43,7 @@ pub(crate) fn is_name(key: u64) -> bool {
     key & NAME != 0
 }
 
-/// The keys to which a stored record leads, so that one trip to the disk finds a stream by its name. Empty for what is no
-/// name.
+/// The keys that a name record refers to, so that one disk request can load a stream by path. Empty for other records.
 #[must_use]
 pub fn links(key: u64, record: &Bytes) -> Vec<u64> {
     match is_name(key).then(|| Record::decode(key, record.clone())) {
@@ -84,7 +83,7 @@ pub(crate) fn encode_name(objects: &[u64]) -> Bytes {
 }
 
 impl Record {
-    /// Reads back what lies under a key.
+    /// Decodes the record stored under `key`.
     pub fn decode(key: u64, record: Bytes) -> Result<Self, DecodeError> {
         let mut r = Reader::new(record);
         let version = r.u16()?;
@@ -125,7 +124,7 @@ mod tests {
 
     #[test]
     fn a_name_has_its_key_for_ever() {
-        // Part of the data's meaning: another function would look for every stream in the wrong place.
+        // This value is part of the format. A different hash would not find existing streams.
         assert_eq!(["a", "bucket/stream"].map(name_key), [11_740_536_209_257_356_690, 12_338_929_528_840_676_090]);
     }
 

@@ -1,4 +1,4 @@
-//! One stream.
+//! The in-memory state of one stream.
 
 use crate::command::Expiry;
 use crate::fork::{Lineage, Origin, Phase};
@@ -15,30 +15,29 @@ mod codec;
 
 pub(crate) use codec::{decode, encode};
 
-/// Everything a stream is, but its bytes.
+/// A stream's metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Stream {
     pub path: Box<str>,
-    /// The token of the history in which it was last written.
+    /// Its incarnation ID in the history in which it was last written.
     pub incarnation: Incarnation,
     /// Shared among the streams of this type.
     pub content_type: Arc<str>,
     pub next: Offset,
     pub retained: Offset,
     pub closed: bool,
-    /// How many history events the group had gone through when it was last written.
+    /// The group's history number when it was last written.
     pub history: u64,
-    /// What most streams lack.
+    /// Fields that most streams do not use.
     pub rare: Option<Box<Rare>>,
     pub producers: Producers,
-    /// Of this copy in memory alone.
+    /// Cache bookkeeping, which is not part of the state.
     pub residence: Residence,
 }
 
-/// What is known of a stream for as long as it is in memory: no part of its state, so that all are equal.
+/// A stream's cache bookkeeping. It is not part of the state, so all values compare equal.
 ///
-/// Both in one number, which fits beside the flag of closure: whether it was used since eviction last came by, and what it
-/// costs.
+/// The used bit and the memory size share one integer, which fits in the padding next to `closed`.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Residence(Cell<u32>);
 
@@ -57,14 +56,14 @@ impl Residence {
         self.0.set(self.0.get() | Self::USED);
     }
 
-    /// Whether it was used since this was last asked.
+    /// Returns and clears the used bit.
     pub fn take_used(&self) -> bool {
         let before = self.0.get();
         self.0.set(before & !Self::USED);
         before & Self::USED != 0
     }
 
-    /// The bytes that were last noted.
+    /// The last recorded memory size.
     pub fn bytes(&self) -> u32 {
         self.0.get() & !Self::USED
     }
@@ -74,14 +73,14 @@ impl Residence {
     }
 }
 
-/// What most streams lack, so that they do not pay for it.
+/// Fields that most streams do not use, boxed to save memory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Rare {
-    /// The token before the history of the last write, and the offset below which the bytes are the same under both.
+    /// The incarnation ID before the history of the last write, and the offset below which both have the same bytes.
     pub previous: Option<(Incarnation, Offset)>,
     pub lifetime: Option<Lifetime>,
     pub snapshot: Option<Snapshot>,
-    /// Parts that no snapshot took, by object.
+    /// Staged parts that are not in a snapshot, by object.
     pub staged: BTreeMap<u64, Staged>,
     /// The last accepted `Stream-Seq`.
     pub stream_seq: Option<Box<str>>,
@@ -90,7 +89,7 @@ pub(crate) struct Rare {
     pub lineage: Option<Box<Lineage>>,
 }
 
-/// When a stream ends by itself.
+/// When a stream expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Lifetime {
     /// At the deadline, unless it is touched before.
@@ -114,29 +113,29 @@ pub(crate) struct Staged {
     pub at: Millis,
 }
 
-/// A stream's token in the group's present history, and the one that it says was before.
+/// A stream's current and previous incarnation IDs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Identity {
     pub incarnation: Incarnation,
     pub previous: Option<(Incarnation, Offset)>,
 }
 
-/// What a stream takes with its allocation and two entries of indexes.
+/// The memory of a stream, including its allocation and two index entries.
 const STREAM_BYTES: usize = size_of::<Stream>() + 64;
-/// What a producer takes with its id.
+/// The memory of a producer, including its ID.
 const PRODUCER_BYTES: usize = size_of::<crate::producer::Producer>() + 48;
 const PART_BYTES: usize = size_of::<SnapshotPart>();
 const STAGED_BYTES: usize = 40;
 /// A hold with a typical path.
 const HOLD_BYTES: usize = 128;
 
-/// Milliseconds by which a sliding deadline lies behind the window: only a touch that moves it by so much is proposed,
-/// so that a stream that is read all the time costs eight entries a window.
+/// Slack added to a sliding deadline. A touch is proposed only once the slack is used up, so a constantly read stream
+/// costs eight log entries per TTL.
 pub(crate) fn slack_ms(ttl_s: u64) -> u64 {
     (ttl_s.saturating_mul(1_000) / 8).max(SLACK_MS_MIN)
 }
 
-/// At least a tenth of a second, which is how often the node looks.
+/// The node checks every 100 ms.
 const SLACK_MS_MIN: u64 = 100;
 
 impl Lifetime {
@@ -154,7 +153,7 @@ impl Lifetime {
         }
     }
 
-    /// When the stream ends, led since `lead`.
+    /// The expiry time, given that the current leader took over at `lead`.
     pub fn deadline(self, lead: Millis) -> Millis {
         match self {
             Self::Sliding { ttl_s, deadline } => deadline.max(sliding_deadline(ttl_s, lead)),
@@ -211,10 +210,9 @@ impl Stream {
             .max(own)
     }
 
-    /// Whether `asked` names this stream's content type: as a whole, or by type and subtype only.
+    /// Whether `asked` matches the content type, either exactly or by type and subtype.
     ///
-    /// Browsers add a charset to what they send as text, so a plain request is held to the type and subtype. Both
-    /// values are normalised.
+    /// Browsers add a charset to text, so plain requests match by type and subtype. Both values are normalised.
     pub fn content_type_is(&self, asked: &str, whole: bool) -> bool {
         fn essence(value: &str) -> &str {
             value.split(';').next().unwrap_or_default().trim()
@@ -222,8 +220,8 @@ impl Stream {
         *self.content_type == *asked || !whole && essence(&self.content_type) == essence(asked)
     }
 
-    /// Its token in the group's present history. One that was not written since an event has another token, and keeps
-    /// naming the history in which it was last written, through any number of events.
+    /// The stream's incarnation in the current history. A stream not written since a history event gets a derived ID.
+    /// Its previous ID remains the one it was last written under, through any number of events.
     pub fn identity(&self, group: &Group) -> Identity {
         if self.history < group.events && !active(Bug::KeepTokens) {
             let previous = Some((self.incarnation, self.next));
@@ -233,7 +231,7 @@ impl Stream {
         Identity { incarnation: self.incarnation, previous }
     }
 
-    /// Brings it into the group's present history, before it is written.
+    /// Moves the stream into the current history before a write.
     pub fn renew(&mut self, group: &Group) {
         if self.history < group.events {
             let Identity { incarnation, previous } = self.identity(group);
@@ -250,12 +248,12 @@ impl Stream {
         matches!(self.lifetime(), Some(Lifetime::Sliding { .. }))
     }
 
-    /// Whether it has ended at a time.
+    /// Whether it has expired at `at`.
     pub fn ended(&self, at: Millis, lead: Millis) -> bool {
         self.lifetime().is_some_and(|lifetime| lifetime.deadline(lead) <= at)
     }
 
-    /// Lets its window begin anew; whether that moved anything. A clock that is behind moves nothing back.
+    /// Restarts its sliding expiry, and returns whether the deadline moved. It never moves backwards.
     pub fn touch(&mut self, at: Millis) -> bool {
         let Some(Rare { lifetime: Some(Lifetime::Sliding { ttl_s, deadline }), .. }) = self.rare.as_deref_mut() else {
             return false;
@@ -276,13 +274,13 @@ impl Stream {
         self.rare.iter().flat_map(|rare| &rare.staged).map(|(object, staged)| (*object, *staged))
     }
 
-    /// Every object beside the stream's own that holds bytes of it.
+    /// Its staged and snapshot parts.
     pub fn parts(&self) -> impl Iterator<Item = SnapshotPart> {
         let staged = self.staged().map(|(object, staged)| SnapshotPart { object, length: staged.length });
         self.snapshot().into_iter().flat_map(|snapshot| snapshot.parts.iter().copied()).chain(staged)
     }
 
-    /// Bytes that it holds: those that can be read, its snapshot's, and its parts'.
+    /// Its total size: retained bytes, snapshot and staged parts.
     pub fn held_bytes(&self) -> u64 {
         self.next.since(self.stored_from()) + self.parts().map(|part| part.length).sum::<u64>()
     }
@@ -302,7 +300,7 @@ impl Stream {
         }
     }
 
-    /// About the bytes of memory that it takes, with its places in the indexes.
+    /// Its approximate memory use, including index entries.
     pub fn memory_bytes(&self) -> u32 {
         let rare = self.rare.as_deref().map_or(0, |rare| {
             let parts = rare.snapshot.as_ref().map_or(0, |snapshot| 64 + PART_BYTES * snapshot.parts.len());
@@ -318,7 +316,7 @@ impl Stream {
         self.rare.get_or_insert_default()
     }
 
-    /// Drops what was made room for and is not needed: equal streams must be equal.
+    /// Drops empty optional fields, so that equal streams compare equal.
     pub fn tidy(&mut self) {
         if let Some(rare) = &mut self.rare {
             rare.lineage.take_if(|lineage| **lineage == Lineage::default());

@@ -1,13 +1,13 @@
-//! What each bucket holds, for quotas.
+//! Storage use per bucket, for quotas.
 
 use std::collections::BTreeMap;
 
-/// What the streams of one bucket hold together.
+/// The total usage of one bucket's streams.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {
     /// Streams.
     pub streams: u64,
-    /// Bytes that can be read, of snapshots, and of parts that are staged.
+    /// Retained bytes, snapshots and staged parts.
     pub bytes: u64,
 }
 
@@ -17,7 +17,7 @@ pub fn bucket_of(path: &str) -> &str {
     path.split_once('/').map_or("", |(bucket, _)| bucket)
 }
 
-/// The usage of every bucket that holds something, kept with each change.
+/// The usage of every non-empty bucket, updated incrementally.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Usages(BTreeMap<Box<str>, Usage>);
 
@@ -30,7 +30,7 @@ impl Usages {
         self.0.iter().map(|(bucket, usage)| (bucket.as_ref(), *usage))
     }
 
-    /// Takes what a stream held, and then what it holds; a missing side is a stream that is not there.
+    /// Records a change in a stream's size. `None` means that the stream does not exist.
     pub fn change(&mut self, path: &str, before: Option<u64>, after: Option<u64>) {
         if before == after {
             return;

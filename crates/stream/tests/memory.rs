@@ -1,4 +1,4 @@
-//! What streams cost in memory. A program of its own, because it counts every allocation.
+//! The memory cost of streams. This is a separate binary because it counts all allocations.
 
 use bytes::Bytes;
 use highwater_base::{Digest, Incarnation, Millis};
@@ -7,7 +7,7 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
 thread_local! {
-    /// Bytes that this thread holds, as an allocator hands them out: in steps of 16, with 8 of its own before each.
+    /// Bytes allocated by this thread, rounded as an allocator would: to 16 bytes, with an 8-byte header.
     static HELD: Cell<i64> = const { Cell::new(0) };
     static PEAK: Cell<i64> = const { Cell::new(0) };
 }
@@ -43,7 +43,7 @@ static COUNTING: Counting = Counting;
 
 const STREAMS: u64 = 20_000;
 
-/// Spreads numbers, as random tokens do, over the index.
+/// Spreads incarnation IDs over the index, as random ones would be.
 fn token(n: u64) -> Incarnation {
     Incarnation::new((1 << 52) | (n.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 12)).expect("52 bits above 2^52")
 }
@@ -75,7 +75,7 @@ fn claim(n: u64, id: &str, epoch: u64) -> Command {
     Command { at: Millis(n), path: path(n), operation: Operation::Append(append) }
 }
 
-/// A stream that is at rest costs at most 300 bytes and each of its producers 300 more, paths of 34 bytes included.
+/// The limits include a 34-byte path.
 #[test]
 fn an_idle_stream_costs_300_bytes_and_300_a_producer() {
     let mut machine = Machine::new(Options::default());
@@ -98,7 +98,7 @@ fn an_idle_stream_costs_300_bytes_and_300_a_producer() {
     assert!(one_producer / streams <= 300, "{} bytes a producer", one_producer / streams);
 }
 
-/// What a stream costs for paths of several lengths, and that what the machine says of itself is near enough to evict by.
+/// Also checks that the machine's own estimate is close enough for eviction.
 #[test]
 fn an_idle_stream_costs_300_bytes_with_short_and_with_long_paths() {
     for length in [24, 34, 40] {
@@ -116,7 +116,6 @@ fn an_idle_stream_costs_300_bytes_with_short_and_with_long_paths() {
     }
 }
 
-/// What left memory costs nothing.
 #[test]
 fn a_stream_that_is_stored_alone_costs_nothing() {
     let mut machine = Machine::new(Options::default());
@@ -133,7 +132,7 @@ fn a_stream_that_is_stored_alone_costs_nothing() {
     assert_eq!(machine.streams(), STREAMS);
 }
 
-/// The same with many producers on one stream: room is made by the eighth.
+/// The producer vector grows by an eighth at a time.
 #[test]
 fn the_most_producers_cost_300_bytes_each() {
     let mut machine = Machine::new(Options::default());
@@ -148,7 +147,7 @@ fn the_most_producers_cost_300_bytes_each() {
     assert!(each <= 300, "{each} bytes a producer");
 }
 
-/// Memory does not follow the bytes that are written: the machine keeps no payload.
+/// The machine keeps no payload.
 #[test]
 fn what_is_written_is_not_kept() {
     let mut machine = Machine::new(Options::default());
@@ -167,7 +166,7 @@ fn what_is_written_is_not_kept() {
     assert!(HELD.get() - before < 4_096, "{} bytes stay", HELD.get() - before);
 }
 
-/// A record that says it holds four billion producers, or a text of four gigabytes, is refused at its own cost.
+/// A record that claims four billion producers or a 4 GB string must not allocate for them.
 #[test]
 fn a_lying_length_allocates_nothing() {
     let mut machine = Machine::new(Options::default());

@@ -1,4 +1,4 @@
-//! The stored bytes, as `docs/formats/control.md` has them.
+//! Golden tests for the formats in `docs/formats/control.md`.
 
 use highwater_base::codec::DecodeError;
 use highwater_base::{Digest, Millis};
@@ -7,7 +7,7 @@ use highwater_control::{
 };
 use std::path::Path;
 
-/// Set to write golden files that are missing. One that is there is never rewritten.
+/// Set to create missing golden files. Existing ones are never rewritten.
 const WRITE: &str = "HIGHWATER_WRITE_GOLDEN";
 
 fn golden(name: &str, bytes: &[u8]) {
@@ -19,7 +19,7 @@ fn golden(name: &str, bytes: &[u8]) {
     assert_eq!(kept, bytes, "{name} changed: that needs a new version");
 }
 
-/// One command of each kind, and under which name its bytes are kept.
+/// One command of each kind, with its golden file's name.
 pub fn commands() -> Vec<(&'static str, Command)> {
     let id = KeyId::new(0x0123_4567_89ab_cdef);
     let limits = PlanChanges {

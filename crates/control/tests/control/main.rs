@@ -1,4 +1,4 @@
-//! The control plane's machine: against a naive model, its formats, and the stories of keys.
+//! Tests of the control state machine: a model, formats and key management scenarios.
 
 mod formats;
 mod model;

@@ -1,4 +1,4 @@
-//! Random commands, against a model that keeps lists and asks simple questions.
+//! Random commands against a simple list-based model.
 
 use highwater_base::{Digest, Millis};
 use highwater_control::{
@@ -26,7 +26,7 @@ struct ModelAccount {
     revoked: bool,
 }
 
-/// What ought to be there.
+/// The expected state.
 #[derive(Debug, Default)]
 struct Model {
     keys: Vec<ModelKey>,
@@ -58,7 +58,7 @@ impl Model {
         key.scopes.contains(scope) && (key.prefixes.is_empty() || key.prefixes.iter().any(inside)) && own
     }
 
-    /// Whether a command is taken; if it is, does it.
+    /// Applies a command if it is valid, and returns whether it was.
     fn apply(&mut self, command: &Command) -> bool {
         let at = command.at.0;
         match &command.operation {
@@ -226,7 +226,7 @@ fn operation() -> impl Strategy<Value = Operation> {
 }
 
 proptest! {
-    /// The machine does what the model does; what it stores, applied in pieces, is the machine again; commands read back.
+    /// Also checks that incremental checkpoints reload to the same state, and that commands round-trip.
     #[test]
     fn the_machine_is_the_model_and_survives_every_checkpoint(operations in vec((0..4u64, operation()), 1..40)) {
         let (mut machine, mut model, mut at) = (Machine::new(), Model::default(), 0);

@@ -1,4 +1,4 @@
-//! What may not happen to whoever runs a server.
+//! Key management mistakes that must not lock out an operator or open a server.
 
 use highwater_base::{Digest, Millis};
 use highwater_control::limits::KEYS_MAX;
@@ -60,7 +60,7 @@ fn the_last_administrator_is_not_revoked_by_mistake() {
     revoke(&mut machine, 2, false).expect("a repeat finds it revoked");
 }
 
-/// `expires_ms` in seconds lies in 1970: the first key of a server, made so, let nobody in any more.
+/// Regression: `expires_ms` given in seconds falls in 1970, and such a first key locked everyone out.
 #[test]
 fn a_key_that_is_over_when_it_is_made_is_none() {
     let mut machine = Machine::new();
@@ -73,7 +73,7 @@ fn a_key_that_is_over_when_it_is_made_is_none() {
     apply(&mut machine, 9, Operation::CreateKey(ahead)).expect("made");
 }
 
-/// An end at once is a revocation by another name, and was taken where the revocation was refused.
+/// Regression: a past expiry bypassed the check on revoking the last admin key.
 #[test]
 fn the_last_administrator_is_not_given_an_end_that_is_over() {
     let mut machine = Machine::new();
@@ -146,7 +146,7 @@ fn what_is_used_is_not_deleted_and_whoever_uses_it_is_named() {
     );
 }
 
-/// The status names streams of every account where bytes are damaged.
+/// The status lists corrupt streams of every account.
 #[test]
 fn a_key_for_metrics_is_bounded_by_nothing() {
     let mut machine = Machine::new();
@@ -156,7 +156,7 @@ fn a_key_for_metrics_is_bounded_by_nothing() {
     apply(&mut machine, 1, Operation::CreateKey(key(2, Scope::Metrics))).expect("made");
 }
 
-/// Two keys for which the same number was drawn would otherwise be one, with the rights of the later.
+/// Otherwise two keys with the same random ID would merge, with the later one's rights.
 #[test]
 fn an_id_that_is_taken_is_not_given_again() {
     let mut machine = Machine::new();

@@ -1,4 +1,4 @@
-//! The bytes of a command (docs/formats/stream-command.md).
+//! The command encoding. See `docs/formats/stream-command.md`.
 
 use super::{Append, BodyFault, Command, Create, Expiry, Operation, ProducerKey, PublishSnapshot, SnapshotSource};
 use bytes::Bytes;
@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::ops::Range;
 
-/// The only version of the encoding that there is.
+/// The only supported encoding version.
 const VERSION: u16 = 2;
 
 const KIND_CREATE: u8 = 1;
@@ -38,28 +38,28 @@ impl Command {
         }
     }
 
-    /// The command's bytes, as the log keeps them; the body comes last.
+    /// Encodes the command for the log. The body comes last.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         self.encode_behind(&[])
     }
 
-    /// As [`Command::encode`], behind a header that another record needs, so that a large body is copied once.
+    /// Like [`Command::encode`], after an enclosing record's header, so that a large body is copied only once.
     #[must_use]
     pub fn encode_behind(&self, header: &[u8]) -> Vec<u8> {
-        // A key, a content type and numbers usually fit into what is added.
+        // The extra capacity usually fits the key, the content type and the numbers.
         let mut w = Writer::with_capacity(header.len() + self.path.len() + self.body().len() + 256);
         w.raw(header).u16(VERSION).u64(self.at.0).bytes(self.path.as_bytes());
         put_operation(&mut w, &self.operation);
         w.into_vec()
     }
 
-    /// Reads a command back; its body is a slice of `record`, not a copy.
+    /// Decodes a command. Its body is a slice of `record`, not a copy.
     ///
-    /// Whatever [`Command::encode`] wrote reads back, so that no command that was ordered can stop the group that
-    /// applies it. The syntax of paths, ids and content types is the proposer's to check.
+    /// Everything that [`Command::encode`] writes must decode, so that no committed command can stop its group. The
+    /// proposer validates paths, IDs and content types.
     /// # Errors
-    /// `Version` for another program's record, otherwise whatever the codec says.
+    /// `Version` for an unsupported version, or another decoding error.
     pub fn decode(record: Bytes) -> Result<Self, DecodeError> {
         let mut r = Reader::new(record);
         let version = r.u16()?;
@@ -72,13 +72,13 @@ impl Command {
         Ok(Self { at, path, operation })
     }
 
-    /// The bytes that are to be kept; empty for what carries none.
+    /// The data to store, or empty.
     #[must_use]
     pub fn body(&self) -> &[u8] {
         self.operation.body()
     }
 
-    /// Where the body lies in this command's encoding, which is `encoded_bytes` long: at its very end.
+    /// The body's range in an encoding of `encoded_bytes` bytes. It is always at the end.
     #[must_use]
     pub fn body_range(&self, encoded_bytes: u32) -> Range<u32> {
         let body_bytes = u32::try_from(self.body().len()).unwrap_or(u32::MAX);
@@ -190,7 +190,7 @@ fn take_publish(r: &mut Reader) -> Result<PublishSnapshot, DecodeError> {
         source: match r.u8()? {
             SOURCE_BODY => SnapshotSource::Body { part: take_token(r)?, body: r.bytes()? },
             SOURCE_PARTS => {
-                // As many as the record has room for, however many it claims.
+                // Do not preallocate, because the count is untrusted.
                 let mut parts = Vec::new();
                 for _ in 0..r.u32()? {
                     parts.push(take_token(r)?);

@@ -6,33 +6,33 @@
 use super::Machine;
 use super::residence::PAIR_BYTES;
 
-/// One look in this many is at a name, so unused names leave too.
+/// One step in this many examines a name, so that unused names are evicted too.
 const NAME_PERIOD: u64 = 64;
 
-/// Where the next sweep continues.
+/// The CLOCK hands, where the next sweep continues.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Hands {
     object: u64,
     name: u64,
     looks: u64,
-    /// Looks since the last object that did not have to wait for a checkpoint.
+    /// Steps since the last object that did not have to wait for a checkpoint.
     blocked: u64,
 }
 
 /// What a sweep did.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Swept {
-    /// Records that it looked at.
+    /// Records examined.
     pub looked_at: u64,
-    /// Records that left memory.
+    /// Records evicted.
     pub records: u64,
     /// Streams among them.
     pub streams: u64,
 }
 
 impl Machine {
-    /// Evicts records until the rest takes at most `bytes_max`, or `looks_max` were looked at. `let_go` says whether the
-    /// store holds a record as it is.
+    /// Evicts records until at most `bytes_max` remain, or `looks_max` have been examined. `let_go` reports whether the
+    /// store has a record's current version.
     pub fn evict(&mut self, bytes_max: u64, looks_max: u64, let_go: &mut dyn FnMut(u64) -> bool) -> Swept {
         let mut swept = Swept::default();
         while self.resident().bytes > bytes_max && swept.looked_at < looks_max {
@@ -49,7 +49,7 @@ impl Machine {
         swept
     }
 
-    /// Names get every other look while they take over two thirds of the budget, or while no object can leave.
+    /// Names get every other step while they use over two thirds of the budget, or while no object can be evicted.
     fn name_is_due(&self, bytes_max: u64) -> bool {
         let urgent = PAIR_BYTES * self.names.len() as u64 > bytes_max / 3 * 2 || self.hands.blocked >= NAME_PERIOD;
         self.hands.looks.is_multiple_of(if urgent { 2 } else { NAME_PERIOD })

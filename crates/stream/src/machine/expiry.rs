@@ -1,6 +1,6 @@
-//! Streams that end by themselves, and parts that nobody used.
+//! Expiry of streams and of unused staged parts.
 //!
-//! Nothing here moves the state but commands: an index says whom to look at, and a leader proposes what follows.
+//! Only commands change the state. An index says which streams are due, and the leader proposes their expiry.
 
 use super::{Done, Machine};
 use crate::effect::Effect;
@@ -8,7 +8,7 @@ use crate::outcome::{Outcome, Refusal};
 use crate::state::{Lifetime, Stream};
 use highwater_base::{Incarnation, Millis};
 
-/// Milliseconds after which a stream is named again that is still due: its command may have been lost.
+/// The delay before a due stream is reported again, in case its command was lost.
 const AGAIN_MS: u64 = 1_000;
 
 /// A stream that an expire command would change.
@@ -16,14 +16,13 @@ const AGAIN_MS: u64 = 1_000;
 pub struct Due {
     /// Its path.
     pub path: String,
-    /// Its token.
+    /// Its incarnation ID.
     pub incarnation: Incarnation,
 }
 
 impl Machine {
-    /// Streams that are over at a time or whose staged parts are too old, at most `count_max`; each is named again only
-    /// after a second. Those of them that are `stored` and not in memory are added to `missing` instead: they are looked
-    /// at by a later call, once they were admitted.
+    /// Returns up to `count_max` streams that have expired or have expired staged parts. Each is reported at most once
+    /// a second. Those that are `stored` but not in memory go to `missing`, to be checked by a later call once loaded.
     pub fn take_due(
         &mut self,
         at: Millis,
@@ -62,18 +61,18 @@ impl Machine {
         due
     }
 
-    /// The token of a stream that a touch at a time would let live longer, by so much that it is worth a command.
+    /// Returns the stream's incarnation ID if a touch at `at` would extend its deadline enough to be worth a command.
     #[must_use]
     pub fn touch_due(&self, path: &str, at: Millis) -> Option<Incarnation> {
         let (_, stream) = self.find(path, at)?;
         let Some(Lifetime::Sliding { ttl_s, .. }) = stream.lifetime() else { return None };
         let deadline = stream.lifetime()?.deadline(self.group.lead);
-        // The slack of the deadline that it has is used up.
+        // The current deadline's slack is used up.
         let worth = at.plus(ttl_s.saturating_mul(1_000)) >= deadline;
         worth.then(|| stream.identity(&self.group).incarnation)
     }
 
-    /// Whether the stream's expiry slides: who waits for it keeps it alive.
+    /// Whether the stream has a sliding expiry, so that waiting readers keep it alive.
     #[must_use]
     pub fn slides(&self, path: &str) -> bool {
         let stream = self.object_at(path).and_then(|object| self.streams.get(&object));
@@ -104,7 +103,7 @@ impl Machine {
         Ok((Outcome::Expired { stream: false }, effects))
     }
 
-    /// Sees to it that the stream is looked at in time.
+    /// Schedules the stream's next expiry check.
     pub(super) fn watch(&mut self, object: u64, stream: &Stream) {
         if let Some(at) = self.due_at(stream) {
             self.due.insert((at, object));

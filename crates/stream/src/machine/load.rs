@@ -1,4 +1,4 @@
-//! A machine from what was stored, record by record, so that not all of it must be in memory at once.
+//! Loads a machine record by record, so that it need not all fit in memory.
 
 use super::{Machine, Options};
 use crate::history::Group;
@@ -6,23 +6,22 @@ use crate::record::{Record, name_key};
 use bytes::Bytes;
 use highwater_base::codec::DecodeError;
 
-/// A machine whose records are being read. What must agree between records that are not in memory together is compared as
-/// sums.
+/// A machine being loaded. Consistency between records is checked with order-independent checksums.
 #[derive(Debug)]
 pub struct Loading {
     machine: Machine,
     key_last: Option<u64>,
-    /// The latest history that a stream is in.
+    /// The highest history number of any stream.
     history: u64,
-    /// Streams under their names' keys: as the streams say, and as the names say.
+    /// Checksums of (name, stream) pairs, according to the streams and to the names.
     named: Sum,
     names: Sum,
-    /// Parts and their streams: as the streams say, and as the parts say.
+    /// Checksums of (part, stream) pairs, according to the streams and to the parts.
     owned: Sum,
     parts: Sum,
 }
 
-/// A sum over pairs that depends on no order: equal for equal sets, and hardly ever for others.
+/// An order-independent checksum of a set of pairs.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Sum {
     count: u64,
@@ -40,7 +39,7 @@ impl Sum {
 }
 
 impl Loading {
-    /// No record yet.
+    /// Starts with no records.
     #[must_use]
     pub fn new(options: Options) -> Self {
         let machine = Machine::new(options);
@@ -48,7 +47,7 @@ impl Loading {
         Self { machine, key_last: None, history: 0, named, names, owned, parts }
     }
 
-    /// Bytes of memory that the machine takes so far, about.
+    /// The approximate memory used so far.
     #[must_use]
     pub fn resident_bytes(&self) -> u64 {
         self.machine.resident().bytes
@@ -60,9 +59,9 @@ impl Loading {
         self.machine.streams.contains_key(&object)
     }
 
-    /// Takes the next record, in rising order of the keys; `keep` says whether it stays in memory.
+    /// Adds the next record, in key order. `keep` says whether it stays in memory.
     /// # Errors
-    /// What the codec says of it; `Invalid` if two have one key.
+    /// The record does not decode, or its key is repeated.
     pub fn take(&mut self, key: u64, record: Bytes, keep: bool) -> Result<(), DecodeError> {
         if self.key_last.is_some_and(|last| last >= key) {
             return Err(DecodeError::Invalid("object"));
@@ -98,10 +97,10 @@ impl Loading {
         Ok(())
     }
 
-    /// The machine, whose group was stored as `meta`.
+    /// Finishes loading with the group's `meta`.
     /// # Errors
-    /// What the codec says of it; `Invalid` if names and streams, or parts and streams, do not agree, if two streams have one
-    /// path, or if a stream is in a later history than the group.
+    /// `meta` does not decode; names or parts disagree with the streams; two streams have one path; or a stream's
+    /// history is newer than the group's.
     pub fn finish(self, meta: Bytes) -> Result<Machine, DecodeError> {
         let mut machine = self.machine;
         machine.group = Group::decode(meta)?;
@@ -114,7 +113,7 @@ impl Loading {
         if self.owned != self.parts {
             return Err(DecodeError::Invalid("part"));
         }
-        // Of one name there are hardly ever two streams: those that are in memory are compared.
+        // Names rarely have two streams, so comparing those in memory is cheap.
         let pairs = machine.names.iter().zip(machine.names.iter().skip(1));
         let path =
             |object: &u64| machine.streams.get(object).filter(|stream| stream.owns_path()).map(|stream| &stream.path);

@@ -55,12 +55,12 @@ impl Summary {
     }
 }
 
-/// Whose bytes an object holds.
+/// The owner of an object's bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Holder<'a> {
     /// The stream's path.
     pub path: &'a str,
-    /// Whether they are its snapshot's, or a part's for one, and not the stream's own.
+    /// Whether the bytes belong to a snapshot or a staged part.
     pub snapshot: bool,
 }
 
@@ -76,7 +76,7 @@ impl Machine {
         self.streams.range(from..).map(|(key, stream)| (*key, Summary::of(*key, stream)))
     }
 
-    /// Whose bytes are stored under this object key, if the stream is in memory.
+    /// The owner of an object, if its stream is in memory.
     #[must_use]
     pub fn holder_of(&self, object: u64) -> Option<Holder<'_>> {
         let path = |stream: &u64| self.streams.get(stream).map(|stream| &*stream.path);

@@ -1,4 +1,4 @@
-//! Questions: what a stream is at a time, and what of it may be read.
+//! Read-only queries: a stream's state, and the range that a read may return.
 
 use super::Machine;
 use crate::append::{check_token, circumstances};
@@ -9,7 +9,7 @@ use crate::state::Lifetime;
 use highwater_base::{Incarnation, Millis, Offset};
 
 impl Machine {
-    /// What `HEAD` tells of the stream as it is at a time.
+    /// The stream's state at time `at`, for `HEAD`.
     /// # Errors
     /// `StreamNotFound`.
     pub fn head(&self, path: &str, at: Millis) -> Result<Head, Refusal> {
@@ -27,11 +27,11 @@ impl Machine {
         })
     }
 
-    /// What a read may take at a time. The start of a stream is its first byte, so that a read from the start never
-    /// passes over bytes that are gone.
+    /// Validates a read and returns its allowed range. `Start` means offset 0, so a read from the start never silently
+    /// skips discarded bytes.
     /// # Errors
-    /// `StreamNotFound`, then `Gone` or `OffsetOutOfRange`, and only then `IncarnationMismatch`. `Inherited` for a valid
-    /// read that begins before a fork's own bytes.
+    /// `StreamNotFound`, then `Gone` or `OffsetOutOfRange`, and only then `IncarnationMismatch`. `Inherited` for a
+    /// valid read that begins before a fork's own bytes.
     pub fn check_read(
         &self,
         path: &str,
@@ -68,9 +68,9 @@ impl Machine {
         }
     }
 
-    /// The answer to a tokened keyed write that its head alone proves: a repeat, or a key that holds other bytes.
+    /// Resolves a conditional keyed write from its headers alone, if it is a retry or a key conflict.
     ///
-    /// It is an answer about a write that applied, so that it holds however long ago that was.
+    /// Both results concern a write that has already applied, so they stay valid.
     #[must_use]
     pub fn early(
         &self,

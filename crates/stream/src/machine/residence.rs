@@ -1,7 +1,7 @@
-//! What of a machine is in memory, and what must be for a command or a question.
+//! Tracks which records are in memory, and which a command or query needs.
 //!
-//! Streams, parts and names come and go one by one, each under its key. Nothing here changes what is answered: a command
-//! is applied only once nothing is missing for it, and what leaves was stored as it is.
+//! Streams, parts and names are loaded and evicted individually. This never affects a result: a command is applied only
+//! when its records are loaded, and only checkpointed records are evicted.
 
 use super::{Machine, following};
 use crate::command::{Command, Create, Operation, PublishSnapshot, SnapshotSource};
@@ -13,63 +13,63 @@ use bytes::Bytes;
 use highwater_base::Incarnation;
 use highwater_base::codec::DecodeError;
 
-/// Bytes that a name or a part in memory takes: two numbers, at the usual filling of a tree.
+/// The memory of a name or a part: two integers at a B-tree's typical fill.
 pub(super) const PAIR_BYTES: u64 = 24;
 
-/// What eviction goes by.
+/// Memory accounting for eviction.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Residence {
-    /// Bytes of the streams in memory, about.
+    /// The approximate size of the streams in memory.
     stream_bytes: u64,
-    /// Whether something may be stored and not in memory.
+    /// Whether any stored record may be absent from memory.
     partial: bool,
 }
 
-/// What is in memory.
+/// Statistics of the records in memory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Resident {
     /// Streams.
     pub streams: u64,
-    /// Records: these, their parts and their names.
+    /// Records, including streams, parts and names.
     pub records: u64,
-    /// Bytes that these, their parts and their names take, about.
+    /// Their approximate size.
     pub bytes: u64,
 }
 
 impl Machine {
-    /// Whether everything is in memory: then nothing is ever missing.
+    /// Whether all records are in memory.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         !self.residence.partial
     }
 
-    /// Records that are not yet stored as they are.
+    /// The number of records changed since the last checkpoint.
     #[must_use]
     pub fn changed_records(&self) -> u64 {
         self.changed.len() as u64
     }
 
-    /// Notes that something is stored and not in memory.
+    /// Records that some stored record is not in memory.
     pub(super) fn note_partial(&mut self) {
         self.residence.partial = true;
     }
 
-    /// What is in memory.
+    /// Statistics of the records in memory.
     #[must_use]
     pub fn resident(&self) -> Resident {
         let (streams, pairs) = (self.streams.len() as u64, (self.names.len() + self.parts.len()) as u64);
         Resident { streams, records: streams + pairs, bytes: self.residence.stream_bytes + PAIR_BYTES * pairs }
     }
 
-    /// Keys of what is `stored` and must be admitted before the command is applied; none if it may be. What was admitted may
-    /// lead to more, so that this is asked again.
+    /// The keys to load before the command can be applied. Call this again after loading, because a record may lead to
+    /// others.
     ///
-    /// `stored` may be wrong about what is not there, until a look at the disk has told.
+    /// `stored` may return false positives until a disk read has refuted them.
     #[must_use]
     pub fn missing(&self, command: &Command, stored: &dyn Fn(u64) -> bool) -> Vec<u64> {
         match &command.operation {
             Operation::History { .. } | Operation::Lead => return Vec::new(),
-            // Of a drawn number the store must be certain even if everything is in memory.
+            // A random object key must be checked against the store even if everything is in memory.
             Operation::Create(_)
             | Operation::StagePart { .. }
             | Operation::PublishSnapshot(_)
@@ -84,7 +84,7 @@ impl Machine {
         missing
     }
 
-    /// The same for a question about the stream at a path.
+    /// Like [`Self::missing`], for a query about the stream at `path`.
     #[must_use]
     pub fn missing_at(&self, path: &str, stored: &dyn Fn(u64) -> bool) -> Vec<u64> {
         let mut missing = self.prefetch_at(path, stored);
@@ -103,17 +103,17 @@ impl Machine {
         if named.peek().is_none() && self.lacks(name, stored) {
             return vec![name];
         }
-        // All of them: which one has the path only they can tell.
+        // Load all of them, because only the records show which one has the path.
         named.filter(|object| !self.streams.contains_key(object)).collect()
     }
 
-    /// Whether an object must be admitted before its bytes are asked for.
+    /// Whether an object must be loaded before its bytes are read.
     #[must_use]
     pub fn misses_object(&self, object: u64, stored: &dyn Fn(u64) -> bool) -> bool {
         self.lacks(object, stored)
     }
 
-    /// What a command needs beside its stream: the parts that it may free, and whatever has the number that it draws.
+    /// Adds what a command needs besides its stream: parts it may free, and any record at its random object key.
     fn missing_beside(&self, command: &Command, stored: &dyn Fn(u64) -> bool, missing: &mut Vec<u64>) {
         let object = self.object_at(&command.path);
         let stream = object.and_then(|object| self.streams.get(&object));
@@ -151,7 +151,7 @@ impl Machine {
         missing.extend(drawn.and_then(|drawn| self.missing_drawn(drawn, stored)));
     }
 
-    /// The first number from `drawn` on of which only the store can tell whether it is in use.
+    /// The first key from `drawn` on that may be in use according to the store alone.
     fn missing_drawn(&self, drawn: Incarnation, stored: &dyn Fn(u64) -> bool) -> Option<u64> {
         let mut token = drawn;
         while self.uses(token.get()) {
@@ -160,15 +160,15 @@ impl Machine {
         self.lacks(token.get(), stored).then(|| token.get())
     }
 
-    /// Whether something is stored under a key of which nothing is known here.
+    /// Whether a key is stored but unknown in memory.
     pub(super) fn lacks(&self, key: u64, stored: &dyn Fn(u64) -> bool) -> bool {
         let known = self.uses(key) || self.changed.contains(&key) || self.named(key).next().is_some();
         !known && stored(key)
     }
 
-    /// Takes a record that was stored and is still the newest of its key; one that is in memory stays as it is.
+    /// Loads a stored record, which must be the latest for its key. A record already in memory is kept.
     /// # Errors
-    /// What the codec says; `Invalid` for a stream of a later history than the group's.
+    /// The record does not decode, or its history is newer than the group's.
     pub fn admit(&mut self, key: u64, record: Bytes) -> Result<(), DecodeError> {
         if self.changed.contains(&key) || self.uses(key) {
             return Ok(());
@@ -200,7 +200,7 @@ impl Machine {
         Some(stream)
     }
 
-    /// Notes that a stream in memory is no longer as it was stored, and what it takes now.
+    /// Marks a stream as changed, and updates its memory accounting.
     pub(super) fn note_change(&mut self, object: u64) {
         self.changed.insert(object);
         if let Some(stream) = self.streams.get(&object) {

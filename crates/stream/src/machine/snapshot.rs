@@ -1,4 +1,4 @@
-//! Snapshots, their parts, and what they allow to give up.
+//! Snapshots, staged parts and retention.
 
 use super::{Done, Machine};
 use crate::command::{PublishSnapshot, SnapshotSource};
@@ -68,9 +68,10 @@ impl Machine {
         parts.into_iter().map(|object| Effect::PartRemoved { object }).collect()
     }
 
-    /// Judges a snapshot by its name: the answer if it is the latest one already, nothing if its bytes decide.
+    /// Checks a snapshot's offset and digest. Returns the outcome if it is already the latest, and `None` if its bytes
+    /// are needed.
     ///
-    /// A snapshot never takes the place of a later one, and none reaches beyond the stream's end.
+    /// A snapshot cannot replace a later one or extend past the stream's end.
     /// # Errors
     /// `StreamNotFound`, `IncarnationMismatch`, `Gone`, `SnapshotBeyondEnd`, `SnapshotConflict`.
     pub fn check_publish(
@@ -98,9 +99,9 @@ impl Machine {
         Ok(None)
     }
 
-    /// The staged parts that a snapshot would be made of, in its order.
+    /// Resolves a snapshot's staged parts, in order.
     /// # Errors
-    /// `StreamNotFound`, `IncarnationMismatch`, `UnknownPart` for one that is not staged or comes twice, and
+    /// `StreamNotFound`, `IncarnationMismatch`, `UnknownPart` for one that is not staged or is repeated, and
     /// `SnapshotTooLarge`.
     pub fn check_parts(
         &self,

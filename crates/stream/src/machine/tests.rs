@@ -1,4 +1,4 @@
-//! What only a stored machine can show.
+//! Tests that need access to stored records.
 
 use super::*;
 use crate::outcome::ReadFrom;
@@ -21,7 +21,7 @@ fn stored(machine: &mut Machine) -> Vec<(u64, Bytes)> {
     machine.take_changed().into_iter().map(|(object, state)| (object, state.expect("it is there"))).collect()
 }
 
-/// A read from the start of a stream whose first bytes are gone is told so; it does not silently begin behind them.
+/// A read from the start must fail if the first bytes are gone, not silently begin later.
 #[test]
 fn bytes_below_the_retained_offset_are_gone_for_every_reader() {
     let mut machine = with_streams(&["notes"]);
@@ -31,7 +31,7 @@ fn bytes_below_the_retained_offset_are_gone_for_every_reader() {
     let gone = Err(Refusal::Gone { retained: Offset(3), incarnation: token(1) });
     for from in [ReadFrom::Start, ReadFrom::At(Offset(2))] {
         assert_eq!(machine.check_read("notes", Millis(1), None, from), gone);
-        // Before the token, so that a reader of another history learns where this one begins.
+        // This is checked before the incarnation, so that a reader of another history learns the retained offset.
         assert_eq!(machine.check_read("notes", Millis(1), Some(token(9)), from), gone);
     }
     let scope = machine.check_read("notes", Millis(1), Some(token(1)), ReadFrom::At(Offset(3)));
@@ -52,7 +52,7 @@ fn one_path_or_one_object_stored_twice_is_refused() {
     assert_eq!(refused(same_object), Some(DecodeError::Invalid("object")));
 }
 
-/// Names and parts lie apart from their streams, and are not in memory together with them: a lost one is found all the same.
+/// A lost name or part must be detected even though records are not in memory together.
 #[test]
 fn a_name_or_a_part_that_does_not_agree_with_the_streams_is_refused() {
     let mut machine = with_streams(&["a", "b"]);

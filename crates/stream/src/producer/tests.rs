@@ -1,4 +1,4 @@
-//! The key table, row by row.
+//! Table tests of the producer key rules.
 
 use super::*;
 use crate::outcome::Refusal as R;
@@ -68,7 +68,7 @@ struct Row {
     verdict: Result<Verdict, Refusal>,
 }
 
-/// A row with the record of epoch 5, no floor, in the history in which the epoch was claimed, tokened.
+/// A case with the epoch 5 record, no floor, an unchanged history and a conditional write.
 fn row(name: &'static str, epoch: u64, seq: u64, stated: &str, verdict: Result<Verdict, Refusal>) -> Row {
     let stated = if stated.is_empty() { None } else { digest(stated) };
     Row { name, record: Some(record()), tokened: true, floor: None, history: 1, key: (epoch, seq, stated), verdict }
@@ -207,7 +207,7 @@ fn producers_are_found_whatever_the_order_they_came_in() {
     producers.put(Producer { id: "3".into(), epoch: 33, last_applied: Millis(3), ..record() });
     let epochs: Vec<u64> = producers.iter().map(|producer| producer.epoch).collect();
     assert_eq!(epochs, [1, 33, 5, 7, 9]);
-    // Those last heard of at 1, 3 and 5 were idle for 5 ms at 10.
+    // At time 10, those last seen at 1, 3 and 5 have been idle for 5 ms.
     assert_eq!(producers.evict(Millis(10), 5), Some(33));
     assert_eq!(producers.iter().map(|producer| producer.epoch).collect::<Vec<_>>(), [7, 9]);
     assert_eq!(producers.evict(Millis(10), 5), None);

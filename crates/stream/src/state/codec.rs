@@ -1,4 +1,4 @@
-//! The bytes in which a stream is stored (docs/formats/stream-command.md).
+//! The encoding of a stream's state. See `docs/formats/stream-command.md`.
 
 use super::{Lifetime, Rare, Residence, Snapshot, Staged, Stream};
 use crate::command::take_token;
@@ -14,10 +14,10 @@ use std::sync::Arc;
 const LIFETIME_SLIDING: u8 = 1;
 const LIFETIME_AT: u8 = 2;
 
-/// Above every offset that appends can reach, and far enough below the largest number that one more append fits.
+/// The offset limit. No real stream reaches it, and one more append cannot overflow.
 const OFFSET_END: u64 = 1 << 63;
 
-/// Writes a stream behind what every record begins with.
+/// Encodes a stream after the record header.
 pub(crate) fn encode(w: &mut Writer, stream: &Stream) {
     w.u64(stream.incarnation.get());
     w.bytes(stream.path.as_bytes()).bytes(stream.content_type.as_bytes());
@@ -74,8 +74,8 @@ fn encode_producer(w: &mut Writer, producer: &Producer) {
     w.u64(producer.history).u64(producer.last_applied.0);
 }
 
-/// Reads a stored stream back. What the machine relies on is checked: the order of producers, that offsets leave
-/// room for appends, and that ends lie behind starts.
+/// Decodes a stream and checks the invariants that the machine relies on: producer order, offset limits and ordered
+/// ranges.
 pub(crate) fn decode(r: &mut Reader, mut lineage: Option<Box<Lineage>>) -> Result<Stream, DecodeError> {
     let incarnation = take_token(r)?;
     let path = r.string()?.into_boxed_str();
@@ -137,7 +137,7 @@ fn take_rare(r: &mut Reader, lineage: Option<Box<Lineage>>) -> Result<Rare, Deco
     let stream_seq = r.option(Reader::string)?.map(String::into_boxed_str);
     let floor = r.option(Reader::u64)?;
     let rare = Rare { previous, lifetime, snapshot, staged, stream_seq, floor, lineage };
-    // One stream has one spelling.
+    // Each stream has exactly one encoding.
     if rare == Rare::default() { Err(DecodeError::Invalid("flag")) } else { Ok(rare) }
 }
 
@@ -172,7 +172,7 @@ fn take_offset(r: &mut Reader) -> Result<Offset, DecodeError> {
     if offset < OFFSET_END { Ok(Offset(offset)) } else { Err(DecodeError::Invalid("offset")) }
 }
 
-/// The length of a part: sums of as many as a stream may have stay far from the largest number.
+/// Decodes a part's length, limited so that the sum over a stream's parts cannot overflow.
 fn take_length(r: &mut Reader) -> Result<u64, DecodeError> {
     let length = r.u64()?;
     if length <= u64::from(u32::MAX) { Ok(length) } else { Err(DecodeError::Invalid("part length")) }

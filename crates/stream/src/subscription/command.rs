@@ -114,7 +114,7 @@ pub enum Target {
     WakeStream(String),
 }
 
-/// Whoever last configured a subscription. It runs with their permissions.
+/// The client that last configured a subscription, whose permissions it runs with.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Owner {
     /// The ID of their API key; absent in open mode.

@@ -19,7 +19,7 @@ const ANNOUNCE_AGAIN_MS: u64 = 600_000;
 /// A subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Subscription {
-    /// Tells it from earlier ones with the same ID.
+    /// Distinguishes it from earlier ones with the same ID.
     pub nonce: u64,
     /// When it was created.
     pub created: Millis,

@@ -1,4 +1,4 @@
-//! The decoders on their own records, on damaged ones and on noise.
+//! Decoding of valid, corrupt and random records.
 
 use crate::model::{commands, machine_after};
 use crate::script::token;
@@ -8,7 +8,7 @@ use highwater_base::{Digest, Millis, Offset};
 use highwater_stream::*;
 use proptest::prelude::*;
 
-/// How a record is damaged: a byte is set, bytes are cut off, or a piece is put in.
+/// A corruption: set a byte, truncate, or insert bytes.
 fn damage() -> impl Strategy<Value = (u8, prop::sample::Index, u8)> {
     (0..3u8, any::<prop::sample::Index>(), any::<u8>())
 }
@@ -58,10 +58,10 @@ proptest! {
         for (object, record) in changed {
             let Some(record) = record else { continue };
             let record = damaged(record.to_vec(), &wounds);
-            // As a record that comes from the disk while the machine runs: nobody compares it with the others.
+            // Load it as a running machine would, without cross-checks against other records.
             let mut loaded = Machine::load(Options::default(), machine.meta(), Vec::new()).expect("nothing is stored");
             if loaded.admit(object, record).is_ok() {
-                // Whatever was let in can be written to without a panic.
+                // An accepted stream can be written to without a panic.
                 let mut twin = loaded.clone();
                 for command in &commands {
                     loaded.apply(command);
@@ -166,7 +166,7 @@ fn golden() -> [(Command, &'static [u8]); 12] {
     ]
 }
 
-/// Earlier versions were never in a release; their records are told apart, not misread.
+/// Earlier versions were never released. They must be rejected, not misread.
 #[test]
 fn the_golden_records_of_earlier_versions_are_refused() {
     let commands: [&[u8]; 4] = [

@@ -1,7 +1,6 @@
-//! All short runs of writes over a small alphabet.
+//! Exhaustive search over all short sequences of writes.
 //!
-//! A write that changes nothing leads back to where it was asked, so only those that apply are followed; that, too,
-//! is checked.
+//! Only writes that apply are explored further. The search also checks that the others leave the state unchanged.
 
 use crate::script::token;
 use bytes::Bytes;
@@ -10,7 +9,7 @@ use highwater_base::{Digest, Millis, limits};
 use highwater_stream::*;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// One thing that may happen.
+/// One possible action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Letter {
     Write { producer: &'static str, epoch: u64, seq: u64, body: &'static str, tokened: bool },
@@ -20,17 +19,17 @@ enum Letter {
 /// (producer, epoch, seq)
 type Key = (&'static str, u64, u64);
 
-/// What was acknowledged on the way here.
+/// The acknowledgements on the current search path.
 #[derive(Debug, Clone, Default)]
 struct Past {
     /// The body under which a key applied last.
     applied: BTreeMap<Key, &'static str>,
     /// The highest epoch that each producer claimed.
     epochs: BTreeMap<&'static str, u64>,
-    /// A record was forgotten, or may have been.
+    /// Whether a producer record may have expired.
     waited: bool,
-    /// A write without the token applied. Once a record was forgotten, such writes may take an epoch anew, and what is
-    /// said of that epoch then is said of its second life.
+    /// Whether an unconditional write applied. After a record expires, such a write may reuse an epoch, and later
+    /// results then refer to that second use.
     plain: bool,
 }
 
@@ -40,7 +39,7 @@ struct Search {
 }
 
 impl Search {
-    /// Tries every letter here, and every run of at most `depth` letters behind those that apply.
+    /// Tries every action, and recurses up to `depth` after those that apply.
     fn explore(&mut self, machine: &Machine, at: Millis, past: &Past, depth: u32) -> Result<(), String> {
         if depth == 0 {
             return Ok(());
@@ -72,12 +71,12 @@ impl Search {
     }
 }
 
-/// Holds one answer against everything that was answered before.
+/// Checks one result against all earlier ones.
 fn check(letter: Letter, result: &Result<Outcome, Refusal>, past: &mut Past) -> Result<(), &'static str> {
     let Letter::Write { producer, epoch, seq, body, tokened } = letter else { return Ok(()) };
     let key = (producer, epoch, seq);
     let current = past.epochs.get(producer).copied();
-    // While nothing can be forgotten, plain writes are held to the same as tokened ones.
+    // Until a record can expire, unconditional writes have the same guarantees as conditional ones.
     let strict = tokened || !past.waited;
     match result {
         Ok(Outcome::Applied(receipt)) => {
@@ -188,8 +187,7 @@ fn two_producers_never_share_a_key_and_never_rise_from_an_older_epoch() {
     assert!(visited > 300_000, "the alphabet was cut down: {visited}");
 }
 
-/// Whatever idleness makes the stream forget, and whoever writes without a token between: a tokened write applies at
-/// most once. This is what the epoch floor is for.
+/// The epoch floor ensures this, whatever expires and whatever unconditional writes intervene.
 #[test]
 fn a_tokened_write_applies_once_even_when_its_producer_was_forgotten() {
     for tokened in [&[true][..], &[true, false]] {
@@ -199,7 +197,7 @@ fn a_tokened_write_applies_once_even_when_its_producer_was_forgotten() {
     }
 }
 
-/// The same where a newcomer takes the place of a producer that was idle for an hour.
+/// The same, when a new producer evicts one that was idle for an hour.
 #[test]
 fn a_tokened_write_applies_once_even_when_its_producer_was_evicted() {
     for tokened in [&[true][..], &[true, false]] {
@@ -209,7 +207,7 @@ fn a_tokened_write_applies_once_even_when_its_producer_was_evicted() {
     }
 }
 
-/// The checks above can fail: a machine that forgets to compare epochs is found.
+/// Shows that the checks above can fail.
 #[test]
 fn a_forgotten_epoch_check_is_found() {
     plant(Some(Bug::ForgetEpochCheck));

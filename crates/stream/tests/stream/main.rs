@@ -1,4 +1,4 @@
-//! What the stream machine promises, as transcripts, models and exhaustive small cases.
+//! Tests of the stream state machine: transcripts, models and exhaustive search.
 
 mod decoding;
 mod exhaustive;

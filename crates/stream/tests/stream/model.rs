@@ -1,4 +1,4 @@
-//! Random commands against a model that keeps every write it took and derives each answer from that list.
+//! Random commands against a model that keeps every accepted write and derives each result from that list.
 
 use crate::script::token;
 use bytes::Bytes;
@@ -11,13 +11,13 @@ const HOUR_MS: u64 = 3_600_000;
 const WEEK_MS: u64 = 7 * 24 * HOUR_MS;
 const PRODUCERS_MAX: usize = 2;
 
-/// A keyed write that was taken.
+/// An accepted keyed write.
 #[derive(Debug, Clone)]
 struct Taken {
     key: ProducerKey,
     receipt: Receipt,
     at: Millis,
-    /// The first write of its producer, without a token, at an epoch that the floor forbade.
+    /// Whether it was its producer's first write, unconditional, and at an epoch not above the floor.
     below_floor: bool,
 }
 
@@ -107,7 +107,7 @@ impl ModelStream {
     }
 
     fn append(&mut self, append: &Append, at: Millis) -> Result<Outcome, Refusal> {
-        // A refusal leaves everything as it was, so the floor and the list are put in place at the end.
+        // A rejection changes nothing, so work on copies and commit them at the end.
         let (mut floor, mut taken) = (self.floor, self.taken.clone());
         let mut closes = None;
         let mut newcomer = false;
@@ -158,7 +158,7 @@ impl ModelStream {
         Err(Refusal::StreamClosed { next: self.end() })
     }
 
-    /// A known answer, or nothing if the write may apply; `closes` gets the epoch that it would end.
+    /// Returns the known result, or `None` if the write may apply. `closes` receives the epoch that it would close.
     fn key_table(
         &self,
         key: &ProducerKey,
@@ -176,7 +176,7 @@ impl ModelStream {
             };
         };
         let current = newest.key.epoch;
-        // As long as every write since the first one lay at or below the floor of its time, so did the record.
+        // The record stays below the floor as long as every write since its first was.
         let forbids = floor.filter(|_| tokened && self.opened_below_floor(&mine));
         if let Some(floor) = forbids.filter(|floor| key.seq != 0 || key.epoch <= current.max(*floor)) {
             return Err(Refusal::ProducerExpired { floor });
@@ -236,7 +236,7 @@ impl ModelStream {
     }
 }
 
-/// Forgets the producers idle for an hour if a newcomer finds the stream full.
+/// Evicts producers idle for an hour if a new one finds the stream full.
 fn make_room(floor: Option<u64>, taken: Vec<Taken>, at: Millis) -> Result<(Option<u64>, Vec<Taken>), Refusal> {
     let newest: BTreeMap<String, Taken> = taken.iter().map(|t| (t.key.id.clone(), t.clone())).collect();
     if newest.len() < PRODUCERS_MAX {
@@ -250,7 +250,7 @@ fn make_room(floor: Option<u64>, taken: Vec<Taken>, at: Millis) -> Result<(Optio
     }
 }
 
-/// Stands for the stream's own token until the command is sent.
+/// A placeholder for the stream's current incarnation.
 const CURRENT: u64 = 0;
 
 fn incarnation() -> impl Strategy<Value = Option<Incarnation>> {
@@ -310,7 +310,7 @@ fn operation() -> impl Strategy<Value = Operation> {
     prop_oneof![3 => create, 40 => append, 1 => delete]
 }
 
-/// A run of commands on two streams, with a clock that stands, jumps ahead and at times back.
+/// Commands on two streams, with a clock that stalls, jumps ahead and sometimes goes back.
 pub fn commands(count: usize) -> impl Strategy<Value = Vec<Command>> {
     let step = prop_oneof![
         20 => Just(0),
@@ -335,7 +335,7 @@ pub fn commands(count: usize) -> impl Strategy<Value = Vec<Command>> {
     })
 }
 
-/// The command with the stream's own token where it asks for that.
+/// Replaces the placeholder with the stream's incarnation.
 fn resolve(command: &Command, machine: &Machine) -> Command {
     let mut command = command.clone();
     let asked = match &mut command.operation {
@@ -364,7 +364,7 @@ pub fn machine_after(commands: &[Command]) -> Machine {
     machine
 }
 
-/// Keeps bytes as the effects say, the way a store does.
+/// Applies effects as a store would.
 fn keep(bytes: &mut BTreeMap<u64, Vec<u8>>, command: &Command, effects: &[Effect]) {
     for effect in effects {
         keep_one(bytes, command, *effect);
@@ -395,7 +395,8 @@ fn early_agrees(machine: &Machine, command: &Command, result: &Result<Outcome, R
     let known = matches!(result, Ok(Outcome::Repeated(_) | Outcome::Evicted { .. }) | Err(Refusal::KeyConflict { .. }));
     match machine.early(&command.path, command.at, *token, key) {
         Some(early) if known => early == *result,
-        // Idleness alone parts the two: the head says what applied, the apply that the record is too old to go by.
+        // They differ only after idleness: the early check reports what applied, while the apply finds the record
+        // expired.
         Some(_) => matches!(result, Err(Refusal::ProducerExpired { .. })),
         None => !known,
     }

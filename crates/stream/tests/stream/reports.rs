@@ -1,4 +1,4 @@
-//! Reports about this contract and comparable servers, each kept as a test that tells its story.
+//! Regression tests for failures reported against this protocol and similar servers.
 
 use crate::script::{Session, token};
 use bytes::Bytes;
@@ -36,8 +36,7 @@ fn with_stream(path: &str) -> Machine {
     machine
 }
 
-/// The answer to an append got lost, so the owner sent the same bytes again. Had the stream taken them twice, a
-/// restore would have replayed the batch twice.
+/// The response was lost and the client retried. Applying it twice would make a restore replay the batch twice.
 #[test]
 fn a_write_whose_answer_was_lost_applies_once_and_repeats_its_receipt() {
     let mut machine = with_stream("db");
@@ -52,7 +51,7 @@ fn a_write_whose_answer_was_lost_applies_once_and_repeats_its_receipt() {
     assert_eq!(machine.head("db", Millis(9)).map(|head| head.next), Ok(receipt.next));
 }
 
-/// Two processes claimed the same epoch at once and both were told that they own the database; both then wrote.
+/// Two processes claimed one epoch at once, were both acknowledged, and both wrote.
 #[test]
 fn of_two_claims_of_one_epoch_exactly_one_wins() {
     for order in [["nonce-a", "nonce-b"], ["nonce-b", "nonce-a"]] {
@@ -60,13 +59,13 @@ fn of_two_claims_of_one_epoch_exactly_one_wins() {
         let answers = order.map(|nonce| machine.apply(&keyed("db", 7, 0, nonce)).result);
         assert!(matches!(answers[0], Ok(Outcome::Applied(_))), "{answers:?}");
         assert_eq!(answers[1], Err(Refusal::KeyConflict { current: 7 }));
-        // The winner is still told that it won when it asks again; the loser still is not.
+        // Retries get the same results.
         assert!(matches!(machine.apply(&keyed("db", 7, 0, order[0])).result, Ok(Outcome::Repeated(_))));
         assert_eq!(machine.apply(&keyed("db", 7, 0, order[1])).result, Err(Refusal::KeyConflict { current: 7 }));
     }
 }
 
-/// Appends that arrived together were given one offset, and all but one of them were lost (durable-streams #340).
+/// Concurrent appends got the same offset, and all but one were lost (durable-streams #340).
 #[test]
 fn appends_that_arrive_together_get_offsets_of_their_own() {
     let mut machine = with_stream("events");
@@ -85,8 +84,8 @@ fn appends_that_arrive_together_get_offsets_of_their_own() {
     assert_eq!(machine.head("events", Millis(9)).map(|head| head.next.0), Ok(end));
 }
 
-/// A producer's number was kept apart from the data: after a crash between the two, the repeat was refused as a gap,
-/// or taken a second time (durable-streams #143). Here both are in one stored record.
+/// Producer state was stored apart from the data, so after a crash a retry was rejected as a gap or applied twice
+/// (durable-streams #143). Here both are in one record.
 #[test]
 fn a_stored_stream_knows_its_producers_exactly_as_far_as_its_bytes() {
     let mut session = Session::new();
@@ -99,7 +98,7 @@ fn a_stored_stream_knows_its_producers_exactly_as_far_as_its_bytes() {
     assert_eq!(session.line("append db as=p/0/2 body=more").as_deref(), Some("applied 0/2 at 10..14 t1"));
 }
 
-/// Two streams were given one token by chance. Their bytes are kept under it, so a shared one would mix them.
+/// Data is stored under the incarnation ID, so a random collision would mix two streams.
 #[test]
 fn a_token_that_is_in_use_is_not_given_to_a_second_stream() {
     let mut session = Session::new();

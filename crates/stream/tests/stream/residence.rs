@@ -1,4 +1,4 @@
-//! What is in memory and what is stored alone changes no answer: two machines, one of which keeps as little as it can.
+//! Results do not depend on which records are in memory. Compares a full machine with one that evicts aggressively.
 
 use crate::script::token;
 use bytes::Bytes;
@@ -7,15 +7,15 @@ use highwater_stream::*;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Numbers that are drawn: so few that they meet those of streams and parts that are not in memory.
+/// The range of random keys, small enough to collide with evicted streams and parts.
 const NUMBERS: u64 = 6;
 const PATHS: [&str; 6] = ["a", "b", "bucket/a", "bucket/b", "bucket/c", "other/a"];
 
-/// A machine with a store whose index answers for some keys that it does not have.
+/// A machine whose store index has false positives.
 struct Partial {
     machine: Machine,
     stored: BTreeMap<u64, Bytes>,
-    /// What the index said is stored, and was not found.
+    /// Keys that the index reported but the store did not have.
     absent: BTreeSet<u64>,
     loads: u64,
 }
@@ -44,7 +44,7 @@ impl Partial {
         });
     }
 
-    /// Gives back what is missing until nothing is.
+    /// Loads missing records until none is missing.
     fn ready(&mut self, missing: impl Fn(&Machine, &dyn Fn(u64) -> bool) -> Vec<u64>) {
         loop {
             let (stored, absent) = (&self.stored, &self.absent);
@@ -60,7 +60,7 @@ impl Partial {
         }
     }
 
-    /// Admits a record and what it leads to, as one trip to the disk does.
+    /// Loads a record and those it links to, as one disk request does.
     fn admit(&mut self, key: u64) {
         let Some(record) = self.stored.get(&key).cloned() else {
             self.absent.insert(key);
@@ -88,7 +88,7 @@ fn options() -> Options {
     Options { producers_max: 2, staged_ms_max: 5_000, ..Options::default() }
 }
 
-/// What happens beside commands.
+/// A command or a maintenance action.
 #[derive(Debug, Clone)]
 enum Step {
     Apply(Command),
@@ -123,7 +123,7 @@ fn operation() -> impl Strategy<Value = Operation> {
             })
         },
     );
-    // A part may have no bytes: then nothing but its record says that its number is in use.
+    // An empty part has no data, so only its record shows that its key is in use.
     let stage = (number(), 0..3usize).prop_map(|(part, length)| Operation::StagePart {
         incarnation: None,
         part,
@@ -220,14 +220,14 @@ proptest! {
             prop_assert_eq!(totals(&partial.machine), totals(&whole));
             prop_assert_eq!(partial.machine.fingerprint_over(&partial.stored), whole.fingerprint());
         }
-        // Everything that ends by itself is named sooner or later, in memory or not.
+        // Everything that expires is eventually reported, in memory or not.
         let late = at.plus(1_000_000);
         let paths = |due: Vec<Due>| due.into_iter().map(|due| due.path).collect::<BTreeSet<_>>();
         partial.evict(0, 2);
         let mut named = paths(partial.due(late));
         named.extend(paths(partial.due(late.plus(200))));
         prop_assert_eq!(named, paths(whole.take_due(late, 100, &|_| false, &mut Vec::new())));
-        // What was stored loads, whatever of it is kept.
+        // The stored state loads, whichever records are kept in memory.
         partial.checkpoint();
         let mut loading = Loading::new(options());
         for (number, (key, record)) in partial.stored.iter().enumerate() {
@@ -246,7 +246,7 @@ fn create(path: &str, n: u64) -> Command {
     Command { at: Millis(n), path: path.to_owned(), operation: Operation::Create(create) }
 }
 
-/// A stream that somebody uses outlives those that nobody does, however often eviction comes by.
+/// A stream in use outlives unused ones, however often eviction runs.
 #[test]
 fn a_stream_in_use_stays_in_memory() {
     let mut partial = Partial::new();
@@ -294,7 +294,7 @@ fn names_outlive_their_streams_and_then_make_room_for_a_working_set() {
     assert!(fits, "{:?}", partial.machine.resident());
 }
 
-/// A command is never applied over a hole: what changed since it was stored does not leave, and is not taken back.
+/// A record with unsaved changes is neither evicted nor overwritten by its stored version.
 #[test]
 fn what_changed_since_it_was_stored_stays() {
     let mut partial = Partial::new();

@@ -31,7 +31,7 @@ use highwater_stream::*;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// The n-th token that scripts speak of as `tN`.
+/// The incarnation ID that scripts call `tN`.
 pub fn token(n: u64) -> Incarnation {
     Incarnation::new((1 << 52) + n).expect("a small number above 2^52 is a token")
 }
@@ -63,7 +63,7 @@ impl Session {
         Self { machine: Machine::new(options), options, at: Millis(1_000), stored: BTreeMap::new(), next_token: 1 }
     }
 
-    /// Does one line and tells what came of it; nothing for `wait` and `limit`.
+    /// Runs one line and returns its output, or `None` for `wait` and `limit`.
     pub fn line(&mut self, line: &str) -> Option<String> {
         let mut words = line.split_whitespace();
         let verb = words.next().expect("a line has a verb");
@@ -115,7 +115,7 @@ impl Session {
         show(&result)
     }
 
-    /// Expires whom the machine names, one after the other.
+    /// Expires every stream that is due.
     fn sweep(&mut self) -> String {
         let mut said = Vec::new();
         for Due { path, incarnation } in self.machine.take_due(self.at, 100, &|_| false, &mut Vec::new()) {
@@ -290,7 +290,7 @@ fn duration_ms(text: &str) -> u64 {
     digits.parse::<u64>().expect("a number") * unit
 }
 
-/// An answer in the words of transcripts.
+/// Formats a result for a transcript.
 pub fn show(result: &Result<Outcome, Refusal>) -> String {
     let outcome = match result {
         Ok(outcome) => outcome,

@@ -1,12 +1,12 @@
-//! The files of `transcripts/`: requests and the answers they got, read as documentation.
+//! Checks the files in `transcripts/`, which document requests and their results.
 //!
-//! With `HIGHWATER_REGENERATE=1` in the environment they are written anew from what the machine answers.
+//! Set `HIGHWATER_REGENERATE=1` to regenerate them.
 
 use crate::script::Session;
 use std::fs;
 use std::path::Path;
 
-/// A transcript with the answers that the machine gives now.
+/// Reruns a transcript and returns it with the current results.
 fn replay(transcript: &str) -> String {
     let mut session = Session::new();
     let mut text = String::new();

@@ -1,4 +1,4 @@
-//! Stored streams: the golden record, and what is refused.
+//! Golden and rejection tests of the stream encoding.
 
 use super::*;
 use crate::record::{Record, encode_stream};
@@ -90,7 +90,7 @@ fn the_golden_stream_is_read_and_written_as_ever() {
     assert_eq!(encode(&full()), golden);
 }
 
-/// A program reads no record of another version, an earlier one included: there was no release with it.
+/// Earlier versions are rejected too, because they were never released.
 #[test]
 fn every_other_version_is_refused_by_its_number() {
     for version in [1u8, 2, 4] {

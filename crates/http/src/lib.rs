@@ -1,13 +1,14 @@
-//! Highwater over HTTP: the axum adapters, and the only place where errors become HTTP.
+//! Highwater's HTTP server, built on axum. This is the only place where errors become HTTP responses.
 //!
 //! # Purpose
-//! A request becomes a command of the node, an outcome becomes an answer. Nothing is decided here that a machine
-//! decides; this crate checks syntax, bounds what it reads and holds, and renders.
+//! Translates requests into node commands, and outcomes into responses. This crate checks syntax, limits resource use
+//! and renders output. All other decisions belong to the state machines.
 //!
 //! # Modules
 //! From the bottom up. A module imports only those listed before it, and no service imports another.
 //! - `names`, [`error`]: header names, error codes and their mapping to responses
-//! - `core`: listeners, [`tls`], connections, [`bounded`] bodies, [`cors`], the rate [`limiter`], [`outbound`] requests and metrics
+//! - `core`: listeners, [`tls`], connections, [`bounded`] bodies, [`cors`], the rate [`limiter`], [`outbound`] requests
+//!   and metrics
 //! - [`service`]: the node as a trait, so that tests can inject faults
 //! - `auth`: keys, scopes, rate limits and quotas
 //! - `context`: the state that all services share
@@ -18,15 +19,15 @@
 //! `router::NODE_SERVICES`. It calls the node's `Handle` directly and needs no method in [`Service`].
 //!
 //! # Invariants
-//! No body is larger than the request limit, no queue or wait is without a bound. A refusal is sent whole: the body
-//! that belongs to it is read away afterwards. `NO_LEADER` proves that nothing was proposed, `OUTCOME_UNKNOWN` never
-//! does. Every HEAD of a stream's path names the server to those whom it does not refuse. No request reaches the node before
-//! its key, its scope and its path were judged.
+//! Every body, queue and wait has a limit. A rejected request's body is drained, so that the client receives the whole
+//! error. `NO_LEADER` proves that nothing was proposed, and `OUTCOME_UNKNOWN` never does. A HEAD on a stream's path
+//! identifies the server to every authorized client. No request reaches the node before its key, scope and path are
+//! checked.
 //!
 //! A connection stays on one thread. SSE clients at the end of a stream share one read and one encoding.
 //!
 //! # Must not depend on
-//! `disk`, `wal`, `store`, `consensus`: the node is the only way to what is stored.
+//! `disk`, `wal`, `store` or `consensus`. All storage access goes through the node.
 
 mod admin;
 mod auth;

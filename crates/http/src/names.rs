@@ -1,4 +1,4 @@
-//! Names of the headers that the contract adds to HTTP's own, and the fixed texts of some values.
+//! The names of the protocol's headers, and some constant values.
 
 use axum::http::{HeaderName, HeaderValue};
 
@@ -9,15 +9,15 @@ macro_rules! names {
 }
 
 names! {
-    /// Who writes; request.
+    /// The producer's ID; request.
     PRODUCER_ID = "producer-id";
-    /// The write's epoch, or in an answer the current one or the floor.
+    /// The write's epoch. In a response, the current epoch or the floor.
     PRODUCER_EPOCH = "producer-epoch";
-    /// The write's number in its epoch, or in an answer the highest applied one.
+    /// The write's sequence number. In a response, the highest one applied.
     PRODUCER_SEQ = "producer-seq";
     /// BLAKE3-256 of the body; request.
     PRODUCER_DIGEST = "producer-digest";
-    /// What became of a keyed write, where the status leaves it open.
+    /// The outcome of a keyed write, where the status is ambiguous.
     PRODUCER_OUTCOME = "producer-outcome";
     /// The epoch that a claim or a history event closed.
     PRODUCER_CLOSED_EPOCH = "producer-closed-epoch";
@@ -25,21 +25,21 @@ names! {
     PRODUCER_CLOSED_SEQ = "producer-closed-seq";
     /// The number that would apply next.
     PRODUCER_EXPECTED_SEQ = "producer-expected-seq";
-    /// The number that came instead.
+    /// The number that was received instead.
     PRODUCER_RECEIVED_SEQ = "producer-received-seq";
     /// Compare-and-set of key-less writers; request.
     STREAM_SEQ = "stream-seq";
     /// The last accepted `Stream-Seq`.
     STREAM_LAST_SEQ = "stream-last-seq";
-    /// The stream's token: a precondition, or what an answer was made from.
+    /// The stream's incarnation ID. In a request it is a precondition.
     STREAM_INCARNATION = "stream-incarnation";
-    /// The token before the last history event.
+    /// The incarnation ID before the last history event.
     STREAM_PREVIOUS_INCARNATION = "stream-previous-incarnation";
-    /// Below this offset the bytes under both tokens are the same.
+    /// The offset below which both incarnations have the same bytes.
     STREAM_INHERITED_OFFSET = "stream-inherited-offset";
     /// Where a receipt's bytes begin.
     STREAM_OFFSET = "stream-offset";
-    /// Where the bytes that an answer speaks of end.
+    /// The offset after the bytes that a response covers.
     STREAM_NEXT_OFFSET = "stream-next-offset";
     /// The first offset that can still be read.
     STREAM_RETAINED_OFFSET = "stream-retained-offset";
@@ -51,21 +51,21 @@ names! {
     STREAM_SNAPSHOT_PART = "stream-snapshot-part";
     /// How many parts a snapshot is made of; request.
     STREAM_SNAPSHOT_PARTS = "stream-snapshot-parts";
-    /// The bytes of this answer will never be others.
+    /// The response's bytes will never change.
     STREAM_IMMUTABLE = "stream-immutable";
     /// Close it, or it is closed.
     STREAM_CLOSED = "stream-closed";
     /// The read reached the end of the stream.
     STREAM_UP_TO_DATE = "stream-up-to-date";
-    /// Keeps shared caches from answering a live reader with what it has.
+    /// Stops shared caches from serving a live reader a response it already has.
     STREAM_CURSOR = "stream-cursor";
-    /// How the bytes stand in data events, where they are not text.
+    /// The encoding of binary data in SSE events.
     STREAM_SSE_DATA_ENCODING = "stream-sse-data-encoding";
-    /// Keeps nginx, and others after it, from collecting an answer before it is passed on.
+    /// Stops nginx and similar proxies from buffering the response.
     X_ACCEL_BUFFERING = "x-accel-buffering";
-    /// How many seconds after it was last read or written the stream ends.
+    /// Seconds after its last read or write at which the stream expires.
     STREAM_TTL = "stream-ttl";
-    /// When the stream ends.
+    /// When the stream expires.
     STREAM_EXPIRES_AT = "stream-expires-at";
     /// The URL path of the stream to fork; request.
     STREAM_FORKED_FROM = "stream-forked-from";
@@ -73,9 +73,9 @@ names! {
     STREAM_FORK_OFFSET = "stream-fork-offset";
     /// Bytes or JSON messages after that offset; request.
     STREAM_FORK_SUB_OFFSET = "stream-fork-sub-offset";
-    /// The release line of the contract.
+    /// The protocol version.
     URSULA_PROTOCOL = "ursula-protocol";
-    /// Which deployment answers.
+    /// The cluster's ID.
     URSULA_CLUSTER_ID = "ursula-cluster-id";
     /// The largest request body.
     URSULA_MAX_REQUEST_BYTES = "ursula-max-request-bytes";
@@ -91,9 +91,9 @@ names! {
     RAFT_TERM = "x-ursula-raft-term";
     /// The group that has no leader here.
     RAFT_GROUP = "x-ursula-raft-group";
-    /// On how many copies a write is on disk, out of how many.
+    /// How many replicas have synced a write, out of how many.
     HIGHWATER_DURABILITY = "highwater-durability";
-    /// Which origins may embed an answer.
+    /// Which origins may embed a response.
     CROSS_ORIGIN_RESOURCE_POLICY = "cross-origin-resource-policy";
     /// What a browser says about where a request comes from.
     SEC_FETCH_SITE = "sec-fetch-site";
@@ -102,5 +102,5 @@ names! {
 /// The value of every flag.
 pub(crate) const TRUE: HeaderValue = HeaderValue::from_static("true");
 
-/// `Cache-Control` of everything that must be asked for again.
+/// `Cache-Control` for responses that must not be cached.
 pub(crate) const NO_STORE: HeaderValue = HeaderValue::from_static("no-store");

@@ -42,14 +42,14 @@ impl<S: Service> Server<S> {
         Self { webhooks, ..self }
     }
 
-    /// Serves what lives beside the node too.
+    /// Mounts another service, such as the PDS.
     #[must_use]
     pub fn beside(mut self, mounted: Mounted) -> Self {
         self.mounted = Some(Arc::new(mounted));
         self
     }
 
-    /// The moment from which the server stops, for what holds sockets of its own.
+    /// The shutdown signal, for services that own sockets.
     #[must_use]
     pub fn closing(&self) -> Closing {
         self.context.closing.clone()
@@ -61,11 +61,11 @@ impl<S: Service> Server<S> {
         Self { lanes, ..self }
     }
 
-    /// Serves until `shutdown` resolves. Then readers that wait are answered at once, requests that do something
-    /// finish, and what takes longer than `shutdown_ms_max` is cut.
+    /// Serves until `shutdown` resolves. Waiting readers then get a response at once, active requests finish, and
+    /// anything slower than `shutdown_ms_max` is aborted.
     ///
     /// # Errors
-    /// `NotLoopback` and `Unprotected` before anything is accepted; `Listener` if an address cannot be told.
+    /// `NotLoopback` or `Unprotected` before anything is accepted; `Listener` if a socket's address is unavailable.
     pub async fn serve(self, listeners: Vec<Listener>, shutdown: impl Future<Output = ()>) -> Result<(), ServeError> {
         let Self { context, mounted, lanes, webhooks } = self;
         let gate = Arc::new(Gate::new((*context.options).clone(), context.closing.clone(), context.traffic.clone()));

@@ -1,4 +1,4 @@
-//! What a handler asks of the node.
+//! The interface between the handlers and the node.
 
 use bytes::Bytes;
 use highwater_base::{Digest, Incarnation, Millis, Offset};
@@ -15,41 +15,41 @@ use std::ops::Range;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The node, as the handlers see it: [`Handle`] in production, a player of faults in tests.
+/// The node as the handlers see it: [`Handle`] in production, and a fault-injecting fake in tests.
 pub trait Service: Clone + Send + Sync + 'static {
-    /// Room for a body, held until its request is answered.
+    /// A body's memory reservation, held until the response.
     type Admission: Send;
 
-    /// Whether the bytes of a read hold their part of a budget until they are dropped.
+    /// Whether the bytes of a read hold their own memory reservation until dropped.
     const READS_HOLD_ROOM: bool = false;
 
-    /// Who answers.
+    /// The server's identity.
     fn identity(&self) -> &Identity;
 
-    /// Whether the node serves.
+    /// Whether the node is ready.
     fn ready(&self) -> bool;
 
-    /// The node, for the status page and the metrics; may block for a moment.
+    /// The node's status, for the status page and the metrics. May block briefly.
     fn status(&self) -> Status;
 
     /// The wall clock.
     fn wall(&self) -> Millis;
 
-    /// Random bits, good for secrets.
+    /// Returns 64 cryptographically secure random bits.
     fn draw(&self) -> u64;
 
-    /// What the control plane knows; absent until it is known to be current.
+    /// The control plane's state, or `None` until it is known to be current.
     fn control_view(&self) -> watch::Receiver<Option<Arc<View>>>;
 
     /// Changes keys, accounts and plans.
     /// # Errors
-    /// Whether it applied, the variants of [`Unavailable`] say.
+    /// The variant of [`Unavailable`] says whether the change may have applied.
     fn control(
         &self,
         operation: highwater_control::Operation,
     ) -> impl Future<Output = Result<ControlAnswer, Unavailable>> + Send;
 
-    /// Bytes that these buckets hold together, as they were a moment ago.
+    /// The recent total size of these buckets.
     fn stored_bytes(&self, buckets: &[String]) -> u64;
 
     /// The same for an account's queues.
@@ -57,22 +57,22 @@ pub trait Service: Clone + Send + Sync + 'static {
         0
     }
 
-    /// A fresh token for a stream that is about to be created.
+    /// A new incarnation ID for a stream about to be created.
     fn issue_incarnation(&self) -> Incarnation;
 
-    /// Whether the group of `path` takes writes, asked before anything of the body is read.
+    /// Checks that the group of `path` accepts writes. Called before the body is read.
     /// # Errors
-    /// `NoLeader`, `GroupRestarting`, `HistoryPending`, `ApplyStopped`: nothing of the request is proposed.
+    /// `NoLeader`, `GroupRestarting`, `HistoryPending`, `ApplyStopped`. Nothing was proposed.
     fn route(&self, path: &str) -> Result<(), Unavailable>;
 
-    /// Room for `bytes` of a body, asked after the early answer and before the body.
+    /// Reserves memory for `bytes` of a body. Called after [`Self::early`] and before the body is read.
     /// # Errors
-    /// One of the pressures: nothing of the request is proposed.
+    /// A backpressure error. Nothing was proposed.
     fn admit(&self, bytes: u64) -> Result<Self::Admission, Unavailable>;
 
-    /// The answer to a tokened keyed write as far as its key alone tells it: a repeat, or a key that is taken.
+    /// Resolves a conditional keyed write from its headers alone, if it is a retry or a key conflict.
     /// # Errors
-    /// Nothing of the request is proposed, whatever they are.
+    /// The group is unavailable. Nothing was proposed.
     fn early(
         &self,
         path: &str,
@@ -80,9 +80,9 @@ pub trait Service: Clone + Send + Sync + 'static {
         key: &ProducerKey,
     ) -> impl Future<Output = Result<Option<WriteAnswer>, Unavailable>> + Send;
 
-    /// Does a write.
+    /// Performs a write.
     /// # Errors
-    /// Whether it applied, the variants of [`Unavailable`] say.
+    /// The variant of [`Unavailable`] says whether the write may have applied.
     fn write(
         &self,
         path: String,
@@ -90,14 +90,14 @@ pub trait Service: Clone + Send + Sync + 'static {
         admission: Self::Admission,
     ) -> impl Future<Output = Result<WriteAnswer, Unavailable>> + Send;
 
-    /// What HEAD tells, as of now at the earliest.
+    /// Returns a stream's current state, for HEAD.
     /// # Errors
-    /// The group cannot answer now.
+    /// The group is unavailable.
     fn head(&self, path: &str) -> impl Future<Output = Result<Result<Head, Refusal>, Unavailable>> + Send;
 
-    /// What a publish of a snapshot of this name is answered with before its bytes are looked at; nothing if they decide.
+    /// Checks a snapshot's offset and digest before its bytes are read. Returns `None` if the bytes are needed.
     /// # Errors
-    /// The group cannot answer now. Nothing of the request is proposed.
+    /// The group is unavailable. Nothing was proposed.
     fn check_publish(
         &self,
         path: &str,
@@ -105,26 +105,26 @@ pub trait Service: Clone + Send + Sync + 'static {
         named: SnapshotHead,
     ) -> impl Future<Output = Result<Result<Option<Outcome>, Refusal>, Unavailable>> + Send;
 
-    /// Publishes a snapshot of staged parts.
+    /// Publishes a snapshot from staged parts.
     /// # Errors
-    /// Whether it applied, the variants of [`Unavailable`] say.
+    /// The variant of [`Unavailable`] says whether it may have applied.
     fn commit_parts(
         &self,
         commit: PartsCommit,
     ) -> impl Future<Output = Result<Result<WriteAnswer, Refusal>, Unavailable>> + Send;
 
-    /// Removes the staged parts of a stream.
+    /// Removes a stream's staged parts.
     /// # Errors
-    /// Whether it applied, the variants of [`Unavailable`] say.
+    /// The variant of [`Unavailable`] says whether it may have applied.
     fn discard_parts(
         &self,
         path: String,
         incarnation: Option<Incarnation>,
     ) -> impl Future<Output = Result<WriteAnswer, Unavailable>> + Send;
 
-    /// The latest snapshot, if it is the one at `offset`.
+    /// Returns the latest snapshot, if it is at `offset`.
     /// # Errors
-    /// The group cannot answer now.
+    /// The group is unavailable.
     fn snapshot(
         &self,
         path: &str,
@@ -132,9 +132,9 @@ pub trait Service: Clone + Send + Sync + 'static {
         offset: Offset,
     ) -> impl Future<Output = Result<Result<SnapshotScope, Refusal>, Unavailable>> + Send;
 
-    /// Bytes of a part of a snapshot: at least one and at most those of `range`; none if the part is gone.
+    /// Reads a non-empty prefix of `range` from a snapshot part, or `None` if the part is gone.
     /// # Errors
-    /// The group cannot answer now, or its disk fails.
+    /// The group is unavailable or its disk failed.
     fn read_part(
         &self,
         path: &str,
@@ -142,16 +142,16 @@ pub trait Service: Clone + Send + Sync + 'static {
         range: Range<u64>,
     ) -> impl Future<Output = Result<Option<Bytes>, Unavailable>> + Send;
 
-    /// Reads bytes, and waits for some at the tail if the request says so.
+    /// Reads bytes, waiting at the tail if the request says so.
     /// # Errors
-    /// The group cannot answer now, or as many readers wait as may.
+    /// The group is unavailable, or too many readers are waiting.
     fn read(
         &self,
         request: ReadRequest,
     ) -> impl Future<Output = Result<Result<ReadAnswer, Refusal>, Unavailable>> + Send;
 
-    /// Begins a read whose answer may be long: its `body` may hold only the first part of it, of about `bytes`, while all
-    /// else is about the whole. What follows is read by further calls. The bytes take room of the asker's share.
+    /// Starts a possibly large read. The result describes the whole range, but its `body` may hold only about the first
+    /// `bytes`. Further calls read the rest. The bytes count against the client's memory share.
     /// # Errors
     /// As [`Self::read`].
     fn read_begun(
@@ -163,28 +163,28 @@ pub trait Service: Clone + Send + Sync + 'static {
         self.read(request)
     }
 
-    /// Begins a backup.
+    /// Starts a backup.
     /// # Errors
-    /// A group that has no sound checkpoint now, or too many backups.
+    /// A group has no valid checkpoint, or too many backups are running.
     fn begin_backup(&self, _except_damaged: bool) -> impl Future<Output = Result<BackupPlan, BackupError>> + Send {
         async { Err(BackupError::Unknown) }
     }
 
-    /// Reads a file of a backup by range; blocks on the disk.
+    /// Reads a range of a backup's file. This blocks.
     /// # Errors
-    /// No such backup or file, or the disk's.
+    /// The backup or file does not exist, or the read failed.
     fn read_backup(&self, _id: &str, _path: &str, _offset: u64, _length: u64) -> Result<Bytes, BackupError> {
         Err(BackupError::Unknown)
     }
 
-    /// The digest of a file of a backup; blocks on the disk.
+    /// Returns the digest of a backup's file. This blocks.
     /// # Errors
     /// As [`Self::read_backup`].
     fn digest_backup(&self, _id: &str, _path: &str) -> Result<Digest, BackupError> {
         Err(BackupError::Unknown)
     }
 
-    /// Ends a backup; whether there was one. Blocks on the disk.
+    /// Ends a backup, and returns whether it existed. This blocks.
     fn end_backup(&self, _id: &str) -> bool {
         false
     }
@@ -326,6 +326,5 @@ impl Service for Handle {
     }
 }
 
-/// What holds now of a snapshot that was published before: it was applied, so every voter of a group of one has it on
-/// disk.
+/// The durability reported for an already published snapshot. It was applied, so a single-node group has it on disk.
 pub(crate) const APPLIED_EARLIER: Durability = Durability { synced: 1, of: 1 };

@@ -1,7 +1,7 @@
-//! `/v1/admin/backups`: taking a backup of the node.
+//! The `/v1/admin/backups` routes.
 //!
-//! `POST` begins one and says what it consists of; its files are read by range; `DELETE` ends it. Whoever may do this
-//! may read everything: it is administration.
+//! `POST` starts a backup and returns its manifest, its files are read by range, and `DELETE` ends it. A backup exposes
+//! all data, so it needs the admin scope.
 
 use crate::admin::state::Admin;
 use crate::error::{Code, Error};
@@ -28,11 +28,11 @@ pub(crate) fn routes<S: Service>() -> Router<Admin<S>> {
         .route("/v1/admin/backups/{id}/digests/{*path}", get(digest::<S>).fallback(not_get))
 }
 
-/// How a backup is taken.
+/// Backup options.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Manner {
-    /// Leave damaged groups out, and name them.
+    /// Omit corrupt groups, and list them.
     #[serde(default)]
     except_damaged: bool,
 }
@@ -43,14 +43,14 @@ async fn begin<S: Service>(State(app): State<Admin<S>>, manner: Asked<Manner>) -
     Ok((StatusCode::CREATED, [(header::CACHE_CONTROL, names::NO_STORE)], Json(plan)).into_response())
 }
 
-/// A query that may be malformed; then the answer is an error like any other.
+/// A query whose parse failure becomes an ordinary error response.
 type Asked<T> = Result<Query<T>, QueryRejection>;
 
 fn malformed(error: &QueryRejection) -> Error {
     Error::new(Code::InvalidQuery, error.body_text())
 }
 
-/// Which bytes of a file.
+/// A byte range of a file.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Range {
@@ -66,7 +66,7 @@ async fn read<S: Service>(
 ) -> Result<Response, Error> {
     let Query(range) = range.map_err(|error| malformed(&error))?;
     let length = range.length.unwrap_or(READ_BYTES_MAX).min(READ_BYTES_MAX);
-    // What waits for a slow reader counts like the answer to a read of a stream.
+    // Charge the response to the same memory budget as stream reads.
     let busy = || Error::new(Code::LiveReadBackpressure, "the response memory budget is exhausted; retry later");
     let room = app.answers.wait(length, Asker::NOBODY).await.ok_or_else(busy)?;
     let bytes = blocking(move || app.service.read_backup(&id, &path, range.offset, length)).await?;
@@ -87,7 +87,7 @@ async fn end<S: Service>(State(app): State<Admin<S>>, Path(id): Path<String>) ->
     if ended { Ok(StatusCode::NO_CONTENT.into_response()) } else { Err(BackupError::Unknown.into()) }
 }
 
-/// Runs what waits for the disk where it holds nobody up.
+/// Runs disk I/O on a blocking thread.
 async fn blocking<R: Send + 'static>(
     run: impl FnOnce() -> Result<R, BackupError> + Send + 'static,
 ) -> Result<R, Error> {

@@ -1,9 +1,9 @@
-//! The metrics of what lies on disk, by group, and of the search for damage.
+//! Metrics of disk use per group, and of the scrub.
 
 use crate::core::metrics::{family, label, number};
 use highwater_node::{ColdStatus, GroupStatus, Status};
 
-/// A number that each group has.
+/// Extracts one value from a group's status.
 type Number = fn(&GroupStatus) -> u64;
 
 const BY_GROUP: [(&str, &str, &str, Number); 12] = [
@@ -25,7 +25,7 @@ const BY_GROUP: [(&str, &str, &str, Number); 12] = [
     ("highwater_hot_evictions", "counter", "Streams evicted from memory.", |group| group.hot.evictions),
 ];
 
-/// Appends the lines of all of them.
+/// Appends all storage metrics.
 pub(crate) fn render(status: &Status, out: &mut String) {
     for (name, kind, help, of) in BY_GROUP {
         family(out, name, kind, help, status.groups.iter().map(|group| (label("group", group.id), of(group))));
@@ -51,7 +51,7 @@ pub(crate) fn render(status: &Status, out: &mut String) {
     }
 }
 
-/// Appends the lines of the object store.
+/// Appends the object store metrics.
 fn render_cold(cold: &ColdStatus, out: &mut String) {
     let families: [(&str, &str, &str, u64); 8] = [
         ("highwater_cold_files", "gauge", "Data files in the object store at the last check.", cold.files),

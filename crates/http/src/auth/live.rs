@@ -1,11 +1,8 @@
-//! Long answers end when their key does.
+//! Ends long-running responses when their API key is revoked or expires.
 //!
-//! A read that waits, an answer that goes on as events, and a long body that its reader takes slowly outlast the moment in
-//! which their key was judged. They end within a second of the acknowledgement of a revocation, because that wakes them,
-//! and of the moment at which a key expires by the server's wall clock. Events end between two of them; a body of a stated
-//! length breaks off, so that nobody takes what came for the whole.
-//!
-//! Source: report S15 of the stream contract.
+//! Long polls, SSE responses and large downloads outlast the check of their key. They end within a second of an
+//! acknowledged revocation, or of the key's expiry by the server's clock. An SSE response ends between events. A
+//! response with a declared length is aborted, so that it does not look complete.
 
 use super::Authority;
 use crate::core::wakeups::rarely;
@@ -19,9 +16,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-/// Does a live read for as long as its authority lasts.
+/// Runs a live read until its authorization ends.
 /// # Errors
-/// Its own, or why it is refused from now on.
+/// The read's own, or the authorization error.
 pub(crate) async fn guarded<S: Service>(
     service: &S,
     authority: &Authority,
@@ -34,10 +31,10 @@ pub(crate) async fn guarded<S: Service>(
     Ok(until(service, authority, response))
 }
 
-/// Bytes of a body that are given to the connection at once: what it has, no revocation takes back.
+/// The most bytes handed to the connection at once. A revocation cannot recall them.
 const SLICE_BYTES: usize = 256 << 10;
 
-/// Lets an answer go on for as long as its authority lasts. A short one is over before anybody could revoke it.
+/// Wraps a response so that it ends with its authorization. Short responses are not wrapped.
 pub(crate) fn until<S: Service>(service: &S, authority: &Authority, response: Response) -> Response {
     let body = response.body();
     if body.is_end_stream() || body.size_hint().exact().is_some_and(|bytes| bytes <= SLICE_BYTES as u64) {
@@ -47,14 +44,14 @@ pub(crate) fn until<S: Service>(service: &S, authority: &Authority, response: Re
     response.map(|body| Body::new(Until { body, slices: Bytes::new(), ended }))
 }
 
-/// Waits until an authority is one no more.
+/// Waits until the authorization ends.
 async fn ended<S: Service>(service: S, authority: Authority) -> Error {
     let mut view = service.control_view();
     loop {
         let at = service.wall();
         let current = view.borrow_and_update().clone();
         let Some(current) = current else {
-            // A revocation would go unnoticed from here on.
+            // This node would no longer notice a revocation.
             return Error::new(Code::AuthenticationUnavailable, "this node can no longer check keys");
         };
         if let Err(refused) = authority.recheck(&current, at) {
@@ -63,7 +60,7 @@ async fn ended<S: Service>(service: S, authority: Authority) -> Error {
         let key = authority.key_id().and_then(|id| current.key(id));
         let expiry = async {
             match key.and_then(|key| key.expires) {
-                // At most a minute at a time, because the wall clock may be set meanwhile.
+                // Sleep for at most a minute, because the wall clock may be changed.
                 Some(expires) => tokio::time::sleep(Duration::from_millis(expires.since(at).clamp(1, 60_000))).await,
                 None => std::future::pending().await,
             }
@@ -71,22 +68,22 @@ async fn ended<S: Service>(service: S, authority: Authority) -> Error {
         tokio::select! {
             () = expiry => {}
             changed = view.changed() => if changed.is_err() {
-                // The node is gone, and ends its readers itself.
+                // The node has stopped, and ends its readers itself.
                 return std::future::pending().await;
             },
         }
     }
 }
 
-/// An answer's body that ends with the authority behind it.
+/// A response body that ends with its authorization.
 pub(crate) struct Until {
     body: Body,
-    /// What is left of its last frame.
+    /// The unsent rest of the last frame.
     slices: Bytes,
     ended: Pin<Box<dyn Future<Output = Error> + Send>>,
 }
 
-/// Why a body of a stated length broke off.
+/// Why a response with a declared length was aborted.
 #[derive(Debug, thiserror::Error)]
 #[error("the API key was revoked or expired during the response")]
 struct Over;
@@ -98,7 +95,7 @@ impl HttpBody for Until {
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         if self.ended.as_mut().poll(cx).is_ready() {
             let stated = self.size_hint().exact();
-            // Nothing more is asked of either.
+            // Neither is polled again.
             self.body = Body::empty();
             self.slices = Bytes::new();
             self.ended = Box::pin(std::future::pending());

@@ -1,11 +1,8 @@
-//! Who asks, and what they may do.
+//! Authentication and authorization with API keys.
 //!
-//! While no key exists, a listener on loopback is open, as `access` has it. From the first key on every request but
-//! the probes needs one: it is looked up in the view that the control plane publishes, its scope and path are judged
-//! before anything is asked of the node, so that a refusal tells nothing of what is there, and whoever asks in vain
-//! again and again is answered slowly.
-//!
-//! Source: the stream contract, answers of other layers.
+//! While no key exists, a loopback listener is open (see `access`). Once one exists, every request except the probes
+//! needs a key, which is looked up in the control plane's view. Scope and path are checked before the node is
+//! contacted, so a rejection reveals nothing about what exists. Repeated failures are slowed down.
 
 mod live;
 mod patience;
@@ -36,13 +33,13 @@ use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::watch;
 
-/// What a 401 says about how to ask.
+/// The `WWW-Authenticate` challenge of a 401.
 const CHALLENGE: &str = "Bearer realm=\"highwater\"";
 
-/// The same where a key was presented (RFC 6750, section 3.1).
+/// The challenge when a key was presented (RFC 6750, section 3.1).
 const CHALLENGE_INVALID: &str = "Bearer realm=\"highwater\", error=\"invalid_token\"";
 
-/// What the control plane knows, and what is remembered of those who ask.
+/// Authenticates requests, and tracks rates and failures per client.
 #[derive(Debug)]
 pub(crate) struct Guard {
     view: watch::Receiver<Option<Arc<View>>>,
@@ -50,21 +47,21 @@ pub(crate) struct Guard {
     rates: Rates,
 }
 
-/// By what right a request is answered; stands in the extensions of every request.
+/// A request's authorization. Every request carries one as an extension.
 #[derive(Debug, Clone)]
 pub(crate) struct Authority {
-    /// The state by which it was judged.
+    /// The control state it was checked against.
     pub view: Arc<View>,
     /// Its key; absent in open mode.
     key: Option<Arc<Key>>,
-    /// What the key was permitted to do with a stream.
+    /// The permission granted on a stream.
     permitted: Option<Permitted>,
 }
 
-/// What was permitted, so that it can be judged once more.
+/// A granted permission, kept so that it can be checked again.
 #[derive(Debug, Clone)]
 struct Permitted {
-    /// Any of these was enough.
+    /// Any one of these scopes suffices.
     scopes: &'static [Scope],
     /// The stream's path.
     path: Arc<str>,
@@ -75,10 +72,9 @@ impl Guard {
         Self { view, patience: Patience::default(), rates: Rates::default() }
     }
 
-    /// What the control plane knows now.
+    /// The current control state.
     /// # Errors
-    /// `AUTHENTICATION_UNAVAILABLE` while that is not known: a server that does not know its keys takes none for
-    /// granted, and is not open either.
+    /// `AUTHENTICATION_UNAVAILABLE` while it is unknown. The server then accepts no key and is not open either.
     pub(crate) fn view(&self) -> Result<Arc<View>, Error> {
         self.view.borrow().clone().ok_or_else(|| {
             let message = "cannot authenticate requests: the control group (keys and accounts) is unavailable";
@@ -86,7 +82,7 @@ impl Guard {
         })
     }
 
-    /// Who asks. `open` says whether a request without a key may be answered as long as there are no keys.
+    /// Authenticates a request. `open` allows requests without a key while no key exists.
     /// # Errors
     /// `INVALID_CREDENTIAL`, `CREDENTIAL_EXPIRED`, `ACCOUNT_REVOKED`.
     pub(crate) fn authenticate(
@@ -118,10 +114,9 @@ impl Guard {
         authority.recheck(&authority.view, at).map(|()| authority)
     }
 
-    /// Takes a request of an account's key off what its plan allows; the body of one that is metered by bytes counts
-    /// what it delivers.
+    /// Charges a request to its account's rate limits, and meters the body if the plan limits bytes.
     /// # Errors
-    /// `RATE_LIMITED`, with the seconds after which the next one is allowed.
+    /// `RATE_LIMITED`, with the seconds until the next request is allowed.
     pub(crate) fn meter(&self, authority: &Authority, method: &Method, body: Body) -> Result<Body, (Error, Body)> {
         let Some(account) = authority.key.as_ref().and_then(|key| authority.view.account_of(key)) else {
             return Ok(body);
@@ -138,7 +133,7 @@ impl Guard {
         }
     }
 
-    /// Holds the answer to somebody who is refused again and again.
+    /// Delays the response to a client that is rejected repeatedly.
     pub(crate) async fn hold(&self, asker: u64) {
         self.patience.hold(asker).await;
     }
@@ -157,21 +152,20 @@ impl RateLimiter for Guard {
     }
 }
 
-/// Whether an answer refuses whoever asks. A producer's 403 is an answer of the stream, and tells its writer what to do.
+/// Whether a response is an authentication or authorization failure. A producer's fencing 403 is not.
 pub(crate) fn refuses(response: &Response) -> bool {
     let refused = matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
     refused && !response.headers().contains_key(names::PRODUCER_OUTCOME)
 }
 
-/// Who asks, for telling repeats: from where, and with what.
+/// Hashes the client's address and credential, to recognise repeated failures.
 pub(crate) fn asker(credential: Option<&HeaderValue>, client: IpAddr) -> u64 {
     let mut asker = DefaultHasher::new();
     (client, credential.map(HeaderValue::as_bytes)).hash(&mut asker);
     asker.finish()
 }
 
-/// Whose share of the memory for answers an answer takes: of each key one, and without keys of each address, or IPv6
-/// network of 64 bits.
+/// The client charged for a response's memory: its key, or else its IPv4 address or IPv6 /64.
 pub(crate) fn room_of(head: &Parts) -> Asker {
     let key = head.extensions.get::<Authority>().and_then(Authority::key_id);
     let address = key.is_none().then(|| places::site(Arrival::of(&head.extensions).client));
@@ -181,25 +175,25 @@ pub(crate) fn room_of(head: &Parts) -> Asker {
 }
 
 impl Authority {
-    /// The authority that the router gave a request.
+    /// The authorization that the router attached to a request.
     pub(crate) fn of(head: &Parts) -> Result<&Self, Error> {
         head.extensions
             .get()
             .ok_or_else(|| Error::new(Code::Internal, "internal error: the request was not authorized"))
     }
 
-    /// Whether nobody needed a key.
+    /// Whether the request was admitted without a key.
     pub(crate) fn is_open(&self) -> bool {
         self.key.is_none()
     }
 
-    /// The id of the key that asks.
+    /// The ID of the request's key.
     pub(crate) fn key_id(&self) -> Option<KeyId> {
         self.key.as_ref().map(|key| key.id)
     }
 
-    /// Refuses what the key may not do on the stream at `path`, whether or not it is there. What is permitted goes with
-    /// the result, and is judged again with it.
+    /// Checks the key's permission on the stream at `path`, which need not exist. The result remembers it for later
+    /// checks.
     /// # Errors
     /// `FORBIDDEN`.
     pub(crate) fn permit(&self, scopes: &'static [Scope], path: &str) -> Result<Self, Error> {
@@ -208,7 +202,7 @@ impl Authority {
         Ok(Self { permitted: Some(Permitted { scopes, path: path.into() }), ..self.clone() })
     }
 
-    /// Refuses what needs no path and the key may not do.
+    /// Checks a permission that has no path.
     /// # Errors
     /// `FORBIDDEN`.
     pub(crate) fn permit_anywhere(&self, scope: Scope) -> Result<(), Error> {
@@ -220,7 +214,7 @@ impl Authority {
         }
     }
 
-    /// Whether what was permitted before still is.
+    /// Checks that the earlier permission still holds.
     pub(crate) fn recheck(&self, view: &View, at: Millis) -> Result<(), Error> {
         match &self.key {
             None if view.is_keyed() => Err(denied(Denied::Invalid)),
@@ -236,7 +230,7 @@ impl Authority {
     }
 }
 
-/// Whether a key has one of the scopes on a path. Its account's buckets may change while it works.
+/// Checks that a key has one of the scopes on a path. Its account's buckets may change during a request.
 fn judge(key: &Key, view: &View, scopes: &[Scope], path: &str) -> Result<(), Error> {
     if scopes.iter().any(|scope| view.permits(key, *scope, path)) {
         return Ok(());
@@ -245,16 +239,15 @@ fn judge(key: &Key, view: &View, scopes: &[Scope], path: &str) -> Result<(), Err
     Err(forbidden(format!("the key {} does not have the scope {} on this path", key.id, names.join(" or "))))
 }
 
-/// Judges a request again, now that its body was read: that took as long as its sender liked, and the right by which it
-/// was begun may be gone. Otherwise whoever holds a leaked key could keep requests half sent, and end them after the key
-/// was revoked.
+/// Checks authorization again after the body has been read. Otherwise the holder of a leaked key could keep requests
+/// half sent and complete them after the revocation.
 /// # Errors
-/// Why it is refused from now on.
+/// The authorization error.
 pub(crate) fn still<S: Service>(guard: &Guard, service: &S, head: &Parts) -> Result<(), Error> {
     Authority::of(head)?.recheck(&*guard.view()?, service.wall())
 }
 
-/// The key of an `Authorization` header.
+/// Parses the key from an `Authorization` header.
 fn bearer(value: &str) -> Option<Credential> {
     let (scheme, token) = value.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| Credential::parse(token.trim())).flatten()
@@ -277,13 +270,12 @@ fn forbidden(message: String) -> Error {
     Error::new(Code::Forbidden, message)
 }
 
-/// Whether the answer to a HEAD may name the server: not to those whom it refuses, or a stranger would learn which
-/// deployment this is.
+/// Whether a HEAD response may identify the server. Rejected clients must not learn which deployment this is.
 pub(crate) fn may_name(status: StatusCode) -> bool {
     !matches!(status.as_u16(), 401 | 402 | 403 | 429)
 }
 
-/// Keeps what needed a key out of caches that others share.
+/// Keeps authenticated responses out of shared caches.
 pub(crate) fn make_private(headers: &mut HeaderMap) {
     let kept = headers.get(header::CACHE_CONTROL).and_then(|value| value.to_str().ok());
     let Some(rest) = kept.and_then(|value| value.strip_prefix("public")) else { return };

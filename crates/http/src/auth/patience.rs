@@ -1,34 +1,31 @@
-//! Refusals that come ever later to whoever does not stop asking.
+//! Increasing response delays for clients that are rejected repeatedly.
 //!
-//! Nothing is guessed sooner or later: a secret has 256 bits. But a program whose key was revoked may ask in a tight
-//! loop, and some clients take every 403 for a reason to try again at once with a higher epoch.
-//!
-//! Source: rule X20 of the stream contract.
+//! This is not against guessing, since secrets have 256 bits. A program with a revoked key may retry in a tight loop,
+//! and some clients respond to every 403 by retrying at once with a higher epoch.
 
 use crate::core::limiter::{Limiter, Quota, Refill};
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 
-/// Refusals of one asker that are answered at once.
+/// Rejections per client that are not delayed.
 const FREE: u64 = 3;
 
-/// The first wait; each further refusal doubles it.
+/// The first delay. It doubles with each further rejection.
 const WAIT_MS_MIN: u64 = 100;
 
-/// The longest wait: a client that retries is slowed to one request a second on each connection.
+/// The longest delay, which limits a client to one request a second per connection.
 const WAIT_MS_MAX: u64 = 1_000;
 
-/// Milliseconds of rest after which an asker is as good as new.
+/// The idle time after which a client's count resets.
 const FORGET_MS: u64 = 10_000;
 
-/// Clients that are remembered.
+/// The limit on tracked clients.
 const ASKERS_MAX: usize = 1_024;
 
-/// Answers that are held at once. Further ones leave at once: holding is a courtesy, and must not become a way to fill
-/// the server up.
+/// The limit on responses being delayed. Further ones are sent at once, so that delays cannot exhaust the server.
 const HELD_MAX: usize = 256;
 
-/// Who was refused, by a hash of who asked with what.
+/// Rejection counts, by a hash of address and credential.
 #[derive(Debug)]
 pub(super) struct Patience {
     epoch: Instant,
@@ -43,7 +40,7 @@ impl Default for Patience {
 }
 
 impl Patience {
-    /// Waits before the answer to a refused request may leave.
+    /// Waits before a rejection is sent.
     pub(super) async fn hold(&self, asker: u64) {
         let wait = self.note(asker, Instant::now());
         if wait.is_zero() {
@@ -53,7 +50,7 @@ impl Patience {
         tokio::time::sleep(wait).await;
     }
 
-    /// Notes a refusal, and says how long its answer is held.
+    /// Counts a rejection and returns its delay.
     fn note(&self, asker: u64, now: Instant) -> Duration {
         let quota = Quota { limit: FREE, refill: Refill::Idle(FORGET_MS) };
         let now_ms = now.saturating_duration_since(self.epoch).as_millis() as u64;

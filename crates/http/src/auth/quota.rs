@@ -1,4 +1,4 @@
-//! What an account's buckets and queues may hold together.
+//! Storage quotas over an account's buckets and queues.
 
 use crate::error::{Code, Error};
 use crate::service::Service;
@@ -7,10 +7,10 @@ use axum::http::Method;
 use highwater_control::{Account, View};
 use hyper::body::Body as _;
 
-/// Refuses what would add bytes to the buckets of an account that holds as many as its plan allows, whoever adds them.
+/// Rejects a write to a bucket whose account has reached its storage limit, regardless of the caller.
 ///
-/// What is stored is counted with a delay of a moment, and what is under way not at all, so that an account may end
-/// above its quota by what it sends in a second. Deleting and retention are always allowed, and make room.
+/// Usage is counted with a short delay and excludes writes in flight, so an account can exceed its quota by about a
+/// second of writes. Deletes and retention are always allowed.
 /// # Errors
 /// `PAYMENT_REQUIRED`.
 pub(crate) fn check<S: Service>(

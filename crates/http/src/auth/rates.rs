@@ -1,4 +1,4 @@
-//! How fast an account may ask and append: two token buckets, filled as its plan says.
+//! Per-account rate limits on requests and appended bytes, as two token buckets.
 
 use crate::core::limiter::{Bucket, Limiter, Quota, Refill};
 use axum::body::Body;
@@ -42,9 +42,9 @@ fn request_quota(limits: &PlanLimits) -> Option<Quota> {
 }
 
 impl Rates {
-    /// Takes one request off an account. Gives a meter for its body if the plan bounds bytes and it writes.
+    /// Charges one request. Returns a meter for its body if it writes and the plan limits bytes.
     /// # Errors
-    /// Seconds until the next one is allowed.
+    /// The seconds until the next request is allowed.
     pub(super) fn take(&self, account: &str, limits: &PlanLimits, writes: bool) -> Result<Option<Meter>, u64> {
         self.take_at(account, limits, writes, Instant::now())
     }
@@ -88,7 +88,7 @@ impl Rates {
     }
 }
 
-/// Takes the bytes of a body off an account.
+/// Charges a body's bytes to an account.
 #[derive(Debug)]
 pub(super) struct Meter {
     rates: Rates,
@@ -98,7 +98,7 @@ pub(super) struct Meter {
 }
 
 impl Meter {
-    /// The body, counted as it is read.
+    /// Wraps the body so that it is counted as it is read.
     pub(super) fn around(self, body: Body) -> Body {
         if body.is_end_stream() { body } else { Body::new(Metered { body, meter: self }) }
     }

@@ -1,11 +1,14 @@
-//! Who may ask a server in open mode: this machine, directly.
+//! Access control in open mode, which admits only direct requests from this machine.
 //!
-//! Without keys the only protection is that nobody else can reach the listener. Three ways around it are closed here:
-//! a name that resolves to loopback but is somebody else's (the `Host` says so), a proxy that lets others in (it says
-//! so in `Forwarded`, `X-Forwarded-*`, `Via`, or one of the names that single products use), and a web page of another
-//! site in a browser of this machine (its browser says so in `Origin` or `Sec-Fetch-Site`); such a page neither reads nor
-//! writes, unless its origin is stated. A page that may use the streams may use nothing else: without a preflight it could
-//! make the first key, which nobody would ever see.
+//! Without keys, the only protection is that no one else can reach the listener. This module blocks three ways around
+//! that:
+//! - DNS rebinding, detected by the `Host` header.
+//! - A proxy, detected by `Forwarded`, `X-Forwarded-*`, `Via` or a vendor's own header.
+//! - Another site's page in a local browser, detected by `Origin` or `Sec-Fetch-Site`. It can neither read nor write
+//!   unless its origin is configured.
+//!
+//! An allowed page may use only the streams. Otherwise it could create the first key without a preflight, and no one
+//! would ever see that key.
 
 use crate::core::cors::Pages;
 use crate::core::front::{Arrival, Front};
@@ -16,11 +19,11 @@ use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, Method, Uri, header};
 use std::net::IpAddr;
 
-/// Judges a request's head. `open` says whether it is answered without a key.
+/// Checks a request's head. `open` says whether it is served without a key.
 ///
 /// # Errors
-/// `NOT_FOUND` for what the listener does not serve, `MISDIRECTED_REQUEST` for another machine's, `FORBIDDEN` for
-/// another site's page.
+/// `NOT_FOUND` if the listener does not serve the path, `MISDIRECTED_REQUEST` if it comes from another machine,
+/// `FORBIDDEN` if it comes from another site's page.
 pub(crate) fn check(head: &Parts, arrival: &Arrival, pages: &Pages, open: bool) -> Result<(), Error> {
     let front = &arrival.front;
     if !front.offers(head.uri.path()) {
@@ -30,7 +33,7 @@ pub(crate) fn check(head: &Parts, arrival: &Arrival, pages: &Pages, open: bool) 
         return closed(head, arrival);
     }
     direct(head)?;
-    // What a preflight is told decides what the browser does next; the answer without leave is the refusal.
+    // Let preflights through. A response without CORS headers is the rejection.
     if head.method == Method::OPTIONS {
         return Ok(());
     }
@@ -53,7 +56,7 @@ fn is_probe(path: &str) -> bool {
     matches!(path, "/healthz" | "/readyz")
 }
 
-/// Whether a page came from the very listener that it asks.
+/// Whether the page was served by this listener.
 fn is_own(origin: &HeaderValue, head: &Parts) -> bool {
     let host = head.uri.authority().map(|authority| authority.as_str().as_bytes());
     let host = host.or_else(|| head.headers.get(header::HOST).map(HeaderValue::as_bytes));
@@ -61,8 +64,8 @@ fn is_own(origin: &HeaderValue, head: &Parts) -> bool {
     host.is_some_and(|host| host.eq_ignore_ascii_case(page.as_bytes()))
 }
 
-/// A listener without TLS that has a proxy in front answers that proxy alone: what others send it, their keys
-/// included, crosses the network in the clear.
+/// A plaintext listener behind a proxy serves only that proxy, because other clients' keys would cross the network
+/// unencrypted.
 fn closed(head: &Parts, arrival: &Arrival) -> Result<(), Error> {
     let probe = is_probe(head.uri.path());
     let front = &arrival.front;
@@ -75,14 +78,14 @@ fn closed(head: &Parts, arrival: &Arrival) -> Result<(), Error> {
     ))
 }
 
-/// Which pages may read the answer to a request.
+/// Which browser pages may read the response.
 pub(crate) fn pages(head: &Parts, front: &Front, open: bool) -> Pages {
     if !open {
         return Pages::All;
     }
     let mut origins = head.headers.get_all(header::ORIGIN).iter().peekable();
     let Some(first) = origins.peek().copied() else {
-        // Some requests of a page carry no Origin; every current browser says this much of them.
+        // Some page requests have no `Origin`, but every current browser sends this header.
         let foreign = head.headers.get(names::SEC_FETCH_SITE).is_some_and(|site| site.as_bytes() == b"cross-site");
         return if foreign { Pages::None } else { Pages::All };
     };
@@ -93,11 +96,11 @@ pub(crate) fn pages(head: &Parts, front: &Front, open: bool) -> Pages {
     if origins.all(may) { Pages::Origin(first.clone()) } else { Pages::None }
 }
 
-/// Headers that proxies and networks of distribution add besides the common ones. No browser and no client sends them.
+/// Vendor-specific headers that proxies and CDNs add. Browsers and clients do not send them.
 const PROXIES_OWN: [&str; 6] =
     ["x-real-ip", "x-client-ip", "x-cluster-client-ip", "true-client-ip", "cf-connecting-ip", "fastly-client-ip"];
 
-/// Whether a header says that the request was passed on.
+/// Whether a header shows that the request came through a proxy.
 fn is_forwarding(name: &HeaderName) -> bool {
     let text = name.as_str();
     *name == header::FORWARDED
@@ -127,7 +130,7 @@ fn misdirected(reason: String) -> Error {
     Error::new(Code::MisdirectedRequest, format!("{reason}; without API keys the server accepts only local requests"))
 }
 
-/// Whether an origin, such as `http://localhost:5173`, is this machine's; `null` is nobody's.
+/// Whether an origin, such as `http://localhost:5173`, is on this machine. `null` is not.
 fn is_loopback_origin(origin: &str) -> bool {
     origin.parse::<Uri>().ok().and_then(|uri| uri.authority().map(|host| is_loopback(host.as_str()))).unwrap_or(false)
 }
@@ -220,7 +223,7 @@ mod tests {
         }
     }
 
-    /// Any page that somebody opens could otherwise read what a developer's server holds.
+    /// Otherwise any web page could read a developer's local server.
     #[test]
     fn a_page_of_another_site_neither_reads_nor_writes() {
         for method in ["GET", "HEAD", "POST", "PUT", "DELETE", "PATCH"] {
@@ -249,8 +252,8 @@ mod tests {
         assert_eq!(judge("OPTIONS", &[("host", "localhost"), ("origin", "https://example.com")]), Ok(()));
     }
 
-    /// A page of another port, or of a stated origin, could otherwise make the first key blindly: a POST of text needs no
-    /// preflight, and a server with a key that nobody knows is closed to its owner.
+    /// A text POST needs no preflight, so an allowed page could otherwise create the first key blindly and lock the
+    /// owner out.
     #[test]
     fn a_page_that_may_use_the_streams_may_use_nothing_else() {
         let front = Front { origins: vec!["https://app.example.com".to_owned()], ..Front::default() };

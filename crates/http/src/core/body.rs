@@ -1,4 +1,4 @@
-//! Bodies of requests: bounded in size, in time, and in what all of them hold together.
+//! Reads request bodies within size, time and memory limits.
 
 use crate::core::bounded::{BodyError, Bounded, Pace};
 use crate::core::options::HttpOptions;
@@ -11,15 +11,15 @@ use highwater_base::Digest;
 use hyper::body::Body as _;
 use std::time::Duration;
 
-/// Bytes of room that a body takes at a time, as it arrives. A body that is announced takes no room: whoever announces
-/// the largest and sends nothing would otherwise keep eight such requests' worth of it from everybody else.
+/// The step by which a body's memory reservation grows as bytes arrive. The declared length reserves nothing, because a
+/// few idle requests could otherwise use the whole budget.
 const STEP_BYTES: u64 = 256 << 10;
 
-/// Bodies larger than this are hashed on a thread where blocking is fine: a quarter of a mebibyte takes BLAKE3 about
-/// a tenth of a millisecond, which other requests of the same thread can wait.
+/// Larger bodies are hashed on a blocking thread. BLAKE3 takes about 0.1 ms for 256 KiB, which other requests can
+/// tolerate.
 const HASH_INLINE_BYTES_MAX: usize = 256 << 10;
 
-/// Seconds that a body may take before its average rate counts.
+/// The time before a body's minimum transfer rate applies.
 const GRACE_S: u64 = 30;
 
 /// `REQUEST_TOO_LARGE`, naming the limit.
@@ -43,19 +43,19 @@ impl From<BodyError> for Error {
     }
 }
 
-/// Refuses a body whose head already says that it is too large; the first check of every request.
+/// Rejects a body whose declared length is too large. This is the first check of every request.
 pub(crate) fn check_length(body: &Body, options: &HttpOptions) -> Result<(), Error> {
     // The lower bound is the declared length, and zero where there is none.
     if body.size_hint().lower() > options.request_bytes_max { Err(too_large(options)) } else { Ok(()) }
 }
 
-/// A body, read whole, with the room that the node gave it.
+/// A complete body with its memory reservations.
 pub(crate) struct Whole<A> {
     /// Its bytes.
     pub bytes: Bytes,
-    /// The room of its first part, which goes to the node with it.
+    /// The first reservation, which is passed to the node with the body.
     pub admission: A,
-    /// Further room, of a body larger than a step; held until the answer.
+    /// Further reservations of a large body, held until the response.
     pub _more: Vec<A>,
 }
 
@@ -83,7 +83,7 @@ pub(crate) async fn read<A>(
     Ok(Whole { bytes, admission, _more: more })
 }
 
-/// Takes what is lacking to `held` bytes of room, in whole steps.
+/// Reserves whole steps until `held` bytes are covered.
 fn room<A>(admit: impl Fn(u64) -> Result<A, Error>, held: u64, admitted: &mut u64) -> Result<Option<A>, Error> {
     let lacking = held.saturating_sub(*admitted).div_ceil(STEP_BYTES) * STEP_BYTES;
     if lacking == 0 {
@@ -94,13 +94,13 @@ fn room<A>(admit: impl Fn(u64) -> Result<A, Error>, held: u64, admitted: &mut u6
     Ok(Some(room))
 }
 
-/// Whether a body has the digest that its key states; `true` where it states none.
+/// Whether a body matches its producer digest, or has none.
 pub(crate) async fn digest_matches(body: &Bytes, digest: Option<Digest>) -> bool {
     let Some(stated) = digest else { return true };
     if body.len() <= HASH_INLINE_BYTES_MAX {
         return Digest::of(body) == stated;
     }
     let body = body.clone();
-    // A thread that panicked computed no digest, and no digest matches nothing.
+    // If the thread panicked, treat the digest as wrong.
     tokio::task::spawn_blocking(move || Digest::of(&body) == stated).await.unwrap_or(false)
 }

@@ -1,18 +1,18 @@
-//! How much a request's head may hold.
+//! Limits on a request's head.
 //!
-//! HTTP/1.1 is bounded by its parser, which answers without a body and ends the connection. HTTP/2 has no bound on the
-//! number of headers, and none on bytes that clients get told; there the head is judged here.
+//! For HTTP/1.1 the parser enforces them, responding without a body and closing the connection. HTTP/2 has no limit on
+//! the header count and no byte limit that is reported to clients, so they are checked here.
 
 use crate::error::{Code, Error};
 use axum::http::request::Parts;
 
-/// Bytes of a request's head: a path of a kibibyte, every header of the contract, and room for a browser's own.
+/// The head size limit. It fits a 1 KiB path, every protocol header and a browser's own.
 pub(crate) const HEAD_BYTES_MAX: u32 = 64 << 10;
 
-/// Headers of a request's head; over HTTP/1.1 it is the parser's own bound.
+/// The limit on the header count, equal to the HTTP/1.1 parser's.
 const HEADERS_MAX: usize = 100;
 
-/// Whether a head keeps its bounds.
+/// Checks a head against the limits.
 ///
 /// # Errors
 /// `REQUEST_HEADERS_TOO_LARGE`.

@@ -1,10 +1,10 @@
-//! The moment from which the server stops.
+//! The server's shutdown signal.
 
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Tells everything that waits for nothing in particular, long-polls and event streams, that the server stops: they end
-/// then at once, so that only requests that do something keep it from stopping. Clones share the moment.
+/// Signals shutdown to long polls and SSE responses, which then end at once so that only active requests delay it.
+/// Clones share the signal.
 #[derive(Debug, Clone)]
 pub struct Closing(Arc<watch::Sender<bool>>);
 
@@ -15,20 +15,20 @@ impl Default for Closing {
 }
 
 impl Closing {
-    /// The moment is now.
+    /// Starts the shutdown.
     pub fn begin(&self) {
         self.0.send_replace(true);
     }
 
-    /// Whether it has passed.
+    /// Whether the shutdown has started.
     #[must_use]
     pub fn has_begun(&self) -> bool {
         *self.0.borrow()
     }
 
-    /// Waits for it.
+    /// Waits for the shutdown to start.
     pub async fn wait(&self) {
-        // The sender lives as long as `self`, so the wait ends with the moment and with nothing else.
+        // The sender lives as long as `self`, so this wait cannot fail.
         let mut begun = self.0.subscribe();
         let _changed = begun.wait_for(|begun| *begun).await;
     }

@@ -1,4 +1,4 @@
-//! One connection, from its first byte to its last: the TLS handshake, HTTP/1.1 or HTTP/2, and the bounds of both.
+//! Serves one connection: the TLS handshake, HTTP/1.1 or HTTP/2, and their limits.
 
 use crate::core::bounds::HEAD_BYTES_MAX;
 use crate::core::closing::Closing;
@@ -23,18 +23,18 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
-/// Bytes of an HTTP/2 head, counted as HTTP/2 does, beyond which the library answers by itself, without a body, or ends
-/// the connection. Twice our own bound, so that what is a little over it gets our answer.
+/// The HTTP/2 library's head limit, above which it responds without a body or closes the connection. It is twice ours,
+/// so that a slightly oversized head gets our error.
 const HEAD_BYTES_HTTP2_MAX: u32 = 2 * HEAD_BYTES_MAX;
 
-/// Seconds between pings of a quiet HTTP/2 connection, and for their answer.
+/// The ping interval and timeout of an idle HTTP/2 connection.
 const PING_S: u64 = 20;
 
-/// Requests of an HTTP/2 connection that its client took back before they were looked at. More are an attack ("rapid
-/// reset"), and end the connection.
+/// The limit on HTTP/2 requests that a client resets before they are accepted. More indicates a rapid reset attack and
+/// closes the connection.
 const RESETS_PENDING_MAX: usize = 20;
 
-/// Requests of an HTTP/2 connection that this server ended because its client broke the protocol.
+/// The limit on HTTP/2 requests that the server resets for protocol errors.
 const RESETS_OWN_MAX: usize = 128;
 
 /// What all connections of a server share.
@@ -42,11 +42,11 @@ pub(crate) struct Gate {
     pub options: HttpOptions,
     pub closing: Closing,
     pub traffic: Arc<Traffic>,
-    /// Places of the listeners that serve streams.
+    /// Connection permits for listeners that serve streams.
     pub places: Places,
-    /// Places of those that do not, so that an operator gets in when the others are full.
+    /// Separate permits for the other listeners, so that an operator can connect when those are full.
     pub places_admin: Places,
-    /// Lacks the timer of HTTP/1, which each connection has for itself.
+    /// Has no HTTP/1 timer, because each connection has its own.
     pub builder: Builder<TokioExecutor>,
 }
 
@@ -115,7 +115,7 @@ impl Gate {
     }
 }
 
-/// Whether a connection ended because its peer took nothing.
+/// Whether a connection ended because its peer stopped reading.
 fn is_stall(error: &(dyn std::error::Error + 'static)) -> bool {
     std::iter::successors(Some(error), |error| error.source())
         .filter_map(|error| error.downcast_ref::<std::io::Error>())
@@ -140,9 +140,9 @@ fn builder(options: &HttpOptions) -> Builder<TokioExecutor> {
     builder
 }
 
-/// The routes, as one connection reaches them: every request carries where it comes from.
+/// The routes for one connection, which attach its origin to every request.
 ///
-/// A connection that is upgraded ends here as one of HTTP, and keeps its place until whoever upgraded it lets it go.
+/// An upgraded connection stops being HTTP here, but keeps its permit until its new owner drops it.
 struct Arriving {
     routes: Routes,
     arrival: Arrival,
@@ -157,7 +157,7 @@ impl hyper::service::Service<hyper::Request<Incoming>> for Arriving {
     fn call(&self, request: hyper::Request<Incoming>) -> Self::Future {
         let mut request = request.map(Body::new);
         request.extensions_mut().insert(self.arrival.clone());
-        // Nothing else becomes a socket, and a task of its own for each request would cost every one of them.
+        // Only upgrades need their own task, which would slow down every other request.
         if !request.headers().contains_key(header::UPGRADE) {
             return self.routes.answer(request);
         }

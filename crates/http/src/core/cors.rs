@@ -1,4 +1,4 @@
-//! What browsers are told: one layer around all routes, and one around the streams.
+//! CORS and browser security headers, for all routes and for streams.
 
 use crate::names;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
@@ -13,7 +13,7 @@ const REQUEST_HEADERS: &str = "Content-Type, Authorization, If-None-Match, Range
     Stream-Fork-Offset, Stream-Fork-Sub-Offset, Stream-Snapshot-Parts, Stream-Snapshot-Digest, \
     Producer-Id, Producer-Epoch, Producer-Seq, Producer-Digest";
 
-/// Answer headers that a page may read. With `*` alone some would stay hidden from older browsers.
+/// Response headers that a page may read. Older browsers do not honour `*`.
 const EXPOSED: HeaderValue = HeaderValue::from_static(
     "Stream-Next-Offset, Stream-Offset, Stream-Cursor, Stream-Up-To-Date, Stream-Closed, \
     Stream-Seq, Stream-Last-Seq, Stream-TTL, Stream-Expires-At, Stream-Incarnation, Stream-Previous-Incarnation, \
@@ -68,32 +68,32 @@ impl Policy {
 static STREAMS: Policy =
     Policy { methods: METHODS, request_headers: REQUEST_HEADERS, exposed: EXPOSED, preflight_seconds: 600 };
 
-/// The answer to OPTIONS on a stream's path.
+/// The response to OPTIONS on a stream's path.
 pub(crate) fn preflight() -> Response {
     STREAMS.preflight(None)
 }
 
-/// Which pages of browsers may read an answer.
+/// Which browser pages may read a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Pages {
-    /// All: a key that the page must know protects what is read, or nothing says that a page asks.
+    /// Any page, because a key protects the data or the request is not from a page.
     All,
-    /// Those of the origin that asks, which is this machine's or a stated one.
+    /// Only the requesting origin, which is local or configured.
     Origin(HeaderValue),
-    /// None: a page of another site asks a server in open mode.
+    /// No page, because another site is calling a server in open mode.
     None,
 }
 
-/// Checked once, when this is compiled: an answer copies what stands here.
+/// Constant header values, validated at compile time.
 const SANDBOX: HeaderValue = HeaderValue::from_static("sandbox; default-src 'none'");
 const ANY_ORIGIN: HeaderValue = HeaderValue::from_static("*");
 const CROSS_ORIGIN: HeaderValue = HeaderValue::from_static("cross-origin");
 const SAME_ORIGIN: HeaderValue = HeaderValue::from_static("same-origin");
 const NO_SNIFF: HeaderValue = HeaderValue::from_static("nosniff");
 
-/// Marks every answer of the streams, refusals included, as readable by the pages that may.
+/// Adds CORS headers to a stream response, including errors.
 ///
-/// The policy of documents keeps a stream of HTML, opened as a page, from running with this server's origin.
+/// The content security policy stops an HTML stream from running with this server's origin.
 pub(crate) fn mark_stream(headers: &mut HeaderMap, pages: &Pages) {
     headers.insert(header::CONTENT_SECURITY_POLICY, SANDBOX);
     vary_by_origin(headers);
@@ -112,12 +112,12 @@ pub(crate) fn mark_plain_append(headers: &mut HeaderMap) {
     mark_shared(headers);
 }
 
-/// Marks an answer that any page may read: the AT Protocol's are, and their secrets travel in a header that pages must know.
+/// Lets any page read a response. This is safe for the AT Protocol, whose secrets are bearer tokens.
 pub(crate) fn mark_shared(headers: &mut HeaderMap) {
     headers.insert(names::CROSS_ORIGIN_RESOURCE_POLICY, CROSS_ORIGIN);
 }
 
-/// What a cache keeps for one page must not be shown to another.
+/// Stops a cache from serving one origin's response to another.
 fn vary_by_origin(headers: &mut HeaderMap) {
     let kept = headers.get(header::CACHE_CONTROL).is_some_and(|value| value.as_bytes().starts_with(b"public"));
     if !kept {
@@ -128,7 +128,7 @@ fn vary_by_origin(headers: &mut HeaderMap) {
     crate::core::headers::set(headers, header::VARY, all);
 }
 
-/// Marks every answer of this server.
+/// Adds the headers that every response has.
 pub(crate) fn mark(headers: &mut HeaderMap) {
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, NO_SNIFF);
     if !headers.contains_key(names::CROSS_ORIGIN_RESOURCE_POLICY) {

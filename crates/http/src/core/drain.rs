@@ -1,12 +1,11 @@
-//! What happens to a body that nobody read.
+//! Drains request bodies that the handler did not read.
 //!
-//! A client that sends its whole body before it reads the answer would see a reset if the connection closed with
-//! bytes of it unread, and a reset reads as an unknown outcome. So what is left of a refused request's body is read
-//! away after its answer was handed over: within bounds, and then the connection closes, or over HTTP/2 the stream is
-//! reset. There a reset without an error is allowed behind the whole answer, and clients lose the answer by it all the
-//! same; one behind a body that has come to its end is never sent.
+//! If the connection closed with unread bytes, a client that sends its whole body before reading would see a reset,
+//! which means an unknown outcome. The rest of a rejected request's body is therefore read and discarded after the
+//! response, within limits. Beyond them the connection is closed or the HTTP/2 stream is reset.
 //!
-//! Source: the stream contract, order of evaluation.
+//! HTTP/2 allows a reset without error after a complete response, but clients still lose the response. No reset is sent
+//! once the body has ended.
 
 use crate::core::headers;
 use crate::core::options::HttpOptions;
@@ -23,10 +22,10 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// Where a request's body goes when its handler drops it unread.
+/// Receives a request body that its handler drops unread.
 type Slot = Arc<Mutex<Option<Body>>>;
 
-/// Wraps a request so that its body survives the handler, and gives the place where it will then be.
+/// Wraps a request so that its body outlives the handler, and returns a handle to it.
 pub(crate) fn watch(request: Request) -> (Request, Option<Leftover>) {
     if request.body().is_end_stream() {
         return (request, None);
@@ -41,31 +40,31 @@ pub(crate) fn watch(request: Request) -> (Request, Option<Leftover>) {
 /// The body of a request, if its handler left it.
 pub(crate) struct Leftover {
     slot: Slot,
-    /// The client of HTTP/1.1 waits for `100 Continue`, and now may never send the body.
+    /// Whether an HTTP/1.1 client is waiting for `100 Continue`, and so may never send the body.
     expected: bool,
 }
 
 impl Leftover {
-    /// Lets what is left of the body be read away once `response` is sent.
+    /// Drains the rest of the body once `response` is sent.
     pub(crate) fn follow(self, response: Response, options: &HttpOptions) -> Response {
         let left = self.slot.lock().unwrap_or_else(PoisonError::into_inner).take();
         let Some(left) = left.filter(|body| !body.is_end_stream()) else { return response };
         let drain = Drain {
-            // A body a little over the limit is the usual case of a 413, and must not end in a reset either.
+            // A 413 is usually for a body slightly over the limit, and must not end in a reset either.
             bytes_max: options.request_bytes_max.saturating_mul(2),
             total: Duration::from_millis(options.drain_ms_max),
             idle: Duration::from_millis(options.drain_idle_ms_max),
         };
         let (mut head, body) = response.into_parts();
         if self.expected {
-            // Whether the body still comes is the client's choice, so the next bytes could be either: start afresh.
+            // The next bytes could be the body or a new request, so close the connection.
             head.headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
         Response::from_parts(head, Body::new(Followed { body, left: Some((left, drain)) }))
     }
 }
 
-/// A request's body that, dropped before its end, moves to its slot.
+/// A request body that moves to its slot if dropped before its end.
 struct Watched {
     body: Option<Body>,
     slot: Slot,
@@ -79,7 +78,7 @@ impl HttpBody for Watched {
         let Some(body) = &mut self.body else { return Poll::Ready(None) };
         let frame = Pin::new(body).poll_frame(cx);
         if let Poll::Ready(None | Some(Err(_))) = frame {
-            // Nothing is left to drain, whatever the decoder thinks of its state.
+            // Nothing is left to drain, whatever the decoder reports.
             self.body = None;
         }
         frame
@@ -100,7 +99,7 @@ impl Drop for Watched {
     }
 }
 
-/// Bounds of one drain.
+/// The limits of one drain.
 #[derive(Debug, Clone, Copy)]
 struct Drain {
     bytes_max: u64,
@@ -109,7 +108,7 @@ struct Drain {
 }
 
 impl Drain {
-    /// Reads `body` away; dropping it early closes the connection, or resets the stream.
+    /// Discards `body`. Dropping it early closes the connection or resets the stream.
     async fn run(self, mut body: Body) {
         let end = Instant::now() + self.total;
         let mut bytes = 0;
@@ -122,7 +121,7 @@ impl Drain {
     }
 }
 
-/// An answer's body; when it is dropped, its head and all of it are with the connection, and draining begins.
+/// A response body that starts the drain when dropped, by which time the connection has the whole response.
 struct Followed {
     body: Body,
     left: Option<(Body, Drain)>,

@@ -1,4 +1,4 @@
-//! What one listener offers and to whom, and how a request came to it.
+//! A listener's policy (services, proxies and origins), and the origin of each request.
 
 use crate::core::network::Network;
 use crate::core::paths;
@@ -11,7 +11,8 @@ use std::sync::Arc;
 pub struct Services {
     /// `/v1/stream` and the queue API.
     pub streams: bool,
-    /// `/v1/admin`, `/v1/keys`, `/v1/accounts`, `/v1/plans`, `/v1/pds` and `/metrics`. Health and readiness are everywhere.
+    /// `/v1/admin`, `/v1/keys`, `/v1/accounts`, `/v1/plans`, `/v1/pds` and `/metrics`. Every listener serves the health
+    /// and readiness probes.
     pub admin: bool,
     /// `/xrpc` and `/.well-known`.
     pub xrpc: bool,
@@ -25,17 +26,17 @@ impl Services {
     pub const NONE: Self = Self { streams: false, admin: false, xrpc: false };
 }
 
-/// What one listener offers and to whom.
+/// A listener's policy: what it serves, and to whom.
 #[derive(Debug, Clone)]
 pub struct Front {
-    /// Whether requests are answered without a key for as long as there are no keys. On loopback only.
+    /// Whether requests need no key while no key exists. Allowed only on loopback.
     pub open: bool,
     /// What is served.
     pub services: Services,
-    /// Where clients reach it, without a slash at the end, if that is not what `Host` says.
+    /// The public URL without a trailing slash, if it differs from `Host`.
     pub url_public: Option<String>,
-    /// Proxies whose word about who asks is taken, for logs and rate limits alone. Where some are stated, they alone
-    /// may ask a listener without TLS.
+    /// Proxies trusted to report the client's address, which is used only for logs and rate limits. If any are set, a
+    /// plaintext listener serves only them.
     pub proxies: Vec<Network>,
     /// Origins of web pages, besides this machine's, that may use the streams in open mode.
     pub origins: Vec<String>,
@@ -49,8 +50,8 @@ impl Default for Front {
 }
 
 impl Front {
-    /// Whether a path is served here. Any unlisted path counts as administration, so that a
-    /// route that is added is not public by accident.
+    /// Whether this listener serves a path. Unlisted paths count as admin routes, so that a new route is not public by
+    /// accident.
     pub(crate) fn offers(&self, path: &str) -> bool {
         match path {
             "/healthz" | "/readyz" => true,
@@ -61,10 +62,10 @@ impl Front {
         }
     }
 
-    /// Who asks: the other end of the connection, or whom a stated proxy names.
+    /// The client's address: the peer, or the one that a trusted proxy reports.
     ///
-    /// Proxies append what they see, so the list is read from its end, and ends at the first address that is no
-    /// stated proxy: what stands before it is the client's own word.
+    /// Proxies append to the list, so it is read from the end up to the first untrusted address. Earlier entries come
+    /// from the client.
     pub(crate) fn client(&self, peer: IpAddr, headers: &HeaderMap) -> IpAddr {
         let mut client = peer.to_canonical();
         let named = forwarded_for(headers);
@@ -78,7 +79,7 @@ impl Front {
         client
     }
 
-    /// Whether an address is a stated proxy's.
+    /// Whether an address is a trusted proxy's.
     pub(crate) fn is_proxy(&self, address: IpAddr) -> bool {
         self.proxies.iter().any(|network| network.contains(address))
     }
@@ -107,16 +108,16 @@ fn address(text: &str) -> Option<IpAddr> {
     parsed.ok().map(|address: IpAddr| address.to_canonical())
 }
 
-/// How a request came to this server; stands in the extensions of every request.
+/// How a request reached this server. Every request carries one as an extension.
 #[derive(Debug, Clone)]
 pub(crate) struct Arrival {
     /// The other end of the connection.
     pub peer: SocketAddr,
-    /// Who asks, for logs and rate limits: the peer, or whom a stated proxy names.
+    /// The client's address, for logs and rate limits.
     pub client: IpAddr,
     /// Whether the connection is TLS.
     pub secure: bool,
-    /// The listener's front.
+    /// The listener's policy.
     pub front: Arc<Front>,
 }
 
@@ -125,14 +126,14 @@ impl Arrival {
         Self { peer, client: peer.ip().to_canonical(), secure, front }
     }
 
-    /// The arrival of a request, as its connection noted it.
+    /// The arrival that the connection attached to a request.
     pub(crate) fn of(extensions: &Extensions) -> Self {
         extensions.get().cloned().unwrap_or_default()
     }
 }
 
 impl Default for Arrival {
-    /// From this machine, as a router that is asked without a connection has it.
+    /// A local request, for a router that is called without a connection.
     fn default() -> Self {
         Self::new(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0), false, Arc::default())
     }
@@ -151,7 +152,7 @@ mod tests {
         Front { proxies, ..Front::default() }.client(peer.parse().expect("an address"), &map).to_string()
     }
 
-    /// A client that writes the header itself would otherwise choose whose rate limit it uses up.
+    /// Otherwise a client could set the header and choose whose rate limit it uses.
     #[test]
     fn only_a_stated_proxy_is_believed_and_only_about_whom_it_saw() {
         const PROXY: &[&str] = &["10.0.0.0/8"];

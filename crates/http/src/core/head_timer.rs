@@ -1,8 +1,8 @@
-//! The time that a request's head may take, kept by one timer for the whole connection.
+//! One reusable timer per connection for request head timeouts.
 //!
-//! HTTP/1 gives every head a deadline of its own. To enter each into the runtime's timers and take it out again, behind
-//! a lock that all share, costs more than the rest of a small request's waiting; and nearly all are taken out unused.
-//! So a connection keeps its timer, which goes off at the deadline of some earlier head, and is only then set anew.
+//! HTTP/1 gives every head its own deadline. Registering and cancelling a runtime timer takes a shared lock and costs
+//! more than the rest of a small request's waiting, and almost none fires. A connection therefore keeps one timer, and
+//! resets it only when it fires for an earlier head.
 
 use hyper::rt::{Sleep, Timer};
 use std::future::Future;
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 /// A connection's timer.
 type Kept = Arc<Mutex<Option<Pin<Box<tokio::time::Sleep>>>>>;
 
-/// The timer of one connection, of which one deadline runs at a time.
+/// A connection's timer. Only one deadline is active at a time.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct HeadTimer(Kept);
 
@@ -36,7 +36,7 @@ impl Timer for HeadTimer {
     }
 }
 
-/// One head's deadline. Dropped before it passes, it leaves the timer as it is.
+/// One head's deadline. Dropping it leaves the timer running.
 struct Deadline {
     kept: Kept,
     at: tokio::time::Instant,
@@ -56,7 +56,7 @@ impl Future for Deadline {
             if timer.deadline() >= self.at {
                 return Poll::Ready(());
             }
-            // It went off for an earlier head, which came in time.
+            // The timer fired for an earlier head, which arrived in time.
             timer.as_mut().reset(self.at);
         }
     }

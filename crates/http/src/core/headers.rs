@@ -8,9 +8,9 @@ use highwater_node::Durability;
 use std::fmt::Display;
 use std::io::Write as _;
 
-/// Sets a header to what HTTP can carry; every value that comes here is ASCII.
+/// Sets a header. The value must be ASCII.
 pub(crate) fn set(headers: &mut HeaderMap, name: HeaderName, value: impl Display) {
-    // Short values, which are most, go through no string.
+    // Avoid allocating a string for short values.
     let mut short = [0; 64];
     let mut rest = &mut short[..];
     let fits = write!(rest, "{value}").is_ok();
@@ -45,7 +45,7 @@ fn decimal(mut rest: u64, width: usize) -> HeaderValue {
     HeaderValue::from_bytes(&digits[start.min(20 - width)..]).expect("digits are a header value")
 }
 
-/// On how many copies the write was on disk when it was answered, out of how many (an RFC 9651 dictionary).
+/// Reports how many replicas had synced the write, out of how many, as an RFC 9651 dictionary.
 pub(crate) fn durability(headers: &mut HeaderMap, durability: Durability) {
     const SINGLE: HeaderValue = HeaderValue::from_static("synced=1, of=1");
     if durability == (Durability { synced: 1, of: 1 }) {
@@ -54,10 +54,10 @@ pub(crate) fn durability(headers: &mut HeaderMap, durability: Durability) {
     set(headers, names::HIGHWATER_DURABILITY, format_args!("synced={}, of={}", durability.synced, durability.of));
 }
 
-/// The one value of a header, trimmed, or `None` if the request does not carry it.
+/// Returns a header's single value, trimmed.
 ///
 /// # Errors
-/// `code` if it comes more than once, or is not ASCII text.
+/// `code` if it is repeated or not ASCII.
 pub(crate) fn single<'a>(headers: &'a HeaderMap, name: &HeaderName, code: Code) -> Result<Option<&'a str>, Error> {
     let mut values = headers.get_all(name).iter();
     let Some(value) = values.next() else { return Ok(None) };

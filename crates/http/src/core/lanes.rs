@@ -1,8 +1,8 @@
-//! Threads that serve connections, each with the connections that it was given.
+//! Single-threaded runtimes that serve connections.
 //!
-//! A runtime whose workers share everything wakes a second worker for every request: reading a body wakes the task that
-//! reads it, and a task that is woken while it runs is offered to others. On a small machine that wake-up costs more than
-//! what is done for the request. A connection that stays on one thread wakes nobody else.
+//! A work-stealing runtime wakes a second worker for every request, because a task that is woken while running is
+//! offered to others. On a small machine that costs more than the request itself. A connection that stays on one thread
+//! wakes no other.
 
 use crate::core::wakeups::Wakeups;
 use std::future::Future;
@@ -15,9 +15,9 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-/// Threads that serve connections. They end when this is dropped, and what is still under way on them is cut.
+/// The connection threads. Dropping this stops them and aborts their connections.
 ///
-/// Without any, connections are served by the runtime that accepts them.
+/// With no threads, the accepting runtime serves connections.
 #[derive(Debug, Default)]
 pub struct Lanes(Vec<Lane>);
 
@@ -30,7 +30,7 @@ struct Lane {
     _open: oneshot::Sender<()>,
 }
 
-/// A connection's place on a lane.
+/// Counts a connection against its thread until dropped.
 struct Place(Arc<AtomicUsize>);
 
 impl Drop for Place {
@@ -40,14 +40,14 @@ impl Drop for Place {
 }
 
 impl Lanes {
-    /// As many as the machine runs threads at once.
+    /// Starts one thread per CPU.
     /// # Errors
-    /// The system gives no thread, or no descriptors for it.
+    /// A thread or its descriptors could not be created.
     pub fn start() -> io::Result<Self> {
         (0..thread::available_parallelism()?.get()).map(Lane::start).collect::<io::Result<_>>().map(Self)
     }
 
-    /// Serves a connection among `connections`, on the lane that has the fewest.
+    /// Serves a connection on the least loaded thread, and tracks it in `connections`.
     pub(crate) fn spawn<F>(
         &self,
         connections: &mut JoinSet<()>,
@@ -67,7 +67,7 @@ impl Lanes {
         let wakeups = Arc::clone(&lane.wakeups);
         let task = async move {
             let _place = place;
-            // Only here does the lane's own thread hear of it.
+            // Register the socket here, so that it belongs to this thread's reactor.
             match TcpStream::from_std(stream) {
                 Ok(stream) => wakeups.run(std::pin::pin!(serve(stream))).await,
                 Err(error) => tracing::warn!(event = "accept_failed", %error, "a connection could not be served"),
@@ -88,7 +88,7 @@ impl Lane {
         runtime.spawn(async move { own.deliver().await });
         runtime.spawn(highwater_node::batch_requests());
         thread::Builder::new().name(format!("http-{number}")).spawn(move || {
-            // Either way it ends, nothing is served here any more.
+            // Stop whether the sender was used or dropped.
             drop(runtime.block_on(closed));
             runtime.shutdown_background();
         })?;
@@ -104,7 +104,7 @@ mod tests {
     use tokio::io::AsyncReadExt;
     use tokio::net::TcpListener;
 
-    /// Where each of four connections is served, and then one more after the others of a lane have gone.
+    /// Opens four connections, closes those of one thread, then opens another.
     #[tokio::test]
     async fn connections_are_dealt_out_and_each_stays_where_it_is() {
         let lanes = Lanes((0..2).map(Lane::start).collect::<io::Result<_>>().expect("two threads"));

@@ -47,7 +47,7 @@ impl Bucket {
         let (limit, elapsed) = (self.quota.limit as f64, now_ms.saturating_sub(self.since_ms));
         let (left, since_ms) = match self.quota.refill {
             Refill::PerSecond(rate) => (self.left + elapsed as f64 * rate as f64 / 1_000.0, self.since_ms + elapsed),
-            // A clock that was set back ends the window. A smaller step is two threads that overtook each other.
+            // A clock that was set back ends the window. A smaller step is only a race between threads.
             Refill::Window(ms) | Refill::Idle(ms) if elapsed >= ms || now_ms + 1_000 < self.since_ms => (limit, now_ms),
             Refill::Window(_) => (self.left, self.since_ms),
             Refill::Idle(_) => (self.left, now_ms),

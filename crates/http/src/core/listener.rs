@@ -1,4 +1,4 @@
-//! Listeners, from their sockets to a clean end.
+//! Accepts connections on listeners, and shuts them down cleanly.
 
 use crate::core::closing::Closing;
 use crate::core::connection::Gate;
@@ -25,13 +25,13 @@ use tokio::task::JoinSet;
 /// Milliseconds to wait after a failed accept, which usually means that descriptors ran out.
 const ACCEPT_PAUSE_MS: u64 = 50;
 
-/// Milliseconds between two looks at whether the last socket has ended.
+/// The polling interval while waiting for upgraded sockets to close.
 const SOCKETS_LOOK_MS: u64 = 10;
 
-/// Why a listener was not served.
+/// Why a listener could not be served.
 #[derive(Debug, Error)]
 pub enum ServeError {
-    /// Open mode has no keys, so nobody but this machine may reach it.
+    /// Open mode has no keys, so it is allowed only on loopback.
     #[error(
         "{0} is not a loopback address: without keys this server listens on loopback only, for example 127.0.0.1:4437"
     )]
@@ -39,24 +39,24 @@ pub enum ServeError {
     /// Keys would cross the network in the clear.
     #[error("{0} is not a loopback address; configure TLS or behind_proxy")]
     Unprotected(SocketAddr),
-    /// The listener does not work.
+    /// An I/O error on the listener.
     #[error("the listener failed")]
     Listener(#[from] io::Error),
 }
 
-/// A socket that listens, and what is served on it.
+/// A listening socket with its TLS configuration and policy.
 #[derive(Debug)]
 pub struct Listener {
     /// The socket.
     pub socket: TcpListener,
-    /// With TLS, or without.
+    /// The TLS configuration, if any.
     pub tls: Option<Tls>,
     /// What is served, and to whom.
     pub front: Front,
 }
 
 impl Listener {
-    /// Refuses what would be open to others, or carry their keys in the clear.
+    /// Rejects a listener that would be open to the network or would carry keys in plaintext.
     fn check(&self) -> Result<SocketAddr, ServeError> {
         let address = self.socket.local_addr()?;
         if address.ip().to_canonical().is_loopback() {
@@ -123,13 +123,13 @@ pub(crate) async fn listen(
     Ok(())
 }
 
-/// Accepts connections until the server stops, and gives those that are left.
+/// Accepts connections until shutdown, and returns those still open.
 async fn accept(gate: Arc<Gate>, lanes: Arc<Lanes>, listener: Listener, routes: Routes) -> JoinSet<()> {
     let mut connections = JoinSet::new();
     let front = Arc::new(listener.front);
     let public = front.services.streams || front.services.xrpc;
     let places = if public { &gate.places } else { &gate.places_admin };
-    // A proxy's address stands for many clients, and this machine's own for all its processes.
+    // A proxy's address stands for many clients, and loopback for all local processes.
     let spared: Vec<Network> = front.proxies.iter().copied().chain(Network::LOOPBACK).collect();
     loop {
         let (stream, peer) = tokio::select! {
@@ -169,10 +169,10 @@ fn refuse(traffic: &Traffic, peer: SocketAddr) {
     }
 }
 
-/// Milliseconds between two lines about a certificate that needs to be renewed.
+/// The interval between warnings about an expiring certificate.
 const STANDING_TOLD_MS: u64 = 86_400_000;
 
-/// Looks for new certificates for as long as it runs, and tells of one whose end comes near.
+/// Periodically reloads the certificate, and warns when it is about to expire.
 pub(crate) async fn watch(tls: Tls, wall: impl Fn() -> Millis, gate: Arc<Gate>) {
     let mut told = None;
     loop {
@@ -185,7 +185,7 @@ pub(crate) async fn watch(tls: Tls, wall: impl Fn() -> Millis, gate: Arc<Gate>) 
         }
         tokio::time::sleep(Duration::from_millis(gate.options.tls_watch_ms)).await;
         let (again, now) = (tls.clone(), wall());
-        // Reading files may block; a thread that panicked changed nothing.
+        // Reading files may block. If the thread panics, nothing has changed.
         let Ok(reloaded) = tokio::task::spawn_blocking(move || again.reload(now)).await else { continue };
         match &reloaded {
             Reloaded::Changed => traffic::count(&gate.traffic.certificates_taken),

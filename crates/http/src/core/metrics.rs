@@ -1,6 +1,6 @@
-//! What is counted and measured of requests and connections, and how metrics are written down.
+//! Request and connection metrics, in OpenMetrics 1.0 format.
 //!
-//! The text is OpenMetrics 1.0. `docs/reference/metrics.md` is made from it by a test.
+//! A test generates `docs/reference/metrics.md` from this output.
 
 use crate::core::traffic::Traffic;
 use crate::error::{Code, TABLE};
@@ -17,17 +17,17 @@ pub(crate) trait Source: Send + Sync {
     fn render(&self, out: &mut String);
 }
 
-/// 1xx to 5xx; a status of another class does not exist.
+/// The status classes 1xx to 5xx.
 const CLASSES: usize = 5;
 
 const METHODS: [&str; 7] = ["GET", "HEAD", "PUT", "POST", "DELETE", "OPTIONS", "other"];
 
-/// Upper ends of the buckets of latencies, in seconds. A write on a good disk takes below a millisecond; what takes
-/// longer than ten seconds has been given up by its client.
+/// The upper bounds of the latency buckets, in seconds. A write to a good disk takes under a millisecond, and clients
+/// time out after ten seconds.
 const BUCKETS_S: [f64; 14] =
     [0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0];
 
-/// What a request does, as its latency is kept.
+/// The operation label of a request's latency.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Work {
     /// PUT on a stream.
@@ -42,13 +42,13 @@ pub(crate) enum Work {
     Delete,
     /// A send to a queue.
     Send,
-    /// Everything that is no stream, and what a stream does not do.
+    /// Any other request.
     Other,
-    /// A long-poll or an event stream, whose time says nothing about the server.
+    /// A long poll or SSE response, whose duration says nothing about the server.
     Wait,
 }
 
-/// Those that are measured.
+/// The operations whose latency is recorded.
 const MEASURED: [(Work, &str); 7] = [
     (Work::Create, "create"),
     (Work::Append, "append"),
@@ -60,7 +60,7 @@ const MEASURED: [(Work, &str); 7] = [
 ];
 
 impl Work {
-    /// What a request does; `stream` says whether its path lies below the streams' root.
+    /// Classifies a request. `stream` says whether its path is under the stream root.
     pub(crate) fn of(method: &Method, stream: bool, query: Option<&str>) -> Self {
         let waits = query.is_some_and(|query| query.split('&').any(|pair| pair.starts_with("live=")));
         match *method {
@@ -75,7 +75,7 @@ impl Work {
     }
 }
 
-/// Answered requests: by method and class of status, by error code, by how long they took.
+/// Request counts by method and status class, by error code, and by latency.
 #[derive(Debug)]
 pub(crate) struct Counts {
     answered: [[AtomicU64; CLASSES]; METHODS.len()],
@@ -94,7 +94,7 @@ impl Default for Counts {
 }
 
 impl Counts {
-    /// Counts one answer.
+    /// Counts one response.
     pub(crate) fn count(&self, method: &Method, status: StatusCode, error: Option<Code>, work: Work, took: Duration) {
         let row = METHODS.iter().position(|name| *name == method.as_str()).unwrap_or(METHODS.len() - 1);
         let class = usize::from(status.as_u16() / 100).clamp(1, CLASSES) - 1;
@@ -107,7 +107,7 @@ impl Counts {
         }
     }
 
-    /// Appends the lines of requests.
+    /// Appends the request metrics.
     pub(crate) fn render(&self, out: &mut String) {
         let counted = |labels, count: &AtomicU64| Some((labels, count.load(Ordering::Relaxed))).filter(|(_, n)| *n > 0);
         let requests = METHODS.iter().zip(&self.answered).flat_map(|(&method, classes)| {
@@ -126,7 +126,7 @@ impl Counts {
     }
 }
 
-/// Appends the lines of connections.
+/// Appends the connection metrics.
 pub(crate) fn render_traffic(traffic: &Traffic, out: &mut String) {
     let families: [(&str, &str, &str, &AtomicU64); 7] = [
         ("highwater_connections", "gauge", "Open connections.", &traffic.open),

@@ -1,12 +1,11 @@
-//! What lives beside the node and is served through the same listeners: the AT Protocol's surface.
+//! Mounts the PDS routes on the node's listeners.
 //!
-//! Whoever brings it brings routers. `/xrpc` and `/.well-known` judge by themselves who asks, with what the protocol has for
-//! that; this crate keeps bounds, places, the rules of open mode and the log. `/v1/pds` is administration: it is asked with
-//! a key of this server's that has the scope `admin`, which was judged before the router hears of the request.
+//! The caller supplies the routers. `/xrpc` and `/.well-known` do their own authentication, while this crate still
+//! applies connection limits, the open mode rules and logging. `/v1/pds` requires an admin key, which is checked before
+//! its router is called.
 //!
-//! Every request that reaches one of the routers has a [`ConnectInfo`] of who asks, for limits by address. A request that
-//! is upgraded becomes a socket that holds its connection's place until it ends, and that whoever serves it ends when
-//! [`crate::Server::closing`] begins.
+//! Every request has a [`ConnectInfo`] with the client's address. An upgraded connection keeps its permit until it
+//! closes, and its owner must close it when [`crate::Server::closing`] begins.
 
 use crate::core::front::Arrival;
 use crate::core::paths::is_xrpc;
@@ -23,20 +22,20 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use tower::ServiceExt;
 
-/// One number of the metrics.
+/// One metric sample.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Number {
     /// Its family's name, without `_total`.
     pub name: &'static str,
     /// `gauge` or `counter`.
     pub kind: &'static str,
-    /// What it means, for people.
+    /// Its help text.
     pub help: &'static str,
     /// Its value.
     pub value: u64,
 }
 
-/// What is told of the service on the pages of all of the server.
+/// Supplies a mounted service's part of the status page and the metrics.
 pub trait Told: Send + Sync {
     /// Its part of the status; may block for a moment.
     fn status(&self) -> Value;
@@ -45,7 +44,7 @@ pub trait Told: Send + Sync {
     fn numbers(&self) -> Vec<Number>;
 }
 
-/// The routers of a service that serves.
+/// The routers of a running service.
 #[derive(Clone)]
 pub struct Routers {
     /// `/xrpc`, `/.well-known` and `/robots.txt`.
@@ -54,12 +53,12 @@ pub struct Routers {
     pub operator: Router,
 }
 
-/// A service beside the node.
+/// A service mounted next to the node.
 #[derive(Clone)]
 pub struct Mounted {
-    /// Its routers, or why it does not serve, for people.
+    /// Its routers, or the reason why it is unavailable.
     pub routers: Result<Routers, String>,
-    /// What it tells of itself.
+    /// Its status and metrics.
     pub told: Arc<dyn Told>,
 }
 
@@ -70,7 +69,7 @@ impl fmt::Debug for Mounted {
     }
 }
 
-/// Answers a request below one of the service's roots.
+/// Serves a request for a mounted path.
 pub(crate) async fn answer(mounted: Option<&Mounted>, arrival: &Arrival, mut request: Request) -> Response {
     let xrpc = is_xrpc(request.uri().path());
     let Some(mounted) = mounted else {
@@ -95,9 +94,7 @@ pub(crate) async fn answer(mounted: Option<&Mounted>, arrival: &Arrival, mut req
     }
 }
 
-/// An error of this crate as the AT Protocol words errors.
-///
-/// Source: XRPC specification, error responses.
+/// Renders an error of this crate as an XRPC error response.
 pub(crate) fn refusal(error: &Error) -> Response {
     let words = error.code().row().name.split('_').map(|word| {
         let (first, rest) = word.split_at(1);

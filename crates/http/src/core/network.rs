@@ -1,4 +1,4 @@
-//! Networks of addresses, as settings name them.
+//! IP networks, as used in settings.
 
 use ipnet::IpNet;
 use std::fmt;
@@ -6,36 +6,36 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 use thiserror::Error;
 
-/// One address, or all that share its first bits: `10.0.0.7`, `10.0.0.0/8`, `fd00::/8`.
+/// An address or a CIDR range: `10.0.0.7`, `10.0.0.0/8`, `fd00::/8`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Network(IpNet);
 
-/// A text that names no network.
+/// An invalid address or network.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("{0:?} is neither an address such as 10.0.0.7 nor a network such as 10.0.0.0/8")]
 pub struct NetworkError(String);
 
 impl Network {
-    /// The addresses of this machine itself.
+    /// The loopback networks.
     pub const LOOPBACK: [Self; 2] = [
         Self(IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(127, 0, 0, 0)), 8)),
         Self(IpNet::new_assert(IpAddr::V6(Ipv6Addr::LOCALHOST), 128)),
     ];
 
-    /// Whether `address` lies in it. An IPv4 address in IPv6 clothes counts as what it is.
+    /// Whether it contains `address`. IPv4-mapped IPv6 addresses count as IPv4.
     #[must_use]
     pub fn contains(&self, address: IpAddr) -> bool {
         self.0.contains(&address.to_canonical())
     }
 
-    /// Whether it is everybody.
+    /// Whether it contains every address.
     #[must_use]
     pub fn is_everything(&self) -> bool {
         self.0.prefix_len() == 0
     }
 
-    /// Whether it has so many addresses that they hardly are one operator's machines: more than the largest private
-    /// network, `10.0.0.0/8`, or than what one site gets of IPv6, 48 bits; private IPv6, `fc00::/7`, is narrow enough.
+    /// Whether it is too large to be one operator's: wider than `10.0.0.0/8` or an IPv6 /48. Private IPv6, `fc00::/7`,
+    /// is allowed.
     #[must_use]
     pub fn is_wide(&self) -> bool {
         match self.0.addr() {

@@ -1,4 +1,4 @@
-//! What is told of a request once it is answered: its counts, and its line in the log.
+//! Records each completed request in the metrics and the log.
 
 use crate::core::front::Arrival;
 use crate::core::metrics::{Counts, Work};
@@ -15,13 +15,13 @@ use std::time::{Duration, Instant};
 /// What every key begins with.
 const KEY_MARK: &str = "hw_";
 
-/// A path, as the log shows it: without what stands where an id belongs and may be a whole key.
+/// The path to log, with any API key in it removed.
 fn told(path: &str) -> &str {
     let key = path.strip_prefix("/v1/keys/").is_some_and(|rest| rest.contains(KEY_MARK));
     if key { "/v1/keys/hw_..." } else { path }
 }
 
-/// A request that is being answered.
+/// A request in progress.
 pub(crate) struct Observed {
     begun: Instant,
     method: Method,
@@ -31,7 +31,7 @@ pub(crate) struct Observed {
 }
 
 impl Observed {
-    /// Begins with its head.
+    /// Starts timing a request.
     pub(crate) fn begin(head: &Parts, arrival: &Arrival) -> Self {
         let stream = below_streams(head.uri.path()).is_some();
         let work = match head.uri.path() {
@@ -43,7 +43,7 @@ impl Observed {
         Self { begun: Instant::now(), method, uri, client: arrival.client, work }
     }
 
-    /// Ends with its answer's head.
+    /// Records the request once its response head is ready.
     pub(crate) fn end(self, counts: &Counts, traffic: &Traffic, options: &HttpOptions, response: &Response) {
         let took = self.begun.elapsed();
         let error = response.extensions().get::<Code>().copied();
@@ -57,7 +57,7 @@ impl Observed {
         }
     }
 
-    /// One line. A query may hold what a client thinks is its own; of it the log needs nothing.
+    /// Logs one line. The query is omitted, because it may hold private data.
     fn tell(&self, event: &'static str, untold: Option<u64>, response: &Response, took: Duration) {
         let code = response.extensions().get::<Code>().map(|code| code.row().name);
         tracing::info!(

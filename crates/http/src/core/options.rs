@@ -1,57 +1,54 @@
-//! Limits and timeouts of the listener, each with its reason.
+//! HTTP limits and timeouts.
 
 use highwater_base::limits;
 
 /// Limits and timeouts of one listener.
 #[derive(Debug, Clone)]
 pub struct HttpOptions {
-    /// Bytes of one request's body.
+    /// The request body limit.
     pub request_bytes_max: u64,
-    /// Bytes of the read answers that all connections hold together until their readers took them. Thirty-two of the
-    /// largest answers.
+    /// The memory budget for unsent read responses over all connections. It fits 32 of the largest.
     pub answer_bytes_held_max: u64,
-    /// Milliseconds that a read waits for room among those answers before it is refused.
+    /// How long a read waits for that budget before it is rejected.
     pub answer_room_wait_ms_max: u64,
-    /// Readers by events at once. One that waits costs about a kilobyte here, and a connection. Metric:
+    /// The limit on SSE clients. An idle one costs about a kilobyte and a connection. Metric:
     /// `highwater_event_readers`.
     pub event_readers_max: usize,
-    /// Connections served at once; more are closed immediately. A quiet one takes about 10 KiB.
+    /// The connection limit. Further connections are closed immediately. An idle one takes about 10 KiB.
     pub connections_max: usize,
-    /// Connections from one address, or one IPv6 network of 64 bits; more are closed at once. A proxy's address and this
-    /// machine's own are not counted.
+    /// The connection limit per IPv4 address or IPv6 /64. Trusted proxies and loopback are exempt.
     pub connections_per_address_max: usize,
-    /// Connections of listeners without streams, which have places of their own.
+    /// The separate connection limit of listeners that do not serve streams.
     pub connections_admin_max: usize,
-    /// Whether each request is a line of the log.
+    /// Whether every request is logged.
     pub requests_logged: bool,
-    /// Milliseconds from which on a request that waits for nothing but the server is told in the log.
+    /// The duration above which a request is logged as slow. Long polls and SSE are excluded.
     pub slow_request_ms: u64,
-    /// Milliseconds that a TLS handshake may take.
+    /// The TLS handshake timeout.
     pub handshake_ms_max: u64,
-    /// Milliseconds between two looks at the files of certificates.
+    /// The interval at which certificate files are checked for changes.
     pub tls_watch_ms: u64,
-    /// Milliseconds to receive a request's head, on a new connection and between requests.
+    /// The timeout for a request's head, on a new connection and between requests.
     pub head_ms_max: u64,
-    /// Milliseconds without a byte of a body before the request is given up. A client of ours gives an append up
-    /// after ten seconds without progress, so this is longer than any wait that can still end well.
+    /// The idle timeout while reading a body. It exceeds the ten seconds after which Highwater's client gives up.
     pub body_idle_ms_max: u64,
-    /// Bytes a second that a body must come to on average after its first half minute.
+    /// The minimum average transfer rate of a body, after its first 30 seconds.
     pub body_bytes_per_second_min: u64,
-    /// Milliseconds without a byte of an answer taken by the reader before its connection is cut. As long may all waits
-    /// for it take together that it does not make up for by reading at the floor.
+    /// How long a client may read nothing of a response. It also limits the total delay that a client may accumulate
+    /// below the minimum rate.
     pub write_idle_ms_max: u64,
-    /// Milliseconds without a byte taken by the reader of a socket before it is cut. A relay that has read as much as it
-    /// may stops reading for a minute, and comes back. Source: the indigo relay, its limits by host.
+    /// How long an upgraded socket's client may read nothing. The indigo relay pauses for a minute at its per-host
+    /// limits.
     pub socket_idle_ms_max: u64,
-    /// Bytes a second at which a reader must take an answer.
+    /// The minimum rate at which a client must read a response.
     pub answer_bytes_per_second_min: u64,
-    /// Milliseconds that reading away the body of a refusal may take.
+    /// The timeout for draining a rejected request's body.
     pub drain_ms_max: u64,
-    /// Milliseconds without a byte of such a body before the connection is closed.
+    /// The idle timeout while draining.
     pub drain_idle_ms_max: u64,
-    /// Requests of one HTTP/2 connection at once.
+    /// The limit on concurrent requests per HTTP/2 connection.
     pub http2_requests_max: u32,
-    /// Milliseconds that requests in flight get when the server stops; a long-poll that waits longer is cut.
+    /// How long requests in flight may take at shutdown before they are aborted.
     pub shutdown_ms_max: u64,
 }
 

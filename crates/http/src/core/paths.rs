@@ -1,9 +1,9 @@
 //! Which service a path belongs to.
 
-/// Where streams live.
+/// The root of the stream API.
 const STREAMS: &str = "/v1/stream";
 
-/// What of a path lies below the streams' root, still encoded.
+/// The still-encoded part of a path under the stream root.
 pub(crate) fn below_streams(path: &str) -> Option<&str> {
     let below = path.strip_prefix(STREAMS)?;
     if below.is_empty() { Some("") } else { below.strip_prefix('/') }
@@ -14,7 +14,7 @@ pub(crate) fn is_xrpc(path: &str) -> bool {
     below(path, "/xrpc") || below(path, "/.well-known") || path == "/robots.txt"
 }
 
-/// Whether a path is the operator's of the service.
+/// Whether a path belongs to the PDS management API.
 pub(crate) fn is_operator(path: &str) -> bool {
     below(path, "/v1/pds")
 }

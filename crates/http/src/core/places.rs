@@ -1,4 +1,4 @@
-//! How many connections there may be, in all and from one address.
+//! Connection limits, in total and per address.
 
 use crate::core::network::Network;
 use std::collections::HashMap;
@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The places for connections of one kind of listener.
+/// The connection permits of one kind of listener.
 #[derive(Debug, Clone)]
 pub(crate) struct Places {
     all: Arc<Semaphore>,
@@ -19,7 +19,7 @@ struct OfAddresses {
     held: Mutex<HashMap<IpAddr, usize>>,
 }
 
-/// A place from an address, given back when dropped.
+/// A connection permit, released on drop.
 #[derive(Debug)]
 pub(crate) struct Place {
     _one_of_all: OwnedSemaphorePermit,
@@ -40,15 +40,15 @@ impl Drop for Place {
 }
 
 impl Places {
-    /// `all` places, of which one address has `per_address` at most.
+    /// Creates `all` permits, of which one address may hold `per_address`.
     pub(crate) fn new(all: usize, per_address: usize) -> Self {
         let of_addresses = OfAddresses { max: per_address, held: Mutex::default() };
         Self { all: Arc::new(Semaphore::new(all)), of_addresses: Arc::new(of_addresses) }
     }
 
-    /// Gives a place to a connection from `peer`, unless the server or its address is at the limit.
+    /// Acquires a permit for `peer`, unless the total or the address is at its limit.
     ///
-    /// Addresses in `spared`, such as a proxy's, which stands for many, are not counted.
+    /// Addresses in `spared`, such as proxies, have no per-address limit.
     pub(crate) fn take(&self, peer: IpAddr, spared: &[Network]) -> Option<Place> {
         let one_of_all = self.all.clone().try_acquire_owned().ok()?;
         if spared.iter().any(|network| network.contains(peer)) {
@@ -65,7 +65,7 @@ impl Places {
     }
 }
 
-/// What counts as one address: of IPv6, where one customer has 2^64 of them, the network.
+/// The unit of per-address limits. For IPv6 it is the /64, which one customer controls.
 pub(crate) fn site(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() & !u128::from(u64::MAX))),

@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use tower::ServiceExt;
 
-/// An answer that is being made.
+/// The future of a response.
 pub(crate) type Answering = Pin<Box<dyn Future<Output = Result<Response, Infallible>> + Send>>;
 
 /// All routes. Hot paths bypass axum's router, whose layers cost about as much as the rest of a small append.
@@ -27,7 +27,7 @@ impl From<Router> for Routes {
 }
 
 impl Routes {
-    /// Answers a request.
+    /// Routes a request.
     pub(crate) fn answer(&self, request: Request) -> Answering {
         match &self.direct {
             Some(direct) if is_direct(request.uri().path()) => direct(request),
@@ -36,7 +36,7 @@ impl Routes {
     }
 }
 
-/// Whether a path is told apart in the fallback.
+/// Whether a path bypasses the router.
 fn is_direct(path: &str) -> bool {
     below_streams(path).is_some() || is_queue_api(path) || is_xrpc(path)
 }

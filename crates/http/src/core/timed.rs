@@ -1,7 +1,7 @@
-//! A connection that ends when its peer stalls.
+//! A connection wrapper that times out stalled peers.
 //!
-//! Two stalls are beyond the reach of HTTP's own timeouts: a peer that opens a connection and never says whether it
-//! speaks HTTP/1.1 or HTTP/2, and a reader who does not take its answer.
+//! It covers two cases that HTTP's own timeouts miss: a peer that connects and never shows its HTTP version, and a
+//! client that does not read its response.
 
 use crate::core::options::HttpOptions;
 use std::future::Future;
@@ -14,13 +14,13 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
-/// How every HTTP/2 connection begins; until a connection departs from it, or completed it, the version is open.
+/// The HTTP/2 preface. The version is unknown until the input completes it or differs from it.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// A connection with bounds on its stalls.
+/// A connection with stall timeouts.
 pub(crate) struct Timed<T> {
     io: T,
-    /// Bytes of the preface that came so far; `None` once the version is known.
+    /// The preface bytes received so far, or `None` once the version is known.
     preface: Option<usize>,
     opening: Pin<Box<Sleep>>,
     pace: Pace,
@@ -29,7 +29,7 @@ pub(crate) struct Timed<T> {
     held: Held,
 }
 
-/// What a connection holds until its last byte, whatever it became in between, and whether it became a socket.
+/// Resources that a connection holds until it closes, even after an upgrade, and whether it was upgraded.
 #[derive(Clone)]
 pub(crate) struct Held(Arc<HeldBy>);
 
@@ -43,7 +43,7 @@ impl Held {
         Self(Arc::new(HeldBy { socket: AtomicBool::new(false), _what: Box::new(what) }))
     }
 
-    /// From now on messages go both ways, and the time of sockets holds.
+    /// Marks the connection as upgraded, so that the socket timeout applies.
     pub(crate) fn become_socket(&self) {
         self.0.socket.store(true, Ordering::Relaxed);
     }
@@ -59,19 +59,19 @@ struct Waiting {
     timer: Pin<Box<Sleep>>,
 }
 
-/// How slowly a reader may take what it asked for.
+/// Enforces a minimum read rate.
 ///
-/// A reader may let us wait for `patience` in all, and earns some of it back with every byte that it takes. So one that
-/// takes a byte now and then is cut like one that takes nothing, and one that takes them at the floor never is, however
-/// long its answer. Time in which there is nothing to send does not count.
+/// A client has a budget of `patience` for making the server wait, and earns some back with each byte it reads. One
+/// that reads an occasional byte is disconnected, and one at the minimum rate never is. Time with nothing to send does
+/// not count.
 struct Pace {
-    /// Without a single byte.
+    /// The timeout without any progress.
     idle: Duration,
-    /// Without a single byte of a socket, whose reader owes nothing but that.
+    /// The same for an upgraded socket, which has no minimum rate.
     socket_idle: Duration,
     patience: Duration,
     bytes_per_second_min: u64,
-    /// What was waited and not earned back.
+    /// The part of the budget that is used.
     waited: Duration,
 }
 
@@ -88,7 +88,7 @@ impl Pace {
         self.idle.min(self.patience.saturating_sub(self.waited))
     }
 
-    /// The peer took `bytes` after we had waited for `waited`.
+    /// Records that the peer read `bytes` after a wait of `waited`.
     fn took(&mut self, bytes: usize, waited: Duration) {
         let earned_us = (bytes as u64).saturating_mul(1_000_000) / self.bytes_per_second_min;
         self.waited = (self.waited + waited).saturating_sub(Duration::from_micros(earned_us));
@@ -96,7 +96,7 @@ impl Pace {
 }
 
 impl<T> Timed<T> {
-    /// Bounds `io`.
+    /// Wraps `io`.
     pub(crate) fn new(io: T, options: &HttpOptions, held: Held) -> Self {
         Self {
             io,
@@ -108,7 +108,7 @@ impl<T> Timed<T> {
         }
     }
 
-    /// Follows the first bytes until they tell the version.
+    /// Inspects the first bytes until the HTTP version is known.
     fn observe(&mut self, bytes: &[u8]) {
         let Some(seen) = self.preface else { return };
         let expected = PREFACE.get(seen..).unwrap_or_default();
@@ -117,7 +117,7 @@ impl<T> Timed<T> {
         self.preface = undecided.then_some(seen + length);
     }
 
-    /// Bounds a write: a peer that takes nothing, or too little, for too long is gone.
+    /// Fails a write if the peer has read too little for too long.
     fn bound<R>(
         &mut self,
         cx: &mut Context<'_>,
@@ -210,7 +210,7 @@ mod tests {
         Timed::new(io, &options, Held::new(()))
     }
 
-    /// A relay stops reading for a minute when it has more than it may take, and goes on where it stood.
+    /// A rate-limited relay stops reading for a minute and then continues.
     #[tokio::test]
     async fn a_socket_may_wait_longer_for_its_reader_and_not_for_ever() {
         let (ours, _theirs) = tokio::io::duplex(16);
@@ -248,7 +248,7 @@ mod tests {
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     }
 
-    /// One byte now and then used to keep a connection, and the answer behind it, for as long as its reader liked.
+    /// Regression: an occasional byte kept a connection and its response alive indefinitely.
     #[test]
     fn a_reader_who_takes_a_byte_now_and_then_is_cut_and_one_at_the_floor_never() {
         let options =

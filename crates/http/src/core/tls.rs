@@ -1,8 +1,7 @@
-//! TLS with certificates that change while the server runs.
+//! TLS with certificate reloading.
 //!
-//! A new pair is taken for new connections when it is whole and fits together; the connections that are there keep the
-//! one they began with. A pair that does not work changes nothing, and is told; nor does one whose time is over, or has not
-//! begun, while the old one is in force. A certificate whose end comes near is told of each day.
+//! New connections use a new certificate and key once both are complete and match. An unusable pair is logged and
+//! ignored, as is one outside its validity period while the old one is valid. An expiring certificate is logged daily.
 
 mod validity;
 
@@ -18,10 +17,10 @@ use std::sync::{Arc, PoisonError, RwLock};
 use thiserror::Error;
 use tokio_rustls::TlsAcceptor;
 
-/// The versions of HTTP that a client may choose, in the order in which this server likes them.
+/// The ALPN protocols, in order of preference.
 const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
 
-/// Bytes of a file of certificates, or of a key: a hundred of the largest certificates.
+/// The size limit of a certificate or key file, enough for a hundred large certificates.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Why a certificate and its key cannot be used.
@@ -32,48 +31,48 @@ pub enum TlsError {
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         error: io::Error,
     },
-    /// The file of certificates has none.
+    /// The certificate file has no certificate.
     #[error("{} contains no PEM certificate", .0.display())]
     NoCertificate(PathBuf),
-    /// The file of the key has none.
+    /// The key file has no key.
     #[error("{} contains no PEM private key", .0.display())]
     NoKey(PathBuf),
-    /// It is no file, or one that no certificate or key is as large as.
+    /// It is not a regular file, or is too large.
     #[error("{} must be a regular file of at most {FILE_BYTES_MAX} bytes", .0.display())]
     NoFile(PathBuf),
-    /// Clients would refuse it now.
+    /// The certificate is expired or not yet valid.
     #[error("the certificate in {} {}", path.display(), match standing { Standing::NotYet => "is not valid yet", _ => "has expired" })]
     NotInForce {
         /// The file.
         path: PathBuf,
-        /// How it stands.
+        /// Its validity status.
         standing: Standing,
     },
-    /// They cannot be used together.
+    /// The key does not match the certificate.
     #[error("the key in {} does not match the certificate in {}: {error}", key.display(), certificate.display())]
     Unusable {
-        /// The file of certificates.
+        /// The certificate file.
         certificate: PathBuf,
-        /// The file of the key.
+        /// The key file.
         key: PathBuf,
-        /// Why.
+        /// The cause.
         error: rustls::Error,
     },
 }
 
-/// What loading the files anew came to.
+/// The result of a reload.
 #[derive(Debug)]
 pub enum Reloaded {
-    /// They hold what is in use.
+    /// The files are unchanged.
     Unchanged,
     /// New connections get the new pair.
     Changed,
-    /// They hold the same unusable pair that was refused before; the old one stays.
+    /// The files hold a pair that was already rejected. The old one stays in use.
     RefusedBefore,
-    /// The new pair does not work; the old one stays.
+    /// The new pair was rejected. The old one stays in use.
     Refused(TlsError),
 }
 
@@ -91,11 +90,11 @@ struct Inner {
 #[derive(Debug)]
 struct Loaded {
     config: Arc<ServerConfig>,
-    /// Of the files that `config` was made from.
+    /// The digest of the files in use.
     digest: Digest,
-    /// When the server's own certificate is in force, if that can be read.
+    /// The certificate's validity period, if it can be parsed.
     validity: Option<Validity>,
-    /// Of the files that were refused last.
+    /// The digest of the files last rejected.
     refused: Option<Digest>,
 }
 
@@ -107,10 +106,10 @@ struct Files {
 }
 
 impl Tls {
-    /// Loads a certificate, with those that lead to its root behind it, and its key.
+    /// Loads a certificate chain and its key.
     ///
     /// # Errors
-    /// [`TlsError`]: which file, and what is wrong with it.
+    /// [`TlsError`].
     pub fn load(certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Result<Self, TlsError> {
         let (certificate, key) = (certificate.into(), key.into());
         let files = read(&certificate, &key)?;
@@ -119,13 +118,13 @@ impl Tls {
         Ok(Self(Arc::new(Inner { certificate, key, loaded })))
     }
 
-    /// Reads the files again, and takes what they hold for new connections if it works at `now`, by the wall clock.
+    /// Rereads the files, and uses them for new connections if they are usable at wall-clock time `now`.
     #[must_use]
     pub fn reload(&self, now: Millis) -> Reloaded {
         let inner = &*self.0;
         let files = match read(&inner.certificate, &inner.key) {
             Ok(files) => files,
-            // A file that is missing is being replaced, or was refused before: its absence is one more content.
+            // A missing file is treated as one more kind of content, so it is reported only once.
             Err(error) => return self.refuse(Digest::of(error.to_string().as_bytes()), error),
         };
         if self.loaded(|loaded| loaded.digest == files.digest) {
@@ -137,7 +136,7 @@ impl Tls {
         };
         let standing = |validity: Option<Validity>| validity.map_or(Standing::InForce, |validity| validity.at(now));
         let (old, new) = (standing(self.validity()), standing(validity));
-        // One that lies there for tomorrow is taken tomorrow, and any is better than none that is in force.
+        // A future certificate is used once it becomes valid. If the old one is invalid too, use the new one anyway.
         if old.is_good() && !new.is_good() {
             let error = TlsError::NotInForce { path: inner.certificate.clone(), standing: new };
             return self.refuse(files.digest, error);
@@ -147,20 +146,20 @@ impl Tls {
         Reloaded::Changed
     }
 
-    /// As [`Self::reload`], but tells of a pair that was refused before once more: somebody asked.
+    /// Like [`Self::reload`], for an explicit request. A previously rejected pair is reported again.
     #[must_use]
     pub fn reload_now(&self, now: Millis) -> Reloaded {
         self.0.loaded.write().unwrap_or_else(PoisonError::into_inner).refused = None;
         self.reload(now)
     }
 
-    /// When the certificate in use is in force; `None` if that cannot be read from it.
+    /// The validity period of the certificate in use, if it can be parsed.
     #[must_use]
     pub fn validity(&self) -> Option<Validity> {
         self.loaded(|loaded| loaded.validity)
     }
 
-    /// Tells in the log how the certificate in use stands at `now`, unless it is simply in force.
+    /// Logs a warning if the certificate in use is expiring or invalid at `now`.
     pub fn tell_standing(&self, now: Millis) {
         let (certificate, Some(validity)) = (self.certificate().display(), self.validity()) else { return };
         let until = validity.end();
@@ -176,7 +175,7 @@ impl Tls {
         }
     }
 
-    /// Tells in the log what loading the files anew came to.
+    /// Logs the result of a reload.
     pub fn tell(&self, reloaded: &Reloaded) {
         let certificate = self.certificate().display();
         match reloaded {
@@ -196,19 +195,19 @@ impl Tls {
         }
     }
 
-    /// The file of certificates, by which messages name the pair.
+    /// The certificate file, which identifies the pair in messages.
     #[must_use]
     pub fn certificate(&self) -> &Path {
         &self.0.certificate
     }
 
-    /// The file of the key.
+    /// The key file.
     #[must_use]
     pub fn key(&self) -> &Path {
         &self.0.key
     }
 
-    /// What a new connection is greeted with.
+    /// The acceptor for a new connection.
     pub(crate) fn acceptor(&self) -> TlsAcceptor {
         TlsAcceptor::from(self.loaded(|loaded| loaded.config.clone()))
     }
@@ -234,7 +233,7 @@ fn read(certificate: &Path, key: &Path) -> Result<Files, TlsError> {
     Ok(Files { certificate, key, digest })
 }
 
-/// Reads a file of the pair. What is no file is not opened: a pipe would give nothing, for ever.
+/// Reads a certificate or key. Only regular files are opened, because a pipe could block forever.
 fn read_file(path: &Path) -> Result<Vec<u8>, TlsError> {
     let unreadable = |error| TlsError::Unreadable { path: path.to_owned(), error };
     let found = std::fs::metadata(path).map_err(unreadable)?;
@@ -244,18 +243,18 @@ fn read_file(path: &Path) -> Result<Vec<u8>, TlsError> {
     std::fs::read(path).map(highwater_base::text::without_bom).map_err(unreadable)
 }
 
-/// A configuration of a pair, and when its certificate is in force.
+/// A TLS configuration and its certificate's validity period.
 type Configured = (Arc<ServerConfig>, Option<Validity>);
 
-/// Makes a configuration of TLS 1.2 and 1.3 without certificates of clients.
+/// Builds a configuration for TLS 1.2 and 1.3, without client certificates.
 fn configure(certificate: &Path, key: &Path, files: &Files) -> Result<Configured, TlsError> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&files.certificate).collect();
     let chain = chain.ok().filter(|chain| !chain.is_empty());
     let chain = chain.ok_or_else(|| TlsError::NoCertificate(certificate.to_owned()))?;
-    // The first is the server's own; those behind it lead to a root, and clients may know another way.
+    // Check only the server's own certificate. Clients may have another path to a root.
     let validity = chain.first().and_then(|first| Validity::of(first));
     let secret = PrivateKeyDer::from_pem_slice(&files.key).map_err(|_| TlsError::NoKey(key.to_owned()))?;
-    // The provider is named, because a process in which two are compiled has no default.
+    // Name the provider, because there is no default if two are compiled in.
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

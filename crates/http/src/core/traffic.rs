@@ -1,4 +1,4 @@
-//! What the connections are doing, for the metrics and the log.
+//! Connection counters, and rate limiting of their log lines.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -9,23 +9,23 @@ use std::time::{Duration, Instant};
 pub(crate) struct Traffic {
     /// Connections that were accepted.
     pub accepted: AtomicU64,
-    /// Connections that are there now.
+    /// Connections open now.
     pub open: AtomicU64,
-    /// Connections that were refused because their address had as many as it may.
+    /// Connections rejected at their address's limit.
     pub refused: AtomicU64,
     /// Connections that ended in the TLS handshake.
     pub handshakes_failed: AtomicU64,
-    /// Connections that were cut because their reader took nothing, or too little.
+    /// Connections closed because the client read too slowly.
     pub readers_cut: AtomicU64,
-    /// New certificates that were taken.
+    /// Certificates reloaded.
     pub certificates_taken: AtomicU64,
-    /// New certificates that were refused.
+    /// Certificates rejected on reload.
     pub certificates_refused: AtomicU64,
-    /// What of refused connections goes to the log.
+    /// Throttles the log lines for rejected connections.
     pub refusals_told: Rare,
-    /// What of failed handshakes goes to the log.
+    /// Throttles the log lines for failed handshakes.
     pub failures_told: Rare,
-    /// What of slow requests does.
+    /// Throttles the log lines for slow requests.
     pub slow_told: Rare,
 }
 
@@ -38,7 +38,7 @@ impl Traffic {
     }
 }
 
-/// A connection that is there.
+/// Counts a connection as open until dropped.
 #[derive(Debug)]
 pub(crate) struct Present(std::sync::Arc<Traffic>);
 
@@ -53,15 +53,15 @@ pub(crate) fn count(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
 
-/// Something that others can provoke as often as they like, and that is told at most once in a while.
+/// Throttles a log line that clients can trigger at will.
 #[derive(Debug, Default)]
 pub(crate) struct Rare(Mutex<(Option<Instant>, u64)>);
 
-/// Between two lines of one kind. Whoever provokes them fills no disk: at most 8,640 lines a day.
+/// The minimum interval between lines of one kind, which allows 8,640 a day.
 const PAUSE: Duration = Duration::from_secs(10);
 
 impl Rare {
-    /// Whether to tell this one, and how many before it were not told.
+    /// Returns the number of suppressed lines if this one should be logged.
     pub(crate) fn tell(&self) -> Option<u64> {
         self.tell_at(Instant::now())
     }

@@ -1,4 +1,4 @@
-//! Every refusal of a machine and every fault of the node, as status, code and headers.
+//! Maps state machine rejections and node errors to statuses, codes and headers.
 
 use super::{Code, Error};
 use crate::names;
@@ -8,7 +8,6 @@ use highwater_stream::subscription::Rejection;
 use highwater_stream::{ClosedEpoch, ForkError, Refusal, StagedLimit};
 
 impl From<Refusal> for Error {
-    /// Source: the stream contract, answers to a keyed append.
     fn from(refusal: Refusal) -> Self {
         let error = Self::new(code(&refusal), refusal.to_string());
         match refusal {
@@ -113,7 +112,7 @@ fn code(refusal: &Refusal) -> Code {
     }
 }
 
-/// Every 403 of the key table names the epoch and one outcome; a 403 without them is no fence.
+/// A fencing 403 always has the epoch and one outcome. Clients do not treat any other 403 as fencing.
 fn producer(error: Error, epoch: u64, outcome: &'static str, closed: Option<ClosedEpoch>) -> Error {
     let error = error.with(names::PRODUCER_EPOCH, epoch).with(names::PRODUCER_OUTCOME, outcome);
     match closed {

@@ -1,4 +1,4 @@
-//! Errors become HTTP here, once.
+//! HTTP errors. This is the only place where errors become responses.
 
 mod map;
 mod table;
@@ -14,21 +14,21 @@ use axum::response::{IntoResponse, Response};
 use std::borrow::Cow;
 use std::fmt::Display;
 
-/// A request that was not done, with everything its answer says.
+/// An error response.
 #[derive(Debug, Clone)]
 pub struct Error {
     code: Code,
     status: u16,
     message: Cow<'static, str>,
     headers: Vec<(HeaderName, HeaderValue)>,
-    /// Where another server answers; the answer is a redirect to it then, and says nothing else.
+    /// Another server to redirect to, instead of sending the error.
     elsewhere: Option<String>,
     /// Further members of the body's `error` object.
     details: Option<Box<serde_json::Value>>,
 }
 
 impl Error {
-    /// `code`, with its status, its `Retry-After` and a sentence for the person who reads it.
+    /// Creates an error with the code's status and `Retry-After`, and a human-readable message.
     #[must_use]
     pub fn new(code: Code, message: impl Into<Cow<'static, str>>) -> Self {
         Self {
@@ -41,7 +41,7 @@ impl Error {
         }
     }
 
-    /// Adds a header. A value that HTTP cannot carry is left out: nothing rendered here holds one.
+    /// Adds a header. A value that is invalid in HTTP is omitted, but no caller passes one.
     #[must_use]
     pub fn with(mut self, name: HeaderName, value: impl Display) -> Self {
         if let Ok(value) = HeaderValue::try_from(value.to_string()) {
@@ -50,14 +50,14 @@ impl Error {
         self
     }
 
-    /// The same error under another status than its code's usual one.
+    /// Overrides the code's usual status.
     #[must_use]
     pub(crate) fn with_status(mut self, status: u16) -> Self {
         self.status = status;
         self
     }
 
-    /// The same error in other words.
+    /// Replaces the message.
     #[must_use]
     pub(crate) fn saying(mut self, message: impl Into<Cow<'static, str>>) -> Self {
         self.message = message.into();
@@ -74,20 +74,20 @@ impl Error {
         Self::new(Code::Unsupported, format!("this server does not support {what}; nothing was done"))
     }
 
-    /// The same request is answered at another server, of which this is the URL.
+    /// Redirects the request to the server at `url`.
     pub(crate) fn redirect(mut self, url: String) -> Self {
         self.elsewhere = Some(url);
         self
     }
 
-    /// Names the request's target, which a redirect repeats.
+    /// Appends the request's path and query to a redirect.
     pub(crate) fn towards(self, target: &Uri) -> Self {
         let Some(url) = &self.elsewhere else { return self };
         let location = format!("{url}{}", target.path_and_query().map_or("", |target| target.as_str()));
         self.with(header::LOCATION, location).with_status(307)
     }
 
-    /// The sentence for the person who reads it.
+    /// The human-readable message.
     pub(crate) fn message(&self) -> &str {
         &self.message
     }
@@ -97,7 +97,7 @@ impl Error {
         self.status
     }
 
-    /// What refused the request.
+    /// The error code.
     #[must_use]
     pub fn code(&self) -> Code {
         self.code
@@ -105,9 +105,7 @@ impl Error {
 }
 
 impl IntoResponse for Error {
-    /// The body of every error: `{"error":{"code","message"}}`.
-    ///
-    /// Source: the stream contract, error body.
+    /// Renders the body as `{"error":{"code","message"}}`.
     fn into_response(self) -> Response {
         if self.elsewhere.is_some() {
             let mut response = StatusCode::TEMPORARY_REDIRECT.into_response();

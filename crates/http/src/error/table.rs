@@ -1,25 +1,25 @@
-//! The table of error codes: one row each, from which the reference page is made.
+//! The table of error codes, from which the reference page is generated.
 
 /// One row of the table.
 #[derive(Debug, Clone, Copy)]
 pub struct Row {
-    /// The code in the answer's body, the part that programs match.
+    /// The `code` in the response body, which clients match on.
     pub name: &'static str,
-    /// The status it comes with.
+    /// The HTTP status.
     pub status: u16,
     /// `Retry-After`, in seconds.
     pub retry_after: Option<u64>,
-    /// The headers it comes with, as the reference page shows them.
+    /// Its headers, as shown on the reference page.
     pub headers: &'static str,
     /// When it is sent.
     pub when: &'static str,
-    /// What the caller does about it.
+    /// What the client should do.
     pub remedy: &'static str,
 }
 
 macro_rules! codes {
     ($($variant:ident $name:literal $status:literal $retry:expr, $headers:literal, $when:literal, $remedy:literal;)+) => {
-        /// What refused a request.
+        /// An error code.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum Code {
             $(#[doc = concat!("`", $name, "`: ", $when)] $variant,)+

@@ -2,13 +2,13 @@ use super::*;
 use std::fmt::Write;
 use std::path::Path;
 
-/// Where the reference page lies.
+/// The path of the reference page.
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/errors.md");
 
 /// Set to write the page instead of comparing it.
 const WRITE: &str = "HIGHWATER_WRITE_DOCS";
 
-/// The page, made from the table.
+/// Generates the page from the table.
 fn page() -> String {
     let mut page = String::from(
         "# Error codes\n\n\

@@ -1,4 +1,4 @@
-//! What the answers of writes have in common.
+//! Renders the responses to writes.
 
 use crate::core::front::Arrival;
 use crate::core::headers::{durability, set, set_number, set_offset};
@@ -11,17 +11,15 @@ use highwater_base::Incarnation;
 use highwater_node::WriteAnswer;
 use highwater_stream::{ClosedEpoch, Created, Outcome, Receipt};
 
-/// Headers of an answer to a write, with those that every answer of a stream gets.
+/// The usual number of headers in a write's response.
 const HEADERS_USUAL: usize = 12;
 
-/// Renders the answer to a write.
-///
-/// Source: the stream contract, answers to a keyed append; rule X2 for a close alone.
+/// Renders the response to a write.
 pub(crate) fn write(answer: WriteAnswer, head: &Parts) -> Result<Response, Error> {
     write_with(HeaderMap::new(), answer, head)
 }
 
-/// As [`write()`], in the memory of an empty map.
+/// Like [`write()`], reusing an empty header map's allocation.
 pub(crate) fn write_with(empty: HeaderMap, answer: WriteAnswer, head: &Parts) -> Result<Response, Error> {
     let mut response = StatusCode::NO_CONTENT.into_response();
     let headers = response.headers_mut();
@@ -80,7 +78,7 @@ pub(crate) fn write_with(empty: HeaderMap, answer: WriteAnswer, head: &Parts) ->
             set_number(headers, names::STREAM_INCARNATION, incarnation.get());
             StatusCode::NO_CONTENT
         }
-        // Nobody asks for the others from outside.
+        // The remaining outcomes belong to internal commands.
         Outcome::Deleted
         | Outcome::Fork(_)
         | Outcome::Touched
@@ -104,7 +102,7 @@ fn created(headers: &mut HeaderMap, stream: &Created, head: &Parts) {
     }
 }
 
-/// A path's absolute URL: below the public one, or else by the name under which the client reached this server.
+/// A path's absolute URL, based on the public URL or else the request's host.
 pub(crate) fn url(head: &Parts, path: &str) -> Option<String> {
     let Arrival { secure, front, .. } = Arrival::of(&head.extensions);
     if let Some(url) = &front.url_public {

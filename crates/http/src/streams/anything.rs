@@ -1,12 +1,12 @@
-//! A way in for fuzzers.
+//! Fuzzing entry points for the request parsers.
 
 use crate::core::headers;
 use crate::streams::{expiry, fields, fork, json, path, query, subscriptions};
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 
-/// Reads a request's target and header fields as the handlers read them, and forgets what they say.
+/// Runs the request parsers on a target and headers, and discards the results.
 ///
-/// Fields that are no HTTP at all never reach a handler, and are left out.
+/// Headers that are invalid HTTP are skipped, because they never reach a handler.
 pub fn parse_anything(target: &str, header: &[(&str, &[u8])]) {
     let (encoded, asked) = target.split_once('?').unwrap_or((target, ""));
     drop(path::parse(encoded));
@@ -28,7 +28,7 @@ pub fn parse_anything(target: &str, header: &[(&str, &[u8])]) {
     let _waits = headers::expects_continue(&headers);
 }
 
-/// Takes the messages out of a JSON body, and answers a read with them: `None` for a body that holds none.
+/// Splits a JSON body into messages and renders them as a read response. Returns `None` if it has none.
 #[must_use]
 pub fn json_anything(body: &[u8]) -> Option<Vec<u8>> {
     subscriptions::parse_anything(body);

@@ -18,11 +18,11 @@ use highwater_node::json::{BOUNDARY, is_json};
 use highwater_stream::{Append, BodyFault, Operation, ProducerKey, Refusal};
 use hyper::body::Body as _;
 
-/// Bytes of a body from which on its key is looked up before the body is read: sending this much again costs more
-/// than asking.
+/// The body size from which the producer key is checked before the body is read. Above it, the check is cheaper than
+/// the transfer.
 const EARLY_BYTES_MIN: u64 = 64 << 10;
 
-/// What the head of an append says.
+/// The parsed headers of an append.
 #[derive(Default)]
 struct AppendHead {
     incarnation: Option<Incarnation>,
@@ -48,10 +48,8 @@ impl AppendHead {
     }
 }
 
-/// Does POST on a stream's path, in the contract's order: the head, routing, the early answer, pressure, the body,
-/// and then whatever the stream says.
-///
-/// Source: the stream contract, order of evaluation.
+/// Handles POST on a stream. The protocol fixes the order of checks: headers, routing, early result, backpressure,
+/// body, and then the stream's own.
 pub(crate) async fn append<S: Service>(
     app: &Streams<S>,
     path: String,
@@ -91,8 +89,8 @@ pub(crate) async fn append<S: Service>(
     answer::write_with(std::mem::take(&mut head.headers), answer, head)
 }
 
-/// The messages of a JSON body, or what is wrong with it. Whether that matters, the stream knows: nothing of such a body
-/// goes there but that it was not empty.
+/// Splits a JSON body into messages. For an invalid body, only the fault is passed on, and the stream decides whether
+/// to report it.
 async fn messages(body: Bytes) -> (Bytes, Option<Fault>) {
     if body.is_empty() {
         return (body, None);

@@ -1,4 +1,4 @@
-//! PUT: makes a stream, or finds one with the same settings.
+//! PUT: creates a stream, or confirms one with the same settings.
 
 use crate::auth::Authority;
 use crate::context::Context;
@@ -20,10 +20,10 @@ use highwater_node::json::is_json;
 use highwater_stream::fork::Request;
 use highwater_stream::{Create, Operation};
 
-/// The content type of a stream whose creator named none.
+/// The default content type of a stream.
 const CONTENT_TYPE_DEFAULT: &str = "application/octet-stream";
 
-/// Does PUT on a stream's path.
+/// Handles PUT on a stream.
 pub(crate) async fn create<S: Service>(
     app: &Streams<S>,
     path: String,
@@ -60,7 +60,7 @@ pub(crate) async fn create<S: Service>(
     answer::write(answer, head)
 }
 
-/// The first messages of a JSON stream: none in an empty body or an empty array.
+/// The initial messages of a JSON stream. An empty body or array has none.
 async fn messages(body: Bytes) -> Result<Bytes, Error> {
     if body.is_empty() {
         return Ok(body);

@@ -6,17 +6,17 @@
 use std::hash::{BuildHasher, RandomState};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// 2024-10-09T00:00:00Z, where the count of intervals begins, in seconds since the Unix epoch.
+/// The start of interval numbering, 2024-10-09T00:00:00Z, in Unix seconds.
 const EPOCH_S: u64 = 1_728_432_000;
 /// Seconds of one interval.
 const INTERVAL_S: u64 = 20;
-/// The most seconds that a collision moves a cursor ahead.
+/// The most seconds by which a collision advances a cursor.
 const JITTER_S_MAX: u64 = 3_600;
 
-/// The cursor of an answer at `now_s` (Unix seconds) to a reader that sent `sent`.
+/// The cursor for a response at `now_s` (Unix seconds) to a reader that sent `sent`.
 ///
-/// It is the number of the current interval, and always greater than the one that the reader sent: by 1 to 3,600
-/// seconds' worth of intervals, drawn from `entropy`, so that readers who collided once part.
+/// It is the current interval's number, but always greater than `sent`. On a collision it advances by a random 1 to
+/// 3,600 seconds, so that colliding readers separate.
 pub(crate) fn next(now_s: u64, sent: Option<u64>, entropy: u64) -> u64 {
     let current = now_s.saturating_sub(EPOCH_S) / INTERVAL_S;
     match sent {
@@ -33,7 +33,7 @@ pub(crate) fn now_s() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }
 
-/// A number that no two readers share for long; not for secrets.
+/// A cheap random number, not suitable for secrets.
 pub(crate) fn entropy() -> u64 {
     RandomState::new().hash_one(0)
 }

@@ -10,7 +10,7 @@ use axum::response::Response;
 use highwater_stream::fork::Progress;
 use highwater_stream::{Operation, Outcome};
 
-/// Does DELETE on a stream's path.
+/// Handles DELETE on a stream.
 pub(crate) async fn delete<S: Service>(app: &Streams<S>, path: String, head: &Parts) -> Result<Response, Error> {
     let incarnation = fields::incarnation(&head.headers)?;
     app.service.route(&path)?;

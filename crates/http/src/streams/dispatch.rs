@@ -70,7 +70,7 @@ async fn serve<S: Service>(
     }
 }
 
-/// Does a request for a part of the stream at `path`.
+/// Serves a request for a sub-resource of the stream at `path`.
 async fn part<S: Service>(
     app: &Streams<S>,
     path: String,
@@ -94,7 +94,7 @@ fn reads(method: &Method) -> bool {
     *method == Method::GET || *method == Method::HEAD
 }
 
-/// The answer to a method that a part of a stream does not serve.
+/// The error for a method that a sub-resource does not support.
 fn not_served(part: &Part, method: &Method) -> Error {
     let methods = match part {
         Part::BareSnapshot => "",
@@ -116,12 +116,12 @@ fn not_served(part: &Part, method: &Method) -> Error {
     Error::method_not_allowed(methods)
 }
 
-/// What may be done with a stream or a part of one: any of these scopes is enough.
+/// The scopes that permit a request. Any one of them suffices.
 fn scopes(target: &Target, method: &Method) -> &'static [Scope] {
     let reads = matches!(*method, Method::GET | Method::HEAD);
     match target {
         Target::Stream(_) => match *method {
-            // A writer needs the stream's token and its end.
+            // A writer needs the stream's incarnation ID and end offset.
             Method::HEAD => &[Scope::Read, Scope::Append],
             Method::PUT => &[Scope::Create],
             Method::POST => &[Scope::Append],

@@ -1,4 +1,4 @@
-//! When a stream ends by itself: the syntax of `Stream-TTL` and `Stream-Expires-At`.
+//! Parses and renders `Stream-TTL` and `Stream-Expires-At`.
 //!
 //! Source: PROTOCOL.md section 5.1; RFC 3339 section 5.6.
 
@@ -11,13 +11,13 @@ use axum::http::HeaderMap;
 use highwater_base::limits::PRODUCER_NUMBER_MAX;
 use highwater_stream::Expiry;
 
-/// The longest window, in seconds: what every JSON reader keeps exact, and no clock of milliseconds overflows on.
+/// The largest TTL. Every JSON parser keeps it exact, and it does not overflow in milliseconds.
 const TTL_S_MAX: u64 = PRODUCER_NUMBER_MAX;
 
-/// What a request says.
+/// Parses the expiry headers.
 ///
 /// # Errors
-/// `INVALID_HEADER` for both at once, or for a value that has not the syntax.
+/// `INVALID_HEADER` if both are present or one is malformed.
 pub(crate) fn parse(headers: &HeaderMap) -> Result<Option<Expiry>, Error> {
     let invalid = |message: &'static str| Error::new(Code::InvalidHeader, message);
     let ttl = single(headers, &names::STREAM_TTL, Code::InvalidHeader)?;
@@ -39,7 +39,7 @@ pub(crate) fn parse(headers: &HeaderMap) -> Result<Option<Expiry>, Error> {
     }
 }
 
-/// Tells it, as it was asked for; a time always in UTC.
+/// Sets the expiry header as it was requested, with times in UTC.
 pub(crate) fn tell(headers: &mut HeaderMap, expiry: Option<Expiry>) {
     match expiry {
         None => {}

@@ -1,7 +1,7 @@
-//! The syntax of request headers: strict, as the stream contract has it.
+//! Strict parsing of the stream protocol's request headers.
 //!
-//! A header that may come once and comes twice is an error, outer whitespace is not part of a value, and whatever is
-//! not the value's syntax is refused before anything is read or done.
+//! A repeated header is an error, and surrounding whitespace is ignored. Malformed values are rejected before anything
+//! is read or done.
 
 use crate::core::headers::single;
 use crate::error::{Code, Error};
@@ -15,7 +15,7 @@ fn malformed(name: &HeaderName, expected: &str) -> Error {
     Error::new(Code::InvalidHeader, format!("{name} must be {expected}"))
 }
 
-/// The token that the request makes its precondition.
+/// The incarnation precondition.
 pub(crate) fn incarnation(headers: &HeaderMap) -> Result<Option<Incarnation>, Error> {
     let name = names::STREAM_INCARNATION;
     single(headers, &name, Code::InvalidHeader)?
@@ -25,7 +25,7 @@ pub(crate) fn incarnation(headers: &HeaderMap) -> Result<Option<Incarnation>, Er
         .transpose()
 }
 
-/// Whether the request closes the stream: `true` in any letter case; every other value is as if absent.
+/// Whether the request closes the stream. Only `true`, in any case, counts.
 pub(crate) fn closes(headers: &HeaderMap) -> Result<bool, Error> {
     if headers.get_all(names::STREAM_CLOSED).iter().count() > 1 {
         return Err(Error::new(Code::InvalidHeader, "stream-closed must not be repeated"));
@@ -47,7 +47,7 @@ pub(crate) fn content_type(headers: &HeaderMap) -> Result<Option<String>, Error>
 }
 
 fn normalise(text: &str) -> String {
-    // Most have one part and are in order.
+    // Fast path for a single part that is already normalised.
     if text.bytes().all(|byte| byte.is_ascii_lowercase() || matches!(byte, b'/' | b'-' | b'.' | b'+' | b'0'..=b'9')) {
         return text.to_owned();
     }
@@ -65,7 +65,7 @@ pub(crate) fn stream_seq(headers: &HeaderMap) -> Result<Option<String>, Error> {
     Ok(Some(text.to_owned()))
 }
 
-/// The key of a producer's write: all three headers or none, a digest only with them.
+/// The producer key. It needs all three headers, and a digest is allowed only with them.
 pub(crate) fn producer(headers: &HeaderMap) -> Result<Option<ProducerKey>, Error> {
     let field = |name: &HeaderName| single(headers, name, Code::InvalidProducer);
     let id = field(&names::PRODUCER_ID)?;

@@ -1,4 +1,4 @@
-//! HEAD: a stream's settings and ends, and who serves it.
+//! HEAD: a stream's settings and offsets, and the server's identity.
 
 use crate::core::headers::set;
 use crate::error::Error;
@@ -14,7 +14,7 @@ use highwater_base::limits;
 use highwater_node::Identity;
 use highwater_stream::Refusal;
 
-/// Does HEAD on a stream's path.
+/// Handles HEAD on a stream.
 pub(crate) async fn head<S: Service>(app: &Streams<S>, path: &str, head: &Parts) -> Result<Response, Error> {
     let asked = fields::incarnation(&head.headers)?;
     let stream = app.service.head(path).await??;
@@ -45,8 +45,7 @@ pub(crate) async fn head<S: Service>(app: &Streams<S>, path: &str, head: &Parts)
     Ok(response)
 }
 
-/// Names the server, as every answer to HEAD does: a client tells a stream that is gone from a name that leads
-/// elsewhere.
+/// Adds the server's identity to a HEAD response, so that a client can tell a deleted stream from a wrong server.
 pub(crate) fn identify(headers: &mut HeaderMap, identity: &Identity) {
     set(headers, names::URSULA_PROTOCOL, identity.protocol);
     set(headers, names::URSULA_CLUSTER_ID, &identity.cluster_id);

@@ -1,9 +1,7 @@
-//! GET and HEAD of what never changes: a chunk of a history of a stream, and its snapshot.
+//! GET and HEAD of immutable resources: chunks and snapshots of one incarnation.
 //!
-//! Token and offset are in the path, spelled as the server spells them, so that one resource has one URL and every cache
-//! may keep it for good.
-//!
-//! Source: the stream contract, reads and snapshots.
+//! The path has the incarnation ID and offset in canonical form, so each resource has one URL and can be cached
+//! forever.
 
 use crate::auth;
 use crate::core::headers::set;
@@ -23,13 +21,13 @@ use highwater_base::{Incarnation, Offset};
 use highwater_node::{ReadAnswer, ReadRequest};
 use highwater_stream::ReadFrom;
 
-/// Bytes between two lines of the grid at which chunks end.
+/// Chunks end at multiples of this size.
 const CHUNK_BYTES: u64 = 4 << 20;
 
-/// What caches may do with bytes that never change.
+/// `Cache-Control` for immutable responses.
 const FOR_GOOD: HeaderValue = HeaderValue::from_static("public, max-age=31536000, immutable");
 
-/// Does GET and HEAD on an immutable path; `rest` is what stands behind the token.
+/// Handles GET and HEAD on an immutable path. `rest` is the part after the incarnation ID.
 pub(crate) async fn read<S: Service>(
     app: &Streams<S>,
     path: String,
@@ -62,7 +60,7 @@ fn not_found() -> Error {
     Error::new(Code::NotFound, "the incarnation ID must be followed by chunk/<offset> or snapshot/<offset>")
 }
 
-/// The bytes from `offset` to the end of the chunk that it lies in, or to the tail.
+/// Serves the bytes from `offset` to the end of its chunk or to the tail.
 async fn chunk<S: Service>(
     app: &Streams<S>,
     path: String,
@@ -74,7 +72,7 @@ async fn chunk<S: Service>(
     let room = app.answers.wait(end - offset.0, auth::room_of(head)).await;
     let room = room.ok_or_else(|| Error::new(Code::LiveReadBackpressure, Code::LiveReadBackpressure.row().when))?;
     let answer = read_to(app, path, incarnation, offset, end).await?;
-    // Where it ends is for good below the tail, and at the tail once nothing follows.
+    // A chunk is final if it ends below the tail or the stream is closed.
     let marked = answer.closed || !answer.up_to_date;
     let mut headers = HeaderMap::new();
     set(&mut headers, names::STREAM_INCARNATION, answer.incarnation);
@@ -103,7 +101,7 @@ async fn chunk<S: Service>(
     Ok((StatusCode::OK, headers, Body::from(room.around(body))).into_response())
 }
 
-/// Reads until `end` or the tail, in as many pieces as it takes.
+/// Reads up to `end` or the tail, with as many reads as needed.
 async fn read_to<S: Service>(
     app: &Streams<S>,
     path: String,
@@ -120,10 +118,10 @@ async fn read_to<S: Service>(
         wait_ms: None,
     };
     let mut answer = app.service.read(request(offset)).await??;
-    // A piece of very many small appends ends early, and what follows must not depend on how it was written.
+    // A read over many small appends ends early, but the chunk must not depend on how it was written.
     while answer.next.0 < end && !answer.up_to_date {
         let more = app.service.read(request(answer.next)).await??;
-        // Of JSON the next message may reach over the line; then this chunk ends before it.
+        // The next JSON message may cross the boundary, in which case the chunk ends before it.
         if more.next.0 > end || more.body.is_empty() {
             break;
         }

@@ -1,8 +1,8 @@
-//! JSON mode: the messages of a body as they are stored, and stored messages as the array that a read answers with.
+//! JSON mode: splits bodies into stored messages, and joins messages into response arrays.
 //!
-//! A message is stored as its own text without insignificant white space, followed by a line feed. No such text holds a
-//! line feed (inside strings JSON has them escaped), so the line feeds are the boundaries. Nothing else of a text is
-//! touched: numbers keep their digits, strings their escapes, objects their order and their repeated names.
+//! A message is stored without insignificant whitespace and followed by a line feed. JSON escapes line feeds in
+//! strings, so they mark the boundaries. Nothing else changes: numbers keep their digits, strings their escapes, and
+//! objects their key order and duplicates.
 //!
 //! Source: PROTOCOL.md section 9.1; RFC 8259.
 
@@ -11,22 +11,21 @@ use highwater_node::json::BOUNDARY;
 use highwater_stream::BodyFault;
 use thiserror::Error;
 
-/// How deep the array that a read answers with may nest, itself counted.
+/// The nesting limit of a response, including its outer array.
 ///
-/// Parsers in wide use stop at 128; a deeper message would make every read of its stream useless to them.
+/// Common parsers stop at 128, so one deeper message would make its stream unreadable for them.
 const DEPTH_MAX: u32 = 127;
 
-/// Bodies larger than this are taken apart on a thread where blocking is fine: a quarter of a mebibyte takes about half
-/// a millisecond, which other requests of the same thread can wait.
+/// Larger bodies are split on a blocking thread. 256 KiB takes about 0.5 ms, which other requests can tolerate.
 const INLINE_BYTES_MAX: usize = 256 << 10;
 
 /// Why a body holds no messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub(crate) enum Fault {
-    /// It is no JSON text.
+    /// It is not valid JSON.
     #[error("the body is not valid JSON: {what}, at byte {at}")]
     Invalid {
-        /// Where, from 0.
+        /// The byte offset.
         at: usize,
         /// What is wrong there.
         what: &'static str,
@@ -37,7 +36,7 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    /// What the stream is told of it.
+    /// The fault to pass to the stream.
     pub(crate) fn kind(self) -> BodyFault {
         match self {
             Self::Invalid { .. } => BodyFault::InvalidJson,
@@ -46,16 +45,16 @@ impl Fault {
     }
 }
 
-/// The messages of a body: those of its array, or the body's one value. They are stored one behind the other.
+/// Returns the stored form of a body's messages: the elements of an array, or else the single value.
 ///
 /// # Errors
-/// Why there are none.
+/// The body is invalid or an empty array.
 pub(crate) async fn messages(body: Bytes) -> Result<Bytes, Fault> {
     if body.len() <= INLINE_BYTES_MAX {
         return split(&body).map(Bytes::from);
     }
     let split = tokio::task::spawn_blocking(move || split(&body).map(Bytes::from)).await;
-    // The scanner does not panic; if it did, nothing is known to be valid.
+    // The scanner should not panic. If it does, treat the body as invalid.
     split.unwrap_or(Err(Fault::Invalid { at: 0, what: "it could not be read" }))
 }
 
@@ -64,13 +63,13 @@ pub(crate) fn split(body: &[u8]) -> Result<Vec<u8>, Fault> {
     if let Err(error) = std::str::from_utf8(body) {
         return Err(Fault::Invalid { at: error.valid_up_to(), what: "invalid UTF-8" });
     }
-    // Every message of an array brings a comma or a bracket, which makes room for its line feed; a bare value does not.
+    // In an array, each line feed replaces a comma or bracket. A bare value needs one more byte.
     let mut scanner = Scanner { text: body, at: 0, out: Vec::with_capacity(body.len() + 1), depth: 1, arrays: 0 };
     scanner.body()?;
     Ok(scanner.out)
 }
 
-/// The array that answers a read of these messages. They end where one of them ends.
+/// Joins complete stored messages into a response array.
 pub(crate) fn array(messages: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(messages.len() + 2);
     out.push(b'[');
@@ -80,12 +79,12 @@ pub(crate) fn array(messages: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Walks over a text once, without recursion, and copies what is significant.
+/// A single-pass, non-recursive scanner that copies everything but whitespace.
 struct Scanner<'a> {
     text: &'a [u8],
     at: usize,
     out: Vec<u8>,
-    /// Containers that are open, that of the answer included.
+    /// The number of open containers, including the response array.
     depth: u32,
     /// Which of them are arrays: one bit each, the innermost lowest.
     arrays: u128,
@@ -128,7 +127,7 @@ impl Scanner<'_> {
         }
     }
 
-    /// One value, however deep, with its line feed.
+    /// Copies one value of any depth, followed by a line feed.
     fn message(&mut self) -> Result<(), Fault> {
         let floor = self.depth;
         let mut expect = Expect::Value;
@@ -159,7 +158,7 @@ impl Scanner<'_> {
         }
     }
 
-    /// A scalar, or the opening of a container, and then what it begins with.
+    /// Copies a scalar or opens a container, and returns what must follow.
     fn value(&mut self) -> Result<Option<Expect>, Fault> {
         match self.peek() {
             Some(b'[') => self.open(true).map(|()| Some(Expect::ValueOrEnd)),
@@ -174,7 +173,7 @@ impl Scanner<'_> {
         }
     }
 
-    /// Closes what ends behind a value; says what the innermost open container goes on with, or that the message ends.
+    /// Closes the containers that end after a value. Returns what must follow, or `None` at the end of the message.
     fn behind_value(&mut self, floor: u32) -> Result<Option<Expect>, Fault> {
         while self.depth > floor {
             self.space();

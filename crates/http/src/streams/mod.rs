@@ -1,7 +1,8 @@
 //! The stream service, below `/v1/stream`.
 //!
 //! `dispatch` picks the handler, one module per operation. `fields`, `expiry`, `path` and `query` parse requests, and
-//! `anything` exposes those parsers to fuzzers. `answer`, `pieces`, `json` and `sse` render responses.
+//! `fuzz` exposes those parsers to fuzzers. `response`, `chunked`, `json` and `sse` render responses, and `fanout`
+//! shares events among SSE clients.
 
 mod answer;
 mod anything;

@@ -1,7 +1,7 @@
-//! Which stream, or which part of one, a request's path names.
+//! Parses a request path into a stream or one of its sub-resources.
 //!
-//! A stream's path is any number of segments below `/v1/stream/`. The tails of the contract's sub-resources are
-//! reserved whatever stands in them, so that a path never changes its meaning when a part of them is added.
+//! A stream's path is any number of segments under `/v1/stream/`. Sub-resource suffixes are reserved regardless of
+//! their values, so that adding one never changes a path's meaning.
 
 use crate::error::{Code, Error};
 use highwater_base::limits::PATH_BYTES_MAX;
@@ -11,12 +11,12 @@ use highwater_base::limits::PATH_BYTES_MAX;
 pub(crate) enum Target {
     /// A stream, by its decoded path.
     Stream(String),
-    /// A part of the stream at a path.
+    /// A sub-resource of the stream at a path.
     Part(String, Part),
 }
 
 impl Target {
-    /// The path of the stream that it is, or is a part of.
+    /// The stream's path.
     pub(crate) fn stream(&self) -> &str {
         match self {
             Self::Stream(path) | Self::Part(path, _) => path,
@@ -24,7 +24,7 @@ impl Target {
     }
 }
 
-/// A sub-resource of a stream. What stands for an offset or a token is text that nobody judged yet.
+/// A sub-resource of a stream. Offsets and incarnation IDs are not validated yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Part {
     /// `…/snapshot`, which no method serves.
@@ -41,10 +41,10 @@ pub(crate) enum Part {
     Immutable(String, Vec<String>),
 }
 
-/// Reads the part of a path behind `/v1/stream/`, still percent-encoded.
+/// Parses the percent-encoded path after `/v1/stream/`.
 ///
 /// # Errors
-/// `INVALID_STREAM_ID` if it names no stream and never can.
+/// `INVALID_STREAM_ID` if it cannot name a stream.
 pub(crate) fn parse(encoded: &str) -> Result<Target, Error> {
     if is_plain(encoded) {
         return Ok(Target::Stream(encoded.to_owned()));
@@ -71,7 +71,7 @@ fn parse_segments(encoded: &str) -> Result<Target, Error> {
     })
 }
 
-/// Whether a path is a stream's as it stands. Most are, and need no string for each of their segments.
+/// Whether a path needs no decoding and names a stream. This fast path allocates no string per segment.
 fn is_plain(encoded: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_graphic() && byte != b'%';
     let named = |segment: &str| matches!(segment, "" | "." | ".." | "snapshot" | "retention" | "parts" | "incarnation");
@@ -81,7 +81,7 @@ fn is_plain(encoded: &str) -> bool {
         && !encoded.split('/').any(named)
 }
 
-/// Decodes and judges one segment.
+/// Decodes and validates one segment.
 fn segment(encoded: &str) -> Result<String, Error> {
     let decoded = decode(encoded).ok_or_else(|| invalid("a path must be UTF-8, percent-encoded".to_owned()))?;
     let problem = match decoded.as_str() {
@@ -98,8 +98,7 @@ fn invalid(message: String) -> Error {
     Error::new(Code::InvalidStreamId, message)
 }
 
-/// The sub-resource that the tail of a path names, and where that tail begins; in front of it stands at least one
-/// segment, the stream.
+/// Finds a sub-resource suffix and its start. At least one segment must precede it.
 fn part(segments: &[String]) -> Option<(usize, Part)> {
     let tail: Vec<&str> = segments.iter().skip(1).map(String::as_str).collect();
     let behind = |count: usize| segments.len() - count;
@@ -116,7 +115,7 @@ fn part(segments: &[String]) -> Option<(usize, Part)> {
     }
 }
 
-/// `incarnation/<token>` and what is behind it.
+/// Matches `incarnation/<token>` and the segments after it.
 fn immutable(segments: &[String]) -> Option<(usize, Part)> {
     let at = segments.iter().skip(1).position(|segment| segment == "incarnation")? + 1;
     let (token, rest) = segments.get(at + 1..)?.split_first()?;

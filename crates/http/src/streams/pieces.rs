@@ -1,8 +1,8 @@
-//! The body of a long answer to a catch-up read: sent in pieces, the next one read while one is sent.
+//! Streams a large catch-up read in chunks, reading the next while one is sent.
 //!
-//! Its head is written when the first piece is there, and says how long all of it is. What goes wrong behind that (the
-//! stream is deleted, its bytes are damaged, there is no room) breaks the connection off in front of the stated length, and
-//! the reader who comes again hears why. So an answer takes the memory of two pieces, however long it is.
+//! The response head, with the total length, is sent once the first chunk is ready. A later failure (deletion,
+//! corruption or no memory) aborts the connection, and the client gets the error when it retries. A response of any
+//! length holds at most two chunks.
 
 use crate::service::Service;
 use crate::streams::state::Streams;
@@ -16,15 +16,14 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use thiserror::Error;
 
-/// Bytes of a piece: enough that handing its read to another thread and back is a small part of it, and few enough that
-/// they are sent while they are in a processor's cache.
+/// The chunk size: large enough to amortize the thread handoff, and small enough to stay in the CPU cache.
 pub(crate) const PIECE_BYTES: u64 = 1 << 20;
 
-/// Times that a piece waits for room before its answer is cut. Whoever waits holds one piece at the most, and those who
-/// take nothing are cut long before.
+/// How often a chunk waits for memory before the response is aborted. A waiting response holds at most one chunk, and
+/// stalled clients are disconnected much sooner.
 const ROOM_WAITS_MAX: u32 = 6;
 
-/// Why an answer ended before its last byte.
+/// Why a response was aborted.
 #[derive(Debug, Error)]
 pub(crate) enum Cut {
     #[error("the stream was deleted or recreated during the read")]
@@ -37,24 +36,24 @@ pub(crate) enum Cut {
 
 type Piece = Result<Bytes, Cut>;
 
-/// The pieces of an answer that are still to be sent.
+/// The unsent chunks of a response.
 pub(crate) struct Pieces<S> {
     app: Streams<S>,
-    /// Reads what follows what was read.
+    /// The request for the next chunk.
     request: ReadRequest,
-    /// Whose room the pieces take.
+    /// The client charged for the memory.
     asker: Asker,
-    /// Where what was not asked for yet begins, and where the answer ends.
+    /// The next offset to read, and the end of the response.
     at: Offset,
     end: Offset,
-    /// Bytes that were not sent yet.
+    /// Bytes not yet sent.
     left: u64,
     ready: Option<Bytes>,
     next: Option<Pin<Box<dyn Future<Output = Piece> + Send>>>,
 }
 
 impl<S: Service> Pieces<S> {
-    /// What of an answer to `request` its body does not hold; none if it holds all.
+    /// The part of `answer` that its body does not hold, or `None` if the body is complete.
     pub(crate) fn behind(app: &Streams<S>, request: ReadRequest, asker: Asker, answer: &ReadAnswer) -> Option<Self> {
         let (at, end) = (Offset(answer.start.0 + answer.body.len() as u64), answer.next);
         let json = highwater_node::json::is_json(&answer.content_type);
@@ -65,19 +64,19 @@ impl<S: Service> Pieces<S> {
         Some(Self { app: app.clone(), request, asker, at, end, left: end.since(at), ready: None, next: None })
     }
 
-    /// The same behind the first piece.
+    /// Prepends the first chunk.
     pub(crate) fn led_by(self, first: Bytes) -> Self {
         Self { left: self.left + first.len() as u64, ready: Some(first), ..self }
     }
 
-    /// Reads the next piece.
+    /// Reads the next chunk.
     fn ask(&self) -> Pin<Box<dyn Future<Output = Piece> + Send>> {
         let length_max = self.end.since(self.at);
         let request = ReadRequest { from: ReadFrom::At(self.at), length_max, ..self.request.clone() };
         Box::pin(piece(self.app.clone(), request, self.asker))
     }
 
-    /// Polls the read of the next piece, and begins it if there is one to read.
+    /// Polls the read of the next chunk, starting it if necessary.
     fn read_on(&mut self, cx: &mut Context<'_>) -> Poll<Option<Piece>> {
         if self.next.is_none() {
             if self.at >= self.end {
@@ -95,7 +94,7 @@ impl<S: Service> Pieces<S> {
     }
 }
 
-/// Reads a piece, with the room that it takes.
+/// Reads a chunk with its memory reservation.
 async fn piece<S: Service>(app: Streams<S>, request: ReadRequest, asker: Asker) -> Piece {
     let mut waits = 0;
     let answer = loop {
@@ -118,7 +117,7 @@ async fn piece<S: Service>(app: Streams<S>, request: ReadRequest, asker: Asker) 
     Ok(room.around(answer.body))
 }
 
-// What it polls is boxed, and nothing else of it is ever pinned.
+// The polled future is boxed, and no other field is pinned.
 impl<S> Unpin for Pieces<S> {}
 
 impl<S: Service> HttpBody for Pieces<S> {
@@ -138,7 +137,7 @@ impl<S: Service> HttpBody for Pieces<S> {
                 }
             },
         };
-        // While this one is sent; what goes wrong with it is told in its turn.
+        // Read ahead while this chunk is sent. An error is reported when its chunk is due.
         if let Poll::Ready(Some(next)) = this.read_on(cx) {
             match next {
                 Ok(bytes) => this.ready = Some(bytes),

@@ -8,39 +8,39 @@ use highwater_base::Offset;
 use highwater_base::limits::{LONG_POLL_MS_DEFAULT, LONG_POLL_MS_MAX, READ_BYTES_MAX};
 use highwater_stream::ReadFrom;
 
-/// What a read asks for.
+/// The parsed query of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ReadQuery {
     /// Where it begins.
     pub from: ReadFrom,
-    /// The most bytes that its answer may have.
+    /// The response size limit.
     pub bytes_max: u64,
     /// The leader must confirm that it still leads.
     pub leader: bool,
-    /// Whether it stays for what is to come, and how.
+    /// Whether and how to wait for new data.
     pub live: Live,
-    /// The cursor that a live reader got from its last answer.
+    /// The cursor from the live reader's last response.
     pub cursor: Option<u64>,
 }
 
 /// What a read does at the end of the stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Live {
-    /// It says so.
+    /// Return immediately.
     No,
-    /// It waits for so many milliseconds.
+    /// Wait for new data.
     LongPoll {
-        /// At the most.
+        /// The timeout.
         wait_ms: u64,
     },
-    /// It goes on as a stream of events.
+    /// Continue as server-sent events.
     Sse,
 }
 
-/// Reads a query.
+/// Parses a query.
 ///
 /// # Errors
-/// `INVALID_OFFSET` and `INVALID_QUERY` as the contract has them.
+/// `INVALID_OFFSET` or `INVALID_QUERY`.
 pub(crate) fn parse(query: &str) -> Result<ReadQuery, Error> {
     let parameters = Parameters::parse(query);
     let offset = parameters.one("offset", Code::InvalidOffset)?;
@@ -109,7 +109,7 @@ impl<'a> Parameters<'a> {
         decode(value).map(Some).ok_or_else(|| Error::new(code, format!("{name} is not percent-encoded UTF-8")))
     }
 
-    /// A parameter that is a canonical decimal number; larger ones than 64 bits hold count as the largest.
+    /// A canonical decimal parameter. Values beyond 64 bits saturate.
     fn number(&self, name: &'static str) -> Result<Option<u64>, Error> {
         let Some(text) = self.one(name, Code::InvalidQuery)? else { return Ok(None) };
         let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
@@ -119,7 +119,7 @@ impl<'a> Parameters<'a> {
         Ok(Some(text.parse().unwrap_or(u64::MAX)))
     }
 
-    /// A cursor is only ever sent back, so one that we did not mint counts as none.
+    /// Clients only echo cursors, so an invalid one is treated as absent.
     fn cursor(&self) -> Option<u64> {
         let text = self.one("cursor", Code::InvalidQuery).ok()??;
         text.parse().ok().filter(|cursor| *cursor < 1 << 53)

@@ -21,10 +21,10 @@ use highwater_node::rooms::{Asker, Room};
 use highwater_node::{ReadAnswer, ReadRequest, Unavailable};
 use highwater_stream::{ReadFrom, Refusal};
 
-/// What a cache may do with bytes that never change.
+/// `Cache-Control` for reads of existing bytes.
 const CACHEABLE: HeaderValue = HeaderValue::from_static("public, max-age=60, stale-while-revalidate=300");
 
-/// Does GET on a stream's path.
+/// Handles GET on a stream.
 pub(crate) async fn read<S: Service>(app: &Streams<S>, path: String, head: &Parts) -> Result<Response, Error> {
     let incarnation = fields::incarnation(&head.headers)?;
     let query = query::parse(head.uri.query().unwrap_or_default())?;
@@ -46,7 +46,7 @@ pub(crate) async fn read<S: Service>(app: &Streams<S>, path: String, head: &Part
     Ok(render(answer, room, rest, &query, head))
 }
 
-/// Renders an answer, of which `rest` is what its body does not hold.
+/// Renders a read response. `rest` streams whatever its body does not hold.
 fn render<S: Service>(
     answer: ReadAnswer,
     room: Room,
@@ -73,11 +73,11 @@ fn render<S: Service>(
         return (StatusCode::NO_CONTENT, headers).into_response();
     }
     let now = query.from == ReadFrom::Now;
-    // "Nothing yet" is the one answer that soon is wrong, so it is not kept either.
+    // An empty result soon becomes stale, so it is not cached either.
     let fresh = now || query.leader || answer.body.is_empty() || head.headers.contains_key(names::STREAM_INCARNATION);
     headers.insert(header::CACHE_CONTROL, if fresh { names::NO_STORE } else { CACHEABLE });
     if !fresh {
-        // A cache must not answer a request with a token from one without: the precondition would be skipped.
+        // A cache must not serve a conditional request from an unconditional one, which would skip the precondition.
         headers.insert(header::VARY, HeaderValue::from_static("stream-incarnation"));
     }
     if !now {
@@ -97,16 +97,14 @@ fn render<S: Service>(
     (StatusCode::OK, headers, body).into_response()
 }
 
-/// Changes with whatever an answer says: the stream's token, the bytes, and whether they reach the end, or the end of
-/// a closed stream.
+/// An ETag that covers the incarnation ID, the range, and the up-to-date and closed flags.
 fn entity_tag(answer: &ReadAnswer) -> String {
     let end = if answer.up_to_date { ":u" } else { "" };
     let closed = if answer.closed { ":c" } else { "" };
     format!("\"{}:{}:{}{end}{closed}\"", answer.incarnation, answer.start.0, answer.next.0)
 }
 
-/// Begins a read, and waits only as long as the server goes on: one that stops answers what there is. Of a long answer
-/// `body` holds the first part alone.
+/// Starts a read, which stops waiting at shutdown. For a large result, `body` holds only the first chunk.
 async fn begin<S: Service>(
     app: &Streams<S>,
     request: ReadRequest,

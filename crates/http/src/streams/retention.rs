@@ -1,4 +1,4 @@
-//! PUT of a retained offset: gives up the bytes below it.
+//! PUT of the retained offset, which discards the bytes below it.
 
 use crate::error::{Code, Error};
 use crate::service::Service;
@@ -10,7 +10,7 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use highwater_stream::Operation;
 
-/// Does PUT on a retention path.
+/// Handles PUT on a retention path.
 pub(crate) async fn retain<S: Service>(
     app: &Streams<S>,
     path: String,

@@ -1,12 +1,12 @@
-//! GET with `live=sse`: one answer that goes on for about a minute.
+//! GET with `live=sse`: a response of server-sent events that lasts about a minute.
 //!
-//! What is there is read by each reader on its own, one piece after the other as its connection takes them. At the end of
-//! the stream it takes a seat at the stream's relay, and from then on sends what that encoded once for everybody. A slow
-//! reader holds what its connection did not take, loses its place, and gets what it missed by reads of its own, in larger
-//! pieces; a writer never waits for it. A reader costs no thread and no task of its own: its connection's task polls the
-//! answer's body. When the connection goes, the body is dropped, and with it its seat.
+//! Each client reads existing data on its own, at its connection's pace. At the end of the stream it joins the shared
+//! fan-out. A slow client drops out and catches up with its own larger reads, so writers never wait for it.
 //!
-//! Source: PROTOCOL.md section 5.8; the stream contract, fan-out.
+//! A client needs no thread or task of its own, because its connection polls the response body. Dropping the body
+//! leaves the fan-out.
+//!
+//! Source: PROTOCOL.md section 5.8.
 
 use crate::error::Error;
 use crate::names;
@@ -33,26 +33,26 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::time::{Instant, Sleep};
 
-/// Bytes of a stream in one data event, unless one JSON message is larger.
+/// The most stream bytes in one data event, unless a JSON message is larger.
 ///
-/// A piece of this size moves a long catch-up at full speed; a thousand readers that take nothing hold a gibibyte of
-/// them at the worst, and less by the budget of answers.
+/// This size allows catch-up at full speed. A thousand stalled clients could hold 1 GiB, but the response budget limits
+/// that.
 const EVENT_BYTES_MAX: u64 = 1 << 20;
 
-/// Milliseconds for which an answer goes on. Then its reader comes again, so that caches can collapse readers, and it
-/// is authorised anew. Below the minute after which proxies give up a connection on which nothing moves.
+/// A response's lifetime. The client then reconnects, which lets caches collapse clients and renews authorization. It
+/// is below the one-minute idle timeout of proxies.
 const LIFE_MS: u64 = 54_000;
 
-/// Milliseconds by which lives differ, so that readers who came together do not all come again together.
+/// Jitter on the lifetime, so that clients do not all reconnect at once.
 const LIFE_SPREAD_MS: u64 = 5_000;
 
-/// `None`: the server stops, and the wait ends with it.
+/// A read's result, or `None` if the server is stopping.
 type Read = Option<Result<Result<ReadAnswer, Refusal>, Unavailable>>;
 
-/// Answers a read with events. `request` asks for no wait.
+/// Responds to a read with events. `request` must not wait.
 ///
 /// # Errors
-/// Those of the first read; what goes wrong later ends the answer, and its reader asks again and hears why.
+/// Those of the first read. A later error ends the response, and the client gets it on reconnecting.
 pub(crate) async fn read<S: Service>(
     app: &Streams<S>,
     mut request: ReadRequest,
@@ -65,7 +65,7 @@ pub(crate) async fn read<S: Service>(
     let form = Form::of(&first.content_type);
     let mut headers = HeaderMap::new();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
-    // A proxy that collected events before it passed them on would turn a live read into a slow one.
+    // A buffering proxy would delay live events.
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache, no-transform"));
     headers.insert(names::X_ACCEL_BUFFERING, HeaderValue::from_static("no"));
     crate::core::headers::set(&mut headers, names::STREAM_INCARNATION, first.incarnation);
@@ -90,53 +90,53 @@ pub(crate) async fn read<S: Service>(
     Ok((headers, Body::new(feed)).into_response())
 }
 
-/// The body of one answer.
+/// The body of one SSE response.
 struct Feed<S> {
     app: Streams<S>,
     _reader: Reader,
-    /// Whose room it takes.
+    /// The client charged for the memory.
     asker: Asker,
     request: ReadRequest,
     encoder: Encoder,
     /// The cursor of the last control event; it never goes back.
     cursor: u64,
-    /// Where what was not sent yet begins.
+    /// The next offset to send.
     next: Offset,
     end: Instant,
-    /// Wakes this answer at its end while it waits for others to wake it.
+    /// Wakes the response at the end of its lifetime.
     life: Option<Pin<Box<Sleep>>>,
-    /// No event was sent yet: even nothing at all is told once.
+    /// Whether no event has been sent yet. The first is sent even if there is no data.
     first: bool,
-    /// Where it waits at the end of its stream; kept while it reads on its own.
+    /// Its fan-out membership, which is kept while it reads on its own.
     seat: Option<Seat>,
     step: Step,
 }
 
 /// What the body does next.
 enum Step {
-    /// Make events of this.
+    /// Encode this result.
     Encode(ReadAnswer),
-    /// Wait for room for them: made before, they would be in memory already.
+    /// Wait for memory before encoding.
     Room(ReadAnswer, Pin<Box<dyn Future<Output = Option<Room>> + Send>>),
-    /// Take what is encoded for everybody, or wait for it.
+    /// Take or wait for a shared event.
     Share,
-    /// Send this behind what was sent, and go on.
+    /// Send these bytes and continue.
     Follow(Bytes),
     /// Wait for a read of its own.
     Read(Pin<Box<dyn Future<Output = Read> + Send>>),
-    /// Nothing more.
+    /// The response has ended.
     End,
 }
 
 impl<S: Service> Feed<S> {
-    /// Asks for room for the events of an answer.
+    /// Reserves memory for a result's events.
     fn room(&self, answer: ReadAnswer) -> Step {
         let (answers, bytes) = (self.app.answers.clone(), room_bytes(&answer));
         let asker = self.asker;
         Step::Room(answer, Box::pin(async move { answers.wait(bytes, asker).await }))
     }
 
-    /// The events of an answer, if there is something to tell.
+    /// Encodes a result, if there is anything to send.
     fn encode(&mut self, answer: &ReadAnswer) -> Option<Vec<u8>> {
         self.cursor = self.cursor.max(cursor::next(cursor::now_s(), None, 0));
         let (events, _) = encode(&mut self.encoder, answer, self.cursor, self.first)?;
@@ -144,10 +144,10 @@ impl<S: Service> Feed<S> {
         Some(events)
     }
 
-    /// What was encoded for everybody, as this reader is told it, if there is something to tell.
+    /// Adapts a shared event for this client, if there is anything to send.
     fn take(&mut self, event: &Event) -> Option<Bytes> {
         let Some(room) = self.app.shared.take_now(event.bytes.len() as u64, self.asker) else {
-            // Whoever left so much untaken gets no more of what others need too: it reads on its own, and waits for room.
+            // A client with this much unread data gets no more shared events. It reads on its own and waits for memory.
             self.seat = None;
             self.step = self.ask();
             return None;
@@ -162,7 +162,7 @@ impl<S: Service> Feed<S> {
             self.cursor = self.cursor.max(event.cursor);
             return Some(room.around(event.bytes.clone()));
         }
-        // It came with a cursor of the future, and must not get one of the present.
+        // The client's cursor is in the future and must not go backwards.
         let control = event.control(self.cursor);
         if event.data == 0 {
             return Some(control);
@@ -171,7 +171,7 @@ impl<S: Service> Feed<S> {
         Some(room.around(event.bytes.slice(..event.data)))
     }
 
-    /// Goes on behind what was read: at the end with everybody, below it and with pieces of another size alone.
+    /// Chooses the next step: the fan-out at the tail, or its own read if it is behind or uses another chunk size.
     fn on(&self, answer: &ReadAnswer) -> Step {
         match answer.closed {
             true => Step::End,
@@ -180,7 +180,7 @@ impl<S: Service> Feed<S> {
         }
     }
 
-    /// A read of its own: at the tail it waits for as long as this answer goes on.
+    /// Starts its own read, which waits at the tail for the rest of the response's lifetime.
     fn ask(&self) -> Step {
         let left = self.end.saturating_duration_since(Instant::now());
         let left_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
@@ -197,9 +197,9 @@ impl<S: Service> Feed<S> {
         }))
     }
 
-    /// Waits for what comes to everybody.
+    /// Polls the fan-out.
     fn share(&mut self, cx: &mut Context<'_>) -> Poll<Option<Arc<Event>>> {
-        // Also where something is always there to be taken.
+        // Check the lifetime even if events are always ready.
         if Instant::now() >= self.end {
             self.step = Step::End;
             return Poll::Ready(None);
@@ -212,7 +212,7 @@ impl<S: Service> Feed<S> {
         self.step = match heard {
             Poll::Ready(Heard::Event(event)) => return Poll::Ready(Some(event)),
             Poll::Ready(Heard::Apart) => self.ask(),
-            // The reader comes again and hears why.
+            // The client gets the error on reconnecting.
             Poll::Ready(Heard::Ended) => Step::End,
             Poll::Pending => {
                 let end = self.end;
@@ -228,7 +228,7 @@ impl<S: Service> Feed<S> {
     }
 }
 
-// What it polls is boxed, and nothing else of it is ever pinned.
+// The polled future is boxed, and no other field is pinned.
 impl<S> Unpin for Feed<S> {}
 
 impl<S: Service> HttpBody for Feed<S> {
@@ -245,10 +245,10 @@ impl<S: Service> HttpBody for Feed<S> {
                         this.step = Step::Room(answer, room);
                         return Poll::Pending;
                     }
-                    // As many bytes wait for slow readers as may: this one comes again, as after its minute.
+                    // The memory budget is exhausted, so end early and let the client reconnect.
                     Poll::Ready(None) => Step::End,
                     Poll::Ready(Some(held)) => {
-                        // What follows goes on where this answer ended, in the same history.
+                        // Continue from this result's end, in the same incarnation.
                         this.next = answer.next;
                         this.request.incarnation = Some(answer.incarnation);
                         this.step = this.on(&answer);
@@ -277,7 +277,7 @@ impl<S: Service> HttpBody for Feed<S> {
                         return Poll::Pending;
                     }
                     Poll::Ready(Some(Ok(Ok(answer)))) => Step::Encode(answer),
-                    // The reader comes again and hears why.
+                    // The client gets the error on reconnecting.
                     Poll::Ready(_) => Step::End,
                 },
                 Step::End => return Poll::Ready(None),

@@ -1,4 +1,4 @@
-//! The routes of backups, of a real node: who may take one, what it gives, and what is no part of it.
+//! The backup routes, against a real node.
 
 use crate::node::open;
 use crate::wire::{Answer, Server};
@@ -93,7 +93,7 @@ fn there_are_four_backups_at_a_time_and_the_status_counts_them() {
     node.shutdown().expect("a clean end");
 }
 
-/// A backup holds everything, so that nothing less than administration takes or reads one.
+/// A backup exposes all data, so it needs the admin scope.
 #[test]
 fn a_backup_is_for_administrators_and_for_listeners_with_administration() {
     let folder = tempfile::tempdir().expect("a folder");

@@ -1,4 +1,4 @@
-//! Bodies: how much, how slow, and what becomes of those that nobody reads.
+//! Request body limits, timeouts and draining.
 
 use crate::fake::{Fake, Stage};
 use crate::wire::{Answer, Server, request};
@@ -11,15 +11,15 @@ use std::time::{Duration, Instant};
 const PATH: &str = "/v1/stream/a";
 const TEXT: (&str, &str) = ("content-type", "text/plain");
 
-/// Sends a whole body before reading anything, as simple clients do, and then reads the answer.
+/// Sends the whole body before reading the response, as simple clients do.
 fn push(stream: &mut TcpStream, headers: &[(&str, &str)], body: &[u8]) -> Result<Answer, String> {
     let bytes = request("POST", PATH, headers, body);
     stream.write_all(&bytes).map_err(|error| format!("while sending: {error}"))?;
     Answer::try_read(stream, "POST")
 }
 
-/// A refusal that is sent before the body was read used to reach such a client as a reset, which reads as an unknown
-/// outcome and is repeated for ever. The body is read away instead, and the connection goes on.
+/// Regression: an early rejection reached such a client as a reset, which it treated as an unknown outcome and retried
+/// forever.
 #[test]
 fn a_client_that_sends_everything_first_still_sees_the_refusal() {
     let fake = Fake::new();

@@ -42,9 +42,8 @@ fn what_is_not_meant_for_this_machine_is_misdirected_on_every_route() {
     }
 }
 
-/// A page of another site can make a browser send a POST without asking first, so the answer's headers alone protect
-/// nothing: the write itself must be refused. Reading needs no leave of the server where it answers `*`, so until this
-/// was refused, any page that a developer opened could read the streams on the developer's machine.
+/// A cross-site POST needs no preflight, so the write itself must be rejected. Regression: reads returned `*`, so any
+/// page could read a developer's local streams.
 #[test]
 fn a_page_of_another_site_can_neither_write_nor_read() {
     let server = Server::start(Fake::new());
@@ -84,7 +83,7 @@ fn a_page_of_this_machine_or_of_a_stated_origin_may_use_the_streams() {
     assert_eq!(server.ask("GET", PATH, &[("origin", "https://app.example.com.evil.com")], b"").status, 403);
 }
 
-/// A browser does as the preflight's answer says; one of another site's page is not given leave.
+/// A browser obeys the preflight response.
 #[test]
 fn a_preflight_of_another_sites_page_is_answered_without_leave() {
     let server = Server::start(Fake::new());
@@ -214,7 +213,7 @@ fn one_connection_carries_many_requests() {
     assert_eq!(Answer::read(&mut stream, "GET").text(), "abcabc");
 }
 
-/// SIGTERM used to wait ten seconds for readers that waited for nothing in particular, and then cut them.
+/// Regression: SIGTERM waited ten seconds for idle readers and then aborted them.
 #[test]
 fn a_server_that_stops_answers_waiting_readers_at_once_and_finishes_what_is_being_written() {
     let mut server = Server::start(Fake::new());

@@ -1,4 +1,4 @@
-//! TLS: what is spoken over it, and certificates that change while the server runs.
+//! TLS and certificate reloading.
 
 use crate::fake::Fake;
 use crate::wire::{Answer, Server, request};
@@ -20,12 +20,12 @@ use std::time::{Duration, Instant};
 
 const PATH: &str = "/v1/stream/a";
 
-/// A moment at which the pairs of these tests are in force: 2026.
+/// A time in 2026 at which the test certificates are valid.
 const NOW: Millis = Millis(1_790_000_000_000);
 
 const TEXT: (&str, &str) = ("content-type", "text/plain");
 
-/// A folder with a certificate for `localhost` and its key, made anew each time it is asked to.
+/// A directory with a regenerable certificate and key for `localhost`.
 struct Pair {
     folder: tempfile::TempDir,
 }
@@ -53,7 +53,7 @@ impl Pair {
         made.cert.pem()
     }
 
-    /// As [`Self::renew`], with days of 2026 or a later year between which the certificate is in force.
+    /// Like [`Self::renew`], with a validity period given as days in 2026 or later.
     fn renew_for(&self, from: (i32, u8, u8), until: (i32, u8, u8)) -> String {
         let mut parameters = rcgen::CertificateParams::new(vec!["localhost".to_owned()]).expect("a name");
         parameters.not_before = rcgen::date_time_ymd(from.0, from.1, from.2);
@@ -79,7 +79,7 @@ fn start(pair: &Pair, options: HttpOptions) -> (Server, Tls) {
     (Server::behind(Fake::new(), options, Front::default(), Some(tls.clone())), tls)
 }
 
-/// What a client that trusts `pem` alone speaks.
+/// A client configuration that trusts only `pem`.
 fn client(pem: &str, versions: &[&'static rustls::SupportedProtocolVersion], alpn: &[&[u8]]) -> Arc<ClientConfig> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(pem.as_bytes()).expect("a certificate")).expect("it can be trusted");
@@ -90,7 +90,7 @@ fn client(pem: &str, versions: &[&'static rustls::SupportedProtocolVersion], alp
     Arc::new(config)
 }
 
-/// What a server with TLS tells in its metrics.
+/// The metrics of a server with TLS.
 pub fn metrics() -> String {
     let pair = Pair::new();
     let (server, _) = start(&pair, HttpOptions::default());
@@ -158,7 +158,7 @@ fn http_2_is_chosen_in_the_handshake() {
     });
 }
 
-/// Renewals used to need a restart, and a restart ends every long-poll and event stream.
+/// A restart would end every long poll and SSE response.
 #[test]
 fn a_new_certificate_is_taken_without_dropping_a_connection() {
     let pair = Pair::new();
@@ -216,8 +216,7 @@ fn a_pair_that_does_not_work_changes_nothing_and_is_told_once() {
     }
 }
 
-/// A renewal that went wrong on the side of whoever renews, or a clock that was wrong there, took the place of a
-/// certificate that every client took.
+/// Regression: a faulty or misdated renewal replaced a valid certificate.
 #[test]
 fn a_renewal_that_clients_would_refuse_waits_while_the_old_one_is_in_force() {
     let pair = Pair::new();
@@ -235,7 +234,7 @@ fn a_renewal_that_clients_would_refuse_waits_while_the_old_one_is_in_force() {
     assert!(matches!(tls.reload(now(2028, 1)), Reloaded::Changed), "neither is in force, and somebody chose this one");
 }
 
-/// Nothing ever comes out of a pipe, and a server that reads it does not stop any more.
+/// Reading a pipe would block forever and prevent shutdown.
 #[test]
 fn what_is_no_file_is_not_read_as_a_certificate() {
     let pair = Pair::new();
@@ -249,7 +248,7 @@ fn what_is_no_file_is_not_read_as_a_certificate() {
     assert!(matches!(tls.reload_now(NOW), Reloaded::Refused(TlsError::NoFile(_))));
 }
 
-/// Who does not look at the log sees it in the metrics, and whoever looks there alone in the status.
+/// Operators who do not read the log must still see it.
 #[test]
 fn the_end_of_a_certificate_is_in_the_status_and_the_metrics() {
     let pair = Pair::new();
@@ -297,7 +296,7 @@ fn a_handshake_that_stalls_is_given_up() {
     trusting(&server, &pair.pem()).expect("others go on");
 }
 
-/// A client that is talked down to plain HTTP would send its key in the clear.
+/// A client downgraded to plain HTTP would send its key unencrypted.
 #[test]
 fn a_listener_with_tls_answers_nothing_in_the_clear_and_no_old_version() {
     let pair = Pair::new();
@@ -307,7 +306,7 @@ fn a_listener_with_tls_answers_nothing_in_the_clear_and_no_old_version() {
     let mut answer = Vec::new();
     plain.read_to_end(&mut answer).ok();
     assert!(!answer.starts_with(b"HTTP/"), "{answer:?}");
-    // A greeting of TLS 1.1: the record and the hello name it, and no extension offers more.
+    // A TLS 1.1 ClientHello, with no extension that offers a newer version.
     let suites = [0, 2, 0xc0, 0x13];
     let body = [&[3, 2][..], &[7; 32], &[0], &suites, &[1, 0]].concat();
     let length = u16::try_from(body.len()).expect("it is short");

@@ -1,4 +1,4 @@
-//! A reader of event streams that sees every byte.
+//! A byte-exact SSE client for tests.
 
 use crate::wire::{Answer, Server, request};
 use std::io::{Read, Write};
@@ -19,7 +19,7 @@ impl Event {
         serde_json::from_str(&self.data).expect("a control event is JSON")
     }
 
-    /// What a control event says: the next offset, whether that is the end, and whether of a closed stream.
+    /// A control event's next offset, up-to-date flag and closed flag.
     pub fn says(&self) -> (u64, bool, bool) {
         let control = self.control();
         let next = control["streamNextOffset"].as_str().and_then(|text| text.parse().ok()).expect("an offset");
@@ -27,19 +27,19 @@ impl Event {
     }
 }
 
-/// An answer that goes on.
+/// An open SSE response.
 pub struct Events {
     pub stream: TcpStream,
     pub head: Answer,
-    /// Bytes of chunks that came and were not taken apart.
+    /// Received bytes not yet de-chunked.
     chunked: Vec<u8>,
-    /// Bytes of events that came and were not read.
+    /// De-chunked bytes not yet parsed.
     text: Vec<u8>,
     ended: bool,
 }
 
 impl Events {
-    /// Asks for a target; its answer begins an event stream.
+    /// Requests a target and starts reading its event stream.
     pub fn open(server: &Server, target: &str, headers: &[(&str, &str)]) -> Self {
         let mut stream = server.connect();
         stream.write_all(&request("GET", target, headers, b"")).expect("the request is taken");
@@ -48,7 +48,7 @@ impl Events {
         Self { stream, head, chunked: Vec::new(), text: Vec::new(), ended: false }
     }
 
-    /// The next event, or nothing at the end of the answer.
+    /// The next event, or `None` at the end of the response.
     pub fn next(&mut self) -> Option<Event> {
         let start = Instant::now();
         loop {
@@ -66,7 +66,7 @@ impl Events {
         }
     }
 
-    /// The next two: data, and what follows it.
+    /// The next data event and its control event.
     pub fn pair(&mut self) -> (String, Event) {
         let data = self.next().expect("a data event");
         assert_eq!(data.kind, "data");
@@ -75,7 +75,7 @@ impl Events {
         (data.data, control)
     }
 
-    /// Everything to the end of the answer.
+    /// All remaining events.
     pub fn rest(&mut self) -> Vec<Event> {
         std::iter::from_fn(|| self.next()).collect()
     }
@@ -98,7 +98,7 @@ impl Events {
     }
 }
 
-/// Reads one event, as the standard has it.
+/// Parses one event as the standard specifies.
 fn event(text: &[u8]) -> Event {
     let text = std::str::from_utf8(text).expect("an event stream is UTF-8");
     assert!(!text.contains('\r'), "no line of ours ends in a carriage return");

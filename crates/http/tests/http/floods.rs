@@ -1,5 +1,4 @@
-//! Clients that would use up the server, or confuse it: floods of headers and of HTTP/2 frames, requests with two
-//! lengths, uploads that are announced and never sent.
+//! Abusive clients: header and HTTP/2 frame floods, conflicting lengths, and uploads that never arrive.
 
 use crate::fake::Fake;
 use crate::wire::{Server, request};
@@ -14,7 +13,7 @@ use std::time::{Duration, Instant};
 const PATH: &str = "/v1/stream/a";
 const TEXT: (&str, &str) = ("content-type", "text/plain");
 
-/// What the server says until it ends the connection.
+/// Reads until the server closes the connection.
 fn rest(stream: &mut TcpStream) -> String {
     let mut bytes = Vec::new();
     stream.read_to_end(&mut bytes).ok();
@@ -39,8 +38,7 @@ fn a_flood_of_headers_is_refused_at_its_bound() {
     assert_eq!(server.ask("GET", "/healthz", &[], b"").status, 200);
 }
 
-/// A proxy that believes one of two lengths and a server that believes the other see different requests in the same
-/// bytes, and the second of them is an attacker's with another client's key.
+/// If a proxy and the server trust different lengths, an attacker can smuggle a request under another client's key.
 #[test]
 fn a_request_with_two_lengths_ends_its_connection_and_smuggles_nothing() {
     let server = Server::start(Fake::new());
@@ -69,7 +67,7 @@ fn a_request_with_two_lengths_ends_its_connection_and_smuggles_nothing() {
     }
 }
 
-/// Whoever announced the largest bodies and sent nothing used to keep everybody else from writing.
+/// Regression: declaring large bodies and sending nothing blocked all other writes.
 #[test]
 fn uploads_that_are_announced_and_not_sent_take_no_room() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -93,7 +91,7 @@ fn uploads_that_are_announced_and_not_sent_take_no_room() {
     let announced: Vec<_> = (0..20).map(|_| announce(32 << 20, b"nothing")).collect();
     std::thread::sleep(Duration::from_millis(200));
     assert_eq!(server.ask("POST", PATH, &[TEXT], &vec![b'x'; 4 << 20]).status, 204, "others write");
-    // What is really held counts: with what the announced ones began with, 13 of 16 mebibytes are taken.
+    // Received bytes do count: together with the started uploads, 13 of 16 MiB are in use.
     let held: Vec<_> = (0..2).map(|_| announce(8 << 20, &vec![b'y'; 4 << 20])).collect();
     let start = Instant::now();
     while node.handle().status().ingress_bytes < 13 << 20 {
@@ -134,7 +132,7 @@ fn get() -> Vec<u8> {
         .concat()
 }
 
-/// Kinds of the frames that the server sends until it ends the connection or nothing comes for a while.
+/// The types of the frames received until the connection closes or goes quiet.
 pub fn kinds(stream: &mut TcpStream) -> Vec<u8> {
     stream.set_read_timeout(Some(Duration::from_millis(700))).expect("a timeout");
     let mut kinds = Vec::new();
@@ -155,7 +153,7 @@ pub fn http2(server: &Server) -> TcpStream {
     stream
 }
 
-/// Opening requests and taking them back at once costs a client nothing, and used to cost other servers everything.
+/// Opening and immediately resetting requests is free for a client, and has exhausted other servers.
 #[test]
 fn a_rapid_reset_flood_ends_its_connection_or_costs_no_more_than_its_frames() {
     let fake = Fake::new();
@@ -213,7 +211,7 @@ fn frames_without_end_end_their_connection() {
     ] {
         let mut stream = http2(&server);
         stream.set_write_timeout(Some(Duration::from_secs(2))).expect("a timeout");
-        // A flood whose answers nobody reads stops by itself: the server reads no more than it could answer.
+        // A flood whose responses are not read stalls, because the server stops reading.
         let taken = stream.write_all(&flood).is_ok();
         let start = Instant::now();
         assert_eq!(server.ask("GET", "/healthz", &[], b"").status, 200, "{what}: others are served");
@@ -231,7 +229,7 @@ fn frames_without_end_end_their_connection() {
     assert!(said.contains(&GOAWAY) || stream.read(&mut [0]).is_ok_and(|n| n == 0), "{said:?}");
 }
 
-/// A reader who takes a little now and then holds what was read for it; the bound is on all of them together.
+/// A slow reader holds its response in memory, against a budget that all readers share.
 #[test]
 fn a_reader_who_takes_too_little_is_cut_and_gives_its_room_back() {
     let options = HttpOptions {
@@ -254,8 +252,7 @@ fn a_reader_who_takes_too_little_is_cut_and_gives_its_room_back() {
     }
 }
 
-/// Readers of one key who took their answers at the floor held all the memory there is for answers, and everybody else
-/// was refused.
+/// Regression: one key's readers at the minimum rate used the whole response budget.
 #[test]
 fn slow_readers_of_one_key_leave_room_for_those_of_another() {
     let options = HttpOptions { answer_bytes_held_max: 32 << 20, answer_room_wait_ms_max: 300, ..Default::default() };

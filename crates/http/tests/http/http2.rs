@@ -1,4 +1,4 @@
-//! What HTTP/2 must keep of what HTTP/1.1 promises: a refusal reaches its client, and a head has its bounds.
+//! HTTP/2 keeps HTTP/1.1's guarantees: rejections reach the client, and heads are limited.
 
 use crate::fake::Fake;
 use crate::floods::{HEADERS, RST_STREAM, SETTINGS, frame, http2, kinds, literal};
@@ -17,7 +17,7 @@ const DATA: u8 = 0;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
-/// The head of an append that is refused for what it says, before anything of its body is read.
+/// The head of an append that is rejected before its body is read.
 fn refused() -> Vec<u8> {
     let fields = [
         (":method", "POST"),
@@ -30,7 +30,7 @@ fn refused() -> Vec<u8> {
     fields.into_iter().flat_map(|(name, value)| literal(name, value)).collect()
 }
 
-/// Begins a request that is refused, and gives the connection once its answer is there.
+/// Starts a rejected request, and returns the connection once the response has arrived.
 fn refuse(server: &Server) -> (TcpStream, Vec<u8>) {
     let mut stream = http2(server);
     kinds(&mut stream);
@@ -41,8 +41,8 @@ fn refuse(server: &Server) -> (TcpStream, Vec<u8>) {
     (stream, said)
 }
 
-/// A stream that was reset while its body was on the way used to reach clients as an error of the connection, without
-/// the refusal: curl said "stream error", others hung.
+/// Regression: resetting the stream during the upload hid the rejection. curl reported "stream error", and other
+/// clients hung.
 #[test]
 fn a_refusal_over_http_2_is_not_followed_by_a_reset_while_its_body_still_comes() {
     let server = Server::start(Fake::new());
@@ -91,7 +91,7 @@ fn curl_sees_every_refusal_over_http_2() {
             .stderr(Stdio::piped())
             .spawn()
             .expect("curl starts");
-        // curl may end before it took everything; what it says tells.
+        // curl may exit before reading all input. Its output decides.
         curl.stdin.take().expect("a pipe").write_all(body).ok();
         let said = curl.wait_with_output().expect("curl ends");
         String::from_utf8_lossy(&[said.stdout, said.stderr].concat()).into_owned()
@@ -105,7 +105,7 @@ fn curl_sees_every_refusal_over_http_2() {
     }
 }
 
-/// The bounds of a request's head held over HTTP/1.1 alone.
+/// Regression: the head limits applied only to HTTP/1.1.
 #[test]
 fn a_flood_of_headers_is_refused_at_its_bound_over_http_2_with_a_body_that_says_so() {
     let server = Server::start(Fake::new());

@@ -1,6 +1,6 @@
-//! Every answer that a write can get, driven through a server and read with the published parsers.
+//! Provokes every published write response from a server, and checks it with the published parsers.
 //!
-//! The table below holds each row of the published inventory: driven, or why not. A row that is missing fails.
+//! The table below lists each row of the published inventory as tested, or gives a reason. A missing row fails.
 
 use crate::fake::{Fake, Stage, digest, snapshot_digest};
 use crate::wire::{Answer, Server, request};
@@ -17,12 +17,12 @@ use ursula_headers::snapshot::{PartStaged, SnapshotPublishAnswer};
 use ursula_headers::write_outcome::classify;
 use ursula_headers::write_outcome::inventory::{INVENTORY, ProducerShape, Row, Shape, Source, row};
 
-/// What is done about a row.
+/// How a row is tested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fate {
-    /// Driven against every server.
+    /// Tested against every server.
     Driven,
-    /// Driven against a node that plays faults; a healthy one never sends it.
+    /// Tested against a fault-injecting node, since a healthy one never sends it.
     Played,
     /// Never sent by this server.
     Foreign(&'static str),
@@ -140,7 +140,7 @@ fn every_row_that_applies_is_answered_as_published() {
     }
 }
 
-/// Compares an answer with its row, by the published parsers.
+/// Compares a response with its row, using the published parsers.
 pub fn check(row: &Row, answer: &Answer) {
     let id = row.id;
     assert_eq!(answer.status, row.status, "{id}: {answer:?}");
@@ -260,7 +260,7 @@ impl Driver<'_> {
         FATES.iter().filter(|(_, fate)| *fate == Fate::Driven).map(|(id, _)| *id)
     }
 
-    /// Makes the stream, or finds it; its token.
+    /// Creates or finds the stream, and returns its incarnation ID.
     pub fn create(&self) -> String {
         let answer = self.server.ask("PUT", PATH, &[TYPE], b"");
         assert!(matches!(answer.status, 200 | 201), "{answer:?}");
@@ -271,7 +271,7 @@ impl Driver<'_> {
         self.server.ask("POST", PATH, &[&[TYPE], headers].concat(), body)
     }
 
-    /// A tokened keyed append, as the replicator sends it.
+    /// A conditional keyed append, as the SQLite replicator sends it.
     pub fn keyed(&self, token: &str, epoch: u64, seq: u64, body: &[u8]) -> Answer {
         let (epoch, seq, digest) = (epoch.to_string(), seq.to_string(), digest(body));
         let key = [
@@ -284,7 +284,7 @@ impl Driver<'_> {
         self.post(&key, body)
     }
 
-    /// Appends `keys` one after the other, and gives the answer to the last.
+    /// Appends `keys` in order, and returns the last response.
     fn keys(&self, keys: &[(u64, u64)]) -> Answer {
         let token = self.create();
         let mut answer = None;

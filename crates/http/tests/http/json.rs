@@ -66,7 +66,7 @@ fn what_holds_no_message_is_refused_and_changes_nothing() {
     assert!(told.contains("at byte 4"), "{told}");
 }
 
-/// What is wrong with a body is told only for a write that would otherwise apply, in the contract's order.
+/// A body error is reported only for a write that would otherwise apply.
 #[test]
 fn json_is_judged_after_the_content_type_and_after_closure() {
     let server = Server::start(Fake::new());
@@ -86,7 +86,7 @@ fn json_is_judged_after_the_content_type_and_after_closure() {
     assert_eq!(server.ask("POST", PATH, &[CLOSES], b"").status, 204);
 }
 
-/// A repeat is recognised by the digest of the body as it was sent, not as it is kept.
+/// A retry is recognised by the digest of the body as sent, not as stored.
 #[test]
 fn a_keyed_write_is_recognised_by_the_bytes_that_were_sent() {
     let server = Server::start(Fake::new());
@@ -157,7 +157,7 @@ fn an_answer_ends_behind_a_message_and_one_message_is_sent_whole() {
     }
 }
 
-/// A client of another server stalled on a batch without a message (its issue 264).
+/// A client of another server stalled on a batch without a message.
 #[test]
 fn events_hold_complete_arrays_and_never_an_empty_one() {
     let server = Server::start(Fake::new());
@@ -207,7 +207,7 @@ fn a_large_body_is_taken_apart_and_comes_back_in_several_answers() {
     }
 }
 
-/// A snapshot, or retention, up to the middle of a message would leave half of one at the front of what can be read.
+/// A snapshot or retention offset inside a message would leave half a message readable.
 #[test]
 fn snapshots_and_retention_end_between_two_messages() {
     let server = Server::start(Fake::new());

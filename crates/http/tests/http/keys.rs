@@ -1,4 +1,4 @@
-//! Keys, accounts and plans, and what each of them is answered.
+//! Keys, accounts and plans.
 
 use crate::fake::Fake;
 use crate::wire::{Answer, Server};
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 pub const PATH: &str = "/v1/stream/app/db";
 pub const TEXT: (&str, &str) = ("content-type", "text/plain");
 
-/// A server, and the key of whoever runs it.
+/// A server with an admin key.
 pub struct Keyed {
     pub fake: Fake,
     pub server: Server,
@@ -24,20 +24,20 @@ impl Keyed {
         Self { fake, server, admin }
     }
 
-    /// Asks with a key.
+    /// Sends a request with a key.
     pub fn ask(&self, key: &str, method: &str, target: &str, headers: &[(&str, &str)], body: &[u8]) -> Answer {
         let bearer = format!("Bearer {key}");
         let headers: Vec<_> = headers.iter().copied().chain([("authorization", bearer.as_str())]).collect();
         self.server.ask(method, target, &headers, body)
     }
 
-    /// Manages as the administrator.
+    /// Sends a management request as the administrator.
     pub fn manage(&self, method: &str, target: &str, body: &Value) -> Answer {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         self.ask(&self.admin, method, target, &[], body.as_bytes())
     }
 
-    /// A new key: its id and its spelling.
+    /// Creates a key, and returns its ID and full text.
     pub fn key(&self, settings: &Value) -> (String, String) {
         let made = self.manage("POST", "/v1/keys", settings);
         let key = secret(&made);
@@ -45,7 +45,7 @@ impl Keyed {
     }
 }
 
-/// The key in the answer to its making.
+/// Extracts the key from a creation response.
 pub fn secret(made: &Answer) -> String {
     assert_eq!(made.status, 201, "{}", made.text());
     value(made)["key"].as_str().expect("a key").to_owned()
@@ -91,7 +91,7 @@ fn a_server_is_open_again_only_when_its_last_key_is_revoked_on_purpose() {
     let target = format!("/v1/keys/{}", &keyed.admin[3..15]);
     assert_eq!(keyed.manage("DELETE", &target, &Value::Null).told(), (409, "ADMIN_KEY_LAST".to_owned()));
     assert_eq!(keyed.manage("DELETE", &format!("{target}?last=true"), &Value::Null).status, 200);
-    // A key that expired is left: nobody can ask, and nothing is open.
+    // Only an expired key is left. No request is accepted, and the server is not open.
     let refused = keyed.server.ask("GET", "/v1/keys", &[], b"");
     assert_eq!(refused.told(), (401, "INVALID_CREDENTIAL".to_owned()), "{id} expired, and was not revoked");
 
@@ -117,7 +117,7 @@ fn a_key_does_what_its_scopes_say_and_where_its_prefixes_say() {
         ("DELETE", PATH, &["delete"]),
     ];
     for scope in ["read", "append", "create", "snapshot", "metrics", "delete"] {
-        // The status is the whole server's, so that no prefix bounds it.
+        // The status covers the whole server, so prefixes do not apply to it.
         let (within, beside): (&[&str], &[&str]) = match scope {
             "metrics" => (&[], &[]),
             _ => (&["other", "app"], &["ap", "app/d", "app/db/snapshot"]),
@@ -140,7 +140,7 @@ fn a_key_does_what_its_scopes_say_and_where_its_prefixes_say() {
     }
 }
 
-/// The spelling of a path must not be a way around a prefix.
+/// Percent-encoding must not bypass a prefix.
 #[test]
 fn a_prefix_is_compared_with_the_path_that_is_used() {
     let keyed = Keyed::start();
@@ -219,7 +219,7 @@ fn a_request_that_is_repeated_makes_one_key() {
     assert_eq!(value(&again)["key"], Value::Null, "its secret was told once");
     assert_eq!(ask("r-1", br#"{"scopes":["append"]}"#).told(), (409, "REQUEST_ID_REUSED".to_owned()));
     assert_eq!(ask("r-2", br#"{"scopes":["read"]}"#).status, 201);
-    // An end in seconds was counted anew by each repeat, so that no repeat ever asked for the same key.
+    // Regression: each retry recomputed a relative expiry, and so asked for a different key.
     let first = ask("r-3", br#"{"scopes":["read"],"expires_in_s":3600}"#);
     keyed.fake.pass(30_000);
     let again = ask("r-3", br#"{"scopes":["read"],"expires_in_s":3600}"#);
@@ -255,7 +255,7 @@ fn a_credential_that_is_none_and_one_that_is_over_are_told_apart() {
     assert_eq!(revoked.told(), (409, "KEY_REVOKED".to_owned()), "for good");
 }
 
-/// A server that does not know its keys is neither open nor does it take any key for granted.
+/// A server that does not know its keys is not open and accepts no key.
 #[test]
 fn while_the_keys_are_not_known_nobody_is_let_in() {
     let keyed = Keyed::start();
@@ -377,7 +377,7 @@ fn an_account_and_a_plan_are_deleted_when_nothing_uses_them() {
     );
 }
 
-/// Somebody who revokes a key by mistake with all of it must not find its secret in an answer or in a log.
+/// If a whole key is passed as the ID by mistake, its secret must not appear in a response or the log.
 #[test]
 fn a_key_in_place_of_its_id_is_not_repeated() {
     let keyed = Keyed::start();
@@ -389,7 +389,7 @@ fn a_key_in_place_of_its_id_is_not_repeated() {
     }
 }
 
-/// Some clients answer every 403 with another attempt at once, in a loop without end.
+/// Some clients retry every 403 immediately and forever.
 #[test]
 fn whoever_asks_in_vain_again_and_again_is_answered_slowly_and_holds_nothing_up() {
     let keyed = Keyed::start();
@@ -397,7 +397,7 @@ fn whoever_asks_in_vain_again_and_again_is_answered_slowly_and_holds_nothing_up(
     for _ in 0..6 {
         assert_eq!(keyed.ask("wrong", "POST", PATH, &[TEXT], b"x").status, 401);
     }
-    // 100, 200 and 400 ms behind the three that are free.
+    // Delays of 100, 200 and 400 ms follow the first three rejections.
     assert!(start.elapsed() >= Duration::from_millis(700), "{:?}", start.elapsed());
     keyed.fake.seen();
     std::thread::scope(|scope| {
@@ -407,7 +407,7 @@ fn whoever_asks_in_vain_again_and_again_is_answered_slowly_and_holds_nothing_up(
     });
 }
 
-/// A connection that is closed with bytes of the body unread looks like a reset, and a reset like an unknown outcome.
+/// Closing with unread body bytes causes a reset, which looks like an unknown outcome.
 #[test]
 fn a_refused_upload_is_read_away_so_that_its_sender_sees_the_refusal() {
     let keyed = Keyed::start();

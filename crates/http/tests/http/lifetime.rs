@@ -1,4 +1,4 @@
-//! Streams that end by themselves.
+//! Stream expiry.
 
 use crate::fake::Fake;
 use crate::wire::Server;

@@ -1,6 +1,6 @@
-//! The HTTP interface, asked over real connections.
+//! Tests of the HTTP API over real connections.
 //!
-//! `fake` is a node in memory around the real stream machine; it plays the faults that a healthy node never shows.
+//! `fake` is an in-memory node around the real stream machine. It injects faults that a healthy node never has.
 
 mod backups;
 mod bodies;

@@ -1,4 +1,4 @@
-//! What lives beside the node, through the listeners of the node.
+//! A service mounted on the node's listeners.
 
 use crate::fake::Fake;
 use crate::keys::{secret, value};
@@ -29,7 +29,7 @@ impl Told for Page {
     }
 }
 
-/// A socket that says back what it is told, until the server stops.
+/// An upgraded socket that echoes its input until shutdown.
 async fn echo(mut request: Request, closing: Closing) -> Response {
     let upgrade = hyper::upgrade::on(&mut request);
     tokio::spawn(async move {
@@ -61,7 +61,7 @@ fn routers(closing: Closing) -> Routers {
     Routers { xrpc, operator: Router::new().route("/v1/pds/accounts", get(async || "accounts")) }
 }
 
-/// A server whose accounts serve or do not.
+/// A server whose PDS is available or not.
 fn server(front: Front, broken: Option<&str>) -> Server {
     let server = highwater_http::Server::new(Fake::new(), HttpOptions::default());
     let routers = broken.map_or_else(|| Ok(routers(server.closing())), |why| Err(why.to_owned()));
@@ -80,7 +80,7 @@ fn the_protocol_is_asked_without_a_key_of_the_server_and_its_operator_with_one()
     assert_eq!(server.ask("GET", "/v1/pds/accounts", &[], b"").status, 401);
     assert_eq!(server.ask("GET", "/v1/pds/accounts", &[("authorization", &reader)], b"").status, 403);
     assert_eq!(server.ask("GET", "/v1/pds/accounts", &[("authorization", &admin)], b"").status, 200);
-    // A token of the protocol's own is no key of this server's, and none of its business.
+    // An AT Protocol token is not an API key, and is passed through.
     let token = [("authorization", "Bearer eyJ0eXAiOiJhdCtqd3QifQ.e30.AA"), ("origin", "https://example.com")];
     let answer = server.ask("GET", "/xrpc/whoami", &token, b"");
     assert_eq!((answer.status, answer.text().as_str()), (200, "127.0.0.1"));
@@ -94,7 +94,7 @@ fn the_protocol_is_asked_without_a_key_of_the_server_and_its_operator_with_one()
     assert!(metrics.contains("\nhighwater_pds_accounts 3\n"), "{metrics}");
 }
 
-/// In open mode a name that is somebody else's would let a page of theirs in; the answer is worded as the protocol has it.
+/// The open mode host check applies here too, with an XRPC error body.
 #[test]
 fn open_mode_answers_this_machine_alone_below_xrpc_too() {
     let server = server(Front::default(), None);
@@ -123,7 +123,7 @@ fn a_service_that_does_not_serve_says_why_and_the_streams_go_on() {
     assert!(!ready.text().contains(why), "the public is not told why");
 }
 
-/// What this server answers below the protocol's paths by itself is on the protocol's page; `PdsUnavailable` was on none.
+/// Regression: `PdsUnavailable` was on no reference page.
 #[test]
 fn every_name_that_is_answered_before_a_method_is_asked_stands_on_the_page() {
     const PAGE: &str = include_str!("../../../../docs/reference/xrpc.md");
@@ -159,7 +159,7 @@ fn a_server_without_accounts_says_that_it_has_none() {
     assert_eq!(value(&server.ask("GET", "/v1/admin/status", &[], b""))["pds"], Value::Null);
 }
 
-/// A connection that became a socket used to be no connection any more: nobody counted it, and nobody waited for it.
+/// Regression: an upgraded connection was no longer counted or awaited at shutdown.
 #[test]
 fn a_socket_keeps_its_connections_place_and_ends_when_the_server_stops() {
     let mut server = server(Front::default(), None);

@@ -1,4 +1,4 @@
-//! The real node behind the real listener: what it stores is there again, and it answers as the fake one does.
+//! A real node behind a real listener: durability, and agreement with the fake node.
 
 use crate::events::Events;
 use crate::inventory::{Driver, check};
@@ -71,8 +71,7 @@ fn what_was_acknowledged_is_there_after_a_restart() {
     node.shutdown().expect("a clean end");
 }
 
-/// A record of producers kept apart from the data once made another server apply a repeat twice after a crash, or
-/// refuse it (its issue 143).
+/// Another server stored producer state apart from the data, and after a crash applied a retry twice or rejected it.
 #[test]
 fn a_keyed_write_is_recognised_after_a_restart() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -200,7 +199,7 @@ fn the_largest_body_that_is_advertised_is_taken() {
     node.shutdown().expect("a clean end");
 }
 
-/// Every group had lost its index, every stream was answered 503, and `/readyz` said 200: a balancer went on sending.
+/// Regression: `/readyz` returned 200 while every group had lost its index, so a load balancer kept sending requests.
 #[test]
 fn a_node_whose_every_group_refuses_is_not_ready_and_says_why() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -225,7 +224,7 @@ fn a_node_whose_every_group_refuses_is_not_ready_and_says_why() {
     node.shutdown().expect("a clean end");
 }
 
-/// Closing a stream cost its readers the last data on another server (its issue 376).
+/// On another server, closing a stream lost its last data for readers.
 #[test]
 fn readers_under_load_get_the_last_data_of_a_stream_before_its_end() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -310,7 +309,7 @@ fn a_message_larger_than_an_answer_comes_whole_and_its_neighbours_apart() {
     node.shutdown().expect("a clean end");
 }
 
-/// Another server let a stream end although it was closed, or read at its end, just before (its issue 392).
+/// Another server expired a stream that had just been closed or read at its end.
 #[test]
 fn a_window_begins_anew_with_everything_that_reaches_a_stream_but_a_head() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -342,7 +341,7 @@ fn a_window_begins_anew_with_everything_that_reaches_a_stream_but_a_head() {
                 let body = if *name == "append" { &b"x"[..] } else { b"" };
                 let touched = server.ask(method, &format!("{path}{query}"), headers, body);
                 assert!(touched.status < 300, "{name}: {touched:?}");
-                // Half a second behind the end of a window that did not begin anew, the slack of an eighth included.
+                // Half a second past the original deadline, including its slack of an eighth.
                 std::thread::sleep(Duration::from_millis(1_400));
                 let status = server.ask("HEAD", &path, &[], b"").status;
                 assert_eq!(status, if *renews { 200 } else { 404 }, "{name}");

@@ -1,6 +1,6 @@
-//! The order in which a write is judged: size, head, routing, early answer, pressure, body, and then the stream.
+//! The order of a write's checks: size, headers, routing, early result, backpressure, body, and then the stream's own.
 //!
-//! Each test breaks everything from one step on and sees that step's answer, and that no later step was reached.
+//! Each test fails every step from one on, and checks that only that step responds.
 
 use crate::fake::{Fake, Stage, digest};
 use crate::wire::{Answer, Server, request};
@@ -10,7 +10,7 @@ use std::io::Write;
 const PATH: &str = "/v1/stream/a";
 const TEXT: (&str, &str) = ("content-type", "text/plain");
 
-/// Fails every stage of a write, so that a step that is passed shows.
+/// Makes every step of a write fail, so that a skipped step shows.
 fn break_all(fake: &Fake) {
     fake.fail(Stage::Route, Unavailable::NoLeader { group: 0 });
     fake.fail(Stage::Early, Unavailable::ApplyStopped);
@@ -18,7 +18,7 @@ fn break_all(fake: &Fake) {
     fake.fail(Stage::Write, Unavailable::HistoryPending);
 }
 
-/// Sends a head alone; nothing of the body is needed for these answers.
+/// Sends only the head. These responses need no body.
 fn head_only(server: &Server, method: &str, target: &str, headers: &[(&str, &str)]) -> Answer {
     let mut stream = server.connect();
     stream.write_all(&request(method, target, headers, b"")).expect("the head is taken");

@@ -1,4 +1,4 @@
-//! Random requests: whatever comes, the answer is one of the contract's, and never the server's fault.
+//! Random requests always get a protocol response, never a server error.
 
 use crate::fake::Fake;
 use axum::Router;
@@ -80,7 +80,7 @@ proptest! {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         let routes = router(Fake::new(), HttpOptions::default());
         for (method, target, headers, body) in requests {
-            // A wait would only make this slow; every other long-poll is tested where it belongs.
+            // Waiting would only slow this test. Long polls are tested elsewhere.
             if target.contains("live=long-poll") { continue }
             let Ok(mut request) = Request::builder().method(method.clone()).uri(&target).body(Body::from(body)) else { continue };
             request.headers_mut().insert("host", HeaderValue::from_static("localhost"));

@@ -131,7 +131,7 @@ fn caches_keep_bytes_and_nothing_that_soon_is_wrong() {
     assert_eq!(get(&server, "offset=now", &[]).header("etag"), None);
 }
 
-/// An entity tag that was blind to closure kept readers of another server waiting for ever (its issues 220 and 227).
+/// On another server, an ETag that ignored closure kept readers waiting forever.
 #[test]
 fn an_entity_tag_changes_with_bytes_closure_and_token() {
     let server = Server::start(Fake::new());
@@ -161,8 +161,7 @@ fn an_entity_tag_changes_with_bytes_closure_and_token() {
     assert_eq!(get(&server, "offset=0", &[("if-none-match", &closed)]).text(), "xyz");
 }
 
-/// A page that ended at the tail says so; the same page after more was appended does not, and must not be taken from
-/// a cache as if it did.
+/// A response that reached the tail must not be served from a cache after more is appended.
 #[test]
 fn an_entity_tag_changes_when_the_end_moves_away() {
     let server = Server::start(Fake::new());
@@ -231,7 +230,7 @@ fn a_long_poll_notices_that_its_stream_is_gone_or_another() {
             let waiting = scope.spawn(|| get(&server, "offset=3&live=long-poll&timeout_ms=9000", &[]));
             std::thread::sleep(Duration::from_millis(100));
             if again {
-                // One step for the waiting reader: it must not see the moment between.
+                // Do both in one step, so that the reader cannot see the state between.
                 server.ask("DELETE", PATH, &[], b"");
                 server.ask("PUT", PATH, &[TEXT], b"abc");
             } else {
@@ -244,7 +243,7 @@ fn a_long_poll_notices_that_its_stream_is_gone_or_another() {
     }
 }
 
-/// A reader who went away must not hold its place until the wait is over.
+/// A disconnected reader must not hold its slot until the timeout.
 #[test]
 fn a_long_poll_ends_when_its_reader_goes_away() {
     let fake = Fake::new();

@@ -1,4 +1,4 @@
-//! What was begun ends with the key, the account or the openness that allowed it.
+//! Requests in flight end when the key, the account or the open mode that allowed them does.
 
 use crate::fake::Fake;
 use crate::keys::{Keyed, PATH, TEXT, secret, value};
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::time::{Duration, Instant};
 
-/// An event stream once outlived the key that it was opened with (another server's issue 211).
+/// On another server, an event stream outlived its key.
 #[test]
 fn a_live_read_ends_with_its_key() {
     type End = fn(&Keyed, &str);
@@ -60,7 +60,7 @@ fn a_live_read_ends_with_its_key() {
     }
 }
 
-/// Sends a request's head and all of its body but the last byte, which the caller sends.
+/// Sends a request except for the last byte of its body, which the caller sends.
 fn half(server: &Server, key: Option<&str>, method: &str, target: &str, body: &[u8]) -> std::net::TcpStream {
     let bearer = key.map(|key| format!("Bearer {key}"));
     let headers: Vec<_> = bearer.iter().map(|bearer| ("authorization", bearer.as_str())).chain([TEXT]).collect();
@@ -70,7 +70,7 @@ fn half(server: &Server, key: Option<&str>, method: &str, target: &str, body: &[
     stream
 }
 
-/// Whoever held a leaked key kept a request half sent, and had a new administrator's key after the old one was revoked.
+/// Regression: the holder of a leaked key kept a request half sent, and got a new admin key after the revocation.
 #[test]
 fn a_request_that_was_half_sent_when_its_key_was_revoked_does_nothing() {
     let keyed = Keyed::start();
@@ -113,7 +113,7 @@ fn a_request_that_was_half_sent_to_an_open_server_does_nothing_once_there_is_a_k
     }
 }
 
-/// An event stream went on with what the bucket's next owner wrote, and an upload ended in its streams.
+/// Regression: an event stream showed the next owner's writes, and an upload landed in the next owner's stream.
 #[test]
 fn what_an_account_began_in_a_bucket_ends_when_the_bucket_is_anothers() {
     let keyed = Keyed::start();
@@ -130,7 +130,7 @@ fn what_an_account_began_in_a_bucket_ends_when_the_bucket_is_anothers() {
     assert_eq!(keyed.manage("PATCH", "/v1/accounts/team", &json!({ "buckets": [] })).status, 200);
     keyed.ask(&keyed.admin, "POST", PATH, &[TEXT], b"the next owner's");
     let mut told = String::new();
-    // Its end is a chunk of nothing; the connection stays.
+    // The response ends with an empty chunk, and the connection stays open.
     let mut piece = [0; 4096];
     while !told.ends_with("0\r\n\r\n") {
         let read = live.read(&mut piece).expect("the events end within the bound");
@@ -142,7 +142,7 @@ fn what_an_account_began_in_a_bucket_ends_when_the_bucket_is_anothers() {
     assert_eq!(keyed.ask(&keyed.admin, "GET", PATH, &[], b"").text(), "xthe next owner's");
 }
 
-/// What a slow reader had begun to read went on to its last byte, hours behind the revocation of its key.
+/// Regression: a slow download continued for hours after its key was revoked.
 #[test]
 fn a_long_answer_breaks_off_with_its_key() {
     const BYTES: usize = 24 << 20;

@@ -1,4 +1,4 @@
-//! Snapshots, retention and what never changes, over the wire.
+//! Snapshots, retention and immutable resources.
 
 use crate::fake::{Fake, Stage, snapshot_digest};
 use crate::wire::{Answer, Server, request};
@@ -40,7 +40,7 @@ fn read(server: &Server, offset: u64, headers: &[(&str, &str)]) -> Answer {
     server.ask("GET", &format!("{PATH}/snapshot/{offset:020}"), headers, b"")
 }
 
-/// With one request and in parts, from the body's first byte over the bound on; what was staged can still be used.
+/// Applies both to one request and to parts, from the first byte over the limit. Staged parts stay usable.
 #[test]
 fn a_snapshot_that_is_too_large_is_refused_with_the_bound_and_changes_nothing() {
     let server = Server::start(Fake::with(Options { snapshot_bytes_max: 12, ..Options::default() }));
@@ -153,7 +153,7 @@ fn publish_as(server: &Server, offset: u64, content_type: &str, headers: &[(&str
     server.ask("PUT", &format!("{PATH}/snapshot/{offset}"), &[&content_type[..], headers].concat(), body)
 }
 
-/// A client that sends a gibibyte again because an answer was lost should be told before it does.
+/// A client that retries a 1 GiB publish after a lost response should not have to send it again.
 #[test]
 fn an_identical_publish_is_answered_before_its_body_is_read() {
     let fake = Fake::new();
@@ -367,8 +367,7 @@ fn an_immutable_path_has_one_spelling_and_holds_the_token() {
     ImmutableSnapshotRead::parse(part.pairs()).expect("marked");
 }
 
-/// A newer snapshot takes the place of one that is being read, and its parts go: the reader must not take what it got for the
-/// whole, and finds the newer one.
+/// A newer snapshot replaces one being downloaded. The partial download must not look complete.
 #[test]
 fn an_answer_whose_snapshot_is_replaced_on_the_way_breaks_off() {
     let server = Server::start(Fake::new());

@@ -1,4 +1,4 @@
-//! Reads that go on as a stream of events.
+//! Reads as server-sent events.
 
 use crate::events::Events;
 use crate::fake::{Fake, Stage};
@@ -107,7 +107,7 @@ fn a_connection_goes_on_with_another_request_behind_the_end_of_events() {
     assert_eq!(crate::wire::Answer::read(&mut events.stream, "HEAD").status, 200);
 }
 
-/// Closing a stream cost its readers the last data on another server (its issue 376), whenever the close came with it.
+/// On another server, data that arrived with the close was lost for readers.
 #[test]
 fn the_last_data_comes_before_the_end_whenever_the_close_comes() {
     let fake = Fake::new();
@@ -170,7 +170,8 @@ fn a_long_stream_comes_in_pieces_each_with_its_offset() {
     assert_eq!(events.next(), None);
 }
 
-/// A piece that ended inside a character made two broken ones; whoever comes again in between must not lose it either.
+/// Regression: a chunk that ended inside a character produced two broken ones. A client that reconnects in between must
+/// not lose it either.
 #[test]
 fn a_character_cut_by_an_append_is_shown_when_it_is_whole() {
     let fake = Fake::new();
@@ -223,7 +224,7 @@ fn a_stream_that_goes_or_becomes_another_ends_its_events() {
     }
 }
 
-/// A reader that takes nothing costs a writer nothing, and holds one piece.
+/// A stalled reader does not slow writers, and holds only one chunk.
 #[test]
 fn a_slow_reader_slows_nobody_and_gets_everything_when_it_reads() {
     let fake = Fake::new();
@@ -246,7 +247,7 @@ fn a_slow_reader_slows_nobody_and_gets_everything_when_it_reads() {
     assert_eq!(bytes, 20 << 20);
 }
 
-/// A read, an encoding and a turn of the node for each of a thousand readers was what an event cost.
+/// Otherwise each event would cost a read, an encoding and a node iteration per reader.
 #[test]
 fn readers_at_the_end_of_a_stream_share_one_read_and_its_events() {
     let fake = Fake::new();

@@ -15,7 +15,7 @@ use tokio::net::TcpListener;
 /// More than the sockets' buffers hold.
 const SENT_BYTES: usize = 32 << 20;
 
-/// Leaves HTTP, and sends bytes.
+/// Upgrades the connection and sends bytes.
 async fn leave(mut request: Request) -> Response<Body> {
     let upgrade = hyper::upgrade::on(&mut request);
     tokio::spawn(async move {
@@ -35,8 +35,8 @@ fn ask(address: SocketAddr, headers: &str) -> TcpStream {
     stream
 }
 
-/// Bounds of HTTP used to hold for whatever came after it: a relay that reads nothing for a minute, because it is over its own
-/// limit, would have been cut after half of that.
+/// Regression: HTTP timeouts applied after an upgrade, so a relay pausing for a minute was disconnected after 30
+/// seconds.
 #[test]
 fn a_connection_that_left_http_may_stall_longer_than_http_allows() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");

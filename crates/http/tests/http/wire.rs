@@ -26,12 +26,12 @@ impl Server {
         Self::behind(service, options, Front::default(), None)
     }
 
-    /// A server whose listener has this front, and TLS or not.
+    /// A server with this listener policy, and optionally TLS.
     pub fn behind<S: Service>(service: S, options: HttpOptions, front: Front, tls: Option<Tls>) -> Self {
         Self::built(highwater_http::Server::new(service, options), front, tls)
     }
 
-    /// A server that was built already.
+    /// Runs a prebuilt server.
     pub fn built<S: Service>(server: highwater_http::Server<S>, front: Front, tls: Option<Tls>) -> Self {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
@@ -57,7 +57,7 @@ impl Server {
         stream
     }
 
-    /// Sends one request with a `Host`, and a `Content-Length` where there is a body; reads the answer.
+    /// Sends one request with `Host` and any `Content-Length`, and reads the response.
     pub fn ask(&self, method: &str, target: &str, headers: &[(&str, &str)], body: &[u8]) -> Answer {
         let mut stream = self.connect();
         stream.write_all(&request(method, target, headers, body)).expect("the request is taken");
@@ -91,7 +91,7 @@ pub fn request(method: &str, target: &str, headers: &[(&str, &str)], body: &[u8]
     [head.as_bytes(), b"\r\n", body].concat()
 }
 
-/// An answer as it came.
+/// A raw HTTP response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer {
     pub status: u16,
@@ -100,12 +100,12 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// Reads one answer; a connection that ends before it is whole is a failed test.
+    /// Reads one response, and panics if the connection ends first.
     pub fn read(stream: &mut TcpStream, method: &str) -> Self {
         Self::try_read(stream, method).expect("a whole answer")
     }
 
-    /// Reads one answer, or says how the connection ended before it was whole.
+    /// Reads one response, or reports how the connection ended.
     pub fn try_read(stream: &mut impl Read, method: &str) -> Result<Self, String> {
         let mut bytes = Vec::new();
         let end = loop {

@@ -1,4 +1,4 @@
-//! What writes are answered, and what they leave behind.
+//! The responses to writes, and their effects.
 
 use crate::fake::{Fake, digest};
 use crate::wire::{Answer, Server};
@@ -44,8 +44,7 @@ fn a_stream_deleted_and_created_again_has_another_token() {
     assert_ne!(second.header("stream-incarnation"), Some(token));
 }
 
-/// A setting that this server does not know yet must not be dropped in silence: the stream would begin empty instead of
-/// with what its writer meant.
+/// An unsupported setting must not be ignored, or the stream would start without what its writer intended.
 #[test]
 fn settings_that_are_not_offered_create_nothing() {
     let server = Server::start(Fake::new());
@@ -162,7 +161,7 @@ fn a_digest_is_checked_for_small_and_for_large_bodies() {
     }
 }
 
-/// Concurrent appends to one stream once collapsed to one offset in another server (its issue 340).
+/// On another server, concurrent appends to one stream got the same offset.
 #[test]
 fn fifty_appends_at_once_get_fifty_offsets() {
     let server = Server::start(Fake::new());

@@ -45,7 +45,7 @@ pub(crate) async fn one<S: Service>(State(app): State<Admin<S>>, Path(name): Pat
     Ok(answered(StatusCode::OK, &describe(&app, account)))
 }
 
-/// POST `/v1/accounts`: makes an account, or finds one with the same plan and buckets.
+/// POST `/v1/accounts`: creates an account, or confirms one with the same plan and buckets.
 pub(crate) async fn create<S: Service>(State(app): State<Admin<S>>, request: Request) -> Result<Response, Error> {
     let (head, body) = request.into_parts();
     let New { name, plan, buckets } = read(&app, &head, body).await?;
@@ -53,7 +53,7 @@ pub(crate) async fn create<S: Service>(State(app): State<Admin<S>>, request: Req
     settle(&app, operation, by(&head)).await
 }
 
-/// PATCH `/v1/accounts/{name}`: changes what it names, and nothing else.
+/// PATCH `/v1/accounts/{name}`: changes only the given fields.
 pub(crate) async fn change<S: Service>(
     State(app): State<Admin<S>>,
     Path(name): Path<String>,
@@ -64,7 +64,7 @@ pub(crate) async fn change<S: Service>(
     settle(&app, Operation::PatchAccount(PatchAccount { name, plan, buckets, revoked }), by(&head)).await
 }
 
-/// DELETE `/v1/accounts/{name}`: removes an account that nothing uses any more.
+/// DELETE `/v1/accounts/{name}`: removes an unused account.
 pub(crate) async fn remove<S: Service>(
     State(app): State<Admin<S>>,
     Path(name): Path<String>,

@@ -14,11 +14,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// The header that names a request, so that its repeat makes no second key.
+/// The header that makes key creation idempotent.
 const REQUEST_ID: &str = "request-id";
 
-/// Milliseconds that may pass between the moment from which an end in seconds is counted and the one at which the key
-/// counts as made.
+/// The allowed delay between computing a relative expiry and the key's creation time.
 const ORDERED_WITHIN_MS: u64 = 60_000;
 
 #[derive(Debug, Deserialize)]
@@ -63,7 +62,7 @@ pub(crate) async fn one<S: Service>(State(app): State<Admin<S>>, Path(id): Path<
     Ok(answered(StatusCode::OK, &describe(key, app.service.wall())))
 }
 
-/// POST `/v1/keys`: makes a key, whose secret is in this answer and nowhere else.
+/// POST `/v1/keys`: creates a key. Its secret appears only in this response.
 pub(crate) async fn create<S: Service>(State(app): State<Admin<S>>, request: Request) -> Result<Response, Error> {
     let (head, body) = request.into_parts();
     let request = request_id(&head.headers)?;
@@ -106,7 +105,7 @@ pub(crate) async fn create<S: Service>(State(app): State<Admin<S>>, request: Req
     }
 }
 
-/// PATCH `/v1/keys/{id}`: gives a key an end, or takes it away.
+/// PATCH `/v1/keys/{id}`: sets or removes a key's expiry.
 pub(crate) async fn change<S: Service>(
     State(app): State<Admin<S>>,
     Path(id): Path<String>,
@@ -123,7 +122,7 @@ pub(crate) async fn change<S: Service>(
     settle(&app, operation, "key_expiry_changed", by(&head)).await
 }
 
-/// DELETE `/v1/keys/{id}`: refuses a key from now on, for good.
+/// DELETE `/v1/keys/{id}`: permanently revokes a key.
 pub(crate) async fn revoke<S: Service>(
     State(app): State<Admin<S>>,
     Path(id): Path<String>,
@@ -146,7 +145,7 @@ async fn settle<S: Service>(
     Ok(written(StatusCode::OK, &describe(&key, app.service.wall()), durability))
 }
 
-/// A key without its secret, and without the hash of it.
+/// Describes a key without its secret or hash.
 fn describe(key: &Key, now: Millis) -> Value {
     json!({
         "id": key.id.to_string(),
@@ -184,7 +183,7 @@ fn request_id(headers: &HeaderMap) -> Result<Option<String>, Error> {
 }
 
 fn parse_id(text: &str) -> Result<KeyId, Error> {
-    // What was sent in place of an id may be a whole key, and is not repeated.
+    // Do not echo the path, which may contain a whole key by mistake.
     let wrong = || not_found("invalid key ID in the path: use the 12 characters after hw_".to_owned());
     KeyId::parse(text).ok_or_else(wrong)
 }
@@ -193,14 +192,14 @@ fn not_found(message: String) -> Error {
     Error::new(Code::KeyNotFound, message)
 }
 
-/// The key that a request with this id made before.
+/// The key that an earlier request with this ID created.
 fn made_by<S: Service>(app: &Admin<S>, request: &str) -> Option<Arc<Key>> {
     let view = app.guard.view().ok()?;
     view.keys().find(|key| key.request.as_deref() == Some(request)).cloned()
 }
 
-/// The end of `key` if it is the one that was asked for as `seconds` when the key was made. A repeat that counted them
-/// from its own moment would ask for another key.
+/// Returns the key's expiry if it matches `seconds` from its creation. A retry must reuse it, or it would describe a
+/// different key.
 fn end_asked_for(key: &Key, seconds: u64) -> Option<Millis> {
     let meant = after(key.created, seconds);
     key.expires.filter(|end| end.0.abs_diff(meant.0) <= ORDERED_WITHIN_MS)

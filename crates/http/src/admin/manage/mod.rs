@@ -1,7 +1,7 @@
-//! `/v1/keys`, `/v1/accounts`, `/v1/plans`: what an administrator's key manages.
+//! The admin routes `/v1/keys`, `/v1/accounts` and `/v1/plans`.
 //!
-//! Bodies and answers are JSON; errors are those of the streams. Times are milliseconds since the Unix epoch. That the
-//! key may do this was judged before any of it runs.
+//! Bodies are JSON, errors have the stream API's form, and times are milliseconds since the Unix epoch. The router has
+//! already authorized the request.
 
 mod accounts;
 mod keys;
@@ -27,7 +27,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-/// Bytes of a request's body: an account of 256 buckets with the longest names.
+/// The body limit. It fits an account with 256 buckets of the longest names.
 const BODY_BYTES_MAX: u64 = 512 << 10;
 
 /// The routes.
@@ -53,12 +53,12 @@ pub(crate) fn routes<S: Service>() -> Router<Admin<S>> {
         )
 }
 
-/// A route that names its methods to whoever uses another.
+/// Adds a 405 response that lists the allowed methods.
 pub(super) fn only<S: Clone + Send + Sync + 'static>(allow: &'static str, methods: MethodRouter<S>) -> MethodRouter<S> {
     methods.fallback(async move || Error::method_not_allowed(allow))
 }
 
-/// Reads a body of JSON. Members that are not known are refused: a limit that is misspelled would bound nothing.
+/// Reads a JSON body. Unknown fields are rejected, because a misspelled limit would silently not apply.
 pub(super) async fn read<S: Service, T: DeserializeOwned>(
     app: &Context<S>,
     head: &Parts,
@@ -75,13 +75,13 @@ pub(super) async fn read<S: Service, T: DeserializeOwned>(
     serde_json::from_slice(&whole.bytes).map_err(|error| invalid(format!("invalid request body: {error}")))
 }
 
-/// Orders a change, and notes in the log who asked for it.
+/// Proposes a control command.
 async fn change<S: Service>(app: &Admin<S>, operation: Operation) -> Result<(Outcome, Durability), Error> {
     let answer = app.service.control(operation).await?;
     Ok((answer.result?, answer.durability))
 }
 
-/// Who changes something, for the log.
+/// Identifies the caller for the log.
 pub(super) fn by(head: &Parts) -> String {
     let key = head.extensions.get::<Authority>().and_then(Authority::key_id);
     key.map_or_else(|| "open mode".to_owned(), |id| id.to_string())
@@ -106,7 +106,7 @@ fn internal() -> Error {
     Error::new(Code::Internal, "internal error: unexpected reply type")
 }
 
-/// Tells a member that is `null` from one that is absent, inside a default of `None`.
+/// Distinguishes `null` from an absent field. Use it with a default of `None`.
 fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
     T::deserialize(deserializer).map(Some)
 }

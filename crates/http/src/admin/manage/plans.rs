@@ -22,7 +22,7 @@ struct New {
     replicas: Option<u64>,
 }
 
-/// A limit that is absent stays, one that is `null` goes.
+/// An absent limit is unchanged, and `null` removes it.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Changes {
@@ -53,7 +53,7 @@ pub(crate) async fn one<S: Service>(State(app): State<Admin<S>>, Path(name): Pat
     Ok(answered(StatusCode::OK, &describe(plan)))
 }
 
-/// POST `/v1/plans`: makes a plan, or finds one with the same limits.
+/// POST `/v1/plans`: creates a plan, or confirms one with the same limits.
 pub(crate) async fn create<S: Service>(State(app): State<Admin<S>>, request: Request) -> Result<Response, Error> {
     let (head, body) = request.into_parts();
     let new: New = read(&app, &head, body).await?;
@@ -69,7 +69,7 @@ pub(crate) async fn create<S: Service>(State(app): State<Admin<S>>, request: Req
     settle(&app, operation, by(&head)).await
 }
 
-/// PATCH `/v1/plans/{name}`: changes the limits that it names, at once and for every account of the plan.
+/// PATCH `/v1/plans/{name}`: changes the given limits, immediately and for every account on the plan.
 pub(crate) async fn change<S: Service>(
     State(app): State<Admin<S>>,
     Path(name): Path<String>,

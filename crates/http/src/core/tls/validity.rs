@@ -1,41 +1,39 @@
-//! From when to when a certificate is in force: two fields of its DER form, and what follows from them.
+//! A certificate's validity period (RFC 5280, section 4.1).
 //!
-//! Nothing else of a certificate is judged here; whether it goes with its key is the TLS library's to say.
-//!
-//! Source: RFC 5280 section 4.1.
+//! Nothing else is checked here. The TLS library checks that the key matches.
 
 use crate::core::date::render;
 use highwater_base::Millis;
 use x509_parser::time::ASN1Time;
 
-/// Before its end a certificate is told of for so long, or for a quarter of its time if that is less: short ones are
-/// renewed late by design.
+/// How long before expiry warnings start. For short-lived certificates, which are renewed late by design, it is a
+/// quarter of the lifetime.
 const SOON_MS: u64 = 14 * 86_400_000;
 
-/// When a certificate is in force.
+/// A certificate's validity period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Validity {
-    /// From when on.
+    /// Its start.
     pub from: Millis,
-    /// Up to when.
+    /// Its end.
     pub until: Millis,
 }
 
-/// How a certificate stands at a moment.
+/// A certificate's validity status at a given time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
-    /// It is in force.
+    /// It is valid.
     InForce,
-    /// It is, and its end is near.
+    /// It is valid but expires soon.
     EndsSoon,
-    /// Its time is over: clients refuse it.
+    /// It has expired.
     Expired,
-    /// Its time has not begun: clients refuse it.
+    /// It is not yet valid.
     NotYet,
 }
 
 impl Standing {
-    /// Whether clients take it.
+    /// Whether clients accept it.
     #[must_use]
     pub fn is_good(self) -> bool {
         matches!(self, Self::InForce | Self::EndsSoon)
@@ -54,7 +52,7 @@ impl Standing {
 }
 
 impl Validity {
-    /// Reads it from a certificate in DER form; `None` if it is none.
+    /// Parses the period from a DER certificate.
     #[must_use]
     pub fn of(der: &[u8]) -> Option<Self> {
         let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
@@ -62,7 +60,7 @@ impl Validity {
         Some(Self { from: millis(certificate.validity.not_before), until: millis(certificate.validity.not_after) })
     }
 
-    /// How it stands at `now`.
+    /// The status at `now`.
     #[must_use]
     pub fn at(&self, now: Millis) -> Standing {
         let soon_ms = SOON_MS.min(self.until.since(self.from) / 4);
@@ -74,7 +72,7 @@ impl Validity {
         }
     }
 
-    /// Its end, as a clock in UTC shows it.
+    /// The expiry time, formatted in UTC.
     #[must_use]
     pub fn end(&self) -> String {
         render(self.until)
@@ -110,7 +108,7 @@ mod tests {
         );
     }
 
-    /// Whoever fills the files may fill them with anything.
+    /// The files may contain anything.
     #[test]
     fn whatever_is_no_certificate_has_no_times() {
         let der = certificate((2026, 1, 2), (2026, 3, 4));

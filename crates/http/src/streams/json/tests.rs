@@ -117,7 +117,7 @@ fn a_fault_says_where() {
     assert_eq!(refused(b"{\"a\": 01}"), Fault::Invalid { at: 6, what: "a number with a leading zero" });
 }
 
-/// A message that can be stored must not make an answer that common parsers refuse.
+/// A stored message must not produce a response that common parsers reject.
 #[test]
 fn depth_is_bounded_where_parsers_stop() {
     let nested = |depth: usize| format!("{}{}", "[".repeat(depth), "]".repeat(depth));
@@ -171,7 +171,7 @@ proptest! {
         prop_assert_eq!(answer, serde_json::to_string(&body).expect("text"));
     }
 
-    /// The judge is another parser, which knows numbers out of range and lone surrogates where it makes values of them.
+    /// Compares with another parser, which also rejects out-of-range numbers and lone surrogates when it builds values.
     #[test]
     fn what_is_json_is_judged_as_others_do(text in "[\\[\\]{}:,\"\\\\0-9eE+. ntrufalse\\-a-]{0,24}") {
         let theirs = serde_json::from_str::<serde::de::IgnoredAny>(&text).is_ok();

@@ -114,7 +114,7 @@ proptest! {
 }
 
 proptest! {
-    /// The short way must never take for a stream what the long way takes for a part of one, or refuses.
+    /// The fast path must agree with the full parser.
     #[test]
     fn a_path_that_is_plain_is_the_stream_that_its_segments_name(
         segments in prop::collection::vec(

@@ -1,4 +1,4 @@
-//! Bytes of a stream as events.
+//! Encodes a stream's bytes as server-sent events.
 //!
 //! Source: PROTOCOL.md section 5.8; the event stream format of the HTML standard (9.2.6).
 
@@ -9,17 +9,17 @@ use highwater_base::Offset;
 use highwater_node::ReadAnswer;
 use highwater_node::json::is_json;
 
-/// Bytes of a control event, and of what stands around data.
+/// The size allowance for a control event and the framing of a data event.
 pub(crate) const AROUND_BYTES: usize = 256;
 
-/// How the bytes of a stream stand in its data events.
+/// The encoding of data events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Form {
     /// As text, a `data` line for each of its lines.
     Text,
     /// As one complete JSON array.
     Json,
-    /// As base64, because an event stream carries nothing but text.
+    /// As base64, because SSE carries only text.
     Base64,
 }
 
@@ -36,17 +36,17 @@ impl Form {
     }
 }
 
-/// Bytes that the longest UTF-8 character still lacks when all of it but one byte has come.
+/// The most bytes of an incomplete UTF-8 character.
 const HELD_BYTES_MAX: usize = 3;
 
-/// Makes data events of consecutive pieces of a stream.
+/// Encodes consecutive chunks of a stream as data events.
 ///
-/// Between two pieces of text it remembers what neither could show alone: the first bytes of a character, and that a
-/// line ended in a carriage return, whose line feed would otherwise count as a second end.
+/// Between text chunks it keeps an incomplete character, and whether the last byte was a carriage return, so that a
+/// split CRLF counts as one line end.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Encoder {
     form: Form,
-    /// The beginning of a character whose end is in the next piece.
+    /// The start of a character that ends in the next chunk.
     held: Vec<u8>,
     after_return: bool,
 }
@@ -56,13 +56,13 @@ impl Encoder {
         Self { form, held: Vec::new(), after_return: false }
     }
 
-    /// Bytes of the pieces so far that no event showed yet.
+    /// The number of bytes not yet emitted.
     pub(crate) fn held(&self) -> u64 {
         self.held.len() as u64
     }
 
-    /// Appends the data event of a piece to `out`, unless nothing of it can be shown. `last`: no byte will follow, so
-    /// what is not a character now never will be.
+    /// Appends a chunk's data event to `out`, if it has anything to emit. With `last`, an incomplete character is
+    /// emitted too.
     pub(crate) fn data(&mut self, piece: &[u8], last: bool, out: &mut Vec<u8>) {
         match self.form {
             Form::Text => self.text(piece, last, out),
@@ -86,7 +86,7 @@ impl Encoder {
         }
         let complete = if last { text.len() } else { complete_bytes(text) };
         let (mut shown, held) = text.split_at(complete);
-        // What is held ends `text`, so it is replaced as a whole.
+        // The held bytes are the end of `text`, so replace them all.
         let held = held.to_vec();
         if self.after_return && !shown.is_empty() {
             shown = shown.strip_prefix(b"\n").unwrap_or(shown);
@@ -102,12 +102,12 @@ impl Encoder {
     }
 }
 
-/// The events of an answer, and how many of their bytes are the data event; none if there is nothing to tell. `first`:
-/// even that is told once.
+/// Encodes a read result, and returns the events with the data event's length. Returns `None` if there is nothing to
+/// send, unless this is the `first` result.
 pub(crate) fn encode(encoder: &mut Encoder, answer: &ReadAnswer, cursor: u64, first: bool) -> Option<(Vec<u8>, usize)> {
     let mut events = Vec::with_capacity(answer.body.len() + AROUND_BYTES);
     encoder.data(&answer.body, answer.closed, &mut events);
-    // A wait that ended with nothing is not told; neither is half a character.
+    // Send nothing for an empty wait or an incomplete character.
     if events.is_empty() && !first && !answer.closed {
         return None;
     }
@@ -141,8 +141,8 @@ fn event(out: &mut Vec<u8>, line: &[u8]) {
     out.extend_from_slice(b"\n\n");
 }
 
-/// The lines of a text, each behind `data:`. A line ends with LF, CR or both. A reader takes one space away from behind
-/// the colon, so a line that begins with one gets another.
+/// Writes each line after `data:`. Lines end with LF, CR or CRLF. Clients strip one space after the colon, so a leading
+/// space is doubled.
 fn lines(text: &[u8], out: &mut Vec<u8>) {
     let mut rest = text;
     loop {
@@ -158,8 +158,8 @@ fn lines(text: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// Bytes of `text` without the beginning of a character at its end. Bytes that begin no character count as complete:
-/// nothing that follows makes them one.
+/// The length of `text` without a trailing incomplete character. Invalid bytes count as complete, since nothing can
+/// complete them.
 fn complete_bytes(text: &[u8]) -> usize {
     let tail = text.len().saturating_sub(HELD_BYTES_MAX);
     let Some(lead) = (tail..text.len()).rev().find(|&at| text[at] & 0xc0 != 0x80) else { return text.len() };

@@ -1,8 +1,7 @@
-//! The events that readers of one stream have yet to take, each encoded once.
+//! A bounded buffer of encoded events, shared by one stream's SSE clients.
 //!
-//! A line begins where its first reader stands and goes on with whatever is appended. It counts who stands in front of
-//! each event, so that an event is dropped as soon as nobody is left who will take it, and it is bounded: readers who
-//! fall too far behind lose their place, and read on their own until they have caught up.
+//! It starts at its first reader's position. It counts the readers at each event, and drops an event once none needs
+//! it. A reader that lags too far loses its position, and reads on its own until it catches up.
 
 use super::encode::{Encoder, control};
 use bytes::Bytes;
@@ -11,27 +10,27 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::Waker;
 
-/// Bytes of events that wait for the slowest of their readers. Two of the largest pieces: one that is being sent while
-/// the other is made. A reader further behind reads on its own, in fewer and larger pieces.
+/// The size limit: two of the largest chunks, one being sent and one being encoded. A slower reader makes its own,
+/// larger reads.
 const BYTES_MAX: usize = 2 << 20;
 
-/// Events that do. Small ones come faster than any reader needs them one by one.
+/// The limit on buffered events. Small events can arrive faster than readers need them individually.
 const EVENTS_MAX: usize = 64;
 
-/// One read of a stream as every reader that stands at its start is told it.
+/// One read of the stream, encoded for all readers at its start.
 #[derive(Debug)]
 pub(crate) struct Event {
     /// Where its bytes begin.
     pub start: Offset,
-    /// What the encoder held in front of them.
+    /// The encoder's state before the event.
     pub before: Encoder,
     /// Where they end.
     pub next: Offset,
-    /// What the encoder holds behind them.
+    /// The encoder's state after the event.
     pub after: Encoder,
-    /// The data event, if there is something to show, and the control event behind it; empty if nothing is told.
+    /// The data event, if any, followed by the control event. Empty if there is nothing to send.
     pub bytes: Bytes,
-    /// Bytes of the data event.
+    /// The length of the data event.
     pub data: usize,
     /// The cursor that the control event states.
     pub cursor: u64,
@@ -42,7 +41,7 @@ pub(crate) struct Event {
 }
 
 impl Event {
-    /// The control event for a reader who was given a greater cursor before.
+    /// The control event for a reader that already has a greater cursor.
     pub(crate) fn control(&self, cursor: u64) -> Bytes {
         let mut own = Vec::new();
         let shown = Offset(self.next.0.saturating_sub(self.after.held()));
@@ -51,59 +50,59 @@ impl Event {
     }
 }
 
-/// Where a reader stands.
+/// A reader's position in the buffer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Standing {
-    /// In front of the event of this number.
+    /// Before the event with this number.
     Before(u64),
-    /// Behind everything that the line knows: its own read saw more.
+    /// Past the buffer's end, because its own read saw more.
     Ahead,
 }
 
-/// What a reader finds in front of it.
+/// The result of taking the next event.
 #[derive(Debug)]
 pub(crate) enum Found {
-    /// This event; it stands behind it now.
+    /// The event. The reader has moved past it.
     Event(Arc<Event>),
     /// Nothing yet.
     Nothing,
-    /// The line has dropped what it stood in front of.
+    /// The reader's next event has been dropped.
     Lost,
 }
 
 struct Entry {
     event: Arc<Event>,
-    /// Readers who will take it next.
+    /// The number of readers for which this is the next event.
     standing: usize,
 }
 
-/// The events of one stream between its slowest reader and its end.
+/// One stream's events, from its slowest reader to its end.
 pub(crate) struct Line {
     /// The number of the first event in `events`.
     first: u64,
     events: VecDeque<Entry>,
     bytes: usize,
-    /// Readers who took everything.
+    /// Readers that have taken every event.
     at_end: usize,
-    /// Readers who saw more than the line knows.
+    /// Readers past the buffer's end.
     ahead: usize,
-    /// Where the next event begins, and what the encoder holds there.
+    /// The offset and encoder state at which the next event begins.
     end: Offset,
     state: Encoder,
     /// Nothing will be added.
     ended: bool,
-    /// Whom to wake when something changes.
+    /// Wakers by reader ID.
     wakers: BTreeMap<u64, Waker>,
 }
 
 impl Line {
-    /// A line that begins at `end`, where an encoder holds what `state` does.
+    /// Creates a buffer that starts at `end` with this encoder state.
     pub(crate) fn new(end: Offset, state: Encoder) -> Self {
         let (events, wakers) = (VecDeque::new(), BTreeMap::new());
         Self { first: 0, events, bytes: 0, at_end: 0, ahead: 0, end, state, ended: false, wakers }
     }
 
-    /// Whether somebody waits for more than there is.
+    /// Whether any reader is waiting for new events.
     pub(crate) fn is_wanted(&self) -> bool {
         self.at_end + self.ahead > 0
     }
@@ -113,8 +112,7 @@ impl Line {
         self.ended
     }
 
-    /// Gives a place to a reader who has read up to `position` and whose encoder is in this state; none if it must read
-    /// on its own.
+    /// Registers a reader at this offset and encoder state. Returns `None` if it must read on its own.
     pub(crate) fn stand(&mut self, position: Offset, state: &Encoder) -> Option<Standing> {
         if position > self.end {
             self.ahead += 1;
@@ -131,12 +129,12 @@ impl Line {
         Some(Standing::Before(self.first + at as u64))
     }
 
-    /// Whether the line has come to `position`, so that a reader who was ahead may look for a place.
+    /// Whether the buffer has reached `position`, so that a reader that was ahead can join.
     pub(crate) fn has_reached(&self, position: Offset) -> bool {
         self.end >= position
     }
 
-    /// Takes a place back.
+    /// Unregisters a reader.
     pub(crate) fn leave(&mut self, standing: Standing) {
         let number = match standing {
             Standing::Ahead => {
@@ -145,7 +143,7 @@ impl Line {
             }
             Standing::Before(number) => number,
         };
-        // Those who lost their place are not counted any more.
+        // Readers that lost their position are no longer counted.
         let Some(at) = number.checked_sub(self.first) else { return };
         match usize::try_from(at).ok().and_then(|at| self.events.get_mut(at)) {
             Some(entry) => entry.standing -= 1,
@@ -154,7 +152,7 @@ impl Line {
         self.trim();
     }
 
-    /// Gives the event of this number to a reader who stands in front of it.
+    /// Takes the event with this number for a reader positioned before it.
     pub(crate) fn take(&mut self, number: u64) -> Found {
         let Some(at) = number.checked_sub(self.first).and_then(|at| usize::try_from(at).ok()) else {
             return Found::Lost;
@@ -170,7 +168,7 @@ impl Line {
         Found::Event(event)
     }
 
-    /// Adds what follows, and gives those who are to be woken.
+    /// Appends an event and returns the wakers to call.
     pub(crate) fn push(&mut self, event: Event) -> BTreeMap<u64, Waker> {
         (self.end, self.state) = (event.next, event.after.clone());
         self.bytes += event.bytes.len();
@@ -179,7 +177,7 @@ impl Line {
         std::mem::take(&mut self.wakers)
     }
 
-    /// Nothing follows; gives those who are to be woken.
+    /// Closes the buffer and returns the wakers to call.
     pub(crate) fn end(&mut self) -> BTreeMap<u64, Waker> {
         self.ended = true;
         std::mem::take(&mut self.wakers)
@@ -193,13 +191,13 @@ impl Line {
         }
     }
 
-    /// Forgets a reader.
+    /// Removes a reader's waker.
     pub(crate) fn forget(&mut self, reader: u64) {
         self.wakers.remove(&reader);
     }
 
-    /// Drops what everybody took, and what nobody may wait for any longer. The latest event stays: its readers are on
-    /// their way.
+    /// Drops events that every reader has taken, and those over the limits. The latest stays, because its readers have
+    /// only just been woken.
     fn trim(&mut self) {
         while let Some(front) = self.events.front() {
             let over = self.events.len() > 1 && (self.bytes > BYTES_MAX || self.events.len() > EVENTS_MAX);

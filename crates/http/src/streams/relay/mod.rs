@@ -1,9 +1,8 @@
-//! One read for all readers of a stream that stand at its end.
+//! SSE fan-out: one read and one encoding for all clients at the end of a stream.
 //!
-//! The first reader that comes to the end of a stream starts a relay: one task that waits at the node for everybody,
-//! encodes what comes once, and wakes those who stand there; each then sends the same bytes. A reader whose connection is
-//! slow loses its place and reads on its own, until it has caught up. The relay reads while somebody waits for more, and
-//! ends with the last of its readers.
+//! The first client to reach the end starts a task that waits at the node, encodes each result once and wakes the
+//! others, which all send the same bytes. A slow client drops out and reads on its own until it catches up. The task
+//! reads while a client is waiting, and ends with its last client.
 
 pub(crate) mod encode;
 pub(crate) mod line;
@@ -25,11 +24,11 @@ use std::task::{Context, Poll};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
-/// The relays of a server, by stream and history, each with the number of its readers.
+/// A server's fan-outs by stream and incarnation, each with its reader count.
 #[derive(Default)]
 pub(crate) struct Relays {
     by_stream: Mutex<BTreeMap<Key, (Arc<Relay>, usize)>>,
-    /// Readers by events, wherever they stand.
+    /// The total number of SSE clients.
     readers: AtomicUsize,
     next: AtomicU64,
 }
@@ -42,7 +41,7 @@ impl std::fmt::Debug for Relays {
     }
 }
 
-/// A reader by events, counted while it is there.
+/// Counts an SSE client until dropped.
 pub(crate) struct Reader(Arc<Relays>);
 
 impl Drop for Reader {
@@ -52,19 +51,18 @@ impl Drop for Reader {
 }
 
 impl Relays {
-    /// Readers by events.
+    /// The number of SSE clients.
     pub(crate) fn readers(&self) -> u64 {
         self.readers.load(Ordering::Relaxed) as u64
     }
 
-    /// Counts one more, if there are fewer than `most`.
+    /// Admits a client if there are fewer than `most`.
     pub(crate) fn enter(self: &Arc<Self>, most: usize) -> Option<Reader> {
         let reader = Reader(self.clone());
         (self.readers.fetch_add(1, Ordering::Relaxed) < most).then_some(reader)
     }
 
-    /// Gives a seat at the relay of a stream. `request` reads it, and says which bytes follow those that this reader has
-    /// seen; `encoder` holds what it holds.
+    /// Joins a stream's fan-out, starting it if necessary. `request` and `encoder` give the reader's position.
     pub(crate) fn sit<S: Service>(
         relays: &Arc<Self>,
         app: &context::Context<S>,
@@ -83,7 +81,7 @@ impl Relays {
             let relay = Arc::new(Relay::new(Line::new(next, encoder.clone())));
             by_stream.insert(key.clone(), (relay.clone(), 1));
             drop(by_stream);
-            // Without the lock: a runtime that stops drops the task at once, and that takes it.
+            // Release the lock first. A stopping runtime drops the task immediately, and its destructor takes the lock.
             let pump = Pump {
                 app: app.clone(),
                 relays: relays.clone(),
@@ -102,7 +100,7 @@ impl Relays {
         self.by_stream.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes a relay out that takes no reader any more.
+    /// Removes a fan-out that accepts no more readers.
     fn remove(&self, key: &Key, relay: &Arc<Relay>) {
         let mut by_stream = self.lock();
         if by_stream.get(key).is_some_and(|(known, _)| Arc::ptr_eq(known, relay)) {
@@ -110,7 +108,7 @@ impl Relays {
         }
     }
 
-    /// One reader of a relay less; the last one ends it.
+    /// Removes a reader. The last one stops the fan-out.
     fn rise(&self, key: &Key, relay: &Arc<Relay>) {
         let mut by_stream = self.lock();
         let Some((known, readers)) = by_stream.get_mut(key) else { return };
@@ -132,7 +130,7 @@ impl Relays {
 /// What the readers of one stream share.
 pub(crate) struct Relay {
     line: Mutex<Line>,
-    /// Told when somebody waits for more again.
+    /// Notified when a reader starts waiting again.
     wanted: Notify,
     task: OnceLock<AbortHandle>,
 }
@@ -143,7 +141,7 @@ impl Relay {
     }
 
     fn line(&self) -> MutexGuard<'_, Line> {
-        // Nothing panics while it holds the lock, and the line is whole between any two calls.
+        // Poisoning is harmless, because the buffer is consistent between calls.
         self.line.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -169,7 +167,7 @@ impl Relay {
     }
 }
 
-/// The task of a relay.
+/// The task that reads and encodes for a fan-out.
 struct Pump<S> {
     app: context::Context<S>,
     relays: Arc<Relays>,
@@ -180,14 +178,14 @@ struct Pump<S> {
 
 impl<S> Drop for Pump<S> {
     fn drop(&mut self) {
-        // Whoever comes now starts another; whoever waits here comes again, and hears why from a read of its own.
+        // New readers start another task. Current ones reconnect and get the error from their own read.
         self.relays.remove(&self.key, &self.relay);
         self.relay.end();
     }
 }
 
 impl<S: Service> Pump<S> {
-    /// Reads until the stream ends, goes, or cannot be read, or the server stops.
+    /// Reads until the stream ends or fails, or the server stops.
     async fn run(mut self, mut request: ReadRequest) {
         request.wait_ms = Some(LONG_POLL_MS_MAX);
         loop {
@@ -200,7 +198,7 @@ impl<S: Service> Pump<S> {
             if answer.timed_out {
                 continue;
             }
-            // Once for everybody, before it is made.
+            // Reserve memory once for all readers, before encoding.
             let Some(room) = self.app.answers.wait(room_bytes(&answer), Asker::NOBODY).await else { return };
             let before = self.encoder.clone();
             let cursor = cursor::next(cursor::now_s(), None, 0);
@@ -225,18 +223,18 @@ impl<S: Service> Pump<S> {
     }
 }
 
-/// What a reader hears of its relay.
+/// The result of polling a fan-out.
 #[derive(Debug)]
 pub(crate) enum Heard {
-    /// What follows the place where it stood.
+    /// The next event.
     Event(Arc<Event>),
-    /// It must read on its own, from where it is.
+    /// The reader must continue on its own.
     Apart,
-    /// Nothing will come here any more.
+    /// The fan-out has ended.
     Ended,
 }
 
-/// A reader's seat at a relay.
+/// A reader's membership in a fan-out.
 pub(crate) struct Seat {
     relays: Arc<Relays>,
     key: Key,
@@ -246,7 +244,7 @@ pub(crate) struct Seat {
 }
 
 impl Seat {
-    /// What follows `next`, up to which this reader has read with an encoder that is now in the state of `encoder`.
+    /// Polls for the event after offset `next`, given the reader's encoder state.
     pub(crate) fn poll(&mut self, next: Offset, encoder: &Encoder, cx: &Context<'_>) -> Poll<Heard> {
         let mut line = self.relay.line();
         loop {
@@ -302,8 +300,8 @@ impl Drop for Seat {
     }
 }
 
-/// Bytes of room for the events of an answer.
+/// The memory to reserve for a read result's events.
 pub(crate) fn room_bytes(answer: &ReadAnswer) -> u64 {
-    // Base64 takes a third more; a text of many short lines takes more than this for a moment.
+    // Base64 adds a third. Text with many short lines briefly needs more.
     answer.body.len() as u64 * 4 / 3 + AROUND_BYTES as u64
 }

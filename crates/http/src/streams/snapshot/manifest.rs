@@ -1,22 +1,22 @@
-//! The body of a commit of parts: their ids, one a line.
+//! Parses the body of a parts commit: one part ID per line.
 
 use crate::error::{Code, Error};
 use highwater_base::Incarnation;
 use highwater_base::limits::SNAPSHOT_PARTS_MAX;
 use std::collections::BTreeSet;
 
-/// Bytes of the longest part id of any server of the contract.
+/// The protocol's length limit for a part ID.
 const PART_ID_BYTES_MAX: usize = 64;
 
-/// Bytes of the longest list.
+/// The size limit of the list.
 pub(crate) const MANIFEST_BYTES_MAX: u64 = (SNAPSHOT_PARTS_MAX * (PART_ID_BYTES_MAX + 1)) as u64;
 
-/// A number that is never a part's, in place of an id that this server never gave.
+/// A number that no part has, standing in for IDs that this server did not issue.
 const NO_PART: Incarnation = Incarnation::MIN;
 
-/// Reads the ids of exactly `count` parts.
+/// Parses exactly `count` part IDs.
 ///
-/// An id that this server never gave names no part, as the stream will find.
+/// An ID that this server did not issue parses, and the stream then reports it as unknown.
 /// # Errors
 /// `INVALID_PARTS_COMMIT`.
 pub(crate) fn parse(count: usize, body: &[u8]) -> Result<Vec<Incarnation>, Error> {

@@ -1,6 +1,4 @@
-//! Snapshots of a stream: published with one request or in parts, and read by range.
-//!
-//! Source: the stream contract, snapshots.
+//! Stream snapshots, which are published in one request or in parts, and read by range.
 
 mod manifest;
 mod publish;
@@ -31,11 +29,11 @@ pub(crate) fn offset(text: &str) -> Result<Offset, Error> {
     offset.ok_or_else(|| Error::new(Code::InvalidOffset, "the offset in the path must be up to 20 decimal digits"))
 }
 
-/// Checks that an offset of a JSON stream lies between two messages. Every other stream has no messages, and whatever else
-/// is wrong with the offset the apply tells.
+/// Checks that an offset of a JSON stream is on a message boundary. Other problems with the offset are reported when
+/// the command is applied.
 ///
 /// # Errors
-/// `NOT_JSON_BOUNDARY`; `JSON_BOUNDARY_UNVERIFIED` if that cannot be told now.
+/// `NOT_JSON_BOUNDARY`; `JSON_BOUNDARY_UNVERIFIED` if it cannot be checked now.
 pub(crate) async fn check_boundary<S: Service>(
     app: &Streams<S>,
     path: &str,

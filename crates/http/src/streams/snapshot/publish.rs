@@ -1,4 +1,4 @@
-//! Publishing a snapshot: at once, or by parts that are staged before.
+//! Publishes a snapshot, directly or from staged parts.
 
 use super::manifest::{self, MANIFEST_BYTES_MAX};
 use super::{check_boundary, offset};
@@ -18,10 +18,10 @@ use highwater_node::{PartsCommit, SnapshotHasher, WriteAnswer};
 use highwater_stream::{Operation, PublishSnapshot, SnapshotHead, SnapshotSource};
 use hyper::body::Body as _;
 
-/// The content type of a snapshot whose publisher named none.
+/// The default content type of a snapshot.
 const CONTENT_TYPE_DEFAULT: &str = "application/octet-stream";
 
-/// What the head of a publish says.
+/// The parsed headers of a publish.
 struct PublishHead {
     offset: Offset,
     incarnation: Option<Incarnation>,
@@ -50,7 +50,7 @@ impl PublishHead {
     }
 }
 
-/// Nothing here has a key: what is published is told apart by its offset and digest.
+/// Rejects producer headers. A snapshot is identified by its offset and digest.
 fn no_producer(headers: &HeaderMap) -> Result<(), Error> {
     if fields::names_producer(headers) {
         return Err(Error::new(Code::InvalidProducer, "producer headers are not allowed on snapshot requests"));
@@ -58,7 +58,7 @@ fn no_producer(headers: &HeaderMap) -> Result<(), Error> {
     Ok(())
 }
 
-/// Does PUT on a snapshot's path: with one request, or as a commit of staged parts.
+/// Handles PUT on a snapshot, with its bytes or a list of staged parts.
 pub(crate) async fn publish<S: Service>(
     app: &Streams<S>,
     path: String,
@@ -110,7 +110,7 @@ pub(crate) async fn publish<S: Service>(
     }
 }
 
-/// Computed where blocking is fine: the largest body takes tens of milliseconds.
+/// Computes the digest on a blocking thread, because the largest body takes tens of milliseconds.
 async fn digest_of(content_type: &str, body: &Bytes) -> Result<Digest, Error> {
     let (mut hasher, body) = (SnapshotHasher::new(content_type), body.clone());
     let computed = tokio::task::spawn_blocking(move || {
@@ -120,7 +120,7 @@ async fn digest_of(content_type: &str, body: &Bytes) -> Result<Digest, Error> {
     computed.await.map_err(|_| Error::new(Code::Internal, "the snapshot's digest was not computed"))
 }
 
-/// Does POST on the parts of a snapshot to come.
+/// Handles POST, which stages a part.
 pub(crate) async fn stage<S: Service>(
     app: &Streams<S>,
     path: String,
@@ -129,7 +129,7 @@ pub(crate) async fn stage<S: Service>(
     body: Body,
 ) -> Result<Response, Error> {
     no_producer(&head.headers)?;
-    // A part is the stream's and no offset's; what stands there must be one all the same.
+    // Parts belong to the stream, not to an offset, but the offset must still be valid.
     offset(path_offset)?;
     let incarnation = fields::incarnation(&head.headers)?;
     app.service.route(&path)?;
@@ -141,7 +141,7 @@ pub(crate) async fn stage<S: Service>(
     answer::write(app.service.write(path, operation, whole.admission).await?, head)
 }
 
-/// Does DELETE on the staged parts of a stream.
+/// Handles DELETE on a stream's staged parts.
 pub(crate) async fn discard<S: Service>(app: &Streams<S>, path: String, head: &Parts) -> Result<Response, Error> {
     no_producer(&head.headers)?;
     let incarnation = fields::incarnation(&head.headers)?;

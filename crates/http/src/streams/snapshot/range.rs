@@ -1,21 +1,21 @@
-//! Which bytes of a snapshot a request asks for.
+//! Parses the `Range` header of a snapshot read.
 
 use axum::http::{HeaderMap, header};
 use std::ops::Range;
 
-/// What a `Range` comes to.
+/// A resolved range.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Ranged {
     /// All of it, as 200.
     Whole,
     /// These, as 206; never empty.
     Part(Range<u64>),
-    /// None that there are: 416.
+    /// No bytes match: 416.
     Unsatisfiable,
 }
 
-/// Resolves the one range of bytes that is honoured: `bytes=a-b`, `bytes=a-` or `bytes=-n`. Several ranges, another unit, what
-/// does not parse, and any of them beside `If-Range` get the whole.
+/// Resolves a single `bytes=a-b`, `bytes=a-` or `bytes=-n`. Multiple ranges, other units, invalid syntax and `If-Range`
+/// all give the whole snapshot.
 ///
 /// Source: RFC 9110 section 14.
 pub(crate) fn resolve(headers: &HeaderMap, total: u64) -> Ranged {
@@ -27,7 +27,7 @@ pub(crate) fn resolve(headers: &HeaderMap, total: u64) -> Ranged {
     field.to_str().ok().and_then(|value| parse(value, total)).unwrap_or(Ranged::Whole)
 }
 
-/// `None` for what is no such range.
+/// Returns `None` if `value` is not such a range.
 fn parse(value: &str, total: u64) -> Option<Ranged> {
     let (unit, range) = value.split_once('=')?;
     if !unit.trim().eq_ignore_ascii_case("bytes") {
@@ -37,7 +37,7 @@ fn parse(value: &str, total: u64) -> Option<Ranged> {
     let range = match (first, last) {
         ("", last) => {
             let count = position(last)?;
-            // No 206 can say that nothing of nothing was sent.
+            // A 206 cannot describe an empty range.
             if total == 0 && count > 0 {
                 return Some(Ranged::Whole);
             }

@@ -16,7 +16,7 @@ use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use highwater_base::{Incarnation, Offset};
 
-/// Does GET and HEAD on a snapshot's path.
+/// Handles GET and HEAD on a snapshot.
 pub(crate) async fn read<S: Service>(
     app: &Streams<S>,
     path: String,
@@ -28,11 +28,11 @@ pub(crate) async fn read<S: Service>(
     answer(app, path, incarnation, offset, head, names::NO_STORE, |_| ()).await
 }
 
-/// Answers with the snapshot at an offset, or the part of it that is asked for. `cache` is what caches may do with it,
-/// and `mark` adds to its headers.
+/// Responds with the snapshot at an offset, or the requested range of it. `cache` is its `Cache-Control`, and `mark`
+/// adds further headers.
 ///
 /// # Errors
-/// `SNAPSHOT_NOT_FOUND` for any but the latest, `RANGE_NOT_SATISFIABLE`.
+/// `SNAPSHOT_NOT_FOUND` unless it is the latest; `RANGE_NOT_SATISFIABLE`.
 pub(crate) async fn answer<S: Service>(
     app: &Streams<S>,
     path: String,
@@ -51,7 +51,7 @@ pub(crate) async fn answer<S: Service>(
     headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
     headers.insert(header::CACHE_CONTROL, cache);
     mark(&mut headers);
-    // The token is part of it, so that a stream made again never confirms what was another one's.
+    // Include the incarnation ID, so that a recreated stream never matches an old ETag.
     let tag = format!("\"{}:{}\"", scope.incarnation, scope.head.digest);
     set(&mut headers, header::ETAG, &tag);
     if fields::none_match(&head.headers, &tag) {

@@ -1,4 +1,4 @@
-//! The body of a snapshot's answer: read in pieces, as fast as its reader takes them.
+//! Streams a snapshot in chunks, at the client's pace.
 
 use crate::service::Service;
 use crate::streams::state::Streams;
@@ -11,10 +11,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use thiserror::Error;
 
-/// Bytes of one piece. Large enough for the disk's full speed; a slow reader holds one.
+/// The chunk size. It is large enough for full disk speed, and a slow client holds only one.
 const PIECE_BYTES_MAX: u64 = 1 << 20;
 
-/// Why an answer ended before its last byte. Its reader sees the connection break, and asks again.
+/// Why a download was aborted. The client sees the connection break and retries.
 #[derive(Debug, Error)]
 pub(crate) enum Cut {
     #[error("the snapshot was replaced during the download")]
@@ -27,19 +27,19 @@ pub(crate) enum Cut {
 
 type Piece = Result<Bytes, Cut>;
 
-/// Bytes of a snapshot on their way.
+/// A snapshot download in progress.
 pub(crate) struct Transfer<S> {
     app: Streams<S>,
-    /// Whose room the pieces take.
+    /// The client charged for the memory.
     asker: Asker,
     path: String,
-    /// The parts that hold what is still to be sent, the last one first, each with the bytes that are.
+    /// The remaining parts and their ranges, in reverse order.
     parts: Vec<(u64, Range<u64>)>,
     left: u64,
     next: Option<Pin<Box<dyn Future<Output = Piece> + Send>>>,
 }
 
-/// The bytes `range` of a snapshot, as parts of it and the bytes of each.
+/// Maps a range of a snapshot to ranges of its parts.
 fn parts_of(parts: &[SnapshotPart], range: &Range<u64>) -> Vec<(u64, Range<u64>)> {
     let mut start = 0;
     let mut found = Vec::new();
@@ -62,7 +62,7 @@ impl<S: Service> Transfer<S> {
         Self { app: app.clone(), asker, path, parts, left: range.end - range.start, next: None }
     }
 
-    /// The next piece's future.
+    /// Starts reading the next chunk.
     fn ask(&self, object: u64, range: Range<u64>) -> Pin<Box<dyn Future<Output = Piece> + Send>> {
         let (app, path, asker) = (self.app.clone(), self.path.clone(), self.asker);
         Box::pin(async move {
@@ -90,7 +90,7 @@ impl<S: Service> Transfer<S> {
     }
 }
 
-// What it polls is boxed, and nothing else of it is ever pinned.
+// The polled future is boxed, and no other field is pinned.
 impl<S> Unpin for Transfer<S> {}
 
 impl<S: Service> HttpBody for Transfer<S> {

@@ -1,8 +1,7 @@
 use super::*;
 use proptest::prelude::*;
 
-/// What a reader of event streams makes of these bytes: the types and the data of the events, read as the standard
-/// has it.
+/// Parses an event stream as the standard specifies, into event types and data.
 fn parse(stream: &[u8]) -> Vec<(String, Vec<u8>)> {
     let mut events = Vec::new();
     let (mut kind, mut data): (String, Option<Vec<u8>>) = (String::new(), None);
@@ -142,7 +141,7 @@ fn what_is_no_character_is_not_waited_for() {
     assert_eq!(data(Form::Text, &[b"a\xe2", b"", b"\x82"], true), b"a\xe2\x82");
 }
 
-/// Another server turned a CRLF of a text into two line ends.
+/// Another server turned a CRLF into two line ends.
 #[test]
 fn every_mix_of_line_ends_is_read_as_the_lines_it_means() {
     let alphabet: [&[u8]; 4] = [b"\r", b"\n", b"x", b" "];
@@ -169,7 +168,7 @@ fn control_events_say_what_is_so_and_nothing_else() {
 }
 
 proptest! {
-    /// Wherever a text is cut, also between CR and LF and inside a character, its reader gets its lines.
+    /// This includes splits between CR and LF and inside a character.
     #[test]
     fn cuts_change_nothing(text in "[a \\r\\n\u{e9}\u{20ac}\u{1f600}:]{0,40}", cuts in prop::collection::vec(0..160usize, 0..8)) {
         let mut cuts: Vec<usize> = cuts.into_iter().map(|at| at.min(text.len())).collect();

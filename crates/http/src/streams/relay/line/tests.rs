@@ -121,7 +121,7 @@ fn a_reader_too_far_behind_loses_its_place_and_the_others_do_not() {
         assert_eq!(most, kept, "events of {bytes} bytes");
         assert_eq!(next(&mut line, &mut slow), None);
         assert_eq!(slow, None, "its place is lost");
-        // The bytes that were kept for it alone are gone with the next that everybody takes.
+        // The bytes kept for that reader are dropped with the next event that all take.
         let back = line.stand(Offset(200), &clean()).expect("it has caught up");
         assert!(line.is_wanted());
         line.leave(back);
@@ -129,8 +129,7 @@ fn a_reader_too_far_behind_loses_its_place_and_the_others_do_not() {
 }
 
 proptest! {
-    /// Whatever readers do: each gets every event between its first and its last in order, or loses its place; nothing
-    /// is kept that nobody stands in front of, and never more than the bounds.
+    /// Each reader gets consecutive events or loses its position. No unneeded event is kept, and the limits hold.
     #[test]
     fn counts_and_bounds_hold_whatever_readers_do(steps in prop::collection::vec((0u8..4, 0usize..6, 1usize..BYTES_MAX), 1..200)) {
         let mut line = line();

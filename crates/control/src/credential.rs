@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_credential_reads_back_and_never_prints_its_secret() {
+    fn credential_round_trips_and_hides_its_secret() {
         for drawn in [[0; 4], [u64::MAX; 4], [1, 2, 3, 4], [0x0123_4567_89ab_cdef; 4]] {
             let credential = Credential::new(KeyId::new(drawn[0] ^ 77), drawn);
             let spelled = credential.reveal();
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn different_draws_give_different_secrets() {
+    fn every_random_bit_affects_the_secret() {
         for bit in 0..256 {
             let mut drawn = [0; 4];
             drawn[bit / 64] = 1 << (bit % 64);
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_spelled_like_a_key_is_none() {
+    fn malformed_credentials_are_rejected() {
         let right = Credential::new(KeyId::new(5), [9; 4]).reveal();
         for wrong in [
             "",

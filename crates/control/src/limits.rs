@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_ends_at_a_segment() {
+    fn prefix_matches_whole_segments() {
         for path in ["app", "app/db", "app/db/x", "app/"] {
             assert!(covers("app", path), "{path}");
         }
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_prefixes_are_clean() {
+    fn name_and_prefix_syntax_is_enforced() {
         for prefix in ["a", "app/db", "Ä b/c", "a.b"] {
             assert!(is_prefix(prefix), "{prefix}");
         }

@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scopes_read_back_what_they_spell() {
+    fn scopes_round_trip_as_text() {
         let some = Scopes::parse("append, read").expect("known");
         assert_eq!(some.to_string(), "read,append");
         assert_eq!(Scopes::parse(&some.to_string()), Some(some));
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn admin_allows_everything_and_nothing_else_does() {
+    fn only_admin_allows_everything() {
         let admin = Scopes::from_iter([Scope::Admin]);
         assert!(Scope::ALL.iter().all(|scope| admin.allow(*scope)));
         let rest: Scopes = Scope::ALL.iter().copied().filter(|scope| *scope != Scope::Admin).collect();

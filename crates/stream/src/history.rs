@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_history_gives_every_token_another_one_and_no_two_events_the_same() {
+    fn each_history_event_gives_distinct_incarnations() {
         let event = |nonce| Group { events: 1, nonce, lead: Millis(0) };
         let tokens = |nonce| (0..100).map(move |n| event(nonce).token(token(n)));
         assert!(tokens(7).zip(0..).all(|(renewed, n)| renewed != token(n) && renewed.get() >= 1 << 52));
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_reads_back_and_one_that_cannot_be_is_refused() {
+    fn group_round_trips_and_rejects_invalid_state() {
         let group = Group { events: 3, nonce: 9, lead: Millis(1_700_000_000_000) };
         assert_eq!(Group::decode(group.encode()), Ok(group));
         assert_eq!(Group::decode(Bytes::new()), Ok(Group::default()));

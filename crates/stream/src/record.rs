@@ -123,13 +123,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_has_its_key_for_ever() {
+    fn name_key_is_stable() {
         // This value is part of the format. A different hash would not find existing streams.
         assert_eq!(["a", "bucket/stream"].map(name_key), [11_740_536_209_257_356_690, 12_338_929_528_840_676_090]);
     }
 
     #[test]
-    fn the_golden_records_are_read_and_written_as_ever() {
+    fn golden_records_round_trip() {
         let (name, part): (&[u8], &[u8]) =
             (include_bytes!("../golden/name-v3.bin"), include_bytes!("../golden/part-v3.bin"));
         assert_eq!(Record::decode(NAME | 5, Bytes::from_static(name)), Ok(Record::Name(vec![3, 7])));
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_under_a_key_of_another_kind_is_refused() {
+    fn record_under_wrong_key_kind_is_rejected() {
         let (name, part) = (encode_name(&[3, 7]), encode_part(9));
         assert_eq!(Record::decode(NAME | 5, name.clone()), Ok(Record::Name(vec![3, 7])));
         assert_eq!(Record::decode(5, part.clone()), Ok(Record::Part(9)));
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_lists_at_least_one_stream_and_each_once() {
+    fn name_must_list_distinct_streams() {
         for objects in [&[][..], &[7, 7], &[7, 3]] {
             assert!(Record::decode(NAME, encode_name(objects)).is_err(), "{objects:?}");
         }

@@ -53,12 +53,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_of_two_segments_is_the_bucket() {
+    fn bucket_is_the_first_path_segment() {
         assert_eq!(["a/b/c", "a/b", "a", "/x"].map(bucket_of), ["a", "a", "", ""]);
     }
 
     #[test]
-    fn a_bucket_without_streams_is_not_kept() {
+    fn empty_bucket_is_dropped() {
         let mut usages = Usages::default();
         usages.change("a/b", None, Some(5));
         usages.change("a/c", None, Some(0));

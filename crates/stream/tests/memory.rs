@@ -77,7 +77,7 @@ fn claim(n: u64, id: &str, epoch: u64) -> Command {
 
 /// The limits include a 34-byte path.
 #[test]
-fn an_idle_stream_costs_300_bytes_and_300_a_producer() {
+fn idle_stream_and_producer_cost_300_bytes_each() {
     let mut machine = Machine::new(Options::default());
     let empty = HELD.get();
     for n in 0..STREAMS {
@@ -100,7 +100,7 @@ fn an_idle_stream_costs_300_bytes_and_300_a_producer() {
 
 /// Also checks that the machine's own estimate is close enough for eviction.
 #[test]
-fn an_idle_stream_costs_300_bytes_with_short_and_with_long_paths() {
+fn stream_cost_holds_for_any_path_length() {
     for length in [24, 34, 40] {
         let mut machine = Machine::new(Options::default());
         let empty = HELD.get();
@@ -117,7 +117,7 @@ fn an_idle_stream_costs_300_bytes_with_short_and_with_long_paths() {
 }
 
 #[test]
-fn a_stream_that_is_stored_alone_costs_nothing() {
+fn evicted_stream_costs_no_memory() {
     let mut machine = Machine::new(Options::default());
     let empty = HELD.get();
     for n in 0..STREAMS {
@@ -134,7 +134,7 @@ fn a_stream_that_is_stored_alone_costs_nothing() {
 
 /// The producer vector grows by an eighth at a time.
 #[test]
-fn the_most_producers_cost_300_bytes_each() {
+fn maximum_producers_cost_300_bytes_each() {
     let mut machine = Machine::new(Options::default());
     assert!(machine.apply(&create(1)).result.is_ok());
     let before = HELD.get();
@@ -149,7 +149,7 @@ fn the_most_producers_cost_300_bytes_each() {
 
 /// The machine keeps no payload.
 #[test]
-fn what_is_written_is_not_kept() {
+fn written_bytes_cost_no_memory() {
     let mut machine = Machine::new(Options::default());
     assert!(machine.apply(&create(1)).result.is_ok());
     let mut command = claim(1, "owner", 0);
@@ -168,7 +168,7 @@ fn what_is_written_is_not_kept() {
 
 /// A record that claims four billion producers or a 4 GB string must not allocate for them.
 #[test]
-fn a_lying_length_allocates_nothing() {
+fn untrusted_length_allocates_nothing() {
     let mut machine = Machine::new(Options::default());
     assert!(machine.apply(&create(1)).result.is_ok());
     let (object, state) = machine.take_changed().remove(0);

@@ -79,7 +79,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
 }
 
 #[test]
-fn the_bytes_of_version_1_are_those_of_their_golden_files() {
+fn version_1_matches_golden_files() {
     let mut machine = Machine::new();
     for (name, command) in commands() {
         let encoded = command.encode();
@@ -100,7 +100,7 @@ fn the_bytes_of_version_1_are_those_of_their_golden_files() {
 }
 
 #[test]
-fn an_unknown_version_is_refused_by_name() {
+fn unknown_version_is_rejected() {
     for (name, command) in commands() {
         let mut encoded = command.encode();
         encoded[0] = 2;
@@ -115,7 +115,7 @@ fn an_unknown_version_is_refused_by_name() {
 }
 
 #[test]
-fn a_record_that_is_cut_or_goes_on_or_lies_in_anothers_place_is_refused() {
+fn truncated_extended_or_misplaced_record_is_rejected() {
     for (name, command) in commands() {
         let encoded = command.encode();
         for cut in 0..encoded.len() {
@@ -141,7 +141,7 @@ fn a_record_that_is_cut_or_goes_on_or_lies_in_anothers_place_is_refused() {
 }
 
 #[test]
-fn a_scope_that_a_later_program_knows_is_refused_and_not_dropped() {
+fn unknown_scope_is_rejected_and_not_dropped() {
     let (_, command) = commands().swap_remove(2);
     let mut encoded = command.encode();
     let scopes = 2 + 8 + 1 + 8 + 32;

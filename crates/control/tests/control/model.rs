@@ -228,7 +228,7 @@ fn operation() -> impl Strategy<Value = Operation> {
 proptest! {
     /// Also checks that incremental checkpoints reload to the same state, and that commands round-trip.
     #[test]
-    fn the_machine_is_the_model_and_survives_every_checkpoint(operations in vec((0..4u64, operation()), 1..40)) {
+    fn machine_matches_the_model_across_checkpoints(operations in vec((0..4u64, operation()), 1..40)) {
         let (mut machine, mut model, mut at) = (Machine::new(), Model::default(), 0);
         let mut stored = std::collections::BTreeMap::new();
         for (pause, operation) in operations {

@@ -29,7 +29,7 @@ fn revoke(machine: &mut Machine, id: u64, last: bool) -> Result<Outcome, Refusal
 }
 
 #[test]
-fn time_alone_never_opens_a_server() {
+fn expiry_never_opens_a_server() {
     let mut machine = Machine::new();
     let admin = CreateKey { expires: Some(Millis(10)), ..key(1, Scope::Admin) };
     apply(&mut machine, 1, Operation::CreateKey(admin)).expect("made");
@@ -43,7 +43,7 @@ fn time_alone_never_opens_a_server() {
 }
 
 #[test]
-fn the_last_administrator_is_not_revoked_by_mistake() {
+fn last_admin_key_needs_explicit_revocation() {
     let mut machine = Machine::new();
     for (id, scope) in [(1, Scope::Admin), (2, Scope::Read), (3, Scope::Admin)] {
         apply(&mut machine, 1, Operation::CreateKey(key(id, scope))).expect("made");
@@ -62,7 +62,7 @@ fn the_last_administrator_is_not_revoked_by_mistake() {
 
 /// Regression: `expires_ms` given in seconds falls in 1970, and such a first key locked everyone out.
 #[test]
-fn a_key_that_is_over_when_it_is_made_is_none() {
+fn already_expired_key_is_rejected() {
     let mut machine = Machine::new();
     for end in [0, 5, 9] {
         let over = CreateKey { expires: Some(Millis(end)), ..key(1, Scope::Admin) };
@@ -75,7 +75,7 @@ fn a_key_that_is_over_when_it_is_made_is_none() {
 
 /// Regression: a past expiry bypassed the check on revoking the last admin key.
 #[test]
-fn the_last_administrator_is_not_given_an_end_that_is_over() {
+fn last_admin_key_cannot_expire_in_the_past() {
     let mut machine = Machine::new();
     for id in [1, 2] {
         apply(&mut machine, 1, Operation::CreateKey(key(id, Scope::Admin))).expect("made");
@@ -90,7 +90,7 @@ fn the_last_administrator_is_not_given_an_end_that_is_over() {
 }
 
 #[test]
-fn what_is_used_is_not_deleted_and_whoever_uses_it_is_named() {
+fn deleting_a_used_item_names_its_dependants() {
     let mut machine = Machine::new();
     let name = |text: &str| text.to_owned();
     let account = |name: &str, buckets: &[&str]| {
@@ -148,7 +148,7 @@ fn what_is_used_is_not_deleted_and_whoever_uses_it_is_named() {
 
 /// The status lists corrupt streams of every account.
 #[test]
-fn a_key_for_metrics_is_bounded_by_nothing() {
+fn metrics_key_cannot_be_restricted() {
     let mut machine = Machine::new();
     apply(&mut machine, 1, Operation::CreateKey(key(1, Scope::Admin))).expect("made");
     let bounded = CreateKey { prefixes: vec!["app".to_owned()], ..key(2, Scope::Metrics) };
@@ -158,7 +158,7 @@ fn a_key_for_metrics_is_bounded_by_nothing() {
 
 /// Otherwise two keys with the same random ID would merge, with the later one's rights.
 #[test]
-fn an_id_that_is_taken_is_not_given_again() {
+fn colliding_key_id_is_not_reused() {
     let mut machine = Machine::new();
     apply(&mut machine, 1, Operation::CreateKey(key(KeyId::NUMBER_MAX, Scope::Admin))).expect("made");
     let Ok(Outcome::Key(second)) = apply(&mut machine, 1, Operation::CreateKey(key(u64::MAX, Scope::Read))) else {
@@ -169,7 +169,7 @@ fn an_id_that_is_taken_is_not_given_again() {
 }
 
 #[test]
-fn revoked_keys_make_room_and_others_never_do() {
+fn only_revoked_keys_are_evicted() {
     let mut machine = Machine::new();
     for id in 0..KEYS_MAX as u64 {
         apply(&mut machine, id, Operation::CreateKey(key(id, Scope::Admin))).expect("made");
@@ -183,7 +183,7 @@ fn revoked_keys_make_room_and_others_never_do() {
 }
 
 #[test]
-fn a_bucket_has_one_account_and_its_keys_reach_no_other() {
+fn keys_reach_only_their_accounts_buckets() {
     let mut machine = Machine::new();
     let plan = PlanChanges { storage_bytes_max: Change::Set(5), ..PlanChanges::default() };
     apply(&mut machine, 1, Operation::CreatePlan { number: 1, name: "p".to_owned(), limits: plan }).expect("made");
@@ -210,7 +210,7 @@ fn a_bucket_has_one_account_and_its_keys_reach_no_other() {
 }
 
 #[test]
-fn a_credential_is_taken_for_its_own_key_alone() {
+fn credential_matches_only_its_own_key() {
     let mut machine = Machine::new();
     apply(&mut machine, 1, Operation::CreateKey(key(1, Scope::Admin))).expect("made");
     apply(&mut machine, 1, Operation::CreateKey(key(2, Scope::Read))).expect("made");

@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_asks_in_vain_again_and_again_waits_longer_each_time_and_is_forgiven_after_a_rest() {
+    fn delay_grows_with_rejections_and_resets_when_idle() {
         let (patience, start) = (Patience::default(), Instant::now());
         let waits: Vec<u128> = (0..9).map(|_| patience.note(1, start).as_millis()).collect();
         assert_eq!(waits, [0, 0, 0, 100, 200, 400, 800, 1000, 1000]);

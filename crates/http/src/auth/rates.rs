@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn three_nodes_that_share_what_they_spent_allow_the_rate_once() {
+    fn cluster_shares_one_rate() {
         for plan in [limits(Some(10), None, None), limits(None, None, Some(1_000))] {
             let (nodes, start, mut allowed) = (<[Rates; 3]>::default(), Instant::now(), 0);
             for (tick, own) in (0..6_000).flat_map(|tick| (0..3).map(move |own| (tick, own))) {
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_come_in_bursts_and_at_the_rate_on_average() {
+    fn requests_allow_bursts_at_the_average_rate() {
         let (rates, start, plan) = (Rates::default(), Instant::now(), limits(Some(2), Some(4), None));
         let take = |ms| rates.take_at("a", &plan, false, start + Duration::from_millis(ms)).map(drop);
         assert_eq!((0..5).map(|_| take(0)).collect::<Vec<_>>(), [Ok(()), Ok(()), Ok(()), Ok(()), Err(1)]);
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_body_is_paid_for_afterwards() {
+    fn large_body_is_charged_afterwards() {
         let (rates, start, plan) = (Rates::default(), Instant::now(), limits(None, None, Some(1_000)));
         let take = |ms| rates.take_at("a", &plan, true, start + Duration::from_millis(ms));
         take(0).expect("full").expect("a meter").count(5_000);
@@ -190,14 +190,14 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_without_rates_keeps_nothing() {
+    fn plan_without_rates_keeps_no_state() {
         let rates = Rates::default();
         assert!(rates.take("a", &limits(None, None, None), true).expect("unbounded").is_none());
         assert!(rates.take_spent().is_empty());
     }
 
     #[test]
-    fn a_rate_of_nothing_says_to_come_back_within_the_hour() {
+    fn zero_rate_suggests_retry_within_an_hour() {
         let (rates, plan) = (Rates::default(), limits(Some(0), None, None));
         assert!(rates.take("a", &plan, false).is_ok(), "the first of a burst of one");
         assert_eq!(rates.take("a", &plan, false).map(drop), Err(3_600));

@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn what_needed_a_key_is_kept_by_no_shared_cache() {
+fn authenticated_responses_are_private() {
     let mut headers = HeaderMap::new();
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("public, max-age=60"));
     headers.insert(header::VARY, HeaderValue::from_static("stream-incarnation"));
@@ -14,7 +14,7 @@ fn what_needed_a_key_is_kept_by_no_shared_cache() {
 }
 
 #[test]
-fn a_bearer_token_is_read_as_the_standard_spells_it() {
+fn bearer_token_follows_the_standard() {
     let key = Credential::new(KeyId::new(7), [1, 2, 3, 4]);
     for scheme in ["Bearer", "bearer", "BEARER"] {
         assert_eq!(bearer(&format!("{scheme} {}", key.reveal())), Some(key.clone()));

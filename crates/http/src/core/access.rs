@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn only_loopback_names_and_addresses_are_answered() {
+    fn only_loopback_hosts_are_served() {
         for host in [
             "localhost",
             "LOCALHOST:4437",
@@ -209,14 +209,14 @@ mod tests {
     }
 
     #[test]
-    fn an_absolute_target_must_be_loopback_too() {
+    fn absolute_target_must_be_loopback() {
         let request = Request::builder().uri("http://evil.com/v1/stream/a").header("host", "localhost");
         let (head, ()) = request.body(()).expect("a request").into_parts();
         assert_eq!(judged(&head), Err(Code::MisdirectedRequest));
     }
 
     #[test]
-    fn whatever_a_proxy_forwarded_is_misdirected() {
+    fn proxied_request_is_misdirected() {
         let common = ["forwarded", "via", "x-forwarded-for", "X-Forwarded-Proto", "x-forwarded-anything"];
         for name in common.into_iter().chain(PROXIES_OWN) {
             assert_eq!(judge("GET", &[("host", "localhost"), (name, "x")]), Err(Code::MisdirectedRequest), "{name}");
@@ -225,7 +225,7 @@ mod tests {
 
     /// Otherwise any web page could read a developer's local server.
     #[test]
-    fn a_page_of_another_site_neither_reads_nor_writes() {
+    fn cross_site_page_is_forbidden() {
         for method in ["GET", "HEAD", "POST", "PUT", "DELETE", "PATCH"] {
             for foreign in [
                 ("origin", "https://example.com"),
@@ -255,7 +255,7 @@ mod tests {
     /// A text POST needs no preflight, so an allowed page could otherwise create the first key blindly and lock the
     /// owner out.
     #[test]
-    fn a_page_that_may_use_the_streams_may_use_nothing_else() {
+    fn allowed_page_can_use_only_streams() {
         let front = Front { origins: vec!["https://app.example.com".to_owned()], ..Front::default() };
         let arrival = Arrival::new("127.0.0.1:1".parse().expect("an address"), false, std::sync::Arc::new(front));
         let judge = |path: &str, origin: &str| {
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listener_serves_what_it_states_and_whatever_is_new_counts_as_administration() {
+    fn unknown_paths_count_as_admin() {
         let with = |services| Front { services, ..Front::default() };
         let streams = with(Services { streams: true, ..Services::NONE });
         let admin = with(Services { admin: true, ..Services::NONE });
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listener_behind_a_proxy_answers_that_proxy_alone() {
+    fn listener_behind_a_proxy_serves_only_that_proxy() {
         let front = Front { open: false, proxies: vec!["10.0.0.0/8".parse().expect("a network")], ..Front::default() };
         let front = std::sync::Arc::new(front);
         for (peer, path, secure, answered) in [

@@ -154,7 +154,7 @@ mod tests {
 
     /// Otherwise a client could set the header and choose whose rate limit it uses.
     #[test]
-    fn only_a_stated_proxy_is_believed_and_only_about_whom_it_saw() {
+    fn only_trusted_proxies_set_the_client_address() {
         const PROXY: &[&str] = &["10.0.0.0/8"];
         let told = |value| [("x-forwarded-for", value)];
         assert_eq!(client(&[], "203.0.113.9", &told("198.51.100.1")), "203.0.113.9");

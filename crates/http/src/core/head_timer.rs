@@ -72,7 +72,7 @@ mod tests {
     const HEAD: Duration = Duration::from_millis(40);
 
     #[tokio::test]
-    async fn each_head_has_its_whole_time_though_the_timer_was_set_for_an_earlier_one() {
+    async fn each_head_gets_its_full_timeout() {
         let timer = HeadTimer::default();
         let begun = Instant::now();
         let mut first = timer.sleep(HEAD);
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_earlier_deadline_than_the_timer_has_is_kept_too() {
+    async fn earlier_deadline_resets_the_timer() {
         let timer = HeadTimer::default();
         let mut late = timer.sleep(Duration::from_secs(3_600));
         assert!(futures_poll(&mut late).await.is_pending());

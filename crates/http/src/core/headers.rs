@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_written_as_the_formatter_writes_them() {
+    fn fast_number_formatting_matches_display() {
         for number in [0, 7, 10, 1 << 53, u64::MAX] {
             assert_eq!(decimal(number, 1), number.to_string());
             assert_eq!(decimal(number, 20), Offset(number).to_string());

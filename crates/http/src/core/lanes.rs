@@ -106,7 +106,7 @@ mod tests {
 
     /// Opens four connections, closes those of one thread, then opens another.
     #[tokio::test]
-    async fn connections_are_dealt_out_and_each_stays_where_it_is() {
+    async fn connections_are_balanced_and_stay_on_their_thread() {
         let lanes = Lanes((0..2).map(Lane::start).collect::<io::Result<_>>().expect("two threads"));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a socket");
         let address = listener.local_addr().expect("an address");
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn lanes_that_are_dropped_cut_what_is_under_way() {
+    fn dropping_the_threads_aborts_connections() {
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
         runtime.block_on(async {
             let lanes = Lanes::start().expect("threads");

@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_of_keys_is_bounded_and_does_not_reset_the_heaviest_user() {
+    fn key_flood_is_limited_and_keeps_the_heaviest_user() {
         let (limiter, quota) = (Limiter::new(100), Quota { limit: 10, refill: Refill::Window(1_000) });
         limiter.take(0, quota, 10, 0).unwrap();
         assert!((1..1_000).all(|key| limiter.take(key, quota, 1, 0).is_ok()));

@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn networks_that_are_nobody_in_particular_are_known() {
+    fn wide_networks_are_recognised() {
         for (network, wide, everything) in [
             ("0.0.0.0/0", true, true),
             ("::/0", true, true),
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_holds_the_addresses_that_share_its_first_bits() {
+    fn network_contains_its_prefix() {
         for (network, address, inside) in [
             ("10.0.0.0/8", "10.255.1.2", true),
             ("10.0.0.0/8", "11.0.0.1", false),

@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_in_a_path_does_not_reach_the_log() {
+    fn key_in_path_is_not_logged() {
         for path in ["/v1/keys/hw_zd3abwxj9peg_ymdj90y9tdxkfj6f37prq", "/v1/keys/xhw_zd3abwxj9peg_ymdj"] {
             assert_eq!(told(path), "/v1/keys/hw_...", "{path}");
         }

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_address_never_has_more_than_its_share_and_gets_it_back() {
+    fn per_address_limit_is_enforced_and_released() {
         let places = Places::new(10, 2);
         let take = |text: &str, spared: &[Network]| places.take(text.parse().expect("an address"), spared);
         let first = take("192.0.2.1", &[]);

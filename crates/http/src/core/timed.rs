@@ -212,7 +212,7 @@ mod tests {
 
     /// A rate-limited relay stops reading for a minute and then continues.
     #[tokio::test]
-    async fn a_socket_may_wait_longer_for_its_reader_and_not_for_ever() {
+    async fn upgraded_socket_has_a_longer_finite_timeout() {
         let (ours, _theirs) = tokio::io::duplex(16);
         let mut timed = timed(ours, 1_000, 20);
         timed.held.become_socket();
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_is_known_when_the_first_bytes_depart_from_the_preface_or_complete_it() {
+    fn version_is_detected_from_the_preface() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
         let _inside = runtime.enter();
         for (pieces, open) in [
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_reader_who_takes_nothing_is_cut() {
+    async fn stalled_reader_is_disconnected() {
         let (ours, _theirs) = tokio::io::duplex(16);
         let mut timed = timed(ours, 1_000, 20);
         let error = timed.write_all(&[0; 64]).await.expect_err("the peer takes nothing");
@@ -250,7 +250,7 @@ mod tests {
 
     /// Regression: an occasional byte kept a connection and its response alive indefinitely.
     #[test]
-    fn a_reader_who_takes_a_byte_now_and_then_is_cut_and_one_at_the_floor_never() {
+    fn minimum_read_rate_is_enforced() {
         let options =
             HttpOptions { write_idle_ms_max: 10_000, answer_bytes_per_second_min: 1_000, ..HttpOptions::default() };
         let mut trickle = Pace::new(&options);
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_peer_that_never_says_what_it_speaks_is_cut() {
+    async fn silent_peer_is_disconnected() {
         let (ours, mut theirs) = tokio::io::duplex(16);
         theirs.write_all(b"PRI").await.expect("there is room");
         let mut timed = timed(ours, 20, 1_000);

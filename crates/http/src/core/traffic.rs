@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_others_can_provoke_is_told_once_in_a_while_with_a_count() {
+    fn log_throttle_counts_suppressed_lines() {
         let rare = Rare::default();
         let start = Instant::now();
         assert_eq!(rare.tell_at(start), Some(0));

@@ -33,7 +33,7 @@ fn page() -> String {
 }
 
 #[test]
-fn the_reference_page_is_made_from_the_table() {
+fn reference_page_matches_the_table() {
     let path = Path::new(PAGE);
     if std::env::var_os(WRITE).is_some() {
         std::fs::create_dir_all(path.parent().expect("a folder")).expect("the folder");
@@ -44,7 +44,7 @@ fn the_reference_page_is_made_from_the_table() {
 }
 
 #[test]
-fn codes_are_unique_and_their_rows_are_whole() {
+fn error_table_is_unique_and_complete() {
     let mut names: Vec<&str> = TABLE.iter().map(|row| row.name).collect();
     names.sort_unstable();
     names.dedup();
@@ -57,7 +57,7 @@ fn codes_are_unique_and_their_rows_are_whole() {
 }
 
 #[test]
-fn only_temporary_refusals_say_when_to_come_back() {
+fn only_temporary_errors_have_retry_after() {
     for row in TABLE {
         let temporary = matches!(row.status, 429 | 503);
         assert!(row.retry_after.is_none() || temporary, "{}", row.name);

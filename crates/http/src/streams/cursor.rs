@@ -43,14 +43,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cursor_counts_intervals_of_twenty_seconds() {
+    fn cursor_counts_20_second_intervals() {
         assert_eq!(next(EPOCH_S, None, 0), 0);
         assert_eq!(next(EPOCH_S + 59, None, 0), 2);
         assert_eq!(next(0, None, 0), 0, "a clock before the epoch");
     }
 
     #[test]
-    fn a_cursor_never_stands_still_for_the_reader_who_sent_it() {
+    fn cursor_always_advances() {
         let now = EPOCH_S + 1_000_000;
         let current = next(now, None, 0);
         assert_eq!(next(now, Some(current - 1), 7), current);

@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn a_window_is_a_canonical_number_of_seconds() {
+    fn ttl_is_a_canonical_number() {
         for (text, ttl_s) in [("0", 0), ("1", 1), (" 3600 ", 3_600), ("9007199254740991", TTL_S_MAX)] {
             assert_eq!(asked("stream-ttl", text), Ok(Some(Expiry::Sliding { ttl_s })), "{text}");
         }
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_may_have_any_zone() {
+    fn expiry_time_accepts_any_zone() {
         for (text, milliseconds) in [
             ("1970-01-01T00:00:00Z", 0),
             ("2000-02-29T12:30:45.678Z", 951_827_445_678),
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_time_is_refused() {
+    fn invalid_expiry_time_is_rejected() {
         for text in [
             "",
             "not-a-timestamp",
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn only_one_of_them_may_come_and_only_once() {
+    fn only_one_expiry_header_is_allowed() {
         let mut headers = HeaderMap::new();
         assert!(parse(&headers).is_ok_and(|expiry| expiry.is_none()));
         headers.insert("stream-ttl", HeaderValue::from_static("1"));
@@ -145,13 +145,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_time_reads_back_as_it_is_told(at in 0..=253_402_300_799_999u64) {
+        fn expiry_time_round_trips(at in 0..=253_402_300_799_999u64) {
             let text = render(Millis(at));
             prop_assert_eq!(moment(&text), Some(Millis(at)), "{}", text);
         }
 
         #[test]
-        fn no_text_makes_the_reader_panic(text in "[0-9TZtz:.+ -]{0,30}|\\PC{0,30}") {
+        fn expiry_parser_never_panics(text in "[0-9TZtz:.+ -]{0,30}|\\PC{0,30}") {
             let _read = moment(&text);
         }
     }

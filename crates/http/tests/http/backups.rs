@@ -20,7 +20,7 @@ fn begin(server: &Server) -> Value {
 }
 
 #[test]
-fn a_backup_is_begun_read_by_range_and_ended() {
+fn backup_is_started_read_by_range_and_ended() {
     let folder = tempfile::tempdir().expect("a folder");
     let (node, mut server) = open(folder.path());
     assert_eq!(server.ask("PUT", "/v1/stream/a", &[TEXT], &[7; 100_000]).status, 201);
@@ -80,7 +80,7 @@ fn a_backup_is_begun_read_by_range_and_ended() {
 }
 
 #[test]
-fn there_are_four_backups_at_a_time_and_the_status_counts_them() {
+fn at_most_four_backups_run_and_status_counts_them() {
     let folder = tempfile::tempdir().expect("a folder");
     let (node, mut server) = open(folder.path());
     let ids: Vec<String> = (0..4).map(|_| begin(&server)["id"].as_str().expect("an id").to_owned()).collect();
@@ -95,7 +95,7 @@ fn there_are_four_backups_at_a_time_and_the_status_counts_them() {
 
 /// A backup exposes all data, so it needs the admin scope.
 #[test]
-fn a_backup_is_for_administrators_and_for_listeners_with_administration() {
+fn backup_needs_an_admin_key_and_listener() {
     let folder = tempfile::tempdir().expect("a folder");
     let (node, mut server) = open(folder.path());
     let id = begin(&server)["id"].as_str().expect("an id").to_owned();
@@ -127,7 +127,7 @@ fn a_backup_is_for_administrators_and_for_listeners_with_administration() {
 }
 
 #[test]
-fn a_damaged_group_is_left_out_when_that_is_asked_for() {
+fn corrupt_group_is_omitted_on_request() {
     let folder = tempfile::tempdir().expect("a folder");
     let (node, mut server) = open(folder.path());
     assert_eq!(server.ask("PUT", "/v1/stream/a", &[TEXT], &[7; 100_000]).status, 201);

@@ -21,7 +21,7 @@ fn push(stream: &mut TcpStream, headers: &[(&str, &str)], body: &[u8]) -> Result
 /// Regression: an early rejection reached such a client as a reset, which it treated as an unknown outcome and retried
 /// forever.
 #[test]
-fn a_client_that_sends_everything_first_still_sees_the_refusal() {
+fn client_that_sends_first_still_sees_the_rejection() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     let body = vec![b'x'; 8 << 20];
@@ -42,7 +42,7 @@ fn a_client_that_sends_everything_first_still_sees_the_refusal() {
 }
 
 #[test]
-fn a_body_over_the_limit_is_refused_from_its_head_and_read_away() {
+fn oversized_body_is_rejected_early_and_drained() {
     let options = HttpOptions { request_bytes_max: 1 << 20, ..HttpOptions::default() };
     let server = Server::with(Fake::new(), options);
     server.ask("PUT", PATH, &[TEXT], b"");
@@ -56,7 +56,7 @@ fn a_body_over_the_limit_is_refused_from_its_head_and_read_away() {
 }
 
 #[test]
-fn a_chunked_body_is_bounded_as_it_arrives() {
+fn chunked_body_is_limited_as_it_arrives() {
     let options = HttpOptions { request_bytes_max: 100_000, ..HttpOptions::default() };
     let server = Server::with(Fake::new(), options);
     server.ask("PUT", PATH, &[TEXT], b"");
@@ -72,7 +72,7 @@ fn a_chunked_body_is_bounded_as_it_arrives() {
 }
 
 #[test]
-fn a_body_that_breaks_off_leaves_nothing_behind() {
+fn truncated_body_has_no_effect() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     server.ask("PUT", PATH, &[TEXT], b"");
@@ -93,7 +93,7 @@ fn a_body_that_breaks_off_leaves_nothing_behind() {
 }
 
 #[test]
-fn a_body_that_stops_arriving_is_given_up() {
+fn stalled_body_times_out() {
     let options = HttpOptions { body_idle_ms_max: 100, drain_idle_ms_max: 50, ..HttpOptions::default() };
     let fake = Fake::new();
     let server = Server::with(fake.clone(), options);
@@ -109,7 +109,7 @@ fn a_body_that_stops_arriving_is_given_up() {
 }
 
 #[test]
-fn draining_ends_when_nothing_more_comes() {
+fn draining_has_an_idle_timeout() {
     let options = HttpOptions { drain_idle_ms_max: 100, ..HttpOptions::default() };
     let fake = Fake::new();
     let server = Server::with(fake.clone(), options);
@@ -123,7 +123,7 @@ fn draining_ends_when_nothing_more_comes() {
 }
 
 #[test]
-fn a_client_that_waits_for_leave_to_send_gets_it_or_the_final_answer() {
+fn expect_continue_gets_100_or_the_final_response() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     server.ask("PUT", PATH, &[TEXT], b"");
@@ -144,7 +144,7 @@ fn a_client_that_waits_for_leave_to_send_gets_it_or_the_final_answer() {
 }
 
 #[test]
-fn a_connection_that_says_nothing_is_closed() {
+fn silent_connection_is_closed() {
     let options = HttpOptions { head_ms_max: 100, ..HttpOptions::default() };
     let server = Server::with(Fake::new(), options);
     for opening in [&b""[..], b"P", b"PRI * HT", b"GET /healthz HTTP/1.1\r\nHost: local"] {
@@ -171,7 +171,7 @@ fn connections_beyond_the_limit_are_closed() {
 }
 
 #[test]
-fn a_reader_who_takes_nothing_gives_its_room_back() {
+fn stalled_reader_releases_its_memory() {
     let options = HttpOptions {
         answer_bytes_held_max: 8 << 20,
         answer_room_wait_ms_max: 100,

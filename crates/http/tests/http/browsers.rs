@@ -26,7 +26,7 @@ fn a_server_without_keys_refuses_to_listen_off_loopback() {
 }
 
 #[test]
-fn what_is_not_meant_for_this_machine_is_misdirected_on_every_route() {
+fn non_local_request_is_misdirected_on_every_route() {
     let server = Server::start(Fake::new());
     server.ask("PUT", PATH, &[TEXT], b"secret");
     for target in [PATH, "/healthz", "/readyz", "/metrics", "/v1/admin/status", "/nothing"] {
@@ -45,7 +45,7 @@ fn what_is_not_meant_for_this_machine_is_misdirected_on_every_route() {
 /// A cross-site POST needs no preflight, so the write itself must be rejected. Regression: reads returned `*`, so any
 /// page could read a developer's local streams.
 #[test]
-fn a_page_of_another_site_can_neither_write_nor_read() {
+fn cross_site_page_can_neither_write_nor_read() {
     let server = Server::start(Fake::new());
     server.ask("PUT", PATH, &[TEXT], b"mine");
     for foreign in [("origin", "https://example.com"), ("origin", "null"), ("sec-fetch-site", "cross-site")] {
@@ -61,7 +61,7 @@ fn a_page_of_another_site_can_neither_write_nor_read() {
 }
 
 #[test]
-fn a_page_of_this_machine_or_of_a_stated_origin_may_use_the_streams() {
+fn local_or_configured_origin_may_use_streams() {
     let front = Front { origins: vec!["https://app.example.com".to_owned()], ..Front::default() };
     let server = Server::behind(Fake::new(), HttpOptions::default(), front, None);
     server.ask("PUT", PATH, &[TEXT], b"");
@@ -85,7 +85,7 @@ fn a_page_of_this_machine_or_of_a_stated_origin_may_use_the_streams() {
 
 /// A browser obeys the preflight response.
 #[test]
-fn a_preflight_of_another_sites_page_is_answered_without_leave() {
+fn cross_site_preflight_grants_nothing() {
     let server = Server::start(Fake::new());
     let asks = [("origin", "https://example.com"), ("access-control-request-method", "GET")];
     let answer = server.ask("OPTIONS", PATH, &asks, b"");
@@ -121,7 +121,7 @@ fn a_preflight_allows_what_clients_send() {
 }
 
 #[test]
-fn every_answer_of_a_stream_is_marked_for_browsers_and_no_other_is_shared() {
+fn only_stream_responses_have_cors_headers() {
     let server = Server::start(Fake::new());
     server.ask("PUT", PATH, &[("content-type", "text/html")], b"<script>");
     for (method, target) in [
@@ -163,7 +163,7 @@ fn every_answer_of_a_stream_is_marked_for_browsers_and_no_other_is_shared() {
 }
 
 #[test]
-fn methods_that_a_stream_does_not_have_are_named_as_such() {
+fn unsupported_stream_method_gets_405() {
     let server = Server::start(Fake::new());
     let answer = server.ask("PATCH", PATH, &[], b"x");
     assert_eq!(answer.told(), (405, "METHOD_NOT_ALLOWED".to_owned()));
@@ -171,7 +171,7 @@ fn methods_that_a_stream_does_not_have_are_named_as_such() {
 }
 
 #[test]
-fn http_2_by_prior_knowledge_does_the_same() {
+fn http2_prior_knowledge_works() {
     let server = Server::start(Fake::new());
     server.runtime.block_on(async {
         let stream = tokio::net::TcpStream::connect(server.address).await.expect("the server listens");
@@ -215,7 +215,7 @@ fn one_connection_carries_many_requests() {
 
 /// Regression: SIGTERM waited ten seconds for idle readers and then aborted them.
 #[test]
-fn a_server_that_stops_answers_waiting_readers_at_once_and_finishes_what_is_being_written() {
+fn shutdown_ends_waits_and_finishes_writes() {
     let mut server = Server::start(Fake::new());
     server.ask("PUT", PATH, &[TEXT], b"abc");
     let mut reader = server.connect();
@@ -242,7 +242,7 @@ fn a_server_that_stops_answers_waiting_readers_at_once_and_finishes_what_is_bein
 }
 
 #[test]
-fn a_server_that_stops_cuts_what_takes_too_long() {
+fn shutdown_aborts_slow_requests() {
     let options = HttpOptions { shutdown_ms_max: 300, ..HttpOptions::default() };
     let mut server = Server::with(Fake::new(), options);
     server.ask("PUT", PATH, &[TEXT], b"");

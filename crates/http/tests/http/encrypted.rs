@@ -119,7 +119,7 @@ fn ask(stream: &mut Secure, method: &str, headers: &[(&str, &str)], body: &[u8])
 }
 
 #[test]
-fn http_1_over_tls_does_the_same_and_names_itself_https() {
+fn http1_over_tls_works_and_uses_https_urls() {
     let pair = Pair::new();
     let (server, _) = start(&pair, HttpOptions::default());
     for version in [&rustls::version::TLS13, &rustls::version::TLS12] {
@@ -134,7 +134,7 @@ fn http_1_over_tls_does_the_same_and_names_itself_https() {
 }
 
 #[test]
-fn http_2_is_chosen_in_the_handshake() {
+fn http2_is_negotiated_by_alpn() {
     let pair = Pair::new();
     let (server, _) = start(&pair, HttpOptions::default());
     let config = client(&pair.pem(), rustls::ALL_VERSIONS, &[b"h2", b"http/1.1"]);
@@ -160,7 +160,7 @@ fn http_2_is_chosen_in_the_handshake() {
 
 /// A restart would end every long poll and SSE response.
 #[test]
-fn a_new_certificate_is_taken_without_dropping_a_connection() {
+fn certificate_reload_drops_no_connection() {
     let pair = Pair::new();
     let (server, tls) = start(&pair, HttpOptions::default());
     let old = pair.pem();
@@ -177,7 +177,7 @@ fn a_new_certificate_is_taken_without_dropping_a_connection() {
 }
 
 #[test]
-fn a_pair_that_does_not_work_changes_nothing_and_is_told_once() {
+fn unusable_pair_is_ignored_and_reported_once() {
     let pair = Pair::new();
     let (server, tls) = start(&pair, HttpOptions::default());
     let old = pair.pem();
@@ -218,7 +218,7 @@ fn a_pair_that_does_not_work_changes_nothing_and_is_told_once() {
 
 /// Regression: a faulty or misdated renewal replaced a valid certificate.
 #[test]
-fn a_renewal_that_clients_would_refuse_waits_while_the_old_one_is_in_force() {
+fn invalid_renewal_does_not_replace_a_valid_certificate() {
     let pair = Pair::new();
     pair.renew_for((2026, 1, 1), (2027, 1, 1));
     let tls = pair.load();
@@ -236,7 +236,7 @@ fn a_renewal_that_clients_would_refuse_waits_while_the_old_one_is_in_force() {
 
 /// Reading a pipe would block forever and prevent shutdown.
 #[test]
-fn what_is_no_file_is_not_read_as_a_certificate() {
+fn only_regular_files_are_read_as_certificates() {
     let pair = Pair::new();
     let tls = pair.load();
     fs::remove_file(pair.certificate()).expect("removed");
@@ -250,7 +250,7 @@ fn what_is_no_file_is_not_read_as_a_certificate() {
 
 /// Operators who do not read the log must still see it.
 #[test]
-fn the_end_of_a_certificate_is_in_the_status_and_the_metrics() {
+fn certificate_expiry_is_in_status_and_metrics() {
     let pair = Pair::new();
     let pem = pair.renew_for((2026, 1, 1), (2027, 1, 1));
     let (server, _) = start(&pair, HttpOptions::default());
@@ -270,7 +270,7 @@ fn the_end_of_a_certificate_is_in_the_status_and_the_metrics() {
 }
 
 #[test]
-fn files_that_change_are_found_without_a_signal() {
+fn changed_files_are_reloaded_without_a_signal() {
     let pair = Pair::new();
     let (server, _) = start(&pair, HttpOptions { tls_watch_ms: 20, ..HttpOptions::default() });
     let new = pair.renew();
@@ -282,7 +282,7 @@ fn files_that_change_are_found_without_a_signal() {
 }
 
 #[test]
-fn a_handshake_that_stalls_is_given_up() {
+fn stalled_handshake_times_out() {
     let pair = Pair::new();
     let (server, _) = start(&pair, HttpOptions { handshake_ms_max: 100, ..HttpOptions::default() });
     for opening in [&b""[..], &[22, 3, 1, 2]] {
@@ -298,7 +298,7 @@ fn a_handshake_that_stalls_is_given_up() {
 
 /// A client downgraded to plain HTTP would send its key unencrypted.
 #[test]
-fn a_listener_with_tls_answers_nothing_in_the_clear_and_no_old_version() {
+fn tls_listener_rejects_plaintext_and_old_versions() {
     let pair = Pair::new();
     let (server, _) = start(&pair, HttpOptions::default());
     let mut plain = server.connect();

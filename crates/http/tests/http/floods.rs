@@ -21,7 +21,7 @@ fn rest(stream: &mut TcpStream) -> String {
 }
 
 #[test]
-fn a_flood_of_headers_is_refused_at_its_bound() {
+fn header_flood_is_rejected() {
     let server = Server::start(Fake::new());
     let many: String = (0..1_000).map(|n| format!("x-{n}: y\r\n")).collect();
     let long = format!("x-long: {}\r\n", "y".repeat(1 << 20));
@@ -40,7 +40,7 @@ fn a_flood_of_headers_is_refused_at_its_bound() {
 
 /// If a proxy and the server trust different lengths, an attacker can smuggle a request under another client's key.
 #[test]
-fn a_request_with_two_lengths_ends_its_connection_and_smuggles_nothing() {
+fn conflicting_lengths_close_the_connection() {
     let server = Server::start(Fake::new());
     server.ask("PUT", PATH, &[TEXT], b"");
     let hidden = "DELETE /v1/stream/a HTTP/1.1\r\nHost: localhost\r\n\r\n";
@@ -69,7 +69,7 @@ fn a_request_with_two_lengths_ends_its_connection_and_smuggles_nothing() {
 
 /// Regression: declaring large bodies and sending nothing blocked all other writes.
 #[test]
-fn uploads_that_are_announced_and_not_sent_take_no_room() {
+fn declared_length_reserves_no_memory() {
     let folder = tempfile::tempdir().expect("a folder");
     let config = Config {
         groups: 1,
@@ -155,7 +155,7 @@ pub fn http2(server: &Server) -> TcpStream {
 
 /// Opening and immediately resetting requests is free for a client, and has exhausted other servers.
 #[test]
-fn a_rapid_reset_flood_ends_its_connection_or_costs_no_more_than_its_frames() {
+fn rapid_reset_flood_is_contained() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     server.ask("PUT", PATH, &[TEXT], b"");
@@ -183,7 +183,7 @@ fn a_rapid_reset_flood_ends_its_connection_or_costs_no_more_than_its_frames() {
 }
 
 #[test]
-fn an_http_2_connection_has_a_bound_on_its_requests() {
+fn http2_concurrent_requests_are_limited() {
     let fake = Fake::new();
     let server = Server::with(fake.clone(), HttpOptions { http2_requests_max: 8, ..HttpOptions::default() });
     server.ask("PUT", PATH, &[TEXT], b"");
@@ -198,7 +198,7 @@ fn an_http_2_connection_has_a_bound_on_its_requests() {
 }
 
 #[test]
-fn frames_without_end_end_their_connection() {
+fn endless_frames_close_the_connection() {
     let server = Server::start(Fake::new());
     let header = literal("x-flood", &"y".repeat(100));
     let continued: Vec<u8> = (0..10_000).flat_map(|_| frame(CONTINUATION, 0, 1, &header)).collect();
@@ -231,7 +231,7 @@ fn frames_without_end_end_their_connection() {
 
 /// A slow reader holds its response in memory, against a budget that all readers share.
 #[test]
-fn a_reader_who_takes_too_little_is_cut_and_gives_its_room_back() {
+fn too_slow_reader_is_disconnected_and_releases_memory() {
     let options = HttpOptions {
         answer_bytes_held_max: 8 << 20,
         answer_room_wait_ms_max: 100,
@@ -254,7 +254,7 @@ fn a_reader_who_takes_too_little_is_cut_and_gives_its_room_back() {
 
 /// Regression: one key's readers at the minimum rate used the whole response budget.
 #[test]
-fn slow_readers_of_one_key_leave_room_for_those_of_another() {
+fn slow_readers_of_one_key_do_not_starve_another() {
     let options = HttpOptions { answer_bytes_held_max: 32 << 20, answer_room_wait_ms_max: 300, ..Default::default() };
     let server = Server::with(Fake::new(), options);
     let key = |bearer: &str| {

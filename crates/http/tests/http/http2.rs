@@ -44,7 +44,7 @@ fn refuse(server: &Server) -> (TcpStream, Vec<u8>) {
 /// Regression: resetting the stream during the upload hid the rejection. curl reported "stream error", and other
 /// clients hung.
 #[test]
-fn a_refusal_over_http_2_is_not_followed_by_a_reset_while_its_body_still_comes() {
+fn http2_rejection_is_not_reset_during_the_upload() {
     let server = Server::start(Fake::new());
     let (mut stream, said) = refuse(&server);
     assert!(!said.contains(&RST_STREAM), "{said:?}");
@@ -59,7 +59,7 @@ fn a_refusal_over_http_2_is_not_followed_by_a_reset_while_its_body_still_comes()
 }
 
 #[test]
-fn a_body_over_http_2_that_nobody_reads_is_given_up_when_nothing_more_comes_or_too_much() {
+fn http2_drain_has_time_and_size_limits() {
     let idle = HttpOptions { drain_idle_ms_max: 50, ..HttpOptions::default() };
     let server = Server::with(Fake::new(), idle);
     let (mut stream, said) = refuse(&server);
@@ -77,7 +77,7 @@ fn a_body_over_http_2_that_nobody_reads_is_given_up_when_nothing_more_comes_or_t
 
 /// curl abandons a stream that is reset, whatever it received before.
 #[test]
-fn curl_sees_every_refusal_over_http_2() {
+fn curl_sees_every_http2_rejection() {
     let version = Command::new("curl").arg("--version").output().expect("curl is installed");
     assert!(String::from_utf8_lossy(&version.stdout).contains("HTTP2"), "this test needs a curl with HTTP/2");
     let server = Server::with(Fake::new(), HttpOptions { request_bytes_max: 4 << 20, ..HttpOptions::default() });
@@ -107,7 +107,7 @@ fn curl_sees_every_refusal_over_http_2() {
 
 /// Regression: the head limits applied only to HTTP/1.1.
 #[test]
-fn a_flood_of_headers_is_refused_at_its_bound_over_http_2_with_a_body_that_says_so() {
+fn http2_header_flood_gets_an_error_body() {
     let server = Server::start(Fake::new());
     server.runtime.block_on(async {
         let stream = tokio::net::TcpStream::connect(server.address).await.expect("the server listens");

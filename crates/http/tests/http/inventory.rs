@@ -112,7 +112,7 @@ const FATES: &[(&str, Fate)] = &[
 ];
 
 #[test]
-fn every_row_of_the_inventory_has_a_fate() {
+fn every_inventory_row_is_listed() {
     let known: BTreeSet<&str> = FATES.iter().map(|(id, _)| *id).collect();
     let published: BTreeSet<&str> = INVENTORY.iter().map(|row| row.id).collect();
     assert_eq!(known.len(), FATES.len(), "a row is listed twice");
@@ -127,7 +127,7 @@ fn every_row_of_the_inventory_has_a_fate() {
 }
 
 #[test]
-fn every_row_that_applies_is_answered_as_published() {
+fn responses_match_the_published_inventory() {
     for (id, fate) in FATES {
         if matches!(fate, Fate::Driven | Fate::Played) {
             // One producer, so that a second one is too many; and as many parts as a commit needs.

@@ -18,7 +18,7 @@ fn post(server: &Server, body: &str) -> Answer {
 }
 
 #[test]
-fn messages_come_back_as_one_array_however_they_came() {
+fn messages_are_read_as_one_array() {
     let server = Server::start(Fake::new());
     assert_eq!(server.ask("PUT", PATH, &[JSON], b" [ 1 , {\"a\" : [ ] } ] ").status, 201);
     for (body, next) in [("\"x y\"", 17), ("[[2,3], 4.50]", 28), ("{ }", 31)] {
@@ -45,7 +45,7 @@ fn a_type_with_parameters_is_json_too() {
 }
 
 #[test]
-fn what_holds_no_message_is_refused_and_changes_nothing() {
+fn body_without_messages_is_rejected() {
     let server = Server::start(Fake::new());
     assert_eq!(server.ask("PUT", PATH, &[JSON], b"{").told(), (400, "INVALID_JSON".to_owned()));
     assert_eq!(server.ask("HEAD", PATH, &[], b"").status, 404);
@@ -68,7 +68,7 @@ fn what_holds_no_message_is_refused_and_changes_nothing() {
 
 /// A body error is reported only for a write that would otherwise apply.
 #[test]
-fn json_is_judged_after_the_content_type_and_after_closure() {
+fn json_is_checked_after_content_type_and_closure() {
     let server = Server::start(Fake::new());
     server.ask("PUT", PATH, &[("content-type", "text/plain")], b"");
     assert_eq!(post(&server, "[").told(), (409, "CONTENT_TYPE_MISMATCH".to_owned()));
@@ -88,7 +88,7 @@ fn json_is_judged_after_the_content_type_and_after_closure() {
 
 /// A retry is recognised by the digest of the body as sent, not as stored.
 #[test]
-fn a_keyed_write_is_recognised_by_the_bytes_that_were_sent() {
+fn retry_is_recognised_by_the_bytes_sent() {
     let server = Server::start(Fake::new());
     let token = server.ask("PUT", PATH, &[JSON], b"").header("stream-incarnation").map(str::to_owned).expect("a token");
     let write = |seq: &str, body: &str| {
@@ -120,7 +120,7 @@ fn an_empty_end_is_an_empty_array_or_no_content() {
 }
 
 #[test]
-fn a_read_begins_between_two_messages_or_not_at_all() {
+fn read_must_start_at_a_message_boundary() {
     let server = Server::start(Fake::new());
     server.ask("PUT", PATH, &[JSON], b"[11,{\"a\":2},\"\\n\"]");
     let stored = "11\n{\"a\":2}\n\"\\n\"\n";
@@ -138,7 +138,7 @@ fn a_read_begins_between_two_messages_or_not_at_all() {
 }
 
 #[test]
-fn an_answer_ends_behind_a_message_and_one_message_is_sent_whole() {
+fn response_ends_at_a_message_boundary() {
     let server = Server::start(Fake::new());
     let long = format!("\"{}\"", "x".repeat(20));
     server.ask("PUT", PATH, &[JSON], format!("[1,22,{long},4]").as_bytes());
@@ -190,7 +190,7 @@ fn a_long_poll_of_json_gives_an_array() {
 }
 
 #[test]
-fn a_large_body_is_taken_apart_and_comes_back_in_several_answers() {
+fn large_body_is_split_and_read_in_several_responses() {
     let server = Server::start(Fake::new());
     server.ask("PUT", PATH, &[JSON], b"");
     let message = format!("{{\"text\":\"{}\"}}", "y".repeat(1_000_000));
@@ -209,7 +209,7 @@ fn a_large_body_is_taken_apart_and_comes_back_in_several_answers() {
 
 /// A snapshot or retention offset inside a message would leave half a message readable.
 #[test]
-fn snapshots_and_retention_end_between_two_messages() {
+fn snapshots_and_retention_need_a_message_boundary() {
     let server = Server::start(Fake::new());
     server.ask("PUT", PATH, &[JSON], b"[11,22,33]");
     let put =

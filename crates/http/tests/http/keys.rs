@@ -84,7 +84,7 @@ fn the_first_key_closes_an_open_server_at_once() {
 }
 
 #[test]
-fn a_server_is_open_again_only_when_its_last_key_is_revoked_on_purpose() {
+fn server_reopens_only_when_the_last_key_is_revoked() {
     let keyed = Keyed::start();
     let (id, _) = keyed.key(&json!({ "scopes": ["admin"], "expires_in_s": 10 }));
     keyed.fake.pass(11_000);
@@ -103,7 +103,7 @@ fn a_server_is_open_again_only_when_its_last_key_is_revoked_on_purpose() {
 }
 
 #[test]
-fn a_key_does_what_its_scopes_say_and_where_its_prefixes_say() {
+fn key_is_limited_by_scopes_and_prefixes() {
     let keyed = Keyed::start();
     assert_eq!(keyed.ask(&keyed.admin, "PUT", PATH, &[TEXT], b"x").status, 201, "an administrator may do everything");
     let parts = format!("{PATH}/snapshot/0");
@@ -142,7 +142,7 @@ fn a_key_does_what_its_scopes_say_and_where_its_prefixes_say() {
 
 /// Percent-encoding must not bypass a prefix.
 #[test]
-fn a_prefix_is_compared_with_the_path_that_is_used() {
+fn prefix_is_checked_against_the_decoded_path() {
     let keyed = Keyed::start();
     let (_, key) = keyed.key(&json!({ "scopes": ["create", "read"], "prefixes": ["app/a b"] }));
     let status = |target: &str| keyed.ask(&key, "PUT", target, &[TEXT], b"x").status;
@@ -156,7 +156,7 @@ fn a_prefix_is_compared_with_the_path_that_is_used() {
 }
 
 #[test]
-fn whether_a_stream_exists_is_not_told_to_a_key_without_its_path() {
+fn forbidden_path_does_not_reveal_existence() {
     let keyed = Keyed::start();
     keyed.ask(&keyed.admin, "PUT", PATH, &[TEXT], b"secret");
     let (_, key) =
@@ -176,7 +176,7 @@ fn whether_a_stream_exists_is_not_told_to_a_key_without_its_path() {
 }
 
 #[test]
-fn a_head_names_the_server_to_those_alone_who_may_read() {
+fn head_identifies_the_server_only_to_authorized_keys() {
     let keyed = Keyed::start();
     let (_, key) = keyed.key(&json!({ "scopes": ["read"], "prefixes": ["app"] }));
     let identity = |answer: &Answer| answer.header("ursula-cluster-id").is_some();
@@ -206,7 +206,7 @@ fn a_secret_is_shown_once() {
 }
 
 #[test]
-fn a_request_that_is_repeated_makes_one_key() {
+fn retried_request_creates_one_key() {
     let keyed = Keyed::start();
     let bearer = format!("Bearer {}", keyed.admin);
     let ask = |id: &str, body: &[u8]| {
@@ -231,7 +231,7 @@ fn a_request_that_is_repeated_makes_one_key() {
 }
 
 #[test]
-fn a_credential_that_is_none_and_one_that_is_over_are_told_apart() {
+fn invalid_and_expired_credentials_are_distinguished() {
     let keyed = Keyed::start();
     let (id, key) = keyed.key(&json!({ "scopes": ["read"], "expires_in_s": 5 }));
     assert_eq!(keyed.ask(&key, "GET", PATH, &[], b"").status, 404);
@@ -257,7 +257,7 @@ fn a_credential_that_is_none_and_one_that_is_over_are_told_apart() {
 
 /// A server that does not know its keys is not open and accepts no key.
 #[test]
-fn while_the_keys_are_not_known_nobody_is_let_in() {
+fn all_requests_are_rejected_while_keys_are_unknown() {
     let keyed = Keyed::start();
     keyed.fake.forget_keys();
     for key in [keyed.admin.as_str(), "none"] {
@@ -269,7 +269,7 @@ fn while_the_keys_are_not_known_nobody_is_let_in() {
 }
 
 #[test]
-fn the_keys_of_an_account_reach_its_buckets_until_it_is_revoked() {
+fn account_keys_reach_its_buckets_until_revoked() {
     let keyed = Keyed::start();
     assert_eq!(keyed.manage("POST", "/v1/accounts", &json!({ "name": "a", "plan": "p" })).status, 404, "no plan yet");
     assert_eq!(keyed.manage("POST", "/v1/plans", &json!({ "name": "p" })).status, 201);
@@ -294,7 +294,7 @@ fn the_keys_of_an_account_reach_its_buckets_until_it_is_revoked() {
 }
 
 #[test]
-fn an_account_that_holds_what_its_plan_allows_pays_or_deletes() {
+fn storage_quota_blocks_writes_but_not_deletes() {
     let keyed = Keyed::start();
     keyed.manage("POST", "/v1/plans", &json!({ "name": "small", "storage_bytes_max": 1000 }));
     keyed.manage("POST", "/v1/accounts", &json!({ "name": "a", "plan": "small", "buckets": ["app", "logs"] }));
@@ -320,7 +320,7 @@ fn an_account_that_holds_what_its_plan_allows_pays_or_deletes() {
 }
 
 #[test]
-fn an_account_that_asks_faster_than_its_plan_allows_is_told_when_to_come_back() {
+fn rate_limited_account_gets_retry_after() {
     let keyed = Keyed::start();
     keyed.manage("POST", "/v1/plans", &json!({ "name": "slow", "requests_per_second": 1, "requests_burst": 3 }));
     keyed.manage("POST", "/v1/accounts", &json!({ "name": "a", "plan": "slow", "buckets": ["app"] }));
@@ -351,7 +351,7 @@ fn bytes_are_metered_as_they_are_read() {
 }
 
 #[test]
-fn an_account_and_a_plan_are_deleted_when_nothing_uses_them() {
+fn only_unused_accounts_and_plans_are_deleted() {
     let keyed = Keyed::start();
     keyed.manage("POST", "/v1/plans", &json!({ "name": "p" }));
     keyed.manage("POST", "/v1/accounts", &json!({ "name": "team", "plan": "p", "buckets": ["app"] }));
@@ -379,7 +379,7 @@ fn an_account_and_a_plan_are_deleted_when_nothing_uses_them() {
 
 /// If a whole key is passed as the ID by mistake, its secret must not appear in a response or the log.
 #[test]
-fn a_key_in_place_of_its_id_is_not_repeated() {
+fn key_passed_as_id_is_not_echoed() {
     let keyed = Keyed::start();
     let (_, key) = keyed.key(&json!({ "scopes": ["read"] }));
     for method in ["GET", "DELETE"] {
@@ -391,7 +391,7 @@ fn a_key_in_place_of_its_id_is_not_repeated() {
 
 /// Some clients retry every 403 immediately and forever.
 #[test]
-fn whoever_asks_in_vain_again_and_again_is_answered_slowly_and_holds_nothing_up() {
+fn repeated_rejections_are_delayed_without_blocking_others() {
     let keyed = Keyed::start();
     let start = Instant::now();
     for _ in 0..6 {
@@ -409,7 +409,7 @@ fn whoever_asks_in_vain_again_and_again_is_answered_slowly_and_holds_nothing_up(
 
 /// Closing with unread body bytes causes a reset, which looks like an unknown outcome.
 #[test]
-fn a_refused_upload_is_read_away_so_that_its_sender_sees_the_refusal() {
+fn unauthorized_upload_is_drained() {
     let keyed = Keyed::start();
     for (key, status) in [("wrong", 401), (keyed.key(&json!({ "scopes": ["read"] })).1.as_str(), 403)] {
         let answer = keyed.ask(key, "POST", PATH, &[TEXT], &vec![b'x'; 8 << 20]);
@@ -419,7 +419,7 @@ fn a_refused_upload_is_read_away_so_that_its_sender_sees_the_refusal() {
 }
 
 #[test]
-fn what_needed_a_key_is_private() {
+fn authenticated_responses_are_private() {
     let keyed = Keyed::start();
     keyed.ask(&keyed.admin, "PUT", PATH, &[TEXT], b"x");
     let answer = keyed.ask(&keyed.admin, "GET", &format!("{PATH}?offset=0"), &[], b"");
@@ -429,7 +429,7 @@ fn what_needed_a_key_is_private() {
 }
 
 #[test]
-fn a_request_to_manage_says_what_is_wrong_with_it() {
+fn invalid_management_request_is_explained() {
     let keyed = Keyed::start();
     for (target, body) in [
         ("/v1/keys", json!({ "scopes": ["write"] })),

@@ -7,7 +7,7 @@ const PATH: &str = "/v1/stream/a";
 const TEXT: (&str, &str) = ("content-type", "text/plain");
 
 #[test]
-fn a_window_is_told_as_it_was_asked_for_and_compared_on_a_match() {
+fn ttl_is_echoed_and_compared_on_create() {
     let server = Server::start(Fake::new());
     let create = |headers: &[(&str, &str)]| server.ask("PUT", PATH, &[&[TEXT], headers].concat(), b"").told();
     assert_eq!(create(&[("stream-ttl", "3600")]).0, 201);
@@ -21,7 +21,7 @@ fn a_window_is_told_as_it_was_asked_for_and_compared_on_a_match() {
 }
 
 #[test]
-fn a_time_is_told_in_utc_and_the_same_moment_matches_in_any_zone() {
+fn expiry_time_is_reported_in_utc_and_matches_any_zone() {
     let server = Server::start(Fake::new());
     let create = |at: &str| server.ask("PUT", PATH, &[TEXT, ("stream-expires-at", at)], b"").status;
     assert_eq!(create("2999-01-01T01:30:00.5+01:30"), 201);
@@ -32,7 +32,7 @@ fn a_time_is_told_in_utc_and_the_same_moment_matches_in_any_zone() {
 }
 
 #[test]
-fn a_lifetime_that_is_none_creates_nothing() {
+fn invalid_expiry_creates_nothing() {
     let server = Server::start(Fake::new());
     for headers in [
         &[("stream-ttl", "01")][..],
@@ -49,7 +49,7 @@ fn a_lifetime_that_is_none_creates_nothing() {
 }
 
 #[test]
-fn a_stream_that_is_over_is_as_if_it_never_was() {
+fn expired_stream_is_invisible() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     let first = server.ask("PUT", PATH, &[TEXT, ("stream-expires-at", "1970-01-01T00:01:00Z")], b"old");

@@ -70,7 +70,7 @@ fn server(front: Front, broken: Option<&str>) -> Server {
 }
 
 #[test]
-fn the_protocol_is_asked_without_a_key_of_the_server_and_its_operator_with_one() {
+fn xrpc_needs_no_key_and_pds_management_does() {
     let server = server(Front::default(), None);
     assert_eq!(server.ask("GET", "/v1/pds/accounts", &[], b"").text(), "accounts", "open, on loopback");
     let made = server.ask("POST", "/v1/keys", &[], br#"{"scopes":["admin"]}"#);
@@ -96,7 +96,7 @@ fn the_protocol_is_asked_without_a_key_of_the_server_and_its_operator_with_one()
 
 /// The open mode host check applies here too, with an XRPC error body.
 #[test]
-fn open_mode_answers_this_machine_alone_below_xrpc_too() {
+fn open_mode_restricts_xrpc_to_this_machine() {
     let server = server(Front::default(), None);
     assert_eq!(server.ask("GET", "/xrpc/whoami", &[("host", "7f3a9c.localhost:4437")], b"").status, 200);
     let refused = server.ask("GET", "/xrpc/whoami", &[("host", "pds.example.com")], b"");
@@ -105,7 +105,7 @@ fn open_mode_answers_this_machine_alone_below_xrpc_too() {
 }
 
 #[test]
-fn a_service_that_does_not_serve_says_why_and_the_streams_go_on() {
+fn unavailable_pds_gives_its_reason_and_streams_work() {
     let why = "the log is damaged at 17";
     let server = server(Front::default(), Some(why));
     let refused = server.ask("GET", "/xrpc/whoami", &[], b"");
@@ -125,7 +125,7 @@ fn a_service_that_does_not_serve_says_why_and_the_streams_go_on() {
 
 /// Regression: `PdsUnavailable` was on no reference page.
 #[test]
-fn every_name_that_is_answered_before_a_method_is_asked_stands_on_the_page() {
+fn xrpc_errors_of_this_crate_are_documented() {
     const PAGE: &str = include_str!("../../../../docs/reference/xrpc.md");
     let (_, section) = PAGE.split_once("### Listener errors").expect("the page has the section");
     let section = section.split("\n## ").next().unwrap_or_default();
@@ -151,7 +151,7 @@ fn every_name_that_is_answered_before_a_method_is_asked_stands_on_the_page() {
 }
 
 #[test]
-fn a_server_without_accounts_says_that_it_has_none() {
+fn server_without_a_pds_says_so() {
     let server = Server::start(Fake::new());
     let refused = server.ask("GET", "/xrpc/com.atproto.server.describeServer", &[], b"");
     assert_eq!((refused.status, &value(&refused)["error"]), (404, &json!("NotFound")));
@@ -161,7 +161,7 @@ fn a_server_without_accounts_says_that_it_has_none() {
 
 /// Regression: an upgraded connection was no longer counted or awaited at shutdown.
 #[test]
-fn a_socket_keeps_its_connections_place_and_ends_when_the_server_stops() {
+fn upgraded_socket_keeps_its_permit_and_ends_at_shutdown() {
     let mut server = server(Front::default(), None);
     let mut socket = server.connect();
     let upgrade = [("connection", "upgrade"), ("upgrade", "echo")];

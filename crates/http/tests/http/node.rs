@@ -32,7 +32,7 @@ fn open_with(config: Config) -> (Node, Server) {
 }
 
 #[test]
-fn a_real_node_answers_the_inventory() {
+fn real_node_matches_the_inventory() {
     let folder = tempfile::tempdir().expect("a folder");
     let (node, mut server) = open(folder.path());
     let mut driven = 0;
@@ -48,7 +48,7 @@ fn a_real_node_answers_the_inventory() {
 }
 
 #[test]
-fn what_was_acknowledged_is_there_after_a_restart() {
+fn acknowledged_writes_survive_a_restart() {
     let folder = tempfile::tempdir().expect("a folder");
     let (node, mut server) = open(folder.path());
     let created = server.ask("PUT", PATH, &[TEXT], b"first ");
@@ -99,7 +99,7 @@ fn a_keyed_write_is_recognised_after_a_restart() {
 }
 
 #[test]
-fn the_client_reads_every_answer_of_the_server() {
+fn client_parses_every_server_response() {
     let folder = tempfile::tempdir().expect("a folder");
     let (node, mut server) = open(folder.path());
     let client = Arc::new(Client::new(Options::default()).expect("a client"));
@@ -135,7 +135,7 @@ fn the_client_reads_every_answer_of_the_server() {
 }
 
 #[test]
-fn fifty_appends_at_once_lie_one_behind_the_other() {
+fn concurrent_appends_are_contiguous() {
     let folder = tempfile::tempdir().expect("a folder");
     let (node, mut server) = open(folder.path());
     server.ask("PUT", PATH, &[TEXT], b"");
@@ -156,7 +156,7 @@ fn fifty_appends_at_once_lie_one_behind_the_other() {
 }
 
 #[test]
-fn a_long_poll_of_a_real_node_hears_an_append_and_a_close() {
+fn long_poll_sees_an_append_and_a_close() {
     let folder = tempfile::tempdir().expect("a folder");
     let (node, mut server) = open(folder.path());
     server.ask("PUT", PATH, &[TEXT], b"");
@@ -181,7 +181,7 @@ fn a_long_poll_of_a_real_node_hears_an_append_and_a_close() {
 }
 
 #[test]
-fn the_largest_body_that_is_advertised_is_taken() {
+fn largest_advertised_body_is_accepted() {
     let folder = tempfile::tempdir().expect("a folder");
     let (node, mut server) = open_with(Config::new(folder.path()));
     server.ask("PUT", PATH, &[TEXT], b"");
@@ -201,7 +201,7 @@ fn the_largest_body_that_is_advertised_is_taken() {
 
 /// Regression: `/readyz` returned 200 while every group had lost its index, so a load balancer kept sending requests.
 #[test]
-fn a_node_whose_every_group_refuses_is_not_ready_and_says_why() {
+fn node_with_no_working_group_is_not_ready() {
     let folder = tempfile::tempdir().expect("a folder");
     let config =
         || Config { groups: 1, wal_segment_bytes: 8 << 20, wal_bytes_max: 64 << 20, ..Config::new(folder.path()) };
@@ -226,7 +226,7 @@ fn a_node_whose_every_group_refuses_is_not_ready_and_says_why() {
 
 /// On another server, closing a stream lost its last data for readers.
 #[test]
-fn readers_under_load_get_the_last_data_of_a_stream_before_its_end() {
+fn readers_under_load_get_the_last_data_before_close() {
     let folder = tempfile::tempdir().expect("a folder");
     let (node, mut server) = open(folder.path());
     std::thread::scope(|scope| {
@@ -254,7 +254,7 @@ fn readers_under_load_get_the_last_data_of_a_stream_before_its_end() {
 }
 
 #[test]
-fn events_of_a_real_node_go_on_through_checkpoints() {
+fn sse_continues_through_checkpoints() {
     let folder = tempfile::tempdir().expect("a folder");
     let (node, mut server) = open_with(Config {
         groups: 1,
@@ -286,7 +286,7 @@ fn events_of_a_real_node_go_on_through_checkpoints() {
 }
 
 #[test]
-fn a_message_larger_than_an_answer_comes_whole_and_its_neighbours_apart() {
+fn oversized_message_is_returned_whole_and_alone() {
     let folder = tempfile::tempdir().expect("a folder");
     let (node, mut server) = open_with(Config { groups: 1, ..Config::new(folder.path()) });
     let json = ("content-type", "application/json");
@@ -311,7 +311,7 @@ fn a_message_larger_than_an_answer_comes_whole_and_its_neighbours_apart() {
 
 /// Another server expired a stream that had just been closed or read at its end.
 #[test]
-fn a_window_begins_anew_with_everything_that_reaches_a_stream_but_a_head() {
+fn every_request_but_head_restarts_the_ttl() {
     let folder = tempfile::tempdir().expect("a folder");
     let (node, mut server) = open(folder.path());
     let key = [("producer-id", "w"), ("producer-epoch", "0"), ("producer-seq", "0")];

@@ -5,7 +5,7 @@ use crate::wire::Server;
 use highwater_node::Unavailable;
 
 #[test]
-fn a_node_is_alive_before_it_is_ready_and_says_what_it_waits_for() {
+fn node_is_alive_before_ready_and_says_why() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     assert_eq!(server.ask("GET", "/healthz", &[], b"").status, 200);
@@ -54,7 +54,7 @@ fn metrics_are_openmetrics_with_counts_that_grow() {
 }
 
 #[test]
-fn status_is_json_and_admin_routes_take_get_alone() {
+fn status_is_json_and_admin_routes_are_get_only() {
     let server = Server::start(Fake::new());
     let answer = server.ask("GET", "/v1/admin/status", &[], b"");
     assert_eq!((answer.status, answer.header("content-type")), (200, Some("application/json")));
@@ -143,7 +143,7 @@ fn parse(text: &str) -> Vec<(String, Family)> {
 }
 
 #[test]
-fn metrics_follow_their_format_to_the_letter() {
+fn metrics_are_valid_openmetrics() {
     let text = asked().ask("GET", "/metrics", &[], b"").text();
     let families = parse(&text);
     assert!(families.len() > 25, "{}", families.len());
@@ -185,7 +185,7 @@ fn histogram(name: &str, family: &Family) {
 
 /// The page lists every exported family with its help text.
 #[test]
-fn the_page_of_metrics_has_every_family() {
+fn metrics_page_lists_every_family() {
     const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/metrics.md");
     let mut page = String::from(
         "# Metrics\n\n<!-- Generated; HIGHWATER_WRITE_DOCS=1 cargo test -p highwater-http writes it. -->\n\n\

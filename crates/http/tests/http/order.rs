@@ -60,7 +60,7 @@ fn a_malformed_head_comes_before_routing() {
 }
 
 #[test]
-fn routing_comes_before_the_early_answer_and_pressure_after_it() {
+fn routing_precedes_early_result_and_backpressure() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     let created = server.ask("PUT", PATH, &[TEXT], b"");
@@ -104,7 +104,7 @@ fn routing_comes_before_the_early_answer_and_pressure_after_it() {
 }
 
 #[test]
-fn only_a_tokened_keyed_write_that_is_large_or_waits_is_answered_early() {
+fn only_large_or_waiting_conditional_writes_resolve_early() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     let token = server.ask("PUT", PATH, &[TEXT], b"").header("stream-incarnation").expect("a token").to_owned();
@@ -127,7 +127,7 @@ fn only_a_tokened_keyed_write_that_is_large_or_waits_is_answered_early() {
 }
 
 #[test]
-fn pressure_comes_before_the_body_is_read() {
+fn backpressure_comes_before_the_body_is_read() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     server.ask("PUT", PATH, &[TEXT], b"");
@@ -146,7 +146,7 @@ fn pressure_comes_before_the_body_is_read() {
 }
 
 #[test]
-fn content_is_judged_only_for_a_write_that_would_otherwise_apply() {
+fn content_is_checked_only_if_the_write_would_apply() {
     let server = Server::start(Fake::new());
     let wrong = "00".repeat(32);
     let key = |seq| {

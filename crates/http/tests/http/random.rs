@@ -71,7 +71,7 @@ async fn ask(routes: &Router, request: Request<Body>) -> (u16, Vec<u8>, axum::ht
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
     #[test]
-    fn no_request_is_the_servers_fault(
+    fn random_requests_cause_no_server_error(
         requests in prop::collection::vec(
             (method(), target(), prop::collection::vec((0..NAMES.len(), value()), 0..6), prop::collection::vec(any::<u8>(), 0..20)),
             1..12,

@@ -18,7 +18,7 @@ fn get(server: &Server, query: &str, headers: &[(&str, &str)]) -> crate::wire::A
 }
 
 #[test]
-fn every_head_names_the_server_whatever_else_it_says() {
+fn every_head_identifies_the_server() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     server.ask("PUT", PATH, &[TEXT], b"abc");
@@ -45,7 +45,7 @@ fn every_head_names_the_server_whatever_else_it_says() {
 }
 
 #[test]
-fn head_tells_what_the_published_parser_reads() {
+fn head_matches_the_published_parser() {
     let server = Server::start(Fake::new());
     let created = server.ask("PUT", PATH, &[TEXT, ("stream-closed", "true")], b"abc");
     let answer = server.ask("HEAD", PATH, &[], b"");
@@ -57,7 +57,7 @@ fn head_tells_what_the_published_parser_reads() {
 }
 
 #[test]
-fn a_read_says_where_it_ended_and_whether_that_is_the_end() {
+fn read_reports_next_offset_and_up_to_date() {
     let server = Server::start(Fake::new());
     server.ask("PUT", PATH, &[TEXT], b"0123456789");
     for (query, body, next, up_to_date) in [
@@ -84,7 +84,7 @@ fn a_read_says_where_it_ended_and_whether_that_is_the_end() {
 }
 
 #[test]
-fn gone_and_out_of_range_come_before_the_token_and_name_it() {
+fn range_errors_precede_the_incarnation_check() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     assert_eq!(get(&server, "offset=0", &[]).told(), (404, "STREAM_NOT_FOUND".to_owned()));
@@ -104,7 +104,7 @@ fn gone_and_out_of_range_come_before_the_token_and_name_it() {
 }
 
 #[test]
-fn caches_keep_bytes_and_nothing_that_soon_is_wrong() {
+fn only_stable_responses_are_cacheable() {
     let server = Server::start(Fake::new());
     let created = server.ask("PUT", PATH, &[TEXT], b"abc");
     let token = created.header("stream-incarnation").expect("a token").to_owned();
@@ -133,7 +133,7 @@ fn caches_keep_bytes_and_nothing_that_soon_is_wrong() {
 
 /// On another server, an ETag that ignored closure kept readers waiting forever.
 #[test]
-fn an_entity_tag_changes_with_bytes_closure_and_token() {
+fn etag_changes_with_bytes_closure_and_incarnation() {
     let server = Server::start(Fake::new());
     server.ask("PUT", PATH, &[TEXT], b"abc");
     let tag = |query: &str| get(&server, query, &[]).header("etag").expect("a tag").to_owned();
@@ -163,7 +163,7 @@ fn an_entity_tag_changes_with_bytes_closure_and_token() {
 
 /// A response that reached the tail must not be served from a cache after more is appended.
 #[test]
-fn an_entity_tag_changes_when_the_end_moves_away() {
+fn etag_changes_when_the_tail_moves() {
     let server = Server::start(Fake::new());
     server.ask("PUT", PATH, &[TEXT], b"abc");
     let at_end = get(&server, "offset=0&max_bytes=3", &[]);
@@ -175,7 +175,7 @@ fn an_entity_tag_changes_when_the_end_moves_away() {
 }
 
 #[test]
-fn a_long_poll_gives_what_is_there_waits_for_what_comes_and_ends_in_time() {
+fn long_poll_returns_data_waits_and_times_out() {
     let server = Server::start(Fake::new());
     server.ask("PUT", PATH, &[TEXT], b"abc");
     let there = get(&server, "offset=1&live=long-poll", &[]);
@@ -222,7 +222,7 @@ fn a_long_poll_at_a_closed_end_does_not_wait() {
 }
 
 #[test]
-fn a_long_poll_notices_that_its_stream_is_gone_or_another() {
+fn long_poll_notices_deletion_and_recreation() {
     let server = Server::start(Fake::new());
     for (again, told) in [(false, (404, "STREAM_NOT_FOUND")), (true, (412, "INCARNATION_MISMATCH"))] {
         server.ask("PUT", PATH, &[TEXT], b"abc");
@@ -266,7 +266,7 @@ fn a_long_poll_ends_when_its_reader_goes_away() {
 }
 
 #[test]
-fn a_cursor_that_comes_back_is_answered_with_a_greater_one() {
+fn echoed_cursor_gets_a_greater_one() {
     let server = Server::start(Fake::new());
     server.ask("PUT", PATH, &[TEXT], b"abc");
     let cursor = |query: &str| -> u64 {
@@ -278,7 +278,7 @@ fn a_cursor_that_comes_back_is_answered_with_a_greater_one() {
 }
 
 #[test]
-fn too_many_live_readers_are_told_to_come_back() {
+fn excess_live_readers_get_retry_after() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     fake.fail(Stage::Read, Unavailable::LiveReadsExhausted);

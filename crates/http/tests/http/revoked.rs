@@ -72,7 +72,7 @@ fn half(server: &Server, key: Option<&str>, method: &str, target: &str, body: &[
 
 /// Regression: the holder of a leaked key kept a request half sent, and got a new admin key after the revocation.
 #[test]
-fn a_request_that_was_half_sent_when_its_key_was_revoked_does_nothing() {
+fn half_sent_request_fails_after_revocation() {
     let keyed = Keyed::start();
     keyed.ask(&keyed.admin, "PUT", PATH, &[TEXT], b"x");
     let (id, key) = keyed.key(&json!({ "scopes": ["admin"] }));
@@ -100,7 +100,7 @@ fn a_request_that_was_half_sent_when_its_key_was_revoked_does_nothing() {
 }
 
 #[test]
-fn a_request_that_was_half_sent_to_an_open_server_does_nothing_once_there_is_a_key() {
+fn half_sent_request_fails_once_a_key_exists() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     let mut thief = half(&server, None, "POST", "/v1/keys", br#"{"scopes":["admin"]}"#);
@@ -115,7 +115,7 @@ fn a_request_that_was_half_sent_to_an_open_server_does_nothing_once_there_is_a_k
 
 /// Regression: an event stream showed the next owner's writes, and an upload landed in the next owner's stream.
 #[test]
-fn what_an_account_began_in_a_bucket_ends_when_the_bucket_is_anothers() {
+fn requests_end_when_the_bucket_changes_owner() {
     let keyed = Keyed::start();
     keyed.manage("POST", "/v1/plans", &json!({ "name": "p" }));
     keyed.manage("POST", "/v1/accounts", &json!({ "name": "team", "plan": "p", "buckets": ["app"] }));
@@ -144,7 +144,7 @@ fn what_an_account_began_in_a_bucket_ends_when_the_bucket_is_anothers() {
 
 /// Regression: a slow download continued for hours after its key was revoked.
 #[test]
-fn a_long_answer_breaks_off_with_its_key() {
+fn long_response_is_aborted_on_revocation() {
     const BYTES: usize = 24 << 20;
     const SNAPSHOT: &str = "/v1/stream/app/db/snapshot/0";
     let keyed = Keyed::start();

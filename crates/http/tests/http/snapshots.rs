@@ -42,7 +42,7 @@ fn read(server: &Server, offset: u64, headers: &[(&str, &str)]) -> Answer {
 
 /// Applies both to one request and to parts, from the first byte over the limit. Staged parts stay usable.
 #[test]
-fn a_snapshot_that_is_too_large_is_refused_with_the_bound_and_changes_nothing() {
+fn oversized_snapshot_is_rejected_with_the_limit() {
     let server = Server::start(Fake::with(Options { snapshot_bytes_max: 12, ..Options::default() }));
     created(&server, b"0123456789");
     assert_eq!(publish(&server, 5, &[], b"a dozen here").status, 204, "the bound itself");
@@ -102,7 +102,7 @@ fn a_snapshot_is_read_whole_and_by_range_and_head_names_it() {
 }
 
 #[test]
-fn only_the_latest_snapshot_is_served_and_the_token_is_held() {
+fn only_the_latest_snapshot_is_served() {
     let server = Server::start(Fake::new());
     let token = created(&server, b"0123456789");
     let none = read(&server, 5, &[]);
@@ -119,7 +119,7 @@ fn only_the_latest_snapshot_is_served_and_the_token_is_held() {
 }
 
 #[test]
-fn publishes_that_meet_are_told_apart_as_the_contract_has_it() {
+fn conflicting_publishes_follow_the_protocol() {
     let server = Server::start(Fake::new());
     let token = created(&server, b"0123456789");
     assert_eq!(publish(&server, 5, &[], b"five").status, 204);
@@ -155,7 +155,7 @@ fn publish_as(server: &Server, offset: u64, content_type: &str, headers: &[(&str
 
 /// A client that retries a 1 GiB publish after a lost response should not have to send it again.
 #[test]
-fn an_identical_publish_is_answered_before_its_body_is_read() {
+fn identical_publish_succeeds_before_its_body_is_read() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     created(&server, b"0123456789");
@@ -176,7 +176,7 @@ fn an_identical_publish_is_answered_before_its_body_is_read() {
 }
 
 #[test]
-fn a_snapshot_in_parts_is_their_bytes_in_the_order_of_the_list() {
+fn snapshot_is_its_parts_in_list_order() {
     let server = Server::start(Fake::new());
     created(&server, b"0123456789");
     let ids: Vec<String> = [&b"one "[..], b"two ", b"three"].iter().map(|body| stage(&server, body)).collect();
@@ -191,7 +191,7 @@ fn a_snapshot_in_parts_is_their_bytes_in_the_order_of_the_list() {
 }
 
 #[test]
-fn a_commit_of_parts_says_what_is_wrong_with_it() {
+fn invalid_parts_commit_is_explained() {
     let server = Server::start(Fake::new());
     created(&server, b"0123456789");
     let id = stage(&server, b"one");
@@ -225,7 +225,7 @@ fn a_commit_of_parts_says_what_is_wrong_with_it() {
 }
 
 #[test]
-fn what_the_published_client_renders_is_understood() {
+fn published_client_requests_are_understood() {
     let server = Server::start(Fake::new());
     created(&server, b"0123456789");
     let parts = [&b"a"[..], b"b"].map(|body| {
@@ -255,7 +255,7 @@ fn discarded_parts_are_gone_and_the_published_ones_are_not() {
 }
 
 #[test]
-fn staging_meets_its_bounds_in_parts_and_in_bytes() {
+fn staging_is_limited_in_parts_and_bytes() {
     let bounds = Options { staged_parts_max: 2, staged_bytes_max: 10, ..Options::default() };
     let server = Server::start(Fake::with(bounds));
     created(&server, b"");
@@ -299,7 +299,7 @@ fn retain_malformed(server: &Server) -> String {
 }
 
 #[test]
-fn a_chunk_is_marked_when_it_can_never_be_otherwise() {
+fn chunk_is_immutable_only_when_final() {
     let server = Server::start(Fake::new());
     let grid = 4 << 20;
     let token = created(&server, &vec![b'x'; grid + 3]);
@@ -338,7 +338,7 @@ fn a_chunk_is_marked_when_it_can_never_be_otherwise() {
 }
 
 #[test]
-fn an_immutable_path_has_one_spelling_and_holds_the_token() {
+fn immutable_path_is_canonical_and_checks_the_incarnation() {
     let server = Server::start(Fake::new());
     let token = created(&server, b"0123456789");
     publish(&server, 5, &[], b"the snapshot");
@@ -369,7 +369,7 @@ fn an_immutable_path_has_one_spelling_and_holds_the_token() {
 
 /// A newer snapshot replaces one being downloaded. The partial download must not look complete.
 #[test]
-fn an_answer_whose_snapshot_is_replaced_on_the_way_breaks_off() {
+fn download_of_replaced_snapshot_is_aborted() {
     let server = Server::start(Fake::new());
     created(&server, b"0123456789");
     publish(&server, 5, &[], &vec![b's'; 24 << 20]);
@@ -385,7 +385,7 @@ fn an_answer_whose_snapshot_is_replaced_on_the_way_breaks_off() {
 
 /// The disk fails while a snapshot is sent.
 #[test]
-fn an_answer_whose_snapshot_cannot_be_read_on_breaks_off() {
+fn download_is_aborted_on_a_read_error() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     created(&server, b"0123456789");

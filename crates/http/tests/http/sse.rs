@@ -24,7 +24,7 @@ fn until(fake: &Fake, count: usize) {
 }
 
 #[test]
-fn the_head_of_an_event_stream_says_what_it_is() {
+fn sse_response_has_the_right_headers() {
     let server = Server::start(Fake::new());
     let token = server.ask("PUT", PATH, &[TEXT], b"abc").header("stream-incarnation").map(str::to_owned);
     let head = open(&server, "offset=0").head;
@@ -40,7 +40,7 @@ fn the_head_of_an_event_stream_says_what_it_is() {
 }
 
 #[test]
-fn what_a_read_is_refused_for_comes_before_any_event() {
+fn rejection_comes_before_any_event() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     let ask = |query: &str| server.ask("GET", &format!("{PATH}?live=sse{query}"), &[], b"");
@@ -54,7 +54,7 @@ fn what_a_read_is_refused_for_comes_before_any_event() {
 }
 
 #[test]
-fn what_is_there_comes_at_once_and_what_comes_comes_when_it_does() {
+fn existing_and_new_data_are_delivered() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     server.ask("PUT", PATH, &[TEXT], b"line1");
@@ -77,7 +77,7 @@ fn what_is_there_comes_at_once_and_what_comes_comes_when_it_does() {
 }
 
 #[test]
-fn a_stream_without_bytes_is_told_once() {
+fn empty_stream_sends_one_control_event() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     server.ask("PUT", PATH, &[TEXT], b"");
@@ -98,7 +98,7 @@ fn a_stream_without_bytes_is_told_once() {
 }
 
 #[test]
-fn a_connection_goes_on_with_another_request_behind_the_end_of_events() {
+fn connection_is_reusable_after_sse() {
     let server = Server::start(Fake::new());
     server.ask("PUT", PATH, &[TEXT, CLOSES], b"abc");
     let mut events = open(&server, "offset=0");
@@ -109,7 +109,7 @@ fn a_connection_goes_on_with_another_request_behind_the_end_of_events() {
 
 /// On another server, data that arrived with the close was lost for readers.
 #[test]
-fn the_last_data_comes_before_the_end_whenever_the_close_comes() {
+fn last_data_always_precedes_the_close() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     for delay_ms in [0, 0, 1, 2, 3, 5, 8, 13, 21, 34, 55, 89] {
@@ -128,7 +128,7 @@ fn the_last_data_comes_before_the_end_whenever_the_close_comes() {
 }
 
 #[test]
-fn other_bytes_than_text_come_as_base64_and_control_events_do_not() {
+fn binary_data_is_base64_and_control_events_are_not() {
     let server = Server::start(Fake::new());
     for kind in ["application/octet-stream", "image/png", "application/x-protobuf"] {
         server.ask("PUT", PATH, &[("content-type", kind), CLOSES], &[0, 1, 0xff, 0xfe]);
@@ -152,7 +152,7 @@ fn a_payload_that_looks_like_events_stays_a_payload() {
 }
 
 #[test]
-fn a_long_stream_comes_in_pieces_each_with_its_offset() {
+fn long_stream_is_sent_in_chunks_with_offsets() {
     let server = Server::start(Fake::new());
     let body: Vec<u8> = (0..3_000_000u32).map(|at| b'a' + (at % 23) as u8).collect();
     server.ask("PUT", PATH, &[TEXT, CLOSES], &body);
@@ -173,7 +173,7 @@ fn a_long_stream_comes_in_pieces_each_with_its_offset() {
 /// Regression: a chunk that ended inside a character produced two broken ones. A client that reconnects in between must
 /// not lose it either.
 #[test]
-fn a_character_cut_by_an_append_is_shown_when_it_is_whole() {
+fn split_character_is_sent_once_complete() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     server.ask("PUT", PATH, &[TEXT], b"");
@@ -194,7 +194,7 @@ fn a_character_cut_by_an_append_is_shown_when_it_is_whole() {
 }
 
 #[test]
-fn a_cursor_that_comes_back_in_events_is_answered_with_a_greater_one() {
+fn echoed_sse_cursor_gets_a_greater_one() {
     let server = Server::start(Fake::new());
     server.ask("PUT", PATH, &[TEXT], b"abc");
     let cursor = |query: &str| -> u64 {
@@ -207,7 +207,7 @@ fn a_cursor_that_comes_back_in_events_is_answered_with_a_greater_one() {
 }
 
 #[test]
-fn a_stream_that_goes_or_becomes_another_ends_its_events() {
+fn deleted_or_recreated_stream_ends_its_events() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     for again in [false, true] {
@@ -226,7 +226,7 @@ fn a_stream_that_goes_or_becomes_another_ends_its_events() {
 
 /// A stalled reader does not slow writers, and holds only one chunk.
 #[test]
-fn a_slow_reader_slows_nobody_and_gets_everything_when_it_reads() {
+fn slow_reader_blocks_no_one_and_loses_nothing() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     server.ask("PUT", PATH, &[TEXT], b"");
@@ -249,7 +249,7 @@ fn a_slow_reader_slows_nobody_and_gets_everything_when_it_reads() {
 
 /// Otherwise each event would cost a read, an encoding and a node iteration per reader.
 #[test]
-fn readers_at_the_end_of_a_stream_share_one_read_and_its_events() {
+fn readers_at_the_tail_share_one_read() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     server.ask("PUT", PATH, &[TEXT], b"");
@@ -277,7 +277,7 @@ fn readers_at_the_end_of_a_stream_share_one_read_and_its_events() {
 }
 
 #[test]
-fn the_last_reader_that_leaves_ends_the_wait_and_the_next_one_begins_another() {
+fn fanout_ends_with_its_last_reader_and_restarts() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     server.ask("PUT", PATH, &[TEXT], b"abc");
@@ -296,7 +296,7 @@ fn the_last_reader_that_leaves_ends_the_wait_and_the_next_one_begins_another() {
 }
 
 #[test]
-fn a_reader_whose_cursor_is_of_the_future_shares_the_data_and_keeps_its_cursor() {
+fn reader_with_future_cursor_shares_data_and_keeps_it() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     server.ask("PUT", PATH, &[TEXT], b"");
@@ -316,7 +316,7 @@ fn a_reader_whose_cursor_is_of_the_future_shares_the_data_and_keeps_its_cursor()
 }
 
 #[test]
-fn readers_in_different_states_at_the_same_place_each_get_what_is_theirs() {
+fn readers_with_different_encoder_states_get_their_own_events() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     server.ask("PUT", PATH, &[TEXT], b"line\r");
@@ -336,7 +336,7 @@ fn readers_in_different_states_at_the_same_place_each_get_what_is_theirs() {
 }
 
 #[test]
-fn a_reader_that_wants_small_pieces_gets_them_when_others_do_not() {
+fn reader_with_small_chunks_does_not_affect_others() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     server.ask("PUT", PATH, &[TEXT], b"");
@@ -351,7 +351,7 @@ fn a_reader_that_wants_small_pieces_gets_them_when_others_do_not() {
 }
 
 #[test]
-fn a_read_that_fails_ends_the_events_of_all_and_they_may_come_again() {
+fn failed_read_ends_all_responses_and_allows_reconnects() {
     let fake = Fake::new();
     let server = Server::start(fake.clone());
     server.ask("PUT", PATH, &[TEXT], b"");
@@ -372,7 +372,7 @@ fn a_read_that_fails_ends_the_events_of_all_and_they_may_come_again() {
 }
 
 #[test]
-fn more_readers_than_may_be_are_told() {
+fn sse_clients_are_limited() {
     let options = highwater_http::HttpOptions { event_readers_max: 2, ..Default::default() };
     let server = Server::with(Fake::new(), options);
     server.ask("PUT", PATH, &[TEXT], b"abc");

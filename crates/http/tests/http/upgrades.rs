@@ -38,7 +38,7 @@ fn ask(address: SocketAddr, headers: &str) -> TcpStream {
 /// Regression: HTTP timeouts applied after an upgrade, so a relay pausing for a minute was disconnected after 30
 /// seconds.
 #[test]
-fn a_connection_that_left_http_may_stall_longer_than_http_allows() {
+fn upgraded_connection_may_stall_longer_than_http() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("a port");
     let address = listener.local_addr().expect("an address");

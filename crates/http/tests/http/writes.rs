@@ -29,7 +29,7 @@ fn a_stream_is_created_once_and_found_again() {
 }
 
 #[test]
-fn a_stream_deleted_and_created_again_has_another_token() {
+fn recreated_stream_has_a_new_incarnation() {
     let server = Server::start(Fake::new());
     let first = server.ask("PUT", PATH, &[TEXT], b"");
     let token = first.header("stream-incarnation").expect("a token");
@@ -46,7 +46,7 @@ fn a_stream_deleted_and_created_again_has_another_token() {
 
 /// An unsupported setting must not be ignored, or the stream would start without what its writer intended.
 #[test]
-fn settings_that_are_not_offered_create_nothing() {
+fn unsupported_settings_create_nothing() {
     let server = Server::start(Fake::new());
     for (setting, code) in [
         (("stream-forked-from", "/v1/stream/x"), "UNSUPPORTED"),
@@ -61,7 +61,7 @@ fn settings_that_are_not_offered_create_nothing() {
 }
 
 #[test]
-fn parts_of_a_stream_answer_the_methods_that_they_have_and_no_stream_is_made_there() {
+fn sub_resources_have_their_own_methods_and_are_not_streams() {
     let server = Server::start(Fake::new());
     server.ask("PUT", "/v1/stream/a", &[TEXT], b"x");
     for (method, tail, told, allow) in [
@@ -95,7 +95,7 @@ fn claim(server: &Server, epoch: &str, seq: &str, more: &[(&str, &str)], body: &
 }
 
 #[test]
-fn a_receipt_says_where_the_bytes_lie_however_often_it_is_asked() {
+fn receipt_has_the_same_range_on_every_retry() {
     let server = Server::start(Fake::new());
     server.ask("PUT", PATH, &[TEXT], b"0123");
     let first = claim(&server, "01", "0", &[], b"abc");
@@ -127,7 +127,7 @@ fn a_receipt_says_where_the_bytes_lie_however_often_it_is_asked() {
 }
 
 #[test]
-fn a_producer_that_closes_alone_is_answered_204_each_time() {
+fn keyed_close_without_body_always_gets_204() {
     let server = Server::start(Fake::new());
     server.ask("PUT", PATH, &[TEXT], b"");
     claim(&server, "1", "0", &[], b"abc");

@@ -270,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_header_in_front_changes_nothing_behind_it() {
+    fn header_prefix_does_not_change_the_encoding() {
         let command =
             Command { at: Millis(1), path: "s".to_owned(), operation: Operation::Delete { incarnation: None } };
         let encoded = command.encode_behind(b"header");

@@ -23,7 +23,7 @@ fn stored(machine: &mut Machine) -> Vec<(u64, Bytes)> {
 
 /// A read from the start must fail if the first bytes are gone, not silently begin later.
 #[test]
-fn bytes_below_the_retained_offset_are_gone_for_every_reader() {
+fn reads_below_the_retained_offset_are_gone() {
     let mut machine = with_streams(&["notes"]);
     for stream in machine.streams.values_mut() {
         stream.retained = Offset(3);
@@ -40,7 +40,7 @@ fn bytes_below_the_retained_offset_are_gone_for_every_reader() {
 }
 
 #[test]
-fn one_path_or_one_object_stored_twice_is_refused() {
+fn duplicate_path_or_object_is_rejected() {
     let objects = stored(&mut with_streams(&["a", "b"]));
     assert!(Machine::load(Options::default(), Bytes::new(), objects.clone()).is_ok());
     let refused = |objects| Machine::load(Options::default(), Bytes::new(), objects).err();
@@ -54,7 +54,7 @@ fn one_path_or_one_object_stored_twice_is_refused() {
 
 /// A lost name or part must be detected even though records are not in memory together.
 #[test]
-fn a_name_or_a_part_that_does_not_agree_with_the_streams_is_refused() {
+fn inconsistent_name_or_part_is_rejected() {
     let mut machine = with_streams(&["a", "b"]);
     let operation = Operation::StagePart { incarnation: None, part: token(9), body: Bytes::from_static(b"part") };
     assert!(machine.apply(&Command { at: Millis(2), path: "b".to_owned(), operation }).result.is_ok());
@@ -74,7 +74,7 @@ fn a_name_or_a_part_that_does_not_agree_with_the_streams_is_refused() {
 }
 
 #[test]
-fn only_streams_that_changed_are_stored_again() {
+fn only_changed_streams_are_stored_again() {
     let mut machine = with_streams(&["a", "b", "c"]);
     assert_eq!(machine.take_changed().len(), 6, "each with its name");
     let delete =
@@ -87,7 +87,7 @@ fn only_streams_that_changed_are_stored_again() {
 }
 
 #[test]
-fn a_content_type_is_shared_and_goes_with_its_last_stream() {
+fn content_type_is_interned_until_its_last_stream() {
     let mut machine = with_streams(&["a", "b"]);
     assert_eq!(machine.content_types.len(), 1);
     for (path, left) in [("a", 1), ("b", 0)] {

@@ -178,7 +178,7 @@ fn rows_of_an_older_history() -> Vec<Row> {
 }
 
 #[test]
-fn the_key_table_answers_every_row() {
+fn producer_key_rules_hold() {
     let tables = [rows_without_a_record(), rows_below_the_floor(), rows_of_the_epoch(), rows_of_an_older_history()];
     for row in tables.into_iter().flatten() {
         let (epoch, seq, digest) = row.key;
@@ -190,7 +190,7 @@ fn the_key_table_answers_every_row() {
 }
 
 #[test]
-fn only_repeats_and_conflicts_are_answered_early() {
+fn only_retries_and_conflicts_resolve_early() {
     assert!(early(known(evicted(None))).is_some());
     assert!(early(Err(R::KeyConflict { current: 1 })).is_some());
     for later in [Ok(Verdict::Next), claim(None), gap(1, 2), expired(1), Err(R::EpochStale { current: 1 })] {
@@ -199,7 +199,7 @@ fn only_repeats_and_conflicts_are_answered_early() {
 }
 
 #[test]
-fn producers_are_found_whatever_the_order_they_came_in() {
+fn producers_are_found_in_any_insertion_order() {
     let mut producers = Producers::default();
     for n in [5u64, 1, 9, 3, 7] {
         producers.put(Producer { id: n.to_string().into(), epoch: n, last_applied: Millis(n), ..record() });

@@ -27,7 +27,7 @@ fn damaged(mut record: Vec<u8>, wounds: &[(u8, prop::sample::Index, u8)]) -> Byt
 
 proptest! {
     #[test]
-    fn a_command_reads_back_and_its_body_lies_at_the_end(commands in commands(4)) {
+    fn command_round_trips_with_its_body_last(commands in commands(4)) {
         for command in commands {
             let record = Bytes::from(command.encode());
             prop_assert_eq!(Command::decode(record.clone()), Ok(command.clone()));
@@ -40,7 +40,7 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_command_is_refused_or_is_another_command(
+    fn corrupt_command_is_rejected_or_canonical(
         commands in commands(1), wounds in prop::collection::vec(damage(), 1..6)
     ) {
         let record = damaged(commands[0].encode(), &wounds);
@@ -50,7 +50,7 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_stream_is_refused_or_is_another_stream(
+    fn corrupt_stream_is_rejected_or_usable(
         commands in commands(40), wounds in prop::collection::vec(damage(), 1..6)
     ) {
         let mut machine = machine_after(&commands);
@@ -73,7 +73,7 @@ proptest! {
     }
 
     #[test]
-    fn noise_is_refused_without_a_panic(noise in prop::collection::vec(any::<u8>(), 0..400)) {
+    fn random_bytes_never_panic(noise in prop::collection::vec(any::<u8>(), 0..400)) {
         let mut with_version = vec![3, 0, 1];
         with_version.extend_from_slice(&noise);
         for record in [noise, with_version] {
@@ -89,7 +89,7 @@ proptest! {
 }
 
 #[test]
-fn another_version_is_refused_by_its_number() {
+fn other_versions_are_rejected() {
     let refused = |version: u8| (Bytes::from(vec![version, 0, 9, 9, 9]), DecodeError::Version(version.into()));
     for (other, refused) in [1, 3].map(refused) {
         assert_eq!(Command::decode(other), Err(refused));
@@ -168,7 +168,7 @@ fn golden() -> [(Command, &'static [u8]); 12] {
 
 /// Earlier versions were never released. They must be rejected, not misread.
 #[test]
-fn the_golden_records_of_earlier_versions_are_refused() {
+fn golden_records_of_earlier_versions_are_rejected() {
     let commands: [&[u8]; 4] = [
         include_bytes!("../../golden/create-v1.bin"),
         include_bytes!("../../golden/append-v1.bin"),
@@ -187,7 +187,7 @@ fn the_golden_records_of_earlier_versions_are_refused() {
 }
 
 #[test]
-fn the_golden_commands_are_read_and_written_as_ever() {
+fn golden_commands_round_trip() {
     for (command, golden) in golden() {
         assert_eq!(Command::decode(Bytes::from_static(golden)), Ok(command.clone()));
         assert_eq!(command.encode(), golden);

@@ -182,14 +182,14 @@ fn two_producers() -> Vec<Letter> {
 }
 
 #[test]
-fn two_producers_never_share_a_key_and_never_rise_from_an_older_epoch() {
+fn producer_keys_are_unique_and_old_epochs_stay_fenced() {
     let visited = explore(4_096, two_producers(), 5).unwrap_or_else(|what| panic!("{what}"));
     assert!(visited > 300_000, "the alphabet was cut down: {visited}");
 }
 
 /// The epoch floor ensures this, whatever expires and whatever unconditional writes intervene.
 #[test]
-fn a_tokened_write_applies_once_even_when_its_producer_was_forgotten() {
+fn conditional_write_applies_once_after_producer_expiry() {
     for tokened in [&[true][..], &[true, false]] {
         let mut letters = writes(&["p"], 2, &["a"], tokened);
         letters.push(Letter::Wait(limits::PRODUCER_IDLE_MS_MAX));
@@ -199,7 +199,7 @@ fn a_tokened_write_applies_once_even_when_its_producer_was_forgotten() {
 
 /// The same, when a new producer evicts one that was idle for an hour.
 #[test]
-fn a_tokened_write_applies_once_even_when_its_producer_was_evicted() {
+fn conditional_write_applies_once_after_producer_eviction() {
     for tokened in [&[true][..], &[true, false]] {
         let mut letters = writes(&["p", "q"], 2, &["a"], tokened);
         letters.push(Letter::Wait(limits::PRODUCER_EVICTABLE_MS_MIN));
@@ -209,7 +209,7 @@ fn a_tokened_write_applies_once_even_when_its_producer_was_evicted() {
 
 /// Shows that the checks above can fail.
 #[test]
-fn a_forgotten_epoch_check_is_found() {
+fn missing_epoch_check_is_detected() {
     plant(Some(Bug::ForgetEpochCheck));
     let found = explore(4_096, two_producers(), 3);
     plant(None);
@@ -218,7 +218,7 @@ fn a_forgotten_epoch_check_is_found() {
 }
 
 #[test]
-fn the_alphabet_has_no_letter_twice() {
+fn actions_are_distinct() {
     let letters: BTreeSet<String> = two_producers().iter().map(|letter| format!("{letter:?}")).collect();
     assert_eq!(letters.len(), 36);
 }

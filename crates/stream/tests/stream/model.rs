@@ -406,7 +406,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_machine_answers_what_the_list_of_all_writes_says(commands in commands(120)) {
+    fn machine_matches_the_model(commands in commands(120)) {
         let mut machine = Machine::new(options());
         let mut model = Model::default();
         let mut bytes = BTreeMap::new();
@@ -431,7 +431,7 @@ proptest! {
     }
 
     #[test]
-    fn a_machine_that_was_stored_goes_on_as_if_it_never_stopped(
+    fn reloaded_machine_behaves_identically(
         commands in commands(80), stores in prop::collection::vec(any::<prop::sample::Index>(), 1..4)
     ) {
         let mut machine = Machine::new(options());

@@ -38,7 +38,7 @@ fn with_stream(path: &str) -> Machine {
 
 /// The response was lost and the client retried. Applying it twice would make a restore replay the batch twice.
 #[test]
-fn a_write_whose_answer_was_lost_applies_once_and_repeats_its_receipt() {
+fn retried_write_applies_once_with_the_same_receipt() {
     let mut machine = with_stream("db");
     let claim = machine.apply(&keyed("db", 1, 0, "claim"));
     assert!(matches!(claim.result, Ok(Outcome::Applied(_))), "{claim:?}");
@@ -53,7 +53,7 @@ fn a_write_whose_answer_was_lost_applies_once_and_repeats_its_receipt() {
 
 /// Two processes claimed one epoch at once, were both acknowledged, and both wrote.
 #[test]
-fn of_two_claims_of_one_epoch_exactly_one_wins() {
+fn exactly_one_claim_of_an_epoch_wins() {
     for order in [["nonce-a", "nonce-b"], ["nonce-b", "nonce-a"]] {
         let mut machine = with_stream("db");
         let answers = order.map(|nonce| machine.apply(&keyed("db", 7, 0, nonce)).result);
@@ -67,7 +67,7 @@ fn of_two_claims_of_one_epoch_exactly_one_wins() {
 
 /// Concurrent appends got the same offset, and all but one were lost (durable-streams #340).
 #[test]
-fn appends_that_arrive_together_get_offsets_of_their_own() {
+fn concurrent_appends_get_distinct_offsets() {
     let mut machine = with_stream("events");
     let mut end = 0;
     for n in 0..50usize {
@@ -87,7 +87,7 @@ fn appends_that_arrive_together_get_offsets_of_their_own() {
 /// Producer state was stored apart from the data, so after a crash a retry was rejected as a gap or applied twice
 /// (durable-streams #143). Here both are in one record.
 #[test]
-fn a_stored_stream_knows_its_producers_exactly_as_far_as_its_bytes() {
+fn producer_state_is_stored_atomically_with_offsets() {
     let mut session = Session::new();
     for line in ["create db", "append db as=p/0/0 body=claim", "append db as=p/0/1 body=batch"] {
         session.line(line);
@@ -100,7 +100,7 @@ fn a_stored_stream_knows_its_producers_exactly_as_far_as_its_bytes() {
 
 /// Data is stored under the incarnation ID, so a random collision would mix two streams.
 #[test]
-fn a_token_that_is_in_use_is_not_given_to_a_second_stream() {
+fn colliding_incarnation_is_not_reused() {
     let mut session = Session::new();
     session.line("create one new=t1");
     assert_eq!(session.line("create two new=t1").as_deref(), Some("created t2 end=0 type=text/plain"));

@@ -198,7 +198,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_is_in_memory_changes_no_answer(steps in steps(100)) {
+    fn eviction_changes_no_result(steps in steps(100)) {
         let mut whole = Machine::new(options());
         let mut partial = Partial::new();
         let mut at = Millis(0);
@@ -248,7 +248,7 @@ fn create(path: &str, n: u64) -> Command {
 
 /// A stream in use outlives unused ones, however often eviction runs.
 #[test]
-fn a_stream_in_use_stays_in_memory() {
+fn stream_in_use_stays_in_memory() {
     let mut partial = Partial::new();
     for n in 0..100 {
         assert!(partial.apply(&create(&format!("bucket/{n}"), n)).result.is_ok());
@@ -270,7 +270,7 @@ fn a_stream_in_use_stays_in_memory() {
 }
 
 #[test]
-fn names_outlive_their_streams_and_then_make_room_for_a_working_set() {
+fn names_outlive_streams_but_yield_to_the_working_set() {
     let mut partial = Partial::new();
     for n in 0..1_000 {
         assert!(partial.apply(&create(&format!("bucket/{n}"), n)).result.is_ok());
@@ -296,7 +296,7 @@ fn names_outlive_their_streams_and_then_make_room_for_a_working_set() {
 
 /// A record with unsaved changes is neither evicted nor overwritten by its stored version.
 #[test]
-fn what_changed_since_it_was_stored_stays() {
+fn dirty_records_are_not_evicted() {
     let mut partial = Partial::new();
     assert!(partial.apply(&create("a", 1)).result.is_ok());
     partial.checkpoint();

@@ -24,7 +24,7 @@ fn replay(transcript: &str) -> String {
 }
 
 #[test]
-fn every_transcript_is_what_the_machine_answers() {
+fn transcripts_match_the_machine() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("transcripts");
     let regenerate = std::env::var_os("HIGHWATER_REGENERATE").is_some();
     let mut files: Vec<_> = fs::read_dir(folder).expect("the folder is there").flatten().map(|f| f.path()).collect();

@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn the_times_of_a_certificate_are_read_in_both_of_their_forms() {
+    fn both_certificate_time_formats_are_parsed() {
         let der = certificate((2026, 1, 2), (2026, 3, 4));
         let read = Validity::of(&der).expect("readable");
         assert_eq!(
@@ -110,7 +110,7 @@ mod tests {
 
     /// The files may contain anything.
     #[test]
-    fn whatever_is_no_certificate_has_no_times() {
+    fn invalid_certificate_has_no_validity() {
         let der = certificate((2026, 1, 2), (2026, 3, 4));
         for cut in 0..der.len() {
             assert_eq!(Validity::of(&der[..cut]), None, "cut at {cut}");
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_is_told_a_fortnight_ahead_or_a_quarter_of_a_short_time() {
+    fn warning_starts_14_days_or_a_quarter_before_expiry() {
         let at = |days: u64| Millis(days * DAY_MS);
         let year = Validity { from: at(100), until: at(465) };
         for (day, standing) in [

@@ -17,7 +17,7 @@ fn code<T: std::fmt::Debug>(result: Result<T, Error>) -> Code {
 const DIGEST: &str = "00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff";
 
 #[test]
-fn a_token_is_canonical_decimal_below_two_to_the_fifty_three() {
+fn incarnation_is_canonical_decimal_below_2_53() {
     let parse = |text: &str| incarnation(&headers(&[("stream-incarnation", text)]));
     assert_eq!(parse("4503599627370497").map(|t| t.map(Incarnation::get)).ok(), Some(Some(4_503_599_627_370_497)));
     assert_eq!(parse(" \t1\t ").map(|t| t.map(Incarnation::get)).ok(), Some(Some(1)), "outer whitespace is trimmed");
@@ -28,7 +28,7 @@ fn a_token_is_canonical_decimal_below_two_to_the_fifty_three() {
 }
 
 #[test]
-fn a_repeated_header_is_an_error_even_with_equal_values() {
+fn repeated_header_is_rejected_even_if_equal() {
     let twice = |name| headers(&[(name, "1"), (name, "1")]);
     assert_eq!(code(incarnation(&twice("stream-incarnation"))), Code::InvalidHeader);
     assert_eq!(code(stream_seq(&twice("stream-seq"))), Code::InvalidHeader);
@@ -44,7 +44,7 @@ fn a_repeated_header_is_an_error_even_with_equal_values() {
 }
 
 #[test]
-fn a_key_is_whole_or_absent() {
+fn producer_headers_are_all_or_nothing() {
     assert_eq!(producer(&HeaderMap::new()).ok(), Some(None));
     let all = [("producer-id", "w"), ("producer-epoch", "1"), ("producer-seq", "0"), ("producer-digest", DIGEST)];
     assert!(producer(&headers(&all)).is_ok_and(|key| key.is_some_and(|key| key.digest.is_some())));
@@ -55,7 +55,7 @@ fn a_key_is_whole_or_absent() {
 }
 
 #[test]
-fn producer_numbers_tolerate_leading_zeros_and_nothing_else() {
+fn producer_numbers_allow_only_leading_zeros() {
     let parse = |epoch: &str, seq: &str| {
         producer(&headers(&[("producer-id", "w"), ("producer-epoch", epoch), ("producer-seq", seq)]))
             .map(|key| key.map(|key| (key.epoch, key.seq)))
@@ -97,7 +97,7 @@ fn digests_are_sixty_four_lowercase_digits() {
 }
 
 #[test]
-fn a_close_is_true_in_any_letter_case_and_nothing_else() {
+fn only_true_closes_in_any_case() {
     for (value, expected) in [
         ("true", true),
         ("TRUE", true),
@@ -154,7 +154,7 @@ fn entity_tags_are_compared_weakly_in_lists() {
 
 proptest! {
     #[test]
-    fn no_value_of_a_header_makes_a_parser_panic(
+    fn header_parsers_never_panic(
         values in prop::collection::vec((0..6usize, prop::collection::vec(prop_oneof![Just(9u8), 32..=126u8, 128..=255u8], 0..40)), 0..8)
     ) {
         const NAMES: [&str; 6] =
@@ -170,7 +170,7 @@ proptest! {
     }
 
     #[test]
-    fn a_number_is_taken_exactly_when_it_is_digits_below_the_bound(text in "[0-9+-]{0,22}") {
+    fn producer_number_is_digits_below_the_limit(text in "[0-9+-]{0,22}") {
         let expected = text.bytes().all(|b| b.is_ascii_digit()).then(|| text.parse::<u128>().ok()).flatten()
             .filter(|number| *number < 1 << 53);
         prop_assert_eq!(producer_number(&text).map(u128::from), expected);

@@ -11,7 +11,7 @@ fn refused(body: &[u8]) -> Fault {
 }
 
 #[test]
-fn an_array_is_flattened_by_exactly_one_level() {
+fn array_is_flattened_by_one_level() {
     for (body, messages) in [
         ("1", "1\n"),
         ("{}", "{}\n"),
@@ -27,12 +27,12 @@ fn an_array_is_flattened_by_exactly_one_level() {
 }
 
 #[test]
-fn white_space_goes_from_between_and_stays_inside_strings() {
+fn whitespace_is_removed_outside_strings() {
     assert_eq!(stored(" \r\n\t[ 1 ,\n {\"a b\" : \" c\\n \" , \"d\":[ ] } ] \n"), "1\n{\"a b\":\" c\\n \",\"d\":[]}\n");
 }
 
 #[test]
-fn what_is_significant_is_kept_to_the_byte() {
+fn significant_bytes_are_preserved() {
     for text in [
         "1.0",
         "-0",
@@ -48,7 +48,7 @@ fn what_is_significant_is_kept_to_the_byte() {
 }
 
 #[test]
-fn an_empty_array_is_told_from_what_is_no_json() {
+fn empty_array_differs_from_invalid_json() {
     for body in ["[]", " [ \n] "] {
         assert_eq!(refused(body.as_bytes()), Fault::Empty);
     }
@@ -112,14 +112,14 @@ fn an_empty_array_is_told_from_what_is_no_json() {
 }
 
 #[test]
-fn a_fault_says_where() {
+fn error_reports_its_offset() {
     assert_eq!(refused(b"[1, 2, x]"), Fault::Invalid { at: 7, what: "expected a value" });
     assert_eq!(refused(b"{\"a\": 01}"), Fault::Invalid { at: 6, what: "a number with a leading zero" });
 }
 
 /// A stored message must not produce a response that common parsers reject.
 #[test]
-fn depth_is_bounded_where_parsers_stop() {
+fn depth_is_limited_for_common_parsers() {
     let nested = |depth: usize| format!("{}{}", "[".repeat(depth), "]".repeat(depth));
     for (depth, fits) in [(1, false), (2, true), (127, true), (128, false), (100_000, false)] {
         // The outer array is flattened away, and comes back in the answer.
@@ -162,7 +162,7 @@ fn any_json() -> impl Strategy<Value = Value> {
 
 proptest! {
     #[test]
-    fn whatever_is_stored_comes_back_the_same(values in prop::collection::vec(any_json(), 1..6), pretty in any::<bool>()) {
+    fn messages_round_trip(values in prop::collection::vec(any_json(), 1..6), pretty in any::<bool>()) {
         let body = Value::from(values);
         let text = if pretty { serde_json::to_string_pretty(&body) } else { serde_json::to_string(&body) };
         let messages = split(text.expect("text").as_bytes()).expect("valid");
@@ -173,14 +173,14 @@ proptest! {
 
     /// Compares with another parser, which also rejects out-of-range numbers and lone surrogates when it builds values.
     #[test]
-    fn what_is_json_is_judged_as_others_do(text in "[\\[\\]{}:,\"\\\\0-9eE+. ntrufalse\\-a-]{0,24}") {
+    fn validity_matches_another_parser(text in "[\\[\\]{}:,\"\\\\0-9eE+. ntrufalse\\-a-]{0,24}") {
         let theirs = serde_json::from_str::<serde::de::IgnoredAny>(&text).is_ok();
         let ours = !matches!(split(text.as_bytes()), Err(Fault::Invalid { .. }));
         prop_assert_eq!(ours, theirs, "{:?}", text);
     }
 
     #[test]
-    fn no_bytes_make_the_scanner_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn scanner_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         if let Ok(messages) = split(&bytes) {
             prop_assert!(serde_json::from_slice::<Vec<serde::de::IgnoredAny>>(&array(&messages)).is_ok());
         }

@@ -29,7 +29,7 @@ fn a_path_has_any_number_of_segments() {
 }
 
 #[test]
-fn what_cannot_name_a_stream_is_refused() {
+fn invalid_stream_paths_are_rejected() {
     for encoded in [
         "",
         "/",
@@ -65,7 +65,7 @@ fn what_cannot_name_a_stream_is_refused() {
 }
 
 #[test]
-fn tails_of_sub_resources_are_never_streams() {
+fn sub_resource_suffixes_are_never_streams() {
     let text = str::to_owned;
     let immutable = |rest: &[&str]| Part::Immutable(text("7"), rest.iter().map(|s| text(s)).collect());
     for (encoded, path, part) in [
@@ -101,7 +101,7 @@ proptest! {
     }
 
     #[test]
-    fn a_stream_has_one_path_whatever_is_encoded(path in "[a-z]{1,5}(/[a-z .é]{1,5}x){0,3}", every in 1..4usize) {
+    fn percent_encoding_does_not_change_the_path(path in "[a-z]{1,5}(/[a-z .é]{1,5}x){0,3}", every in 1..4usize) {
         let encoded: String = path
             .char_indices()
             .map(|(at, c)| {
@@ -116,7 +116,7 @@ proptest! {
 proptest! {
     /// The fast path must agree with the full parser.
     #[test]
-    fn a_path_that_is_plain_is_the_stream_that_its_segments_name(
+    fn fast_path_matches_the_full_parser(
         segments in prop::collection::vec(
             prop_oneof![
                 "[!-~]{0,6}", Just(".".to_owned()), Just("..".to_owned()), Just("snapshot".to_owned()),

@@ -6,7 +6,7 @@ fn refused(query: &str) -> Code {
 }
 
 #[test]
-fn an_offset_is_a_number_the_start_or_now() {
+fn offset_is_a_number_start_or_now() {
     for (query, from) in [
         ("", ReadFrom::Start),
         ("offset=-1", ReadFrom::Start),
@@ -21,7 +21,7 @@ fn an_offset_is_a_number_the_start_or_now() {
 }
 
 #[test]
-fn an_offset_that_is_anything_else_is_refused() {
+fn other_offsets_are_rejected() {
     for value in [
         "",
         "%20",
@@ -56,7 +56,7 @@ fn an_offset_that_is_anything_else_is_refused() {
 }
 
 #[test]
-fn unknown_parameters_are_ignored_whatever_they_hold() {
+fn unknown_parameters_are_ignored() {
     let plain = parse("offset=5").ok();
     for query in
         ["offset=5&x=1&x=2", "%zz=1&offset=5", "a&b&&offset=5&", "offset=5&Offset=7", "offset=5&=", "offset=5&y=%zz"]
@@ -97,7 +97,7 @@ fn live_reads_need_an_offset_and_no_confirmation() {
 }
 
 #[test]
-fn a_cursor_that_is_not_ours_is_none() {
+fn invalid_cursor_is_ignored() {
     assert_eq!(parse("cursor=7").map(|query| query.cursor).ok(), Some(Some(7)));
     for query in ["cursor=", "cursor=x", "cursor=9007199254740992", "cursor=1&cursor=1", "cursor=%zz"] {
         assert_eq!(parse(query).map(|query| query.cursor).ok(), Some(None), "{query:?}");
@@ -106,7 +106,7 @@ fn a_cursor_that_is_not_ours_is_none() {
 
 proptest! {
     #[test]
-    fn no_query_makes_the_parser_panic(query in "[a-z0-9=&%_+.-]{0,60}", raw in any::<String>()) {
+    fn query_parser_never_panics(query in "[a-z0-9=&%_+.-]{0,60}", raw in any::<String>()) {
         for query in [query.as_str(), raw.as_str(), &format!("offset={raw}"), &format!("offset=0&live=long-poll&timeout_ms={raw}")] {
             if let Err(error) = parse(query) {
                 let code = error.code();
@@ -116,7 +116,7 @@ proptest! {
     }
 
     #[test]
-    fn every_offset_that_is_minted_reads_back(offset in any::<u64>()) {
+    fn every_offset_round_trips(offset in any::<u64>()) {
         let query = format!("offset={}", Offset(offset));
         prop_assert_eq!(parse(&query).map(|query| query.from).ok(), Some(ReadFrom::At(Offset(offset))));
     }

@@ -52,7 +52,7 @@ mod tests {
     use ursula_headers::snapshot::{PartCount, PartsManifest};
 
     #[test]
-    fn what_the_published_parser_takes_is_taken_and_nothing_else() {
+    fn manifest_parser_matches_the_published_one() {
         let long = "x".repeat(64);
         let longer = format!("{long}x\n");
         let long = format!("{long}\n");
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_of_another_server_is_no_part_of_this_one() {
+    fn foreign_part_id_matches_no_part() {
         let token = |number: u64| Incarnation::new(number).expect("a token");
         let parts = parse(2, b"4503599627370497\npart-1\n").expect("well formed");
         assert_eq!(parts, [token(4_503_599_627_370_497), NO_PART]);

@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_range_is_cut_along_the_parts() {
+    fn range_is_split_across_parts() {
         let parts = [(1, 10), (2, 0), (3, 5)].map(|(object, length)| SnapshotPart { object, length });
         for (range, expected) in [
             (0..15, vec![(3, 0..5), (1, 0..10)]),

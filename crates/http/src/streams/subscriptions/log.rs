@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_version_1_log_replays_to_the_version_1_snapshot() {
+    fn version_1_log_replays_to_version_1_snapshot() {
         let mut replica = Replica::default();
         replica.apply(include_bytes!("../../../golden/subscriptions-1.jsonl")).unwrap();
         let snapshot = std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/subscriptions-1.bin")).unwrap();

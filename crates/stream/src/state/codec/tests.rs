@@ -84,7 +84,7 @@ fn refused(change: impl FnOnce(&mut Stream)) -> Option<DecodeError> {
 }
 
 #[test]
-fn the_golden_stream_is_read_and_written_as_ever() {
+fn golden_stream_round_trips() {
     let golden = include_bytes!("../../../golden/stream-v3.bin");
     assert_eq!(decode(Bytes::from_static(golden)), Ok(full()));
     assert_eq!(encode(&full()), golden);
@@ -92,7 +92,7 @@ fn the_golden_stream_is_read_and_written_as_ever() {
 
 /// Earlier versions are rejected too, because they were never released.
 #[test]
-fn every_other_version_is_refused_by_its_number() {
+fn other_versions_are_rejected() {
     for version in [1u8, 2, 4] {
         let mut record = encode(&full());
         record[0] = version;
@@ -101,7 +101,7 @@ fn every_other_version_is_refused_by_its_number() {
 }
 
 #[test]
-fn a_stream_cut_anywhere_is_refused() {
+fn truncated_stream_is_rejected() {
     let record = Bytes::from(encode(&full()));
     for cut in 0..record.len() {
         assert!(decode(record.slice(..cut)).is_err(), "whole at {cut}");
@@ -109,7 +109,7 @@ fn a_stream_cut_anywhere_is_refused() {
 }
 
 #[test]
-fn what_the_machine_relies_on_is_checked() {
+fn decoding_checks_invariants() {
     let invalid = |field| Some(DecodeError::Invalid(field));
     assert_eq!(refused(|_| {}), None);
     assert_eq!(refused(|stream| stream.retained = Offset(1_001)), invalid("retained offset"));
@@ -131,7 +131,7 @@ fn what_the_machine_relies_on_is_checked() {
 }
 
 #[test]
-fn producers_out_of_order_or_twice_are_refused() {
+fn unordered_or_duplicate_producers_are_rejected() {
     let record = encode(&full());
     let position = |name: &[u8]| record.windows(name.len()).position(|bytes| bytes == name).expect("it is there");
     for twin in [b"plain", b"aaaaa"] {

@@ -73,7 +73,7 @@ fn forms_follow_content_types() {
 }
 
 #[test]
-fn text_stands_in_lines_without_a_space_of_its_own() {
+fn text_is_sent_as_lines_without_extra_spaces() {
     for (text, event) in [
         ("line1", "event: data\ndata:line1\n\n"),
         ("a\nb\r\nc\rd", "event: data\ndata:a\ndata:b\ndata:c\ndata:d\n\n"),
@@ -87,7 +87,7 @@ fn text_stands_in_lines_without_a_space_of_its_own() {
 }
 
 #[test]
-fn nothing_gives_no_event() {
+fn empty_chunk_gives_no_event() {
     for form in [Form::Text, Form::Json, Form::Base64] {
         assert_eq!(encode(form, &[b""], false)[0], b"", "{form:?}");
         assert_eq!(encode(form, &[b""], true)[0], b"", "{form:?}");
@@ -95,13 +95,13 @@ fn nothing_gives_no_event() {
 }
 
 #[test]
-fn json_stands_in_complete_arrays() {
+fn json_is_sent_as_complete_arrays() {
     let events = encode(Form::Json, &[b"1\n{\"a\":\" \\r\\n\"}\n"], false);
     assert_eq!(String::from_utf8_lossy(&events[0]), "event: data\ndata:[1,{\"a\":\" \\r\\n\"}]\n\n");
 }
 
 #[test]
-fn other_bytes_stand_in_padded_base64() {
+fn binary_is_sent_as_padded_base64() {
     for (bytes, text) in [
         (&b"f"[..], "Zg=="),
         (b"fo", "Zm8="),
@@ -117,7 +117,7 @@ fn other_bytes_stand_in_padded_base64() {
 }
 
 #[test]
-fn a_character_is_never_cut_between_events() {
+fn characters_are_not_split_between_events() {
     let text = "a\u{e9}\u{20ac}\u{1f600}z";
     for at in 0..=text.len() {
         let (first, second) = text.as_bytes().split_at(at);
@@ -133,7 +133,7 @@ fn a_character_is_never_cut_between_events() {
 }
 
 #[test]
-fn what_is_no_character_is_not_waited_for() {
+fn invalid_utf8_is_not_held_back() {
     for bytes in [&b"a\xff"[..], b"a\x80\x80\x80\x80", b"a\xc3(", b"a\xf8", b"\xe2\x28"] {
         assert_eq!(data(Form::Text, &[bytes], false), bytes);
     }
@@ -143,7 +143,7 @@ fn what_is_no_character_is_not_waited_for() {
 
 /// Another server turned a CRLF into two line ends.
 #[test]
-fn every_mix_of_line_ends_is_read_as_the_lines_it_means() {
+fn all_line_endings_are_preserved_as_lines() {
     let alphabet: [&[u8]; 4] = [b"\r", b"\n", b"x", b" "];
     for code in 0..4usize.pow(6) {
         let text: Vec<u8> = (0..6).flat_map(|place| alphabet[code / 4usize.pow(place) % 4]).copied().collect();
@@ -152,7 +152,7 @@ fn every_mix_of_line_ends_is_read_as_the_lines_it_means() {
 }
 
 #[test]
-fn control_events_say_what_is_so_and_nothing_else() {
+fn control_events_have_only_the_applicable_fields() {
     for (cursor, up_to_date, closed, text) in [
         (Some(7), true, false, ",\"streamCursor\":\"7\",\"upToDate\":true"),
         (Some(7), false, false, ",\"streamCursor\":\"7\""),
@@ -170,7 +170,7 @@ fn control_events_say_what_is_so_and_nothing_else() {
 proptest! {
     /// This includes splits between CR and LF and inside a character.
     #[test]
-    fn cuts_change_nothing(text in "[a \\r\\n\u{e9}\u{20ac}\u{1f600}:]{0,40}", cuts in prop::collection::vec(0..160usize, 0..8)) {
+    fn chunk_boundaries_do_not_change_the_text(text in "[a \\r\\n\u{e9}\u{20ac}\u{1f600}:]{0,40}", cuts in prop::collection::vec(0..160usize, 0..8)) {
         let mut cuts: Vec<usize> = cuts.into_iter().map(|at| at.min(text.len())).collect();
         cuts.push(0);
         cuts.push(text.len());

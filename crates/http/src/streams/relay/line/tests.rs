@@ -47,7 +47,7 @@ fn next(line: &mut Line, standing: &mut Option<Standing>) -> Option<u64> {
 }
 
 #[test]
-fn whoever_stands_at_the_end_gets_the_same_bytes_and_then_they_are_gone() {
+fn readers_at_the_end_share_one_event() {
     let mut line = line();
     let mut readers: Vec<_> = (0..3).map(|_| line.stand(Offset(0), &clean())).collect();
     line.push(event(0, 5, 10));
@@ -62,7 +62,7 @@ fn whoever_stands_at_the_end_gets_the_same_bytes_and_then_they_are_gone() {
 }
 
 #[test]
-fn a_reader_in_another_place_or_state_reads_on_its_own() {
+fn reader_at_another_position_reads_alone() {
     let mut line = line();
     let behind = line.stand(Offset(0), &clean()).expect("a place");
     line.push(event(0, 5, 10));
@@ -78,7 +78,7 @@ fn a_reader_in_another_place_or_state_reads_on_its_own() {
 }
 
 #[test]
-fn a_line_is_wanted_while_somebody_waits_for_more() {
+fn buffer_is_wanted_while_a_reader_waits() {
     let mut line = line();
     assert!(!line.is_wanted());
     let mut one = line.stand(Offset(0), &clean());
@@ -96,7 +96,7 @@ fn a_line_is_wanted_while_somebody_waits_for_more() {
 }
 
 #[test]
-fn a_reader_that_leaves_keeps_nothing() {
+fn departed_reader_retains_nothing() {
     let mut line = line();
     let (stays, leaves) = (line.stand(Offset(0), &clean()), line.stand(Offset(0), &clean()));
     line.push(event(0, 5, 10));
@@ -108,7 +108,7 @@ fn a_reader_that_leaves_keeps_nothing() {
 }
 
 #[test]
-fn a_reader_too_far_behind_loses_its_place_and_the_others_do_not() {
+fn only_the_lagging_reader_is_dropped() {
     for (bytes, kept) in [(1usize, EVENTS_MAX), (BYTES_MAX / 4, 4), (BYTES_MAX * 2, 1)] {
         let mut line = line();
         let (mut slow, mut quick) = (line.stand(Offset(0), &clean()), line.stand(Offset(0), &clean()));
@@ -131,7 +131,7 @@ fn a_reader_too_far_behind_loses_its_place_and_the_others_do_not() {
 proptest! {
     /// Each reader gets consecutive events or loses its position. No unneeded event is kept, and the limits hold.
     #[test]
-    fn counts_and_bounds_hold_whatever_readers_do(steps in prop::collection::vec((0u8..4, 0usize..6, 1usize..BYTES_MAX), 1..200)) {
+    fn counts_and_limits_hold_for_any_readers(steps in prop::collection::vec((0u8..4, 0usize..6, 1usize..BYTES_MAX), 1..200)) {
         let mut line = line();
         let mut readers: Vec<Option<(Standing, u64)>> = vec![None; 6];
         for (what, who, bytes) in steps {

@@ -14,7 +14,7 @@ const ID_DIGITS: usize = 12;
 const SECRET_DIGITS: usize = 52;
 
 /// The prefix of every key, so that secret scanners can find leaked ones.
-const MARK: &str = "hw_";
+const PREFIX: &str = "hw_";
 
 /// A key's public 60-bit ID, written as 12 digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -93,7 +93,7 @@ impl Credential {
     /// Parses an API key.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        let (id, secret) = text.strip_prefix(MARK)?.split_once('_')?;
+        let (id, secret) = text.strip_prefix(PREFIX)?.split_once('_')?;
         let whole = secret.len() == SECRET_DIGITS && secret.bytes().all(|digit| DIGITS.contains(&digit));
         Some(Self { id: KeyId::parse(id)?, secret: whole.then(|| secret.to_owned())? })
     }

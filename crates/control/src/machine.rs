@@ -38,7 +38,7 @@ pub struct Machine {
     /// Objects of accounts and plans.
     objects: BTreeSet<u64>,
     /// A count of record updates, to detect whether a command changed anything.
-    moves: u64,
+    updates: u64,
     /// Records changed since the last checkpoint. `None` means deleted.
     changed: BTreeMap<u64, Option<Bytes>>,
 }
@@ -92,7 +92,7 @@ impl Machine {
 
     /// Applies one command. Nothing else changes the state, and a rejection changes nothing.
     pub fn apply(&mut self, command: &Command) -> Applied {
-        let before = self.moves;
+        let before = self.updates;
         let result = match &command.operation {
             Operation::CreateKey(create) => self.create_key(create, command.at),
             Operation::RevokeKey { id, last } => self.revoke_key(*id, *last, command.at),
@@ -104,7 +104,7 @@ impl Machine {
             Operation::DeleteAccount { name } => self.delete_account(name),
             Operation::DeletePlan { name } => self.delete_plan(name),
         };
-        Applied { result, changed: self.moves != before }
+        Applied { result, changed: self.updates != before }
     }
 
     fn create_key(&mut self, create: &CreateKey, at: Millis) -> Result<Outcome, Refusal> {
@@ -117,7 +117,7 @@ impl Machine {
         if let Some(id) = create.request.as_ref().and_then(|request| self.requests.get(request))
             && let Some(key) = self.view.key(*id)
         {
-            return if asks_for(create, key) {
+            return if matches_request(create, key) {
                 Ok(Outcome::KeyRepeated(Arc::clone(key)))
             } else {
                 Err(Refusal::RequestReused)
@@ -129,10 +129,10 @@ impl Machine {
                 "a new key's expiry must be in the future; times are milliseconds since 1970",
             ));
         }
-        if !create.scopes.contains(Scope::Admin) && !self.administered(at, None) {
+        if !create.scopes.contains(Scope::Admin) && !self.has_admin_key(at, None) {
             return Err(Refusal::AdminKeyFirst);
         }
-        self.make_room_for_key()?;
+        self.evict_revoked_key()?;
         let mut id = create.id;
         while self.view.key(id).is_some() {
             id = id.following();
@@ -156,7 +156,7 @@ impl Machine {
     }
 
     /// At the key limit, drops the key that was revoked longest ago.
-    fn make_room_for_key(&mut self) -> Result<(), Refusal> {
+    fn evict_revoked_key(&mut self) -> Result<(), Refusal> {
         if self.view.keys.len() < KEYS_MAX {
             return Ok(());
         }
@@ -176,7 +176,7 @@ impl Machine {
             return Ok(Outcome::Key(Arc::clone(key)));
         }
         let (administers, only) = (key.scopes.contains(Scope::Admin), self.view.unrevoked == 1);
-        if !last && (only || administers && !self.administered(at, Some(id))) {
+        if !last && (only || administers && !self.has_admin_key(at, Some(id))) {
             return Err(Refusal::AdminKeyLast);
         }
         let key = Key { revoked: Some(at), ..key.as_ref().clone() };
@@ -193,7 +193,7 @@ impl Machine {
         }
         // An expiry in the past is equivalent to a revocation.
         let ends = expires.is_some_and(|end| end <= at);
-        if ends && key.scopes.contains(Scope::Admin) && !self.administered(at, Some(id)) {
+        if ends && key.scopes.contains(Scope::Admin) && !self.has_admin_key(at, Some(id)) {
             return Err(Refusal::AdminKeyLast);
         }
         let key = Key { expires, ..key.as_ref().clone() };
@@ -201,7 +201,7 @@ impl Machine {
     }
 
     /// Whether an admin key other than `except` is valid at `at`.
-    fn administered(&self, at: Millis, except: Option<KeyId>) -> bool {
+    fn has_admin_key(&self, at: Millis, except: Option<KeyId>) -> bool {
         let other = |key: &&Arc<Key>| Some(key.id) != except && key.scopes.contains(Scope::Admin);
         self.view.keys().filter(other).any(|key| key.is_active(at))
     }
@@ -254,17 +254,17 @@ impl Machine {
         let account = self.view.account(name).ok_or_else(|| Refusal::AccountNotFound(name.to_owned()))?;
         let what = || format!("the account {name}");
         if !account.buckets.is_empty() {
-            let by = format!("it has the buckets {}; remove them from it first", some(&account.buckets));
+            let by = format!("it has the buckets {}; remove them from it first", summarize(&account.buckets));
             return Err(Refusal::InUse { what: what(), by });
         }
         let of_account = |key: &&Arc<Key>| key.revoked.is_none() && key.account.as_deref() == Some(name);
         let keys: Vec<String> = self.view.keys().filter(of_account).map(|key| key.id.to_string()).collect();
         if !keys.is_empty() {
-            let by = format!("the keys {} belong to it; revoke them first", some(&keys));
+            let by = format!("the keys {} belong to it; revoke them first", summarize(&keys));
             return Err(Refusal::InUse { what: what(), by });
         }
         let account = Arc::clone(account);
-        self.moves += 1;
+        self.updates += 1;
         self.objects.remove(&account.object);
         self.changed.insert(account.object, None);
         Arc::make_mut(&mut self.view).accounts.remove(name);
@@ -276,10 +276,10 @@ impl Machine {
         let on_plan = self.view.accounts().filter(|account| account.plan == name);
         let accounts: Vec<String> = on_plan.map(|account| account.name.clone()).collect();
         if !accounts.is_empty() {
-            let by = format!("the accounts {} use it; change their plan first", some(&accounts));
+            let by = format!("the accounts {} use it; change their plan first", summarize(&accounts));
             return Err(Refusal::InUse { what: format!("the plan {name}"), by });
         }
-        self.moves += 1;
+        self.updates += 1;
         self.objects.remove(&plan.object);
         self.changed.insert(plan.object, None);
         Arc::make_mut(&mut self.view).plans.remove(name);
@@ -337,7 +337,7 @@ impl Machine {
 
     fn put_key(&mut self, key: Key) -> Arc<Key> {
         let (id, key) = (key.id, Arc::new(key));
-        self.moves += 1;
+        self.updates += 1;
         if key.revoked.is_none() || !active(Bug::ForgetRevocation) {
             self.changed.insert(key_object(id), Some(key.encode()));
         }
@@ -350,7 +350,7 @@ impl Machine {
 
     fn put_account(&mut self, account: Account) -> Arc<Account> {
         let account = Arc::new(account);
-        self.moves += 1;
+        self.updates += 1;
         self.changed.insert(account.object, Some(account.encode()));
         let view = Arc::make_mut(&mut self.view);
         let before = view.accounts.insert(account.name.clone(), Arc::clone(&account));
@@ -365,7 +365,7 @@ impl Machine {
 
     fn put_plan(&mut self, plan: Plan) -> Arc<Plan> {
         let plan = Arc::new(plan);
-        self.moves += 1;
+        self.updates += 1;
         self.changed.insert(plan.object, Some(plan.encode()));
         Arc::make_mut(&mut self.view).plans.insert(plan.name.clone(), Arc::clone(&plan));
         plan
@@ -391,7 +391,7 @@ impl Machine {
 }
 
 /// Whether a retried request matches the key it created. The secret is new each time and is ignored.
-fn asks_for(create: &CreateKey, key: &Key) -> bool {
+fn matches_request(create: &CreateKey, key: &Key) -> bool {
     (create.scopes, &create.prefixes, &create.account, create.expires, &create.note)
         == (key.scopes, &key.prefixes, &key.account, key.expires, &key.note)
 }
@@ -434,7 +434,7 @@ fn check_buckets(buckets: &[String]) -> Result<Vec<String>, Refusal> {
 }
 
 /// Lists the first few names and counts the rest.
-fn some(names: &[String]) -> String {
+fn summarize(names: &[String]) -> String {
     let shown = names.iter().take(NAMES_SHOWN).cloned().collect::<Vec<_>>().join(", ");
     match names.len().checked_sub(NAMES_SHOWN) {
         None | Some(0) => shown,

@@ -4,7 +4,7 @@ pub use crate::core::listener::{Listener, ServeError, serve};
 
 use crate::context::Context;
 use crate::core::closing::Closing;
-use crate::core::connection::Gate;
+use crate::core::connection::Acceptor;
 use crate::core::lanes::Lanes;
 use crate::core::listener::{listen, watch};
 use crate::core::mount::Mounted;
@@ -68,17 +68,18 @@ impl<S: Service> Server<S> {
     /// `NotLoopback` or `Unprotected` before anything is accepted; `Listener` if a socket's address is unavailable.
     pub async fn serve(self, listeners: Vec<Listener>, shutdown: impl Future<Output = ()>) -> Result<(), ServeError> {
         let Self { context, mounted, lanes, webhooks } = self;
-        let gate = Arc::new(Gate::new((*context.options).clone(), context.closing.clone(), context.traffic.clone()));
+        let acceptor =
+            Arc::new(Acceptor::new((*context.options).clone(), context.closing.clone(), context.traffic.clone()));
         let certificates: Vec<_> = listeners.iter().filter_map(|listener| listener.tls.clone()).collect();
         let mut watching = JoinSet::new();
         for tls in &certificates {
             let service = context.service.clone();
-            watching.spawn(watch(tls.clone(), move || service.wall(), gate.clone()));
+            watching.spawn(watch(tls.clone(), move || service.wall(), acceptor.clone()));
         }
         let app = App::new(context, certificates, mounted, webhooks);
         app.streams.spawn(&mut watching);
         let routes = app.routes();
-        let served = listen(gate, Arc::new(lanes), listeners, routes, shutdown).await;
+        let served = listen(acceptor, Arc::new(lanes), listeners, routes, shutdown).await;
         watching.shutdown().await;
         served
     }

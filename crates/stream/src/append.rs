@@ -2,9 +2,9 @@
 
 use crate::command::{Append, BodyFault, ProducerKey};
 use crate::history::Group;
-use crate::machine::Options;
+use crate::options::Options;
 use crate::outcome::{Outcome, Receipt, Refusal};
-use crate::producer::{Circumstances, Producer, Verdict, judge};
+use crate::producer::{KeyContext, Producer, Verdict, check_key};
 use crate::state::Stream;
 use highwater_base::{Incarnation, Millis, Offset};
 
@@ -33,15 +33,15 @@ pub(crate) fn append(
     append: &Append,
 ) -> Result<(Outcome, bool), Refusal> {
     match admit(stream, group, options, at, append)? {
-        Judged::Known(outcome) => Ok((outcome, false)),
-        Judged::Admitted(admitted) => {
+        Admission::Known(outcome) => Ok((outcome, false)),
+        Admission::Admitted(admitted) => {
             stream.renew(group);
             Ok((apply(stream, options, at, append, admitted), true))
         }
     }
 }
 
-enum Judged<'a> {
+enum Admission<'a> {
     Known(Outcome),
     Admitted(Admitted<'a>),
 }
@@ -52,8 +52,8 @@ fn admit<'a>(
     options: &Options,
     at: Millis,
     append: &'a Append,
-) -> Result<Judged<'a>, Refusal> {
-    let incarnation = check_token(stream, group, append.incarnation)?;
+) -> Result<Admission<'a>, Refusal> {
+    let incarnation = check_incarnation(stream, group, append.incarnation)?;
     let mut floor = stream.floor();
     let mut producer = None;
     let mut opens = false;
@@ -63,15 +63,15 @@ fn admit<'a>(
         let idle = record.filter(|record| at.since(record.last_applied) >= options.producer_idle_ms_max);
         floor = floor.max(idle.map(|record| record.epoch));
         let record = if idle.is_some() { None } else { record };
-        match judge(record, key, circumstances(stream, group, append.incarnation.is_some(), floor))? {
-            Verdict::Known(outcome) => return Ok(Judged::Known(outcome)),
+        match check_key(record, key, key_context(stream, group, append.incarnation.is_some(), floor))? {
+            Verdict::Known(outcome) => return Ok(Admission::Known(outcome)),
             verdict => producer = Some((key, verdict)),
         }
     }
     if stream.closed {
         return match producer {
             None if append.close && append.body.is_empty() => {
-                Ok(Judged::Known(appended(stream, incarnation, stream.next)))
+                Ok(Admission::Known(appended(stream, incarnation, stream.next)))
             }
             _ => Err(Refusal::StreamClosed { next: stream.next }),
         };
@@ -83,16 +83,20 @@ fn admit<'a>(
     check_content(stream, append)?;
     let length = append.body.len() as u64;
     let next = Offset(stream.next.0.saturating_add(length));
-    Ok(Judged::Admitted(Admitted { start: stream.next, next, producer, floor, evicts }))
+    Ok(Admission::Admitted(Admitted { start: stream.next, next, producer, floor, evicts }))
 }
 
 /// The stream state that the producer key check needs.
-pub(crate) fn circumstances(stream: &Stream, group: &Group, tokened: bool, floor: Option<u64>) -> Circumstances {
-    Circumstances { tokened, floor, history: group.events, incarnation: stream.identity(group).incarnation }
+pub(crate) fn key_context(stream: &Stream, group: &Group, conditional: bool, floor: Option<u64>) -> KeyContext {
+    KeyContext { conditional, floor, history: group.events, incarnation: stream.identity(group).incarnation }
 }
 
 /// Checks an incarnation precondition, and returns the current incarnation.
-pub(crate) fn check_token(stream: &Stream, group: &Group, asked: Option<Incarnation>) -> Result<Incarnation, Refusal> {
+pub(crate) fn check_incarnation(
+    stream: &Stream,
+    group: &Group,
+    asked: Option<Incarnation>,
+) -> Result<Incarnation, Refusal> {
     let current = stream.identity(group).incarnation;
     match asked {
         Some(token) if token != current => Err(Refusal::IncarnationMismatch { current: Some(current) }),
@@ -135,7 +139,7 @@ fn apply(stream: &mut Stream, options: &Options, at: Millis, append: &Append, ad
     stream.closed |= append.close;
     stream.touch(at);
     if let Some(seq) = &append.stream_seq {
-        stream.rare_mut().stream_seq = Some(seq.clone().into_boxed_str());
+        stream.extras_mut().stream_seq = Some(seq.clone().into_boxed_str());
     }
     stream.raise_floor(admitted.floor);
     let Some((key, verdict)) = admitted.producer else {
@@ -168,7 +172,7 @@ fn apply(stream: &mut Stream, options: &Options, at: Millis, append: &Append, ad
 fn recorded(
     stream: &Stream,
     at: Millis,
-    tokened: bool,
+    conditional: bool,
     key: &ProducerKey,
     verdict: &Verdict,
     receipt: &Receipt,
@@ -188,7 +192,7 @@ fn recorded(
         next: receipt.next,
         had_body: receipt.had_body,
         closed_stream: receipt.closed_stream,
-        below_floor: forbidden_to_tokened && earlier.map_or(!tokened, |earlier| earlier.below_floor),
+        below_floor: forbidden_to_tokened && earlier.map_or(!conditional, |earlier| earlier.below_floor),
         claim_digest: earlier.filter(|_| !claims).map_or(key.digest, |earlier| earlier.claim_digest),
         newest_digest: key.digest,
         closed_epoch: if claims { receipt.closed_epoch } else { earlier.and_then(|earlier| earlier.closed_epoch) },

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 mod codec;
 
 pub use crate::expiry::Expiry;
-pub(crate) use codec::{take_postcard, take_token};
+pub(crate) use codec::{take_incarnation, take_postcard};
 
 /// One replicated write. The proposer supplies the time and all random values.
 #[derive(Debug, Clone, PartialEq, Eq)]

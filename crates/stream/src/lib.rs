@@ -30,6 +30,7 @@ mod expiry;
 pub mod fork;
 mod history;
 pub mod machine;
+mod options;
 pub mod outcome;
 mod producer;
 mod record;

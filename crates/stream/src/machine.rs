@@ -5,13 +5,14 @@ use crate::command::{Append, Command, Create, Operation};
 use crate::effect::Effect;
 use crate::fork::{Cleanup, Phase, Progress};
 use crate::history::Group;
+pub use crate::options::Options;
 use crate::outcome::{Applied, Created, ForkError, Outcome, Refusal, SnapshotPart};
 use crate::record;
 use crate::state::{Lifetime, Stream};
 use crate::usage::{Usage, Usages};
 use bytes::Bytes;
 use highwater_base::codec::DecodeError;
-use highwater_base::{Digest, Incarnation, Millis, Offset, limits};
+use highwater_base::{Digest, Incarnation, Millis, Offset};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -34,42 +35,6 @@ use residence::Residence;
 
 /// The outcome and effects of a successful command.
 type Done = (Outcome, Vec<Effect>);
-
-/// Limits on producers and snapshots. They must be equal on every node of a cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Options {
-    /// Producers remembered for one stream.
-    pub producers_max: usize,
-    /// The idle time after which a producer's record expires at its next write.
-    pub producer_idle_ms_max: u64,
-    /// The idle time after which a producer can be evicted for a new one.
-    pub producer_evictable_ms_min: u64,
-    /// The limit on parts per snapshot.
-    pub snapshot_parts_max: usize,
-    /// The snapshot size limit.
-    pub snapshot_bytes_max: u64,
-    /// The limit on staged parts per stream.
-    pub staged_parts_max: u64,
-    /// The limit on their total size.
-    pub staged_bytes_max: u64,
-    /// The time after which a staged part may be removed.
-    pub staged_ms_max: u64,
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        Self {
-            producers_max: limits::PRODUCERS_PER_STREAM_MAX,
-            producer_idle_ms_max: limits::PRODUCER_IDLE_MS_MAX,
-            producer_evictable_ms_min: limits::PRODUCER_EVICTABLE_MS_MIN,
-            snapshot_parts_max: limits::SNAPSHOT_PARTS_MAX,
-            snapshot_bytes_max: limits::SNAPSHOT_BYTES_MAX,
-            staged_parts_max: limits::STAGED_PARTS_MAX,
-            staged_bytes_max: limits::STAGED_BYTES_MAX,
-            staged_ms_max: limits::STAGED_MS_MAX,
-        }
-    }
-}
 
 /// The metadata of all streams in one group: paths, offsets and producers, but no data.
 ///
@@ -97,7 +62,7 @@ pub struct Machine {
     /// Objects changed since the last checkpoint.
     changed: BTreeSet<u64>,
     residence: Residence,
-    hands: eviction::Hands,
+    hands: eviction::ClockHands,
     /// Fork cleanup that the last sweep found due; not part of the state.
     cleanups: Vec<Cleanup>,
 }
@@ -176,7 +141,7 @@ impl Machine {
 
     fn create(&mut self, path: &str, at: Millis, create: &Create) -> Result<Done, Refusal> {
         if let Some((_, stream)) = self.find(path, at) {
-            append::check_token(stream, &self.group, create.incarnation)?;
+            append::check_incarnation(stream, &self.group, create.incarnation)?;
             let whole = create.incarnation.is_some();
             let same = stream.content_type_is(&create.content_type, whole)
                 && stream.closed == create.closed
@@ -197,7 +162,7 @@ impl Machine {
         let mut stream = Stream::new(path, incarnation, &create.content_type, self.group.events);
         (stream.next, stream.closed) = (Offset(length), create.closed);
         if let Some(expiry) = create.expiry {
-            stream.rare_mut().lifetime = Some(Lifetime::begun(expiry, at));
+            stream.extras_mut().lifetime = Some(Lifetime::begun(expiry, at));
         }
         let outcome = Outcome::Created(self.created(&stream));
         self.insert(object, stream);
@@ -388,7 +353,7 @@ impl Machine {
     /// Like [`Self::find`], with an incarnation precondition.
     fn checked(&self, path: &str, at: Millis, asked: Option<Incarnation>) -> Result<(u64, Incarnation), Refusal> {
         let (object, stream) = self.find(path, at).ok_or_else(|| self.absent(path))?;
-        Ok((object, append::check_token(stream, &self.group, asked)?))
+        Ok((object, append::check_incarnation(stream, &self.group, asked)?))
     }
 
     /// The error for a path at which no live stream was found.

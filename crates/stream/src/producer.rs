@@ -65,7 +65,7 @@ impl Producers {
         match self.find(&producer.id) {
             Ok(at) => self.0[at] = producer,
             Err(at) => {
-                self.make_room();
+                self.reserve_one();
                 self.0.insert(at, producer);
             }
         }
@@ -75,7 +75,7 @@ impl Producers {
     pub fn push_stored(&mut self, producer: Producer) -> bool {
         let in_order = self.0.last().is_none_or(|last| last.id < producer.id);
         if in_order {
-            self.make_room();
+            self.reserve_one();
             self.0.push(producer);
         }
         in_order
@@ -103,7 +103,7 @@ impl Producers {
     }
 
     /// Grows by one plus an eighth, because a vector would otherwise start with four slots.
-    fn make_room(&mut self) {
+    fn reserve_one(&mut self) {
         if self.0.len() == self.0.capacity() {
             self.0.reserve_exact(1 + self.0.len() / 8);
         }
@@ -127,9 +127,9 @@ pub(crate) enum Verdict {
 
 /// The context for checking a producer key.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Circumstances {
+pub(crate) struct KeyContext {
     /// Whether the write has an incarnation precondition.
-    pub tokened: bool,
+    pub conditional: bool,
     /// The highest epoch of any forgotten producer.
     pub floor: Option<u64>,
     /// The stream's history number.
@@ -139,20 +139,16 @@ pub(crate) struct Circumstances {
 
 /// Checks a producer key. The first matching rule decides. The epoch is checked before retries are recognised, so a
 /// write of an older epoch is never reported as a retry.
-pub(crate) fn judge(
-    record: Option<&Producer>,
-    key: &ProducerKey,
-    circumstances: Circumstances,
-) -> Result<Verdict, Refusal> {
-    let Circumstances { tokened, floor, history, .. } = circumstances;
+pub(crate) fn check_key(record: Option<&Producer>, key: &ProducerKey, context: KeyContext) -> Result<Verdict, Refusal> {
+    let KeyContext { conditional, floor, history, .. } = context;
     let Some(record) = record else {
-        return match floor.filter(|floor| tokened && key.epoch <= *floor) {
+        return match floor.filter(|floor| conditional && key.epoch <= *floor) {
             Some(floor) => Err(Refusal::ProducerExpired { floor }),
             None if key.seq == 0 => Ok(Verdict::Claim { closes: None }),
             None => Err(Refusal::SeqGap { expected: 0, received: key.seq }),
         };
     };
-    if let Some(floor) = floor.filter(|_| tokened && record.below_floor) {
+    if let Some(floor) = floor.filter(|_| conditional && record.below_floor) {
         let claims_above = key.seq == 0 && key.epoch > floor && key.epoch > record.epoch;
         if !claims_above {
             return Err(Refusal::ProducerExpired { floor });
@@ -174,7 +170,7 @@ pub(crate) fn judge(
             _ => Err(Refusal::EpochNotClaimed),
         };
     }
-    if let Some(known) = known(record, key, circumstances.incarnation) {
+    if let Some(known) = known(record, key, context.incarnation) {
         return known.map(Verdict::Known);
     }
     if record.history != history {

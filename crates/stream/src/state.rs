@@ -29,7 +29,7 @@ pub(crate) struct Stream {
     /// The group's history number when it was last written.
     pub history: u64,
     /// Fields that most streams do not use.
-    pub rare: Option<Box<Rare>>,
+    pub extras: Option<Box<Extras>>,
     pub producers: Producers,
     /// Cache bookkeeping, which is not part of the state.
     pub residence: Residence,
@@ -75,7 +75,7 @@ impl Residence {
 
 /// Fields that most streams do not use, boxed to save memory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Rare {
+pub(crate) struct Extras {
     /// The incarnation ID before the history of the last write, and the offset below which both have the same bytes.
     pub previous: Option<(Incarnation, Offset)>,
     pub lifetime: Option<Lifetime>,
@@ -169,17 +169,17 @@ pub(crate) fn sliding_deadline(ttl_s: u64, at: Millis) -> Millis {
 impl Stream {
     /// An empty, open stream.
     pub fn new(path: &str, incarnation: Incarnation, content_type: &str, history: u64) -> Self {
-        let (next, retained, closed, rare, producers, residence) = Default::default();
+        let (next, retained, closed, extras, producers, residence) = Default::default();
         let (path, content_type) = (path.into(), content_type.into());
-        Self { path, incarnation, content_type, next, retained, closed, history, rare, producers, residence }
+        Self { path, incarnation, content_type, next, retained, closed, history, extras, producers, residence }
     }
 
     pub fn lineage(&self) -> Option<&Lineage> {
-        self.rare.as_deref()?.lineage.as_deref()
+        self.extras.as_deref()?.lineage.as_deref()
     }
 
     pub fn lineage_mut(&mut self) -> &mut Lineage {
-        self.rare_mut().lineage.get_or_insert_default()
+        self.extras_mut().lineage.get_or_insert_default()
     }
 
     pub fn origin(&self) -> Option<&Origin> {
@@ -227,7 +227,7 @@ impl Stream {
             let previous = Some((self.incarnation, self.next));
             return Identity { incarnation: group.token(self.incarnation), previous };
         }
-        let previous = self.rare.as_deref().and_then(|rare| rare.previous);
+        let previous = self.extras.as_deref().and_then(|extras| extras.previous);
         Identity { incarnation: self.incarnation, previous }
     }
 
@@ -236,12 +236,12 @@ impl Stream {
         if self.history < group.events {
             let Identity { incarnation, previous } = self.identity(group);
             (self.incarnation, self.history) = (incarnation, group.events);
-            self.rare_mut().previous = previous;
+            self.extras_mut().previous = previous;
         }
     }
 
     pub fn lifetime(&self) -> Option<Lifetime> {
-        self.rare.as_deref().and_then(|rare| rare.lifetime)
+        self.extras.as_deref().and_then(|extras| extras.lifetime)
     }
 
     pub fn slides(&self) -> bool {
@@ -255,7 +255,8 @@ impl Stream {
 
     /// Restarts its sliding expiry, and returns whether the deadline moved. It never moves backwards.
     pub fn touch(&mut self, at: Millis) -> bool {
-        let Some(Rare { lifetime: Some(Lifetime::Sliding { ttl_s, deadline }), .. }) = self.rare.as_deref_mut() else {
+        let Some(Extras { lifetime: Some(Lifetime::Sliding { ttl_s, deadline }), .. }) = self.extras.as_deref_mut()
+        else {
             return false;
         };
         let moved = sliding_deadline(*ttl_s, at);
@@ -267,11 +268,11 @@ impl Stream {
     }
 
     pub fn snapshot(&self) -> Option<&Snapshot> {
-        self.rare.as_deref().and_then(|rare| rare.snapshot.as_ref())
+        self.extras.as_deref().and_then(|extras| extras.snapshot.as_ref())
     }
 
     pub fn staged(&self) -> impl Iterator<Item = (u64, Staged)> {
-        self.rare.iter().flat_map(|rare| &rare.staged).map(|(object, staged)| (*object, *staged))
+        self.extras.iter().flat_map(|extras| &extras.staged).map(|(object, staged)| (*object, *staged))
     }
 
     /// Its staged and snapshot parts.
@@ -286,43 +287,43 @@ impl Stream {
     }
 
     pub fn stream_seq(&self) -> Option<&str> {
-        self.rare.as_deref().and_then(|rare| rare.stream_seq.as_deref())
+        self.extras.as_deref().and_then(|extras| extras.stream_seq.as_deref())
     }
 
     pub fn floor(&self) -> Option<u64> {
-        self.rare.as_deref().and_then(|rare| rare.floor)
+        self.extras.as_deref().and_then(|extras| extras.floor)
     }
 
     /// Raises the floor; it never falls.
     pub fn raise_floor(&mut self, floor: Option<u64>) {
         if floor > self.floor() {
-            self.rare_mut().floor = floor;
+            self.extras_mut().floor = floor;
         }
     }
 
     /// Its approximate memory use, including index entries.
     pub fn memory_bytes(&self) -> u32 {
-        let rare = self.rare.as_deref().map_or(0, |rare| {
-            let parts = rare.snapshot.as_ref().map_or(0, |snapshot| 64 + PART_BYTES * snapshot.parts.len());
-            let seq = rare.stream_seq.as_deref().map_or(0, str::len);
-            let lineage = rare.lineage.as_ref().map_or(0, |lineage| HOLD_BYTES * (1 + lineage.holds.len()));
-            size_of::<Rare>() + parts + lineage + STAGED_BYTES * rare.staged.len() + seq
+        let extras = self.extras.as_deref().map_or(0, |extras| {
+            let parts = extras.snapshot.as_ref().map_or(0, |snapshot| 64 + PART_BYTES * snapshot.parts.len());
+            let seq = extras.stream_seq.as_deref().map_or(0, str::len);
+            let lineage = extras.lineage.as_ref().map_or(0, |lineage| HOLD_BYTES * (1 + lineage.holds.len()));
+            size_of::<Extras>() + parts + lineage + STAGED_BYTES * extras.staged.len() + seq
         });
-        let bytes = STREAM_BYTES + self.path.len() + rare + PRODUCER_BYTES * self.producers.len();
+        let bytes = STREAM_BYTES + self.path.len() + extras + PRODUCER_BYTES * self.producers.len();
         u32::try_from(bytes).unwrap_or(u32::MAX)
     }
 
-    pub fn rare_mut(&mut self) -> &mut Rare {
-        self.rare.get_or_insert_default()
+    pub fn extras_mut(&mut self) -> &mut Extras {
+        self.extras.get_or_insert_default()
     }
 
     /// Drops empty optional fields, so that equal streams compare equal.
     pub fn tidy(&mut self) {
-        if let Some(rare) = &mut self.rare {
-            rare.lineage.take_if(|lineage| **lineage == Lineage::default());
+        if let Some(extras) = &mut self.extras {
+            extras.lineage.take_if(|lineage| **lineage == Lineage::default());
         }
-        if self.rare.as_deref().is_some_and(|rare| *rare == Rare::default()) {
-            self.rare = None;
+        if self.extras.as_deref().is_some_and(|extras| *extras == Extras::default()) {
+            self.extras = None;
         }
     }
 }

@@ -15,7 +15,6 @@ const EXCEPTIONS: &[(&str, &str, &str)] = &[
     ("crates/sqlite", "host", "vfs"),
     ("crates/sqlite", "vfs::database", "host::fork"),
     ("crates/sqlite", "vfs::registry", "host::fork"),
-    ("crates/stream", "append", "machine"),
 ];
 
 /// Each crate's modules with their text, by the crate's directory. Test files and `compat.rs` are left out.

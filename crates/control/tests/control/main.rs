@@ -1,5 +1,5 @@
 //! Tests of the control state machine: a model, formats and key management scenarios.
 
 mod formats;
+mod key_management;
 mod model;
-mod stories;

@@ -31,20 +31,23 @@ pub(crate) fn routes<S: Service>() -> Router<Admin<S>> {
 /// Backup options.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Manner {
+struct BackupOptions {
     /// Omit corrupt groups, and list them.
     #[serde(default)]
     except_damaged: bool,
 }
 
-async fn begin<S: Service>(State(app): State<Admin<S>>, manner: Asked<Manner>) -> Result<Response, Error> {
-    let Query(manner) = manner.map_err(|error| malformed(&error))?;
-    let plan = app.service.begin_backup(manner.except_damaged).await?;
+async fn begin<S: Service>(
+    State(app): State<Admin<S>>,
+    options: QueryResult<BackupOptions>,
+) -> Result<Response, Error> {
+    let Query(options) = options.map_err(|error| malformed(&error))?;
+    let plan = app.service.begin_backup(options.except_damaged).await?;
     Ok((StatusCode::CREATED, [(header::CACHE_CONTROL, names::NO_STORE)], Json(plan)).into_response())
 }
 
 /// A query whose parse failure becomes an ordinary error response.
-type Asked<T> = Result<Query<T>, QueryRejection>;
+type QueryResult<T> = Result<Query<T>, QueryRejection>;
 
 fn malformed(error: &QueryRejection) -> Error {
     Error::new(Code::InvalidQuery, error.body_text())
@@ -62,7 +65,7 @@ struct Range {
 async fn read<S: Service>(
     State(app): State<Admin<S>>,
     Path((id, path)): Path<(String, String)>,
-    range: Asked<Range>,
+    range: QueryResult<Range>,
 ) -> Result<Response, Error> {
     let Query(range) = range.map_err(|error| malformed(&error))?;
     let length = range.length.unwrap_or(READ_BYTES_MAX).min(READ_BYTES_MAX);

@@ -5,9 +5,9 @@
 //! contacted, so a rejection reveals nothing about what exists. Repeated failures are slowed down.
 
 mod live;
-mod patience;
 mod quota;
 mod rates;
+mod throttle;
 
 pub(crate) use live::{guarded, until};
 pub(crate) use quota::{check as check_quota, check_storage};
@@ -25,12 +25,12 @@ use highwater_base::Millis;
 use highwater_control::{Credential, Denied, Key, KeyId, Scope, View};
 use highwater_node::rooms::Asker;
 use highwater_node::usage::{RateLimiter, Spent};
-use patience::Patience;
 use rates::Rates;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
+use throttle::Throttle;
 use tokio::sync::watch;
 
 /// The `WWW-Authenticate` challenge of a 401.
@@ -43,7 +43,7 @@ const CHALLENGE_INVALID: &str = "Bearer realm=\"highwater\", error=\"invalid_tok
 #[derive(Debug)]
 pub(crate) struct Guard {
     view: watch::Receiver<Option<Arc<View>>>,
-    patience: Patience,
+    throttle: Throttle,
     rates: Rates,
 }
 
@@ -69,7 +69,7 @@ struct Permitted {
 
 impl Guard {
     pub(crate) fn new(view: watch::Receiver<Option<Arc<View>>>) -> Self {
-        Self { view, patience: Patience::default(), rates: Rates::default() }
+        Self { view, throttle: Throttle::default(), rates: Rates::default() }
     }
 
     /// The current control state.
@@ -135,7 +135,7 @@ impl Guard {
 
     /// Delays the response to a client that is rejected repeatedly.
     pub(crate) async fn hold(&self, asker: u64) {
-        self.patience.hold(asker).await;
+        self.throttle.hold(asker).await;
     }
 }
 
@@ -198,7 +198,7 @@ impl Authority {
     /// `FORBIDDEN`.
     pub(crate) fn permit(&self, scopes: &'static [Scope], path: &str) -> Result<Self, Error> {
         let Some(key) = &self.key else { return Ok(self.clone()) };
-        judge(key, &self.view, scopes, path)?;
+        check_permission(key, &self.view, scopes, path)?;
         Ok(Self { permitted: Some(Permitted { scopes, path: path.into() }), ..self.clone() })
     }
 
@@ -222,7 +222,7 @@ impl Authority {
             Some(key) => {
                 view.recheck(key.id, at).map_err(denied)?;
                 match &self.permitted {
-                    Some(Permitted { scopes, path }) => judge(key, view, scopes, path),
+                    Some(Permitted { scopes, path }) => check_permission(key, view, scopes, path),
                     None => Ok(()),
                 }
             }
@@ -231,7 +231,7 @@ impl Authority {
 }
 
 /// Checks that a key has one of the scopes on a path. Its account's buckets may change during a request.
-fn judge(key: &Key, view: &View, scopes: &[Scope], path: &str) -> Result<(), Error> {
+fn check_permission(key: &Key, view: &View, scopes: &[Scope], path: &str) -> Result<(), Error> {
     if scopes.iter().any(|scope| view.permits(key, *scope, path)) {
         return Ok(());
     }

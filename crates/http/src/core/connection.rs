@@ -5,7 +5,7 @@ use crate::core::closing::Closing;
 use crate::core::front::{Arrival, Front};
 use crate::core::head_timer::HeadTimer;
 use crate::core::options::HttpOptions;
-use crate::core::places::Places;
+use crate::core::places::Permits;
 use crate::core::routes::{Answering, Routes};
 use crate::core::timed::{Held, Timed};
 use crate::core::traffic::{self, Traffic};
@@ -38,24 +38,24 @@ const RESETS_PENDING_MAX: usize = 20;
 const RESETS_OWN_MAX: usize = 128;
 
 /// What all connections of a server share.
-pub(crate) struct Gate {
+pub(crate) struct Acceptor {
     pub options: HttpOptions,
     pub closing: Closing,
     pub traffic: Arc<Traffic>,
     /// Connection permits for listeners that serve streams.
-    pub places: Places,
+    pub permits: Permits,
     /// Separate permits for the other listeners, so that an operator can connect when those are full.
-    pub places_admin: Places,
+    pub admin_permits: Permits,
     /// Has no HTTP/1 timer, because each connection has its own.
     pub builder: Builder<TokioExecutor>,
 }
 
-impl Gate {
+impl Acceptor {
     pub(crate) fn new(options: HttpOptions, closing: Closing, traffic: Arc<Traffic>) -> Self {
-        let places = Places::new(options.connections_max, options.connections_per_address_max);
-        let places_admin = Places::new(options.connections_admin_max, options.connections_admin_max);
+        let permits = Permits::new(options.connections_max, options.connections_per_address_max);
+        let admin_permits = Permits::new(options.connections_admin_max, options.connections_admin_max);
         let builder = builder(&options);
-        Self { options, closing, traffic, places, places_admin, builder }
+        Self { options, closing, traffic, permits, admin_permits, builder }
     }
 
     /// Serves one connection to its end.
@@ -83,7 +83,7 @@ impl Gate {
             Err(_) => format!("timed out after {} ms", self.options.handshake_ms_max),
         };
         traffic::count(&self.traffic.handshakes_failed);
-        if let Some(untold) = self.traffic.failures_told.tell() {
+        if let Some(untold) = self.traffic.handshake_log.tell() {
             tracing::info!(event = "tls_handshake_failed", %peer, reason, untold, "a TLS handshake failed");
         }
     }
@@ -92,7 +92,7 @@ impl Gate {
     where
         T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let service = Arriving { routes, arrival, held: held.clone() };
+        let service = ConnectionService { routes, arrival, held: held.clone() };
         let timed = Timed::new(io, &self.options, held);
         let mut builder = self.builder.clone();
         builder.http1().timer(HeadTimer::default());
@@ -143,13 +143,13 @@ fn builder(options: &HttpOptions) -> Builder<TokioExecutor> {
 /// The routes for one connection, which attach its origin to every request.
 ///
 /// An upgraded connection stops being HTTP here, but keeps its permit until its new owner drops it.
-struct Arriving {
+struct ConnectionService {
     routes: Routes,
     arrival: Arrival,
     held: Held,
 }
 
-impl hyper::service::Service<hyper::Request<Incoming>> for Arriving {
+impl hyper::service::Service<hyper::Request<Incoming>> for ConnectionService {
     type Response = axum::response::Response;
     type Error = Infallible;
     type Future = Answering;

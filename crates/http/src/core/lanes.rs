@@ -31,9 +31,9 @@ struct Lane {
 }
 
 /// Counts a connection against its thread until dropped.
-struct Place(Arc<AtomicUsize>);
+struct LoadGuard(Arc<AtomicUsize>);
 
-impl Drop for Place {
+impl Drop for LoadGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -62,7 +62,7 @@ impl Lanes {
             return Ok(());
         };
         lane.connections.fetch_add(1, Ordering::Relaxed);
-        let place = Place(Arc::clone(&lane.connections));
+        let place = LoadGuard(Arc::clone(&lane.connections));
         let stream = stream.into_std()?;
         let wakeups = Arc::clone(&lane.wakeups);
         let task = async move {

@@ -1,7 +1,7 @@
 //! Accepts connections on listeners, and shuts them down cleanly.
 
 use crate::core::closing::Closing;
-use crate::core::connection::Gate;
+use crate::core::connection::Acceptor;
 use crate::core::front::{Front, Services};
 use crate::core::lanes::Lanes;
 use crate::core::network::Network;
@@ -26,7 +26,7 @@ use tokio::task::JoinSet;
 const ACCEPT_PAUSE_MS: u64 = 50;
 
 /// The polling interval while waiting for upgraded sockets to close.
-const SOCKETS_LOOK_MS: u64 = 10;
+const SOCKETS_POLL_MS: u64 = 10;
 
 /// Why a listener could not be served.
 #[derive(Debug, Error)]
@@ -82,13 +82,13 @@ pub async fn serve(
     options: HttpOptions,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ServeError> {
-    let gate = Gate::new(options, Closing::default(), Arc::default());
+    let acceptor = Acceptor::new(options, Closing::default(), Arc::default());
     let listener = Listener { socket: listener, tls: None, front: Front::default() };
-    listen(Arc::new(gate), Arc::default(), vec![listener], router.into(), shutdown).await
+    listen(Arc::new(acceptor), Arc::default(), vec![listener], router.into(), shutdown).await
 }
 
 pub(crate) async fn listen(
-    gate: Arc<Gate>,
+    acceptor: Arc<Acceptor>,
     lanes: Arc<Lanes>,
     listeners: Vec<Listener>,
     routes: Routes,
@@ -102,19 +102,19 @@ pub(crate) async fn listen(
     }
     let mut accepting = JoinSet::new();
     for listener in listeners {
-        accepting.spawn(accept(gate.clone(), lanes.clone(), listener, routes.clone()));
+        accepting.spawn(accept(acceptor.clone(), lanes.clone(), listener, routes.clone()));
     }
     shutdown.await;
-    gate.closing.begin();
+    acceptor.closing.begin();
     let mut connections = accepting.join_all().await;
-    let end = Duration::from_millis(gate.options.shutdown_ms_max);
+    let end = Duration::from_millis(acceptor.options.shutdown_ms_max);
     let ended = async {
-        while gate.traffic.open.load(Ordering::Relaxed) > 0 {
-            tokio::time::sleep(Duration::from_millis(SOCKETS_LOOK_MS)).await;
+        while acceptor.traffic.open.load(Ordering::Relaxed) > 0 {
+            tokio::time::sleep(Duration::from_millis(SOCKETS_POLL_MS)).await;
         }
     };
     if tokio::time::timeout(end, ended).await.is_err() {
-        let left = gate.traffic.open.load(Ordering::Relaxed);
+        let left = acceptor.traffic.open.load(Ordering::Relaxed);
         tracing::warn!(event = "cut_at_stop", connections = left, "requests in flight were aborted at shutdown");
     }
     for connections in &mut connections {
@@ -124,16 +124,16 @@ pub(crate) async fn listen(
 }
 
 /// Accepts connections until shutdown, and returns those still open.
-async fn accept(gate: Arc<Gate>, lanes: Arc<Lanes>, listener: Listener, routes: Routes) -> JoinSet<()> {
+async fn accept(acceptor: Arc<Acceptor>, lanes: Arc<Lanes>, listener: Listener, routes: Routes) -> JoinSet<()> {
     let mut connections = JoinSet::new();
     let front = Arc::new(listener.front);
     let public = front.services.streams || front.services.xrpc;
-    let places = if public { &gate.places } else { &gate.places_admin };
+    let permits = if public { &acceptor.permits } else { &acceptor.admin_permits };
     // A proxy's address stands for many clients, and loopback for all local processes.
     let spared: Vec<Network> = front.proxies.iter().copied().chain(Network::LOOPBACK).collect();
     loop {
         let (stream, peer) = tokio::select! {
-            () = gate.closing.wait() => break,
+            () = acceptor.closing.wait() => break,
             Some(_) = connections.join_next() => continue,
             accepted = listener.socket.accept() => match accepted {
                 Ok(accepted) => accepted,
@@ -144,15 +144,15 @@ async fn accept(gate: Arc<Gate>, lanes: Arc<Lanes>, listener: Listener, routes: 
                 }
             },
         };
-        let Some(place) = places.take(peer.ip(), &spared) else {
-            refuse(&gate.traffic, peer);
+        let Some(place) = permits.take(peer.ip(), &spared) else {
+            refuse(&acceptor.traffic, peer);
             continue;
         };
-        let present = gate.traffic.enter();
-        let (gate, tls) = (gate.clone(), listener.tls.as_ref().map(Tls::acceptor));
+        let present = acceptor.traffic.enter();
+        let (acceptor, tls) = (acceptor.clone(), listener.tls.as_ref().map(Tls::acceptor));
         let (front, routes) = (front.clone(), routes.clone());
         let held = Held::new((place, present));
-        let serve = move |stream| async move { gate.serve(stream, (peer, held), tls, front, routes).await };
+        let serve = move |stream| async move { acceptor.serve(stream, (peer, held), tls, front, routes).await };
         if let Err(error) = lanes.spawn(&mut connections, stream, serve) {
             tracing::warn!(event = "accept_failed", %error, "a connection could not be served");
         }
@@ -163,33 +163,33 @@ async fn accept(gate: Arc<Gate>, lanes: Arc<Lanes>, listener: Listener, routes: 
 /// A connection over a limit is closed without a response.
 fn refuse(traffic: &Traffic, peer: SocketAddr) {
     traffic::count(&traffic.refused);
-    if let Some(untold) = traffic.refusals_told.tell() {
+    if let Some(untold) = traffic.rejection_log.tell() {
         let reason = "too many connections, in total or from this address";
         tracing::warn!(event = "connection_refused", %peer, reason, untold, "a connection was refused");
     }
 }
 
 /// The interval between warnings about an expiring certificate.
-const STANDING_TOLD_MS: u64 = 86_400_000;
+const EXPIRY_WARNING_MS: u64 = 86_400_000;
 
 /// Periodically reloads the certificate, and warns when it is about to expire.
-pub(crate) async fn watch(tls: Tls, wall: impl Fn() -> Millis, gate: Arc<Gate>) {
+pub(crate) async fn watch(tls: Tls, wall: impl Fn() -> Millis, acceptor: Arc<Acceptor>) {
     let mut told = None;
     loop {
         let now = wall();
         let standing = tls.validity().map(|validity| validity.at(now));
-        let due = |(said, at): (Option<Standing>, Millis)| said != standing || now.since(at) >= STANDING_TOLD_MS;
+        let due = |(said, at): (Option<Standing>, Millis)| said != standing || now.since(at) >= EXPIRY_WARNING_MS;
         if told.is_none_or(due) {
             told = Some((standing, now));
             tls.tell_standing(now);
         }
-        tokio::time::sleep(Duration::from_millis(gate.options.tls_watch_ms)).await;
+        tokio::time::sleep(Duration::from_millis(acceptor.options.tls_watch_ms)).await;
         let (again, now) = (tls.clone(), wall());
         // Reading files may block. If the thread panics, nothing has changed.
         let Ok(reloaded) = tokio::task::spawn_blocking(move || again.reload(now)).await else { continue };
         match &reloaded {
-            Reloaded::Changed => traffic::count(&gate.traffic.certificates_taken),
-            Reloaded::Refused(_) => traffic::count(&gate.traffic.certificates_refused),
+            Reloaded::Changed => traffic::count(&acceptor.traffic.certificates_taken),
+            Reloaded::Refused(_) => traffic::count(&acceptor.traffic.certificates_refused),
             Reloaded::Unchanged | Reloaded::RefusedBefore => {}
         }
         tls.tell(&reloaded);

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 const KEY_MARK: &str = "hw_";
 
 /// The path to log, with any API key in it removed.
-fn told(path: &str) -> &str {
+fn redacted(path: &str) -> &str {
     let key = path.strip_prefix("/v1/keys/").is_some_and(|rest| rest.contains(KEY_MARK));
     if key { "/v1/keys/hw_..." } else { path }
 }
@@ -52,7 +52,7 @@ impl Observed {
             self.tell("request", None, response, took);
         }
         let slow = self.work != Work::Wait && took >= Duration::from_millis(options.slow_request_ms);
-        if slow && let Some(untold) = traffic.slow_told.tell() {
+        if slow && let Some(untold) = traffic.slow_request_log.tell() {
             self.tell("slow_request", Some(untold), response, took);
         }
     }
@@ -64,7 +64,7 @@ impl Observed {
             event,
             client = %self.client,
             method = %self.method,
-            path = told(self.uri.path()),
+            path = redacted(self.uri.path()),
             status = response.status().as_u16(),
             code,
             ms = took.as_secs_f64() * 1e3,
@@ -81,10 +81,10 @@ mod tests {
     #[test]
     fn key_in_path_is_not_logged() {
         for path in ["/v1/keys/hw_zd3abwxj9peg_ymdj90y9tdxkfj6f37prq", "/v1/keys/xhw_zd3abwxj9peg_ymdj"] {
-            assert_eq!(told(path), "/v1/keys/hw_...", "{path}");
+            assert_eq!(redacted(path), "/v1/keys/hw_...", "{path}");
         }
         for path in ["/v1/keys/zd3abwxj9peg", "/v1/keys", "/v1/stream/hw_a"] {
-            assert_eq!(told(path), path);
+            assert_eq!(redacted(path), path);
         }
     }
 }

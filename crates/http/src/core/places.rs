@@ -8,7 +8,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The connection permits of one kind of listener.
 #[derive(Debug, Clone)]
-pub(crate) struct Places {
+pub(crate) struct Permits {
     all: Arc<Semaphore>,
     of_addresses: Arc<OfAddresses>,
 }
@@ -21,12 +21,12 @@ struct OfAddresses {
 
 /// A connection permit, released on drop.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct Permit {
     _one_of_all: OwnedSemaphorePermit,
     of_address: Option<(Arc<OfAddresses>, IpAddr)>,
 }
 
-impl Drop for Place {
+impl Drop for Permit {
     fn drop(&mut self) {
         let Some((of_addresses, address)) = self.of_address.take() else { return };
         let mut held = of_addresses.held.lock().unwrap_or_else(PoisonError::into_inner);
@@ -39,7 +39,7 @@ impl Drop for Place {
     }
 }
 
-impl Places {
+impl Permits {
     /// Creates `all` permits, of which one address may hold `per_address`.
     pub(crate) fn new(all: usize, per_address: usize) -> Self {
         let of_addresses = OfAddresses { max: per_address, held: Mutex::default() };
@@ -49,10 +49,10 @@ impl Places {
     /// Acquires a permit for `peer`, unless the total or the address is at its limit.
     ///
     /// Addresses in `spared`, such as proxies, have no per-address limit.
-    pub(crate) fn take(&self, peer: IpAddr, spared: &[Network]) -> Option<Place> {
+    pub(crate) fn take(&self, peer: IpAddr, spared: &[Network]) -> Option<Permit> {
         let one_of_all = self.all.clone().try_acquire_owned().ok()?;
         if spared.iter().any(|network| network.contains(peer)) {
-            return Some(Place { _one_of_all: one_of_all, of_address: None });
+            return Some(Permit { _one_of_all: one_of_all, of_address: None });
         }
         let address = site(peer);
         let mut held = self.of_addresses.held.lock().unwrap_or_else(PoisonError::into_inner);
@@ -61,7 +61,7 @@ impl Places {
             return None;
         }
         *count += 1;
-        Some(Place { _one_of_all: one_of_all, of_address: Some((self.of_addresses.clone(), address)) })
+        Some(Permit { _one_of_all: one_of_all, of_address: Some((self.of_addresses.clone(), address)) })
     }
 }
 
@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn per_address_limit_is_enforced_and_released() {
-        let places = Places::new(10, 2);
+        let places = Permits::new(10, 2);
         let take = |text: &str, spared: &[Network]| places.take(text.parse().expect("an address"), spared);
         let first = take("192.0.2.1", &[]);
         let second = take("::ffff:192.0.2.1", &[]);

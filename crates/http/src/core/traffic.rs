@@ -22,27 +22,27 @@ pub(crate) struct Traffic {
     /// Certificates rejected on reload.
     pub certificates_refused: AtomicU64,
     /// Throttles the log lines for rejected connections.
-    pub refusals_told: Rare,
+    pub rejection_log: LogThrottle,
     /// Throttles the log lines for failed handshakes.
-    pub failures_told: Rare,
+    pub handshake_log: LogThrottle,
     /// Throttles the log lines for slow requests.
-    pub slow_told: Rare,
+    pub slow_request_log: LogThrottle,
 }
 
 impl Traffic {
     /// Counts a connection for as long as the result lives.
-    pub(crate) fn enter(self: &std::sync::Arc<Self>) -> Present {
+    pub(crate) fn enter(self: &std::sync::Arc<Self>) -> OpenConnection {
         self.accepted.fetch_add(1, Ordering::Relaxed);
         self.open.fetch_add(1, Ordering::Relaxed);
-        Present(self.clone())
+        OpenConnection(self.clone())
     }
 }
 
 /// Counts a connection as open until dropped.
 #[derive(Debug)]
-pub(crate) struct Present(std::sync::Arc<Traffic>);
+pub(crate) struct OpenConnection(std::sync::Arc<Traffic>);
 
-impl Drop for Present {
+impl Drop for OpenConnection {
     fn drop(&mut self) {
         self.0.open.fetch_sub(1, Ordering::Relaxed);
     }
@@ -55,12 +55,12 @@ pub(crate) fn count(counter: &AtomicU64) {
 
 /// Throttles a log line that clients can trigger at will.
 #[derive(Debug, Default)]
-pub(crate) struct Rare(Mutex<(Option<Instant>, u64)>);
+pub(crate) struct LogThrottle(Mutex<(Option<Instant>, u64)>);
 
 /// The minimum interval between lines of one kind, which allows 8,640 a day.
 const PAUSE: Duration = Duration::from_secs(10);
 
-impl Rare {
+impl LogThrottle {
     /// Returns the number of suppressed lines if this one should be logged.
     pub(crate) fn tell(&self) -> Option<u64> {
         self.tell_at(Instant::now())
@@ -84,7 +84,7 @@ mod tests {
 
     #[test]
     fn log_throttle_counts_suppressed_lines() {
-        let rare = Rare::default();
+        let rare = LogThrottle::default();
         let start = Instant::now();
         assert_eq!(rare.tell_at(start), Some(0));
         for ms in 1..=100 {

@@ -4,9 +4,9 @@ use crate::core::body;
 use crate::core::headers;
 use crate::error::{Code, Error};
 use crate::service::Service;
-use crate::streams::answer;
 use crate::streams::fields;
 use crate::streams::json::{self, Fault};
+use crate::streams::response;
 use crate::streams::state::Streams;
 use axum::body::Body;
 use axum::http::HeaderMap;
@@ -63,7 +63,7 @@ pub(crate) async fn append<S: Service>(
     if let (true, Some(incarnation), Some(key)) = (worth_asking, asked.incarnation, &asked.producer)
         && let Some(earlier) = Box::pin(app.service.early(&path, incarnation, key)).await?
     {
-        return answer::write(earlier, head);
+        return response::write(earlier, head);
     }
     let whole = app.read_body(body, head).await?;
     // The values point into the connection's read buffer, which hyper can reuse only once they are gone.
@@ -86,7 +86,7 @@ pub(crate) async fn append<S: Service>(
     if let (Err(Refusal::InvalidJson), Some(fault)) = (&answer.result, fault) {
         return Err(Error::new(Code::InvalidJson, fault.to_string()));
     }
-    answer::write_with(std::mem::take(&mut head.headers), answer, head)
+    response::write_with(std::mem::take(&mut head.headers), answer, head)
 }
 
 /// Splits a JSON body into messages. For an invalid body, only the fault is passed on, and the stream decides whether

@@ -4,11 +4,11 @@ use crate::auth::Authority;
 use crate::context::Context;
 use crate::error::{Code, Error};
 use crate::service::Service;
-use crate::streams::answer;
 use crate::streams::expiry;
 use crate::streams::fields;
 use crate::streams::fork;
 use crate::streams::json::{self, Fault};
+use crate::streams::response;
 use crate::streams::state::Streams;
 use axum::body::Body;
 use axum::http::request::Parts;
@@ -57,7 +57,7 @@ pub(crate) async fn create<S: Service>(
         body,
     });
     let answer = app.service.write(path, operation, whole.admission).await?;
-    answer::write(answer, head)
+    response::write(answer, head)
 }
 
 /// The initial messages of a JSON stream. An empty body or array has none.
@@ -92,5 +92,5 @@ async fn create_fork(
     }
     let body =
         if request.content_type.as_deref().is_some_and(is_json) { messages(whole.bytes).await? } else { whole.bytes };
-    answer::write(app.service.fork(path, request, body, whole.admission).await?, head)
+    response::write(app.service.fork(path, request, body, whole.admission).await?, head)
 }

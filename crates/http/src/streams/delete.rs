@@ -2,8 +2,8 @@
 
 use crate::error::Error;
 use crate::service::Service;
-use crate::streams::answer;
 use crate::streams::fields;
+use crate::streams::response;
 use crate::streams::state::Streams;
 use axum::http::request::Parts;
 use axum::response::Response;
@@ -20,5 +20,5 @@ pub(crate) async fn delete<S: Service>(app: &Streams<S>, path: String, head: &Pa
     if let (Ok(Outcome::Fork(Progress::Cleanup(steps))), Some(node)) = (&answer.result, app.of_node()) {
         node.service.clean_up(steps.clone()).await;
     }
-    answer::write(answer, head)
+    response::write(answer, head)
 }

@@ -40,7 +40,7 @@ pub(crate) fn parse(headers: &HeaderMap) -> Result<Option<Expiry>, Error> {
 }
 
 /// Sets the expiry header as it was requested, with times in UTC.
-pub(crate) fn tell(headers: &mut HeaderMap, expiry: Option<Expiry>) {
+pub(crate) fn render_header(headers: &mut HeaderMap, expiry: Option<Expiry>) {
     match expiry {
         None => {}
         Some(Expiry::Sliding { ttl_s }) => set(headers, names::STREAM_TTL, ttl_s),

@@ -31,7 +31,7 @@ pub(crate) async fn head<S: Service>(app: &Streams<S>, path: &str, head: &Parts)
     if stream.closed {
         headers.insert(names::STREAM_CLOSED, names::TRUE);
     }
-    expiry::tell(headers, stream.expiry);
+    expiry::render_header(headers, stream.expiry);
     if let Some((previous, inherited)) = stream.previous {
         set(headers, names::STREAM_PREVIOUS_INCARNATION, previous);
         set(headers, names::STREAM_INHERITED_OFFSET, inherited);

@@ -25,7 +25,7 @@ use highwater_stream::ReadFrom;
 const CHUNK_BYTES: u64 = 4 << 20;
 
 /// `Cache-Control` for immutable responses.
-const FOR_GOOD: HeaderValue = HeaderValue::from_static("public, max-age=31536000, immutable");
+const IMMUTABLE: HeaderValue = HeaderValue::from_static("public, max-age=31536000, immutable");
 
 /// Handles GET and HEAD on an immutable path. `rest` is the part after the incarnation ID.
 pub(crate) async fn read<S: Service>(
@@ -51,7 +51,7 @@ pub(crate) async fn read<S: Service>(
         .ok_or_else(|| Error::new(Code::InvalidResource, "the offset must be 20 decimal digits"))?;
     if kind == "snapshot" {
         let mark = |headers: &mut HeaderMap| drop(headers.insert(names::STREAM_IMMUTABLE, names::TRUE));
-        return snapshot::answer(app, path, Some(incarnation), offset, head, FOR_GOOD, mark).await;
+        return snapshot::answer(app, path, Some(incarnation), offset, head, IMMUTABLE, mark).await;
     }
     chunk(app, path, incarnation, offset, head).await
 }
@@ -84,7 +84,7 @@ async fn chunk<S: Service>(
     if answer.closed {
         headers.insert(names::STREAM_CLOSED, names::TRUE);
     }
-    headers.insert(header::CACHE_CONTROL, if marked { FOR_GOOD } else { names::NO_STORE });
+    headers.insert(header::CACHE_CONTROL, if marked { IMMUTABLE } else { names::NO_STORE });
     let closed = if answer.closed { ":c" } else { "" };
     let tag = format!("\"{}:{}:{}{closed}\"", answer.incarnation, answer.start.0, answer.next.0);
     set(&mut headers, header::ETAG, &tag);

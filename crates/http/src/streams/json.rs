@@ -148,7 +148,7 @@ impl Scanner<'_> {
                 expect = inside;
                 continue;
             }
-            match self.behind_value(floor)? {
+            match self.after_value(floor)? {
                 Some(next) => expect = next,
                 None => {
                     self.out.push(BOUNDARY);
@@ -174,7 +174,7 @@ impl Scanner<'_> {
     }
 
     /// Closes the containers that end after a value. Returns what must follow, or `None` at the end of the message.
-    fn behind_value(&mut self, floor: u32) -> Result<Option<Expect>, Fault> {
+    fn after_value(&mut self, floor: u32) -> Result<Option<Expect>, Fault> {
         while self.depth > floor {
             self.space();
             let in_array = self.arrays & 1 == 1;

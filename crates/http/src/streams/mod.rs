@@ -4,31 +4,31 @@
 //! `fuzz` exposes those parsers to fuzzers. `response`, `chunked`, `json` and `sse` render responses, and `fanout`
 //! shares events among SSE clients.
 
-mod answer;
-mod anything;
 mod append;
+mod chunked;
 mod create;
 mod cursor;
 mod delete;
 mod dispatch;
 mod expiry;
+mod fanout;
 mod fields;
 mod fork;
+mod fuzz;
 mod head;
 mod immutable;
 mod json;
 mod path;
-mod pieces;
 mod query;
 mod read;
-mod relay;
+mod response;
 mod retention;
 mod snapshot;
 mod sse;
 mod state;
 pub(crate) mod subscriptions;
 
-pub use anything::{json_anything, parse_anything};
 pub(crate) use dispatch::dispatch;
+pub use fuzz::{json_anything, parse_anything};
 pub(crate) use head::identify;
 pub(crate) use state::Streams;

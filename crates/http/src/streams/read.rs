@@ -5,10 +5,10 @@ use crate::core::headers::set;
 use crate::error::{Code, Error};
 use crate::names;
 use crate::service::Service;
+use crate::streams::chunked::{CHUNK_BYTES, ChunkedBody};
 use crate::streams::cursor;
 use crate::streams::fields;
 use crate::streams::json;
-use crate::streams::pieces::{PIECE_BYTES, Pieces};
 use crate::streams::query::{self, Live, ReadQuery};
 use crate::streams::sse;
 use crate::streams::state::Streams;
@@ -42,7 +42,7 @@ pub(crate) async fn read<S: Service>(app: &Streams<S>, path: String, head: &Part
     let bytes = if S::READS_HOLD_ROOM { 0 } else { answer.body.len() as u64 };
     let room = app.answers.wait(bytes, asker).await;
     let room = room.ok_or_else(|| Error::new(Code::LiveReadBackpressure, Code::LiveReadBackpressure.row().when))?;
-    let rest = Pieces::behind(app, request, asker, &answer);
+    let rest = ChunkedBody::behind(app, request, asker, &answer);
     Ok(render(answer, room, rest, &query, head))
 }
 
@@ -50,7 +50,7 @@ pub(crate) async fn read<S: Service>(app: &Streams<S>, path: String, head: &Part
 fn render<S: Service>(
     answer: ReadAnswer,
     room: Room,
-    rest: Option<Pieces<S>>,
+    rest: Option<ChunkedBody<S>>,
     query: &ReadQuery,
     head: &Parts,
 ) -> Response {
@@ -91,7 +91,7 @@ fn render<S: Service>(
     let body = if is_json(&answer.content_type) { json::array(&answer.body).into() } else { answer.body };
     let first = room.around(body);
     let body = match rest {
-        Some(rest) => Body::new(rest.led_by(first)),
+        Some(rest) => Body::new(rest.with_first(first)),
         None => Body::from(first),
     };
     (StatusCode::OK, headers, body).into_response()
@@ -111,11 +111,11 @@ async fn begin<S: Service>(
     asker: Asker,
 ) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
     if request.wait_ms.is_none() {
-        return app.service.read_begun(request, PIECE_BYTES, asker).await;
+        return app.service.read_begun(request, CHUNK_BYTES, asker).await;
     }
     let at_once = ReadRequest { wait_ms: None, ..request.clone() };
     tokio::select! {
-        answer = app.service.read_begun(request, PIECE_BYTES, asker) => answer,
-        () = app.closing.wait() => app.service.read_begun(at_once, PIECE_BYTES, asker).await,
+        answer = app.service.read_begun(request, CHUNK_BYTES, asker) => answer,
+        () = app.closing.wait() => app.service.read_begun(at_once, CHUNK_BYTES, asker).await,
     }
 }

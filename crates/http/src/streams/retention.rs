@@ -2,8 +2,8 @@
 
 use crate::error::{Code, Error};
 use crate::service::Service;
-use crate::streams::answer;
 use crate::streams::fields;
+use crate::streams::response;
 use crate::streams::snapshot;
 use crate::streams::state::Streams;
 use axum::http::request::Parts;
@@ -25,5 +25,5 @@ pub(crate) async fn retain<S: Service>(
     app.service.route(&path)?;
     snapshot::check_boundary(app, &path, incarnation, offset).await?;
     let admission = app.service.admit(0)?;
-    answer::write(app.service.write(path, Operation::Retain { incarnation, offset }, admission).await?, head)
+    response::write(app.service.write(path, Operation::Retain { incarnation, offset }, admission).await?, head)
 }

@@ -12,10 +12,10 @@ use crate::error::Error;
 use crate::names;
 use crate::service::Service;
 use crate::streams::cursor;
+use crate::streams::fanout::buffer::Event;
+use crate::streams::fanout::encode::{Encoder, Form, encode};
+use crate::streams::fanout::{Fanouts, Membership, Polled, Reader, reserved_bytes};
 use crate::streams::query::ReadQuery;
-use crate::streams::relay::encode::{Encoder, Form, encode};
-use crate::streams::relay::line::Event;
-use crate::streams::relay::{Heard, Reader, Relays, Seat, room_bytes};
 use crate::streams::state::Streams;
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, header};
@@ -41,10 +41,10 @@ const EVENT_BYTES_MAX: u64 = 1 << 20;
 
 /// A response's lifetime. The client then reconnects, which lets caches collapse clients and renews authorization. It
 /// is below the one-minute idle timeout of proxies.
-const LIFE_MS: u64 = 54_000;
+const LIFETIME_MS: u64 = 54_000;
 
 /// Jitter on the lifetime, so that clients do not all reconnect at once.
-const LIFE_SPREAD_MS: u64 = 5_000;
+const LIFETIME_JITTER_MS: u64 = 5_000;
 
 /// A read's result, or `None` if the server is stopping.
 type Read = Option<Result<Result<ReadAnswer, Refusal>, Unavailable>>;
@@ -60,7 +60,7 @@ pub(crate) async fn read<S: Service>(
     asker: Asker,
 ) -> Result<Response, Error> {
     request.length_max = request.length_max.min(EVENT_BYTES_MAX);
-    let reader = app.relays.enter(app.options.event_readers_max).ok_or(Unavailable::LiveReadsExhausted)?;
+    let reader = app.fanouts.enter(app.options.event_readers_max).ok_or(Unavailable::LiveReadsExhausted)?;
     let first = app.service.read_begun(request.clone(), u64::MAX, asker).await??;
     let form = Form::of(&first.content_type);
     let mut headers = HeaderMap::new();
@@ -80,10 +80,10 @@ pub(crate) async fn read<S: Service>(
         encoder: Encoder::new(form),
         cursor: cursor::next(now_s, query.cursor, entropy),
         next: first.start,
-        end: Instant::now() + Duration::from_millis(LIFE_MS + entropy % LIFE_SPREAD_MS),
+        end: Instant::now() + Duration::from_millis(LIFETIME_MS + entropy % LIFETIME_JITTER_MS),
         life: None,
         first: true,
-        seat: None,
+        membership: None,
         step: Step::Encode(first),
         request,
     };
@@ -108,7 +108,7 @@ struct Feed<S> {
     /// Whether no event has been sent yet. The first is sent even if there is no data.
     first: bool,
     /// Its fan-out membership, which is kept while it reads on its own.
-    seat: Option<Seat>,
+    membership: Option<Membership>,
     step: Step,
 }
 
@@ -131,7 +131,7 @@ enum Step {
 impl<S: Service> Feed<S> {
     /// Reserves memory for a result's events.
     fn room(&self, answer: ReadAnswer) -> Step {
-        let (answers, bytes) = (self.app.answers.clone(), room_bytes(&answer));
+        let (answers, bytes) = (self.app.answers.clone(), reserved_bytes(&answer));
         let asker = self.asker;
         Step::Room(answer, Box::pin(async move { answers.wait(bytes, asker).await }))
     }
@@ -148,8 +148,8 @@ impl<S: Service> Feed<S> {
     fn take(&mut self, event: &Event) -> Option<Bytes> {
         let Some(room) = self.app.shared.take_now(event.bytes.len() as u64, self.asker) else {
             // A client with this much unread data gets no more shared events. It reads on its own and waits for memory.
-            self.seat = None;
-            self.step = self.ask();
+            self.membership = None;
+            self.step = self.start_read();
             return None;
         };
         self.next = event.next;
@@ -176,12 +176,12 @@ impl<S: Service> Feed<S> {
         match answer.closed {
             true => Step::End,
             false if answer.up_to_date && self.request.length_max == EVENT_BYTES_MAX => Step::Share,
-            false => self.ask(),
+            false => self.start_read(),
         }
     }
 
     /// Starts its own read, which waits at the tail for the rest of the response's lifetime.
-    fn ask(&self) -> Step {
+    fn start_read(&self) -> Step {
         let left = self.end.saturating_duration_since(Instant::now());
         let left_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
         if left_ms == 0 {
@@ -204,16 +204,18 @@ impl<S: Service> Feed<S> {
             self.step = Step::End;
             return Poll::Ready(None);
         }
-        if self.seat.is_none() {
-            self.seat = Relays::sit(&self.app.relays, &self.app, &self.request, self.next, &self.encoder);
+        if self.membership.is_none() {
+            self.membership = Fanouts::join(&self.app.fanouts, &self.app, &self.request, self.next, &self.encoder);
         }
-        let heard =
-            self.seat.as_mut().map_or(Poll::Ready(Heard::Ended), |seat| seat.poll(self.next, &self.encoder, cx));
+        let heard = self
+            .membership
+            .as_mut()
+            .map_or(Poll::Ready(Polled::Ended), |membership| membership.poll(self.next, &self.encoder, cx));
         self.step = match heard {
-            Poll::Ready(Heard::Event(event)) => return Poll::Ready(Some(event)),
-            Poll::Ready(Heard::Apart) => self.ask(),
+            Poll::Ready(Polled::Event(event)) => return Poll::Ready(Some(event)),
+            Poll::Ready(Polled::Apart) => self.start_read(),
             // The client gets the error on reconnecting.
-            Poll::Ready(Heard::Ended) => Step::End,
+            Poll::Ready(Polled::Ended) => Step::End,
             Poll::Pending => {
                 let end = self.end;
                 let life = self.life.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(end)));

@@ -4,7 +4,7 @@ use crate::context::Context;
 use crate::core::metrics::{Source, number};
 use crate::core::outbound::Outbound;
 use crate::service::Service;
-use crate::streams::relay::Relays;
+use crate::streams::fanout::Fanouts;
 use crate::streams::subscriptions::Subscriptions;
 use highwater_node::rooms::Rooms;
 use std::ops::Deref;
@@ -18,7 +18,7 @@ pub(crate) struct Streams<S> {
     /// Budget of shared events, charged in full to each SSE reader. `answers` counts the same bytes once.
     pub(super) shared: Rooms,
     /// Events that SSE readers of one stream share.
-    pub(super) relays: Arc<Relays>,
+    pub(super) fanouts: Arc<Fanouts>,
     /// Needs a real node.
     pub(super) subscriptions: Option<Arc<Subscriptions>>,
 }
@@ -27,7 +27,7 @@ impl<S: Service> Streams<S> {
     pub(crate) fn new(context: Context<S>, webhooks: Outbound) -> Self {
         let shared = Rooms::new(context.options.answer_bytes_held_max, context.options.answer_room_wait_ms_max);
         let subscriptions = context.of_node().map(|node| Subscriptions::new(node, webhooks));
-        Self { context, shared, relays: Arc::default(), subscriptions }
+        Self { context, shared, fanouts: Arc::default(), subscriptions }
     }
 
     /// Starts fork cleanup and subscription delivery.
@@ -41,7 +41,7 @@ impl<S: Service> Streams<S> {
 
 impl<S: Service> Source for Streams<S> {
     fn render(&self, out: &mut String) {
-        number(out, "highwater_event_readers", "gauge", "Connected SSE clients.", self.relays.readers());
+        number(out, "highwater_event_readers", "gauge", "Connected SSE clients.", self.fanouts.readers());
     }
 }
 

@@ -196,7 +196,7 @@ fn metrics_page_lists_every_family() {
     );
     let mut families = parse(&asked().ask("GET", "/metrics", &[], b"").text());
     // These exist only with a TLS listener.
-    for told in parse(&crate::encrypted::metrics()) {
+    for told in parse(&crate::tls::metrics()) {
         if families.iter().all(|(name, _)| *name != told.0) {
             families.push(told);
         }

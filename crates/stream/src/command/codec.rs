@@ -90,16 +90,16 @@ fn put_operation(w: &mut Writer, operation: &Operation) {
     match operation {
         Operation::Create(create) => {
             w.u8(KIND_CREATE).bytes(create.content_type.as_bytes()).bool(create.closed);
-            w.option(create.incarnation, put_token).u64(create.new_incarnation.get());
+            w.option(create.incarnation, put_incarnation).u64(create.new_incarnation.get());
             w.option(create.expiry, put_expiry).bytes(&create.body);
         }
         Operation::Append(append) => {
-            w.u8(KIND_APPEND).option(append.incarnation, put_token).option(append.producer.as_ref(), put_key);
+            w.u8(KIND_APPEND).option(append.incarnation, put_incarnation).option(append.producer.as_ref(), put_key);
             w.u8(fault_code(append.body_fault)).option(append.content_type.as_deref(), put_text);
             w.option(append.stream_seq.as_deref(), put_text).bool(append.close).bytes(&append.body);
         }
         Operation::Delete { incarnation } => {
-            w.u8(KIND_DELETE).option(*incarnation, put_token);
+            w.u8(KIND_DELETE).option(*incarnation, put_incarnation);
         }
         Operation::Touch { incarnation } => {
             w.u8(KIND_TOUCH).u64(incarnation.get());
@@ -108,14 +108,14 @@ fn put_operation(w: &mut Writer, operation: &Operation) {
             w.u8(KIND_EXPIRE).u64(incarnation.get());
         }
         Operation::StagePart { incarnation, part, body } => {
-            w.u8(KIND_STAGE_PART).option(*incarnation, put_token).u64(part.get()).bytes(body);
+            w.u8(KIND_STAGE_PART).option(*incarnation, put_incarnation).u64(part.get()).bytes(body);
         }
         Operation::DiscardParts { incarnation } => {
-            w.u8(KIND_DISCARD_PARTS).option(*incarnation, put_token);
+            w.u8(KIND_DISCARD_PARTS).option(*incarnation, put_incarnation);
         }
         Operation::PublishSnapshot(publish) => put_publish(w, publish),
         Operation::Retain { incarnation, offset } => {
-            w.u8(KIND_RETAIN).option(*incarnation, put_token).u64(offset.0);
+            w.u8(KIND_RETAIN).option(*incarnation, put_incarnation).u64(offset.0);
         }
         Operation::History { nonce } => {
             w.u8(KIND_HISTORY).u64(*nonce);
@@ -134,13 +134,13 @@ fn take_operation(r: &mut Reader) -> Result<Operation, DecodeError> {
         KIND_CREATE => Operation::Create(Create {
             content_type: r.string()?,
             closed: r.bool()?,
-            incarnation: r.option(take_token)?,
-            new_incarnation: take_token(r)?,
+            incarnation: r.option(take_incarnation)?,
+            new_incarnation: take_incarnation(r)?,
             expiry: r.option(take_expiry)?,
             body: r.bytes()?,
         }),
         KIND_APPEND => Operation::Append(Append {
-            incarnation: r.option(take_token)?,
+            incarnation: r.option(take_incarnation)?,
             producer: r.option(take_key)?,
             body_fault: take_fault(r)?,
             content_type: r.option(Reader::string)?,
@@ -148,15 +148,17 @@ fn take_operation(r: &mut Reader) -> Result<Operation, DecodeError> {
             close: r.bool()?,
             body: r.bytes()?,
         }),
-        KIND_DELETE => Operation::Delete { incarnation: r.option(take_token)? },
-        KIND_TOUCH => Operation::Touch { incarnation: take_token(r)? },
-        KIND_EXPIRE => Operation::Expire { incarnation: take_token(r)? },
-        KIND_STAGE_PART => {
-            Operation::StagePart { incarnation: r.option(take_token)?, part: take_token(r)?, body: r.bytes()? }
-        }
-        KIND_DISCARD_PARTS => Operation::DiscardParts { incarnation: r.option(take_token)? },
+        KIND_DELETE => Operation::Delete { incarnation: r.option(take_incarnation)? },
+        KIND_TOUCH => Operation::Touch { incarnation: take_incarnation(r)? },
+        KIND_EXPIRE => Operation::Expire { incarnation: take_incarnation(r)? },
+        KIND_STAGE_PART => Operation::StagePart {
+            incarnation: r.option(take_incarnation)?,
+            part: take_incarnation(r)?,
+            body: r.bytes()?,
+        },
+        KIND_DISCARD_PARTS => Operation::DiscardParts { incarnation: r.option(take_incarnation)? },
         KIND_PUBLISH_SNAPSHOT => Operation::PublishSnapshot(take_publish(r)?),
-        KIND_RETAIN => Operation::Retain { incarnation: r.option(take_token)?, offset: Offset(r.u64()?) },
+        KIND_RETAIN => Operation::Retain { incarnation: r.option(take_incarnation)?, offset: Offset(r.u64()?) },
         KIND_HISTORY => Operation::History { nonce: r.u64()? },
         KIND_LEAD => Operation::Lead,
         KIND_FORK => Operation::Fork { step: take_postcard(r)?, body: r.bytes()? },
@@ -165,7 +167,7 @@ fn take_operation(r: &mut Reader) -> Result<Operation, DecodeError> {
 }
 
 fn put_publish(w: &mut Writer, publish: &PublishSnapshot) {
-    w.u8(KIND_PUBLISH_SNAPSHOT).option(publish.incarnation, put_token).u64(publish.offset.0);
+    w.u8(KIND_PUBLISH_SNAPSHOT).option(publish.incarnation, put_incarnation).u64(publish.offset.0);
     w.raw(&publish.digest.0).bool(publish.digest_matches).bytes(publish.content_type.as_bytes());
     match &publish.source {
         SnapshotSource::Body { part, body } => {
@@ -182,18 +184,18 @@ fn put_publish(w: &mut Writer, publish: &PublishSnapshot) {
 
 fn take_publish(r: &mut Reader) -> Result<PublishSnapshot, DecodeError> {
     Ok(PublishSnapshot {
-        incarnation: r.option(take_token)?,
+        incarnation: r.option(take_incarnation)?,
         offset: Offset(r.u64()?),
         digest: Digest(r.array()?),
         digest_matches: r.bool()?,
         content_type: r.string()?,
         source: match r.u8()? {
-            SOURCE_BODY => SnapshotSource::Body { part: take_token(r)?, body: r.bytes()? },
+            SOURCE_BODY => SnapshotSource::Body { part: take_incarnation(r)?, body: r.bytes()? },
             SOURCE_PARTS => {
                 // Do not preallocate, because the count is untrusted.
                 let mut parts = Vec::new();
                 for _ in 0..r.u32()? {
-                    parts.push(take_token(r)?);
+                    parts.push(take_incarnation(r)?);
                 }
                 SnapshotSource::Parts(parts)
             }
@@ -202,11 +204,11 @@ fn take_publish(r: &mut Reader) -> Result<PublishSnapshot, DecodeError> {
     })
 }
 
-pub(crate) fn put_token(w: &mut Writer, token: Incarnation) {
+pub(crate) fn put_incarnation(w: &mut Writer, token: Incarnation) {
     w.u64(token.get());
 }
 
-pub(crate) fn take_token(r: &mut Reader) -> Result<Incarnation, DecodeError> {
+pub(crate) fn take_incarnation(r: &mut Reader) -> Result<Incarnation, DecodeError> {
     Incarnation::new(r.u64()?).ok_or(DecodeError::Invalid("token"))
 }
 

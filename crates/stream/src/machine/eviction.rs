@@ -11,7 +11,7 @@ const NAME_PERIOD: u64 = 64;
 
 /// The CLOCK hands, where the next sweep continues.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Hands {
+pub(super) struct ClockHands {
     object: u64,
     name: u64,
     looks: u64,

@@ -9,7 +9,7 @@ use crate::state::{Lifetime, Stream};
 use highwater_base::{Incarnation, Millis};
 
 /// The delay before a due stream is reported again, in case its command was lost.
-const AGAIN_MS: u64 = 1_000;
+const RETRY_MS: u64 = 1_000;
 
 /// A stream that an expire command would change.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,7 +47,7 @@ impl Machine {
                 self.due.insert((next, object));
                 continue;
             }
-            self.due.insert((at.plus(AGAIN_MS), object));
+            self.due.insert((at.plus(RETRY_MS), object));
             let cleanups = self.cleanups_due(object, at);
             self.cleanups.extend(cleanups);
             if !stream.owns_path() {
@@ -92,7 +92,7 @@ impl Machine {
     pub(super) fn expire(&mut self, path: &str, at: Millis, asked: Incarnation) -> Result<Done, Refusal> {
         let object = self.object_at(path).ok_or(Refusal::StreamNotFound)?;
         let stream = self.streams.get(&object).ok_or(Refusal::StreamNotFound)?;
-        crate::append::check_token(stream, &self.group, Some(asked))?;
+        crate::append::check_incarnation(stream, &self.group, Some(asked))?;
         if stream.ended(at, self.group.lead) {
             return Ok((Outcome::Expired { stream: true }, self.retire(object, at)));
         }

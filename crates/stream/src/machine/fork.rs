@@ -1,12 +1,12 @@
 //! Forks: each group's side of the protocol in [`crate::fork`].
 
 use super::{Done, Machine};
-use crate::append::check_token;
+use crate::append::check_incarnation;
 use crate::effect::Effect;
 use crate::fork::{Cleanup, DEPTH_MAX, FORKS_MAX, ForkId, Grant, Layer, Origin, Phase, Progress, Request, Step};
 use crate::outcome::{ForkError, Outcome, Refusal};
 use crate::record::name_key;
-use crate::state::{Lifetime, Rare, Stream};
+use crate::state::{Extras, Lifetime, Stream};
 use highwater_base::{Incarnation, Millis, Offset};
 
 /// How long a fork may stay pending, and the first delay before a source audits its holds. Several elections fit in it.
@@ -100,7 +100,7 @@ impl Machine {
                 (_, None) => Ok(None),
             };
         };
-        check_token(stream, &self.group, request.incarnation)?;
+        check_incarnation(stream, &self.group, request.incarnation)?;
         let same_origin = |origin: &Origin| {
             origin.source == request.source && request.anchor.is_none_or(|anchor| anchor == origin.anchor)
         };
@@ -129,7 +129,7 @@ impl Machine {
         content_type: Option<&str>,
     ) -> Result<(u64, Grant), Refusal> {
         let (object, stream) = self.find(path, at).ok_or_else(|| self.absent(path))?;
-        let incarnation = check_token(stream, &self.group, expected)?;
+        let incarnation = check_incarnation(stream, &self.group, expected)?;
         let grant = Grant {
             range: stream.retained..offset.unwrap_or(stream.next),
             content_type: stream.content_type.to_string(),
@@ -164,7 +164,7 @@ impl Machine {
         let mut fork = Stream::new(path, self.streams[&object].incarnation, &grant.content_type, self.group.events);
         (fork.retained, fork.next, fork.closed) =
             (grant.range.start, Offset(offset.0.saturating_add(length)), request.closed);
-        fork.rare_mut().lifetime = request.expiry.or(grant.expiry).map(|expiry| Lifetime::begun(expiry, at));
+        fork.extras_mut().lifetime = request.expiry.or(grant.expiry).map(|expiry| Lifetime::begun(expiry, at));
         let anchor = request.anchor.unwrap_or((offset, 0));
         fork.lineage_mut().origin = Some(Origin { source: request.source.clone(), offset, anchor, depth: grant.depth });
         let outcome = Outcome::Created(self.created(&fork));
@@ -198,7 +198,7 @@ impl Machine {
         parts.iter().for_each(|part| self.drop_part(*part));
         let mut effects = self.update(object, at, |stream| {
             (stream.retained, stream.producers) = (stream.next, Default::default());
-            *stream.rare_mut() = Rare { lineage: stream.rare_mut().lineage.take(), ..Rare::default() };
+            *stream.extras_mut() = Extras { lineage: stream.extras_mut().lineage.take(), ..Extras::default() };
             stream.lineage_mut().phase = phase;
         });
         effects.extend(parts.into_iter().map(|object| Effect::PartRemoved { object }).chain([Effect::Hidden]));
@@ -212,7 +212,7 @@ impl Machine {
         let before = stream.stored_from();
         change(&mut stream);
         let (offset, retained) = (stream.stored_from(), stream.retained);
-        if let Some(lineage) = stream.rare.as_mut().and_then(|rare| rare.lineage.as_mut()) {
+        if let Some(lineage) = stream.extras.as_mut().and_then(|extras| extras.lineage.as_mut()) {
             lineage.waiting = match lineage.phase {
                 Phase::Live if offset >= retained => None,
                 // The deleting request normally finishes the cleanup before this.

@@ -14,21 +14,21 @@ pub struct Loading {
     /// The highest history number of any stream.
     history: u64,
     /// Checksums of (name, stream) pairs, according to the streams and to the names.
-    named: Sum,
-    names: Sum,
+    named: PairChecksum,
+    names: PairChecksum,
     /// Checksums of (part, stream) pairs, according to the streams and to the parts.
-    owned: Sum,
-    parts: Sum,
+    owned: PairChecksum,
+    parts: PairChecksum,
 }
 
 /// An order-independent checksum of a set of pairs.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Sum {
+struct PairChecksum {
     count: u64,
     mixed: u64,
 }
 
-impl Sum {
+impl PairChecksum {
     fn add(&mut self, first: u64, second: u64) {
         self.count += 1;
         let mut mixed = first.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ second.rotate_left(32);

@@ -31,7 +31,7 @@ pub struct Summary {
 
 fn tail(object: u64, stream: &Stream) -> Option<Tail> {
     let visible = stream.phase() == Phase::Live && !stream.path.starts_with(INTERNAL);
-    let restored = stream.rare.as_ref().and_then(|rare| rare.previous).map(|(_, end)| (stream.history, end));
+    let restored = stream.extras.as_ref().and_then(|extras| extras.previous).map(|(_, end)| (stream.history, end));
     visible.then_some(Tail { object, retained: stream.retained, next: stream.next, restored })
 }
 

@@ -1,7 +1,7 @@
 //! Read-only queries: a stream's state, and the range that a read may return.
 
 use super::Machine;
-use crate::append::{check_token, circumstances};
+use crate::append::{check_incarnation, key_context};
 use crate::command::ProducerKey;
 use crate::outcome::{Head, Outcome, ReadFrom, ReadScope, Refusal};
 use crate::producer;
@@ -52,7 +52,7 @@ impl Machine {
         if start > stream.next {
             return Err(Refusal::OffsetOutOfRange { next: stream.next, incarnation: current });
         }
-        check_token(stream, &self.group, incarnation)?;
+        check_incarnation(stream, &self.group, incarnation)?;
         let scope = ReadScope {
             incarnation: current,
             object,
@@ -80,8 +80,8 @@ impl Machine {
         key: &ProducerKey,
     ) -> Option<Result<Outcome, Refusal>> {
         let (_, stream) = self.find(path, at)?;
-        check_token(stream, &self.group, Some(incarnation)).ok()?;
+        check_incarnation(stream, &self.group, Some(incarnation)).ok()?;
         let record = stream.producers.get(&key.id);
-        producer::early(producer::judge(record, key, circumstances(stream, &self.group, true, stream.floor())))
+        producer::early(producer::check_key(record, key, key_context(stream, &self.group, true, stream.floor())))
     }
 }

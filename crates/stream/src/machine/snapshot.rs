@@ -31,7 +31,7 @@ impl Machine {
             let limit = StagedLimit::Bytes(options.staged_bytes_max);
             return Err(Refusal::StagedPartsLimit { limit, incarnation });
         }
-        stream.rare_mut().staged.insert(part.get(), Staged { length, at });
+        stream.extras_mut().staged.insert(part.get(), Staged { length, at });
         if count == 0 {
             self.due.insert((at.plus(options.staged_ms_max), object));
         }
@@ -57,7 +57,7 @@ impl Machine {
         let Some(stream) = self.streams.get_mut(&object).filter(|_| !parts.is_empty()) else { return Vec::new() };
         let mut freed = 0;
         for part in &parts {
-            freed += stream.rare_mut().staged.remove(part).map_or(0, |staged| staged.length);
+            freed += stream.extras_mut().staged.remove(part).map_or(0, |staged| staged.length);
         }
         stream.tidy();
         if !active(Bug::MiscountParts) {
@@ -125,7 +125,7 @@ impl Machine {
         if parts.len() > self.options.snapshot_parts_max {
             return Err(Refusal::SnapshotTooLarge { bytes_max });
         }
-        let staged = stream.rare.as_deref().map(|rare| &rare.staged);
+        let staged = stream.extras.as_deref().map(|extras| &extras.staged);
         let mut seen = BTreeSet::new();
         let mut named = Vec::with_capacity(parts.len());
         for part in parts {
@@ -162,12 +162,12 @@ impl Machine {
             return Err(Refusal::SnapshotDigestMismatch);
         }
         let stream = self.streams.get_mut(&object).ok_or(Refusal::StreamNotFound)?;
-        let rare = stream.rare_mut();
+        let extras = stream.extras_mut();
         for part in &parts {
-            rare.staged.remove(&part.object);
+            extras.staged.remove(&part.object);
         }
         let content_type = publish.content_type.as_str().into();
-        let former = rare.snapshot.replace(Snapshot { head, content_type, parts: parts.into() });
+        let former = extras.snapshot.replace(Snapshot { head, content_type, parts: parts.into() });
         let after = stream.held_bytes();
         self.usages.change(path, Some(before), Some(after));
         self.note_change(object);

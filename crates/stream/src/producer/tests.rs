@@ -61,7 +61,7 @@ fn evicted(closed: Option<ClosedEpoch>) -> Outcome {
 struct Row {
     name: &'static str,
     record: Option<Producer>,
-    tokened: bool,
+    conditional: bool,
     floor: Option<u64>,
     history: u64,
     key: (u64, u64, Option<Digest>),
@@ -71,7 +71,7 @@ struct Row {
 /// A case with the epoch 5 record, no floor, an unchanged history and a conditional write.
 fn row(name: &'static str, epoch: u64, seq: u64, stated: &str, verdict: Result<Verdict, Refusal>) -> Row {
     let stated = if stated.is_empty() { None } else { digest(stated) };
-    Row { name, record: Some(record()), tokened: true, floor: None, history: 1, key: (epoch, seq, stated), verdict }
+    Row { name, record: Some(record()), conditional: true, floor: None, history: 1, key: (epoch, seq, stated), verdict }
 }
 
 fn known(outcome: Outcome) -> Result<Verdict, Refusal> {
@@ -93,7 +93,7 @@ fn gap(expected: u64, received: u64) -> Result<Verdict, Refusal> {
 fn rows_without_a_record() -> Vec<Row> {
     let none = |row: Row| Row { record: None, ..row };
     let floor = |row: Row| Row { floor: Some(7), ..none(row) };
-    let plain = |row: Row| Row { tokened: false, ..floor(row) };
+    let plain = |row: Row| Row { conditional: false, ..floor(row) };
     vec![
         none(row("a claim of epoch 0 on a fresh stream", 0, 0, "x", claim(None))),
         none(row("any other claim", 9, 0, "x", claim(None))),
@@ -110,7 +110,7 @@ fn rows_without_a_record() -> Vec<Row> {
 
 fn rows_below_the_floor() -> Vec<Row> {
     let below = |row: Row| Row { record: Some(Producer { below_floor: true, ..record() }), floor: Some(7), ..row };
-    let plain = |row: Row| Row { tokened: false, ..below(row) };
+    let plain = |row: Row| Row { conditional: false, ..below(row) };
     vec![
         below(row("a tokened repeat", EPOCH, NEWEST, "newest", expired(7))),
         below(row("a tokened next write", EPOCH, NEWEST + 1, "x", expired(7))),
@@ -157,7 +157,7 @@ fn rows_of_the_epoch() -> Vec<Row> {
             ..row("a living record below the floor goes on", EPOCH, NEWEST + 1, "x", Ok(Verdict::Next))
         },
         Row {
-            tokened: false,
+            conditional: false,
             ..row("a plain write goes on under a tokened claim", EPOCH, NEWEST + 1, "", Ok(Verdict::Next))
         },
     ]
@@ -183,9 +183,9 @@ fn producer_key_rules_hold() {
     for row in tables.into_iter().flatten() {
         let (epoch, seq, digest) = row.key;
         let key = ProducerKey { id: "p".to_owned(), epoch, seq, digest };
-        let circumstances =
-            Circumstances { tokened: row.tokened, floor: row.floor, history: row.history, incarnation: token() };
-        assert_eq!(judge(row.record.as_ref(), &key, circumstances), row.verdict, "{}", row.name);
+        let context =
+            KeyContext { conditional: row.conditional, floor: row.floor, history: row.history, incarnation: token() };
+        assert_eq!(check_key(row.record.as_ref(), &key, context), row.verdict, "{}", row.name);
     }
 }
 

@@ -1,7 +1,7 @@
 //! The encoding of a stream's state. See `docs/formats/stream-command.md`.
 
-use super::{Lifetime, Rare, Residence, Snapshot, Staged, Stream};
-use crate::command::take_token;
+use super::{Extras, Lifetime, Residence, Snapshot, Staged, Stream};
+use crate::command::take_incarnation;
 use crate::fork::Lineage;
 use crate::outcome::{ClosedEpoch, SnapshotHead, SnapshotPart};
 use crate::producer::{Producer, Producers};
@@ -23,38 +23,38 @@ pub(crate) fn encode(w: &mut Writer, stream: &Stream) {
     w.bytes(stream.path.as_bytes()).bytes(stream.content_type.as_bytes());
     let retained = if active(Bug::ForgetRetained) { Offset(0) } else { stream.retained };
     w.u64(stream.next.0).u64(retained.0).bool(stream.closed).u64(stream.history);
-    w.option(stream.rare.as_deref(), put_rare);
+    w.option(stream.extras.as_deref(), put_extras);
     w.u32(u32::try_from(stream.producers.len()).expect("producers are capped far below 2^32"));
     for producer in stream.producers.iter() {
         encode_producer(w, producer);
     }
 }
 
-fn put_rare(w: &mut Writer, rare: &Rare) {
-    w.option(rare.previous, |w, (token, inherited)| {
+fn put_extras(w: &mut Writer, extras: &Extras) {
+    w.option(extras.previous, |w, (token, inherited)| {
         w.u64(token.get()).u64(inherited.0);
     });
-    w.option(rare.lifetime, |w, lifetime| {
+    w.option(extras.lifetime, |w, lifetime| {
         match lifetime {
             Lifetime::Sliding { ttl_s, deadline } => w.u8(LIFETIME_SLIDING).u64(ttl_s).u64(deadline.0),
             Lifetime::At(at) => w.u8(LIFETIME_AT).u64(at.0),
         };
     });
-    w.option(rare.snapshot.as_ref(), |w, snapshot| {
+    w.option(extras.snapshot.as_ref(), |w, snapshot| {
         w.u64(snapshot.head.offset.0).raw(&snapshot.head.digest.0).bytes(snapshot.content_type.as_bytes());
         w.u32(u32::try_from(snapshot.parts.len()).expect("parts are capped far below 2^32"));
         for part in &snapshot.parts {
             w.u64(part.object).u64(part.length);
         }
     });
-    w.u32(u32::try_from(rare.staged.len()).expect("parts are capped far below 2^32"));
-    for (object, staged) in &rare.staged {
+    w.u32(u32::try_from(extras.staged.len()).expect("parts are capped far below 2^32"));
+    for (object, staged) in &extras.staged {
         w.u64(*object).u64(staged.length).u64(staged.at.0);
     }
-    w.option(rare.stream_seq.as_deref(), |w, text| {
+    w.option(extras.stream_seq.as_deref(), |w, text| {
         w.bytes(text.as_bytes());
     });
-    w.option(rare.floor, |w, floor| {
+    w.option(extras.floor, |w, floor| {
         w.u64(floor);
     });
 }
@@ -77,15 +77,15 @@ fn encode_producer(w: &mut Writer, producer: &Producer) {
 /// Decodes a stream and checks the invariants that the machine relies on: producer order, offset limits and ordered
 /// ranges.
 pub(crate) fn decode(r: &mut Reader, mut lineage: Option<Box<Lineage>>) -> Result<Stream, DecodeError> {
-    let incarnation = take_token(r)?;
+    let incarnation = take_incarnation(r)?;
     let path = r.string()?.into_boxed_str();
     let content_type = Arc::from(str::from_utf8(&r.bytes()?).map_err(|_| DecodeError::Invalid("text"))?);
     let (next, retained) = (take_offset(r)?, take_offset(r)?);
     let closed = r.bool()?;
     let history = r.u64()?;
     let linked = lineage.is_some();
-    let rare = r.option(|r| take_rare(r, lineage.take()))?.map(Box::new);
-    let origin = rare.as_deref().and_then(|rare| rare.lineage.as_ref()?.origin.as_ref());
+    let extras = r.option(|r| take_extras(r, lineage.take()))?.map(Box::new);
+    let origin = extras.as_deref().and_then(|extras| extras.lineage.as_ref()?.origin.as_ref());
     if lineage.is_some() || origin.is_some_and(|origin| origin.offset > next) {
         return Err(DecodeError::Invalid("lineage"));
     }
@@ -99,18 +99,18 @@ pub(crate) fn decode(r: &mut Reader, mut lineage: Option<Box<Lineage>>) -> Resul
     if retained > next {
         return Err(DecodeError::Invalid("retained offset"));
     }
-    let snapshot = rare.as_deref().and_then(|rare| rare.snapshot.as_ref()).map(|snapshot| snapshot.head.offset);
+    let snapshot = extras.as_deref().and_then(|extras| extras.snapshot.as_ref()).map(|snapshot| snapshot.head.offset);
     if snapshot.is_some_and(|offset| offset > next)
         || (!linked && retained > Offset(0) && snapshot.is_none_or(|offset| offset < retained))
     {
         return Err(DecodeError::Invalid("snapshot offset"));
     }
     let residence = Residence::default();
-    Ok(Stream { path, incarnation, content_type, next, retained, closed, history, rare, producers, residence })
+    Ok(Stream { path, incarnation, content_type, next, retained, closed, history, extras, producers, residence })
 }
 
-fn take_rare(r: &mut Reader, lineage: Option<Box<Lineage>>) -> Result<Rare, DecodeError> {
-    let previous = r.option(|r| Ok((take_token(r)?, take_offset(r)?)))?;
+fn take_extras(r: &mut Reader, lineage: Option<Box<Lineage>>) -> Result<Extras, DecodeError> {
+    let previous = r.option(|r| Ok((take_incarnation(r)?, take_offset(r)?)))?;
     let lifetime = r.option(|r| match r.u8()? {
         LIFETIME_SLIDING => Ok(Lifetime::Sliding { ttl_s: r.u64()?, deadline: Millis(r.u64()?) }),
         LIFETIME_AT => Ok(Lifetime::At(Millis(r.u64()?))),
@@ -136,9 +136,9 @@ fn take_rare(r: &mut Reader, lineage: Option<Box<Lineage>>) -> Result<Rare, Deco
     }
     let stream_seq = r.option(Reader::string)?.map(String::into_boxed_str);
     let floor = r.option(Reader::u64)?;
-    let rare = Rare { previous, lifetime, snapshot, staged, stream_seq, floor, lineage };
+    let extras = Extras { previous, lifetime, snapshot, staged, stream_seq, floor, lineage };
     // Each stream has exactly one encoding.
-    if rare == Rare::default() { Err(DecodeError::Invalid("flag")) } else { Ok(rare) }
+    if extras == Extras::default() { Err(DecodeError::Invalid("flag")) } else { Ok(extras) }
 }
 
 fn decode_producer(r: &mut Reader) -> Result<Producer, DecodeError> {

@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// One possible action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Letter {
-    Write { producer: &'static str, epoch: u64, seq: u64, body: &'static str, tokened: bool },
+enum Action {
+    Write { producer: &'static str, epoch: u64, seq: u64, body: &'static str, conditional: bool },
     Wait(u64),
 }
 
@@ -21,7 +21,7 @@ type Key = (&'static str, u64, u64);
 
 /// The acknowledgements on the current search path.
 #[derive(Debug, Clone, Default)]
-struct Past {
+struct History {
     /// The body under which a key applied last.
     applied: BTreeMap<Key, &'static str>,
     /// The highest epoch that each producer claimed.
@@ -34,35 +34,35 @@ struct Past {
 }
 
 struct Search {
-    letters: Vec<Letter>,
+    actions: Vec<Action>,
     visited: u64,
 }
 
 impl Search {
     /// Tries every action, and recurses up to `depth` after those that apply.
-    fn explore(&mut self, machine: &Machine, at: Millis, past: &Past, depth: u32) -> Result<(), String> {
+    fn explore(&mut self, machine: &Machine, at: Millis, past: &History, depth: u32) -> Result<(), String> {
         if depth == 0 {
             return Ok(());
         }
         let before = machine.fingerprint();
-        for letter in self.letters.clone() {
+        for action in self.actions.clone() {
             self.visited += 1;
             let mut past = past.clone();
-            match letter {
-                Letter::Wait(ms) => {
+            match action {
+                Action::Wait(ms) => {
                     past.waited = true;
                     self.explore(machine, at.plus(ms), &past, depth - 1)?;
                 }
-                Letter::Write { .. } => {
+                Action::Write { .. } => {
                     let mut machine = machine.clone();
-                    let applied = machine.apply(&command(at, letter));
-                    check(letter, &applied.result, &mut past).map_err(|what| {
-                        format!("{what}: {letter:?} was answered {:?} after {past:?}", applied.result)
+                    let applied = machine.apply(&command(at, action));
+                    check(action, &applied.result, &mut past).map_err(|what| {
+                        format!("{what}: {action:?} was answered {:?} after {past:?}", applied.result)
                     })?;
                     if !applied.effects.is_empty() {
                         self.explore(&machine, at, &past, depth - 1)?;
                     } else if machine.fingerprint() != before {
-                        return Err(format!("{letter:?} changed the state, and told nobody"));
+                        return Err(format!("{action:?} changed the state, and told nobody"));
                     }
                 }
             }
@@ -72,12 +72,12 @@ impl Search {
 }
 
 /// Checks one result against all earlier ones.
-fn check(letter: Letter, result: &Result<Outcome, Refusal>, past: &mut Past) -> Result<(), &'static str> {
-    let Letter::Write { producer, epoch, seq, body, tokened } = letter else { return Ok(()) };
+fn check(action: Action, result: &Result<Outcome, Refusal>, past: &mut History) -> Result<(), &'static str> {
+    let Action::Write { producer, epoch, seq, body, conditional } = action else { return Ok(()) };
     let key = (producer, epoch, seq);
     let current = past.epochs.get(producer).copied();
     // Until a record can expire, unconditional writes have the same guarantees as conditional ones.
-    let strict = tokened || !past.waited;
+    let strict = conditional || !past.waited;
     match result {
         Ok(Outcome::Applied(receipt)) => {
             if strict && current.is_some_and(|current| epoch < current) {
@@ -92,7 +92,7 @@ fn check(letter: Letter, result: &Result<Outcome, Refusal>, past: &mut Past) -> 
             if receipt.next.since(receipt.start) != body.len() as u64 {
                 return Err("a receipt names other bytes");
             }
-            past.plain |= !tokened;
+            past.plain |= !conditional;
             past.applied.insert(key, body);
             past.epochs.insert(producer, epoch);
         }
@@ -133,10 +133,12 @@ fn check(letter: Letter, result: &Result<Outcome, Refusal>, past: &mut Past) -> 
     Ok(())
 }
 
-fn command(at: Millis, letter: Letter) -> Command {
-    let Letter::Write { producer, epoch, seq, body, tokened } = letter else { unreachable!("only writes are sent") };
+fn command(at: Millis, action: Action) -> Command {
+    let Action::Write { producer, epoch, seq, body, conditional } = action else {
+        unreachable!("only writes are sent")
+    };
     let append = Append {
-        incarnation: tokened.then_some(token(1)),
+        incarnation: conditional.then_some(token(1)),
         producer: Some(ProducerKey { id: producer.to_owned(), epoch, seq, digest: Some(Digest::of(body.as_bytes())) }),
         body_fault: None,
         content_type: Some("text/plain".to_owned()),
@@ -147,37 +149,37 @@ fn command(at: Millis, letter: Letter) -> Command {
     Command { at, path: "s".to_owned(), operation: Operation::Append(append) }
 }
 
-fn explore(producers_max: usize, letters: Vec<Letter>, depth: u32) -> Result<u64, String> {
+fn explore(producers_max: usize, actions: Vec<Action>, depth: u32) -> Result<u64, String> {
     let mut machine = Machine::new(Options { producers_max, ..Options::default() });
     let create = Create::plain("text/plain", token(1), Bytes::new());
     let created = machine.apply(&Command { at: Millis(1), path: "s".to_owned(), operation: Operation::Create(create) });
     assert!(created.result.is_ok());
-    let mut search = Search { letters, visited: 0 };
-    search.explore(&machine, Millis(1), &Past::default(), depth)?;
+    let mut search = Search { actions, visited: 0 };
+    search.explore(&machine, Millis(1), &History::default(), depth)?;
     Ok(search.visited)
 }
 
-fn writes(producers: &[&'static str], seqs: u64, bodies: &[&'static str], tokened: &[bool]) -> Vec<Letter> {
-    let mut letters = Vec::new();
+fn writes(producers: &[&'static str], seqs: u64, bodies: &[&'static str], conditional: &[bool]) -> Vec<Action> {
+    let mut actions = Vec::new();
     for &producer in producers {
         for epoch in 0..3 {
             for seq in 0..seqs {
                 for &body in bodies {
-                    letters.extend(tokened.iter().map(|&tokened| Letter::Write {
+                    actions.extend(conditional.iter().map(|&conditional| Action::Write {
                         producer,
                         epoch,
                         seq,
                         body,
-                        tokened,
+                        conditional,
                     }));
                 }
             }
         }
     }
-    letters
+    actions
 }
 
-fn two_producers() -> Vec<Letter> {
+fn two_producers() -> Vec<Action> {
     writes(&["p", "q"], 3, &["a", "bb"], &[true])
 }
 
@@ -190,20 +192,20 @@ fn producer_keys_are_unique_and_old_epochs_stay_fenced() {
 /// The epoch floor ensures this, whatever expires and whatever unconditional writes intervene.
 #[test]
 fn conditional_write_applies_once_after_producer_expiry() {
-    for tokened in [&[true][..], &[true, false]] {
-        let mut letters = writes(&["p"], 2, &["a"], tokened);
-        letters.push(Letter::Wait(limits::PRODUCER_IDLE_MS_MAX));
-        explore(4_096, letters, 6).unwrap_or_else(|what| panic!("{what}"));
+    for conditional in [&[true][..], &[true, false]] {
+        let mut actions = writes(&["p"], 2, &["a"], conditional);
+        actions.push(Action::Wait(limits::PRODUCER_IDLE_MS_MAX));
+        explore(4_096, actions, 6).unwrap_or_else(|what| panic!("{what}"));
     }
 }
 
 /// The same, when a new producer evicts one that was idle for an hour.
 #[test]
 fn conditional_write_applies_once_after_producer_eviction() {
-    for tokened in [&[true][..], &[true, false]] {
-        let mut letters = writes(&["p", "q"], 2, &["a"], tokened);
-        letters.push(Letter::Wait(limits::PRODUCER_EVICTABLE_MS_MIN));
-        explore(1, letters, 6).unwrap_or_else(|what| panic!("{what}"));
+    for conditional in [&[true][..], &[true, false]] {
+        let mut actions = writes(&["p", "q"], 2, &["a"], conditional);
+        actions.push(Action::Wait(limits::PRODUCER_EVICTABLE_MS_MIN));
+        explore(1, actions, 6).unwrap_or_else(|what| panic!("{what}"));
     }
 }
 
@@ -219,6 +221,6 @@ fn missing_epoch_check_is_detected() {
 
 #[test]
 fn actions_are_distinct() {
-    let letters: BTreeSet<String> = two_producers().iter().map(|letter| format!("{letter:?}")).collect();
-    assert_eq!(letters.len(), 36);
+    let actions: BTreeSet<String> = two_producers().iter().map(|action| format!("{action:?}")).collect();
+    assert_eq!(actions.len(), 36);
 }

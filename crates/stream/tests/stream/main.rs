@@ -4,7 +4,7 @@ mod decoding;
 mod exhaustive;
 mod forks;
 mod model;
-mod reports;
+mod regressions;
 mod residence;
 mod script;
 mod subscriptions;

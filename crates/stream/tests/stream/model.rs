@@ -162,7 +162,7 @@ impl ModelStream {
     fn key_table(
         &self,
         key: &ProducerKey,
-        tokened: bool,
+        conditional: bool,
         floor: Option<u64>,
         taken: &[Taken],
         closes: &mut Option<ClosedEpoch>,
@@ -170,14 +170,14 @@ impl ModelStream {
         let mine: Vec<&Taken> = taken.iter().filter(|t| t.key.id == key.id).collect();
         let Some(newest) = mine.last() else {
             return match floor {
-                Some(floor) if tokened && key.epoch <= floor => Err(Refusal::ProducerExpired { floor }),
+                Some(floor) if conditional && key.epoch <= floor => Err(Refusal::ProducerExpired { floor }),
                 _ if key.seq == 0 => Ok(None),
                 _ => Err(Refusal::SeqGap { expected: 0, received: key.seq }),
             };
         };
         let current = newest.key.epoch;
         // The record stays below the floor as long as every write since its first was.
-        let forbids = floor.filter(|_| tokened && self.opened_below_floor(&mine));
+        let forbids = floor.filter(|_| conditional && self.opened_below_floor(&mine));
         if let Some(floor) = forbids.filter(|floor| key.seq != 0 || key.epoch <= current.max(*floor)) {
             return Err(Refusal::ProducerExpired { floor });
         }

@@ -69,12 +69,12 @@ pub(crate) async fn create<S: Service>(State(app): State<Admin<S>>, request: Req
     let new: New = read(&app, &head, body).await?;
     let service = &app.service;
     let credential = Credential::new(KeyId::new(service.draw()), std::array::from_fn(|_| service.draw()));
-    let made = request.as_ref().and_then(|request| made_by(&app, request));
+    let made = request.as_ref().and_then(|request| created_by(&app, request));
     let expires = match (new.expires_ms, new.expires_in_s) {
         (Some(_), Some(_)) => return Err(invalid("send either expires_ms or expires_in_s, not both".to_owned())),
         (Some(at), None) => Some(Millis(at)),
         (None, Some(seconds)) => {
-            let asked_before = made.and_then(|key| end_asked_for(&key, seconds));
+            let asked_before = made.and_then(|key| requested_expiry(&key, seconds));
             Some(asked_before.unwrap_or_else(|| after(service.wall(), seconds)))
         }
         (None, None) => None,
@@ -193,14 +193,14 @@ fn not_found(message: String) -> Error {
 }
 
 /// The key that an earlier request with this ID created.
-fn made_by<S: Service>(app: &Admin<S>, request: &str) -> Option<Arc<Key>> {
+fn created_by<S: Service>(app: &Admin<S>, request: &str) -> Option<Arc<Key>> {
     let view = app.guard.view().ok()?;
     view.keys().find(|key| key.request.as_deref() == Some(request)).cloned()
 }
 
 /// Returns the key's expiry if it matches `seconds` from its creation. A retry must reuse it, or it would describe a
 /// different key.
-fn end_asked_for(key: &Key, seconds: u64) -> Option<Millis> {
+fn requested_expiry(key: &Key, seconds: u64) -> Option<Millis> {
     let meant = after(key.created, seconds);
     key.expires.filter(|end| end.0.abs_diff(meant.0) <= ORDERED_WITHIN_MS)
 }

@@ -5,8 +5,8 @@ use super::{check_boundary, offset};
 use crate::error::{Code, Error};
 use crate::names;
 use crate::service::{APPLIED_EARLIER, Service};
-use crate::streams::answer;
 use crate::streams::fields;
+use crate::streams::response;
 use crate::streams::state::Streams;
 use axum::body::Body;
 use axum::http::HeaderMap;
@@ -81,7 +81,7 @@ pub(crate) async fn publish<S: Service>(
                 Some(node) => node.service.committed_durability(&path).await?,
                 None => APPLIED_EARLIER,
             };
-            return answer::write(WriteAnswer { result: Ok(known), durability }, head);
+            return response::write(WriteAnswer { result: Ok(known), durability }, head);
         }
     }
     let whole = app.read_body(body, head).await?;
@@ -92,7 +92,7 @@ pub(crate) async fn publish<S: Service>(
             let PublishHead { offset, incarnation, content_type, .. } = asked;
             let named = SnapshotHead { offset, digest };
             let commit = PartsCommit { path, incarnation, head: named, content_type, parts };
-            answer::write(app.service.commit_parts(commit).await??, head)
+            response::write(app.service.commit_parts(commit).await??, head)
         }
         _ => {
             let computed = digest_of(&asked.content_type, &whole.bytes).await?;
@@ -105,7 +105,7 @@ pub(crate) async fn publish<S: Service>(
                 content_type: asked.content_type,
                 source: SnapshotSource::Body { part: app.service.issue_incarnation(), body: whole.bytes },
             });
-            answer::write(app.service.write(path, operation, whole.admission).await?, head)
+            response::write(app.service.write(path, operation, whole.admission).await?, head)
         }
     }
 }
@@ -138,7 +138,7 @@ pub(crate) async fn stage<S: Service>(
         return Err(Error::new(Code::InvalidSnapshot, "a snapshot part must not be empty"));
     }
     let operation = Operation::StagePart { incarnation, part: app.service.issue_incarnation(), body: whole.bytes };
-    answer::write(app.service.write(path, operation, whole.admission).await?, head)
+    response::write(app.service.write(path, operation, whole.admission).await?, head)
 }
 
 /// Handles DELETE on a stream's staged parts.
@@ -146,5 +146,5 @@ pub(crate) async fn discard<S: Service>(app: &Streams<S>, path: String, head: &P
     no_producer(&head.headers)?;
     let incarnation = fields::incarnation(&head.headers)?;
     app.service.route(&path)?;
-    answer::write(app.service.discard_parts(path, incarnation).await?, head)
+    response::write(app.service.discard_parts(path, incarnation).await?, head)
 }

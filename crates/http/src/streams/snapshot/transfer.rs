@@ -12,11 +12,11 @@ use std::task::{Context, Poll};
 use thiserror::Error;
 
 /// The chunk size. It is large enough for full disk speed, and a slow client holds only one.
-const PIECE_BYTES_MAX: u64 = 1 << 20;
+const CHUNK_BYTES_MAX: u64 = 1 << 20;
 
 /// Why a download was aborted. The client sees the connection break and retries.
 #[derive(Debug, Error)]
-pub(crate) enum Cut {
+pub(crate) enum Aborted {
     #[error("the snapshot was replaced during the download")]
     Replaced,
     #[error("the response memory budget is exhausted")]
@@ -25,7 +25,7 @@ pub(crate) enum Cut {
     Unreadable,
 }
 
-type Piece = Result<Bytes, Cut>;
+type Chunk = Result<Bytes, Aborted>;
 
 /// A snapshot download in progress.
 pub(crate) struct Transfer<S> {
@@ -36,7 +36,7 @@ pub(crate) struct Transfer<S> {
     /// The remaining parts and their ranges, in reverse order.
     parts: Vec<(u64, Range<u64>)>,
     left: u64,
-    next: Option<Pin<Box<dyn Future<Output = Piece> + Send>>>,
+    next: Option<Pin<Box<dyn Future<Output = Chunk> + Send>>>,
 }
 
 /// Maps a range of a snapshot to ranges of its parts.
@@ -63,17 +63,17 @@ impl<S: Service> Transfer<S> {
     }
 
     /// Starts reading the next chunk.
-    fn ask(&self, object: u64, range: Range<u64>) -> Pin<Box<dyn Future<Output = Piece> + Send>> {
+    fn start_read(&self, object: u64, range: Range<u64>) -> Pin<Box<dyn Future<Output = Chunk> + Send>> {
         let (app, path, asker) = (self.app.clone(), self.path.clone(), self.asker);
         Box::pin(async move {
             let bytes = range.end - range.start;
-            let room = app.answers.wait(bytes, asker).await.ok_or(Cut::Room)?;
+            let room = app.answers.wait(bytes, asker).await.ok_or(Aborted::Room)?;
             match app.service.read_part(&path, object, range).await {
                 Ok(Some(bytes)) if !bytes.is_empty() => Ok(room.around(bytes)),
-                Ok(_) => Err(Cut::Replaced),
+                Ok(_) => Err(Aborted::Replaced),
                 Err(why) => {
                     tracing::warn!(path, %why, "snapshot download aborted");
-                    Err(Cut::Unreadable)
+                    Err(Aborted::Unreadable)
                 }
             }
         })
@@ -95,16 +95,16 @@ impl<S> Unpin for Transfer<S> {}
 
 impl<S: Service> HttpBody for Transfer<S> {
     type Data = Bytes;
-    type Error = Cut;
+    type Error = Aborted;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Cut>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Aborted>>> {
         let this = &mut *self;
         let mut next = match (this.next.take(), this.parts.last()) {
             (Some(next), _) => next,
             (None, None) => return Poll::Ready(None),
             (None, Some((object, range))) => {
-                let piece = range.start..range.end.min(range.start + PIECE_BYTES_MAX);
-                this.ask(*object, piece)
+                let piece = range.start..range.end.min(range.start + CHUNK_BYTES_MAX);
+                this.start_read(*object, piece)
             }
         };
         match next.as_mut().poll(cx) {

@@ -9,7 +9,7 @@ use crate::core::headers::{set, single};
 use crate::core::options::HttpOptions;
 use crate::error::{Code, Error};
 use crate::names;
-use crate::streams::{answer, path};
+use crate::streams::{path, response};
 use axum::Json;
 use axum::body::Body;
 use axum::http::request::Parts;
@@ -109,7 +109,7 @@ impl Call<'_> {
     fn owner(&self) -> Result<Owner, Error> {
         let authority = Authority::of(self.head)?;
         let key = authority.key_id().and_then(|id| authority.view.key(id));
-        let server = answer::url(self.head, "").ok_or_else(|| invalid("the request needs a Host header"))?;
+        let server = response::url(self.head, "").ok_or_else(|| invalid("the request needs a Host header"))?;
         Ok(Owner { key: key.map(|key| key.id.to_string()), account: key.and_then(|key| key.account.clone()), server })
     }
 

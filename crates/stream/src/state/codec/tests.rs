@@ -48,7 +48,7 @@ fn full() -> Stream {
         retained: Offset(10),
         closed: true,
         history: 2,
-        rare: Some(Box::new(Rare {
+        extras: Some(Box::new(Extras {
             previous: Some((token(1), Offset(800))),
             lifetime: Some(Lifetime::Sliding { ttl_s: 60, deadline: Millis(1_700_000_067_500) }),
             snapshot: Some(Snapshot {
@@ -114,10 +114,10 @@ fn decoding_checks_invariants() {
     assert_eq!(refused(|_| {}), None);
     assert_eq!(refused(|stream| stream.retained = Offset(1_001)), invalid("retained offset"));
     assert_eq!(refused(|stream| stream.retained = Offset(501)), invalid("snapshot offset"));
-    assert_eq!(refused(|stream| stream.rare_mut().snapshot = None), invalid("snapshot offset"));
-    assert_eq!(refused(|stream| stream.rare = Some(Box::default())), invalid("flag"));
+    assert_eq!(refused(|stream| stream.extras_mut().snapshot = None), invalid("snapshot offset"));
+    assert_eq!(refused(|stream| stream.extras = Some(Box::default())), invalid("flag"));
     let staged = Staged { length: 1 << 32, at: Millis(0) };
-    assert_eq!(refused(|stream| stream.rare_mut().staged.extend([(12, staged)])), invalid("part length"));
+    assert_eq!(refused(|stream| stream.extras_mut().staged.extend([(12, staged)])), invalid("part length"));
     assert_eq!(refused(|stream| stream.next = Offset(1 << 63)), invalid("offset"));
     let with = |change: fn(&mut Producer)| {
         refused(|stream| {

@@ -17,15 +17,15 @@ use std::task::{Context, Poll};
 use thiserror::Error;
 
 /// The chunk size: large enough to amortize the thread handoff, and small enough to stay in the CPU cache.
-pub(crate) const PIECE_BYTES: u64 = 1 << 20;
+pub(crate) const CHUNK_BYTES: u64 = 1 << 20;
 
 /// How often a chunk waits for memory before the response is aborted. A waiting response holds at most one chunk, and
 /// stalled clients are disconnected much sooner.
-const ROOM_WAITS_MAX: u32 = 6;
+const MEMORY_WAITS_MAX: u32 = 6;
 
 /// Why a response was aborted.
 #[derive(Debug, Error)]
-pub(crate) enum Cut {
+pub(crate) enum Aborted {
     #[error("the stream was deleted or recreated during the read")]
     Gone,
     #[error("the response memory budget is exhausted")]
@@ -34,10 +34,10 @@ pub(crate) enum Cut {
     Unreadable,
 }
 
-type Piece = Result<Bytes, Cut>;
+type Chunk = Result<Bytes, Aborted>;
 
 /// The unsent chunks of a response.
-pub(crate) struct Pieces<S> {
+pub(crate) struct ChunkedBody<S> {
     app: Streams<S>,
     /// The request for the next chunk.
     request: ReadRequest,
@@ -49,10 +49,10 @@ pub(crate) struct Pieces<S> {
     /// Bytes not yet sent.
     left: u64,
     ready: Option<Bytes>,
-    next: Option<Pin<Box<dyn Future<Output = Piece> + Send>>>,
+    next: Option<Pin<Box<dyn Future<Output = Chunk> + Send>>>,
 }
 
-impl<S: Service> Pieces<S> {
+impl<S: Service> ChunkedBody<S> {
     /// The part of `answer` that its body does not hold, or `None` if the body is complete.
     pub(crate) fn behind(app: &Streams<S>, request: ReadRequest, asker: Asker, answer: &ReadAnswer) -> Option<Self> {
         let (at, end) = (Offset(answer.start.0 + answer.body.len() as u64), answer.next);
@@ -65,24 +65,24 @@ impl<S: Service> Pieces<S> {
     }
 
     /// Prepends the first chunk.
-    pub(crate) fn led_by(self, first: Bytes) -> Self {
+    pub(crate) fn with_first(self, first: Bytes) -> Self {
         Self { left: self.left + first.len() as u64, ready: Some(first), ..self }
     }
 
     /// Reads the next chunk.
-    fn ask(&self) -> Pin<Box<dyn Future<Output = Piece> + Send>> {
+    fn start_read(&self) -> Pin<Box<dyn Future<Output = Chunk> + Send>> {
         let length_max = self.end.since(self.at);
         let request = ReadRequest { from: ReadFrom::At(self.at), length_max, ..self.request.clone() };
-        Box::pin(piece(self.app.clone(), request, self.asker))
+        Box::pin(read_chunk(self.app.clone(), request, self.asker))
     }
 
     /// Polls the read of the next chunk, starting it if necessary.
-    fn read_on(&mut self, cx: &mut Context<'_>) -> Poll<Option<Piece>> {
+    fn read_on(&mut self, cx: &mut Context<'_>) -> Poll<Option<Chunk>> {
         if self.next.is_none() {
             if self.at >= self.end {
                 return Poll::Ready(None);
             }
-            self.next = Some(self.ask());
+            self.next = Some(self.start_read());
         }
         let Some(next) = &mut self.next else { return Poll::Ready(None) };
         let piece = std::task::ready!(next.as_mut().poll(cx));
@@ -95,36 +95,36 @@ impl<S: Service> Pieces<S> {
 }
 
 /// Reads a chunk with its memory reservation.
-async fn piece<S: Service>(app: Streams<S>, request: ReadRequest, asker: Asker) -> Piece {
+async fn read_chunk<S: Service>(app: Streams<S>, request: ReadRequest, asker: Asker) -> Chunk {
     let mut waits = 0;
     let answer = loop {
-        match app.service.read_begun(request.clone(), PIECE_BYTES, asker).await {
-            Err(Unavailable::ReadBytesExhausted) if waits < ROOM_WAITS_MAX => waits += 1,
-            Err(Unavailable::ReadBytesExhausted) => return Err(Cut::Room),
+        match app.service.read_begun(request.clone(), CHUNK_BYTES, asker).await {
+            Err(Unavailable::ReadBytesExhausted) if waits < MEMORY_WAITS_MAX => waits += 1,
+            Err(Unavailable::ReadBytesExhausted) => return Err(Aborted::Room),
             Err(why) => {
                 tracing::warn!(path = request.path, %why, "response aborted");
-                return Err(Cut::Unreadable);
+                return Err(Aborted::Unreadable);
             }
-            Ok(Err(_)) => return Err(Cut::Gone),
+            Ok(Err(_)) => return Err(Aborted::Gone),
             Ok(Ok(answer)) => break answer,
         }
     };
     if answer.body.is_empty() {
-        return Err(Cut::Gone);
+        return Err(Aborted::Gone);
     }
     let bytes = if S::READS_HOLD_ROOM { 0 } else { answer.body.len() as u64 };
-    let room = app.answers.wait(bytes, asker).await.ok_or(Cut::Room)?;
+    let room = app.answers.wait(bytes, asker).await.ok_or(Aborted::Room)?;
     Ok(room.around(answer.body))
 }
 
 // The polled future is boxed, and no other field is pinned.
-impl<S> Unpin for Pieces<S> {}
+impl<S> Unpin for ChunkedBody<S> {}
 
-impl<S: Service> HttpBody for Pieces<S> {
+impl<S: Service> HttpBody for ChunkedBody<S> {
     type Data = Bytes;
-    type Error = Cut;
+    type Error = Aborted;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Cut>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Aborted>>> {
         let this = &mut *self;
         let piece = match this.ready.take() {
             Some(ready) => ready,

@@ -20,26 +20,26 @@ const WAIT_MS_MAX: u64 = 1_000;
 const FORGET_MS: u64 = 10_000;
 
 /// The limit on tracked clients.
-const ASKERS_MAX: usize = 1_024;
+const CLIENTS_MAX: usize = 1_024;
 
 /// The limit on responses being delayed. Further ones are sent at once, so that delays cannot exhaust the server.
 const HELD_MAX: usize = 256;
 
 /// Rejection counts, by a hash of address and credential.
 #[derive(Debug)]
-pub(super) struct Patience {
+pub(super) struct Throttle {
     epoch: Instant,
-    askers: Limiter<u64>,
+    clients: Limiter<u64>,
     places: Semaphore,
 }
 
-impl Default for Patience {
+impl Default for Throttle {
     fn default() -> Self {
-        Self { epoch: Instant::now(), askers: Limiter::new(ASKERS_MAX), places: Semaphore::new(HELD_MAX) }
+        Self { epoch: Instant::now(), clients: Limiter::new(CLIENTS_MAX), places: Semaphore::new(HELD_MAX) }
     }
 }
 
-impl Patience {
+impl Throttle {
     /// Waits before a rejection is sent.
     pub(super) async fn hold(&self, asker: u64) {
         let wait = self.note(asker, Instant::now());
@@ -54,7 +54,7 @@ impl Patience {
     fn note(&self, asker: u64, now: Instant) -> Duration {
         let quota = Quota { limit: FREE, refill: Refill::Idle(FORGET_MS) };
         let now_ms = now.saturating_duration_since(self.epoch).as_millis() as u64;
-        let debt = -self.askers.charge(asker, quota, 1.0, now_ms).left as u64;
+        let debt = -self.clients.charge(asker, quota, 1.0, now_ms).left as u64;
         match debt.checked_sub(1) {
             None => Duration::ZERO,
             Some(further) => Duration::from_millis((WAIT_MS_MIN << further.min(8)).min(WAIT_MS_MAX)),
@@ -68,10 +68,10 @@ mod tests {
 
     #[test]
     fn delay_grows_with_rejections_and_resets_when_idle() {
-        let (patience, start) = (Patience::default(), Instant::now());
-        let waits: Vec<u128> = (0..9).map(|_| patience.note(1, start).as_millis()).collect();
+        let (throttle, start) = (Throttle::default(), Instant::now());
+        let waits: Vec<u128> = (0..9).map(|_| throttle.note(1, start).as_millis()).collect();
         assert_eq!(waits, [0, 0, 0, 100, 200, 400, 800, 1000, 1000]);
-        assert_eq!(patience.note(2, start), Duration::ZERO, "somebody else");
-        assert_eq!(patience.note(1, start + Duration::from_millis(FORGET_MS)), Duration::ZERO);
+        assert_eq!(throttle.note(2, start), Duration::ZERO, "somebody else");
+        assert_eq!(throttle.note(1, start + Duration::from_millis(FORGET_MS)), Duration::ZERO);
     }
 }

@@ -4,19 +4,19 @@
 //! others, which all send the same bytes. A slow client drops out and reads on its own until it catches up. The task
 //! reads while a client is waiting, and ends with its last client.
 
+pub(crate) mod buffer;
 pub(crate) mod encode;
-pub(crate) mod line;
 
 use crate::context;
 use crate::service::Service;
 use crate::streams::cursor;
+use buffer::{Event, EventBuffer, Found, Position};
 use encode::{AROUND_BYTES, Encoder, encode};
 use highwater_base::limits::LONG_POLL_MS_MAX;
 use highwater_base::{Incarnation, Offset};
 use highwater_node::rooms::Asker;
 use highwater_node::{ReadAnswer, ReadRequest};
 use highwater_stream::ReadFrom;
-use line::{Event, Found, Line, Standing};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -26,8 +26,8 @@ use tokio::task::AbortHandle;
 
 /// A server's fan-outs by stream and incarnation, each with its reader count.
 #[derive(Default)]
-pub(crate) struct Relays {
-    by_stream: Mutex<BTreeMap<Key, (Arc<Relay>, usize)>>,
+pub(crate) struct Fanouts {
+    by_stream: Mutex<BTreeMap<Key, (Arc<Fanout>, usize)>>,
     /// The total number of SSE clients.
     readers: AtomicUsize,
     next: AtomicU64,
@@ -35,14 +35,14 @@ pub(crate) struct Relays {
 
 type Key = (String, Incarnation);
 
-impl std::fmt::Debug for Relays {
+impl std::fmt::Debug for Fanouts {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Relays").field("readers", &self.readers()).finish_non_exhaustive()
     }
 }
 
 /// Counts an SSE client until dropped.
-pub(crate) struct Reader(Arc<Relays>);
+pub(crate) struct Reader(Arc<Fanouts>);
 
 impl Drop for Reader {
     fn drop(&mut self) {
@@ -50,7 +50,7 @@ impl Drop for Reader {
     }
 }
 
-impl Relays {
+impl Fanouts {
     /// The number of SSE clients.
     pub(crate) fn readers(&self) -> u64 {
         self.readers.load(Ordering::Relaxed) as u64
@@ -63,56 +63,56 @@ impl Relays {
     }
 
     /// Joins a stream's fan-out, starting it if necessary. `request` and `encoder` give the reader's position.
-    pub(crate) fn sit<S: Service>(
-        relays: &Arc<Self>,
+    pub(crate) fn join<S: Service>(
+        fanouts: &Arc<Self>,
         app: &context::Context<S>,
         request: &ReadRequest,
         next: Offset,
         encoder: &Encoder,
-    ) -> Option<Seat> {
+    ) -> Option<Membership> {
         let key = (request.path.clone(), request.incarnation?);
-        let id = relays.next.fetch_add(1, Ordering::Relaxed);
-        let mut by_stream = relays.lock();
-        let known = by_stream.get_mut(&key).map(|(relay, readers)| {
+        let id = fanouts.next.fetch_add(1, Ordering::Relaxed);
+        let mut by_stream = fanouts.lock();
+        let known = by_stream.get_mut(&key).map(|(fanout, readers)| {
             *readers += 1;
-            relay.clone()
+            fanout.clone()
         });
-        let relay = known.unwrap_or_else(|| {
-            let relay = Arc::new(Relay::new(Line::new(next, encoder.clone())));
-            by_stream.insert(key.clone(), (relay.clone(), 1));
+        let fanout = known.unwrap_or_else(|| {
+            let fanout = Arc::new(Fanout::new(EventBuffer::new(next, encoder.clone())));
+            by_stream.insert(key.clone(), (fanout.clone(), 1));
             drop(by_stream);
             // Release the lock first. A stopping runtime drops the task immediately, and its destructor takes the lock.
-            let pump = Pump {
+            let task_state = FanoutTask {
                 app: app.clone(),
-                relays: relays.clone(),
-                relay: relay.clone(),
+                fanouts: fanouts.clone(),
+                fanout: fanout.clone(),
                 key: key.clone(),
                 encoder: encoder.clone(),
             };
             let request = ReadRequest { from: ReadFrom::At(next), leader: false, ..request.clone() };
-            relay.task.get_or_init(|| tokio::spawn(pump.run(request)).abort_handle());
-            relay
+            fanout.task.get_or_init(|| tokio::spawn(task_state.run(request)).abort_handle());
+            fanout
         });
-        Some(Seat { relays: relays.clone(), key, relay, id, standing: None })
+        Some(Membership { fanouts: fanouts.clone(), key, fanout, id, slot: None })
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, (Arc<Relay>, usize)>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, (Arc<Fanout>, usize)>> {
         self.by_stream.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Removes a fan-out that accepts no more readers.
-    fn remove(&self, key: &Key, relay: &Arc<Relay>) {
+    fn remove(&self, key: &Key, fanout: &Arc<Fanout>) {
         let mut by_stream = self.lock();
-        if by_stream.get(key).is_some_and(|(known, _)| Arc::ptr_eq(known, relay)) {
+        if by_stream.get(key).is_some_and(|(known, _)| Arc::ptr_eq(known, fanout)) {
             by_stream.remove(key);
         }
     }
 
     /// Removes a reader. The last one stops the fan-out.
-    fn rise(&self, key: &Key, relay: &Arc<Relay>) {
+    fn leave(&self, key: &Key, fanout: &Arc<Fanout>) {
         let mut by_stream = self.lock();
         let Some((known, readers)) = by_stream.get_mut(key) else { return };
-        if !Arc::ptr_eq(known, relay) {
+        if !Arc::ptr_eq(known, fanout) {
             return;
         }
         *readers -= 1;
@@ -121,37 +121,37 @@ impl Relays {
         }
         by_stream.remove(key);
         drop(by_stream);
-        if let Some(task) = relay.task.get() {
+        if let Some(task) = fanout.task.get() {
             task.abort();
         }
     }
 }
 
 /// What the readers of one stream share.
-pub(crate) struct Relay {
-    line: Mutex<Line>,
+pub(crate) struct Fanout {
+    buffer: Mutex<EventBuffer>,
     /// Notified when a reader starts waiting again.
     wanted: Notify,
     task: OnceLock<AbortHandle>,
 }
 
-impl Relay {
-    fn new(line: Line) -> Self {
-        Self { line: Mutex::new(line), wanted: Notify::new(), task: OnceLock::new() }
+impl Fanout {
+    fn new(buffer: EventBuffer) -> Self {
+        Self { buffer: Mutex::new(buffer), wanted: Notify::new(), task: OnceLock::new() }
     }
 
-    fn line(&self) -> MutexGuard<'_, Line> {
+    fn buffer(&self) -> MutexGuard<'_, EventBuffer> {
         // Poisoning is harmless, because the buffer is consistent between calls.
-        self.line.lock().unwrap_or_else(PoisonError::into_inner)
+        self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn push(&self, event: Event) {
-        let wakers = self.line().push(event);
+        let wakers = self.buffer().push(event);
         wakers.into_values().for_each(std::task::Waker::wake);
     }
 
     fn end(&self) {
-        let wakers = self.line().end();
+        let wakers = self.buffer().end();
         wakers.into_values().for_each(std::task::Waker::wake);
     }
 
@@ -159,7 +159,7 @@ impl Relay {
         loop {
             // The one permit that `Notify` keeps is enough: only the pump waits.
             let notified = self.wanted.notified();
-            if self.line().is_wanted() {
+            if self.buffer().is_wanted() {
                 return;
             }
             notified.await;
@@ -168,28 +168,28 @@ impl Relay {
 }
 
 /// The task that reads and encodes for a fan-out.
-struct Pump<S> {
+struct FanoutTask<S> {
     app: context::Context<S>,
-    relays: Arc<Relays>,
-    relay: Arc<Relay>,
+    fanouts: Arc<Fanouts>,
+    fanout: Arc<Fanout>,
     key: Key,
     encoder: Encoder,
 }
 
-impl<S> Drop for Pump<S> {
+impl<S> Drop for FanoutTask<S> {
     fn drop(&mut self) {
         // New readers start another task. Current ones reconnect and get the error from their own read.
-        self.relays.remove(&self.key, &self.relay);
-        self.relay.end();
+        self.fanouts.remove(&self.key, &self.fanout);
+        self.fanout.end();
     }
 }
 
-impl<S: Service> Pump<S> {
+impl<S: Service> FanoutTask<S> {
     /// Reads until the stream ends or fails, or the server stops.
     async fn run(mut self, mut request: ReadRequest) {
         request.wait_ms = Some(LONG_POLL_MS_MAX);
         loop {
-            self.relay.wanted().await;
+            self.fanout.wanted().await;
             let read = tokio::select! {
                 read = self.app.service.read(request.clone()) => read,
                 () = self.app.closing.wait() => return,
@@ -199,13 +199,13 @@ impl<S: Service> Pump<S> {
                 continue;
             }
             // Reserve memory once for all readers, before encoding.
-            let Some(room) = self.app.answers.wait(room_bytes(&answer), Asker::NOBODY).await else { return };
+            let Some(room) = self.app.answers.wait(reserved_bytes(&answer), Asker::NOBODY).await else { return };
             let before = self.encoder.clone();
             let cursor = cursor::next(cursor::now_s(), None, 0);
             let (bytes, data) = encode(&mut self.encoder, &answer, cursor, false).unwrap_or_default();
             let bytes = room.around(bytes.into());
             request.from = ReadFrom::At(answer.next);
-            self.relay.push(Event {
+            self.fanout.push(Event {
                 start: answer.start,
                 before,
                 next: answer.next,
@@ -225,7 +225,7 @@ impl<S: Service> Pump<S> {
 
 /// The result of polling a fan-out.
 #[derive(Debug)]
-pub(crate) enum Heard {
+pub(crate) enum Polled {
     /// The next event.
     Event(Arc<Event>),
     /// The reader must continue on its own.
@@ -235,73 +235,73 @@ pub(crate) enum Heard {
 }
 
 /// A reader's membership in a fan-out.
-pub(crate) struct Seat {
-    relays: Arc<Relays>,
+pub(crate) struct Membership {
+    fanouts: Arc<Fanouts>,
     key: Key,
-    relay: Arc<Relay>,
+    fanout: Arc<Fanout>,
     id: u64,
-    standing: Option<Standing>,
+    slot: Option<Position>,
 }
 
-impl Seat {
+impl Membership {
     /// Polls for the event after offset `next`, given the reader's encoder state.
-    pub(crate) fn poll(&mut self, next: Offset, encoder: &Encoder, cx: &Context<'_>) -> Poll<Heard> {
-        let mut line = self.relay.line();
+    pub(crate) fn poll(&mut self, next: Offset, encoder: &Encoder, cx: &Context<'_>) -> Poll<Polled> {
+        let mut buffer = self.fanout.buffer();
         loop {
-            match self.standing {
+            match self.slot {
                 None => {
-                    let was_wanted = line.is_wanted();
-                    self.standing = line.stand(next, encoder);
-                    if self.standing.is_none() {
-                        return Poll::Ready(Heard::Apart);
+                    let was_wanted = buffer.is_wanted();
+                    self.slot = buffer.register(next, encoder);
+                    if self.slot.is_none() {
+                        return Poll::Ready(Polled::Apart);
                     }
-                    if !was_wanted && line.is_wanted() {
-                        self.relay.wanted.notify_one();
+                    if !was_wanted && buffer.is_wanted() {
+                        self.fanout.wanted.notify_one();
                     }
                 }
-                Some(Standing::Ahead) if line.has_reached(next) => {
-                    line.leave(Standing::Ahead);
-                    self.standing = None;
+                Some(Position::Ahead) if buffer.has_reached(next) => {
+                    buffer.leave(Position::Ahead);
+                    self.slot = None;
                 }
-                Some(Standing::Ahead) => break,
-                Some(Standing::Before(number)) => {
-                    let was_wanted = line.is_wanted();
-                    match line.take(number) {
+                Some(Position::Ahead) => break,
+                Some(Position::Before(number)) => {
+                    let was_wanted = buffer.is_wanted();
+                    match buffer.take(number) {
                         Found::Event(event) => {
-                            self.standing = Some(Standing::Before(number + 1));
-                            if !was_wanted && line.is_wanted() {
-                                self.relay.wanted.notify_one();
+                            self.slot = Some(Position::Before(number + 1));
+                            if !was_wanted && buffer.is_wanted() {
+                                self.fanout.wanted.notify_one();
                             }
-                            return Poll::Ready(Heard::Event(event));
+                            return Poll::Ready(Polled::Event(event));
                         }
-                        Found::Lost => self.standing = None,
+                        Found::Lost => self.slot = None,
                         Found::Nothing => break,
                     }
                 }
             }
         }
-        if line.has_ended() {
-            return Poll::Ready(Heard::Ended);
+        if buffer.has_ended() {
+            return Poll::Ready(Polled::Ended);
         }
-        line.wait(self.id, cx.waker());
+        buffer.wait(self.id, cx.waker());
         Poll::Pending
     }
 }
 
-impl Drop for Seat {
+impl Drop for Membership {
     fn drop(&mut self) {
-        let mut line = self.relay.line();
-        if let Some(standing) = self.standing.take() {
-            line.leave(standing);
+        let mut buffer = self.fanout.buffer();
+        if let Some(slot) = self.slot.take() {
+            buffer.leave(slot);
         }
-        line.forget(self.id);
-        drop(line);
-        self.relays.rise(&self.key, &self.relay);
+        buffer.forget(self.id);
+        drop(buffer);
+        self.fanouts.leave(&self.key, &self.fanout);
     }
 }
 
 /// The memory to reserve for a read result's events.
-pub(crate) fn room_bytes(answer: &ReadAnswer) -> u64 {
+pub(crate) fn reserved_bytes(answer: &ReadAnswer) -> u64 {
     // Base64 adds a third. Text with many short lines briefly needs more.
     answer.body.len() as u64 * 4 / 3 + AROUND_BYTES as u64
 }

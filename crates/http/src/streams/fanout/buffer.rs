@@ -52,7 +52,7 @@ impl Event {
 
 /// A reader's position in the buffer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum Position {
     /// Before the event with this number.
     Before(u64),
     /// Past the buffer's end, because its own read saw more.
@@ -73,11 +73,11 @@ pub(crate) enum Found {
 struct Entry {
     event: Arc<Event>,
     /// The number of readers for which this is the next event.
-    standing: usize,
+    slot: usize,
 }
 
 /// One stream's events, from its slowest reader to its end.
-pub(crate) struct Line {
+pub(crate) struct EventBuffer {
     /// The number of the first event in `events`.
     first: u64,
     events: VecDeque<Entry>,
@@ -95,7 +95,7 @@ pub(crate) struct Line {
     wakers: BTreeMap<u64, Waker>,
 }
 
-impl Line {
+impl EventBuffer {
     /// Creates a buffer that starts at `end` with this encoder state.
     pub(crate) fn new(end: Offset, state: Encoder) -> Self {
         let (events, wakers) = (VecDeque::new(), BTreeMap::new());
@@ -113,20 +113,20 @@ impl Line {
     }
 
     /// Registers a reader at this offset and encoder state. Returns `None` if it must read on its own.
-    pub(crate) fn stand(&mut self, position: Offset, state: &Encoder) -> Option<Standing> {
+    pub(crate) fn register(&mut self, position: Offset, state: &Encoder) -> Option<Position> {
         if position > self.end {
             self.ahead += 1;
-            return Some(Standing::Ahead);
+            return Some(Position::Ahead);
         }
         if position == self.end {
             let same = *state == self.state;
             self.at_end += usize::from(same);
-            return same.then(|| Standing::Before(self.first + self.events.len() as u64));
+            return same.then(|| Position::Before(self.first + self.events.len() as u64));
         }
         let fits = |entry: &Entry| entry.event.start == position && entry.event.before == *state;
         let at = self.events.iter().position(fits)?;
-        self.events[at].standing += 1;
-        Some(Standing::Before(self.first + at as u64))
+        self.events[at].slot += 1;
+        Some(Position::Before(self.first + at as u64))
     }
 
     /// Whether the buffer has reached `position`, so that a reader that was ahead can join.
@@ -135,18 +135,18 @@ impl Line {
     }
 
     /// Unregisters a reader.
-    pub(crate) fn leave(&mut self, standing: Standing) {
-        let number = match standing {
-            Standing::Ahead => {
+    pub(crate) fn leave(&mut self, slot: Position) {
+        let number = match slot {
+            Position::Ahead => {
                 self.ahead -= 1;
                 return;
             }
-            Standing::Before(number) => number,
+            Position::Before(number) => number,
         };
         // Readers that lost their position are no longer counted.
         let Some(at) = number.checked_sub(self.first) else { return };
         match usize::try_from(at).ok().and_then(|at| self.events.get_mut(at)) {
-            Some(entry) => entry.standing -= 1,
+            Some(entry) => entry.slot -= 1,
             None => self.at_end -= 1,
         }
         self.trim();
@@ -158,10 +158,10 @@ impl Line {
             return Found::Lost;
         };
         let Some(entry) = self.events.get_mut(at) else { return Found::Nothing };
-        entry.standing -= 1;
+        entry.slot -= 1;
         let event = Arc::clone(&entry.event);
         match self.events.get_mut(at + 1) {
-            Some(next) => next.standing += 1,
+            Some(next) => next.slot += 1,
             None => self.at_end += 1,
         }
         self.trim();
@@ -172,7 +172,7 @@ impl Line {
     pub(crate) fn push(&mut self, event: Event) -> BTreeMap<u64, Waker> {
         (self.end, self.state) = (event.next, event.after.clone());
         self.bytes += event.bytes.len();
-        self.events.push_back(Entry { event: Arc::new(event), standing: std::mem::take(&mut self.at_end) });
+        self.events.push_back(Entry { event: Arc::new(event), slot: std::mem::take(&mut self.at_end) });
         self.trim();
         std::mem::take(&mut self.wakers)
     }
@@ -201,7 +201,7 @@ impl Line {
     fn trim(&mut self) {
         while let Some(front) = self.events.front() {
             let over = self.events.len() > 1 && (self.bytes > BYTES_MAX || self.events.len() > EVENTS_MAX);
-            if front.standing > 0 && !over {
+            if front.slot > 0 && !over {
                 break;
             }
             self.bytes -= front.event.bytes.len();

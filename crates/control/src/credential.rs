@@ -116,7 +116,7 @@ impl Credential {
     /// The full key including its secret, to be shown once.
     #[must_use]
     pub fn reveal(&self) -> String {
-        format!("{MARK}{}_{}", self.id, self.secret)
+        format!("{PREFIX}{}_{}", self.id, self.secret)
     }
 }
 

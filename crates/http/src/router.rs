@@ -1,4 +1,4 @@
-//! Which request goes where, and the layers around all of them.
+//! Routes requests to services, with authorization and shared headers around them.
 
 use crate::admin::{self, Admin};
 use crate::auth::{self, Guard};
@@ -66,7 +66,7 @@ impl<S: Service> App<S> {
         Self { queues: context.of_node().map(Queues::new), context, streams, admin, mounted }
     }
 
-    /// What every listener serves; what it does not offer, its front keeps away.
+    /// All routes. Each listener's policy restricts which of them it serves.
     pub(crate) fn routes(self) -> Routes {
         let app = Arc::new(self.clone());
         let direct = move |request: Request| -> Answering {
@@ -118,7 +118,7 @@ async fn layer<S: Service>(State(context): State<Context<S>>, request: Request, 
     exchange.end(&context, response).await
 }
 
-/// The answer to HEAD: how long the body would be, and none.
+/// Turns a response into one for HEAD, which keeps the length but has no body.
 fn without_body(mut response: Response) -> Response {
     if let Some(length) = response.body().size_hint().exact()
         && !response.headers().contains_key(header::CONTENT_LENGTH)
@@ -217,17 +217,17 @@ fn copy_uri(uri: &Uri) -> Uri {
     target.and_then(|target| target.as_str().parse().ok()).unwrap_or_else(|| uri.clone())
 }
 
-/// What was found of a request's head.
+/// The result of authorizing a request.
 struct Judged {
     /// Whether it needs no key.
     open: bool,
-    /// Which pages may read the answer.
+    /// Which browser pages may read the response.
     pages: Pages,
-    /// Its body, and with it why it is refused, if it is.
+    /// Its body, with the error if it was rejected.
     body: Result<Body, (Error, Body)>,
 }
 
-/// Whether a request may be answered, and by what right.
+/// Authenticates and authorizes a request.
 fn judge<S: Service>(context: &Context<S>, head: &mut Parts, arrival: &Arrival, body: Body) -> Judged {
     let view = context.guard.view().or_else(|unavailable| {
         // An operator needs these most while there is no majority, and they reveal no stored data.
@@ -242,7 +242,7 @@ fn judge<S: Service>(context: &Context<S>, head: &mut Parts, arrival: &Arrival, 
             return Ok(None);
         }
         let authority = Guard::authenticate(view?, &head.headers, context.service.wall(), open)?;
-        // Of a stream the path decides, which is read where it is told from its parts.
+        // A stream's permission depends on its path, so the stream service checks it after parsing.
         if let Some(scope) = scope(head.uri.path()) {
             authority.permit_anywhere(scope)?;
         }
@@ -260,8 +260,7 @@ fn judge<S: Service>(context: &Context<S>, head: &mut Parts, arrival: &Arrival, 
     Judged { open, pages, body }
 }
 
-/// What is answered without a key of this server's: the probes, a browser's question before a request to a stream, and
-/// what has ways of its own to tell who asks.
+/// Whether a request needs no API key: probes, stream preflights, and routes with their own authentication.
 fn is_public(head: &Parts) -> bool {
     let path = head.uri.path();
     matches!(path, "/healthz" | "/readyz" | "/openapi.json")
@@ -277,7 +276,7 @@ fn is_monitoring(head: &Parts) -> bool {
         && matches!(head.uri.path(), "/metrics" | "/v1/admin/status" | "/v1/admin/cluster")
 }
 
-/// The scope that a path needs by itself; none for streams and queues. Whatever is not known here is administration.
+/// The scope that a path requires, or `None` for streams and queues. Unknown paths require admin.
 fn scope(path: &str) -> Option<Scope> {
     match path {
         "/metrics" | "/v1/admin/status" => Some(Scope::Metrics),
@@ -286,7 +285,7 @@ fn scope(path: &str) -> Option<Scope> {
     }
 }
 
-/// Notes who asks, now that the request's head can tell.
+/// Determines the client's address from the request's headers.
 fn arrive(head: &mut Parts) -> Arrival {
     let mut arrival = Arrival::of(&head.extensions);
     if !arrival.front.proxies.is_empty() {
@@ -296,7 +295,7 @@ fn arrive(head: &mut Parts) -> Arrival {
     arrival
 }
 
-/// Streams have paths of any depth in any spelling, so they are told apart here rather than by the router.
+/// Stream paths have any depth and encoding, so they are matched here instead of by the router.
 async fn fallback<S: Service>(app: &App<S>, head: &mut Parts, body: Body) -> Response {
     if let Some(redirect) = console::redirect(head) {
         return redirect;
@@ -314,7 +313,7 @@ async fn fallback<S: Service>(app: &App<S>, head: &mut Parts, body: Body) -> Res
         return Error::new(Code::NotFound, "unknown path; streams are under /v1/stream/ and queues under /v1/queues")
             .into_response();
     }
-    // Everything that needs no body drops it before its answer is made, so that what is left of it can follow.
+    // Handlers drop an unneeded body before responding, so that it can be drained.
     let answer = streams::dispatch(&app.streams, head, body).await;
     answer.unwrap_or_else(|error| error.towards(&head.uri).into_response())
 }

@@ -20,17 +20,17 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// `/healthz`: the process answers.
+/// `/healthz`: the process is running.
 pub(crate) async fn health() -> Response {
     ([(header::CACHE_CONTROL, "no-store")], "ok\n").into_response()
 }
 
-/// `/__ursula/live`: something answers here; nothing of the node is looked at.
+/// `/__ursula/live`: the listener responds. The node is not consulted.
 pub(crate) async fn live() -> Response {
     (StatusCode::NO_CONTENT, [(header::CACHE_CONTROL, "no-store")]).into_response()
 }
 
-/// `/readyz`: the node serves, or why it does not.
+/// `/readyz`: whether the node is ready, and if not, why.
 pub(crate) async fn ready<S: Service>(State(app): State<Admin<S>>, request: Request) -> Response {
     let arrival = Arrival::of(request.extensions());
     let no_store = [(header::CACHE_CONTROL, "no-store")];
@@ -54,8 +54,8 @@ pub(crate) async fn ready<S: Service>(State(app): State<Admin<S>>, request: Requ
     }
 }
 
-/// What a node that serves says of what lives beside it. A listener that has nothing else to offer is not ready without it;
-/// for the others streams come first, and the sentence is for people.
+/// The PDS's part of readiness. An unavailable PDS makes only a listener without other services unready. Elsewhere it
+/// just adds a message.
 fn beside<S>(app: &Admin<S>, arrival: &Arrival) -> Result<String, String> {
     let Some(Err(why)) = app.mounted.as_deref().map(|mounted| &mounted.routers) else {
         return Ok("ready\n".to_owned());
@@ -72,12 +72,12 @@ fn reason<'a>(arrival: &Arrival, why: &'a str) -> &'a str {
     if arrival.front.services.admin && arrival.client.to_canonical().is_loopback() { why } else { "unavailable" }
 }
 
-/// Whether any stream can be served: a node goes on beside damaged groups, and not with nothing else.
+/// Whether any group is serving. A node stays ready while only some groups are corrupt.
 fn serves(status: &Status) -> bool {
     status.failed.is_none() && status.groups.iter().any(|group| group.state == GroupState::Serving)
 }
 
-/// Asks the node how it is; it may take a moment, so not on a thread that serves others.
+/// Fetches the node's status on a blocking thread.
 async fn ask<S: Service>(app: &Admin<S>) -> Result<Status, Error> {
     let service = app.service.clone();
     let asked = tokio::task::spawn_blocking(move || service.status()).await;
@@ -117,7 +117,7 @@ pub(crate) async fn status<S: Service>(State(app): State<Admin<S>>, head: Parts)
     Ok(([(header::CACHE_CONTROL, "no-store")], Json(status)).into_response())
 }
 
-/// Asks what lives beside the node, if anything does; it may take a moment, so not on a thread that serves others.
+/// Queries the mounted service, if any, on a blocking thread.
 async fn told<S, T: Send + 'static>(
     app: &Admin<S>,
     ask: impl FnOnce(&dyn Told) -> T + Send + 'static,
@@ -138,7 +138,7 @@ fn certificate(tls: &Tls, now: Millis) -> Value {
     })
 }
 
-/// The ends of the certificates in use; two listeners may share a file.
+/// Renders each certificate's expiry time. Two listeners may share a file.
 fn render_certificates(certificates: &[Tls], out: &mut String) {
     let end = |tls: &Tls| Some((label("file", tls.certificate().display()), tls.validity()?.until.0 / 1_000));
     let ends = BTreeMap::from_iter(certificates.iter().filter_map(end));

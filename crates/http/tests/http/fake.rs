@@ -1,4 +1,4 @@
-//! A node in memory: the real machine of streams, bytes in a map, and faults on demand.
+//! An in-memory node with the real stream machine and injectable faults.
 
 use bytes::Bytes;
 use highwater_base::{Digest, Incarnation, Millis, Offset};
@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
-/// Where a request meets the node.
+/// A node method that a request can reach.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
     Route,
@@ -53,7 +53,7 @@ struct State {
     now: Millis,
     token: u64,
     faults: BTreeMap<Stage, Unavailable>,
-    /// What the next write, head or read is refused with in place of the machine's answer.
+    /// A rejection that replaces the result of the next write, head or read.
     refusal: Option<Refusal>,
     seen: Vec<Stage>,
     /// Readers that wait.
@@ -116,7 +116,7 @@ impl Fake {
         self.state().faults.clear();
     }
 
-    /// Answers the next request with a refusal that the machine gives only after events that are not built yet.
+    /// Rejects the next request with an error that is hard to provoke from the machine.
     pub fn refuse_next(&self, refusal: Refusal) {
         self.state().refusal = Some(refusal);
     }
@@ -127,7 +127,7 @@ impl Fake {
         state.now = state.now.plus(milliseconds);
     }
 
-    /// Nobody knows the keys.
+    /// Makes the control state unknown.
     pub fn forget_keys(&self) {
         self.0.view.send_replace(None);
     }
@@ -414,12 +414,12 @@ impl Service for Fake {
     }
 }
 
-/// The spelling of a body's digest.
+/// A body's digest in hexadecimal.
 pub fn digest(body: &[u8]) -> String {
     Digest::of(body).to_string()
 }
 
-/// The spelling of a snapshot's digest.
+/// A snapshot's digest in hexadecimal.
 pub fn snapshot_digest(content_type: &str, body: &[u8]) -> String {
     let length = (content_type.len() as u64).to_le_bytes();
     Digest::of(&[&length[..], content_type.as_bytes(), body].concat()).to_string()

@@ -31,6 +31,7 @@
 
 mod admin;
 mod auth;
+mod compat;
 mod console;
 mod context;
 mod core;
@@ -42,16 +43,18 @@ pub mod server;
 pub mod service;
 mod streams;
 
-pub use crate::core::{bounded, closing, cors, front, lanes, limiter, mount, network, options, outbound, tls};
+pub use crate::core::{bounded, closing, cors, limiter, mount, network, options, outbound, policy, threads, tls};
 pub use closing::Closing;
+#[doc(hidden)]
+pub use compat::*;
 pub use error::{Code, Error};
-pub use front::{Front, Services};
-pub use lanes::Lanes;
 pub use mount::Mounted;
 pub use network::Network;
 pub use options::HttpOptions;
+pub use policy::{ListenerPolicy, Services};
 pub use router::router;
 pub use server::{Listener, ServeError, Server, serve};
 pub use service::Service;
 pub use streams::{json_anything, parse_anything};
+pub use threads::ConnectionThreads;
 pub use tls::{Reloaded, Standing, Tls, TlsError, Validity};

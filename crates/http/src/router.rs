@@ -5,15 +5,15 @@ use crate::auth::{self, Guard};
 use crate::console;
 use crate::context::Context;
 use crate::core::cors::Pages;
-use crate::core::front::Arrival;
 use crate::core::mount::{self, Mounted};
 use crate::core::observe::Observed;
 use crate::core::options::HttpOptions;
 use crate::core::outbound::Outbound;
 use crate::core::paths::{below_streams, is_operator, is_queue_api, is_queues, is_xrpc};
+use crate::core::policy::Arrival;
 use crate::core::routes::{Answering, Routes};
 use crate::core::tls::Tls;
-use crate::core::{access, bounds, cors, date_header, drain};
+use crate::core::{access, cors, date_header, drain, head_limits};
 use crate::error::{Code, Error};
 use crate::queues::{self, Queues};
 use crate::service::Service;
@@ -35,7 +35,7 @@ use std::sync::Arc;
 type NodeRoutes = fn(Context<Handle>) -> Router;
 
 /// Services that need a real node. Their paths require the admin scope and an admin listener, unless `scope` and
-/// `Front::offers` say otherwise.
+/// `ListenerPolicy::offers` say otherwise.
 const NODE_SERVICES: &[NodeRoutes] = &[admin::cluster::routes, admin::streams::routes, |_| console::routes()];
 
 /// The states of all services.
@@ -157,7 +157,7 @@ impl Exchange {
             credential = credential.and_then(|value| HeaderValue::from_bytes(value.as_bytes()).ok());
         }
         let observed = Observed::begin(&head, &arrival);
-        let Judged { open, pages, body } = judge(context, &mut head, &arrival, body);
+        let Authorized { open, pages, body } = authorize(context, &mut head, &arrival, body);
         let exchange = Self {
             streams,
             xrpc: is_xrpc(head.uri.path()),
@@ -218,7 +218,7 @@ fn copy_uri(uri: &Uri) -> Uri {
 }
 
 /// The result of authorizing a request.
-struct Judged {
+struct Authorized {
     /// Whether it needs no key.
     open: bool,
     /// Which browser pages may read the response.
@@ -228,7 +228,7 @@ struct Judged {
 }
 
 /// Authenticates and authorizes a request.
-fn judge<S: Service>(context: &Context<S>, head: &mut Parts, arrival: &Arrival, body: Body) -> Judged {
+fn authorize<S: Service>(context: &Context<S>, head: &mut Parts, arrival: &Arrival, body: Body) -> Authorized {
     let view = context.guard.view().or_else(|unavailable| {
         // An operator needs these most while there is no majority, and they reveal no stored data.
         let node = context.of_node().filter(|_| is_monitoring(head));
@@ -236,7 +236,7 @@ fn judge<S: Service>(context: &Context<S>, head: &mut Parts, arrival: &Arrival, 
     });
     let open = arrival.front.open && view.as_ref().is_ok_and(|view| !view.is_keyed());
     let pages = access::pages(head, &arrival.front, open);
-    let fits = bounds::check_head(head).and_then(|()| access::check(head, arrival, &pages, open));
+    let fits = head_limits::check_head(head).and_then(|()| access::check(head, arrival, &pages, open));
     let authority = fits.and_then(|()| {
         if is_public(head) {
             return Ok(None);
@@ -257,7 +257,7 @@ fn judge<S: Service>(context: &Context<S>, head: &mut Parts, arrival: &Arrival, 
             metered
         }
     };
-    Judged { open, pages, body }
+    Authorized { open, pages, body }
 }
 
 /// Whether a request needs no API key: probes, stream preflights, and routes with their own authentication.

@@ -5,11 +5,11 @@ pub use crate::core::listener::{Listener, ServeError, serve};
 use crate::context::Context;
 use crate::core::closing::Closing;
 use crate::core::connection::Acceptor;
-use crate::core::lanes::Lanes;
 use crate::core::listener::{listen, watch};
 use crate::core::mount::Mounted;
 use crate::core::options::HttpOptions;
 use crate::core::outbound::Outbound;
+use crate::core::threads::ConnectionThreads;
 use crate::router::App;
 use crate::service::Service;
 use std::pin::Pin;
@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 pub struct Server<S> {
     context: Context<S>,
     mounted: Option<Arc<Mounted>>,
-    lanes: Lanes,
+    lanes: ConnectionThreads,
     webhooks: Outbound,
 }
 
@@ -31,7 +31,7 @@ impl<S: Service> Server<S> {
         Self {
             context: Context::new(service, options),
             mounted: None,
-            lanes: Lanes::default(),
+            lanes: ConnectionThreads::default(),
             webhooks: Outbound::new(Vec::new()),
         }
     }
@@ -57,7 +57,7 @@ impl<S: Service> Server<S> {
 
     /// Serves its connections on threads of their own, rather than on the runtime that accepts them.
     #[must_use]
-    pub fn over(self, lanes: Lanes) -> Self {
+    pub fn over(self, lanes: ConnectionThreads) -> Self {
         Self { lanes, ..self }
     }
 

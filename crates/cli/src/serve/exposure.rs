@@ -3,7 +3,7 @@
 use crate::config::ListenerSettings;
 use crate::exit::{self, Status};
 use anyhow::{Context as _, Result, bail};
-use highwater_http::{Front, Listener, Tls};
+use highwater_http::{Listener, ListenerPolicy, Tls};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use tokio::net::TcpListener;
@@ -108,7 +108,7 @@ impl Planned {
         let socket = TcpListener::bind(self.address).await;
         let socket = socket.map_err(|error| self.unopened(&error))?;
         let ListenerSettings { services, proxies, url_public, origins, .. } = self.settings;
-        Ok(Listener { socket, tls: self.tls, front: Front { open, services, url_public, proxies, origins } })
+        Ok(Listener { socket, tls: self.tls, front: ListenerPolicy { open, services, url_public, proxies, origins } })
     }
 }
 

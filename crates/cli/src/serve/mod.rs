@@ -14,7 +14,7 @@ use crate::config::Settings;
 use crate::exit::{self, Status};
 use anyhow::{Context as _, Result, bail};
 use highwater_disk::{OsDisk, SystemClock, SystemRandom};
-use highwater_http::{HttpOptions, Lanes, Server, Tls};
+use highwater_http::{ConnectionThreads, HttpOptions, Server, Tls};
 use highwater_node::{Config, Handle, Node};
 use std::path::Path;
 use std::sync::Arc;
@@ -135,7 +135,7 @@ async fn serve(settings: &Settings) -> Result<()> {
     greet(&listeners, &data, &handle, settings.log_is_json()?)?;
 
     let (stop_now, stopped) = tokio::sync::oneshot::channel::<()>();
-    let lanes = Lanes::start().context("cannot start the connection threads")?;
+    let lanes = ConnectionThreads::start().context("cannot start the connection threads")?;
     let mut server = Server::new(handle.clone(), options).over(lanes).with_webhooks(webhooks);
     if let Some(accounts) = &accounts {
         server = server.beside(accounts.mounted.clone());

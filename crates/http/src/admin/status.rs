@@ -2,9 +2,9 @@
 
 use crate::admin::state::Admin;
 use crate::auth::Authority;
-use crate::core::front::Arrival;
 use crate::core::metrics::{self, family, label, number};
-use crate::core::mount::{Number, Told};
+use crate::core::mount::{Number, StatusSource};
+use crate::core::policy::Arrival;
 use crate::core::tls::Tls;
 use crate::error::{Code, Error};
 use crate::service::Service;
@@ -36,7 +36,7 @@ pub(crate) async fn ready<S: Service>(State(app): State<Admin<S>>, request: Requ
     let no_store = [(header::CACHE_CONTROL, "no-store")];
     // A member forwards requests, so it needs no group of its own.
     let member = app.of_node().is_some_and(|node| node.service.is_member());
-    match ask(&app).await {
+    match node_status(&app).await {
         Ok(status) if member && status.failed.is_none() && !app.service.ready() => {
             let why = match status.health.impairment {
                 Some(impairment) => format!("{}\n", reason(&arrival, &format!("this node {impairment}"))),
@@ -78,7 +78,7 @@ fn serves(status: &Status) -> bool {
 }
 
 /// Fetches the node's status on a blocking thread.
-async fn ask<S: Service>(app: &Admin<S>) -> Result<Status, Error> {
+async fn node_status<S: Service>(app: &Admin<S>) -> Result<Status, Error> {
     let service = app.service.clone();
     let asked = tokio::task::spawn_blocking(move || service.status()).await;
     asked.map_err(|_| Error::new(Code::Internal, "cannot get the node status"))
@@ -105,9 +105,9 @@ fn why_not(status: &Status) -> String {
 pub(crate) async fn status<S: Service>(State(app): State<Admin<S>>, head: Parts) -> Result<Response, Error> {
     let now = app.service.wall();
     let status = json!({
-        "node": ask(&app).await?,
+        "node": node_status(&app).await?,
         "disk_pressure": app.of_node().is_some_and(|node| node.service.disk_pressure()),
-        "pds": told(&app, |told| told.status()).await?,
+        "pds": query_mounted(&app, |told| told.status()).await?,
         "http": {
             "mode": if Authority::of(&head)?.view.is_keyed() { "keyed" } else { "open" },
             "request_bytes_max": app.options.request_bytes_max,
@@ -118,12 +118,12 @@ pub(crate) async fn status<S: Service>(State(app): State<Admin<S>>, head: Parts)
 }
 
 /// Queries the mounted service, if any, on a blocking thread.
-async fn told<S, T: Send + 'static>(
+async fn query_mounted<S, T: Send + 'static>(
     app: &Admin<S>,
-    ask: impl FnOnce(&dyn Told) -> T + Send + 'static,
+    ask: impl FnOnce(&dyn StatusSource) -> T + Send + 'static,
 ) -> Result<Option<T>, Error> {
     let Some(mounted) = app.mounted.clone() else { return Ok(None) };
-    let asked = tokio::task::spawn_blocking(move || ask(&*mounted.told)).await;
+    let asked = tokio::task::spawn_blocking(move || node_status(&*mounted.told)).await;
     asked.map(Some).map_err(|_| Error::new(Code::Internal, "cannot get the PDS status"))
 }
 
@@ -150,7 +150,7 @@ fn render_certificates(certificates: &[Tls], out: &mut String) {
 
 /// `/metrics`: OpenMetrics text.
 pub(crate) async fn metrics<S: Service>(State(app): State<Admin<S>>) -> Result<Response, Error> {
-    let status = ask(&app).await?;
+    let status = node_status(&app).await?;
     let mut out = String::new();
     app.counts.render(&mut out);
     metrics::render_traffic(&app.traffic, &mut out);
@@ -174,7 +174,7 @@ pub(crate) async fn metrics<S: Service>(State(app): State<Admin<S>>) -> Result<R
         let queues = crate::admin::queues::metrics(&node.service);
         out += &tokio::time::timeout(Duration::from_millis(500), queues).await.unwrap_or_default();
     }
-    for Number { name, kind, help, value } in told(&app, |told| told.numbers()).await?.unwrap_or_default() {
+    for Number { name, kind, help, value } in query_mounted(&app, |told| told.numbers()).await?.unwrap_or_default() {
         number(&mut out, name, kind, help, value);
     }
     crate::admin::process::render(status.uptime_ms, app.service.wall(), &mut out);

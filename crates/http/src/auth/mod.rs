@@ -12,8 +12,8 @@ mod throttle;
 pub(crate) use live::{guarded, until};
 pub(crate) use quota::{check as check_quota, check_storage};
 
-use crate::core::front::Arrival;
-use crate::core::places;
+use crate::core::permits;
+use crate::core::policy::Arrival;
 use crate::error::{Code, Error};
 use crate::names;
 use crate::service::Service;
@@ -168,7 +168,7 @@ pub(crate) fn asker(credential: Option<&HeaderValue>, client: IpAddr) -> u64 {
 /// The client charged for a response's memory: its key, or else its IPv4 address or IPv6 /64.
 pub(crate) fn room_of(head: &Parts) -> Asker {
     let key = head.extensions.get::<Authority>().and_then(Authority::key_id);
-    let address = key.is_none().then(|| places::site(Arrival::of(&head.extensions).client));
+    let address = key.is_none().then(|| permits::site(Arrival::of(&head.extensions).client));
     let mut asker = DefaultHasher::new();
     (key.map(|key| key.to_string()), address).hash(&mut asker);
     Asker::numbered(asker.finish())

@@ -11,8 +11,8 @@
 //! would ever see that key.
 
 use crate::core::cors::Pages;
-use crate::core::front::{Arrival, Front};
 use crate::core::paths::{below_streams, is_xrpc};
+use crate::core::policy::{Arrival, ListenerPolicy};
 use crate::error::{Code, Error};
 use crate::names;
 use axum::http::request::Parts;
@@ -79,7 +79,7 @@ fn closed(head: &Parts, arrival: &Arrival) -> Result<(), Error> {
 }
 
 /// Which browser pages may read the response.
-pub(crate) fn pages(head: &Parts, front: &Front, open: bool) -> Pages {
+pub(crate) fn pages(head: &Parts, front: &ListenerPolicy, open: bool) -> Pages {
     if !open {
         return Pages::All;
     }
@@ -153,7 +153,7 @@ fn is_loopback(host: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::front::Services;
+    use crate::core::policy::Services;
     use axum::http::Request;
 
     fn judge(method: &str, headers: &[(&str, &str)]) -> Result<(), Code> {
@@ -256,7 +256,7 @@ mod tests {
     /// owner out.
     #[test]
     fn allowed_page_can_use_only_streams() {
-        let front = Front { origins: vec!["https://app.example.com".to_owned()], ..Front::default() };
+        let front = ListenerPolicy { origins: vec!["https://app.example.com".to_owned()], ..ListenerPolicy::default() };
         let arrival = Arrival::new("127.0.0.1:1".parse().expect("an address"), false, std::sync::Arc::new(front));
         let judge = |path: &str, origin: &str| {
             let request = Request::builder().method("POST").uri(path);
@@ -276,7 +276,7 @@ mod tests {
 
     #[test]
     fn unknown_paths_count_as_admin() {
-        let with = |services| Front { services, ..Front::default() };
+        let with = |services| ListenerPolicy { services, ..ListenerPolicy::default() };
         let streams = with(Services { streams: true, ..Services::NONE });
         let admin = with(Services { admin: true, ..Services::NONE });
         let xrpc = with(Services { xrpc: true, ..Services::NONE });
@@ -305,7 +305,11 @@ mod tests {
 
     #[test]
     fn listener_behind_a_proxy_serves_only_that_proxy() {
-        let front = Front { open: false, proxies: vec!["10.0.0.0/8".parse().expect("a network")], ..Front::default() };
+        let front = ListenerPolicy {
+            open: false,
+            proxies: vec!["10.0.0.0/8".parse().expect("a network")],
+            ..ListenerPolicy::default()
+        };
         let front = std::sync::Arc::new(front);
         for (peer, path, secure, answered) in [
             ("10.0.0.1:1", "/v1/stream/a", false, true),

@@ -1,13 +1,13 @@
 //! Serves one connection: the TLS handshake, HTTP/1.1 or HTTP/2, and their limits.
 
-use crate::core::bounds::HEAD_BYTES_MAX;
 use crate::core::closing::Closing;
-use crate::core::front::{Arrival, Front};
+use crate::core::head_limits::HEAD_BYTES_MAX;
 use crate::core::head_timer::HeadTimer;
 use crate::core::options::HttpOptions;
-use crate::core::places::Permits;
+use crate::core::permits::Permits;
+use crate::core::policy::{Arrival, ListenerPolicy};
 use crate::core::routes::{Answering, Routes};
-use crate::core::timed::{Held, Timed};
+use crate::core::stall_timeout::{Held, Timed};
 use crate::core::traffic::{self, Traffic};
 use crate::core::wakeups::rarely;
 use axum::body::Body;
@@ -64,7 +64,7 @@ impl Acceptor {
         stream: TcpStream,
         (peer, held): (SocketAddr, Held),
         tls: Option<TlsAcceptor>,
-        front: Arc<Front>,
+        front: Arc<ListenerPolicy>,
         routes: Routes,
     ) {
         if let Err(error) = stream.set_nodelay(true) {

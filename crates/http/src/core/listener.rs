@@ -2,12 +2,12 @@
 
 use crate::core::closing::Closing;
 use crate::core::connection::Acceptor;
-use crate::core::front::{Front, Services};
-use crate::core::lanes::Lanes;
 use crate::core::network::Network;
 use crate::core::options::HttpOptions;
+use crate::core::policy::{ListenerPolicy, Services};
 use crate::core::routes::Routes;
-use crate::core::timed::Held;
+use crate::core::stall_timeout::Held;
+use crate::core::threads::ConnectionThreads;
 use crate::core::tls::{Reloaded, Standing, Tls};
 use crate::core::traffic::{self, Traffic};
 use axum::Router;
@@ -52,7 +52,7 @@ pub struct Listener {
     /// The TLS configuration, if any.
     pub tls: Option<Tls>,
     /// What is served, and to whom.
-    pub front: Front,
+    pub front: ListenerPolicy,
 }
 
 impl Listener {
@@ -83,13 +83,13 @@ pub async fn serve(
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ServeError> {
     let acceptor = Acceptor::new(options, Closing::default(), Arc::default());
-    let listener = Listener { socket: listener, tls: None, front: Front::default() };
+    let listener = Listener { socket: listener, tls: None, front: ListenerPolicy::default() };
     listen(Arc::new(acceptor), Arc::default(), vec![listener], router.into(), shutdown).await
 }
 
 pub(crate) async fn listen(
     acceptor: Arc<Acceptor>,
-    lanes: Arc<Lanes>,
+    lanes: Arc<ConnectionThreads>,
     listeners: Vec<Listener>,
     routes: Routes,
     shutdown: impl Future<Output = ()>,
@@ -124,7 +124,12 @@ pub(crate) async fn listen(
 }
 
 /// Accepts connections until shutdown, and returns those still open.
-async fn accept(acceptor: Arc<Acceptor>, lanes: Arc<Lanes>, listener: Listener, routes: Routes) -> JoinSet<()> {
+async fn accept(
+    acceptor: Arc<Acceptor>,
+    lanes: Arc<ConnectionThreads>,
+    listener: Listener,
+    routes: Routes,
+) -> JoinSet<()> {
     let mut connections = JoinSet::new();
     let front = Arc::new(listener.front);
     let public = front.services.streams || front.services.xrpc;

@@ -7,8 +7,8 @@
 //! Every request has a [`ConnectInfo`] with the client's address. An upgraded connection keeps its permit until it
 //! closes, and its owner must close it when [`crate::Server::closing`] begins.
 
-use crate::core::front::Arrival;
 use crate::core::paths::is_xrpc;
+use crate::core::policy::Arrival;
 use crate::error::{Code, Error};
 use axum::Router;
 use axum::body::Body;
@@ -36,7 +36,7 @@ pub struct Number {
 }
 
 /// Supplies a mounted service's part of the status page and the metrics.
-pub trait Told: Send + Sync {
+pub trait StatusSource: Send + Sync {
     /// Its part of the status; may block for a moment.
     fn status(&self) -> Value;
 
@@ -59,7 +59,7 @@ pub struct Mounted {
     /// Its routers, or the reason why it is unavailable.
     pub routers: Result<Routers, String>,
     /// Its status and metrics.
-    pub told: Arc<dyn Told>,
+    pub told: Arc<dyn StatusSource>,
 }
 
 impl fmt::Debug for Mounted {
@@ -111,3 +111,6 @@ pub(crate) fn refusal(error: &Error) -> Response {
     response.extensions_mut().insert(error.code());
     response
 }
+
+#[doc(hidden)]
+pub use self::StatusSource as Told;

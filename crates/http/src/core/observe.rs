@@ -1,9 +1,9 @@
 //! Records each completed request in the metrics and the log.
 
-use crate::core::front::Arrival;
 use crate::core::metrics::{Counts, Work};
 use crate::core::options::HttpOptions;
 use crate::core::paths::{below_streams, is_receive, is_send};
+use crate::core::policy::Arrival;
 use crate::core::traffic::Traffic;
 use crate::error::Code;
 use axum::http::request::Parts;

@@ -1,7 +1,7 @@
 //! Renders the responses to writes.
 
-use crate::core::front::Arrival;
 use crate::core::headers::{durability, set, set_number, set_offset};
+use crate::core::policy::Arrival;
 use crate::error::Error;
 use crate::names;
 use axum::http::request::Parts;

@@ -3,7 +3,7 @@
 use crate::node::open;
 use crate::wire::{Answer, Server};
 use highwater_base::Digest;
-use highwater_http::{Front, HttpOptions, Services};
+use highwater_http::{HttpOptions, ListenerPolicy, Services};
 use serde_json::Value;
 
 const BACKUPS: &str = "/v1/admin/backups";
@@ -114,7 +114,7 @@ fn backup_needs_an_admin_key_and_listener() {
         assert_eq!(server.ask(method, target, &[], b"").status, 401, "{method} {target}");
         assert_eq!(server.ask(method, target, &[("authorization", &other)], b"").status, 403, "{method} {target}");
     }
-    let front = Front { services: Services { streams: true, ..Services::NONE }, ..Front::default() };
+    let front = ListenerPolicy { services: Services { streams: true, ..Services::NONE }, ..ListenerPolicy::default() };
     let mut public = Server::behind(node.handle(), HttpOptions::default(), front, None);
     for (method, target) in &asks {
         let answer = public.ask(method, target, &[("authorization", &admin)], b"");

@@ -4,7 +4,7 @@ use crate::fake::Fake;
 use crate::wire::{Answer, Server, request};
 use axum::body::Body;
 use axum::http::{Request, Version};
-use highwater_http::{Front, HttpOptions, ServeError, router, serve};
+use highwater_http::{HttpOptions, ListenerPolicy, ServeError, router, serve};
 use http_body_util::BodyExt;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::io::{Read, Write};
@@ -62,7 +62,7 @@ fn cross_site_page_can_neither_write_nor_read() {
 
 #[test]
 fn local_or_configured_origin_may_use_streams() {
-    let front = Front { origins: vec!["https://app.example.com".to_owned()], ..Front::default() };
+    let front = ListenerPolicy { origins: vec!["https://app.example.com".to_owned()], ..ListenerPolicy::default() };
     let server = Server::behind(Fake::new(), HttpOptions::default(), front, None);
     server.ask("PUT", PATH, &[TEXT], b"");
     for origin in ["http://localhost:5173", "http://127.0.0.1:8080", "https://app.example.com"] {

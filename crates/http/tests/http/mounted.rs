@@ -8,8 +8,8 @@ use axum::extract::{ConnectInfo, Request};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use highwater_http::mount::{Mounted, Number, Routers, Told};
-use highwater_http::{Closing, Front, HttpOptions, Services};
+use highwater_http::mount::{Mounted, Number, Routers, StatusSource};
+use highwater_http::{Closing, HttpOptions, ListenerPolicy, Services};
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use std::io::{Read, Write};
@@ -19,7 +19,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 struct Page;
 
-impl Told for Page {
+impl StatusSource for Page {
     fn status(&self) -> Value {
         json!({ "accounts": 3 })
     }
@@ -62,7 +62,7 @@ fn routers(closing: Closing) -> Routers {
 }
 
 /// A server whose PDS is available or not.
-fn server(front: Front, broken: Option<&str>) -> Server {
+fn server(front: ListenerPolicy, broken: Option<&str>) -> Server {
     let server = highwater_http::Server::new(Fake::new(), HttpOptions::default());
     let routers = broken.map_or_else(|| Ok(routers(server.closing())), |why| Err(why.to_owned()));
     let mounted = Mounted { routers, told: Arc::new(Page) };
@@ -71,7 +71,7 @@ fn server(front: Front, broken: Option<&str>) -> Server {
 
 #[test]
 fn xrpc_needs_no_key_and_pds_management_does() {
-    let server = server(Front::default(), None);
+    let server = server(ListenerPolicy::default(), None);
     assert_eq!(server.ask("GET", "/v1/pds/accounts", &[], b"").text(), "accounts", "open, on loopback");
     let made = server.ask("POST", "/v1/keys", &[], br#"{"scopes":["admin"]}"#);
     let admin = format!("Bearer {}", secret(&made));
@@ -97,7 +97,7 @@ fn xrpc_needs_no_key_and_pds_management_does() {
 /// The open mode host check applies here too, with an XRPC error body.
 #[test]
 fn open_mode_restricts_xrpc_to_this_machine() {
-    let server = server(Front::default(), None);
+    let server = server(ListenerPolicy::default(), None);
     assert_eq!(server.ask("GET", "/xrpc/whoami", &[("host", "7f3a9c.localhost:4437")], b"").status, 200);
     let refused = server.ask("GET", "/xrpc/whoami", &[("host", "pds.example.com")], b"");
     assert_eq!((refused.status, &value(&refused)["error"]), (421, &json!("MisdirectedRequest")));
@@ -107,7 +107,7 @@ fn open_mode_restricts_xrpc_to_this_machine() {
 #[test]
 fn unavailable_pds_gives_its_reason_and_streams_work() {
     let why = "the log is damaged at 17";
-    let server = server(Front::default(), Some(why));
+    let server = server(ListenerPolicy::default(), Some(why));
     let refused = server.ask("GET", "/xrpc/whoami", &[], b"");
     assert_eq!((refused.status, &value(&refused)["error"]), (503, &json!("PdsUnavailable")));
     assert_eq!(value(&refused)["message"], "the PDS is unavailable");
@@ -116,7 +116,7 @@ fn unavailable_pds_gives_its_reason_and_streams_work() {
     assert!(ready.status == 200 && ready.text().contains(why), "{}", ready.text());
     assert_eq!(server.ask("PUT", "/v1/stream/a", &[("content-type", "text/plain")], b"x").status, 201);
     drop(server);
-    let alone = Front { services: Services { xrpc: true, ..Services::NONE }, ..Front::default() };
+    let alone = ListenerPolicy { services: Services { xrpc: true, ..Services::NONE }, ..ListenerPolicy::default() };
     let server = self::server(alone, Some(why));
     let ready = server.ask("GET", "/readyz", &[], b"");
     assert_eq!(ready.status, 503, "it has nothing else to offer");
@@ -129,11 +129,11 @@ fn xrpc_errors_of_this_crate_are_documented() {
     const PAGE: &str = include_str!("../../../../docs/reference/xrpc.md");
     let (_, section) = PAGE.split_once("### Listener errors").expect("the page has the section");
     let section = section.split("\n## ").next().unwrap_or_default();
-    let open = server(Front::default(), None);
+    let open = server(ListenerPolicy::default(), None);
     let none = Server::start(Fake::new());
     let page = [("origin", "https://example.com"), ("sec-fetch-site", "cross-site"), ("content-type", "text/plain")];
     let answers = [
-        server(Front::default(), Some("damaged")).ask("GET", "/xrpc/whoami", &[], b""),
+        server(ListenerPolicy::default(), Some("damaged")).ask("GET", "/xrpc/whoami", &[], b""),
         open.ask("GET", "/xrpc/whoami", &[("host", "pds.example.com")], b""),
         none.ask("GET", "/xrpc/whoami", &[], b""),
         open.ask("POST", "/xrpc/write", &page, b"x"),
@@ -162,7 +162,7 @@ fn server_without_a_pds_says_so() {
 /// Regression: an upgraded connection was no longer counted or awaited at shutdown.
 #[test]
 fn upgraded_socket_keeps_its_permit_and_ends_at_shutdown() {
-    let mut server = server(Front::default(), None);
+    let mut server = server(ListenerPolicy::default(), None);
     let mut socket = server.connect();
     let upgrade = [("connection", "upgrade"), ("upgrade", "echo")];
     socket.write_all(&request("GET", "/xrpc/socket", &upgrade, b"")).expect("it is taken");

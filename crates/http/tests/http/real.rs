@@ -4,7 +4,7 @@ use crate::keys::secret;
 use crate::wire::{Answer, Server};
 use highwater_disk::{SimDisk, SystemClock, SystemRandom};
 use highwater_http::outbound::Outbound;
-use highwater_http::{Front, HttpOptions, Network};
+use highwater_http::{HttpOptions, ListenerPolicy, Network};
 use highwater_node::{Config, Node};
 use serde_json::Value;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ impl Real {
             .expect("opens");
         let webhooks = Outbound::with_resolver(allow.to_vec(), Arc::new(|_: &str| Ok(vec![[127, 0, 0, 1].into()])));
         let server = highwater_http::Server::new(node.handle(), HttpOptions::default()).with_webhooks(webhooks);
-        Self { server: Server::built(server, Front::default(), None), node, disk, token: None }
+        Self { server: Server::built(server, ListenerPolicy::default(), None), node, disk, token: None }
     }
 
     /// Restarts from checkpoints, with these networks allowed for webhooks.

@@ -5,7 +5,7 @@ use crate::wire::{Answer, Server, request};
 use axum::body::Body;
 use axum::http::Request;
 use highwater_base::Millis;
-use highwater_http::{Front, HttpOptions, Reloaded, Standing, Tls, TlsError};
+use highwater_http::{HttpOptions, ListenerPolicy, Reloaded, Standing, Tls, TlsError};
 use http_body_util::BodyExt;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::pki_types::pem::PemObject;
@@ -76,7 +76,7 @@ impl Pair {
 
 fn start(pair: &Pair, options: HttpOptions) -> (Server, Tls) {
     let tls = pair.load();
-    (Server::behind(Fake::new(), options, Front::default(), Some(tls.clone())), tls)
+    (Server::behind(Fake::new(), options, ListenerPolicy::default(), Some(tls.clone())), tls)
 }
 
 /// A client configuration that trusts only `pem`.

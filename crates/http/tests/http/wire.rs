@@ -1,6 +1,6 @@
 //! A server on a loopback port, and a client that sends exactly the bytes it is told to.
 
-use highwater_http::{Front, HttpOptions, Listener, Service, Tls};
+use highwater_http::{HttpOptions, Listener, ListenerPolicy, Service, Tls};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
@@ -23,16 +23,16 @@ impl Server {
     }
 
     pub fn with<S: Service>(service: S, options: HttpOptions) -> Self {
-        Self::behind(service, options, Front::default(), None)
+        Self::behind(service, options, ListenerPolicy::default(), None)
     }
 
     /// A server with this listener policy, and optionally TLS.
-    pub fn behind<S: Service>(service: S, options: HttpOptions, front: Front, tls: Option<Tls>) -> Self {
+    pub fn behind<S: Service>(service: S, options: HttpOptions, front: ListenerPolicy, tls: Option<Tls>) -> Self {
         Self::built(highwater_http::Server::new(service, options), front, tls)
     }
 
     /// Runs a prebuilt server.
-    pub fn built<S: Service>(server: highwater_http::Server<S>, front: Front, tls: Option<Tls>) -> Self {
+    pub fn built<S: Service>(server: highwater_http::Server<S>, front: ListenerPolicy, tls: Option<Tls>) -> Self {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("a port");
@@ -43,7 +43,7 @@ impl Server {
             let until = async {
                 stopped.await.ok();
             };
-            let lanes = highwater_http::Lanes::start().expect("threads");
+            let lanes = highwater_http::ConnectionThreads::start().expect("threads");
             server.over(lanes).serve(vec![listener], until).await.expect("a loopback listener is served");
         });
         Self { address, runtime, stop: Some(stop), serving: Some(serving) }

@@ -2,7 +2,7 @@
 
 use super::relays::Relays;
 use highwater_host::Host;
-use highwater_http::mount::{Mounted, Number, Told};
+use highwater_http::mount::{Mounted, Number, StatusSource};
 use highwater_xrpc::{Context, operator};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 /// The status of a running PDS.
 pub struct Page(pub Host, pub Arc<Context>, pub Arc<Relays>);
 
-impl Told for Page {
+impl StatusSource for Page {
     fn status(&self) -> Value {
         operator::status(&self.1, &*self.2)
     }
@@ -40,7 +40,7 @@ impl Told for Page {
 /// The status of a PDS that failed to open.
 struct Refused(String);
 
-impl Told for Refused {
+impl StatusSource for Refused {
     fn status(&self) -> Value {
         json!({ "serving": false, "reason": self.0 })
     }

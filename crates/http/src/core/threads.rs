@@ -19,10 +19,10 @@ use tokio::task::JoinSet;
 ///
 /// With no threads, the accepting runtime serves connections.
 #[derive(Debug, Default)]
-pub struct Lanes(Vec<Lane>);
+pub struct ConnectionThreads(Vec<ConnectionThread>);
 
 #[derive(Debug)]
-struct Lane {
+struct ConnectionThread {
     runtime: Handle,
     wakeups: Arc<Wakeups>,
     connections: Arc<AtomicUsize>,
@@ -39,12 +39,12 @@ impl Drop for LoadGuard {
     }
 }
 
-impl Lanes {
+impl ConnectionThreads {
     /// Starts one thread per CPU.
     /// # Errors
     /// A thread or its descriptors could not be created.
     pub fn start() -> io::Result<Self> {
-        (0..thread::available_parallelism()?.get()).map(Lane::start).collect::<io::Result<_>>().map(Self)
+        (0..thread::available_parallelism()?.get()).map(ConnectionThread::start).collect::<io::Result<_>>().map(Self)
     }
 
     /// Serves a connection on the least loaded thread, and tracks it in `connections`.
@@ -78,7 +78,7 @@ impl Lanes {
     }
 }
 
-impl Lane {
+impl ConnectionThread {
     fn start(number: usize) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let (open, closed) = oneshot::channel::<()>();
@@ -96,6 +96,9 @@ impl Lane {
     }
 }
 
+#[doc(hidden)]
+pub use self::ConnectionThreads as Lanes;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -107,7 +110,8 @@ mod tests {
     /// Opens four connections, closes those of one thread, then opens another.
     #[tokio::test]
     async fn connections_are_balanced_and_stay_on_their_thread() {
-        let lanes = Lanes((0..2).map(Lane::start).collect::<io::Result<_>>().expect("two threads"));
+        let lanes =
+            ConnectionThreads((0..2).map(ConnectionThread::start).collect::<io::Result<_>>().expect("two threads"));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a socket");
         let address = listener.local_addr().expect("an address");
         let (mut connections, mut peers) = (JoinSet::new(), Vec::new());
@@ -146,7 +150,7 @@ mod tests {
     fn dropping_the_threads_aborts_connections() {
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
         runtime.block_on(async {
-            let lanes = Lanes::start().expect("threads");
+            let lanes = ConnectionThreads::start().expect("threads");
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("a socket");
             let mut peer = TcpStream::connect(listener.local_addr().expect("an address")).await.expect("a connection");
             let (stream, _) = listener.accept().await.expect("accepted");

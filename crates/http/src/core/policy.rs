@@ -28,7 +28,7 @@ impl Services {
 
 /// A listener's policy: what it serves, and to whom.
 #[derive(Debug, Clone)]
-pub struct Front {
+pub struct ListenerPolicy {
     /// Whether requests need no key while no key exists. Allowed only on loopback.
     pub open: bool,
     /// What is served.
@@ -42,14 +42,14 @@ pub struct Front {
     pub origins: Vec<String>,
 }
 
-impl Default for Front {
+impl Default for ListenerPolicy {
     /// Open mode: everything, for this machine.
     fn default() -> Self {
         Self { open: true, services: Services::ALL, url_public: None, proxies: Vec::new(), origins: Vec::new() }
     }
 }
 
-impl Front {
+impl ListenerPolicy {
     /// Whether this listener serves a path. Unlisted paths count as admin routes, so that a new route is not public by
     /// accident.
     pub(crate) fn offers(&self, path: &str) -> bool {
@@ -118,11 +118,11 @@ pub(crate) struct Arrival {
     /// Whether the connection is TLS.
     pub secure: bool,
     /// The listener's policy.
-    pub front: Arc<Front>,
+    pub front: Arc<ListenerPolicy>,
 }
 
 impl Arrival {
-    pub(crate) fn new(peer: SocketAddr, secure: bool, front: Arc<Front>) -> Self {
+    pub(crate) fn new(peer: SocketAddr, secure: bool, front: Arc<ListenerPolicy>) -> Self {
         Self { peer, client: peer.ip().to_canonical(), secure, front }
     }
 
@@ -139,6 +139,9 @@ impl Default for Arrival {
     }
 }
 
+#[doc(hidden)]
+pub use self::ListenerPolicy as Front;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -149,7 +152,9 @@ mod tests {
         for (name, value) in headers {
             map.append(*name, value.parse().expect("a value"));
         }
-        Front { proxies, ..Front::default() }.client(peer.parse().expect("an address"), &map).to_string()
+        ListenerPolicy { proxies, ..ListenerPolicy::default() }
+            .client(peer.parse().expect("an address"), &map)
+            .to_string()
     }
 
     /// Otherwise a client could set the header and choose whose rate limit it uses.

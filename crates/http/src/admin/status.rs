@@ -123,7 +123,7 @@ async fn query_mounted<S, T: Send + 'static>(
     ask: impl FnOnce(&dyn StatusSource) -> T + Send + 'static,
 ) -> Result<Option<T>, Error> {
     let Some(mounted) = app.mounted.clone() else { return Ok(None) };
-    let asked = tokio::task::spawn_blocking(move || node_status(&*mounted.told)).await;
+    let asked = tokio::task::spawn_blocking(move || ask(&*mounted.told)).await;
     asked.map(Some).map_err(|_| Error::new(Code::Internal, "cannot get the PDS status"))
 }
 

@@ -73,7 +73,7 @@ pub(crate) enum Found {
 struct Entry {
     event: Arc<Event>,
     /// The number of readers for which this is the next event.
-    slot: usize,
+    readers: usize,
 }
 
 /// One stream's events, from its slowest reader to its end.
@@ -125,7 +125,7 @@ impl EventBuffer {
         }
         let fits = |entry: &Entry| entry.event.start == position && entry.event.before == *state;
         let at = self.events.iter().position(fits)?;
-        self.events[at].slot += 1;
+        self.events[at].readers += 1;
         Some(Position::Before(self.first + at as u64))
     }
 
@@ -135,8 +135,8 @@ impl EventBuffer {
     }
 
     /// Unregisters a reader.
-    pub(crate) fn leave(&mut self, slot: Position) {
-        let number = match slot {
+    pub(crate) fn leave(&mut self, position: Position) {
+        let number = match position {
             Position::Ahead => {
                 self.ahead -= 1;
                 return;
@@ -146,7 +146,7 @@ impl EventBuffer {
         // Readers that lost their position are no longer counted.
         let Some(at) = number.checked_sub(self.first) else { return };
         match usize::try_from(at).ok().and_then(|at| self.events.get_mut(at)) {
-            Some(entry) => entry.slot -= 1,
+            Some(entry) => entry.readers -= 1,
             None => self.at_end -= 1,
         }
         self.trim();
@@ -158,10 +158,10 @@ impl EventBuffer {
             return Found::Lost;
         };
         let Some(entry) = self.events.get_mut(at) else { return Found::Nothing };
-        entry.slot -= 1;
+        entry.readers -= 1;
         let event = Arc::clone(&entry.event);
         match self.events.get_mut(at + 1) {
-            Some(next) => next.slot += 1,
+            Some(next) => next.readers += 1,
             None => self.at_end += 1,
         }
         self.trim();
@@ -172,7 +172,7 @@ impl EventBuffer {
     pub(crate) fn push(&mut self, event: Event) -> BTreeMap<u64, Waker> {
         (self.end, self.state) = (event.next, event.after.clone());
         self.bytes += event.bytes.len();
-        self.events.push_back(Entry { event: Arc::new(event), slot: std::mem::take(&mut self.at_end) });
+        self.events.push_back(Entry { event: Arc::new(event), readers: std::mem::take(&mut self.at_end) });
         self.trim();
         std::mem::take(&mut self.wakers)
     }
@@ -201,7 +201,7 @@ impl EventBuffer {
     fn trim(&mut self) {
         while let Some(front) = self.events.front() {
             let over = self.events.len() > 1 && (self.bytes > BYTES_MAX || self.events.len() > EVENTS_MAX);
-            if front.slot > 0 && !over {
+            if front.readers > 0 && !over {
                 break;
             }
             self.bytes -= front.event.bytes.len();

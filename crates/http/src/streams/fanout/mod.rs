@@ -93,7 +93,7 @@ impl Fanouts {
             fanout.task.get_or_init(|| tokio::spawn(task_state.run(request)).abort_handle());
             fanout
         });
-        Some(Membership { fanouts: fanouts.clone(), key, fanout, id, slot: None })
+        Some(Membership { fanouts: fanouts.clone(), key, fanout, id, position: None })
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, (Arc<Fanout>, usize)>> {
@@ -240,7 +240,7 @@ pub(crate) struct Membership {
     key: Key,
     fanout: Arc<Fanout>,
     id: u64,
-    slot: Option<Position>,
+    position: Option<Position>,
 }
 
 impl Membership {
@@ -248,11 +248,11 @@ impl Membership {
     pub(crate) fn poll(&mut self, next: Offset, encoder: &Encoder, cx: &Context<'_>) -> Poll<Polled> {
         let mut buffer = self.fanout.buffer();
         loop {
-            match self.slot {
+            match self.position {
                 None => {
                     let was_wanted = buffer.is_wanted();
-                    self.slot = buffer.register(next, encoder);
-                    if self.slot.is_none() {
+                    self.position = buffer.register(next, encoder);
+                    if self.position.is_none() {
                         return Poll::Ready(Polled::Apart);
                     }
                     if !was_wanted && buffer.is_wanted() {
@@ -261,20 +261,20 @@ impl Membership {
                 }
                 Some(Position::Ahead) if buffer.has_reached(next) => {
                     buffer.leave(Position::Ahead);
-                    self.slot = None;
+                    self.position = None;
                 }
                 Some(Position::Ahead) => break,
                 Some(Position::Before(number)) => {
                     let was_wanted = buffer.is_wanted();
                     match buffer.take(number) {
                         Found::Event(event) => {
-                            self.slot = Some(Position::Before(number + 1));
+                            self.position = Some(Position::Before(number + 1));
                             if !was_wanted && buffer.is_wanted() {
                                 self.fanout.wanted.notify_one();
                             }
                             return Poll::Ready(Polled::Event(event));
                         }
-                        Found::Lost => self.slot = None,
+                        Found::Lost => self.position = None,
                         Found::Nothing => break,
                     }
                 }
@@ -291,8 +291,8 @@ impl Membership {
 impl Drop for Membership {
     fn drop(&mut self) {
         let mut buffer = self.fanout.buffer();
-        if let Some(slot) = self.slot.take() {
-            buffer.leave(slot);
+        if let Some(position) = self.position.take() {
+            buffer.leave(position);
         }
         buffer.forget(self.id);
         drop(buffer);

@@ -161,11 +161,11 @@ proptest! {
             prop_assert_eq!(buffer.bytes, buffer.events.iter().map(|entry| entry.event.bytes.len()).sum::<usize>());
             prop_assert!(buffer.events.len() <= EVENTS_MAX);
             prop_assert!(buffer.bytes <= BYTES_MAX || buffer.events.len() == 1);
-            prop_assert!(buffer.events.front().is_none_or(|front| front.position > 0));
+            prop_assert!(buffer.events.front().is_none_or(|front| front.readers > 0));
             let placed = readers.iter().flatten().filter(|(position, _)| {
                 matches!(position, Position::Before(number) if *number >= buffer.first)
             }).count();
-            let counted = buffer.events.iter().map(|entry| entry.position).sum::<usize>() + buffer.at_end;
+            let counted = buffer.events.iter().map(|entry| entry.readers).sum::<usize>() + buffer.at_end;
             prop_assert_eq!(placed, counted);
         }
     }

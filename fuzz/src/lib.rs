@@ -189,14 +189,19 @@ pub fn sqlite_checksums(data: &[u8]) {
     assert_eq!(decode_checksum_cache(&sealed, header), None);
 }
 
-/// A `-wal` file that stock SQLite left behind. Applying it twice gives the same database.
+/// A `-wal` or `-journal` file that stock SQLite left behind. Applying it twice gives the same database.
 pub fn sqlite_wal(data: &[u8]) {
     use highwater_disk::{Disk as _, OpenMode, SimDisk};
     let disk = SimDisk::new(1);
     let create = |path: &str| disk.open(std::path::Path::new(path), OpenMode::Create).expect("a simulated file");
     let (wal, database) = (create("/wal"), create("/database"));
     wal.write_at(data, 0).expect("a simulated write");
+    // The header gives the size of the database, which the simulated disk would allocate.
+    let is_small = data.get(16..19) == Some(&[0; 3]);
     let apply = || {
+        if is_small {
+            highwater_sqlite::journal_format::roll_back(&*wal, &*database).ok()?;
+        }
         highwater_sqlite::wal_format::checkpoint(&*wal, &*database).ok()?;
         Some(disk.files())
     };

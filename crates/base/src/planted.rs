@@ -15,6 +15,14 @@ pub enum Bug {
     RecompressOnRetry,
     /// The replicator leaves one part of a large commit out.
     DropPart,
+    /// A database that is behind its stream ignores the commits that it lacks.
+    SkipCatchUp,
+    /// `synced()` claims the stream with nothing to send.
+    IdleClaim,
+    /// Retention goes by the application's clock alone.
+    TrustLocalClock,
+    /// Retention goes by the time that a commit carries alone.
+    TrustCommitTime,
     /// A stream is stored without its retention start offset.
     ForgetRetained,
     /// The control machine revokes a key without marking it as changed.

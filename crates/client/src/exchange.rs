@@ -7,10 +7,11 @@ use crate::nodes::Nodes;
 use crate::roots;
 use crate::token::{TokenId, TokenSource, token_id};
 use crate::transport::{ProgressConnector, ResolveOnConnect, probe};
+use highwater_base::Millis;
 use rustls::pki_types::CertificateDer;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 use ureq::unversioned::transport::RustlsConnector;
 use ureq::{Agent, http};
@@ -65,6 +66,8 @@ pub struct Client {
     failover: Failover,
     connect: Connect,
     token: TokenSource,
+    /// The `Date` of the last response, and when that response arrived.
+    last_date: Mutex<Option<(Millis, Instant)>>,
 }
 
 #[derive(Debug, Clone)]
@@ -89,7 +92,13 @@ impl Client {
     pub fn new(options: Options) -> Result<Self, SetupError> {
         let extra_roots = options.ca_file.as_deref().map(roots::read).transpose()?.unwrap_or_default();
         let connect = Connect { patience: options.patience, extra_roots };
-        Ok(Self { agent: Mutex::new(None), failover: Failover::default(), connect, token: options.token })
+        Ok(Self {
+            agent: Mutex::new(None),
+            failover: Failover::default(),
+            connect,
+            token: options.token,
+            last_date: Mutex::new(None),
+        })
     }
 
     /// Lets stream and management requests fail over from the node in their URL to these nodes of the same cluster.
@@ -108,6 +117,21 @@ impl Client {
     pub fn with_cluster_id(mut self, cluster_id: &str) -> Self {
         self.failover.cluster_id = cluster_id.to_owned().into();
         self
+    }
+
+    /// The server's clock, from the `Date` header of its last successful response. It may be a second behind.
+    #[must_use]
+    pub fn server_time(&self) -> Option<Millis> {
+        let (date, received) = (*self.last_date.lock().unwrap_or_else(PoisonError::into_inner))?;
+        Some(date.plus(received.elapsed().as_millis() as u64))
+    }
+
+    fn record_date(&self, reply: &Reply) {
+        let date = reply.headers.text("date").ok().flatten().and_then(|text| httpdate::parse_http_date(text).ok());
+        if let Some(since_epoch) = date.and_then(|date| date.duration_since(UNIX_EPOCH).ok()) {
+            let seen = (Millis(since_epoch.as_millis() as u64), Instant::now());
+            *self.last_date.lock().unwrap_or_else(PoisonError::into_inner) = Some(seen);
+        }
     }
 
     pub(crate) fn patience(&self) -> Duration {
@@ -158,7 +182,12 @@ impl Client {
                 let send = |request: &Request<'_>, url: &str| {
                     Self::send(&requests, request, url, token.as_deref()).map_err(|error| Unanswered::of(&error))
                 };
-                (id, failover.send(request, ready, send))
+                let reply = failover.send(request, ready, send);
+                // A node that cannot serve may have only its own clock.
+                if let Ok(reply @ Reply { status: 200..300, .. }) = &reply {
+                    self.record_date(reply);
+                }
+                (id, reply)
             }
         }
     }

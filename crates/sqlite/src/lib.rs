@@ -14,17 +14,19 @@
 //! - [`bind`]: how a database gets a stream
 //! - [`batch`], [`replicator`], [`push`]: what is sent, when, and what each answer means
 //! - [`restore`], [`verify`]: a database from its stream, and against it
+//! - [`handover`]: catching up with another machine, and taking over from it
 //! - [`snapshot`], [`follow`]: snapshots with retention, and read-only replicas
 //! - [`repair`]: adopting outside writes, exporting lost commits, changing the URL
 //! - [`settings`]: the point-in-time window
 //! - [`permissions`]: owner and mode of the files beside a database
 //! - `shared`: what the processes of one database share
-//! - `wal_format`: SQLite's `-wal` file
+//! - `wal_format`, `journal_format`: SQLite's `-wal` and `-journal` files
 //! - `guard`: locks that outlive a panic
 //!
 //! # Invariants
 //! A commit is in the log before SQLite shows it to anyone, or it is rolled back. The database file changes in
-//! checkpoints only. No callback panics into SQLite, writes to the standard streams, or waits for the network.
+//! checkpoints only. No callback panics into SQLite, or writes to the standard streams. Only a standby's
+//! write transaction waits for the network, and for a limited time.
 //!
 //! A record is logged before its commit is published, and reaches the replicator only once the published wal-index
 //! covers its frame. Batches are slices of the log. Recovery finishes before SQLite opens the file; `-wal` is scratch
@@ -38,9 +40,13 @@ pub mod bind;
 pub mod engine;
 pub mod ffi;
 pub mod follow;
+mod fork_generation;
 pub mod functions;
 mod guard;
+pub mod handover;
 pub mod host;
+#[doc(hidden)]
+pub mod journal_format;
 pub mod log;
 pub mod meta;
 pub mod permissions;

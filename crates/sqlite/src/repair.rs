@@ -1,19 +1,25 @@
 //! Commands for a database whose file or stream changed without the extension.
 
-use crate::bind::existing::{Shape, refuse_journals};
+use crate::bind::existing::Shape;
 use crate::bind::{BindError, BindProgress, Restoring, check_stream};
 use crate::engine::file_locks::{lock_database, lock_process};
-use crate::engine::open::{Recovery, bound, fingerprint, open_meta, remove_if_there};
-use crate::engine::{Engine, OpenError, OpenOptions, StopReason, wall};
+use crate::engine::open::{Recovery, bound, fingerprint, is_hot, open_meta, remove_if_there};
+use crate::engine::{Engine, Layout, OpenError, OpenOptions, StopCode, StopReason, lost, wall};
+use crate::journal_format;
 use crate::log::{Entry, Log};
 use crate::meta::Meta;
 use crate::replicator::connect::Remote;
 use crate::replicator::nodes::remember;
 use crate::replicator::{ConnectOptions, StreamError};
-use highwater_disk::{Disk, OpenMode};
+use crate::wal_format::{self, Chain};
+use highwater_disk::{Disk, File, OpenMode};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use thiserror::Error;
+
+/// Its offset in the database header.
+const SCHEMA_COOKIE: usize = 40;
 
 /// Why a repair was not made.
 #[derive(Debug, Error)]
@@ -57,10 +63,19 @@ pub fn adopt(
 ) -> Result<Option<u64>, RepairError> {
     let layout = bound(&**disk, path)?;
     let (_process, (file, _)) = (lock_process(&**disk, &layout)?, lock_database(&**disk, &layout)?);
-    refuse_journals(&**disk, &layout)?;
     let ((mut meta_file, meta), recovery) = (open_meta(&**disk, &layout)?, Recovery { disk: &**disk, layout: &layout });
+    let earlier_cookie =
+        meta.fingerprint.and_then(|earlier| earlier.header[SCHEMA_COOKIE - 24..].first_chunk().copied());
     if let Some(reason) = meta.stop {
         return Err(OpenError::Reset { reason, url: meta.binding.url }.into());
+    }
+    let journal = layout.beside("-journal");
+    if is_hot(&**disk, &journal)? {
+        if !journal_format::roll_back(&*disk.open(&journal, OpenMode::Read)?, &*file)? {
+            return Err(BindError::HotJournal { journal: journal.display().to_string() }.into());
+        }
+        disk.remove(&journal)?;
+        disk.sync_directory(&layout.parent())?;
     }
     let scanned = recovery.scan(&meta)?;
     // Replaying the log could hide the change, or undo it.
@@ -89,6 +104,11 @@ pub fn adopt(
             ),
         ));
     }
+    apply_leftover_wal(&**disk, &layout, &*file, shape.page_size)?;
+    if let Some(earlier) = earlier_cookie {
+        raise_schema_cookie(&*file, u32::from_be_bytes(earlier))?;
+    }
+    let shape = Shape::of(&*file, &layout)?;
     meta_file.save(&meta, true)?;
     let log = Log::open(disk.clone(), &layout, meta.binding.lineage, scanned)?;
     let mut record = log.begin()?;
@@ -99,6 +119,36 @@ pub fn adopt(
     // The next open recovers as after any crash, and the new record covers every page.
     meta_file.save(&Meta { image_end: record.end, ..meta }, true)?;
     Ok(Some(last + 1))
+}
+
+/// A tool that exits without closing the database leaves its commits in the `-wal` beside it.
+fn apply_leftover_wal(
+    disk: &dyn Disk,
+    layout: &Layout,
+    database: &dyn File,
+    page_size: u32,
+) -> Result<(), RepairError> {
+    let path = layout.beside("-wal");
+    if disk.exists(&path)? {
+        let wal = disk.open(&path, OpenMode::Read)?;
+        if Chain::read(&*wal, 0)?.is_some_and(|chain| chain.page_size != page_size) {
+            return Err(BindError::Leftover { path: path.display().to_string() }.into());
+        }
+        wal_format::checkpoint(&*wal, database)?;
+    }
+    remove_if_there(disk, &path)?;
+    remove_if_there(disk, &layout.beside("-shm"))?;
+    Ok(disk.sync_directory(&layout.parent())?)
+}
+
+/// Makes open connections on a standby read the schema again. The file may be another database with the same cookie.
+fn raise_schema_cookie(database: &dyn File, earlier: u32) -> io::Result<()> {
+    let mut cookie = [0; 4];
+    database.read_exact_at(&mut cookie, SCHEMA_COOKIE as u64)?;
+    if u32::from_be_bytes(cookie) <= earlier {
+        database.write_at(&earlier.wrapping_add(1).to_be_bytes(), SCHEMA_COOKIE as u64)?;
+    }
+    Ok(())
 }
 
 /// What [`export_lost`] wrote.
@@ -116,6 +166,7 @@ pub struct Lost {
 }
 
 /// Writes a database that a reset stopped, with every local commit, to a plain SQLite file.
+/// If the database has caught up since, it writes the file that was set aside last.
 /// # Errors
 /// See [`RepairError`].
 pub fn export_lost(
@@ -125,11 +176,16 @@ pub fn export_lost(
     progress: BindProgress<'_>,
 ) -> Result<Lost, RepairError> {
     let layout = bound(&**disk, path)?;
-    if open_meta(&**disk, &layout)?.1.stop.is_none() {
-        return Err(RepairError::Refused(
-            "not_found",
-            "no reset has stopped this database; `highwater db push` sends its pending commits".into(),
-        ));
+    let meta = open_meta(&**disk, &layout)?.1;
+    if meta.stop.is_none() {
+        let Some(kept) = lost::list(&**disk, &layout).pop() else {
+            let text = "no reset has stopped this database; `highwater db push` sends its pending commits";
+            return Err(RepairError::Refused("not_found", text.into()));
+        };
+        copy_database(disk, &Layout::of(&kept.path), output, progress)?;
+        let code = StopCode::ALL.into_iter().find(|code| code.as_str() == kept.reason).unwrap_or(StopCode::Fenced);
+        let reason = StopReason::new(code, kept.to_string());
+        return Ok(Lost { reason, url: meta.binding.url, acknowledged_lsn: kept.acknowledged, lsn: kept.commit });
     }
     let (reason, url) = match Engine::open(disk.clone(), path, OpenOptions::default()) {
         Err(OpenError::Reset { reason, url }) => (reason, url),
@@ -139,11 +195,24 @@ pub fn export_lost(
             );
         }
     };
-    let (meta, file) = (open_meta(&**disk, &layout)?.1, disk.open(&layout.database, OpenMode::Read)?);
-    let (shape, mut copy) = (Shape::of(&*file, &layout)?, Restoring::begin(disk, output)?);
-    shape.encode(&*file, (1, None), &mut |bytes| copy.push(bytes), progress)?;
-    copy.finish_detached()?;
+    let meta = open_meta(&**disk, &layout)?.1;
+    copy_database(disk, &layout, output, progress)?;
     Ok(Lost { reason, url, acknowledged_lsn: meta.acknowledged_lsn, lsn: meta.checkpoint.lsn })
+}
+
+fn copy_database(
+    disk: &Arc<dyn Disk>,
+    source: &Layout,
+    output: &Path,
+    progress: BindProgress<'_>,
+) -> Result<(), BindError> {
+    let file = disk.open(&source.database, OpenMode::Read)?;
+    let (shape, mut copy) = (Shape::of(&*file, source)?, Restoring::begin(disk, output)?);
+    if let Err(error) = shape.encode(&*file, (1, None), &mut |bytes| copy.push(bytes), progress) {
+        drop(copy.abandon());
+        return Err(error.into());
+    }
+    copy.finish_detached()
 }
 
 /// Points a database at its stream's new address, and replaces its further nodes. Running processes follow.

@@ -92,6 +92,17 @@ impl Chain {
         Ok(Some(Self { checksum: Checksum::at_end_of(&last), frames, ..start }))
     }
 
+    /// Writes a new file header, which invalidates every frame in `wal` that has another salt.
+    pub fn start(wal: &dyn File, page_size: u32, salt: [u8; 8]) -> io::Result<Self> {
+        let mut header = [0; HEADER_BYTES];
+        header[..12].copy_from_slice([MAGIC, VERSION, page_size].map(u32::to_be_bytes).as_flattened());
+        header[16..24].copy_from_slice(&salt);
+        let checksum = Checksum::default().update(&header[..24], false);
+        checksum.store_at_end_of(&mut header);
+        wal.write_at(&header, 0)?;
+        Ok(Self { page_size, big_endian: false, salt, checksum, frames: 0 })
+    }
+
     /// Where the next frame starts.
     pub fn offset(&self) -> u64 {
         frame_offset(self.frames + 1, self.page_size)

@@ -11,10 +11,7 @@ const EXCEPTIONS: &[(&str, &str, &str)] = &[
     ("crates/cluster", "report", "health"),
     ("crates/atproto/xrpc", "auth", "context"),
     ("crates/atproto/xrpc", "auth", "sessions"),
-    ("crates/sqlite", "engine::timer", "host::fork"),
     ("crates/sqlite", "host", "vfs"),
-    ("crates/sqlite", "vfs::database", "host::fork"),
-    ("crates/sqlite", "vfs::registry", "host::fork"),
 ];
 
 /// Each crate's modules with their text, by the crate's directory. Test files and `compat.rs` are left out.

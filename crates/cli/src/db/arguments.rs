@@ -24,6 +24,8 @@ pub enum DbCommand {
         #[arg(long)]
         json: bool,
     },
+    /// Run a command on a database: restore or catch up first, and send pending commits afterwards
+    Exec(super::exec::Arguments),
     /// Show a database's replication status
     Status {
         /// Database file
@@ -129,7 +131,7 @@ pub enum DbCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Copy a stopped database, with the commits that its stream lacks, to a plain SQLite file
+    /// Copy a database that was stopped or set aside, with the commits that its stream lacks, to a plain SQLite file
     ExportLost {
         /// Database file
         file: PathBuf,

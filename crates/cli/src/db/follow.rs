@@ -4,14 +4,20 @@ use super::{disk, times};
 use crate::exit;
 use crate::output::Progress;
 use anyhow::Result;
-use highwater_sqlite::follow::{Event, follow};
+use highwater_sqlite::follow::{Event, follow_with};
 use highwater_sqlite::replicator::{ConnectOptions, StreamError};
 use serde_json::json;
 use std::path::Path;
 
 pub fn run(url: &str, file: &Path, client: ConnectOptions, json: bool) -> Result<()> {
     let (mut progress, mut healthy) = (None, None);
-    let Err(error) = follow(&disk(), url, file, client, &mut |event| match event {
+    let mut kept = |copy: &Path| {
+        eprintln!(
+            "the server was restored and may lack commits that the replica has; they are kept in {}",
+            copy.display()
+        );
+    };
+    let mut report = |event| match event {
         Event::Loading(at) => progress.get_or_insert_with(|| Progress::new("loading")).set(at.bytes, at.bytes_total),
         Event::Retrying(error) => {
             if healthy.replace(false) != Some(false) {
@@ -27,6 +33,7 @@ pub fn run(url: &str, file: &Path, client: ConnectOptions, json: bool) -> Result
                 println!("{}", json!({ "commit": at.lsn, "time": times::show(at.time) }));
             }
         }
-    });
+    };
+    let Err(error) = follow_with(&disk(), url, file, client, &mut report, &mut kept);
     Err(exit::of(StreamError::code)(error))
 }

@@ -2,16 +2,20 @@
 
 use super::disk;
 use super::times::{Window, show, show_window};
-use crate::exit;
+use crate::exit::{self, Status};
 use crate::output::{self, Progress};
 use anyhow::Result;
 use highwater_base::Millis;
 use highwater_sqlite::batch::{Commit, Until};
 use highwater_sqlite::engine::{Engine, OpenError};
 use highwater_sqlite::replicator::{ConnectOptions, StreamError};
-use highwater_sqlite::{restore, settings, snapshot};
+use highwater_sqlite::{push, restore, settings, snapshot};
 use serde_json::json;
 use std::path::Path;
+use std::time::Duration;
+
+/// How long `db retention` waits for the server.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub fn list(url: &str, limit: usize, until: Option<Millis>, client: ConnectOptions, json: bool) -> Result<()> {
     let (mut progress, until) =
@@ -19,10 +23,16 @@ pub fn list(url: &str, limit: usize, until: Option<Millis>, client: ConnectOptio
     let history = restore::history(url, client, until, limit, &mut |at| progress.set(at.bytes, at.bytes_total))
         .map_err(exit::of(StreamError::code))?;
     drop(progress);
+    // The boundary's time is the latest so far, which is another commit's if a clock was ahead.
+    let last_time = history
+        .commits
+        .iter()
+        .find(|commit| commit.lsn == history.last.lsn)
+        .map_or(history.last.time, |commit| commit.time);
     let points = [
         ("oldest", history.oldest),
         ("snapshot", history.snapshot.map(|at| (at.lsn, at.time))),
-        ("last", history.oldest.map(|_| (history.last.lsn, history.last.time))),
+        ("last", history.oldest.map(|_| (history.last.lsn, last_time))),
     ];
     if json {
         let entry = |commit: &Commit| json!({ "commit": commit.lsn, "time": show(commit.time), "pages": commit.pages, "bytes": commit.bytes });
@@ -44,12 +54,21 @@ pub fn list(url: &str, limit: usize, until: Option<Millis>, client: ConnectOptio
     Ok(())
 }
 
-pub fn retention(file: &Path, window: Option<Window>, json: bool) -> Result<()> {
+pub fn retention(file: &Path, window: Option<Window>, client: ConnectOptions, json: bool) -> Result<()> {
     if !Engine::is_bound(&*disk(), file)? {
         return Err(exit::of(OpenError::code)(OpenError::NotBound { path: file.display().to_string() }));
     }
     if let Some(Window(window)) = window {
         settings::set_retention_ms(&*disk(), file, window)?;
+        match push::record_retention(disk(), file, client, RECORD_TIMEOUT) {
+            Ok(true) => {}
+            Ok(false) => eprintln!("this file is a standby; the stream gets the window when the file is first written"),
+            Err(error) => {
+                let status = if error.code() == "synced_timeout" { Status::Later } else { Status::Failed };
+                let text = format!("the window is saved in the file, but the stream does not have it yet: {error}");
+                return Err(exit::with(status, text));
+            }
+        }
     }
     let window = settings::retention_ms(&*disk(), file);
     if json {

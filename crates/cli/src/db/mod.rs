@@ -2,6 +2,8 @@
 
 pub mod arguments;
 mod bind;
+mod child;
+mod exec;
 mod follow;
 mod history;
 mod push;
@@ -29,6 +31,7 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
         DbCommand::Bind { file, url, page_size, auto_vacuum, json } => {
             bind::run(&absolute(&file)?, &url, page_size, auto_vacuum.as_deref(), client, json)
         }
+        DbCommand::Exec(arguments) => exec::run(&arguments, client.nodes.as_ref()),
         DbCommand::Status { file, json } => status::run(&absolute(&file)?, json),
         DbCommand::Push { file, timeout_s, json } => push::run(&absolute(&file)?, timeout_s, client, json),
         DbCommand::Restore { url, file, detached, commit, at, json } => {
@@ -42,7 +45,7 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
             )
         }
         DbCommand::History { url, limit, until, json } => history::list(&url, limit, until, client, json),
-        DbCommand::Retention { file, window, json } => history::retention(&absolute(&file)?, window, json),
+        DbCommand::Retention { file, window, json } => history::retention(&absolute(&file)?, window, client, json),
         DbCommand::Snapshot { file, json } => history::snapshot(&absolute(&file)?, client, json),
         DbCommand::Follow { url, file, json } => follow::run(&url, &absolute(&file)?, client, json),
         DbCommand::Adopt { file, force, timeout_s, json } => {

@@ -4,7 +4,7 @@ use super::disk;
 use crate::exit::{self, Status};
 use crate::output::{self, Progress};
 use anyhow::Result;
-use highwater_sqlite::push::{self, PushError, PushProgress};
+use highwater_sqlite::push::{self, PushError, PushProgress, Pushed};
 use highwater_sqlite::replicator::ConnectOptions;
 use highwater_sqlite::replicator::SyncedError;
 use serde_json::json;
@@ -12,7 +12,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// Sends what the last process of `file` left pending and waits for the stream to have it.
-pub fn run(file: &Path, timeout_s: Option<u64>, client: ConnectOptions, json: bool) -> Result<()> {
+pub fn send(file: &Path, timeout_s: Option<u64>, client: ConnectOptions) -> Result<Pushed> {
     let mut progress = Progress::new("sending");
     let mut most = 0;
     let mut report = |at: &PushProgress| {
@@ -22,13 +22,16 @@ pub fn run(file: &Path, timeout_s: Option<u64>, client: ConnectOptions, json: bo
     let timeout = timeout_s.map(Duration::from_secs);
     let result = push::push_with(disk(), file, client, timeout, &mut report);
     drop(progress);
-    let pushed = match result {
+    match result {
         Err(PushError::Synced(SyncedError::Timeout { commits, waited_ms, trouble })) => {
-            let message = late(commits, waited_ms, &trouble);
-            return Err(exit::with(Status::Later, message));
+            Err(exit::with(Status::Later, late(commits, waited_ms, &trouble)))
         }
-        result => result.map_err(exit::of(PushError::code))?,
-    };
+        result => result.map_err(exit::of(PushError::code)),
+    }
+}
+
+pub fn run(file: &Path, timeout_s: Option<u64>, client: ConnectOptions, json: bool) -> Result<()> {
+    let pushed = send(file, timeout_s, client)?;
     if json {
         return output::json(&json!({
             "path": file, "commits": pushed.commits, "bytes": pushed.bytes, "commit": pushed.lsn,
@@ -48,6 +51,6 @@ fn late(commits: u64, waited_ms: u64, trouble: &str) -> String {
     let why = if trouble.is_empty() { "no response yet" } else { trouble };
     format!(
         "synced_timeout: {commits} pending after {waited_ms} ms: {why}. They stay in the log; fix the cause and run \
-         the same command again"
+         `highwater db push`"
     )
 }

@@ -15,10 +15,13 @@ fn progress(what: &'static str, file: &Path) -> impl FnMut(u64, u64) {
     move |done, pages| progress.set(bytes / pages * done, bytes)
 }
 
+/// Returns the commit that holds another program's changes, if there were any.
+pub fn log_changes(file: &Path, force: bool) -> Result<Option<u64>> {
+    repair::adopt(&disk(), file, force, &mut progress("logging", file)).map_err(exit::of(RepairError::code))
+}
+
 pub fn adopt(file: &Path, force: bool, timeout_s: Option<u64>, client: ConnectOptions, json: bool) -> Result<()> {
-    let adopted =
-        repair::adopt(&disk(), file, force, &mut progress("logging", file)).map_err(exit::of(RepairError::code))?;
-    match adopted {
+    match log_changes(file, force)? {
         Some(commit) => eprintln!("adopted as commit {commit}; the application can start while it is sent"),
         None => eprintln!("no other program has changed {}", file.display()),
     }

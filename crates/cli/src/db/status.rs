@@ -39,6 +39,8 @@ fn print(read: &StatusRead) -> Result<()> {
     };
     let lives = if read.owner_lives { "open in" } else { "not open; last in" };
     let pending = read.status.pointer("/commits/pending_bytes").and_then(Value::as_u64).unwrap_or(0);
+    let lost = read.status["lost"].as_array().into_iter().flatten().filter_map(|file| file["path"].as_str());
+    let lost = Vec::from_iter(lost).join(", ");
     output::table(&[
         ("path", at("/path")),
         ("stream", at("/url")),
@@ -48,6 +50,7 @@ fn print(read: &StatusRead) -> Result<()> {
         ),
         ("published", format!("{:.1} s ago", read.age_ms as f64 / 1000.0)),
         ("role", at("/role")),
+        ("standby", if read.status["standby"] == true { "yes" } else { "no" }.into()),
         ("epoch", at("/epoch")),
         ("commits logged", at("/commits/logged")),
         ("commits acknowledged", at("/commits/acknowledged")),
@@ -60,5 +63,6 @@ fn print(read: &StatusRead) -> Result<()> {
         ("ownership", at("/ownership/state")),
         ("reason", at("/ownership/reason")),
         ("explanation", at("/ownership/text")),
+        ("lost commits in", if lost.is_empty() { "-".into() } else { lost }),
     ])
 }

@@ -34,10 +34,10 @@ fn snapshot(file: &Path, window: &str) -> Value {
     highwater(["db", "snapshot", "--json", text(file)]).json()
 }
 
-struct Background(Child);
+pub struct Background(Child);
 
 impl Background {
-    fn start(arguments: &[&str]) -> Self {
+    pub fn start(arguments: &[&str]) -> Self {
         Self(
             program(env!("CARGO_BIN_EXE_highwater"))
                 .args(arguments)
@@ -234,5 +234,5 @@ fn a_replica_shows_whole_commits_through_kills_outages_and_retention() {
     snapshot(file, "0");
     signal(&follower.0, Signal::CONT);
     reaches(5);
-    assert_eq!(session.status(file)["epoch"], 1);
+    assert_eq!(session.status(file)["epoch"], 2, "the first claim, and the one that recorded the window");
 }

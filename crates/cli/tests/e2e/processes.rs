@@ -142,7 +142,9 @@ fn a_reset_stops_every_process_and_the_discarded_commits_can_be_exported() {
     highwater(["db", "export-lost", text(file)]).fails(3, &["no reset"]);
     let rival = &folder.path().join("rival.db");
     highwater(["db", "restore", url, text(rival)]).ok();
-    Session::on(rival).synced(rival);
+    let mut successor = Session::on(rival);
+    successor.all(&["CREATE TABLE other (n)"]);
+    successor.synced(rival);
     first.all(&["INSERT INTO t VALUES ('lost')"]);
     wait_for("the reset", || second.run("SELECT * FROM t").err());
     first.finish();

@@ -48,8 +48,7 @@ fn opening_reading_and_committing_need_no_server() {
     let begun = Instant::now();
     session.finish();
     assert!(begun.elapsed() < Duration::from_secs(15), "closing is bounded, and took {:?}", begun.elapsed());
-    highwater(["db", "push", text(file), "--timeout-s", "1"])
-        .fails(5, &["synced_timeout", "run the same command again"]);
+    highwater(["db", "push", text(file), "--timeout-s", "1"]).fails(5, &["synced_timeout", "highwater db push"]);
     server.restart();
     highwater(["db", "push", text(file)]).ok();
     highwater(["db", "verify", text(file), url]).ok();

@@ -1,6 +1,6 @@
 //! The start of a database snapshot, which lists its images (`docs/formats/snapshot.md`).
 
-use super::stream::Boundary;
+use super::stream::{Boundary, Until};
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};
 use highwater_base::{Millis, Offset};
@@ -21,6 +21,13 @@ pub struct Image {
     pub boundary: Boundary,
     /// The record's place in the snapshot.
     pub bytes: Range<u64>,
+}
+
+impl Image {
+    /// Whether a read up to `until` can start from it.
+    pub(crate) fn fits(&self, until: Until) -> bool {
+        self.boundary.lsn <= until.lsn && self.boundary.time <= Some(until.time)
+    }
 }
 
 /// What a snapshot holds.

@@ -2,6 +2,7 @@
 
 mod codec;
 pub mod manifest;
+mod note;
 mod splitter;
 mod stream;
 
@@ -9,6 +10,8 @@ pub use codec::{
     Batch, Body, Claim, Fault, HEADER_BYTES, Header, Kind, MAGIC, NONCE_BYTES, PAYLOAD_BYTES_MAX, VERSION,
     encode_claim, encode_data_header,
 };
+pub(crate) use note::CLOCK_TOLERANCE_MS;
+pub use note::ClaimNote;
 pub use splitter::{Opening, Splitter, opening};
 pub use stream::{Boundary, Commit, Sink, StreamFault, StreamReader, Until};
 

@@ -1,10 +1,13 @@
 //! From a stream's bytes to record bytes, with every rule of the format checked on the way.
 
 use super::codec::{Batch, Body, Claim, Fault, Header};
+use super::note::{CLOCK_TOLERANCE_MS, ClaimNote};
 use super::splitter::Splitter;
 use crate::record::{Decoder, Event, RecordError};
 use bytes::Bytes;
+use highwater_base::planted::{Bug, active};
 use highwater_base::{Millis, Offset};
+use serde::{Deserialize, Serialize};
 use std::io;
 use thiserror::Error;
 
@@ -40,18 +43,18 @@ pub struct Commit {
 }
 
 /// The end of a commit in a stream, where a reader can resume.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Boundary {
     /// The batch to read next.
     pub offset: Offset,
     /// Bytes of its payload that precede the boundary.
     pub skip: u32,
-    /// The owner epoch there.
+    /// The owner epoch there; 0 if it is not known.
     pub epoch: u64,
     /// The commit.
     pub lsn: u64,
-    /// The latest commit time so far, so that it never decreases.
+    /// The latest commit time so far, so that it never decreases. It is not earlier than the server's time at the last claim.
     pub time: Option<Millis>,
 }
 
@@ -106,6 +109,11 @@ pub struct StreamReader {
     until: Until,
     /// The time of the commit before which `until` stopped the reader.
     stopped_at: Option<Millis>,
+    /// The point-in-time window of the last claim that recorded one.
+    retention_ms: Option<Option<u64>>,
+    /// Later commits reached the server after this time.
+    arrived_after: Option<Millis>,
+    by_arrival: bool,
 }
 
 impl Default for StreamReader {
@@ -132,7 +140,31 @@ impl StreamReader {
             skip: last.skip as usize,
             until,
             stopped_at: None,
+            retention_ms: None,
+            arrived_after: None,
+            by_arrival: false,
         }
+    }
+
+    /// Compares the time limit with [`Boundary::time`] instead of the time that a commit carries, which may be too early.
+    #[must_use]
+    pub fn by_arrival(self) -> Self {
+        Self { by_arrival: true, ..self }
+    }
+
+    /// The point-in-time window, if a claim that was read records it. The inner `None` keeps all history.
+    #[must_use]
+    pub fn retention_ms(&self) -> Option<Option<u64>> {
+        self.retention_ms
+    }
+
+    pub(crate) fn is_inside_commit(&self) -> bool {
+        self.decoder.partial_bytes() > 0
+    }
+
+    /// The time of the commit being read, or a later one if it cannot have reached the server that early.
+    fn arrival(&self) -> Option<Millis> {
+        self.last.time.max(self.decoder.time()).max(self.decoder.time().and(self.arrived_after))
     }
 
     /// The end of the last whole commit.
@@ -192,7 +224,8 @@ impl StreamReader {
     }
 
     fn claim(&mut self, claim: &Claim, sink: &mut dyn Sink) -> Result<(), StreamFault> {
-        if claim.epoch <= self.epoch {
+        // A fork has no producer state, so its first owner may claim a lower epoch. It continues from the last commit.
+        if claim.epoch <= self.epoch && claim.base_lsn != self.last.lsn {
             return Err(StreamFault::Rule(format!("a claim of epoch {} follows epoch {}", claim.epoch, self.epoch)));
         }
         if claim.base_lsn > self.last.lsn {
@@ -200,6 +233,11 @@ impl StreamReader {
             return Err(StreamFault::Rule(text));
         }
         self.epoch = claim.epoch;
+        if let Some(note) = ClaimNote::read(&claim.nonce).filter(|_| !active(Bug::TrustCommitTime)) {
+            self.retention_ms = Some(note.retention_ms);
+            let earliest = note.server_time.map(|time| Millis(time.0.saturating_sub(CLOCK_TOLERANCE_MS)));
+            self.arrived_after = self.arrived_after.max(earliest);
+        }
         if self.decoder.partial_bytes() > 0 {
             self.decoder.reset();
             sink.void();
@@ -208,6 +246,9 @@ impl StreamReader {
     }
 
     fn data(&mut self, header: &Header, payload: &Bytes, sink: &mut dyn Sink) -> Result<(), StreamFault> {
+        if self.epoch == 0 {
+            self.epoch = header.epoch;
+        }
         if header.epoch != self.epoch {
             let text = format!("commits of epoch {} follow a claim of epoch {}", header.epoch, self.epoch);
             return Err(StreamFault::Rule(text));
@@ -229,7 +270,8 @@ impl StreamReader {
                     return Err(StreamFault::Rule(text));
                 }
                 Some(Event::Begin(_)) => {
-                    self.stopped_at = self.decoder.time().filter(|time| *time > self.until.time);
+                    let time = if self.by_arrival { self.arrival() } else { self.decoder.time() };
+                    self.stopped_at = time.filter(|time| *time > self.until.time);
                     continue;
                 }
                 Some(Event::Pages { .. }) => continue,
@@ -245,7 +287,7 @@ impl StreamReader {
             given = taken;
             let Some(commit) = commit else { break };
             let (back, skip) = if rest.is_empty() { (0, 0) } else { (header.batch_bytes() as u64, taken as u32) };
-            let (offset, time) = (Offset(self.splitter.offset() - back), self.last.time.max(commit.time));
+            let (offset, time) = (Offset(self.splitter.offset() - back), self.arrival());
             self.last = Boundary { offset, skip, epoch: self.epoch, lsn: commit.lsn, time };
             sink.describe(commit);
             sink.committed(commit.lsn)?;

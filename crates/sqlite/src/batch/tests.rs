@@ -197,8 +197,8 @@ mod reading {
         let first = [claim_of(3, 0), data(3, 1, 0, &one)].concat();
         let end = first.len() as u64;
         let rows: [(Vec<u8>, &str); 8] = [
-            (claim_of(3, 1), "a claim of epoch 3 follows epoch 3"),
-            (claim_of(2, 1), "a claim of epoch 2 follows epoch 3"),
+            (claim_of(3, 0), "a claim of epoch 3 follows epoch 3"),
+            (claim_of(2, 0), "a claim of epoch 2 follows epoch 3"),
             (claim_of(4, 2), "a claim refers to commit 2, but follows commit 1"),
             (data(4, 2, 0, &two), "commits of epoch 4 follow a claim of epoch 3"),
             (

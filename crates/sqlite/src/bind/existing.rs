@@ -52,8 +52,10 @@ pub(super) fn bind(
     if !shape.is_wal {
         // One sector, so it is written whole or not. A crash from here on leaves an unbound database in WAL mode,
         // which every SQLite reads.
-        database.write_at(&shape.header, 0).and_then(|()| database.sync_all()).map_err(&io_error)?;
+        database.write_at(&shape.header, 0).map_err(&io_error)?;
     }
+    // Also without that write: a killed attempt, or the program that copied the file, may not have synced it.
+    database.sync_all().map_err(&io_error)?;
     let checkpoint = Checkpoint { position: segment.end, lsn: 1, pages: shape.pages, checksum };
     let fingerprint = Some(fingerprint(database).map_err(&io_error)?);
     let meta = Meta { fingerprint, image_end: segment.end, ..Meta::new(binding, checkpoint, stream.end) };

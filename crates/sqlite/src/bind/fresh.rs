@@ -20,12 +20,7 @@ pub(super) fn bind(
     (lineage, time): (Lineage, Option<Millis>),
 ) -> Result<Bound, BindError> {
     let io_error = BindError::io(layout);
-    if !is_page_size(options.page_size) {
-        return Err(BindError::Option("page_size must be a power of two from 512 to 65536"));
-    }
-    if options.auto_vacuum > 2 {
-        return Err(BindError::Option("auto_vacuum must be 0 (none), 1 (full) or 2 (incremental)"));
-    }
+    check_options(options)?;
     laydown::require_vacant(&**disk, layout)?;
     let page = empty_page(options.page_size, options.auto_vacuum);
     let file = disk.open(&layout.database_new, OpenMode::Create).map_err(&io_error)?;
@@ -43,6 +38,16 @@ pub(super) fn bind(
     let fingerprint = Some(fingerprint(&*file).map_err(&io_error)?);
     laydown::commit(&**disk, layout, &Meta { fingerprint, ..Meta::new(binding, checkpoint, stream.end) })?;
     Ok(Bound::Created)
+}
+
+pub(super) fn check_options(options: BindOptions) -> Result<(), BindError> {
+    if !is_page_size(options.page_size) {
+        return Err(BindError::Option("page_size must be a power of two from 512 to 65536"));
+    }
+    if options.auto_vacuum > 2 {
+        return Err(BindError::Option("auto_vacuum must be 0 (none), 1 (full) or 2 (incremental)"));
+    }
+    Ok(())
 }
 
 /// Page 1 of an empty database in WAL mode.

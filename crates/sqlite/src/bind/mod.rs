@@ -15,6 +15,7 @@ pub use restored::Restoring;
 use crate::engine::file_locks::{lock_database, lock_entrance, lock_process};
 use crate::engine::{Binding, Layout, OpenError};
 use crate::meta::{CLUSTER_ID_BYTES_MAX, MetaFile, URL_BYTES_MAX};
+use crate::settings::{RETENTION_MS_DEFAULT, set_retention_ms};
 use highwater_base::{Incarnation, Millis, Offset};
 use highwater_disk::{Disk, OpenMode};
 use std::io;
@@ -218,10 +219,35 @@ fn bind_at(
         None => false,
     };
     existing::refuse_journals(&**disk, &layout)?;
+    if origin.1.is_some() {
+        // Before the binding exists, because another worker's first claim records the window in the stream.
+        set_retention_ms(&**disk, path, Some(RETENTION_MS_DEFAULT)).map_err(&io_error)?;
+    }
     match guard {
         Some(file) if populated => existing::bind(disk, &layout, &*file, stream, origin, progress),
         _ => fresh::bind(disk, &layout, options, stream, origin),
     }
+}
+
+/// Finds what would keep an unbound file from being bound, without creating or changing anything.
+pub(crate) fn check(disk: &dyn Disk, path: &Path, options: BindOptions) -> Result<(), BindError> {
+    let layout = Layout::of(path);
+    let io_error = BindError::io(&layout);
+    laydown::require_regular_file(&layout)?;
+    let exists = disk.exists(&layout.database).map_err(&io_error)?;
+    let file = match exists.then(|| lock_database(disk, &layout)).transpose() {
+        // Another worker may be binding it. The bind itself waits for that.
+        Err(OpenError::InUse { .. }) if disk.exists(&layout.folder).map_err(&io_error)? => return Ok(()),
+        locked => locked?,
+    };
+    existing::refuse_journals(disk, &layout)?;
+    if let Some((file, _)) = file
+        && file.length().map_err(&io_error)? > 0
+    {
+        return existing::Shape::of(&*file, &layout).map(drop);
+    }
+    fresh::check_options(options)?;
+    laydown::require_vacant(disk, &layout)
 }
 
 /// The stream that the database at `path` is bound to, `None` if it is not bound.

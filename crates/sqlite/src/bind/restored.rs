@@ -6,7 +6,7 @@ use crate::engine::PageNumber;
 use crate::engine::apply::Applier;
 use crate::engine::file_locks::lock_process;
 use crate::engine::open::fingerprint;
-use crate::engine::pages::PageTable;
+use crate::engine::pages::{Change, PageTable};
 use crate::meta::{Checkpoint, Meta};
 use crate::record::{Decoder, Event, page_hash};
 use highwater_disk::{Disk, File, OpenMode};
@@ -48,6 +48,11 @@ struct State {
     table: PageTable,
     applier: Option<Applier>,
     hashes: Vec<(PageNumber, u64)>,
+    /// The size of the database in the first record, and the last of its pages that the file has.
+    image_pages: PageNumber,
+    last_image_page: PageNumber,
+    /// The file mixes pages of several commits until this one is applied.
+    mixed_until: Option<u64>,
 }
 
 impl Restoring {
@@ -72,6 +77,9 @@ impl Restoring {
             table: PageTable::new(0, 0, 0),
             applier: None,
             hashes: Vec::new(),
+            image_pages: 0,
+            last_image_page: 0,
+            mixed_until: None,
         };
         let record = Spool::new(disk.clone(), &layout);
         Ok(Self { disk: disk.clone(), layout, _process: process, file, arriving, record, state, emptied: true })
@@ -80,6 +88,53 @@ impl Restoring {
     /// Makes the first record an image of the database after commit `lsn`.
     pub fn start_at(&mut self, lsn: u64) {
         self.state.lsn = lsn.saturating_sub(1);
+    }
+
+    pub(crate) fn last_image_page(&self) -> PageNumber {
+        self.state.last_image_page
+    }
+
+    /// Continues an incomplete image with pages of a later one.
+    pub(crate) fn add_image_pages(&mut self, numbers: &[PageNumber], images: &[u8]) -> io::Result<()> {
+        let page_bytes = self.state.page_size as usize;
+        if images.len() != numbers.len() * page_bytes {
+            return Err(self.state.invalid("the page size changed"));
+        }
+        for (number, page) in numbers.iter().zip(images.chunks_exact(page_bytes)) {
+            // The commits that added later pages bring them.
+            if *number <= self.state.image_pages {
+                self.file.write_at(page, u64::from(number - 1) * page_bytes as u64)?;
+            }
+            self.state.last_image_page = self.state.last_image_page.max(*number);
+        }
+        Ok(())
+    }
+
+    /// Ends an image whose last pages are those of commit `newest_lsn`, after which the database has `checksum`.
+    pub(crate) fn finish_mixed_image(&mut self, newest_lsn: u64, checksum: u64) -> io::Result<()> {
+        let state = &mut self.state;
+        self.arriving = Decoder::checking();
+        state.lsn += 1;
+        state.first = false;
+        state.table = PageTable::new(state.page_size, state.image_pages, checksum);
+        state.applier = Some(Applier::new(self.file.clone(), state.page_size, state.image_pages)?);
+        state.mixed_until = Some(newest_lsn);
+        state.verify_if_unmixed(&*self.file)
+    }
+
+    /// Whether the file holds the pages of one commit.
+    pub(crate) fn is_consistent(&self) -> bool {
+        self.state.mixed_until.is_none()
+    }
+
+    /// Makes `layout` the target instead. The caller holds its lock and has freed its path.
+    pub(crate) fn move_to(&mut self, layout: &Layout) -> io::Result<()> {
+        self.record.clear();
+        laydown::clear(&*self.disk, layout)?;
+        self.disk.rename(&self.layout.database_new, &layout.database_new)?;
+        laydown::remove_folder(&*self.disk, &self.layout)?;
+        self.layout = layout.clone();
+        Ok(())
     }
 
     pub(crate) fn page_size(&self) -> u32 {
@@ -234,6 +289,18 @@ impl State {
         io::Error::new(io::ErrorKind::InvalidData, format!("commit {} of the stream: {why}", self.lsn + 1))
     }
 
+    /// Checks the whole file once it has reached the commit that makes it consistent.
+    fn verify_if_unmixed(&mut self, file: &dyn File) -> io::Result<()> {
+        if self.mixed_until != Some(self.lsn) {
+            return Ok(());
+        }
+        if self.table.scan(file, &mut |_| ())? != self.table.checksum() {
+            return Err(self.invalid("the database that precedes it fails its checksum"));
+        }
+        self.mixed_until = None;
+        Ok(())
+    }
+
     fn check(&self, lsn: u64, page_size: u32) -> io::Result<()> {
         if lsn != self.lsn + 1 {
             return Err(self.invalid(&format!("commit {lsn} follows commit {}", self.lsn)));
@@ -251,6 +318,7 @@ impl State {
                 self.hashes.clear();
                 if self.applier.is_none() {
                     self.page_size = header.page_size;
+                    self.image_pages = header.pages_after;
                     self.table = PageTable::new(header.page_size, 0, 0);
                     self.applier = Some(Applier::new(file.clone(), header.page_size, 0)?);
                 }
@@ -258,10 +326,16 @@ impl State {
             Event::Pages { numbers, images } => {
                 let pages = numbers.iter().zip(images.chunks_exact(self.page_size as usize));
                 self.hashes.extend(pages.map(|(number, page)| (*number, page_hash(*number, page))));
+                if self.first {
+                    self.last_image_page = numbers.last().copied().unwrap_or_default();
+                }
             }
             Event::Commit { header, checksum, .. } => {
                 let hashes = std::mem::take(&mut self.hashes);
-                let change = self.table.change(header.pages_after, hashes, &**file)?;
+                let change = match self.mixed_until {
+                    Some(_) => Change { pages_after: header.pages_after, checksum: *checksum, hashes },
+                    None => self.table.change(header.pages_after, hashes, &**file)?,
+                };
                 if change.checksum != *checksum {
                     return Err(self.invalid("database checksum mismatch after applying it"));
                 }
@@ -278,7 +352,10 @@ impl State {
                 (self.lsn, self.first) = (header.lsn, false);
             }
         }
-        self.applier.as_mut().map_or(Ok(()), |applier| applier.event(event))
+        if let Some(applier) = &mut self.applier {
+            applier.event(event)?;
+        }
+        self.verify_if_unmixed(&**file)
     }
 }
 

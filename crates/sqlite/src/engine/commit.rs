@@ -82,6 +82,16 @@ impl Engine {
         commit: CommitShape<'_>,
         read_page: &mut dyn FnMut(usize, &mut [u8]) -> io::Result<()>,
     ) -> Result<LogPosition, AppendFailed> {
+        self.leave_standby();
+        self.append_record(commit, read_page)
+    }
+
+    /// Logs a commit of this machine or of another one.
+    pub(super) fn append_record(
+        &self,
+        commit: CommitShape<'_>,
+        read_page: &mut dyn FnMut(usize, &mut [u8]) -> io::Result<()>,
+    ) -> Result<LogPosition, AppendFailed> {
         if let Some(reason) = self.stop_reason().or_else(|| self.corruption()) {
             return Err(AppendFailed::Stopped(reason));
         }
@@ -145,7 +155,8 @@ impl Engine {
         let header =
             Header { lsn: record.lsn, synced: record.synced.0, page_size, pages_after, page_count: kept.count };
         // A simulation has no timer, and its bytes must not depend on the clock.
-        encoder.begin_at(header, self.options.timer.then(super::wall));
+        let time = if self.options.timer { Some(super::wall()) } else { *lock(&self.simulated_time) };
+        encoder.begin_at(header, time);
         let mut sink = |bytes: &[u8]| record.write(bytes);
         let mut hashes = Vec::with_capacity(kept.count as usize);
         let mut leaves_wal = false;

@@ -81,7 +81,7 @@ pub enum OpenError {
         error: MetaError,
     },
     /// A reset ended this database's life here.
-    #[error("{reason}; restore to another path with `highwater db restore {url} FILE`")]
+    #[error("{reason}; `highwater db restore {url} FILE` restores the stream's version to another path")]
     Reset {
         /// What happened.
         reason: StopReason,

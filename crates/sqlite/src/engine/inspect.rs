@@ -83,6 +83,8 @@ pub(super) fn page(
             "synchronous": "normal",
         },
         "processes": 0,
+        "standby": meta.epoch == 0 && meta.stop.is_none() && lsn == meta.acknowledged_lsn,
+        "lost": super::lost::list(disk, layout),
         "retention_ms": read_json(disk, &layout.settings()).unwrap_or_default()["retention_ms"],
         "snapshot": read_json(disk, &layout.snapshot_state()).unwrap_or_default(),
     })

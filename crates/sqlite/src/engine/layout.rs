@@ -73,6 +73,16 @@ impl Layout {
         self.folder.join("copy")
     }
 
+    /// The directory of database files that were set aside.
+    pub(crate) fn lost(&self) -> PathBuf {
+        self.folder.join("lost")
+    }
+
+    /// Where a standby resumes reading, as JSON.
+    pub(crate) fn resume(&self) -> PathBuf {
+        self.folder.join("resume.json")
+    }
+
     /// The segment that starts at `position`.
     #[must_use]
     pub fn segment(&self, position: LogPosition) -> PathBuf {

@@ -14,9 +14,11 @@ mod hashes;
 pub(crate) mod inspect;
 mod integrity;
 pub mod layout;
+pub(crate) mod lost;
 pub(crate) mod open;
 pub(crate) mod pages;
 mod replication;
+pub(crate) mod standby;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -38,6 +40,7 @@ use crate::record::Decoder;
 use crate::shared::{Lock, Shared, Table, Text, Word};
 use checked::{CheckedFile, Geometry};
 use commit::CommitState;
+use highwater_base::Millis;
 use highwater_disk::{Disk, File};
 use std::io;
 use std::path::Path;
@@ -101,7 +104,8 @@ pub struct Engine {
     drain: Mutex<Option<Drain>>,
     status: Mutex<status::Publishing>,
     scheduled: AtomicBool,
-
+    /// The time that commits carry if there is no timer.
+    simulated_time: Mutex<Option<Millis>>,
     /// The host synced the last confirmed commit, as under `synchronous=FULL`.
     commits_synced: AtomicBool,
     this: Weak<Engine>,
@@ -129,6 +133,9 @@ impl Engine {
         shared.set(Word::Reserved, opened.database.length().map_err(OpenError::io(&opened.layout))?);
         shared.set(Word::MetaFile, opened.meta_file.state());
         shared.set_text(Text::Meta, &opened.meta.encode());
+        // After recovery the checkpoint is at the end of the log.
+        let all_acknowledged = opened.meta.acknowledged_lsn == opened.meta.checkpoint.lsn;
+        shared.set(Word::Standby, (opened.meta.epoch == 0 && all_acknowledged).into());
         Ok(Self::new(disk, open::Opened { log: opened.log.share(shared.clone()), ..opened }, shared, options))
     }
 
@@ -167,7 +174,7 @@ impl Engine {
             drain: Mutex::new(None),
             status: Mutex::new(status::Publishing::default()),
             scheduled: AtomicBool::new(false),
-
+            simulated_time: Mutex::new(None),
             commits_synced: AtomicBool::new(false),
             this: this.clone(),
         })
@@ -390,6 +397,12 @@ impl Engine {
 
     fn is_sync_due(&self) -> bool {
         self.shared.get(Word::SyncDue) > self.log.synced().0
+    }
+
+    /// Sets the time of the next commits of an engine without a timer.
+    #[doc(hidden)]
+    pub fn set_simulated_time(&self, time: Millis) {
+        *lock(&self.simulated_time) = Some(time);
     }
 
     /// What the timer does: syncs a log that waits for it and publishes the status page.

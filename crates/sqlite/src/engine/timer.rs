@@ -5,7 +5,8 @@
 //! signals, so that the host's handlers run on the host's threads.
 
 use crate::engine::Engine;
-use crate::host::{fork, threads};
+use crate::fork_generation::generation;
+use crate::host::threads;
 use std::collections::BTreeMap;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
@@ -73,7 +74,7 @@ impl Timer {
 
     fn schedule(&'static self, engine: Weak<Engine>, at: Instant) -> bool {
         let mut due = self.due();
-        let generation = fork::generation();
+        let generation = generation();
         if due.generation != generation {
             // What the parent of a forked process had to do is the parent's, and so were the threads.
             due.engines.clear();

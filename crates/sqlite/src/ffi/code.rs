@@ -123,3 +123,5 @@ pub const TYPE_NULL: c_int = 5;
 pub const CHECKPOINT_PASSIVE: c_int = 0;
 /// `sqlite3_wal_checkpoint_v2`: wait for readers, so that the next writer starts the `-wal` again.
 pub const CHECKPOINT_RESTART: c_int = 2;
+/// Like `CHECKPOINT_RESTART`, and empties the `-wal`.
+pub const CHECKPOINT_TRUNCATE: c_int = 3;

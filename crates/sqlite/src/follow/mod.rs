@@ -1,14 +1,16 @@
 //! A read-only replica that follows a database's stream and never claims it.
 
+mod position;
 mod replica;
 
-use crate::batch::{Boundary, Until};
+use crate::batch::{Boundary, StreamReader, Until};
 use crate::bind::BindError;
 use crate::engine::Layout;
 use crate::replicator::connect::Remote;
 use crate::replicator::{ConnectOptions, StreamError};
 use crate::restore::RestoreProgress;
 use crate::restore::source::{Rebuilt, Source};
+use highwater_base::Incarnation;
 use highwater_client::{From, Read};
 use highwater_disk::Disk;
 use replica::Replica;
@@ -43,22 +45,70 @@ pub fn follow(
     client: ConnectOptions,
     report: &mut dyn FnMut(Event),
 ) -> Result<Infallible, StreamError> {
+    follow_with(disk, url, path, client, report, &mut |_| ())
+}
+
+/// Like [`follow`]. If a server restore lost commits that the replica may hold, `kept` gets the path of a copy of it.
+/// # Errors
+/// As [`follow`].
+pub fn follow_with(
+    disk: &Arc<dyn Disk>,
+    url: &str,
+    path: &Path,
+    client: ConnectOptions,
+    report: &mut dyn FnMut(Event),
+    kept: &mut dyn FnMut(&Path),
+) -> Result<Infallible, StreamError> {
     let (remote, layout) = (Remote::new(url, client)?, Layout::of(path));
-    let incarnation = Source::open(&remote)?.found.head.incarnation;
-    let replica = Replica::open(&**disk, &layout, incarnation)?;
-    // Retries happen here, where they are reported.
-    let impatient = remote.clone().until(Some(Instant::now()));
-    let run = |report: &mut dyn FnMut(Event)| -> Result<Infallible, StreamError> {
-        let mut source = Source::open(&remote)?;
-        let Rebuilt { mut restoring, mut reader } =
-            source.rebuild(disk, &layout.snapshot_copy(), Until::END, &mut |at| report(Event::Loading(at)))?;
-        if source.found.head.incarnation != incarnation {
-            return Err(StreamError::Replaced { url: remote.url() });
+    let head = Source::open(&remote)?.found.head;
+    let replica = Replica::open(disk, &layout, &remote.url(), &head)?;
+    let mut follower = Follower { disk, layout: &layout, remote: &remote, replica, incarnation: head.incarnation };
+    loop {
+        let Err(error) = follower.run(report, kept);
+        if !is_temporary(&error) && !matches!(error, StreamError::Retained { .. }) && !follower.was_restored() {
+            return Err(error);
         }
-        let (mut applied, mut caught_up) = (0, true);
+        report(Event::Retrying(error));
+        std::thread::sleep(PAUSE);
+    }
+}
+
+struct Follower<'a> {
+    disk: &'a Arc<dyn Disk>,
+    layout: &'a Layout,
+    remote: &'a Remote,
+    replica: Replica<'a>,
+    incarnation: Incarnation,
+}
+
+impl Follower<'_> {
+    fn run(&mut self, report: &mut dyn FnMut(Event), kept: &mut dyn FnMut(&Path)) -> Result<Infallible, StreamError> {
+        let mut source = Source::open(self.remote)?;
+        let head = source.found.head.clone();
+        if head.incarnation != self.incarnation && head.previous.is_none() {
+            return Err(StreamError::Replaced { url: self.remote.url() });
+        }
+        self.incarnation = head.incarnation;
+        let Rebuilt { mut restoring, mut reader } = match self.replica.resume(&head)? {
+            Some((restoring, boundary)) => Rebuilt { restoring, reader: StreamReader::resume(boundary, Until::END) },
+            None => {
+                if let Some(copy) = self.replica.keep_if_ahead(&head).map_err(BindError::io(self.layout))? {
+                    kept(&copy);
+                }
+                let mut progress = |at| report(Event::Loading(at));
+                source.rebuild(self.disk, &self.layout.snapshot_copy(), Until::END, &mut progress)?
+            }
+        };
+        if source.found.head.incarnation != self.incarnation {
+            return Err(StreamError::Replaced { url: self.remote.url() });
+        }
+        // Retries happen here, where they are reported.
+        let impatient = self.remote.clone().until(Some(Instant::now()));
+        let (mut applied, mut caught_up) = (0, false);
         loop {
             if reader.lsn() > applied {
-                replica.update(&mut restoring).map_err(BindError::io(&layout))?;
+                let updated = self.replica.update(&mut restoring, self.incarnation, reader.boundary());
+                updated.map_err(BindError::io(self.layout))?;
                 applied = reader.lsn();
                 report(Event::Applied(reader.boundary()));
             }
@@ -69,10 +119,10 @@ pub fn follow(
                 from: From::At(reader.next()),
                 bytes_max: None,
                 leader: false,
-                incarnation: Some(incarnation),
+                incarnation: Some(self.incarnation),
                 wait_ms: Some(LONG_POLL_MS),
             };
-            caught_up = match impatient.request(|| remote.stream.read(&request).1) {
+            caught_up = match impatient.request(|| self.remote.stream.read(&request).1) {
                 Err(error) if is_temporary(&error) => {
                     report(Event::Retrying(error));
                     true
@@ -84,15 +134,12 @@ pub fn follow(
                 }
             };
         }
-    };
-    loop {
-        match run(report) {
-            Err(error) if is_temporary(&error) || matches!(error, StreamError::Retained { .. }) => {
-                report(Event::Retrying(error))
-            }
-            Err(error) => return Err(error),
-        }
-        std::thread::sleep(PAUSE);
+    }
+
+    /// Whether the server was restored from a backup since the follower last looked.
+    fn was_restored(&self) -> bool {
+        let head = self.remote.look().ok().flatten().map(|found| found.head);
+        head.is_some_and(|head| head.incarnation != self.incarnation && head.previous.is_some())
     }
 }
 

@@ -1,10 +1,10 @@
 //! `highwater_bind(path, url[, options])`.
 
-use crate::bind::{BindError, BindOptions, Bound, bound_to};
+use crate::bind::{BindOptions, Bound};
 use crate::ffi::code;
+use crate::handover::{self, Prepared};
 use crate::host;
 use crate::replicator::{self, ConnectOptions, StreamError};
-use crate::restore::{RestoreMode, restore_as};
 use crate::vfs::failure::Failure;
 use crate::vfs::registry::Settings;
 use highwater_client::{Nodes, Options as ClientOptions, TokenSource};
@@ -29,7 +29,7 @@ pub struct Options {
     /// Further nodes of the cluster, remembered with the binding.
     #[serde(deserialize_with = "nodes")]
     nodes: Option<Nodes>,
-    /// Prepare an open: restore a missing file, and keep these options for the process's later connections.
+    /// Prepare an open: restore a missing file or catch up an old one, and keep these options for the process's later connections.
     open: bool,
     /// With `open`, the backlog limit of those connections.
     max_pending_bytes: Option<u64>,
@@ -92,45 +92,41 @@ pub fn bind(path: &Path, url: &str, options: Options) -> Result<String, Failure>
 }
 
 fn bind_file(path: &Path, url: &str, options: Options) -> Result<&'static str, StreamError> {
-    Ok(
-        match replicator::bind_with(
-            host::registry().disk(),
-            path,
-            url,
-            options.bind(),
-            options.client(),
-            &mut |_, _| {},
-        )? {
-            Bound::Already => "already",
-            Bound::Created => "created",
-            Bound::Existing { .. } => "existing",
-        },
-    )
+    let disk = host::registry().disk();
+    replicator::bind_with(disk, path, url, options.bind(), options.client(), &mut |_, _| {}).map(describe)
 }
 
-/// Binds or restores. Of several processes that start together, one does it and the others wait.
-fn prepare(path: &Path, url: &str, options: Options) -> Result<&'static str, StreamError> {
-    let disk = host::registry().disk();
-    if let Some(parent) = path.parent() {
-        std::fs::create_dir_all(parent).map_err(BindError::Io)?;
+fn describe(bound: Bound) -> &'static str {
+    match bound {
+        Bound::Already => "already",
+        Bound::Created => "created",
+        Bound::Existing { .. } => "existing",
     }
-    let done = loop {
-        let was_bound = bound_to(&**disk, path)?.is_some();
-        let result = match bind_file(path, url, options.clone()) {
-            Err(StreamError::NotEmpty { .. }) if !path.metadata().is_ok_and(|file| file.len() > 0) => {
-                restore_as(disk, url, path, RestoreMode::Bound, options.clone().client(), &mut |_| {})
-                    .map(|_| "restored")
+}
+
+/// Binds, restores or catches up, and keeps the options for the process's later connections.
+fn prepare(path: &Path, url: &str, options: Options) -> Result<&'static str, StreamError> {
+    let registry = host::registry();
+    registry.detach_if_stopped(path);
+    let client = || options.clone().client();
+    let done =
+        match handover::prepare(registry.disk(), path, url, options.bind(), &client, Duration::ZERO, &mut |_| ())? {
+            Prepared::Bound(bound) => describe(bound),
+            Prepared::Unchecked(_) => "already",
+            Prepared::Replaced => {
+                registry.add_notice(path, &handover::REPLACED);
+                "already"
             }
-            result => result,
+            Prepared::Restored(_) => "restored",
+            Prepared::CaughtUp(caught_up) => {
+                if let Some(set_aside) = caught_up.set_aside {
+                    registry.add_notice(path, &set_aside);
+                }
+                "already"
+            }
         };
-        match result {
-            Err(error) if error.code() == "busy" => std::thread::sleep(Duration::from_millis(100)),
-            Err(_) if !was_bound && bound_to(&**disk, path)?.is_some() => {}
-            result => break result?,
-        }
-    };
     let Options { token, token_file, ca_file, max_pending_bytes, .. } = options;
-    host::registry().preset(path, Settings { max_pending_bytes, token_file, ca_file, ..Settings::default() }, token);
+    registry.preset(path, Settings { max_pending_bytes, token_file, ca_file, ..Settings::default() }, token);
     Ok(done)
 }
 

@@ -52,7 +52,7 @@ impl Arguments<'_> {
 }
 
 /// SQL functions: name, number of arguments, implementation.
-type Functions = [(&'static CStr, c_int, ScalarFunction); 9];
+type Functions = [(&'static CStr, c_int, ScalarFunction); 10];
 
 /// The functions of the host with the number `HOST`.
 ///
@@ -68,6 +68,7 @@ fn functions_of<const HOST: usize>() -> Functions {
         (c"highwater_sync_point", 1, x_sync_point::<HOST>),
         (c"highwater_sync_wait", 3, x_sync_wait::<HOST>),
         (c"highwater_detach", 1, x_detach::<HOST>),
+        (c"highwater_notices", 1, x_notices::<HOST>),
         (c"highwater_default_vfs", 1, x_default_vfs::<HOST>),
     ]
 }
@@ -176,6 +177,15 @@ unsafe extern "C" fn x_detach<const HOST: usize>(context: *mut Context, count: c
         answer::<HOST>(context, count, values, |_, arguments| {
             let path = arguments.required(0, "the path")?;
             Ok(Answer::Integer(host::registry().detach(Path::new(&path), true).into()))
+        });
+    }
+}
+
+unsafe extern "C" fn x_notices<const HOST: usize>(context: *mut Context, count: c_int, values: *mut *mut Value) {
+    unsafe {
+        answer::<HOST>(context, count, values, |_, arguments| {
+            let exiting = arguments.integer(0).unwrap_or(0) != 0;
+            Ok(Answer::Text(serde_json::json!(host::registry().notices(exiting)).to_string()))
         });
     }
 }

@@ -47,13 +47,15 @@ fn with<T>(path: &Path, body: impl FnOnce(&Database, &Replication) -> Result<T, 
     result
 }
 
-/// Waiting claims the stream and fences its owner, which a reader or an untouched restored copy must never do.
+/// Returns `None` if there is nothing to wait for. Everything that a standby shows is in the stream.
 fn begin(database: &Database, replication: &Replication) -> Result<Option<SyncPoint>, Failure> {
+    if database.engine.is_standby() && database.engine.stop_reason().is_none() {
+        return Ok(None);
+    }
     let progress = database.engine.progress();
     let pending = progress.acknowledged < progress.confirmed_end;
-    let no_writer = !database.has_writer();
-    let read_only = no_writer && database.is_connected();
-    if !pending && (read_only || (no_writer && progress.epoch == 0)) {
+    let read_only = !database.has_writer() && database.is_connected();
+    if !pending && read_only {
         return Ok(None);
     }
     if read_only {

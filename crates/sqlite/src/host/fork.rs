@@ -4,17 +4,9 @@ use crate::engine::{file_locks, timer};
 use crate::host::{self, Host, upkeep};
 use crate::vfs::registry::Frozen;
 use std::cell::UnsafeCell;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{MutexGuard, Once};
 
-/// Counts the forks on the way from the process that loaded the extension to this one.
-static GENERATION: AtomicU64 = AtomicU64::new(0);
-
-/// The process's place in the line of forks. A database opened under another number belongs to an ancestor.
-#[must_use]
-pub fn generation() -> u64 {
-    GENERATION.load(Ordering::Relaxed)
-}
+pub use crate::fork_generation::generation;
 
 /// The locks held from the moment before a fork until it is over, on both sides.
 struct Held(UnsafeCell<Option<Locks>>);
@@ -64,7 +56,7 @@ unsafe extern "C" fn after_in_parent() {
 }
 
 unsafe extern "C" fn after_in_child() {
-    GENERATION.fetch_add(1, Ordering::Relaxed);
+    crate::fork_generation::advance();
     // SAFETY: as in the parent; the child has this one thread only.
     let held = unsafe { (*HELD.0.get()).take() };
     if let Some(mut held) = held {

@@ -3,6 +3,7 @@
 //! SQLite copies the `-wal` into the database file after every 1,000 pages, in the connection that commits. Where the
 //! application turned that off, or readers always keep it from ending, the `-wal` and the log would grow without end.
 //! One thread per process looks after them; it is there only while there is something to do.
+//! It also keeps standbys up to date.
 
 use crate::ffi::{Api, code};
 use crate::host::threads;
@@ -19,7 +20,10 @@ use std::time::Duration;
 pub const LAG_BYTES: u64 = 16 << 20;
 /// Bytes of the `-wal` from which on writers wait for a moment, so that it can start again.
 const WAL_BYTES: u64 = 64 << 20;
-/// Between two attempts at a database that a reader holds back.
+/// A standby's `-wal` is emptied above this size, because only SQLite's own commits restart it.
+const STANDBY_WAL_BYTES: u64 = 4 << 20;
+const STANDBY_CHECKPOINT_WAIT_MS: std::ffi::c_int = 100;
+/// Between two attempts at a database that a reader holds back, and between two polls of a standby.
 const RETRY: Duration = Duration::from_millis(500);
 /// How long the thread waits for more to do before it ends.
 const IDLE: Duration = Duration::from_secs(5);
@@ -30,6 +34,12 @@ struct Work {
     vfs: &'static CStr,
     registry: Arc<Registry>,
     path: PathBuf,
+}
+
+impl Work {
+    fn is_for(&self, registry: &Arc<Registry>, path: &Path) -> bool {
+        self.path == path && Arc::ptr_eq(&self.registry, registry)
+    }
 }
 
 #[derive(Default)]
@@ -67,7 +77,7 @@ pub fn look_after(api: Api, vfs: &'static CStr, registry: &Arc<Registry>, path: 
         return;
     }
     let mut queue = queue();
-    let generation = super::fork::generation();
+    let generation = crate::fork_generation::generation();
     if queue.running != Some(generation) {
         // What the parent of a forked process had to do is the parent's.
         queue.work.clear();
@@ -76,17 +86,21 @@ pub fn look_after(api: Api, vfs: &'static CStr, registry: &Arc<Registry>, path: 
         }
         queue.running = Some(generation);
     }
-    if !queue.work.iter().any(|work| work.path == path && Arc::ptr_eq(&work.registry, registry)) {
+    if !queue.work.iter().any(|work| work.is_for(registry, path)) {
         queue.work.push(Work { api, vfs, registry: registry.clone(), path: path.to_path_buf() });
         WAKE.notify_all();
     }
 }
 
 fn run() {
-    let mut held_back = Vec::new();
+    let mut held_back: Vec<Work> = Vec::new();
     loop {
         let mut queue = queue();
-        queue.work.append(&mut held_back);
+        for work in held_back.drain(..) {
+            if !queue.work.iter().any(|queued| queued.is_for(&work.registry, &work.path)) {
+                queue.work.push(work);
+            }
+        }
         if queue.work.is_empty() {
             let waited = WAKE.wait_timeout_while(queue, IDLE, |queue| queue.work.is_empty());
             queue = waited.unwrap_or_else(PoisonError::into_inner).0;
@@ -107,6 +121,15 @@ fn run() {
 /// Checkpoints one database; whether there is nothing more to do for now.
 fn settle(work: &Work) -> bool {
     let Some(database) = work.registry.find(&work.path) else { return true };
+    if let Some(standby) = database.standby() {
+        if database.usable().is_ok() && standby.is_behind() {
+            follow(work, &database);
+        }
+        return database.usable().is_err();
+    }
+    if !lags(&database) {
+        return true;
+    }
     // On its own connection, closed again at once: it must not keep the application from closing the database.
     let Ok(connection) = work.api.open(&uri(&work.path), work.vfs) else { return true };
     // Without having read once, a connection has no -wal to copy from, and its checkpoint does nothing.
@@ -127,6 +150,16 @@ fn settle(work: &Work) -> bool {
             database.usable().is_err()
         }
         _ => database.usable().is_err(),
+    }
+}
+
+/// A standby applies new commits whenever a connection takes the write lock.
+fn follow(work: &Work, database: &Database) {
+    let Ok(connection) = work.api.open(&uri(&work.path), work.vfs) else { return };
+    // It fails as busy if commits were applied, and the next poll repeats whatever is left.
+    let _busy = connection.run(c"BEGIN IMMEDIATE; ROLLBACK");
+    if database.wal_bytes() > STANDBY_WAL_BYTES {
+        let _busy = connection.checkpoint(code::CHECKPOINT_TRUNCATE, STANDBY_CHECKPOINT_WAIT_MS);
     }
 }
 

@@ -101,6 +101,14 @@ impl Meta {
         }
     }
 
+    /// Gives up ownership, and forgets a stop by another owner.
+    pub(crate) fn become_standby(&mut self) {
+        self.epoch = 0;
+        self.next_seq = 0;
+        self.in_flight = None;
+        self.stop = None;
+    }
+
     /// Where a scan of the log begins: position, and the lsn before it.
     #[must_use]
     pub fn scan_start(&self) -> (LogPosition, u64) {

@@ -5,6 +5,7 @@ use crate::replicator::connect::Remote;
 use crate::replicator::machine::Snapshot;
 use crate::replicator::nodes::ConnectOptions;
 use crate::replicator::{Replication, StreamError, SyncedError};
+use crate::shared::{Lock, Word};
 use highwater_disk::Disk;
 use std::path::Path;
 use std::sync::Arc;
@@ -123,6 +124,50 @@ pub fn push_with(
     result
 }
 
+/// Records the database's point-in-time window in its stream, by claiming the stream again.
+///
+/// Returns `false` for a standby, which must not claim. Its first write records the window.
+/// # Errors
+/// See [`PushError`]. The next claim records the window then.
+pub fn record_retention(
+    disk: Arc<dyn Disk>,
+    path: &Path,
+    client: ConnectOptions,
+    timeout: Duration,
+) -> Result<bool, PushError> {
+    let client = client.or_remembered(disk.as_ref(), &Layout::of(path))?;
+    let engine = Engine::attach_for_command(&disk, path)?;
+    let result = if engine.is_standby() { Ok(false) } else { claim_again(&engine, client, timeout).map(|()| true) };
+    engine.close();
+    result
+}
+
+fn claim_again(engine: &Arc<Engine>, client: ConnectOptions, timeout: Duration) -> Result<(), PushError> {
+    let (shared, started) = (&engine.shared, Instant::now());
+    let replication = Replication::start_with(Arc::clone(engine), client)?;
+    // The epoch that was given up, once no other process was sending.
+    let mut old_epoch = None;
+    while started.elapsed() < timeout {
+        if let Some(reason) = engine.stop_reason() {
+            return Err(SyncedError::Stopped(reason).into());
+        }
+        match old_epoch {
+            Some(old) if engine.progress().epoch > old => return Ok(()),
+            Some(_) => replication.push(),
+            None => {
+                if let Some(_sending) = shared.try_lock(Lock::Replicator) {
+                    shared.set(Word::Claimed, 0);
+                    shared.increment(Word::ReplicationSteps);
+                    old_epoch = Some(engine.progress().epoch);
+                }
+            }
+        }
+        std::thread::sleep(Duration::from_millis(2));
+    }
+    let waited_ms = timeout.as_millis() as u64;
+    Err(SyncedError::Timeout { commits: 0, waited_ms, trouble: replication.trouble() }.into())
+}
+
 fn push_open(
     engine: &Arc<Engine>,
     client: ConnectOptions,
@@ -130,8 +175,13 @@ fn push_open(
     progress: &mut dyn FnMut(&PushProgress),
 ) -> Result<Pushed, PushError> {
     let before = engine.progress();
-    let bytes = before.confirmed_end.since(before.acknowledged);
-    let commits = before.last_lsn.saturating_sub(before.acknowledged_lsn);
+    // What a standby has not marked as acknowledged yet came from the stream.
+    let (bytes, commits) = match engine.is_standby() {
+        true => (0, 0),
+        false => {
+            (before.confirmed_end.since(before.acknowledged), before.last_lsn.saturating_sub(before.acknowledged_lsn))
+        }
+    };
     let started = Instant::now();
     if bytes == 0 {
         let followed = held(engine, client, timeout.map(|timeout| started + timeout))?;

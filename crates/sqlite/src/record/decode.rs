@@ -264,6 +264,20 @@ impl Decoder {
     }
 }
 
+/// The length and the last page number of the chunk that starts with `prefix`. Neither is verified.
+pub(crate) fn chunk_extent(prefix: &[u8]) -> Option<(u64, PageNumber)> {
+    let head = prefix.get(..CHUNK_HEAD_BYTES)?;
+    let (pages, packed) = (u64::from(field_u32(head, 0)), u64::from(field_u32(head, 4)));
+    let numbers_end = CHUNK_HEAD_BYTES as u64 + 4 * pages;
+    let last = prefix.get(CHUNK_HEAD_BYTES..usize::try_from(numbers_end).ok()?)?.last_chunk()?;
+    Some((numbers_end + packed + CHECKSUM_BYTES as u64, u32::from_le_bytes(*last)))
+}
+
+/// The database checksum in a record's trailer, which is not verified.
+pub(crate) fn trailer_checksum(trailer: &[u8]) -> Option<u64> {
+    (trailer.len() == TRAILER_BYTES && trailer[..4] == TRAILER_MAGIC).then(|| field_u64(trailer, 4))
+}
+
 /// The little-endian number at `offset`, which lies within `bytes` by the caller's length check.
 pub(super) fn field_u32(bytes: &[u8], offset: usize) -> u32 {
     let mut field = [0; 4];

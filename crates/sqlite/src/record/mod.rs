@@ -12,6 +12,7 @@ mod tests;
 
 pub use checksum::{is_zero, lock_page, page_hash};
 pub use decode::{Decoder, Event, RecordError};
+pub(crate) use decode::{chunk_extent, trailer_checksum};
 pub(crate) use encode::encode_image;
 pub use encode::{Encoder, Sink};
 
@@ -35,6 +36,8 @@ const CHUNK_HEAD_BYTES: usize = 8;
 const CHECKSUM_BYTES: usize = 4;
 /// Pages of one chunk.
 pub const CHUNK_PAGES_MAX: usize = 64;
+/// Bytes of a chunk's head and its page numbers.
+pub(crate) const CHUNK_PREFIX_BYTES_MAX: usize = CHUNK_HEAD_BYTES + 4 * CHUNK_PAGES_MAX;
 /// Bytes of page images in one chunk, uncompressed.
 ///
 /// Compression gains nothing from more, and an encoder and a decoder hold a small multiple of it.

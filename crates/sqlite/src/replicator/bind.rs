@@ -5,7 +5,6 @@ use super::errors::StreamError;
 use crate::bind::{self, BindError, BindOptions, BindProgress, Bound};
 use crate::engine::Layout;
 use crate::replicator::nodes::{ConnectOptions, remember};
-use crate::settings::{RETENTION_MS_DEFAULT, set_retention_ms};
 use highwater_base::Offset;
 use highwater_client::StreamUrl;
 use highwater_disk::Disk;
@@ -53,7 +52,14 @@ pub fn bind_with(
         return Err(BindError::Elsewhere { path, url: bound.url }.into());
     }
     let remote = Remote::new(url, client)?;
-    let found = remote.look_or_create()?;
+    // A file that cannot be bound must not leave a new stream behind.
+    let checked = bind::check(disk.as_ref(), path, options);
+    let found = match checked {
+        Ok(()) => remote.look_or_create()?,
+        // Another worker has bound it meanwhile.
+        Err(_) if bind::bound_to(disk.as_ref(), path)?.is_some() => remote.look_or_create()?,
+        Err(error) => return Err(error.into()),
+    };
     if found.head.closed {
         return Err(StreamError::Closed { url: url.to_owned() });
     }
@@ -63,8 +69,5 @@ pub fn bind_with(
     }
     let bound = bind::bind(disk, path, options, &remote.bound(&found, Offset(0)), progress)?;
     remember(disk.as_ref(), path, &nodes.unwrap_or_default())?;
-    if bound != Bound::Already {
-        set_retention_ms(disk.as_ref(), path, Some(RETENTION_MS_DEFAULT)).map_err(BindError::Io)?;
-    }
     Ok(bound)
 }

@@ -4,7 +4,7 @@ use super::errors::StreamError;
 use crate::batch::{CONTENT_TYPE, Opening, opening};
 use crate::bind::BoundStream;
 use crate::replicator::nodes::ConnectOptions;
-use highwater_base::{Incarnation, Offset, Random};
+use highwater_base::{Incarnation, Millis, Offset, Random};
 use highwater_client::{Answer, From, Head, Identity, Outcome, PROTOCOL, Piece, Read, Refusal, Stream, StreamUrl};
 use highwater_disk::SystemRandom;
 use std::sync::Arc;
@@ -43,6 +43,11 @@ impl Remote {
 
     pub(crate) fn url(&self) -> String {
         self.stream.url().to_string()
+    }
+
+    /// The server's clock, if a response has shown it.
+    pub(crate) fn server_time(&self) -> Option<Millis> {
+        self.stream.client().server_time()
     }
 
     /// The stream's head; `None` if our server answers that there is no such stream.
@@ -140,7 +145,7 @@ impl Remote {
     }
 
     /// Repeats a request that changes nothing when it is repeated, as long as its answer says that waiting may help.
-    fn patiently<T>(&self, mut attempt: impl FnMut() -> Answer<T>) -> Result<Answer<T>, StreamError> {
+    pub(crate) fn patiently<T>(&self, mut attempt: impl FnMut() -> Answer<T>) -> Result<Answer<T>, StreamError> {
         let mut random = SystemRandom;
         for attempts in 1.. {
             let answer = attempt();

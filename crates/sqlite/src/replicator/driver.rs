@@ -7,8 +7,10 @@ use super::machine::{Action, Environment, Event, LogView, Machine, Reply, Reques
 use super::perform::Performer;
 use super::report::Report;
 use super::threads::{Next, Pool, Schedule, Task};
-use crate::engine::{Engine, LogPosition, StopCode, StopReason};
+use crate::batch::{CLOCK_TOLERANCE_MS, ClaimNote};
+use crate::engine::{Engine, LogPosition, StopCode, StopReason, wall};
 use crate::guard::lock;
+use crate::settings;
 use crate::shared::{Lock, Word};
 use highwater_base::{Clock, Offset};
 use highwater_client::{Stream, StreamUrl, TokenId};
@@ -38,7 +40,7 @@ const EAGER_BYTES: u64 = 2 << 20;
 /// Pending bytes above which a batch counts as large.
 const BULK_BYTES: u64 = 64 << 10;
 
-/// Called about every [`POLL_MS`], with whether this process has written to the stream.
+/// Called about every [`POLL_MS`], with whether this process may write to the stream.
 pub(crate) type Poll = Box<dyn Fn(bool) + Send + Sync>;
 
 pub(super) struct Driver {
@@ -68,6 +70,8 @@ struct Core {
     limit: LogPosition,
     /// The last `synced()` call given to the machine.
     requested: u64,
+    /// A caller asked for a claim, whether or not commits are pending.
+    claim_requested: bool,
     /// `Word::ReplicationSteps` as the machine knows it.
     steps: Option<u64>,
     /// [`Driver::successes`] when the lock was released.
@@ -110,7 +114,7 @@ fn start(engine: &Engine) -> Start {
 
 impl Driver {
     pub fn new(engine: Arc<Engine>, stream: Stream) -> Arc<Self> {
-        let machine = Machine::new(start(&engine));
+        let machine = Machine::new(start(&engine)).without_idle_claims();
         let shown = Mutex::new(machine.snapshot());
         let performer = Performer { stream, incarnation: engine.binding().incarnation };
         let core = Core {
@@ -119,6 +123,7 @@ impl Driver {
             todo: VecDeque::new(),
             limit: LogPosition(0),
             requested: 0,
+            claim_requested: false,
             steps: None,
             successes: Default::default(),
             pending_since: None,
@@ -199,9 +204,12 @@ impl Driver {
         }
         if core.todo.is_empty() {
             core.limit = self.engine.confirmed_end();
-            let event =
-                self.next_request(core).map_or(Event::Wanted, |(id, target_lsn)| Event::Synced { id, target_lsn });
-            self.step(core, event);
+            let request = self.next_request(core);
+            if let Some((id, target_lsn)) = request {
+                self.step(core, Event::Synced { id, target_lsn });
+            }
+            let wanted = std::mem::take(&mut core.claim_requested) || self.engine.pending_bytes() > 0;
+            self.step(core, if wanted { Event::Wanted } else { Event::Timer });
         }
         let sends = !core.todo.is_empty();
         self.carry_out(core);
@@ -227,7 +235,9 @@ impl Driver {
         }
         self.armed.store(false, SeqCst);
         let awaited = shared.get(Word::SyncRequested) > shared.get(Word::SyncResolved) || self.urgent.load(SeqCst);
-        if !self.active.load(SeqCst) || (!awaited && self.engine.pending_bytes() == 0) {
+        // A standby's log holds another machine's commits, which look pending until a round of catching up ends.
+        let may_send = self.active.load(SeqCst) && !self.engine.is_standby();
+        if !may_send || (!awaited && self.engine.pending_bytes() == 0) {
             core.pending_since = None;
             if core.sent_at.take_if(|at| *at + REST_MS <= now).is_some() {
                 core.performer.stream.client().rest();
@@ -259,6 +269,10 @@ impl Driver {
             shared.unlock(Lock::Replicator);
         }
         if *leading {
+            if self.must_record_server_time(core) {
+                shared.set(Word::Claimed, 0);
+                shared.increment(Word::ReplicationSteps);
+            }
             let steps = shared.get(Word::ReplicationSteps);
             if core.steps.replace(steps) != Some(steps) {
                 let next_seq = (shared.get(Word::Claimed) != 0).then(|| self.engine.progress().next_seq);
@@ -266,9 +280,17 @@ impl Driver {
             }
             core.machine.forget_waiters();
             (core.requested, core.pending_since) = (shared.get(Word::SyncResolved), None);
-            self.urgent.store(false, SeqCst);
+            core.claim_requested |= self.urgent.swap(false, SeqCst);
         }
         *leading
+    }
+
+    /// A clock that is behind makes commits look old, and retention would delete them early.
+    /// Each claim records the server's time, so such an owner claims again about once a minute.
+    fn must_record_server_time(&self, core: &Core) -> bool {
+        let Some(server) = core.performer.stream.client().server_time() else { return false };
+        let recorded = wall().0.max(self.engine.shared.get(Word::ClaimTime));
+        self.engine.shared.get(Word::Claimed) != 0 && server.0 > recorded + CLOCK_TOLERANCE_MS
     }
 
     /// All new `synced()` calls as one waiter, once their commits are confirmed.
@@ -282,6 +304,10 @@ impl Driver {
     }
 
     fn step(&self, core: &mut Core, event: Event) {
+        if core.machine.is_claiming() {
+            let window = settings::retention_ms(self.engine.disk(), &self.engine.layout().database);
+            core.machine.set_claim_note(ClaimNote::new(window, core.performer.stream.client().server_time()));
+        }
         let (mut out, log) = (Vec::new(), Limited(&self.engine, core.limit));
         core.machine.step(
             event,
@@ -341,6 +367,8 @@ impl Driver {
         match action {
             Action::SaveClaim(claim) => {
                 self.engine.save_epoch(*claim)?;
+                let server_time = core.performer.stream.client().server_time();
+                self.engine.shared.set(Word::ClaimTime, server_time.map_or(0, |time| time.0));
                 self.engine.shared.set(Word::Claimed, 1);
             }
             Action::SaveAcknowledged(acknowledged) => {
@@ -380,7 +408,7 @@ impl Task for Driver {
             let (mut core, now) = (lock(&self.core), self.clock.monotonic());
             if now >= core.polled_at + POLL_MS {
                 core.polled_at = now;
-                self.poll.get().inspect(|poll| poll(self.has_sent.load(SeqCst)));
+                self.poll.get().inspect(|poll| poll(self.active.load(SeqCst)));
             }
             self.round(&mut core, now).min(now + POLL_MS)
         }));

@@ -11,7 +11,7 @@ pub mod machine;
 pub(crate) mod nodes;
 mod perform;
 mod replication;
-mod report;
+pub(crate) mod report;
 mod threads;
 
 pub use bind::{bind, bind_with};

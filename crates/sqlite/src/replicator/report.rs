@@ -1,8 +1,9 @@
 //! The replicator's status, shared so that every process reports the last attempt of any.
 
-use super::machine::Snapshot;
+use super::errors::StreamError;
+use super::machine::{Condition, Snapshot};
 use crate::engine::{StatusParts, wall};
-use crate::shared::{Shared, Text};
+use crate::shared::{Lock, Shared, Text};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -11,7 +12,7 @@ const ERROR_CHARACTERS_MAX: usize = 600;
 
 /// Times are Unix milliseconds.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Report {
+pub(crate) struct Report {
     state: Option<String>,
     condition: Option<String>,
     since: Option<u64>,
@@ -46,6 +47,20 @@ impl Report {
         };
         shared.set_text(Text::Replication, &serde_json::to_vec(&report).unwrap_or_default());
         report != Self { batch_bytes: report.batch_bytes, ..before }
+    }
+
+    /// Stores the result of a standby's last attempt to follow the stream.
+    pub fn store_standby(shared: &Shared, error: Option<&StreamError>) {
+        let Some(_only_writer) = shared.try_lock(Lock::Replicator) else { return };
+        let before = Self::load(shared);
+        let report = error.map_or_else(Self::default, |error| Self {
+            condition: Some(Condition::Retrying.as_str().to_owned()),
+            since: before.since.or(Some(wall().0)),
+            attempts: before.attempts.saturating_add(1),
+            last_error: Some(error.to_string().chars().take(ERROR_CHARACTERS_MAX).collect()),
+            ..Self::default()
+        });
+        shared.set_text(Text::Replication, &serde_json::to_vec(&report).unwrap_or_default());
     }
 
     pub fn retry_in_ms(&self) -> Option<u64> {

@@ -1,13 +1,17 @@
 //! Restoring a database from its stream.
 
 mod history;
+mod image;
+#[doc(hidden)]
+pub mod resume;
 pub(crate) mod source;
 
 pub use history::{History, history};
 pub use source::RestoreProgress;
 
-use crate::batch::Until;
-use crate::bind::BindError;
+use crate::batch::{StreamReader, Until};
+use crate::bind::{BindError, Restoring};
+use crate::engine::Layout;
 use crate::replicator::StreamError;
 use crate::replicator::connect::Remote;
 use crate::replicator::nodes::{ConnectOptions, remember};
@@ -113,11 +117,25 @@ pub fn restore_as(
     }
     let (pages, incomplete) = (restoring.pages(), restoring.partial_bytes() > 0 && !reader.is_done());
     if mode == RestoreMode::Bound {
-        restoring.finish(&remote.bound(&source.found, reader.offset()))?;
+        finish_bound(disk.as_ref(), &Layout::of(path), &source, restoring, &reader)?;
         remember(disk.as_ref(), path, &nodes.unwrap_or_default())?;
-        set_retention_ms(disk.as_ref(), path, source.manifest.retention_ms).map_err(BindError::Io)?;
     } else {
         restoring.finish_detached()?;
     }
     Ok(Restored { lsn, epoch, pages, bytes, incomplete })
+}
+
+/// Binds a restored database to its stream.
+pub(crate) fn finish_bound(
+    disk: &dyn Disk,
+    layout: &Layout,
+    source: &Source<'_>,
+    restoring: Restoring,
+    reader: &StreamReader,
+) -> Result<(), BindError> {
+    // Before the binding exists, because another worker's first claim records the window in the stream.
+    let window = reader.retention_ms().unwrap_or(source.manifest.retention_ms);
+    set_retention_ms(disk, &layout.database, window)?;
+    resume::save(disk, layout, reader)?;
+    restoring.finish(&source.remote.bound(&source.found, reader.offset()))
 }

@@ -16,10 +16,13 @@ use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 
 /// Bytes per request. Up to three responses are in memory.
-const READ_BYTES: u64 = 4 << 20;
+pub(crate) const READ_BYTES: u64 = 4 << 20;
+
+/// Requests for a snapshot start this small and double, so that a slow link gets some of it before it is replaced.
+const FIRST_READ_BYTES: u64 = 512 << 10;
 
 /// How often a read starts over because a new snapshot replaced what it was reading.
-const RESTARTS_MAX: u32 = 5;
+pub(super) const RESTARTS_MAX: u32 = 5;
 
 /// How far a restore is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,6 +37,9 @@ pub struct RestoreProgress {
 
 pub(crate) type Report<'a> = &'a mut dyn FnMut(RestoreProgress);
 
+/// Takes the bytes that were read, and the last commit.
+pub(super) type Count<'a> = &'a mut dyn FnMut(usize, u64);
+
 /// A database's stream and its snapshot.
 pub(crate) struct Source<'a> {
     pub remote: &'a Remote,
@@ -41,6 +47,8 @@ pub(crate) struct Source<'a> {
     pub snapshot: SnapshotHead,
     /// Lists only the images that the retained stream continues.
     pub manifest: Manifest,
+    /// See [`StreamReader::by_arrival`].
+    pub by_arrival: bool,
 }
 
 pub(crate) struct Rebuilt {
@@ -73,8 +81,12 @@ impl<'a> Source<'a> {
             Some(Ok(manifest)) => manifest,
             _ => Manifest::default(),
         };
+        if snapshot.offset.is_none() && snapshot.head.retained > Offset(0) {
+            let found = "a fork of a database whose early history was deleted. A fork has no snapshot, so it cannot be restored";
+            return Err(StreamError::Foreign { url: remote.url(), found: found.to_owned() });
+        }
         manifest.images.retain(|image| image.boundary.offset >= snapshot.head.retained);
-        Ok(Self { remote, found, snapshot, manifest })
+        Ok(Self { remote, found, snapshot, manifest, by_arrival: false })
     }
 
     pub fn snapshots(&self) -> Snapshots<'a> {
@@ -117,7 +129,7 @@ impl<'a> Source<'a> {
         report: Report<'_>,
     ) -> Result<Rebuilt, StreamError> {
         let retained = self.snapshot.head.retained.0;
-        let fits = |image: &&Image| image.boundary.lsn <= until.lsn && image.boundary.time <= Some(until.time);
+        let fits = |image: &&Image| image.fits(until);
         let mut failure = StreamError::Retained { url: self.remote.url(), retained };
         for image in self.manifest.images.iter().filter(fits).map(Some).chain((retained == 0).then_some(None)) {
             let mut restoring = Restoring::begin(disk, path)?;
@@ -127,14 +139,17 @@ impl<'a> Source<'a> {
                 bytes += more as u64;
                 report(RestoreProgress { bytes, bytes_total: total.max(bytes), lsn });
             };
-            let loaded = image.map_or(Ok(()), |image| self.load(image, &mut restoring, &mut count));
+            let loaded = image.map_or(Ok(None), |image| self.load(image, until, &mut restoring, &mut count));
             let try_older = matches!(
                 loaded,
                 Err(StreamError::Damaged { .. } | StreamError::Refused { .. } | StreamError::Unreachable { .. })
             );
-            let mut reader = StreamReader::resume(start, until);
-            match loaded.and_then(|()| self.replay(&mut reader, &mut restoring, &mut count)) {
-                Ok(()) => return Ok(Rebuilt { restoring, reader }),
+            let mut reader = self.reader(start, until);
+            match loaded
+                .and_then(|later| later.as_ref().unwrap_or(self).replay(&mut reader, &mut restoring, &mut count))
+            {
+                Ok(()) if restoring.is_consistent() => return Ok(Rebuilt { restoring, reader }),
+                Ok(()) => failure = damaged(&self.remote.url(), &reader, "it ends before its snapshot"),
                 Err(error) => failure = error,
             }
             // The next attempt clears whatever this leaves.
@@ -146,18 +161,19 @@ impl<'a> Source<'a> {
         Err(failure)
     }
 
-    fn load(
-        &self,
-        image: &Image,
-        restoring: &mut Restoring,
-        count: &mut dyn FnMut(usize, u64),
-    ) -> Result<(), StreamError> {
-        restoring.start_at(image.boundary.lsn);
-        self.read_snapshot(image.bytes.clone(), &mut |bytes| restoring.push(bytes).map(|()| count(bytes.len(), 0)))?;
-        if restoring.lsn() != image.boundary.lsn || restoring.partial_bytes() > 0 {
-            return Err(damaged_snapshot(self.remote, image.boundary.offset, "an image has the wrong length"));
+    pub fn reader(&self, start: Boundary, until: Until) -> StreamReader {
+        let reader = StreamReader::resume(start, until);
+        if self.by_arrival { reader.by_arrival() } else { reader }
+    }
+
+    /// `InvalidData` means that the snapshot is corrupt. Any other error is local.
+    pub(super) fn image_error(&self, error: io::Error) -> StreamError {
+        match error.kind() {
+            io::ErrorKind::InvalidData => {
+                damaged_snapshot(self.remote, self.snapshot.offset.unwrap_or_default(), error)
+            }
+            _ => BindError::Io(error).into(),
         }
-        Ok(())
     }
 
     /// Passes a range of the snapshot to `each`, which reports corruption as `InvalidData`.
@@ -166,40 +182,43 @@ impl<'a> Source<'a> {
         mut range: Range<u64>,
         each: &mut dyn FnMut(&[u8]) -> io::Result<()>,
     ) -> Result<(), StreamError> {
+        if range.is_empty() {
+            return Ok(());
+        }
         let offset = self.snapshot.offset.unwrap_or_default();
+        let mut request_bytes = FIRST_READ_BYTES;
         let fetch = || {
-            let part = range.start..range.end.min(range.start.saturating_add(READ_BYTES));
+            let part = range.start..range.end.min(range.start.saturating_add(request_bytes));
             let bytes = self.remote.request(|| self.snapshots().read(offset, part.clone()))?;
             range.start += bytes.len() as u64;
+            request_bytes = (2 * request_bytes).min(READ_BYTES);
             Ok((bytes, range.is_empty()))
         };
-        prefetched(fetch, |bytes| match each(bytes) {
-            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                Err(damaged_snapshot(self.remote, offset, error))
-            }
-            result => Ok(result.map(|()| false).map_err(BindError::Io)?),
-        })
+        prefetched(fetch, |bytes| each(bytes).map(|()| false).map_err(|error| self.image_error(error)))
     }
 
-    /// Feeds `reader` until it is done or the stream ends.
+    /// Feeds `reader` until it is done or has all that the stream held when this source was opened.
+    /// It does not chase later commits, which may arrive faster than it can read.
     pub fn replay(
         &self,
         reader: &mut StreamReader,
         sink: &mut dyn Sink,
         count: &mut dyn FnMut(usize, u64),
     ) -> Result<(), StreamError> {
-        let mut at = reader.next();
+        let (mut at, end) = (reader.next(), self.snapshot.head.next);
+        let mut has_more = false;
         let fetch = || {
             let piece = self.remote.read(at, READ_BYTES, self.found.head.incarnation)?;
             at = piece.next;
-            Ok((piece.body.clone(), piece.body.is_empty() || piece.up_to_date))
+            has_more = !piece.body.is_empty() && !piece.up_to_date;
+            Ok((piece.body.clone(), !has_more || at >= end))
         };
         prefetched(fetch, |bytes| {
             self.push(reader, bytes, sink)?;
             count(bytes.len(), reader.lsn());
             Ok(reader.is_done())
         })?;
-        if !reader.is_done() && reader.next() != reader.offset() {
+        if !reader.is_done() && !has_more && reader.next() != reader.offset() {
             return Err(damaged(&self.remote.url(), reader, "it ends inside a batch"));
         }
         Ok(())
@@ -237,7 +256,7 @@ fn prefetched(
     })
 }
 
-fn damaged_snapshot(remote: &Remote, offset: Offset, fault: impl std::fmt::Display) -> StreamError {
+pub(super) fn damaged_snapshot(remote: &Remote, offset: Offset, fault: impl std::fmt::Display) -> StreamError {
     StreamError::Damaged { url: remote.url(), offset: offset.0, found: format!("its snapshot is unreadable: {fault}") }
 }
 

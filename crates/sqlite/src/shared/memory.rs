@@ -26,7 +26,7 @@ pub(super) const LOCKS: usize = 48;
 pub(super) const POSITIONS: usize = 64;
 const MEMBERS: usize = 128;
 pub(super) const TEXTS: usize = MEMBERS + PROCESSES_MAX;
-const _: () = assert!((Word::Progress as usize) < ALLOCATED && ALLOCATED + TABLES <= LOCKS);
+const _: () = assert!((Word::OwnerSeenAt as usize) < ALLOCATED && ALLOCATED + TABLES <= LOCKS);
 
 /// A single shared value.
 #[derive(Debug, Clone, Copy)]
@@ -83,6 +83,14 @@ pub(crate) enum Word {
     SyncResolved,
     /// Changes whenever a waiting `synced()` should look again.
     Progress,
+
+    // Release 0.1.0 ignores the words from here on, so its processes can share the memory.
+    /// No process has written since the database was restored or caught up.
+    Standby,
+    /// The server's clock at the last claim.
+    ClaimTime,
+    /// When a standby last saw the stream grow; 0 if it has since seen it at rest.
+    OwnerSeenAt,
 }
 
 /// An array of words, initially zero.

@@ -5,9 +5,11 @@
 
 use super::memory::{Shared, Table};
 use crate::ffi::code;
+use crate::wal_format::{Chain, Checksum};
 use std::ffi::c_int;
+use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicU32, Ordering};
 
 /// Bytes of a region: the only size SQLite asks for.
 const REGION_BYTES: usize = 32 << 10;
@@ -15,8 +17,19 @@ const REGION_WORDS: usize = REGION_BYTES / 4;
 /// Regions of one database: 2^20 regions index 2^32 frames, more than a frame number can name.
 const REGIONS_MAX: usize = 1 << 20;
 
+/// A region starts with this many page numbers, one per frame, and ends with a hash table of twice as many slots.
+const REGION_FRAMES: usize = 4_096;
+const HASH_SLOTS: usize = 2 * REGION_FRAMES;
+/// The header takes the place of so many page numbers in the first region.
+const HEADER_WORDS: usize = 34;
+
 /// Offsets in words of four bytes, in the first region.
 mod word {
+    pub const CHANGE_COUNTER: usize = 2;
+    pub const PAGES: usize = 5;
+    pub const FRAME_CHECKSUM: usize = 6;
+    pub const SALT: usize = 8;
+    pub const CHECKSUM: usize = 10;
     /// One byte that is 1 once the header is valid, then flags and the page size.
     pub const INITIALISED: usize = 3;
     pub const FRAME_MAX: usize = 4;
@@ -81,6 +94,63 @@ impl Index {
     #[must_use]
     pub fn backfill_attempted(&self) -> u32 {
         self.word(word::BACKFILL_ATTEMPTED)
+    }
+
+    /// Shows readers a transaction whose frames hold `pages` and end at `chain`. The caller holds the write lock.
+    ///
+    /// Source: SQLite, "WAL-mode File Format", section 2.1.
+    pub(crate) fn publish(&self, chain: &Chain, pages: &[u32], pages_after: u32) -> io::Result<()> {
+        let first_frame = chain.frames + 1 - pages.len() as u32;
+        for (frame, page) in (first_frame..).zip(pages) {
+            self.insert(frame, *page)?;
+        }
+        let mut header: [u32; word::HEADER] = std::array::from_fn(|at| self.word(at));
+        // 65536 is stored as 1.
+        let [size_low, size_high] = (chain.page_size as u16 | (chain.page_size >> 16) as u16).to_ne_bytes();
+        header[word::CHANGE_COUNTER] = header[word::CHANGE_COUNTER].wrapping_add(1);
+        header[word::INITIALISED] = u32::from_ne_bytes([1, chain.big_endian.into(), size_low, size_high]);
+        header[word::FRAME_MAX] = chain.frames;
+        header[word::PAGES] = pages_after;
+        header[word::FRAME_CHECKSUM..word::SALT].copy_from_slice(&chain.checksum.0);
+        for (target, salt) in header[word::SALT..].iter_mut().zip(chain.salt.as_chunks().0) {
+            *target = u32::from_ne_bytes(*salt);
+        }
+        let bytes = header.map(u32::to_ne_bytes);
+        let checksum = Checksum::default().update(bytes[..word::CHECKSUM].as_flattened(), cfg!(target_endian = "big"));
+        header[word::CHECKSUM..].copy_from_slice(&checksum.0);
+        // Readers compare the copies in the other order.
+        for copy in [word::HEADER, 0] {
+            for (target, value) in self.first_region()[copy..].iter().zip(header) {
+                target.store(value, Ordering::SeqCst);
+            }
+        }
+        Ok(())
+    }
+
+    fn insert(&self, frame: u32, page: u32) -> io::Result<()> {
+        let position = frame as usize - 1 + HEADER_WORDS;
+        let (number, reserved) = (position / REGION_FRAMES, if position < REGION_FRAMES { HEADER_WORDS } else { 0 });
+        let region =
+            self.map(number, REGION_BYTES, true).map_err(|_| io::Error::other("cannot extend the wal-index"))?;
+        // SAFETY: a region holds these two arrays and lives as long as `self`.
+        let (pages, slots) = unsafe {
+            let pages = std::slice::from_raw_parts(region.add(reserved), REGION_FRAMES - reserved);
+            (pages, std::slice::from_raw_parts(region.add(REGION_FRAMES).cast::<AtomicU16>(), HASH_SLOTS))
+        };
+        // A slot holds the frame's position in its region, counted from 1.
+        let earlier = position % REGION_FRAMES - reserved;
+        if earlier == 0 || pages[earlier].load(Ordering::SeqCst) != 0 {
+            // Entries of an earlier -wal, or of a transaction that was rolled back.
+            for slot in slots.iter().filter(|slot| usize::from(slot.load(Ordering::SeqCst)) > earlier) {
+                slot.store(0, Ordering::SeqCst);
+            }
+            pages[earlier..].iter().for_each(|page| page.store(0, Ordering::SeqCst));
+        }
+        let mut probes = (0..HASH_SLOTS).map(|step| &slots[(page.wrapping_mul(383) as usize + step) % HASH_SLOTS]);
+        let free = probes.find(|slot| slot.load(Ordering::SeqCst) == 0);
+        pages[earlier].store(page, Ordering::SeqCst);
+        free.ok_or_else(|| io::Error::other("the wal-index is corrupt"))?.store(earlier as u16 + 1, Ordering::SeqCst);
+        Ok(())
     }
 
     fn word(&self, at: usize) -> u32 {

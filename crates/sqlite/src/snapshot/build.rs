@@ -10,8 +10,9 @@ use crate::meta::Meta;
 use crate::record::encode_image;
 use crate::replicator::StreamError;
 use crate::replicator::connect::Remote;
+use crate::restore::History;
 use crate::restore::source::{Rebuilt, Report, Source};
-use highwater_base::Millis;
+use highwater_base::{Millis, Offset};
 use highwater_disk::{Disk, File, OpenMode};
 use std::io;
 use std::sync::Arc;
@@ -23,30 +24,68 @@ pub(super) struct Attempt<'a> {
     /// Durable, so that after a power loss the owner never has to read what retention removed.
     pub meta: &'a Meta,
     pub facts: Facts,
+    /// Whether the stream, if it ends at this offset, has nothing of another writer after this database's commits.
+    pub is_last_writer: &'a dyn Fn(Offset) -> bool,
 }
 
-impl Attempt<'_> {
-    pub fn run(&self, state: &mut State, force: bool, report: Report<'_>) -> Result<(), StreamError> {
+/// Why an attempt runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Trigger {
+    Command,
+    Idle,
+    Busy,
+}
+
+impl<'a> Attempt<'a> {
+    pub fn run(mut self, state: &mut State, trigger: Trigger, report: Report<'_>) -> Result<(), StreamError> {
         let mut source = self.look(state)?;
-        let publishes = self.meta.acknowledged_lsn > state.commit && (force || state.is_outdated(self.facts));
+        // A later owner may have chosen another window.
+        if !(self.is_last_writer)(source.snapshot.head.next) {
+            if trigger != Trigger::Command {
+                return Ok(());
+            }
+            let found = "with commits of another machine; take the snapshot there".to_owned();
+            return Err(StreamError::Refused { code: "fenced", url: self.remote.url(), found });
+        }
+        self.facts = self.facts.agreed_with(self.remote.server_time());
+        self.examine(&source, state)?;
+        let wanted =
+            trigger == Trigger::Command || state.is_outdated(self.facts) || state.has_overdue_history(self.facts);
+        let publishes = wanted && self.meta.acknowledged_lsn > state.commit;
         if publishes {
             self.publish(&source, report)?;
             source = self.look(state)?;
         }
         let images = &source.manifest.images;
-        let expired = images
-            .iter()
-            .map(|image| image.boundary)
-            .find(|at| self.facts.has_expired(*at) && at.offset.0 > state.retained_offset);
-        for image in images.iter().filter(|_| publishes || expired.is_some()) {
+        let expired = images.iter().map(|image| image.boundary).find(|at| self.facts.has_expired(*at));
+        let limit = if publishes && trigger == Trigger::Busy { self.facts.trailing_limit() } else { u64::MAX };
+        let retained = expired.map(|at| at.offset.0.min(limit)).filter(|offset| *offset > state.retained_offset);
+        for image in images.iter().filter(|_| publishes || retained.is_some()) {
             let mut verifier = Verifier::new(image.bytes.end - image.bytes.start).map_err(BindError::Io)?;
             source.read_snapshot(image.bytes.clone(), &mut |bytes| verifier.push(bytes))?;
         }
-        if let Some(at) = expired {
+        if let Some(offset) = retained {
             self.check_window()?;
-            self.remote.request(|| source.snapshots().retain(at.offset))?;
-            state.retained_offset = at.offset.0;
+            self.remote.request(|| source.snapshots().retain(Offset(offset)))?;
+            source = self.look(state)?;
+            self.examine(&source, state)?;
         }
+        Ok(())
+    }
+
+    /// Finds the time of the oldest commit that retention can remove, unless it is known.
+    fn examine(&self, source: &Source<'_>, state: &mut State) -> Result<(), StreamError> {
+        let oldest = source.oldest();
+        if state.oldest_commit_ms.is_none()
+            && self.facts.retention_ms.is_some()
+            && self.meta.acknowledged_lsn > oldest.lsn
+        {
+            let mut reader = source.reader(oldest, Until { lsn: oldest.lsn + 1, time: Millis(0) });
+            source.replay(&mut reader, &mut History::default(), &mut |_, _| ())?;
+            // A commit of the first release has no time.
+            state.oldest_commit_ms = Some(reader.stopped_at().map_or(self.facts.now_ms, |time| time.0));
+        }
+        state.examined_offset = self.facts.stream_end;
         Ok(())
     }
 
@@ -59,8 +98,8 @@ impl Attempt<'_> {
             .into())
     }
 
-    fn look(&self, state: &mut State) -> Result<Source<'_>, StreamError> {
-        let (source, binding) = (Source::open(self.remote)?, &self.meta.binding);
+    fn look(&self, state: &mut State) -> Result<Source<'a>, StreamError> {
+        let (source, binding) = (Source { by_arrival: true, ..Source::open(self.remote)? }, &self.meta.binding);
         if source.found.head.incarnation != binding.incarnation
             || source.found.identity.cluster_id != binding.cluster_id
         {
@@ -69,6 +108,9 @@ impl Attempt<'_> {
         let latest = source.manifest.images.first().map(|image| image.boundary).unwrap_or_default();
         (state.offset, state.commit, state.commit_ms) = (latest.offset.0, latest.lsn, latest.time.map(|time| time.0));
         state.bytes = source.manifest.images.last().map_or(0, |image| image.bytes.end);
+        if state.retained_offset != source.snapshot.head.retained.0 {
+            state.oldest_commit_ms = None;
+        }
         (state.retained_offset, state.retention_ms) = (source.snapshot.head.retained.0, source.manifest.retention_ms);
         Ok(source)
     }

@@ -9,6 +9,8 @@ mod policy;
 mod scheduler;
 mod upload;
 
+#[doc(hidden)]
+pub use policy::Facts;
 pub use policy::State;
 pub(crate) use scheduler::Scheduler;
 pub use scheduler::snapshot;

@@ -1,15 +1,25 @@
 //! When a snapshot is due and what has expired. No I/O and no clock.
 
 use crate::batch::Boundary;
+use highwater_base::Millis;
+use highwater_base::planted::{Bug, active};
 use serde::{Deserialize, Serialize};
 
 /// Less than this replays in a few milliseconds.
-pub(super) const TAIL_BYTES_MIN: u64 = 1 << 20;
+const TAIL_BYTES_MIN: u64 = 1 << 20;
 const PAUSE_MS_MIN: u64 = 2_000;
 const PAUSE_MS_MAX: u64 = 3_600_000;
 /// A failed attempt pauses this many times as long as it took. After a success that would make each snapshot longer
 /// than the last under steady load.
 const PAUSE_FACTOR: u64 = 4;
+
+/// While writes continue, this many times the database's size stays behind the end of the stream. A restore that is
+/// still downloading an earlier snapshot needs those commits.
+const TRAILING_FACTOR: u64 = 8;
+/// The longest time for which trailing commits outlive the window.
+const TRAILING_MS_MAX: u64 = 600_000;
+/// Expiry alone causes at most one snapshot in the time that the database takes at this rate (64 KiB a second).
+const EXPIRY_BYTES_PER_MS: u64 = 65;
 
 /// The stream's snapshot as last seen, and the result of the last attempt. Times are Unix milliseconds.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +38,10 @@ pub struct State {
     pub retained_offset: u64,
     /// The point-in-time window that the snapshot records.
     pub retention_ms: Option<u64>,
+    /// The time of the oldest commit that retention can still remove; `None` if there was none at `examined_offset`.
+    pub oldest_commit_ms: Option<u64>,
+    /// The end of the stream at the last attempt.
+    pub examined_offset: u64,
     /// Consecutive failed attempts.
     pub failures: u32,
     /// Why the last one failed.
@@ -38,15 +52,40 @@ pub struct State {
 
 /// What the decisions depend on.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Facts {
+pub struct Facts {
+    /// The current time.
     pub now_ms: u64,
+    /// The point-in-time window. `None` keeps all history.
     pub retention_ms: Option<u64>,
+    /// The end of the last acknowledged write.
     pub stream_end: u64,
+    /// The size of the database.
     pub database_bytes: u64,
 }
 
 impl Facts {
+    /// Takes the earlier of the local time and the server's, so that neither clock alone deletes history.
+    /// Without the server's time nothing is old. That time comes in whole seconds.
+    #[must_use]
+    pub fn agreed_with(self, server_time: Option<Millis>) -> Self {
+        if active(Bug::TrustLocalClock) {
+            return self;
+        }
+        Self { now_ms: self.now_ms.min(server_time.map_or(0, |time| time.0 + 1_000)), ..self }
+    }
+
+    /// The highest offset that retention may move to while writes continue.
+    pub(super) fn trailing_limit(self) -> u64 {
+        self.stream_end.saturating_sub(TRAILING_FACTOR * self.database_bytes)
+    }
+
+    /// As these facts were `ms` ago.
+    fn earlier(self, ms: u64) -> Self {
+        Self { now_ms: self.now_ms.saturating_sub(ms), ..self }
+    }
+
     /// Commits before this time are outside the window.
+    #[must_use]
     pub fn cutoff(self) -> Option<u64> {
         self.retention_ms.map(|window| self.now_ms.saturating_sub(window))
     }
@@ -57,6 +96,7 @@ impl Facts {
     }
 
     /// Whether the history before `at` may be deleted.
+    #[must_use]
     pub fn has_expired(self, at: Boundary) -> bool {
         at.offset.0 <= self.stream_end && self.is_old(at.time.map(|time| time.0))
     }
@@ -75,12 +115,32 @@ impl State {
         }
     }
 
+    /// Whether history has been outside the window for so long that it is worth a snapshot, however little was written.
+    pub(super) fn has_overdue_history(&self, facts: Facts) -> bool {
+        let slack_ms = (facts.retention_ms.unwrap_or(0) / 4).max(facts.database_bytes / EXPIRY_BYTES_PER_MS);
+        self.oldest_commit_ms.is_some() && self.oldest_commit_ms <= facts.earlier(slack_ms).cutoff()
+    }
+
+    /// Whether it is not known yet when the first commit will leave the window.
+    pub(super) fn is_unexamined(&self, facts: Facts) -> bool {
+        facts.retention_ms.is_some() && self.oldest_commit_ms.is_none() && facts.stream_end > self.examined_offset
+    }
+
+    pub(super) fn is_paused(&self, now_ms: u64, quiet: bool) -> bool {
+        // A longer pause means that the clock was set back.
+        let paused = (1..=PAUSE_MS_MAX).contains(&self.next_attempt_ms.saturating_sub(now_ms));
+        paused && (!quiet || self.failures > 0)
+    }
+
+    /// Whether the history before the current snapshot can be deleted.
+    pub(super) fn can_trim(&self, facts: Facts, quiet: bool) -> bool {
+        let long_expired = self.commit_ms.is_some() && self.commit_ms <= facts.earlier(TRAILING_MS_MAX).cutoff();
+        self.retained_offset < self.offset && facts.is_old(self.commit_ms) && (quiet || long_expired)
+    }
+
     /// `quiet` says that writing has stopped, so that there is no load to make way for.
     pub(super) fn is_due(&self, facts: Facts, quiet: bool) -> bool {
-        // A longer pause means that the clock was set back.
-        let paused = (1..=PAUSE_MS_MAX).contains(&self.next_attempt_ms.saturating_sub(facts.now_ms));
-        let expired = self.retained_offset < self.offset && facts.is_old(self.commit_ms);
-        (!paused || (quiet && self.failures == 0)) && (expired || self.is_outdated(facts))
+        !self.is_paused(facts.now_ms, quiet) && (self.can_trim(facts, quiet) || self.is_outdated(facts))
     }
 
     pub(super) fn finish(&mut self, error: Option<String>, now_ms: u64, took_ms: u64) {
@@ -95,7 +155,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use highwater_base::{Millis, Offset};
+    use highwater_base::Offset;
 
     const FACTS: Facts =
         Facts { now_ms: 100_000, retention_ms: Some(1_000), stream_end: 9 << 20, database_bytes: 4 << 20 };
@@ -113,6 +173,24 @@ mod tests {
         assert!(!FACTS.has_expired(at(5, None)));
         assert!(Facts { retention_ms: Some(0), ..FACTS }.has_expired(at(5, None)));
         assert!(!Facts { retention_ms: None, ..FACTS }.has_expired(at(5, Some(1))));
+    }
+
+    #[test]
+    fn one_clock_alone_expires_nothing() {
+        let recent = Boundary { time: Some(Millis(99_500)), ..Boundary::default() };
+        let ahead = Facts { now_ms: 9_000_000, ..FACTS };
+        assert!(ahead.agreed_with(Some(Millis(9_000_000))).has_expired(recent));
+        assert!(!ahead.agreed_with(Some(Millis(99_000))).has_expired(recent));
+        assert!(!ahead.agreed_with(None).has_expired(recent));
+        assert!(!FACTS.agreed_with(Some(Millis(9_000_000))).has_expired(recent));
+    }
+
+    #[test]
+    fn little_history_is_overdue_a_quarter_of_a_window_after_it_expires() {
+        let state = State { oldest_commit_ms: Some(100_000), ..State::default() };
+        let at = |now_ms| Facts { now_ms, database_bytes: 8_192, ..FACTS };
+        assert!(!state.has_overdue_history(at(101_249)) && state.has_overdue_history(at(101_250)));
+        assert!(!state.has_overdue_history(Facts { retention_ms: None, ..at(u64::MAX) }));
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! Runs snapshot attempts: in the background, at process exit, or on request.
 
-use super::build::Attempt;
-use super::policy::{Facts, State, TAIL_BYTES_MIN};
+use super::build::{Attempt, Trigger};
+use super::policy::{Facts, State};
+use crate::batch::HEADER_BYTES;
 use crate::bind::BindError;
 use crate::engine::inspect::read_json;
 use crate::engine::{Engine, wall};
@@ -11,6 +12,7 @@ use crate::replicator::{ConnectOptions, StreamError};
 use crate::restore::RestoreProgress;
 use crate::settings;
 use crate::shared::Lock;
+use highwater_base::Offset;
 use highwater_disk::Disk;
 use std::path::Path;
 use std::sync::Arc;
@@ -35,11 +37,18 @@ pub(crate) struct Scheduler {
     /// The stream's end at the last poll, and the polls since it changed.
     stream_end: AtomicU64,
     idle_polls: AtomicU64,
+    polls: AtomicU64,
 }
 
 impl Scheduler {
     pub fn new(engine: Arc<Engine>, client: Client) -> Arc<Self> {
-        Arc::new(Self { engine, client, stream_end: AtomicU64::new(0), idle_polls: AtomicU64::new(0) })
+        Arc::new(Self {
+            engine,
+            client,
+            stream_end: AtomicU64::new(0),
+            idle_polls: AtomicU64::new(0),
+            polls: AtomicU64::new(0),
+        })
     }
 
     pub fn poll(self: &Arc<Self>) {
@@ -48,8 +57,10 @@ impl Scheduler {
             self.idle_polls.store(0, SeqCst);
         }
         let idle = self.idle_polls.fetch_add(1, SeqCst);
-        if (idle == 0 || idle % IDLE_POLLS == 2) && self.is_due(idle > 0) {
-            self.start();
+        // A process that has just started leaves the server alone unless a snapshot is needed.
+        let settled = self.polls.fetch_add(1, SeqCst) >= IDLE_POLLS;
+        if (idle == 0 || idle % IDLE_POLLS == 2) && self.is_due(idle > 0, settled) {
+            self.start(if idle > 0 { Trigger::Idle } else { Trigger::Busy });
         }
     }
 
@@ -62,22 +73,30 @@ impl Scheduler {
             }
             started.elapsed() < at_most
         };
-        if self.engine.database_bytes() <= EXIT_BYTES_MAX && wait() && self.is_due(true) {
-            self.start();
+        if self.engine.database_bytes() <= EXIT_BYTES_MAX && wait() && self.is_due(true, true) {
+            self.start(Trigger::Idle);
             wait();
         }
     }
 
-    fn is_due(&self, quiet: bool) -> bool {
+    fn is_due(&self, quiet: bool, may_examine: bool) -> bool {
         let engine = &self.engine;
-        let end = engine.progress().stream_end.0;
-        end >= TAIL_BYTES_MIN
-            && !engine.shared.is_locked(Lock::Snapshot)
-            && engine.is_in_place()
-            && state(engine).is_due(facts(engine, end), quiet)
+        let progress = engine.progress();
+        if progress.acknowledged_lsn == 0 || engine.shared.is_locked(Lock::Snapshot) || !engine.is_in_place() {
+            return false;
+        }
+        let (state, facts) = (state(engine), facts(engine, progress.stream_end.0));
+        let overdue = state.has_overdue_history(facts) && progress.acknowledged_lsn > state.commit;
+        let expiring =
+            !state.is_paused(facts.now_ms, quiet) && (overdue || (may_examine && state.is_unexamined(facts)));
+        if engine.is_standby() {
+            // While an owner is writing, it takes the snapshots.
+            return quiet && may_examine && (expiring || (state.can_trim(facts, quiet) && state.is_due(facts, quiet)));
+        }
+        expiring || state.is_due(facts, quiet)
     }
 
-    fn start(self: &Arc<Self>) {
+    fn start(self: &Arc<Self>, trigger: Trigger) {
         if RUNNING.swap(std::process::id(), SeqCst) == std::process::id() {
             return;
         }
@@ -85,7 +104,7 @@ impl Scheduler {
         let run = move || {
             if let Some(_only) = this.engine.shared.try_lock(Lock::Snapshot) {
                 // The status shows a failure.
-                let attempt = || attempt(&this.engine, (this.client)().into(), false, &mut |_| ());
+                let attempt = || attempt(&this.engine, (this.client)().into(), trigger, &mut |_| ());
                 drop(std::panic::catch_unwind(std::panic::AssertUnwindSafe(attempt)));
             }
             RUNNING.store(0, SeqCst);
@@ -107,7 +126,7 @@ pub fn snapshot(
 ) -> Result<State, StreamError> {
     let engine = Engine::attach_for_command(disk, path).map_err(BindError::Open)?;
     let only = engine.shared.lock(Lock::Snapshot);
-    let result = attempt(&engine, client, true, progress);
+    let result = attempt(&engine, client, Trigger::Command, progress);
     drop(only);
     engine.close();
     result
@@ -116,7 +135,7 @@ pub fn snapshot(
 fn attempt(
     engine: &Engine,
     client: ConnectOptions,
-    force: bool,
+    trigger: Trigger,
     progress: &mut dyn FnMut(RestoreProgress),
 ) -> Result<State, StreamError> {
     let (disk, layout, started, mut state) = (&engine.disk, engine.layout(), Instant::now(), state(engine));
@@ -124,8 +143,9 @@ fn attempt(
     let result = client.or_remembered(&**disk, layout).and_then(|client| {
         engine.sync_meta().map_err(BindError::Io)?;
         let remote = Remote::new(&meta.binding.url, client)?;
-        Attempt { disk, layout, remote: &remote, meta: &meta, facts: facts(engine, meta.stream_end.0) }
-            .run(&mut state, force, progress)
+        let is_last_writer = &|end| is_last_writer(engine, end);
+        Attempt { disk, layout, remote: &remote, meta: &meta, facts: facts(engine, meta.stream_end.0), is_last_writer }
+            .run(&mut state, trigger, progress)
     });
     state.finish(result.as_ref().err().map(ToString::to_string), wall().0, started.elapsed().as_millis() as u64);
     if engine.is_in_place() {
@@ -134,6 +154,12 @@ fn attempt(
         engine.status_changed();
     }
     result.map(|()| state)
+}
+
+fn is_last_writer(engine: &Engine, stream_end: Offset) -> bool {
+    let progress = engine.progress();
+    let in_flight_bytes = progress.in_flight.map_or(0, |seal| HEADER_BYTES as u64 + seal.to.since(seal.from));
+    stream_end.0 <= progress.stream_end.0 + in_flight_bytes
 }
 
 fn state(engine: &Engine) -> State {

@@ -3,8 +3,9 @@
 use crate::engine::{AppendFailed, CommitShape, Engine, PageNumber, Refused, StopCode, StopReason, Synchronous};
 use crate::ffi::api::version_text;
 use crate::ffi::code;
+use crate::fork_generation::generation;
 use crate::guard::lock;
-use crate::host::fork;
+use crate::handover::standby::{Stale, Standby};
 use crate::shared::{Lock, Table, Word};
 use crate::vfs::capture::{Capture, Commit, FRAME_HEADER_BYTES, HEADER_BYTES, Logged, Piece, Unexpected};
 use crate::vfs::failure::Failure;
@@ -58,6 +59,10 @@ pub struct Database {
     generation: u64,
     refusal: Mutex<String>,
     sqlite_version: AtomicI32,
+    /// `None` if commits are sent nowhere.
+    standby: Option<Standby>,
+    /// The connection whose last attempt to write found new commits of another machine.
+    caught_up: AtomicU64,
 }
 
 impl Database {
@@ -80,11 +85,22 @@ impl Database {
             synchronous: Mutex::default(),
 
             writable: AtomicBool::new(false),
-            generation: fork::generation(),
+            generation: generation(),
             refusal: Mutex::new(String::new()),
             sqlite_version: AtomicI32::new(0),
+            standby: None,
+            caught_up: AtomicU64::new(u64::MAX),
             engine,
         }
+    }
+
+    pub(super) fn with_standby(self, standby: Standby) -> Self {
+        Self { standby: Some(standby), ..self }
+    }
+
+    /// What follows the stream, as long as the database is a standby.
+    pub(crate) fn standby(&self) -> Option<&Standby> {
+        self.standby.as_ref().filter(|_| self.engine.is_standby())
     }
 
     /// The real path of the database file.
@@ -142,7 +158,7 @@ impl Database {
     /// Whether this process opened it, or only inherited it from the process that did.
     #[must_use]
     pub fn is_ours(&self) -> bool {
-        self.generation == fork::generation()
+        self.generation == generation()
     }
 
     /// Asked before the engine is, whose locks nobody may be left to release in a child.
@@ -400,6 +416,10 @@ impl Database {
         let frame_end = self.engine.shared.entry(Table::FrameEnds, commit.frame as usize).map_err(write_failure)?;
         self.engine.begin_commit(commit.frame);
         frames.write_through(wal).map_err(write_failure)?;
+        // Not at the first write to the -wal, because a large transaction may still be rolled back.
+        if let Some(standby) = self.standby.as_ref().filter(|_| self.engine.is_standby()) {
+            standby.take_over().map_err(|Stale(why)| Failure::new(code::BUSY_SNAPSHOT, why))?;
+        }
         let images = capture.images(commit);
         let pages: Vec<PageNumber> = images.iter().map(|(page, _)| *page).collect();
         let shape = CommitShape { page_size: capture.page_size(), pages_after: commit.pages_after, pages: &pages };
@@ -515,6 +535,17 @@ impl Database {
             self.engine.admit_write().map_err(|refused| refusal(&refused))?;
         }
         self.tell_synchronous(synchronous)?;
+        // After a catch-up, SQLite finds its snapshot outdated and tries again. That attempt goes ahead without
+        // another round, or a busy owner on the other machine could keep it from ever starting.
+        if let Some(standby) = self.standby().filter(|_| in_transaction)
+            && self.caught_up.swap(u64::MAX, Ordering::Relaxed) != connection.0
+        {
+            if standby.catch_up() {
+                self.caught_up.store(connection.0, Ordering::Relaxed);
+            }
+            self.usable()?;
+        }
+        let published = self.index.frame_max().unwrap_or(published);
         let mut capture = self.capture();
         capture.skip_to(published);
         capture.begin(connection, published).map_err(|error| self.unsupported(&error))

@@ -10,6 +10,7 @@ pub mod file;
 mod frames;
 pub mod locks;
 pub mod main_file;
+mod notices;
 mod process_locks;
 pub mod refused_file;
 pub mod registry;
@@ -21,7 +22,7 @@ pub use wal_file::WalFile;
 
 use crate::engine::Engine;
 use crate::ffi::{Api, FileBase, Vfs, code};
-use crate::host::fork;
+use crate::fork_generation::generation;
 use crate::host::upkeep;
 use failure::Failure;
 use file::VfsFile;
@@ -207,7 +208,7 @@ impl Scope {
         let (path, upkeep) = unsafe { (path(name), self.api.uri_parameter(name, upkeep::PARAMETER).is_some()) };
         let refused = |failure: Failure| -> Box<dyn VfsFile> { Box::new(RefusedFile::new(self.api, failure)) };
         // As the unix VFS does, or forked workers would all draw the same numbers.
-        if self.seeded.swap(fork::generation(), Ordering::Relaxed) != fork::generation() {
+        if self.seeded.swap(generation(), Ordering::Relaxed) != generation() {
             self.api.reseed();
         }
         let usage = if upkeep { Use::Upkeep } else { Use::Application };
@@ -235,6 +236,9 @@ impl Scope {
             && !upkeep
         {
             self.registry.replication(database.path()).inspect(|replication| replication.activate());
+            if database.standby().is_some() {
+                upkeep::look_after(self.api, &self.name, &self.registry, database.path());
+            }
         }
         Opened::Ours(match database {
             // SAFETY: the pointer is compared, never followed.

@@ -5,19 +5,24 @@
 
 use crate::engine::{Engine, Layout, OpenError, OpenOptions};
 use crate::ffi::code;
+use crate::fork_generation::generation;
 use crate::guard::lock;
-use crate::host::{fork, threads};
+use crate::handover::standby::Standby;
+use crate::host::threads;
 use crate::replicator::Replication;
 use crate::snapshot::Scheduler;
 use crate::vfs::database::Database;
 use crate::vfs::failure::Failure;
+use crate::vfs::notices::{self, Observation, Watch};
+use highwater_base::Clock;
 use highwater_client::{Options as ClientOptions, TokenSource};
-use highwater_disk::Disk;
+use highwater_disk::{Disk, SystemClock};
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsString;
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 /// Databases kept attached without a connection. Each holds up to eight file descriptors.
@@ -102,6 +107,7 @@ struct Open {
     environment: Environment,
     /// How long to wait for replication before detaching.
     drain: Duration,
+    watch: Mutex<Watch>,
 }
 
 /// The variables that configure the client.
@@ -116,6 +122,18 @@ impl Open {
     fn is_reusable(&self) -> bool {
         let engine = &self.database.engine;
         engine.stop_reason().is_none() && engine.corruption().is_none() && engine.is_in_place()
+    }
+
+    fn observe(&self) -> Observation {
+        let engine = &self.database.engine;
+        let progress = engine.progress();
+        let pending_commits = if engine.is_standby() { 0 } else { progress.last_lsn - progress.acknowledged_lsn };
+        Observation {
+            stop: engine.stop_reason().or_else(|| engine.corruption()),
+            trouble: self.replication.as_ref().map(|replication| replication.trouble()).unwrap_or_default(),
+            acknowledged: progress.acknowledged,
+            pending_commits,
+        }
     }
 
     /// What is left stays in the log.
@@ -152,7 +170,7 @@ impl Slot {
             && let Some(open) = state.open.take_if(|open| condition(open))
         {
             if let Some(maps) = self.maps.upgrade() {
-                lock(&maps).open.remove(&(fork::generation(), open.database.path().to_owned()));
+                lock(&maps).open.remove(&(generation(), open.database.path().to_owned()));
             }
             open.replication.as_ref().inspect(|replication| replication.stop());
             open.database.engine.close();
@@ -170,6 +188,8 @@ struct Maps {
     idle: VecDeque<Key>,
     /// Default settings and token by real path. A forked child inherits them.
     presets: BTreeMap<PathBuf, (Settings, Option<String>)>,
+    /// Lines for the application's log that it has not fetched yet.
+    notices: Vec<String>,
 }
 
 /// The open databases of one disk.
@@ -179,6 +199,9 @@ pub struct Registry {
     sending: Sending,
     maps: Arc<Mutex<Maps>>,
     exiting: AtomicBool,
+    /// When the wait for replication at exit began. A package may start it before the process's exit handlers run.
+    exit_started: OnceLock<Instant>,
+    clock: SystemClock,
     /// The longest drain of any database opened so far.
     drain_ms_max: AtomicU64,
 }
@@ -203,6 +226,8 @@ impl Registry {
             sending,
             maps: Arc::default(),
             exiting: AtomicBool::new(false),
+            exit_started: OnceLock::new(),
+            clock: SystemClock::new(),
             drain_ms_max: AtomicU64::new(0),
         }
     }
@@ -242,9 +267,7 @@ impl Registry {
                 let engine = Engine::attach(self.disk.clone(), path, settings.options(&self.options));
                 let engine = engine.map_err(|error| open_failure(&error))?;
                 let open = self.complete(&slot, &engine, settings, token).inspect_err(|_| engine.close())?;
-                lock(&self.maps)
-                    .open
-                    .insert((fork::generation(), open.database.path().to_owned()), open.database.clone());
+                lock(&self.maps).open.insert((generation(), open.database.path().to_owned()), open.database.clone());
                 state.open.insert(Arc::new(open))
             }
         };
@@ -260,7 +283,15 @@ impl Registry {
         settings: Settings,
         token: Option<String>,
     ) -> Result<Open, Failure> {
-        let database = Arc::new(Database::new(self.disk.clone(), engine.clone()));
+        let client = {
+            let (settings, token) = (settings.clone(), token.clone());
+            move || settings.client(token.as_deref())
+        };
+        let mut database = Database::new(self.disk.clone(), engine.clone());
+        if self.sending == Sending::ToStream {
+            database = database.with_standby(Standby::new(engine.clone(), Box::new(client.clone())));
+        }
+        let database = Arc::new(database);
         let drain_ms = settings.sync_close_ms.unwrap_or(self.options.sync_close_ms);
         self.drain_ms_max.fetch_max(drain_ms, Ordering::Relaxed);
         let (drain, environment) = (Duration::from_millis(drain_ms), environment());
@@ -268,21 +299,22 @@ impl Registry {
             database,
             replication: None,
             snapshots: None,
-            settings: settings.clone(),
-            token: token.clone(),
+            settings,
+            token,
             environment,
             drain,
+            watch: Mutex::default(),
         };
         if self.sending == Sending::ToStream {
-            let started = Replication::start(engine.clone(), settings.client(token.as_deref()));
+            let started = Replication::start(engine.clone(), client());
             let replication = started.map_err(|error| Failure::new(code::CANTOPEN, error.to_string()))?;
-            let snapshots = Scheduler::new(engine.clone(), Box::new(move || settings.client(token.as_deref())));
+            let snapshots = Scheduler::new(engine.clone(), Box::new(client));
             let (slot, engine, scheduler) = (Arc::downgrade(slot), engine.clone(), snapshots.clone());
-            replication.on_poll(Box::new(move |has_sent| {
+            replication.on_poll(Box::new(move |may_write| {
                 // An idle process must not keep the others from recovering.
                 if engine.stop_reason().or_else(|| engine.corruption()).is_some() {
                     slot.upgrade().inspect(|slot| drop(slot.detach_if(|open| !open.is_reusable())));
-                } else if has_sent {
+                } else if may_write {
                     scheduler.poll();
                 }
             }));
@@ -297,7 +329,8 @@ impl Registry {
         let slot = self.slot(path);
         let mut state = lock(&slot.state);
         let database = state.open.as_ref().map(|open| open.database.clone())?;
-        if state.applications == 0 {
+        // A standby also follows its stream between connections.
+        if state.applications == 0 && database.standby().is_none() {
             return None;
         }
         state.upkeep += 1;
@@ -367,13 +400,42 @@ impl Registry {
         slot.detach_if(|_| true).open.is_none()
     }
 
+    /// Lets a database that has stopped, and has no connections, be caught up.
+    pub(crate) fn detach_if_stopped(&self, path: &Path) {
+        drop(self.slot(path).detach_if(|open| !open.is_reusable()));
+    }
+
+    pub(crate) fn add_notice(&self, path: &Path, text: &dyn Display) {
+        lock(&self.maps).notices.push(format!("{}: {text}", path.display()));
+    }
+
+    /// Lines for the application's log, each returned once. With `exiting` it first waits for replication as an exit does.
+    pub(crate) fn notices(&self, exiting: bool) -> Vec<String> {
+        let mut lines = std::mem::take(&mut lock(&self.maps).notices);
+        for open in self.own_slots().iter().filter_map(|slot| slot.attached()) {
+            let line = if exiting {
+                open.drain(open.drain.saturating_sub(self.exit_started.get_or_init(Instant::now).elapsed()));
+                notices::at_exit(&open.observe())
+            } else {
+                lock(&open.watch).observe(self.clock.monotonic(), &open.observe())
+            };
+            lines.extend(line.map(|line| format!("{}: {line}", open.database.path().display())));
+        }
+        lines
+    }
+
+    fn own_slots(&self) -> Vec<Arc<Slot>> {
+        let maps = lock(&self.maps);
+        maps.slots.iter().filter(|(key, _)| key.0 == generation()).map(|(_, slot)| slot.clone()).collect()
+    }
+
     /// At process exit: drains and detaches every database.
     pub(crate) fn exit(&'static self) {
         self.exiting.store(true, Ordering::Relaxed);
-        if self.maps.try_lock().is_ok_and(|maps| maps.open.keys().all(|key| key.0 != fork::generation())) {
+        if self.maps.try_lock().is_ok_and(|maps| maps.open.keys().all(|key| key.0 != generation())) {
             return;
         }
-        let started = Instant::now();
+        let started = *self.exit_started.get_or_init(Instant::now);
         // On another thread, because a signal handler may call exit() while this one holds a lock.
         let Ok(thread) = threads::spawn("highwater-exit", move || self.detach_all(started)) else { return };
         let limit = Duration::from_millis(self.drain_ms_max.load(Ordering::Relaxed)) + EXIT_MARGIN;
@@ -383,8 +445,7 @@ impl Registry {
     }
 
     fn detach_all(&self, started: Instant) {
-        let ours = |(key, slot): (&Key, &Arc<Slot>)| (key.0 == fork::generation()).then(|| slot.clone());
-        let slots: Vec<_> = lock(&self.maps).slots.iter().filter_map(ours).collect();
+        let slots = self.own_slots();
         for (slot, open) in slots.iter().filter_map(|slot| Some((slot, slot.attached()?))) {
             let left = || open.drain.saturating_sub(started.elapsed());
             // With `sync_close_ms`, the last close has already waited.
@@ -415,7 +476,7 @@ impl Registry {
 
     fn key(&self, path: &Path) -> Key {
         // SQLite passes resolved paths, and resolving costs a system call per component.
-        let key = (fork::generation(), path.to_owned());
+        let key = (generation(), path.to_owned());
         if lock(&self.maps).open.contains_key(&key) { key } else { (key.0, Layout::of(path).database) }
     }
 }

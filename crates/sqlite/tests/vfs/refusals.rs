@@ -21,7 +21,7 @@ fn an_unbound_file_is_an_error_that_says_so() {
     assert!(!bed.disk.exists(&path("plain.db")).expect("exists"), "nothing was made");
 }
 
-/// R7: `journal_mode=MEMORY` bypassed the capture.
+/// `journal_mode=MEMORY` bypassed the capture.
 #[test]
 fn a_journal_mode_other_than_wal_is_refused_at_the_pragma() {
     let bed = Bed::bound(2, 4_096, 0);

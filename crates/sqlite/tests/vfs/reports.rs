@@ -18,7 +18,7 @@ fn fill(sql_rows: u32) -> String {
 
 const TABLE: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY, b BLOB)";
 
-/// R1: after a spilled commit rewrote checksums in place, the position moved on while bytes were still buffered, and
+/// After a spilled commit rewrote checksums in place, the position moved on while bytes were still buffered, and
 /// a kill right after COMMIT lost the commit.
 #[test]
 fn a_spilled_commit_is_there_after_a_kill_right_behind_it() {
@@ -31,7 +31,7 @@ fn a_spilled_commit_is_there_after_a_kill_right_behind_it() {
     assert_eq!(integrity(&again.open()), "ok");
 }
 
-/// R2: a rolled-back spill hid another connection's later frames, because the overlay belonged to a handle.
+/// A rolled-back spill hid another connection's later frames, because the overlay belonged to a handle.
 #[test]
 fn a_rolled_back_spill_hides_nothing_of_another_connection() {
     let bed = Bed::bound(2, 1_024, 0);
@@ -44,7 +44,7 @@ fn a_rolled_back_spill_hides_nothing_of_another_connection() {
     assert_eq!(integrity(&again.open()), "ok");
 }
 
-/// R3: a local failure after the commit was handed on rolled it back locally while the stream had it.
+/// A local failure after the commit was handed on rolled it back locally while the stream had it.
 #[test]
 fn a_commit_that_fails_after_its_record_is_cut_off_the_log() {
     let bed = Bed::bound(3, 1_024, 0);
@@ -77,7 +77,7 @@ fn a_commit_that_fails_after_its_record_is_cut_off_the_log() {
     assert_eq!(integrity(&again.open()), "ok");
 }
 
-/// R5: under `synchronous=OFF` the last close checkpointed without a sync and deleted the `-wal`; the power failed.
+/// Under `synchronous=OFF` the last close checkpointed without a sync and deleted the `-wal`; the power failed.
 #[test]
 fn a_close_under_off_keeps_what_a_power_loss_would_take() {
     let bed = Bed::bound(5, 1_024, 0);

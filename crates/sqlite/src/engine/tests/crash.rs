@@ -147,7 +147,7 @@ fn matrix(seed: u64, steps: usize, stride: u64, cases: &Cell<u64>) {
 }
 
 /// Synced and confirmed commits survive a loss of power at any operation, confirmed ones a crash of the process; any
-/// other is there whole or not at all; a recovery that dies in the middle of its page writes starts over (R4).
+/// other is there whole or not at all; a recovery that dies in the middle of its page writes starts over.
 #[test]
 fn promised_commits_survive_a_death_at_every_operation() {
     let seeds = std::env::var("HIGHWATER_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(16);

@@ -248,7 +248,7 @@ fn a_full_backlog_refuses_the_next_write_and_nothing_else() {
     host.engine.admit_write().expect("there is room");
 }
 
-/// R3: the local commit failed after its record was logged. It is cut off, durably, and no reader of the log sees it.
+/// The local commit failed after its record was logged. It is cut off, durably, and no reader of the log sees it.
 #[test]
 fn a_record_that_was_not_confirmed_is_never_sent() {
     let disk = bound(8);
@@ -381,7 +381,7 @@ fn commits_that_no_replica_could_apply_are_refused() {
     assert_eq!(engine.confirmed_end(), end);
 }
 
-/// R5: under `synchronous=OFF` nothing is synced, so a loss of power may take anything that the stream does not have;
+/// Under `synchronous=OFF` nothing is synced, so a loss of power may take anything that the stream does not have;
 /// but what opens is a state that once was, or it is refused.
 #[test]
 fn with_synchronous_off_a_loss_of_power_is_told_and_never_served_torn() {

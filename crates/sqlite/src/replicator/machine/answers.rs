@@ -27,7 +27,7 @@ impl Machine {
             (Request::Head, Reply::Head(answer)) => self.head_answered(token, &answer, environment, out),
             (Request::Opening, Reply::Read(answer)) => self.opening_answered(token, &answer, environment, out),
             (Request::Tail { .. }, Reply::Read(answer)) => match self.state {
-                State::Owner => self.proof_answered(token, &answer, environment, out),
+                State::Owner | State::Unclaimed => self.proof_answered(token, &answer, environment, out),
                 _ => self.gap_answered(token, &answer, environment, out),
             },
             (Request::Claim(claim), reply) => self.claim_answered(claim, token, reply, environment, out),

@@ -79,12 +79,8 @@ impl Machine {
             Step::Closing(receipt) => tail(&prepare.gap, receipt.range.map_or(prepare.tail, |(start, _)| start)),
             Step::Claim => {
                 let claim = prepare.claim.unwrap_or_else(|| {
-                    let mut nonce = [0; NONCE_BYTES];
-                    let (low, high) = nonce.split_at_mut(NONCE_BYTES / 2);
-                    low.copy_from_slice(&environment.random.next_u64().to_le_bytes());
-                    high.copy_from_slice(&environment.random.next_u64().to_le_bytes());
                     let epoch = self.epoch.max(prepare.floor).max(prepare.gap.epoch()) + 1;
-                    Claim { epoch, nonce, lineage: self.lineage, base_lsn: self.acknowledged_lsn }
+                    Claim::draw(epoch, self.lineage, self.acknowledged_lsn, self.note, environment.random)
                 });
                 prepare.claim = Some(claim);
                 Request::Claim(claim)
@@ -187,7 +183,26 @@ impl Machine {
         }
         if let (Some(receipt), true) = (won, prepare.gap.complete(end)) {
             self.won(&receipt, environment, out);
+        } else if won.is_none() && prepare.gap.complete(end) {
+            self.skip_needless_claim(environment, out);
         }
+    }
+
+    /// If the stream ends with the batch in flight and nothing follows it in the log, there is nothing to send.
+    /// These files may be a copy of a running owner's, which a claim would fence.
+    fn skip_needless_claim(&mut self, environment: &mut Environment<'_>, out: &mut Vec<Action>) {
+        let (State::Claiming(prepare), Some(in_flight)) = (&self.state, &self.in_flight) else { return };
+        let sealed = in_flight.sealed;
+        let ends_the_stream = prepare.gap.applied() && prepare.gap.epoch() == 0 && prepare.claim.is_none();
+        if self.claims_when_idle || !ends_the_stream || sealed.to != environment.log.confirmed_end() {
+            return;
+        }
+        let stream_end = prepare.tail;
+        self.state = State::Unclaimed;
+        self.wanted = false;
+        self.next_seq = sealed.seq;
+        self.acknowledge(sealed.to, stream_end, environment.log, out);
+        self.succeeded();
     }
 
     pub(super) fn claim_answered(

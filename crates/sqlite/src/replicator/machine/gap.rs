@@ -3,12 +3,13 @@
 use super::types::Sealed;
 use crate::batch::{Batch, Body, Splitter, encode_data_header};
 use crate::engine::StopCode;
+use crate::meta::Meta;
 use highwater_base::{Digest, Offset};
 
 /// Reads the stream from our acknowledged end on, and accepts only what we wrote: the batch in flight, if it was
 /// applied, and claims of our lineage.
 #[derive(Debug)]
-pub(super) struct Gap {
+pub(crate) struct Gap {
     splitter: Splitter,
     start: Offset,
     lineage: [u8; 16],
@@ -21,7 +22,7 @@ pub(super) struct Gap {
 
 /// Something that is not ours lies there.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Foreign {
+pub(crate) struct Foreign {
     pub(super) code: StopCode,
     pub(super) offset: u64,
     pub(super) what: String,
@@ -32,8 +33,13 @@ impl Gap {
         Self { splitter: Splitter::at(start.0), start, lineage, in_flight, applied: false, epoch: 0 }
     }
 
+    /// The gap after what `meta` records.
+    pub(crate) fn after(meta: &Meta) -> Self {
+        Self::new(meta.stream_end, meta.binding.lineage, meta.in_flight.map(Sealed::of))
+    }
+
     /// The offset of the next byte to read.
-    pub(super) fn next(&self) -> Offset {
+    pub(crate) fn next(&self) -> Offset {
         Offset(self.splitter.offset() + self.splitter.held_bytes() as u64)
     }
 
@@ -48,7 +54,7 @@ impl Gap {
     }
 
     /// Takes the bytes from [`Gap::next`] on.
-    pub(super) fn push(&mut self, mut bytes: &[u8]) -> Result<(), Foreign> {
+    pub(crate) fn push(&mut self, mut bytes: &[u8]) -> Result<(), Foreign> {
         loop {
             let offset = self.splitter.offset();
             match self.splitter.next(&mut bytes) {
@@ -87,9 +93,8 @@ impl Gap {
                         sealed.digest == Some(Digest::of(&[&head, payload.as_ref()].concat()))
                     });
                 if !ours {
-                    let code = if self.epoch > 0 { StopCode::Fenced } else { StopCode::ForeignWrite };
                     let what = format!("commits of another owner, under epoch {}", batch.header.epoch);
-                    return Err(Foreign { code, offset, what });
+                    return Err(Foreign { code: StopCode::Fenced, offset, what });
                 }
                 self.applied = true;
                 Ok(())

@@ -13,7 +13,7 @@
 
 mod answers;
 mod claim;
-mod gap;
+pub(crate) mod gap;
 mod owner;
 mod pace;
 mod synced;
@@ -21,8 +21,10 @@ mod types;
 
 pub use types::*;
 
+use crate::batch::ClaimNote;
 use crate::engine::{Acknowledgement, LogPosition, StopReason};
 use claim::Prepare;
+use highwater_base::planted::{Bug, active};
 use highwater_base::{Incarnation, Offset, Random};
 use highwater_client::TokenId;
 use owner::InFlight;
@@ -54,6 +56,10 @@ pub struct Machine {
     state: State,
     /// Something was written, or is to be pushed, since the start: the stream is to be claimed.
     wanted: bool,
+    /// Whether `synced()` claims the stream even with nothing to send.
+    claims_when_idle: bool,
+    /// What the next claim records.
+    note: Option<ClaimNote>,
     /// The stream's first bytes were seen to be ours.
     opening_seen: bool,
     outstanding: Option<Request>,
@@ -109,6 +115,8 @@ impl Machine {
             in_flight: start.in_flight.map(InFlight::of_earlier_process),
             state: State::Unclaimed,
             wanted: false,
+            claims_when_idle: true,
+            note: None,
             opening_seen: false,
             outstanding: None,
             probe: None,
@@ -117,6 +125,24 @@ impl Machine {
             sizing: Sizing::default(),
             trouble: Trouble::default(),
         }
+    }
+
+    /// Makes `synced()` with nothing to send read the end of the stream instead of claiming it.
+    /// A copy of the owner's files can then be read without fencing the owner.
+    #[must_use]
+    pub fn without_idle_claims(self) -> Self {
+        Self { claims_when_idle: active(Bug::IdleClaim), ..self }
+    }
+
+    /// Whether the next step may draw a claim.
+    #[must_use]
+    pub fn is_claiming(&self) -> bool {
+        matches!(self.state, State::Claiming(_))
+    }
+
+    /// Sets what the next claim records.
+    pub fn set_claim_note(&mut self, note: ClaimNote) {
+        self.note = Some(note);
     }
 
     /// Takes one event and appends what is to be done to `out`. Sends are carried out after the saves before them.
@@ -226,12 +252,16 @@ impl Machine {
             }
             self.trouble.retry_at = None;
         }
-        if matches!(self.state, State::Unclaimed) && (self.wanted || !self.waiters.is_empty()) {
+        let has_unsent = self.in_flight.is_some() || self.acknowledged < environment.log.confirmed_end();
+        let claims_for_waiters = !self.waiters.is_empty() && (self.claims_when_idle || has_unsent);
+        if matches!(self.state, State::Unclaimed) && (self.wanted || claims_for_waiters) {
             self.state = State::Claiming(Box::new(Prepare::new(self.gap())));
         }
         let request = match &mut self.state {
-            State::Unclaimed | State::Stopped(_) => None,
+            State::Stopped(_) => None,
+            State::Unclaimed if self.waiters.is_empty() => None,
             _ if self.probe.is_some() => Some(Request::Head),
+            State::Unclaimed => Some(self.proof()),
             State::Claiming(_) => self.next_of_claim(environment),
             State::Owner => self.next_of_owner(environment),
         };

@@ -26,9 +26,7 @@ pub(super) struct InFlight {
 
 impl InFlight {
     pub(super) fn of_earlier_process(seal: Seal) -> Self {
-        let Seal { epoch, seq, from, to, stream_offset, digest, .. } = seal;
-        let sealed = Sealed { epoch, seq, from, to, stream_offset, digest: Some(digest) };
-        Self { sealed, maybe_applied: true, hopeless: 0 }
+        Self { sealed: Sealed::of(seal), maybe_applied: true, hopeless: 0 }
     }
 }
 
@@ -45,7 +43,12 @@ impl Machine {
             }
             return Some(Request::Append(in_flight.sealed));
         }
-        (!self.waiters.is_empty()).then_some(Request::Tail { at: self.stream_end, bytes_max: PROOF_BYTES })
+        (!self.waiters.is_empty()).then_some(self.proof())
+    }
+
+    /// A read that finds nothing unless another writer followed.
+    pub(super) fn proof(&self) -> Request {
+        Request::Tail { at: self.stream_end, bytes_max: PROOF_BYTES }
     }
 
     /// The oldest pending bytes, as many as fit; where a record ends or begins does not matter.
@@ -250,6 +253,10 @@ impl Machine {
             self.waiters.prove(self.round);
             return;
         }
+        if matches!(self.state, State::Unclaimed) {
+            // It may be the claim of an earlier process of this database. The check before a claim tells.
+            return self.claim_anew(0, false);
+        }
         let (code, what) = match opening(&piece.body) {
             Opening::Ours(claim) => (StopCode::Fenced, format!("the claim of epoch {}", claim.epoch)),
             _ => (StopCode::ForeignWrite, "bytes that this process did not write".to_owned()),
@@ -269,9 +276,8 @@ impl Machine {
                  verify`, then bind a copy to a new stream or run `highwater db restore` to another path"
             }
             _ => {
-                "unreplicated commits are kept in the local files (`highwater db export-lost`); \
-                 run `highwater db restore` to another path to \
-                 continue from the stream"
+                "unreplicated commits are kept (`highwater db export-lost`). To continue from the stream, restart the \
+                 application with `highwater db exec` or a package's `open`, or run `highwater db restore` to another path"
             }
         };
         StopReason::new(code, format!("{what}; {advice}"))

@@ -109,6 +109,13 @@ pub struct Sealed {
     pub digest: Option<Digest>,
 }
 
+impl Sealed {
+    pub(super) fn of(seal: Seal) -> Self {
+        let Seal { epoch, seq, from, to, stream_offset, digest, .. } = seal;
+        Self { epoch, seq, from, to, stream_offset, digest: Some(digest) }
+    }
+}
+
 /// One request; at most one is outstanding.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {

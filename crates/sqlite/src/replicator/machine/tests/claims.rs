@@ -129,7 +129,7 @@ fn foreign_claim(server: &mut Server, epoch: u64, lineage: [u8; 16]) {
 }
 
 #[test]
-fn r10_of_two_claims_of_one_epoch_exactly_one_is_taken_and_the_other_looks_again() {
+fn of_two_claims_of_one_epoch_exactly_one_is_taken_and_the_other_looks_again() {
     let mut owner = Owner::fresh();
     // The other one is faster by the time between our look and our claim.
     owner.writes_meet([Fate::Refused(producer_403("PRODUCER_KEY_CONFLICT", "key-conflict", 1))]);

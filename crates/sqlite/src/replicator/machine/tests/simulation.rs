@@ -494,7 +494,7 @@ fn found(bug: Bug) -> Option<String> {
 #[test]
 fn a_retry_that_seals_anew_is_found() {
     let said = found(Bug::RecompressOnRetry).expect("a seed notices");
-    assert!(said.starts_with("an owner without a rival stopped: foreign_write"), "{said}");
+    assert!(said.starts_with("an owner without a rival stopped: fenced"), "{said}");
 }
 
 #[test]

@@ -250,7 +250,7 @@ fn p19_a_token_that_expires_is_named_and_its_successor_resumes_without_a_restart
 }
 
 #[test]
-fn r9_retry_after_is_honoured_up_to_a_minute() {
+fn retry_after_is_honoured_up_to_a_minute() {
     for (given, least, most) in
         [("0", 0, 25), ("60", 60_000, 60_000), ("3600", 60_000, 60_000), ("soon", 0, 25), ("-5", 0, 25)]
     {
@@ -266,7 +266,7 @@ fn r9_retry_after_is_honoured_up_to_a_minute() {
 }
 
 #[test]
-fn r8_a_lost_answer_is_sent_again_and_applied_once() {
+fn a_lost_answer_is_sent_again_and_applied_once() {
     let mut owner = Owner::settled();
     let before = owner.server.applied;
     owner.writes_meet([Fate::Applied(Raw::plain(0, ""))]);

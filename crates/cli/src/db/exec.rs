@@ -1,0 +1,143 @@
+//! `db exec`: prepares a database, runs a command on it, and sends what the command left pending.
+
+use super::child::Supervisor;
+use super::{disk, push, repair};
+use crate::exit::{self, Status};
+use crate::output::Progress;
+use anyhow::{Result, bail};
+use highwater_client::{Nodes, Options};
+use highwater_sqlite::bind::{BindOptions, Bound};
+use highwater_sqlite::engine::{Engine, Layout, OpenError, OpenOptions, inspect};
+use highwater_sqlite::handover::{self, Prepared};
+use highwater_sqlite::replicator::{ConnectOptions, StreamError};
+use highwater_sqlite::restore::RestoreProgress;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+/// How long an application with a local file waits for the server before it starts anyway.
+const START_TIMEOUT_S: u64 = 10;
+const RACE_PAUSE: Duration = Duration::from_millis(200);
+
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    /// Stream URL
+    url: String,
+    /// Database file; created, restored or caught up as needed
+    file: PathBuf,
+    /// Replicate changes that the command makes with stock SQLite, as a migration tool does
+    #[arg(long)]
+    adopt: bool,
+    /// Timeout in seconds for reaching the server before the command, and for sending pending commits after it
+    #[arg(long, default_value_t = 60)]
+    timeout_s: u64,
+    /// The command and its arguments, after --
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    command: Vec<OsString>,
+}
+
+/// Exits with the command's status. If that is 0 and commits stay unsent, it fails instead.
+pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
+    let supervisor = Supervisor::start()?;
+    let client = || ConnectOptions { client: Options::from_environment(), nodes: nodes.cloned() };
+    let file = std::path::absolute(&arguments.file)?;
+    prepare(arguments, &file, &client)?;
+    let status = supervisor.run(&arguments.command);
+    let finished = finish(arguments, &Layout::of(&file).database, client());
+    if status == 0 {
+        return finished;
+    }
+    if let Err(error) = finished {
+        eprintln!("highwater: {error:#}");
+    }
+    std::process::exit(status);
+}
+
+fn prepare(arguments: &Arguments, file: &Path, client: &dyn Fn() -> ConnectOptions) -> Result<()> {
+    if arguments.adopt && Engine::is_bound(&*disk(), file)? {
+        // An earlier run may have been killed before it adopted its command's changes.
+        adopt_if_changed(file)?;
+    }
+    let name = file.display();
+    match prepare_file(arguments, file, client)? {
+        Prepared::Bound(Bound::Created | Bound::Existing { .. }) => {
+            eprintln!("highwater: bound {name} to {}", arguments.url)
+        }
+        Prepared::Unchecked(why) if arguments.adopt => {
+            let text = format!("{name} may be behind its stream, so the command was not run: {why}");
+            return Err(exit::with(Status::Later, text));
+        }
+        Prepared::Unchecked(why) => eprintln!("highwater: starting with {name}, which may be behind its stream: {why}"),
+        Prepared::Replaced if arguments.adopt => bail!("{name}: {}", handover::REPLACED),
+        Prepared::Replaced => eprintln!("highwater: {name}: {}", handover::REPLACED),
+        Prepared::Restored(lsn) => eprintln!("highwater: restored {name} to commit {lsn}"),
+        Prepared::CaughtUp(caught_up) => {
+            eprintln!("highwater: caught {name} up to commit {}", caught_up.lsn);
+            if let Some(set_aside) = caught_up.set_aside {
+                eprintln!("highwater: {set_aside}");
+            }
+        }
+        _ => {}
+    }
+    // Recovery puts every commit into the file, where stock SQLite sees it, and finds what would stop the command.
+    let options = OpenOptions { sync_close_ms: 0, ..OpenOptions::default() };
+    let opened =
+        if arguments.adopt { Engine::open(disk(), file, options) } else { Engine::attach(disk(), file, options) };
+    opened.map_err(exit::of(OpenError::code))?.close();
+    Ok(())
+}
+
+/// Machines that start together on an empty stream each create the database. One of them gets to send it, and all continue
+/// as standbys, so that none is fenced before the first write.
+fn prepare_file(arguments: &Arguments, file: &Path, client: &dyn Fn() -> ConnectOptions) -> Result<Prepared> {
+    let timeout_s = if arguments.adopt { arguments.timeout_s } else { arguments.timeout_s.min(START_TIMEOUT_S) };
+    let (options, timeout) = (BindOptions::default(), Duration::from_secs(timeout_s));
+    let deadline = Instant::now() + timeout;
+    loop {
+        let mut progress = Progress::new("restoring");
+        let mut report = |at: RestoreProgress| progress.set(at.bytes, at.bytes_total);
+        let prepared = handover::prepare(&disk(), file, &arguments.url, options, client, timeout, &mut report);
+        drop(progress);
+        let lost_race = match &prepared {
+            Ok(Prepared::Bound(Bound::Created)) => push::send(file, Some(timeout_s), client()).is_err(),
+            // The winner has claimed the stream and not sent the database yet.
+            Err(error) => matches!(error.code(), "empty" | "recreated"),
+            Ok(_) => false,
+        };
+        if !lost_race && matches!(prepared, Ok(Prepared::Bound(Bound::Created))) {
+            // This fails if another process has opened the file meanwhile, which is then the owner.
+            drop(handover::stand_by(&*disk(), file));
+        }
+        if !lost_race || Instant::now() >= deadline {
+            return prepared.map_err(exit::of(StreamError::code));
+        }
+        std::thread::sleep(RACE_PAUSE);
+    }
+}
+
+fn finish(arguments: &Arguments, file: &Path, client: ConnectOptions) -> Result<()> {
+    if arguments.adopt {
+        adopt_if_changed(file)?;
+    }
+    let status = inspect(&*disk(), file, true)?.status;
+    if status["commits"]["pending"] == 0 && !is_changed(&status) {
+        return Ok(());
+    }
+    let pushed = push::send(file, Some(arguments.timeout_s), client)?;
+    eprintln!("highwater: sent {} pending commit(s); the stream holds commit {}", pushed.commits, pushed.lsn);
+    Ok(())
+}
+
+fn adopt_if_changed(file: &Path) -> Result<()> {
+    if is_changed(&inspect(&*disk(), file, true)?.status)
+        && let Some(commit) = repair::log_changes(file, false)?
+    {
+        eprintln!("highwater: adopted the changes as commit {commit}");
+    }
+    Ok(())
+}
+
+/// Whether a program without the extension has written the file.
+fn is_changed(status: &serde_json::Value) -> bool {
+    status["ownership"]["reason"] == "foreign_write"
+}

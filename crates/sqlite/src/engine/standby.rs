@@ -1,0 +1,128 @@
+//! Appends commits of another machine to a database that is behind its stream.
+//!
+//! If SQLite has the database open, each commit also goes into the `-wal` and the wal-index, as if another connection
+//! had made it. Readers then keep their snapshots. The caller holds the write lock.
+
+use super::{AppendFailed, CommitShape, Engine, PageNumber};
+use crate::record::Header;
+use crate::shared::wal_index::Index;
+use crate::shared::{Table, Word};
+use crate::wal_format::{Chain, FRAME_HEADER_BYTES, Frame, frame_offset};
+use highwater_base::Random;
+use highwater_disk::{File, SystemRandom};
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+
+/// A commit whose pages are being written to the `-wal`, after its last published frame.
+pub(crate) struct IncomingCommit {
+    header: Header,
+    wal: Arc<dyn File>,
+    /// `None` if no connection uses the `-wal`, which then only holds the pages until they are logged.
+    index: Option<Index>,
+    chain: Chain,
+    pages: Vec<PageNumber>,
+    /// Written last, because it makes the commit visible to a recovery of the wal-index.
+    commit_header: [u8; FRAME_HEADER_BYTES],
+}
+
+impl IncomingCommit {
+    pub fn add_page(&mut self, number: PageNumber, page: &[u8]) -> io::Result<()> {
+        self.pages.push(number);
+        let is_last = self.pages.len() == self.header.page_count as usize;
+        let frame = Frame { page: number, pages_after: if is_last { self.header.pages_after } else { 0 } };
+        let offset = self.chain.offset();
+        let mut header = self.chain.advance(frame, page);
+        if is_last {
+            self.commit_header = std::mem::take(&mut header);
+        }
+        self.wal.write_at(&[&header, page].concat(), offset)
+    }
+}
+
+impl Engine {
+    /// Whether the database was restored or caught up, and has not been written here since.
+    #[must_use]
+    pub fn is_standby(&self) -> bool {
+        self.shared.get(Word::Standby) != 0 && self.meta().epoch == 0
+    }
+
+    pub(crate) fn leave_standby(&self) {
+        self.shared.set(Word::Standby, 0);
+    }
+
+    /// The database checksum after a commit, if the log still has that commit.
+    pub(crate) fn checksum_after(&self, lsn: u64) -> Option<u64> {
+        let found = self.with_index(self.confirmed_end(), |index| index.checkpoint_at(index.record_end(lsn)?));
+        found.map(|checkpoint| checkpoint.checksum)
+    }
+
+    pub(crate) fn begin_incoming(&self, header: Header) -> io::Result<IncomingCommit> {
+        if header.page_size != self.page_size() || header.page_count == 0 {
+            return Err(mismatch(header.lsn));
+        }
+        let wal = self.wal()?;
+        let index = Index(self.shared.clone());
+        let published = index.frame_max();
+        let chain = match published {
+            Some(frames @ 1..) => {
+                Chain::read(&*wal, frames)?.ok_or_else(|| io::Error::other("the -wal has no header"))?
+            }
+            _ => {
+                if published.is_some() {
+                    // An empty -wal means that every commit is in the database file.
+                    self.shared.raise(Word::Backfilled, self.confirmed_end().0);
+                }
+                // A simulation has no timer, and its bytes must not depend on the system's entropy.
+                let salt = if self.options.timer { SystemRandom.next_u64() } else { header.lsn };
+                Chain::start(&*wal, header.page_size, salt.to_le_bytes())?
+            }
+        };
+        let index = published.map(|_| index);
+        Ok(IncomingCommit { header, wal, index, chain, pages: Vec::new(), commit_header: [0; FRAME_HEADER_BYTES] })
+    }
+
+    /// Logs the commit and shows it to readers.
+    /// # Errors
+    /// `InvalidData` if the database would not have the stream's `checksum` afterwards. Nothing is committed on any error.
+    pub(crate) fn commit_incoming(&self, commit: &IncomingCommit, checksum: u64) -> io::Result<()> {
+        let Some(index) = &commit.index else {
+            if let Err(error) = self.log_incoming(commit, checksum) {
+                self.cut()?;
+                return Err(error);
+            }
+            self.confirm();
+            return Ok(());
+        };
+        let last_frame = commit.chain.frames;
+        let frame_end = self.shared.entry(Table::FrameEnds, last_frame as usize)?;
+        self.begin_commit(last_frame);
+        let publish = || {
+            commit.wal.write_at(&commit.commit_header, frame_offset(last_frame, commit.header.page_size))?;
+            self.log_incoming(commit, checksum)?;
+            frame_end.store(self.log.written().position.0, SeqCst);
+            index.publish(&commit.chain, &commit.pages, commit.header.pages_after)
+        };
+        let published = publish();
+        self.end_commit().and(published)
+    }
+
+    fn log_incoming(&self, commit: &IncomingCommit, checksum: u64) -> io::Result<()> {
+        let Header { lsn, page_size, pages_after, .. } = commit.header;
+        let first_frame = commit.chain.frames - commit.pages.len() as u32 + 1;
+        let mut read_page = |at: usize, page: &mut [u8]| {
+            commit.wal.read_exact_at(page, frame_offset(first_frame + at as u32, page_size) + FRAME_HEADER_BYTES as u64)
+        };
+        match self.append_record(CommitShape { page_size, pages_after, pages: &commit.pages }, &mut read_page) {
+            Ok(_) => {}
+            Err(AppendFailed::Io(error)) => return Err(error),
+            Err(error) => return Err(io::Error::other(error)),
+        }
+        let written = self.log.written();
+        if (written.lsn, written.checksum) == (lsn, checksum) { Ok(()) } else { Err(mismatch(lsn)) }
+    }
+}
+
+pub(crate) fn mismatch(lsn: u64) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("commit {lsn} of the stream does not continue the local file"))
+}

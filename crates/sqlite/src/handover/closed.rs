@@ -1,0 +1,239 @@
+//! Catches up a database that no process has open.
+
+use super::fetch::{self, Round};
+use crate::batch::Until;
+use crate::bind::BindError;
+use crate::engine::file_locks::{lock_database, lock_entrance, lock_process};
+use crate::engine::lost::SetAside;
+use crate::engine::open::{Recovery, open_meta, remove_if_there};
+use crate::engine::{Engine, Layout, OpenError, OpenOptions, StopCode, StopReason};
+use crate::meta::Meta;
+use crate::replicator::connect::Remote;
+use crate::replicator::machine::gap::Gap;
+use crate::replicator::{ConnectOptions, StreamError};
+use crate::restore::finish_bound;
+use crate::restore::source::{READ_BYTES, Rebuilt, Report, Source};
+use crate::settings;
+use highwater_client::Head;
+use highwater_disk::Disk;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Time without progress after which a request of the first check fails.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+/// A gap up to this size, or the size of the database, is replayed. A restore is cheaper for a larger one.
+const REPLAY_BYTES_MIN: u64 = 16 << 20;
+
+/// What catching up did.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CaughtUp {
+    /// The last commit that the database holds now.
+    pub lsn: u64,
+    /// The earlier file, if it had commits that the stream never acknowledged.
+    pub set_aside: Option<SetAside>,
+}
+
+pub(super) enum Check {
+    /// The database is open, or the stream has no other writer.
+    Unchanged,
+    /// The URL serves another stream or another history now. That is left to the operator.
+    Replaced,
+    /// The stream could not be read.
+    Failed(StreamError),
+    CaughtUp(CaughtUp),
+}
+
+/// Makes a database that another machine has taken over a standby that holds every commit of the stream. It claims nothing.
+pub(super) fn catch_up(
+    disk: &Arc<dyn Disk>,
+    path: &Path,
+    client: &dyn Fn() -> ConnectOptions,
+    timeout: Duration,
+    report: Report<'_>,
+) -> Result<Check, StreamError> {
+    let layout = Layout::of(path);
+    // Processes that start together wait here.
+    let _entrance = lock_entrance(&**disk, &layout).map_err(BindError::io(&layout))?;
+    match lock_process(&**disk, &layout) {
+        Err(OpenError::Busy { .. }) => return Ok(Check::Unchanged),
+        locked => drop(locked.map_err(BindError::Open)?),
+    }
+    let (_, meta) = open_meta(&**disk, &layout).map_err(BindError::Open)?;
+    let reason = match &meta.stop {
+        Some(reason) if matches!(reason.code, StopCode::History | StopCode::Recreated) => return Ok(Check::Unchanged),
+        Some(reason) => reason.clone(),
+        None => {
+            let mut quick = client().or_remembered(&**disk, &layout)?;
+            quick.client.patience = CHECK_TIMEOUT;
+            let remote = Remote::new(&meta.binding.url, quick)?.until(Some(Instant::now() + timeout));
+            match has_other_writer(&remote, &meta) {
+                Ok(true) => StopReason::new(StopCode::Fenced, "another machine has written to the stream"),
+                Ok(false) => return Ok(Check::Unchanged),
+                Err(StreamError::Replaced { .. }) => return Ok(Check::Replaced),
+                Err(error) => {
+                    Closed { disk, layout: &layout, remote: &remote }.stand_by_if_acknowledged(&meta)?;
+                    return Ok(Check::Failed(error));
+                }
+            }
+        }
+    };
+    let remote = Remote::new(&meta.binding.url, client().or_remembered(&**disk, &layout)?)?;
+    let Some(head) = fetch::head_of(&remote, &meta.binding)?.filter(|head| head.next >= meta.stream_end) else {
+        return Ok(Check::Replaced);
+    };
+    let database = Closed { disk, layout: &layout, remote: &remote };
+    // A stopped database without its file is an interrupted replacement.
+    if meta.stop.is_none() || disk.exists(&layout.database).map_err(BindError::Io)? {
+        database.recover()?;
+        let database_bytes = u64::from(meta.checkpoint.pages) * u64::from(meta.binding.page_size);
+        if head.next.since(meta.stream_end) <= database_bytes.max(REPLAY_BYTES_MIN)
+            && let Some(lsn) = database.replay(&head, report)?
+        {
+            return Ok(Check::CaughtUp(CaughtUp { lsn, set_aside: None }));
+        }
+        update_meta(&**disk, &layout, |meta| meta.stop = Some(reason))?;
+        database.recover()?;
+    }
+    database.replace(report).map(Check::CaughtUp)
+}
+
+/// Whether anything but this database's own claims and its last batch follows its end in the stream.
+fn has_other_writer(remote: &Remote, meta: &Meta) -> Result<bool, StreamError> {
+    let head = fetch::head_of(remote, &meta.binding)?.filter(|head| head.next >= meta.stream_end);
+    let head = head.ok_or_else(|| StreamError::Replaced { url: remote.url() })?;
+    if head.retained > meta.stream_end {
+        return Ok(true);
+    }
+    let mut gap = Gap::after(meta);
+    while gap.next() < head.next {
+        let piece = remote.read(gap.next(), READ_BYTES, head.incarnation)?;
+        if gap.push(&piece.body).is_err() {
+            return Ok(true);
+        }
+        if piece.body.is_empty() {
+            break;
+        }
+    }
+    Ok(false)
+}
+
+/// Makes a closed database give up ownership, and forget that it was fenced. The caller must then catch it up.
+/// # Errors
+/// The database is open, or its files cannot be written.
+#[doc(hidden)]
+pub fn stand_by(disk: &dyn Disk, path: &Path) -> Result<(), BindError> {
+    update_meta(disk, &Layout::of(path), Meta::become_standby)
+}
+
+fn update_meta(disk: &dyn Disk, layout: &Layout, change: impl FnOnce(&mut Meta)) -> Result<(), BindError> {
+    let _process = lock_process(disk, layout)?;
+    let (mut file, mut meta) = open_meta(disk, layout)?;
+    change(&mut meta);
+    file.save(&meta, true)?;
+    // The published status describes the earlier state.
+    Ok(remove_if_there(disk, &layout.status)?)
+}
+
+struct Closed<'a> {
+    disk: &'a Arc<dyn Disk>,
+    layout: &'a Layout,
+    remote: &'a Remote,
+}
+
+impl Closed<'_> {
+    fn open(&self) -> Result<Arc<Engine>, OpenError> {
+        Engine::open(self.disk.clone(), &self.layout.database, OpenOptions { timer: false, ..OpenOptions::default() })
+    }
+
+    /// Writes every logged commit into the database file.
+    fn recover(&self) -> Result<(), BindError> {
+        match self.open() {
+            Ok(engine) => engine.close(),
+            Err(OpenError::Reset { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+        Ok(())
+    }
+
+    /// Lets a file with nothing to send catch up later, when the server responds again.
+    fn stand_by_if_acknowledged(&self, meta: &Meta) -> Result<(), BindError> {
+        let recovery = Recovery { disk: &**self.disk, layout: self.layout };
+        if meta.epoch > 0 && recovery.scan(meta)?.index.last_lsn() == meta.acknowledged_lsn {
+            stand_by(&**self.disk, &self.layout.database)?;
+        }
+        Ok(())
+    }
+
+    /// Applies the missing commits. Returns `None` if the stream does not continue the file.
+    fn replay(&self, head: &Head, report: Report<'_>) -> Result<Option<u64>, StreamError> {
+        // If this is interrupted, the replicator finds the other writer again before it sends anything.
+        stand_by(&**self.disk, &self.layout.database)?;
+        let engine = self.open().map_err(BindError::Open)?;
+        let round = fetch::round(&engine, self.remote, head, u64::MAX, report);
+        let lsn = engine.progress().last_lsn;
+        engine.close();
+        self.recover()?;
+        Ok((round? == Round::Complete).then_some(lsn))
+    }
+
+    /// Restores the database beside the stopped file, and then puts it in that file's place.
+    fn replace(&self, report: Report<'_>) -> Result<CaughtUp, StreamError> {
+        let (disk, layout) = (&**self.disk, self.layout);
+        let _process = lock_process(disk, layout).map_err(BindError::Open)?;
+        let (_, meta) = open_meta(disk, layout).map_err(BindError::Open)?;
+        let mut source = Source::open(self.remote)?;
+        let Rebuilt { mut restoring, reader } =
+            source.rebuild(self.disk, &layout.snapshot_copy(), Until::END, report)?;
+        if source.found.head.incarnation != meta.binding.incarnation || reader.lsn() < meta.acknowledged_lsn.max(1) {
+            drop(restoring.abandon());
+            return Err(StreamError::Replaced { url: self.remote.url() });
+        }
+        let set_aside = self.retire(&meta)?;
+        restoring.move_to(layout).map_err(BindError::io(layout))?;
+        finish_bound(disk, layout, &source, restoring, &reader)?;
+        Ok(CaughtUp { lsn: reader.lsn(), set_aside })
+    }
+
+    /// Frees the database's path. If this is interrupted, the next start repeats it or restores the missing file.
+    fn retire(&self, meta: &Meta) -> Result<Option<SetAside>, BindError> {
+        let (disk, layout) = (&**self.disk, self.layout);
+        let commit = Recovery { disk, layout }.scan(meta)?.index.last_lsn();
+        let exists = disk.exists(&layout.database)?;
+        let _database = exists.then(|| lock_database(disk, layout)).transpose()?;
+        let mut set_aside = None;
+        if commit > meta.acknowledged_lsn {
+            let name = format!("{:020}-{:032x}.db", meta.acknowledged_lsn, u128::from_be_bytes(meta.binding.lineage));
+            let reason = meta.stop.as_ref().map_or(StopCode::Fenced, |stop| stop.code).as_str().to_owned();
+            let record =
+                SetAside { path: layout.lost().join(name), reason, acknowledged: meta.acknowledged_lsn, commit };
+            if exists {
+                self.keep(&record)?;
+            } else if !disk.exists(&record.path)? {
+                // Only the log has those commits now.
+                let path = layout.database.display().to_string();
+                return Err(OpenError::Missing { path, url: meta.binding.url.clone() }.into());
+            }
+            set_aside = Some(record);
+        }
+        for path in [layout.database.clone(), layout.beside("-wal"), layout.beside("-shm"), layout.beside("-journal")] {
+            remove_if_there(disk, &path)?;
+        }
+        disk.sync_directory(&layout.parent())?;
+        remove_if_there(disk, &layout.meta)?;
+        disk.sync_directory(&layout.folder)?;
+        Ok(set_aside)
+    }
+
+    fn keep(&self, record: &SetAside) -> io::Result<()> {
+        let (disk, layout) = (&**self.disk, self.layout);
+        disk.create_directory(&layout.lost())?;
+        disk.sync_directory(&layout.folder)?;
+        let fields = serde_json::json!({ "reason": record.reason, "acknowledged": record.acknowledged, "commit": record.commit });
+        settings::replace(disk, &record.path.with_extension("json"), &fields.to_string())?;
+        disk.rename(&layout.database, &record.path)?;
+        disk.sync_directory(&layout.lost())
+    }
+}

@@ -1,0 +1,72 @@
+//! Reads what a database lacks from its stream.
+
+use super::apply::CatchUp;
+use crate::batch::StreamFault;
+use crate::bind::BindError;
+use crate::engine::{Binding, Engine};
+use crate::replicator::StreamError;
+use crate::replicator::connect::Remote;
+use crate::restore::source::{READ_BYTES, Report, RestoreProgress};
+use highwater_client::Head;
+use std::io;
+
+/// How a round of catching up ended.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Round {
+    /// The database holds every commit up to the head.
+    Complete,
+    /// The round reached its size limit.
+    Partial,
+    /// The stream does not continue the local file, for this reason. Only a restore helps.
+    Diverged(String),
+}
+
+/// The stream's head. `None` if the URL serves another stream now, or another history of it.
+pub(super) fn head_of(remote: &Remote, binding: &Binding) -> Result<Option<Head>, StreamError> {
+    let Some(found) = remote.look()? else { return Ok(None) };
+    let same = found.head.incarnation == binding.incarnation && found.identity.cluster_id == binding.cluster_id;
+    Ok(same.then_some(found.head))
+}
+
+/// Applies commits up to `head`. Stops early once it has read `bytes_max` and applied at least one.
+pub(super) fn round(
+    engine: &Engine,
+    remote: &Remote,
+    head: &Head,
+    bytes_max: u64,
+    report: Report<'_>,
+) -> Result<Round, StreamError> {
+    let mut catch_up = CatchUp::begin(engine).map_err(BindError::Io)?;
+    let (start, first_lsn) = (catch_up.next(), catch_up.lsn());
+    let result = loop {
+        let (read, left) = (catch_up.next().since(start), head.next.since(catch_up.next()));
+        report(RestoreProgress { bytes: read, bytes_total: read + left, lsn: catch_up.lsn() });
+        if left == 0 && catch_up.lsn() < engine.progress().last_lsn {
+            return Ok(Round::Diverged("the stream lacks commits of the local file".into()));
+        }
+        if left == 0 {
+            break Ok(Round::Complete);
+        }
+        if read >= bytes_max && catch_up.lsn() > first_lsn {
+            break Ok(Round::Partial);
+        }
+        let piece = match remote.read(catch_up.next(), left.min(READ_BYTES), head.incarnation) {
+            Ok(piece) if piece.body.is_empty() => break Err(StreamError::Replaced { url: remote.url() }),
+            Ok(piece) => piece,
+            Err(StreamError::Retained { .. }) => {
+                return Ok(Round::Diverged("retention has removed commits that the local file lacks".into()));
+            }
+            Err(error) => break Err(error),
+        };
+        match catch_up.push(&piece.body) {
+            Ok(()) => {}
+            // The reader may be in the middle of a batch, so its position is not saved.
+            Err(StreamFault::Sink(error)) if error.kind() != io::ErrorKind::InvalidData => {
+                return Err(BindError::Io(error).into());
+            }
+            Err(fault) => return Ok(Round::Diverged(fault.to_string())),
+        }
+    };
+    catch_up.finish().map_err(BindError::Io)?;
+    result
+}

@@ -1,0 +1,194 @@
+//! An open database that follows another machine's commits until its own first write takes the stream over.
+
+use super::fetch::{self, Round};
+use crate::batch::{CONTENT_TYPE, Claim, ClaimNote, PRODUCER_ID, encode_claim};
+use crate::engine::{ClaimWon, Engine, StopCode, StopReason, wall};
+use crate::guard::lock;
+use crate::replicator::connect::Remote;
+use crate::replicator::report::Report;
+use crate::replicator::{ConnectOptions, StreamError};
+use crate::settings;
+use crate::shared::Word;
+use highwater_base::Offset;
+use highwater_client::{Append, Head, Key, Options, Outcome, ProducerRefusal, Written};
+use highwater_disk::SystemRandom;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+/// Time without progress after which a request fails.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the first write retries, which covers a change of leader.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Stream bytes that one round applies, so that the `-wal` can be checkpointed between rounds.
+const ROUND_BYTES: u64 = 16 << 20;
+/// How long the stream must be at rest before its owner counts as gone.
+const REST_MS: u64 = 30_000;
+/// Claims per takeover. The first one usually only learns the current epoch.
+const CLAIMS_MAX: u32 = 4;
+
+type Client = Box<dyn Fn() -> Options + Send + Sync>;
+
+pub(crate) struct Standby {
+    engine: Arc<Engine>,
+    client: Client,
+    remote: Mutex<Option<Remote>>,
+    /// The last request failed, so transactions do not wait for another one.
+    failing: AtomicBool,
+}
+
+/// Why the running transaction must not commit: the stream has, or probably has, commits that it did not see.
+pub(crate) struct Stale(pub &'static str);
+
+const MISSED_COMMIT: Stale =
+    Stale("stale: another machine committed during this transaction, which was rolled back; run it again");
+const OWNER_UNKNOWN: Stale = Stale(
+    "stale: the server does not respond, and another machine was writing just before; the transaction was rolled back",
+);
+
+impl Standby {
+    pub fn new(engine: Arc<Engine>, client: Client) -> Self {
+        Self { engine, client, remote: Mutex::new(None), failing: AtomicBool::new(false) }
+    }
+
+    /// Asks the server whether there is something to apply.
+    pub fn is_behind(&self) -> bool {
+        let head = self.remote(Duration::ZERO).and_then(|remote| self.head(&remote));
+        self.record(head).flatten().is_some_and(|head| self.lacks(&head))
+    }
+
+    /// Applies new commits. The caller holds the write lock. Returns whether this changed the database and reached the head.
+    pub fn catch_up(&self) -> bool {
+        if self.failing.load(Relaxed) {
+            return false;
+        }
+        let before = self.engine.progress().last_lsn;
+        let round = self.remote(Duration::ZERO).and_then(|remote| match self.head(&remote)? {
+            Some(head) if self.lacks(&head) => fetch::round(&self.engine, &remote, &head, ROUND_BYTES, &mut |_| ()),
+            _ => Ok(Round::Complete),
+        });
+        let round = self.record(round);
+        if let Some(Round::Diverged(why)) = &round {
+            let text =
+                format!("{why}; restart the application with `highwater db exec`, or a package's `open`, to catch up");
+            self.engine.stop(StopReason::new(StopCode::Fenced, text));
+        }
+        round == Some(Round::Complete) && self.engine.progress().last_lsn > before
+    }
+
+    /// Claims the stream before the first write.
+    ///
+    /// Without a response the write goes ahead if the stream was at rest, and the replicator claims later. After an active
+    /// owner this file probably lacks commits, and a local one would get it fenced.
+    pub fn take_over(&self) -> Result<(), Stale> {
+        let found = self.remote(TAKEOVER_TIMEOUT).and_then(|remote| Ok((self.head(&remote)?, remote)));
+        if let Some((Some(head), remote)) = self.record(found) {
+            let progress = self.engine.progress();
+            // The old owner keeps the stream until this file is nearly current.
+            if head.next.since(progress.stream_end) > ROUND_BYTES || progress.last_lsn > progress.acknowledged_lsn {
+                return Err(MISSED_COMMIT);
+            }
+            match self.claim(&remote, &head) {
+                Some((start, claim)) if start == progress.stream_end => {
+                    self.save(claim, &remote);
+                    self.engine.leave_standby();
+                }
+                // The old owner is fenced now, so the next attempt finds the stream at rest.
+                Some(_) => return Err(MISSED_COMMIT),
+                None if self.lacks(&head) => return Err(MISSED_COMMIT),
+                None => {}
+            }
+        }
+        if self.engine.is_standby() && self.engine.shared.get(Word::OwnerSeenAt) != 0 {
+            return Err(OWNER_UNKNOWN);
+        }
+        self.engine.leave_standby();
+        Ok(())
+    }
+
+    /// Returns where the claim starts in the stream.
+    fn claim(&self, remote: &Remote, head: &Head) -> Option<(Offset, ClaimWon)> {
+        let progress = self.engine.progress();
+        let window = settings::retention_ms(self.engine.disk(), &self.engine.layout().database);
+        let note = ClaimNote::new(window, remote.server_time());
+        let mut epoch = 1;
+        for _ in 0..CLAIMS_MAX {
+            let lineage = self.engine.binding().lineage;
+            let body =
+                encode_claim(&Claim::draw(epoch, lineage, progress.acknowledged_lsn, Some(note), &mut SystemRandom));
+            let key = Some(Key { id: PRODUCER_ID.to_owned(), epoch, seq: 0 });
+            let incarnation = Some(head.incarnation);
+            let append = Append { body: &body, content_type: CONTENT_TYPE, incarnation, key, close: false };
+            match remote.patiently(|| remote.stream.append(&append).1).ok()?.outcome {
+                Outcome::Done(Written::Receipt(receipt)) if receipt.epoch == epoch && receipt.seq == 0 => {
+                    let (start, stream_end) = receipt.range?;
+                    return Some((start, ClaimWon { epoch, stream_end, resume: progress.acknowledged, next_seq: 1 }));
+                }
+                // The server confirms an old write of an epoch that is in use, without applying this one.
+                Outcome::Done(Written::Receipt(receipt)) => epoch = receipt.epoch + 1,
+                Outcome::Refused(refusal) => match refusal.producer? {
+                    ProducerRefusal::EpochClosed { epoch: current, .. }
+                    | ProducerRefusal::StaleEpoch { epoch: current }
+                    | ProducerRefusal::KeyConflict { epoch: current }
+                    | ProducerRefusal::Expired { epoch: current } => epoch = epoch.max(current) + 1,
+                    ProducerRefusal::SeqGap { .. } | ProducerRefusal::EpochNotClaimed => return None,
+                },
+                _ => return None,
+            }
+        }
+        None
+    }
+
+    /// Lets the replicator continue the epoch. If that cannot be saved, it finds the claim in the stream and claims again.
+    fn save(&self, claim: ClaimWon, remote: &Remote) {
+        let shared = &self.engine.shared;
+        if self.engine.save_epoch(claim).is_ok() {
+            shared.set(Word::ClaimTime, remote.server_time().map_or(0, |time| time.0));
+            shared.set(Word::Claimed, 1);
+            shared.increment(Word::ReplicationSteps);
+        }
+    }
+
+    /// `None` ends the standby: the replicator reports what happened to the stream when it is next used.
+    fn head(&self, remote: &Remote) -> Result<Option<Head>, StreamError> {
+        let head = fetch::head_of(remote, &self.engine.binding())?;
+        let (shared, now) = (&self.engine.shared, wall().0);
+        match &head {
+            None => self.engine.leave_standby(),
+            Some(head) if self.lacks(head) => shared.set(Word::OwnerSeenAt, now),
+            Some(_) if now.abs_diff(shared.get(Word::OwnerSeenAt)) > REST_MS => shared.set(Word::OwnerSeenAt, 0),
+            Some(_) => {}
+        }
+        Ok(head)
+    }
+
+    fn lacks(&self, head: &Head) -> bool {
+        head.next > self.engine.progress().stream_end
+    }
+
+    /// Shows a failure in the status.
+    fn record<T>(&self, result: Result<T, StreamError>) -> Option<T> {
+        let was_failing = self.failing.swap(result.is_err(), Relaxed);
+        if (was_failing || result.is_err()) && self.engine.is_standby() {
+            Report::store_standby(&self.engine.shared, result.as_ref().err());
+            self.engine.status_changed();
+        }
+        result.ok()
+    }
+
+    /// A connection to the stream's current address that retries for `timeout`.
+    fn remote(&self, timeout: Duration) -> Result<Remote, StreamError> {
+        let url = self.engine.binding().url;
+        let mut cached = lock(&self.remote);
+        let remote = match cached.take().filter(|remote| remote.url() == url) {
+            Some(remote) => remote,
+            None => {
+                let client = ConnectOptions::from(Options { patience: REQUEST_TIMEOUT, ..(self.client)() });
+                Remote::new(&url, client.or_remembered(self.engine.disk(), self.engine.layout())?)?
+            }
+        };
+        *cached = Some(remote.clone());
+        Ok(remote.until(Some(Instant::now() + timeout)))
+    }
+}

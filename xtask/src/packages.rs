@@ -1,7 +1,7 @@
 //! Installs the packages outside the checkout, and tests or measures them there.
 
 use crate::dist::{self, Packages};
-use crate::interop::{install_packages, target};
+use crate::interop::{install_packages, install_python, target};
 use crate::process::{self, checked, command, root, run};
 use anyhow::{Context as _, Result, ensure};
 use std::io::{BufRead as _, BufReader};
@@ -16,10 +16,14 @@ pub fn test() -> Result<()> {
         let lints = scope.spawn(lint);
         let node = scope.spawn(|| {
             let options = ["--test", "--test-concurrency=1", "--test-reporter=spec", "--test-timeout=180000"];
-            site.with_server(&mut site.node()?, |node, _| node.args(options))
+            site.with_server(&mut site.node("node")?, |node, _| node.args(options))
+        });
+        let oldest = scope.spawn(|| {
+            site.test_oldest_django()?;
+            site.with_server(&mut site.node("oldest")?, |node, _| node.args(["--test", "database.test.js"]))
         });
         site.test_python(None)?;
-        [lints, node].into_iter().try_for_each(|thread| thread.join().ok().context("a step panicked")?)
+        [lints, node, oldest].into_iter().try_for_each(|thread| thread.join().ok().context("a step panicked")?)
     })?;
     site.measure("2")
 }
@@ -127,9 +131,9 @@ impl Site {
         command
     }
 
-    /// The tests bring a Node.js that has `node:sqlite`.
-    fn node(&self) -> Result<Command> {
-        let builds = ["x64", "arm64"].map(|cpu| self.path(&format!("node_modules/node-linux-{cpu}/bin/node")));
+    /// The tests bring two versions of Node.js that have `node:sqlite`: `node` and `oldest`.
+    fn node(&self, version: &str) -> Result<Command> {
+        let builds = ["x64", "arm64"].map(|cpu| self.path(&format!("node_modules/{version}-linux-{cpu}/bin/node")));
         let mut node = self.command(builds.iter().find(|path| path.exists()).context("npm installed no Node.js")?);
         node.env("NODE_NO_WARNINGS", "1");
         Ok(node)
@@ -156,22 +160,35 @@ impl Site {
     }
 
     fn test_python(&self, library: Option<&str>) -> Result<()> {
-        let frameworks =
-            checked(command(&dist::python()?).args(["-c", "import site; print(site.getsitepackages()[0])"]))?;
+        let frameworks = site_packages(Path::new(&dist::python()?))?;
         let mut python = self.command("python");
-        python.env("PYTHONPATH", frameworks.trim()).envs(library.map(|path| ("HIGHWATER_EXTENSION", path)));
+        python.env("PYTHONPATH", &frameworks).envs(library.map(|path| ("HIGHWATER_EXTENSION", path)));
         if library.is_some() {
-            python.env("PYTHONPATH", format!("{}:{}", frameworks.trim(), self.path("tests").display()));
+            python.env("PYTHONPATH", format!("{frameworks}:{}", self.path("tests").display()));
         }
         self.with_server(&mut python, |python, _| python.args(["-m", "unittest", "discover", "-v", "-s", "tests"]))
     }
 
+    fn test_oldest_django(&self) -> Result<()> {
+        let environment = root().join(target()).join("oldest-django-venv");
+        install_python(&root().join("clients/python/requirements-oldest.txt"), &environment)?;
+        let mut python = self.command("python");
+        python.env("PYTHONPATH", site_packages(&environment.join("bin/python"))?);
+        let arguments = ["-m", "unittest", "discover", "-v", "-s", "tests", "-p", "test_django.py"];
+        self.with_server(&mut python, |python, _| python.args(arguments))
+    }
+
     fn measure(&self, rounds: &str) -> Result<()> {
-        for (mut program, script) in [(self.command("python"), "bench.py"), (self.node()?, "bench.js")] {
+        for (mut program, script) in [(self.command("python"), "bench.py"), (self.node("node")?, "bench.js")] {
             self.with_server(&mut program, |program, key| program.args([script, rounds]).env("HIGHWATER_TOKEN", key))?;
         }
         Ok(())
     }
+}
+
+fn site_packages(python: &Path) -> Result<String> {
+    let printed = checked(Command::new(python).args(["-c", "import site; print(site.getsitepackages()[0])"]))?;
+    Ok(printed.trim().to_owned())
 }
 
 /// Reads a starting server's URL from its piped log, and discards the rest.

@@ -2,7 +2,10 @@
 
 import { basename, resolve } from "node:path";
 import { coded, HighwaterError, loadDriver, type Connection, type DriverName } from "./driver.js";
+import { watch } from "./notices.js";
 import { waitFor } from "./waiter.js";
+
+const BUSY_TIMEOUT_MS = 5000;
 
 export interface OpenOptions {
   /** The local file. Defaults to the URL's last segment plus `.db`. */
@@ -26,6 +29,8 @@ export interface Status {
   url: string;
   role: string;
   epoch: number;
+  /** The file follows the stream, and takes it over at its first write. */
+  standby: boolean;
   commits: { logged: number; acknowledged: number; pending: number; pending_bytes: number; max_pending_bytes: number };
   replication: { condition: string | null; attempts: number; retry_in_ms: number | null; last_error: string | null };
   ownership: { state: string; reason: string | null; text: string | null };
@@ -36,13 +41,13 @@ export interface Replicated {
   /** The replication status, without a request to the server. */
   status(): Status;
   /**
-   * Resolves once the server has every earlier commit and confirms ownership. It waits through network failures, and
+   * Resolves once the server has every earlier commit. It waits through network failures, and
    * rejects only if the database has stopped, or with `signal.reason`.
    */
   synced(options?: { signal?: AbortSignal }): Promise<void>;
 }
 
-/** Opens the database of the stream at `url`, after binding or restoring the file if that is needed. */
+/** Opens the database of the stream at `url`, after binding, restoring or catching up the file as needed. */
 export function open<C = Connection>(url: string | URL, options: OpenOptions = {}): C & Replicated {
   const { path: given, driver: name, driverOptions, token, tokenFile, caFile, nodes, maxPendingBytes, ...rest } = options;
   if (Object.keys(rest).length) throw new TypeError(`unknown options: ${Object.keys(rest).join(", ")}`);
@@ -58,7 +63,7 @@ export function open<C = Connection>(url: string | URL, options: OpenOptions = {
     // better-sqlite3 takes neither a URI nor a VFS name. Unbound files work as usual under this VFS.
     driver.call("highwater_default_vfs(1)");
     try {
-      return new driver.Database(path, { timeout: 5000, ...driverOptions });
+      return new driver.Database(path, { timeout: BUSY_TIMEOUT_MS, ...driverOptions });
     } catch (error) {
       throw coded(error);
     }
@@ -68,7 +73,11 @@ export function open<C = Connection>(url: string | URL, options: OpenOptions = {
     db.close();
     throw new HighwaterError(`not_bound: ${driver.name} opened ${path} without the extension`);
   }
+  // node:sqlite ignores the option `timeout` before Node.js 22.16.
+  const { timeout = BUSY_TIMEOUT_MS } = (driverOptions ?? {}) as { timeout?: number };
+  db.exec(`PRAGMA busy_timeout = ${Math.trunc(timeout)}`);
   explainErrors(db);
+  watch(driver);
 
   const close = db.close.bind(db);
   let waits = 0;

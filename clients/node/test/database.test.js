@@ -1,9 +1,11 @@
 // `cargo xtask packages` runs this against its server, with the package installed.
 
 import assert from "node:assert/strict";
-import { spawnSync } from "node:child_process";
+import { spawn, spawnSync } from "node:child_process";
 import { randomUUID } from "node:crypto";
+import { once } from "node:events";
 import { readdirSync, readFileSync, rmSync } from "node:fs";
+import { createInterface } from "node:readline";
 import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import { open } from "highwater-db";
@@ -91,6 +93,11 @@ for (const driver of ["better-sqlite3", "node:sqlite"]) {
     assert.deepEqual(rows(open(url, options())), [1]);
   });
 
+  test(`${driver}: a connection waits for the write lock`, () => {
+    const timeout = (more) => open(stream(), { ...options(), ...more }).prepare("PRAGMA busy_timeout").get().timeout;
+    assert.deepEqual([timeout({}), timeout({ driverOptions: { timeout: 20 } })], [5000, 20]);
+  });
+
   test(`${driver}: a reset and a bad open have codes`, async () => {
     const url = stream();
     const db = await owner(url);
@@ -103,6 +110,28 @@ for (const driver of ["better-sqlite3", "node:sqlite"]) {
     assert.throws(() => open(url, { path: "file:app.db?vfs=highwater" }), TypeError);
   });
 }
+
+test("trouble is logged once each", async () => {
+  const script = `import { createInterface } from "node:readline";
+    import { open } from "highwater-db";
+    const db = open("${HIGHWATER_URL}/v1/stream/tests/${randomUUID()}", { token: "${token}" });
+    await db.synced();
+    console.log();
+    for await (const line of createInterface({ input: process.stdin })) db.exec(line);`;
+  const application = spawn(process.execPath, ["--input-type=module", "-e", script]);
+  const log = createInterface({ input: application.stderr })[Symbol.asyncIterator]();
+  await once(application.stdout, "data");
+  await outage(async () => {
+    application.stdin.write("CREATE TABLE a (x)\n");
+    assert.match((await log.next()).value, /replication is blocked/);
+  });
+  assert.match((await log.next()).value, /replication has resumed/);
+  await outage(async () => {
+    application.stdin.end("CREATE TABLE b (x)\n");
+    assert.match((await log.next()).value, /exiting with 1 unsent commit/);
+    assert.equal((await log.next()).done, true);
+  });
+});
 
 test("better-sqlite3 cannot take the URI for a file name", async () => {
   const { default: Database } = await import("better-sqlite3");

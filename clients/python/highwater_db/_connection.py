@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote, urlsplit
 
 from ._extension import SyncedTimeout, call, raise_coded
+from ._notices import watch
 
 StrPath = str | os.PathLike[str]
 
@@ -62,6 +63,7 @@ class Connection(sqlite3.Connection):
         except sqlite3.Error as error:
             raise_coded(error, str(error))
             raise
+        watch()
 
     # Type checkers keep the inherited signatures.
     if not TYPE_CHECKING:
@@ -79,7 +81,7 @@ class Connection(sqlite3.Connection):
         return dict(json.loads(call("SELECT highwater_status(?)", self.path)))
 
     def synced(self, timeout: float | None = None) -> None:
-        """Waits until the server has every earlier commit and confirms ownership. It does not commit.
+        """Waits until the server has every earlier commit. It does not commit.
 
         Raises `SyncedTimeout` after `timeout` seconds, and `Error` if the database has stopped.
         """
@@ -136,7 +138,7 @@ def open(
     max_pending_bytes: int | None = None,
     **options: Any,
 ) -> Connection:
-    """Opens the database of the stream at `url`, after binding or restoring `path` if that is needed.
+    """Opens the database of the stream at `url`, after binding, restoring or catching up `path` as needed.
 
     `path` defaults to the URL's last segment plus `.db`. Other options go to `sqlite3.connect`.
     """

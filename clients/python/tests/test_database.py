@@ -100,6 +100,40 @@ class Database(Case):
             with self.fails("fenced"):
                 use()
 
+    def test_open_catches_up_and_only_a_write_takes_over(self):
+        step = "import highwater_db, sys; db = highwater_db.open(*sys.argv[1:3], token=sys.argv[3]); "
+        step += "db.executescript(sys.argv[4]); db.synced(30)"
+        for name, sql in [("a.db", "CREATE TABLE t (x)"), ("b.db", "INSERT INTO t VALUES (1)")]:
+            subprocess.check_call([sys.executable, "-c", step, self.url, self.folder / name, TOKEN, sql])
+        owner = self.open("b.db", isolation_level=None)
+        returned = self.open("a.db", isolation_level=None)
+        self.assertEqual(returned.execute("SELECT x FROM t").fetchall(), [(1,)])
+        returned.synced(30)
+        for db, value in [(owner, 2), (returned, 3)]:
+            db.execute("INSERT INTO t VALUES (?)", [value])
+            db.synced(30)
+        self.assertEqual(self.open().execute("SELECT x FROM t").fetchall(), [(1,), (2,), (3,)])
+
+    def test_trouble_is_logged_once_each(self):
+        script = """if True:
+            import highwater_db, sys
+            db = highwater_db.open(*sys.argv[1:3], token=sys.argv[3], isolation_level=None)
+            db.synced(30)
+            print(flush=True)
+            for line in sys.stdin:
+                db.execute(line)"""
+        command = [sys.executable, "-c", script, self.url, self.folder / "app.db", TOKEN]
+        pipe = subprocess.PIPE
+        with subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True) as application:
+            application.stdout.readline()
+            with outage():
+                print("CREATE TABLE a (x)", file=application.stdin, flush=True)
+                self.assertIn("replication is blocked", application.stderr.readline())
+            self.assertIn("replication has resumed", application.stderr.readline())
+            with outage():
+                log = application.communicate("CREATE TABLE b (x)")[1]
+            self.assertRegex(log, r"^highwater: .*app.db: exiting with 1 unsent commit.*\n$")
+
     def test_ctrl_c_ends_a_wait_and_a_restore(self):
         db = self.owner()
         signal.signal(signal.SIGINT, signal.default_int_handler)

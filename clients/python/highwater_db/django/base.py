@@ -3,6 +3,8 @@
 import os
 from typing import Any
 
+import django
+from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.sqlite3 import base, client, creation
 
 from .._connection import Connection, Cursor, uri
@@ -11,6 +13,9 @@ from ._databases import OPTIONS, connect, hold
 
 # Marks the settings of a test database, which must never reach the real stream.
 _UNDER_TEST = "HIGHWATER_UNDER_TEST"
+
+# Older versions pass the option to `sqlite3.connect`, which rejects it, so this backend implements it there.
+_HAS_TRANSACTION_MODE = django.VERSION >= (5, 1)
 
 
 class DatabaseCreation(creation.DatabaseCreation):
@@ -58,9 +63,20 @@ class DatabaseWrapper(base.DatabaseWrapper):
 
     def get_connection_params(self) -> dict[str, Any]:
         params = {name: value for name, value in super().get_connection_params().items() if name not in OPTIONS}
+        if not _HAS_TRANSACTION_MODE:
+            params.pop("transaction_mode", None)
         if self.settings_dict.get(_UNDER_TEST) or self.is_in_memory_db():
             return params
         return {**params, "database": hold(self.settings_dict).path, "factory": Connection}
+
+    def _start_transaction_under_autocommit(self) -> None:
+        mode = self.settings_dict["OPTIONS"].get("transaction_mode")
+        if _HAS_TRANSACTION_MODE or mode is None:
+            super()._start_transaction_under_autocommit()
+        elif str(mode).upper() in ("DEFERRED", "IMMEDIATE", "EXCLUSIVE"):
+            self.cursor().execute(f"BEGIN {mode}")
+        else:
+            raise ImproperlyConfigured("OPTIONS['transaction_mode'] must be DEFERRED, IMMEDIATE or EXCLUSIVE.")
 
     def create_cursor(self, name: str | None = None) -> Any:
         return self.connection.cursor(factory=_Cursor)

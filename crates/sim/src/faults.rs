@@ -1,6 +1,7 @@
 //! What goes wrong beside single messages.
 
 use crate::database::Database;
+use crate::database::retention::check_nothing_expires;
 use crate::invariants::Checked;
 use crate::message::Party;
 use crate::server::Death;
@@ -143,6 +144,7 @@ impl World {
                 self.trace.note(self.schedule.now_ms(), format_args!("database {index}: old files {old}"));
                 self.database_is_down(index);
             }
+            _ if self.random.below(2) == 0 && self.databases[index].redeploy() => self.database_is_down(index),
             _ => return self.take_over(index),
         }
         Ok(())
@@ -180,11 +182,18 @@ impl World {
         if processes >= TAKEOVERS_MAX && !self.healed {
             return Ok(());
         }
+        let server_time = self.server.wall(self.schedule.now_ms());
+        if !self.swarm.kinds.contains(&FaultKind::ClockJump)
+            && let Some(bytes) = self.download(index)
+        {
+            check_nothing_expires(&bytes, server_time)?;
+        }
         let number = self.databases.len();
         let shape = (number, self.swarm.page_size, self.random.next_u64());
         let mut asks = Vec::new();
         let mut context = crate::database::Context {
             now_ms: self.schedule.now_ms(),
+            server_time,
             oracle: &mut self.oracle,
             trace: &mut self.trace,
             asks: &mut asks,

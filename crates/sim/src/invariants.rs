@@ -42,6 +42,12 @@ pub enum Invariant {
     ConfirmedSurvives,
     /// A database stops only because somebody took its stream from it.
     StopHasACause,
+    /// A file whose commits are all in the stream catches up with it.
+    BehindCatchesUp,
+    /// A process that has nothing to send does not claim the stream.
+    OnlyWritersClaim,
+    /// A wrong application clock expires no history.
+    HistoryIsKept,
     /// Once the faults are over everything converges: writes succeed, replicators drain, `synced()` resolves, and a server of
     /// accounts starts again whatever its disk did.
     Heals,
@@ -130,6 +136,9 @@ impl Invariant {
             Self::SyncedIsOwned => "what synced() answered for is in the stream, under its caller's ownership",
             Self::ConfirmedSurvives => "what was confirmed under a sync, or sent, survives a loss of power",
             Self::StopHasACause => "a database stops only because somebody took its stream from it",
+            Self::BehindCatchesUp => "a file whose commits are all in the stream catches up with it",
+            Self::OnlyWritersClaim => "a process that has nothing to send does not claim the stream",
+            Self::HistoryIsKept => "a wrong application clock expires no history",
             Self::Heals => "once the faults are over everything converges",
             Self::WorkMoves => "a node that cannot work gives its work to others within ten seconds",
             Self::LeadershipIsStable => "a disk that is slow and works causes no election",

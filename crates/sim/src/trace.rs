@@ -7,7 +7,7 @@ use std::fmt;
 const LINES_MAX: usize = 400;
 
 /// What runs are meant to meet: a simulator that never comes to these proves nothing about them.
-pub const MEETINGS: [&str; 37] = [
+pub const MEETINGS: [&str; 40] = [
     "the server died in the middle of a write",
     "the server's machine lost power",
     "the server's log failed",
@@ -41,6 +41,9 @@ pub const MEETINGS: [&str; 37] = [
     "a claim closed an epoch",
     "a commit went over in parts",
     "a database was restored",
+    "a standby caught up",
+    "a fenced database caught up",
+    "a returning database had commits of its own",
     "a database was fenced",
     "a database's files were old",
     "synced() answered",

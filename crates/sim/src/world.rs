@@ -328,7 +328,12 @@ impl World {
             Party::Database(index) => {
                 let running = now_ms >= self.databases[index].paused_until_ms;
                 if running {
+                    let is_standby = self.databases[index].is_standby();
+                    let stream = if is_standby { self.download(index) } else { None };
                     self.with_database(index, |database, context| {
+                        if is_standby {
+                            database.follow(stream.as_deref(), context)?;
+                        }
                         database.act(quiet, context);
                         Ok(())
                     })?;
@@ -338,6 +343,12 @@ impl World {
         let delay_ms = 1 + self.random.below(2 * self.swarm.latency_ms + 20);
         self.schedule.after(delay_ms, Event::Act(party));
         Ok(())
+    }
+
+    /// The bytes of a database's stream, if the server can be read and still has the history that it is bound to.
+    pub(crate) fn download(&mut self, index: usize) -> Option<Vec<u8>> {
+        let database = &self.databases[index];
+        crate::database::restore::download(&database.stream, database.incarnation()?, &mut self.server)
     }
 
     fn replicate(&mut self, index: usize) -> Checked {
@@ -354,7 +365,7 @@ impl World {
         let was_up = self.databases[index].is_up();
         let database = &mut self.databases[index];
         let (oracle, trace) = (&mut self.oracle, &mut self.trace);
-        let mut context = Context { now_ms, oracle, trace, asks: &mut asks };
+        let mut context = Context { now_ms, server_time: self.server.wall(now_ms), oracle, trace, asks: &mut asks };
         does(database, &mut context)?;
         if now_ms >= database.paused_until_ms && !database.disk.stopped() {
             database.carry_out(&mut context)?;

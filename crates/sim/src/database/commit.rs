@@ -2,7 +2,7 @@
 
 use super::{Context, Database, pages};
 use crate::swarm::chance;
-use highwater_base::Random;
+use highwater_base::{Millis, Random};
 use highwater_disk::File;
 use highwater_sqlite::engine::{AppendFailed, CommitShape, Engine, Refused, StopCode, StopReason};
 use highwater_sqlite::replicator::machine::Event;
@@ -23,6 +23,7 @@ impl Database {
             context.trace.note(context.now_ms, format_args!("{} may not write: {}", self.name(), refused.code()));
             return;
         }
+        engine.set_simulated_time(Millis(context.server_time.0.saturating_add_signed(self.clock_error_ms)));
         let before = self.model(context.oracle).current();
         let pages_max = DATABASE_BYTES_MAX / self.page_size;
         let transaction = pages::transaction(&before, self.page_size, pages_max, &mut self.random);
@@ -63,6 +64,7 @@ impl Database {
             return;
         }
         engine.confirm();
+        (self.standby, self.has_written) = (false, true);
         self.model(context.oracle).confirmed();
         let pages = transaction.pages.len();
         context.trace.note(context.now_ms, format_args!("{} commit {lsn}, {pages} pages", self.name()));
@@ -115,10 +117,12 @@ impl Database {
 
     /// The choice of what the application does next.
     pub fn act(&mut self, quiet: bool, context: &mut Context<'_>) {
-        if self.engine.is_none() {
+        let Some(progress) = self.engine.as_ref().map(|engine| engine.progress()) else { return };
+        // A standby only reads for a while, and never writes in the middle of catching up.
+        if self.standby && (progress.acknowledged_lsn < progress.last_lsn || chance(&mut self.random, 700)) {
             return;
         }
-        if quiet {
+        if quiet || self.reads_only {
             if self.random.below(4) == 0 {
                 self.synced(context);
             }

@@ -5,6 +5,8 @@ pub mod model;
 pub mod pages;
 pub mod replicate;
 pub mod restore;
+pub mod retention;
+pub mod standby;
 
 use crate::invariants::{Checked, Invariant, hold};
 use crate::message::Ask;
@@ -12,8 +14,8 @@ use crate::oracle::Oracle;
 use crate::oracle::batches::Lineage;
 use crate::server::Death;
 use crate::trace::Trace;
-use highwater_base::Random;
 use highwater_base::random::SplitMix;
+use highwater_base::{Incarnation, Millis, Random};
 use highwater_disk::{Disk, SimDisk};
 use highwater_sqlite::bind::{BindOptions, BoundStream, bind_as};
 use highwater_sqlite::engine::{Engine, OpenError, OpenOptions, StopReason};
@@ -31,6 +33,8 @@ pub const FILE: &str = "/db/app.db";
 pub struct Context<'a> {
     /// Virtual milliseconds.
     pub now_ms: u64,
+    /// The server's wall clock.
+    pub server_time: Millis,
     /// The oracle.
     pub oracle: &'a mut Oracle,
     /// The trace.
@@ -71,6 +75,15 @@ pub struct Database {
     retired: Option<StopReason>,
     backup: Option<Backup>,
     restored_from: RestoredFrom,
+    clock_error_ms: i64,
+    /// It follows the stream and has not written yet.
+    standby: bool,
+    /// It was fenced, and was then started again to catch up.
+    redeployed: bool,
+    /// This process has had something to send.
+    has_written: bool,
+    /// This process only reads and calls `synced()`, as a health check does.
+    reads_only: bool,
 }
 
 /// What the stream held when a log began.
@@ -128,6 +141,11 @@ impl Database {
             retired: None,
             backup: None,
             restored_from: RestoredFrom::default(),
+            clock_error_ms: retention::CLOCK_ERRORS_MS[(seed % 3) as usize],
+            standby: false,
+            redeployed: false,
+            has_written: false,
+            reads_only: false,
         }
     }
 
@@ -149,6 +167,12 @@ impl Database {
     #[must_use]
     pub fn lineage(&self) -> Lineage {
         self.lineage
+    }
+
+    /// The stream's token as it was bound, while its process runs.
+    #[must_use]
+    pub fn incarnation(&self) -> Option<Incarnation> {
+        self.engine.as_ref().map(|engine| engine.binding().incarnation)
     }
 
     /// Whether its process runs.
@@ -233,7 +257,22 @@ impl Database {
         self.check_ahead(context.oracle, progress.last_lsn)?;
         self.lost_power = false;
         self.on_file = Some(image);
-        let binding = engine.binding();
+        self.standby = engine.is_standby() || (self.redeployed && progress.epoch == 0);
+        self.has_written = progress.acknowledged_lsn < progress.last_lsn;
+        self.reads_only = progress.epoch > 0 && self.random.below(4) == 0;
+        if progress.stream_end.0 < self.restored_from.end {
+            self.restored_from = RestoredFrom::at(progress.stream_end, &self.stream, context.oracle);
+        }
+        let line =
+            format_args!("{name} is up with {} commits, {} acknowledged", progress.last_lsn, progress.acknowledged_lsn);
+        context.trace.note(context.now_ms, line);
+        self.start_replicator(&engine);
+        self.engine = Some(engine);
+        Ok(())
+    }
+
+    fn start_replicator(&mut self, engine: &Engine) {
+        let (binding, progress) = (engine.binding(), engine.progress());
         let machine = Machine::new(Start {
             incarnation: binding.incarnation,
             cluster_id: binding.cluster_id,
@@ -244,12 +283,7 @@ impl Database {
             epoch: progress.epoch,
             in_flight: progress.in_flight,
         });
-        let line =
-            format_args!("{name} is up with {} commits, {} acknowledged", progress.last_lsn, progress.acknowledged_lsn);
-        context.trace.note(context.now_ms, line);
-        self.replicator = Some(Replicator::new(machine, self.random.next_u64()));
-        self.engine = Some(engine);
-        Ok(())
+        self.replicator = Some(Replicator::new(machine.without_idle_claims(), self.random.next_u64()));
     }
 
     /// Whatever the stream holds of this log, the log must still hold.

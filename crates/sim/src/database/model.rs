@@ -53,6 +53,11 @@ impl Model {
         lsn
     }
 
+    /// Another owner's commits may be appended to the log now.
+    pub fn expect(&mut self, images: Vec<Image>) {
+        self.images.extend((self.last + 1..).zip(images));
+    }
+
     /// The logged commit stands.
     pub fn confirmed(&mut self) {
         self.last += 1;

@@ -1,6 +1,7 @@
 //! The replicator's machine, driven by the world instead of threads; what is done for each of its actions is what the
 //! production driver does.
 
+use super::retention::WINDOW_MS;
 use super::{Context, Database, RestoredFrom};
 use crate::invariants::{Checked, Invariant, hold};
 use crate::message::{Ask, Reply as Arrived};
@@ -12,7 +13,7 @@ use highwater_base::random::SplitMix;
 use highwater_base::{Digest, Incarnation, Offset};
 use highwater_client::TokenId;
 use highwater_node::ReadRequest;
-use highwater_sqlite::batch::{CONTENT_TYPE, PRODUCER_ID, encode_claim};
+use highwater_sqlite::batch::{CONTENT_TYPE, ClaimNote, PRODUCER_ID, encode_claim};
 use highwater_sqlite::engine::{Engine, Seal, StopReason};
 use highwater_sqlite::replicator::batch_bytes;
 use highwater_sqlite::replicator::machine::{Action, Environment, Event, Machine, Reply, Request, Sealed, WaiterId};
@@ -100,7 +101,7 @@ impl Database {
     /// `synced()` is called.
     pub fn synced(&mut self, context: &mut Context<'_>) {
         let (Some(engine), Some(replicator)) = (&self.engine, &mut self.replicator) else { return };
-        if replicator.promises.len() >= 8 {
+        if self.standby || replicator.promises.len() >= 8 {
             return;
         }
         replicator.next_waiter += 1;
@@ -122,6 +123,7 @@ impl Database {
     /// `SyncedIsOwned` and `StopHasACause`.
     pub fn carry_out(&mut self, context: &mut Context<'_>) -> Checked {
         let (Some(engine), Some(replicator)) = (self.engine.clone(), &mut self.replicator) else { return Ok(()) };
+        replicator.machine.set_claim_note(ClaimNote::new(Some(WINDOW_MS), Some(context.server_time)));
         if let Some(reason) = engine.stop_reason()
             && !replicator.stop_told
         {
@@ -161,6 +163,7 @@ impl Database {
         Ok(match action {
             Action::SaveClaim(claim) => {
                 context.trace.note(context.now_ms, format_args!("{} owns epoch {}", self.name(), claim.epoch));
+                self.check_claim(engine, context.oracle)?;
                 engine.save_epoch(*claim)
             }
             Action::SaveAcknowledged(acknowledged) => engine.save_acknowledged(*acknowledged),
@@ -216,6 +219,14 @@ impl Database {
         })
     }
 
+    /// A process with nothing to send claims only to resolve an unanswered claim of an earlier process.
+    fn check_claim(&self, engine: &Engine, oracle: &Oracle) -> Checked {
+        let end = engine.progress().stream_end;
+        let claims = oracle.batches(&self.stream).map_or(&[][..], |batches| batches.claims());
+        let unanswered = claims.iter().filter(|claim| claim.offset >= end.0).count();
+        hold(Invariant::OnlyWritersClaim, self.has_written || unanswered != 1, || self.describe())
+    }
+
     /// A database is stopped only by another owner's claim or commits after its own, or because its files are old.
     fn check_cause(&self, reason: &StopReason, oracle: &Oracle) -> Checked {
         let claims = oracle.batches(&self.stream).map(|batches| batches.claims().to_vec()).unwrap_or_default();
@@ -234,9 +245,8 @@ impl Database {
     }
 
     /// Whether the stream has another token than the one that this database is bound to.
-    fn is_renamed(&self, oracle: &Oracle) -> bool {
-        let bound = self.engine.as_ref().map(|engine| engine.binding().incarnation);
-        bound != oracle.token(&self.stream)
+    pub(super) fn is_renamed(&self, oracle: &Oracle) -> bool {
+        self.incarnation() != oracle.token(&self.stream)
     }
 
     /// Sends a request once everything that must be in the files before it is.

@@ -4,10 +4,11 @@ use super::model::{Model, difference};
 use super::{Context, Database, FILE, RestoredFrom, lineage, make_place, read_image};
 use crate::invariants::{Checked, Invariant, hold, violated};
 use crate::server::Server;
-use highwater_base::Offset;
+use highwater_base::{Incarnation, Offset};
 use highwater_sqlite::batch::{Sink, StreamReader};
 use highwater_sqlite::bind::{BoundStream, Restoring};
-use highwater_sqlite::engine::Engine;
+use highwater_sqlite::engine::{Engine, Layout};
+use highwater_sqlite::restore::resume;
 use std::io;
 use std::path::Path;
 
@@ -43,7 +44,7 @@ impl Database {
             Some(batches) if batches.lsn() > 0 => (batches.lsn(), batches.claims().len()),
             _ => return Ok(None),
         };
-        let Some(bytes) = download(&path, stream, server) else { return Ok(None) };
+        let Some(bytes) = download(&path, stream.incarnation, server) else { return Ok(None) };
         let mut this = Self::new(index, &path, page_size, seed);
         this.restored_from = RestoredFrom { claims, end: bytes.len() as u64 };
         let broken = |what: String| violated(Invariant::RestoreEqualsDatabase, format!("{path}: {what}"));
@@ -82,6 +83,7 @@ impl Database {
             reader.push(piece, &mut target).map_err(|error| format!("at {}: {error}", reader.offset()))?;
         }
         let lsn = reader.lsn();
+        resume::save(&*disk, &Layout::of(Path::new(FILE)), &reader).map_err(|error| error.to_string())?;
         let bound = BoundStream { end: reader.offset(), ..stream.clone() };
         target.0.finish_as(&bound, lineage(&mut self.random)).map_err(|error| error.to_string())?;
         Ok(lsn)
@@ -89,10 +91,10 @@ impl Database {
 }
 
 /// All bytes of a stream, as the server has them.
-fn download(path: &str, stream: &BoundStream, server: &mut Server) -> Option<Vec<u8>> {
+pub fn download(path: &str, incarnation: Incarnation, server: &mut Server) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     loop {
-        let answer = server.probe_read(path, stream.incarnation, Offset(bytes.len() as u64))?.ok()?;
+        let answer = server.probe_read(path, incarnation, Offset(bytes.len() as u64))?.ok()?;
         bytes.extend_from_slice(&answer.body);
         if answer.up_to_date {
             return Some(bytes);

@@ -41,8 +41,8 @@ pub struct Batches {
     partial: Partial,
     image: Image,
     lsn: u64,
-    /// For each commit, who owned the stream, and where its record ends.
-    commits: Vec<(Lineage, u64)>,
+    /// For each commit, who owned the stream, and the database after it.
+    commits: Vec<(Lineage, Image)>,
 }
 
 impl Clone for Batches {
@@ -103,6 +103,13 @@ impl Batches {
     pub fn owner_of(&self, lsn: u64) -> Option<Lineage> {
         let index = usize::try_from(lsn.checked_sub(1)?).ok()?;
         self.commits.get(index).map(|(lineage, _)| *lineage)
+    }
+
+    /// The database after a commit.
+    #[must_use]
+    pub fn image_after(&self, lsn: u64) -> Option<Image> {
+        let index = usize::try_from(lsn.checked_sub(1)?).ok()?;
+        self.commits.get(index).map(|(_, image)| image.clone())
     }
 
     /// Takes one whole batch.
@@ -202,9 +209,9 @@ impl Batches {
             let seen = format!("in the batch at {offset}: commit {lsn} is not its owner's: {differs}");
             return violated(Invariant::StreamIsLogPrefix, seen);
         }
+        self.commits.push((owner, image.clone()));
         self.image = image;
         self.lsn = lsn;
-        self.commits.push((owner, offset));
         Ok(())
     }
 }

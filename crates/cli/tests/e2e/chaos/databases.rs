@@ -1,40 +1,101 @@
-//! A database that keeps changing owners: each successor is restored from the stream and fences its predecessor.
+//! A database that keeps changing owners. Each successor follows its predecessor as a standby, and then fences it.
+//! Two owners of three have a wrong clock. Forks, slow restores and retention run in between.
 
 use super::clients::{Clients, below};
-use crate::bed::{highwater, text, wait_for};
-use crate::session::Session;
+use crate::bed::{Ran, program, text, wait_for};
+use crate::content::stock;
+use crate::readers::{clock_shim, slow_restore};
+use crate::session::{PYTHON, Session, uri};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use tempfile::TempDir;
 
 const COMMITS_PER_OWNER: usize = 20;
+const STREAM: &str = "chaos/db";
+/// Five days in seconds. The point-in-time window is one day.
+const CLOCK_ERRORS: [&str; 3] = ["0", "432000", "-432000"];
+/// Exit status of a command that can be repeated, because the cluster is unavailable for now.
+const UNAVAILABLE: i32 = 5;
+const FORK_ROW: usize = 1 << 40;
 
 /// In the order in which they happened. Owners are numbered in the order in which they took over.
 #[derive(Debug)]
 pub enum Event {
-    Committed { owner: usize, row: usize },
-    Synced { owner: usize },
-    Fenced { owner: usize },
-    Restored { rows: Vec<usize> },
+    Committed {
+        owner: usize,
+        row: usize,
+    },
+    Synced {
+        owner: usize,
+    },
+    Fenced {
+        owner: usize,
+    },
+    /// The rows of a standby that has caught up, or of a restore.
+    Restored {
+        rows: Vec<usize>,
+    },
+    /// The rows that a fork restores after `FORK_ROW` was synced to it.
+    Forked {
+        rows: Vec<usize>,
+    },
+    /// The oldest commit that can be restored after an owner applied retention.
+    Retained {
+        commit: u64,
+    },
+}
+
+/// A directory with a database file and a clock.
+struct Machine {
+    folder: TempDir,
+    file: PathBuf,
+    shim: PathBuf,
+    clock_error: &'static str,
+    nodes: String,
+    base: String,
+}
+
+impl Machine {
+    fn new(clients: &Clients, parent: &Path, number: usize) -> Self {
+        let folder = tempfile::tempdir_in(parent).expect("a directory");
+        let (file, shim) = (folder.path().join("app.db"), clock_shim(folder.path()));
+        let (nodes, base) = (clients.urls.join(","), clients.urls[number % 3].clone());
+        Self { folder, file, shim, clock_error: CLOCK_ERRORS[number % 3], nodes, base }
+    }
+
+    fn url(&self, stream: &str) -> String {
+        format!("{}/v1/stream/{stream}", self.base)
+    }
+
+    fn environment(&self) -> [(&str, &str); 3] {
+        [("LD_PRELOAD", text(&self.shim)), ("SHIFT_SECONDS", self.clock_error), ("HIGHWATER_NODES", &self.nodes)]
+    }
+
+    fn run(&self, arguments: &[&str]) -> Ran {
+        let mut command = program(env!("CARGO_BIN_EXE_highwater"));
+        command.args(arguments).envs(self.environment());
+        wait_for(&arguments.join(" "), || Some(Ran::of(&mut command, b"")).filter(|ran| ran.status != UNAVAILABLE))
+    }
+
+    /// Binds, restores or catches up the file, and opens it.
+    fn start(&self, stream: &str) -> Session {
+        self.run(&["db", "exec", &self.url(stream), text(&self.file), "--", "true"]).ok();
+        let mut session = Session::start(PYTHON, "sqlite3", &self.environment());
+        session.open("main", &uri(&self.file)).expect("it opens");
+        session.all(&["PRAGMA busy_timeout = 60000"]);
+        session
+    }
 }
 
 pub struct Owner {
     number: usize,
-    file: PathBuf,
     session: Session,
-    _folder: tempfile::TempDir,
+    machine: Machine,
 }
 
 impl Owner {
-    /// Binds the first owner's file, and restores that of any other.
-    fn open(clients: &Clients, parent: &Path, number: usize) -> Self {
-        let folder = tempfile::tempdir_in(parent).expect("a directory");
-        let (file, url) = (folder.path().join("app.db"), format!("{}/v1/stream/chaos/db", clients.urls[number % 3]));
-        let [verb, first, second] =
-            if number == 0 { ["bind", text(&file), &url] } else { ["restore", &url, text(&file)] };
-        let run = || highwater(["db", verb, first, second, "--nodes", &clients.urls.join(",")]);
-        // Status 5 means that the cluster is unavailable for now.
-        wait_for(verb, || Some(run()).filter(|ran| ran.status != 5)).ok();
-        Self { number, session: Session::on(&file), file, _folder: folder }
+    fn open(machine: Machine, number: usize) -> Self {
+        Self { number, session: machine.start(STREAM), machine }
     }
 
     fn rows(&mut self) -> Vec<usize> {
@@ -43,37 +104,92 @@ impl Owner {
         rows.iter().map(|row| row[0].as_u64().expect("a number") as usize).collect()
     }
 
+    fn last_commit(&mut self) -> u64 {
+        self.session.status(&self.machine.file)["commits"]["acknowledged"].as_u64().expect("a commit number")
+    }
+
     fn sync(&mut self, commit: bool, history: &mut Vec<Event>) {
         let (owner, row) = (self.number, history.len());
         if commit && self.session.run(&format!("INSERT INTO t VALUES ({row})")).is_ok() {
             history.push(Event::Committed { owner, row });
         }
-        history.push(match self.session.run(&format!("SELECT highwater_synced('{}', 120000)", text(&self.file))) {
+        history.push(match self.session.run(&synced(&self.machine.file)) {
             Ok(_) => Event::Synced { owner },
             Err(failed) if failed.message.contains("fenced") => Event::Fenced { owner },
             Err(failed) => panic!("owner {owner}: {failed:?}"),
         });
     }
+
+    fn apply_retention(&self) -> Event {
+        self.machine.run(&["db", "snapshot", text(&self.machine.file)]).ok();
+        let history = self.machine.run(&["db", "history", "--json", &self.machine.url(STREAM)]).json();
+        Event::Retained { commit: history["oldest"]["commit"].as_u64().expect("a commit number") }
+    }
+
+    /// Restores the database while each part of the download finds a new snapshot.
+    fn restore_slowly(&mut self) -> Event {
+        let Self { session, machine, .. } = self;
+        let copy = machine.folder.path().join(format!("slow-{}.db", self.number));
+        let port = machine.base.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");
+        let mut replace_snapshot = || {
+            session.all(&["UPDATE padding SET b = randomblob(100000) WHERE rowid = 1", &synced(&machine.file)]);
+            machine.run(&["db", "snapshot", text(&machine.file)]).ok();
+        };
+        replace_snapshot();
+        let mut restore = || slow_restore(port, STREAM, &copy, &mut replace_snapshot);
+        wait_for("a slow restore", || Some(restore()).filter(|ran| ran.status != UNAVAILABLE)).ok();
+        Event::Restored { rows: rows_of(&copy) }
+    }
+
+    fn fork(&self, clients: &Clients, folder: &Path) -> Event {
+        let (machine, name) = (Machine::new(clients, folder, 0), format!("chaos/fork-{}", self.number));
+        machine.run(&["stream", "fork", &machine.url(STREAM), &machine.url(&name)]).ok();
+        machine.start(&name).all(&[&format!("INSERT INTO t VALUES ({FORK_ROW})"), &synced(&machine.file)]);
+        let copy = machine.folder.path().join("copy.db");
+        machine.run(&["db", "restore", "--detached", &machine.url(&name), text(&copy)]).ok();
+        Event::Forked { rows: rows_of(&copy) }
+    }
+}
+
+fn synced(file: &Path) -> String {
+    format!("SELECT highwater_synced('{}', 120000)", text(file))
+}
+
+fn rows_of(file: &Path) -> Vec<usize> {
+    assert_eq!(stock(file, "PRAGMA integrity_check"), "ok\n");
+    stock(file, "SELECT n FROM t").lines().map(|row| row.parse().expect("a number")).collect()
 }
 
 pub fn create(clients: &Clients, folder: &Path) -> Owner {
-    let mut owner = Owner::open(clients, folder, 0);
-    owner.session.all(&["CREATE TABLE t (n INTEGER)"]);
+    let mut owner = Owner::open(Machine::new(clients, folder, 0), 0);
+    owner.session.all(&["CREATE TABLE t (n INTEGER)", "CREATE TABLE padding (b)"]);
+    // The snapshot must take several requests to download.
+    owner.session.all(&["INSERT INTO padding VALUES (randomblob(100000))"; 45]);
     owner
 }
 
 pub fn run(clients: &Clients, folder: &Path, mut owner: Owner) -> Vec<Event> {
-    let mut history = Vec::new();
+    let (mut history, mut previous) = (Vec::new(), None);
     owner.sync(true, &mut history);
     loop {
         (0..COMMITS_PER_OWNER).take_while(|_| clients.proceed()).for_each(|_| owner.sync(true, &mut history));
-        let last = !clients.proceed();
-        let mut successor = Owner::open(clients, folder, owner.number + 1);
+        let (last, number) = (!clients.proceed(), owner.number + 1);
+        // Every second handover returns to the previous machine, whose file is behind and may have an unsent commit.
+        let machine = previous.take().filter(|_| number % 2 == 1);
+        let mut successor = Owner::open(machine.unwrap_or_else(|| Machine::new(clients, folder, number)), number);
+        owner.sync(true, &mut history);
+        wait_for("the standby", || (successor.last_commit() == owner.last_commit()).then_some(()));
         history.push(Event::Restored { rows: successor.rows() });
         successor.sync(true, &mut history);
         // Without a commit, only a confirmed read tells the owner that it is fenced.
         owner.sync(below(2) == 0, &mut history);
-        owner = successor;
+        let Owner { session, machine, .. } = std::mem::replace(&mut owner, successor);
+        session.finish();
+        previous = Some(machine);
+        history.push(owner.apply_retention());
+        if last || number % 8 == 2 {
+            history.extend([owner.fork(clients, folder), owner.restore_slowly()]);
+        }
         if last {
             return history;
         }
@@ -84,7 +200,8 @@ pub fn summary(history: &[Event]) -> String {
     let synced = history.iter().filter(|event| matches!(event, Event::Synced { .. })).count();
     let fenced = history.iter().filter(|event| matches!(event, Event::Fenced { .. })).count();
     let restores = history.iter().filter(|event| matches!(event, Event::Restored { .. })).count();
-    format!("databases: {synced} synced commits, {fenced} fenced owners, {restores} restores")
+    let forks = history.iter().filter(|event| matches!(event, Event::Forked { .. })).count();
+    format!("databases: {synced} synced commits, {fenced} fenced owners, {restores} restores, {forks} forks")
 }
 
 /// Owners sync every commit before a restore begins, so it must hold exactly the synced rows.
@@ -107,7 +224,11 @@ pub fn check(history: &[Event]) -> Vec<String> {
                     synced.len()
                 ));
             }
-            Event::Fenced { .. } | Event::Restored { .. } => {}
+            Event::Forked { ref rows } if !rows.iter().eq(synced.iter().chain([&FORK_ROW])) => {
+                violations.push(format!("wrong fork: {} rows of {}", rows.len(), synced.len() + 1));
+            }
+            Event::Retained { commit: commit @ 2.. } => violations.push(format!("history deleted before {commit}")),
+            Event::Fenced { .. } | Event::Restored { .. } | Event::Forked { .. } | Event::Retained { .. } => {}
         }
     }
     violations
@@ -123,6 +244,9 @@ fn the_checker_rejects_bad_histories() {
     assert_eq!(after_takeover(Event::Fenced { owner: 0 }) + &after_takeover(Event::Restored { rows: vec![1, 2] }), "");
     assert!(after_takeover(Event::Synced { owner: 0 }).starts_with("synced while fenced"));
     assert!(after_takeover(Event::Fenced { owner: 1 }).starts_with("fenced by nobody"));
+    assert_eq!(after_takeover(Event::Forked { rows: vec![1, 2, FORK_ROW] }), "");
+    assert!(after_takeover(Event::Forked { rows: vec![1, 2] }).starts_with("wrong fork"));
+    assert!(after_takeover(Event::Retained { commit: 2 }).starts_with("history deleted"));
     for rows in [vec![1], vec![1, 2, 2], vec![1, 2, 3]] {
         assert!(after_takeover(Event::Restored { rows }).starts_with("wrong restore"));
     }

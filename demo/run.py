@@ -3,7 +3,7 @@
 
 A stock Django project writes through the Highwater extension to a cluster of three nodes. Halfway, the leader of its
 stream is killed and its data deleted. Then the writer is killed, its files are deleted, and the database is restored
-from the two remaining nodes. Ends with 1 if anything acknowledged is missing.
+from the two remaining nodes. A rolling deploy follows. Ends with 1 if anything acknowledged is missing.
 """
 
 import argparse
@@ -20,6 +20,8 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+
+from deploy import RollingDeploy
 
 ROOT = Path(__file__).resolve().parent.parent
 DATA = ROOT / "demo-data"
@@ -239,7 +241,7 @@ def main() -> int:
     check_tools()
 
     DATA.mkdir(exist_ok=True)
-    for name in ("project", "lab", "app", "restored"):
+    for name in ("project", "lab", "app", "restored", "second"):
         shutil.rmtree(DATA / name, ignore_errors=True)
     (DATA / "app").mkdir()
     (DATA / "restored").mkdir()
@@ -277,6 +279,7 @@ def demonstrate(python: Path, cluster: Cluster, database: Path, restored: Path, 
         return 1
     continue_from(python, folder, variables, restored, url, len(present))
     cluster.replace_wiped()
+    deploy(python, dict(variables, PYTHONPATH=str(folder)), restored, url)
     cluster.fail_over_queue()
     say("passed: nothing that was acknowledged was lost")
     return 0
@@ -317,6 +320,21 @@ def continue_from(
         sys.exit(f"demo: the application counts {count} users after the restore, not {present + 1}")
     run(BINARY, "db", "verify", restored, url)
     say("the application went on from the restored file, and the file equals the stream")
+
+
+def deploy(python: Path, variables: dict[str, str], first: Path, url: str) -> None:
+    """Moves the application to a second machine and back while it writes, and checks a restore."""
+    say("rolling deploy: the application moves to a second machine and back while it writes")
+    rolling = RollingDeploy(BINARY, python, url, variables, say)
+    rolling.run([first, DATA / "second/shop.db", first])
+    copy = DATA / "second/check.db"
+    run(BINARY, "db", "restore", "--detached", url, copy, env=variables)
+    connection = sqlite3.connect(copy)
+    rows = connection.execute("SELECT username FROM auth_user WHERE username LIKE 'customer%' ORDER BY id").fetchall()
+    connection.close()
+    if [name for (name,) in rows] != rolling.acknowledged:
+        sys.exit(f"demo: FAILED: a restore holds {len(rows)} of {len(rolling.acknowledged)} acknowledged commits")
+    say(f"  a restore holds all {len(rows)} commits that were acknowledged during the deploy")
 
 
 def ended(number: int, _frame: object) -> None:

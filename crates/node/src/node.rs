@@ -1,4 +1,4 @@
-//! A node with its threads.
+//! A running node and its threads.
 
 use crate::api::config::Config;
 use crate::api::{GroupState, GroupStatus, Identity, Unavailable};
@@ -23,7 +23,7 @@ use tokio::sync::{Semaphore, broadcast, watch};
 /// The protocol's release line that this server speaks.
 const PROTOCOL: u32 = 11;
 
-/// A running node. Dropping it is a shutdown whose result nobody sees.
+/// A running node. Dropping it shuts it down and discards the result.
 pub struct Node {
     handle: Handle,
     shared: Arc<Shared>,
@@ -42,7 +42,7 @@ struct Running {
 }
 
 impl Node {
-    /// Opens a data directory, makes it if it is empty, recovers what it holds, and serves. Blocks until it does.
+    /// Opens or creates a data directory and recovers it. Blocks until the node serves.
     /// # Errors
     /// [`OpenError`].
     pub fn open(
@@ -158,7 +158,7 @@ impl Node {
         }
     }
 
-    /// The front ends' way in.
+    /// A handle for the front ends.
     #[must_use]
     pub fn handle(&self) -> Handle {
         self.handle.clone()

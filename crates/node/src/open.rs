@@ -1,4 +1,4 @@
-//! A data directory: made once, opened by one server at a time, recovered.
+//! Creates, locks and recovers a data directory.
 
 pub use crate::data_dir::OpenError;
 
@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 /// An opened directory, before anything runs.
 pub struct Opened<T> {
-    /// Whose it is.
+    /// Its cluster file.
     pub cluster: ClusterFile,
     /// Held while the node runs.
     pub lock: Arc<dyn File>,
@@ -28,9 +28,9 @@ pub struct Opened<T> {
     pub log: Log,
     /// The groups; [`ShardCore::start`] starts them.
     pub core: ShardCore<T>,
-    /// A reader of each group's bytes, where it can be believed.
+    /// A reader for each group that passed recovery checks.
     pub readers: Vec<Option<StoreReader>>,
-    /// Whether the directory's files are a copy, and nobody said why.
+    /// Whether the directory appears to be a copy but has no restore marker.
     pub looks_restored: bool,
     /// Its object store, if it has one.
     pub(crate) cold: Option<Cold>,
@@ -38,12 +38,12 @@ pub struct Opened<T> {
     pub(crate) member: Option<Member>,
 }
 
-/// Names that may be in a directory that is to be made one of ours.
+/// Names that may already exist in a new data directory.
 const HARMLESS: [&str; 11] = [
     "lock",
     "cluster.tmp",
     "lost+found",
-    // What the accounts have, which may be there first: their directory, one that is being put back, and what remembers them.
+    // PDS files may be created first: its directory, a restore in progress, and the files that track it.
     "pds",
     "pds.restoring",
     "pds.anchor",
@@ -54,7 +54,7 @@ const HARMLESS: [&str; 11] = [
     restore_marker::NAME_MARK_TEMPORARY,
 ];
 
-/// Opens a data directory, or makes one of an empty directory.
+/// Opens a data directory, or initializes an empty one.
 /// # Errors
 /// [`OpenError`].
 pub fn open<T: shard::Token>(
@@ -209,7 +209,7 @@ fn check_settings(config: &Config) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Makes a data directory of an empty one: once, and only because it is empty.
+/// Initializes a data directory. Fails unless the directory is empty.
 fn make(config: &Config, disk: &dyn Disk, random: &mut dyn Random) -> Result<ClusterFile, OpenError> {
     let data = &config.data;
     let failed = |error| OpenError::Io { path: data.clone(), error };
@@ -252,7 +252,7 @@ fn shard_options(config: &Config) -> ShardOptions {
     }
 }
 
-/// What the directory says about having been restored.
+/// Logs whether the directory is marked as restored, or looks restored.
 fn report_restore(data: &Path, mark: Option<Mark>, looks_restored: bool) {
     let data = data.display();
     if let Some(Mark { nonce }) = mark {

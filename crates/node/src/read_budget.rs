@@ -1,13 +1,11 @@
-//! The memory that answers of reads hold until their readers took them, and who has how much of it.
+//! Limits the memory held by unsent read responses, with a fair share per client.
 //!
-//! Room is taken before bytes are fetched: taken afterwards it would bound nothing, because a hundred readers who ask
-//! at once would each have their bytes in memory while they wait. It goes with the bytes, wherever they go, and comes
-//! back when the last of them is dropped.
+//! Memory is reserved before bytes are fetched. Otherwise concurrent readers would each hold their bytes while waiting
+//! for the budget. The reservation travels with the bytes and is released when the last reference is dropped.
 //!
-//! Nobody gets all of it: whoever holds some already gets more only while three times as much as it would then have is left
-//! for others (the dynamic thresholds of Choudhury and Hahne, with a factor of a third). So one asker holds a quarter of all
-//! room at the most, the next one a quarter of what is left, and sixteen of them leave a hundredth. Whoever holds nothing
-//! takes whatever there is.
+//! A client that already holds memory gets more only while three times its new total is free (the dynamic thresholds of
+//! Choudhury and Hahne, with a factor of a third). So one client holds at most a quarter of the budget, the next a
+//! quarter of the rest, and sixteen leave a hundredth. A client that holds nothing may take whatever is free.
 
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
@@ -15,32 +13,32 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Room is counted in whole kibibytes.
+/// Reservations are counted in whole kibibytes.
 const UNIT_BYTES: u64 = 1 << 10;
 
-/// Answers up to this size take no room. All connections together could hold 64 MiB of them, and most reads of a live
-/// stream are smaller: for these a budget costs more than it protects.
+/// Responses up to this size need no reservation. Most live reads are smaller, and all connections together can hold
+/// only 64 MiB of them, so accounting is not worth its cost.
 const FREE_BYTES_MAX: u64 = 4 << 10;
 
-/// How many times as much as it holds an asker leaves to others.
+/// The multiple of its own usage that a client must leave free.
 const LEFT_FACTOR: u64 = 3;
 
-/// Whose answer takes room: whoever is told apart by a key or an address.
+/// The client that a reservation is charged to, identified by key or address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Asker(u64);
 
 impl Asker {
-    /// Nobody in particular: what is read for many, and for this node itself. Has no share of its own.
+    /// For shared and internal reads, which have no per-client quota.
     pub const NOBODY: Self = Self(0);
 
-    /// Whoever has this number, such as a hash of what it is told apart by.
+    /// The client with this number, such as a hash of its key or address.
     #[must_use]
     pub fn numbered(number: u64) -> Self {
         Self(number.max(1))
     }
 }
 
-/// The room for answers. Clones share it.
+/// The memory budget for read responses. Clones share it.
 #[derive(Debug, Clone)]
 pub struct Rooms {
     inner: Arc<Inner>,
@@ -56,9 +54,9 @@ struct Inner {
 #[derive(Debug)]
 struct State {
     free: u64,
-    /// What each asker holds; absent if that is nothing.
+    /// Units held by each client that holds any.
     held: BTreeMap<Asker, u64>,
-    /// Those who wait, in the order in which they came.
+    /// Waiters in arrival order.
     queue: VecDeque<Waiting>,
 }
 
@@ -69,16 +67,16 @@ struct Waiting {
     sender: oneshot::Sender<Room>,
 }
 
-/// The room of one answer, given back when dropped.
+/// The reservation for one response, released on drop.
 #[derive(Debug)]
 pub struct Room {
-    /// Absent for an answer that takes none.
+    /// `None` for a response that needs no reservation.
     of: Option<(Arc<Inner>, Asker)>,
     units: u64,
 }
 
 impl State {
-    /// Whether an asker has so much that it must leave the rest to others.
+    /// Whether `units` more would exceed the client's fair share.
     fn has_enough(&self, asker: Asker, units: u64) -> bool {
         self.held.get(&asker).is_some_and(|held| (held + units).saturating_mul(LEFT_FACTOR) > self.free)
     }
@@ -100,8 +98,8 @@ impl State {
         }
     }
 
-    /// Takes out those for whom there is room now. Whoever has enough is passed over; whoever only lacks space is not, or
-    /// large answers would never find any.
+    /// Dequeues the waiters that fit now. Skips those over their share, but stops at one that only lacks space, so that
+    /// large responses do not starve.
     fn served(&mut self) -> Vec<Waiting> {
         let (mut served, mut at) = (Vec::new(), 0);
         while let Some(Waiting { asker, units, sender }) = self.queue.get(at) {
@@ -127,7 +125,7 @@ impl Inner {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for room behind those who wait already.
+    /// Joins the end of the queue.
     fn queue(self: &Arc<Self>, asker: Asker, units: u64) -> oneshot::Receiver<Room> {
         let (sender, receiver) = oneshot::channel();
         let mut state = self.state();
@@ -138,10 +136,10 @@ impl Inner {
         receiver
     }
 
-    /// Gives room to those who wait for it.
+    /// Sends reservations to dequeued waiters.
     fn serve(self: &Arc<Self>, served: Vec<Waiting>) {
         for Waiting { asker, units, sender } in served {
-            // One that has gone meanwhile drops its room, which serves the next.
+            // If the waiter has gone, dropping its reservation serves the next one.
             drop(sender.send(Room { of: Some((self.clone(), asker)), units }));
         }
     }
@@ -156,7 +154,7 @@ impl Inner {
 }
 
 impl Rooms {
-    /// Room for `bytes`, for which an answer waits at most so long.
+    /// A budget of `bytes`, with a limit on how long a read waits for it.
     #[must_use]
     pub fn new(bytes: u64, wait_ms_max: u64) -> Self {
         let all = bytes.div_ceil(UNIT_BYTES);
@@ -165,7 +163,7 @@ impl Rooms {
         Self { inner, wait: Duration::from_millis(wait_ms_max) }
     }
 
-    /// Takes room for `bytes`, or gives up after the longest wait. What is larger than all room takes all of it.
+    /// Reserves `bytes`, or returns `None` after the timeout. A request larger than the budget reserves all of it.
     pub async fn wait(&self, bytes: u64, asker: Asker) -> Option<Room> {
         if bytes <= FREE_BYTES_MAX {
             return Some(Room { of: None, units: 0 });
@@ -174,7 +172,7 @@ impl Rooms {
         tokio::time::timeout(self.wait, self.inner.queue(asker, units)).await.ok()?.ok()
     }
 
-    /// Takes room for `bytes` if there is some now and nobody waits for it.
+    /// Reserves `bytes` if they are free now and no other read is waiting.
     pub fn take_now(&self, bytes: u64, asker: Asker) -> Option<Room> {
         if bytes <= FREE_BYTES_MAX {
             return Some(Room { of: None, units: 0 });
@@ -197,7 +195,7 @@ impl Rooms {
 }
 
 impl Room {
-    /// The bytes, which hold the room from now on; what fetching took beyond them is given back.
+    /// Attaches the reservation to `bytes`, and releases any excess.
     #[must_use]
     pub fn around(mut self, bytes: Bytes) -> Bytes {
         let Some((inner, asker)) = &self.of else { return bytes };
@@ -219,7 +217,7 @@ impl Drop for Room {
     }
 }
 
-/// Bytes with their room.
+/// Bytes with their reservation.
 struct Roomed {
     bytes: Bytes,
     _room: Room,
@@ -261,7 +259,7 @@ mod tests {
         assert_eq!(rooms.held(), 0);
     }
 
-    /// Thirty-two readers of one client at the floor of 8 KiB/s once held all room, and everybody else was refused.
+    /// One client's slow readers must not use up the budget and lock out other clients.
     #[tokio::test]
     async fn however_many_one_asker_wants_the_next_one_finds_some() {
         let rooms = Rooms::new(64 << 20, 1);

@@ -1,4 +1,4 @@
-//! What is known of damage on disk, and how far the search for it is.
+//! Scrubs a group, and tracks scrub progress and known corruption.
 
 use crate::api::{ScrubPass, ScrubStatus, StorageFault};
 use crate::shard::{ShardCore, Token};
@@ -6,17 +6,17 @@ use highwater_base::GroupId;
 use highwater_store::{Fault, IndexSlice, ScrubCursor, ScrubSlice, StoreReader};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Damaged places that are kept by name; more are counted. A lost file is one place for each stream in it.
+/// Limit on listed faults; further ones are only counted. A missing file is one fault per stream in it.
 const FAULTS_MAX: usize = 256;
 
 struct Known {
     status: ScrubStatus,
-    /// For each listed fault, the scrub that met it last.
+    /// For each listed fault, the last pass that found it.
     met: Vec<u64>,
     pass: u64,
 }
 
-/// The damage that a node knows of, shared by those who find it and those who tell.
+/// The node's known corruption, shared between the threads that find it and the status page.
 pub(crate) struct Faults(Mutex<Known>);
 
 impl Faults {
@@ -33,7 +33,7 @@ impl Faults {
         self.known().status.clone()
     }
 
-    /// Whether damage of a stream's bytes is known.
+    /// Whether a stream has known corruption.
     pub fn is_damaged(&self, path: &str) -> bool {
         self.known().status.faults.iter().any(|fault| fault.stream.as_deref() == Some(path))
     }
@@ -60,7 +60,7 @@ impl Faults {
         }
     }
 
-    /// The scrub has seen everything: what it did not find any more is gone, deleted or put right.
+    /// Finishes a pass. Faults that it did not find again were deleted or repaired, and are dropped.
     pub fn ended(&self, wall_ms: u64) -> Option<ScrubPass> {
         let mut known = self.known();
         let pass = known.pass;
@@ -75,11 +75,11 @@ impl Faults {
         Some(ended)
     }
 
-    /// Notes a damaged place; says so in the log if it is new.
+    /// Records a fault, and logs it if it is new.
     pub fn note(&self, fault: StorageFault) {
         let mut known = self.known();
         let pass = known.pass;
-        // Places in the log have no position here, and are told apart by what says where.
+        // WAL faults have no position here, so their descriptions distinguish them.
         let same = |known: &StorageFault| {
             (&known.file, known.position, known.group) == (&fault.file, fault.position, fault.group)
                 && (fault.position > 0 || known.what == fault.what)
@@ -113,7 +113,7 @@ impl Faults {
     }
 }
 
-/// Whoever knows where a node's bytes lie. Each answer is `None` if nobody is there to answer.
+/// Provides the scrub with block locations. Each method returns `None` once the shard has stopped.
 pub(crate) trait ScrubSource {
     fn index(&self, id: GroupId) -> Option<Option<IndexSlice>>;
     fn slice(&self, id: GroupId, from: ScrubCursor) -> Option<Option<ScrubSlice>>;
@@ -135,8 +135,8 @@ impl<T: Token> ScrubSource for ShardCore<T> {
     }
 }
 
-/// Scrubs one group: its index, then every block. `pace` waits, and says whether to go on. `None` if it did not come to
-/// the end.
+/// Scrubs one group: its index, then every block. `pace` throttles and returns whether to continue. Returns `None` if
+/// interrupted.
 pub(crate) fn scrub_group(
     id: GroupId,
     reader: &StoreReader,
@@ -162,7 +162,7 @@ pub(crate) fn scrub_group(
     report(id, source, known, &mut found)
 }
 
-/// Notes what was found, with the streams' names.
+/// Records faults together with the names of their streams.
 fn report(id: GroupId, source: &dyn ScrubSource, known: &Faults, found: &mut Vec<Fault>) -> Option<()> {
     if found.is_empty() {
         return Some(());

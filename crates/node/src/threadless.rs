@@ -1,4 +1,4 @@
-//! A node without threads: whoever drives it says when what happens. For simulators and tests.
+//! A node without threads, for simulators and tests. The caller decides the order of events.
 
 use crate::api::config::Config;
 use crate::api::{ReadAnswer, ScrubStatus};
@@ -22,8 +22,8 @@ use std::sync::Arc;
 
 /// One node, driven step by step on one thread.
 ///
-/// Frames wait in [`Solo::sync`] and checkpoints in [`Solo::checkpoint`] until they are called, so that a test decides
-/// what a crash meets.
+/// Frames are written only in [`Solo::sync`] and checkpoints only in [`Solo::checkpoint`], so a test controls the state
+/// at a crash.
 pub struct Solo<T> {
     cluster_id: String,
     core: ShardCore<T>,
@@ -103,7 +103,7 @@ impl<T: Token> Solo<T> {
         &self.core
     }
 
-    /// Gives the core inputs, as one turn, and what is not in memory for them, unless that is held back.
+    /// Runs one turn with these inputs, then the index lookups that they need, unless lookups are held.
     pub fn turn(&mut self, inputs: impl IntoIterator<Item = Input<T>>) {
         self.turn_once(inputs);
         if !self.loads_held {
@@ -111,12 +111,12 @@ impl<T: Token> Solo<T> {
         }
     }
 
-    /// Holds trips to the index back until [`Self::load`], or does not any more.
+    /// Sets whether index lookups wait for [`Self::load`].
     pub fn hold_loads(&mut self, hold: bool) {
         self.loads_held = hold;
     }
 
-    /// Does the trips to the index that wait, and those that they lead to; returns how many.
+    /// Runs the pending index lookups and any that follow from them. Returns how many ran.
     pub fn load(&mut self) -> usize {
         let mut done = 0;
         while let Some((group, load)) = self.loads.pop_front() {
@@ -127,7 +127,7 @@ impl<T: Token> Solo<T> {
         done
     }
 
-    /// Whether a trip to the index waits for [`Self::load`].
+    /// Whether an index lookup waits for [`Self::load`].
     #[must_use]
     pub fn loads_waiting(&self) -> bool {
         !self.loads.is_empty()
@@ -178,7 +178,7 @@ impl<T: Token> Solo<T> {
         }
     }
 
-    /// Appends and syncs what waits for it, and what that leads to, until nothing waits; a full log stays waiting.
+    /// Appends and syncs batches until none is pending. A batch that finds the WAL full stays pending.
     pub fn sync(&mut self) {
         while let Some(frames) = self.appends.pop_front() {
             let appended = self.log.append(&frames);
@@ -190,7 +190,7 @@ impl<T: Token> Solo<T> {
         }
     }
 
-    /// Makes the log's next file ahead of its need, as its thread does, and tells the core what room there is.
+    /// Preallocates the next WAL segment, as the WAL thread does, and reports the free space to the core.
     pub fn make_spare(&mut self) {
         self.log.retry_space();
         if let Some(job) = self.log.prepare()
@@ -244,7 +244,7 @@ impl<T: Token> Solo<T> {
         self.control.as_ref()
     }
 
-    /// Why the node stopped for good, if it did.
+    /// Why the node stopped permanently, if it did.
     #[must_use]
     pub fn failed(&self) -> Option<&str> {
         self.failed.as_deref()
@@ -284,7 +284,7 @@ impl<T: Token> Solo<T> {
         reader.ok_or_else(missing)?.read(&located.plan)
     }
 
-    /// Scrubs everything that is stored; what is damaged, with the streams concerned.
+    /// Scrubs all stored data, and returns the corruption found with the affected streams.
     #[must_use]
     pub fn scrub(&self) -> ScrubStatus {
         let known = Faults::new(0);
@@ -320,13 +320,13 @@ impl<T: Token> Solo<T> {
                 Output::Load(group, load) => self.loads.push_back((group, load)),
                 Output::Reclaim(reclaim) => drop(reclaim),
                 Output::HistoryRecorded => {
-                    // One that stays does nothing at the next start.
+                    // A leftover marker has no effect at the next start.
                     if let Err(error) = Mark::remove(self.disk.as_ref(), &self.data) {
                         tracing::debug!(%error, "the mark was not removed");
                     }
                 }
                 Output::Release(owner, first_needed) => {
-                    // A release that fails is repeated by the next one; a log that failed says so at the next append.
+                    // The next release repeats a failed one. A failed WAL reports its error at the next append.
                     if let Err(error) = self.log.release(owner, first_needed) {
                         tracing::debug!(%error, "the log gave nothing back");
                     }

@@ -7,27 +7,27 @@ use serde::{Deserialize, Serialize};
 use std::io;
 use thiserror::Error;
 
-/// Milliseconds without a read after which a backup ends: whoever took it has gone.
+/// Milliseconds without a read after which a backup is considered abandoned and ends.
 pub const IDLE_MS_MAX: u64 = 300_000;
 
 /// Why a backup cannot be taken or read.
 #[derive(Debug, Error)]
 pub enum BackupError {
-    /// A group has no sound checkpoint now.
+    /// A group has no valid checkpoint at the moment.
     #[error("{group} cannot be backed up: {why}. Pass --except-damaged to back up the other groups")]
     Group {
         /// The group.
         group: OwnerId,
-        /// Why.
+        /// The cause.
         why: Unavailable,
     },
-    /// There is no such backup, or no such file in it; it may have ended for want of reads.
+    /// The backup or the file does not exist. The backup may have expired.
     #[error("no such backup or backup file. A backup expires after five idle minutes; start a new one")]
     Unknown,
-    /// As many are under way as may be.
+    /// The limit on concurrent backups is reached.
     #[error("four backups are already running; wait for one to finish")]
     TooMany,
-    /// The system failed.
+    /// An I/O error.
     #[error("{path}: {error}")]
     Io {
         /// The file.
@@ -46,27 +46,27 @@ pub struct BackupFile {
     pub bytes: u64,
 }
 
-/// What a backup consists of.
+/// The contents of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupPlan {
-    /// Names the backup until it ends.
+    /// Identifies the backup until it ends.
     pub id: String,
-    /// The cluster whose it is.
+    /// The source cluster.
     pub cluster_id: String,
-    /// The node that it is taken from.
+    /// The source node.
     pub node: u64,
     /// Raft groups of streams.
     pub groups: u32,
     /// Milliseconds since the Unix epoch when it began.
     pub began_ms: u64,
-    /// Groups that are damaged and left out, as was asked for.
+    /// Corrupt groups that were omitted on request.
     #[serde(default)]
     pub absent: Vec<AbsentGroup>,
     /// Its files, in order of their paths.
     pub files: Vec<BackupFile>,
 }
 
-/// A group that a backup does not hold, because it is damaged where the backup was taken.
+/// A group that was omitted from a backup because it is corrupt on the source node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AbsentGroup {
     /// Its folder below `store/`: `g3`, or `control`.

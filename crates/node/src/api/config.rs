@@ -4,23 +4,23 @@ use super::ColdOptions;
 use highwater_base::limits;
 use std::path::PathBuf;
 
-/// How a node is opened.
+/// Settings for opening a node.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// The data directory.
     pub data: PathBuf,
-    /// Raft groups, when the directory is made; an existing one keeps its number.
+    /// The number of Raft groups in a new directory. An existing directory keeps its number.
     pub groups: u32,
     /// Bytes of one log segment.
     pub wal_segment_bytes: u64,
-    /// Bytes of the whole log; four segments at the least.
+    /// The WAL's size limit in bytes; at least four segments.
     pub wal_bytes_max: u64,
-    /// Bytes written to the log since the last checkpoints that start the next one.
+    /// WAL bytes written since the last checkpoints that trigger the next one.
     ///
-    /// Bounds what a restart replays: 32 MiB are read and applied in well under a second. Six times as much may
+    /// Limits replay after a restart: 32 MiB are read and applied in well under a second. Six times as much may
     /// accumulate during a fast run of large appends.
     pub checkpoint_bytes: u64,
-    /// Bytes of request bodies in memory, from their arrival to their answer.
+    /// Limit on request body bytes in memory, counted from arrival to response.
     ///
     /// Eight of the largest requests (32 MiB each), or thousands of usual ones. Metric: `ingress_bytes`.
     pub ingress_bytes_max: u64,
@@ -28,46 +28,45 @@ pub struct Config {
     ///
     /// Four of the largest requests: at 200 MB/s they are applied within a second. Metric: `uncommitted_bytes`.
     pub uncommitted_bytes_max: u64,
-    /// Readers that may wait for more at one time.
+    /// Limit on readers that wait for new data.
     ///
     /// A waiting reader costs about 300 bytes here, and a connection in the front end. Metric: `live_reads`.
     pub live_reads_max: usize,
-    /// Bytes that reads hold in memory, from before they are fetched until their readers took them.
+    /// Limit on the memory held by reads, counted from before the fetch until the client has taken the bytes.
     ///
-    /// Thirty-two of the largest answers (8 MiB each). Metric: `read_bytes_held`.
+    /// Thirty-two of the largest responses (8 MiB each). Metric: `read_bytes_held`.
     pub read_bytes_held_max: u64,
-    /// Milliseconds that a read waits for room among those before it is refused.
+    /// Milliseconds that a read waits for that memory before it is rejected.
     pub read_room_wait_ms_max: u64,
-    /// Snapshots that may be committed at one time.
+    /// Limit on concurrent snapshot commits.
     ///
-    /// Each reads up to a gibibyte from the disk in pieces of 8 MiB, so that four keep a disk busy and 32 MiB in memory.
-    /// Metric: `snapshot_commits`.
+    /// Each reads up to a gibibyte in chunks of 8 MiB, so four keep a disk busy and hold 32 MiB. Metric:
+    /// `snapshot_commits`.
     pub snapshot_commits_max: usize,
-    /// The running system's boot id, recorded with the log so that a restart can say whether the machine went down
-    /// too. Empty if it is not known.
+    /// The system's boot ID, or empty if unknown. It is recorded in the WAL, so that a restart can detect a reboot.
     pub boot_id: String,
-    /// How the groups' stores are kept.
+    /// Options for the groups' stores.
     pub store: highwater_store::Options,
-    /// Bytes that the streams in memory and the places of their bytes may take, in all groups; the others are on disk
-    /// alone, and are read when somebody asks for them.
+    /// Memory budget for cached stream metadata and block locations, in all groups. Other streams are loaded from disk
+    /// on demand.
     ///
     /// 250 bytes a stream: about a quarter of a million of them. Metric: `highwater_hot_bytes`.
     pub hot_metadata_bytes: u64,
-    /// Bytes a second that are copied out of data files that are mostly dead; 0 copies none.
+    /// Bytes per second that compaction copies out of mostly dead data files; 0 disables it.
     ///
     /// A third of what a slow disk writes. Metric: `highwater_compacted_bytes`.
     pub compaction_bytes_per_second: u64,
-    /// Bytes a second that the scrub reads, a quarter of that while requests are served; 0 scrubs nothing.
+    /// Bytes per second that the scrub reads, or a quarter of that while requests are served; 0 disables it.
     ///
     /// A terabyte in a day and a half, at a twelfth of what a hard disk reads. Metric: `highwater_scrub_bytes`.
     pub scrub_bytes_per_second: u64,
-    /// Milliseconds from the beginning of one scrub to that of the next, if it has ended by then.
+    /// Milliseconds between the starts of two scrubs. Scrubs never overlap.
     pub scrub_interval_ms: u64,
     /// The object store, if there is one.
     pub cold: Option<ColdOptions>,
-    /// Reads that may wait for the object store at one time.
+    /// Limit on concurrent reads from the object store.
     ///
-    /// Each may hold 9 MiB of memory for as long as that takes: half of what reads may hold, so that those of the disk go on.
+    /// Each may hold 9 MiB while it waits. Together that is half of the read budget, so local reads can continue.
     pub cold_reads_max: usize,
     /// Spool copies that the limit on open files allows; `None` if it allows all that a cluster may have.
     pub spool_copies_max: Option<u32>,
@@ -103,15 +102,16 @@ impl Config {
 }
 
 impl Config {
-    /// [`Self::uncommitted_bytes_max`], kept so far below the log's size that a batch of all of them always finds room
-    /// once checkpoints have made it.
+    /// [`Self::uncommitted_bytes_max`], capped so that all uncommitted bytes fit into the WAL as one batch after
+    /// checkpoints have freed space.
     #[must_use]
     pub fn uncommitted_bytes_effective(&self) -> u64 {
         self.uncommitted_bytes_max.min(self.wal_bytes_max / 4)
     }
 }
 
-/// Bytes of the largest record that is proposed: it fits into a segment with its pages' checksums and all around it.
+/// The size of the largest record that may be proposed. It fits into a segment together with its framing and page
+/// checksums.
 #[must_use]
 pub const fn frame_bytes_max(wal_segment_bytes: u64) -> u64 {
     wal_segment_bytes / 4 * 3
@@ -119,5 +119,5 @@ pub const fn frame_bytes_max(wal_segment_bytes: u64) -> u64 {
 
 const SEGMENT_BYTES: u64 = 64 << 20;
 
-// The largest request is a frame that fits, with its command's fields (a path, two ids, numbers) around it.
+// The largest request must fit into a frame together with its command's fields (a path, two IDs, numbers).
 const _: () = assert!(limits::REQUEST_BYTES_MAX + (64 << 10) <= frame_bytes_max(SEGMENT_BYTES));

@@ -1,16 +1,16 @@
-//! JSON streams: where a read of one begins and ends.
+//! Message boundaries in JSON streams.
 //!
-//! Each message is stored as its text without insignificant white space and a line feed behind it, and no such text
-//! holds a line feed. So a read may begin behind a line feed, and ends behind one.
+//! Each message is stored without insignificant white space and is terminated by a line feed. A message never contains
+//! a line feed, so reads begin and end just after one.
 
 use crate::api::ReadAnswer;
 use highwater_base::Offset;
 use highwater_base::limits::REQUEST_BYTES_MAX;
 
-/// What ends a message.
+/// The message terminator.
 pub const BOUNDARY: u8 = b'\n';
 
-/// Bytes of the largest message: one body, and what ends it.
+/// The size of the largest message: one body and its terminator.
 pub const MESSAGE_BYTES_MAX: u64 = REQUEST_BYTES_MAX + 1;
 
 /// Whether a normalised content type asks for JSON mode.
@@ -19,13 +19,13 @@ pub fn is_json(content_type: &str) -> bool {
     content_type.split(';').next().is_some_and(|kind| kind.trim() == "application/json")
 }
 
-/// Bytes of the first message, if all of it is there.
+/// The length of the first message, if it is complete.
 #[must_use]
 pub fn first_bytes(bytes: &[u8]) -> Option<usize> {
     bytes.iter().position(|byte| *byte == BOUNDARY).map(|at| at + 1)
 }
 
-/// Cuts an answer behind its last message; `false` if it does not hold even one.
+/// Truncates a response after its last complete message. Returns `false` if it has only part of one.
 pub fn cut(answer: &mut ReadAnswer) -> bool {
     let whole = whole_bytes(&answer.body);
     if whole == 0 && !answer.body.is_empty() {
@@ -34,13 +34,13 @@ pub fn cut(answer: &mut ReadAnswer) -> bool {
     if whole < answer.body.len() {
         answer.body.truncate(whole);
         answer.next = Offset(answer.start.0 + whole as u64);
-        // What was cut off follows.
+        // The truncated bytes are still to be read.
         (answer.up_to_date, answer.closed) = (false, false);
     }
     true
 }
 
-/// Bytes of the whole messages that `bytes` begins with.
+/// The length of the complete messages at the start of `bytes`.
 #[must_use]
 pub fn whole_bytes(bytes: &[u8]) -> usize {
     bytes.iter().rposition(|byte| *byte == BOUNDARY).map_or(0, |at| at + 1)

@@ -1,4 +1,4 @@
-//! What front ends ask and are answered.
+//! Requests, replies and status types for the front ends.
 
 pub(crate) mod backup;
 pub mod config;
@@ -21,10 +21,10 @@ use highwater_stream::{Outcome, ReadFrom, Refusal};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// Who this server is, as every HEAD answer tells.
+/// The server's identity, as reported in every HEAD response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Identity {
-    /// Drawn once, when the data directory was made: 1 to 64 of `[A-Za-z0-9._-]`.
+    /// Generated when the data directory was created: 1 to 64 of `[A-Za-z0-9._-]`.
     pub cluster_id: String,
     /// This node within its cluster, from 1.
     pub node_id: u64,
@@ -32,7 +32,7 @@ pub struct Identity {
     pub protocol: u32,
 }
 
-/// How many copies had a write on disk when its answer was sent, and out of how many.
+/// How many replicas had a write on disk when its response was sent, and out of how many.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Durability {
     /// Voters that persisted it.
@@ -41,26 +41,27 @@ pub struct Durability {
     pub of: u32,
 }
 
-/// A write that was ordered and applied: it did something, or was refused for a reason that is itself durable.
+/// The result of a committed and applied write. A rejection is based on durable state too.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriteAnswer {
-    /// What the stream's machine said.
+    /// The state machine's result.
     pub result: Result<Outcome, Refusal>,
-    /// What holds at this moment; for a repeat, what holds now.
+    /// The durability at the time of the response, also for a retried write.
     pub durability: Durability,
 }
 
-/// A change of the control plane that was ordered and applied.
+/// The result of a committed and applied control plane change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlAnswer {
-    /// What its machine said.
+    /// The state machine's result.
     pub result: Result<highwater_control::Outcome, highwater_control::Refusal>,
-    /// What holds at this moment.
+    /// The durability at the time of the response.
     pub durability: Durability,
 }
 
-/// Why a request got no answer from the stream's machine. Only [`Unavailable::OutcomeUnknown`],
-/// [`Unavailable::SnapshotCommitInProgress`] and [`Unavailable::Internal`] leave open whether a write applied; every other one proves that it did not.
+/// Why a request has no result from the state machine. After [`Unavailable::OutcomeUnknown`],
+/// [`Unavailable::SnapshotCommitInProgress`] and [`Unavailable::Internal`], a write may have been applied. Every other
+/// variant guarantees that it was not.
 #[derive(Debug, Clone, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub enum Unavailable {
     /// This node does not lead the stream's group, or cannot confirm that it does.
@@ -69,7 +70,7 @@ pub enum Unavailable {
         /// The stream's group.
         group: u32,
     },
-    /// Another node leads the stream's group: ask there.
+    /// Another node leads the stream's group. Send the request there.
     #[error("node {leader} leads group {group}")]
     LedElsewhere {
         /// The stream's group.
@@ -87,10 +88,10 @@ pub enum Unavailable {
         /// Whether it was lost with the leadership, so that a retry may find a leader soon.
         leadership_lost: bool,
     },
-    /// The log has no space left, on disk or within its bound.
+    /// The disk is full, or the WAL has reached its size limit.
     #[error("the server's disk is full or its WAL has reached its size limit; free space and try again")]
     WalDiskPressure,
-    /// A group's log has grown past its bound.
+    /// A group's log has exceeded its size limit.
     #[error("the group's log is full")]
     RaftLogPressure,
     /// Too many bytes wait to be committed.
@@ -108,31 +109,31 @@ pub enum Unavailable {
     /// The group stopped; the status page says why.
     #[error("the group that holds this data has stopped; see /v1/admin/status")]
     ApplyStopped,
-    /// As many readers wait already as may wait.
+    /// The limit on waiting readers is reached.
     #[error("too many readers are waiting")]
     LiveReadsExhausted,
-    /// The bytes that a read asks for are damaged on this node's disk; those that are sound are still served.
+    /// The requested bytes are corrupt on this node's disk. Intact data is still served.
     #[error("the data is corrupt on the server's disk: {0}")]
     StoredBytesDamaged(String),
-    /// The bytes that a read asks for lie in the object store, which does not answer. They are not lost by that.
+    /// The requested bytes are in the object store, which is unreachable. They are not lost.
     #[error(
         "this data is in the object store, which is unreachable. It is not lost; other data is still \
          served, and writes continue. Try again"
     )]
     ColdStoreUnreachable,
-    /// As many reads as may wait for the object store.
+    /// The limit on concurrent object store reads is reached.
     #[error("too many reads wait for the object store: try again")]
     ColdReadsExhausted,
-    /// The answers of reads in flight hold as many bytes as they may.
+    /// The memory budget for read responses is used up.
     #[error("the memory budget for responses is used up by slow readers; try again")]
     ReadBytesExhausted,
-    /// As many commits of snapshots read their parts as may.
+    /// The limit on concurrent snapshot commits is reached.
     #[error("too many snapshots are being committed; try again")]
     SnapshotCommitsBusy,
-    /// A commit of this stream's snapshot is under way: whether it will be as asked for here, a repeat tells.
+    /// A snapshot of this stream is being committed. A retry shows whether it matches this request.
     #[error("a snapshot of this stream is being committed")]
     SnapshotCommitInProgress,
-    /// Something failed that no one asked for.
+    /// An unexpected failure.
     #[error("internal error: {0}")]
     Internal(String),
 }
@@ -142,14 +143,14 @@ pub enum Unavailable {
 pub struct ReadRequest {
     /// The stream.
     pub path: String,
-    /// Only of this history of it.
+    /// If set, the stream must have this incarnation ID.
     pub incarnation: Option<Incarnation>,
     /// Where to begin.
     pub from: ReadFrom,
-    /// Bytes that the answer may hold; clamped to `READ_BYTES_MAX`. One message of a JSON stream is given whole, however
-    /// long it is.
+    /// The response's size limit, clamped to `READ_BYTES_MAX`. A single JSON message is returned in full even if it is
+    /// longer.
     pub length_max: u64,
-    /// Whether the answer must be at least as new as the moment of the request, on any node.
+    /// Whether the read must be linearizable, on any node.
     pub leader: bool,
     /// At the tail of an open stream: milliseconds to wait for more; clamped to `LONG_POLL_MS_MAX`.
     pub wait_ms: Option<u64>,
@@ -162,7 +163,7 @@ pub struct ReadAnswer {
     pub start: Offset,
     /// Where they end, and a following read begins.
     pub next: Offset,
-    /// The stream's token.
+    /// The stream's incarnation ID.
     pub incarnation: Incarnation,
     /// The stream's content type, normalised.
     pub content_type: String,
@@ -170,12 +171,12 @@ pub struct ReadAnswer {
     pub up_to_date: bool,
     /// Whether `next` was the end of a closed stream: no byte will follow.
     pub closed: bool,
-    /// The bytes; empty at the tail. Those of a JSON stream are whole messages, each with the line feed that ends it.
+    /// The bytes; empty at the tail. For a JSON stream, complete messages with their terminating line feeds.
     #[serde(with = "highwater_base::wire::bytes")]
     pub body: Bytes,
-    /// Whether `start` lies between two messages; without JSON every byte is one.
+    /// Whether `start` is a message boundary. Always true unless the stream is JSON.
     pub boundary: bool,
-    /// Whether the read waited and nothing came.
+    /// Whether the read waited and no data arrived.
     pub timed_out: bool,
 }
 
@@ -183,13 +184,13 @@ pub struct ReadAnswer {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case", tag = "state", content = "reason")]
 pub enum GroupState {
-    /// Reads its log, or has not yet committed an entry of its own term.
+    /// Replaying its log, or has not yet committed an entry of its own term.
     Starting,
     /// Records the history event of a restored directory before it serves.
     HistoryPending,
-    /// Serves.
+    /// Serving requests.
     Serving,
-    /// Refuses, because its log or its files cannot be believed; they are kept as they are.
+    /// Rejects requests because its log or files failed validation. The files are left untouched.
     Damaged(String),
     /// Stopped while applying.
     Stopped(String),
@@ -197,37 +198,37 @@ pub enum GroupState {
     NoLeader,
 }
 
-/// Where a group's bytes are.
+/// A group's storage usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 pub struct StorageBytes {
     /// Bytes of its data files.
     pub files: u64,
     /// Of these, bytes of streams.
     pub live: u64,
-    /// Of these, bytes that nothing needs any more and that compaction gives back.
+    /// Of these, garbage that compaction can reclaim.
     pub dead: u64,
     /// Of these, bytes of files in the object store.
     pub cold: u64,
     /// Bytes of its index.
     pub index: u64,
-    /// Bytes in the log that the next checkpoint makes superfluous.
+    /// WAL bytes that the next checkpoint releases.
     pub log: u64,
     /// Bytes that compaction has copied since the start.
     pub compacted: u64,
 }
 
-/// What of a group's streams is in memory; the others are in its index on disk alone.
+/// Statistics of a group's stream metadata cache. Other streams are only in the on-disk index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 pub struct HotStatus {
     /// Streams in memory.
     pub streams: u64,
-    /// Bytes that these and the places of their bytes take, about.
+    /// Approximate memory used by these streams and their block locations.
     pub bytes: u64,
-    /// Trips to the index for what was not in memory, since the start.
+    /// Index lookups for cache misses since the start.
     pub loads: u64,
-    /// Microseconds that these took.
+    /// Total microseconds spent in those lookups.
     pub loads_us: u64,
-    /// Streams that left memory since the start.
+    /// Streams evicted since the start.
     pub evictions: u64,
 }
 
@@ -236,7 +237,7 @@ pub struct HotStatus {
 pub struct GroupStatus {
     /// Its number, from 0.
     pub id: u32,
-    /// The node that leads it, as this node believes.
+    /// The leader, as far as this node knows.
     pub leader: Option<u64>,
     /// Its term.
     pub term: u64,
@@ -250,13 +251,13 @@ pub struct GroupStatus {
     pub streams: u64,
     /// Bytes of its data files.
     pub store_bytes: u64,
-    /// Bytes of payload that lie in the log alone, until the next checkpoint.
+    /// Payload bytes that are only in the WAL until the next checkpoint.
     pub unmoved_bytes: u64,
-    /// Where its bytes are.
+    /// Its storage usage.
     pub storage: StorageBytes,
-    /// What of its streams is in memory.
+    /// Its metadata cache.
     pub hot: HotStatus,
-    /// History events that it went through: restores from an older copy that the operator told of.
+    /// The number of history events: restores from a backup that the operator declared.
     pub history_events: u64,
     /// What it is doing.
     #[serde(flatten)]
@@ -264,7 +265,7 @@ pub struct GroupStatus {
 }
 
 impl GroupStatus {
-    /// A group in a state in which nothing else is known of it.
+    /// The status of a group of which only the state is known.
     pub(crate) fn down(id: u32, state: GroupState) -> Self {
         let voters = Vec::new();
         let (term, commit, applied, streams, store_bytes, unmoved_bytes) = (0, 0, 0, 0, 0, 0);
@@ -291,20 +292,19 @@ impl GroupStatus {
 /// The node, for the status page.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Status {
-    /// Who it is.
+    /// Its identity.
     pub identity: Identity,
     /// Milliseconds since it was opened.
     pub uptime_ms: u64,
     /// Whether it serves.
     pub ready: bool,
-    /// Why it stopped for good, if it did: the log could not be written or synced.
+    /// Why it stopped permanently, if it did: a WAL write or sync failed.
     pub failed: Option<String>,
     /// The groups of its streams.
     pub groups: Vec<GroupStatus>,
     /// The group of its keys and accounts.
     pub control: GroupStatus,
-    /// Whether the directory's files are a copy of those that it was last started with, and nobody said why: see
-    /// `highwater mark-restored`.
+    /// Whether the directory appears to be a copy but has no restore marker. See `highwater mark-restored`.
     pub looks_restored: bool,
     /// Whether the directory was marked as restored and a group has not recorded its new history yet.
     pub history_pending: bool,
@@ -320,15 +320,15 @@ pub struct Status {
     pub uncommitted_bytes: u64,
     /// Readers that wait for more.
     pub live_reads: u64,
-    /// Bytes of answers that their readers have not taken yet.
+    /// Response bytes that clients have not taken yet.
     pub read_bytes_held: u64,
-    /// Bytes that may still be written on the disk of the data directory, if it says so.
+    /// Free bytes on the data directory's disk, if known.
     pub disk_free_bytes: Option<u64>,
-    /// What the scrub did, and what is known to be damaged.
+    /// Scrub progress and known corruption.
     pub scrub: ScrubStatus,
     /// Snapshots whose parts are being read and verified.
     pub snapshot_commits: u64,
-    /// Backups being taken: what is deleted stays on the disk until they end.
+    /// Backups in progress. Deleted data stays on disk until they end.
     pub backups: u64,
     /// The object store, if there is one.
     pub object_store: Option<ColdStatus>,

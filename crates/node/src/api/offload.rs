@@ -4,9 +4,9 @@ use highwater_store::{ColdStore, ColdTier};
 use serde::Serialize;
 use std::sync::Arc;
 
-/// Milliseconds between two looks at what should move.
+/// Milliseconds between two offload passes.
 ///
-/// A disk that takes 500 MB/s is 2.5 GB over its bound by then.
+/// At 500 MB/s of writes, the local limit can be exceeded by 2.5 GB in that time.
 pub const OFFLOAD_INTERVAL_MS: u64 = 5_000;
 
 /// The object store of a node.
@@ -14,13 +14,13 @@ pub const OFFLOAD_INTERVAL_MS: u64 = 5_000;
 pub struct ColdOptions {
     /// Where it is.
     pub store: ColdStore,
-    /// Bytes of data files that stay on the disk. Of what is beyond them the oldest files move, as far as they are full.
+    /// Limit on the bytes of local data files. Above it, the oldest full files are offloaded.
     pub local_bytes_max: u64,
-    /// Bytes a second that move there, are read back to be verified, and come back.
+    /// Bytes per second for uploads, verification reads and recalls together.
     ///
-    /// A link of a gigabit, half used.
+    /// Half of a gigabit link.
     pub bytes_per_second: u64,
-    /// Milliseconds between two looks at what should move.
+    /// Milliseconds between two offload passes.
     pub interval_ms: u64,
 }
 
@@ -42,37 +42,37 @@ impl ColdOptions {
 pub struct ColdStatus {
     /// Where it is, without credentials.
     pub place: String,
-    /// This life of the directory, as the names of its objects have it.
+    /// The directory's generation ID, as it appears in object names.
     pub life: String,
-    /// Bytes of data files that stay on the disk.
+    /// Limit on the bytes of local data files.
     pub local_bytes_max: u64,
-    /// Bytes of data files that are on the disk, as of the last look.
+    /// Bytes of local data files at the last pass.
     pub local_bytes: u64,
-    /// Files in the object store, as of the last look.
+    /// Files in the object store at the last pass.
     pub files: u64,
     /// Their bytes.
     pub bytes: u64,
-    /// Files that moved there since the start.
+    /// Files offloaded since the start.
     pub moved_files: u64,
     /// Their bytes.
     pub moved_bytes: u64,
-    /// Files that came back since the start, to be emptied.
+    /// Files recalled for compaction since the start.
     pub recalled_files: u64,
     /// Objects that were deleted since the start.
     pub erased_objects: u64,
-    /// Reads of the object store that were refused because it did not answer, since the start.
+    /// Reads that failed since the start because the object store was unreachable.
     pub reads_failed: u64,
     /// Moves, recalls and deletions that failed, since the start.
     pub moves_failed: u64,
-    /// Milliseconds since the Unix epoch when moving began to fail; absent if it does not.
+    /// When offloading began to fail, in milliseconds since the Unix epoch; `None` while it works.
     pub failing_since_ms: Option<u64>,
-    /// What failed last, if something did since the start.
+    /// The latest error since the start.
     pub last_error: Option<String>,
-    /// Files that should move and cannot, because they are damaged.
+    /// Files that cannot be offloaded because they are corrupt.
     pub files_kept: u64,
-    /// Whether objects that nothing needs stay because the directory looks like a copy.
+    /// Whether unreferenced objects are kept because the directory appears to be a copy.
     pub erasures_held: bool,
-    /// Whether a scrub reads what is there. It does not: reading all of it would cost more than it keeps safe, and what is
-    /// read is verified as ever.
+    /// Whether the scrub covers the object store. It does not, because reading everything costs too much. Ordinary
+    /// reads are still verified.
     pub scrubbed: bool,
 }

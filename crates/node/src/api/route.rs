@@ -2,10 +2,10 @@
 
 use highwater_base::GroupId;
 
-/// The group of the stream at `path`, among `groups`: the first eight bytes of the path's BLAKE3 hash, read as a
-/// little-endian number, modulo the number of groups.
+/// The group of the stream at `path`: the first eight bytes of the path's BLAKE3 hash, as a little-endian number,
+/// modulo `groups`.
 ///
-/// Part of the data's meaning: another function would look for every stream in the wrong group.
+/// This is part of the storage format. Changing it would make existing streams unreachable.
 #[must_use]
 pub fn group_of(path: &str, groups: u32) -> GroupId {
     let hash = blake3::hash(path.as_bytes());

@@ -2,10 +2,10 @@
 
 use serde::Serialize;
 
-/// A place on disk whose bytes cannot be believed.
+/// A corrupt region on disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct StorageFault {
-    /// The group whose file it is; the control group comes behind those of the streams.
+    /// The group that owns the file. The control group is numbered after the stream groups.
     pub group: u32,
     /// The file.
     pub file: String,
@@ -13,17 +13,17 @@ pub struct StorageFault {
     pub position: u64,
     /// What is wrong.
     pub what: String,
-    /// The stream whose bytes they are; absent if that is not known, or the index is damaged.
+    /// The affected stream; `None` if it is unknown or the index is corrupt.
     pub stream: Option<String>,
-    /// Whether they are bytes of its snapshot, or of a part for one, and not of the stream.
+    /// Whether the bytes belong to the stream's snapshot or a staged part, rather than to the stream itself.
     pub snapshot: bool,
     /// The first offset of the stream (or of the part) that cannot be read, as a number of bytes.
     pub from: Option<u64>,
-    /// The offset behind the last one.
+    /// The end of the unreadable range, exclusive.
     pub to: Option<u64>,
 }
 
-/// One scrub, under way or ended.
+/// One scrub pass, running or finished.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 pub struct ScrubPass {
     /// Milliseconds since the Unix epoch when it began.
@@ -32,23 +32,23 @@ pub struct ScrubPass {
     pub ended_ms: Option<u64>,
     /// Bytes read so far.
     pub bytes: u64,
-    /// Places found damaged.
+    /// Corrupt regions found.
     pub faults: u64,
 }
 
-/// What the scrub did, and what is known to be damaged.
+/// Scrub progress and known corruption.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct ScrubStatus {
     /// Bytes a second that it may read; 0 if it is off.
     pub bytes_per_second: u64,
-    /// The one under way.
+    /// The running pass.
     pub running: Option<ScrubPass>,
     /// The last one that ended since the server started.
     pub last: Option<ScrubPass>,
     /// Bytes read since the start.
     pub bytes: u64,
-    /// Damaged places, found by a scrub or by a read. One that a later scrub no longer finds is dropped.
+    /// Corrupt regions found by a scrub or a read. A region is dropped once a later scrub no longer finds it.
     pub faults: Vec<StorageFault>,
-    /// Damaged places that are not listed because there are too many.
+    /// Corrupt regions beyond the list's size limit.
     pub faults_unlisted: u64,
 }

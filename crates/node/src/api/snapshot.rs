@@ -7,23 +7,23 @@ use highwater_stream::tail::{Position, Tail};
 use highwater_stream::{Outcome, SnapshotHead, SnapshotPart, SnapshotScope};
 use serde::{Deserialize, Serialize};
 
-/// A question about a stream's snapshot, as of now at the earliest.
+/// A linearizable query about a stream's snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotQuestion {
     /// The stream.
     pub path: String,
-    /// Only of this history of it.
+    /// If set, the stream must have this incarnation ID.
     pub incarnation: Option<Incarnation>,
-    /// What is asked.
+    /// The query.
     pub about: SnapshotAbout,
 }
 
-/// What is asked about a snapshot.
+/// The kinds of snapshot query.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SnapshotAbout {
-    /// Whether one of this name may be published, or is the latest one already.
+    /// Whether this snapshot may be published, or is already the latest.
     Publish(SnapshotHead),
-    /// The staged parts that one would be made of.
+    /// The staged parts for a snapshot.
     Parts(Vec<Incarnation>),
     /// The latest one, if it is at this offset.
     Latest(Offset),
@@ -33,10 +33,10 @@ pub enum SnapshotAbout {
     Tail,
 }
 
-/// The answer, each to its own question.
+/// The reply to each kind of snapshot query.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SnapshotAnswer {
-    /// What it was answered with if it is published already; nothing if its bytes decide.
+    /// The original outcome if it is already published; `None` if the result depends on its bytes.
     Publish(Option<Outcome>),
     /// The parts, in the order asked for.
     Parts(Vec<SnapshotPart>),
@@ -48,11 +48,11 @@ pub enum SnapshotAnswer {
     Tail(Position, Option<Tail>),
 }
 
-/// Where bytes of an object lie.
+/// The location of an object's bytes.
 #[derive(Debug)]
 pub struct ObjectLocated {
-    /// Whose store holds them.
+    /// The group that stores them.
     pub group: GroupId,
-    /// Where they lie; it may end early, and is empty if the object is gone.
+    /// The blocks to read. The plan may end early, and is empty if the object was deleted.
     pub plan: ReadPlan,
 }

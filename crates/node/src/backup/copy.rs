@@ -14,14 +14,14 @@ use thiserror::Error;
 
 /// Where the bytes of a backup come from.
 pub trait Source {
-    /// Up to `length` bytes of a file from `offset` on; fewer only at its end.
+    /// Reads up to `length` bytes of a file at `offset`; fewer only at its end.
     /// # Errors
-    /// Why not, for people.
+    /// A message for the user.
     fn read(&self, path: &str, offset: u64, length: u64) -> Result<Bytes, String>;
 
     /// The digest of a file.
     /// # Errors
-    /// Why not, for people.
+    /// A message for the user.
     fn digest(&self, path: &str) -> Result<Digest, String>;
 }
 
@@ -44,10 +44,10 @@ impl Source for Local<'_> {
     }
 }
 
-/// Why a backup was not copied. What was copied has no manifest, and is no backup.
+/// Why copying a backup failed. The partial copy has no manifest, so it cannot be restored.
 #[derive(Debug, Error)]
 pub enum CopyError {
-    /// Something is in the folder already.
+    /// The target folder is not empty.
     #[error("{} is not empty; choose a new directory for the backup", .0.display())]
     NotEmpty(PathBuf),
     /// The earlier backup cannot be used.
@@ -61,10 +61,10 @@ pub enum CopyError {
         /// Its reason.
         why: String,
     },
-    /// A file ended before it should.
+    /// A file was truncated.
     #[error("the download of {0} was truncated; retry the backup")]
     Short(String),
-    /// The system failed.
+    /// An I/O error.
     #[error("{}: {error}", path.display())]
     Io {
         /// The file.
@@ -81,7 +81,7 @@ pub struct Copied {
     pub manifest: Manifest,
     /// Bytes that came from the source.
     pub copied_bytes: u64,
-    /// Bytes of files that an earlier backup has too, and that were not copied again.
+    /// Bytes of files that were hard-linked from an earlier backup.
     pub shared_bytes: u64,
 }
 
@@ -94,10 +94,10 @@ struct Copier<'a> {
     done: Copied,
 }
 
-/// Copies a backup into the folder `to`, which is empty or made. Files that the backup in `since` has too are not
-/// copied but named a second time; each of the two can be deleted without the other.
+/// Copies a backup into the empty or new folder `to`. Files that the backup in `since` also has are hard-linked, so
+/// either backup can be deleted without affecting the other.
 ///
-/// `progress` is told how many bytes are through. The manifest is written last.
+/// `progress` receives the number of bytes done. The manifest is written last.
 /// # Errors
 /// [`CopyError`].
 pub fn copy(
@@ -164,15 +164,15 @@ impl Copier<'_> {
         Ok(())
     }
 
-    /// Names the file of the earlier backup a second time, if it has the same bytes as the source; not if the file system
-    /// cannot do that.
+    /// Hard-links a file from the earlier backup if it matches the source. Returns `None` if it differs or linking
+    /// fails.
     fn share(&self, file: &BackupFile) -> Result<Option<Digest>, CopyError> {
         let Some((folder, manifest)) = &self.since else { return Ok(None) };
         let Some(before) = manifest.file(&file.path).filter(|before| before.bytes == file.bytes) else {
             return Ok(None);
         };
         let why = |why| CopyError::Source { path: file.path.clone(), why };
-        // A number and a length are no proof: a directory that came back from an older copy may have given them anew.
+        // Name and length are not enough: a restored directory may have reused the file number.
         if self.source.digest(&file.path).map_err(why)? != before.digest {
             return Ok(None);
         }

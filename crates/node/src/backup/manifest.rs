@@ -1,4 +1,4 @@
-//! The file that says what a backup consists of (`docs/formats/backup.md`).
+//! The manifest, which lists a backup's contents (`docs/formats/backup.md`).
 
 pub use crate::api::backup::AbsentGroup;
 
@@ -20,21 +20,21 @@ const MAGIC: &[u8; 8] = b"HWBACKUP";
 const VERSION: u16 = 2;
 /// The same layout, written only if there are PDS files.
 const VERSION_PDS: u16 = 3;
-/// Bytes of a manifest that are read: about eight million files; each PDS blob is one.
+/// The manifest's size limit: about eight million files. Each PDS blob is one file.
 const FILE_BYTES_MAX: u64 = 1 << 30;
 /// The shortest entry: the length of its path, a path of seven bytes, its bytes and its digest.
 const ENTRY_BYTES_MIN: usize = 4 + 7 + 8 + blake3::OUT_LEN;
 
-/// Why a manifest is not used.
+/// Why a manifest cannot be used.
 #[derive(Debug, Error)]
 pub enum ManifestError {
     /// There is none.
     #[error("{} is not a complete backup: the `manifest` file is missing. The backup may have been interrupted", .0.display())]
     Missing(PathBuf),
-    /// The bytes do not match their digest, or are not such a file at all.
+    /// The digest does not match, or the file is not a manifest.
     #[error("{} is corrupt; use another backup", .0.display())]
     Damaged(PathBuf),
-    /// The digest is right and a field is not.
+    /// The digest matches, but a field is invalid.
     #[error("{} cannot be read: {error}", path.display())]
     Content {
         /// The file.
@@ -42,7 +42,7 @@ pub enum ManifestError {
         /// Which field.
         error: DecodeError,
     },
-    /// A later program wrote it.
+    /// The format version is unsupported.
     #[error("{} has unsupported format version {version}; use the Highwater version that wrote it", path.display())]
     Version {
         /// The file.
@@ -50,7 +50,7 @@ pub enum ManifestError {
         /// Its version.
         version: u16,
     },
-    /// The system failed.
+    /// An I/O error.
     #[error("{}: {error}", path.display())]
     Io {
         /// The file.
@@ -74,12 +74,12 @@ pub struct Entry {
     pub digest: Digest,
 }
 
-/// What a backup consists of.
+/// The contents of a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Manifest {
-    /// The cluster whose it is.
+    /// The source cluster.
     pub cluster_id: String,
-    /// The node that it was taken from.
+    /// The source node.
     pub node: u64,
     /// Raft groups of streams.
     pub groups: u32,
@@ -134,9 +134,9 @@ impl Manifest {
         Self::decode(bytes.into(), &path)
     }
 
-    /// Makes this the backup's manifest, at once and durably: from now on the backup is whole.
+    /// Writes the manifest atomically and durably, which completes the backup.
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     pub fn write(&self, disk: &dyn Disk, backup: &Path) -> io::Result<()> {
         let temporary = backup.join(NAME_TEMPORARY);
         let file = disk.open(&temporary, OpenMode::Create)?;
@@ -224,7 +224,7 @@ impl Manifest {
     }
 }
 
-/// Whether a path may stand in a manifest: nothing that leads elsewhere is ever written.
+/// Whether a path is allowed in a manifest. This keeps a restore from writing outside its directory.
 fn is_path(path: &str) -> bool {
     let name = |name: &str, prefix: &str, digits: usize| {
         let hex = |byte: u8| byte.is_ascii_digit() || matches!(byte, b'a'..=b'f');
@@ -265,7 +265,7 @@ mod tests {
         Manifest::decode(bytes.into(), Path::new("/backup/manifest"))
     }
 
-    /// Puts the digest right again behind a change.
+    /// Recomputes the digest after a change.
     fn sealed(mut bytes: Vec<u8>) -> Vec<u8> {
         let body = bytes.len() - blake3::OUT_LEN;
         let digest = blake3::hash(&bytes[..body]);

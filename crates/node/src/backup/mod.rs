@@ -1,8 +1,9 @@
-//! Backups of a node: every group's checkpoint as files, with a manifest that says what they must be.
+//! Node backups: the checkpoint files of every group, and a manifest with their digests.
 //!
-//! A backup is taken from a running node ([`session`]), copied by whoever wants it ([`copy()`]), checked whenever one likes
-//! ([`verify()`]) and put back into an empty directory ([`restore()`]). It holds what was acknowledged before it began, and of
-//! what was written meanwhile nothing or a part; each group is whole in itself. `docs/formats/backup.md` has the bytes.
+//! A backup is taken from a running node ([`session`]), copied by a client ([`copy()`]), checked at any time
+//! ([`verify()`]) and restored into an empty directory ([`restore()`]). It contains every write acknowledged before it
+//! began, and possibly some later ones. Each group is consistent on its own. See `docs/formats/backup.md` for the
+//! format.
 
 pub mod copy;
 pub mod manifest;
@@ -19,10 +20,10 @@ pub use verify::{BackupFault, Verified, verify};
 
 use highwater_base::{GroupId, OwnerId};
 
-/// Bytes of a file that are read at a time.
+/// The chunk size for reading files.
 pub const PIECE_BYTES: u64 = 4 << 20;
 
-/// Whose store a folder below `store/` is.
+/// The owner of a folder in `store/`.
 fn owner_of(folder: &str) -> Option<OwnerId> {
     if folder == OwnerId::CONTROL.to_string() {
         return Some(OwnerId::CONTROL);

@@ -1,4 +1,4 @@
-//! Putting a backup into an empty directory.
+//! Restores a backup into an empty directory.
 
 use super::PIECE_BYTES;
 use super::manifest::{Entry, Manifest, ManifestError};
@@ -13,13 +13,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use thiserror::Error;
 
-/// Names that may be in a directory that something is restored into.
+/// Names that may already exist in the target directory.
 const HARMLESS: [&str; 2] = ["lock", "lost+found"];
 
-/// Why a backup was not restored. What was written is no data directory: no server starts on it.
+/// Why a restore failed. A server does not start on the partial result.
 #[derive(Debug, Error)]
 pub enum RestoreError {
-    /// Something is in the directory already.
+    /// The target directory is not empty.
     #[error(
         "{} is not empty (it contains `{name}`). Restore into an empty directory, and keep the old data until the \
          restored server runs",
@@ -34,7 +34,7 @@ pub enum RestoreError {
     /// The manifest.
     #[error(transparent)]
     Manifest(#[from] ManifestError),
-    /// It leaves groups out, and nobody said that this is known.
+    /// The backup omits groups, and the caller did not accept that.
     #[error(
         "the backup omits corrupt groups: {}. Use another backup, or pass --except-damaged to restore without their \
          streams",
@@ -44,7 +44,7 @@ pub enum RestoreError {
         /// The groups.
         absent: Vec<String>,
     },
-    /// It is another cluster's.
+    /// The cluster file and the manifest disagree on the number of groups.
     #[error(
         "the backup is inconsistent: its cluster file lists {cluster} groups and its manifest {manifest}. Use \
          another backup"
@@ -55,7 +55,7 @@ pub enum RestoreError {
         /// By the manifest.
         manifest: u32,
     },
-    /// A file of the backup is not what it was.
+    /// A file in the backup is corrupt.
     #[error("{} is corrupt: {what}. Use another backup", path.display())]
     Damaged {
         /// The file.
@@ -66,10 +66,10 @@ pub enum RestoreError {
     /// The backup's cluster file.
     #[error(transparent)]
     ClusterFile(#[from] ClusterFileError),
-    /// The log could not be made.
+    /// The WAL could not be created.
     #[error("cannot create the WAL: {0}")]
     Log(String),
-    /// The system failed.
+    /// An I/O error.
     #[error("{}: {error}", path.display())]
     Io {
         /// The file.
@@ -91,13 +91,14 @@ fn failed(path: &Path) -> impl FnOnce(io::Error) -> RestoreError + use<> {
     |error| RestoreError::Io { path, error }
 }
 
-/// Puts a backup into the directory `data`, which is empty or made, and marks it as restored: when a server starts on it,
-/// every stream gets a new history, and whoever had written more than the backup holds learns of it.
+/// Restores a backup into the empty or new directory `data` and writes a restore marker. At the next start every stream
+/// gets a new incarnation ID, so clients can detect that later writes were lost.
 ///
-/// Every file is checked while it is copied. The file that makes it a data directory comes last, so that no server
-/// starts on a part. `progress` is told how many bytes are through. A backup that leaves groups out is restored only with
-/// `except_damaged`: a server on it serves the others, and refuses these. One without the control group gets an empty one:
-/// there are no keys and no accounts then.
+/// Every file is verified while it is copied. The cluster file is written last, so that no server starts on a partial
+/// restore. `progress` receives the number of bytes done.
+///
+/// A backup that omits groups requires `except_damaged`. The server then rejects requests for those groups and serves
+/// the rest. An omitted control group is replaced by an empty one, without keys or accounts.
 /// # Errors
 /// [`RestoreError`].
 pub fn restore(
@@ -158,7 +159,7 @@ fn check_empty(disk: &dyn Disk, data: &Path) -> Result<(), RestoreError> {
     }
 }
 
-/// Copies one file and checks it on its way.
+/// Copies and verifies one file.
 fn copy(
     disk: &dyn Disk,
     backup: &Path,
@@ -189,7 +190,8 @@ fn copy(
     file.sync_all().map_err(failed(&to))
 }
 
-/// An empty log: what the checkpoints cover needs none. With `control_anew` it begins an empty control group on that node.
+/// Creates an empty WAL, since the checkpoints hold all data. With `control_anew`, also bootstraps an empty control
+/// group on that node.
 fn make_log(
     disk: &Arc<dyn Disk>,
     directory: &Path,

@@ -1,7 +1,7 @@
-//! A backup being taken from a running node.
+//! Takes a backup from a running node.
 //!
-//! Every group makes a checkpoint, whose files are then kept as they are until the backup ends; the node goes on. What
-//! would have been deleted meanwhile is deleted then. A backup that nobody reads from for a while ends by itself.
+//! Every group writes a checkpoint, whose files stay pinned until the backup ends. The node keeps serving and defers
+//! deleting those files. An idle backup expires.
 
 pub use crate::api::backup::{BackupError, BackupFile, BackupPlan, IDLE_MS_MAX};
 
@@ -21,7 +21,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-/// Backups at one time: each keeps deleted bytes on the disk.
+/// Limit on concurrent backups, because each keeps deleted data on disk.
 const BACKUPS_MAX: usize = 4;
 
 impl Handle {
@@ -30,10 +30,10 @@ impl Handle {
         self.shared().backups.pds.get_or_init(|| provider);
     }
 
-    /// Begins a backup: makes a checkpoint of every group, holding all that was acknowledged before, and keeps its files.
-    /// With `except_damaged` groups that are damaged, or have stopped, are left out and named.
+    /// Begins a backup by pinning a checkpoint of every group, which contains every write acknowledged so far. With
+    /// `except_damaged`, corrupt or stopped groups are omitted and listed in the plan.
     /// # Errors
-    /// [`BackupError`], none of them for a backup that was begun.
+    /// [`BackupError`]. No backup was started.
     pub async fn begin_backup(&self, except_damaged: bool) -> Result<BackupPlan, BackupError> {
         let shared = Arc::clone(self.shared());
         shared.backups.expire(shared.clock.monotonic());
@@ -90,7 +90,7 @@ impl Handle {
         Ok(plan)
     }
 
-    /// What the status says of a group that gives no checkpoint.
+    /// The reason, from the status, why a group cannot provide a checkpoint.
     fn damage_of(&self, number: u32, why: &Unavailable) -> String {
         let status = self.status();
         let group = status.groups.iter().chain([&status.control]).find(|group| group.id == number);
@@ -131,7 +131,7 @@ impl Handle {
         }
     }
 
-    /// Ends a backup; whether there was one. What was kept for it is deleted: blocks on the disk.
+    /// Ends a backup and returns whether it existed. Blocks while the files that it pinned are deleted.
     pub fn end_backup(&self, id: &str) -> bool {
         let session = self.shared().backups.all().remove(id);
         if session.is_some() {
@@ -140,7 +140,7 @@ impl Handle {
         session.is_some()
     }
 
-    /// Sees to it that a backup whose taker has gone ends.
+    /// Spawns a task that expires abandoned backups.
     fn watch_backups(&self) {
         let shared = Arc::downgrade(self.shared());
         let every = Duration::from_millis(IDLE_MS_MAX / 5);

@@ -1,4 +1,4 @@
-//! Checking a backup: its files against the manifest, and what they say against itself.
+//! Verifies a backup's files against its manifest, and its stores for internal consistency.
 
 use super::manifest::{Entry, Manifest, ManifestError};
 use super::{PIECE_BYTES, owner_of};
@@ -10,14 +10,14 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Something of a backup that cannot be believed.
+/// Corruption found in a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct BackupFault {
     /// The file, by its path in the backup.
     pub file: String,
     /// What is wrong.
     pub what: String,
-    /// The stream whose bytes it hits, if it hits one.
+    /// The affected stream, if any.
     pub stream: Option<String>,
 }
 
@@ -28,15 +28,14 @@ pub struct Verified {
     pub manifest: Manifest,
     /// Streams in it.
     pub streams: u64,
-    /// What cannot be believed.
+    /// The corruption that was found.
     pub faults: Vec<BackupFault>,
 }
 
-/// Reads a whole backup: every file must have the digest that the manifest says, every index must read, and every block of
-/// a stream must be what the index says. Changes nothing. `progress` is told how many bytes are through, of twice the
-/// manifest's.
+/// Verifies a backup without changing it: every file against its digest, every index, and every stream block against
+/// its index. `progress` receives the number of bytes done, out of twice the manifest's total.
 /// # Errors
-/// The manifest's; all else is among the faults.
+/// Only if the manifest cannot be read. Other problems are returned as faults.
 pub fn verify(disk: &Arc<dyn Disk>, backup: &Path, progress: &mut dyn FnMut(u64)) -> Result<Verified, ManifestError> {
     let manifest = Manifest::read(&**disk, backup)?;
     let mut verified = Verified { manifest: manifest.clone(), streams: 0, faults: Vec::new() };

@@ -16,18 +16,18 @@ const MAGIC: &[u8; 8] = b"HWCLUSTR";
 /// Version 1 had no control group.
 const VERSION: u16 = 2;
 const CLUSTER_ID_BYTES_MAX: usize = 64;
-/// Far above any cluster's file, so that a wrong file is not read whole.
+/// Far above any valid size, so that an unrelated file is not read in full.
 pub(crate) const FILE_BYTES_MAX: u64 = 4096;
-/// Groups of a cluster, so that a flipped bit cannot ask for millions of them.
+/// Limit on the number of groups, so that a corrupt value cannot create millions of them.
 pub const GROUPS_MAX: u32 = 4096;
 
-/// Why a cluster file is not used. It is left as it is.
+/// Why a cluster file cannot be used. The file is left untouched.
 #[derive(Debug, Error)]
 pub enum ClusterFileError {
-    /// The bytes do not match their digest, or are not such a file at all.
+    /// The digest does not match, or the file is not a cluster file.
     #[error("{0} is corrupt; restore it from a backup")]
     Damaged(PathBuf),
-    /// The digest is right and a field is not.
+    /// The digest matches, but a field is invalid.
     #[error("{path} cannot be read: {error}")]
     Content {
         /// The file.
@@ -35,7 +35,7 @@ pub enum ClusterFileError {
         /// Which field.
         error: DecodeError,
     },
-    /// A later program wrote it.
+    /// The format version is unsupported.
     #[error("{path} has format version {version}, which this program does not know; another release wrote it")]
     Version {
         /// The file.
@@ -43,7 +43,7 @@ pub enum ClusterFileError {
         /// Its version.
         version: u16,
     },
-    /// The system failed.
+    /// An I/O error.
     #[error("{path}: {error}")]
     Io {
         /// The file.
@@ -53,10 +53,10 @@ pub enum ClusterFileError {
     },
 }
 
-/// What a node must know before it reads anything else. Written once, and once more when the bootstrap is complete.
+/// The first file that a node reads. Written at creation, and again when the bootstrap is complete.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterFile {
-    /// The cluster's identity, drawn when it was made.
+    /// The cluster ID, generated at creation.
     pub cluster_id: String,
     /// This node.
     pub node: NodeId,
@@ -94,9 +94,9 @@ impl ClusterFile {
         Self::decode(bytes.into(), &path).map(Some)
     }
 
-    /// Puts this in place of the directory's file, at once and durably.
+    /// Replaces the directory's file atomically and durably.
     /// # Errors
-    /// The system's; the old file or the new one is in place.
+    /// Any I/O error. Either the old or the new file is then in place.
     pub fn write(&self, disk: &dyn Disk, directory: &Path) -> io::Result<()> {
         crate::data_dir::small_file::write(disk, directory, NAME_TEMPORARY, NAME, &self.encode())
     }

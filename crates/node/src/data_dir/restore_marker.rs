@@ -1,10 +1,11 @@
-//! What a data directory says about having been put back from an older copy (docs/formats/restored.md).
+//! Detects and records that a data directory was restored from a backup (docs/formats/restored.md).
 //!
-//! Two small files beside the cluster file. The *mark* is the operator's word that the directory was restored: it
-//! stays until every group has recorded a new history for it. The *place* remembers the number that the file system
-//! gave to that very file, which a copy does not have: a directory whose place is not itself looks restored, and is
-//! warned about. Each start writes a new one, so that an older copy is noticed also where it was laid over the files that
-//! were there. Nothing follows from the look alone.
+//! Two small files are stored next to the cluster file. The *restore marker* is the operator's declaration of a
+//! restore. It stays until every group has recorded a new history.
+//!
+//! The *identity file* (`place`) contains its own file system identity, which a copy does not preserve. A mismatch
+//! means that the directory looks restored; it causes a warning and never starts a new history. Each start writes a new
+//! identity file, so that a backup copied over the existing files is detected too.
 
 use crate::data_dir::cluster_file::{ClusterFile, ClusterFileError};
 use crate::data_dir::small_file::write;
@@ -17,9 +18,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use thiserror::Error;
 
-/// The mark's name in the data directory.
+/// The restore marker's file name.
 pub const NAME_MARK: &str = "restored";
-/// The place's name in the data directory.
+/// The identity file's name.
 pub const NAME_PLACE: &str = "place";
 pub(crate) const NAME_MARK_TEMPORARY: &str = "restored.tmp";
 const NAME_PLACE_TEMPORARY: &str = "place.tmp";
@@ -30,19 +31,19 @@ const VERSION: u16 = 1;
 /// Magic, version, one number and a digest.
 const FILE_BYTES: usize = 8 + 2 + 8 + blake3::OUT_LEN;
 
-/// Why a directory could not be marked, or its mark not be read. Nothing but what is named was changed.
+/// Why the restore marker could not be written or read. No other file was changed.
 #[derive(Debug, Error)]
 pub enum RestoredError {
     /// A server runs on it.
     #[error("{} is in use by a running highwater server: stop it first, then mark the directory and start it again", .0.display())]
     InUse(PathBuf),
-    /// It is no data directory.
+    /// It is not a data directory.
     #[error("{} is not a data directory: it has no file named `cluster`", .0.display())]
     NoDataDirectory(PathBuf),
     /// The cluster file.
     #[error(transparent)]
     ClusterFile(#[from] ClusterFileError),
-    /// The mark is there and does not read.
+    /// The marker exists but is invalid.
     #[error("cannot read the restore marker {path}: {reason}. Run `highwater mark-restored` again")]
     Mark {
         /// The file.
@@ -50,7 +51,7 @@ pub enum RestoredError {
         /// What is wrong with it.
         reason: String,
     },
-    /// The system failed.
+    /// An I/O error.
     #[error("{path}: {error}")]
     Io {
         /// The file.
@@ -60,30 +61,30 @@ pub enum RestoredError {
     },
 }
 
-/// The operator's word that a directory was restored.
+/// The restore marker: the operator's declaration that a directory was restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Mark {
-    /// Drawn for each mark: two restores of one copy must not end in one history.
+    /// Random, so that two restores of the same backup get different histories.
     pub nonce: u64,
 }
 
 /// A directory that was marked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Marked {
-    /// The cluster whose copy it is.
+    /// The cluster that the directory belongs to.
     pub cluster_id: String,
     /// Its groups, each of which records a new history at the next start.
     pub groups: u32,
-    /// Whether an earlier mark was still there; the new one is in its place.
+    /// Whether this replaced an earlier marker.
     pub again: bool,
 }
 
-/// What a directory looks like.
+/// The result of checking a directory's identity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Place {
-    /// It is the one that it was, or nothing can be said.
+    /// The identity matches, or is unknown.
     Same,
-    /// Its files are a copy of those that it says it has.
+    /// The directory is a copy.
     Other,
 }
 
@@ -100,12 +101,12 @@ pub fn mark(disk: &dyn Disk, data: &Path, random: &mut dyn Random) -> Result<Mar
     Ok(Marked { cluster_id: cluster.cluster_id, groups: cluster.groups, again })
 }
 
-/// Writes the mark of a directory that is not yet a data directory, or of one that is locked; durable.
+/// Writes the marker durably. The directory must be locked, or not yet be a data directory.
 pub(crate) fn write_mark(disk: &dyn Disk, data: &Path, random: &mut dyn Random) -> io::Result<()> {
     write(disk, data, NAME_MARK_TEMPORARY, NAME_MARK, &encode(MAGIC_MARK, random.next_u64()))
 }
 
-/// Takes note that a stopped server's directory was moved as a whole, so that it no longer looks restored.
+/// Records that a stopped server's directory was moved, so that it no longer looks restored.
 /// # Errors
 /// [`RestoredError`].
 pub fn moved(disk: &dyn Disk, data: &Path) -> Result<ClusterFile, RestoredError> {
@@ -131,9 +132,9 @@ fn failed(path: &Path) -> impl FnOnce(io::Error) -> RestoredError + use<> {
 }
 
 impl Mark {
-    /// The directory's mark, if it has one. The caller holds the directory's lock.
+    /// Reads the marker, if there is one. The caller must hold the directory's lock.
     /// # Errors
-    /// `Mark` if there is one and it does not read; the system's.
+    /// `Mark` if it is invalid, or an I/O error.
     pub fn read(disk: &dyn Disk, data: &Path) -> Result<Option<Self>, RestoredError> {
         let path = data.join(NAME_MARK);
         let Some(bytes) = read(disk, &path).map_err(failed(&path))? else { return Ok(None) };
@@ -143,9 +144,9 @@ impl Mark {
         }
     }
 
-    /// Removes the directory's mark, durably: every group has recorded its history.
+    /// Removes the marker durably, once every group has recorded its history.
     /// # Errors
-    /// The system's; the mark may still be there, and does nothing at the next start.
+    /// Any I/O error. A leftover marker has no effect at the next start.
     pub fn remove(disk: &dyn Disk, data: &Path) -> io::Result<()> {
         disk.remove(&data.join(NAME_MARK))?;
         disk.sync_directory(data)
@@ -153,9 +154,10 @@ impl Mark {
 }
 
 impl Place {
-    /// What the directory looks like; one that is where it was takes its place anew. The caller holds its lock.
+    /// Checks the directory's identity and, if it matches, renews the identity file. The caller must hold the
+    /// directory's lock.
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     pub fn check(disk: &dyn Disk, data: &Path) -> io::Result<Self> {
         let path = data.join(NAME_PLACE);
         let noted = read(disk, &path)?.map(|bytes| decode(MAGIC_PLACE, bytes));
@@ -167,7 +169,7 @@ impl Place {
         if found.is_some_and(|found| found != noted) {
             return Ok(Self::Other);
         }
-        // A disk that is full keeps the one that is there, and the server starts.
+        // On a full disk, keep the old file and start anyway.
         if let Err(error) = take_place(disk, data) {
             tracing::warn!(%error, "cannot update the directory identity file `place`");
         }
@@ -175,8 +177,7 @@ impl Place {
     }
 }
 
-/// Writes the place file with its own number in it: a new file, so that one that was copied is not taken for itself. The
-/// old one stays until the new one is whole.
+/// Atomically replaces the identity file. It must be a new file, so that copies of the old one no longer match.
 pub(crate) fn take_place(disk: &dyn Disk, data: &Path) -> io::Result<()> {
     let temporary = data.join(NAME_PLACE_TEMPORARY);
     match disk.remove(&temporary) {
@@ -185,7 +186,7 @@ pub(crate) fn take_place(disk: &dyn Disk, data: &Path) -> io::Result<()> {
     }
     let file = disk.open(&temporary, OpenMode::Create)?;
     let Some(identity) = file.identity()? else {
-        // A disk without such numbers has no use for the file.
+        // This file system has no file identities.
         drop(file);
         return disk.remove(&temporary);
     };
@@ -195,7 +196,7 @@ pub(crate) fn take_place(disk: &dyn Disk, data: &Path) -> io::Result<()> {
     disk.sync_directory(data)
 }
 
-/// A file's bytes, no more of them than one of these has, and one.
+/// Reads at most one byte more than a valid file has.
 fn read(disk: &dyn Disk, path: &Path) -> io::Result<Option<Bytes>> {
     let file = match disk.open(path, OpenMode::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

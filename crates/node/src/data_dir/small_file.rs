@@ -6,7 +6,7 @@ use highwater_disk::{Disk, OpenMode};
 use std::io;
 use std::path::Path;
 
-/// A record's bytes, with the digest of all of them behind.
+/// A record's bytes, followed by their digest.
 pub(crate) fn with_digest(writer: Writer) -> Vec<u8> {
     let mut bytes = writer.into_vec();
     let digest = blake3::hash(&bytes);

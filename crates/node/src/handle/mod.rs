@@ -1,4 +1,4 @@
-//! The front ends' way in.
+//! The front ends' interface to a node.
 
 pub mod cluster;
 mod fork;
@@ -24,7 +24,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError, mpsc};
 use tokio::sync::{oneshot, watch};
 
-/// The front ends' way to a node. Cheap to clone. It outlives the node, and then refuses with `GroupRestarting`.
+/// A cheap, cloneable handle to a node. After the node has stopped, requests fail with `GroupRestarting`.
 #[derive(Clone)]
 pub struct Handle {
     pub(crate) shared: Arc<Shared>,
@@ -48,20 +48,20 @@ impl Handle {
         &self.shared
     }
 
-    /// Who this server is.
+    /// The server's identity.
     #[must_use]
     pub fn identity(&self) -> &Identity {
         &self.shared.identity
     }
 
-    /// A token for a stream that is about to be created.
+    /// Generates an incarnation ID for a new stream.
     #[must_use]
     pub fn issue_incarnation(&self) -> Incarnation {
         let mut random = self.shared.random.lock().unwrap_or_else(PoisonError::into_inner);
         Incarnation::issue(random.as_mut())
     }
 
-    /// Random bits of the operating system's, good for secrets in production.
+    /// Random bits. In production they come from the operating system and are suitable for secrets.
     #[must_use]
     pub fn draw(&self) -> u64 {
         self.shared.random.lock().unwrap_or_else(PoisonError::into_inner).next_u64()
@@ -79,8 +79,8 @@ impl Handle {
         self.shared.stale_control.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// What the control plane knows: every key, account and plan. Absent until the control group is known to be current;
-    /// after an acknowledged change never older than that.
+    /// Watches all keys, accounts and plans. `None` until the control group is known to be current. Includes every
+    /// acknowledged change.
     #[must_use]
     pub fn control_view(&self) -> watch::Receiver<Option<Arc<View>>> {
         self.shared.control.subscribe()
@@ -95,9 +95,9 @@ impl Handle {
         counts.flat_map(|count| buckets.iter().filter_map(|bucket| count.get(bucket))).sum()
     }
 
-    /// Orders a change of the control plane and applies it. The node's clock gives it its time.
+    /// Commits and applies a control plane change, timestamped with the node's clock.
     /// # Errors
-    /// [`Unavailable`]: whether it applied, its variants say.
+    /// [`Unavailable`]. The variant says whether the change may have been applied.
     pub async fn control(&self, operation: highwater_control::Operation) -> Result<ControlAnswer, Unavailable> {
         let proposal = Proposal::control(self.wall(), operation);
         let local = || self.control_here(Reply::Control, proposal.clone());
@@ -121,7 +121,7 @@ impl Handle {
     ) -> Result<R, Unavailable> {
         let (sender, receiver) = oneshot::channel();
         self.send(Input::Write { token: reply(sender), proposal })?;
-        // A channel that closed without an answer: the node went away with the write inside.
+        // The channel closes without a reply if the node stops while the write is in flight.
         receiver.await.unwrap_or(Err(Unavailable::OutcomeUnknown { leadership_lost: false }))
     }
 
@@ -169,16 +169,16 @@ impl Handle {
         self.shared.log_full.load(Ordering::Relaxed)
     }
 
-    /// Asks for room for a body of `bytes`, before it is read. Hand the result to [`Self::write_admitted`].
+    /// Reserves memory for a body of `bytes` before it is read. Pass the result to [`Self::write_admitted`].
     /// # Errors
-    /// What a write would be refused with now: `GroupRestarting`, `WalDiskPressure`, `RaftUncommittedBackpressure`,
+    /// The error that a write would get now: `GroupRestarting`, `WalDiskPressure`, `RaftUncommittedBackpressure` or
     /// `IngressBodyBytesLimit`.
     pub fn admit(&self, bytes: u64) -> Result<Admission, Unavailable> {
         let shared = &self.shared;
         if shared.closing.load(Ordering::Relaxed) {
             return Err(Unavailable::GroupRestarting);
         }
-        // One without a body may be a delete, which makes room: that is judged where it is known.
+        // A request without a body may be a delete, which frees space. The shard checks that case.
         let full = shared.log_full.load(Ordering::Relaxed) || bytes > shared.log_room.load(Ordering::Relaxed);
         // In a cluster the leader decides, which may be another node.
         if bytes > 0 && full && self.forwarding().is_none() {
@@ -196,9 +196,9 @@ impl Handle {
         Ok(admission)
     }
 
-    /// Orders a write and applies it. The node's clock gives it its time.
+    /// Commits and applies a write, timestamped with the node's clock.
     /// # Errors
-    /// [`Unavailable`]: whether it applied, its variants say.
+    /// [`Unavailable`]. The variant says whether the write may have been applied.
     pub async fn write(&self, path: String, operation: Operation) -> Result<WriteAnswer, Unavailable> {
         let admission = self.admit(operation.body().len() as u64)?;
         self.write_admitted(path, operation, admission).await
@@ -223,19 +223,19 @@ impl Handle {
         Box::pin(self.routed(self.group(&path), Retry::WRITE, || Request::Write(proposal()), local)).await
     }
 
-    /// What `HEAD` tells, as of now at the earliest (linearizable).
+    /// A linearizable read of a stream's metadata, for `HEAD`.
     /// # Errors
-    /// `NoLeader` or that of a stopped group.
+    /// `NoLeader`, or the error of a stopped group.
     pub async fn head(&self, path: &str) -> Result<Result<Head, Refusal>, Unavailable> {
         let local =
             || self.query(|sender| Input::Head { token: Reply::Head(sender), path: path.to_owned(), at: self.wall() });
         self.routed(self.group(path), Retry::READ, || Request::Head(path.to_owned()), local).await
     }
 
-    /// Whether the group of a stream takes requests, as the shard's thread last said: asked before a body is read, so
-    /// that nobody sends one in vain.
+    /// Checks the last published state of a stream's group. Call it before reading a body, so that the client does not
+    /// upload in vain.
     /// # Errors
-    /// `NoLeader`, `GroupRestarting`, `HistoryPending`, `ApplyStopped`; nothing was proposed.
+    /// `NoLeader`, `GroupRestarting`, `HistoryPending` or `ApplyStopped`. Nothing was proposed.
     pub fn route(&self, path: &str) -> Result<(), Unavailable> {
         self.check_running()?;
         // Hashing the path is needless while every group serves.
@@ -245,9 +245,10 @@ impl Handle {
         self.shared.refusal(GroupId(self.group(path))).map_or(Ok(()), Err)
     }
 
-    /// The answer to a tokened keyed write that its head alone proves: a repeat or a key conflict.
+    /// The result of a keyed write with an incarnation ID, if its headers alone determine it: a duplicate or a key
+    /// conflict.
     /// # Errors
-    /// `NoLeader` or that of a stopped group.
+    /// `NoLeader`, or the error of a stopped group.
     pub async fn early(
         &self,
         path: &str,
@@ -268,8 +269,7 @@ impl Handle {
         self.query(|sender| Input::Pin { token: Reply::Pin(sender), group: GroupId(group) }).await
     }
 
-    /// The node, for the status page. Asks the shard and waits for it for a moment; if it is stuck,
-    /// what it last said.
+    /// The node's status. Waits briefly for the shard, and falls back to its last report if it is stuck.
     #[must_use]
     pub fn status(&self) -> Status {
         let (sender, receiver) = mpsc::channel();
@@ -280,7 +280,7 @@ impl Handle {
         self.shared.status()
     }
 
-    /// Whether the shard answers within `patience`; blocks for that long at the most.
+    /// Whether the shard responds within `patience`. Blocks for at most that long.
     #[must_use]
     pub fn answers(&self, patience: std::time::Duration) -> bool {
         let (sender, receiver) = mpsc::channel();
@@ -294,8 +294,8 @@ impl Handle {
         self.shared.is_ready()
     }
 
-    /// Waits until the node has stopped for good because its log or one of its threads failed, and says why. The process should end then:
-    /// only a restart, which recovers the log, can serve again.
+    /// Waits until the WAL or a thread fails, and returns the reason. The process should then exit: only a restart,
+    /// which recovers the WAL, lets it serve again.
     pub async fn failed(&self) -> String {
         let mut failed = self.shared.failed.subscribe();
         let reason = failed.wait_for(Option::is_some).await.map(|reason| reason.clone());

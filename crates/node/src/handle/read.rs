@@ -16,32 +16,31 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{SemaphorePermit, oneshot};
 
-/// Bytes of a read that are fetched by the task that asks; more goes to the threads for blocking work.
+/// Reads up to this size run on the calling task; larger ones go to the blocking pool.
 ///
-/// A read of this size from the page cache takes less time than handing it over and back.
+/// Reading this much from the page cache is faster than switching threads.
 pub(crate) const FETCH_INLINE_BYTES_MAX: u64 = 16 << 10;
 
-/// How long a read waits for a place among those that wait for the object store.
+/// How long a read waits for an object store permit.
 const COLD_PATIENCE: std::time::Duration = std::time::Duration::from_secs(5);
 
-/// Times that a read is located anew because its bytes moved meanwhile; each time means that a whole checkpoint ended
-/// between locating and fetching.
+/// Limit on retries of a read whose bytes were relocated. Each retry means that a checkpoint finished between locating
+/// and fetching.
 pub(crate) const RELOCATIONS_MAX: u32 = 16;
 
 impl Handle {
-    /// Reads bytes, and waits for them at the tail if the request says so. Those of a JSON stream end behind a message.
+    /// Reads bytes, waiting at the tail if the request asks for it. A JSON read ends at a message boundary.
     /// # Errors
-    /// `NoLeader`, `LiveReadsExhausted`, or that of a stopped group.
+    /// `NoLeader`, `LiveReadsExhausted`, or the error of a stopped group.
     pub async fn read(&self, request: ReadRequest) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
         self.read_begun(request, u64::MAX, Asker::NOBODY).await
     }
 
-    /// Begins a read: as [`Self::read`], but of an answer of more than `bytes` about so many are fetched, and not one of a
-    /// JSON stream, whose end depends on its bytes. All else of the answer is about the whole; `body` holds less than lies
-    /// between `start` and `next`, and the rest is read by further calls from where it ends.
+    /// As [`Self::read`], but fetches only about the first `bytes` of a large response. The other fields describe the
+    /// whole range from `start` to `next`; the caller reads the rest with further calls.
     ///
-    /// The bytes take room of the asker's share. Where damage is known, everything is fetched before anything is answered,
-    /// so that the answer can still name it.
+    /// Two cases are fetched in full: JSON streams, whose end depends on their bytes, and streams with known
+    /// corruption, so that the error can still be reported. The memory is charged to `asker`.
     /// # Errors
     /// As [`Self::read`].
     pub async fn read_begun(
@@ -57,7 +56,7 @@ impl Handle {
         }
     }
 
-    /// Cuts an answer behind its last message, or reads the rest of the one message that it begins.
+    /// Truncates a response after its last complete message, or reads the rest of its only message.
     async fn whole_messages(
         &self,
         path: String,
@@ -193,7 +192,7 @@ impl Handle {
             {
                 plan.cut(bytes);
             }
-            // What a wait found, or the tail as it was then, is what is located again.
+            // A retry locates the same range and does not wait again.
             if request.wait_ms.take().is_some() {
                 request.incarnation = Some(located.incarnation);
             }
@@ -229,7 +228,7 @@ impl Handle {
         Err(Unavailable::Internal("the data was relocated during every read attempt; try again".to_owned()))
     }
 
-    /// Puts damage of the log that a read met on the list of what is known. The group's next checkpoint meets it too.
+    /// Records WAL corruption that a read found. The group's next checkpoint will hit it too.
     pub(crate) fn note_log_damage(&self, group: u32, why: &str, stream: String, snapshot: bool, bytes: Range<u64>) {
         self.shared.storage.note(StorageFault {
             group,
@@ -253,8 +252,8 @@ impl Handle {
         fetched.unwrap_or_else(|error| Err(ReadError::Log(error.to_string())))
     }
 
-    /// A place among those that wait for the object store, if this read does: it may take long, and neither its memory nor
-    /// its thread may be missing to those that read the disk.
+    /// Takes a permit if this read needs the object store. Such reads can be slow, and must not starve local reads of
+    /// memory or threads.
     pub(crate) async fn cold_place(
         &self,
         plan: Option<&ReadPlan>,
@@ -272,7 +271,7 @@ impl Handle {
         }
     }
 
-    /// What a failed read is answered with.
+    /// Maps a read error to the caller's error.
     pub(crate) fn read_failed(&self, error: &ReadError) -> Unavailable {
         match error {
             ReadError::Unreachable { object, why } => {

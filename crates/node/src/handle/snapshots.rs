@@ -1,4 +1,4 @@
-//! Snapshots: their bytes pass through this node in pieces and are never whole in memory.
+//! Stream snapshots. Their bytes pass through in chunks and are never held in memory in full.
 
 use crate::api::StorageFault;
 use crate::api::{Unavailable, WriteAnswer};
@@ -17,7 +17,7 @@ use highwater_stream::{
 use std::ops::Range;
 use tokio::sync::oneshot;
 
-/// The digest of a snapshot: of the length of its content type, that, and its bytes.
+/// Hashes a snapshot: the length of its content type, the content type, and its bytes.
 #[derive(Debug, Clone)]
 pub struct SnapshotHasher(blake3::Hasher);
 
@@ -47,9 +47,9 @@ impl SnapshotHasher {
 pub struct PartsCommit {
     /// The stream.
     pub path: String,
-    /// Only of this history of it.
+    /// If set, the stream must have this incarnation ID.
     pub incarnation: Option<Incarnation>,
-    /// What names the snapshot.
+    /// The fields that identify the snapshot.
     pub head: SnapshotHead,
     /// The snapshot's own content type, normalised.
     pub content_type: String,
@@ -70,9 +70,9 @@ impl Handle {
         self.routed(self.group(path), Retry::READ, || Request::Snapshot(question.clone()), local).await
     }
 
-    /// What a publish of this name is answered with before its bytes are looked at; nothing if they decide.
+    /// The result of publishing this snapshot, if it is known without reading its bytes.
     /// # Errors
-    /// `NoLeader` or that of a stopped group.
+    /// `NoLeader`, or the error of a stopped group.
     pub async fn check_publish(
         &self,
         path: &str,
@@ -102,10 +102,10 @@ impl Handle {
         }
     }
 
-    /// Bytes of a part of a snapshot of the stream at `path`: those of `range` and at most 8 MiB, or fewer. None if the
-    /// part is gone, because another snapshot took the place of its own or the stream was removed.
+    /// Reads a prefix of `range`, at most 8 MiB, from a snapshot part. `None` if the snapshot was replaced or the
+    /// stream was deleted.
     /// # Errors
-    /// That of a stopped group, `StoredBytesDamaged`, or `Internal` for bytes that cannot be read.
+    /// The error of a stopped group, `StoredBytesDamaged`, or `Internal` if the bytes cannot be read.
     pub async fn read_part(&self, path: &str, object: u64, range: Range<u64>) -> Result<Option<Bytes>, Unavailable> {
         let request = || Request::ReadPart(path.to_owned(), object, range.clone());
         let chunk =
@@ -173,10 +173,10 @@ impl Handle {
         Err(Unavailable::Internal("the data was relocated during every read attempt; retry".to_owned()))
     }
 
-    /// Publishes a snapshot of staged parts: reads all of them from the disk, compares their digest with the stated one,
-    /// and only then proposes it. Goes on to its end even if nobody waits for the answer any more.
+    /// Publishes a snapshot from staged parts. Reads them all and verifies the digest before proposing. Runs to
+    /// completion even if the caller has gone.
     /// # Errors
-    /// `SnapshotCommitsBusy` and `SnapshotCommitInProgress` before anything is read; as [`Handle::write`].
+    /// `SnapshotCommitsBusy` or `SnapshotCommitInProgress` before anything is read; otherwise as [`Handle::write`].
     pub async fn commit_parts(&self, commit: PartsCommit) -> Result<Result<WriteAnswer, Refusal>, Unavailable> {
         let PartsCommit { path, incarnation, head, content_type, parts } = &commit;
         let request = || Request::CommitParts(path.clone(), *incarnation, *head, content_type.clone(), parts.clone());
@@ -212,14 +212,14 @@ impl Handle {
         self.write(commit.path, Operation::PublishSnapshot(publish)).await.map(Ok)
     }
 
-    /// Whether the parts, one behind the other, have the digest that the commit states.
+    /// Whether the concatenated parts have the digest that the commit states.
     async fn has_digest(&self, commit: &PartsCommit, parts: &[SnapshotPart]) -> Result<bool, Unavailable> {
         let mut hasher = SnapshotHasher::new(&commit.content_type);
         for part in parts {
             let mut at = 0;
             while at < part.length {
                 let Some(bytes) = self.read_part(&commit.path, part.object, at..part.length).await? else {
-                    // Gone meanwhile, for good: the apply finds that it is not staged before it looks at this.
+                    // The part was deleted meanwhile. Applying the commit reports that before it checks the digest.
                     return Ok(false);
                 };
                 at += bytes.len() as u64;
@@ -255,7 +255,7 @@ async fn hashed(mut hasher: SnapshotHasher, bytes: Bytes) -> Result<SnapshotHash
     tokio::task::spawn_blocking(work).await.map_err(|error| Unavailable::Internal(error.to_string()))
 }
 
-/// The core answers a question in its own kind.
+/// The error for a reply of the wrong kind, which the core never sends.
 fn other_kind() -> Unavailable {
     Unavailable::Internal("internal error: unexpected reply type".to_owned())
 }

@@ -1,4 +1,4 @@
-//! Whose an object store is.
+//! Records and checks which cluster owns an object store.
 
 use crate::data_dir::small_file::{checked, with_digest};
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use thiserror::Error;
 
-/// The object that says it.
+/// The name of the marker object.
 pub(crate) const NAME: &str = "highwater-cluster";
 const MAGIC: &[u8; 8] = b"HWBUCKET";
 const VERSION: u16 = 1;
@@ -32,7 +32,7 @@ pub(crate) struct Foreign {
 pub(crate) enum ClaimError {
     #[error(transparent)]
     Foreign(#[from] Foreign),
-    /// It was ours, and does not say so any more.
+    /// The marker object existed earlier and is now missing.
     #[error("{0} is missing its marker object {NAME}; check that the location is correct and mounted")]
     Gone(String),
     #[error("cannot read its marker object {NAME}: {0}")]
@@ -41,7 +41,7 @@ pub(crate) enum ClaimError {
     Tier(#[from] ColdError),
 }
 
-/// The cluster that an object store says it belongs to.
+/// The cluster ID in the marker object.
 pub(crate) fn owner(tier: &dyn ColdTier) -> Result<Option<String>, ClaimError> {
     match tier.read(NAME, 0, BYTES_MAX) {
         Err(ColdError::Missing) => Ok(None),
@@ -63,14 +63,14 @@ pub(crate) fn decode(bytes: &Bytes) -> Result<String, String> {
     Ok(cluster_id)
 }
 
-/// An object store that is asked whose it is before anything is written to it, and again when it misses something: a folder
-/// whose disk is not mounted has lost nothing.
+/// An object store whose owner is checked before the first write, and again whenever an object is missing. This keeps
+/// an unmounted disk from being mistaken for data loss.
 pub(crate) struct Claimed {
     tier: Arc<dyn ColdTier>,
     cluster_id: String,
-    /// Whether it was ours at one time.
+    /// Whether this cluster has ever claimed it.
     established: AtomicBool,
-    /// Whether it is now, as far as is known.
+    /// Whether the last check found this cluster's marker.
     ours: AtomicBool,
 }
 
@@ -79,7 +79,7 @@ impl Claimed {
         Self { tier, cluster_id, established: AtomicBool::new(established), ours: AtomicBool::new(false) }
     }
 
-    /// Finds that it is this cluster's, or makes it so if it is nobody's and was never ours.
+    /// Verifies that this cluster owns the store. Claims it if it has no marker and was never claimed before.
     pub fn claim(&self) -> Result<(), ClaimError> {
         let place = || self.tier.place();
         let mut found = owner(&*self.tier)?;
@@ -110,7 +110,7 @@ impl Claimed {
         self.ours.load(Ordering::Relaxed)
     }
 
-    /// Nothing is written to one that was not found to be ours.
+    /// Fails unless this cluster owns the store. Called before writes.
     fn check(&self) -> Result<(), ColdError> {
         if self.is_ours() {
             return Ok(());

@@ -1,4 +1,4 @@
-//! The file that says under which name a data directory writes to its object store (`docs/formats/cold.md`).
+//! The file with the generation ID under which a data directory writes to its object store (`docs/formats/cold.md`).
 
 use crate::data_dir::OpenError;
 use crate::data_dir::small_file::{checked, with_digest};
@@ -17,11 +17,11 @@ const MAGIC: &[u8; 8] = b"HWLIFE\0\0";
 const VERSION: u16 = 1;
 const FILE_BYTES: usize = 8 + 2 + 8 + 8 + 1 + blake3::OUT_LEN;
 
-/// A life of a data directory.
+/// One generation of a data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LifeFile {
     pub life: Life,
-    /// The nonce of the mark of a restore for which it was drawn; 0 if for none.
+    /// The nonce of the restore marker that started this generation, or 0.
     pub mark: u64,
     /// Whether the object store was once known to be this cluster's.
     pub established: bool,
@@ -53,7 +53,7 @@ impl LifeFile {
         Self::decode(bytes.into()).map(Some).map_err(refused)
     }
 
-    /// Puts this in place of the directory's file, at once and durably.
+    /// Replaces the directory's file atomically and durably.
     pub fn write(&self, disk: &dyn Disk, data: &Path) -> io::Result<()> {
         let temporary = data.join(NAME_TEMPORARY);
         let file = disk.open(&temporary, OpenMode::Create)?;

@@ -1,7 +1,7 @@
-//! The object store of a node: whose it is, what of the data directory may go there, and how it does.
+//! The node's object store: ownership, generation ID and status.
 //!
-//! The stores know how a file moves (`highwater_store::cold`); here is what belongs to the directory as a whole: the life
-//! under whose name it writes, the object that says whose the place is, and what the status tells.
+//! `highwater_store::cold` moves individual files. This module holds the state that applies to the whole data
+//! directory.
 
 mod claim;
 mod generation;
@@ -23,21 +23,21 @@ use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-/// How long a start waits to hear whose the object store is. One that does not say so keeps no server from starting.
+/// How long startup waits for the ownership check. An unreachable object store does not prevent a start.
 const CLAIM_PATIENCE: Duration = Duration::from_secs(5);
 
 /// The object store of an open directory.
 #[derive(Clone)]
 pub(crate) struct Cold {
-    /// Asks the object store, and knows whether it is the one that it was.
+    /// The object store, with its ownership check.
     pub tier: Arc<Claimed>,
-    /// Under which this directory writes now.
+    /// The generation ID for new objects.
     pub life: Life,
 }
 
-/// Whose an object store is, found without opening a data directory; for `check-config`.
+/// Reads an object store's owner without opening the data directory, for `check-config`.
 /// # Errors
-/// That of another cluster, or that it does not answer.
+/// If it belongs to another cluster or is unreachable.
 pub fn probe(options: &ColdOptions, disk: &dyn Disk, data: &Path) -> Result<Option<String>, String> {
     let found = claim::owner(&*options.store.0).map_err(|error| error.to_string())?;
     let cluster = ClusterFile::read(disk, data).ok().flatten();
@@ -50,9 +50,10 @@ pub fn probe(options: &ColdOptions, disk: &dyn Disk, data: &Path) -> Result<Opti
     }
 }
 
-/// Finds whose the object store is, and under which life the directory writes. The caller holds the directory's lock.
+/// Checks the object store's owner and loads the generation ID. The caller must hold the directory's lock.
 /// # Errors
-/// `ObjectStore` if it is another cluster's, or if none is set and files are there; the life file's, or the system's.
+/// `ObjectStore` if it belongs to another cluster, or if files were offloaded and none is configured. Otherwise, an
+/// invalid generation file or an I/O error.
 pub(crate) fn open(
     config: &Config,
     disk: &Arc<dyn Disk>,
@@ -69,7 +70,8 @@ pub(crate) fn open(
     let mark = mark.map_or(0, |mark| mark.nonce);
     let mut file = known.clone().unwrap_or_else(|| LifeFile::draw(mark, false, random));
     if mark != 0 && file.mark != mark {
-        // The newer life may have written there since: from here on the two have nothing in common.
+        // The original directory may have written more objects since the backup. A new generation avoids name
+        // collisions.
         file = LifeFile::draw(mark, file.established, random);
     }
     let tier = Arc::new(Claimed::new(Arc::clone(&options.store.0), cluster.cluster_id.clone(), file.established));
@@ -82,12 +84,12 @@ pub(crate) fn open(
     Ok(Some(Cold { tier, life: file.life }))
 }
 
-/// Claims the object store, without waiting for long; whether it answered.
+/// Claims the object store, with a timeout. Returns whether it responded.
 fn claim_patiently(tier: &Arc<Claimed>) -> Result<bool, OpenError> {
     let (sender, receiver) = mpsc::channel();
     let asked = Arc::clone(tier);
     let ask = move || {
-        // Whoever asked may have gone on.
+        // The caller may have timed out.
         drop(sender.send(asked.claim()));
     };
     let spawned = std::thread::Builder::new().name("object-store".to_owned()).spawn(ask);
@@ -106,7 +108,7 @@ fn claim_patiently(tier: &Arc<Claimed>) -> Result<bool, OpenError> {
     }
 }
 
-/// Without an object store, no file may be in one.
+/// Fails if any file was offloaded. Used when no object store is configured.
 pub(crate) fn check_none_away(disk: &dyn Disk, data: &Path) -> Result<(), OpenError> {
     let root = data.join("store");
     let names = disk.list(&root).map_err(|error| OpenError::Io { path: root.clone(), error })?;

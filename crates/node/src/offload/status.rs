@@ -1,4 +1,4 @@
-//! What a node tells of its object store.
+//! The object store's status.
 
 use crate::api::ColdStatus;
 use highwater_store::Life;
@@ -22,12 +22,12 @@ impl Standing {
         self.lock().clone()
     }
 
-    /// A look at all files ended, and did all that it wanted to; whether something had failed before.
+    /// Records a successful pass. Returns whether offloading had been failing.
     pub fn succeeded(&self) -> bool {
         self.lock().failing_since_ms.take().is_some()
     }
 
-    /// Something failed; whether nothing had before.
+    /// Records a failure. Returns whether it is the first in a row.
     pub fn failed(&self, wall_ms: u64, error: &str) -> bool {
         let mut status = self.lock();
         status.moves_failed += 1;

@@ -1,17 +1,17 @@
-//! When a group's state and bytes move from the log into its own files.
+//! Tracks a group's checkpoints, which move its state and data from the WAL into its own files.
 
 use highwater_store::CheckpointError;
 use highwater_wal::Location;
 
-/// Milliseconds before a checkpoint that failed is tried again: long enough not to burn a full disk's time, short
-/// enough that a disk with space again is used at once.
+/// Milliseconds before a failed checkpoint is retried. This avoids spinning on a full disk, yet uses freed space
+/// promptly.
 const RETRY_MS: u64 = 1_000;
 
-/// What a checkpoint under way covers.
+/// What the running checkpoint covers.
 struct Running {
     /// Where replay begins after it.
     position: u64,
-    /// Bytes of frames that it was begun for; they count again if it fails.
+    /// The frame bytes that it covers. They are counted again if it fails.
     logged_bytes: u64,
 }
 
@@ -21,28 +21,28 @@ pub(crate) struct CheckpointState {
     running: Option<Running>,
     /// Bytes of frames since the last checkpoint began.
     pub logged_bytes: u64,
-    /// Segment of the first frame that only a finished checkpoint makes superfluous.
+    /// The segment of the oldest frame that no finished checkpoint covers.
     segment_oldest: Option<u64>,
     /// The same for frames since the running checkpoint began, which it does not cover.
     segment_oldest_next: Option<u64>,
     /// Monotonic milliseconds before which no checkpoint begins.
     not_before: u64,
-    /// Whether the last one failed, to say it once.
+    /// Whether the last checkpoint failed, so that a run of failures is logged once.
     failing: bool,
-    /// What the last ones met that no later one will find otherwise.
+    /// Corruption that the latest checkpoints hit, and that a retry will hit again.
     damage: Option<Damage>,
 }
 
-/// Damage that keeps a group from making a checkpoint.
+/// Corruption that prevents a group's checkpoints.
 struct Damage {
-    /// Attempts in a row that met it.
+    /// Consecutive attempts that hit it.
     attempts: u32,
-    /// Whether it is the log's.
+    /// Whether it is in the WAL.
     of_log: bool,
     reason: String,
 }
 
-/// Attempts that must meet damage in the log before it is believed: a read may also fail once.
+/// Attempts that must hit WAL corruption before it counts as permanent, since a read error may be transient.
 const DAMAGED_ATTEMPTS: u32 = 2;
 
 impl CheckpointState {
@@ -92,11 +92,10 @@ impl CheckpointState {
         self.not_before = monotonic;
     }
 
-    /// Why the group must stop, if it must. `behind` says whether its part of the log is in the way of others.
+    /// Why the group must stop, if it must. `behind` says whether it keeps WAL space that other groups need.
     ///
-    /// What the log alone holds and does not give back is lost to this node: a group that went on would acknowledge writes
-    /// that no restart finds, since none believes such a log. One whose files are damaged goes on until the log is needed,
-    /// so that its streams can be copied.
+    /// WAL corruption stops the group: recovery rejects such a log, so further acknowledged writes would be lost at a
+    /// restart. A group with corrupt store files runs until its WAL space is needed, so that its streams can be copied.
     pub fn doom(&self, behind: bool) -> Option<String> {
         let Damage { attempts, of_log, reason } = self.damage.as_ref()?;
         (behind || *of_log && *attempts >= DAMAGED_ATTEMPTS).then(|| reason.clone())

@@ -1,4 +1,4 @@
-//! What goes into a shard's core and what comes out of it.
+//! The inputs and outputs of the shard core.
 
 use super::job::{Job, JobDone};
 use super::load::Load;
@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The moment of an input.
+/// The time of an input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Now {
     /// Monotonic milliseconds, for waits and deadlines.
@@ -33,9 +33,9 @@ pub struct Now {
     pub wall: Millis,
 }
 
-/// Who waits for an answer: a channel in production, a number in the simulator.
+/// A reply handle: a channel in production, a number in the simulator.
 pub trait Token {
-    /// Whether nobody waits any more. A waiting read is then dropped.
+    /// Whether the caller has gone. Its waiting read is then dropped.
     fn abandoned(&self) -> bool {
         false
     }
@@ -46,27 +46,27 @@ impl Token for u64 {}
 /// Which group a write is for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Place {
-    /// That of the stream at a path.
+    /// The group of the stream at this path.
     Stream(String),
     /// The control group.
     Control,
 }
 
-/// A write as it is proposed: a command, encoded behind the room for an entry's header.
+/// An encoded command, preceded by space for the entry header.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Proposal {
-    /// Whose it is.
+    /// The target group.
     pub place: Place,
     /// The record.
     #[serde(with = "wire::bytes")]
     pub record: Vec<u8>,
-    /// Whether it may use what a full log keeps back: a delete and its like, which make room, and what a key is revoked
-    /// with.
+    /// Whether it may use the WAL's reserve. True for operations that free space, such as deletes, and for key
+    /// revocation.
     pub makes_room: bool,
 }
 
 impl Proposal {
-    /// Encodes a write. Done by whoever asks, so that the shard's thread copies no body.
+    /// Encodes a write. This runs in the caller, so that the shard never copies a body.
     #[must_use]
     pub fn new(at: Millis, path: String, operation: Operation) -> Self {
         let makes_room = matches!(
@@ -183,53 +183,53 @@ pub struct Routes {
     pub addresses: BTreeMap<u64, String>,
 }
 
-/// What a shard's core is told.
+/// An input to the shard core.
 #[derive(Debug)]
 pub enum Input<T> {
-    /// Order a write and apply it; answered with [`Answer::Write`], or [`Answer::Control`] for the control plane.
+    /// Commit and apply a write. The reply is [`Answer::Write`], or [`Answer::Control`] for the control plane.
     Write {
-        /// Who waits.
+        /// The reply handle.
         token: T,
         /// The write.
         proposal: Proposal,
     },
-    /// What is known about a stream; answered with [`Answer::Head`].
+    /// Read a stream's metadata. The reply is [`Answer::Head`].
     Head {
-        /// Who waits.
+        /// The reply handle.
         token: T,
         /// The stream.
         path: String,
-        /// The time for which it is asked.
+        /// The time of the request.
         at: Millis,
     },
-    /// A range of a stream; answered with [`Answer::Read`].
+    /// Read a range of a stream. The reply is [`Answer::Read`].
     Read {
-        /// Who waits.
+        /// The reply handle.
         token: T,
         /// What to read.
         request: ReadRequest,
     },
-    /// A keyed write's early answer; answered with [`Answer::Early`].
+    /// Check a keyed write before its body is read. The reply is [`Answer::Early`].
     Early {
-        /// Who waits.
+        /// The reply handle.
         token: T,
         /// The stream.
         path: String,
-        /// Its token, as the write states it.
+        /// The incarnation ID that the write expects.
         incarnation: Incarnation,
         /// The write's key.
         key: ProducerKey,
     },
-    /// A question about a snapshot; answered with [`Answer::Snapshot`].
+    /// Query a snapshot. The reply is [`Answer::Snapshot`].
     Snapshot {
-        /// Who waits.
+        /// The reply handle.
         token: T,
-        /// What is asked.
+        /// The query.
         question: SnapshotQuestion,
     },
-    /// Where bytes of a snapshot's part lie; answered with [`Answer::Located`].
+    /// Locate bytes of a snapshot part. The reply is [`Answer::Located`].
     Locate {
-        /// Who waits.
+        /// The reply handle.
         token: T,
         /// The stream, which decides the group.
         path: String,
@@ -238,40 +238,40 @@ pub enum Input<T> {
         /// Which bytes of it.
         range: Range<u64>,
     },
-    /// The log's word on the frames of the one [`Output::Append`] under way.
+    /// The result of the [`Output::Append`] in flight.
     Appended(Result<Vec<Location>, AppendError>),
-    /// A checkpoint's end.
+    /// A checkpoint finished.
     Checkpointed {
-        /// Whose it was.
+        /// The group.
         group: GroupId,
-        /// What became of it.
+        /// The result.
         result: Result<CheckpointDone, CheckpointError>,
     },
-    /// A checkpoint of a group, kept while it is copied; answered with [`Answer::Pin`] once there is a fresh one.
+    /// Pin a fresh checkpoint of a group for copying. The reply is [`Answer::Pin`].
     Pin {
-        /// Who waits.
+        /// The reply handle.
         token: T,
         /// The group.
         group: GroupId,
     },
-    /// What a trip to a group's index found.
+    /// An index lookup finished.
     Loaded {
-        /// Whose it was.
+        /// The group.
         group: GroupId,
-        /// What became of it.
+        /// The result.
         result: Result<Vec<Found>, LookupError>,
         /// Microseconds that it took.
         took_us: u64,
     },
-    /// Bytes of file that the log can still take, if the disk has no space for a further segment.
+    /// The file space left in the WAL, if the disk cannot hold another segment.
     LogRoom(Option<u64>),
-    /// A thread that the node cannot do without is gone: nothing can be acknowledged any more.
+    /// An essential thread has ended. No more writes can be acknowledged.
     Failed(String),
     /// A tenth of a second has passed.
     Tick,
-    /// A request about a queue; answered with [`Answer::Queue`].
+    /// A queue request. The reply is [`Answer::Queue`].
     Queue {
-        /// Who waits.
+        /// The reply handle.
         token: T,
         /// The spool's number.
         spool: u32,
@@ -290,7 +290,7 @@ pub enum Input<T> {
     Leave,
     /// As [`Input::Pin`], for a replica that needs a snapshot. The group need not have a quorum.
     Export {
-        /// Who waits.
+        /// The reply handle.
         token: T,
         /// The partition.
         group: GroupId,
@@ -315,32 +315,31 @@ impl<T> Input<T> {
     }
 }
 
-/// What a shard's core wants done.
+/// An action that the shard core's driver must perform.
 pub enum Output<T> {
-    /// Answer a request.
+    /// Send a reply.
     Answer(T, Answer),
-    /// Make these frames durable, as one batch, and say so with [`Input::Appended`]. One at a time.
+    /// Make these frames durable as one batch, then report [`Input::Appended`]. At most one is in flight.
     Append(Vec<Frame>),
-    /// Tell the front ends what the control plane knows now, before any answer that comes out with this.
+    /// Publish the control plane's state to the front ends, before any reply of the same turn.
     Publish(Arc<highwater_control::View>),
     /// Run a checkpoint, away from the shard's thread. One at a time.
     Checkpoint(GroupId, Checkpoint),
-    /// Look up what a group wants in memory, away from the shard's thread, and say so with [`Input::Loaded`]. One at a time of
-    /// each group.
+    /// Run an index lookup off the shard's thread, then report [`Input::Loaded`]. At most one per group is in flight.
     Load(GroupId, Load),
-    /// Delete data files that nothing names any more, by dropping this where I/O is done.
+    /// Delete unreferenced data files, by dropping this on an I/O thread.
     Reclaim(Reclaim),
-    /// Tell the log that an owner needs nothing below a position.
+    /// Release an owner's WAL frames below a position.
     Release(OwnerId, u64),
-    /// Tell the log that an owner releases nothing any more, so that it holds nobody up for its sake.
+    /// Notify the WAL that an owner will release nothing more, so that it does not block the others.
     Abandon(OwnerId),
-    /// Every group has recorded the new history of a restored directory: remove its mark, away from the shard's thread.
+    /// Every group has recorded its new history. Remove the restore marker, off the shard's thread.
     HistoryRecorded,
     /// The log or a thread failed: nothing will be acknowledged any more. Stop the node.
     Failed(String),
     /// Send a packet to a node.
     Send(u64, Packet),
-    /// Tell the front ends where requests go, before any answer that comes out with this.
+    /// Publish the routes to the front ends, before any reply of the same turn.
     Routes(Arc<Routes>),
     /// The published keys are too old to use.
     Unpublish,
@@ -354,7 +353,7 @@ pub enum Output<T> {
     ClockJump(Option<ClockJump>),
 }
 
-/// An answer to a request.
+/// The reply to a request.
 #[derive(Debug)]
 pub enum Answer {
     /// To a write.
@@ -365,13 +364,13 @@ pub enum Answer {
     Head(Result<Result<Head, Refusal>, Unavailable>),
     /// To a read: where the bytes are.
     Read(Result<Result<ReadLocated, Refusal>, Unavailable>),
-    /// To a question about a snapshot.
+    /// To a snapshot query.
     Snapshot(Result<Result<SnapshotAnswer, Refusal>, Unavailable>),
-    /// Where bytes of a part lie.
+    /// The location of a snapshot part's bytes.
     Located(Result<ObjectLocated, Unavailable>),
-    /// To an early answer.
+    /// To the early check of a keyed write.
     Early(Result<Option<WriteAnswer>, Unavailable>),
-    /// To one who wants to copy a group: its checkpoint.
+    /// To a pin request: the pinned checkpoint.
     Pin(Result<Pin, Unavailable>),
     /// To a request about a queue.
     Queue(Result<crate::api::queue::QueueLocated, Unavailable>),
@@ -382,15 +381,15 @@ pub enum Answer {
 /// A read whose bytes are located and not yet fetched.
 #[derive(Debug)]
 pub struct ReadLocated {
-    /// Whose store holds them.
+    /// The group that stores the bytes.
     pub group: GroupId,
-    /// Where they lie; absent if there are none to read.
+    /// The blocks to read; `None` if there are none.
     pub plan: Option<ReadPlan>,
     /// Where the read begins.
     pub start: Offset,
     /// Where it ends.
     pub next: Offset,
-    /// The stream's token.
+    /// The stream's incarnation ID.
     pub incarnation: Incarnation,
     /// Its content type.
     pub content_type: String,
@@ -398,9 +397,9 @@ pub struct ReadLocated {
     pub up_to_date: bool,
     /// Whether `next` is the end of a closed stream.
     pub closed: bool,
-    /// Whether the read waited and nothing came.
+    /// Whether the read waited and no data arrived.
     pub timed_out: bool,
-    /// Whether the plan begins with the byte in front of `start`, which tells whether that is between two messages.
+    /// Whether the plan includes the byte before `start`, which shows whether `start` is a message boundary.
     pub led: bool,
 }
 

@@ -101,7 +101,7 @@ pub(crate) struct Journal {
     released: u64,
     applied: u64,
     unapplied: VecDeque<Stored>,
-    /// Whether applied entries are retained. A single node has nobody to send them to.
+    /// Whether applied entries are retained. A single node has no followers that need them.
     pub retains: bool,
     pub retained: Arc<Retained>,
     /// Checksums of the applied entries.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use highwater_store::{Found, Lookup, LookupError};
 use std::collections::BTreeSet;
 
-/// A trip to a group's index.
+/// A batch of lookups in a group's index.
 #[derive(Debug)]
 pub struct Load {
     pub(crate) keys: Vec<u64>,
@@ -14,9 +14,9 @@ pub struct Load {
 }
 
 impl Load {
-    /// Finds what is wanted and what it leads to. Blocks on the disk; for any thread.
+    /// Loads the keys and the records that they refer to. Blocks on the disk; may run on any thread.
     /// # Errors
-    /// The disk's, or what is wrong with the index.
+    /// An I/O error, or a corrupt index.
     pub fn run(self) -> Result<Vec<Found>, LookupError> {
         let mut found = self.lookup.find(&self.keys)?;
         let led = |found: &Found| found.state().map(|state| (self.links)(found.key(), state));

@@ -1,16 +1,16 @@
-//! What the shard knows of all its groups together, so that a turn that concerns one of them looks at no other.
+//! Cached aggregates over all groups, so that a turn touches only the groups that it concerns.
 //!
-//! There are few groups, but each lies somewhere else in memory, and after a sync nothing of it is in the processor's
-//! caches: to ask every group in every turn cost a lone write more than its own group did.
+//! After a sync, the groups' state is no longer in the CPU caches. Visiting every group in every turn would cost a
+//! single write more than processing its own group.
 
 use super::{ShardCore, Slot, Token};
 use crate::api::GroupState;
 
-/// Of all groups together, as long as nothing is stale.
+/// Aggregates over all groups. Valid unless `stale` is set.
 pub(super) struct Noted {
-    /// What follows may have changed: it is looked up anew.
+    /// The values must be recomputed.
     stale: bool,
-    /// Readers that wait, and when the first of them gives up.
+    /// The number of waiting readers, and their earliest deadline.
     waiting: usize,
     deadline: Option<u64>,
     /// Groups that do not serve yet.
@@ -19,11 +19,11 @@ pub(super) struct Noted {
     segment_oldest: Option<u64>,
     /// A checkpoint may be due.
     checkpoint_due: bool,
-    /// Bytes of frames since that was last looked at.
+    /// Frame bytes logged since the last check for a due checkpoint.
     logged_bytes: u64,
 }
 
-/// A shard looks for a checkpoint at every tick, and whenever this share of the bytes that start one was written.
+/// A shard checks for a due checkpoint at every tick, and this many times per checkpoint threshold of bytes written.
 const LOOKS: u64 = 16;
 
 impl Default for Noted {
@@ -41,17 +41,17 @@ impl Default for Noted {
 }
 
 impl Noted {
-    /// Something other than a write or a read of one group came.
+    /// Invalidates everything, after an input other than a single group's write or read.
     pub fn forget(&mut self) {
         (self.stale, self.checkpoint_due) = (true, true);
     }
 
-    /// A group's readers, or its state, are not what they were.
+    /// Invalidates the aggregates after a group's readers or state changed.
     pub fn changed(&mut self) {
         self.stale = true;
     }
 
-    /// Frames came to lie in the log; `rolled` says whether a segment began with them.
+    /// Records frames appended to the WAL. `rolled` says whether they began a new segment.
     pub fn logged(&mut self, segment_first: Option<u64>, bytes: u64, rolled: bool, checkpoint_bytes: u64) {
         self.segment_oldest = self.segment_oldest.or(segment_first);
         self.logged_bytes += bytes;
@@ -60,14 +60,14 @@ impl Noted {
         }
     }
 
-    /// Whether a checkpoint may be due; until something changes, it is looked for once.
+    /// Whether a checkpoint may be due. Returns true once per change.
     pub fn take_checkpoint_due(&mut self) -> bool {
         std::mem::take(&mut self.checkpoint_due)
     }
 }
 
 impl<T: Token> ShardCore<T> {
-    /// Looks up what is stale.
+    /// Recomputes stale aggregates.
     pub(super) fn note(&mut self) {
         if self.noted.stale {
             let (waiting, deadline) = (self.count_live_reads(), self.find_deadline());
@@ -82,7 +82,7 @@ impl<T: Token> ShardCore<T> {
         if self.noted.stale { self.count_live_reads() } else { self.noted.waiting }
     }
 
-    /// Monotonic milliseconds at which a turn is due even if nothing comes.
+    /// The monotonic time in milliseconds at which a turn is due even without input.
     #[must_use]
     pub fn deadline(&self) -> Option<u64> {
         if self.noted.stale { self.find_deadline() } else { self.noted.deadline }
@@ -114,7 +114,7 @@ impl<T: Token> ShardCore<T> {
     }
 
     fn find_segment_oldest(&self) -> Option<u64> {
-        // The others' segments are set aside when they are in the way.
+        // Stopped groups do not count: the WAL sets their segments aside when it needs the space.
         self.going_on().filter_map(|group| group.checkpoint.segment_oldest()).min()
     }
 }

@@ -1,17 +1,17 @@
-//! Whether there is room for a write: in memory, in the log's bound, on the disk.
+//! Admission control for writes: memory, the WAL's size limit and disk space.
 
 use super::{ShardCore, Token};
 use crate::api::Unavailable;
 use crate::api::config::frame_bytes_max;
 use highwater_queue::Request;
 
-/// Bytes of file that a batch with so many bytes of records takes at most: the marks and headers, and whole pages.
+/// An upper bound on the file space for a batch with `bytes` of records, including headers and page padding.
 const fn laid_out_bytes(bytes: u64) -> u64 {
     bytes + bytes / 64 + 2 * 4_096
 }
 
 impl<T: Token> ShardCore<T> {
-    /// What a write of `bytes` is refused with now, if it is. One that makes room may use the log's reserve.
+    /// The error that a write of `bytes` would get now, if any. A write that frees space may use the WAL's reserve.
     #[must_use]
     pub fn pressure(&self, bytes: u64, makes_room: bool) -> Option<Unavailable> {
         if self.failed.is_some() {
@@ -64,26 +64,26 @@ impl<T: Token> ShardCore<T> {
         self.log_refuses(0, false)
     }
 
-    /// Bytes of the largest write that the log has room for behind what is in flight, where the disk bounds it.
+    /// The largest write that fits into the WAL after those in flight, if disk space is the limit.
     #[must_use]
     pub fn log_room(&self) -> Option<u64> {
         let taken = laid_out_bytes(self.uncommitted_bytes) + self.reserve_bytes(false);
         self.log_room.map(|room| room.saturating_sub(taken) / 65 * 64)
     }
 
-    /// Whether the log may have no room for what is in flight and `bytes` more: nothing of that is proposed then, so
-    /// that it is an answer and not a wait.
+    /// Whether the WAL may lack space for the writes in flight plus `bytes`. Such a write is rejected before it is
+    /// proposed, so the client gets an error instead of a stall.
     fn log_refuses(&self, bytes: u64, makes_room: bool) -> bool {
-        // Of the bound, two segments stay free for what is already proposed and for the groups' own records. A delete
-        // is smaller than any of these, and leaves one.
+        // Keep two segments free for writes already proposed and for internal records. A delete is small, and may use
+        // one of them.
         let segments = if makes_room { 1 } else { 2 };
         let bound = self.log_bytes() + segments * self.options.wal_segment_bytes > self.options.wal_bytes_max;
         let needed = laid_out_bytes(self.uncommitted_bytes + bytes) + self.reserve_bytes(makes_room);
         self.full.is_some() || bound || self.log_room.is_some_and(|room| needed > room)
     }
 
-    /// Bytes of the last segment that a full disk has room for and that a write must leave: an eighth for deletes, of
-    /// which they leave an eighth for the groups' own records.
+    /// The part of the last segment that a write must leave free on a full disk. An eighth is reserved for deletes, and
+    /// an eighth of that for internal records.
     fn reserve_bytes(&self, makes_room: bool) -> u64 {
         self.options.wal_segment_bytes / if makes_room { 64 } else { 8 }
     }

@@ -4,8 +4,8 @@ use super::{Full, Now, Output, Pending, ShardCore, Slot, Token};
 use crate::api::Unavailable;
 use highwater_wal::{AppendError, Location};
 
-/// Ticks that a full log keeps proposed writes waiting before they are told that their outcome is unknown: five
-/// seconds, half of what a client waits without progress.
+/// Ticks that proposed writes wait on a full WAL before they fail with an unknown outcome. Five seconds is half of a
+/// client's stall timeout.
 const FULL_TICKS_MAX: u64 = 50;
 
 /// A batch of this many frames is applied while the disk syncs the next one. For a smaller one, a second pass over the
@@ -78,8 +78,7 @@ impl<T: Token> ShardCore<T> {
         }
     }
 
-    /// The log cannot be believed any more, or nobody is there to do its work: what is in flight may or may not be
-    /// durable.
+    /// Fails the node after the WAL or a worker thread has failed. Writes in flight may or may not be durable.
     pub(super) fn fail(&mut self, reason: String, out: &mut Vec<Output<T>>) {
         if self.failed.is_some() {
             return;
@@ -92,7 +91,8 @@ impl<T: Token> ShardCore<T> {
         out.push(Output::Failed(reason));
     }
 
-    /// Hands a batch over again that had found no space; once at a time, or a later batch would be taken for it.
+    /// Resubmits the batch that found no space. Only one retry is in flight, or its result could be mistaken for a
+    /// later batch's.
     pub(super) fn retry(&mut self, out: &mut Vec<Output<T>>) {
         if let (Some(full), Some(batch)) = (&mut self.full, &self.in_flight)
             && !std::mem::replace(&mut full.asked_again, true)
@@ -101,8 +101,8 @@ impl<T: Token> ShardCore<T> {
         }
     }
 
-    /// Tells those who have waited long enough for a full log that they may not learn the outcome here. Their entries
-    /// stay proposed, and are applied once there is space.
+    /// Reports an unknown outcome to writers that have waited too long on a full WAL. Their entries stay proposed, and
+    /// are applied once there is space.
     pub(super) fn give_up_waiting(&mut self, out: &mut Vec<Output<T>>) {
         if self.full.is_none_or(|full| self.ticks - full.since_tick < FULL_TICKS_MAX) {
             return;

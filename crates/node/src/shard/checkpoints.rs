@@ -6,8 +6,8 @@ use highwater_consensus::Batch;
 use highwater_store::{CheckpointDone, CheckpointError};
 
 impl<T: Token> ShardCore<T> {
-    /// Begins at most one checkpoint: of the group that pins the oldest segment if the log has moved far enough
-    /// or is half full, else of the one with most in the log once all have enough.
+    /// Begins at most one checkpoint. Picks the group that pins the oldest segment if the WAL has advanced far enough
+    /// or is half full. Otherwise picks the group with the most WAL bytes, once the total reaches the threshold.
     pub(super) fn begin_checkpoint(&mut self, now: Now, out: &mut Vec<Output<T>>) {
         if self.checkpoint_running.is_some() || self.failed.is_some() {
             return;
@@ -25,11 +25,11 @@ impl<T: Token> ShardCore<T> {
                 || self.full.is_some()
                 || span * self.options.wal_segment_bytes > self.options.wal_bytes_max / 2
         });
-        // Only of those that may begin: one whose checkpoint just failed does not make the others hurry.
+        // Count only eligible groups, so that one whose checkpoint just failed does not trigger the others'.
         let logged: u64 = ready().map(|g| g.checkpoint.logged_bytes).sum();
         let largest = ready().filter(|g| g.checkpoint.logged_bytes > 0).max_by_key(|g| g.checkpoint.logged_bytes);
         let due = if logged >= bytes_max { largest.map(|g| g.id) } else { None };
-        // A full disk has room for the smallest one first: what was deleted is given back by it.
+        // On a full disk the smallest checkpoint is the most likely to fit, and it reclaims deleted data.
         let smallest = ready().filter(|g| g.checkpoint.logged_bytes > 0).min_by_key(|g| g.store.unmoved_bytes());
         let due = if self.log_room.is_some() { smallest.map(|g| g.id) } else { due };
         let pressed = || {
@@ -47,7 +47,7 @@ impl<T: Token> ShardCore<T> {
                 let spools = reclaim.then(ready)?.filter(|g| g.id.0 > self.groups() && g.checkpoint.logged_bytes > 0);
                 spools.max_by_key(|g| g.checkpoint.logged_bytes).map(|g| g.id)
             });
-        // Only when nothing else is due: what it gives back waits better than the log does.
+        // Compact only when no other checkpoint is due: releasing the WAL is more urgent.
         let compacting = if urgent.is_none() { self.compaction_wanted(now) } else { None };
         let Some(id) = urgent.or(compacting) else { return };
         let bytes_max = if compacting.is_some() { self.compaction.begun() } else { 0 };
@@ -60,7 +60,7 @@ impl<T: Token> ShardCore<T> {
         }
     }
 
-    /// Stops a group that damage keeps from ever making a checkpoint again, before the log fills up behind it.
+    /// Stops a group that can never checkpoint again because of corruption, before it makes the WAL fill up.
     fn stop_doomed(&mut self, number: u32, out: &mut Vec<Output<T>>) {
         let (newest, options) = (self.segment_newest, &self.options);
         let Some(group) = self.running(number) else { return };
@@ -80,7 +80,7 @@ impl<T: Token> ShardCore<T> {
     ) {
         self.checkpoint_running = None;
         self.compaction.ended(&self.options, now, &result);
-        // What it stored may leave memory.
+        // The checkpointed records can now be evicted.
         self.dirty.insert(number);
         if let Some(service) = self.slots.get_mut(&number).and_then(Slot::service_mut) {
             if result.is_ok() {

@@ -1,4 +1,4 @@
-//! When a group's mostly dead files are emptied.
+//! Schedules the compaction of mostly dead data files.
 
 use super::{Now, ShardCore, ShardOptions, Token};
 use highwater_base::GroupId;
@@ -9,11 +9,11 @@ use highwater_store::{CheckpointDone, CheckpointError};
 /// Other groups' checkpoints wait for it: at 100 MB/s a sixth of a second.
 const STEP_BYTES: u64 = 16 << 20;
 
-/// Milliseconds between two compactions at the least, and after one that failed.
+/// The minimum milliseconds between two compactions, and the delay after a failure.
 const WAIT_MS_MIN: u64 = 100;
 const RETRY_MS: u64 = 10_000;
 
-/// How fast payload is moved.
+/// The compaction rate limiter.
 #[derive(Default)]
 pub(super) struct Pace {
     running: bool,
@@ -22,13 +22,13 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    /// One begins; the bytes that it may move.
+    /// Starts a compaction and returns its byte budget.
     pub fn begun(&mut self) -> u64 {
         self.running = true;
         STEP_BYTES
     }
 
-    /// A checkpoint ended. The next compaction waits as long as the bytes of this one may take.
+    /// Records a finished checkpoint, and delays the next compaction according to the bytes that it moved.
     pub fn ended(&mut self, options: &ShardOptions, now: Now, result: &Result<CheckpointDone, CheckpointError>) {
         if !std::mem::take(&mut self.running) {
             return;

@@ -3,8 +3,8 @@
 use super::{Mark, Output, ShardCore, Token};
 
 impl<T: Token> ShardCore<T> {
-    /// Lets the directory's mark be removed once every group has recorded its history. It stays as long as a group
-    /// cannot: what is left of that group would otherwise go on in the old history.
+    /// Requests removal of the restore marker once every group has recorded its history. The marker stays while any
+    /// group cannot, or that group could later resume with its old history.
     pub(super) fn settle_history(&mut self, out: &mut Vec<Output<T>>) {
         let Some(mark) = self.mark else { return };
         let mut refuses = None;
@@ -34,7 +34,7 @@ impl<T: Token> ShardCore<T> {
         }
     }
 
-    /// Whether the directory's mark still waits for a group's history event.
+    /// Whether any group has yet to record the restore marker's history event.
     #[must_use]
     pub fn history_pending(&self) -> bool {
         self.mark.is_some()

@@ -1,8 +1,8 @@
-//! A shard without threads: all groups of a node, their streams and their bytes.
+//! The shard core: all partitions of a node, without threads.
 //!
-//! One turn of its loop: [`ShardCore::step`] for every input that has come, then [`ShardCore::turn`] once. What comes
-//! out is for the host to do. The core writes no file, reads no clock and draws no entropy while it runs, so that a
-//! simulator can drive it from one seed.
+//! One event-loop iteration (a turn) calls [`ShardCore::step`] for each input, then [`ShardCore::turn`] once. The
+//! driver performs the outputs. The running core writes no files, reads no clock and draws no entropy, so a simulator
+//! can drive it deterministically from a seed.
 
 mod aggregates;
 mod backpressure;
@@ -45,32 +45,32 @@ use std::sync::Arc;
 /// Bytes of the largest record that a service proposes by itself: a path, and numbers.
 const OWN_BYTES_MAX: u64 = limits::PATH_BYTES_MAX as u64 + 128;
 
-/// The bounds of a shard.
+/// A shard's limits.
 #[derive(Debug, Clone)]
 pub struct ShardOptions {
     /// Bytes of one log segment.
     pub wal_segment_bytes: u64,
     /// Bytes of the whole log.
     pub wal_bytes_max: u64,
-    /// Bytes written to the log since the last checkpoints that start the next one.
+    /// WAL bytes written since the last checkpoints that trigger the next one.
     pub checkpoint_bytes: u64,
     /// Bytes proposed and not yet applied.
     pub uncommitted_bytes_max: u64,
     /// Readers that may wait at one time.
     pub live_reads_max: usize,
-    /// Bytes a second that are copied out of data files that are mostly dead; 0 copies none.
+    /// Bytes per second that compaction copies out of mostly dead data files; 0 disables it.
     pub compaction_bytes_per_second: u64,
 }
 
-/// A log that found no space for the batch in flight.
+/// The state while the WAL has no space for the batch in flight.
 #[derive(Clone, Copy)]
 struct Full {
     since_tick: u64,
-    /// The batch was handed over again, and the answer has not come.
+    /// The batch was resubmitted, and the result is pending.
     asked_again: bool,
 }
 
-/// All groups of a node. `T` is who waits for an answer.
+/// All groups of a node. `T` is the reply handle.
 pub struct ShardCore<T> {
     options: ShardOptions,
     opener: Arc<Opener>,
@@ -85,14 +85,14 @@ pub struct ShardCore<T> {
     dirty: BTreeSet<u32>,
     /// Frames for the next batch.
     next: Pending,
-    /// The batch that the log has now. One at a time, so that a log that turns out to be full leaves no hole behind
-    /// which a later batch became durable.
+    /// The batch being written. Only one is in flight, so that a full WAL cannot leave a gap before a later, durable
+    /// batch.
     in_flight: Option<Pending>,
     /// The tick at which that batch was handed over.
     in_flight_since: u64,
-    /// The batch in flight found no space. It is handed over again whenever there may be some.
+    /// Set if the batch in flight found no space. It is resubmitted whenever space may have been freed.
     full: Option<Full>,
-    /// Bytes of file that the log can still take, if the disk has no space for a further segment.
+    /// The file space left in the WAL, if the disk cannot hold another segment.
     log_room: Option<u64>,
     /// Bytes that queues may store until the disk's free space is measured again. Checkpoints are delayed only
     /// while it is large.
@@ -109,11 +109,11 @@ pub struct ShardCore<T> {
     /// Something came since the last turn that should not wait for the batch in flight.
     turn_due: bool,
     failed: Option<String>,
-    /// The mark of a restored directory, until every group has recorded its new history.
+    /// The restore marker, until every group has recorded its new history.
     mark: Option<Mark>,
-    /// It was said that the mark stays.
+    /// Whether it was logged that the marker cannot be removed.
     mark_stays: bool,
-    /// A group may take requests otherwise than it did when that was last asked.
+    /// Whether any group's availability may have changed since the last check.
     refusals_changed: bool,
 }
 
@@ -128,7 +128,7 @@ impl<T: Token> ShardCore<T> {
         self.turn(now, out);
     }
 
-    /// Takes one input. What it leads to may come out now or from [`Self::turn`].
+    /// Takes one input. Its outputs may be produced now or by [`Self::turn`].
     pub fn step(&mut self, system: Now, input: Input<T>, out: &mut Vec<Output<T>>) {
         if matches!(input, Input::Tick) {
             self.update_clock(system);
@@ -181,7 +181,8 @@ impl<T: Token> ShardCore<T> {
         }
     }
 
-    /// Does what the inputs led to: confirms reads, hands frames to the log, applies, answers, begins a checkpoint.
+    /// Processes the inputs so far: confirms reads, submits frames to the WAL, applies entries, replies, and begins a
+    /// checkpoint.
     pub fn turn(&mut self, system: Now, out: &mut Vec<Output<T>>) {
         // A starting node must know its peers' clocks before it can win an election, which takes less than a tick.
         if self.vitals.clock.state() == ClockState::Unconfirmed {
@@ -208,8 +209,8 @@ impl<T: Token> ShardCore<T> {
         self.note();
     }
 
-    /// Whether a turn may wait for the batch that the log has: nothing has come since the last one but writes, which
-    /// become the next batch together.
+    /// Whether the next turn can wait for the batch in flight. It can if only writes have arrived, since they form the
+    /// next batch.
     #[must_use]
     pub fn turn_may_wait(&self) -> bool {
         self.in_flight.is_some() && !self.turn_due
@@ -324,7 +325,7 @@ impl<T: Token> ShardCore<T> {
         self.opener.stores.groups
     }
 
-    /// Answers everyone who still waits: the node goes away.
+    /// Fails all pending requests at shutdown.
     pub fn close(&mut self, out: &mut Vec<Output<T>>) {
         self.abandon_all(&Unavailable::GroupRestarting, out);
     }

@@ -1,4 +1,4 @@
-//! Groups as they were left: the checkpoint, the log behind it, and the verdict on both.
+//! Recovers each group from its checkpoint and the WAL after it, and validates both.
 
 use super::cluster::Cluster;
 use super::rebuild::Rebuilds;
@@ -18,7 +18,7 @@ use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Where the groups of a node come from.
+/// The inputs to recovery.
 pub struct Recovery<'a> {
     /// The disk.
     pub disk: Arc<dyn Disk>,
@@ -32,11 +32,11 @@ pub struct Recovery<'a> {
     pub recovered: &'a Recovered,
     /// Whether this is the node's first start, so that a group may have no records yet.
     pub first_start: bool,
-    /// How the stores are kept.
+    /// Options for the stores.
     pub store: highwater_store::Options,
-    /// The directory's mark, if it was restored from an older copy.
+    /// The restore marker, if there is one.
     pub mark: Option<Mark>,
-    /// Bytes that the streams in memory and the places of their bytes may take, in all groups.
+    /// Memory budget for cached stream metadata and block locations, in all groups.
     pub hot_metadata_bytes: u64,
 }
 

@@ -1,4 +1,4 @@
-//! What those ask who read a group's files: a scrub, a backup, and the one who moves them.
+//! Access to a group's files for the scrub, backups and the offloader.
 
 use super::{Answer, Output, Partition, ShardCore, Token};
 use crate::api::Unavailable;
@@ -25,7 +25,7 @@ impl<T: Token> ShardCore<T> {
         self.group(id).map(|group| group.store.plan_index_scrub())
     }
 
-    /// Which of the group's files may move to the object store, or come back, for the one who moves them.
+    /// Which of the group's files can be offloaded or recalled.
     #[must_use]
     pub fn cold_plan(&self, id: GroupId) -> Option<ColdPlan> {
         self.group(id).map(|group| group.store.plan_cold())

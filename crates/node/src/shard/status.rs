@@ -1,4 +1,4 @@
-//! What a shard tells of itself.
+//! The shard's status.
 
 use super::{ShardCore, Slot, Token};
 use crate::api::{GroupState, GroupStatus};
@@ -18,7 +18,7 @@ impl<T: Token> ShardCore<T> {
         Some(buckets.iter().map(|bucket| machine.usage(bucket).bytes).collect())
     }
 
-    /// Whether nothing is under way that a shutdown should wait for.
+    /// Whether no write is in flight that a shutdown should wait for.
     #[must_use]
     pub fn idle(&self) -> bool {
         self.in_flight.is_none() && self.going_on().all(|group| group.proposals.is_empty())

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-/// One backup under way.
+/// A backup in progress.
 pub(crate) struct Session {
     pub cluster: Bytes,
     /// By the store's folder.
@@ -18,7 +18,7 @@ pub(crate) struct Session {
     pub used_at: Mutex<u64>,
 }
 
-/// The backups under way, by id.
+/// The backups in progress, by ID.
 #[derive(Default)]
 pub(crate) struct Backups {
     sessions: Mutex<BTreeMap<String, Arc<Session>>>,
@@ -40,7 +40,7 @@ impl Backups {
         Some(session)
     }
 
-    /// Ends those that nobody has read from for too long; whether any is left.
+    /// Ends idle backups. Returns whether any backup remains.
     pub fn expire(&self, now: u64) -> bool {
         let mut all = self.all();
         let idle = |session: &Session| {

@@ -12,23 +12,23 @@ use std::io;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
-/// What is done away from the shard's thread.
+/// Work that runs off the shard's thread.
 pub(crate) enum Work {
     Checkpoint(GroupId, Checkpoint),
     Reclaim(Reclaim),
-    /// Remove the mark of a restored directory.
+    /// Remove the restore marker.
     Unmark,
     ClockJump(Option<ClockJump>),
 }
 
-/// A mark that cannot be removed does nothing at the next start: its history is recorded.
+/// Removes the restore marker. A leftover one is harmless, because its history is already recorded.
 fn unmark(shared: &Shared) {
     if let Err(error) = Mark::remove(shared.disk.as_ref(), &shared.data) {
         tracing::warn!(%error, "cannot remove the restore marker; the next start tries again");
     }
 }
 
-/// Puts damage that a checkpoint met on the list of what is known.
+/// Records corruption that a checkpoint found.
 fn note(shared: &Shared, group: GroupId, error: &CheckpointError) {
     if error.is_damage() {
         let file = shared.data.join(if error.is_log_damage() { "wal" } else { "store" }).display().to_string();

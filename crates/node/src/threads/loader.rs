@@ -1,4 +1,4 @@
-//! The threads that look up in the indexes what is not in memory.
+//! The threads that run index lookups for cache misses.
 
 use super::shard::Loads;
 use super::{Loud, Reply, Shard, Shared};
@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
-/// How many there are: a group has one trip under way at a time, and a disk answers several reads together.
+/// The number of threads. Each group has one lookup in flight, and a disk serves several reads in parallel.
 const LOADERS: usize = 4;
 
 /// Starts the threads. They end when the last sender of their work is gone.

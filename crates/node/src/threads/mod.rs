@@ -1,5 +1,5 @@
-//! What drives the core in production: its callers, one thread each for the shard, the log, checkpoints, the scrub and
-//! the moves to an object store, and a few for what is not in memory.
+//! Drives the core in production. Besides the callers, there is one thread each for the shard, the WAL, checkpoints,
+//! the scrub and offloading, and a pool for index lookups.
 //!
 //! An event loop posts the requests that it has read together. A lone write is synced and applied on that thread. A batch
 //! goes to the WAL thread, which syncs and applies it, wakes its tasks, and takes the writes that arrived meanwhile.
@@ -45,20 +45,20 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, mpsc};
 use tokio::sync::{Semaphore, broadcast, watch};
 
-/// Something that somebody wants to know of the core.
+/// A read-only query of the core.
 pub(crate) type Question = Box<dyn FnOnce(&ShardCore<Reply>) + Send>;
 
-/// What the shard's thread is sent.
+/// A message to the shard.
 pub(crate) enum Mail {
     Input(Input<Reply>),
     Status(mpsc::Sender<(Vec<GroupStatus>, GroupStatus)>),
-    /// Something that is only looked up.
+    /// A read-only query.
     Ask(Question),
-    /// Finish what is under way and end.
+    /// Finish the work in flight, then stop.
     Stop,
 }
 
-/// Says loudly that a thread panicked: the node is not ready any more, `failed` tells everyone who asks, and the shard
+/// A guard that fails the node if its thread panics: readiness is cleared, `failed` reports the reason, and the shard
 /// stops taking requests.
 pub(crate) struct Loud {
     pub shard: Arc<Shard>,
@@ -94,7 +94,7 @@ pub(crate) struct Shared {
     pub writer: WriterHandle,
     pub ingress_bytes: AtomicU64,
     pub ingress_bytes_max: u64,
-    /// Memory for what reads answer.
+    /// The memory budget for read responses.
     pub rooms: Rooms,
     pub uncommitted_bytes: AtomicU64,
     pub uncommitted_bytes_max: u64,
@@ -106,18 +106,18 @@ pub(crate) struct Shared {
     pub ready: AtomicBool,
     pub closing: AtomicBool,
     pub failed: watch::Sender<Option<String>>,
-    /// The groups of the streams and the control group, as they last were.
+    /// The last reported status of the stream groups and the control group.
     pub groups: Mutex<(Vec<GroupStatus>, GroupStatus)>,
-    /// Bytes of every bucket that some account has, as the shard last counted them.
+    /// The last counted size of every bucket that belongs to an account.
     pub stored_bytes: RwLock<BTreeMap<String, u64>>,
     pub usage: crate::api::usage::Usage,
     /// Why each group takes no request now; 0 if it does.
     pub refusals: Vec<AtomicU8>,
     pub looks_restored: bool,
     pub history_pending: AtomicBool,
-    /// What the control plane knows; absent until it is known to be current.
+    /// The control plane's state; `None` until it is known to be current.
     pub control: watch::Sender<Option<Arc<View>>>,
-    /// What it last knew, while that is absent.
+    /// The last known state, for use while that is `None`.
     pub stale_control: Mutex<Option<Arc<View>>>,
     /// Held while a spool gets its copies, so that two do not take a node's last descriptors.
     pub spool_activation: tokio::sync::Mutex<()>,
@@ -126,7 +126,7 @@ pub(crate) struct Shared {
     /// Fork cleanup that is due. The oldest batches are dropped when it is full.
     pub cleanups: broadcast::Sender<Vec<Cleanup>>,
     pub cold: Option<Arc<Standing>>,
-    /// Places of reads that wait for the object store.
+    /// Permits for reads from the object store.
     pub cold_reads: Semaphore,
     pub disk: Arc<dyn Disk>,
     pub data: PathBuf,
@@ -152,7 +152,7 @@ impl Shared {
         self.readers.read().unwrap_or_else(PoisonError::into_inner).clone().into_iter().collect()
     }
 
-    /// Why a group takes no request now, as the shard's thread last said.
+    /// Why a group rejects requests, as last published by the shard.
     pub fn refusal(&self, group: GroupId) -> Option<Unavailable> {
         match self.refusals.get(group.0 as usize)?.load(Ordering::Relaxed) {
             0 => None,
@@ -163,7 +163,7 @@ impl Shared {
         }
     }
 
-    /// Notes that nothing will be acknowledged any more; the first reason stays.
+    /// Marks the node as failed. The first reason is kept.
     pub fn fail(&self, reason: String) {
         self.ready.store(false, Ordering::Relaxed);
         self.failed.send_if_modified(|failed| {

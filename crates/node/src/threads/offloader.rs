@@ -1,7 +1,7 @@
-//! The thread that moves data files to the object store, brings back those that are mostly dead, and deletes objects that
-//! nothing needs.
+//! The thread that offloads data files to the object store, recalls mostly dead ones, and deletes unreferenced objects.
 //!
-//! It alone writes to the object store, one file at a time. When something fails it waits, longer each time, and looks anew.
+//! It is the only writer to the object store, and handles one file at a time. After a failure it backs off and starts a
+//! new pass.
 
 use super::{Loud, Mail, Reply, Shard, Shared};
 use crate::api::ColdOptions;
@@ -15,14 +15,14 @@ use std::sync::{Arc, PoisonError, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Milliseconds that it waits after failures in a row.
+/// The range of the backoff after failures, in milliseconds.
 const RETRY_MS_MIN: u64 = 1_000;
 const RETRY_MS_MAX: u64 = 60_000;
 
-/// Time that is owed at the most before it is slept.
+/// Throttling delay accumulates up to this much before the thread sleeps.
 const DEBT: Duration = Duration::from_millis(10);
 
-/// How long a shutdown waits for it: an object store that does not answer keeps no server from stopping.
+/// How long a shutdown waits for the thread, so that an unreachable object store cannot block it.
 const STOP_PATIENCE: Duration = Duration::from_secs(5);
 
 /// The thread.
@@ -47,7 +47,7 @@ impl Mover {
         let flag = Arc::clone(&stopping);
         let run = move || {
             let _loud = Loud { shard: Arc::clone(&shard), name: "mover" };
-            // Dropped when the thread ends, however it does.
+            // Dropped when the thread ends, also by a panic.
             let _end = end;
             let throttle = Throttle {
                 bytes_per_second: options.bytes_per_second.max(1),
@@ -61,7 +61,7 @@ impl Mover {
         Ok(Self { stop, stopping, ended, thread })
     }
 
-    /// Stops it. One that waits for an object store which does not answer is left behind; it writes nothing any more.
+    /// Stops the thread. If it is blocked on the object store, it is detached and writes nothing more.
     pub fn stop(self) {
         self.stopping.store(true, Ordering::Relaxed);
         drop(self.stop);
@@ -80,7 +80,7 @@ impl Mover {
     }
 }
 
-/// Keeps to the bandwidth, and hears of the end.
+/// Limits the bandwidth, and watches for shutdown.
 struct Throttle {
     bytes_per_second: u64,
     debt: Duration,
@@ -89,7 +89,7 @@ struct Throttle {
 }
 
 impl Throttle {
-    /// Waits until so many bytes may pass; `false` if it is to stop.
+    /// Waits until `bytes` may be transferred. Returns `false` on shutdown.
     fn pace(&mut self, bytes: u64) -> bool {
         self.debt += Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
         if self.debt < DEBT {
@@ -104,7 +104,7 @@ impl Throttle {
     }
 }
 
-/// Why a look at the files came to no end.
+/// Why a pass ended early.
 enum Broken {
     Stopped,
     Failed(String),
@@ -128,7 +128,7 @@ struct Moving {
     throttle: Throttle,
 }
 
-/// A group's reader and what may be done in it.
+/// A group's reader and offload plan.
 struct Planned {
     reader: StoreReader,
     plan: ColdPlan,
@@ -165,7 +165,7 @@ impl Moving {
         self.options.store.0.place()
     }
 
-    /// Looks at every group once and does what there is to do.
+    /// Runs one pass over all groups.
     fn look(&mut self) -> Result<(), Broken> {
         let mut groups = self.plans().ok_or(Broken::Stopped)?;
         let (plans, of) =
@@ -180,12 +180,12 @@ impl Moving {
         }
         let wanted = |p: &Planned| !p.plan.erasable.is_empty() || !p.plan.recalls.is_empty();
         if local <= self.options.local_bytes_max && !groups.iter().any(wanted) {
-            // Even so it should be known whether it answers, before it is needed.
+            // Check the object store anyway, so that a problem shows before it is needed.
             return if self.cold.tier.is_ours() { Ok(()) } else { self.claim() };
         }
         self.claim()?;
         for Planned { reader, plan } in &mut groups {
-            // What looks like a copy may share objects with the original.
+            // A directory that looks like a copy may share objects with the original.
             for file in plan.erasable.drain(..).filter(|_| !self.shared.looks_restored) {
                 self.erase(reader, file)?;
             }
@@ -223,7 +223,7 @@ impl Moving {
         Ok(bytes)
     }
 
-    /// Moves the oldest files of all groups until what is left is within its bound.
+    /// Offloads the oldest files of all groups until the local data is within its limit.
     fn move_oldest(&mut self, groups: Vec<Planned>, mut local: u64) -> Result<(), Broken> {
         let mut candidates = Vec::new();
         if local > self.options.local_bytes_max {
@@ -253,7 +253,7 @@ impl Moving {
                     drop(status);
                     tracing::info!(event = "file_moved", group, file, bytes, "a data file moved to the object store");
                 }
-                // The scrub and the reads tell of it; here it only means that this file does not move.
+                // The scrub and reads report the corruption. Here the file just stays local.
                 Err(MoveError::Damaged { .. }) => kept += 1,
                 Err(error) => return Err(error.into()),
             }
@@ -262,7 +262,7 @@ impl Moving {
         Ok(())
     }
 
-    /// What may be done in each group that is up; `None` if the shard has ended.
+    /// The offload plan of each open group; `None` if the shard has stopped.
     fn plans(&self) -> Option<Vec<Planned>> {
         let mut plans = Vec::new();
         for (id, reader) in self.shared.all_readers() {

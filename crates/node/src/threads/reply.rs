@@ -1,4 +1,4 @@
-//! Where an answer goes.
+//! Reply handles for production.
 
 use super::Admission;
 use crate::api::{ControlAnswer, Unavailable, WriteAnswer};
@@ -10,7 +10,7 @@ use highwater_stream::{Head, Refusal};
 use std::sync::Arc;
 use tokio::sync::oneshot::Sender;
 
-/// A task that waits. A write holds its room for the body until it is answered.
+/// A waiting task. A write keeps its body's memory reservation until the reply is sent.
 pub(crate) enum Reply {
     Write(Sender<Result<WriteAnswer, Unavailable>>, Option<Admission>),
     /// A write of another node. Its response is queued, and the shard flushes all of a turn together.
@@ -27,7 +27,7 @@ pub(crate) enum Reply {
 }
 
 impl Reply {
-    /// Sends an answer; one whose task has gone is dropped.
+    /// Sends a reply, or drops it if the task has gone.
     pub fn send(self, answer: Answer) {
         let gone = match (self, answer) {
             (Self::Write(sender, admission), Answer::Write(answer)) => {
@@ -47,7 +47,7 @@ impl Reply {
             (Self::Pin(sender), Answer::Pin(answer)) => sender.send(answer).is_err(),
             (Self::Snapshot(sender), Answer::Snapshot(answer)) => sender.send(answer).is_err(),
             (Self::Located(sender), Answer::Located(answer)) => sender.send(answer).is_err(),
-            // The core answers a question in its own kind.
+            // The core always replies with the kind that matches the request.
             _ => unreachable!("an answer of another kind than its question"),
         };
         if gone {

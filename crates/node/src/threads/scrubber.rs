@@ -1,4 +1,4 @@
-//! The thread that reads everything that is stored, slowly, to find damage before somebody needs the bytes.
+//! The thread that slowly reads all stored data, to find corruption before a client needs the bytes.
 
 use super::{Loud, Mail, Reply, Shard, Shared};
 use crate::scrub::{ScrubSource, scrub_group};
@@ -11,16 +11,16 @@ use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Milliseconds after the start before the first scrub, which leaves a start to those who wait for it.
+/// Milliseconds before the first scrub, so that it does not compete with startup.
 const START_MS: u64 = 10_000;
 
 /// How much slower it reads while requests are served.
 const BUSY_FACTOR: u32 = 4;
 
-/// Time that is owed at the most before it is slept: sleeping for microseconds costs more than they are.
+/// Throttling delay accumulates up to this much before the thread sleeps, because very short sleeps are inefficient.
 const DEBT: Duration = Duration::from_millis(10);
 
-/// How it goes about.
+/// The scrub's rate and interval.
 pub(crate) struct ScrubOptions {
     pub bytes_per_second: u64,
     pub interval_ms: u64,
@@ -65,9 +65,9 @@ impl Scrub {
         }
     }
 
-    /// One scrub of all groups; `false` if it is to stop.
+    /// Scrubs all groups once. Returns `false` on shutdown.
     ///
-    /// It begins with another group after each start, so that a server that is restarted often reaches all of them.
+    /// The first group varies between starts, so that a server that restarts often still covers all of them.
     fn pass(&mut self) -> bool {
         let shared = Arc::clone(&self.shared);
         let (known, wall_ms) = (&shared.storage, || shared.clock.wall().0);
@@ -92,7 +92,7 @@ impl Scrub {
         true
     }
 
-    /// Waits until so many bytes may be read; `false` if it is to stop.
+    /// Waits until `bytes` may be read. Returns `false` on shutdown.
     fn pace(&mut self, bytes: u64) -> bool {
         let shared = &self.shared;
         let busy =
@@ -106,7 +106,7 @@ impl Scrub {
         self.sleep(debt)
     }
 
-    /// Sleeps; `false` if it is to stop.
+    /// Sleeps. Returns `false` on shutdown.
     fn sleep(&self, time: Duration) -> bool {
         matches!(self.stopped.recv_timeout(time), Err(mpsc::RecvTimeoutError::Timeout))
     }
@@ -122,13 +122,13 @@ pub(crate) fn scrub_now(shared: &Shared, shard: Arc<Shard>, id: GroupId) -> bool
     corrupt()
 }
 
-/// The shard, asked by its mailbox.
+/// Queries the shard through its inbox.
 struct Mailbox(Arc<Shard>);
 
 impl Mailbox {
     fn ask<R: Send + 'static>(&self, question: impl FnOnce(&ShardCore<Reply>) -> R + Send + 'static) -> Option<R> {
         let (sender, receiver) = mpsc::channel();
-        // Whoever asked may have gone; a shard that has ended drops the question.
+        // The caller may have gone. A stopped shard drops the query.
         self.0.post(Mail::Ask(Box::new(move |core| drop(sender.send(question(core))))));
         receiver.recv().ok()
     }

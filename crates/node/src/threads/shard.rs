@@ -1,9 +1,9 @@
-//! The shard in production: its core behind a lock, driven by whoever brings it something.
+//! The production shard: the core behind a lock, driven by its callers (flat combining).
 //!
-//! To hand a request to another thread and the answer back costs two wake-ups, each longer than everything that is done
-//! between them. So nobody hands over: what is asked is posted, and whoever finds the core free takes everything that was
-//! posted, does a turn, and looks again. While one thread does that, the others leave their requests and go on, so that
-//! turns get larger the more comes. A write that is alone is also written to the log and synced where it is.
+//! Passing a request to another thread and back costs two wake-ups, each slower than the work itself. Instead, a caller
+//! posts its request to the inbox. If the lock is free, it takes the whole inbox, runs a turn, and checks the inbox
+//! again. Other callers post and move on, so batches grow with the load. A lone write is also appended and synced on
+//! the caller's thread.
 
 use super::{Loud, Mail, Reply, Shared, Work, refusal_code};
 use crate::shard::{Answer, Input, Job, Load, Now, Output, ShardCore};
@@ -23,22 +23,21 @@ const TICK_MS: u64 = 100;
 /// Ticks between two searches for space on a full disk.
 const SPACE_TICKS: u32 = 5;
 
-/// Inputs of one turn. Enough that one batch serves everyone who has come, and few enough that the first of them does
-/// not wait for long: a turn of this many writes takes a few milliseconds.
+/// Limit on the inputs of one turn. Large enough to batch all concurrent callers, and small enough that a turn takes
+/// only a few milliseconds.
 const INPUTS_MAX: usize = 4_096;
 
-/// Turns that a caller does for others behind its own, before the shard's thread goes on with them. A caller has
-/// something of its own to do.
+/// Limit on the turns that a caller runs before the shard's thread takes over, so that it can return to its own work.
 const TURNS_MAX: u32 = 4;
 
-/// Buckets that are counted at each tick, for quotas: with this many in all, a count is a tenth of a second old. A bucket
-/// is looked up in every group, which takes a few microseconds.
+/// Buckets counted per tick for quotas. With up to this many, a count is at most one tick old. Each bucket is looked up
+/// in every group, which takes a few microseconds.
 const BUCKETS_COUNTED: usize = 500;
 
 /// An index lookup that takes longer probably read the disk.
 const CACHED_LOOKUP_US: u64 = 60;
 
-/// Milliseconds that a shutdown waits for what is under way.
+/// Milliseconds that a shutdown waits for writes in flight.
 const DRAIN_MS_MAX: u64 = 10_000;
 
 /// Index lookups that one thread does together.
@@ -49,9 +48,9 @@ pub(crate) struct Shard {
     shared: Arc<Shared>,
     writer: WriterHandle,
     inbox: Mutex<Vec<Mail>>,
-    /// Gone when the shard has ended.
+    /// `None` after the shard has stopped.
     engine: Mutex<Option<Engine>>,
-    /// Monotonic milliseconds at which the shard's thread looks in by itself.
+    /// The monotonic time in milliseconds at which the shard's thread next wakes.
     wakes_at: AtomicU64,
     /// The WAL thread has a batch and takes the inbox afterwards. Writes wait there, which keeps the core in one CPU cache.
     syncing: AtomicBool,
@@ -66,32 +65,32 @@ struct Engine {
     /// The last lookup was as fast as the page cache. One thread then does a turn's lookups, which saves wake-ups.
     loads_cached: bool,
     jobs: Sender<Job>,
-    /// Told once, when every group serves or the log failed.
+    /// Signals that every group serves, or that the WAL failed.
     started: Sender<Result<(), String>>,
     tick_at: u64,
     ticks: u32,
     stop_at: Option<u64>,
     mails: Vec<Mail>,
     out: Vec<Output<Reply>>,
-    /// What the buckets of accounts hold, as far as this pass over them has come.
+    /// Bucket sizes counted so far in the current pass.
     counted: BTreeMap<String, u64>,
 }
 
-/// What is left to do when the core is free again.
+/// Work to do after the core's lock is released.
 #[derive(Default)]
 struct Due {
     answers: Vec<(Reply, Answer)>,
     frames: Option<Vec<Frame>>,
-    /// The turn is not over: somebody has to do the rest.
+    /// The turn is incomplete, and another must follow.
     unfinished: bool,
 }
 
-/// Who drives the core.
+/// The thread that drives the core.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Driver {
-    /// Somebody with a request.
+    /// A caller with a request.
     Caller,
-    /// The thread of the log, which should go back to it.
+    /// The WAL thread, which must return to its own work soon.
     Log,
     /// The shard's own thread.
     Shard,
@@ -137,7 +136,7 @@ impl Shard {
         &self.shared
     }
 
-    /// Leaves something for the shard, and sees to it if nobody else does. May write and sync the log.
+    /// Posts a message, and drives the core unless another thread does. May write and sync the WAL.
     pub fn post(self: &Arc<Self>, mail: Mail) {
         self.post_as(mail, Driver::Caller);
     }
@@ -169,9 +168,9 @@ impl Shard {
         self.drive(driver);
     }
 
-    /// The shard's thread: starts the groups, lets time pass, and takes over from callers. Ends with the shard.
+    /// The shard's thread: starts the groups, ticks, and takes over from callers. Returns when the shard stops.
     pub fn run(self: &Arc<Self>) {
-        // Before everything else that a panic drops: whoever waits hears of it from a node that already says so.
+        // On a panic, the node must be marked as failed before any waiting caller is released.
         let _loud = Loud { shard: Arc::clone(self), name: "shard" };
         self.thread.get_or_init(std::thread::current);
         if let Some(engine) = self.engine().as_mut() {
@@ -196,8 +195,8 @@ impl Shard {
         }
     }
 
-    /// Nobody is served any more, because a thread panicked. Whoever waits hears that nobody will answer; the core takes
-    /// no further turn, which might panic in its turn.
+    /// Fails the node after a thread panicked. Drops the core, which releases all waiting callers; another turn could
+    /// panic too.
     pub fn abandon(&self, reason: String) {
         tracing::error!(event = "node_failed", reason, "the node failed and is shutting down");
         self.shared.fail(reason);
@@ -206,8 +205,8 @@ impl Shard {
         self.wake();
     }
 
-    /// Does turns until nothing is left to do, or the core is in other hands: then those look into the inbox again
-    /// after they have let go of it.
+    /// Runs turns until the inbox is empty or another thread holds the lock. That thread checks the inbox again after
+    /// unlocking.
     fn drive(self: &Arc<Self>, driver: Driver) {
         if std::thread::panicking() {
             // A second panic would end the process.
@@ -292,7 +291,7 @@ impl Shard {
         due
     }
 
-    /// Takes what was posted, and leaves the memory of what was taken before.
+    /// Takes the inbox's messages by swapping buffers, which reuses their allocations.
     fn take_mails(&self, mails: &mut Vec<Mail>) {
         let mut inbox = self.inbox();
         std::mem::swap(&mut *inbox, mails);
@@ -301,7 +300,7 @@ impl Shard {
         }
     }
 
-    /// Does what came out, but for what others should not wait for: answers cost wake-ups, and the log a sync.
+    /// Performs the core's outputs. Replies and WAL appends are slow, so they are returned to be done outside the lock.
     fn perform(&self, engine: &mut Engine) -> Due {
         let (mut due, mut loads) = (Due::default(), Vec::new());
         for output in engine.out.drain(..) {
@@ -351,13 +350,13 @@ impl Shard {
 
     fn background<W>(&self, work: &Sender<W>, what: W) {
         if work.send(what).is_err() {
-            // Whoever does this turn looks into the inbox again.
+            // The thread that runs this turn checks the inbox again.
             self.inbox().push(Mail::Input(Input::Failed("a thread for the disk is gone".to_owned())));
         }
     }
 
-    /// Has frames made durable: here, where that is allowed and quick, or by the log's thread. The core has one batch
-    /// under way at a time, so that none overtakes another between the two.
+    /// Makes frames durable: on this thread if that is allowed and fast, otherwise on the WAL thread. The core has one
+    /// batch in flight, so the two paths cannot reorder batches.
     fn append(self: &Arc<Self>, frames: Vec<Frame>, here: bool) {
         let handed = if here { self.writer.write_here(frames) } else { Err(frames) };
         match handed {
@@ -392,11 +391,11 @@ impl Shard {
         shared.log_full.store(log_full, Ordering::Relaxed);
         let failed = shared.failed.borrow().clone();
         let ready = core.ready();
-        // On a full disk the groups cannot lead yet: the node opens all the same, to say so and to make room.
+        // On a full disk the groups cannot elect a leader yet. The node opens anyway, to report that and to free space.
         if ready != shared.ready.load(Ordering::Relaxed) || failed.is_some() || log_full {
             shared.ready.store(ready, Ordering::Relaxed);
             let told = engine.started.send(failed.map_or(Ok(()), Err));
-            // Nobody listens any more once the node has opened.
+            // The receiver is gone once the node has opened.
             drop(told);
         }
     }
@@ -428,7 +427,7 @@ impl Shard {
 }
 
 impl Engine {
-    /// Gives the core what has come, and the time that has passed.
+    /// Passes the new inputs and any due tick to the core.
     fn step(&mut self, now: Now, shard: &Shard) {
         let (core, out) = (&mut self.core, &mut self.out);
         core.step(now, Input::LogRoom(shard.writer.metrics().room), out);
@@ -448,7 +447,7 @@ impl Engine {
             }
         }
         if now.monotonic >= self.tick_at {
-            // An answer says so too, where one is awaited.
+            // An append in flight reports this failure too.
             if let Some(ended) = shard.writer.ended() {
                 core.step(now, Input::Failed(ended.to_string()), out);
             }
@@ -467,14 +466,14 @@ impl Engine {
             core.step(now, Input::Tick, out);
             shard.publish_health(core);
             self.count_buckets(&shard.shared);
-            // After a pause the missed ticks are not made up for: they would look like silence of the others.
+            // Skip ticks missed during a pause. Replaying them would make the peers look silent.
             self.tick_at = now.monotonic + TICK_MS;
         }
     }
 }
 
 impl Engine {
-    /// Counts some more of the buckets that accounts have, and publishes the counts once all were.
+    /// Counts the next batch of buckets, and publishes the counts when the pass is complete.
     fn count_buckets(&mut self, shared: &Shared) {
         let Some(view) = shared.control.borrow().clone() else { return };
         let last = self.counted.last_key_value().map(|(bucket, _)| bucket.clone());
@@ -490,7 +489,7 @@ impl Engine {
     }
 }
 
-/// Sees to it that a core that a panic met in the middle of a turn is never used again, and that everyone hears of it.
+/// A guard that fails the node if a turn panics, so that the inconsistent core is never used again.
 struct Watch<'a>(&'a Shard);
 
 impl Drop for Watch<'_> {

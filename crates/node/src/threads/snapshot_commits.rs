@@ -4,14 +4,14 @@ use crate::api::Unavailable;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The commits that read their parts now: so many at a time, and one of a stream.
+/// The running commits, limited in total and to one per stream.
 #[derive(Debug)]
 pub(crate) struct Commits {
     max: usize,
     running: Mutex<BTreeSet<String>>,
 }
 
-/// One of them, until it is dropped.
+/// A commit's permit, released on drop.
 pub(crate) struct Running {
     commits: Arc<Commits>,
     path: String,

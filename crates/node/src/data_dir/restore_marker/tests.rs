@@ -20,7 +20,7 @@ fn a_mark_reads_back_until_it_is_removed() {
     let marked = mark(&disk, data, &mut SplitMix::new(7)).expect("marked");
     assert_eq!((marked.groups, marked.again), (4, false));
     let first = Mark::read(&disk, data).expect("readable").expect("there is one");
-    // A copy that holds a mark may be restored again: then it must not end in the same history twice.
+    // A backup that contains a marker may be restored twice, and must get a different history each time.
     let again = mark(&disk, data, &mut SplitMix::new(8)).expect("marked");
     assert!(again.again);
     assert_ne!(Mark::read(&disk, data).expect("readable"), Some(first));
@@ -68,7 +68,7 @@ fn the_bytes_of_version_1_are_those_of_the_golden_files_and_no_others_are_read()
     assert!(decode(MAGIC_MARK, later.into()).is_err_and(|reason| reason.contains("version 2")));
 }
 
-/// A mark that does not read is not passed over: without its number no history can be begun.
+/// An invalid marker cannot be ignored: the new history needs its nonce.
 #[test]
 fn a_damaged_mark_stops_the_start_and_says_what_to_do() {
     let (disk, data) = (directory(), Path::new(DATA));
@@ -78,7 +78,7 @@ fn a_damaged_mark_stops_the_start_and_says_what_to_do() {
     assert!(refused.contains("mark-restored"), "{refused}");
 }
 
-/// A directory that was copied says so; one that was left where it was, or of whose copy the operator spoke, does not.
+/// A copy is detected, unless the operator has declared it. The original is not reported.
 #[test]
 fn a_copy_of_a_directory_looks_restored() {
     let base = std::env::temp_dir().join(format!("highwater-place-{}", std::process::id()));
@@ -103,8 +103,7 @@ fn a_copy_of_a_directory_looks_restored() {
     std::fs::remove_dir_all(base).expect("removed");
 }
 
-/// The story: yesterday's files were copied over today's, each into the file that was there. The place kept its inode, so
-/// that nothing was said, and the streams had silently gone back a day.
+/// Copying a backup over existing files preserves their inodes. The rollback must still be detected.
 #[test]
 fn an_older_copy_that_is_laid_over_a_directory_looks_restored() {
     let data = std::env::temp_dir().join(format!("highwater-laid-over-{}", std::process::id()));
@@ -114,7 +113,7 @@ fn an_older_copy_that_is_laid_over_a_directory_looks_restored() {
     assert_eq!(Place::check(&disk, &data).expect("checked"), Place::Same);
     let yesterday = std::fs::read(data.join(NAME_PLACE)).expect("readable");
     for _ in 0..3 {
-        // The clock of a file system goes in steps of some milliseconds.
+        // File timestamps have a granularity of a few milliseconds.
         std::thread::sleep(std::time::Duration::from_millis(20));
         assert_eq!(Place::check(&disk, &data).expect("checked"), Place::Same, "another start");
         let today = std::fs::read(data.join(NAME_PLACE)).expect("readable");

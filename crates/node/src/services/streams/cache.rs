@@ -1,10 +1,10 @@
-//! What of a group is in memory, and who waits for what is not.
+//! A group's stream metadata cache, and the requests that wait for a cache miss.
 //!
-//! A machine and a store keep the streams that are in use; the others are in the index on disk alone. An entry is applied,
-//! and a question is answered, once everything that it needs is in memory: until then it waits here, and what it lacks is
-//! looked up by a thread for I/O, one trip of a group at a time. Entries keep their order, so that one that waits holds up
-//! those behind it; what they lack is wanted as soon as they are proposed, while the log is synced. Nothing else about an
-//! entry or an answer depends on what is in memory.
+//! The state machine and the store keep active streams in memory; the rest are only in the on-disk index. An entry or a
+//! query waits here until everything it needs is loaded. An I/O thread does the lookups, one batch per group at a time.
+//!
+//! Entries are applied in order, so a waiting entry blocks later ones. To hide that latency, their state is prefetched
+//! at proposal, while the WAL syncs. Cache contents affect only timing, never results.
 
 use super::Streams;
 use super::machine::{admit, evict, is_stored, lookup, resident_bytes};
@@ -16,27 +16,27 @@ use highwater_store::{Found, LookupError};
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-/// Keys of one trip to the index. Each costs at least one block read.
+/// Limit on the keys in one lookup. Each costs at least one block read.
 const KEYS_MAX: usize = 1_024;
 
-/// Trips that may fail in a row before the group stops, and milliseconds by which each is made later than the one before: a
-/// read that fails once is often answered the next time, at once, and one that still fails after two seconds is not.
+/// Consecutive lookup failures before the group stops, and the backoff step in milliseconds. A transient read error
+/// usually clears at once; one that lasts two seconds is treated as permanent.
 const FAILURES_MAX: u32 = 5;
 const RETRY_MS: u64 = 200;
 
-/// About what a record that changed takes in memory until the next checkpoint.
+/// Approximate memory that a dirty record holds until the next checkpoint.
 const CHANGED_BYTES: u64 = 256;
 
-/// What waits for its stream to be in memory.
+/// A request that waits for its stream to be loaded.
 pub(super) enum Parked<T> {
-    /// A question that is confirmed.
+    /// A query whose leadership check has passed.
     Asked(ReadAsked<T>),
     /// A read that needs no confirmation.
     Local(T, ReadRequest),
     Locate(T, u64, Range<u64>),
     /// A reader at a tail that may have moved.
     Woken(Waiter<T>),
-    /// One whose time is over.
+    /// A reader whose wait has timed out.
     Expired(Waiter<T>),
 }
 
@@ -52,38 +52,38 @@ impl<T> Parked<T> {
     }
 }
 
-/// Figures for a status page.
+/// Statistics for the status page.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Figures {
-    /// Trips to the index.
+    /// Index lookups.
     pub loads: u64,
-    /// Microseconds that these took.
+    /// Total microseconds spent in them.
     pub loads_us: u64,
-    /// Streams that left memory.
+    /// Streams evicted.
     pub evictions: u64,
 }
 
-/// What a group has waiting for memory, and how much of that it may use.
+/// A group's cache budget, pending lookups and parked requests.
 pub(super) struct Hot<T> {
-    /// Bytes that streams and the places of their bytes may take, but for what changed.
+    /// The memory budget for streams and their block locations, excluding dirty records.
     bytes_max: u64,
 
-    /// What came while an entry waited, until one is applied: it may need a further trip, and must find all of it then.
+    /// Keys loaded while an entry waits. They stay pinned until it is applied, because it may need a further lookup.
     held: BTreeSet<u64>,
     wanted: BTreeSet<u64>,
     loading: bool,
     parked: Vec<Parked<T>>,
-    /// Those of them to look at again.
+    /// Parked requests that are ready to be retried.
     resumed: Vec<Parked<T>>,
-    /// A sweep met streams that are not in memory: it is done again once they are, before they can leave.
+    /// An expiry sweep hit uncached streams. It runs again once they are loaded, before they can be evicted.
     pub sweep_waits: bool,
     sweep_due: bool,
     failures: u32,
-    /// Monotonic milliseconds before which no trip begins.
+    /// The monotonic time in milliseconds before which no lookup starts.
     not_before: u64,
-    /// Records looked at since one could leave memory.
+    /// Records examined since the last eviction.
     idle_looks: u64,
-    /// Nothing more can leave memory before a checkpoint has ended.
+    /// Nothing more can be evicted until a checkpoint finishes.
     stuck: bool,
     /// Streams were evicted since the last checkpoint.
     evicting: bool,
@@ -111,19 +111,19 @@ impl<T> Hot<T> {
         }
     }
 
-    /// Wants something in memory.
+    /// Queues keys for loading.
     pub fn want(&mut self, keys: impl IntoIterator<Item = u64>) {
         self.wanted.extend(keys);
     }
 
-    /// The first entry is applied: nothing needs to stay for its sake.
+    /// Unpins the keys that were held for the entry just applied.
     pub fn note_applied(&mut self) {
         if !self.held.is_empty() {
             self.held.clear();
         }
     }
 
-    /// Whether something can go on, or a trip to the index may begin.
+    /// Whether a request can resume or a lookup can start.
     pub fn is_due(&self, monotonic: u64) -> bool {
         !self.resumed.is_empty() || (!self.loading && !self.wanted.is_empty() && monotonic >= self.not_before)
     }
@@ -132,7 +132,7 @@ impl<T> Hot<T> {
         self.parked.push(parked);
     }
 
-    /// Whether a sweep is due because what it met is in memory now.
+    /// Whether the streams that a sweep waited for are now loaded.
     pub fn take_sweep_due(&mut self) -> bool {
         std::mem::take(&mut self.sweep_due)
     }
@@ -141,7 +141,7 @@ impl<T> Hot<T> {
         std::mem::take(&mut self.resumed)
     }
 
-    /// Everyone who waits.
+    /// Fails every waiting request.
     pub fn abandon(&mut self, why: &Unavailable, out: &mut Vec<Output<T>>) {
         let all = self.resumed.drain(..).chain(self.parked.drain(..));
         out.extend(all.map(|parked| parked.refuse(why.clone())));
@@ -149,7 +149,7 @@ impl<T> Hot<T> {
 }
 
 impl<T> Streams<T> {
-    /// Wants what a question about a path needs; whether it must wait for that.
+    /// Queues the keys that a query about a path needs. Returns whether the query must wait.
     pub fn lacks(&mut self, path: &str) -> bool {
         let streams = &self.state.machine;
         if streams.is_whole() {
@@ -162,13 +162,13 @@ impl<T> Streams<T> {
         lacks
     }
 
-    /// Wants what a write to a path will need.
+    /// Queues the keys that a write to a path will need.
     pub fn prefetch(&mut self, path: &str) {
         let store = &self.partition.store;
         self.hot.want(self.state.machine.prefetch_at(path, &|key| is_stored(store, key)));
     }
 
-    /// Wants what the bytes of an object need; whether whoever asks must wait for that.
+    /// Queues the keys needed to locate an object's bytes. Returns whether the caller must wait.
     pub fn lacks_object(&mut self, object: u64) -> bool {
         let store = &self.partition.store;
         let stored = |key| is_stored(store, key);
@@ -177,7 +177,7 @@ impl<T> Streams<T> {
         lacks
     }
 
-    /// Begins a trip to the index for what is wanted, if none is under way.
+    /// Starts a lookup of the queued keys, unless one is in flight.
     pub fn begin_load(&mut self, now: Now, out: &mut Vec<Output<T>>) {
         if self.hot.loading || self.hot.wanted.is_empty() || now.monotonic < self.hot.not_before {
             return;
@@ -187,7 +187,7 @@ impl<T> Streams<T> {
         out.push(Output::Load(self.partition.id, lookup(keys, &self.partition.store)));
     }
 
-    /// Takes what a trip to the index found. An error says why the group must stop.
+    /// Takes a lookup's result. An error says why the group must stop.
     pub fn end_load(
         &mut self,
         result: Result<Vec<Found>, LookupError>,
@@ -197,7 +197,7 @@ impl<T> Streams<T> {
         self.hot.loading = false;
         self.hot.figures.loads += 1;
         self.hot.figures.loads_us += took_us;
-        // Whoever lacks something still wants it again.
+        // Requests that still miss will queue their keys again.
         self.hot.resumed.append(&mut self.hot.parked);
         self.hot.sweep_due |= std::mem::take(&mut self.hot.sweep_waits) && result.is_ok();
         match result {
@@ -224,7 +224,7 @@ impl<T> Streams<T> {
         }
     }
 
-    /// Goes on with those who waited for what has come.
+    /// Retries the requests that waited for a lookup.
     pub fn resume_parked(&mut self, now: Now, room: &mut usize, out: &mut Vec<Output<T>>) {
         for parked in self.hot.take_resumed() {
             match parked {
@@ -237,7 +237,7 @@ impl<T> Streams<T> {
         }
     }
 
-    /// Lets streams leave memory if there are too many.
+    /// Evicts streams while the cache is over its budget.
     pub fn evict(&mut self) {
         if self.hot.stuck || self.resident_bytes() <= self.hot.bytes_max {
             return;
@@ -247,11 +247,11 @@ impl<T> Streams<T> {
         self.hot.evicting |= swept.streams > 0;
         self.hot.idle_looks = if swept.records > 0 { 0 } else { self.hot.idle_looks + swept.looked_at };
         let records = self.state.machine.resident().records;
-        // Two rounds of the objects, which may get only every other look.
+        // Two full rounds over the objects, which may get only every other step of the scan.
         self.hot.stuck = self.hot.idle_looks > 4 * (records + 64);
     }
 
-    /// A checkpoint has ended: what it stored may leave memory.
+    /// Records a finished checkpoint, whose records can now be evicted.
     pub fn note_stored(&mut self) {
         (self.hot.stuck, self.hot.evicting, self.hot.idle_looks) = (false, false, 0);
     }
@@ -264,7 +264,7 @@ impl<T> Streams<T> {
         (self.hot.stuck || crowded) && changed * CHANGED_BYTES > bytes_max / 8
     }
 
-    /// Bytes that streams and the places of their bytes take, about.
+    /// Approximate memory used by streams and their block locations.
     pub fn resident_bytes(&self) -> u64 {
         resident_bytes(&self.state.machine, &self.partition.store)
     }

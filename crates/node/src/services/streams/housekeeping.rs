@@ -1,4 +1,4 @@
-//! Commands that a group proposes itself: what must come before it serves, and what keeps expiry.
+//! Commands that a group proposes by itself: those needed before it serves, and those for expiry.
 
 use super::Streams;
 use super::cache::Parked;
@@ -15,22 +15,22 @@ use highwater_store::Residence;
 use highwater_stream::{Applied, Command, Due, Operation, Outcome, Refusal};
 use std::collections::BTreeSet;
 
-/// Streams of one group that one sweep looks at; the rest is a tenth of a second later.
+/// Streams that one expiry sweep examines per group. The rest wait for the next tick.
 const SWEEP_STREAMS_MAX: usize = 256;
 
-/// What a group owes before it serves, and what it is about.
+/// The state of a group's own proposals.
 #[derive(Default)]
 pub(super) struct Own {
-    /// The mark of a restored directory, whose history event comes before everything else.
+    /// The restore marker. Its history event must precede all other commands.
     mark: Option<Mark>,
-    /// The term in which what must come first was proposed, and the entry of the last of it.
+    /// The term in which the initial commands were proposed, and the index of the last one.
     asked: Option<(u64, u64)>,
 
-    /// Streams that were reached by a reader or a writer, and may have to be told so.
+    /// Streams that were read or written, and may need a touch to extend their expiry.
     reached: BTreeSet<String>,
-    /// Those whose touch is proposed.
+    /// Streams with a touch in flight.
     touching: BTreeSet<String>,
-    /// Streams with a sliding expiry that somebody waits for.
+    /// Streams with a sliding expiry that have waiting readers.
     waited_for: BTreeSet<String>,
 }
 
@@ -41,14 +41,14 @@ impl Own {
 }
 
 impl<T> Streams<T> {
-    /// Orders a command of the group's own; nobody waits for its answer.
+    /// Proposes an internal command, which has no caller.
     fn propose_own(&mut self, path: String, operation: Operation, at: Millis, uncommitted: &mut u64) -> Option<u64> {
         let record = Command { at, path, operation }.encode_behind(&[0; ENTRY_HEADER_BYTES]);
         self.partition.propose(record, &mut None, uncommitted)
     }
 
-    /// Proposes what a new leader owes: the history event of a restored directory, and the grace period of sliding
-    /// expiries. Returns whether these are applied.
+    /// Proposes a new leader's initial commands: the history event after a restore, and the grace period for sliding
+    /// expiries. Returns whether they are applied.
     pub fn prepare_to_lead(&mut self, term: u64, now: Now, uncommitted: &mut u64) -> bool {
         if let Some((_, index)) = self.own.asked.filter(|(asked, _)| *asked == term) {
             return self.partition.replication.standing().applied >= index;
@@ -64,35 +64,35 @@ impl<T> Streams<T> {
         !owes
     }
 
-    /// Whether the history event of the directory's mark is behind this group; true where there is no mark.
+    /// Whether this group has applied the restore marker's history event. True if there is no marker.
     pub fn history_recorded(&self) -> bool {
         self.own.mark.is_none_or(|mark| self.state.machine.history_nonce() == Some(mark.nonce))
     }
 
-    /// Notes that a request reached a stream, so that one whose expiry slides lives on.
+    /// Records an access to a stream, which extends a sliding expiry.
     pub fn reached(&mut self, path: &str) {
         if !self.own.touching.contains(path) {
             self.own.reached.insert(path.to_owned());
         }
     }
 
-    /// Whether there is a stream to be told that it was reached.
+    /// Whether any accessed stream may need a touch.
     pub fn has_reached(&self) -> bool {
         !self.own.reached.is_empty()
     }
 
-    /// Notes that somebody begins to wait for a stream whose expiry slides.
+    /// Records that a reader waits on a stream with a sliding expiry.
     pub fn waited_for(&mut self, path: &str) {
         self.own.waited_for.insert(path.to_owned());
     }
 
-    /// Proposes the touches of streams that were reached, as far as they are worth it; whether there were some.
+    /// Proposes touches for the accessed streams that need one. Returns whether it proposed any.
     pub fn touch_reached(&mut self, now: Now, may: bool, uncommitted: &mut u64) -> bool {
         let reached = std::mem::take(&mut self.own.reached);
         let mut proposed = false;
         for path in reached.into_iter().filter(|_| may) {
             if self.lacks(&path) {
-                // It left memory while somebody waits for it, and lives on all the same.
+                // The stream was evicted while a reader waits on it. It must still be kept alive.
                 self.own.reached.insert(path);
                 continue;
             }
@@ -106,7 +106,7 @@ impl<T> Streams<T> {
         proposed
     }
 
-    /// Proposes what expiry asks for: touches for those who wait, and the end of what is over.
+    /// Proposes touches for streams with waiting readers, and the removal of expired data.
     pub fn sweep(&mut self, cx: &mut Context<'_, T>) {
         // Followers sweep too, which drops their entries for deleted streams. They cannot propose.
         let prepares = self.partition.serving.is_none()
@@ -145,12 +145,12 @@ impl<T> Streams<T> {
         }
     }
 
-    /// The proposals of this leadership may be lost: touches are asked for anew.
+    /// Forgets touches in flight, so that they are proposed again. They may have been lost with the leadership.
     pub fn forget_touches(&mut self) {
         self.own.touching.clear();
     }
 
-    /// Looks at every stream on behalf of those who wait: the group has a new history, which none of them asked for.
+    /// Wakes every waiting reader, because a history event has changed all incarnation IDs.
     pub fn wake_all(&mut self, at: Millis, out: &mut Vec<Output<T>>) {
         tracing::debug!(group = %self.partition.owner, "every stream of the group has a new incarnation ID");
         for Waiter { token, request, deadline } in self.waiters.take_all() {
@@ -159,7 +159,7 @@ impl<T> Streams<T> {
     }
 }
 
-/// Whether an append changed nothing and yet reached its stream: then its window begins anew all the same.
+/// Whether an append accessed its stream without changing it. That still restarts a sliding expiry.
 fn reached_only(applied: &Applied) -> bool {
     applied.effects.is_empty()
         && match &applied.result {
@@ -177,7 +177,7 @@ fn reached_only(applied: &Applied) -> bool {
 }
 
 impl<T> Streams<T> {
-    /// Answers one who waits, or lets them wait on.
+    /// Responds to a waiting reader, or lets it keep waiting.
     pub(super) fn wake_one(&mut self, waiter: Waiter<T>, at: Millis, out: &mut Vec<Output<T>>) {
         if self.lacks(&waiter.request.path) {
             return self.hot.park(Parked::Woken(waiter));
@@ -189,7 +189,7 @@ impl<T> Streams<T> {
         }
     }
 
-    /// Whether an answer to a read means that the read reached its stream.
+    /// Records the read as an access if its result shows that it reached the stream.
     pub(super) fn note_read(&mut self, path: &str, answer: &Answer, at: Millis) {
         let found = matches!(
             answer,

@@ -9,7 +9,7 @@ use highwater_stream::{Command, Loading, Machine};
 use highwater_wal::Location;
 use std::collections::BTreeSet;
 
-/// Records that eviction looks at in one turn: they take some hundred microseconds.
+/// Records that eviction examines per turn, which takes a few hundred microseconds.
 const LOOKS_MAX: u64 = 1_024;
 
 /// The streams of one group.
@@ -26,7 +26,7 @@ impl StreamState {
         let mut loading = Loading::new(highwater_stream::Options::default());
         let mut visit = |visited: Visited| {
             let Visited { key, state, .. } = visited;
-            // A name stays with its streams, and comes behind them.
+            // Name records are loaded after their streams, and stay in memory with them.
             let named = highwater_stream::links(key, &state);
             let keep = if named.is_empty() {
                 loading.resident_bytes() < hot_bytes_max / 3 * 2
@@ -72,14 +72,14 @@ pub(super) fn lookup(keys: Vec<u64>, store: &Store) -> Load {
     Load { keys, lookup: store.lookup(), links: |key, state| highwater_stream::links(key, state) }
 }
 
-/// Whether a store has an object on disk alone.
+/// Whether an object is on disk but not cached.
 pub(super) fn is_stored(store: &Store, key: u64) -> bool {
     store.residence(key) == Residence::Stored
 }
 
-/// Gives what a trip found to the machine and the store.
+/// Adds a lookup's results to the machine and the store.
 /// # Errors
-/// What is wrong with a record.
+/// If a record is invalid.
 pub(super) fn admit(streams: &mut Machine, store: &mut Store, found: Vec<Found>) -> Result<(), String> {
     for found in found.iter().filter(|found| store.admit(found)) {
         let Some(state) = found.state() else { continue };
@@ -89,8 +89,8 @@ pub(super) fn admit(streams: &mut Machine, store: &mut Store, found: Vec<Found>)
     Ok(())
 }
 
-/// Lets streams leave memory until they take at most `bytes_max` with the places of their bytes, as far as a look at
-/// [`LOOKS_MAX`] records leads. What is `held` stays.
+/// Evicts streams until they and their block locations fit into `bytes_max`. Examines at most [`LOOKS_MAX`] records,
+/// and skips the keys in `held`.
 pub(super) fn evict(
     streams: &mut Machine,
     store: &mut Store,
@@ -98,19 +98,19 @@ pub(super) fn evict(
     held: &BTreeSet<u64>,
 ) -> highwater_stream::Swept {
     let (of_machine, of_store) = (streams.resident().bytes, store.resident().1);
-    // Both shrink alike; an eighth of room, so that not every admission evicts.
+    // Shrink both proportionally. Leave an eighth free, so that not every load causes an eviction.
     let share =
         u128::from(bytes_max - bytes_max / 8) * u128::from(of_machine) / u128::from(of_machine + of_store).max(1);
     streams
         .evict(u64::try_from(share).unwrap_or(u64::MAX), LOOKS_MAX, &mut |key| !held.contains(&key) && store.evict(key))
 }
 
-/// Bytes that streams and the places of their bytes take, about.
+/// Approximate memory used by streams and their block locations.
 pub(super) fn resident_bytes(streams: &Machine, store: &Store) -> u64 {
     streams.resident().bytes + store.resident().1
 }
 
-/// Tells the store what a command did to a stream's bytes.
+/// Applies a command's effects to the store.
 pub(super) fn keep(
     command: &highwater_stream::Command,
     applied: &highwater_stream::Applied,
@@ -128,7 +128,7 @@ pub(super) fn keep(
             Effect::Append { object, start, length, .. } if length > 0 => {
                 store.append(object, start.0, location, within);
             }
-            // The store tells objects that it has not met from those that are on disk alone.
+            // The store must distinguish new objects from those that are on disk but not cached.
             Effect::Created { object, .. } | Effect::Part { object, .. } => store.create(object),
             Effect::Removed { object } | Effect::PartRemoved { object } => store.remove(object),
             Effect::Retained { object, offset } => store.release_front(object, offset.0),

@@ -1,8 +1,8 @@
-//! Reads, confirmed where they must be.
+//! Stream reads.
 //!
-//! A read that must be current is answered from a state that has applied every entry committed before the read was
-//! asked, and only after a majority confirmed the leadership (ReadIndex, Raft thesis 6.4). All reads of a turn share
-//! one confirmation. A lone voter's majority is itself, so that its reads are confirmed in the same turn.
+//! A linearizable read waits until a majority has confirmed the leadership and every entry committed before the read is
+//! applied (ReadIndex, Raft thesis 6.4). All reads of a turn share one confirmation. A single voter is its own
+//! majority, so its reads are confirmed in the same turn.
 
 use super::Streams;
 use super::cache::Parked;
@@ -16,7 +16,7 @@ use highwater_consensus::ReadConfirmed;
 use highwater_stream::{ProducerKey, ReadFrom, ReadScope, Refusal};
 use std::collections::BTreeMap;
 
-/// What a reader asks.
+/// A read-only query.
 pub(crate) enum Question {
     Head { path: String, at: Millis },
     Read(ReadRequest),
@@ -35,7 +35,7 @@ impl Question {
     }
 }
 
-/// A question and who waits for its answer.
+/// A query and its reply handle.
 pub(crate) struct ReadAsked<T> {
     pub token: T,
     pub question: Question,
@@ -53,9 +53,9 @@ impl<T> ReadAsked<T> {
     }
 }
 
-/// The reads of a group that are not yet answered.
+/// A group's pending reads.
 pub(super) struct Reads<T> {
-    /// Asked since the last turn.
+    /// Received since the last turn.
     pub asked: Vec<ReadAsked<T>>,
     /// Waiting for their confirmation, by its context.
     confirming: BTreeMap<u64, Vec<ReadAsked<T>>>,
@@ -76,14 +76,14 @@ impl<T> Reads<T> {
     }
 }
 
-/// What became of a read that was evaluated.
+/// The result of evaluating a read.
 pub(super) enum Evaluated {
     Answer(Answer),
     Wait(ReadRequest, u64),
 }
 
 impl<T> Streams<T> {
-    /// Asks for one confirmation for everything that was asked since the last turn.
+    /// Requests one leadership confirmation for all reads received since the last turn.
     pub fn confirm_asked(&mut self, out: &mut Vec<Output<T>>) {
         if self.reads.asked.is_empty() {
             return;
@@ -100,7 +100,7 @@ impl<T> Streams<T> {
         }
     }
 
-    /// Takes the replica's word on confirmations.
+    /// Takes the confirmations that succeeded or were lost.
     pub fn note_confirmations(&mut self, confirmed: &[ReadConfirmed], lost: &[u64], out: &mut Vec<Output<T>>) {
         for ReadConfirmed { context, index } in confirmed {
             if let Some(reads) = self.reads.confirming.remove(context) {
@@ -114,7 +114,7 @@ impl<T> Streams<T> {
         }
     }
 
-    /// Answers what is confirmed and applied. `room` is how many readers may still begin to wait.
+    /// Serves the confirmed reads whose index is applied. `room` is how many more readers may wait.
     pub fn answer_confirmed(&mut self, now: Now, room: &mut usize, out: &mut Vec<Output<T>>) {
         let applied = self.partition.replication.standing().applied;
         let (due, later): (Vec<_>, Vec<_>) =
@@ -125,7 +125,7 @@ impl<T> Streams<T> {
         }
     }
 
-    /// Answers a question from the state as it is, or parks it until its stream is in memory.
+    /// Serves a query from the current state, or parks it until its stream is loaded.
     pub(super) fn answer(&mut self, asked: ReadAsked<T>, now: Now, room: &mut usize, out: &mut Vec<Output<T>>) {
         if self.lacks(asked.question.path()) {
             return self.hot.park(Parked::Asked(asked));
@@ -140,7 +140,7 @@ impl<T> Streams<T> {
         out.push(Output::Answer(token, answer));
     }
 
-    /// An early answer is about a write that applied; how many have it on disk is told as it is now.
+    /// An early result refers to a write that was already applied. It reports the current durability.
     fn answer_early(&mut self, path: &str, incarnation: Incarnation, key: &ProducerKey, now: Now) -> Answer {
         let result = self.state.machine.early(path, now.wall, incarnation, key);
         if result.is_some() {
@@ -171,21 +171,21 @@ impl<T> Streams<T> {
         }
     }
 
-    /// Looks at a stream that changed on behalf of those who wait for it.
+    /// Wakes the readers that wait on a stream that has changed.
     pub fn wake(&mut self, path: &str, at: Millis, out: &mut Vec<Output<T>>) {
         for waiter in self.waiters.take_path(path) {
             self.wake_one(waiter, at, out);
         }
     }
 
-    /// Sends those away whose time is over.
+    /// Responds to the readers whose wait has timed out.
     pub fn expire(&mut self, now: Now, out: &mut Vec<Output<T>>) {
         for waiter in self.waiters.take_due(now.monotonic) {
             self.expire_one(waiter, now.wall, out);
         }
     }
 
-    /// Sends one away whose time is over: at the tail, with nothing.
+    /// Sends a timed-out reader an empty response at the tail.
     pub(super) fn expire_one(&mut self, waiter: Waiter<T>, at: Millis, out: &mut Vec<Output<T>>) {
         if self.lacks(&waiter.request.path) {
             return self.hot.park(Parked::Expired(waiter));
@@ -209,7 +209,8 @@ impl<T> Streams<T> {
         };
         match request.wait_ms {
             Some(wait_ms) if scope.start == scope.next && !scope.closed => {
-                // From now on it waits for this history from this offset, whatever it asked for at first.
+                // Fix the incarnation and offset, so that the wait continues from here whatever the request first
+                // named.
                 let wait_ms = wait_ms.clamp(1, limits::LONG_POLL_MS_MAX);
                 let (incarnation, from) = (Some(scope.incarnation), ReadFrom::At(scope.start));
                 Evaluated::Wait(ReadRequest { incarnation, from, ..request }, wait_ms)
@@ -220,13 +221,13 @@ impl<T> Streams<T> {
 
     fn located(&self, scope: ReadScope, length_max: u64) -> ReadLocated {
         let length = scope.next.since(scope.start).min(length_max).min(limits::READ_BYTES_MAX);
-        // The first byte of a stream, and the first that retention left, have none in front of them.
+        // No byte precedes the start of a stream, or its retention start offset.
         let led = length > 0 && scope.start > scope.retained && json::is_json(&scope.content_type);
         // A fork's own bytes begin at a message boundary, and the byte before them is in another object.
         let led = led && self.state.machine.fork_offset(scope.object) != Some(scope.start);
         let (from, length) = if led { (scope.start.0 - 1, length + 1) } else { (scope.start.0, length) };
         let plan = (length > 0).then(|| self.partition.store.plan_read(scope.object, from, length));
-        // A plan of very many small pieces ends early.
+        // A plan with very many small blocks ends early.
         let next = plan.as_ref().map_or(scope.start, |plan| Offset(plan.end()));
         let up_to_date = next == scope.next;
         ReadLocated {
@@ -244,14 +245,13 @@ impl<T> Streams<T> {
     }
 }
 
-/// Whether a read needs no confirmation: it asks for what was there, from wherever it is answered.
+/// Whether a read may be served from local state, without a leadership confirmation.
 pub(crate) fn is_local(request: &ReadRequest) -> bool {
     !request.leader && request.wait_ms.is_none() && request.from != ReadFrom::Now
 }
 
 impl<T> Streams<T> {
-    /// Answers a read that needs no confirmation, parks it until its stream is in memory, or asks for a confirmation because
-    /// the answer needs one.
+    /// Serves a local read. Parks it if its stream is not loaded, and requests a confirmation if its result needs one.
     pub fn answer_local(&mut self, token: T, request: ReadRequest, now: Now, out: &mut Vec<Output<T>>) {
         if self.lacks(&request.path) {
             return self.hot.park(Parked::Local(token, request));
@@ -265,8 +265,8 @@ impl<T> Streams<T> {
         }
     }
 
-    /// Answers a read from the state as it is, unless the answer would be one that needs confirmation: that a stream is
-    /// not there, or is another one.
+    /// Serves a read from the current state. Returns `None` if the result needs confirmation: the stream is missing, or
+    /// has another incarnation ID.
     fn read_local(&self, request: &ReadRequest, at: Millis) -> Option<Answer> {
         match self.state.machine.check_read(&request.path, at, request.incarnation, request.from) {
             Err(

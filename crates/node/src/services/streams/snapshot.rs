@@ -1,4 +1,4 @@
-//! What is asked about snapshots, and where the bytes of an object lie.
+//! Snapshot queries and object locations.
 
 use super::Streams;
 use super::cache::Parked;
@@ -9,7 +9,7 @@ use highwater_stream::Refusal;
 use std::ops::Range;
 
 impl<T> Streams<T> {
-    /// Answers a question about a snapshot from the state as it is.
+    /// Serves a snapshot query from the current state.
     pub fn snapshot(&self, question: &SnapshotQuestion, at: Millis) -> Result<SnapshotAnswer, Refusal> {
         let streams = &self.state.machine;
         let (path, asked) = (&question.path, question.incarnation);
@@ -26,8 +26,8 @@ impl<T> Streams<T> {
         }
     }
 
-    /// Tells where bytes of a part lie now, once its places are in memory. A part never changes while it is there, so that no
-    /// confirmation is needed.
+    /// Locates a part's bytes, once its block locations are loaded. Parts are immutable, so no leadership confirmation
+    /// is needed.
     pub fn locate_object(&mut self, token: T, object: u64, range: Range<u64>, out: &mut Vec<Output<T>>) {
         if self.lacks_object(object) {
             return self.hot.park(Parked::Locate(token, object, range));

@@ -4,12 +4,12 @@ use crate::api::ReadRequest;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// A reader that found nothing yet. Its request names the history and the offset that it was given.
+/// A reader that waits for data. Its request has a fixed incarnation ID and offset.
 #[derive(Debug)]
 pub(super) struct Waiter<T> {
     pub token: T,
     pub request: ReadRequest,
-    /// Monotonic milliseconds at which it goes away empty-handed.
+    /// The monotonic time in milliseconds at which it times out.
     pub deadline: u64,
 }
 
@@ -45,18 +45,18 @@ impl<T> Waiters<T> {
         self.waiters.insert(number, (path, waiter));
     }
 
-    /// Whether somebody waits for a stream.
+    /// Whether any reader waits on a stream.
     pub fn any(&self, path: &str) -> bool {
         self.by_path.contains_key(path)
     }
 
-    /// Takes out everyone who waits for a stream, in the order in which they came.
+    /// Removes and returns a stream's waiters, in arrival order.
     pub fn take_path(&mut self, path: &str) -> Vec<Waiter<T>> {
         let numbers = self.by_path.remove(path).unwrap_or_default();
         numbers.into_iter().filter_map(|number| self.remove(number)).collect()
     }
 
-    /// Takes out everyone whose deadline has come.
+    /// Removes and returns the waiters whose deadline has passed.
     pub fn take_due(&mut self, monotonic: u64) -> Vec<Waiter<T>> {
         let mut due = Vec::new();
         while let Some(&(deadline, number)) = self.by_deadline.first() {
@@ -68,12 +68,12 @@ impl<T> Waiters<T> {
         due
     }
 
-    /// Takes out everyone.
+    /// Removes and returns all waiters.
     pub fn take_all(&mut self) -> Vec<Waiter<T>> {
         self.take_due(u64::MAX)
     }
 
-    /// Takes out those of whom `gone` says so.
+    /// Drops the waiters for which `gone` is true.
     pub fn drop_where(&mut self, gone: impl Fn(&T) -> bool) {
         let numbers: Vec<u64> = self.waiters.iter().filter(|(_, (_, w))| gone(&w.token)).map(|(n, _)| *n).collect();
         for number in numbers {

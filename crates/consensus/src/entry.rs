@@ -1,4 +1,4 @@
-//! Entries, hard state, configuration and the base of a log, with their stored form (`docs/formats/raft.md`).
+//! Entries, hard state, membership and snapshot metadata, with their encodings (`docs/formats/raft.md`).
 
 use bytes::Bytes;
 use highwater_base::NodeId;
@@ -8,10 +8,10 @@ use raft::eraftpb;
 /// The version that every stored record of this crate begins with.
 pub const FORMAT_VERSION: u8 = 1;
 
-/// Bytes in front of an entry's data: version, kind, term.
+/// The size of an entry's header: version, kind and term.
 pub const ENTRY_HEADER_BYTES: usize = 10;
 
-/// Members of one list of a configuration; far above any cluster, so that a flipped bit cannot ask for gigabytes.
+/// Limit on the length of a member list, so that a corrupt length cannot cause a huge allocation.
 const MEMBERS_MAX: u32 = 64;
 
 /// What an entry is for.
@@ -28,7 +28,7 @@ pub enum EntryKind {
 /// One entry of the replicated log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// Its place in the log, from 1.
+    /// Its log index, from 1.
     pub index: u64,
     /// The term of the leader that appended it.
     pub term: u64,
@@ -61,7 +61,7 @@ impl Entry {
         header
     }
 
-    /// The data behind the header.
+    /// The data after the header.
     #[must_use]
     pub fn data(&self) -> Bytes {
         self.record.slice(ENTRY_HEADER_BYTES..)
@@ -89,7 +89,7 @@ impl Entry {
         Ok(Self { index, term, kind, record })
     }
 
-    /// As the crate `raft` keeps it. A command travels with its header, so that its bytes are never copied.
+    /// Converts to the `raft` crate's type. A command keeps its header, so that its bytes are never copied.
     pub(crate) fn to_raft(&self) -> eraftpb::Entry {
         let mut entry = eraftpb::Entry { index: self.index, term: self.term, ..Default::default() };
         match self.kind {
@@ -103,7 +103,7 @@ impl Entry {
         entry
     }
 
-    /// Back from the crate `raft`.
+    /// Converts from the `raft` crate's type.
     pub(crate) fn from_raft(entry: eraftpb::Entry) -> Self {
         let (index, term) = (entry.index, entry.term);
         let (kind, record) = match entry.get_entry_type() {
@@ -119,7 +119,7 @@ impl Entry {
     }
 }
 
-/// What a replica must remember across a restart (Raft paper, figure 2), and how far it knows the log committed.
+/// A replica's persistent state (Raft paper, figure 2) and its commit index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct HardState {
     /// The latest term seen.
@@ -169,18 +169,19 @@ impl HardState {
     }
 }
 
-/// Who belongs to a group. The two middle lists are empty outside a joint change (Raft thesis, section 4.3).
+/// A group's membership. The outgoing voters and next learners are empty outside joint consensus (Raft thesis, section
+/// 4.3).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ConfState {
-    /// Who votes.
+    /// The voters.
     pub voters: Vec<NodeId>,
-    /// Who receives the log without a vote.
+    /// Members that receive the log but do not vote.
     pub learners: Vec<NodeId>,
-    /// Who voted before a joint change that is under way.
+    /// The voters of the old configuration, during joint consensus.
     pub voters_outgoing: Vec<NodeId>,
-    /// Who becomes a learner when it ends.
+    /// Members that become learners when joint consensus ends.
     pub learners_next: Vec<NodeId>,
-    /// Whether it ends by itself.
+    /// Whether joint consensus ends automatically.
     pub auto_leave: bool,
 }
 
@@ -241,9 +242,9 @@ impl ConfState {
     }
 }
 
-/// Where a log begins: the last entry that is no longer needed, and the state of the replica there.
+/// Snapshot metadata: the last compacted entry, and the replica's state at that point.
 ///
-/// One record, so that its parts cannot come from different moments. A bootstrap writes it, and every checkpoint.
+/// It is a single record, so its parts are always consistent. The bootstrap and every checkpoint write it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Base {
     /// The last entry that the state machine's checkpoint covers.
@@ -257,10 +258,10 @@ pub struct Base {
 }
 
 impl Base {
-    /// The base of a new group of one voter.
+    /// The base of a new group with one voter.
     ///
-    /// It stands at index 1, as if the membership had been an entry there, so that a replica without any state can
-    /// be told from one that was initialised.
+    /// It is at index 1, as if the membership were the first entry. This distinguishes an initialised replica from an
+    /// empty one.
     #[must_use]
     pub fn bootstrap(voter: NodeId) -> Self {
         let hard_state = HardState { term: 1, vote: 0, commit: 1 };

@@ -20,10 +20,10 @@ use thiserror::Error;
 /// Applied entries that a leader without an archive keeps in memory for a lagging follower.
 const LAG_ENTRIES_MAX: u64 = 1_024;
 
-/// How a group keeps time, in ticks of its host.
+/// A group's timeouts, in ticks.
 #[derive(Debug, Clone, Copy)]
 pub struct GroupOptions {
-    /// Ticks without a leader before an election, at the least; a replica waits up to twice as long.
+    /// The minimum election timeout. The actual one is randomized, up to twice as long.
     pub election_ticks_min: usize,
     /// Ticks between two heartbeats.
     pub heartbeat_ticks: usize,
@@ -36,12 +36,12 @@ impl Default for GroupOptions {
     }
 }
 
-/// Nothing was proposed or asked: this replica does not lead, or has not yet committed an entry of its own term.
+/// The request was rejected: this replica is not the leader, or has not yet committed an entry of its own term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("this replica does not lead its group")]
 pub struct NotLeader;
 
-/// What a replica is in its term.
+/// A replica's Raft role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     /// Takes entries from a leader.
@@ -52,60 +52,58 @@ pub enum Role {
     Leader,
 }
 
-/// Where a replica stands.
+/// A replica's status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Standing {
-    /// What it is.
+    /// Its role.
     pub role: Role,
-    /// Whom it takes for the leader.
+    /// The leader, as far as it knows.
     pub leader: Option<NodeId>,
     /// Its term.
     pub term: u64,
     /// The highest index known to be committed.
     pub commit: u64,
-    /// The highest index that the host has applied.
+    /// The highest index that the driver has applied.
     pub applied: u64,
     /// The last entry of its log, stored or not.
     pub last: u64,
 }
 
-/// A read that may be answered from a state that has applied `index`.
+/// A confirmed read, which can be served once `index` is applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReadConfirmed {
-    /// What [`Group::read_index`] was given.
+    /// The context passed to [`Group::read_index`].
     pub context: u64,
     /// The state must have applied this entry.
     pub index: u64,
 }
 
-/// What the host has to do. Everything but `messages_persisted` may be done at once.
+/// Work for the driver. Everything except `messages_persisted` may be done immediately.
 #[derive(Debug, Default)]
 pub struct Ready {
-    /// What must become durable, if anything must.
+    /// State to persist, if any.
     pub batch: Option<Batch>,
     /// Entries to apply: committed, and stored here.
     pub committed: Vec<Entry>,
-    /// Messages that may leave before the batch is durable.
+    /// Messages that may be sent before the batch is durable.
     pub messages: Vec<Message>,
-    /// Messages that promise this batch, or an earlier one where there is none: they leave when the latest batch that
-    /// was handed out is durable.
+    /// Messages to send only once the latest batch is durable: this one or, if there is none, the previous one.
     pub messages_persisted: Vec<Message>,
     /// Reads confirmed since the last time.
     pub reads: Vec<ReadConfirmed>,
-    /// Contexts of reads that nobody will confirm any more.
+    /// Contexts of reads that will never be confirmed.
     pub reads_lost: Vec<u64>,
-    /// Indexes of proposals whose outcome cannot be learnt here any more; they may still be committed.
+    /// Indexes of proposals whose outcome is now unknown to this replica. They may still be committed.
     pub proposals_lost: Vec<u64>,
 }
 
-/// What must become durable as one: all of it, then [`Group::persisted`] with its number. In the order in which
-/// batches were handed out.
+/// State to persist. Persist batches in order, and call [`Group::persisted`] once all of a batch is durable.
 #[derive(Debug)]
 pub struct Batch {
-    /// Names it.
+    /// The batch's sequence number.
     pub number: u64,
-    /// Hard state, to be stored in front of the entries: a crash may keep a prefix, and a term must not be behind the
-    /// log's.
+    /// Hard state. Store it before the entries: a crash may keep only a prefix, and the stored term must not be lower
+    /// than the log's.
     pub hard_state: Option<HardState>,
     /// Entries to store; the first may replace a stored tail.
     pub entries: Vec<Entry>,
@@ -122,7 +120,7 @@ pub struct Group {
     reads_pending: BTreeSet<u64>,
     reads_lost: Vec<u64>,
     proposals_lost: Vec<u64>,
-    /// The leadership that proposals and reads rest on: the term in which this replica leads.
+    /// The term in which this replica leads. Pending proposals and reads depend on it.
     leads: Option<u64>,
     /// The hard state of the latest [`Ready`] that held one, and whether it is still to be handed out.
     hard_state: HardState,
@@ -144,11 +142,11 @@ pub struct Group {
 }
 
 impl Group {
-    /// Makes a replica of what was found on disk. `random` seeds its election timeouts.
+    /// Creates a replica from its recovered log. `random` seeds its election timeouts.
     ///
-    /// Every entry up to the log's base counts as applied; the first [`Ready`]s bring the others.
+    /// Entries up to the log's base count as applied. The first [`Ready`]s deliver the rest.
     /// # Errors
-    /// [`RecoveryError`] for a state that no replica can have written.
+    /// [`RecoveryError`] if the stored state is invalid.
     pub fn open(
         node: NodeId,
         log: RecoveredLog,
@@ -219,24 +217,24 @@ impl Group {
         Ok(group)
     }
 
-    /// Stands for election now. A lone voter leads at once; others ask for votes first (pre-vote, Raft thesis 9.6).
+    /// Starts an election. A single voter becomes the leader at once; otherwise pre-vote runs first (Raft thesis 9.6).
     pub fn campaign(&mut self) {
-        // The library reports only a local message that came from outside, which this is not.
+        // The library fails only for a local message that arrived from the network, which this is not.
         let asked = self.raw.campaign();
         debug_assert!(asked.is_ok());
         self.settle();
     }
 
-    /// Lets one tick pass.
+    /// Advances the logical clock by one tick.
     pub fn tick(&mut self) {
         self.flush();
         self.raw.tick();
         self.settle();
     }
 
-    /// Takes a message of another replica.
+    /// Processes a message from another replica.
     /// # Errors
-    /// [`StepError`] for one that cannot be true here; nothing changed.
+    /// [`StepError`] if the message is invalid for this replica. The state is unchanged.
     pub fn step(&mut self, mut message: Message) -> Result<(), StepError> {
         self.flush();
         let notice = message.take_snapshot_notice();
@@ -330,7 +328,7 @@ impl Group {
         self.batches.front().is_none_or(|first| *first > self.batch_membership)
     }
 
-    /// Takes what the host has to do. Call it until [`Self::has_ready`] is false.
+    /// Takes the pending work. Call it until [`Self::has_ready`] is false.
     pub fn ready(&mut self) -> Ready {
         self.flush();
         let mut ready = Ready {
@@ -398,8 +396,8 @@ impl Group {
         }
         if membership || raw.must_sync() && !(active(Bug::UnsyncedVote) && raw.entries().is_empty()) {
             let entries: Vec<_> = raw.take_entries().into_iter().map(Entry::from_raft).collect();
-            // Any other commit index is not worth a write: it goes with the next batch. There it stays below the batch's
-            // own entries, which a crash may tear off behind it.
+            // Any other commit index is not worth its own write, and goes with the next batch. It is capped below that
+            // batch's entries, which a crash may lose.
             let owed = std::mem::take(&mut self.hard_state_owed);
             let commit_max = entries.first().map_or(u64::MAX, |first| first.index - 1);
             let commit = self.hard_state.commit.min(commit_max);
@@ -417,7 +415,7 @@ impl Group {
             ready.messages_persisted.append(&mut ready.messages);
         }
         if self.batches.is_empty() {
-            // Nothing to wait for, neither here nor before.
+            // No batch is in flight, so these messages need not wait.
             ready.messages.append(&mut ready.messages_persisted);
             self.raw.on_persist_ready(self.batch_latest);
         }
@@ -428,8 +426,8 @@ impl Group {
         while self.batches.front().is_some_and(|&n| n <= number) {
             self.batches.pop_front();
         }
-        // What had nothing to store is durable with the batch before it. The library takes a number as a promise for
-        // all below it, so one behind a batch under way must not be named.
+        // An empty batch is durable once the batch before it is. The library treats a number as covering all lower
+        // ones, so stop before the first batch in flight.
         self.raw.on_persist_ready(self.batches.front().map_or(self.batch_latest, |next| next - 1));
         if active(Bug::MinorityCommit) && self.leads.is_some() {
             let log = &mut self.raw.raft.raft_log;
@@ -441,14 +439,14 @@ impl Group {
     /// Notes that the host has applied every entry up to `index`, and releases their memory.
     pub fn applied(&mut self, index: u64) {
         self.raw.advance_apply_to(index);
-        // A leader keeps what a follower still lacks; alone, nobody lacks anything.
+        // A leader keeps the entries that a follower still lacks.
         let progress = self.raw.raft.prs().iter();
         let needed = progress.filter(|(id, _)| **id != self.node.0).map(|(_, p)| p.matched).min();
         let needed = needed.filter(|_| self.leads.is_some() && self.raw.store().archive.is_none()).unwrap_or(index);
         self.raw.mut_store().compact(needed.clamp(index.saturating_sub(LAG_ENTRIES_MAX), index));
     }
 
-    /// Where the replica stands.
+    /// The replica's status.
     #[must_use]
     pub fn standing(&self) -> Standing {
         let raft = &self.raw.raft;
@@ -501,12 +499,12 @@ impl Group {
         self.raw.store().conf_state()
     }
 
-    /// After anything that may have changed the replica's role: the timeout is ours, and what rested on a lost
-    /// leadership is given up.
+    /// Runs after anything that may change the role. Sets our own election timeout, and fails the proposals and reads
+    /// of a lost leadership.
     fn settle(&mut self) {
         let raft = &mut self.raw.raft;
-        // A function of the seed, the term and the role, because the library draws anew at every change of them and
-        // the host cannot see whether it just did. A new term gives a new timeout, which is what ends a split vote.
+        // The library draws a new timeout at every change of term or role, and we cannot observe when. So derive ours
+        // from the seed, the term and the role. A new term gives a new timeout, which resolves split votes.
         let mut draw = SplitMix::new(self.seed ^ raft.term.rotate_left(8) ^ raft.state as u64);
         let spread = draw.below(self.election_ticks_min as u64);
         let spread = usize::try_from(spread).expect("below a usize");

@@ -1,4 +1,4 @@
-//! Raft groups: what is agreed, and when it may be believed.
+//! Raft groups, as deterministic state machines.
 //!
 //! # Purpose
 //! One [`Group`] is one replica of one Raft group, over the crate `raft`. Proposals, ticks and messages go in; entries
@@ -10,7 +10,7 @@
 //! - `membership`: single-step membership changes
 //! - `log`: unapplied entries in memory and applied ones in an [`Archive`], as the crate `raft` reads them
 //! - [`entry`]: entries, hard state, configuration and the base of a log, with their stored form
-//! - [`message`]: what replicas tell each other, with its own codec
+//! - [`message`]: messages between replicas, and their codec
 //! - [`recovery`]: a log as it was found on disk, validated before `raft` sees it
 //!
 //! # Invariants

@@ -19,7 +19,7 @@ pub trait Archive: Send + Sync {
     fn entry(&self, index: u64) -> Option<crate::entry::Entry>;
 }
 
-/// Contiguous entries behind a base. The base's own entry is gone, its term is kept for matching.
+/// Contiguous entries after a base. Only the term of the base entry is kept, for log matching.
 ///
 /// Invariant: `entries[i].index == base_index + 1 + i`.
 pub(crate) struct MemoryLog {
@@ -44,7 +44,7 @@ impl MemoryLog {
         Self { base_index, base_term, hard_state, conf_state, entries, archive: None, may_read: Cell::new(false) }
     }
 
-    /// Takes entries that follow or replace a tail: what conflicts is cut first.
+    /// Appends entries, first truncating any conflicting tail.
     pub(crate) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         let keep = first.index.saturating_sub(self.base_index + 1);
@@ -63,7 +63,7 @@ impl MemoryLog {
             (self.base_index, self.base_term) = (first.index, first.term);
             self.entries.pop_front();
         }
-        // A log that held a burst gives its memory back.
+        // Release the capacity left over from a burst.
         if self.entries.is_empty() && self.entries.capacity() > 1024 {
             self.entries = VecDeque::new();
         }

@@ -1,7 +1,7 @@
-//! What replicas tell each other, with its own codec (`docs/formats/raft.md`).
+//! Messages between replicas, and their codec (`docs/formats/raft.md`).
 //!
-//! Bytes from a network never reach a protobuf parser, and what was decoded is checked against the replica's state
-//! before `raft`, which panics over an impossible message, sees it.
+//! Network bytes never reach a protobuf parser. `raft` panics on impossible messages, so each decoded message is first
+//! validated against the replica's state.
 
 use crate::entry::{ConfState, Entry, FORMAT_VERSION, read_conf_state, version, write_conf_state};
 use bytes::Bytes;
@@ -13,13 +13,13 @@ use thiserror::Error;
 /// Entries of one message; a leader sends at most a few MiB at once.
 const ENTRIES_MAX: u32 = 1 << 16;
 
-/// One more than the largest term or index: a thousand years of a billion a second. Sums of two stay in range.
+/// The exclusive limit on terms and indexes. It is unreachable in practice, and the sum of two values cannot overflow.
 pub(crate) const NUMBER_END: u64 = 1 << 62;
 
-/// Why a message was not taken. The replica is unchanged.
+/// Why a message was rejected. The replica is unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum StepError {
-    /// A kind of message that this replica does not take from others.
+    /// This kind of message is not accepted from other replicas.
     #[error("a message of this kind is not taken from another node")]
     Kind,
     /// The message is for another node.
@@ -28,7 +28,7 @@ pub enum StepError {
     /// The sender does not belong to the group.
     #[error("node {0} does not belong to the group")]
     Stranger(u64),
-    /// The leader counts on entries that are not here: this replica lost its log.
+    /// The leader expects entries that this replica has lost.
     #[error("the leader expects entry {commit} here, but the log ends at {last}")]
     CommitBeyondLog {
         /// What the leader says is committed here.
@@ -39,7 +39,7 @@ pub enum StepError {
     /// A term or an index that no group will ever reach.
     #[error("the message has a number that is out of range")]
     Range,
-    /// Entries that do not follow one another, or that replace a committed one.
+    /// The entries are not contiguous, or replace a committed entry.
     #[error("the message's entries cannot follow this log")]
     Entries,
 }
@@ -48,7 +48,7 @@ pub enum StepError {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Message(eraftpb::Message);
 
-/// The kinds that travel, with their stored numbers.
+/// The message kinds that are sent between nodes, with their wire codes.
 const KINDS: [(u8, MessageType); 10] = [
     (1, MessageType::MsgAppend),
     (2, MessageType::MsgAppendResponse),
@@ -67,19 +67,19 @@ impl Message {
         Self(message)
     }
 
-    /// Who it is for.
+    /// The recipient.
     #[must_use]
     pub fn to(&self) -> NodeId {
         NodeId(self.0.to)
     }
 
-    /// Who sent it.
+    /// The sender.
     #[must_use]
     pub fn from(&self) -> NodeId {
         NodeId(self.0.from)
     }
 
-    /// The form in which it travels, or `None` for a kind that stays inside a replica.
+    /// Encodes the message. Returns `None` for a local message kind.
     #[must_use]
     pub fn encode(&self) -> Option<Vec<u8>> {
         let message = &self.0;
@@ -103,9 +103,9 @@ impl Message {
         Some(writer.into_vec())
     }
 
-    /// Reads the form in which it travels.
+    /// Decodes a message.
     /// # Errors
-    /// `Short`, `Trailing`, `Version`, or `Invalid` for a field that no message has.
+    /// `Short`, `Trailing`, `Version`, or `Invalid` for an impossible field value.
     pub fn decode(record: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(record);
         version(&mut reader)?;
@@ -157,7 +157,7 @@ impl Message {
         })
     }
 
-    /// Checks everything that `raft` would panic about, against the log `committed..=last` whose terms `term` tells.
+    /// Rejects everything that would make `raft` panic. `term` looks up terms in the log range `committed..=last`.
     pub(crate) fn admit(
         self,
         node: NodeId,
@@ -178,7 +178,7 @@ impl Message {
             message.reject_hint,
             message.request_snapshot,
         ];
-        // Term 0 marks what a replica tells itself, and no log holds an entry of it.
+        // Term 0 marks local messages, and no entry has it.
         if message.term == 0 || numbers.iter().any(|n| *n >= NUMBER_END) {
             return Err(StepError::Range);
         }

@@ -1,7 +1,7 @@
-//! A log as it was found on disk, validated before the crate `raft` sees it.
+//! Validates a recovered log before the `raft` crate sees it.
 //!
-//! `raft` panics over a state that breaks its invariants ("hs.commit is out of range", "to_commit is out of range").
-//! Here such a state is an error with a name, and the group refuses to serve instead of taking the process down.
+//! `raft` panics on a state that breaks its invariants ("hs.commit is out of range", "to_commit is out of range"). Here
+//! such a state is a typed error, so the group rejects requests and the process keeps running.
 
 use crate::entry::{Base, ConfState, Entry, EntryKind, HardState};
 use crate::message::NUMBER_END;
@@ -9,24 +9,24 @@ use highwater_base::NodeId;
 use std::collections::{BTreeSet, VecDeque};
 use thiserror::Error;
 
-/// Why a replica's stored state cannot be one that it wrote.
+/// Why a replica's stored state is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum RecoveryError {
-    /// A replica begins with index 1 at the least.
+    /// The base's index and term must be at least 1.
     #[error("the log's base is at index 0 or term 0")]
     BaseUnset,
     /// A term or an index that no group will ever reach.
     #[error("the log has a term or an index that is out of range")]
     Range,
-    /// An entry between two that are there is missing.
+    /// The log has a gap.
     #[error("entry {expected} is missing: the next one found is {found}")]
     Gap {
-        /// The index that was due.
+        /// The expected index.
         expected: u64,
-        /// The index that came.
+        /// The index found.
         found: u64,
     },
-    /// Terms never fall along a log (Raft paper, section 5.3).
+    /// Terms must never decrease along a log (Raft paper, section 5.3).
     #[error("entry {index} has term {term}, after an entry of term {previous}")]
     TermFell {
         /// The entry.
@@ -44,7 +44,7 @@ pub enum RecoveryError {
         /// The commit index.
         commit: u64,
     },
-    /// Entries that were committed are not there.
+    /// Committed entries are missing.
     #[error("the log was committed up to {commit} and ends at {last}")]
     CommitBeyondLog {
         /// The commit index.
@@ -68,10 +68,9 @@ pub enum RecoveryError {
     NotAMember(NodeId),
 }
 
-/// Collects a replica's records in the order in which they were written.
+/// Collects a replica's records in write order.
 ///
-/// Entries known to be committed can be taken out as soon as they are known to be, so that a long log is never in
-/// memory as a whole.
+/// Committed entries can be removed during replay, so that a long log is never in memory in full.
 #[derive(Debug, Clone)]
 pub struct RecoveredLog {
     base: Base,
@@ -85,20 +84,20 @@ impl RecoveredLog {
         Self { base, entries: VecDeque::new() }
     }
 
-    /// The last index that is there.
+    /// The last index.
     #[must_use]
     pub fn last(&self) -> u64 {
         self.base.index + self.entries.len() as u64
     }
 
-    /// The base as it stands now: it moves with [`Self::take_committed`].
+    /// The current base. [`Self::take_committed`] advances it.
     #[must_use]
     pub fn base(&self) -> &Base {
         &self.base
     }
 
-    /// Adds the next stored entry. One at or below the base is covered by the checkpoint; one inside the log cuts it
-    /// there first, because a replica stores an entry twice only when a leader replaced the tail.
+    /// Adds the next stored entry. An entry at or below the base is ignored, since the checkpoint covers it. An entry
+    /// inside the log truncates it first, because an index is stored twice only when a leader replaced the tail.
     /// # Errors
     /// `Gap`, `TermFell` or `CommittedReplaced`; the log is unchanged.
     pub fn entry(&mut self, entry: Entry) -> Result<(), RecoveryError> {
@@ -135,8 +134,8 @@ impl RecoveredLog {
         known.commit = known.commit.max(state.commit);
     }
 
-    /// Takes out what is known to be committed, oldest first, and moves the base behind it. Stops before a change of
-    /// membership, which only the running group can apply.
+    /// Removes the committed entries, oldest first, and advances the base. Stops before a membership change, which only
+    /// the running group can apply.
     pub fn take_committed(&mut self) -> Vec<Entry> {
         let mut committed = Vec::new();
         while let Some(first) = self.entries.front() {

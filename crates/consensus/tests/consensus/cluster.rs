@@ -1,4 +1,4 @@
-//! Three replicas over a network that only delivers: the path on which one node grows, and the duties of a host.
+//! Three replicas on an in-memory network: elections, replication, and the driver's obligations.
 
 use highwater_base::NodeId;
 use highwater_base::random::SplitMix;
@@ -36,7 +36,7 @@ impl Cluster {
         &mut self.nodes.get_mut(&id).expect("a node").group
     }
 
-    /// Lets every node do what is ready and delivers what it sends, until nothing moves.
+    /// Processes every node's pending work and delivers its messages, until the cluster is idle.
     fn settle(&mut self) {
         loop {
             let mut sent = Vec::new();
@@ -190,7 +190,7 @@ fn a_vote_leaves_only_after_it_is_durable() {
 
 #[test]
 fn a_heartbeat_that_counts_on_a_lost_log_is_refused_instead_of_panicking() {
-    // Curvine's report: "to_commit is out of range" takes the process down.
+    // Unchecked, the library panics here with "to_commit is out of range".
     let mut cluster = Cluster::new();
     cluster.tick_until(|c| c.leader().is_some());
     let leader = cluster.leader().expect("elected");

@@ -1,4 +1,4 @@
-//! A group of one voter: the same path as a large one, without anyone to wait for.
+//! A group with one voter, which uses the same code path as a larger one.
 
 use highwater_base::NodeId;
 use highwater_base::random::SplitMix;
@@ -93,7 +93,7 @@ fn batches_become_durable_in_their_order_while_later_ones_are_on_their_way() {
     let before = group.standing().commit;
     group.persisted(numbers[0]);
     assert_eq!(group.standing().commit, before + 1);
-    // The commit index moved, which is ready and needs no sync; it must not vouch for the batches under way.
+    // The new commit index needs no sync. It must not mark the batches in flight as durable.
     drain(&mut group);
     assert_eq!(group.standing().commit, before + 1);
     group.persisted(numbers[2]);

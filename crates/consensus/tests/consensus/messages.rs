@@ -1,4 +1,4 @@
-//! Whatever arrives under a member's name, a replica takes it or refuses it, and never panics.
+//! A replica accepts or rejects any message that claims to be from a member, and never panics.
 
 use highwater_base::NodeId;
 use highwater_base::codec::Writer;
@@ -105,7 +105,7 @@ proptest! {
                 Act::Propose => drop(group.propose(vec![0; ENTRY_HEADER_BYTES])),
                 Act::Receive(wire) => {
                     let message = Message::decode(wire.encode().into()).expect("well formed");
-                    // Taken or refused: either is an answer.
+                    // Either result is fine, as long as it does not panic.
                     let _taken = group.step(message).is_ok();
                 }
             }

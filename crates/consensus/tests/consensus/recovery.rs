@@ -1,4 +1,4 @@
-//! A log that cannot have been written is an error with a name, never a panic.
+//! An invalid stored log gives a typed error, never a panic.
 
 use bytes::Bytes;
 use highwater_base::NodeId;
@@ -83,7 +83,7 @@ fn committed_entries_can_be_taken_out_as_they_are_read() {
     log.hard_state(HardState { term: 1, vote: 1, commit: 4 });
     assert_eq!(log.take_committed().iter().map(|e| e.index).collect::<Vec<_>>(), [2, 3, 4]);
     assert_eq!((log.base().index, log.last()), (4, 5));
-    // What the checkpoint or the replay already covers is passed over.
+    // Entries that the checkpoint or the replay already covers are skipped.
     log.entry(entry(3, 1)).expect("covered");
     let group = open(log).expect("valid");
     assert_eq!((group.standing().applied, group.standing().last), (4, 5));

@@ -111,11 +111,18 @@ impl ClusterClock {
     }
 
     /// Compares the system clock with the monotonic clock, and with the clocks of the `others` in the cluster.
-    pub fn update(&mut self, monotonic: u64, system: Millis, peers: &Peers, others: impl Iterator<Item = u64>) {
+    /// They are `None` while the node does not know whether it has peers.
+    pub fn update(&mut self, monotonic: u64, system: Millis, peers: &Peers, others: Option<impl Iterator<Item = u64>>) {
         if active(Bug::TrustOwnClock) {
             return self.accept(monotonic, system);
         }
         self.system_offset = offset_of(system, monotonic);
+        let Some(others) = others else {
+            if self.state == ClockState::Unconfirmed {
+                self.offset = self.system_offset;
+            }
+            return;
+        };
         let mut voters = 1;
         let mut clocks = vec![self.system_offset];
         let mut inherited = None;
@@ -228,7 +235,7 @@ mod tests {
                 };
                 peers.admit(node, 1, Some(report), self.monotonic);
             }
-            self.clock.update(self.monotonic, self.at(own), &peers, (2..).take(others.len()));
+            self.clock.update(self.monotonic, self.at(own), &peers, Some((2..).take(others.len())));
             self.clock.offset() - EPOCH
         }
     }
@@ -261,6 +268,14 @@ mod tests {
                 assert!(node.clock.may_expire());
             }
         }
+    }
+
+    #[test]
+    fn a_member_that_does_not_know_its_peers_yet_does_not_confirm_its_own_clock() {
+        let mut node = Node::default();
+        node.clock.update(0, node.at(5 * DAY), &Peers::default(), None::<std::iter::Empty<u64>>);
+        assert!(!node.clock.may_expire());
+        assert_eq!(node.tick(5 * DAY, &[Other::Starting(0), Other::Down]), 0);
     }
 
     #[test]

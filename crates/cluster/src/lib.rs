@@ -10,7 +10,7 @@
 //! - [`report`]: what each node tells the others about its replicas
 //! - [`peers`]: liveness, leader routing and rollback detection, from those reports
 //! - [`clock`]: the time that a majority of the nodes' clocks supports
-//! - [`health`]: whether a node can do its work
+//! - [`health`], [`monitor`]: whether a node can do its work, and how it finds out
 //! - [`lag`]: which replicas are stuck
 //! - [`spool`]: the replicated record of each spool, and which spool holds each queue
 //! - [`election`]: how the control leader elects primaries and replaces copies
@@ -36,6 +36,7 @@ pub mod history;
 pub mod lag;
 pub mod lease;
 pub mod membership;
+pub mod monitor;
 pub mod peers;
 mod placement;
 mod rejection;

@@ -7,8 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Imports that still close a cycle: crate directory, importing module, imported module.
 const EXCEPTIONS: &[(&str, &str, &str)] = &[
-    ("crates/cluster", "health", "peers"),
-    ("crates/cluster", "report", "health"),
     ("crates/atproto/xrpc", "auth", "context"),
     ("crates/atproto/xrpc", "auth", "sessions"),
     ("crates/sqlite", "host", "vfs"),

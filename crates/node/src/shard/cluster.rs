@@ -64,6 +64,11 @@ impl Cluster {
         self.routes.topology.spools.by_number.get(&number).map(|spool| &**spool)
     }
 
+    /// Whether it knows of other members, or from a current topology that there are none.
+    pub fn knows_members(&self) -> bool {
+        !self.addresses.is_empty() || self.current_at.is_some()
+    }
+
     /// The other members.
     pub fn others(&self) -> impl Iterator<Item = u64> {
         self.addresses.keys().copied()

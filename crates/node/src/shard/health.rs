@@ -5,8 +5,9 @@ use crate::api::{ClockStatus, NodeHealth};
 use crate::data_dir::clock_jump::ClockJump;
 use highwater_base::planted::{Bug, active};
 use highwater_cluster::clock::{ClockState, ClusterClock, SKEW_MS_MAX};
-use highwater_cluster::health::{Health, Impairment, Monitor, Symptoms};
+use highwater_cluster::health::{Health, Impairment};
 use highwater_cluster::lag::CommitHistory;
+use highwater_cluster::monitor::{Monitor, Symptoms};
 
 /// Ticks that one WAL sync may take before the node gives up its work. Ticks, because none pass while it is paused.
 const STALL_TICKS: u64 = 40;
@@ -65,7 +66,9 @@ impl<T: Token> ShardCore<T> {
     }
 
     pub(super) fn update_clock(&mut self, system: Now) {
-        self.vitals.clock.update(system.monotonic, system.wall, &self.cluster.peers, self.cluster.others());
+        // The member file may be older than the last join. Only a current control replica shows that a node is alone.
+        let others = (!self.is_member() || self.cluster.knows_members()).then(|| self.cluster.others());
+        self.vitals.clock.update(system.monotonic, system.wall, &self.cluster.peers, others);
     }
 
     /// Runs at every tick.

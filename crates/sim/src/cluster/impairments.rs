@@ -6,6 +6,7 @@ use super::faults::{self, heal, victim};
 use super::world::{Cluster, DATA, EPOCH, GROUPS, Workload};
 use crate::invariants::{Checked, Invariant, hold};
 use highwater_base::Random as _;
+use highwater_cluster::Change;
 use highwater_cluster::clock::SKEW_MS_MAX;
 use highwater_disk::Disk as _;
 use highwater_node::shard::ShardCore;
@@ -47,8 +48,14 @@ struct Affected {
 
 pub(super) fn phases(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     cluster.size = cluster.pick(vec![3, 3, 3, 5, 5, 9]).unwrap_or(3);
-    cluster.trace.count(if cluster.size == 9 { "nine nodes" } else { "three or five nodes" });
     faults::grow(cluster, workload)?;
+    if cluster.size == 9 {
+        cluster.trace.count("nine nodes in three zones");
+        for node in 1..=9 {
+            faults::change(cluster, workload, &Change::SetZone(node, format!("zone-{}", node % 3)))?;
+        }
+        heal(cluster, workload)?;
+    }
     workload.begin(cluster)?;
     slow_disk(cluster, workload)?;
     // Reported last, so that data which a wrong time deleted is reported as that.

@@ -31,7 +31,7 @@ const IMPAIRMENTS: [&str; 10] = [
     "one-way link",
     "hears nothing",
     "is not heard",
-    "nine nodes",
+    "nine nodes in three zones",
     "handover checked",
 ];
 

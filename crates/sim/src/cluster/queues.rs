@@ -6,7 +6,7 @@ use crate::invariants::{Checked, Invariant, hold};
 use highwater_base::Random as _;
 use highwater_cluster::{Change, SpoolChange};
 use highwater_node::Unavailable;
-use highwater_node::queues::QueueAnswer;
+use highwater_node::queues::{QueueAnswer, REPLICAS_MAX};
 use highwater_node::shard::{Answer, Input};
 use highwater_queue::api::{Delivery, Manage, Receive, Settle};
 use highwater_queue::{Batch, Content, Message, Request, Response, Settings};
@@ -166,7 +166,8 @@ impl Queues {
 
 impl Workload for Queues {
     fn begin(&mut self, cluster: &mut Cluster) -> Checked {
-        let synchronous = cluster.pick(vec![(3, 1), (3, 1), (3, 2), (2, 1), (cluster.size, cluster.size / 2)]);
+        let widest = cluster.size.min(REPLICAS_MAX);
+        let synchronous = cluster.pick(vec![(3, 1), (3, 1), (3, 2), (2, 1), (widest, widest / 2)]);
         for (replicas, sync) in synchronous.into_iter().chain(cluster.pick(vec![(2, 0), (3, 0)])) {
             let create = SpoolChange::Create { account: String::new(), name: format!("s{sync}"), replicas, sync };
             let (spool, ordered) = (change(cluster, self, &Change::Spool(create))? as u32, cluster.chance(30));

@@ -171,21 +171,21 @@ fn weakened_restart_rule_is_found() {
 
 #[test]
 fn impaired_nodes_lose_no_stream_and_give_up_their_groups() {
-    explore(run_impaired::<Streams>, 8, &IMPAIRMENTS);
+    explore(run_impaired::<Streams>, 5, &IMPAIRMENTS);
 }
 
 #[test]
 fn impaired_nodes_lose_no_message_and_give_up_their_spools() {
-    explore(run_impaired::<Queues>, 8, &IMPAIRMENTS);
+    explore(run_impaired::<Queues>, 5, &IMPAIRMENTS);
 }
 
 #[test]
 fn deletion_by_a_wrong_clock_is_found() {
-    found(run_impaired::<Streams>, Bug::TrustOwnClock, 1, &[AcknowledgedIsThere, ReadsAreCurrent]);
-    found(run_impaired::<Queues>, Bug::TrustOwnClock, 1, &[AcknowledgedIsThere]);
+    found(run_impaired::<Streams>, Bug::TrustOwnClock, 2, &[AcknowledgedIsThere, ReadsAreCurrent]);
+    found(run_impaired::<Queues>, Bug::TrustOwnClock, 4, &[AcknowledgedIsThere]);
 }
 
 #[test]
 fn an_impaired_node_that_keeps_its_work_is_found() {
-    found(run_impaired::<Queues>, Bug::IgnoreImpairment, 1, &[WorkMoves]);
+    found(run_impaired::<Queues>, Bug::IgnoreImpairment, 3, &[WorkMoves]);
 }

@@ -1,4 +1,4 @@
-//! Requests and answers on their way: sent, lost, executed, answered, given up.
+//! The life cycle of a request: sending, loss, execution, reply and timeout.
 
 use crate::invariants::{Checked, Invariant, hold, violated};
 use crate::message::{Ask, Party, Reply};
@@ -13,7 +13,7 @@ use highwater_node::{Unavailable, WriteAnswer};
 use highwater_store::ReadError;
 use highwater_stream::{Outcome, Refusal};
 
-/// What the node says to a keyed write's head.
+/// The node's reply to the early check of a keyed write.
 type EarlyAnswer = Result<Option<WriteAnswer>, Unavailable>;
 
 impl World {
@@ -35,7 +35,7 @@ impl World {
         let now_ms = self.schedule.now_ms();
         let Some(Call { from, ask }) = self.calls.get(&call) else { return };
         if !self.server.is_up() {
-            // A port that nobody listens on says so.
+            // A closed port rejects the connection at once.
             self.schedule.after(1, Event::Answer(call, Box::new(ask.unanswered("the server is down"))));
             return;
         }
@@ -99,7 +99,7 @@ impl World {
     pub(crate) fn take_answers(&mut self, answers: Vec<(u64, Answer)>) -> Checked {
         let now_ms = self.schedule.now_ms();
         self.take_in(&answers)?;
-        // The streams are looked at before the answers leave: what they promise must be there already.
+        // Inspect the streams before the replies are sent: what they acknowledge must already be there.
         self.oracle.look(&mut self.server, now_ms)?;
         if self.oracle.take_ended() {
             self.trace.meet("a stream was over");
@@ -136,7 +136,7 @@ impl World {
                 Answer::Read(Ok(Ok(located))) => {
                     if let Ask::Read(request) = &execution.ask {
                         self.server.keep(token, request.clone(), located);
-                        // A thread that waits for the disk may find that a checkpoint came before it.
+                        // A slow fetch lets a checkpoint relocate the bytes first.
                         let most_ms = if self.random.below(4) == 0 { 400 } else { 10 };
                         self.schedule.after(self.random.below(most_ms), Event::ServerFetch(token));
                     }
@@ -148,7 +148,7 @@ impl World {
                     Some(reply) => reply,
                     None => continue,
                 },
-                // Nobody here copies a checkpoint, and parts are located by the oracle alone.
+                // No client pins a checkpoint, and only the oracle locates parts.
                 _ => continue,
             };
             self.leave(token, reply);
@@ -156,7 +156,7 @@ impl World {
         self.oracle.check_usage(&self.server)
     }
 
-    /// The answer from a write's head alone; nothing if the write itself must be done.
+    /// The reply from a write's headers alone; `None` if the write must be executed.
     fn early(&mut self, token: u64, answer: EarlyAnswer) -> Checked<Option<Reply>> {
         let now_ms = self.schedule.now_ms();
         let Some(Execution { ask: Ask::Write { path, operation, write }, .. }) = self.executions.get(&token) else {
@@ -216,7 +216,7 @@ impl World {
         Ok(())
     }
 
-    /// An answer leaves the server.
+    /// Sends a reply from the server.
     fn leave(&mut self, token: u64, reply: Reply) {
         let now_ms = self.schedule.now_ms();
         let Some(Execution { call, party, ask, returns, .. }) = self.executions.remove(&token) else { return };
@@ -236,7 +236,7 @@ impl World {
         let Some(Call { from, ask }) = self.calls.get(&call) else { return Ok(()) };
         let waits = self.outstanding.get(from) == Some(&call);
         if !waits {
-            // Answered or abandoned; late copies may still arrive for a while.
+            // Already completed or abandoned. Late duplicates may still arrive for a while.
             self.calls.remove(&call);
             return Ok(());
         }
@@ -266,7 +266,7 @@ impl World {
     }
 }
 
-/// Counts what an answer shows.
+/// Counts the coverage events in a reply.
 pub(crate) fn meet(trace: &mut Trace, answer: &Result<WriteAnswer, Unavailable>) {
     let what = match answer {
         Ok(WriteAnswer { result: Ok(outcome), .. }) => match outcome {

@@ -1,46 +1,46 @@
-//! What must hold, each with its sentence. Everything that the simulator checks is one of these.
+//! Every invariant that the simulator checks.
 
 use std::fmt;
 
-/// A promise that a run holds the system to.
+/// A property that must hold in every run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Invariant {
-    /// What was acknowledged, or read by anyone, is there at its offset with its bytes, for as long as its stream is.
+    /// Bytes that were acknowledged or read stay unchanged at their offset while the stream exists.
     AcknowledgedIsThere,
-    /// A repeat is answered with the receipt of the write that it repeats, and no write is applied twice.
+    /// A retry gets the original write's receipt, and no write is applied twice.
     RepeatHasTheReceipt,
-    /// Nothing is in a stream that nobody wrote to it, or that was refused.
+    /// A stream contains only writes that were sent to it and not rejected.
     NothingUnwritten,
-    /// A stream is whole writes one after another: offsets are distinct and contiguous.
+    /// A stream is a sequence of complete writes, with distinct and contiguous offsets.
     OffsetsContiguous,
-    /// Under one producer's key every number applies once and in order, and nothing of an older epoch after a claim.
+    /// Each of a producer's sequence numbers is applied once and in order. A claim fences older epochs.
     EpochsInOrder,
-    /// What a stream was given up below never goes back.
+    /// A stream's retention start offset never decreases.
     RetainedNeverGoesBack,
-    /// A published snapshot is there with the bytes of its digest until a later one takes its place, and an acknowledged
-    /// part until a snapshot takes it, or it is discarded or too old.
+    /// A published snapshot matches its digest and stays until it is replaced. An acknowledged part stays until it is
+    /// committed, discarded or expired.
     SnapshotIsWhole,
-    /// A stream that ends by itself is there until its time is over, and not after.
+    /// A stream with an expiry exists until that time, and not after.
     TimeIsKept,
-    /// After a restore of the server's files every stream has another token, and says how much it shares with the old.
+    /// After a server restore, every stream has a new incarnation ID and reports how much it shares with the old one.
     RestoreIsTold,
-    /// A key that was revoked is refused from then on, whatever crashes.
+    /// A revoked key stays revoked across crashes.
     RevokedStaysRevoked,
-    /// A bucket is said to hold what is stored in it.
+    /// A bucket's reported usage equals what it stores.
     UsageIsWhatIsStored,
-    /// A deleted history never comes back, a closed stream never grows, and neither happens unasked.
+    /// A deleted stream never reappears and a closed stream never grows. Deletion and closing happen only on request.
     DeletedStaysDeleted,
-    /// After every restart the log and the stores agree: every group serves, and no verdict speaks of damage.
+    /// After every restart the WAL and the stores agree: every group serves, and none reports corruption.
     RestartAgrees,
-    /// A database's stream is claims and a prefix of its owners' logs, each commit once and in order.
+    /// A database's stream consists of claims and a prefix of its owners' logs, with each commit once and in order.
     StreamIsLogPrefix,
     /// A restore at any moment equals the database as it was at that commit, page by page.
     RestoreEqualsDatabase,
-    /// What `synced()` answered for is in the stream, and the caller was still the owner when it asked.
+    /// Commits that `synced()` confirmed are in the stream, and the caller was the owner when it called.
     SyncedIsOwned,
-    /// What an engine confirmed under a sync, or sent, survives a loss of power; every recovery is some commit whole.
+    /// Commits that an engine synced or sent survive a power loss. Recovery always ends at a complete commit.
     ConfirmedSurvives,
-    /// A database stops only because somebody took its stream from it.
+    /// A database stops only if another process took over its stream.
     StopHasACause,
     /// A file whose commits are all in the stream catches up with it.
     BehindCatchesUp,
@@ -48,37 +48,39 @@ pub enum Invariant {
     OnlyWritersClaim,
     /// A wrong application clock expires no history.
     HistoryIsKept,
-    /// Once the faults are over everything converges: writes succeed, replicators drain, `synced()` resolves, and a server of
-    /// accounts starts again whatever its disk did.
+    /// Once the faults stop, everything converges: writes succeed, replicators drain, `synced()` resolves, and the PDS
+    /// restarts after any disk fault.
     Heals,
     /// A node with a stalled or full disk or a broken link has given its work to others within ten seconds.
     WorkMoves,
     /// A disk that is slow and works causes no election.
     LeadershipIsStable,
-    /// A frame that anybody saw is in every later replay of its window with its bytes, in its place.
+    /// A frame that a consumer saw is unchanged, and at the same position, in every later replay of its window.
     FramesStay,
-    /// What an account was acknowledged, by a write, a change or a fact, is so after every start.
+    /// Everything that was acknowledged to a PDS account survives restarts.
     AccountsStay,
-    /// No answer, a refusal least of all, rests on what a power cut can still undo.
+    /// No response, including a rejection, depends on state that a power cut can undo.
     AnswersAreDurable,
-    /// No number of the stream and no revision of an account ever means two things, over all runs and marked restores.
+    /// Firehose sequence numbers and account revisions are never reused, across restarts and marked restores.
     NumbersOnce,
-    /// An account stands where acknowledged changes put it, and counts as announced where its newest `#account` frame says.
+    /// An account's status follows its acknowledged changes, and its announced status follows its newest `#account`
+    /// frame.
     PositionIsTheRow,
-    /// A start without a marker signs nothing, and sends only what relays were not told.
+    /// A start without a restore marker signs nothing, and sends only what relays have not received.
     StartTellsOnlyNews,
-    /// After a marked restore each account's frames are in the window once, above every number of the lost run and with newer
-    /// revisions, and the marker is gone.
+    /// After a marked restore, each account is announced once in the window, with higher sequence numbers and revisions
+    /// than the lost run used. The marker is then removed.
     RestoreTellsOnce,
-    /// Whenever relays hear that an account is active again, the account's next frame says what it holds.
+    /// After an account is announced as active again, its next frame gives its repository's head.
     LiftTellsHead,
-    /// No cursor that a consumer ever got is refused as one of the future, and one of a lost run is told of what it misses.
+    /// A cursor that a consumer received is never rejected as being in the future. A cursor from a lost run gets notice
+    /// of the gap.
     CursorsAreKnown,
-    /// Who follows the stream by the specification never finds a rule broken.
+    /// A consumer that follows the specification never finds a protocol violation.
     FollowersFindNoFault,
-    /// Once the faults are over every follower ends with the server's positions, records and revisions.
+    /// Once the faults stop, every follower converges on the server's account statuses, records and revisions.
     FollowersConverge,
-    /// Every block that an account's newest commit needs can be read, and makes the records that were acknowledged.
+    /// Every block of an account's newest commit is readable, and the blocks yield the acknowledged records.
     BlocksAreThere,
     /// A term or an epoch has one leader, in one process.
     OneLeader,
@@ -105,7 +107,7 @@ impl Invariant {
         Violation { invariant: self, seen }
     }
 
-    /// The sentence.
+    /// The invariant as a sentence.
     #[must_use]
     pub fn sentence(self) -> &'static str {
         match self {
@@ -158,10 +160,10 @@ impl Invariant {
     }
 }
 
-/// A promise that did not hold.
+/// An invariant violation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// Which.
+    /// The invariant.
     pub invariant: Invariant,
     /// What was seen.
     pub seen: String,
@@ -173,19 +175,19 @@ impl fmt::Display for Violation {
     }
 }
 
-/// What a check gives.
+/// The result of a check.
 pub type Checked<T = ()> = Result<T, Violation>;
 
-/// Reports that a promise did not hold.
+/// Reports a violation.
 /// # Errors
 /// Always: the violation.
 pub fn violated<T>(invariant: Invariant, seen: impl Into<String>) -> Checked<T> {
     Err(Violation { invariant, seen: seen.into() })
 }
 
-/// Holds a promise against what was seen.
+/// Checks an invariant.
 /// # Errors
-/// The violation, if it does not hold.
+/// The violation, if `holds` is false.
 pub fn hold(invariant: Invariant, holds: bool, seen: impl FnOnce() -> String) -> Checked {
     if holds { Ok(()) } else { violated(invariant, seen()) }
 }

@@ -1,23 +1,23 @@
-//! The simulator: one world from one seed, on one thread, in virtual time.
+//! A deterministic simulator: one seed, one thread, virtual time.
 //!
 //! # Purpose
-//! Runs a whole server (node, log, store) and databases (engine, replicator) on simulated disks behind a simulated
-//! network, lets everything go wrong that a seed says, and holds what they say against what must be true. The code that
-//! runs is production's; only threads, clocks, entropy, sockets and files are replaced.
+//! Runs a server (node, log, store) and databases (engine, replicator) on simulated disks and a simulated network. It
+//! injects faults chosen by the seed, and checks invariants. It runs the production code; only threads, clocks,
+//! entropy, sockets and files are replaced.
 //!
-//! A run has three phases. In the safety phase faults happen and the invariants are checked after every step. In the
-//! liveness phase faults are over and everything must converge. In the durability scan power fails everywhere, and
-//! everything that anyone was told must be there.
+//! A run has three phases. The safety phase injects faults and checks the invariants after every step. In the liveness
+//! phase the faults stop and everything must converge. The durability scan cuts the power everywhere and checks that
+//! all acknowledged data survives.
 //!
 //! # Modules
-//! - [`mod@run`]: a run and its phases; [`world`]: who is there and what happens next; [`schedule`]: virtual time
-//! - [`swarm`]: what a run is made of; [`faults`]: what goes wrong
-//! - [`server`], [`database`], [`clients`] with [`ops`]: who takes part
-//! - [`network`], [`message`], [`wire`], [`exchange`], [`objects`]: what goes between them
-//! - [`oracle`], [`invariants`]: what must be true
+//! - [`mod@run`]: a run and its phases; [`world`]: state and event loop; [`schedule`]: virtual time
+//! - [`swarm`]: the configuration of a run; [`faults`]: fault injection
+//! - [`server`], [`database`], [`clients`] with [`ops`]: the participants
+//! - [`network`], [`message`], [`wire`], [`exchange`], [`objects`]: their communication
+//! - [`oracle`], [`invariants`]: the checks
 //! - [`trace`]: what happened, and its hash
 //! - [`cluster`]: a world of three or five nodes
-//! - [`pds`]: a world of its own, of a server of accounts and of those who follow its stream
+//! - [`pds`]: a separate world, with a PDS and its firehose consumers
 //!
 //! # Invariants
 //! One seed gives one run: nothing here, and nothing that runs here, reads a clock, draws entropy of its own, starts a

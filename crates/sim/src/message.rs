@@ -1,4 +1,4 @@
-//! What goes over the network.
+//! Requests and replies on the simulated network.
 
 use crate::oracle::control::OrderId;
 use highwater_base::{Incarnation, Offset};
@@ -6,7 +6,7 @@ use highwater_client::{Answer, HeadAnswer, Piece, WriteKind, Written};
 use highwater_node::ReadRequest;
 use highwater_stream::{Operation, PublishSnapshot};
 
-/// Who asks the server.
+/// The sender of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Party {
     /// A client of raw streams.
@@ -28,7 +28,7 @@ pub enum Ask {
         path: String,
         /// What to do.
         operation: Operation,
-        /// Which of the oracle's writes it carries; several requests may carry one.
+        /// The write's ID in the oracle. Retries share it.
         write: WriteId,
     },
     /// The head of a stream.
@@ -42,18 +42,18 @@ pub enum Ask {
     Commit {
         /// The stream.
         path: String,
-        /// What to publish; whether the digest matches is the server's to find out.
+        /// The snapshot to publish. The server checks its digest.
         publish: PublishSnapshot,
         /// Its parts.
         parts: Vec<Incarnation>,
-        /// Which of the oracle's writes it carries.
+        /// The write's ID in the oracle.
         write: WriteId,
     },
     /// The snapshot at an offset.
     Snapshot {
         /// The stream.
         path: String,
-        /// Only of this history of it.
+        /// If set, the stream must have this incarnation ID.
         incarnation: Option<Incarnation>,
         /// Where the snapshot is.
         offset: Offset,
@@ -62,7 +62,7 @@ pub enum Ask {
     Control {
         /// The change.
         operation: highwater_control::Operation,
-        /// Which of the oracle's orders it carries.
+        /// The change's ID in the oracle.
         order: OrderId,
     },
 }
@@ -79,7 +79,7 @@ impl Ask {
         }
     }
 
-    /// Whether the answer is told in words alone: the extension's client asks no such thing.
+    /// Whether the reply is only a description, because the extension's client has no such request.
     #[must_use]
     pub fn is_told(&self) -> bool {
         match self {
@@ -100,7 +100,7 @@ impl Ask {
         }
     }
 
-    /// Whether a layer may send it twice: a keyed write is the same write however often it arrives.
+    /// Whether a proxy may send it twice. Keyed writes are idempotent.
     #[must_use]
     pub fn repeatable(&self) -> bool {
         matches!(self.kind(), WriteKind::Keyed)
@@ -152,7 +152,7 @@ impl Ask {
     }
 }
 
-/// What a request ends with, for whoever asked.
+/// The result of a request, as the sender sees it.
 #[derive(Debug, Clone)]
 pub enum Reply {
     /// Of a write.
@@ -161,11 +161,11 @@ pub enum Reply {
     Head(HeadAnswer),
     /// Of a read.
     Read(Answer<Piece>),
-    /// Of what the extension's client does not ask.
+    /// Of a request that the extension's client does not have.
     Told {
         /// Whether it succeeded.
         done: bool,
-        /// What was said.
+        /// A description of the result.
         words: String,
     },
 }

@@ -1,4 +1,4 @@
-//! The network between everyone and the server: it loses, delays, reorders, repeats and cuts.
+//! The simulated network, which drops, delays, reorders, duplicates and partitions.
 
 use crate::message::{Ask, Party};
 use crate::swarm::{Swarm, chance};
@@ -6,23 +6,24 @@ use highwater_base::Random;
 use highwater_base::random::SplitMix;
 use std::collections::BTreeMap;
 
-/// Milliseconds after which a party gives a request up.
+/// The request timeout in milliseconds.
 pub const PATIENCE_MS: u64 = 10_000;
-/// Milliseconds that a slow message takes at the most: past the patience of whoever waits for it.
+/// The longest delay of a slow message, in milliseconds. It exceeds the request timeout.
 const SLOW_MS: u64 = 25_000;
 
-/// How the answer to one copy of a request comes back.
+/// How the reply to one copy of a request is delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Return {
-    /// As it is.
+    /// Unchanged.
     Plain,
-    /// Not at all: the layer that sent it has given it up.
+    /// Not at all: the proxy has abandoned this copy.
     Never,
-    /// Only a success, as the contract lets a layer forward it that has sent the request before; else a timeout.
+    /// Only a success is forwarded, as the protocol requires of a proxy that has retried. Anything else becomes a
+    /// timeout.
     SuccessOnly,
 }
 
-/// One copy of a request on its way.
+/// One copy of a request in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Copy {
     /// Milliseconds until it arrives.
@@ -39,12 +40,12 @@ pub struct Network {
 }
 
 impl Network {
-    /// Cuts a party off until then.
+    /// Partitions a party from the server until `until_ms`.
     pub fn cut(&mut self, party: Party, until_ms: u64) {
         self.cut_until.insert(party, until_ms);
     }
 
-    /// From now on everything arrives, and soon.
+    /// Stops all network faults.
     pub fn heal(&mut self) {
         self.cut_until.clear();
         self.healed = true;
@@ -61,7 +62,7 @@ impl Network {
         random.below(swarm.latency_ms + 1)
     }
 
-    /// What becomes of a request.
+    /// Decides which copies of a request arrive, and when.
     pub fn request(&self, ask: &Ask, from: Party, now_ms: u64, swarm: &Swarm, random: &mut SplitMix) -> Vec<Copy> {
         let delay_ms = self.delay(swarm, random);
         if self.healed {

@@ -1,4 +1,4 @@
-//! Snapshots and changes of the control plane on their way through the server.
+//! Executes snapshot requests and control plane changes on the server.
 
 use crate::exchange::meet;
 use crate::invariants::{Checked, Invariant, violated};
@@ -10,17 +10,17 @@ use highwater_node::{ControlAnswer, SnapshotHasher, Unavailable, WriteAnswer};
 use highwater_store::ReadError;
 use highwater_stream::{Operation, PublishSnapshot, Refusal, SnapshotPart};
 
-/// What became of the bytes of parts.
+/// The result of fetching snapshot parts.
 enum Fetched {
     Bytes(Vec<u8>),
     /// One of them is gone.
     Gone,
-    /// The server or its disk cannot tell now.
+    /// The server or its disk is unavailable.
     Unknown,
 }
 
 impl World {
-    /// A question about a snapshot, or about the parts of one, reaches the server.
+    /// Passes a snapshot or parts query to the server.
     pub(crate) fn ask_snapshot(&mut self, token: u64, ask: &Ask) {
         let question = match ask {
             Ask::Commit { path, publish, parts, .. } => SnapshotQuestion {
@@ -38,7 +38,7 @@ impl World {
         self.server.snapshot(token, question);
     }
 
-    /// The server says which parts a snapshot has; nothing to answer yet if their bytes are to be read.
+    /// Takes the reply to a snapshot query. Returns `None` if the parts must be read first.
     pub(crate) fn snapshot_answered(
         &mut self,
         token: u64,
@@ -66,7 +66,7 @@ impl World {
         })
     }
 
-    /// Reads the parts of a snapshot: to hand them out, or to compare their digest before they are published.
+    /// Reads a snapshot's parts, to return them or to verify their digest before publishing.
     pub(crate) fn fetch_objects(&mut self, token: u64) -> Checked<Option<Reply>> {
         let Some(Execution { ask, located, .. }) = self.executions.get(&token) else { return Ok(None) };
         match (ask.clone(), located.clone()) {
@@ -120,7 +120,7 @@ impl World {
         Ok(Fetched::Bytes(bytes))
     }
 
-    /// The words for a write that the extension's client does not know.
+    /// The reply to a write that the extension's client does not have.
     pub(crate) fn told_write(&mut self, ask: &Ask, answer: &Result<WriteAnswer, Unavailable>) -> Checked<Reply> {
         if let (Ask::Commit { path, parts, .. }, Ok(WriteAnswer { result: Err(refusal), .. })) = (ask, answer) {
             self.oracle.refused_parts(path, parts, refusal)?;
@@ -151,7 +151,8 @@ impl World {
         })
     }
 
-    /// Counts what the answers of one step show, and hands them to the oracle, before anything is looked at.
+    /// Counts the coverage events in one step's replies and passes the replies to the oracle, before it inspects the
+    /// streams.
     pub(crate) fn take_in(&mut self, answers: &[(u64, highwater_node::shard::Answer)]) -> Checked {
         use highwater_node::shard::Answer;
         for (token, answer) in answers {

@@ -7,17 +7,17 @@ use crate::world::{Event, World};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Virtual milliseconds in which everything must have converged: a blocked replicator looks every half minute.
+/// Virtual milliseconds allowed for convergence. A blocked replicator retries every 30 seconds.
 const HEAL_MS: u64 = 240_000;
 /// Events after which a healed world that has not converged never will.
 const HEAL_EVENTS: u64 = 60_000;
 
-/// Milliseconds after which every stream that can end by itself has ended: more than a clock ever jumps back in a run.
+/// Milliseconds after which every expiring stream has expired. This exceeds any backward clock jump in a run.
 const RUN_OUT_MS: i64 = 10 * 365 * 24 * 3_600_000;
 /// Tenths of a second after which all of them are removed.
 const RUN_OUT_TICKS: u32 = 30;
 
-/// What a clean run did.
+/// The summary of a successful run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
     /// The seed.
@@ -28,24 +28,24 @@ pub struct Report {
     pub events: u64,
     /// Virtual milliseconds.
     pub elapsed_ms: u64,
-    /// Commits that are whole in the databases' streams.
+    /// Complete commits in the databases' streams.
     pub commits: u64,
-    /// What was met of [`crate::MEETINGS`], and how often.
+    /// How often each of [`crate::MEETINGS`] occurred.
     pub met: BTreeMap<&'static str, u64>,
     /// Bytes that were compared again after restarts.
     pub verified_bytes: u64,
 }
 
-/// A run that broke a promise.
+/// A run that violated an invariant.
 #[derive(Debug, Clone)]
 pub struct Failure {
     /// The seed.
     pub seed: u64,
-    /// The promise, and what was seen.
+    /// The violation.
     pub violation: Violation,
     /// The end of the trace.
     pub lines: Vec<String>,
-    /// How a person runs it again.
+    /// The command that replays it.
     pub replay: String,
 }
 
@@ -59,12 +59,12 @@ impl fmt::Display for Failure {
     }
 }
 
-/// How a person runs a seed again.
+/// The command that replays a seed.
 fn replay(seed: u64) -> String {
     format!("replay: HIGHWATER_SIM_SEED={seed} cargo test -p highwater-sim --test sim random -- --nocapture")
 }
 
-/// Says which seed it was if something panics in a run: an assertion of production's code has no notion of seeds.
+/// Prints the seed on a panic, since assertions in production code do not know it.
 struct Named(u64);
 
 impl Drop for Named {
@@ -75,9 +75,9 @@ impl Drop for Named {
     }
 }
 
-/// Runs the world of a seed to its end; `print` shows the trace as it comes.
+/// Runs one seed to completion. `print` streams the trace.
 /// # Errors
-/// The first promise that broke.
+/// The first invariant violation.
 pub fn run(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     let _named = Named(seed);
     let failed = |violation, lines| Box::new(Failure { seed, violation, lines, replay: replay(seed) });
@@ -107,7 +107,7 @@ fn live(world: &mut World) -> Checked {
     scan(world)
 }
 
-/// Faults are over: what is down starts, what was full has space, and what is cut is joined again.
+/// Ends all faults: restarts processes, frees disks and heals partitions.
 fn heal(world: &mut World) {
     world.trace.note(world.schedule.now_ms(), format_args!("the faults are over"));
     world.healed = true;
@@ -125,7 +125,7 @@ fn heal(world: &mut World) {
     }
 }
 
-/// Lets the world go on until nobody waits for anything.
+/// Runs until no work is pending.
 fn converge(world: &mut World) -> Checked {
     let deadline_ms = world.now_ms() + HEAL_MS;
     for _ in 0..HEAL_EVENTS {
@@ -141,7 +141,7 @@ fn converge(world: &mut World) -> Checked {
     if converged(world) { Ok(()) } else { Err(world.unhealed("the world does not converge")) }
 }
 
-/// Where every process of a database has lost its stream, its operator restores it once more.
+/// Restores a database again if all its processes have lost the stream, as an operator would.
 fn replace_retired(world: &mut World) -> Checked {
     if !world.server.serves() {
         return Ok(());
@@ -170,7 +170,7 @@ fn converged(world: &World) -> bool {
     world.server.serves() && !world.server.sync_waits() && !world.verify_due && idle && drained && owned
 }
 
-/// Power fails everywhere, and everything that anyone was ever told is looked for.
+/// Cuts the power everywhere, then checks all acknowledged data.
 fn scan(world: &mut World) -> Checked {
     world.trace.note(world.schedule.now_ms(), format_args!("the durability scan"));
     world.server_dies(Death::Power, "the durability scan")?;
@@ -192,8 +192,7 @@ fn scan(world: &mut World) -> Checked {
     run_out(world)
 }
 
-/// Time passes until every stream that ends by itself has ended and every part is too old, and the server is held to
-/// what is left.
+/// Advances time until every expiring stream and staged part has expired, then checks what remains.
 fn run_out(world: &mut World) -> Checked {
     world.server.jump(RUN_OUT_MS);
     world.oracle.clock_jumped();

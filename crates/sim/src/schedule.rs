@@ -1,4 +1,4 @@
-//! What is going to happen, in the order of virtual time.
+//! The event queue, ordered by virtual time.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ impl<E> Schedule<E> {
         self.now_ms
     }
 
-    /// Lets something happen in so many milliseconds.
+    /// Schedules an event after a delay.
     pub fn after(&mut self, delay_ms: u64, event: E) {
         self.events.insert((self.now_ms + delay_ms, self.next), event);
         self.next += 1;

@@ -1,4 +1,4 @@
-//! The server: a whole node on a simulated disk, driven step by step.
+//! The simulated server: a node on a simulated disk, driven step by step.
 
 use crate::invariants::{Checked, Invariant, hold, violated};
 use crate::swarm::Swarm;
@@ -38,14 +38,14 @@ pub enum Death {
 pub struct Server {
     /// Its disk.
     pub disk: SimDisk,
-    /// What becomes of the machine when the disk stops at a chosen operation.
+    /// The kind of crash to simulate when the disk stops at a chosen operation.
     pub death_at_stop: Death,
     config: Config,
     random: SplitMix,
     node: Option<Solo<u64>>,
     inbox: Vec<Input<u64>>,
     fetches: Vec<(u64, ReadRequest, ReadLocated)>,
-    /// Answers that came out of the oracle's turns.
+    /// Replies to clients that were produced during the oracle's probes.
     kept: Vec<(u64, Answer)>,
     wall_offset_ms: i64,
     now_ms: u64,
@@ -66,7 +66,7 @@ impl Server {
         config.live_reads_max = 4;
         config.store.file_bytes_max = 128 << 10;
         config.store.index_delta_bytes_min = 4 << 10;
-        // In two of three worlds streams leave memory whenever they may.
+        // Two of three seeds use a tiny metadata cache, to force evictions.
         config.hot_metadata_bytes = [0, 4 << 10, 64 << 20][(seed % 3) as usize];
         Self {
             disk: SimDisk::new(seed),
@@ -102,9 +102,9 @@ impl Server {
         self.cluster_id.as_deref().unwrap_or_default()
     }
 
-    /// Starts the process; why it does not start, if so.
+    /// Starts the process. The inner error says why it did not start.
     /// # Errors
-    /// `RestartAgrees` if it starts and does not believe its own files, or if they became another deployment's.
+    /// `RestartAgrees` if its files fail validation or belong to another cluster.
     pub fn start(&mut self) -> Checked<Result<(), String>> {
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
         let wall = self.wall(self.now_ms);
@@ -119,7 +119,7 @@ impl Server {
         self.node = Some(node);
         let believed = self.check_groups();
         if believed.is_err() && !self.disk.stopped() {
-            // A read that failed is no damage: what is on disk must be believed by a machine whose disk works.
+            // A failed read is not corruption: the files must pass validation once the disk works.
             self.die(Death::Process);
             self.disk.clear_faults();
             let again = Solo::open_at(&self.config, &disk, &mut self.random, wall);
@@ -140,7 +140,7 @@ impl Server {
         Ok(())
     }
 
-    /// The process or the machine dies. What it had taken in and not answered is of unknown outcome.
+    /// Crashes the process or the machine. Requests in flight have an unknown outcome.
     pub fn die(&mut self, death: Death) {
         self.node = None;
         self.inbox.clear();
@@ -152,10 +152,10 @@ impl Server {
         }
     }
 
-    /// The process ends in good order.
+    /// Shuts the process down cleanly.
     pub fn stop(&mut self) {
         if let Some(node) = self.node.take() {
-            // A log that had failed says so at its next start too.
+            // A failed WAL is also reported at the next start.
             drop(node.close());
         }
         self.die(Death::Process);
@@ -172,13 +172,13 @@ impl Server {
         }
     }
 
-    /// Lets the wall clock jump.
+    /// Makes the wall clock jump.
     pub fn jump(&mut self, milliseconds: i64) {
         self.wall_offset_ms += milliseconds;
         self.at(self.now_ms);
     }
 
-    /// Tells the process what time it is.
+    /// Sets the current time.
     pub fn at(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
         let wall = self.wall(now_ms);
@@ -193,24 +193,24 @@ impl Server {
         Millis((EPOCH_MS + now_ms).saturating_add_signed(self.wall_offset_ms))
     }
 
-    /// Takes a write in; it is considered at the next turn.
+    /// Queues a write for the next turn.
     pub fn write(&mut self, token: u64, path: String, operation: Operation, now_ms: u64) {
         let proposal = Proposal::new(self.wall(now_ms), path, operation);
         self.inbox.push(Input::Write { token, proposal });
     }
 
-    /// Takes a change of the control plane in.
+    /// Queues a control plane change.
     pub fn control(&mut self, token: u64, operation: highwater_control::Operation, now_ms: u64) {
         let proposal = Proposal::control(self.wall(now_ms), operation);
         self.inbox.push(Input::Write { token, proposal });
     }
 
-    /// Takes a question about a snapshot in.
+    /// Queues a snapshot query.
     pub fn snapshot(&mut self, token: u64, question: SnapshotQuestion) {
         self.inbox.push(Input::Snapshot { token, question });
     }
 
-    /// Takes in the head of a keyed, tokened write, for an early answer; `false` if it is none.
+    /// Queues the early check of a keyed write with an incarnation ID. Returns `false` for any other write.
     pub fn early(&mut self, token: u64, path: &str, operation: &Operation) -> bool {
         let Operation::Append(append) = operation else { return false };
         let (Some(incarnation), Some(key)) = (append.incarnation, append.producer.clone()) else { return false };
@@ -218,17 +218,17 @@ impl Server {
         true
     }
 
-    /// Takes a head in.
+    /// Queues a metadata read.
     pub fn head(&mut self, token: u64, path: String, now_ms: u64) {
         self.inbox.push(Input::Head { token, path, at: self.wall(now_ms) });
     }
 
-    /// Takes a read in.
+    /// Queues a read.
     pub fn read(&mut self, token: u64, request: ReadRequest) {
         self.inbox.push(Input::Read { token, request });
     }
 
-    /// One turn over everything taken in.
+    /// Runs one turn with all queued inputs.
     pub fn turn(&mut self) {
         let inputs = std::mem::take(&mut self.inbox);
         if let Some(node) = &mut self.node {
@@ -249,13 +249,13 @@ impl Server {
         self.node.as_ref().and_then(Solo::control)
     }
 
-    /// Bytes that a bucket is said to hold.
+    /// A bucket's reported usage in bytes.
     #[must_use]
     pub fn stored_bytes(&self, bucket: &str) -> u64 {
         self.node.as_ref().map_or(0, |node| node.core().stored_bytes(bucket))
     }
 
-    /// Whether there are answers that came out of the oracle's turns.
+    /// Whether replies produced during the oracle's probes are pending.
     #[must_use]
     pub fn answers_wait(&self) -> bool {
         !self.kept.is_empty()
@@ -266,9 +266,9 @@ impl Server {
         self.disk.fork(self.random.next_u64())
     }
 
-    /// Puts a copy of its files in the place of those that it has, and says so as an operator does.
+    /// Restores a backup and marks it as restored, as an operator would.
     /// # Errors
-    /// `RestoreIsTold` if that cannot be said.
+    /// `RestoreIsTold` if marking fails.
     pub fn restore(&mut self, copy: &SimDisk) -> Checked {
         self.die(Death::Process);
         self.disk = copy.fork(self.random.next_u64());
@@ -296,7 +296,7 @@ impl Server {
     pub fn tick(&mut self) -> Checked {
         let wall = self.wall(self.now_ms);
         if let Some(node) = &mut self.node {
-            // The node lets its clock go on by as much: it must not be ahead of the world's.
+            // The tick advances the node's clock, which must not get ahead of the simulation's.
             node.set_wall(Millis(wall.0.saturating_sub(TICK_MS)));
             node.pass(TICK_MS);
         }

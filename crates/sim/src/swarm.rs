@@ -1,13 +1,12 @@
-//! What one run is made of: drawn from its seed, so that runs differ in kind and not only in luck.
+//! Swarm testing: each seed selects its own configuration and kinds of fault.
 
 use highwater_base::Random;
 use highwater_base::random::SplitMix;
 
-/// Bytes of the largest request that a layer before the server takes: the smallest that it may, and up to one that
-/// still fits into half of the smallest segment.
+/// Request size limits of a proxy: from the smallest allowed, up to one that fits into half of the smallest segment.
 pub const REQUEST_LIMITS: [u64; 3] = [4 << 10, 12 << 10, 60 << 10];
 
-/// The shape of a run. Some runs have no faults of a kind at all, so that the other kinds get deep.
+/// The configuration of a run. Some runs omit a kind of fault entirely, so that the others are explored more deeply.
 #[derive(Debug, Clone)]
 pub struct Swarm {
     /// Events of the safety phase.
@@ -20,11 +19,11 @@ pub struct Swarm {
     pub producers: usize,
     /// Clients without a key.
     pub visitors: usize,
-    /// Clients that publish snapshots of raw streams, and give their fronts up.
+    /// Clients that publish snapshots of raw streams and trim them.
     pub publishers: usize,
     /// Clients that change keys, accounts and plans.
     pub administrators: usize,
-    /// Whether some of the raw streams end by themselves.
+    /// Whether some raw streams have an expiry.
     pub expires: bool,
     /// Databases, each with its own stream.
     pub databases: usize,
@@ -34,7 +33,7 @@ pub struct Swarm {
     pub checkpoint_bytes: u64,
     /// Bytes of the largest body of a raw write.
     pub body_bytes_max: u64,
-    /// The request limit that the server advertises to databases, in bytes: small ones make runs of parts.
+    /// The request size limit advertised to databases. Small limits force multipart records.
     pub request_bytes_max: u64,
     /// Bytes of a database page.
     pub page_size: u32,
@@ -42,11 +41,11 @@ pub struct Swarm {
     pub lose_request: u64,
     /// Answers out of 1000 that are lost.
     pub lose_answer: u64,
-    /// Keyed requests out of 1000 that a layer sends twice.
+    /// Keyed requests out of 1000 that a proxy sends twice.
     pub duplicate: u64,
     /// Messages out of 1000 that take seconds.
     pub slow: u64,
-    /// Milliseconds of a usual trip.
+    /// The typical message latency in milliseconds.
     pub latency_ms: u64,
     /// Milliseconds between two faults of the world; 0 for none.
     pub fault_every_ms: u64,
@@ -54,14 +53,14 @@ pub struct Swarm {
     pub kinds: Vec<FaultKind>,
 }
 
-/// What can go wrong beside single messages.
+/// The kinds of fault, other than the network's per-message faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultKind {
     /// The server's process dies, now or in the middle of a later write.
     ServerCrash,
     /// The server's machine loses power, now or in the middle of a later write.
     ServerPowerLoss,
-    /// The server is stopped in good order.
+    /// The server shuts down cleanly.
     ServerStop,
     /// The server's disk fails a write, a sync or a read.
     ServerEio,
@@ -69,9 +68,9 @@ pub enum FaultKind {
     ServerFull,
     /// The server's wall clock jumps.
     ClockJump,
-    /// A copy of the server's files is taken, or put in their place.
+    /// The server's files are backed up or restored.
     ServerOldFiles,
-    /// A layer before the server takes other sizes of requests than before.
+    /// The proxy's request size limit changes.
     RequestLimit,
     /// A party is cut off from the server for a while.
     Cut,
@@ -114,13 +113,13 @@ impl FaultKind {
 }
 
 impl Swarm {
-    /// The shape that follows from a run's random numbers.
+    /// Draws a configuration.
     pub fn draw(random: &mut SplitMix) -> Self {
         let pick = |choices: &[u64], random: &mut SplitMix| choices[random.below(choices.len() as u64) as usize];
         let many = random.below(3);
         let mut kinds: Vec<_> = FaultKind::ALL.into_iter().filter(|_| many == 0 || random.below(2) == 0).collect();
         if random.below(2) == 0 {
-            // Owners that race for a stream are worth more than their share.
+            // Give extra weight to owners that race for a stream.
             kinds.extend([FaultKind::Takeover; 6]);
         }
         let databases = pick(&[0, 1, 1, 2], random) as usize;
@@ -150,7 +149,7 @@ impl Swarm {
     }
 }
 
-/// Whether something happens that happens `of_1000` times out of a thousand.
+/// Returns true with a probability of `of_1000` in a thousand.
 pub fn chance(random: &mut SplitMix, of_1000: u64) -> bool {
     random.below(1_000) < of_1000
 }

@@ -1,4 +1,4 @@
-//! What happened in a run, in order: a hash of all of it, and the last lines for a person.
+//! The trace of a run: a hash of all events, and the last lines for a failure report.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -6,7 +6,7 @@ use std::fmt;
 /// Lines kept for the report of a failure.
 const LINES_MAX: usize = 400;
 
-/// What runs are meant to meet: a simulator that never comes to these proves nothing about them.
+/// Coverage events. Runs that never reach one prove nothing about it.
 pub const MEETINGS: [&str; 40] = [
     "the server died in the middle of a write",
     "the server's machine lost power",
@@ -60,12 +60,12 @@ pub struct Trace {
     lines: VecDeque<String>,
     events: u64,
     met: BTreeMap<&'static str, u64>,
-    /// Whether every line is printed as it comes, for whoever replays a seed.
+    /// Whether to print each line, when a seed is replayed.
     print: bool,
 }
 
 impl Trace {
-    /// A trace of nothing.
+    /// An empty trace.
     #[must_use]
     pub fn new(print: bool) -> Self {
         Self { print, ..Self::default() }
@@ -90,19 +90,19 @@ impl Trace {
         self.events += 1;
     }
 
-    /// Counts something that runs are meant to meet, one of [`MEETINGS`] or [`crate::pds::MEETINGS`].
+    /// Counts a coverage event, one of [`MEETINGS`] or [`crate::pds::MEETINGS`].
     pub fn meet(&mut self, what: &'static str) {
         let listed = MEETINGS.contains(&what) || crate::pds::MEETINGS.contains(&what);
         debug_assert!(listed, "{what} is not listed");
         self.count(what);
     }
 
-    /// Counts an event of a world whose tests list what it must meet.
+    /// Counts a coverage event of a world whose tests keep their own list.
     pub(crate) fn count(&mut self, what: &'static str) {
         *self.met.entry(what).or_default() += 1;
     }
 
-    /// What was met, and how often.
+    /// How often each coverage event occurred.
     #[must_use]
     pub fn met(&self) -> &BTreeMap<&'static str, u64> {
         &self.met

@@ -1,5 +1,5 @@
-//! From the node's answers to what a client makes of them: through header fields and the client's own reader, as over
-//! HTTP. The fields are those of the stream contract's table of answers; the HTTP front end has its own tests.
+//! Converts the node's replies to client results, through header fields and the client's own parser, as over HTTP. The
+//! fields follow the stream protocol; the HTTP front end has its own tests.
 
 use highwater_base::Offset;
 use highwater_client::head::PROTOCOL;
@@ -8,7 +8,7 @@ use highwater_client::{Answer, Head, HeadAnswer, Identity, Outcome, Piece, Write
 use highwater_node::{ReadAnswer, Unavailable, WriteAnswer};
 use highwater_stream::{ClosedEpoch, Outcome as Applied, Receipt, Refusal};
 
-/// An answer on its way: a status, fields, and the code of an error's body.
+/// A response: its status, header fields and error code.
 #[derive(Debug, Default)]
 struct Wire {
     status: u16,
@@ -49,7 +49,7 @@ impl Wire {
     }
 }
 
-/// What a client makes of the answer to a write of this kind.
+/// The client's result for a write of this kind.
 #[must_use]
 pub fn written(kind: WriteKind, answer: &Result<WriteAnswer, Unavailable>) -> Answer<Written> {
     let wire = match answer {
@@ -60,13 +60,13 @@ pub fn written(kind: WriteKind, answer: &Result<WriteAnswer, Unavailable>) -> An
     wire.read(kind)
 }
 
-/// What a client makes of a layer's refusal of a body above `limit` bytes.
+/// The client's result when a proxy rejects a body above `limit` bytes.
 #[must_use]
 pub fn too_large(kind: WriteKind, limit: u64) -> Answer<Written> {
     Wire::refusal(413, "REQUEST_TOO_LARGE").with("ursula-max-request-bytes", limit).read(kind)
 }
 
-/// What a client makes of the answer to a read.
+/// The client's result for a read.
 #[must_use]
 pub fn piece(answer: Result<Result<ReadAnswer, Refusal>, Unavailable>) -> Answer<Piece> {
     let wire = match answer {
@@ -80,7 +80,7 @@ pub fn piece(answer: Result<Result<ReadAnswer, Refusal>, Unavailable>) -> Answer
     failed(wire)
 }
 
-/// What a client makes of the answer to a HEAD.
+/// The client's result for a HEAD.
 #[must_use]
 pub fn head(
     cluster_id: &str,
@@ -110,7 +110,7 @@ fn succeeded<T>(done: T) -> Answer<T> {
     Answer { outcome: Outcome::Done(done), status: 200, code, message, retry_after_ms: None }
 }
 
-/// A read's failure, which any kind of write would read alike.
+/// A failed read. Errors parse the same way for every kind of request.
 fn failed<T>(wire: Wire) -> Answer<T> {
     let Answer { outcome, status, code, message, retry_after_ms } = wire.read(WriteKind::Delete);
     let outcome = match outcome {

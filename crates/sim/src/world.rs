@@ -1,4 +1,4 @@
-//! One world from one seed: everything that happens, in the order of virtual time, on one thread.
+//! The single-server simulation: its state and event loop.
 
 use crate::clients::{Administrator, Client, Producer, Publisher, Visitor};
 use crate::database::{Context, Database};
@@ -20,16 +20,16 @@ use highwater_sqlite::bind::BoundStream;
 use highwater_stream::{Create, Operation};
 use std::collections::BTreeMap;
 
-/// Something that is going to happen.
+/// A scheduled event.
 #[derive(Debug)]
 pub enum Event {
     /// A copy of a request reaches the server.
     Arrive(u64, Return),
-    /// An answer reaches whoever asked.
+    /// A reply reaches the sender.
     Answer(u64, Box<Reply>),
-    /// Whoever asked waits no longer.
+    /// A request times out.
     GiveUp(u64),
-    /// The server considers what came in.
+    /// The server runs a turn.
     ServerTurn,
     /// The server's log writes and syncs.
     ServerSync,
@@ -43,11 +43,11 @@ pub enum Event {
     ServerStart,
     /// A party does something.
     Act(Party),
-    /// A database's replicator is looked at.
+    /// A database's replicator is polled.
     Replicate(usize),
     /// A database's process starts.
     DatabaseStart(usize),
-    /// Something goes wrong.
+    /// A fault is injected.
     Fault,
     /// A server's disk, or a database's, has space again.
     Space(Option<usize>),
@@ -74,13 +74,13 @@ pub(crate) struct Execution {
 
 /// The world.
 pub struct World {
-    /// What the run is made of.
+    /// The run's configuration.
     pub swarm: Swarm,
-    /// Chance.
+    /// The random number generator.
     pub random: SplitMix,
-    /// What happens next.
+    /// The event queue.
     pub schedule: Schedule<Event>,
-    /// What happened.
+    /// The trace.
     pub trace: Trace,
     /// The network.
     pub network: Network,
@@ -90,11 +90,11 @@ pub struct World {
     pub databases: Vec<Database>,
     /// The clients.
     pub clients: Vec<Client>,
-    /// What is known to be true.
+    /// The oracle.
     pub oracle: Oracle,
     /// Whether faults are over.
     pub healed: bool,
-    /// Whether everything must be read again because the server started anew.
+    /// Whether all data must be verified again because the server restarted.
     pub verify_due: bool,
     /// The stream of each database, as it is bound.
     pub(crate) bound: Vec<BoundStream>,
@@ -103,15 +103,15 @@ pub struct World {
     pub(crate) executions: BTreeMap<u64, Execution>,
     pub(crate) next: u64,
     pub(crate) turn_due: bool,
-    /// A copy of the server's files, with what was known when it was taken.
+    /// A backup of the server's files, with the oracle's state at that time.
     pub(crate) copy: Option<(SimDisk, Memory)>,
     sync_due: bool,
 }
 
 impl World {
-    /// A world in which the server is up and the databases are bound, and nothing went wrong yet.
+    /// A world with a running server and bound databases, before any fault.
     /// # Errors
-    /// A promise that is broken without any fault.
+    /// An invariant that is violated even without faults.
     pub fn new(seed: u64, print: bool) -> Checked<Self> {
         let mut random = SplitMix::new(seed);
         let swarm = Swarm::draw(&mut random);
@@ -178,7 +178,7 @@ impl World {
         Ok(())
     }
 
-    /// Makes a database's stream and binds the database to it, before anything goes wrong.
+    /// Creates a database's stream and binds the database to it, before any fault.
     fn bind(&mut self, index: usize, path: &str) -> Checked {
         let draft = &mut self.draft();
         let new_incarnation = highwater_base::Incarnation::issue(draft.random);
@@ -233,9 +233,9 @@ impl World {
         self.schedule.now_ms()
     }
 
-    /// Lets the next thing happen; `false` if nothing ever will.
+    /// Runs the next event. Returns `false` if there is none.
     /// # Errors
-    /// The promise that broke.
+    /// An invariant violation.
     pub fn step(&mut self) -> Checked<bool> {
         let Some(event) = self.schedule.take() else { return Ok(false) };
         self.server.at(self.schedule.now_ms());
@@ -287,7 +287,7 @@ impl World {
         Ok(true)
     }
 
-    /// After anything that the server did: answers leave, the streams are looked at, and it may have died.
+    /// Runs after each server event: handles a crash, inspects the streams and sends replies.
     pub(crate) fn after_server(&mut self) -> Checked {
         if let Some(death) = self.server.must_die() {
             return self.server_dies(death, "its disk or its log failed");
@@ -416,7 +416,7 @@ impl World {
             if execution.write.is_some() {
                 self.trace.meet("a write's outcome was unknown");
             }
-            // A connection that breaks tells the other end, sooner or later.
+            // The client may notice the broken connection after a delay.
             if self.random.below(2) == 0 && execution.returns == Return::Plain {
                 let delay_ms = 1 + self.random.below(self.swarm.latency_ms + 1);
                 let reply = execution.ask.unanswered("the connection broke");
@@ -446,7 +446,7 @@ impl World {
         self.after_server()
     }
 
-    /// Whoever asked is gone; an answer finds nobody.
+    /// Forgets a party's request, so that its reply is dropped.
     pub(crate) fn forget_request(&mut self, party: Party) {
         self.outstanding.remove(&party);
     }
@@ -467,7 +467,7 @@ impl World {
         trace.hash()
     }
 
-    /// Reports a promise that is not kept in the end.
+    /// Builds the violation for a run that did not converge.
     #[must_use]
     pub fn unhealed(&self, what: &str) -> Violation {
         let databases: Vec<_> = self.databases.iter().map(Database::describe).collect();

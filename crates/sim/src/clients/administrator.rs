@@ -3,7 +3,7 @@
 use crate::message::Ask;
 use crate::ops::{self, Draft};
 
-/// Changes whatever comes to its mind. What it knows of keys is what was published.
+/// Makes random control plane changes, using the published list of keys.
 #[derive(Debug)]
 pub struct Administrator;
 

@@ -1,4 +1,4 @@
-//! Clients of raw streams. Each has one request out at a time.
+//! Clients of raw streams. Each has one request in flight at a time.
 
 mod administrator;
 mod producer;
@@ -16,18 +16,18 @@ use crate::ops::Draft;
 /// A client.
 #[derive(Debug)]
 pub enum Client {
-    /// One that writes under a key, and repeats what it does not know the outcome of.
+    /// Writes with a producer key, and retries writes whose outcome is unknown.
     Producer(Producer),
-    /// One that does anything, once.
+    /// Sends random requests, without retries.
     Visitor(Visitor),
-    /// One that publishes snapshots.
+    /// Publishes snapshots.
     Publisher(Publisher),
-    /// One that changes keys, accounts and plans.
+    /// Changes keys, accounts and plans.
     Administrator(Administrator),
 }
 
 impl Client {
-    /// What it asks next; nothing if it has nothing to do. In the `quiet` end of a run it only finishes what it began.
+    /// Its next request, if any. In the `quiet` phase at the end of a run, it only finishes pending work.
     pub fn act(&mut self, quiet: bool, draft: &mut Draft<'_>) -> Option<Ask> {
         match self {
             Self::Producer(producer) => producer.act(quiet, draft),
@@ -38,7 +38,7 @@ impl Client {
         }
     }
 
-    /// How its request ended.
+    /// Takes the reply to its request.
     pub fn answered(&mut self, reply: &Reply) {
         match self {
             Self::Producer(producer) => producer.answered(reply),
@@ -46,7 +46,7 @@ impl Client {
         }
     }
 
-    /// Whether it waits for nothing.
+    /// Whether it has no pending work.
     #[must_use]
     pub fn is_done(&self) -> bool {
         match self {

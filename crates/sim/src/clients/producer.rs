@@ -1,4 +1,4 @@
-//! A client that writes under a key. Several may share one producer id: they take it from each other.
+//! A client that writes with a producer key. Several may share a producer ID and fence each other.
 
 use crate::message::{Ask, Reply, WriteId};
 use crate::ops::{self, Draft};
@@ -15,11 +15,11 @@ pub struct Producer {
     pub id: String,
     token: Option<Incarnation>,
     epoch: u64,
-    /// The last number that is known to have applied; none before the epoch is claimed.
+    /// The last sequence number known to be applied; `None` before the epoch is claimed.
     seq: Option<u64>,
     /// The write whose outcome is not known yet.
     pending: Option<(WriteId, u64)>,
-    /// The stream is asked for, or made.
+    /// A request to look up or create the stream is in flight.
     looking: bool,
 }
 
@@ -30,16 +30,16 @@ impl Producer {
         Self { path, id, token: None, epoch: 0, seq: None, pending: None, looking: false }
     }
 
-    /// Whether no write's outcome is open.
+    /// Whether the outcome of every write is known.
     #[must_use]
     pub fn is_done(&self) -> bool {
         self.pending.is_none()
     }
 
-    /// The next request: the write that is not decided, or a new one.
+    /// The next request: a retry of the pending write, or a new one.
     pub fn act(&mut self, quiet: bool, draft: &mut Draft<'_>) -> Option<Ask> {
         if !quiet && draft.random.below(60) == 0 {
-            // The process dies and remembers nothing but the epochs that it has seen.
+            // Simulate a restart, which forgets everything except the epoch.
             (self.seq, self.pending) = (None, None);
         }
         if let Some((write, _)) = self.pending {
@@ -64,7 +64,7 @@ impl Producer {
         draft.attempt(write)
     }
 
-    /// How the request ended.
+    /// Takes the reply to its request.
     pub fn answered(&mut self, reply: &Reply) {
         match reply {
             Reply::Head(head) => {
@@ -100,10 +100,10 @@ impl Producer {
                     (self.seq, self.pending) = (None, None);
                 }
                 Some(_) => (self.seq, self.pending) = (None, None),
-                // Refused for the moment: the same write again.
+                // A temporary rejection: retry the same write.
                 None if refusal.status >= 429 || refusal.status == 408 => {}
                 None => {
-                    // The stream is gone, closed or another one.
+                    // The stream was deleted, closed or replaced.
                     (self.token, self.seq, self.pending) = (None, None, None);
                     self.epoch = 0;
                 }

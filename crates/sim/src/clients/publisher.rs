@@ -4,7 +4,7 @@ use crate::message::Ask;
 use crate::ops::{self, Draft};
 use highwater_base::Random;
 
-/// Publishes snapshots whole and in parts, discards parts, gives fronts up, and reads what is there.
+/// Publishes single-part and multipart snapshots, discards parts, trims streams, and reads snapshots.
 #[derive(Debug)]
 pub struct Publisher {
     /// The streams it knows.
@@ -12,7 +12,7 @@ pub struct Publisher {
 }
 
 impl Publisher {
-    /// The next request; nothing while the stream that it looked at is not there.
+    /// The next request; `None` while the chosen stream does not exist.
     pub fn act(&mut self, draft: &mut Draft<'_>) -> Option<Ask> {
         let path = &self.paths[draft.random.below(self.paths.len() as u64) as usize];
         draft.oracle.token(path)?;

@@ -4,7 +4,7 @@ use crate::message::Ask;
 use crate::ops::{self, Draft};
 use highwater_base::Random;
 
-/// Reads, appends, makes, closes and deletes, without looking back.
+/// Reads, appends, creates, closes and deletes, ignoring the results.
 #[derive(Debug)]
 pub struct Visitor {
     /// The streams it knows.

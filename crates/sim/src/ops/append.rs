@@ -1,4 +1,4 @@
-//! Append without a key: sent once, never again.
+//! Append without a key, which is never retried.
 
 use super::{CONTENT_TYPE, Draft};
 use crate::message::Ask;
@@ -6,7 +6,7 @@ use crate::oracle::register::Deed;
 use highwater_base::Random;
 use highwater_stream::{Append, Operation};
 
-/// Appends to the stream at `path`, sometimes only to the history that was last seen there.
+/// Appends to the stream at `path`, sometimes conditional on the last seen incarnation ID.
 pub fn append(draft: &mut Draft<'_>, path: &str) -> Ask {
     let tokened = draft.random.below(2) == 0;
     let incarnation = draft.oracle.token(path).filter(|_| tokened);

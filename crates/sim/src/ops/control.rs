@@ -1,14 +1,14 @@
-//! Control: makes, changes and revokes keys, accounts and plans.
+//! Control: creates, changes and revokes keys, accounts and plans.
 
 use super::Draft;
 use crate::message::Ask;
 use highwater_base::{Digest, Random};
 use highwater_control::{Change, CreateAccount, CreateKey, KeyId, Operation, PatchAccount, PlanChanges, Scope, Scopes};
 
-/// Names of accounts and plans that are made: few, so that they meet.
+/// The number of account and plan names. It is small, so that operations collide.
 const NAMES: u64 = 3;
 
-/// Changes something.
+/// A random control plane change.
 pub fn control(draft: &mut Draft<'_>) -> Ask {
     let keys = draft.oracle.control.keys().to_vec();
     let random = &mut *draft.random;

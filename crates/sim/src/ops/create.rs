@@ -1,4 +1,4 @@
-//! Create: makes a stream, with or without first bytes.
+//! Create: a new stream, with or without initial bytes.
 
 use super::{CONTENT_TYPE, Draft};
 use crate::message::Ask;
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use highwater_base::{Incarnation, Random};
 use highwater_stream::{Create, Expiry, Operation};
 
-/// Makes the stream at `path`, or finds it.
+/// Creates the stream at `path`, unless it exists.
 pub fn create(draft: &mut Draft<'_>, path: &str) -> Ask {
     let new_incarnation = Incarnation::issue(draft.random);
     let closed = draft.random.below(20) == 0;
@@ -21,7 +21,7 @@ pub fn create(draft: &mut Draft<'_>, path: &str) -> Ask {
     Ask::Write { path: path.to_owned(), operation, write }
 }
 
-/// An end that comes within the run, or one that only a clock that jumps reaches.
+/// An expiry within the run, or one that only a clock jump reaches.
 fn expiry(draft: &mut Draft<'_>) -> Expiry {
     match draft.random.below(3) {
         0 => Expiry::Sliding { ttl_s: 1 + draft.random.below(20) },

@@ -1,4 +1,4 @@
-//! Delete: whatever lives at a path, or only the history that was last seen there.
+//! Delete: unconditional, or conditional on the last seen incarnation ID.
 
 use super::Draft;
 use crate::message::Ask;

@@ -1,4 +1,4 @@
-//! Discard: forgets all parts that no snapshot took.
+//! Discard: removes all staged parts.
 
 use super::Draft;
 use crate::message::Ask;

@@ -1,4 +1,4 @@
-//! Head: what a stream is, and where it ends.
+//! Head: reads a stream's metadata.
 
 use crate::message::Ask;
 

@@ -1,4 +1,4 @@
-//! Append under a producer's key: the same write in every attempt. Number 0 claims the epoch.
+//! Append with a producer key. Every attempt sends the same write. Sequence number 0 claims the epoch.
 
 use super::{CONTENT_TYPE, Draft};
 use crate::message::{Ask, WriteId};
@@ -6,7 +6,7 @@ use crate::oracle::register::{Deed, Key};
 use highwater_base::{Digest, Incarnation};
 use highwater_stream::{Append, Operation, ProducerKey};
 
-/// A new write under a key, tokened.
+/// Registers a new keyed write for one incarnation.
 pub fn keyed(draft: &mut Draft<'_>, path: &str, incarnation: Incarnation, key: Key) -> WriteId {
     let (_, body) = draft.body();
     draft.oracle.register.add(path, Deed::Keyed(key), Some(incarnation), false, body)

@@ -1,5 +1,5 @@
-//! What clients of raw streams do: one file for each kind of operation. Each makes a request and enters what it would
-//! do into the register; the oracle holds the answers and the streams against that.
+//! Raw stream operations, one per file. Each builds a request and records its intended effect in the register. The
+//! oracle checks replies and streams against that.
 
 mod append;
 mod close;
@@ -38,25 +38,25 @@ use bytes::Bytes;
 use highwater_base::random::SplitMix;
 use highwater_base::{Millis, Random};
 
-/// What every raw stream holds.
+/// The content type of every raw stream.
 const CONTENT_TYPE: &str = "application/octet-stream";
 
-/// What an operation is drawn from.
+/// The inputs for generating an operation.
 pub struct Draft<'a> {
     /// The oracle.
     pub oracle: &'a mut Oracle,
-    /// Chance.
+    /// The random number generator.
     pub random: &'a mut SplitMix,
     /// Bytes of the largest body.
     pub body_bytes_max: u64,
-    /// Whether some streams end by themselves.
+    /// Whether some streams have an expiry.
     pub expires: bool,
     /// The wall clock.
     pub wall: Millis,
 }
 
 impl Draft<'_> {
-    /// A body that no other write has, for the next write of the register.
+    /// A unique body for the register's next write.
     fn body(&mut self) -> (WriteId, Bytes) {
         let id = self.oracle.register.next();
         let bytes = if self.random.below(8) == 0 { self.body_bytes_max } else { self.body_bytes_max.min(200) };

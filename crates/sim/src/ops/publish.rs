@@ -1,4 +1,4 @@
-//! Publish: a snapshot in one request, sometimes with a digest that is not its own.
+//! Publish: a snapshot in one request, sometimes with a wrong digest.
 
 use super::Draft;
 use crate::message::Ask;
@@ -30,7 +30,7 @@ pub fn publish(draft: &mut Draft<'_>, path: &str) -> Ask {
 }
 
 impl Draft<'_> {
-    /// An offset up to which a snapshot would cover the stream: usually all that was seen, sometimes more than there is.
+    /// An offset for a snapshot: usually the known end of the stream, sometimes beyond it.
     pub(super) fn covered(&mut self, path: &str) -> Offset {
         let end = self.oracle.history(path).map_or(0, |history| history.end().0);
         match self.random.below(4) {
@@ -39,7 +39,7 @@ impl Draft<'_> {
         }
     }
 
-    /// The digest of a snapshot, or another one; and whether it is its own.
+    /// A digest for a snapshot, sometimes wrong, and whether it is correct.
     pub(super) fn digest(&mut self, body: &[u8]) -> (Digest, bool) {
         let mut hasher = SnapshotHasher::new(SNAPSHOT_TYPE);
         hasher.update(body);

@@ -1,4 +1,4 @@
-//! Read: any range, as a replica has it or as the leader confirms it, now or as soon as something comes.
+//! Read: any range, local or linearizable, with or without waiting.
 
 use super::Draft;
 use crate::message::Ask;

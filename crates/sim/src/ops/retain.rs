@@ -1,4 +1,4 @@
-//! Retain: gives the front of a stream up, as far as a snapshot covers it, or further than that.
+//! Retain: trims a stream up to its snapshot, or tries to trim beyond it.
 
 use super::Draft;
 use crate::message::Ask;
@@ -7,9 +7,9 @@ use bytes::Bytes;
 use highwater_base::{Offset, Random};
 use highwater_stream::Operation;
 
-/// Gives up what the stream at `path` has below an offset.
+/// Trims the stream at `path` below an offset.
 pub fn retain(draft: &mut Draft<'_>, path: &str) -> Ask {
-    // Only in a history that was seen as far as this, so that every byte was seen before it is given up.
+    // Name the observed incarnation, so that the oracle has seen every byte before it is trimmed.
     let incarnation = draft.oracle.token(path);
     let history = draft.oracle.history(path);
     let covered = history.and_then(|history| history.snapshots.latest()).map_or(0, |latest| latest.offset.0);

@@ -1,4 +1,4 @@
-//! Stage: keeps a part of a snapshot to come.
+//! Stage: stores a part for a later snapshot.
 
 use super::Draft;
 use crate::message::Ask;

@@ -1,4 +1,4 @@
-//! A database's stream: claims, and what the owners committed.
+//! Parses and checks a database's stream: its claims and commits.
 
 use crate::database::model::{Image, Model, Page};
 use crate::invariants::{Checked, Invariant, hold, violated};
@@ -11,29 +11,29 @@ use std::fmt;
 /// Names a local log.
 pub type Lineage = [u8; 16];
 
-/// The histories of all local logs, as their processes made them.
+/// The commit history of every local log.
 pub type Databases = BTreeMap<Lineage, Model>;
 
 /// A claim in the stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Claimed {
-    /// Where it lies.
+    /// Its offset.
     pub offset: u64,
     /// The epoch.
     pub epoch: u64,
-    /// Whose it is.
+    /// The claimant's local log.
     pub lineage: Lineage,
 }
 
 /// The part of a record that has arrived.
 #[derive(Debug, Clone, Default)]
 struct Partial {
-    /// As it came, so that a copy of this can go on from it.
+    /// The raw bytes, so that a clone can rebuild the decoder's state.
     raw: Vec<u8>,
     pages: Vec<(u32, Page)>,
 }
 
-/// Everything that a database's stream said so far.
+/// The state parsed from a database's stream so far.
 #[derive(Default)]
 pub struct Batches {
     claims: Vec<Claimed>,
@@ -50,7 +50,7 @@ impl Clone for Batches {
         let mut decoder = self.decoder.as_ref().and_then(|_| Decoder::new().ok());
         let mut rest = &self.partial.raw[..];
         while let Some(decoder) = decoder.as_mut().filter(|_| !rest.is_empty()) {
-            // It was decoded before, and what it says is known.
+            // These bytes were decoded before, so the output is discarded.
             if decoder.next(&mut rest).is_err() {
                 break;
             }
@@ -73,20 +73,20 @@ impl fmt::Debug for Batches {
 }
 
 impl Batches {
-    /// The length of the batch at the start of `bytes`; nothing while its header is not whole.
+    /// The length of the batch at the start of `bytes`; `None` while its header is incomplete.
     /// # Errors
-    /// What is wrong with the header.
+    /// If the header is invalid.
     pub fn length(bytes: &[u8]) -> Result<Option<usize>, Fault> {
         bytes.first_chunk::<HEADER_BYTES>().map(|header| Header::decode(header).map(|h| h.batch_bytes())).transpose()
     }
 
-    /// The last whole commit.
+    /// The LSN of the last complete commit.
     #[must_use]
     pub fn lsn(&self) -> u64 {
         self.lsn
     }
 
-    /// The database after the last whole commit.
+    /// The database after the last complete commit.
     #[must_use]
     pub fn image(&self) -> &Image {
         &self.image
@@ -98,7 +98,7 @@ impl Batches {
         &self.claims
     }
 
-    /// Who owned the stream when a commit became whole.
+    /// The stream's owner when a commit was completed.
     #[must_use]
     pub fn owner_of(&self, lsn: u64) -> Option<Lineage> {
         let index = usize::try_from(lsn.checked_sub(1)?).ok()?;
@@ -158,7 +158,7 @@ impl Batches {
         Ok(())
     }
 
-    /// Takes the next piece of a record.
+    /// Takes the next chunk of a record.
     fn record(&mut self, offset: u64, rest: &mut &[u8], owner: Lineage, databases: &Databases) -> Checked {
         let expected = self.lsn + 1;
         let broken = |what: String| violated(Invariant::StreamIsLogPrefix, format!("in the batch at {offset}: {what}"));
@@ -201,7 +201,7 @@ impl Batches {
         Ok(())
     }
 
-    /// A commit is whole: it must be its owner's.
+    /// Checks a complete commit against its owner's history.
     fn committed(&mut self, offset: u64, image: Image, owner: Lineage, databases: &Databases) -> Checked {
         let lsn = self.lsn + 1;
         let differs = databases.get(&owner).map_or_else(|| Some("nobody's log".to_owned()), |m| m.differs(lsn, &image));

@@ -1,4 +1,4 @@
-//! What is known of keys, accounts and plans: every field that was ever published, and the orders that would change it.
+//! The control plane oracle: the published fields of keys, accounts and plans, and the changes that were sent.
 
 use crate::invariants::{Checked, Invariant, hold, violated};
 use highwater_base::Millis;
@@ -7,25 +7,25 @@ use highwater_node::{ControlAnswer, Unavailable};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A change of the control plane that somebody sent, by its number.
+/// The ID of a control plane change (an order).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OrderId(pub usize);
 
-/// One field of one thing: which thing, and which of its fields.
+/// An entity and the name of one of its fields.
 type Field = (String, &'static str);
 
 const REVOKED: &str = "revoked";
 const BARRED: &str = "barred";
-/// No field: the thing is not there.
+/// A pseudo-field that means the entity does not exist.
 const GONE: &str = "gone";
 
 #[derive(Debug, Clone)]
 struct Order {
-    /// Whether it may find what it would make.
+    /// Whether it creates something that may already exist.
     creates: bool,
     effects: Vec<(Field, String)>,
     undecided: bool,
-    /// It was answered since the view was looked at last.
+    /// It got a reply since the view was last inspected.
     fresh: bool,
     life: u64,
 }
@@ -38,7 +38,7 @@ pub struct Control {
     keys: Vec<KeyId>,
     seen: Option<Arc<View>>,
     life: u64,
-    /// The first look of this life is still to come.
+    /// The view has not been inspected since the server restarted.
     anew: bool,
 }
 
@@ -64,7 +64,7 @@ impl Control {
         (order.undecided, order.life) = (true, life);
     }
 
-    /// The server answered it; [`Control::acknowledged`] follows once the view was looked at.
+    /// Records the server's reply. [`Control::acknowledged`] follows once the view was inspected.
     pub fn answered(&mut self, order: OrderId, answer: &Result<ControlAnswer, Unavailable>) {
         let decided = !matches!(answer, Err(Unavailable::OutcomeUnknown { .. } | Unavailable::Internal(_)));
         let done = matches!(answer, Ok(ControlAnswer { result: Ok(_), .. }));
@@ -72,7 +72,7 @@ impl Control {
         (order.undecided, order.fresh) = (order.undecided && !decided, done);
     }
 
-    /// Holds a success against the view as it is published.
+    /// Checks a successful change against the published view.
     /// # Errors
     /// `AcknowledgedIsThere`, `RevokedStaysRevoked`.
     pub fn acknowledged(&self, order: OrderId) -> Checked {
@@ -97,13 +97,13 @@ impl Control {
         Ok(())
     }
 
-    /// The server is down: what it had not answered is decided once it is up again.
+    /// Records a crash. Pending orders are resolved after the restart.
     pub fn server_died(&mut self) {
         self.life += 1;
         (self.seen, self.anew) = (None, true);
     }
 
-    /// The server became what it was when `earlier` was taken.
+    /// Rolls back to the state at which `earlier` was taken.
     pub fn rewind(&mut self, earlier: &Self) {
         let (life, orders) = (self.life, std::mem::take(&mut self.orders));
         *self = earlier.clone();
@@ -112,9 +112,10 @@ impl Control {
         self.life = life;
     }
 
-    /// Holds what is published against what was, and learns what moved.
+    /// Checks the published view against the previous one, and records the changes.
     /// # Errors
-    /// `RevokedStaysRevoked`, `AcknowledgedIsThere` for what is gone, `NothingUnwritten` for what nobody ordered.
+    /// `RevokedStaysRevoked`, `AcknowledgedIsThere` for lost fields, `NothingUnwritten` for changes that no order
+    /// explains.
     pub fn look(&mut self, view: Option<&Arc<View>>, wall: Millis) -> Checked {
         let Some(view) = view else { return Ok(()) };
         if !self.seen.as_ref().is_some_and(|seen| Arc::ptr_eq(seen, view)) {
@@ -157,7 +158,7 @@ impl Control {
         self.open().any(|(changed, to)| changed == field && to == value)
     }
 
-    /// What the orders would do that may have been done since the view was looked at.
+    /// The effects of orders that may have been applied since the view was last inspected.
     fn open(&self) -> impl Iterator<Item = &(Field, String)> {
         let open = self.orders.iter().filter(|order| order.undecided || order.fresh);
         open.flat_map(|order| &order.effects)
@@ -213,7 +214,7 @@ fn fields(view: &View) -> BTreeMap<Field, String> {
     fields
 }
 
-/// What an order makes of which fields.
+/// The field values that an order sets.
 fn effects(operation: &Operation) -> Vec<(Field, String)> {
     match operation {
         Operation::CreateKey(create) => {

@@ -1,4 +1,4 @@
-//! One history of one stream: every byte that was ever seen in it, and the writes that they are.
+//! The history of one stream: every byte observed in it, and the writes that they belong to.
 
 use super::batches::{Batches, Databases};
 use super::lifetime::Lifetime;
@@ -18,13 +18,13 @@ pub enum Content {
     Batches(Box<Batches>),
 }
 
-/// One stream from its creation on, through the history events that restores of the server's files bring.
+/// One stream from its creation on, across server restores.
 #[derive(Debug, Clone)]
 pub struct History {
     token: Incarnation,
-    /// Tokens that it had before, each with its end when the next one came.
+    /// Its earlier incarnation IDs, each with the offset at which it ended.
     names: Vec<(Incarnation, Offset)>,
-    /// The restores of the server's files that it was told of.
+    /// The number of server restores that it reflects.
     restores: u64,
     seen: Vec<u8>,
     /// Bytes of `seen` that are whole writes.
@@ -35,7 +35,7 @@ pub struct History {
     content: Content,
     /// Its snapshots.
     pub snapshots: Snapshots,
-    /// When it ends by itself.
+    /// Its expiry.
     pub lifetime: Option<Lifetime>,
 }
 
@@ -57,31 +57,31 @@ impl History {
         }
     }
 
-    /// Its token.
+    /// Its incarnation ID.
     #[must_use]
     pub fn token(&self) -> Incarnation {
         self.token
     }
 
-    /// Restores of the server's files that it was told of.
+    /// The number of server restores that it reflects.
     #[must_use]
     pub fn restores(&self) -> u64 {
         self.restores
     }
 
-    /// Whether it has this token, or had it.
+    /// Whether this is its current or an earlier incarnation ID.
     #[must_use]
     pub fn is_named(&self, token: Incarnation) -> bool {
         self.token == token || self.names.iter().any(|(name, _)| *name == token)
     }
 
-    /// The server's files were restored: the stream is told so, by another token.
+    /// Records the new incarnation ID after a server restore.
     /// # Errors
-    /// `RestoreIsTold` if it is said to share other bytes with the history before than it does.
+    /// `RestoreIsTold` if the reported shared prefix is wrong.
     pub fn renew(&mut self, path: &str, token: Incarnation, before: (Incarnation, Offset), restores: u64) -> Checked {
         let (named, inherited) = before;
         let end = self.end();
-        // Writes whose outcome nobody told may be there, too.
+        // Writes with an unknown outcome may be included too.
         let shares = match self.names.iter().find(|(name, _)| *name == named) {
             Some((_, ended)) => inherited == *ended,
             None => named == self.token && inherited >= end,
@@ -94,7 +94,7 @@ impl History {
         Ok(())
     }
 
-    /// The token under which the bytes at an offset were written, and whether that is the present one.
+    /// The incarnation ID under which the bytes at an offset were written.
     fn token_at(&self, start: Offset) -> Incarnation {
         match self.names.last() {
             Some((name, end)) if start < *end => *name,
@@ -102,7 +102,7 @@ impl History {
         }
     }
 
-    /// Bytes that it holds, parts apart.
+    /// The bytes that it stores, excluding staged parts.
     #[must_use]
     pub fn held_bytes(&self) -> u64 {
         self.end().since(self.snapshots.retained()) + self.snapshots.latest_bytes()
@@ -129,9 +129,9 @@ impl History {
         }
     }
 
-    /// Holds the head of the stream against what was seen.
+    /// Checks the stream's metadata against what was observed.
     /// # Errors
-    /// `AcknowledgedIsThere` if bytes are gone; `DeletedStaysDeleted` if a closed stream opened or grew.
+    /// `AcknowledgedIsThere` if bytes are missing; `DeletedStaysDeleted` if a closed stream reopened or grew.
     pub fn check_head(&mut self, path: &str, next: Offset, closed: bool) -> Checked {
         hold(Invariant::AcknowledgedIsThere, next >= self.end(), || {
             format!("{path} ended at {} and ends at {next} now", self.end())
@@ -142,7 +142,7 @@ impl History {
         })
     }
 
-    /// The stream was closed when its end was what was seen so far.
+    /// Records that the stream is closed at its observed end.
     pub fn close(&mut self) {
         self.closed = true;
     }
@@ -153,7 +153,7 @@ impl History {
         self.closed
     }
 
-    /// Holds bytes that were read against what was seen.
+    /// Checks bytes that were read against those observed earlier.
     /// # Errors
     /// `AcknowledgedIsThere`.
     pub fn check_bytes(&self, path: &str, start: Offset, bytes: &[u8]) -> Checked {
@@ -170,7 +170,7 @@ impl History {
 
     /// Takes the next bytes of the stream.
     /// # Errors
-    /// Whatever is wrong with them.
+    /// Any invariant that they violate.
     pub fn push(&mut self, path: &str, bytes: &[u8], register: &mut Register, databases: &mut Databases) -> Checked {
         self.seen.extend_from_slice(bytes);
         while let Some(length) = self.whole(path)? {
@@ -192,7 +192,7 @@ impl History {
         })
     }
 
-    /// The length of the write that lies whole at the end of what is parsed.
+    /// The length of the next unparsed write, if it is complete.
     fn whole(&self, path: &str) -> Checked<Option<usize>> {
         let rest = &self.seen[self.parsed..];
         let length = match &self.content {

@@ -1,4 +1,4 @@
-//! What answers about snapshots promise, and what a bucket is said to hold.
+//! Checks of snapshot replies and bucket usage.
 
 use super::paths::Oracle;
 use super::register::{Deed, Fact};
@@ -12,7 +12,7 @@ use highwater_stream::{Outcome, Refusal, SnapshotScope};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Oracle {
-    /// Holds an answer about snapshots against the stream, and notes what follows from it.
+    /// Checks the outcome of a snapshot operation against the stream, and records its effects.
     /// # Errors
     /// `SnapshotIsWhole`, `RetainedNeverGoesBack`.
     pub(super) fn kept(&mut self, write: WriteId, outcome: &Outcome) -> Checked {
@@ -24,7 +24,7 @@ impl Oracle {
             | Outcome::Retained { incarnation, .. } => *incarnation,
             _ => return Ok(()),
         };
-        // A delete of the same turn may have taken the stream away again.
+        // A delete in the same turn may have removed the stream.
         let Some(history) = self.history_mut(&path).filter(|history| history.token() == token) else { return Ok(()) };
         let snapshots = &mut history.snapshots;
         match outcome {
@@ -55,9 +55,9 @@ impl Oracle {
         Ok(())
     }
 
-    /// Holds a refusal of parts against what is known of them.
+    /// Checks a rejection for an unknown part.
     /// # Errors
-    /// `SnapshotIsWhole` if all of them are there.
+    /// `SnapshotIsWhole` if all parts exist.
     pub fn refused_parts(&self, path: &str, parts: &[Incarnation], refusal: &Refusal) -> Checked {
         let Refusal::UnknownPart { incarnation } = refusal else { return Ok(()) };
         let Some(history) = self.history(path).filter(|history| history.token() == *incarnation) else { return Ok(()) };
@@ -68,7 +68,7 @@ impl Oracle {
         hold(Invariant::SnapshotIsWhole, missing, || format!("{path}: the parts {parts:?} are there, and {refusal}"))
     }
 
-    /// Holds a snapshot that a reader was given against what was published; without bytes if they were gone.
+    /// Checks a snapshot that was read against the published one. `bytes` is `None` if its parts were gone.
     /// # Errors
     /// `SnapshotIsWhole`.
     pub fn snapshot_read(&self, path: &str, scope: &SnapshotScope, bytes: Option<&[u8]>) -> Checked {
@@ -79,12 +79,12 @@ impl Oracle {
             (None, _) if latest == Some(scope.head) => {
                 violated(Invariant::SnapshotIsWhole, format!("{path}: the bytes of {:?} are gone", scope.head))
             }
-            // Another one took its place while it was read, or the stream is gone.
+            // The snapshot was replaced during the read, or the stream was deleted.
             _ => Ok(()),
         }
     }
 
-    /// Holds the server to what is left once time has run out: nothing that ends by itself, and no part that waits.
+    /// Checks that no expiring stream and no staged part remains after all deadlines have passed.
     /// # Errors
     /// `TimeIsKept`, `UsageIsWhatIsStored`.
     pub fn check_run_out(&self, server: &Server) -> Checked {
@@ -104,7 +104,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// Holds what each bucket is said to hold against what is stored. To be asked when every answer was taken in.
+    /// Checks each bucket's reported usage. Call it after all replies are processed.
     /// # Errors
     /// `UsageIsWhatIsStored`.
     pub fn check_usage(&self, server: &Server) -> Checked {
@@ -121,7 +121,7 @@ impl Oracle {
                 let parts = doubtful.iter().chain(&sure).map(|part| part.bytes.len() as u64);
                 *most = most.saturating_add(history.held_bytes() + parts.sum::<u64>());
             }
-            // Over, perhaps before it was seen, and perhaps not removed yet.
+            // The stream may have expired before it was observed, and may not be removed yet.
             let ends = |fact: &Fact| matches!(fact.deed, Deed::Create(_, Some(_))) && fact.possible();
             if known.current.is_none() && self.register.of_path(path).any(ends) {
                 *most = u64::MAX;

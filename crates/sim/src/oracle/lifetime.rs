@@ -1,9 +1,9 @@
-//! When a stream ends by itself, as far as whoever made it can tell.
+//! Bounds on a stream's expiry time, as a client can know them.
 
 use highwater_base::Millis;
 use highwater_stream::Expiry;
 
-/// The end of a stream that ends by itself.
+/// The expiry of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Lifetime {
     expiry: Expiry,
@@ -12,7 +12,7 @@ pub struct Lifetime {
 }
 
 impl Lifetime {
-    /// That of a stream that is made at a time.
+    /// The lifetime of a stream created at `at`.
     #[must_use]
     pub fn begun(expiry: Expiry, at: Millis) -> Self {
         let earliest = match expiry {
@@ -24,20 +24,20 @@ impl Lifetime {
         begun
     }
 
-    /// A write reached the stream: a window begins anew. Readers reach it, too, and only make it live longer.
+    /// Records a write, which restarts a sliding expiry. Reads are ignored, since they only extend it.
     pub fn reached(&mut self, at: Millis) {
         if let Expiry::Sliding { ttl_s } = self.expiry {
             self.earliest = self.earliest.max(at.plus(ttl_s * 1_000));
         }
     }
 
-    /// Whether the stream may be over.
+    /// Whether the stream may have expired.
     #[must_use]
     pub fn may_be_over(self, wall: Millis) -> bool {
         wall >= self.earliest
     }
 
-    /// Whether the stream must be over.
+    /// Whether the stream must have expired.
     #[must_use]
     pub fn must_be_over(self, wall: Millis) -> bool {
         matches!(self.expiry, Expiry::At(end) if wall >= end)

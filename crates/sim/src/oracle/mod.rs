@@ -1,7 +1,7 @@
-//! What the simulator knows to be true, and holds against everything that the server and the databases say.
+//! The oracle: a model of the expected state, against which the server and the databases are checked.
 //!
-//! The oracle sees every request arrive and every answer leave, and looks at the streams itself after each step that
-//! can have changed them. It never looks at a machine's insides.
+//! It sees every request and reply, and reads the streams after each step that can change them. It never inspects
+//! internal state.
 
 pub mod batches;
 pub mod control;

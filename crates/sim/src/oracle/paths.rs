@@ -1,4 +1,4 @@
-//! What is known of every path: the history that lives there, and those that are gone.
+//! The stream oracle: the current and deleted histories at each path.
 
 use super::batches::{Batches, Databases};
 use super::control::Control;
@@ -22,16 +22,16 @@ pub(super) struct Path {
     batches: bool,
     pub(super) current: Option<History>,
     token: Option<Incarnation>,
-    /// A history whose time is over. A clock that goes back may bring it back, as long as it is not removed.
+    /// An expired history. It can reappear if the clock goes back before it is removed.
     pub(super) over: Option<History>,
     gone: BTreeSet<Incarnation>,
-    /// Histories that deletes took away.
+    /// The number of deleted histories.
     deleted: u64,
     /// Deletes that happened or may have.
     deletes: u64,
 }
 
-/// What the oracle knew when a copy of the server's files was taken.
+/// The oracle's state at the time of a server backup.
 #[derive(Debug, Clone)]
 pub struct Memory {
     register: Register,
@@ -49,11 +49,11 @@ pub struct Oracle {
     /// Keys, accounts and plans.
     pub control: Control,
     pub(super) paths: BTreeMap<String, Path>,
-    /// Lives of the server.
+    /// The number of server crashes and stops.
     life: u64,
-    /// Times that older files were put in the place of the server's.
+    /// The number of server restores.
     restores: u64,
-    /// Streams that were over, to be told once.
+    /// Streams that expired since the last report.
     ended: u64,
     /// Bytes compared a second time after restarts.
     pub verified_bytes: u64,
@@ -71,44 +71,43 @@ impl Oracle {
         self.paths.keys().cloned().collect()
     }
 
-    /// The history that lives at a path, as far as it was seen.
+    /// The observed history at a path.
     #[must_use]
     pub fn history(&self, path: &str) -> Option<&History> {
         self.paths.get(path)?.current.as_ref()
     }
 
-    /// What lives at a path, to be told something.
+    /// The observed history at a path, for updating.
     pub(super) fn history_mut(&mut self, path: &str) -> Option<&mut History> {
         self.paths.get_mut(path)?.current.as_mut()
     }
 
-    /// The token of the history that lives at a path, as far as it was seen; nothing between a restore of the server's
-    /// files and the token that follows from it.
+    /// The observed incarnation ID at a path. `None` after a server restore, until the new one is seen.
     #[must_use]
     pub fn token(&self, path: &str) -> Option<Incarnation> {
         let known = self.paths.get(path)?;
         known.token.filter(|_| known.current.as_ref().is_some_and(|history| history.restores() == self.restores))
     }
 
-    /// Whether every stream was told of every restore: what is known now is all there is.
+    /// Whether every stream reflects every server restore.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         let told = |history: &History| history.restores() == self.restores;
         self.paths.values().all(|known| known.current.as_ref().is_none_or(told))
     }
 
-    /// What is known, to go with a copy of the server's files.
+    /// Saves the oracle's state for a server backup.
     #[must_use]
     pub fn remember(&self) -> Memory {
         Memory { register: self.register.clone(), paths: self.paths.clone(), control: self.control.clone() }
     }
 
-    /// Whether a stream was over since this was last asked.
+    /// Whether a stream expired since the last call.
     pub fn take_ended(&mut self) -> bool {
         std::mem::take(&mut self.ended) > 0
     }
 
-    /// The server's files become those that `memory` was taken with; what came later never happened.
+    /// Rolls back to `memory` when the server's files are restored.
     pub fn rewind(&mut self, memory: &Memory) {
         self.restores += 1;
         self.register.rewind(&memory.register);
@@ -116,7 +115,7 @@ impl Oracle {
         for (path, known) in &mut self.paths {
             let Some(earlier) = memory.paths.get(path) else { continue };
             let named = |known: &Path| known.current.iter().chain(&known.over).map(History::token).collect::<Vec<_>>();
-            // No token of the time before the restore names anything any more.
+            // Every incarnation ID from before the restore is now invalid.
             let mut gone: BTreeSet<_> = known.gone.union(&earlier.gone).copied().collect();
             gone.extend(named(known).into_iter().chain(named(earlier)));
             *known = Path { gone, ..earlier.clone() };
@@ -126,7 +125,7 @@ impl Oracle {
         self.server_died();
     }
 
-    /// The server is down: what it had not answered may have been done.
+    /// Records a crash. Writes without a reply may have been applied.
     pub fn server_died(&mut self) {
         self.life += 1;
         self.control.server_died();
@@ -158,9 +157,9 @@ impl Oracle {
         }
     }
 
-    /// The server answered a write; [`Oracle::acknowledged`] follows once the streams were looked at.
+    /// Records the server's reply to a write. [`Oracle::acknowledged`] follows once the streams were inspected.
     /// # Errors
-    /// What is wrong with the answer by itself.
+    /// If the reply alone violates an invariant.
     pub fn answered(&mut self, write: WriteId, answer: &Result<WriteAnswer, Unavailable>) -> Checked {
         self.register.answered(write, answer)?;
         let refused = match answer {
@@ -181,14 +180,14 @@ impl Oracle {
         Ok(())
     }
 
-    /// Holds a success that the server just sent against the streams as they are.
+    /// Checks a successful write against the current streams.
     /// # Errors
     /// `AcknowledgedIsThere`, `RepeatHasTheReceipt`.
     pub fn acknowledged(&mut self, write: WriteId, outcome: &Outcome) -> Checked {
         self.keep_alive(write, outcome);
         let Some(fact) = self.register.get(write) else { return Ok(()) };
         let there = |token: Incarnation, start: Offset, end: Offset| {
-            // A delete of the same turn may have taken it away again.
+            // A delete in the same turn may have removed the stream.
             let Some(history) = self.history(&fact.path).filter(|_| self.token(&fact.path) == Some(token)) else {
                 return Ok(());
             };
@@ -210,7 +209,7 @@ impl Oracle {
         }
     }
 
-    /// A write that succeeded reached its stream, whose window begins anew.
+    /// A successful write restarts its stream's sliding expiry.
     fn keep_alive(&mut self, write: WriteId, outcome: &Outcome) {
         let token = match outcome {
             Outcome::Applied(receipt) | Outcome::Repeated(receipt) => receipt.incarnation,
@@ -224,9 +223,9 @@ impl Oracle {
         }
     }
 
-    /// Holds what a reader was given against what was seen.
+    /// Checks a read against the observed history.
     /// # Errors
-    /// `AcknowledgedIsThere` for other bytes; `DeletedStaysDeleted` for those of a history that is gone.
+    /// `AcknowledgedIsThere` if the bytes differ; `DeletedStaysDeleted` if they belong to a deleted history.
     pub fn read(&self, path: &str, answer: &ReadAnswer) -> Checked {
         let Some(known) = self.paths.get(path) else { return Ok(()) };
         if known.token != Some(answer.incarnation) {
@@ -242,9 +241,9 @@ impl Oracle {
         }
     }
 
-    /// Looks at every stream; nothing happens while the server cannot tell.
+    /// Inspects every stream. Does nothing while the server is unavailable.
     /// # Errors
-    /// Whatever promise is broken.
+    /// Any invariant violation.
     pub fn look(&mut self, server: &mut Server, now_ms: u64) -> Checked {
         for path in self.paths() {
             self.look_at(&path, server, now_ms)?;
@@ -304,7 +303,7 @@ impl Oracle {
         history.snapshots.look(place, &head, &self.register, server)
     }
 
-    /// Reads everything that was ever seen once more; `false` if the server cannot tell now.
+    /// Rereads all observed data. Returns `false` if the server is unavailable.
     /// # Errors
     /// `AcknowledgedIsThere`.
     pub fn verify(&mut self, server: &mut Server, now_ms: u64) -> Checked<bool> {
@@ -341,12 +340,12 @@ impl Oracle {
 }
 
 impl Path {
-    /// Whether a stream here is still to be told of a restore.
+    /// Whether the stream here has yet to reflect a restore.
     fn awaits(&self, restores: u64) -> bool {
         self.current.as_ref().or(self.over.as_ref()).is_none_or(|history| history.restores() < restores)
     }
 
-    /// The history that was known is there no more.
+    /// Handles the disappearance of the known history.
     fn vanish(&mut self, path: &str, successor: Option<Incarnation>, wall: Millis) -> Checked {
         let (Some(token), Some(history)) = (self.token.take(), self.current.take()) else { return Ok(()) };
         if history.lifetime.is_some_and(|lifetime| lifetime.may_be_over(wall)) {
@@ -393,7 +392,7 @@ impl Path {
         Ok(())
     }
 
-    /// The server's files were restored, and a stream that was there before says so.
+    /// Handles a stream that reports a new incarnation ID after a server restore.
     fn renew(
         &mut self,
         path: &str,
@@ -405,7 +404,7 @@ impl Path {
         if self.over.as_ref().is_some_and(|history| history.is_named(before.0)) {
             (self.token, self.current) = (Some(before.0), self.over.take());
         } else if !self.current.as_ref().is_some_and(|history| history.is_named(before.0)) {
-            // Made by a write whose outcome nobody told before the copy was taken.
+            // It was created by a write whose outcome was unknown when the backup was taken.
             self.gone.remove(&before.0);
             self.appear(path, before.0, (wall, restores - 1), register)?;
         }

@@ -1,4 +1,4 @@
-//! Every write that anyone ever sent.
+//! The register of every write that was sent.
 
 use crate::invariants::{Checked, Invariant, hold, violated};
 use crate::message::WriteId;
@@ -9,7 +9,8 @@ use highwater_node::{Unavailable, WriteAnswer};
 use highwater_stream::{Expiry, Outcome, Receipt, SnapshotHead};
 use std::collections::BTreeMap;
 
-/// Bytes before the filler of a raw write's body: its number and its length, so that a stream tells what it is made of.
+/// The size of the header in a raw write's body. It holds the write's ID and length, so a stream can be parsed into
+/// writes.
 pub const BODY_HEAD_BYTES: usize = 12;
 
 /// A producer's key.
@@ -26,7 +27,7 @@ pub struct Key {
 /// What a write would do.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Deed {
-    /// Make a stream with this token, which may end by itself.
+    /// Create a stream with this incarnation ID and optional expiry.
     Create(Incarnation, Option<Expiry>),
     /// Append under a key.
     Keyed(Key),
@@ -34,20 +35,20 @@ pub enum Deed {
     Keyless,
     /// Delete the stream.
     Delete,
-    /// Keep a part, under this number if it is free.
+    /// Stage a part under this ID, if it is free.
     Stage(Incarnation),
-    /// Forget all parts that no snapshot took.
+    /// Remove all staged parts.
     Discard,
     /// Publish a snapshot.
     Publish {
-        /// What names it.
+        /// The fields that identify it.
         head: SnapshotHead,
-        /// Whether its bytes have the digest that names it.
+        /// Whether its digest is correct.
         honest: bool,
         /// The parts that it is made of, if they were staged.
         parts: Vec<Incarnation>,
     },
-    /// Give up what is below an offset.
+    /// Trim the stream below an offset.
     Retain(Offset),
 }
 
@@ -77,7 +78,7 @@ pub struct Fact {
     pub path: String,
     /// What it would do.
     pub deed: Deed,
-    /// Only in this history.
+    /// The incarnation ID that it requires.
     pub token: Option<Incarnation>,
     /// Whether it closes the stream.
     pub closes: bool,
@@ -85,13 +86,13 @@ pub struct Fact {
     pub body: Bytes,
     /// Whether some answer said that it applied.
     pub applied: bool,
-    /// Executions whose outcome nobody told.
+    /// Executions with an unknown outcome.
     pub undecided: u32,
     /// Where it was found.
     pub place: Option<Place>,
     /// The wall clock when it first reached the server.
     pub at: Option<Millis>,
-    /// The life of the server in which it last reached it.
+    /// The server run in which it last arrived.
     pub life: u64,
 }
 
@@ -152,8 +153,8 @@ impl Register {
         fact.life = life;
     }
 
-    /// Everything of an earlier life of the server that has to do with snapshots is decided: what of it applied was
-    /// looked for. What appends is decided by where it is found.
+    /// Resolves the snapshot operations of earlier server runs, once their effects were looked for. Appends are
+    /// resolved when they are found in a stream.
     pub fn settle_snapshots(&mut self, path: &str, life: u64) {
         let settles = |fact: &Fact| {
             let snapshots =
@@ -163,7 +164,7 @@ impl Register {
         self.facts.iter_mut().filter(|fact| settles(fact)).for_each(|fact| fact.undecided = 0);
     }
 
-    /// The server became what it was when `earlier` was taken. What was sent since then may still arrive.
+    /// Rolls back to the state at which `earlier` was taken. Requests sent since then may still arrive.
     pub fn rewind(&mut self, earlier: &Self) {
         for (index, fact) in self.facts.iter_mut().enumerate() {
             match earlier.facts.get(index) {
@@ -173,9 +174,9 @@ impl Register {
         }
     }
 
-    /// The server answered one such request.
+    /// Records a reply to one request for this write.
     /// # Errors
-    /// `RepeatHasTheReceipt` if it says that it applied a write for a second time.
+    /// `RepeatHasTheReceipt` if the write was applied twice.
     pub fn answered(&mut self, id: WriteId, answer: &Result<WriteAnswer, Unavailable>) -> Checked {
         let fact = &mut self.facts[id.0];
         let decided = match answer {
@@ -214,9 +215,9 @@ impl Register {
         Ok(())
     }
 
-    /// Holds a receipt against where the write was found.
+    /// Checks a receipt against where the write was found.
     /// # Errors
-    /// `RepeatHasTheReceipt` if it names another range than the write has.
+    /// `RepeatHasTheReceipt` if the ranges differ.
     pub fn receipt(&self, id: WriteId, receipt: &Receipt) -> Checked {
         let fact = &self.facts[id.0];
         let Some(place) = fact.place.filter(|place| place.token == receipt.incarnation) else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! What is known of the snapshots of one history: how far it is given up, the latest snapshot, and the parts that wait.
+//! The snapshot state of one history: its retention start offset, latest snapshot and staged parts.
 
 use super::register::{Deed, Fact, Register};
 use crate::invariants::{Checked, Invariant, hold, violated};
@@ -14,14 +14,14 @@ use std::collections::BTreeMap;
 /// The content type of every snapshot here.
 pub const SNAPSHOT_TYPE: &str = "application/vnd.example.snapshot";
 
-/// A part that the server said it keeps.
+/// A part whose staging was acknowledged.
 #[derive(Debug, Clone)]
 pub struct Part {
     /// Its bytes.
     pub bytes: Bytes,
-    /// Whether something of unknown outcome may have taken it away.
+    /// Whether an operation with an unknown outcome may have removed it.
     doubtful: bool,
-    /// Whether it may be so old that it is taken away.
+    /// Whether it may have expired.
     aged: bool,
 }
 
@@ -41,12 +41,12 @@ pub struct Snapshots {
     parts: BTreeMap<u64, Part>,
 }
 
-/// A stream of which a question is asked.
+/// The stream to query.
 #[derive(Debug, Clone, Copy)]
 pub struct Place<'a> {
-    /// Where it is.
+    /// Its path.
     pub path: &'a str,
-    /// Its token.
+    /// Its incarnation ID.
     pub token: Incarnation,
 }
 
@@ -57,13 +57,13 @@ impl Snapshots {
         self.retained
     }
 
-    /// What names the latest snapshot.
+    /// The fields that identify the latest snapshot.
     #[must_use]
     pub fn latest(&self) -> Option<SnapshotHead> {
         self.latest.as_ref().map(|(head, _)| *head)
     }
 
-    /// The parts that no snapshot took, as far as it is known, by their numbers.
+    /// The known staged parts, by ID.
     #[must_use]
     pub fn parts(&self) -> &BTreeMap<u64, Part> {
         &self.parts
@@ -75,34 +75,34 @@ impl Snapshots {
         self.latest.as_ref().map_or(0, |(_, bytes)| bytes.len() as u64)
     }
 
-    /// A part is kept.
+    /// Records a staged part.
     pub fn staged(&mut self, part: Incarnation, bytes: Bytes) {
         self.parts.insert(part.get(), Part { bytes, doubtful: false, aged: false });
     }
 
-    /// Parts are not kept any more: a snapshot took them.
+    /// Removes parts that were committed to a snapshot.
     pub fn taken(&mut self, parts: &[Incarnation]) {
         parts.iter().for_each(|part| drop(self.parts.remove(&part.get())));
     }
 
-    /// No part is kept any more.
+    /// Removes all parts.
     pub fn discarded(&mut self) {
         self.parts.clear();
     }
 
-    /// It is not known any more which parts are there: all of them, or those with these numbers.
+    /// Marks the given parts, or all of them, as possibly removed.
     pub fn doubt(&mut self, parts: Option<&[Incarnation]>) {
         let named = |number: u64| parts.is_none_or(|parts| parts.iter().any(|part| part.get() == number));
         let hit = self.parts.iter_mut().filter(|(number, _)| named(**number));
         hit.for_each(|(_, part)| part.doubtful = true);
     }
 
-    /// The wall clock jumped: each part may be too old from now on.
+    /// Marks every part as possibly expired, after a clock jump.
     pub fn age(&mut self) {
         self.parts.values_mut().for_each(|part| part.aged = true);
     }
 
-    /// Holds the head of the stream against what is known, and learns what moved.
+    /// Checks the stream's metadata against the known state, and records the changes.
     /// # Errors
     /// `RetainedNeverGoesBack`, `SnapshotIsWhole`, `NothingUnwritten`.
     pub fn look(&mut self, at: Place<'_>, head: &Head, register: &Register, server: &mut Server) -> Checked {
@@ -155,7 +155,7 @@ impl Snapshots {
         self.verify_latest(at, server).map(|_| ())
     }
 
-    /// Reads the latest snapshot; `false` if the server cannot tell now.
+    /// Reads and checks the latest snapshot. Returns `false` if the server is unavailable.
     /// # Errors
     /// `SnapshotIsWhole`.
     pub fn verify_latest(&self, Place { path, token }: Place<'_>, server: &mut Server) -> Checked<bool> {
@@ -186,7 +186,7 @@ impl Snapshots {
         self.check_bytes(path, &scope, &bytes).map(|()| true)
     }
 
-    /// Holds a snapshot that was read against its digest, and against what was published if it is the latest.
+    /// Checks a snapshot against its digest and, if it is the latest, against the published bytes.
     /// # Errors
     /// `SnapshotIsWhole`.
     pub fn check_bytes(&self, path: &str, scope: &SnapshotScope, bytes: &[u8]) -> Checked {
@@ -202,9 +202,9 @@ impl Snapshots {
         })
     }
 
-    /// Looks for every part, and for those of writes whose outcome nobody told; `false` if the server cannot tell now.
+    /// Checks every part, including those staged with an unknown outcome. Returns `false` if the server is unavailable.
     /// # Errors
-    /// `SnapshotIsWhole` for one that is gone, or has other bytes.
+    /// `SnapshotIsWhole` if a part is missing or differs.
     pub fn verify_parts(&mut self, at: Place<'_>, register: &Register, server: &mut Server) -> Checked<bool> {
         let undecided = register.of_path(at.path).filter_map(|fact| match fact.deed {
             Deed::Stage(drawn) if fact.undecided > 0 => {
@@ -231,7 +231,7 @@ impl Snapshots {
                 Some(Err(_)) | None => return Ok(false),
             }
         }
-        // One that a snapshot took is an object, too, and is no part that waits.
+        // A committed part is still an object, but is no longer staged.
         if let Some((named, _)) = &self.latest {
             let taken = register.of_path(at.path).filter_map(|fact| match &fact.deed {
                 Deed::Publish { head, parts, .. } if head == named => Some(parts),

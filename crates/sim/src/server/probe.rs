@@ -1,4 +1,4 @@
-//! The oracle's own questions, asked without the network and answered at once.
+//! The oracle's probes, which bypass the network and return at once.
 
 use super::Server;
 use bytes::Bytes;
@@ -8,14 +8,14 @@ use highwater_node::{ReadAnswer, ReadRequest};
 use highwater_store::ReadError;
 use highwater_stream::{Head, ReadFrom, Refusal};
 
-/// The token of these questions.
+/// The reply handle for probes.
 const PROBE: u64 = u64::MAX;
 
-/// Times that bytes are fetched anew: a fault of the disk that was meant for somebody else is over with the first.
+/// Attempts to fetch bytes. A probe may hit a transient disk fault that was meant for another request.
 const ATTEMPTS_MAX: u32 = 4;
 
 impl Server {
-    /// What the server says of a stream now, without the network; nothing if it cannot tell.
+    /// A stream's metadata; `None` if the server is unavailable.
     pub fn probe_head(&mut self, path: &str, now_ms: u64) -> Option<Result<Head, Refusal>> {
         let at = self.wall(now_ms);
         match self.probe(Input::Head { token: PROBE, path: path.to_owned(), at })? {
@@ -24,7 +24,7 @@ impl Server {
         }
     }
 
-    /// The bytes of a stream from an offset on, without the network; nothing if it cannot tell.
+    /// A stream's bytes from an offset on; `None` if the server is unavailable.
     pub fn probe_read(
         &mut self,
         path: &str,
@@ -53,7 +53,7 @@ impl Server {
         }
     }
 
-    /// What the server says to a question about a snapshot, without the network; nothing if it cannot tell.
+    /// The reply to a snapshot query; `None` if the server is unavailable.
     pub fn probe_snapshot(&mut self, question: SnapshotQuestion) -> Option<Result<SnapshotAnswer, Refusal>> {
         match self.probe(Input::Snapshot { token: PROBE, question })? {
             Answer::Snapshot(Ok(answer)) => Some(answer),
@@ -61,7 +61,7 @@ impl Server {
         }
     }
 
-    /// The `length` bytes of a part of a snapshot, without the network; nothing if the server cannot tell, no bytes if
+    /// The `length` bytes of a snapshot part. The outer `None` means that the server is unavailable, the inner one that
     /// the part is gone.
     pub fn probe_object(&mut self, path: &str, object: u64, length: u64) -> Option<Result<Option<Bytes>, ReadError>> {
         let mut attempts = 0;
@@ -79,7 +79,7 @@ impl Server {
         }
     }
 
-    /// Asks a question that is answered in its own turn. Answers to others that come with it are kept.
+    /// Runs a probe in its own turn. Replies to other requests are kept for later.
     fn probe(&mut self, input: Input<u64>) -> Option<Answer> {
         let node = self.node.as_mut()?;
         self.kept.extend(node.answers());
@@ -90,7 +90,7 @@ impl Server {
     }
 }
 
-/// Whether a failure to fetch may be over at the next attempt.
+/// Whether a fetch error may be transient.
 fn passes<T>(fetched: &Result<T, ReadError>) -> bool {
     matches!(fetched, Err(ReadError::Io { .. } | ReadError::Log(_) | ReadError::LogDamaged(_) | ReadError::Moved))
 }

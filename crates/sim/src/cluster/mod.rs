@@ -3,6 +3,7 @@
 //! A run begins with one node, grows to three or five, and then alternates between faults and recovery while a
 //! [`Workload`] runs. At the end the power fails everywhere, and the workload checks what it was promised.
 
+mod failover;
 mod faults;
 mod forks;
 mod impairments;
@@ -43,6 +44,13 @@ pub fn run_impaired<W: Workload + Default>(seed: u64, print: bool) -> Result<Rep
 /// The first invariant that broke.
 pub fn run_operations<W: Workload + Default>(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     run_phases::<W>(seed, print, operations::phases, "operations")
+}
+
+/// Runs one seed in which a spool loses two primaries in quick succession.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_failovers(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    run_phases::<Queues>(seed, print, failover::phases, "failovers")
 }
 
 /// Runs one seed in which a majority is lost for good, and `cluster recover` must keep what the survivors hold.

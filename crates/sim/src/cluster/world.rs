@@ -385,6 +385,10 @@ impl Cluster {
             hold(Invariant::OneLeader, alone, || format!("g{group}: {replica:?} is the second of its term"))?;
         }
         for (number, state) in core.states() {
+            let diverged = matches!(state, GroupState::Damaged(why) if why.contains("history differs"));
+            hold(Invariant::ReplicasAgree, tampered || !diverged, || {
+                format!("node {node}, partition {number}: {state:?}")
+            })?;
             // A replica whose removal a crash interrupted is retired too.
             let broken =
                 matches!(state, GroupState::Damaged(why) | GroupState::Stopped(why) if !why.contains("older copy"));

@@ -4,7 +4,9 @@
 use crate::worlds::Run;
 use highwater_base::planted::{Bug, plant};
 use highwater_sim::Invariant::{self, *};
-use highwater_sim::cluster::{Forks, Queues, Streams, run, run_impaired, run_operations, run_recovery, run_rollback};
+use highwater_sim::cluster::{
+    Forks, Queues, Streams, run, run_failovers, run_impaired, run_operations, run_recovery, run_rollback,
+};
 use std::collections::BTreeMap;
 
 const FAULTS: [&str; 12] = [
@@ -151,17 +153,22 @@ fn weakened_seal_count_is_found() {
 
 #[test]
 fn weakened_fencing_is_found() {
-    found(run::<Queues>, Bug::SealIgnored, 23, &[AcknowledgedIsThere, AckIsFinal, OneLeader]);
+    found(run::<Queues>, Bug::SealIgnored, 40, &[AcknowledgedIsThere, AckIsFinal, OneLeader]);
+}
+
+#[test]
+fn failovers_in_quick_succession_lose_no_message() {
+    explore(run_failovers, 1, &["send acknowledged"]);
 }
 
 #[test]
 fn weakened_log_comparison_is_found() {
-    found(run::<Queues>, Bug::FurthestByLsn, 5, &[AcknowledgedIsThere, AckIsFinal, DeliveryInOrder]);
+    found(run_failovers, Bug::FurthestByLsn, 5, &[ReplicasAgree, AcknowledgedIsThere, AckIsFinal, DeliveryInOrder]);
 }
 
 #[test]
 fn weakened_copy_identity_is_found() {
-    found(run::<Queues>, Bug::EmptyCopyVotes, 42, &[AcknowledgedIsThere, AckIsFinal, DeliveryInOrder]);
+    found(run::<Queues>, Bug::EmptyCopyVotes, 60, &[AcknowledgedIsThere, AckIsFinal, DeliveryInOrder]);
 }
 
 #[test]

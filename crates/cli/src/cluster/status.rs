@@ -85,7 +85,10 @@ pub fn problem(status: &ClusterStatus) -> Option<String> {
         ("groups without a leader", groups().filter(|group| group.leader.is_none()).count()),
         ("groups with missing, stale or moving replicas", groups().filter(|group| !group.healthy).count()),
         ("spools without a primary or a current copy", status.spools.iter().filter(|spool| !spool.healthy).count()),
-        ("diverged replicas", groups().flat_map(|group| &group.replicas).filter(|replica| replica.diverged).count()),
+        (
+            "diverged replicas",
+            logs(status).flat_map(|(.., replicas)| replicas).filter(|replica| replica.diverged).count(),
+        ),
         ("corrupt replicas", groups().flat_map(|group| &group.replicas).filter(|replica| replica.corrupt).count()),
     ];
     let counts = counts.iter().filter(|(_, count)| *count > 0).map(|(what, count)| format!("{what}: {count}"));

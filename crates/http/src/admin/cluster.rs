@@ -206,7 +206,9 @@ pub(super) fn render_metrics(status: &ClusterStatus, out: &mut String) {
     ] {
         number(out, name, "gauge", help, value as u64);
     }
-    let diverged = groups().flat_map(|group| &group.replicas).filter(|replica| replica.diverged).count() as u64;
+    let copies = status.spools.iter().flat_map(|spool| &spool.replicas);
+    let replicas = groups().flat_map(|group| &group.replicas).chain(copies);
+    let diverged = replicas.filter(|replica| replica.diverged).count() as u64;
     number(
         out,
         "highwater_cluster_replicas_diverged",

@@ -63,14 +63,15 @@ pub(crate) enum Task {
     },
     /// Delete a fetched directory that is not needed after all.
     Discard,
-    /// `keep` is a checkpoint to copy into `divergent/` first, and its name there.
     Retire {
-        keep: Option<(Arc<Pin>, String)>,
+        keep: Keep,
     },
-    Remove,
+    Remove {
+        keep: Keep,
+    },
 }
 
-/// What goes into `divergent/` before a replica is replaced.
+/// What goes into `divergent/` before a replica is replaced or removed.
 #[derive(Debug, Clone)]
 pub(crate) enum Keep {
     Nothing,
@@ -122,11 +123,7 @@ impl Job {
                 return fetched.map(|meta| Outcome::Fetched(Box::new(meta))).inspect_err(|_| drop(tidy()));
             }
             Task::Install { generation, meta, keep } => {
-                match keep {
-                    Keep::Nothing => {}
-                    Keep::Checkpoint(pin, name) => self.keep_checkpoint(pin, name)?,
-                    Keep::IfDropped(spool) => self.keep_if_dropped(spool)?,
-                }
+                self.keep(keep)?;
                 let path = stores.path(number, *generation);
                 let replay =
                     self.opener.open(number, path.clone(), Some(Meta::clone(meta)), true).map_err(io::Error::other)?;
@@ -139,12 +136,11 @@ impl Job {
             }
             Task::Discard => tidy()?,
             Task::Retire { keep } => {
-                if let Some((pin, name)) = keep {
-                    self.keep_checkpoint(pin, name)?;
-                }
+                self.keep(keep)?;
                 stores.retire(number)?;
             }
-            Task::Remove => {
+            Task::Remove { keep } => {
+                self.keep(keep)?;
                 tidy()?;
                 stores.retire(number)?;
                 forget()?;
@@ -152,6 +148,14 @@ impl Job {
             }
         }
         Ok(Outcome::Done)
+    }
+
+    fn keep(&self, keep: &Keep) -> io::Result<()> {
+        match keep {
+            Keep::Nothing => Ok(()),
+            Keep::Checkpoint(pin, name) => self.keep_checkpoint(pin, name),
+            Keep::IfDropped(spool) => self.keep_if_dropped(spool),
+        }
     }
 
     fn keep_checkpoint(&self, pin: &Pin, name: &str) -> io::Result<()> {

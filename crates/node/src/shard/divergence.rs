@@ -3,7 +3,7 @@
 use super::{Output, Partition, ShardCore, Slot, Token};
 use crate::api::{GroupState, Unavailable};
 use crate::replication::frozen::Frozen;
-use crate::runtime::job::Task;
+use crate::runtime::job::{Keep, Task};
 use crate::runtime::meta::Meta;
 use crate::runtime::partition::Leaving;
 use crate::runtime::stores::divergent_name;
@@ -97,7 +97,7 @@ impl<T: Token> ShardCore<T> {
         }
         let (reason, keep_as) = (leaving.reason, leaving.keep_as.clone());
         if let Some(pin) = partition.store.pin().filter(|_| !partition.has_unsaved_tail()) {
-            let keep = keep_as.map(|name| (Arc::new(pin), name));
+            let keep = keep_as.map_or(Keep::Nothing, |name| Keep::Checkpoint(Arc::new(pin), name));
             self.close_for(number, Task::Retire { keep }, GroupState::Damaged(reason.to_owned()), out);
         }
     }

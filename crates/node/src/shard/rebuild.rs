@@ -56,7 +56,12 @@ impl<T: Token> ShardCore<T> {
             // It may turn out to be the spool's last copy.
             self.begin_leaving(number, ROLLED_BACK, None);
         } else {
-            self.close_for(number, Task::Retire { keep: None }, GroupState::Damaged(ROLLED_BACK.to_owned()), out);
+            self.close_for(
+                number,
+                Task::Retire { keep: Keep::Nothing },
+                GroupState::Damaged(ROLLED_BACK.to_owned()),
+                out,
+            );
         }
     }
 
@@ -84,7 +89,7 @@ impl<T: Token> ShardCore<T> {
             let in_use = self.checkpoint_running == Some(number)
                 || self.loading.contains(&number)
                 || handed.any(|(of, _)| *of == number);
-            if !in_use || !matches!(task, Task::Install { .. } | Task::Remove) {
+            if !in_use || !matches!(task, Task::Install { .. } | Task::Remove { .. }) {
                 self.rebuilds.running.extend(self.rebuilds.queued.remove_entry(&number));
                 out.push(Output::Job(Job { opener: Arc::clone(&self.opener), number, task }));
             }
@@ -105,7 +110,7 @@ impl<T: Token> ShardCore<T> {
                 return self.create_copy(number, out);
             }
             None if current && (1..=spools.last_number).contains(&spool) => {
-                return self.close_for(number, Task::Remove, GroupState::Starting, out);
+                return self.close_for(number, Task::Remove { keep: Keep::Nothing }, GroupState::Starting, out);
             }
             _ => {}
         }
@@ -117,7 +122,8 @@ impl<T: Token> ShardCore<T> {
                 if self.holds_dropped_writes(number) {
                     self.set_aside(number);
                 } else {
-                    self.close_for(number, Task::Remove, GroupState::Starting, out);
+                    let keep = self.closed_copy(number);
+                    self.close_for(number, Task::Remove { keep }, GroupState::Starting, out);
                 }
             }
             return;
@@ -143,7 +149,7 @@ impl<T: Token> ShardCore<T> {
         self.close_for(number, Task::Install { generation, meta, keep }, GroupState::Starting, out);
     }
 
-    /// What to keep of a spool's files that are not open and are about to be replaced.
+    /// What to keep of a spool's files that are not open and are about to be replaced or removed.
     fn closed_copy(&self, number: u32) -> Keep {
         match self.cluster.spool(number.saturating_sub(self.groups())) {
             Some(spool) if self.running(number).is_none() => Keep::IfDropped(Box::new(spool.clone())),
@@ -197,7 +203,7 @@ impl<T: Token> ShardCore<T> {
                 self.slots.insert(number, slot.unwrap_or_else(|reason| Slot::Down(GroupState::Damaged(reason))));
                 self.dirty.insert(number);
             }
-            (Task::Remove, Ok(_)) => drop(self.slots.remove(&number)),
+            (Task::Remove { .. }, Ok(_)) => drop(self.slots.remove(&number)),
             (_, Ok(_)) => {}
             (task, Err(error)) => {
                 tracing::warn!(event = "replica_rebuild_failed", group = %owner, %error, "cannot rebuild or remove a replica; retrying");

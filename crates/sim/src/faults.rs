@@ -202,6 +202,8 @@ impl World {
             self.trace.meet("a database was restored");
             self.trace.note(self.schedule.now_ms(), format_args!("database {number} is restored from {stream}"));
             self.databases.push(database);
+            // In a rolling deploy, write traffic leaves the old instance first.
+            self.databases[index].reads_only |= self.random.below(3) == 0;
             self.schedule.after(0, Event::DatabaseStart(number));
             // Some only read for a while; others write at once, and race the owner for the stream.
             let idle_ms = if self.random.below(3) == 0 { 2_000 } else { 30 };

@@ -83,7 +83,7 @@ pub struct Database {
     /// This process has had something to send.
     has_written: bool,
     /// This process only reads and calls `synced()`, as a health check does.
-    reads_only: bool,
+    pub reads_only: bool,
 }
 
 /// What the stream held when a log began.

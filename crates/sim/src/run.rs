@@ -104,7 +104,24 @@ fn live(world: &mut World) -> Checked {
     }
     heal(world);
     converge(world)?;
+    restart_idle_databases(world)?;
+    converge(world)?;
     scan(world)
+}
+
+/// Each database, which now has nothing to send, starts again and calls `synced()` as a health check does.
+fn restart_idle_databases(world: &mut World) -> Checked {
+    for index in 0..world.databases.len() {
+        world.databases[index].close(&mut world.oracle);
+        world.forget_request(Party::Database(index));
+        world.with_database(index, |database, context| {
+            database.start(context)?;
+            database.synced(context);
+            Ok(())
+        })?;
+        world.schedule.after(1, Event::DatabaseStart(index));
+    }
+    Ok(())
 }
 
 /// Ends all faults: restarts processes, frees disks and heals partitions.

@@ -259,7 +259,7 @@ impl Database {
         self.on_file = Some(image);
         self.standby = engine.is_standby() || (self.redeployed && progress.epoch == 0);
         self.has_written = progress.acknowledged_lsn < progress.last_lsn;
-        self.reads_only = progress.epoch > 0 && self.random.below(4) == 0;
+        self.reads_only = false;
         if progress.stream_end.0 < self.restored_from.end {
             self.restored_from = RestoredFrom::at(progress.stream_end, &self.stream, context.oracle);
         }

@@ -32,7 +32,7 @@ planted! {
     a_forgotten_epoch_check_is_found: STREAMS, ForgetEpochCheck, 60, [EpochsInOrder, RepeatHasTheReceipt];
     sealing_a_batch_anew_for_a_retry_is_found: STREAMS, RecompressOnRetry, 60, [StopHasACause];
     a_standby_that_does_not_catch_up_is_found: STREAMS, SkipCatchUp, 60, [BehindCatchesUp];
-    a_claim_without_a_write_is_found: STREAMS, IdleClaim, 200, [OnlyWritersClaim];
+    a_claim_without_a_write_is_found: STREAMS, IdleClaim, 60, [OnlyWritersClaim];
     expiry_by_a_clock_that_is_ahead_is_found: STREAMS, TrustLocalClock, 60, [HistoryIsKept];
     expiry_of_commits_from_a_clock_that_is_behind_is_found: STREAMS, TrustCommitTime, 60, [HistoryIsKept];
     a_front_that_is_given_up_and_not_stored_is_found: STREAMS, ForgetRetained, 100, [RetainedNeverGoesBack];

@@ -1,4 +1,4 @@
-//! Tells a forked child from the process that opened a database.
+//! Distinguishes a forked child from the process that opened a database.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

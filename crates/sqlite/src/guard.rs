@@ -1,11 +1,11 @@
-//! Locks of plain data, taken also after a panic.
+//! Locking that ignores poisoning.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Takes a lock, whoever panicked with it.
+/// Takes a lock, even if it is poisoned.
 ///
-/// A panic in one callback must not take the host down with a second one in the next: what these locks protect is
-/// consistent between calls, and the VFS stops the database whose callback panicked.
+/// A panic in one callback must not cause another in the next. The protected data is consistent between calls, and the
+/// VFS stops a database whose callback panicked.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

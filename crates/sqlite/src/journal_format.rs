@@ -62,7 +62,7 @@ fn number(bytes: &[u8]) -> u32 {
 ///
 /// Returns `false`, and changes nothing, if the journal has no valid header or its transaction spans several databases.
 /// # Errors
-/// The system's.
+/// Any I/O error.
 pub fn roll_back(journal: &dyn File, database: &dyn File) -> io::Result<bool> {
     let Some(first) = Header::read(journal, 0)? else { return Ok(false) };
     let mut trailer = [0; MAGIC.len()];

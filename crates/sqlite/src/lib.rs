@@ -10,9 +10,9 @@
 //! - [`vfs`]: the VFS: files, locks, the wal-index, the capture of commits
 //! - [`functions`]: the SQL functions
 //! - [`engine`]: one open database: its log, checkpoints, recovery
-//! - [`record`], [`log`], [`meta`]: the bytes it keeps
+//! - [`record`], [`log`], [`meta`]: the local file formats
 //! - [`bind`]: how a database gets a stream
-//! - [`batch`], [`replicator`], [`push`]: what is sent, when, and what each answer means
+//! - [`batch`], [`replicator`], [`push`]: the batch format and replication
 //! - [`restore`], [`verify`]: a database from its stream, and against it
 //! - [`handover`]: catching up with another machine, and taking over from it
 //! - [`snapshot`], [`follow`]: snapshots with retention, and read-only replicas
@@ -21,7 +21,7 @@
 //! - [`permissions`]: owner and mode of the files beside a database
 //! - `shared`: what the processes of one database share
 //! - `wal_format`, `journal_format`: SQLite's `-wal` and `-journal` files
-//! - `guard`: locks that outlive a panic
+//! - `guard`: locking that ignores poisoning
 //!
 //! # Invariants
 //! A commit is in the log before SQLite shows it to anyone, or it is rolled back. The database file changes in

@@ -21,7 +21,7 @@ fn database_of(path: &Path) -> Option<Metadata> {
     })
 }
 
-/// The widest mode that gives nobody more access to `entry` than to the database.
+/// The widest mode that grants no more access to `entry` than to the database.
 fn mode_for(entry: &Metadata, database: &Metadata) -> u32 {
     let mut mode = database.mode() & 0o666 | 0o600;
     if entry.gid() != database.gid() {

@@ -18,7 +18,7 @@ pub fn retention_ms(disk: &dyn Disk, database: &Path) -> Option<u64> {
 
 /// Sets the point-in-time window. Running processes use it for their next snapshot.
 /// # Errors
-/// The system's.
+/// Any I/O error.
 pub fn set_retention_ms(disk: &dyn Disk, database: &Path, window: Option<u64>) -> io::Result<()> {
     replace(disk, &Layout::of(database).settings(), &serde_json::json!({ "retention_ms": window }).to_string())
 }

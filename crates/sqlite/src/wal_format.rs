@@ -135,7 +135,7 @@ pub(crate) fn frame_offset(frame: u32, page_size: u32) -> u64 {
 /// Copies the committed transactions of `wal` into `database` and syncs it, as a checkpoint does.
 /// Frames after the first invalid one, and frames after the last commit, are ignored. Public for its fuzz target.
 /// # Errors
-/// The system's.
+/// Any I/O error.
 #[doc(hidden)]
 pub fn checkpoint(wal: &dyn File, database: &dyn File) -> io::Result<()> {
     let Some(mut chain) = Chain::read(wal, 0)? else { return Ok(()) };

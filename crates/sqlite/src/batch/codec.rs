@@ -1,11 +1,11 @@
-//! The bytes of one batch.
+//! The encoding of one batch.
 
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};
 use highwater_base::limits;
 use thiserror::Error;
 
-/// The first bytes of every batch, and so of every stream of ours.
+/// The first bytes of every batch, and so of every database stream.
 pub const MAGIC: [u8; 8] = *b"HWSQLDB\0";
 
 /// The format's version.
@@ -17,7 +17,7 @@ pub const HEADER_BYTES: usize = 48;
 /// Bytes of a claim's nonce, and of a lineage.
 pub const NONCE_BYTES: usize = 16;
 
-/// Bytes of the largest payload that is believed: what is left of the largest request.
+/// The payload size limit: the largest request, minus the header.
 pub const PAYLOAD_BYTES_MAX: u64 = limits::REQUEST_BYTES_MAX - HEADER_BYTES as u64;
 
 /// What a batch is.
@@ -34,32 +34,32 @@ pub enum Kind {
 pub struct Header {
     /// What the batch is.
     pub kind: Kind,
-    /// Bytes behind the header.
+    /// The length of the payload after the header.
     pub payload_bytes: u32,
     /// The owner's producer epoch.
     pub epoch: u64,
-    /// Claim: the last commit known to be whole. Data: the commit that the first payload byte belongs to.
+    /// For a claim, the last commit known to be complete. For data, the commit that the first payload byte belongs to.
     pub lsn: u64,
-    /// Data: where in that commit's record the first payload byte lies.
+    /// For data, the offset of the first payload byte in that commit's record.
     pub offset: u64,
     /// CRC-32C of the payload.
     pub payload_crc: u32,
 }
 
-/// What a claim says besides its header.
+/// The contents of a claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Claim {
     /// The epoch that it opens.
     pub epoch: u64,
-    /// Drawn anew for each claim.
+    /// Unique to each claim.
     pub nonce: [u8; NONCE_BYTES],
-    /// Names the claimer's log.
+    /// Identifies the claimant's log.
     pub lineage: [u8; NONCE_BYTES],
-    /// The last commit that the claimer knows to be whole in the stream.
+    /// The last commit that the claimant knows to be complete in the stream.
     pub base_lsn: u64,
 }
 
-/// A batch, checked by itself.
+/// A batch that passed its own checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Batch {
     /// Its header.
@@ -80,19 +80,19 @@ pub enum Body {
 /// Why bytes are not a batch of this format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum Fault {
-    /// They do not start as a batch of ours does.
+    /// The magic number is missing.
     #[error("missing batch header")]
     Magic,
-    /// A later program wrote them.
+    /// The format version is unsupported.
     #[error("the batch has unsupported format version {0}")]
     Version(u16),
-    /// The header's checksum does not hold.
+    /// The header's checksum does not match.
     #[error("the batch header is corrupt")]
     HeaderCrc,
-    /// A field has a value that it cannot have.
+    /// A field has an invalid value.
     #[error("invalid value in batch field {0}")]
     Field(&'static str),
-    /// The payload's checksum does not hold.
+    /// The payload's checksum does not match.
     #[error("the batch payload is corrupt")]
     PayloadCrc,
 }

@@ -1,9 +1,9 @@
-//! A stream's bytes, cut into batches.
+//! Splits a stream's bytes into batches.
 
 use super::codec::{Batch, Body, Claim, Fault, HEADER_BYTES, Header};
 use bytes::Bytes;
 
-/// Cuts bytes that arrive in any pieces into batches; holds one batch at the most.
+/// Splits arbitrary chunks of a stream into batches. Buffers at most one batch.
 #[derive(Debug, Default)]
 pub struct Splitter {
     held: Vec<u8>,
@@ -18,22 +18,22 @@ impl Splitter {
         Self { held: Vec::new(), offset }
     }
 
-    /// The offset up to which whole batches were given out.
+    /// The end offset of the last batch returned.
     #[must_use]
     pub fn offset(&self) -> u64 {
         self.offset
     }
 
-    /// Bytes held of a batch that is not whole yet.
+    /// The buffered bytes of an incomplete batch.
     #[must_use]
     pub fn held_bytes(&self) -> usize {
         self.held.len()
     }
 
-    /// Takes from the front of `bytes` what the next batch still lacks, and gives that batch out if it is whole.
-    /// Call again until nothing is given out and `bytes` is empty.
+    /// Consumes input from the front of `bytes`, and returns the next batch once it is complete. Call it until it
+    /// returns `None` and `bytes` is empty.
     /// # Errors
-    /// What is wrong with the batch at [`Splitter::offset`]; the splitter is of no more use.
+    /// If the batch at [`Splitter::offset`] is invalid. The splitter must not be used afterwards.
     pub fn next(&mut self, bytes: &mut &[u8]) -> Result<Option<Batch>, Fault> {
         self.take(bytes, HEADER_BYTES);
         let Some(header) = self.held.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
@@ -67,7 +67,7 @@ pub enum Opening {
     Foreign(Fault),
 }
 
-/// Looks at a stream's first bytes, of which at least one claim's should be given if the stream has so many.
+/// Classifies a stream by its first bytes. Pass at least the length of a claim, if the stream has that many.
 #[must_use]
 pub fn opening(bytes: &[u8]) -> Opening {
     if bytes.is_empty() {

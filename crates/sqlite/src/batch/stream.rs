@@ -1,4 +1,4 @@
-//! From a stream's bytes to record bytes, with every rule of the format checked on the way.
+//! Extracts record bytes from a stream, and checks every rule of the format.
 
 use super::codec::{Batch, Body, Claim, Fault, Header};
 use super::note::{CLOCK_TOLERANCE_MS, ClaimNote};
@@ -17,9 +17,9 @@ pub trait Sink {
     /// # Errors
     /// The sink's own.
     fn record_bytes(&mut self, bytes: &[u8]) -> io::Result<()>;
-    /// The bytes since the last whole record are void: they come again.
+    /// Discards the bytes since the last complete record. They will be sent again.
     fn void(&mut self);
-    /// A record became whole; its bytes were given before.
+    /// A record is complete; its bytes were passed earlier.
     /// # Errors
     /// The sink's own.
     fn committed(&mut self, lsn: u64) -> io::Result<()>;
@@ -81,7 +81,7 @@ impl Until {
 /// What is wrong with a stream.
 #[derive(Debug, Error)]
 pub enum StreamFault {
-    /// It is another maker's: nothing of ours opens it.
+    /// The stream was not written by this extension.
     #[error("the stream does not start with a Highwater database claim ({0})")]
     Foreign(Fault),
     /// A batch is damaged.
@@ -181,7 +181,7 @@ impl StreamReader {
         self.last.lsn >= self.until.lsn || self.stopped_at.is_some()
     }
 
-    /// The offset of the batch that is not whole yet.
+    /// The offset of the incomplete batch.
     #[must_use]
     pub fn offset(&self) -> Offset {
         Offset(self.splitter.offset())
@@ -207,7 +207,7 @@ impl StreamReader {
 
     /// Takes the next bytes of the stream.
     /// # Errors
-    /// What is wrong at [`StreamReader::offset`]; the reader is of no more use.
+    /// If the stream is invalid at [`StreamReader::offset`]. The reader must not be used afterwards.
     pub fn push(&mut self, mut bytes: &[u8], sink: &mut dyn Sink) -> Result<(), StreamFault> {
         while !self.is_done() {
             let first = self.splitter.offset() == 0;

@@ -143,7 +143,7 @@ mod reading {
         encode_claim(&Claim { epoch, nonce: [epoch as u8; 16], lineage: [9; 16], base_lsn })
     }
 
-    /// A claim, a run of two parts broken by a second claim, and the record sent anew.
+    /// A claim, a multipart record interrupted by a second claim, and the same record sent again.
     fn broken_run() -> Vec<u8> {
         let one = record(1, 4);
         let mut stream = claim_of(1, 0);
@@ -162,7 +162,7 @@ mod reading {
         stream.extend(data(3, 1, 0, &one));
         stream.extend(data(3, 2, 0, &both[..9_000]));
         stream.extend(claim_of(7, 1));
-        // The run starts anew, and its last part carries the beginning of the next record.
+        // The record is sent again, and its last part includes the start of the next record.
         stream.extend(data(7, 2, 0, &both[..12_345]));
         stream.extend(data(7, 2, 12_345, &both[12_345..two.len() + 100]));
         stream.extend(data(7, 3, 100, &both[two.len() + 100..]));

@@ -18,13 +18,13 @@ const PROGRESS_PAGES: u32 = 1024;
 pub(crate) struct Shape {
     pub page_size: u32,
     pub pages: u32,
-    /// The first 100 bytes as they are to be: in WAL mode.
+    /// The first 100 bytes, converted to WAL mode.
     header: [u8; 100],
-    /// Whether they are so already.
+    /// Whether the file is already in WAL mode.
     is_wal: bool,
 }
 
-/// Refuses a database whose last transactions lie in a file beside it.
+/// Rejects a database whose last transactions are still in a journal or `-wal`.
 pub(crate) fn refuse_journals(disk: &dyn Disk, layout: &Layout) -> Result<(), BindError> {
     for suffix in ["-wal", "-journal"] {
         let journal = layout.beside(suffix);
@@ -50,8 +50,8 @@ pub(super) fn bind(
     let checksum = shape.encode(database, (1, time), &mut |bytes| segment.write(bytes), progress).map_err(&io_error)?;
     segment.sync(&**disk, layout).map_err(&io_error)?;
     if !shape.is_wal {
-        // One sector, so it is written whole or not. A crash from here on leaves an unbound database in WAL mode,
-        // which every SQLite reads.
+        // A single sector, so the write is atomic. A crash from here on leaves an unbound database in WAL mode, which
+        // any SQLite can read.
         database.write_at(&shape.header, 0).map_err(&io_error)?;
     }
     // Also without that write: a killed attempt, or the program that copied the file, may not have synced it.
@@ -115,7 +115,7 @@ fn read_shape(mut header: [u8; 100], read: usize, length: u64) -> Result<Shape, 
     }
     let (counter, stated, valid_for) = (number(24), number(28), number(92));
     let on_disk = length / u64::from(page_size);
-    // The count in the header holds only if the writer that set it was the last one.
+    // The header's page count is valid only if the last writer updated it.
     let pages = if stated > 0 && counter == valid_for { u64::from(stated) } else { on_disk };
     if pages == 0 || pages > on_disk {
         return Err(format!("its header says {pages} pages, but the file has {on_disk}"));
@@ -124,7 +124,8 @@ fn read_shape(mut header: [u8; 100], read: usize, length: u64) -> Result<Shape, 
     let is_wal = header[18] == 2 && header[19] == 2;
     if !is_wal {
         header[18..20].copy_from_slice(&[2, 2]);
-        // As SQLite does at a change of the journal mode: a connection elsewhere sees that its cache is old.
+        // Increment the change counter, as SQLite does for a new journal mode, so that other connections drop their
+        // caches.
         let counter = counter.wrapping_add(1).to_be_bytes();
         header[24..28].copy_from_slice(&counter);
         header[28..32].copy_from_slice(&pages.to_be_bytes());

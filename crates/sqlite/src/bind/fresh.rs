@@ -9,7 +9,7 @@ use highwater_base::Millis;
 use highwater_disk::{Disk, OpenMode};
 use std::sync::Arc;
 
-/// The version of the oldest SQLite that is served, as the one that wrote the file.
+/// The writer version stored in the header: the oldest supported SQLite.
 const SQLITE_VERSION: u32 = 3_040_001;
 
 pub(super) fn bind(
@@ -56,7 +56,7 @@ pub(super) fn check_options(options: BindOptions) -> Result<(), BindError> {
 pub(super) fn empty_page(page_size: u32, auto_vacuum: u8) -> Vec<u8> {
     let mut page = vec![0; page_size as usize];
     page[..16].copy_from_slice(b"SQLite format 3\0");
-    // 65536 is spelled 1.
+    // 65536 is stored as 1.
     let size = if page_size == 65_536 { 1 } else { page_size as u16 };
     page[16..18].copy_from_slice(&size.to_be_bytes());
     page[18..24].copy_from_slice(&[2, 2, 0, 64, 32, 32]);
@@ -67,7 +67,7 @@ pub(super) fn empty_page(page_size: u32, auto_vacuum: u8) -> Vec<u8> {
     number(64, u32::from(auto_vacuum == 2));
     number(92, 1);
     number(96, SQLITE_VERSION);
-    // An empty leaf of a table; its cells would grow down from the page's end, which 65536 spells 0.
+    // An empty table leaf. Its cell area starts at the end of the page; 65536 is stored as 0.
     page[100] = 0x0d;
     page[105..107].copy_from_slice(&(page_size as u16).to_be_bytes());
     page

@@ -9,7 +9,7 @@ use highwater_disk::{Disk, File, OpenMode};
 use std::io;
 use std::sync::Arc;
 
-/// Removes what an attempt that did not end left in the folder, which is locked.
+/// Removes the leftovers of an interrupted attempt. The folder must be locked.
 pub(super) fn clear(disk: &dyn Disk, layout: &Layout) -> io::Result<()> {
     for path in [&layout.meta_new, &layout.database_new, &layout.record_new, &layout.wal] {
         remove_if_there(disk, path)?;
@@ -103,7 +103,8 @@ impl FirstSegment {
     }
 }
 
-/// Binds: gives `meta` its name. Log and database file are durable already, the latter perhaps as `database.new`.
+/// Commits the binding by renaming `meta` into place. The log and the database file (possibly still `database.new`)
+/// must be durable.
 pub(super) fn commit(disk: &dyn Disk, layout: &Layout, meta: &Meta) -> Result<(), BindError> {
     let io_error = BindError::io(layout);
     let file = disk.open(&layout.meta_new, OpenMode::Create).map_err(&io_error)?;

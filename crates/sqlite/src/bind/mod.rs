@@ -1,7 +1,7 @@
-//! Binding: how a file becomes a bound database, and how a restored one is laid down.
+//! Binds a file to a stream, and installs restored databases.
 //!
-//! A database is bound once `meta` has its name. Everything before that step leaves the file unbound and usable as it
-//! was; everything after it is finished by the next open. A new or restored database file gets its own name last.
+//! Renaming `meta` into place is the commit point. A crash before it leaves the file unbound and usable; the next open
+//! finishes the steps after it. A new or restored database file is renamed into place last.
 
 pub(crate) mod existing;
 mod fresh;
@@ -28,17 +28,17 @@ use thiserror::Error;
 pub struct BoundStream {
     /// Its URL.
     pub url: String,
-    /// Its history.
+    /// Its incarnation ID.
     pub incarnation: Incarnation,
-    /// The deployment's identity.
+    /// The cluster ID.
     pub cluster_id: String,
-    /// The deployment's release line.
+    /// The server's protocol version.
     pub protocol: u32,
     /// Where it ends.
     pub end: Offset,
 }
 
-/// How a new file is made.
+/// Options for creating a database file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BindOptions {
     /// Bytes of a page of a new database; an existing one keeps its own.
@@ -53,7 +53,7 @@ impl Default for BindOptions {
     }
 }
 
-/// Names a local log: 128 random bits, drawn when it is made.
+/// Identifies a local log: 128 random bits, generated at its creation.
 pub type Lineage = [u8; 16];
 
 /// Pages done, pages in all.
@@ -73,7 +73,7 @@ pub enum Bound {
     },
 }
 
-/// Why a file is not bound or restored, and as it was. The message says what to do.
+/// Why a bind or restore failed. The file is unchanged, and the message says what to do.
 #[derive(Debug, Error)]
 pub enum BindError {
     /// It is open elsewhere, or its binding cannot be read.
@@ -91,13 +91,13 @@ pub enum BindError {
         /// The URL it is bound to.
         url: String,
     },
-    /// Something is where a restored database should go.
+    /// The restore's target path already exists.
     #[error("exists: {path} already exists; restore to another path")]
     Exists {
         /// The path.
         path: String,
     },
-    /// It is no database.
+    /// The file is not an SQLite database.
     #[error("not_a_database: {path} is not an SQLite database ({why}); nothing was changed")]
     NotADatabase {
         /// The path.
@@ -105,7 +105,7 @@ pub enum BindError {
         /// What is wrong.
         why: String,
     },
-    /// A transaction of stock SQLite waits in a journal beside it.
+    /// A journal next to the file holds a transaction of stock SQLite.
     #[error(
         "hot_journal: {journal} holds a transaction that is not in the database yet; open and close the database once \
          with sqlite3, then bind it"
@@ -114,13 +114,13 @@ pub enum BindError {
         /// The journal or `-wal`.
         journal: String,
     },
-    /// An option has a value it cannot have.
+    /// An option has an invalid value.
     #[error("invalid_option: {0}")]
     Option(&'static str),
     /// The stream has no commit to restore.
     #[error("empty_stream: the stream has no complete commit; there is nothing to restore")]
     Empty,
-    /// The system's.
+    /// An I/O error.
     #[error("io: {0}")]
     Io(#[from] io::Error),
     /// A file of another database is beside the path.
@@ -155,10 +155,10 @@ impl BindError {
     }
 }
 
-/// Binds the database at `path` to `stream`, making it if it does not exist or is empty.
+/// Binds the database at `path` to `stream`, creating it if it is missing or empty.
 ///
-/// An existing one is logged whole as the first commit, with `progress` told now and then; its header says WAL
-/// afterwards, which stock SQLite reads as well. A crash leaves it either unbound and usable, or bound and whole.
+/// An existing database is logged in full as the first commit, with periodic calls to `progress`. It is switched to WAL
+/// mode, which stock SQLite can read too. A crash leaves it either unbound and usable, or bound and intact.
 /// # Errors
 /// See [`BindError`].
 pub fn bind(
@@ -171,7 +171,7 @@ pub fn bind(
     bind_at(disk, path, options, stream, (laydown::fresh_lineage()?, Some(crate::engine::wall())), progress)
 }
 
-/// As [`bind`], with the name that the new log gets; for simulations, which draw everything from one seed.
+/// As [`bind`], with a given lineage, for deterministic simulations.
 /// # Errors
 /// As [`bind`].
 pub fn bind_as(

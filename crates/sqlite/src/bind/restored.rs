@@ -1,4 +1,4 @@
-//! A restored database: records in, a bound database out.
+//! Builds a bound database from commit records.
 
 use super::{BindError, BoundStream, Lineage, laydown};
 use crate::engine::Layout;
@@ -20,10 +20,10 @@ use std::sync::Arc;
 /// Most commits are a few KiB, and one batch is at most 4 MiB.
 const RECORD_BYTES_MAX: usize = 4 << 20;
 
-/// A database that is being restored from its stream: nothing lies at its path until [`Restoring::finish`].
+/// A restore in progress. Nothing appears at the target path until [`Restoring::finish`].
 ///
-/// A record is applied once it is whole, so that a run which a claim voids leaves no trace. The first one is applied
-/// as it arrives, into an empty file: it may be a whole database.
+/// A record is applied only when it is complete, so one that a claim voids leaves no trace. The first record may be a
+/// whole database, so it is applied to the empty file as it arrives.
 pub struct Restoring {
     disk: Arc<dyn Disk>,
     layout: Layout,
@@ -56,7 +56,7 @@ struct State {
 }
 
 impl Restoring {
-    /// Starts: refuses a path that holds something, and clears what an earlier attempt left.
+    /// Starts a restore. Rejects an occupied path, and removes the leftovers of an earlier attempt.
     /// # Errors
     /// See [`BindError`].
     pub fn begin(disk: &Arc<dyn Disk>, path: &Path) -> Result<Self, BindError> {
@@ -157,9 +157,9 @@ impl Restoring {
         self.state.changed.replace(BTreeSet::new()).unwrap_or_else(|| (1..=self.pages()).collect())
     }
 
-    /// Takes record bytes, in any pieces; each record is checked, and applied as it becomes whole.
+    /// Takes record bytes in arbitrary chunks. Each record is verified, and applied when it is complete.
     /// # Errors
-    /// `InvalidData` naming the commit, or the system's; the attempt is void then.
+    /// `InvalidData` naming the commit, or an I/O error. The restore must then be abandoned.
     pub fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.empty()?;
         let mut input = bytes;
@@ -189,7 +189,7 @@ impl Restoring {
         }
     }
 
-    /// Forgets the bytes of an incomplete record: a claim voided its run.
+    /// Discards an incomplete record that a claim has voided.
     pub fn void(&mut self) {
         self.arriving.reset();
         self.record.clear();
@@ -200,7 +200,7 @@ impl Restoring {
         }
     }
 
-    /// Takes away what a voided first record left in the file.
+    /// Empties the file after a voided first record.
     fn empty(&mut self) -> io::Result<()> {
         if !self.emptied {
             self.file.set_length(0)?;
@@ -221,22 +221,21 @@ impl Restoring {
         self.state.table.pages()
     }
 
-    /// Bytes that arrived of a record that is not whole.
+    /// The bytes received of an incomplete record.
     #[must_use]
     pub fn partial_bytes(&self) -> u64 {
         self.arriving.partial_bytes()
     }
 
-    /// Syncs, and gives the database its binding and its name. An incomplete record is left out.
+    /// Syncs the database, binds it, and renames it into place. An incomplete record is ignored.
     /// # Errors
-    /// See [`BindError`]; `Empty` if no commit was whole.
+    /// See [`BindError`]; `Empty` if no commit was complete.
     pub fn finish(self, stream: &BoundStream) -> Result<(), BindError> {
         let lineage = laydown::fresh_lineage().map_err(BindError::io(&self.layout))?;
         self.finish_as(stream, lineage)
     }
 
-    /// As [`Restoring::finish`], with the name that the new log gets; for simulations, which draw everything from one
-    /// seed.
+    /// As [`Restoring::finish`], with a given lineage, for deterministic simulations.
     /// # Errors
     /// As [`Restoring::finish`].
     pub fn finish_as(mut self, stream: &BoundStream, lineage: Lineage) -> Result<(), BindError> {
@@ -275,9 +274,9 @@ impl Restoring {
         laydown::require_vacant(&*self.disk, &self.layout)
     }
 
-    /// Removes what was laid down so far, as far as that is possible.
+    /// Removes the partial restore, as far as possible.
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     pub fn abandon(mut self) -> io::Result<()> {
         self.record.clear();
         laydown::remove_folder(&*self.disk, &self.layout)

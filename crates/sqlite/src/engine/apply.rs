@@ -11,8 +11,8 @@ const WRITEBACK_BYTES: u64 = 16 << 20;
 
 /// Writes the pages of records into a database file.
 ///
-/// The file is cut to size only at the end, so that a shrink in the middle gives up no space that a later growth
-/// needs: recovery works on a full disk. What a growth brings in without writing it is made zero instead.
+/// The file is truncated only at the end. An intermediate shrink therefore never frees space that a later growth needs,
+/// and recovery works on a full disk. Pages that a growth adds without writing them are zeroed instead.
 pub struct Applier {
     file: Arc<dyn File>,
     page_size: u32,
@@ -26,7 +26,7 @@ pub struct Applier {
 impl Applier {
     /// Applies to a file that is at a record boundary, or somewhere between that one and a later one.
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     pub fn new(file: Arc<dyn File>, page_size: u32, pages: PageNumber) -> io::Result<Self> {
         let length = file.length()?;
         Ok(Self { file, page_size, pages, next: pages.saturating_add(1), length })
@@ -34,7 +34,7 @@ impl Applier {
 
     /// Takes the next event of a decoder.
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     pub fn event(&mut self, event: &Event<'_>) -> io::Result<()> {
         match event {
             Event::Begin(_) => {
@@ -96,7 +96,7 @@ impl Applier {
 
     /// Gives the file its size and syncs it.
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     pub fn finish(self) -> io::Result<()> {
         let length = u64::from(self.pages) * u64::from(self.page_size);
         if self.file.length()? != length {

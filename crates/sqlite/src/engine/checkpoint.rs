@@ -1,4 +1,4 @@
-//! What lets go of the log: checkpoints and close.
+//! Checkpoints and close, which release the log.
 
 use super::{Engine, LogPosition, StopCode, StopReason, lock};
 use crate::engine::open::{self, fingerprint};
@@ -7,18 +7,19 @@ use highwater_disk::File;
 use std::io;
 use std::time::Duration;
 
-/// Bytes of log kept for a database file that is never synced (`synchronous=OFF`), before the engine syncs it itself.
+/// Limit on the log kept for a database file that is never synced (`synchronous=OFF`). Beyond it, the engine syncs the
+/// file.
 ///
-/// As much as a backlog may hold by default; without a bound the log would grow as long as the process runs.
+/// It equals the default backlog limit. Without it, the log would grow for as long as the process runs.
 const UNSYNCED_LOG_BYTES_MAX: u64 = 64 << 20;
 
 impl Engine {
-    /// The database file was synced and holds every record below `upto`, the end of a confirmed record. No one may be
-    /// writing to it. The log is released up to there, as far as the stream has it.
+    /// Records that the database file is synced and contains every record below `upto`, which must end a confirmed
+    /// record. The file must have no concurrent writer. Releases the log up to there, as far as it is replicated.
     /// # Errors
-    /// `InvalidInput` if no record ends there; the system's. The log is kept then.
+    /// `InvalidInput` if no record ends there, or an I/O error. The log is then kept.
     pub fn checkpointed(&self, upto: LogPosition) -> io::Result<()> {
-        // A connection's own checkpoint and the upkeep's end at different places, and the later one must stand.
+        // A connection's checkpoint and a background one may end at different positions. The later one must win.
         let _one = self.shared.lock(Lock::Checkpoint);
         if self.meta().checkpoint.position >= upto {
             return Ok(());
@@ -66,9 +67,11 @@ impl Engine {
         self.checkpointed(upto)
     }
 
-    /// Zeroes pages that came in unwritten before `upto` and that an earlier shrink may have left something in. `false`
-    /// if the unconfirmed record writes one of them: whether a checkpoint copied that page already is not known here, so
-    /// it is left alone, and the log is kept until a later checkpoint.
+    /// Zeroes the pages that were added without being written before `upto`, since an earlier shrink may have left data
+    /// in them.
+    ///
+    /// Returns `false` if the unconfirmed record writes one of them. A checkpoint may already have copied that page, so
+    /// it is left alone and the log is kept until a later checkpoint.
     fn zero_gaps(&self, upto: LogPosition) -> io::Result<bool> {
         if self.shared.get(Word::FirstGap) == 0 {
             return Ok(true);
@@ -90,7 +93,7 @@ impl Engine {
         self.refresh()?;
         self.log.forget(needed);
         if self.log.can_release(needed) && self.is_in_place() {
-            // What says that a segment is not needed, and the segment after it, must be durable before it goes.
+            // Before a segment is deleted, both the next segment and the `meta` that makes it obsolete must be durable.
             self.sync_meta()?;
             self.sync_log()?;
             self.log.release(needed)?;
@@ -98,8 +101,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Drains for at most `sync_close_ms` through the hook, syncs, notes how the file was left, and unlocks. What is
-    /// pending stays in the log. A second call does nothing.
+    /// Drains replication for at most `sync_close_ms`, syncs, records the file's fingerprint, and unlocks. Pending
+    /// commits stay in the log. A second call does nothing.
     pub fn close(&self) {
         let drain = lock(&self.drain).take();
         if let Some(drain) = drain {

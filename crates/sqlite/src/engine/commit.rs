@@ -1,4 +1,4 @@
-//! The commit path: admission, the record, its confirmation or its cut.
+//! The commit path: admission, logging the record, and confirming or removing it.
 
 use super::{
     AppendFailed, CommitShape, Engine, LogPosition, PageNumber, Refused, StopCode, StopReason, Synchronous, lock,
@@ -25,7 +25,7 @@ pub(super) struct CommitState {
     pub synced_by_host: bool,
 }
 
-/// The numbers of a commit's pages that go into its record, as a range of the list and the one left out of it.
+/// Which of a commit's pages go into its record: a range of the page list, without the lock-byte page.
 struct Kept {
     range: Range<usize>,
     lock: PageNumber,
@@ -53,9 +53,9 @@ fn full_or_io(error: io::Error) -> AppendFailed {
 }
 
 impl Engine {
-    /// Asked at the first write of a transaction.
+    /// Admission control, called at the first write of a transaction.
     ///
-    /// A single commit may pass the limit while the backlog is below it: what a reset can discard is the limit and
+    /// A commit that starts below the backlog limit may exceed it. A reset can therefore discard at most the limit plus
     /// one commit.
     /// # Errors
     /// `BacklogFull`, or `Stopped`.
@@ -71,12 +71,12 @@ impl Engine {
         Ok(())
     }
 
-    /// Logs a commit, unconfirmed and unsynced; answers the end of its record. `read_page(i, buffer)` fills in the
-    /// image of `commit.pages[i]`, for some `i`, ascending. It must not call the engine.
+    /// Logs a commit, unconfirmed and unsynced, and returns the end of its record. `read_page(i, buffer)` must fill in
+    /// the image of `commit.pages[i]`. It is called in ascending order, and must not call the engine.
     ///
-    /// The growth of the database file is reserved first, so that recovery needs no free space.
+    /// Space for the database file's growth is reserved first, so that recovery needs no free space.
     /// # Errors
-    /// See [`AppendFailed`]; the log is cut back.
+    /// See [`AppendFailed`]. The partial record is removed.
     pub fn append_commit(
         &self,
         commit: CommitShape<'_>,
@@ -180,7 +180,7 @@ impl Engine {
         Ok(change)
     }
 
-    /// The unconfirmed record stands; nothing happens if there is none.
+    /// Commits the unconfirmed record, if there is one.
     pub fn confirm(&self) {
         let CommitState { staged: Some(change), synced_by_host } = std::mem::take(&mut *lock(&self.commit)) else {
             return;
@@ -216,9 +216,9 @@ impl Engine {
         self.counts_changed();
     }
 
-    /// The unconfirmed record does not stand: cuts it off and syncs the cut; nothing happens if there is none.
+    /// Removes the unconfirmed record durably, if there is one.
     /// # Errors
-    /// The system's; the database is stopped then.
+    /// Any I/O error, which also stops the database.
     pub fn cut(&self) -> io::Result<()> {
         if lock(&self.commit).staged.take().is_none() {
             return Ok(());
@@ -240,13 +240,13 @@ impl Engine {
         }
     }
 
-    /// Bytes of commits that wait for the stream, what bind logged of a populated file included.
+    /// Unreplicated bytes, including the initial image that bind logged.
     #[must_use]
     pub fn pending_bytes(&self) -> u64 {
         self.confirmed_end().since(self.meta().acknowledged)
     }
 
-    /// Bytes that a reset would discard: pending, without what bind logged.
+    /// Bytes that a reset would discard: the unreplicated bytes without the initial image.
     fn backlog_bytes(&self) -> u64 {
         let end = self.confirmed_end();
         let meta = self.meta();

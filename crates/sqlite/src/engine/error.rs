@@ -22,7 +22,7 @@ pub enum OpenError {
     Busy {
         /// The database's path.
         path: String,
-        /// The owner's process id, 0 if it cannot be told.
+        /// The owner's process ID, or 0 if unknown.
         pid: u32,
     },
     /// A program without the extension has the file open.
@@ -80,7 +80,7 @@ pub enum OpenError {
         /// Why.
         error: MetaError,
     },
-    /// A reset ended this database's life here.
+    /// A reset has stopped this database permanently.
     #[error("{reason}; `highwater db restore {url} FILE` restores the stream's version to another path")]
     Reset {
         /// What happened.
@@ -88,12 +88,12 @@ pub enum OpenError {
         /// The stream's URL.
         url: String,
     },
-    /// The system's.
+    /// An I/O error.
     #[error("io: {path}: {error}")]
     Io {
         /// The database's path.
         path: String,
-        /// The system's error.
+        /// The I/O error.
         error: io::Error,
     },
 }
@@ -115,7 +115,7 @@ impl OpenError {
         }
     }
 
-    /// Whether it may open later without anyone doing anything here.
+    /// Whether the database is only in use, so that a later open may succeed.
     #[must_use]
     pub fn is_busy(&self) -> bool {
         matches!(self, Self::Busy { .. } | Self::InUse { .. })

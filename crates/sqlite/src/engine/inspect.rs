@@ -30,7 +30,7 @@ pub struct StatusRead {
 
 /// Reads the status page that was published last, with current commit counts.
 /// # Errors
-/// `NotFound` if there is none; `InvalidData` if it is not JSON; the system's.
+/// `NotFound` if there is none; `InvalidData` if it is not JSON; or an I/O error.
 pub fn read_status(disk: &dyn Disk, path: &Path) -> io::Result<StatusRead> {
     let layout = Layout::of(path);
     current(disk, &layout, read_json(disk, &layout.status)?, false)
@@ -142,7 +142,7 @@ fn current(disk: &dyn Disk, layout: &Layout, published: Value, check_file: bool)
     Ok(StatusRead { status, age_ms: now.since(Millis(published_ms)), pid, owner_lives })
 }
 
-/// Whether a process has this id. Asked of the system, not of the lock, so that looking never disturbs an open.
+/// Whether a process with this ID exists. Testing the lock instead could make a concurrent open fail.
 fn lives(pid: u32) -> bool {
     let Ok(pid) = libc::pid_t::try_from(pid) else { return false };
     if pid <= 0 {

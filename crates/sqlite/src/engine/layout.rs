@@ -1,4 +1,4 @@
-//! Where the files of a bound database lie.
+//! The file layout of a bound database.
 
 use crate::engine::LogPosition;
 use std::ffi::OsString;
@@ -13,7 +13,7 @@ pub struct Layout {
     pub folder: PathBuf,
     /// The folder of log segments.
     pub log: PathBuf,
-    /// What is remembered beside the log; the database is bound once this file exists.
+    /// The metadata file. The database is bound once it exists.
     pub meta: PathBuf,
     /// `meta` before its first rename.
     pub meta_new: PathBuf,

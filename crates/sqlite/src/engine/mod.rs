@@ -1,4 +1,4 @@
-//! The engine of one bound database: what happens at a commit, at a checkpoint, at open and at close.
+//! The engine of one bound database: commit, checkpoint, open and close.
 //!
 //! The VFS calls it under SQLite's locks, the replicator from its own thread, the timer from a third. Each attached process
 //! has its own engine over the same shared state. `shared::Lock` gives the lock order. No lock is held while a hook runs.
@@ -50,7 +50,7 @@ use std::time::{Duration, Instant};
 
 /// Milliseconds after which the log of a `synchronous=NORMAL` database is synced in the background.
 ///
-/// Part of the promise: a loss of power takes at most so much of what the stream does not have.
+/// This is a durability guarantee: a power loss takes at most this window of unreplicated commits.
 pub const BACKGROUND_SYNC_MS: u64 = 200;
 
 /// How a database is opened.
@@ -60,8 +60,8 @@ pub struct OpenOptions {
     pub max_pending_bytes: u64,
     /// Milliseconds that `close` waits for replication.
     pub sync_close_ms: u64,
-    /// Whether threads of our own sync the log, publish the status page and help with checkpoints; simulations call
-    /// [`Engine::tick`] themselves.
+    /// Whether background threads sync the log, publish the status page and help with checkpoints. Simulations call
+    /// [`Engine::tick`] instead.
     pub timer: bool,
     /// Bytes after which a log segment takes no further record.
     pub segment_bytes: u64,
@@ -73,7 +73,7 @@ impl Default for OpenOptions {
     }
 }
 
-/// What `close` calls first: drain for at most so long, and say whether nothing is pending.
+/// The hook that `close` calls first. It waits for replication up to a timeout, and returns whether nothing is pending.
 pub type Drain = Box<dyn Fn(Duration) -> bool + Send + Sync>;
 
 /// One bound database, open. Shared; every method takes `&self` and locks what it needs.
@@ -112,10 +112,10 @@ pub struct Engine {
 }
 
 impl Engine {
-    /// Opens a bound database exclusively; when it returns, the database file holds every whole record of the log, synced, and
-    /// SQLite's `-wal` is gone.
+    /// Opens a bound database exclusively. On return, the database file is synced and contains every complete record,
+    /// and SQLite's `-wal` is gone.
     /// # Errors
-    /// See [`OpenError`]; refused databases are left as they were found.
+    /// See [`OpenError`]. A rejected database is left unchanged.
     pub fn open(disk: Arc<dyn Disk>, path: &Path, options: OpenOptions) -> Result<Arc<Self>, OpenError> {
         let opened = open::open(&disk, path)?;
         let process = opened.locks.process.clone();
@@ -182,7 +182,7 @@ impl Engine {
 
     /// Whether the database at `path` is bound.
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     pub fn is_bound(disk: &dyn Disk, path: &Path) -> io::Result<bool> {
         disk.exists(&Layout::of(path).meta)
     }
@@ -219,7 +219,7 @@ impl Engine {
         &self.options
     }
 
-    /// Why the database serves nothing any more, if so.
+    /// Why the database has stopped, if it has.
     #[must_use]
     pub fn stop_reason(&self) -> Option<StopReason> {
         if self.stopped.load(Ordering::Acquire) {
@@ -230,7 +230,8 @@ impl Engine {
         Some(StopReason::new(StopCode::ALL[usize::from(*code)], String::from_utf8_lossy(text)))
     }
 
-    /// Stops the database in every process (`Closed`: in this one); the first reason stays. A reset is noted in `meta` and refuses a later open too.
+    /// Stops the database in every process, or only in this one for `Closed`. The first reason is kept. A reset is
+    /// recorded in `meta`, so that later opens fail too.
     pub fn stop(&self, reason: StopReason) {
         if reason.code == StopCode::Closed {
             let first = self.stop_reason().unwrap_or(reason);
@@ -247,7 +248,7 @@ impl Engine {
         self.status_changed();
     }
 
-    /// Stops with `log_failed` and hands the error on: after a failed write or sync nobody knows what is on the disk.
+    /// Stops with `log_failed` and returns the error. After a failed write or sync, the state on disk is unknown.
     fn fail(&self, what: &str, error: io::Error) -> io::Error {
         if is_out_of_descriptors(&error) {
             return error;
@@ -277,7 +278,7 @@ impl Engine {
         self.update_meta(true, |_| ())
     }
 
-    /// Called under the lock, so that nobody writes between a failure and the stop.
+    /// Called under the lock, so that no write can come between a failure and the stop.
     fn with_meta_file(&self, write: impl FnOnce(&mut MetaFile) -> io::Result<()>) -> io::Result<()> {
         self.writable()?;
         let mut file = MetaFile::resume(self.meta_file.clone(), self.shared.get(Word::MetaFile));
@@ -312,8 +313,8 @@ impl Engine {
         self.log.with_index(ask)
     }
 
-    /// A failed write or sync is never tried again, for a second one would lie about the first. A reset leaves the files
-    /// in order.
+    /// Fails after a write or sync has failed, because a retry could falsely report success. After a reset, the files
+    /// are still writable.
     fn writable(&self) -> io::Result<()> {
         match self.stop_reason() {
             Some(reason) if !reason.code.is_reset() || self.stopped.load(Ordering::Acquire) => {
@@ -323,16 +324,16 @@ impl Engine {
         }
     }
 
-    /// Makes every logged record durable; free if all are.
+    /// Makes every logged record durable; a no-op if they already are.
     /// # Errors
-    /// The system's; the database is stopped then.
+    /// Any I/O error, which also stops the database.
     pub fn sync_log(&self) -> io::Result<()> {
         self.writable()?;
         self.log.sync().map_err(|error| self.fail("cannot sync the commit log", error))
     }
 
-    /// As [`Engine::sync_log`], asked for by the host for the unconfirmed record: its commits are `synchronous=FULL`,
-    /// whether or not a `PRAGMA` said so.
+    /// As [`Engine::sync_log`], when SQLite syncs the unconfirmed record. That implies `synchronous=FULL`, even without
+    /// a `PRAGMA`.
     /// # Errors
     /// As [`Engine::sync_log`].
     pub fn sync_commit(&self) -> io::Result<()> {
@@ -351,10 +352,9 @@ impl Engine {
         *lock(&self.drain) = Some(drain);
     }
 
-    /// Tells how `PRAGMA synchronous` stands; the strongest of several connections is what counts to a caller that
-    /// tells it for each.
+    /// Sets the `PRAGMA synchronous` level. With several connections, the caller decides which level applies.
     /// # Errors
-    /// The system's, when `Off` cannot be noted in `meta`.
+    /// An I/O error, if `Off` cannot be recorded in `meta`.
     pub fn set_synchronous(&self, synchronous: Synchronous) -> io::Result<()> {
         let before = self.synchronous.swap(synchronous as u8, Ordering::AcqRel);
         if synchronous == Synchronous::Off && before != Synchronous::Off as u8 {
@@ -364,7 +364,7 @@ impl Engine {
         Ok(())
     }
 
-    /// How `PRAGMA synchronous` stands, as last told.
+    /// The `PRAGMA synchronous` level that was last set.
     #[must_use]
     pub fn synchronous(&self) -> Synchronous {
         match self.synchronous.load(Ordering::Acquire) {
@@ -374,7 +374,7 @@ impl Engine {
         }
     }
 
-    /// Has the timer call [`Engine::tick`] within [`BACKGROUND_SYNC_MS`]; `false` if the system has no thread for it.
+    /// Schedules [`Engine::tick`] within [`BACKGROUND_SYNC_MS`]. Returns `false` if no timer thread can be started.
     fn schedule(&self) -> bool {
         if self.options.timer && !self.scheduled.swap(true, Ordering::AcqRel) {
             let at = Instant::now() + Duration::from_millis(BACKGROUND_SYNC_MS);
@@ -386,11 +386,11 @@ impl Engine {
         true
     }
 
-    /// Has what was just committed under another level than `Off` synced within [`BACKGROUND_SYNC_MS`].
+    /// Schedules a sync of the confirmed commits within [`BACKGROUND_SYNC_MS`].
     fn schedule_sync(&self) {
         self.shared.raise(Word::SyncDue, self.confirmed_end().0);
         if !self.schedule() {
-            // Without a timer the commit pays for its sync. A failure has stopped the database with its reason.
+            // Without a timer, sync now. A failure stops the database and records the reason.
             drop(self.sync_log());
         }
     }
@@ -408,7 +408,7 @@ impl Engine {
     /// What the timer does: syncs a log that waits for it and publishes the status page.
     pub fn tick(&self) {
         self.scheduled.store(false, Ordering::Release);
-        // What is due does not depend on how the writers after it want their own commits.
+        // A sync that is due stays due, whatever level later writers use.
         if self.is_sync_due() && self.stop_reason().is_none() {
             // A failure has stopped the database with its reason.
             drop(self.sync_log());

@@ -1,7 +1,7 @@
-//! Opening a bound database: recovery is complete before SQLite sees the file.
+//! Opens a bound database. Recovery finishes before SQLite sees the file.
 //!
-//! The order matters. The process lock comes first; nothing is written before the log and the file were judged; the
-//! log is made durable before the file is written from it; `meta` moves last. A crash anywhere starts over.
+//! The order matters: take the process lock, validate the log and the file, make the log durable, apply it to the file,
+//! and update `meta` last. After a crash at any step, recovery starts over.
 
 use crate::engine::apply::Applier;
 use crate::engine::checked::{UNKNOWN, checksum};
@@ -46,7 +46,7 @@ pub(super) fn recover(disk: &Arc<dyn Disk>, layout: Layout, process: Arc<dyn Fil
     let io_error = OpenError::io(&layout);
     let (meta_file, meta) = open_meta(&**disk, &layout)?;
     if meta_file.is_fresh() {
-        // The process that bound it may have died before it made the name of `meta` durable.
+        // The process that bound it may have died before syncing the directory entry of `meta`.
         disk.sync_directory(&layout.folder).map_err(&io_error)?;
     }
     find_database(&**disk, &layout, &meta)?;
@@ -58,7 +58,7 @@ pub(super) fn recover(disk: &Arc<dyn Disk>, layout: Layout, process: Arc<dyn Fil
     let (meta_file, meta, log) = recovery.run(disk, &database, meta_file, meta)?;
     remove_if_there(&**disk, &layout.wal).map_err(&io_error)?;
     if let Some(reason) = meta.stop {
-        // Only now: the file holds every commit that was logged, and whoever copies it copies all of them.
+        // Report the reset only now, so that a copy of the file contains every logged commit.
         return Err(OpenError::Reset { reason, url: meta.binding.url });
     }
     Ok(Opened { layout, locks, database, meta_file, meta, log })
@@ -87,7 +87,7 @@ fn find_database(disk: &dyn Disk, layout: &Layout, meta: &Meta) -> Result<(), Op
     disk.sync_directory(&layout.parent()).map_err(&io_error)
 }
 
-/// A journal beside a bound database is stock SQLite's: ours lie in the folder.
+/// A journal next to a bound database comes from stock SQLite. Ours are inside the folder.
 fn refuse_foreign_journals(disk: &dyn Disk, layout: &Layout, meta: &Meta) -> Result<(), OpenError> {
     for suffix in ["-wal", "-journal"] {
         if is_hot(disk, &layout.beside(suffix)).map_err(OpenError::io(layout))? {
@@ -127,7 +127,7 @@ pub(crate) fn remove_if_there(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     }
 }
 
-/// How the database file looks.
+/// The database file's fingerprint.
 pub(crate) fn fingerprint(file: &dyn File) -> io::Result<Fingerprint> {
     let mut header = [0; FINGERPRINT_HEADER_BYTES];
     file.read_at(&mut header, 24)?;
@@ -158,7 +158,7 @@ impl Recovery<'_> {
         remove_if_there(self.disk, &self.layout.shared()).map_err(&io_error)?;
         let (segments, replay) = (scanned.segments.clone(), end > from.position);
         if !scanned.obsolete.is_empty() {
-            // What calls them obsolete may be a save that was not synced by the process that died.
+            // The save that made them obsolete may not have been synced before the process died.
             meta_file.sync().map_err(&io_error)?;
         }
         let log = Log::open(disk.clone(), self.layout, meta.binding.lineage, scanned).map_err(&io_error)?;
@@ -198,7 +198,7 @@ impl Recovery<'_> {
         let base = if position == meta.checkpoint.position {
             meta.checkpoint
         } else {
-            // The database at this older place is not known, and nothing asks for it.
+            // The page count and checksum at this older position are unknown, and are never read.
             Checkpoint { position, lsn, pages: 0, checksum: 0 }
         };
         let damaged = |damage| OpenError::Damaged {

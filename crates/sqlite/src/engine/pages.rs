@@ -9,11 +9,10 @@ use std::io;
 /// Bytes read at a time when a database is hashed.
 const BLOCK_BYTES: usize = 256 << 10;
 
-/// What is known of the pages' hashes.
+/// A cache of page hashes.
 ///
-/// A page that is in the table has that hash. One that is not is zero if it lies past `base_pages`, the smallest size
-/// the database had since the table began; otherwise it is as the database file has it, for only what a record
-/// changed since is ever written there.
+/// A page that is not in the table is zero if it is beyond `base_pages`, the database's smallest size since the table
+/// was created. Otherwise its hash comes from the database file, where only pages that are in the table have changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PageTable {
     page_size: u32,
@@ -23,7 +22,7 @@ pub struct PageTable {
     hashes: BTreeMap<PageNumber, u64>,
 }
 
-/// What a commit does to the table, computed before it and applied when it stands.
+/// A commit's effect on the table. It is computed in advance, and applied when the commit is confirmed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
     /// Pages of the database afterwards.
@@ -55,7 +54,7 @@ impl PageTable {
 
     /// The change that a commit with these new hashes makes; hashes the table does not have are read from `file`.
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     pub fn change(
         &self,
         pages_after: PageNumber,
@@ -98,9 +97,9 @@ impl PageTable {
         self.hashes.extend(change.hashes);
     }
 
-    /// The rolling checksum computed anew: known hashes from the table, the others from the file.
+    /// Recomputes the rolling checksum from the table and, for uncached pages, the file.
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     #[cfg(test)]
     pub fn compute(&self, file: &dyn File) -> io::Result<u64> {
         self.scan(file, &mut |_| ())

@@ -1,4 +1,4 @@
-//! What the replicator asks and tells.
+//! The engine's interface for the replicator.
 
 use super::{Acknowledgement, Binding, ClaimWon, Engine, LogPosition, Progress, Seal};
 use std::io;
@@ -8,13 +8,13 @@ fn invalid(text: String) -> io::Error {
 }
 
 impl Engine {
-    /// Whose stream it is.
+    /// The stream that the database is bound to.
     #[must_use]
     pub fn binding(&self) -> Binding {
         self.meta().binding.clone()
     }
 
-    /// How far the log and the stream are.
+    /// The current log and replication positions.
     #[must_use]
     pub fn progress(&self) -> Progress {
         let mut progress = {
@@ -30,7 +30,7 @@ impl Engine {
                 confirmed_end: LogPosition(0),
             }
         };
-        // After `meta`: what is acknowledged is never ahead of what is logged.
+        // Read after `meta`, so that the acknowledged position is never ahead of the logged one.
         let last = self.log.confirmed();
         (progress.last_lsn, progress.confirmed_end) = (last.lsn, last.position);
         progress
@@ -38,7 +38,7 @@ impl Engine {
 
     /// Appends exactly `length` confirmed log bytes from `from` on to `into`.
     /// # Errors
-    /// `InvalidInput` for a range that is not in the log (any more); the system's.
+    /// `InvalidInput` for a range that is not in the log (any more); or an I/O error.
     pub fn read_log(&self, from: LogPosition, length: usize, into: &mut Vec<u8>) -> io::Result<()> {
         self.log.read(from, length, into)
     }
@@ -62,9 +62,9 @@ impl Engine {
         self.with_index(self.confirmed_end(), |index| index.record_end(lsn))
     }
 
-    /// Writes down a sealed batch before its first byte leaves: the log is synced up to `seal.to`, then `meta`.
+    /// Records a batch as in flight before it is sent. Syncs the log up to `seal.to`, then `meta`.
     /// # Errors
-    /// `InvalidInput` for a range that is not confirmed or does not follow what is acknowledged; the system's.
+    /// `InvalidInput` if the range is unconfirmed or does not start at the acknowledged position, or an I/O error.
     pub fn save_seal(&self, seal: Seal) -> io::Result<()> {
         let end = self.confirmed_end();
         if seal.from != self.meta().acknowledged || seal.to < seal.from || seal.to > end {
@@ -80,10 +80,10 @@ impl Engine {
         self.update_meta(true, |meta| meta.in_flight = Some(seal))
     }
 
-    /// Moves the acknowledged position and forgets the seal. Not synced by itself: after a loss of power the next
-    /// claim finds out again.
+    /// Advances the acknowledged position and clears the in-flight record. This is not synced: after a power loss, the
+    /// next claim rediscovers it.
     /// # Errors
-    /// `InvalidInput` for a position that is not confirmed or lies behind; the system's.
+    /// `InvalidInput` if the position is unconfirmed or goes backwards, or an I/O error.
     pub fn save_acknowledged(&self, acknowledged: Acknowledgement) -> io::Result<()> {
         let Acknowledgement { upto, stream_end, next_seq } = acknowledged;
         if upto < self.meta().acknowledged {
@@ -99,9 +99,9 @@ impl Engine {
         Ok(())
     }
 
-    /// Notes a won claim, synced, and forgets the seal.
+    /// Durably records a successful claim, and clears the in-flight record.
     /// # Errors
-    /// `InvalidInput` if `resume` is not in the log; the system's.
+    /// `InvalidInput` if `resume` is not in the log, or an I/O error.
     pub fn save_epoch(&self, claim: ClaimWon) -> io::Result<()> {
         let (record, lsn) = self.record_at(claim.resume)?;
         self.update_meta(true, |meta| {

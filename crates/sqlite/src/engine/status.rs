@@ -1,4 +1,4 @@
-//! The status page: what it says, and how it gets out of the process.
+//! Builds and publishes the status page.
 
 use super::inspect::page;
 use super::{Engine, StatusParts, StatusSource, StopCode, StopReason, Synchronous, lock};
@@ -97,14 +97,14 @@ impl Engine {
         drop(self.publish_status(wall()));
     }
 
-    /// Takes the hook away, and with it what it keeps alive.
+    /// Removes the hook, and releases what it keeps alive.
     pub(super) fn forget_status_source(&self) {
         lock(&self.status).source = None;
     }
 
     /// Publishes the status page, as of `at`, by rename.
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     pub fn publish_status(&self, at: Millis) -> io::Result<()> {
         let _publishing = self.shared.lock(Lock::Status);
         let mut page = self.status();

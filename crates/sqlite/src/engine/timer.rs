@@ -1,8 +1,8 @@
-//! The timer threads of a process: they sync logs under `synchronous=NORMAL` and publish status pages.
+//! The process's timer threads, which sync logs under `synchronous=NORMAL` and publish status pages.
 //!
-//! One exists once something was ever due, and sleeps while nothing is; more come while several databases are due at
-//! once or a disk takes long, so that nobody waits for another's sync. They hold no database alive. They block all
-//! signals, so that the host's handlers run on the host's threads.
+//! The first thread starts on demand and sleeps while nothing is due. More start when several databases are due or a
+//! disk is slow, so that no database waits for another's sync. They do not keep databases alive. They block all
+//! signals, so that the application's handlers run on its own threads.
 
 use crate::engine::Engine;
 use crate::fork_generation::generation;
@@ -11,19 +11,19 @@ use std::collections::BTreeMap;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-/// Threads at the most. At 4 ms a sync, eight carry four hundred busy databases within 200 ms.
+/// The thread limit. At 4 ms per sync, eight threads serve four hundred busy databases within 200 ms.
 const THREADS_MAX: usize = 8;
 /// Time without work after which all threads but one end.
 const IDLE: Duration = Duration::from_secs(5);
 
 struct Due {
-    /// What is due when; the number tells two of one instant apart.
+    /// Engines by due time. The number breaks ties.
     engines: BTreeMap<(Instant, u64), Weak<Engine>>,
     scheduled: u64,
     /// The generation of the process in which the threads run.
     generation: u64,
     threads: usize,
-    /// Threads that are not with an engine.
+    /// Idle threads.
     free: usize,
 }
 
@@ -63,7 +63,7 @@ impl Timer {
         self.due.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Starts one more thread if none is free; where the system has none to give, those that there are go on alone.
+    /// Starts another thread if none is idle. If that fails, the existing threads carry on.
     fn staff(&'static self, due: &mut Due) {
         let run = || self.run();
         if due.free == 0 && due.threads < THREADS_MAX && threads::spawn("highwater-timer", run).is_ok() {
@@ -76,7 +76,7 @@ impl Timer {
         let mut due = self.due();
         let generation = generation();
         if due.generation != generation {
-            // What the parent of a forked process had to do is the parent's, and so were the threads.
+            // After a fork, the scheduled work and the threads belong to the parent.
             due.engines.clear();
             (due.generation, due.threads, due.free) = (generation, 0, 0);
         }

@@ -1,4 +1,4 @@
-//! The words of the engine's interface.
+//! The types of the engine's interface.
 
 use highwater_base::{Digest, Incarnation, Offset};
 use std::fmt;
@@ -16,7 +16,7 @@ pub type PageNumber = u32;
 pub struct LogPosition(pub u64);
 
 impl LogPosition {
-    /// Bytes from `earlier` to `self`, zero if `earlier` lies behind.
+    /// Bytes from `earlier` to `self`, or zero if `earlier` is greater.
     #[must_use]
     pub fn since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
@@ -47,10 +47,10 @@ pub struct CommitShape<'a> {
     pub pages: &'a [PageNumber],
 }
 
-/// How `PRAGMA synchronous` stands, as far as the log is concerned.
+/// The `PRAGMA synchronous` level, as it affects the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Synchronous {
-    /// No sync of its own accord.
+    /// No automatic sync.
     Off,
     /// A background sync within 200 ms.
     #[default]
@@ -127,7 +127,7 @@ impl StopCode {
         }
     }
 
-    /// Whether the reason outlives the process: a reset does, a local failure is looked at anew by recovery.
+    /// Whether the reason persists across restarts. A reset does; a local failure is reassessed by recovery.
     #[must_use]
     pub fn is_reset(self) -> bool {
         !matches!(self, Self::LogFailed | Self::Closed)
@@ -137,7 +137,7 @@ impl StopCode {
 /// Why a write transaction may not start.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Refused {
-    /// As many bytes as allowed wait for the stream.
+    /// The replication backlog has reached its limit.
     #[error(
         "backlog_full: {pending_bytes} bytes of commits are unreplicated and the limit is {max_pending_bytes}. \
          Writes resume when replication catches up; see `highwater db status`"
@@ -195,16 +195,16 @@ pub enum AppendFailed {
     Shape,
 }
 
-/// Whose stream the database is bound to.
+/// The stream that a database is bound to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Binding {
     /// The stream's URL.
     pub url: String,
-    /// The stream's history when it was bound or restored.
+    /// The stream's incarnation ID at the bind or restore.
     pub incarnation: Incarnation,
-    /// The deployment that answered then.
+    /// The cluster ID at that time.
     pub cluster_id: String,
-    /// The release line it spoke.
+    /// The server's protocol version at that time.
     pub protocol: u32,
     /// Bytes of a database page.
     pub page_size: u32,
@@ -212,10 +212,10 @@ pub struct Binding {
     pub lineage: [u8; 16],
 }
 
-/// One batch that is being sent: written down before its first byte leaves.
+/// The in-flight record of a batch, saved before the batch is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Seal {
-    /// The stream's history it is meant for.
+    /// The incarnation ID of the target stream.
     pub incarnation: Incarnation,
     /// The producer epoch.
     pub epoch: u64,
@@ -249,19 +249,19 @@ pub struct ClaimWon {
     pub epoch: u64,
     /// The end of the claim's own bytes in the stream.
     pub stream_end: Offset,
-    /// Where sending continues. May lie below what was acknowledged: a claim inside a run of parts voids the record
-    /// they belong to, and it is sent again from its first byte.
+    /// Where sending continues. It may be below the acknowledged position: a claim voids a partly sent record, which is
+    /// then sent again from its start.
     pub resume: LogPosition,
     /// The sequence number of the next append, 1 after a claim.
     pub next_seq: u64,
 }
 
-/// How far the log and the stream are.
+/// The log and replication positions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Progress {
-    /// Every log byte below is held by the stream. May lie inside a record.
+    /// The stream has every log byte below this position, which may be inside a record.
     pub acknowledged: LogPosition,
-    /// The last commit whose record the stream holds whole.
+    /// The last commit whose record is complete in the stream.
     pub acknowledged_lsn: u64,
     /// The end of the last acknowledged write in the stream.
     pub stream_end: Offset,
@@ -280,7 +280,7 @@ pub struct Progress {
 /// Called after a commit was confirmed.
 pub type Wake = Box<dyn Fn() + Send + Sync>;
 
-/// What the owner of the stream's side adds to the status page: `(role, replication, ownership)`.
+/// Provides the replicator's part of the status page: `(role, replication, ownership)`.
 pub type StatusSource = Arc<dyn Fn() -> StatusParts + Send + Sync>;
 
 /// The replicator's part of the status page.
@@ -294,7 +294,7 @@ pub struct StatusParts {
     pub ownership: serde_json::Value,
 }
 
-/// Where nothing replicates, the page has the same members.
+/// Without a replicator, the page still has the same fields.
 impl Default for StatusParts {
     fn default() -> Self {
         Self {

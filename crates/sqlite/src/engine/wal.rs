@@ -1,4 +1,5 @@
-//! Decides a commit by SQLite's `-wal`: its record stands exactly if the published wal-index covers its last frame.
+//! Decides a commit from SQLite's `-wal`: a record is committed exactly if the published wal-index covers its last
+//! frame.
 //!
 //! The writer applies this rule when it releases the write lock. If it dies first, another process does.
 

@@ -8,7 +8,7 @@ use std::ffi::{CStr, CString, c_char, c_int, c_void};
 
 /// The oldest SQLite whose table holds every routine used here.
 pub const VERSION_MIN: c_int = 3_040_001;
-/// The oldest whose table holds what telling so takes.
+/// The oldest SQLite whose table has the routines needed to report that it is too old.
 const VERSION_TELL_MIN: c_int = 3_008_007;
 
 /// The table as the host passes it: pointers to functions of many types.
@@ -265,7 +265,7 @@ impl Api {
         std::mem::ManuallyDrop::new(OwnConnection { api: self, connection }).run(c" ") == code::INTERRUPT
     }
 
-    /// Answers a function with text.
+    /// Sets a function's result to text.
     ///
     /// # Safety
     /// `context` is that of a running function.
@@ -282,7 +282,7 @@ impl Api {
         }
     }
 
-    /// Answers a function with a whole number.
+    /// Sets a function's result to an integer.
     ///
     /// # Safety
     /// `context` is that of a running function.
@@ -291,7 +291,7 @@ impl Api {
         unsafe { routine!(self, index::RESULT_INT, fn(*mut Context, c_int))(context, number) }
     }
 
-    /// Answers a function with an error.
+    /// Sets a function's result to an error.
     ///
     /// # Safety
     /// `context` is that of a running function.
@@ -418,7 +418,7 @@ impl OwnConnection {
         }
     }
 
-    /// Runs a statement whose rows nobody wants; the result code.
+    /// Runs a statement, discards its rows, and returns the result code.
     #[must_use]
     pub fn run(&self, sql: &CStr) -> c_int {
         let null: *const c_void = std::ptr::null();

@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The options, a JSON object. What is not given is as by default, for tokens and certificates as the environment says.
+/// The options, as a JSON object. Missing ones have defaults; tokens and certificates default to the environment.
 #[derive(Debug, Clone, Default, Deserialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields, default)]
 pub struct Options {
@@ -83,9 +83,9 @@ impl Options {
     }
 }
 
-/// Binds a file; what was done, in a word.
+/// Binds a file, and returns one word for the outcome.
 /// # Errors
-/// `SQLITE_ERROR` with the reason; the file is as it was.
+/// `SQLITE_ERROR` with the reason. The file is unchanged.
 pub fn bind(path: &Path, url: &str, options: Options) -> Result<String, Failure> {
     let result = if options.open { prepare(path, url, options) } else { bind_file(path, url, options) };
     result.map(str::to_owned).map_err(|error| Failure::new(code::ERROR, error.to_string()))

@@ -17,7 +17,7 @@ use std::path::Path;
 
 use std::time::Duration;
 
-/// A function's answer.
+/// A function's result.
 enum Answer {
     Text(String),
     Integer(c_int),
@@ -209,7 +209,7 @@ unsafe extern "C" fn x_default_vfs<const HOST: usize>(context: *mut Context, cou
     }
 }
 
-/// The status page of a database: its own words if it is open here, else what its owner published last.
+/// A database's status: live if it is open in this process, otherwise as its owner last published it.
 fn status(host: &Host, path: &Path) -> Result<String, Failure> {
     let layout = Layout::of(path);
     if let Some(database) = host::registry().find(&layout.database).filter(|database| database.engine.is_in_place()) {

@@ -1,4 +1,4 @@
-//! What a fork leaves behind: a child that must not touch its parent's databases.
+//! Fork handling. A child must not touch its parent's databases.
 
 use crate::engine::{file_locks, timer};
 use crate::host::{self, Host, upkeep};
@@ -41,7 +41,7 @@ extern "C" fn at_exit() {
 }
 
 unsafe extern "C" fn before() {
-    // In the order in which they are taken elsewhere, so that no one waits for one of them with another in hand.
+    // Use the normal lock order, to avoid a deadlock.
     let hosts = host::hosts();
     let (registry, upkeep) = (host::registry().freeze(), upkeep::freeze());
     let (timer, handles) = (timer::freeze(), file_locks::handles());

@@ -18,14 +18,14 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 /// The name of the VFS.
 pub const VFS_NAME: &CStr = c"highwater";
-/// The name under which it is the default: that one lets databases pass that are not bound.
+/// The VFS's name when it is the default. That variant passes unbound databases through.
 pub const VFS_DEFAULT_NAME: &CStr = c"highwater-default";
 /// Set to `1` when the extension is loaded, makes the VFS the default.
 pub const DEFAULT_VFS_VARIABLE: &str = "HIGHWATER_DEFAULT_VFS";
 
 /// One SQLite library in this process.
 pub struct Host {
-    /// Its place among the libraries of this process.
+    /// Its index among the libraries of this process.
     pub number: usize,
     /// Its routines.
     pub api: Api,
@@ -86,7 +86,7 @@ impl Host {
         hosts().get(number).copied()
     }
 
-    /// Makes the VFS the default of the library, or gives that place back.
+    /// Makes the VFS the library's default, or restores the previous default.
     /// # Errors
     /// SQLite's result code.
     pub fn set_default(&self, default: bool) -> Result<(), c_int> {

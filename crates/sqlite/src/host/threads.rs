@@ -1,11 +1,11 @@
-//! Threads of our own in someone else's process.
+//! Starts the extension's threads inside the application's process.
 
 use std::io;
 use std::thread;
 
-/// Starts a thread that receives no signals: they are the application's, and its handlers expect its own threads.
+/// Starts a thread with all signals blocked, because the application's handlers expect to run on its own threads.
 /// # Errors
-/// The system's, when it has no more threads to give.
+/// If the thread cannot be created.
 pub fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<thread::JoinHandle<()>> {
     #[cfg(test)]
     refusals::next()?;
@@ -14,7 +14,7 @@ pub fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<thr
         let mut all = std::mem::zeroed::<libc::sigset_t>();
         let mut before = std::mem::zeroed::<libc::sigset_t>();
         libc::sigfillset(&raw mut all);
-        // A thread starts with the mask of its maker, so there is no moment in which it could be interrupted.
+        // A thread inherits its creator's mask, so it never runs with signals unblocked.
         libc::pthread_sigmask(libc::SIG_SETMASK, &raw const all, &raw mut before);
         let spawned = thread::Builder::new().name(name.to_owned()).spawn(body);
         libc::pthread_sigmask(libc::SIG_SETMASK, &raw const before, std::ptr::null_mut());
@@ -22,7 +22,7 @@ pub fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<thr
     }
 }
 
-/// Lets tests do as if the system had no thread to give.
+/// Lets tests simulate a failure to create a thread.
 #[cfg(test)]
 pub(crate) mod refusals {
     use std::cell::Cell;

@@ -1,9 +1,8 @@
-//! Checkpoints of our own, for databases whose connections do not keep up with them.
+//! Background checkpoints for databases whose connections do not keep up.
 //!
-//! SQLite copies the `-wal` into the database file after every 1,000 pages, in the connection that commits. Where the
-//! application turned that off, or readers always keep it from ending, the `-wal` and the log would grow without end.
-//! One thread per process looks after them; it is there only while there is something to do.
-//! It also keeps standbys up to date.
+//! SQLite checkpoints every 1,000 pages, in the committing connection. If the application disables that, or readers
+//! keep it from finishing, the `-wal` and the log grow without limit. One thread per process, started on demand,
+//! checkpoints such databases. It also keeps standbys up to date.
 
 use crate::ffi::{Api, code};
 use crate::host::threads;
@@ -15,10 +14,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Bytes of the `-wal` not copied, or of log not in the file, from which on the thread helps: four times what SQLite's
-/// own checkpoints let pile up with pages of 4 KiB.
+/// The lag of the `-wal` or the log, in bytes, at which the thread checkpoints. It is four times SQLite's own threshold
+/// with 4 KiB pages.
 pub const LAG_BYTES: u64 = 16 << 20;
-/// Bytes of the `-wal` from which on writers wait for a moment, so that it can start again.
+/// The `-wal` size at which writers are paused briefly, so that it can restart.
 const WAL_BYTES: u64 = 64 << 20;
 /// A standby's `-wal` is emptied above this size, because only SQLite's own commits restart it.
 const STANDBY_WAL_BYTES: u64 = 4 << 20;
@@ -71,7 +70,7 @@ pub fn lags(database: &Database) -> bool {
     database.undurable_bytes() > LAG_BYTES || database.unbackfilled_bytes() > LAG_BYTES
 }
 
-/// Has the thread look after a database soon. `vfs` is the name under which connections of `api` reach it.
+/// Queues a database for the thread. `vfs` is the name under which connections of `api` open it.
 pub fn look_after(api: Api, vfs: &'static CStr, registry: &Arc<Registry>, path: &Path) {
     if !api.is_threadsafe() {
         return;
@@ -79,7 +78,7 @@ pub fn look_after(api: Api, vfs: &'static CStr, registry: &Arc<Registry>, path: 
     let mut queue = queue();
     let generation = crate::fork_generation::generation();
     if queue.running != Some(generation) {
-        // What the parent of a forked process had to do is the parent's.
+        // After a fork, the queued work belongs to the parent.
         queue.work.clear();
         if threads::spawn("highwater-upkeep", run).is_err() {
             return;
@@ -118,7 +117,7 @@ fn run() {
     }
 }
 
-/// Checkpoints one database; whether there is nothing more to do for now.
+/// Checkpoints one database. Returns whether it needs no more work for now.
 fn settle(work: &Work) -> bool {
     let Some(database) = work.registry.find(&work.path) else { return true };
     if let Some(standby) = database.standby() {
@@ -163,7 +162,7 @@ fn follow(work: &Work, database: &Database) {
     }
 }
 
-/// The URI of a database that tells our VFS that it is the upkeep who opens it.
+/// A database's URI, with the parameter that marks a background connection for our VFS.
 fn uri(path: &Path) -> CString {
     let path = percent_encoding::percent_encode(path.as_os_str().as_bytes(), percent_encoding::NON_ALPHANUMERIC);
     CString::new(format!("file:{path}?highwater_upkeep=1")).unwrap_or_default()

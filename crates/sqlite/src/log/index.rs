@@ -1,4 +1,4 @@
-//! Where the records of the log are, and what the database was after each.
+//! An index of the log's records: their positions, and the database's size and checksum after each.
 
 use crate::engine::{LogPosition, PageNumber};
 use crate::meta::Checkpoint;
@@ -19,8 +19,8 @@ pub struct Entry {
 /// backlog bounds their number.
 #[derive(Debug, Clone)]
 pub struct Index {
-    /// Where the first record starts, and the database before it. Pages and checksum are only right where a
-    /// checkpoint is; nothing asks for them elsewhere.
+    /// The start of the first record, and the database before it. The page count and checksum are valid only at a
+    /// checkpoint, and are not read elsewhere.
     base: Checkpoint,
     records: VecDeque<Entry>,
     end: LogPosition,

@@ -1,8 +1,8 @@
-//! The commit log: segments of records, the only durable place of a commit until the database file holds it.
+//! The commit log: segments of records. It is the only local durable copy of a commit until the database file has it.
 //!
-//! One writer appends (SQLite's write lock sees to it), anyone reads confirmed bytes, and syncs run beside both. The
-//! order of positions is `synced <= written` and `confirmed <= written`; between `confirmed` and `written` lies at most
-//! one record, which its transaction may still take back. `docs/formats/commit-log.md` has the bytes.
+//! There is one writer, serialized by SQLite's write lock. Reads of confirmed bytes and syncs run concurrently with it.
+//! Positions satisfy `synced <= written` and `confirmed <= written`. Between `confirmed` and `written` there is at most
+//! one record, which may still be rolled back. See `docs/formats/commit-log.md` for the format.
 
 mod index;
 mod scan;
@@ -24,9 +24,9 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use view::View;
 
-/// Bytes after which a segment takes no further record.
+/// The size at which a segment takes no further record.
 ///
-/// Large enough that making one (two syncs) is rare, small enough that space comes back soon after an acknowledgement.
+/// Large enough that creating one (two syncs) is rare, and small enough that space is reclaimed soon after replication.
 pub const SEGMENT_BYTES: u64 = 16 << 20;
 
 /// Bytes of zeros that are written ahead of the log's end, at first and at most.
@@ -35,7 +35,7 @@ pub const SEGMENT_BYTES: u64 = 16 << 20;
 /// journal commit of the file system besides, which doubled a FULL commit (115 against 265 µs for 9 KB on ext4). The
 /// first step keeps a small database small; the largest one is written once for a hundred usual commits.
 const ZEROS_BYTES: std::ops::RangeInclusive<u64> = 64 << 10..=1 << 20;
-/// Bytes of one read and write while the end of a log is written anew.
+/// The chunk size for rewriting the end of the log.
 const REWRITE_BYTES: u64 = 1 << 20;
 
 /// A log that is open for appending. Its positions are shared with the database's other processes.
@@ -63,9 +63,9 @@ pub struct Appending {
 }
 
 impl Appending {
-    /// Writes its next bytes.
+    /// Writes the record's next bytes.
     /// # Errors
-    /// The system's; [`Log::abandon`] is due then.
+    /// Any I/O error. The caller must then call [`Log::abandon`].
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.file.write_at(bytes, SEGMENT_HEADER_BYTES + self.end.since(self.segment))?;
         self.end = self.end.plus(bytes.len() as u64);
@@ -78,7 +78,7 @@ pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }
 
-/// Makes a segment that is to begin at `header.position`, not synced; what an attempt before left there is lost.
+/// Creates a segment at `header.position`, without syncing. Overwrites the leftovers of an earlier attempt.
 pub(crate) fn create_segment(disk: &dyn Disk, layout: &Layout, header: &SegmentHeader) -> io::Result<Arc<dyn File>> {
     let file = disk.open(&layout.segment(header.position), OpenMode::Create)?;
     file.set_length(0)?;
@@ -86,10 +86,10 @@ pub(crate) fn create_segment(disk: &dyn Disk, layout: &Layout, header: &SegmentH
     Ok(file)
 }
 
-/// Writes what a file holds in `range` once more.
+/// Rewrites a range of a file with its current contents.
 ///
-/// After a failed sync the system takes the pages that it could not write for written: whoever reads the file sees them,
-/// the next sync has nothing to do, and they go with the power. Only writing them makes the next sync true.
+/// After a failed sync, the OS marks the unwritten pages clean. Reads still see them and the next sync skips them, so a
+/// power loss drops them. Rewriting makes them dirty again.
 fn write_anew(file: &dyn File, range: Range<u64>) -> io::Result<()> {
     let mut chunk = vec![0; REWRITE_BYTES.min(range.end.saturating_sub(range.start)) as usize];
     let mut offset = range.start;
@@ -103,12 +103,12 @@ fn write_anew(file: &dyn File, range: Range<u64>) -> io::Result<()> {
 }
 
 impl Log {
-    /// Takes over what a scan found: cuts what it condemned, removes what it no longer needs, writes anew what may not
-    /// be on the disk, and syncs all of it.
+    /// Opens a scanned log: truncates a torn tail, removes obsolete segments, and rewrites bytes that may not be on
+    /// disk.
     ///
-    /// Afterwards all of the log is durable.
+    /// Afterwards the whole log is durable.
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     pub fn open(disk: Arc<dyn Disk>, layout: &Layout, lineage: [u8; 16], scanned: Scanned) -> io::Result<Self> {
         let end = scanned.index.end();
         let tail_start = *scanned.segments.back().ok_or(io::ErrorKind::NotFound)?;
@@ -130,7 +130,7 @@ impl Log {
             }
             disk.sync_directory(&layout.log)?;
         }
-        // Only now, for what comes after them may have been made by a process that died before it synced.
+        // Remove them only now: the segments after them may not have been synced before the process died.
         for start in &scanned.obsolete {
             disk.remove(&layout.segment(*start))?;
         }
@@ -187,7 +187,7 @@ impl Log {
 
     /// Begins a record at the end of the log, in a new segment if the newest is full.
     /// # Errors
-    /// The system's; nothing is begun then. `InvalidInput` while a record is unconfirmed.
+    /// Any I/O error; nothing is begun then. `InvalidInput` while a record is unconfirmed.
     pub fn begin(&self) -> io::Result<Appending> {
         if self.has_unconfirmed() {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "the previous record is unconfirmed"));
@@ -225,13 +225,13 @@ impl Log {
 
     /// Cuts off what was written of a record that failed.
     /// # Errors
-    /// The system's; where the log ends is then unknown.
+    /// Any I/O error; where the log ends is then unknown.
     pub fn abandon(&self, record: &Appending) -> io::Result<()> {
         self.shared.set(Word::Zeroed, 0);
         record.file.set_length(SEGMENT_HEADER_BYTES + record.start.since(record.segment))
     }
 
-    /// Lets the unconfirmed record stand; its end, or `None` if there is none.
+    /// Commits the unconfirmed record and returns its end, or `None` if there is none.
     pub fn confirm(&self) -> Option<LogPosition> {
         let (start, written) = (self.confirmed().position, self.written());
         if written.position == start {
@@ -253,7 +253,7 @@ impl Log {
 
     /// Cuts the unconfirmed record off and makes the cut durable.
     /// # Errors
-    /// The system's; the record may come back then, and the caller must stop.
+    /// Any I/O error; the record may come back then, and the caller must stop.
     pub fn cut(&self) -> io::Result<()> {
         if self.has_unconfirmed() { self.truncate() } else { Ok(()) }
     }
@@ -270,10 +270,10 @@ impl Log {
         file.sync_data().inspect_err(|_| self.shared.set(Word::SyncFailed, 1))
     }
 
-    /// Makes everything written durable; free if it is.
+    /// Makes everything written durable; a no-op if it already is.
     /// # Errors
-    /// The system's; what is durable is then unknown, and the caller must stop. Any later sync fails too: the system
-    /// would call it a success, for what it could not write it has given up.
+    /// Any I/O error. What is durable is then unknown, and the caller must stop. Later syncs fail too, because the OS
+    /// would report success after dropping the unwritten pages.
     pub fn sync(&self) -> io::Result<()> {
         let _syncing = self.shared.lock(Lock::Sync);
         if self.shared.get(Word::SyncFailed) != 0 {
@@ -328,7 +328,7 @@ impl Log {
 
     /// Appends exactly `length` confirmed bytes from `from` on to `into`.
     /// # Errors
-    /// `InvalidInput` for a range that is not in the log; the system's.
+    /// `InvalidInput` for a range that is not in the log; or an I/O error.
     pub fn read(&self, from: LogPosition, length: usize, into: &mut Vec<u8>) -> io::Result<()> {
         let end = from.plus(length as u64);
         if end > self.confirmed().position {
@@ -355,7 +355,7 @@ impl Log {
         read_records(&*self.disk, &self.layout, &segments, (self.confirmed().position, self.written().position), each)
     }
 
-    /// Whether a segment lies wholly below `needed`, so that [`Log::release`] would remove it.
+    /// Whether a segment ends below `needed`, so that [`Log::release`] would remove it.
     #[must_use]
     pub fn can_release(&self, needed: LogPosition) -> bool {
         lock(&self.view)
@@ -366,7 +366,7 @@ impl Log {
     /// Forgets records and removes segments below `needed`, which `meta` no longer needs durably. If
     /// a segment goes, the one after it must be durable first, its name included: see [`Log::can_release`].
     /// # Errors
-    /// The system's; left-overs are removed at the next open.
+    /// Any I/O error; left-overs are removed at the next open.
     pub fn release(&self, needed: LogPosition) -> io::Result<()> {
         self.forget(needed);
         loop {

@@ -1,4 +1,4 @@
-//! Reading a log that a process left behind, and judging it.
+//! Scans and validates a log during recovery.
 
 use super::{Entry, Index, SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::engine::{Layout, LogPosition};
@@ -13,10 +13,10 @@ use thiserror::Error;
 /// Bytes read at a time.
 const BLOCK_BYTES: usize = 256 << 10;
 
-/// Why a log is refused. Nothing was changed.
+/// Why a log is rejected. Nothing was changed.
 #[derive(Debug, Error)]
 pub enum Damage {
-    /// A record, or what should be one, is bad although it was durable.
+    /// A record that was durable is corrupt or missing.
     #[error("the record of commit {lsn} at log position {position} ({segment}) is corrupt: {why}")]
     Record {
         /// The commit that should be there.
@@ -28,7 +28,7 @@ pub enum Damage {
         /// What is wrong.
         why: String,
     },
-    /// A later program wrote it.
+    /// The format version is unsupported.
     #[error("{segment} has unsupported format version {version}")]
     Version {
         /// The segment's file.
@@ -42,7 +42,7 @@ pub enum Damage {
         /// The segment's file.
         segment: String,
     },
-    /// The system's.
+    /// An I/O error.
     #[error("{0}")]
     Io(#[from] io::Error),
 }
@@ -54,17 +54,17 @@ pub struct Scanned {
     pub segments: VecDeque<LogPosition>,
     /// The whole records from the start of the scan on.
     pub index: Index,
-    /// Segments behind a torn tail.
+    /// Segments after a torn tail.
     pub condemned: Vec<LogPosition>,
     /// Segments that were released before.
     pub obsolete: Vec<LogPosition>,
     /// Whether all of it was known to be durable already.
     pub clean: bool,
-    /// Below, all of it was: by `meta`, or by what a later record says.
+    /// The log below this position was durable, according to `meta` or a later record.
     pub durable: LogPosition,
 }
 
-/// Where the first bad byte stands, if any.
+/// The first invalid record.
 struct Bad {
     error: RecordError,
 }
@@ -128,8 +128,7 @@ pub fn scan(
     Ok(scanned)
 }
 
-/// The segment to begin with: the one that holds the byte before `position` if the one that begins there was made
-/// without becoming durable.
+/// The first segment to scan. If the one that starts at `position` never became durable, it is the one before.
 fn first_needed(disk: &dyn Disk, layout: &Layout, starts: &[LogPosition], position: LogPosition) -> io::Result<usize> {
     let first = starts.partition_point(|start| *start <= position).saturating_sub(1);
     if first > 0 && starts[first] == position {
@@ -156,7 +155,7 @@ fn check_segment(
     Ok(header.position == start && (number == 0 || header.first_lsn == index.last_lsn() + 1))
 }
 
-/// Refuses damage; a torn tail passes.
+/// Accepts a torn tail, and rejects corruption.
 fn verdict(
     disk: &dyn Disk,
     layout: &Layout,
@@ -193,7 +192,8 @@ fn verdict(
     }
 }
 
-/// A record begun after the bad one was synced: its lsn, if there is one at or after `offset`.
+/// Searches from `offset` for a record that began after the bad one was synced, which proves corruption. Returns its
+/// LSN.
 fn find_proof(file: &dyn File, offset: u64, bad: LogPosition, lsn: u64) -> io::Result<Option<u64>> {
     let mut block = vec![0; BLOCK_BYTES];
     let mut offset = offset;
@@ -243,7 +243,7 @@ fn header(file: &dyn File) -> io::Result<Result<SegmentHeader, RecordError>> {
     Ok(if read < bytes.len() { Err(RecordError::HeaderChecksum) } else { SegmentHeader::decode(&bytes) })
 }
 
-/// Adds a segment's whole records to the index; what stands behind them if it is not the end of the file.
+/// Adds a segment's complete records to the index. Returns the error for any invalid bytes after them.
 fn segment(file: &dyn File, start: LogPosition, scanned: &mut Scanned) -> io::Result<Option<Bad>> {
     let Scanned { index, durable, .. } = scanned;
     let mut decoder = Decoder::checking();
@@ -280,8 +280,7 @@ fn segment(file: &dyn File, start: LogPosition, scanned: &mut Scanned) -> io::Re
     }
 }
 
-/// Whether nothing but the zeros that are written ahead of the log's end stands from `offset` to the end of the file.
-/// No record begins with a zero.
+/// Whether the file has only preallocated zeros from `offset` on. No record begins with a zero.
 fn zeros_from(file: &dyn File, mut offset: u64) -> io::Result<bool> {
     let mut block = vec![0; BLOCK_BYTES];
     loop {

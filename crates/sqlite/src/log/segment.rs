@@ -9,7 +9,7 @@ pub const SEGMENT_HEADER_BYTES: u64 = 64;
 const MAGIC: [u8; 8] = *b"HWSEGLOG";
 const VERSION: u16 = 1;
 
-/// What a segment says of itself.
+/// A segment's header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SegmentHeader {
     /// The log it belongs to.
@@ -37,7 +37,7 @@ impl SegmentHeader {
 
     /// Reads a header.
     /// # Errors
-    /// `Magic`, `HeaderChecksum` or `Version`; the checksum is judged before the version.
+    /// `Magic`, `HeaderChecksum` or `Version`. The checksum is verified before the version.
     pub fn decode(bytes: &[u8; SEGMENT_HEADER_BYTES as usize]) -> Result<Self, RecordError> {
         if bytes[..8] != MAGIC {
             return Err(RecordError::Magic);

@@ -1,4 +1,4 @@
-//! The two slots.
+//! The `meta` file, which alternates between two slots.
 
 use super::Meta;
 use bytes::Bytes;
@@ -8,7 +8,7 @@ use std::io;
 use std::sync::Arc;
 use thiserror::Error;
 
-/// Bytes of one slot: what a disk writes in one piece, mostly.
+/// The size of one slot. Most disks write this much atomically.
 pub const SLOT_BYTES: usize = 4096;
 
 const MAGIC: [u8; 8] = *b"HWDBMETA";
@@ -23,16 +23,16 @@ const _: () =
 /// Why `meta` cannot be read.
 #[derive(Debug, Error)]
 pub enum MetaError {
-    /// Neither slot is whole.
+    /// Neither slot is intact.
     #[error("both metadata slots are corrupt")]
     Damaged,
-    /// A later program wrote it.
+    /// The format version is unsupported.
     #[error("unsupported format version {0}; upgrade Highwater")]
     Version(u16),
-    /// A whole slot holds what it cannot.
+    /// A slot's checksum is valid, but its contents are not.
     #[error("its checksum is valid but its contents are not: {0}")]
     Content(#[from] DecodeError),
-    /// The system's.
+    /// An I/O error.
     #[error("{0}")]
     Io(#[from] io::Error),
 }
@@ -45,17 +45,17 @@ pub struct MetaFile {
     synced_slot: usize,
     /// Whether a save since then waits for a sync.
     unsynced: bool,
-    /// Whether `synced_slot` is the newest only in the cache, left by a process that died.
+    /// Whether `synced_slot` may be only in the page cache, left by a process that died.
     unsettled: bool,
 }
 
 impl MetaFile {
     /// Fills an empty file, synced.
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     pub fn create(file: Arc<dyn File>, meta: &Meta) -> io::Result<Self> {
         let mut new = Self { file, generation: 0, synced_slot: 1, unsynced: false, unsettled: false };
-        // Written, not only made longer: a save must find its space on a full disk.
+        // Write zeros instead of extending the file, so that a save succeeds on a full disk.
         new.file.write_at(&[0; 2 * SLOT_BYTES], 0)?;
         new.save(meta, true)?;
         Ok(new)
@@ -80,18 +80,17 @@ impl MetaFile {
         Ok((Self { file, generation, synced_slot: slot, unsynced: false, unsettled: true }, meta))
     }
 
-    /// Whether nothing was saved since it was created: its very name may not be durable.
+    /// Whether nothing was saved since creation. Its directory entry may then not be durable.
     #[must_use]
     pub fn is_fresh(&self) -> bool {
         self.generation <= 1
     }
 
-    /// Writes the slot that is not the last synced one, and syncs if asked to.
+    /// Writes the slot other than the last synced one, and syncs if requested.
     ///
-    /// A save without a sync may be lost with the power, together with those unsynced before it, but never takes the
-    /// last synced one with it.
+    /// A power loss may drop unsynced saves, but never the last synced one.
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     pub fn save(&mut self, meta: &Meta, sync: bool) -> io::Result<()> {
         self.settle()?;
         let bytes = write_slot(self.generation + 1, &meta.encode())?;
@@ -103,7 +102,7 @@ impl MetaFile {
 
     /// Makes the last save durable; free if it is.
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     pub fn sync(&mut self) -> io::Result<()> {
         self.settle()?;
         if self.unsynced {

@@ -1,6 +1,6 @@
-//! What a bound database remembers beside its log: whose stream it is, and how far log, file and stream are.
+//! A bound database's metadata: its binding, and the positions of its log, file and stream.
 //!
-//! Two checksummed slots; `docs/formats/commit-log.md` has the bytes.
+//! It is stored in two checksummed slots. See `docs/formats/commit-log.md` for the format.
 
 mod file;
 #[cfg(test)]
@@ -13,7 +13,7 @@ use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};
 use highwater_base::{Digest, Incarnation, Offset};
 
-/// Bytes of a stream's URL: what the path limit of the server, a host and a bucket need, twice over.
+/// The URL length limit: twice what a host, a bucket and the server's longest path need.
 pub const URL_BYTES_MAX: usize = 2_048;
 /// Bytes of a cluster id.
 pub const CLUSTER_ID_BYTES_MAX: usize = 64;
@@ -22,10 +22,10 @@ pub const STOP_TEXT_BYTES_MAX: usize = 512;
 /// Bytes of the database header that the fingerprint holds: from the change counter to the end.
 pub const FINGERPRINT_HEADER_BYTES: usize = 76;
 
-/// How far the database file is: it was synced and holds every record below `position`.
+/// The database file's checkpoint: it is synced and contains every record below `position`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Checkpoint {
-    /// P_db.
+    /// The log position.
     pub position: LogPosition,
     /// The last commit below it.
     pub lsn: u64,
@@ -35,21 +35,21 @@ pub struct Checkpoint {
     pub checksum: u64,
 }
 
-/// How the database file looked when its checkpoint was noted.
+/// The database file's attributes at its checkpoint, used to detect outside writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fingerprint {
     /// Its length in bytes.
     pub length: u64,
     /// Its bytes 24..100.
     pub header: [u8; FINGERPRINT_HEADER_BYTES],
-    /// When it was last changed, where the disk tells.
+    /// Its modification time, if the disk provides one.
     pub modified_ns: Option<u64>,
 }
 
 /// Everything in a slot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Meta {
-    /// Whose stream it is, and the lineage of the log.
+    /// The stream binding, and the lineage of the log.
     pub binding: Binding,
     /// The producer epoch last claimed; 0 for none.
     pub epoch: u64,
@@ -65,9 +65,9 @@ pub struct Meta {
     pub stream_end: Offset,
     /// The batch whose outcome is not known.
     pub in_flight: Option<Seal>,
-    /// How far the database file is.
+    /// The database file's checkpoint.
     pub checkpoint: Checkpoint,
-    /// What bind logged of a populated file lies below; it does not count as backlog.
+    /// The end of the initial image that bind logged. It does not count as backlog.
     pub image_end: LogPosition,
     /// The database file at the checkpoint.
     pub fingerprint: Option<Fingerprint>,
@@ -75,7 +75,7 @@ pub struct Meta {
     pub unsynced: bool,
     /// The machine's boot at which the file was last opened for writing.
     pub boot_id: Option<[u8; 16]>,
-    /// The reset that ended this database's life.
+    /// The reset that stopped this database permanently.
     pub stop: Option<StopReason>,
 }
 
@@ -116,7 +116,7 @@ impl Meta {
         acknowledged.min((self.checkpoint.position, self.checkpoint.lsn))
     }
 
-    /// The position below which the log is durable for certain: a bad record there is damage, not a torn tail.
+    /// The position below which the log is certainly durable. A bad record there is corruption, not a torn tail.
     #[must_use]
     pub fn durable_floor(&self) -> LogPosition {
         let sealed = self.in_flight.map_or(LogPosition::default(), |seal| seal.to);

@@ -1,4 +1,4 @@
-//! Sending what an earlier process left pending.
+//! Sends the commits that an earlier process left pending.
 
 use crate::engine::{Engine, Layout, OpenError};
 use crate::replicator::connect::Remote;
@@ -33,7 +33,7 @@ pub struct Pushed {
 pub struct PushProgress {
     /// Bytes that are still pending.
     pub pending_bytes: u64,
-    /// What keeps them from getting through, if anything does.
+    /// The replicator's status, including any error.
     pub replication: Snapshot,
 }
 
@@ -46,7 +46,7 @@ pub enum PushError {
     /// Its stream cannot be addressed.
     #[error(transparent)]
     Stream(#[from] StreamError),
-    /// The time was over, or the database stopped.
+    /// The push timed out, or the database stopped.
     #[error(transparent)]
     Synced(#[from] SyncedError),
     /// The stream ends before what it acknowledged.
@@ -65,7 +65,7 @@ pub enum PushError {
         /// Where it ended when it acknowledged the last commit.
         acknowledged: u64,
     },
-    /// The stream is another one, or has another history.
+    /// The stream was recreated, or its server was restored.
     #[error(
         "recreated: {url} was recreated or its server was restored; keep {path} and its -highwater directory, \
          compare with `highwater db verify`, and see docs/databases/troubleshooting.md"
@@ -92,9 +92,10 @@ impl PushError {
     }
 }
 
-/// Opens the database at `path`, claims its stream, sends what is pending, and waits until the stream holds all of it.
+/// Opens the database at `path`, claims its stream, and waits until all pending commits are replicated.
 ///
-/// With nothing pending it claims nothing and fences nobody, but asks the stream whether it holds what it acknowledged.
+/// With nothing pending, it does not claim and so fences no other owner. It only checks that the stream still has what
+/// it acknowledged.
 /// # Errors
 /// See [`PushError`].
 pub fn push(
@@ -208,7 +209,7 @@ fn push_open(
     }
 }
 
-/// Whether other bytes follow in the stream what it acknowledged; an error if it does not hold that.
+/// Whether the stream has other bytes after what it acknowledged. Fails if acknowledged bytes are missing.
 fn held(engine: &Engine, client: ConnectOptions, deadline: Option<Instant>) -> Result<bool, PushError> {
     let (binding, acknowledged) = (engine.binding(), engine.progress().stream_end);
     let (path, url) = (engine.layout().database.display().to_string(), binding.url);

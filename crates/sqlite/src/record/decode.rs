@@ -1,4 +1,4 @@
-//! From record bytes to pages, whatever pieces the bytes come in.
+//! A streaming decoder for commit records.
 
 use super::{CHECKSUM_BYTES, CHUNK_HEAD_BYTES, HEADER_BYTES, Header, TRAILER_BYTES, TRAILER_MAGIC, lock_page};
 use crate::engine::types::PageNumber;
@@ -17,10 +17,10 @@ pub enum RecordError {
     /// The header is damaged.
     #[error("the record header is corrupt")]
     HeaderChecksum,
-    /// A later program wrote the record.
+    /// The format version is unsupported.
     #[error("the record has unsupported format version {0}")]
     Version(u16),
-    /// A field holds what it cannot.
+    /// A field has an invalid value.
     #[error("invalid value in record field {0}")]
     Field(&'static str),
     /// A chunk of pages is damaged.
@@ -71,8 +71,8 @@ enum Expect {
     Trailer,
 }
 
-/// Reads records from bytes that arrive in any pieces. Holds one chunk; checks every cap before it allocates and every
-/// checksum before it uses what is under it.
+/// Decodes records from arbitrary chunks of bytes, buffering one page chunk. Checks each size limit before allocating,
+/// and each checksum before using the data.
 pub struct Decoder {
     decompressor: Option<Decompressor<'static>>,
     expect: Expect,
@@ -85,7 +85,7 @@ pub struct Decoder {
     page_last: PageNumber,
     checksum: u32,
     length: u64,
-    /// The last event lies in `buffer` and the next call drops it.
+    /// `buffer` holds the last event, and the next call clears it.
     done: bool,
 }
 
@@ -143,9 +143,9 @@ impl Decoder {
         self.expect = Expect::Header;
     }
 
-    /// Takes bytes off the front of `input` up to the next event; `None` once all are taken.
+    /// Consumes `input` up to the next event. Returns `None` once it is exhausted.
     /// # Errors
-    /// See [`RecordError`]; the decoder is of no use afterwards unless it is reset.
+    /// See [`RecordError`]. The decoder must then be reset before further use.
     pub fn next(&mut self, input: &mut &[u8]) -> Result<Option<Event<'_>>, RecordError> {
         loop {
             if std::mem::take(&mut self.done) {
@@ -278,7 +278,7 @@ pub(crate) fn trailer_checksum(trailer: &[u8]) -> Option<u64> {
     (trailer.len() == TRAILER_BYTES && trailer[..4] == TRAILER_MAGIC).then(|| field_u64(trailer, 4))
 }
 
-/// The little-endian number at `offset`, which lies within `bytes` by the caller's length check.
+/// The little-endian number at `offset`. The caller has checked the length.
 pub(super) fn field_u32(bytes: &[u8], offset: usize) -> u32 {
     let mut field = [0; 4];
     field.copy_from_slice(&bytes[offset..offset + 4]);

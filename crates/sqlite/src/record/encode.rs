@@ -1,4 +1,4 @@
-//! From pages to record bytes, a chunk at a time.
+//! A streaming encoder for commit records.
 
 use super::{
     CHUNK_BYTES_MAX, COMPRESSION_LEVEL, FAST_LEVEL, FAST_PAGES_MAX, Header, TRAILER_MAGIC, lock_page, page_hash,
@@ -22,7 +22,7 @@ const IDLE_MAX: usize = 4;
 
 static IDLE: Mutex<Vec<Encoder>> = Mutex::new(Vec::new());
 
-/// Makes records, one after another. Holds one chunk raw, one compressed, and the bytes of a small record.
+/// Encodes records one after another. Buffers one raw chunk, one compressed chunk, and the output of a small record.
 pub struct Encoder {
     compressor: Compressor<'static>,
     header: Header,
@@ -40,7 +40,7 @@ impl Encoder {
     /// # Errors
     /// `OutOfMemory`-like errors of the compressor.
     pub fn take() -> io::Result<Self> {
-        // Never waited for: in a forked child the one who held the lock may not exist.
+        // Never block: in a forked child, the thread that held the lock does not exist.
         let idle = IDLE.try_lock().ok().and_then(|mut idle| idle.pop());
         idle.map_or_else(Self::new, Ok)
     }
@@ -86,11 +86,11 @@ impl Encoder {
         self.put_uncovered(checksum);
     }
 
-    /// Adds the page `number`, whose image `fill` writes into the buffer it is given; answers the page's hash.
+    /// Adds page `number`, whose image `fill` writes into the given buffer, and returns its hash.
     ///
-    /// Pages come in ascending order, at most as many as the header says, none past its end.
+    /// Pages must be in ascending order, and within the header's page count and database size.
     /// # Errors
-    /// Those of `fill` and of the sink; the record is then void.
+    /// Those of `fill` and of the sink. The record is then invalid.
     pub fn page(
         &mut self,
         number: PageNumber,
@@ -109,10 +109,9 @@ impl Encoder {
         Ok(hash)
     }
 
-    /// Ends the record with the database checksum after it, and hands its last bytes to the sink; answers the
-    /// record's length.
+    /// Ends the record with the database checksum, flushes it to the sink, and returns its length.
     /// # Errors
-    /// Those of the sink; `InvalidInput` if the header announced another number of pages.
+    /// Those of the sink; `InvalidInput` if the page count differs from the header's.
     pub fn finish(&mut self, database_checksum: u64, sink: Sink<'_>) -> io::Result<u64> {
         if self.pages != self.header.page_count {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "a record's pages do not match its header"));

@@ -95,7 +95,7 @@ impl Header {
 
     /// Reads a header.
     /// # Errors
-    /// `Magic`, `HeaderChecksum`, `Version` or `Field`; the checksum is judged before the version.
+    /// `Magic`, `HeaderChecksum`, `Version` or `Field`. The checksum is verified before the version.
     pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Self, RecordError> {
         if bytes[..4] != MAGIC {
             return Err(RecordError::Magic);

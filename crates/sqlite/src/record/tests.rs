@@ -106,7 +106,7 @@ proptest! {
         prop_assert!(!matches!(decode(&bytes, 100), Ok(commits) if !commits.is_empty()));
     }
 
-    /// Behind a valid header anything may follow: no cap may be passed and no panic reached.
+    /// Arbitrary bytes after a valid header must not exceed a size limit or cause a panic.
     #[test]
     fn random_chunks_behind_a_valid_header_are_refused(
         bytes in proptest::collection::vec(any::<u8>(), 24..4000), pages in 0u32..10, small in any::<bool>(),
@@ -147,9 +147,8 @@ fn every_prefix_is_not_whole() {
     }
 }
 
-/// A chunk of one attempt and one of another have valid checksums of their own; the trailer covers them together.
-/// A batch ended within the 48 bytes of a record's header, and the next batch went on there. A restore still counted
-/// the bytes of the record before, took the place for another one, and called a sound stream damaged.
+/// A batch may end inside a record's header. The byte count must restart at that record, or a restore would report an
+/// intact stream as corrupt.
 #[test]
 fn the_bytes_of_a_record_are_counted_from_its_own_start() {
     let record = encode(&sample());

@@ -11,12 +11,12 @@ use highwater_disk::Disk;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Binds the database at `path`, making it if it does not exist, to the stream at `url`, making that too.
+/// Binds the database at `path` to the stream at `url`, creating either if it is missing.
 ///
-/// The stream must be empty: a database that it already holds is continued by a restore, never by another file. A file
-/// that is bound already needs no network: binding it to the same stream again is done at once.
+/// The stream must be empty; use a restore to continue an existing one. Binding a file to the stream that it is already
+/// bound to returns at once, without network access.
 /// # Errors
-/// See [`StreamError`]; the file is then as it was.
+/// See [`StreamError`]. The file is unchanged.
 pub fn bind(
     disk: &Arc<dyn Disk>,
     path: &Path,
@@ -40,7 +40,7 @@ pub fn bind_with(
     progress: BindProgress<'_>,
 ) -> Result<Bound, StreamError> {
     let nodes = client.nodes.clone();
-    // What is bound already is not asked about over the network: a program may bind each time it starts.
+    // Skip the network if the file is already bound, since a program may bind at every start.
     if let Some(bound) = bind::bound_to(disk.as_ref(), path)? {
         if bound.url == StreamUrl::parse(url)?.as_str() {
             if let Some(nodes) = &nodes {

@@ -1,4 +1,4 @@
-//! What binding, restoring and verifying ask of a stream, by name and with patience.
+//! The requests that bind, restore and verify send to a stream, with retries.
 
 use super::errors::StreamError;
 use crate::batch::{CONTENT_TYPE, Opening, opening};
@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Attempts of one request before a command gives up. With waits that double from 100 ms to 2 s this rides out a
-/// leader's change, and tells within half a minute that a server is down.
+/// Attempts per request. With a backoff from 100 ms to 2 s, this outlasts a leader change and reports a dead server
+/// within half a minute.
 const ATTEMPTS_MAX: u32 = 12;
 
 /// A stream that a command talks to.
@@ -20,11 +20,11 @@ const ATTEMPTS_MAX: u32 = 12;
 pub(crate) struct Remote {
     pub(crate) stream: Stream,
     attempts_max: u32,
-    /// When patience ends before the attempts do.
+    /// The time after which no further attempt is made.
     deadline: Option<Instant>,
 }
 
-/// A stream's head, and who answered.
+/// A stream's metadata, and the identity of the server.
 pub(crate) struct Found {
     pub(crate) identity: Identity,
     pub(crate) head: Head,
@@ -36,7 +36,7 @@ impl Remote {
         Ok(Self { stream: Stream::new(Arc::new(client.connect()?), url), attempts_max: ATTEMPTS_MAX, deadline: None })
     }
 
-    /// The same, which does not try again after a time.
+    /// Sets the deadline for retries.
     pub(crate) fn until(self, deadline: Option<Instant>) -> Self {
         Self { deadline, ..self }
     }
@@ -50,7 +50,7 @@ impl Remote {
         self.stream.client().server_time()
     }
 
-    /// The stream's head; `None` if our server answers that there is no such stream.
+    /// The stream's metadata; `None` if our server reports that it does not exist.
     pub(crate) fn look(&self) -> Result<Option<Found>, StreamError> {
         let mut identity = None;
         let answer = self.patiently(|| {
@@ -73,7 +73,7 @@ impl Remote {
         Ok(answer.done().map(|head| Found { identity, head }))
     }
 
-    /// The stream's head, the stream being made if there is none.
+    /// The stream's metadata. Creates the stream if it is missing.
     pub(crate) fn look_or_create(&self) -> Result<Found, StreamError> {
         if let Some(found) = self.look()? {
             return Ok(found);
@@ -85,7 +85,7 @@ impl Remote {
         self.look()?.ok_or_else(|| StreamError::NotFound { url: self.url() })
     }
 
-    /// Whether a database of ours lies in the stream; an error if anything else does.
+    /// Whether the stream holds a database. Fails if it holds anything else.
     pub(crate) fn holds_database(&self, head: &Head) -> Result<bool, StreamError> {
         if !head.content_type.is_empty() && head.content_type != CONTENT_TYPE {
             let found = format!("a stream of the content type {}", head.content_type);
@@ -133,7 +133,7 @@ impl Remote {
         }
     }
 
-    /// What a database that is bound here remembers.
+    /// The binding for a database on this stream.
     pub(crate) fn bound(&self, found: &Found, end: Offset) -> BoundStream {
         BoundStream {
             url: self.url(),
@@ -144,7 +144,7 @@ impl Remote {
         }
     }
 
-    /// Repeats a request that changes nothing when it is repeated, as long as its answer says that waiting may help.
+    /// Retries an idempotent request while its error is temporary.
     pub(crate) fn patiently<T>(&self, mut attempt: impl FnMut() -> Answer<T>) -> Result<Answer<T>, StreamError> {
         let mut random = SystemRandom;
         for attempts in 1.. {

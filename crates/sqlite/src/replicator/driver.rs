@@ -31,9 +31,9 @@ const LOCAL_RETRY_MS: u64 = 1_000;
 const POLL_MS: u64 = 500;
 /// The same while another process holds the lock.
 const TAKEOVER_MS: u64 = 25;
-/// Wait after a commit, so that the append can serve as the round trip of a `synced()` that follows it.
+/// Delay after a commit, so that the append can serve as the round trip of a `synced()` that follows it.
 const LINGER_MS: u64 = 2;
-/// Time between appends that nobody waits for. Each costs three syncs, which compete with commits.
+/// Time between appends while no caller waits. Each costs three syncs, which compete with commits.
 const INTERVAL_MS: u64 = 25;
 /// Pending bytes that are sent without waiting.
 const EAGER_BYTES: u64 = 2 << 20;

@@ -1,4 +1,4 @@
-//! What the replicator's callers are told.
+//! The replicator's errors.
 
 use crate::bind::BindError;
 use crate::engine::StopReason;
@@ -8,7 +8,7 @@ use thiserror::Error;
 /// Why `synced()` did not resolve. Commits go on replicating in every case but a stop.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum SyncedError {
-    /// The signal fired.
+    /// The wait timed out.
     #[error(
         "synced_timeout: {commits} {} not acknowledged after {waited_ms} ms; replication continues{}",
         if *.commits == 1 { "commit" } else { "commits" },
@@ -19,7 +19,7 @@ pub enum SyncedError {
         commits: u64,
         /// Milliseconds waited.
         waited_ms: u64,
-        /// What keeps them from getting through, as the status page names it with what came back last; empty if nothing is known.
+        /// The status page's condition and last error; empty if unknown.
         trouble: String,
     },
     /// The database stopped: it was fenced, or its stream is no longer the one it knew.
@@ -32,7 +32,7 @@ pub enum SyncedError {
     Forked,
 }
 
-/// What follows a message about commits that do not get through.
+/// The suffix that adds the cause to a timeout message.
 pub(crate) fn because(trouble: &str) -> String {
     if trouble.is_empty() { String::new() } else { format!(" ({trouble})") }
 }
@@ -52,13 +52,13 @@ impl SyncedError {
 /// Why a stream cannot be used for a database. The message says what to do.
 #[derive(Debug, Error)]
 pub enum StreamError {
-    /// The address is none.
+    /// The URL is invalid.
     #[error("url: {0}")]
     Url(#[from] UrlError),
     /// The certificates cannot be used.
     #[error("ca_file: {0}")]
     Setup(#[from] SetupError),
-    /// Nothing of ours answers at the address.
+    /// The address does not belong to a Highwater server.
     #[error(
         "no_server_identity: {url} is not a Highwater server ({found}); check the URL, and that no proxy removes \
          headers"
@@ -69,7 +69,7 @@ pub enum StreamError {
         /// What came back.
         found: String,
     },
-    /// Another release line answers.
+    /// The server uses another protocol version.
     #[error("protocol_mismatch: {url} uses protocol {found}, but this client uses {expected}; use matching releases")]
     ProtocolMismatch {
         /// The address.
@@ -125,17 +125,17 @@ pub enum StreamError {
         /// Its first byte.
         retained: u64,
     },
-    /// The server, or something before it, refused.
+    /// The server or a proxy rejected the request.
     #[error("{code}: {url} answered {found}")]
     Refused {
         /// The condition, as the status page would name it.
         code: &'static str,
         /// The address.
         url: String,
-        /// What it answered.
+        /// The response.
         found: String,
     },
-    /// No answer.
+    /// There was no response.
     #[error("unreachable: no response from {url} ({found})")]
     Unreachable {
         /// The address.
@@ -159,7 +159,7 @@ pub enum StreamError {
         /// The address.
         url: String,
     },
-    /// The local files' part.
+    /// An error in the local files.
     #[error(transparent)]
     Files(#[from] BindError),
     /// The stream ends before the requested commit.

@@ -1,7 +1,7 @@
-//! Replication: how logged commits reach the database's stream, and what `synced()` waits for.
+//! Replicates logged commits to the database's stream, and implements `synced()`.
 //!
-//! [`machine`] decides; [`Replication`] carries out, on a few threads that all databases of the process share; [`bind`]
-//! ties a file to a stream in the first place.
+//! [`machine`] makes the decisions. [`Replication`] performs them, on a thread pool that all databases of the process
+//! share. [`bind`] attaches a file to a stream.
 
 mod bind;
 pub(crate) mod connect;

@@ -1,4 +1,4 @@
-//! Carrying out one request: from the log's bytes to the wire.
+//! Performs one request: builds its body from the log and sends it.
 
 use super::machine::{LogView, Reply, Request, Sealed};
 use crate::batch::{CONTENT_TYPE, PRODUCER_ID, encode_claim, encode_data_header};
@@ -7,7 +7,7 @@ use highwater_base::{Digest, Incarnation, Offset};
 use highwater_client::{Append, From, Key, Read, Stream, TokenId};
 use std::io;
 
-/// Bytes asked for to see whose stream it is: a claim has fewer.
+/// Bytes read to identify a stream; more than a claim's length.
 const OPENING_BYTES: u64 = 4 << 10;
 
 impl LogView for Engine {
@@ -62,9 +62,9 @@ pub(super) struct Performer {
 }
 
 impl Performer {
-    /// What a request's body is, and everything that must be in the files before it is sent.
+    /// Builds a request's body, and saves what must be durable before it is sent.
     /// # Errors
-    /// Those of the files; nothing may be sent then.
+    /// Any I/O error. The request must then not be sent.
     pub(super) fn prepare(&self, request: &Request, engine: &Engine) -> io::Result<Body> {
         match request {
             Request::Claim(claim) => {
@@ -102,7 +102,7 @@ impl Performer {
         }
     }
 
-    /// Before the first byte of a new batch leaves, its seal is durable, and so are the log's bytes in it.
+    /// Makes a new batch's log bytes and in-flight record durable before it is sent.
     fn write_down(
         &self,
         sealed: &Sealed,

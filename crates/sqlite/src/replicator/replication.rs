@@ -25,7 +25,7 @@ const THREAD_RETRY: Duration = Duration::from_millis(100);
 pub struct Replication {
     driver: Arc<Driver>,
     process: u32,
-    /// Tells this attachment's sync points from those of an earlier one.
+    /// Distinguishes this attachment's sync points from those of an earlier one.
     nonce: u32,
     /// Callers in this process that wait for a sync point.
     waiting: AtomicUsize,
@@ -106,12 +106,12 @@ impl Replication {
         Report::load(&self.driver.engine.shared).trouble()
     }
 
-    /// Waits until the stream holds every commit logged before the call, and a round trip that started after the call
-    /// proved that nothing was written after this process's own commits.
+    /// Waits until the stream has every commit logged before the call. It also waits for a round trip, started after
+    /// the call, that proves that no other writer has followed.
     ///
-    /// Never fails for the network's sake. Without a timeout it waits for as long as it takes.
+    /// Network errors are retried. Without a timeout, it waits indefinitely.
     /// # Errors
-    /// `Timeout` when the time is over; `Stopped` on a reset; `Forked` in a child process.
+    /// `Timeout`; `Stopped` after a reset; `Forked` in a child process.
     pub fn synced(&self, timeout: Option<Duration>) -> Result<(), SyncedError> {
         self.wait(self.sync_point()?, timeout)
     }
@@ -192,8 +192,8 @@ impl Replication {
         }
     }
 
-    /// Waits at most so long for the commits made so far; whether they were sent. Returns early where waiting is pointless:
-    /// nothing was written since the start, the database stopped, or the next attempt comes later than that.
+    /// Waits up to `at_most` for the current commits to replicate, and returns whether they did. Returns early if
+    /// nothing was written since the start, the database has stopped, or the next retry is after the timeout.
     #[must_use]
     pub fn drain(&self, at_most: Duration) -> bool {
         if self.is_forked() {

@@ -382,8 +382,7 @@ fn status_has_the_names_that_are_promised() {
     database.engine.close();
 }
 
-/// The disk fails for good while an acknowledgement is written down. Whoever waits without a timeout is told at once.
-/// The status once showed the stop of which the replicator knew, and a commit that came right then was still taken.
+/// A database that is shown as stopped must already reject commits.
 #[test]
 fn a_database_that_is_shown_as_stopped_takes_nothing_any_more() {
     let (server, disk) = (TestServer::start(), disk());

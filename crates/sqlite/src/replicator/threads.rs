@@ -23,11 +23,11 @@ pub(super) enum Next {
     Again,
     /// A turn at this time, unless one is asked for earlier.
     At(Instant),
-    /// Nothing until somebody asks.
+    /// No turn until it is woken.
     Idle,
 }
 
-/// Something that takes turns on the pool's threads; never two turns at once.
+/// A task for the pool. Its turns never overlap.
 pub(super) trait Task: Send + Sync + 'static {
     /// Takes a turn. Does not panic.
     fn turn(&self) -> Next;
@@ -35,11 +35,11 @@ pub(super) trait Task: Send + Sync + 'static {
     fn is_bulk(&self) -> bool {
         false
     }
-    /// The task's place in the pool's books.
+    /// The task's scheduling state.
     fn schedule(&self) -> &Schedule;
 }
 
-/// A task's place in the pool's books; guarded by the pool's lock.
+/// A task's scheduling state, guarded by the pool's lock.
 #[derive(Debug, Default)]
 pub(super) struct Schedule(Mutex<Standing>);
 
@@ -78,13 +78,13 @@ struct State {
     threads: usize,
     /// Threads that wait.
     waiting: usize,
-    /// One of them waits for the first timer rather than for work alone.
+    /// Whether a waiting thread is watching the earliest timer.
     minded: bool,
 }
 
 impl Pool {
-    /// The pool of this process. A child of `fork()` has its own: of its parent's it inherited the memory, but neither
-    /// the threads nor whoever was to release the locks.
+    /// The pool of this process. A child of `fork()` creates its own, because it inherits neither the parent's threads
+    /// nor the holders of its locks.
     pub(super) fn shared() -> &'static Pool {
         static SHARED: AtomicPtr<Pool> = AtomicPtr::new(std::ptr::null_mut());
         loop {
@@ -153,7 +153,7 @@ impl Pool {
 
     fn spawn(&'static self, state: &mut State) {
         let spawned = threads::spawn("highwater-send", || self.work());
-        // Without a thread the task stays queued, and the next wake, or whoever waits for the task, tries again.
+        // If no thread starts, the task stays queued. The next wake, or a caller that waits for it, tries again.
         state.threads += usize::from(spawned.is_ok());
     }
 
@@ -191,7 +191,7 @@ impl Pool {
                 standing.queued = false;
                 standing.running = true;
                 drop(standing);
-                // This thread may have been minding the timers, and its request may block.
+                // This thread may have been watching the timers, and its request may block.
                 if !state.minded && !state.timers.is_empty() {
                     if state.waiting > 0 {
                         self.changed.notify_one();
@@ -201,7 +201,7 @@ impl Pool {
                 }
                 return (state, Some(task));
             }
-            // One thread minds the timers; the others end when they have been idle for a while.
+            // One thread watches the timers. The others exit after being idle for a while.
             let first = state.timers.keys().next().map(|&(at, _)| at).filter(|_| !state.minded);
             let wait = first.map_or(THREAD_IDLE, |at| at.saturating_duration_since(Instant::now()));
             state.waiting += 1;
@@ -240,7 +240,7 @@ impl Pool {
                 let timer = (at, state.timers_made);
                 standing.timer = Some(timer);
                 state.timers.insert(timer, Arc::downgrade(task));
-                // Whoever minds the timers may be waiting for a later one, and nobody may be minding them yet.
+                // The watching thread may be waiting for a later timer, or there may be none yet.
                 if !state.minded || state.timers.keys().next() == Some(&timer) {
                     self.changed.notify_all();
                 }
@@ -399,7 +399,7 @@ mod tests {
         for task in &tasks {
             eventually("three timers and the first turn", || task.turns.load(Ordering::SeqCst) >= 4);
         }
-        // Far less than an idle thread waits: somebody always minds the next timer.
+        // Well below the idle timeout, which shows that a thread always watches the next timer.
         assert!(started.elapsed() < THREAD_IDLE / 2, "{:?}", started.elapsed());
         assert!(Pool::shared().lock().threads <= THREADS_MAX);
     }

@@ -41,14 +41,13 @@ pub struct Restored {
     pub incomplete: bool,
 }
 
-/// Brings the database that the stream at `url` holds to `path`, where nothing lies, bound to that stream.
+/// Restores the database in the stream at `url` to the unused `path`, and binds it to that stream.
 ///
-/// Starts from the snapshot, if there is one.
-/// Every whole commit is applied and checked in order; a commit whose parts are not all there is left out. Nothing lies
-/// at `path` until everything is in place. The database that results claims the stream anew with its first write: an
-/// owner that is still alive is fenced then, not now.
+/// Starts from the snapshot, if there is one, then verifies and applies every complete commit in order. Nothing appears
+/// at `path` until the restore is complete. The database claims the stream at its first write, and only then fences a
+/// running owner.
 /// # Errors
-/// See [`StreamError`]; nothing lies at `path` then.
+/// See [`StreamError`]. Nothing is left at `path`.
 pub fn restore(
     disk: &Arc<dyn Disk>,
     url: &str,

@@ -12,7 +12,7 @@ use std::io;
 
 /// Call it before `meta` records the reader's position.
 /// # Errors
-/// The system's.
+/// Any I/O error.
 pub fn save(disk: &dyn Disk, layout: &Layout, reader: &StreamReader) -> io::Result<()> {
     if !reader.is_inside_commit() {
         return Ok(());

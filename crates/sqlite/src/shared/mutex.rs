@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// How often a waiter checks that the holder is alive.
 const POLL: Duration = Duration::from_millis(10);
-/// Set when somebody waits. The other bits are the holder's ID.
+/// Set when a thread waits. The other bits are the holder's ID.
 const CONTENDED: u64 = 1;
 
 /// In the order in which they may be taken.

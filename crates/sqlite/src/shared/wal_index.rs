@@ -50,9 +50,9 @@ impl Default for Index {
 }
 
 impl Index {
-    /// The address of region `number`, made of zeros if there is none and `extend` says so; null without.
+    /// The address of region `number`. A missing region is created as zeros if `extend` is set, and is null otherwise.
     /// # Errors
-    /// `SQLITE_IOERR_SHMMAP` for a size or number SQLite never asks for.
+    /// `SQLITE_IOERR_SHMMAP` for a size or number that SQLite never uses.
     pub fn map(&self, number: usize, bytes: usize, extend: bool) -> Result<*mut AtomicU32, c_int> {
         if bytes != REGION_BYTES || number >= REGIONS_MAX {
             return Err(code::IOERR_SHMMAP);

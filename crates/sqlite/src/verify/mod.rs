@@ -16,7 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 use thiserror::Error;
 
-/// Pages that differ of which the numbers are reported.
+/// Limit on the differing pages that are listed.
 const DIFFERENT_MAX: usize = 20;
 
 /// Bytes compared at once.
@@ -27,7 +27,7 @@ const COMPARE_BYTES: usize = 1 << 20;
 pub struct Verified {
     /// The last commit that the stream acknowledged; the comparison is made there.
     pub acknowledged_lsn: u64,
-    /// The last commit of the local database, whose pending commits were laid over the stream's.
+    /// The last local commit. Pending commits were applied on top of the stream's.
     pub lsn: u64,
     /// Pages compared.
     pub pages: u64,
@@ -35,8 +35,8 @@ pub struct Verified {
     pub different: u64,
     /// The first of them.
     pub different_pages: Vec<u32>,
-    /// The database had stopped: its file, with every commit that was made here, was compared with all that the stream holds
-    /// now, of which both numbers above are the last commit.
+    /// Set if the database had stopped. Its file was then compared with the whole current stream, and both LSNs above
+    /// are the stream's last commit.
     pub stopped: Option<Stopped>,
 }
 
@@ -76,7 +76,7 @@ pub enum VerifyError {
         /// Commits that were acknowledged.
         acknowledged: u64,
     },
-    /// The system's.
+    /// An I/O error.
     #[error("{0}")]
     Io(#[from] io::Error),
 }
@@ -95,13 +95,13 @@ impl VerifyError {
     }
 }
 
-/// Replays the stream at `url` beside the database at `path`, up to the last commit that it acknowledged, lays the pending
-/// commits over that, and compares the result with the database page by page.
+/// Replays the stream at `url` up to the last acknowledged commit, applies the pending commits, and compares the result
+/// with the database at `path` page by page.
 ///
-/// The database must be checkpointed and must not be written meanwhile; nothing is claimed or sent. It needs as
-/// much space again as the database has. A database that stopped is compared with all that the stream holds.
+/// The database must be checkpointed, and must not be written meanwhile. Nothing is claimed or sent. The replay needs
+/// as much free space as the database's size. A stopped database is compared with the whole stream.
 /// # Errors
-/// See [`VerifyError`]. Pages that differ are no error but a finding.
+/// See [`VerifyError`]. Differing pages are a result, not an error.
 pub fn verify(
     disk: &Arc<dyn Disk>,
     path: &Path,
@@ -201,7 +201,7 @@ fn compare(
     Ok(Verified { acknowledged_lsn, lsn, pages, different, different_pages, stopped: None })
 }
 
-/// Lays the commits that the stream does not hold yet over those that it does.
+/// Applies the unreplicated commits on top of the stream's.
 fn overlay(engine: &Engine, local: crate::engine::Progress, restoring: &mut Restoring) -> io::Result<()> {
     let mut at = engine.record_start(local.acknowledged).unwrap_or(local.acknowledged);
     while at < local.confirmed_end {
@@ -241,7 +241,7 @@ fn differences(one: &dyn File, other: &dyn File, page_bytes: u64) -> io::Result<
     Ok((length.div_ceil(page_bytes), different, numbers))
 }
 
-/// Reads as much as there is, and zeros behind it.
+/// Reads what the file has, and fills the rest with zeros.
 fn fill(file: &dyn File, buffer: &mut [u8], at: u64) -> io::Result<usize> {
     let mut found = 0;
     while found < buffer.len() {
@@ -254,7 +254,7 @@ fn fill(file: &dyn File, buffer: &mut [u8], at: u64) -> io::Result<usize> {
     Ok(found)
 }
 
-/// Removes what a comparison laid down.
+/// Removes a comparison's temporary files.
 fn clear(disk: &dyn Disk, beside: &Path) -> io::Result<()> {
     let layout = Layout::of(beside);
     for folder in [&layout.log, &layout.folder] {

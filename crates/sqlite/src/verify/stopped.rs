@@ -1,7 +1,7 @@
-//! Comparing a database that stopped with whatever its stream holds now.
+//! Compares a stopped database with the current contents of its stream.
 //!
-//! Which commits the stream still has, nobody can tell from here: it may be an older copy or another stream. So all of it is
-//! replayed and laid beside the file, which holds every commit that was made here.
+//! The stream may have been rolled back or replaced, so it is unknown which commits it has. All of it is replayed and
+//! compared with the file, which contains every local commit.
 
 use super::{Stopped, Verified, VerifyError, clear, differences, fill};
 use crate::batch::Until;

@@ -13,7 +13,7 @@ use thiserror::Error;
 pub use crate::engine::wal::{FRAME_HEADER_BYTES, HEADER_BYTES};
 /// Where SQLite's lock bytes lie; the page around them holds nothing.
 const LOCK_BYTES_OFFSET: u32 = 0x4000_0000;
-/// Confirmed commits of which positions are kept before those that are in the database file are dropped: 16 KiB.
+/// Commit positions kept before those already in the database file are dropped: 16 KiB.
 const POSITIONS_KEPT: usize = 1_024;
 
 /// A write to the `-wal` that SQLite does not make in the course of a captured transaction.
@@ -22,7 +22,7 @@ pub enum Unexpected {
     /// The writer's slot is not held: `locking_mode=EXCLUSIVE` does without it.
     #[error("a write to the -wal outside of a transaction; PRAGMA locking_mode=EXCLUSIVE is not supported")]
     NoTransaction,
-    /// Neither a header nor a page, or not at its place.
+    /// The write is not an aligned frame header or page.
     #[error("a write of {length} bytes at {offset} of the -wal is neither a frame's header nor its page")]
     Shape {
         /// Where.
@@ -93,7 +93,7 @@ struct Transaction {
     logged: Option<Logged>,
 }
 
-/// The frames of the `-wal` and the running write transaction. There is one of each, whatever the connections.
+/// The frames of the `-wal` and the running write transaction, shared by all connections.
 #[derive(Debug)]
 pub struct Capture {
     page_size: u32,
@@ -120,7 +120,7 @@ impl Capture {
         if published as usize > self.frames.len() {
             return Err(Unexpected::Lost { published, captured: self.frames.len() });
         }
-        // What lies behind was rolled back, and is written over from here on.
+        // Later frames were rolled back, and will be overwritten.
         self.frames.truncate(published as usize);
         self.transaction =
             Some(Transaction { connection, base: published, announced: None, page_ahead: false, logged: None });
@@ -247,7 +247,7 @@ impl Capture {
         self.transaction.as_ref().and_then(|running| running.logged)
     }
 
-    /// The running transaction ends and its record stands; `backfilled` frames are in the database file.
+    /// Ends the running transaction as committed. `backfilled` frames are in the database file.
     pub fn confirm(&mut self, logged: Logged, backfilled: u32) {
         self.transaction = None;
         self.frames.truncate(logged.commit.frame as usize);
@@ -278,7 +278,7 @@ impl Capture {
         self.backfilled = end;
     }
 
-    /// The first `frames` frames are in the database file: up to where that covers the log.
+    /// Records that the first `frames` frames are in the database file. Returns the log position that they cover.
     pub fn backfill(&mut self, frames: u32) -> LogPosition {
         let below = self.positions.partition_point(|(frame, _)| *frame <= frames);
         if let Some((_, end)) = below.checked_sub(1).and_then(|last| self.positions.get(last)) {
@@ -293,7 +293,7 @@ impl Capture {
         u32::try_from(self.frames.len()).unwrap_or(u32::MAX)
     }
 
-    /// Where a frame begins in the `-wal`; its page lies [`FRAME_HEADER_BYTES`] behind.
+    /// The offset of a frame in the `-wal`. Its page follows after [`FRAME_HEADER_BYTES`].
     #[must_use]
     pub fn frame_offset(&self, frame: u32) -> u64 {
         frame_offset(frame, self.page_size)

@@ -24,10 +24,10 @@ use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How long a writer waits while a checkpoint catches up with a `-wal` that grew past all bounds.
+/// How long a writer waits while a checkpoint catches up with an oversized `-wal`.
 const HOLD: Duration = Duration::from_secs(2);
 
-/// What a child is told about the databases that its parent had open.
+/// The error for a connection that a forked child inherited.
 const FORKED: &str = "forked: this connection was inherited from the parent process; open a new one after the fork";
 
 /// A larger `-wal` is truncated when the last connection closes. A smaller one is reused.
@@ -51,7 +51,7 @@ pub struct Database {
     next_connection: AtomicU64,
     /// The address of each open connection's file name, by which its `-wal` finds it.
     names: Mutex<BTreeMap<ConnectionId, usize>>,
-    /// The writer's `PRAGMA synchronous`, as the engine was told last.
+    /// The writer's `PRAGMA synchronous` level, as last passed to the engine.
     synchronous: Mutex<Synchronous>,
 
     /// A read-write connection has been open since the last time there was no connection.
@@ -161,16 +161,16 @@ impl Database {
         self.generation == generation()
     }
 
-    /// Asked before the engine is, whose locks nobody may be left to release in a child.
+    /// Call this before using the engine, whose locks may never be released in a forked child.
     /// # Errors
     /// `SQLITE_IOERR` in a process that only inherited the database.
     pub fn ours(&self) -> Result<(), Failure> {
         if self.is_ours() { Ok(()) } else { Err(Failure::new(code::IOERR, FORKED)) }
     }
 
-    /// Asked before every read, write and lock.
+    /// Called before every read, write and lock.
     /// # Errors
-    /// `SQLITE_IOERR` with the reason for which the database serves nothing any more.
+    /// `SQLITE_IOERR` with the reason why the database has stopped.
     pub fn usable(&self) -> Result<(), Failure> {
         self.ours()?;
         match self.engine.stop_reason() {
@@ -179,14 +179,14 @@ impl Database {
         }
     }
 
-    /// Stops the database for good after a fault of our own.
+    /// Stops the database after an internal failure.
     pub fn stop(&self, text: impl Into<String>) {
         self.engine.stop(StopReason::new(StopCode::LogFailed, text));
     }
 
     /// Remembers why something was refused, for `PRAGMA highwater_error`.
     pub fn refused(&self, text: &str) {
-        // In a forked child nobody may be left who gives the lock back; there the reason is always the fork.
+        // In a forked child the lock may never be released, and the reason is always the fork.
         if self.is_ours() {
             // The refusal may be a corrupt page, which the status shows.
             self.engine.status_changed();
@@ -203,7 +203,7 @@ impl Database {
         self.refusal.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Tells the engine how the writer whose transaction begins wants its commits.
+    /// Passes the new writer's `synchronous` level to the engine.
     fn tell_synchronous(&self, wanted: Synchronous) -> Result<(), Failure> {
         let mut told = self.synchronous.lock().unwrap_or_else(PoisonError::into_inner);
         if *told != wanted {
@@ -214,10 +214,10 @@ impl Database {
         Ok(())
     }
 
-    /// Before a page is copied into the database file: the log must have it durably, or a loss of power leaves the
-    /// file ahead of the log. Under `synchronous=OFF` it may, which the engine's notes then say.
+    /// Syncs the log before a page is copied into the database file, or a power loss could leave the file ahead of the
+    /// log. `synchronous=OFF` skips this, which the engine's metadata records.
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     pub fn before_backfill(&self) -> Result<(), Failure> {
         if *self.synchronous.lock().unwrap_or_else(PoisonError::into_inner) == Synchronous::Off {
             return Ok(());
@@ -233,9 +233,9 @@ impl Database {
         self.locks.read(|locks| locks.holds(connection, SLOT_CHECKPOINT) || locks.level(connection) == Level::Exclusive)
     }
 
-    /// Ends a checkpoint that reached the end of the `-wal`: syncs the database file, and lets the log go up to there.
+    /// Finishes a complete checkpoint: syncs the database file and releases the log up to there.
     /// # Errors
-    /// The system's; the log is kept.
+    /// Any I/O error. The log is kept.
     pub fn sync_checkpoint(&self) -> Result<(), Failure> {
         let failed = |error: io::Error| Failure::io(code::IOERR_FSYNC, "cannot sync the database file", &error);
         let end = self.engine.frame_end(self.index.backfill_attempted()).map_err(failed)?;
@@ -247,9 +247,9 @@ impl Database {
         self.engine.checkpointed(end).map_err(failed)
     }
 
-    /// Makes what is backfilled durable and lets the log go up to there, whether or not the `-wal` was copied whole.
+    /// Syncs the backfilled pages and releases the log up to there, even after a partial checkpoint.
     /// # Errors
-    /// The system's; the log is kept.
+    /// Any I/O error. The log is kept.
     pub fn sync_backfilled(&self) -> Result<(), Failure> {
         self.engine
             .sync_backfilled()
@@ -282,7 +282,7 @@ impl Database {
 
     /// Opens the `-wal`.
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     pub fn open_wal(&self) -> Result<Arc<dyn File>, Failure> {
         self.usable()?;
         self.engine.wal().map_err(|error| Failure::io(code::CANTOPEN, "cannot open the -wal file", &error))
@@ -296,7 +296,7 @@ impl Database {
 
     /// The last connection has copied all of the `-wal` into the database file. Other processes keep it open, so it stays.
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     pub fn delete_wal(&self) -> Result<(), Failure> {
         self.usable()?;
         let failed = |error: io::Error| Failure::io(code::IOERR_DELETE, "cannot delete the -wal file", &error);
@@ -313,7 +313,7 @@ impl Database {
 
     /// Cuts the `-wal`.
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     pub fn truncate_wal(&self, wal: &Arc<dyn File>, length: u64) -> Result<(), Failure> {
         self.usable()?;
         let mut capture = self.capture();
@@ -433,10 +433,10 @@ impl Database {
         Ok(())
     }
 
-    /// What SQLite's sync of the `-wal` means here: the log's, after a commit (`synchronous=FULL`) and before a
-    /// checkpoint; nothing otherwise.
+    /// Handles SQLite's sync of the `-wal`. Syncs the log after a commit (`synchronous=FULL`) and before a checkpoint,
+    /// and otherwise does nothing.
     /// # Errors
-    /// The system's; the commit is rolled back.
+    /// Any I/O error. The commit is rolled back.
     pub fn sync_wal(&self, connection: ConnectionId) -> Result<(), Failure> {
         self.usable()?;
         let commits = self.holds(connection, SLOT_WRITE) && self.capture().record().is_some();
@@ -486,7 +486,7 @@ impl Database {
         self.locks.read(|locks| locks.is_reserved())
     }
 
-    /// Takes slots of the wal-index for reading.
+    /// Takes shared locks on wal-index slots.
     /// # Errors
     /// `SQLITE_BUSY`, or why the database is stopped.
     pub fn share(&self, connection: ConnectionId, slots: Slots) -> Result<(), Failure> {
@@ -494,9 +494,9 @@ impl Database {
         self.locks.acquire(connection, |locks| locks.share(connection, slots)).map_err(|_| Failure::code(code::BUSY))
     }
 
-    /// Takes slots of the wal-index for itself; with the writer's slot a transaction begins.
+    /// Takes exclusive locks on wal-index slots. Taking the writer's slot begins a transaction.
     /// # Errors
-    /// `SQLITE_BUSY`; `SQLITE_FULL` while the backlog is full; why the database is stopped.
+    /// `SQLITE_BUSY`; `SQLITE_FULL` while the backlog is full; or why the database is stopped.
     pub fn seize(&self, connection: ConnectionId, slots: Slots, synchronous: Synchronous) -> Result<(), Failure> {
         self.usable()?;
         let writes = slots.has(SLOT_WRITE);
@@ -551,7 +551,7 @@ impl Database {
         capture.begin(connection, published).map_err(|error| self.unsupported(&error))
     }
 
-    /// Gives slots of the wal-index back; with the writer's slot its transaction is decided.
+    /// Releases wal-index slots. Releasing the writer's slot decides its transaction.
     pub fn release(&self, connection: ConnectionId, slots: Slots) {
         if !self.is_ours() {
             return;
@@ -569,7 +569,7 @@ impl Database {
         self.locks.release(|locks| locks.release(connection, slots));
     }
 
-    /// Decides the transaction whose writer leaves: its record stands if the published wal-index covers its commit.
+    /// Decides the writer's transaction: it is committed if the published wal-index covers its commit frame.
     fn end_write(&self) {
         let mut capture = self.capture();
         if self.index.frame_max().is_some_and(|published| capture.missed_commit(published)) {

@@ -4,7 +4,7 @@ use crate::ffi::code;
 use std::ffi::c_int;
 use std::io;
 
-/// SQLite's result code, and what a person is told where SQLite has room for it.
+/// SQLite's result code, and a message for where SQLite can pass one on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
     /// SQLite's (extended) result code.

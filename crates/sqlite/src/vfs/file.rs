@@ -5,9 +5,9 @@ use crate::vfs::failure::Failure;
 use std::ffi::{c_int, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// An open file of ours, as SQLite uses it.
+/// An open file of this VFS.
 ///
-/// What a kind of file is never asked for is refused by the default methods.
+/// The default methods handle operations that SQLite never uses on a given kind of file.
 pub trait VfsFile: Send + Sync {
     /// Reads exactly `buffer.len()` bytes at `offset`.
     /// # Errors
@@ -21,17 +21,17 @@ pub trait VfsFile: Send + Sync {
 
     /// Cuts the file.
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     fn truncate(&self, length: u64) -> Result<(), Failure>;
 
-    /// Makes durable what this kind of file makes durable.
+    /// Syncs the file. Its meaning depends on the kind of file.
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     fn sync(&self) -> Result<(), Failure>;
 
     /// The file's length in bytes.
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     fn size(&self) -> Result<u64, Failure>;
 
     /// Raises the lock to `level`, one of `ffi::code::LOCK_*`.
@@ -165,7 +165,7 @@ unsafe fn call(file: *mut FileBase, body: impl FnOnce(&dyn VfsFile) -> Result<()
         }
     }));
     answer.unwrap_or_else(|_| {
-        // Telling it may panic for the same reason; the host goes on either way.
+        // Reporting the panic may panic too. The application must continue either way.
         drop(catch_unwind(AssertUnwindSafe(|| file.panicked())));
         code::IOERR
     })
@@ -247,7 +247,7 @@ unsafe extern "C" fn x_file_control(file: *mut FileBase, operation: c_int, argum
 }
 
 unsafe extern "C" fn x_sector_size(_file: *mut FileBase) -> c_int {
-    // As the unix VFS answers, so that new files get the same page size under either.
+    // The same value as the unix VFS, so that new files get the same page size.
     4_096
 }
 

@@ -1,7 +1,6 @@
-//! Who holds which lock of one database.
+//! The lock table of one database.
 //!
-//! Other processes appear as one more connection. Every
-//! request is answered at once; waiting is the business of SQLite's busy handler.
+//! Other processes appear as one more connection. Requests never block; SQLite's busy handler does the waiting.
 
 use crate::ffi::code::SHM_SLOTS;
 use std::collections::BTreeMap;
@@ -77,7 +76,7 @@ impl Slots {
     }
 }
 
-/// Someone else holds what was asked for; nothing changed.
+/// Another connection holds a conflicting lock. Nothing changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Busy;
 
@@ -107,11 +106,10 @@ impl Held {
 
 /// All locks of one database.
 ///
-/// Two rules go beyond SQLite's own locking; they keep a host older than 3.51.3 from acting on a `-wal` header that
-/// another connection makes stale between the read and the backfill:
-/// (a) nobody takes read marks 1 to 4 together, as a restart does, while another connection checkpoints;
-/// (b) nobody begins a checkpoint while another connection holds them.
-/// A restart that meets (a) appends instead, and a checkpoint that meets (b) is tried again later.
+/// Two rules go beyond SQLite's own locking. They keep SQLite before 3.51.3 from backfilling with a `-wal` header that
+/// another connection has made stale: (a) no connection takes read marks 1 to 4 together, as a restart does, while
+/// another checkpoints; (b) no connection begins a checkpoint while another holds those marks. A restart blocked by (a)
+/// appends instead, and a checkpoint blocked by (b) is retried later.
 #[derive(Debug, Default)]
 pub struct LockTable {
     held: BTreeMap<ConnectionId, Held>,
@@ -157,7 +155,7 @@ impl LockTable {
         self.held.values().any(|held| held.level >= Level::Reserved)
     }
 
-    /// Takes slots of the wal-index for reading.
+    /// Takes shared locks on wal-index slots.
     /// # Errors
     /// `Busy` if any connection holds one of them exclusively.
     pub fn share(&mut self, connection: ConnectionId, slots: Slots) -> Result<(), Busy> {
@@ -168,12 +166,12 @@ impl LockTable {
         Ok(())
     }
 
-    /// Takes slots of the wal-index for itself.
+    /// Takes exclusive locks on wal-index slots.
     ///
-    /// A slot that the connection itself shares is refused too, as by SQLite's own VFSs: a checkpoint that took over
-    /// its connection's read mark would move the snapshot away under a reader.
+    /// As in SQLite's own VFSs, this also fails for a slot that the same connection shares. Otherwise a checkpoint
+    /// could move its own connection's read mark during a read.
     /// # Errors
-    /// `Busy` if any connection holds one of them, or by the rules (a) and (b).
+    /// `Busy` if any connection holds one of them, or under rules (a) and (b).
     pub fn seize(&mut self, connection: ConnectionId, slots: Slots) -> Result<(), Busy> {
         let restarts = slots.covers(RESTART);
         let checkpoints = slots.has(SLOT_CHECKPOINT);
@@ -188,7 +186,7 @@ impl LockTable {
         Ok(())
     }
 
-    /// Gives slots of the wal-index back.
+    /// Releases wal-index slots.
     pub fn release(&mut self, connection: ConnectionId, slots: Slots) {
         if let Some(held) = self.held.get_mut(&connection) {
             held.shared.remove(slots);

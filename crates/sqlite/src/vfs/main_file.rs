@@ -71,9 +71,9 @@ impl MainFile {
         [Synchronous::Off, Synchronous::Full].into_iter().find(is).unwrap_or_default()
     }
 
-    /// A writer left: has the upkeep look after a database that its checkpoints do not keep small.
+    /// After a write, queues a background checkpoint if the database's own checkpoints do not keep up.
     fn after_write(&self, slots: Slots) {
-        // Without timers of our own, as in simulations, there is no thread of our own either.
+        // Without a timer, as in simulations, there are no background threads.
         let looked_after = self.usage == Use::Application && self.database.engine.options().timer;
         if slots.has(SLOT_WRITE) && self.database.is_ours() && looked_after && upkeep::lags(&self.database) {
             upkeep::look_after(self.api, self.vfs_name, &self.registry, self.database.path());

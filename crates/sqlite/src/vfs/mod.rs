@@ -38,9 +38,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// What happens to a database that is not bound.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unbound {
-    /// It is refused: whoever names the VFS wants replication.
+    /// It is rejected, because naming this VFS asks for replication.
     Refused,
-    /// It is an ordinary database: as the default VFS, this one meets every file of the process.
+    /// It is opened as an ordinary database, because the default VFS sees every file of the process.
     PassedThrough,
 }
 
@@ -95,7 +95,7 @@ impl Registered {
         let own_file_bytes = c_int::try_from(file::SLOT_BYTES).map_err(|_| code::ERROR)?;
         let vfs = Box::into_raw(Box::new(Vfs {
             version: below_version.min(3),
-            // A file that is passed through is the other VFS's altogether, in the memory that SQLite gave for it.
+            // A passed-through file belongs entirely to the underlying VFS, in the memory that SQLite allocated.
             file_bytes: own_file_bytes.max(below_file_bytes),
             path_bytes_max,
             next: std::ptr::null_mut(),
@@ -165,13 +165,13 @@ unsafe fn path(name: *const c_char) -> PathBuf {
     PathBuf::from(OsStr::from_bytes(unsafe { CStr::from_ptr(name) }.to_bytes()))
 }
 
-/// The database beside which a file of this name would lie.
+/// The path of the database that a file with this suffix belongs to.
 fn owner(name: &Path, suffix: &str) -> Option<PathBuf> {
     let owner = name.as_os_str().as_bytes().strip_suffix(suffix.as_bytes())?;
     Some(PathBuf::from(OsStr::from_bytes(owner)))
 }
 
-/// What `xOpen` of a name is answered with.
+/// The result of `xOpen`.
 enum Opened {
     Ours(Box<dyn VfsFile>),
     Below,
@@ -312,7 +312,7 @@ impl Scope {
             if let Some(database) = self.owner_of(name, "-wal") {
                 return Some(database.has_wal());
             }
-            // What a journal beside the file says was settled when the file was opened.
+            // Any journal next to the file was already checked at open.
             self.owner_of(name, "-journal").map(|_| false)
         }
     }
@@ -327,7 +327,7 @@ fn not_bound(path: &Path) -> Failure {
     Failure::new(code::CANTOPEN, text)
 }
 
-/// Runs a callback's body; a panic is the answer `or`.
+/// Runs a callback's body, and returns `or` if it panics.
 fn guarded(or: c_int, body: impl FnOnce() -> c_int) -> c_int {
     catch_unwind(AssertUnwindSafe(body)).unwrap_or(or)
 }

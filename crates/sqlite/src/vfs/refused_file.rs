@@ -1,4 +1,4 @@
-//! A database that could not be opened, as SQLite meets it.
+//! A stand-in file for a database that could not be opened.
 //!
 //! An error of `xOpen` reaches the application as "unable to open database file" and nothing else. So the open
 //! succeeds, and the extension's entry point for new connections, which SQLite runs before `sqlite3_open_v2` returns,

@@ -31,16 +31,16 @@ const IDLE_MAX: usize = 32;
 /// Time for syncing and closing files at exit, after the drain.
 const EXIT_MARGIN: Duration = Duration::from_secs(5);
 
-/// Who opens a database.
+/// The kind of user that opens a database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Use {
     /// The application: the database is open as long as any such use lasts.
     Application,
-    /// A checkpoint of our own, which must not outlive the application's last connection.
+    /// A background checkpoint, which must not outlive the application's last connection.
     Upkeep,
 }
 
-/// How a database is opened, beside its path; the first of those who open it decides.
+/// Options for opening a database. The first connection to open it decides them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Settings {
     /// `max_pending_bytes`, instead of the registry's.
@@ -57,7 +57,7 @@ impl Settings {
     fn options(&self, registry: &OpenOptions) -> OpenOptions {
         OpenOptions {
             max_pending_bytes: self.max_pending_bytes.unwrap_or(registry.max_pending_bytes),
-            // The wait at close is this registry's, which gives it up for an open; the engine has none of its own.
+            // The registry does the waiting at close, so that a new open can interrupt it. The engine does none.
             sync_close_ms: 0,
             ..registry.clone()
         }
@@ -149,7 +149,7 @@ struct State {
     upkeep: usize,
 }
 
-/// One path's turn: opening (which recovers) and closing happen under its lock, one after the other.
+/// Serializes opening (with recovery) and closing for one path.
 #[derive(Default)]
 struct Slot {
     state: Mutex<State>,
@@ -238,9 +238,9 @@ impl Registry {
         &self.disk
     }
 
-    /// Opens the bound database at `path`, or joins those who have it open. Never waits for the network.
+    /// Opens the bound database at `path`, or shares it if it is already open. Never waits for the network.
     /// # Errors
-    /// `SQLITE_BUSY` if another process has it open exclusively, with its process id; what recovery found; the system's.
+    /// `SQLITE_BUSY` with the process ID if another process has it open exclusively, a recovery error, or an I/O error.
     pub fn open(&self, path: &Path, settings: &Settings) -> Result<Arc<Database>, Failure> {
         self.open_with(path, Some(settings))
     }

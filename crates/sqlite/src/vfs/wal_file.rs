@@ -22,7 +22,7 @@ pub struct WalFile {
 impl WalFile {
     /// Opens the `-wal` for a connection.
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     pub fn open(api: Api, database: Arc<Database>, connection: ConnectionId) -> Result<Self, Failure> {
         let file = database.open_wal()?;
         Ok(Self { api, database, connection, file })

@@ -1,4 +1,4 @@
-//! The machine dies at every operation of a bind or a restore: the file is unbound and as it was, or bound and whole.
+//! Crashes a bind or restore at every disk operation. The file must be unbound and unchanged, or bound and intact.
 
 use crate::bind::{BindError, BindOptions, BoundStream, Restoring, bind};
 use crate::engine::pages::PageTable;
@@ -64,8 +64,8 @@ fn same_but_for_the_mode(found: &[u8], original: &[u8]) -> bool {
     found == original
 }
 
-/// Runs `attempt` on forks of `before`, dying at each of its operations; `check` looks at what is left, and the
-/// attempt must then succeed.
+/// Runs `attempt` on forks of `before`, crashing at each operation. `check` inspects the result, and a retry must
+/// succeed.
 fn every_death(
     before: &SimDisk,
     attempt: &dyn Fn(&SimDisk) -> Result<(), BindError>,
@@ -264,7 +264,7 @@ fn a_record_too_large_for_memory_goes_through_a_file() {
     assert!(bytes(copy) == bytes(&path()));
 }
 
-/// The bytes of one commit were changed on the way: the checksum it carries tells.
+/// A commit that was altered in transit fails its checksum.
 #[test]
 fn a_restore_refuses_a_commit_that_does_not_follow() {
     let (log, _, ends) = history();

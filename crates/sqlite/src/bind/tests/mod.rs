@@ -213,8 +213,8 @@ fn stock_sqlite_is_locked_out_while_the_engine_has_the_file() {
     stock.execute_batch("CREATE TABLE t(x)").expect("free again");
 }
 
-/// The story: someone fixes a row with the sqlite3 shell while the application is down. SQLite in WAL mode may leave
-/// length and header as they were, so the time of change and then the rolling checksum have to tell.
+/// A user edits a row with the sqlite3 shell while the application is down. In WAL mode the length and header may not
+/// change, so the modification time and the rolling checksum must detect it.
 #[test]
 fn a_write_by_stock_sqlite_while_closed_is_found_and_explained() {
     let folder = tempfile::tempdir().expect("a folder");

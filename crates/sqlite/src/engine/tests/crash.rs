@@ -1,5 +1,5 @@
-//! The crash matrix: the machine dies at every write, sync, rename and removal of a life of a database, then again
-//! during the recovery from that, and what was promised is there.
+//! The crash matrix. Crashes at every write, sync, rename and removal of a workload, then again during recovery, and
+//! checks the durability guarantees.
 
 use super::host::*;
 use highwater_base::Random;
@@ -27,7 +27,7 @@ fn lose(disk: &SimDisk, loss: Loss) {
     }
 }
 
-/// One step of a life; errors end it.
+/// One step of the workload. An error ends it.
 fn step(host: &mut Host, disk: &SimDisk, seed: u64) -> Result<(), String> {
     let text = |error: io::Error| error.to_string();
     let pages = host.promise.latest().len() as u32;
@@ -70,7 +70,7 @@ fn step(host: &mut Host, disk: &SimDisk, seed: u64) -> Result<(), String> {
     }
 }
 
-/// Lives until something fails or `steps` are over; what was promised.
+/// Runs `steps` steps, or until one fails. Returns the guarantees made so far.
 fn live(disk: &SimDisk, seed: u64, steps: usize, bound: Promise) -> (Promise, Result<(), String>) {
     let mut host = match open(disk) {
         Ok(engine) => Host::new(engine, bound, seed),
@@ -111,7 +111,7 @@ fn check(disk: &SimDisk, promise: &Promise, loss: Loss, context: &str) {
     engine.close();
 }
 
-/// Dies at every `stride`-th operation of a life, and at a few of the recovery from that; counts the deaths.
+/// Crashes at every `stride`-th operation and at a few during recovery. Counts the crashes.
 fn matrix(seed: u64, steps: usize, stride: u64, cases: &Cell<u64>) {
     let bound = disk(seed);
     bind_new(&bound);
@@ -146,8 +146,8 @@ fn matrix(seed: u64, steps: usize, stride: u64, cases: &Cell<u64>) {
     }
 }
 
-/// Synced and confirmed commits survive a loss of power at any operation, confirmed ones a crash of the process; any
-/// other is there whole or not at all; a recovery that dies in the middle of its page writes starts over.
+/// Synced commits survive a power loss, and confirmed ones a process crash. Any other commit is atomic. An interrupted
+/// recovery starts over.
 #[test]
 fn promised_commits_survive_a_death_at_every_operation() {
     let seeds = std::env::var("HIGHWATER_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(16);
@@ -166,16 +166,16 @@ fn cases_until_found(bug: Bug) -> u64 {
     cases.get()
 }
 
-/// A segment whose name goes with the power takes synced commits with it. The matrix above is worth something because
-/// it finds this among its own first deaths.
+/// Losing a segment's directory entry loses synced commits. The matrix must find this planted bug within its first
+/// crashes.
 #[test]
 fn the_matrix_finds_a_log_that_does_not_sync_its_directory() {
     let cases = cases_until_found(Bug::SkipDirectorySync);
     assert!(cases < 50, "{cases}");
 }
 
-/// The process dies after it noted a checkpoint, unsynced, and before it removed the segments below; the next one dies
-/// while it removes them, with the power. What the older `meta` still needs must be there.
+/// A process crashes after an unsynced checkpoint and before removing old segments. The next one loses power while
+/// removing them. The segments that the older `meta` needs must survive.
 #[test]
 fn segments_go_only_after_what_calls_them_obsolete_is_durable() {
     let before = disk(1);

@@ -1,4 +1,4 @@
-//! A host for the engine that commits as the VFS does, and remembers what it was promised.
+//! Drives the engine as the VFS does, and tracks the guarantees that it was given.
 
 use crate::bind::{BindOptions, BoundStream, bind};
 use crate::engine::pages::PageTable;
@@ -66,7 +66,7 @@ pub fn read_file(disk: &SimDisk, path: &Path) -> Vec<u8> {
 pub struct Promise {
     /// The database after each confirmed commit; the first is the database as bound, lsn 1.
     pub states: Vec<Image>,
-    /// The commit in the air, which may be there or not after a crash.
+    /// The commit in flight, which may or may not survive a crash.
     pub attempted: Option<Image>,
     /// Commits that survive a loss of power.
     pub durable: usize,

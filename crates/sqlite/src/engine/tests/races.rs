@@ -1,4 +1,4 @@
-//! Threads that meet at the worst moment.
+//! Races between threads, forced with disk hooks.
 
 use super::hooked::Hooks;
 use super::host::*;
@@ -91,8 +91,8 @@ fn acknowledge(engine: &Engine) {
     engine.save_acknowledged(Acknowledgement { upto: to, stream_end, next_seq: seal.seq + 1 }).expect("acknowledge");
 }
 
-/// A FULL commit begins a segment while another thread's sync of the log is under way: the segment's name is synced
-/// with the commit, and not taken for synced with what that thread saw.
+/// A FULL commit begins a segment while another thread syncs the log. The new directory entry must be synced with the
+/// commit, because the other sync does not cover it.
 #[test]
 fn a_segment_that_begins_during_another_threads_sync_keeps_its_name_when_the_power_fails() {
     for seed in 0..16 {
@@ -129,8 +129,8 @@ fn a_segment_that_begins_during_another_threads_sync_keeps_its_name_when_the_pow
     }
 }
 
-/// The upkeep notes its checkpoint while a connection notes a later one: the later one stands, for the log below it is
-/// gone, and the next open finds all that it needs.
+/// A background checkpoint races with a connection's later one. The later one must win, because the log below it is
+/// gone.
 #[test]
 fn of_two_checkpoints_at_once_the_later_one_stands_and_the_database_opens_again() {
     let disk = disk(1);
@@ -170,8 +170,8 @@ fn of_two_checkpoints_at_once_the_later_one_stands_and_the_database_opens_again(
     engine.close();
 }
 
-/// SQLite has published a commit whose writer has not left yet, and another connection's checkpoint has copied its pages:
-/// one that had come back unwritten before is not taken for an old shrink's remains and zeroed.
+/// SQLite has published a commit that is not confirmed yet, and another connection has checkpointed its pages. A gap
+/// page that the commit wrote must not be zeroed.
 #[test]
 fn a_checkpoint_leaves_the_pages_alone_that_a_commit_not_yet_confirmed_writes() {
     let disk = disk(1);
@@ -195,7 +195,7 @@ fn a_checkpoint_leaves_the_pages_alone_that_a_commit_not_yet_confirmed_writes() 
     assert!(read_file(&disk, Path::new(PATH)) == bytes_of(host.promise.latest()));
 }
 
-/// The system has no thread for the timer: a commit under NORMAL is not left unsynced, and the next one asks again.
+/// If no timer thread can be started, a NORMAL commit is synced at once, and the next commit tries to start one again.
 #[test]
 fn without_a_thread_for_the_timer_a_normal_commit_is_synced_at_once_and_the_next_one_asks_again() {
     own::make();
@@ -251,7 +251,7 @@ fn a_writer_with_off_does_not_cancel_the_sync_that_the_commit_before_was_promise
     assert!(engine.log.needs_sync(), "OFF asks for nothing");
 }
 
-/// After a failed write or sync, the system may call the next one a success without anything of it being on the disk.
+/// After a failed write or sync, the OS may report success for the next one although the data is not on disk.
 #[test]
 fn a_database_that_a_failed_write_of_meta_stopped_writes_nothing_more() {
     let disk = disk(1);
@@ -271,8 +271,8 @@ fn a_database_that_a_failed_write_of_meta_stopped_writes_nothing_more() {
     assert_eq!(disk.operations(), operations, "nothing was tried again");
 }
 
-/// Two threads sync the log, and the first one's sync fails: the second one's is not a success, for the system has given
-/// up what it could not write.
+/// Two threads sync the log and the first fails. The second must fail too, because the OS has dropped the unwritten
+/// pages.
 #[test]
 fn a_sync_that_waits_behind_one_that_fails_fails_too() {
     let disk = disk(1);
@@ -292,8 +292,8 @@ fn a_sync_that_waits_behind_one_that_fails_fails_too() {
     assert!(!second, "what is on the disk is unknown");
 }
 
-/// A commit is logged and acknowledged while the status page is being put together: it does not show more acknowledged
-/// than logged, which once came out as a pending count below zero.
+/// A commit is logged and acknowledged while the status is being read. The status must not show more acknowledged than
+/// logged.
 #[test]
 fn what_is_acknowledged_is_never_more_than_what_is_logged() {
     let disk = disk(1);

@@ -1,4 +1,4 @@
-//! What users of comparable systems met, and what happens here.
+//! Failures that users of comparable systems have reported.
 
 use super::host::*;
 use crate::engine::{
@@ -72,8 +72,8 @@ fn recovery_works_with_zero_free_bytes() {
     assert!(found(&disk) == bytes_of(host.promise.latest()));
 }
 
-/// A sync of the log failed, and the process opened the database again. The page cache showed it the commits, the next
-/// sync had nothing to do, and the power took commits that the stream already had: the database did not open any more.
+/// After a failed sync, the page cache still shows the commits and the next sync does nothing. Reopening must make them
+/// durable, or a power loss would take commits that the stream already has.
 #[test]
 fn what_opening_shows_after_a_failed_sync_survives_the_power() {
     for seed in 0..20 {
@@ -96,7 +96,7 @@ fn what_opening_shows_after_a_failed_sync_survives_the_power() {
     }
 }
 
-/// A bit that turned over under a synced commit is damage with a place, not a tail to cut; nothing is touched.
+/// A bit flip in a synced commit is reported as corruption with its position. It is not truncated as a torn tail.
 #[test]
 fn a_flip_in_the_middle_of_the_log_is_refused_with_its_position() {
     let disk = bound(3);
@@ -123,7 +123,7 @@ fn a_flip_in_the_middle_of_the_log_is_refused_with_its_position() {
         };
         assert!(log(&before) == log(&after), "nothing was changed");
     }
-    // Nothing follows the last record: what cannot be told from a torn tail is cut.
+    // Corruption in the last record looks like a torn tail, and is truncated.
     let torn = disk.fork(9);
     torn.flip_bit(&layout().segment(LogPosition(0)), 64 + length - 1).expect("flip");
     assert_eq!(open(&torn).expect("opens").progress().last_lsn, 6);
@@ -226,7 +226,7 @@ fn log_segments_go_once_the_file_and_the_stream_have_them() {
     assert_eq!(open(&disk).expect("open").progress().last_lsn, 181);
 }
 
-/// The backlog is judged on exact sizes, before a transaction, and one commit may pass it.
+/// The backlog limit is checked on exact sizes before a transaction, so one commit may exceed it.
 #[test]
 fn a_full_backlog_refuses_the_next_write_and_nothing_else() {
     let disk = bound(7);
@@ -337,8 +337,8 @@ fn a_reset_outlives_the_process_and_a_failed_sync_does_not() {
     assert!(error.to_string().contains("epoch 9") && error.to_string().contains("restore"), "{error}");
 }
 
-/// A database was stopped because its stream had been made anew. Its file was copied without the folder, as the runbook
-/// says, and held none of the commits since the last checkpoint: they lay in the log alone, which no command read.
+/// The runbook copies a stopped database's file without its folder. The file must therefore contain the commits since
+/// the last checkpoint too.
 #[test]
 fn the_file_of_a_stopped_database_holds_every_commit_that_was_logged() {
     for dies in [false, true] {

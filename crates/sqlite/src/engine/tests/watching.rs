@@ -18,7 +18,7 @@ fn watch_progress(engine: &crate::engine::Engine, over: &AtomicBool) -> u64 {
     answers
 }
 
-/// Asks for the status until told to stop; how often it was answered.
+/// Polls the status until `over` is set. Returns the number of polls.
 fn watch(engine: &crate::engine::Engine, over: &AtomicBool) -> u64 {
     let (mut answers, mut logged_before) = (0, 0);
     while !over.load(Ordering::Relaxed) {

@@ -1,11 +1,11 @@
-//! What every kind of request does with an answer that is not its success.
+//! Error handling that all kinds of request share.
 
 use super::types::{Condition, Reply, Request};
 use super::{Action, Environment, Machine, Probe, State, pace};
 use crate::engine::StopCode;
 use highwater_client::{Answer, Head, HeadAnswer, Outcome, PROTOCOL, Piece, Refusal, TokenId};
 
-/// Redirects in a row after which it is said that something answers with them.
+/// Consecutive redirects after which the condition is reported.
 const REDIRECTS_MAX: u32 = 3;
 
 /// Failed attempts after which a 2xx without a receipt leads to an identity check.
@@ -36,7 +36,7 @@ impl Machine {
         }
     }
 
-    /// A reply of another request's kind: the driver erred, and nothing is known.
+    /// Handles a reply of the wrong kind. This is a driver bug, and the outcome is unknown.
     pub(super) fn misdelivered(&mut self, environment: &mut Environment<'_>) {
         self.retry("local: unexpected reply type".to_owned(), None, environment);
     }
@@ -57,7 +57,8 @@ impl Machine {
         if speaks_for_a_stream {
             let missing = answer.status >= 400;
             match identity {
-                // Bound here before: a private stream is concealed from those who may not see it.
+                // The database was bound here, so this may be a private stream that is hidden from unauthorized
+                // callers.
                 None if missing => return self.block_after_probe(Condition::Forbidden, answer, environment),
                 None => return self.block_after_probe(Condition::NoServerIdentity, answer, environment),
                 Some(identity) if identity.protocol != PROTOCOL => {
@@ -94,7 +95,7 @@ impl Machine {
         }
     }
 
-    /// The piece in a read's answer, or the consequence of there being none.
+    /// Returns the data of a successful read, or handles its failure.
     pub(super) fn piece(
         &mut self,
         token: TokenId,
@@ -112,8 +113,7 @@ impl Machine {
         None
     }
 
-    /// A refusal that any request can meet; those that speak of a producer's key, or of a body's size, are dealt with
-    /// before.
+    /// Handles a generic rejection. The caller has already handled producer and size errors.
     pub(super) fn refused<T>(
         &mut self,
         refusal: &Refusal,
@@ -134,15 +134,15 @@ impl Machine {
             }
             402 => self.block(Condition::PaymentRequired, text, answer.retry_after_ms, environment),
             403 => self.block(Condition::Forbidden, text, answer.retry_after_ms, environment),
-            // Nothing is wrong with the request if the token is still ours.
+            // The request is fine if the incarnation ID is still ours.
             412 | 416 => self.probe_then(None, environment),
             408 | 429 | 500..=599 => self.retry(text, answer.retry_after_ms, environment),
             _ => self.probe_then(Some(text), environment),
         }
     }
 
-    /// An answer that proves nothing. Those redirects do that a login page answers with: whether something was applied is
-    /// not known, but that they are redirects is.
+    /// Handles a response that leaves the outcome unknown. That includes a login page's redirects, which still count as
+    /// redirects.
     pub(super) fn unknown<T>(&mut self, answer: &Answer<T>, environment: &mut Environment<'_>) {
         match answer.status {
             301..=303 => self.redirected(answer, environment),
@@ -166,24 +166,24 @@ impl Machine {
         self.trouble.redirects = redirects;
     }
 
-    /// The head is asked next, and if it explains nothing the verdict stands.
+    /// Probes the stream's metadata next. `verdict` is reported if the probe explains nothing.
     pub(super) fn probe_then(&mut self, verdict: Option<String>, environment: &mut Environment<'_>) {
         let held = self.trouble.condition;
         let cause = verdict.clone().unwrap_or_else(|| "unexpected incarnation ID or end offset".to_owned());
         self.retry(cause, None, environment);
-        // What the head says decides the condition; until then the one that holds stays, or it would flicker.
+        // Keep the current condition until the probe returns, so that the status does not flicker.
         self.trouble.condition = held.or(self.trouble.condition);
         self.probe = Some(Probe { verdict });
     }
 
-    /// The same request again after a wait that grows.
+    /// Retries the request with backoff.
     pub(super) fn retry(&mut self, cause: String, retry_after_ms: Option<u64>, environment: &mut Environment<'_>) {
         let attempts = self.trouble.attempts.saturating_add(1);
         let wait = pace::backoff_ms(attempts, retry_after_ms, environment.random);
         self.troubled(Condition::Retrying, cause, attempts, wait, environment.now_ms);
     }
 
-    /// The same request again every half minute: somebody has to do something.
+    /// Retries the request every 30 seconds, for a condition that needs an operator.
     pub(super) fn block(
         &mut self,
         condition: Condition,
@@ -217,7 +217,7 @@ impl Machine {
         self.trouble.attempts = attempts;
         self.trouble.retry_at = Some(now_ms.saturating_add(wait_ms));
         self.trouble.last_error = cause;
-        // Only redirects in a row count; their own caller counts on.
+        // Only consecutive redirects count. The redirect handler keeps its own count.
         self.trouble.redirects = 0;
     }
 }

@@ -1,4 +1,4 @@
-//! How ownership is taken: look, claim, look once more.
+//! Taking ownership: check the stream, claim it, and check it again.
 
 use super::gap::{Foreign, Gap};
 use super::types::{Condition, Reply, Request};
@@ -8,7 +8,7 @@ use crate::engine::{ClaimWon, StopCode};
 use highwater_base::{Offset, limits};
 use highwater_client::{Answer, ClosedBy, Head, Outcome, Piece, ProducerRefusal, Receipt, TokenId, Written};
 
-/// Bytes of a claim, all of them.
+/// The encoded size of a claim.
 const CLAIM_BYTES: u64 = (HEADER_BYTES + 2 * NONCE_BYTES) as u64;
 
 /// A claim in preparation.
@@ -16,7 +16,7 @@ const CLAIM_BYTES: u64 = (HEADER_BYTES + 2 * NONCE_BYTES) as u64;
 pub(super) struct Prepare {
     step: Step,
     gap: Gap,
-    /// The end of the stream as the head named it.
+    /// The end of the stream, according to its metadata.
     tail: Offset,
     /// The claim must be above this epoch.
     pub(super) floor: u64,
@@ -35,11 +35,11 @@ enum Step {
     Head,
     /// Read the stream's first bytes.
     Opening,
-    /// Read what lies behind our end before the claim.
+    /// Read what follows our acknowledged end, before claiming.
     Gap,
     /// Claim.
     Claim,
-    /// Read what came between our end and the claim, which is won.
+    /// After a successful claim, read what arrived between our end and the claim.
     Closing(Receipt),
 }
 
@@ -59,7 +59,7 @@ impl Prepare {
 }
 
 impl Machine {
-    /// A reader of what lies behind our acknowledged end.
+    /// A reader for the bytes after our acknowledged end.
     pub(super) fn gap(&self) -> Gap {
         Gap::new(self.stream_end, self.lineage, self.in_flight.as_ref().map(|in_flight| in_flight.sealed))
     }
@@ -88,7 +88,7 @@ impl Machine {
         })
     }
 
-    /// The head is that of our stream, at our server.
+    /// Handles metadata that matches our stream and cluster.
     pub(super) fn head_seen(&mut self, head: &Head, environment: &mut Environment<'_>, out: &mut Vec<Action>) {
         if head.closed {
             let text = "the stream is closed to writes".to_owned();
@@ -238,7 +238,8 @@ impl Machine {
                     | ProducerRefusal::KeyConflict { epoch }
                     | ProducerRefusal::Expired { epoch },
                 ) => {
-                    // Somebody was faster, or we know too little. Look who it was before claiming above them.
+                    // Another claim was faster, or our epoch is outdated. Check who owns it before claiming a higher
+                    // one.
                     prepare.floor = prepare.floor.max(epoch);
                     self.look_again();
                     self.retry(answer.describe(), answer.retry_after_ms, environment);
@@ -254,7 +255,7 @@ impl Machine {
         }
     }
 
-    /// The claim holds. What came between our end and it decides whether anything of ours was overtaken.
+    /// Handles a successful claim. The bytes between our end and the claim show whether another owner wrote first.
     fn claimed(&mut self, receipt: &Receipt, environment: &mut Environment<'_>, out: &mut Vec<Action>) {
         let State::Claiming(prepare) = &mut self.state else { return };
         let (Some((start, end)), 0) = (receipt.range, receipt.seq) else {
@@ -320,8 +321,7 @@ impl Machine {
         self.stop(self.reset(code, &text), out);
     }
 
-    /// Starts over with the head, unless a claim is out of which nobody knows whether it applied: that one is repeated
-    /// as it is.
+    /// Restarts the claim from the metadata check.
     pub(super) fn look_again(&mut self) {
         let gap = self.gap();
         if let State::Claiming(prepare) = &mut self.state {
@@ -332,7 +332,8 @@ impl Machine {
         }
     }
 
-    /// Before a wait in which others may act: the next thing is a fresh look, if nothing is out.
+    /// Before a wait, during which others may write, restarts from the metadata check. A claim that may have been
+    /// applied is repeated unchanged instead.
     pub(super) fn look_again_unless_claimed(&mut self) {
         if let State::Claiming(prepare) = &self.state
             && !prepare.maybe_applied

@@ -1,4 +1,4 @@
-//! What lies behind our acknowledged end: our own work of before, or somebody else's.
+//! Checks whether the bytes after our acknowledged end are our own or another writer's.
 
 use super::types::Sealed;
 use crate::batch::{Batch, Body, Splitter, encode_data_header};
@@ -14,13 +14,13 @@ pub(crate) struct Gap {
     start: Offset,
     lineage: [u8; 16],
     in_flight: Option<Sealed>,
-    /// Whether the batch in flight lies there.
+    /// Whether the batch in flight was found.
     applied: bool,
     /// The highest epoch claimed there.
     epoch: u64,
 }
 
-/// Something that is not ours lies there.
+/// Bytes of another writer were found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Foreign {
     pub(super) code: StopCode,
@@ -85,7 +85,7 @@ impl Gap {
                 what: format!("the claim of another owner, under epoch {}", claim.epoch),
             }),
             Body::Data(payload) => {
-                // The batch in flight can only be the first thing there: whatever came after it closed its epoch.
+                // The batch in flight can only come first: anything else before it would have closed its epoch.
                 let ours = offset == self.start.0
                     && self.in_flight.is_some_and(|sealed| {
                         let header = &batch.header;

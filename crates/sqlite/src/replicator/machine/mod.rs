@@ -1,8 +1,8 @@
 //! The replicator as a state machine: events in, actions out; no clock, no entropy, no I/O of its own.
 //!
-//! One request is outstanding at the most. Nothing is appended before a claim is won, and nothing is claimed before
-//! somebody writes or asks to be synced. A claim is preceded by a look at the stream: whose server answers, whose stream
-//! it is, and that nothing lies behind our acknowledged end but our own work.
+//! At most one request is in flight. Appends need a successful claim, and a claim needs a write or a `synced()` call.
+//! Before claiming, the machine checks the server's identity, the stream's identity, and that only our own writes follow
+//! our acknowledged end.
 //!
 //! ```text
 //!   unclaimed -- a write, synced() --> claiming: head, opening, gap, claim --> owner: append, append, … or a proof read
@@ -31,7 +31,7 @@ use owner::InFlight;
 use pace::Sizing;
 use synced::Waiters;
 
-/// What a step may ask and draw.
+/// The dependencies injected into a step.
 pub struct Environment<'a> {
     /// Monotonic milliseconds.
     pub now_ms: u64,
@@ -54,7 +54,7 @@ pub struct Machine {
     next_seq: u64,
     in_flight: Option<InFlight>,
     state: State,
-    /// Something was written, or is to be pushed, since the start: the stream is to be claimed.
+    /// A commit or a push has happened since the start, so the stream must be claimed.
     wanted: bool,
     /// Whether `synced()` claims the stream even with nothing to send.
     claims_when_idle: bool,
@@ -63,7 +63,7 @@ pub struct Machine {
     /// The stream's first bytes were seen to be ours.
     opening_seen: bool,
     outstanding: Option<Request>,
-    /// A look at the head that must come before anything else, and what to block with if the head explains nothing.
+    /// A metadata probe that must run before any other request.
     probe: Option<Probe>,
     /// The number of the last request; a request with a higher number started later.
     round: u64,
@@ -80,10 +80,10 @@ enum State {
     Stopped(StopReason),
 }
 
-/// After an answer that may mean another server or another stream, the head is asked first.
+/// A metadata check after a response that may come from another server or stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Probe {
-    /// What to say if the head is as it should be; without it the request is simply sent again.
+    /// The error to report if the metadata is fine. With `None`, the request is retried.
     verdict: Option<String>,
 }
 
@@ -95,7 +95,7 @@ struct Trouble {
     retry_at: Option<u64>,
     last_error: String,
     redirects: u32,
-    /// The token that the last answer refused.
+    /// The credential that the last response rejected.
     refused_token: Option<TokenId>,
 }
 
@@ -145,7 +145,8 @@ impl Machine {
         self.note = Some(note);
     }
 
-    /// Takes one event and appends what is to be done to `out`. Sends are carried out after the saves before them.
+    /// Handles one event and appends the resulting actions to `out`. They must be performed in order, saves before
+    /// sends.
     pub fn step(&mut self, event: Event, environment: &mut Environment<'_>, out: &mut Vec<Action>) {
         match event {
             Event::Wanted => self.wanted = true,
@@ -272,7 +273,7 @@ impl Machine {
         }
     }
 
-    /// Tells the callers of `synced()` that have what they waited for.
+    /// Resolves the `synced()` calls that are complete.
     fn settle(&mut self, out: &mut Vec<Action>) {
         let result = match &self.state {
             State::Stopped(reason) => Err(reason.clone()),

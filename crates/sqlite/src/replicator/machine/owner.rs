@@ -1,4 +1,4 @@
-//! After a won claim: batches, one at a time, and proofs for those who wait.
+//! The owner state: sends batches one at a time, and proves ownership for `synced()`.
 
 use super::types::{Condition, Reply, Request, Sealed};
 use super::{Action, Environment, Machine, Prepare, State};
@@ -7,12 +7,12 @@ use crate::engine::{LogPosition, Seal, StopCode, StopReason};
 use highwater_base::planted::{self, Bug};
 use highwater_client::{Answer, ClosedBy, Outcome, Piece, ProducerRefusal, Receipt, Refusal, TokenId, Written};
 
-/// Bytes that a proof asks for: none are expected, and one claim says who wrote them.
+/// The size of a proof read. No bytes are expected, and one claim is enough to identify another writer.
 const PROOF_BYTES: u64 = 4 << 10;
 
-/// Attempts on a large batch that all ended without progress before it is given up for smaller ones under a new claim.
+/// Stalled attempts after which a large batch is abandoned, and resent in smaller ones under a new claim.
 const HOPELESS_ATTEMPTS: u32 = 5;
-/// Milliseconds from which an attempt without an answer counts as one that the link or a layer choked on.
+/// Milliseconds after which an attempt without a response counts as stalled by the link or a proxy.
 const HOPELESS_MS: u64 = 5_000;
 
 /// The one batch whose outcome is not known yet.
@@ -51,7 +51,7 @@ impl Machine {
         Request::Tail { at: self.stream_end, bytes_max: PROOF_BYTES }
     }
 
-    /// The oldest pending bytes, as many as fit; where a record ends or begins does not matter.
+    /// Builds a batch from the oldest pending bytes, regardless of record boundaries.
     fn seal(&self, environment: &Environment<'_>) -> Option<Sealed> {
         let end = environment.log.confirmed_end();
         let room = self.sizing.batch_bytes().saturating_sub(HEADER_BYTES as u64);
@@ -83,7 +83,7 @@ impl Machine {
             return self.misdelivered(environment);
         };
         if let Some(in_flight) = &mut self.in_flight {
-            // From here on the bytes are fixed: the seal that holds this digest was written down before they were sent.
+            // The bytes are now fixed: their digest was saved before they were sent.
             in_flight.sealed.digest = Some(digest);
         }
         match &answer.outcome {
@@ -113,12 +113,12 @@ impl Machine {
         out: &mut Vec<Action>,
     ) {
         if receipt.incarnation != self.incarnation || receipt.epoch != sealed.epoch || receipt.seq < sealed.seq {
-            // Not the answer to this request, whatever it is: it proves nothing.
+            // This receipt is for another request, so the outcome is unknown.
             return self.append_unknown(answer, body_bytes, took_ms, environment);
         }
         let used_by_another = receipt.seq > sealed.seq;
         let (Some((start, end)), false) = (receipt.range, used_by_another) else {
-            // With one append in flight nobody else can have gone on under our key.
+            // We have one append in flight, so a later sequence number must come from another process.
             let text = "another process wrote to the stream with this database's producer ID";
             return self.stop(self.reset(StopCode::Fenced, text), out);
         };
@@ -134,7 +134,7 @@ impl Machine {
         self.sizing.took(body_bytes, took_ms);
         self.succeeded();
         if !receipt.repeat {
-            // A repeat proves that we still own the stream, but not that nothing came after the first application.
+            // A duplicate's receipt proves ownership, but not that nothing was written after the original.
             self.waiters.prove(self.round);
         }
     }
@@ -154,7 +154,7 @@ impl Machine {
             hopeless = in_flight.hopeless >= HOPELESS_ATTEMPTS;
         }
         if hopeless {
-            // The same bytes will not get through. The next claim says whether they did after all.
+            // This batch is too large to get through. The next claim shows whether it was applied after all.
             self.sizing.hopeless(body_bytes);
             self.claim_anew(0, false);
         }
@@ -191,7 +191,8 @@ impl Machine {
                 self.stop(self.reset(StopCode::History, text), out);
             }
             ProducerRefusal::Expired { epoch } => {
-                // The server forgot us. Nothing is lost if nothing was written since: the look before the claim tells.
+                // The server has expired our producer state. The check before the claim shows whether others wrote
+                // since.
                 self.claim_anew(epoch, true);
                 self.retry(answer.describe(), answer.retry_after_ms, environment);
             }
@@ -209,8 +210,8 @@ impl Machine {
         }
     }
 
-    /// Cuts the batch anew under the same key if every attempt was refused; otherwise a claim must first tell whether
-    /// one of them applied.
+    /// Rebuilds a smaller batch under the same key if every attempt was rejected. Otherwise a claim must first show
+    /// whether one was applied.
     fn too_large(
         &mut self,
         refusal: &Refusal,
@@ -231,7 +232,7 @@ impl Machine {
         self.retry(answer.describe(), answer.retry_after_ms, environment);
     }
 
-    /// Gives the present epoch up for a claim of a higher one, above `floor`.
+    /// Abandons the current epoch, and claims one above `floor`.
     pub(super) fn claim_anew(&mut self, floor: u64, expired: bool) {
         let mut prepare = Prepare::new(self.gap());
         prepare.floor = floor;
@@ -239,7 +240,7 @@ impl Machine {
         self.state = State::Claiming(Box::new(prepare));
     }
 
-    /// A leader read at our acknowledged end, for those who wait while nothing is pending.
+    /// Handles a linearizable read at our acknowledged end, which serves `synced()` when nothing is pending.
     pub(super) fn proof_answered(
         &mut self,
         token: TokenId,
@@ -267,10 +268,10 @@ impl Machine {
         );
     }
 
-    /// A reset with what to do about it.
+    /// Builds a reset's reason, with advice for the operator.
     pub(super) fn reset(&self, code: StopCode, what: &str) -> StopReason {
         let advice = match code {
-            // The stream is another one, or an older one: what was acknowledged may be in these files alone.
+            // The stream was replaced or rolled back, so acknowledged commits may exist only in these files.
             StopCode::History | StopCode::Recreated => {
                 "keep the local files, which may have commits that the stream lost. Compare with `highwater db \
                  verify`, then bind a copy to a new stream or run `highwater db restore` to another path"

@@ -1,4 +1,4 @@
-//! How long to wait, and how much to send.
+//! Retry backoff and batch sizing.
 
 use crate::batch::BATCH_BYTES_MAX;
 use highwater_base::Random;
@@ -9,19 +9,19 @@ const BACKOFF_MS_MIN: u64 = 25;
 const BACKOFF_MS_MAX: u64 = 5_000;
 /// The wait while a condition blocks replication.
 pub(super) const BLOCKED_MS: u64 = 30_000;
-/// The longest wait that an answer may ask for.
+/// The longest retry delay that a response may request.
 const RETRY_AFTER_MS_MAX: u64 = 60_000;
 
-/// Bytes below which a batch is not made smaller for a slow link: two seconds at 32 KB/s, and small enough that a layer
-/// which swallows a body whole and forwards it slowly still answers within the patience of an attempt at 7 KB/s.
+/// The smallest batch size for a slow link: two seconds at 32 KB/s. A proxy that buffers the body and forwards it at 7
+/// KB/s still responds within the request timeout.
 pub(super) const BATCH_BYTES_FLOOR: u64 = 64 << 10;
-/// Bytes of the smallest request that a layer must take.
+/// The smallest request size that a proxy must accept.
 pub(super) const REQUEST_BYTES_MIN: u64 = 4 << 10;
 /// The time that a batch is meant to take.
 const BATCH_MS: u64 = 2_000;
 
-/// The wait after the `attempts`-th failure in a row: uniform below a bound that doubles from 25 ms to 5 s, and at least
-/// what the answer asked for, up to a minute.
+/// The delay after `attempts` consecutive failures: full jitter below a limit that doubles from 25 ms to 5 s. It is at
+/// least the delay that the response requested, up to a minute.
 pub(super) fn backoff_ms(attempts: u32, retry_after_ms: Option<u64>, random: &mut dyn Random) -> u64 {
     let doublings = attempts.saturating_sub(1).min(8);
     let bound = (BACKOFF_MS_MIN << doublings).min(BACKOFF_MS_MAX);
@@ -42,15 +42,15 @@ fn asked(retry_after_ms: Option<u64>) -> u64 {
 pub(super) struct Sizing {
     /// What the link moves in two seconds, as far as it was measured.
     measured: u64,
-    /// What the server, or a layer before it, said it takes.
+    /// The request size limit that the server or a proxy advertised.
     advertised: u64,
-    /// What is left after refusals without a limit, and after attempts that a large body made hopeless.
+    /// The limit after rejections that named no size, and after stalled attempts.
     halved: u64,
 }
 
 impl Default for Sizing {
     fn default() -> Self {
-        // Nothing is known about the link yet: the first batch is small, and tells.
+        // The link's speed is unknown, so the first batch is small and measures it.
         Self { measured: BATCH_BYTES_FLOOR, advertised: u64::MAX, halved: u64::MAX }
     }
 }
@@ -68,7 +68,7 @@ impl Sizing {
         self.measured = if bytes.saturating_mul(2) >= self.measured { rate } else { self.measured.max(rate) };
     }
 
-    /// The head named the limit of a request, or none.
+    /// Records the advertised request size limit, if any.
     pub(super) fn advertise(&mut self, limit: Option<u64>) {
         self.advertised = limit.unwrap_or(u64::MAX);
     }
@@ -87,7 +87,7 @@ impl Sizing {
         true
     }
 
-    /// A body of `bytes` gets no answer, again and again.
+    /// Records that a body of `bytes` has stalled repeatedly.
     pub(super) fn hopeless(&mut self, bytes: u64) {
         self.halved = (bytes / 4).max(BATCH_BYTES_FLOOR);
         self.measured = self.measured.min(self.halved);

@@ -1,4 +1,4 @@
-//! Who waits in `synced()`, and for what.
+//! Tracks the callers that wait in `synced()`.
 
 use super::types::WaiterId;
 use std::collections::BTreeMap;
@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 #[derive(Debug, Default)]
 pub(super) struct Waiters {
     waiting: BTreeMap<WaiterId, Waiter>,
-    /// The number of the newest request whose answer proved that nothing was written after our own commits.
+    /// The number of the newest request that proved that nothing was written after our commits.
     proven: u64,
 }
 
@@ -40,13 +40,13 @@ impl Waiters {
         self.proven = self.proven.max(round);
     }
 
-    /// Takes out those whose target is acknowledged and whose proof started after their call.
+    /// Removes and returns the waiters whose target is acknowledged and whose proof started after their call.
     pub(super) fn proven(&mut self, acknowledged_lsn: u64) -> Vec<WaiterId> {
         let proven = self.proven;
         self.take(|waiter| waiter.target_lsn <= acknowledged_lsn && proven > waiter.round)
     }
 
-    /// Takes out everybody.
+    /// Removes and returns all waiters.
     pub(super) fn drain(&mut self) -> Vec<WaiterId> {
         self.take(|_| true)
     }

@@ -1,4 +1,4 @@
-//! The machine's words: what comes in, what goes out, what it remembers.
+//! The machine's events, actions and status types.
 
 use crate::batch::Claim;
 use crate::engine::{Acknowledgement, ClaimWon, LogPosition, Seal, StopReason};
@@ -9,12 +9,12 @@ use highwater_client::{Answer, HeadAnswer, Piece, TokenId, Written};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WaiterId(pub u64);
 
-/// What a machine starts from: the binding, and what the files remember.
+/// A machine's initial state: the binding and the saved progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Start {
-    /// The stream's history.
+    /// The stream's incarnation ID.
     pub incarnation: Incarnation,
-    /// The deployment that answered when the database was bound.
+    /// The cluster ID at the time of binding.
     pub cluster_id: String,
     /// Names the local log.
     pub lineage: [u8; 16],
@@ -30,7 +30,7 @@ pub struct Start {
     pub in_flight: Option<Seal>,
 }
 
-/// What the machine asks about the local log. All of it is local state, read without I/O.
+/// The machine's view of the local log. Queries do no I/O.
 pub trait LogView {
     /// The end of the last confirmed record.
     fn confirmed_end(&self) -> LogPosition;
@@ -40,10 +40,10 @@ pub trait LogView {
     fn lsn_below(&self, position: LogPosition) -> Option<u64>;
 }
 
-/// Something happened.
+/// An input to the machine.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Event {
-    /// A commit was confirmed, or somebody asks for what is pending to be sent: reason enough to claim.
+    /// A commit was confirmed, or a push was requested. Either allows a claim.
     Wanted,
     /// `synced()` was called when `target_lsn` was the last commit.
     Synced {
@@ -52,14 +52,14 @@ pub enum Event {
         /// The commit that must be acknowledged.
         target_lsn: u64,
     },
-    /// A caller's signal fired.
+    /// A caller stopped waiting.
     Abandoned {
         /// The caller.
         id: WaiterId,
     },
     /// Time passed.
     Timer,
-    /// The database was stopped by somebody else.
+    /// The database was stopped from outside the machine.
     Stopped(StopReason),
     /// The outstanding request ended.
     Answered {
@@ -92,7 +92,7 @@ pub enum Reply {
     Local(String),
 }
 
-/// A batch under a key; the same in every attempt.
+/// A batch with its producer key, identical in every attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sealed {
     /// The owner epoch.
@@ -105,7 +105,7 @@ pub struct Sealed {
     pub to: LogPosition,
     /// Where it must land.
     pub stream_offset: Offset,
-    /// The digest of its bytes, once they were built; the seal is written down then, before anything is sent.
+    /// The digest of its bytes, once they are built. It is saved before the batch is sent.
     pub digest: Option<Digest>,
 }
 
@@ -136,20 +136,20 @@ pub enum Request {
     Append(Sealed),
 }
 
-/// What is to be done, in this order.
+/// An action for the driver. Actions must be performed in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Send a request and report how it ended.
     Send(Request),
-    /// Write a won claim down, synced.
+    /// Save a successful claim, durably.
     SaveClaim(ClaimWon),
-    /// Write an acknowledgement down.
+    /// Save an acknowledgement.
     SaveAcknowledged(Acknowledgement),
     /// A `synced()` call is over.
     Resolve {
         /// The caller.
         id: WaiterId,
-        /// What it is told.
+        /// The result.
         result: Result<(), StopReason>,
     },
     /// Stop the database.
@@ -161,7 +161,7 @@ pub enum Action {
 /// Why appends are not getting through.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Condition {
-    /// No definite answer yet.
+    /// The outcome is still unknown.
     Retrying,
     /// The token was refused twice.
     Unauthorized,
@@ -169,17 +169,17 @@ pub enum Condition {
     Forbidden,
     /// The account cannot pay.
     PaymentRequired,
-    /// A layer takes less than 4 KiB.
+    /// A proxy accepts less than 4 KiB.
     RequestTooLarge,
-    /// Something answers with redirects.
+    /// The responses are redirects.
     Redirected,
-    /// Another deployment answers.
+    /// The server belongs to another cluster.
     WrongCluster,
-    /// Something that is not the server answers.
+    /// The responses do not come from a Highwater server.
     NoServerIdentity,
-    /// Another release line answers.
+    /// The server uses another protocol version.
     ProtocolMismatch,
-    /// An answer that nothing can be done about.
+    /// A rejection that retrying cannot fix.
     Rejected,
 }
 
@@ -215,11 +215,11 @@ pub struct Snapshot {
     pub attempts: u32,
     /// The monotonic millisecond of the next attempt.
     pub retry_at: Option<u64>,
-    /// What came back last instead of success; empty if nothing did.
+    /// The last error; empty if there was none.
     pub last_error: String,
     /// The owner epoch last won, or 0.
     pub epoch: u64,
-    /// The history of the stream.
+    /// The stream's incarnation ID.
     pub incarnation: Incarnation,
     /// The end of the last acknowledged write.
     pub stream_end: Offset,
@@ -234,7 +234,7 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// What keeps commits from getting through: the condition and what came back last; empty if nothing does.
+    /// The condition and the last error; empty while replication is healthy.
     #[must_use]
     pub fn trouble(&self) -> String {
         match (self.condition, self.last_error.as_str()) {

@@ -56,7 +56,7 @@ fn a_rolled_back_savepoint_leaves_nothing_behind() {
     assert_eq!(capture.frames(), 2);
 }
 
-/// A rolled-back spill hid another connection's later frames, because each handle kept its own overlay.
+/// Frames of a rolled-back spill must not hide another connection's later frames.
 #[test]
 fn a_rolled_back_spill_hides_nothing_of_the_next_transaction() {
     let mut capture = capture();

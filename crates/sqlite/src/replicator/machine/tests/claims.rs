@@ -1,4 +1,4 @@
-//! Claims and what comes before them, how batches are cut, and what `synced()` waits for; the stories of the contract, by name.
+//! Tests of claims, batch sizing and `synced()`.
 
 use super::model::{CLUSTER, INCARNATION, ModelLog, Raw, Server, done};
 use super::scenario::{Fate, LINEAGE, Owner, Saved, Sent};
@@ -122,7 +122,7 @@ fn a_private_stream_that_is_concealed_is_forbidden_not_gone() {
     assert_eq!(owner.condition(), Some("forbidden"));
 }
 
-/// A claim of somebody else, applied by the server.
+/// Applies another owner's claim on the server.
 fn foreign_claim(server: &mut Server, epoch: u64, lineage: [u8; 16]) {
     let claim = encode_claim(&Claim { epoch, nonce: [epoch as u8; 16], lineage, base_lsn: 0 });
     assert_eq!(server.append(epoch, 0, &claim).0, 200);

@@ -31,7 +31,7 @@ impl ModelLog {
         Self { base_lsn, ..Self::default() }
     }
 
-    /// Logs a commit of `pages` pages that do not compress; answers its number.
+    /// Logs a commit of `pages` incompressible pages, and returns its LSN.
     pub(in crate::replicator) fn commit(&mut self, pages: u32, random: &mut dyn Random) -> u64 {
         let lsn = self.last_lsn() + 1;
         let mut encoder = Encoder::take().expect("an encoder");
@@ -306,7 +306,7 @@ impl Server {
         (reader, commits.whole)
     }
 
-    /// The lineage of the last claim at or behind `from`, if there is one.
+    /// The lineage of the last claim at or after `from`, if there is one.
     pub(in crate::replicator) fn claimed_behind(&self, from: Offset) -> Option<[u8; 16]> {
         let (mut splitter, mut rest, mut found) = (Splitter::at(0), self.bytes.as_slice(), None);
         loop {

@@ -1,4 +1,4 @@
-//! One owner, one server, and a script of what happens to each request: for tables and stories.
+//! A test fixture: one owner, one server, and a script of each request's fate.
 
 use super::model::{CLUSTER, ModelLog, Raw, Server, incarnation};
 use crate::batch::encode_claim;
@@ -153,7 +153,7 @@ impl Owner {
         }
     }
 
-    /// Takes one event and carries out everything but the request, which is answered.
+    /// Handles one event and performs its actions, except for the request, which it returns.
     pub(super) fn step_once(&mut self, event: Event) -> Option<Request> {
         let mut out = Vec::new();
         let mut environment = Environment { now_ms: self.now, log: &self.log, random: &mut self.random };

@@ -37,7 +37,7 @@ enum Happening {
     PowerLoss(usize),
     Takeover,
     Forget,
-    /// The server gets a write whose answer nobody waits for.
+    /// The server receives a write whose sender has timed out.
     Late {
         epoch: u64,
         seq: u64,
@@ -57,7 +57,7 @@ struct Files {
 
 struct Waiter {
     target_lsn: u64,
-    /// The stream was somebody else's when the call was made.
+    /// Another owner had the stream when the call was made.
     lost_before: bool,
 }
 
@@ -331,7 +331,7 @@ impl World {
                 self.server.append(epoch, seq, &body);
                 (none, 10_000)
             }
-            // Held somewhere, and delivered when nobody waits any more.
+            // Delayed until after the sender's timeout.
             18..=24 => {
                 let delay = self.random.below(60_000);
                 self.later(delay, late(&body));
@@ -344,7 +344,7 @@ impl World {
                 self.later(delay, late(&body));
                 (raw, latency)
             }
-            // Applied, and answered as if nobody knew.
+            // Applied, but the response leaves the outcome unknown.
             31..=38 => {
                 self.server.append(epoch, seq, &body);
                 let lies =
@@ -426,7 +426,7 @@ impl World {
     }
 }
 
-/// Runs one seed to its end; answers the trace, and how much happened.
+/// Runs one seed. Returns the trace's digest and coverage counts.
 fn run(seed: u64) -> (Digest, usize, usize) {
     let mut world = World::new(seed);
     for part in 1..=8 {

@@ -1,4 +1,4 @@
-//! `highwater backup …` and `highwater restore`: everything that a server keeps, as files.
+//! `highwater backup …` and `highwater restore`.
 
 use crate::arguments::{BackupArguments, BackupCommand};
 use crate::exit::{self, Status};
@@ -44,7 +44,7 @@ pub fn run(arguments: BackupArguments) -> Result<()> {
             ));
         }
     };
-    // What the server's disk gave is checked here: a block that went bad there is bad in the backup too.
+    // Verify the copy, since a block that is corrupt on the server is corrupt in the backup too.
     let (mut verified, mut accounts) = check(&to)?;
     if let [url, _] = &places[..]
         && replace_corrupt_leaders(url, &verified.faults)
@@ -189,7 +189,7 @@ fn of_directory(
         return Err(exit::with(Status::NotFound, format!("{} is not a data directory", data.display())));
     }
     crate::serve::data::check_single(data)?;
-    // Nothing moves while it is open.
+    // Disable offloading while the directory is open.
     let cold = cold.map(|cold| ColdOptions { local_bytes_max: u64::MAX, ..cold });
     let boot_id = system::boot_id_text(&*disk);
     let config = Config { scrub_bytes_per_second: 0, boot_id, cold, ..Config::new(data) };
@@ -309,7 +309,7 @@ fn verify(backup: &Path, json: bool) -> Result<()> {
     whole(backup, &manifest.absent)
 }
 
-/// An error that names every group that is not in a backup, if there is one.
+/// Fails with a list of the groups that the backup omits, if there are any.
 fn whole(backup: &Path, absent: &[AbsentGroup]) -> Result<()> {
     if absent.is_empty() {
         return Ok(());
@@ -322,7 +322,7 @@ fn whole(backup: &Path, absent: &[AbsentGroup]) -> Result<()> {
     Err(exit::with(Status::Partly, words))
 }
 
-/// An error that names everything that cannot be believed, if there is something.
+/// Fails with a list of the backup's corruption, if there is any.
 fn sound(backup: &Path, faults: &[BackupFault]) -> Result<()> {
     if faults.is_empty() {
         return Ok(());
@@ -335,7 +335,7 @@ fn sound(backup: &Path, faults: &[BackupFault]) -> Result<()> {
     Err(exit::with(Status::Differs, words))
 }
 
-/// Puts a backup into an empty directory.
+/// Restores a backup into an empty directory.
 pub fn restore(backup: &Path, data: &Path, except_damaged: bool, json: bool) -> Result<()> {
     let disk: Arc<dyn Disk> = Arc::new(OsDisk::private_in(data));
     let total = backup::Manifest::read(&*disk, backup)?.bytes();

@@ -1,5 +1,4 @@
-//! `highwater check-config`: whether the server would start with its settings, as far as that can be told without
-//! opening its data.
+//! `highwater check-config`: checks the settings, as far as possible without opening the data directory.
 
 use crate::arguments::ServeArguments;
 use crate::config::PdsSettings;
@@ -16,25 +15,25 @@ use highwater_pds::names::Zone;
 use serde::Serialize;
 use std::path::Path;
 
-/// What was found.
+/// The report.
 #[derive(Serialize)]
 struct Found {
     data: String,
     data_exists: bool,
-    /// What would keep a server from starting at this moment, or is worth another look.
+    /// Warnings, and conditions that would prevent a start right now.
     notes: Vec<String>,
     listeners: Vec<FoundListener>,
     /// Where the object store is, if one is set.
     object_store: Option<String>,
     /// The cluster that it belongs to; absent until a server used it.
     object_store_cluster: Option<String>,
-    /// The accounts of the AT Protocol, if there are to be any.
+    /// The PDS, if it is configured.
     pds: Option<FoundPds>,
 }
 
 #[derive(Serialize)]
 struct FoundPds {
-    /// Absent if none is set and no listener is this machine's alone.
+    /// `None` if no zone is set and there is no local-only listener.
     zone: Option<String>,
     url: Option<String>,
     relays: Vec<String>,
@@ -55,7 +54,7 @@ struct FoundListener {
 #[derive(Serialize)]
 struct FoundCertificate {
     file: String,
-    /// Absent, like the times, if they cannot be read from it.
+    /// `None`, like the times, if the certificate cannot be parsed.
     state: Option<&'static str>,
     from_ms: Option<u64>,
     until_ms: Option<u64>,
@@ -90,7 +89,7 @@ pub fn run(arguments: &ServeArguments, json: bool) -> Result<()> {
         notes.extend(pds.notes(&config.data));
     }
     let cluster = config.cold.as_ref().map(|cold| owner_of(cold, &config.data)).transpose()?.flatten();
-    // The last of all: that there is no key yet is no mistake, and must not hide one.
+    // Checked last: a missing key is expected before the first start, and must not hide a real error.
     if !data_exists {
         planned.iter().try_for_each(|listener| listener.check_keys(false)).map_err(exit::wrong)?;
     }
@@ -107,7 +106,7 @@ pub fn run(arguments: &ServeArguments, json: bool) -> Result<()> {
     if json { output::json(&found) } else { print(&found) }
 }
 
-/// The server starts with a certificate that its clients refuse, because they are all who would tell.
+/// Prints warnings. An invalid certificate does not stop the server, so otherwise only clients would notice.
 fn warn(found: &Found) {
     found.notes.iter().for_each(|note| eprintln!("highwater: {note}"));
     for FoundCertificate { file, state, until, .. } in found.listeners.iter().filter_map(|l| l.certificate.as_ref()) {
@@ -136,7 +135,7 @@ fn found_certificate(tls: &Tls) -> FoundCertificate {
     }
 }
 
-/// Asks the object store whose it is.
+/// Reads which cluster owns the object store.
 fn owner_of(cold: &ColdOptions, data: &Path) -> Result<Option<String>> {
     probe(cold, &OsDisk::new(), data).map_err(anyhow::Error::msg)
 }

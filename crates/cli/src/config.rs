@@ -15,10 +15,10 @@ use std::path::{Path, PathBuf};
 
 /// One setting.
 pub struct Key {
-    /// As in the file, where a table's name stands before the dot; the flag has hyphens instead, the environment variable
-    /// capitals behind `HIGHWATER_`.
+    /// The name in the file, as `table.key` inside a table. The flag uses hyphens, and the environment variable is
+    /// `HIGHWATER_` plus the name in capitals.
     pub name: &'static str,
-    /// What it is when nobody sets it.
+    /// The default value.
     pub default: &'static str,
     /// One line of help.
     pub help: &'static str,
@@ -29,7 +29,7 @@ pub fn keys() -> impl Iterator<Item = &'static Key> {
     KEYS.iter().chain(&pds::KEYS)
 }
 
-/// The settings of no table.
+/// The top-level settings.
 const KEYS: [Key; 20] = [
     Key { name: "data", default: "./highwater-data", help: "Data directory" },
     Key {
@@ -111,7 +111,7 @@ const KEYS: [Key; 20] = [
     Key { name: "log_requests", default: "false", help: "Log every request: true or false" },
 ];
 
-/// The smallest room for the metadata of streams that is taken, in bytes.
+/// The smallest allowed memory budget for stream metadata, in bytes.
 const HOT_METADATA_BYTES_MIN: u64 = 4 << 20;
 
 impl Key {
@@ -128,7 +128,7 @@ impl Key {
         }
     }
 
-    /// The flag, without its hyphens in front.
+    /// The flag, without its leading hyphens.
     pub fn flag(&self) -> String {
         self.name.replace(['_', '.'], "-")
     }
@@ -142,7 +142,7 @@ impl Key {
 /// Where a value comes from; a later one wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Origin {
-    /// Nobody set it.
+    /// The default.
     Default,
     /// The file named by `--config`.
     File,
@@ -177,10 +177,10 @@ impl Settings {
         listeners::list(self.text("webhook_allow")).map(|network| network.parse().context("webhook_allow")).collect()
     }
 
-    /// Brings the sources together: flag, then environment, then file, then default.
+    /// Merges the sources. A flag wins over the environment, then the file, then the default.
     ///
     /// # Errors
-    /// If the file has a key that the table lacks, or a value that is neither text nor a number.
+    /// If the file has an unknown key, or a value that is neither text nor a number.
     pub fn resolve(
         flags: &BTreeMap<String, String>,
         environment: impl Fn(&str) -> Option<String>,
@@ -231,10 +231,10 @@ impl Settings {
         PathBuf::from(self.text("data"))
     }
 
-    /// The listeners, from the one that the settings describe or from the file's tables.
+    /// The listeners: the file's tables, or else the one from the top-level settings.
     ///
     /// # Errors
-    /// What is wrong with which of them.
+    /// If a listener is invalid.
     pub fn listeners(&self) -> Result<Vec<ListenerSettings>> {
         if self.tables.is_empty() {
             return Ok(vec![ListenerSettings::simple(|name| self.text(name))?]);
@@ -301,18 +301,18 @@ impl Settings {
         }
     }
 
-    /// Bytes a second that the scrub reads.
+    /// Bytes per second that the scrub reads.
     ///
     /// # Errors
-    /// If it is no number.
+    /// If it is not a number.
     pub fn scrub_bytes_per_second(&self) -> Result<u64> {
         self.number("scrub_bytes_per_second")
     }
 
-    /// Bytes of memory for the metadata of streams.
+    /// The memory budget for stream metadata.
     ///
     /// # Errors
-    /// If it is no number, or below 4 MiB: each of the groups needs room for the streams that it works on.
+    /// If it is not a number, or below 4 MiB. Each group needs memory for its active streams.
     pub fn hot_metadata_bytes(&self) -> Result<u64> {
         match self.number("hot_metadata_bytes")? {
             bytes if bytes >= HOT_METADATA_BYTES_MIN => Ok(bytes),
@@ -320,10 +320,10 @@ impl Settings {
         }
     }
 
-    /// Bytes a second that compaction copies.
+    /// Bytes per second that compaction copies.
     ///
     /// # Errors
-    /// If it is no number.
+    /// If it is not a number.
     pub fn compaction_bytes_per_second(&self) -> Result<u64> {
         self.number("compaction_bytes_per_second")
     }
@@ -331,7 +331,7 @@ impl Settings {
     /// The object store, if one is set.
     ///
     /// # Errors
-    /// What is wrong with its place or its bounds.
+    /// If its location or limits are invalid.
     pub fn cold(&self) -> Result<Option<ColdOptions>> {
         let place = self.text("object_store");
         let local_bytes_max = self.number("object_store_local_bytes")?;
@@ -364,7 +364,7 @@ impl Settings {
     }
 }
 
-/// How the names of the settings of the accounts begin, which have a table of their own.
+/// The prefix of the PDS settings, which have their own table.
 const TABLE_PDS: &str = "pds.";
 
 /// The values that a file gives to keys, and its tables of listeners.

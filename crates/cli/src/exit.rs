@@ -1,4 +1,4 @@
-//! How the program ends.
+//! Exit statuses and error reporting.
 
 use highwater_client::{SetupError, UrlError};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -6,20 +6,20 @@ use std::fmt;
 use std::io::ErrorKind;
 use std::process::ExitCode;
 
-/// What a caller can tell apart by the exit status alone. Clap ends with 2, too.
+/// The exit statuses. Clap also exits with 2 for a usage error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Status {
     /// The operation failed.
     Failed = 1,
     /// The command line or the settings are wrong; nothing was done.
     Wrong = 2,
-    /// What was asked for is not there.
+    /// The requested object does not exist.
     NotFound = 3,
     /// The data differs from what it was compared with.
     Differs = 4,
-    /// It was not done, and may be tried again later: the network, another process, a time limit.
+    /// A temporary failure, such as a network error, a lock or a timeout. The command can be retried.
     Later = 5,
-    /// It was done for a part of what there is, as was asked for; the message names the rest.
+    /// The command skipped some parts, as requested. The message names them.
     Partly = 6,
 }
 
@@ -43,7 +43,7 @@ pub fn with(status: Status, message: impl Into<String>) -> anyhow::Error {
     WithStatus { status, message: message.into() }.into()
 }
 
-/// The same error as one of the command line or the settings, unless it has a status of its own.
+/// Marks an error as a usage or settings error, unless it already has a status.
 pub fn wrong(error: anyhow::Error) -> anyhow::Error {
     if error.downcast_ref::<WithStatus>().is_some() { error } else { with(Status::Wrong, format!("{error:#}")) }
 }

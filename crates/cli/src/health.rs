@@ -1,4 +1,4 @@
-//! `highwater health`: asks a server on this machine whether it serves, for scripts and container health checks.
+//! `highwater health`: checks whether a local server is ready, for scripts and container health checks.
 
 use crate::exit::{self, Status};
 use crate::output;
@@ -12,7 +12,7 @@ use std::time::Duration;
 /// How long the server may take to answer.
 const PATIENCE: Duration = Duration::from_secs(4);
 
-/// Bytes of an answer that are looked at; a reason is a line.
+/// The response size limit. A reason is only one line.
 const ANSWER_BYTES_MAX: u64 = 64 << 10;
 
 #[derive(Serialize)]
@@ -33,7 +33,7 @@ pub fn run(url: &str, json: bool) -> Result<()> {
         return Err(exit::with(Status::Wrong, words));
     };
     let health = match if secure { ask_securely(host) } else { ask(host) } {
-        // What else it says is of a part that is not served.
+        // Any further text describes a service that is unavailable.
         Ok((200, said)) => {
             let rest = said.trim().strip_prefix("ready").map(|rest| rest.trim_start_matches(';').trim().to_owned());
             Health { ready: true, reason: rest.filter(|rest| !rest.is_empty()) }

@@ -1,4 +1,4 @@
-//! `highwater mark-restored`: the operator's word that a data directory is an older copy.
+//! `highwater mark-restored`: declares that a data directory was restored from a backup.
 
 use crate::arguments::MarkRestoredArguments;
 use crate::exit::{self, Status};
@@ -19,7 +19,7 @@ struct Report {
     groups: u32,
     history_pending: bool,
     replaced: bool,
-    /// The number of the accounts' restore, if the directory has accounts.
+    /// The PDS restore ID, if the directory has a PDS.
     pds: Option<String>,
 }
 
@@ -44,7 +44,7 @@ pub fn run(arguments: &MarkRestoredArguments) -> Result<()> {
     };
     let accounts = data.join(serve::pds::DIRECTORY);
     if !arguments.moved && Paths::new(&accounts).layout().is_file() {
-        // Accounts have a directory and a mark of their own, and one word of the operator's is for both.
+        // The PDS has its own directory and marker. One command marks both.
         let (id, _) = pds::mark_restored(&accounts, &pds::Lost::default())?;
         report.pds = Some(format!("{id:016x}"));
     }

@@ -23,7 +23,7 @@ pub fn table(rows: &[(&str, String)]) -> Result<()> {
     Ok(())
 }
 
-/// A count of bytes for people.
+/// Formats a byte count for display.
 pub fn bytes(count: u64) -> String {
     indicatif::HumanBytes(count).to_string()
 }
@@ -50,7 +50,7 @@ impl Progress {
         Self { bar, what, said: std::time::Instant::now() }
     }
 
-    /// `done` of `total` bytes are through.
+    /// Reports that `done` of `total` bytes are complete.
     pub fn set(&mut self, done: u64, total: u64) {
         self.bar.set_length(total.max(done));
         self.bar.set_position(done);
@@ -67,7 +67,7 @@ impl Drop for Progress {
     }
 }
 
-/// A moment in milliseconds since 1970, as a clock in UTC shows it.
+/// Formats Unix milliseconds as a UTC time.
 pub fn time(ms: u64) -> String {
     highwater_http::Validity { from: highwater_base::Millis(0), until: highwater_base::Millis(ms) }.end()
 }

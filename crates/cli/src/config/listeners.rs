@@ -1,4 +1,4 @@
-//! What the settings say of a listener.
+//! Listener settings.
 
 use super::value_text;
 use anyhow::{Context as _, Result, bail};
@@ -25,7 +25,7 @@ pub struct ListenerSettings {
     pub services: Services,
     /// With TLS, or without.
     pub tls: Option<TlsFiles>,
-    /// The proxies in front that speak TLS for it.
+    /// The reverse proxies that terminate TLS for it.
     pub proxies: Vec<Network>,
     /// Where clients reach it, without a slash at the end.
     pub url_public: Option<String>,
@@ -40,19 +40,19 @@ impl ListenerSettings {
     /// Keys of a table, besides the settings of the same name.
     const TABLE_KEYS: [&str; 6] = ["address", "services", "tls_certificate", "tls_key", "behind_proxy", "public_url"];
 
-    /// The one listener of the settings.
+    /// The listener from the top-level settings.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// If it is invalid.
     pub fn simple<'a>(setting: impl Fn(&str) -> &'a str) -> Result<Self> {
         let address = setting("listen");
         Self::new(format!("listen = {address:?}"), address, Services::ALL, &setting)
     }
 
-    /// The listener of the file's `number`th table.
+    /// The listener from the file's `number`th table.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// If it is invalid.
     pub fn table(number: usize, table: &toml::Table, origins: &str) -> Result<Self> {
         let known = Self::TABLE_KEYS.join(", ");
         if let Some(unknown) = table.keys().find(|key| !Self::TABLE_KEYS.contains(&key.as_str())) {
@@ -76,7 +76,7 @@ impl ListenerSettings {
         Self::new(name, address, services, &setting)
     }
 
-    /// What to tell whoever takes so many addresses for proxies that some of them hardly are.
+    /// A warning if the trusted proxy range is too wide.
     pub fn doubt(&self) -> Option<String> {
         let wide = self.proxies.iter().find(|network| network.is_wide())?;
         Some(format!(
@@ -112,7 +112,7 @@ impl ListenerSettings {
     }
 }
 
-/// The parts of a list with commas.
+/// The items of a comma-separated list.
 pub(super) fn list(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
@@ -133,7 +133,7 @@ fn services(text: &str) -> Result<Services> {
     Ok(services)
 }
 
-/// What `Location` is put below, without the slash that a path begins with.
+/// The base URL for `Location` headers, without a trailing slash.
 fn public_url(text: &str) -> Result<String> {
     let url = text.trim_end_matches('/');
     let host = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://")).unwrap_or_default();

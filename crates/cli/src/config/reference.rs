@@ -1,10 +1,10 @@
-//! The page of settings is made from their table.
+//! Generates the settings page from the table of keys.
 
 use super::keys;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// What stands above the table.
+/// The text before the table.
 const ABOVE: &str = "\
 # Settings
 
@@ -16,7 +16,7 @@ Sizes and durations may have [units](cli.md#values).
 
 ";
 
-/// What stands below it.
+/// The text after the table.
 const BELOW: &str = "
 A configuration file:
 

@@ -46,12 +46,12 @@ pub fn run(command: KeyCommand, nodes: &Nodes) -> Result<()> {
     }
 }
 
-/// The id of a key, also of one that is given whole: its secret goes into no URL, and so into no log and no message.
+/// Extracts a key's ID, also from a full key. This keeps the secret out of URLs, logs and messages.
 fn id_of(text: &str) -> &str {
     text.strip_prefix("hw_").map_or(text, |rest| rest.split('_').next().unwrap_or(rest))
 }
 
-/// Scopes as they were named, if there are such.
+/// Validates the scope names.
 fn known(scopes: Vec<String>) -> Result<Vec<String>> {
     if let Some(unknown) = scopes.iter().find(|scope| Scopes::parse(scope).is_none()) {
         let all: Vec<&str> = Scope::ALL.iter().map(|scope| scope.name()).collect();
@@ -61,7 +61,7 @@ fn known(scopes: Vec<String>) -> Result<Vec<String>> {
     Ok(scopes)
 }
 
-/// A key to be made.
+/// A key to create.
 struct New {
     scopes: Vec<String>,
     prefixes: Vec<String>,
@@ -101,7 +101,7 @@ impl New {
         Ok((credential, request))
     }
 
-    /// Makes it in a data directory that no server has open, so that a server may start where others reach it.
+    /// Creates the key in a stopped server's data directory, so that the server can start on a public address.
     fn make_in(&self, data: &Path) -> Result<Value> {
         if serve::data::is_member(data) {
             return self.leave_in(data);
@@ -177,7 +177,7 @@ fn show(made: &Value, json: bool) -> Result<()> {
     Ok(())
 }
 
-/// Where a key may do what it may.
+/// Describes the paths that a key covers.
 fn reach(key: &Value) -> String {
     let prefixes = joined(&key["prefixes"], "");
     let below = if prefixes.is_empty() { "everywhere".to_owned() } else { format!("at and below {prefixes}") };
@@ -218,7 +218,7 @@ fn tell(key: &Value, what: &str, json: bool) -> Result<()> {
     Ok(())
 }
 
-/// The longest time of a key that has an end at all.
+/// The longest lifetime of an expiring key.
 const SECONDS_MAX: u64 = 100 * 366 * 86_400;
 
 /// A length of time, such as `90d`.

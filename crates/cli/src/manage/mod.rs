@@ -1,4 +1,4 @@
-//! `highwater key|account|plan …`: who may do what, on a running server.
+//! `highwater key|account|plan …`: access control on a running server.
 
 mod account;
 pub mod arguments;
@@ -17,12 +17,12 @@ pub use highwater_client::queue::segment;
 pub use key::run as key;
 pub use plan::run as plan;
 
-/// How long a server that refuses connections may take to start: a command that was written behind its start waits for it.
+/// How long to retry refused connections, so that a command can run right after the server is started.
 const STARTING_FOR: Duration = Duration::from_secs(10);
 /// Between two attempts to connect.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// A server, and the right to manage it.
+/// An admin client for one server.
 pub struct Server {
     client: Client,
     url: String,
@@ -51,14 +51,14 @@ impl Server {
         self.ask(verb, path, None, Some(body))
     }
 
-    /// Asks, and gives the answer, or an error that says what came instead and what to do.
+    /// Sends a request. Returns the response, or an error with the cause and advice.
     pub fn ask(&self, verb: Verb, path: &str, request_id: Option<&str>, body: Option<&Value>) -> Result<Value> {
         let url = format!("{}{path}", self.url);
         let text = body.map(Value::to_string);
         let begun = Instant::now();
         let answer = loop {
             let answer = self.client.manage(verb, &url, request_id, text.as_deref().map(str::as_bytes));
-            // Nothing was sent, so that the next attempt repeats nothing.
+            // Nothing was sent, so a retry is safe.
             let waits = matches!(&answer, Err(Unanswered { why: Why::Refused, .. }));
             if !waits || begun.elapsed() > STARTING_FOR {
                 break answer;
@@ -91,7 +91,7 @@ impl Server {
     }
 }
 
-/// What came instead of an answer, what is known of the request, and what to do.
+/// The error for a request without a response: the cause, whether it may have been applied, and advice.
 fn without_answer(verb: Verb, url: &str, Unanswered { why, said }: &Unanswered) -> anyhow::Error {
     match why {
         Why::Token => {

@@ -9,13 +9,13 @@ use highwater_store::{ColdTier, Folder};
 use std::path::Path;
 use std::sync::Arc;
 
-/// Finds the object store of a place; asks it for nothing yet.
+/// Opens the object store at a URL, without sending a request.
 ///
 /// # Errors
-/// If the place is none that this program knows.
+/// If the URL is not supported.
 pub fn open(place: &str) -> Result<Arc<dyn ColdTier>> {
     if place.split_once("://").is_some_and(|(_, rest)| rest.contains('@')) {
-        // It is not repeated here: what stands before the sign may be a secret.
+        // Do not echo the URL: the part before the at sign may be a secret.
         bail!("the URL must not contain credentials; set them in the environment");
     }
     if let Some(path) = place.strip_prefix("file://") {

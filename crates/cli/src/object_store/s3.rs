@@ -1,8 +1,8 @@
-//! A bucket of S3, or of a server that speaks its protocol.
+//! An S3 or S3-compatible bucket.
 //!
-//! The library is asynchronous, and the callers are threads for I/O: a small runtime of its own stands in between. A file
-//! goes in one request, so that no broken-off upload of parts stays in the bucket, where nobody sees it and somebody pays;
-//! its 64 MiB are held in memory meanwhile, one file at a time.
+//! The library is asynchronous and the callers are blocking I/O threads, so a small runtime connects them. Each file is
+//! uploaded in one request, because aborted multipart uploads stay in the bucket, unlisted but billed. That holds one
+//! 64 MiB file in memory at a time.
 
 use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
@@ -16,32 +16,32 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 
-/// How long a whole file may take: 64 MiB at 0.3 MB/s.
+/// The upload timeout: 64 MiB at 0.3 MB/s.
 const PUT_PATIENCE: Duration = Duration::from_secs(240);
 
-/// How long anything else may take. A read of 1 MiB that takes longer is better asked for again.
+/// The timeout of other requests. A slower read of 1 MiB is better retried.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A bucket, or what lies below a prefix of it.
+/// A bucket, or a prefix in it.
 pub struct Bucket {
     bucket: AmazonS3,
     prefix: String,
     place: String,
-    /// There until this is dropped.
+    /// `None` only during drop.
     runtime: Option<Runtime>,
 }
 
-/// Finds the bucket of a place such as `s3://bucket/prefix`; asks it for nothing yet.
+/// Opens a URL such as `s3://bucket/prefix`, without sending a request.
 ///
 /// # Errors
-/// If the place is none, or the environment does not say how to reach it.
+/// If the URL is invalid, or the environment lacks the connection settings.
 pub fn open(place: &str) -> Result<Arc<dyn ColdTier>> {
     let (name, prefix) =
         place.strip_prefix("s3://").map_or(("", ""), |rest| rest.split_once('/').unwrap_or((rest, "")));
     if name.is_empty() {
         bail!("{place} has no bucket name; use s3://bucket/prefix");
     }
-    // The library is built without a provider of cryptography for TLS, so that there is one in this program.
+    // The library is built without its own TLS crypto provider, so that the program has only one.
     if rustls::crypto::CryptoProvider::get_default().is_none() {
         drop(rustls::crypto::ring::default_provider().install_default());
     }
@@ -61,7 +61,7 @@ pub fn open(place: &str) -> Result<Arc<dyn ColdTier>> {
 
 impl Drop for Bucket {
     fn drop(&mut self) {
-        // Whoever drops it may be a task, which must not wait for a runtime to end.
+        // This may run in an async task, which must not block on a runtime's shutdown.
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }
@@ -73,7 +73,7 @@ impl Bucket {
         Path::from(format!("{}/{name}", self.prefix))
     }
 
-    /// Waits for an answer, and not for ever.
+    /// Blocks on a request, with a timeout.
     fn wait<T>(&self, patience: Duration, answer: impl Future<Output = Result<T, Error>>) -> Result<T, ColdError> {
         let runtime =
             self.runtime.as_ref().ok_or_else(|| ColdError::Unreachable("the S3 client is closed".to_owned()))?;
@@ -103,7 +103,7 @@ impl ColdTier for Bucket {
     fn read(&self, name: &str, offset: u64, length: u64) -> Result<Bytes, ColdError> {
         let path = self.path(name);
         match self.wait(PATIENCE, self.bucket.get_range(&path, offset..offset.saturating_add(length))) {
-            // A range behind the end is refused, and nothing else tells so in every server's words.
+            // A range past the end is rejected, and servers word that differently. Compare with the object's size.
             Err(ColdError::Unreachable(why)) => match self.wait(PATIENCE, self.bucket.head(&path)) {
                 Ok(head) if head.size <= offset => Ok(Bytes::new()),
                 Err(ColdError::Missing) => Err(ColdError::Missing),

@@ -1,4 +1,4 @@
-//! The data directory, as it is found before it is opened: whose it is, who else reads it, and who has it open.
+//! Checks of the data directory before it is opened: its cluster, permissions and lock.
 
 use crate::exit::{self, Status};
 use highwater_disk::{Disk as _, OpenMode, OsDisk};
@@ -9,7 +9,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-/// What to tell whoever runs a server on a directory that other users of the machine may enter.
+/// A warning if other users can access the directory.
 pub fn exposed(data: &Path) -> Option<String> {
     let mode = std::fs::metadata(data).ok()?.mode() & 0o777;
     let shown = data.display();
@@ -72,7 +72,7 @@ pub fn in_use(data: &Path) -> anyhow::Result<bool> {
     let disk = OsDisk::new();
     let looked = match disk.open(&data.join("lock"), OpenMode::Write) {
         Ok(lock) => lock.try_lock().map(|free| !free),
-        // It was never opened; whether this user may is told by the directory itself.
+        // It has never been opened, so check the permissions of the directory itself.
         Err(error) if error.kind() == ErrorKind::NotFound => {
             let access = rustix::fs::Access::WRITE_OK | rustix::fs::Access::READ_OK | rustix::fs::Access::EXEC_OK;
             rustix::fs::access(data, access).map(|()| false).map_err(std::io::Error::from)
@@ -85,7 +85,7 @@ pub fn in_use(data: &Path) -> anyhow::Result<bool> {
     })
 }
 
-/// Why a directory was not opened, with what to do where the reason does not say it.
+/// The error for a directory that did not open, with advice where the cause gives none.
 pub fn refused(data: &Path, error: OpenError) -> anyhow::Error {
     let shown = data.display();
     match &error {
@@ -104,7 +104,7 @@ fn is_denied(error: &std::io::Error) -> bool {
     error.kind() == ErrorKind::PermissionDenied
 }
 
-/// What to do about a directory, or files in it, of another user.
+/// Advice for a directory, or files in it, that another user owns.
 fn advice(data: &Path) -> String {
     let (shown, own) = (data.display(), rustix::process::geteuid().as_raw());
     match std::fs::metadata(data).map(|found| found.uid()) {

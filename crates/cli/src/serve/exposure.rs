@@ -1,4 +1,4 @@
-//! Who could reach a listener, and what must be there before it is served.
+//! Checks that a listener is safe to expose before it is served.
 
 use crate::config::ListenerSettings;
 use crate::exit::{self, Status};
@@ -8,15 +8,15 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use tokio::net::TcpListener;
 
-/// A listener whose settings were judged.
+/// A validated listener.
 pub struct Planned {
-    /// What the settings say.
+    /// Its settings.
     pub settings: ListenerSettings,
     /// Where it listens.
     pub address: SocketAddr,
     /// Its certificate.
     pub tls: Option<Tls>,
-    /// Whether the server has accounts of the AT Protocol that others are meant to reach.
+    /// Whether the server runs a public PDS.
     accounts_public: bool,
 }
 
@@ -24,7 +24,7 @@ impl Planned {
     /// Resolves a listener's address and loads its certificate.
     ///
     /// # Errors
-    /// If the address names nothing, the certificate cannot be used, or keys would cross the network in the clear.
+    /// If the address does not resolve, the certificate is unusable, or keys would cross the network unencrypted.
     pub async fn new(settings: ListenerSettings, accounts_public: bool) -> Result<Self> {
         let name = &settings.name;
         let address = resolve(&settings.address)
@@ -52,21 +52,20 @@ impl Planned {
         self.address.ip().to_canonical().is_loopback()
     }
 
-    /// Whether it answers without a key for as long as there are no keys: what only this machine reaches, and nobody
-    /// passes on.
+    /// Whether it serves without a key while no keys exist. It must be local, not proxied, and without a public PDS.
     pub fn is_open(&self) -> bool {
         self.is_direct() && !self.accounts_public
     }
 
-    /// Whether only this machine reaches it, and nobody passes it on.
+    /// Whether it is local and not proxied.
     pub fn is_direct(&self) -> bool {
         self.is_local() && self.settings.proxies.is_empty() && self.settings.url_public.is_none()
     }
 
-    /// Refuses a listener that others reach while there are no keys.
+    /// Rejects a listener that others can reach while there are no keys.
     ///
     /// # Errors
-    /// What to do about it.
+    /// The reason, with advice.
     pub fn check_keys(&self, keys_configured: bool) -> Result<()> {
         if keys_configured || self.is_open() {
             return Ok(());
@@ -113,7 +112,7 @@ impl Planned {
 }
 
 impl Planned {
-    /// Whether its socket could be opened; if another program listens there, or this user may not, what to tell of it.
+    /// Tests whether the socket can be bound. Returns a warning if the port is in use or not permitted.
     ///
     /// # Errors
     /// If the address is not this machine's.
@@ -154,10 +153,10 @@ async fn resolve(host_and_port: &str) -> Result<SocketAddr> {
     found?.next().context("the host name did not resolve")
 }
 
-/// How the first key is made where no server runs yet.
+/// How to create the first key before the server runs.
 const HOW_KEY: &str = "`highwater key create --data DIR --scopes admin` (DIR is the server's data directory)";
 
-/// What to do if nobody else was meant.
+/// Advice for a server that is meant to be local.
 const ALONE: &str = "For local use only, listen on 127.0.0.1 or [::1]";
 
 #[cfg(test)]
@@ -165,7 +164,7 @@ mod tests {
     use super::*;
     use crate::config::Settings;
 
-    /// What becomes of a file's first listener: open, keyed, or refused with these words.
+    /// Whether the file's first listener is open. Fails if it is rejected.
     async fn judge(file: &str, keys: bool) -> Result<bool> {
         let settings = Settings::resolve(&Default::default(), |_| None, Some(&file.parse()?))?;
         let accounts_public = settings.pds()?.is_some_and(|pds| pds.is_public());
@@ -204,7 +203,7 @@ mod tests {
         }
     }
 
-    /// Accounts under a zone are reached by everybody, also where a proxy that nobody stated lets them in.
+    /// A PDS with a zone is public, even if its proxy is not declared.
     #[tokio::test]
     async fn a_zone_ends_open_mode_and_localhost_does_not() {
         const LISTEN: &str = "listen = \"127.0.0.1:0\"\n[pds]\n";

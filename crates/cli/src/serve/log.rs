@@ -47,7 +47,7 @@ fn is_level(word: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// A word that is no level used to silence the server.
+    /// An unknown level must not silence the server.
     #[test]
     fn a_lone_word_that_is_no_level_is_refused() {
         let filtered = |text: &str| {

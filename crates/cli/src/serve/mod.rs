@@ -1,4 +1,4 @@
-//! `highwater serve`: the server, from its settings to its clean end.
+//! `highwater serve`: starts the server and shuts it down cleanly.
 
 pub mod data;
 mod descriptors;
@@ -30,7 +30,7 @@ pub fn run(arguments: &ServeArguments) -> Result<()> {
     log::start(&settings).map_err(exit::wrong)?;
     let runtime = tokio::runtime::Runtime::new().context("cannot start the runtime")?;
     let served = runtime.block_on(serve(&settings));
-    // Whatever still blocks, such as a look at a certificate on a mount that hangs, is left where it is.
+    // Abandon tasks that still block, such as a certificate read on a hung mount.
     runtime.shutdown_timeout(LEFTOVERS_WITHIN);
     served
 }
@@ -55,7 +55,7 @@ pub fn config(settings: &Settings) -> Result<Config> {
     Ok(config)
 }
 
-/// The listeners of the settings, judged as far as they can be before the data is opened.
+/// The listeners, validated as far as possible before the data directory is opened.
 pub async fn plan(settings: &Settings) -> Result<Vec<Planned>> {
     let accounts_public = settings.pds().map_err(exit::wrong)?.is_some_and(|pds| pds.is_public());
     let mut planned = Vec::new();
@@ -80,8 +80,7 @@ pub async fn plan(settings: &Settings) -> Result<Vec<Planned>> {
     Ok(planned)
 }
 
-/// The first listener that serves accounts and that this machine alone reaches: without a zone its port is part of their
-/// names.
+/// The first local, unproxied PDS listener. Without a zone, its port is part of the accounts' names.
 pub fn local(planned: &[Planned]) -> Option<std::net::SocketAddr> {
     let mut local = planned.iter().filter(|listener| listener.settings.services.xrpc && listener.is_direct());
     local.next().map(|listener| listener.address)
@@ -95,12 +94,12 @@ async fn serve(settings: &Settings) -> Result<()> {
     let webhooks = highwater_http::outbound::Outbound::new(settings.webhook_allow().map_err(exit::wrong)?);
     let planned = plan(settings).await?;
     if let Some(pds) = settings.pds().map_err(exit::wrong)? {
-        // Before anything else is asked for: whoever makes a key first would learn of the next mistake only then.
+        // Check this before keys, or the operator would create a key and only then see this error.
         pds.check_files().map_err(exit::wrong)?;
     }
     let data = config.data.clone();
     if !data.exists() {
-        // A directory that is not there has no keys, and is not made for a server that does not start.
+        // A missing directory has no keys. Do not create it for a server that will not start.
         planned.iter().try_for_each(|listener| listener.check_keys(false)).map_err(exit::wrong)?;
     }
     let refused = |keys| planned.iter().find_map(|listener| listener.check_keys(keys).err()).map(exit::wrong);
@@ -126,7 +125,7 @@ async fn serve(settings: &Settings) -> Result<()> {
         stop(node).await?;
         return Err(refused);
     }
-    // Before the first request: what a start owes to relays is durable when they come.
+    // Open the PDS before the first request, so that its startup events are durable when relays connect.
     let accounts = pds::open(settings, &data, local, handle.identity().node_id).await?;
     match data::pds_absent(&data, handle.identity().node_id)?.filter(|_| accounts.is_some()) {
         Some(why) => handle.back_up_pds_with(Box::new(move || Err(why.clone()))),
@@ -176,7 +175,7 @@ async fn serve(settings: &Settings) -> Result<()> {
     Ok(())
 }
 
-/// Opens a data directory, or makes it.
+/// Opens or creates a data directory.
 pub async fn open(config: Config, data: &Path) -> Result<Node> {
     let disk = Arc::new(OsDisk::private_in(data));
     let open = move || Node::open(config, disk, Arc::new(SystemClock::new()), Box::new(SystemRandom));
@@ -188,8 +187,8 @@ pub async fn stop(node: Node) -> Result<()> {
     tokio::task::spawn_blocking(move || node.shutdown()).await?.context("the WAL did not close cleanly")
 }
 
-/// Whether requests must carry a key. Where that is not known, because the group of keys does not serve, they are all
-/// refused, so that nothing is open by mistake.
+/// Whether any keys exist. While the control group is unavailable, all requests are rejected, so that nothing is open
+/// by mistake.
 async fn keys_configured(handle: &Handle) -> bool {
     let mut view = handle.control_view();
     let known = tokio::time::timeout(KEYS_KNOWN_WITHIN, view.wait_for(Option::is_some)).await;
@@ -205,10 +204,10 @@ async fn keys_configured(handle: &Handle) -> bool {
     }
 }
 
-/// How long work that nobody waits for may take when the server has ended.
+/// How long background tasks may run after the server has stopped.
 const LEFTOVERS_WITHIN: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// How long a node that serves may take until it knows its keys.
+/// How long to wait for the control group's keys.
 const KEYS_KNOWN_WITHIN: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// Says that the server is ready: to the log, to the terminal, and to the service manager.
@@ -253,7 +252,7 @@ async fn until_ended(handle: &Handle, certificates: &[Tls]) -> Result<Option<Str
             _ = hang_up.recv() => {
                 for tls in certificates {
                     let (tls, now) = (tls.clone(), handle.wall());
-                    // Not waited for: reading may take as long as the file's disk likes, and other signals come meanwhile.
+                    // Do not wait: the read may block on a slow disk, and other signals must still be handled.
                     drop(tokio::task::spawn_blocking(move || tls.tell(&tls.reload_now(now))));
                 }
             }

@@ -1,21 +1,21 @@
-//! What the service manager that started the server is told, if it asked to be.
+//! Notifications to the service manager (systemd), if it requested them.
 
 use highwater_node::Handle;
 use sd_notify::NotifyState;
 use std::time::Duration;
 
-/// The server answers.
+/// Reports that the server is ready.
 pub fn ready(status: &str) {
     tell(&[NotifyState::Ready, NotifyState::Status(status)]);
 }
 
-/// The server stops.
+/// Reports that the server is stopping.
 pub fn stopping() {
     tell(&[NotifyState::Stopping]);
 }
 
-/// Says for as long as it runs that the server lives, if the service manager wants to hear that (`WatchdogSec`): only
-/// while the node's own thread answers, so that a server that hangs is started again.
+/// Sends watchdog pings if `WatchdogSec` is set. It pings only while the shard responds, so that a hung server is
+/// restarted.
 pub async fn watch(handle: Handle) {
     let Some(patience) = sd_notify::watchdog_enabled() else { return std::future::pending().await };
     loop {

@@ -13,7 +13,7 @@ use std::os::fd::AsFd as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// How long an append without a definite answer is repeated. Each has a producer's key, so a repeat applies once.
+/// How long an append with an unknown outcome is retried. Its producer key makes retries idempotent.
 const REPEAT_FOR: Duration = Duration::from_secs(30);
 
 /// Appends everything that the input holds.

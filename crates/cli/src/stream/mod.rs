@@ -1,4 +1,4 @@
-//! `highwater stream …`: one stream, by hand or from a script.
+//! `highwater stream …`: operations on one stream.
 
 mod append;
 mod batches;
@@ -50,7 +50,7 @@ pub fn open(url: &str, nodes: &Nodes) -> Result<Stream> {
     Ok(Stream::new(Arc::new(client.with_nodes(nodes.clone())), url))
 }
 
-/// The typed answer, or an error that says what came instead and what to do.
+/// The successful result, or an error with the cause and advice.
 fn done<T>(stream: &Stream, answer: Answer<T>) -> Result<T> {
     let mut said = answer.describe();
     let url = stream.url();
@@ -70,7 +70,7 @@ fn done<T>(stream: &Stream, answer: Answer<T>) -> Result<T> {
             Err(exit::with(Status::Failed, format!("{url}: redirects are not followed; use the final URL")))
         }
         Outcome::Unknown if answer.status == 0 => {
-            // A certificate comes from something that runs.
+            // A certificate error shows that a server is running.
             let advice = if said.contains("certificate") { "" } else { "; is the server running?" };
             Err(exit::with(Status::Later, format!("{url}: no response ({said}){advice}")))
         }
@@ -89,7 +89,7 @@ fn is_transient<T>(answer: &Answer<T>) -> bool {
     }
 }
 
-/// What to do about refusals whose own words do not say it; those of HEAD have none.
+/// Advice for rejections whose message gives none. HEAD responses have no message.
 fn advice(url: &str, refusal: &Refusal) -> String {
     match (refusal.status, refusal.next) {
         (403 | 404, _) if !url.contains("/v1/stream/") => "; stream URLs contain /v1/stream/".to_owned(),

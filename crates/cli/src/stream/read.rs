@@ -12,8 +12,7 @@ use std::time::Duration;
 /// How long a long poll waits at the server: well below the ten seconds after which the client gives up on a silent connection.
 const WAIT_MS: u64 = 5_000;
 
-/// Prints everything from `offset` to the end of the stream.
-/// Without one it begins at the first byte that is still there.
+/// Prints the stream from `offset`, or from its first retained byte, to its end.
 pub fn all(stream: &Stream, offset: Option<From>, leader: bool, json: bool) -> Result<()> {
     let from = offset.unwrap_or(From::Start);
     let mut read = Read { from, bytes_max: None, leader, incarnation: None, wait_ms: None };
@@ -32,7 +31,7 @@ pub fn all(stream: &Stream, offset: Option<From>, leader: bool, json: bool) -> R
     }
 }
 
-/// Prints what comes, until the stream is closed.
+/// Prints new data until the stream is closed.
 pub fn tail(stream: &Stream, offset: Option<From>, json: bool) -> Result<()> {
     let from = offset.unwrap_or(From::Now);
     // The first read does not wait. It turns "now" into an offset, so that no retry skips anything.
@@ -64,7 +63,7 @@ fn advance(stream: &Stream, read: &mut Read, answer: Answer<Piece>, json: bool) 
     Ok(piece)
 }
 
-/// The first byte that is still there, if a read was refused because it began before it.
+/// The first retained offset, if a read was rejected for starting below it.
 fn gone_below(answer: &Answer<Piece>) -> Option<Offset> {
     match &answer.outcome {
         Outcome::Refused(refusal) if refusal.status == 410 => refusal.next,
@@ -72,8 +71,8 @@ fn gone_below(answer: &Answer<Piece>) -> Option<Offset> {
     }
 }
 
-/// What `--json` prints of a part. The messages are the texts that the stream holds: any other form of them would lose
-/// digits, names and order, and cannot hold every number.
+/// The `--json` output for one chunk. Messages are kept as raw text, because parsing them could lose digits, duplicate
+/// names and key order.
 #[derive(Serialize)]
 struct Part<'a> {
     offset: u64,
@@ -108,7 +107,8 @@ fn print_messages(piece: &Piece, json: bool) -> Result<()> {
         return Ok(());
     }
     if json {
-        // In the stream each message has one byte behind it; in the array that is a comma or the end, and one begins it.
+        // Each stored message ends with one byte, which the array replaces with a comma or bracket. The opening bracket
+        // is extra.
         let start = piece.next.0.saturating_sub(piece.body.len() as u64 - 1);
         let next_offset = piece.next.0;
         return output::json(&Part { offset: start, next_offset, bytes_hex: None, messages: Some(messages) });

@@ -32,7 +32,7 @@ pub enum BackupError {
     Io {
         /// The file.
         path: String,
-        /// The system's error.
+        /// The I/O error.
         error: io::Error,
     },
 }

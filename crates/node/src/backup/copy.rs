@@ -69,7 +69,7 @@ pub enum CopyError {
     Io {
         /// The file.
         path: PathBuf,
-        /// The system's error.
+        /// The I/O error.
         error: io::Error,
     },
 }

@@ -55,7 +55,7 @@ pub enum ManifestError {
     Io {
         /// The file.
         path: PathBuf,
-        /// The system's error.
+        /// The I/O error.
         error: io::Error,
     },
 }

@@ -74,7 +74,7 @@ pub enum RestoreError {
     Io {
         /// The file.
         path: PathBuf,
-        /// The system's error.
+        /// The I/O error.
         error: io::Error,
     },
 }

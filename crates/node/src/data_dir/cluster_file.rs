@@ -48,7 +48,7 @@ pub enum ClusterFileError {
     Io {
         /// The file.
         path: PathBuf,
-        /// The system's error.
+        /// The I/O error.
         error: io::Error,
     },
 }

@@ -61,7 +61,7 @@ pub enum OpenError {
     Io {
         /// The affected path.
         path: PathBuf,
-        /// The system's error.
+        /// The I/O error.
         error: io::Error,
     },
 }

@@ -56,7 +56,7 @@ pub enum RestoredError {
     Io {
         /// The file.
         path: PathBuf,
-        /// The system's error.
+        /// The I/O error.
         error: io::Error,
     },
 }

@@ -68,7 +68,7 @@ pub(super) fn new_binding(stream: &BoundStream, page_size: u32, lineage: Lineage
 /// 128 bits of the system's entropy.
 pub(super) fn fresh_lineage() -> io::Result<Lineage> {
     let mut bytes = [0u8; 16];
-    // SAFETY: the buffer has the length that the call is told.
+    // SAFETY: the buffer has the length that is passed.
     match unsafe { libc::getentropy(bytes.as_mut_ptr().cast(), bytes.len()) } {
         0 => Ok(bytes),
         _ => Err(io::Error::last_os_error()),

@@ -340,7 +340,7 @@ impl Api {
     /// `name` is a name that SQLite passed to `xOpen` for a main database.
     #[must_use]
     pub unsafe fn uri_parameter(self, name: *const c_char, key: &CStr) -> Option<String> {
-        // SAFETY: the caller's promise; the text lies behind the name.
+        // SAFETY: the caller's promise; the text is stored after the name.
         unsafe {
             let value = routine!(self, index::URI_PARAMETER, fn(*const c_char, *const c_char) -> *const c_char)(
                 name,

@@ -102,7 +102,7 @@ impl Pool {
             });
             let fresh = Box::into_raw(pool);
             if SHARED.compare_exchange(seen, fresh, Ordering::AcqRel, Ordering::Acquire).is_err() {
-                // SAFETY: `fresh` came from `Box::into_raw` above and was given to nobody.
+                // SAFETY: `fresh` came from `Box::into_raw` above and was never shared.
                 drop(unsafe { Box::from_raw(fresh) });
             }
         }

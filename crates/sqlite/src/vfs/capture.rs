@@ -11,7 +11,7 @@ use crate::wal_format::{Frame, frame_offset};
 use thiserror::Error;
 
 pub use crate::engine::wal::{FRAME_HEADER_BYTES, HEADER_BYTES};
-/// Where SQLite's lock bytes lie; the page around them holds nothing.
+/// The offset of SQLite's lock bytes. The page that contains them holds no data.
 const LOCK_BYTES_OFFSET: u32 = 0x4000_0000;
 /// Commit positions kept before those already in the database file are dropped: 16 KiB.
 const POSITIONS_KEPT: usize = 1_024;

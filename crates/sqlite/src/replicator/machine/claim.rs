@@ -299,7 +299,7 @@ impl Machine {
                 self.acknowledged = in_flight.sealed.to;
             }
         }
-        // The claim voids the part of a record that lies before it: that record is sent again from its first byte.
+        // The claim voids a partly sent record, so send it again from its first byte.
         let resume = environment.log.record_start(self.acknowledged).unwrap_or(self.acknowledged);
         self.acknowledged = resume;
         self.acknowledged_lsn = environment.log.lsn_below(resume).unwrap_or(self.acknowledged_lsn);

@@ -1,15 +1,15 @@
-//! Seeds of lost, late, doubled and lying answers, of crashes between any two steps, and of a second owner.
+//! Seeded runs with lost, late, duplicated and misleading responses, crashes between any two steps, and a second owner.
 //!
 //! Invariants, checked all along:
-//! 1. The stream follows its format, and its whole commits are a prefix of the log of whoever wrote them: each commit
+//! 1. The stream follows its format, and its whole commits are a prefix of the log of their writer: each commit
 //!    once, in order.
 //! 2. What was acknowledged to an owner stays in the stream, at its place, byte for byte.
 //! 3. `synced()` resolves only when its target is in the stream, and never for an owner that had lost the stream before
 //!    the call.
 //! 4. An owner that has no rival never stops.
 //!
-//! And after the faults end: everything that is logged by the owner of the stream gets there, and everybody who waits is
-//! told.
+//! After the faults end, everything that the owner logged reaches the stream, and every waiting caller is
+//! resolved.
 
 use super::model::{CLUSTER, ModelLog, Raw, Server, incarnation};
 use crate::batch::encode_claim;

@@ -109,7 +109,7 @@ pub(super) fn episode(cluster: &mut Cluster, workload: &mut dyn Workload) -> Che
             }
         }
         5 | 6 => {
-            // A leader is left with a long tail that nobody confirmed, and returns just as its successor fails.
+            // A leader is left with a long uncommitted tail, and returns just as its successor fails.
             let partition = if cluster.chance(70) { GROUPS + 1 } else { GROUPS + 2 };
             for duration_ms in [2_500 + cluster.random.below(8_000) * cluster.random.below(2), 3_000] {
                 let leader = cluster.leader(partition).unwrap_or(node);

@@ -1,4 +1,4 @@
-//! Producers and consumers of a synchronous and an asynchronous spool, checked against what they were told.
+//! Producers and consumers of a synchronous and an asynchronous spool, checked against their responses.
 
 use super::faults::{change, heal, isolate};
 use super::world::{Cluster, GROUPS, Workload};

@@ -83,7 +83,7 @@ fn form_cluster(dir: &Path) -> Result<()> {
         cluster::init(&status::server(first)?, &first.addresses(), None)?;
     }
     absent.iter().try_for_each(|(node, _)| start(dir, node.id))?;
-    // Once somebody injects a fault, the cluster may never settle. That must not end the lab.
+    // Once a fault is injected, the cluster may never settle. That must not end the lab.
     if let Err(error) = states.iter().try_for_each(|(node, _)| settle(node)) {
         eprintln!("cannot confirm that the cluster is healthy: {error:#}");
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use highwater_cluster::{Peers, Placement, ReplicaId, ReplicaReport, Spool};
 use highwater_consensus::{Base, Entry, Ready, Standing};
 
-/// What a replica is told about the cluster.
+/// A replica's view of the cluster.
 pub(crate) struct Surroundings<'a> {
     pub partition: u32,
     pub placement: &'a Placement,

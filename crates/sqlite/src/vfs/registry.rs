@@ -414,8 +414,11 @@ impl Registry {
         let mut lines = std::mem::take(&mut lock(&self.maps).notices);
         for open in self.own_slots().iter().filter_map(|slot| slot.attached()) {
             let line = if exiting {
+                // Commits that other processes make during the wait are not this one's concern.
+                let own_end = open.database.engine.confirmed_end();
                 open.drain(open.drain.saturating_sub(self.exit_started.get_or_init(Instant::now).elapsed()));
-                notices::at_exit(&open.observe())
+                let seen = open.observe();
+                notices::at_exit(&seen).filter(|_| seen.acknowledged < own_end)
             } else {
                 lock(&open.watch).observe(self.clock.monotonic(), &open.observe())
             };

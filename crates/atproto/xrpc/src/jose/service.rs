@@ -140,6 +140,12 @@ impl UnverifiedToken {
         &self.claims.iss
     }
 
+    /// The released name of [`Self::verify`].
+    #[doc(hidden)]
+    pub fn judge(self, key: &PublicKey, expected: &ServiceExpected) -> Result<ServiceClaims, ServiceError> {
+        self.verify(key, expected)
+    }
+
     /// Verifies the token with its issuer's key. High-S signatures are rejected, so that a token has only one form.
     /// # Errors
     /// [`ServiceError`].

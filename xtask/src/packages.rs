@@ -20,7 +20,9 @@ pub fn test() -> Result<()> {
         });
         let oldest = scope.spawn(|| {
             site.test_oldest_django()?;
-            site.with_server(&mut site.node("oldest")?, |node, _| node.args(["--test", "database.test.js"]))
+            // better-sqlite3 13 needs Node-API 10, and crashes on this version by itself.
+            let options = ["--test", "--test-skip-pattern=better-sqlite3", "database.test.js"];
+            site.with_server(&mut site.node("oldest")?, |node, _| node.args(options))
         });
         site.test_python(None)?;
         [lints, node, oldest].into_iter().try_for_each(|thread| thread.join().ok().context("a step panicked")?)

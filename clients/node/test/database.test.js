@@ -114,7 +114,7 @@ for (const driver of ["better-sqlite3", "node:sqlite"]) {
 test("trouble is logged once each", async () => {
   const script = `import { createInterface } from "node:readline";
     import { open } from "highwater-db";
-    const db = open("${HIGHWATER_URL}/v1/stream/tests/${randomUUID()}", { token: "${token}" });
+    const db = open("${HIGHWATER_URL}/v1/stream/tests/${randomUUID()}", { token: "${token}", driver: "node:sqlite" });
     await db.synced();
     console.log();
     for await (const line of createInterface({ input: process.stdin })) db.exec(line);`;

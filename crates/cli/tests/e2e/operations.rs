@@ -49,6 +49,9 @@ fn addresses_change_and_the_data_stays() {
         .fails(1, &["cannot listen"]);
     highwater(["cluster", "set-address", "--peer-address", &listen, "--url", &url(&second)])
         .fails(1, &["node 1 already"]);
+    highwater(["cluster", "set-address", "--peer-address", &peer(), "--peer-listen", &peer(), "--url", &url(&second)])
+        .fails(1, &["cannot connect", "Nothing was changed"]);
+    cluster(&first, &["status", "--wait", "30"]);
     let moved = peer();
     cluster(&second, &["set-address", "--peer-address", &moved]);
     wait_for("the new address", || (cluster(&first, &["status"])["nodes"][1]["peer_address"] == moved).then_some(()));

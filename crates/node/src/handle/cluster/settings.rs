@@ -8,12 +8,16 @@ use crate::network::Network;
 use crate::shard::Input;
 use highwater_cluster::{Change, topology};
 use std::io;
+use std::net::{TcpStream, ToSocketAddrs as _};
+use std::time::Duration;
 
 /// The shortest delay before re-replication: a restart must not move data.
 const REPLACE_AFTER_MS_MIN: u64 = 5_000;
 
 /// Attempts to record a new address.
 const ATTEMPTS: u32 = 3;
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Handle {
     /// Moves this member to another peer address while it serves. `listen` defaults to that address; without `url`, the old one stays.
@@ -33,7 +37,19 @@ impl Handle {
         if let Some((other, _)) = routes.addresses.iter().find(|(_, address)| **address == node.peer_address) {
             return conflict(format!("node {other} already has the peer address {}", node.peer_address));
         }
-        self.move_listener(network, &node.peer_address, listen.as_ref().unwrap_or(&node.peer_address))?;
+        let (old_listen, listen) =
+            (network.member().listen.clone(), listen.unwrap_or_else(|| node.peer_address.clone()));
+        move_listener(network, &old_listen, &listen)?;
+        // A mistyped address would cut this node off, and with it the way to correct the mistake.
+        if let Err(error) = probe(node.peer_address.clone()).await {
+            move_listener(network, &listen, &old_listen)?;
+            return conflict(format!(
+                "this node cannot connect to {}: {error}. Nothing was changed. If only its peers can reach that address, \
+                 stop it and use --data",
+                node.peer_address
+            ));
+        }
+        self.store_address(network, &node.peer_address, listen)?;
         // The peers reconnect to the new address, which can cut the call off. Repeating it is harmless.
         for _ in 1..ATTEMPTS {
             match self.change_topology(Change::Replace(id, node.clone())).await {
@@ -44,24 +60,11 @@ impl Handle {
         Ok(self.change_topology(Change::Replace(id, node)).await?.map(drop)?)
     }
 
-    fn move_listener(&self, network: &Network, address: &str, listen: &str) -> Result<(), ClusterError> {
-        let failed = |error: io::Error| Unavailable::Internal(format!("cannot change the address: {error}"));
-        let (mut member, transport) = (network.member(), &network.transport);
-        if listen != member.listen {
-            // The two addresses may share a port.
-            transport.close_listener();
-            match peering::bind(listen) {
-                Ok(listener) => transport.set_listener(listener).map_err(failed)?,
-                Err(why) => {
-                    let old = peering::bind(&member.listen).map_err(Unavailable::Internal)?;
-                    transport.set_listener(old).map_err(failed)?;
-                    return conflict(why);
-                }
-            }
-            listen.clone_into(&mut member.listen);
-        }
+    fn store_address(&self, network: &Network, address: &str, listen: String) -> Result<(), ClusterError> {
+        let mut member = network.member();
+        member.listen = listen;
         member.addresses.insert(self.identity().node_id, address.to_owned());
-        Member::write(&member, &*self.shared.disk, &self.shared.data).map_err(failed)?;
+        Member::write(&member, &*self.shared.disk, &self.shared.data).map_err(change_failed)?;
         Ok(self.send(Input::Member(member.addresses.clone()))?)
     }
 
@@ -94,4 +97,36 @@ impl Handle {
     pub async fn accept_single_copy(&self) -> Result<u64, ClusterError> {
         Ok(self.change_topology(Change::AcceptSingleCopy).await??)
     }
+}
+
+fn move_listener(network: &Network, from: &str, to: &str) -> Result<(), ClusterError> {
+    if from == to {
+        return Ok(());
+    }
+    // The two addresses may share a port.
+    network.transport.close_listener();
+    match peering::bind(to) {
+        Ok(listener) => Ok(network.transport.set_listener(listener).map_err(change_failed)?),
+        Err(why) => {
+            let old = peering::bind(from).map_err(Unavailable::Internal)?;
+            network.transport.set_listener(old).map_err(change_failed)?;
+            conflict(why)
+        }
+    }
+}
+
+/// Checks that something accepts connections at `address`.
+async fn probe(address: String) -> io::Result<()> {
+    let connect = move || {
+        let mut result = Err(io::Error::other("the name has no address"));
+        for socket in address.to_socket_addrs()? {
+            result = result.or_else(|_| TcpStream::connect_timeout(&socket, PROBE_TIMEOUT));
+        }
+        result.map(drop)
+    };
+    tokio::task::spawn_blocking(connect).await?
+}
+
+fn change_failed(error: io::Error) -> Unavailable {
+    Unavailable::Internal(format!("cannot change the address: {error}"))
 }

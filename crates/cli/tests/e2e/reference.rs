@@ -209,12 +209,20 @@ fn statuses(check: &mut Check, copy: &Path, old: &Path, server: &mut Server) {
     hold("an outage", old, &|page| page["replication"]["condition"] == "retrying");
     server.restart();
     first.synced(old);
-    let mut second = Session::on(copy);
-    // The copy lacks two commits that came later, so its claim finds that it is behind.
-    second.all(&["INSERT INTO t VALUES (3)"]);
-    hold("a stop", copy, &|page| page["ownership"]["state"] == "stopped");
     first.finish();
     hold("a close", old, &|page| page["ownership"]["state"] == "closed");
+
+    let take_over = |file: &Path| {
+        highwater(["db", "exec", &server.url("json/database"), text(file), "--", "true"]).ok();
+        let mut session = Session::on(file);
+        session.all(&["INSERT INTO t VALUES (3)"]);
+        session.synced(file);
+        session
+    };
+    let mut second = take_over(copy);
+    take_over(old).finish();
+    second.all(&["INSERT INTO t VALUES (4)"]);
+    hold("a stop", copy, &|page| page["ownership"]["state"] == "stopped");
 }
 
 #[test]

@@ -84,7 +84,10 @@ pub fn problem(status: &ClusterStatus) -> Option<String> {
     let counts = [
         ("groups without a leader", groups().filter(|group| group.leader.is_none()).count()),
         ("groups with missing, stale or moving replicas", groups().filter(|group| !group.healthy).count()),
-        ("spools without a primary or a current copy", status.spools.iter().filter(|spool| !spool.healthy).count()),
+        (
+            "spools without a primary, or with missing or stale copies",
+            status.spools.iter().filter(|spool| !spool.healthy).count(),
+        ),
         (
             "diverged replicas",
             logs(status).flat_map(|(.., replicas)| replicas).filter(|replica| replica.diverged).count(),

@@ -1,6 +1,6 @@
 //! What a server does and reports when its clock, its descriptors or its peers fail.
 
-use crate::bed::{SOON, Server, folder, highwater, wait_for};
+use crate::bed::{SOON, Server, folder, highwater, text, wait_for};
 use crate::lab::Lab;
 use crate::shim::{self, Injected};
 use serde_json::{Value, json};
@@ -57,6 +57,27 @@ fn a_single_node_deletes_nothing_by_a_clock_that_jumped_until_it_is_accepted() {
     assert!(highwater(["clock", "accept", "--url", &base]).ok().contains("5days ahead"));
     wait_for("the data to expire", || (kept() == (false, false) && !recorded.exists()).then_some(()));
     highwater(["status", &base]).ok();
+}
+
+#[test]
+fn recovery_on_the_node_with_a_wrong_clock_deletes_nothing() {
+    let folder = folder();
+    let lab = Lab::with_shim(folder.path());
+    assert_eq!(send("PUT", &format!("{}/v1/stream/a/s", lab.urls[0]), &[("Stream-TTL", "3600")], "[1]").status(), 201);
+    lab.healthy();
+    let _jump = Injected::clock_ahead(&lab.data(1));
+    wait_for("the jump to be recorded", || lab.data(1).join("clock-jump").exists().then_some(()));
+    for node in 1..=3 {
+        lab.act("kill", node);
+    }
+    highwater(["cluster", "recover", "--data", text(&lab.data(1)), "--from", text(&lab.data(2)), "--accept-loss"]).ok();
+
+    let mut server = Server::new(folder.path());
+    server.data = lab.data(1);
+    server.preload = Some(shim::build(folder.path()));
+    server.restart();
+    highwater(["status", &format!("http://127.0.0.1:{}", server.port)]).fails(5, &["5days ahead"]);
+    assert_eq!(send("HEAD", &server.url("a/s"), &[], "").status(), 200);
 }
 
 #[test]

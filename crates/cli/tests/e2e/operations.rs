@@ -39,7 +39,13 @@ fn addresses_change_and_the_data_stays() {
     first.restart();
     assert_eq!(send("PUT", &first.url("a/s"), "", "kept").status(), 201);
     cluster(&first, &["init", "--peer-address", &peer(), "--peer-listen", &peer()]);
-    assert_eq!(cluster(&first, &["init", "--peer-address", &listen])["nodes"][0]["peer_address"], listen);
+    cluster(
+        &first,
+        &["init", "--peer-address", &listen, "--advertise-url", &format!("http://localhost:{}", first.port)],
+    );
+    let corrected = &cluster(&first, &["status"])["nodes"][0];
+    assert_eq!(corrected["peer_address"], listen);
+    assert_eq!(corrected["url"], format!("http://localhost:{}", first.port));
     let mut second = join(&first, server(folder.path(), "2"), &[]);
     cluster(&first, &["status", "--wait", "30"]);
 
@@ -65,6 +71,7 @@ fn addresses_change_and_the_data_stays() {
     first.kill();
     second.kill();
     offline(&first, &one, &format!("7={two}")).fails(1, &["not a member"]);
+    offline(&first, &two, &format!("2={two}")).fails(1, &["node 2 already"]);
     offline(&first, &one, &format!("2={two}")).ok();
     offline(&second, &two, &format!("1={one}")).ok();
     first.launch();

@@ -73,6 +73,9 @@ pub fn set_addresses(
         let unknown = || OpenError::Settings(format!("node {id} is not a member of this cluster"));
         *member.addresses.get_mut(&id).ok_or_else(unknown)? = node.peer_address;
     }
+    if let Some((other, _)) = member.addresses.iter().find(|(id, address)| **id != cluster.node.0 && *address == own) {
+        return Err(OpenError::Settings(format!("node {other} already has the peer address {own}")));
+    }
     listen.clone_into(&mut member.listen);
     member.write(disk, data).map_err(failed)?;
     Ok(cluster.node.0)

@@ -124,10 +124,11 @@ impl<T: Token> ShardCore<T> {
         }
     }
 
-    /// Keeps a jump forwards on disk, or a restart would take the new time as right.
+    /// Keeps a jump forwards on disk, or a restart would take the new time as right. A member does too, because
+    /// `cluster recover` may leave it without peers.
     fn record_jump(&mut self, now: Now, out: &mut Vec<Output<T>>) {
         let clock = &self.vitals.clock;
-        let ahead = clock.state() == ClockState::Jumped && clock.skew_ms() > 0;
+        let ahead = clock.state() != ClockState::Unconfirmed && clock.skew_ms() > SKEW_MS_MAX.cast_signed();
         let jump = ahead.then(|| ClockJump { time: now.wall, system_time: clock.system_time(now.monotonic) });
         let recorded = match (jump, self.vitals.jump) {
             (Some(jump), Some(known)) => jump.length_ms().abs_diff(known.length_ms()) <= SKEW_MS_MAX,

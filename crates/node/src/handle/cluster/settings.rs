@@ -32,6 +32,7 @@ impl Handle {
         let network = self.shared.network.get().ok_or(Rejection::NotInitialized)?;
         let (id, routes) = (self.identity().node_id, self.routes());
         let known = routes.topology.nodes.get(&id).cloned().ok_or(Unavailable::NoLeader { group: self.groups() })?;
+        let changes_url = url.as_ref().is_some_and(|url| *url != known.url);
         let node = NodeInfo { peer_address, url: url.unwrap_or(known.url), ..known };
         topology::check_node(&node)?;
         if let Some((other, _)) = routes.addresses.iter().find(|(_, address)| **address == node.peer_address) {
@@ -50,6 +51,15 @@ impl Handle {
             ));
         }
         self.store_address(network, &node.peer_address, listen)?;
+        self.record_node(id, &node).await?;
+        // The control leader also records a new peer address by itself, with the URL that it knew, and may have come second.
+        if changes_url {
+            self.record_node(id, &node).await?;
+        }
+        Ok(())
+    }
+
+    async fn record_node(&self, id: u64, node: &NodeInfo) -> Result<(), ClusterError> {
         // The peers reconnect to the new address, which can cut the call off. Repeating it is harmless.
         for _ in 1..ATTEMPTS {
             match self.change_topology(Change::Replace(id, node.clone())).await {
@@ -57,7 +67,7 @@ impl Handle {
                 result => return Ok(result?.map(drop)?),
             }
         }
-        Ok(self.change_topology(Change::Replace(id, node)).await?.map(drop)?)
+        Ok(self.change_topology(Change::Replace(id, node.clone())).await?.map(drop)?)
     }
 
     fn store_address(&self, network: &Network, address: &str, listen: String) -> Result<(), ClusterError> {

@@ -198,7 +198,11 @@ fn databases(check: &mut Check, folder: &Path, server: &mut Server) {
 fn statuses(check: &mut Check, copy: &Path, old: &Path, server: &mut Server) {
     let mut first = Session::on(old);
     let mut hold = |what: &str, file: &Path, wanted: &dyn Fn(&Value) -> bool| {
-        let page = wait_for(what, || published(file).filter(|page| wanted(page)));
+        let mut page = wait_for(what, || published(file).filter(|page| wanted(page)));
+        let snapshot = page["snapshot"].take();
+        if !snapshot.is_null() {
+            check.holds("db snapshot", &snapshot);
+        }
         check.holds("db status", &page);
     };
     first.all(&["INSERT INTO t VALUES (1)"]);

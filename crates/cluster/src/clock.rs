@@ -38,6 +38,7 @@ pub struct ClusterClock {
     system_offset: i64,
     state: ClockState,
     ahead_since: Option<u64>,
+    set_back: bool,
 }
 
 fn offset_of(time: Millis, monotonic: u64) -> i64 {
@@ -104,7 +105,19 @@ impl ClusterClock {
         self.state = ClockState::Jumped;
     }
 
+    /// Notes that the system clock is earlier than it was before this process started.
+    pub fn note_set_back(&mut self) {
+        self.set_back = true;
+    }
+
+    /// Whether the system clock went back, and no majority has agreed on the time since.
+    #[must_use]
+    pub fn is_set_back(&self) -> bool {
+        self.set_back
+    }
+
     fn confirm(&mut self, offset: i64) {
+        self.set_back = false;
         self.offset = offset;
         self.state = ClockState::Confirmed;
         self.ahead_since = None;
@@ -125,6 +138,7 @@ impl ClusterClock {
         };
         let mut voters = 1;
         let mut clocks = vec![self.system_offset];
+        let mut steady_clocks = if self.set_back { Vec::new() } else { clocks.clone() };
         let mut inherited = None;
         for node in others {
             let peer = peers.get(node);
@@ -136,7 +150,11 @@ impl ClusterClock {
             if let Some(peer) = peer.filter(|_| peers.is_up(node))
                 && let Some(health) = peer.health()
             {
-                clocks.push(offset_of(health.system_time, peer.reported_at));
+                let clock = offset_of(health.system_time, peer.reported_at);
+                clocks.push(clock);
+                if !health.clock_set_back {
+                    steady_clocks.push(clock);
+                }
                 inherited = inherited.or(health.time.map(|time| offset_of(time, peer.reported_at)));
             }
         }
@@ -149,13 +167,14 @@ impl ClusterClock {
             _ => {}
         }
         clocks.sort_unstable();
-        if self.state == ClockState::Unconfirmed {
-            // Writes are stamped meanwhile, and a late stamp would expire data as it is applied.
-            self.offset = clocks[0];
-        }
         let majority = voters / 2 + 1;
         if clocks.len() >= majority {
             self.follow_majority(&clocks, majority, monotonic);
+        }
+        if self.state == ClockState::Unconfirmed {
+            // Writes are stamped meanwhile. A late stamp would expire older data at once, so the earliest clock counts.
+            // An early one would expire the new data later, so a clock that is known to have gone back does not.
+            self.offset = steady_clocks.into_iter().min().unwrap_or(clocks[0]);
         }
     }
 
@@ -177,7 +196,6 @@ impl ClusterClock {
         let earliest = clocks[clocks.len() - majority];
         let latest = clocks[majority - 1];
         if self.state == ClockState::Unconfirmed {
-            self.offset = earliest;
             if latest.abs_diff(earliest) <= SKEW_MS_MAX {
                 self.confirm(earliest);
             }
@@ -210,6 +228,8 @@ mod tests {
         Down,
         Old,
         Starting(i64),
+        /// The same, and it knows that its clock went back.
+        SetBack(i64),
         /// Its system clock's error. Its time is right.
         Running(i64),
     }
@@ -229,6 +249,9 @@ mod tests {
                     Other::Down => continue,
                     Other::Old => None,
                     Other::Starting(error) => Some(Health { system_time: self.at(error), ..Health::default() }),
+                    Other::SetBack(error) => {
+                        Some(Health { system_time: self.at(error), clock_set_back: true, ..Health::default() })
+                    }
                     Other::Running(error) => {
                         Some(Health { system_time: self.at(error), time: Some(self.at(0)), ..Health::default() })
                     }
@@ -282,6 +305,15 @@ mod tests {
     fn two_starting_nodes_that_disagree_hold_deletions() {
         let mut node = Node::default();
         assert_eq!(node.tick(5 * DAY, &[Other::Starting(0), Other::Down]), 0);
+        assert!(!node.clock.may_expire());
+    }
+
+    #[test]
+    fn a_clock_that_went_back_does_not_stamp_writes() {
+        assert_eq!(Node::default().tick(0, &[Other::SetBack(-5 * DAY), Other::Down]), 0);
+        let mut node = Node::default();
+        node.clock.note_set_back();
+        assert_eq!(node.tick(-5 * DAY, &[Other::Starting(0), Other::Down]), 0);
         assert!(!node.clock.may_expire());
     }
 

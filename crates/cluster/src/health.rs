@@ -35,6 +35,8 @@ impl fmt::Display for Impairment {
 pub struct Health {
     /// Its system clock.
     pub system_time: Millis,
+    /// Its system clock is earlier than its last write before it started.
+    pub clock_set_back: bool,
     /// The cluster's time, once it knows it.
     pub time: Option<Millis>,
     /// What keeps it from working.

@@ -2,6 +2,7 @@
 
 use crate::api::config::Config;
 use crate::api::{GroupState, GroupStatus, Identity, Unavailable};
+use crate::data_dir::clock_jump;
 use crate::handle::Handle;
 use crate::handle::cluster::peering;
 use crate::offload::Standing;
@@ -51,7 +52,12 @@ impl Node {
         clock: Arc<dyn Clock>,
         mut random: Box<dyn Random>,
     ) -> Result<Self, OpenError> {
-        let opened = open::<Reply>(&config, &disk, random.as_mut())?;
+        // Before the recovery, which writes to the WAL.
+        let clock_set_back = clock_jump::is_set_back(&config.data, clock.wall());
+        let mut opened = open::<Reply>(&config, &disk, random.as_mut())?;
+        if clock_set_back {
+            opened.core.note_clock_set_back();
+        }
         let Opened { cluster, lock, log, core, readers, looks_restored, cold, member } = opened;
         let listener =
             member.as_ref().map(|member| peering::bind(&member.listen)).transpose().map_err(OpenError::Settings)?;

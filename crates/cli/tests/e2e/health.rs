@@ -80,6 +80,30 @@ fn recovery_on_the_node_with_a_wrong_clock_deletes_nothing() {
     assert_eq!(send("HEAD", &server.url("a/s"), &[], "").status(), 200);
 }
 
+/// The true time here is five days ahead, so node 1's clock is behind its own last write.
+#[test]
+fn a_clock_that_went_back_during_an_outage_expires_no_new_data() {
+    let folder = folder();
+    let lab = Lab::with_shim(folder.path());
+    lab.healthy();
+    for node in 1..=3 {
+        lab.act("kill", node);
+    }
+    let _others = [2, 3].map(|node| Injected::clock_ahead(&lab.data(node)));
+    let true_time = std::time::SystemTime::now() + std::time::Duration::from_secs(5 * 86_400);
+    let state = std::fs::read_dir(lab.data(1).join("wal")).expect("the WAL").flatten().next().expect("a file");
+    std::fs::File::open(state.path()).and_then(|file| file.set_modified(true_time)).expect("a new time");
+    std::thread::scope(|scope| {
+        scope.spawn(|| lab.act("start", 1));
+        lab.act("start", 2);
+    });
+    let stream = lab.stream(2, "a/s");
+    wait_for("a write", || send("PUT", &stream, &[("Stream-TTL", "3600")], "[1]").status().is_success().then_some(()));
+    lab.act("start", 3);
+    lab.healthy();
+    assert_eq!(send("HEAD", &stream, &[], "").status(), 200);
+}
+
 #[test]
 fn spools_beyond_the_limit_on_open_files_are_refused() {
     let folder = folder();

@@ -3,9 +3,11 @@
 use super::small_file;
 use highwater_base::Millis;
 use highwater_base::codec::Writer;
+use highwater_cluster::clock::SKEW_MS_MAX;
 use highwater_disk::{Disk, OpenMode};
 use std::io;
 use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
 
 pub(crate) const NAME: &str = "clock-jump";
 const NAME_TEMPORARY: &str = "clock-jump.tmp";
@@ -62,6 +64,13 @@ impl ClockJump {
             tracing::warn!(%error, "cannot update the file `{NAME}`; check the system clock before a restart");
         }
     }
+}
+
+/// Whether the system clock is well before the last change of the WAL, as after a start with a dead clock battery.
+pub(crate) fn is_set_back(data: &Path, system_time: Millis) -> bool {
+    let files = std::fs::read_dir(data.join("wal")).into_iter().flatten().flatten();
+    let last_write = files.filter_map(|file| file.metadata().ok()?.modified().ok()).max();
+    last_write > Some(UNIX_EPOCH + Duration::from_millis(system_time.plus(SKEW_MS_MAX).0))
 }
 
 #[cfg(test)]

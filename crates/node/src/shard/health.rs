@@ -35,6 +35,11 @@ impl<T> ShardCore<T> {
         self.vitals.spools_max = spools_max;
     }
 
+    /// Notes that the system clock is earlier than the last write to the WAL. Call it before the start.
+    pub(crate) fn note_clock_set_back(&mut self) {
+        self.vitals.clock.note_set_back();
+    }
+
     /// The time that expiry follows.
     #[must_use]
     pub fn clock(&self) -> &ClusterClock {
@@ -146,6 +151,7 @@ impl<T: Token> ShardCore<T> {
         Health {
             system_time: clock.system_time(now.monotonic),
             time: (clock.state() != ClockState::Unconfirmed).then(|| clock.time(now.monotonic)),
+            clock_set_back: clock.is_set_back(),
             leaving: self.cluster.leaving,
             spools_max: self.vitals.spools_max,
             ..self.vitals.health.clone()

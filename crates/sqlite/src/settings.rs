@@ -2,10 +2,10 @@
 
 use crate::engine::Layout;
 use crate::engine::inspect::read_json;
-use highwater_base::Random;
-use highwater_disk::{Disk, OpenMode, SystemRandom};
+use highwater_disk::{Disk, File, OpenMode};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// The point-in-time window of a newly bound database: one day.
 pub const RETENTION_MS_DEFAULT: u64 = 24 * 3_600_000;
@@ -25,9 +25,20 @@ pub fn set_retention_ms(disk: &dyn Disk, database: &Path, window: Option<u64>) -
 
 /// Replaces a small file atomically and durably. Several processes may do so at once.
 pub(crate) fn replace(disk: &dyn Disk, path: &Path, text: &str) -> io::Result<()> {
-    let temporary = path.with_extension(format!("{:016x}.new", SystemRandom.next_u64()));
-    let file = disk.open(&temporary, OpenMode::CreateNew)?;
+    let (temporary, file) = create_temporary(disk, path)?;
     let written = file.write_at(text.as_bytes(), 0).and_then(|()| file.sync_all());
     written.and_then(|()| disk.rename(&temporary, path)).inspect_err(|_| drop(disk.remove(&temporary)))?;
     disk.sync_directory(path.parent().unwrap_or(path))
+}
+
+/// Takes the first free name. A random one would make simulations differ from run to run.
+fn create_temporary(disk: &dyn Disk, path: &Path) -> io::Result<(PathBuf, Arc<dyn File>)> {
+    let mut number = 0_u64;
+    loop {
+        let temporary = path.with_extension(format!("{number}.new"));
+        match disk.open(&temporary, OpenMode::CreateNew) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => number += 1,
+            opened => return Ok((temporary, opened?)),
+        }
+    }
 }

@@ -123,7 +123,9 @@ fn spools_beyond_the_limit_on_open_files_are_refused() {
     let (created, refused): (Vec<_>, Vec<_>) = (0..).zip(responses).partition(|(_, response)| response.status() == 201);
     assert_eq!(created.len() as u64, max, "{refused:?}");
     assert!(refused.iter().all(|(_, response)| response.body().contains("open files")), "{refused:?}");
-    highwater(["status", &base]).fails(5, &["new ones are refused"]);
+    // A spool's copy opens shortly after the response to its creation.
+    let unhealthy = wait_for("the copies", || Some(highwater(["status", &base])).filter(|ran| ran.status != 0));
+    unhealthy.fails(5, &["new ones are refused"]);
 
     assert_eq!(send("DELETE", &format!("{spools}/s{}", created[0].0), &[], "").status(), 204);
     assert_eq!(create(refused[0].0).status(), 201);

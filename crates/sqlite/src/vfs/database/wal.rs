@@ -137,12 +137,12 @@ impl Database {
     }
 
     /// Notes which SQLite library is about to write. A process may have several.
-    pub(in crate::vfs) fn set_sqlite_version(&self, version: c_int) {
+    pub(crate) fn set_sqlite_version(&self, version: c_int) {
         self.sqlite_version.store(version, Ordering::Relaxed);
     }
 
     /// Lets a writer read its own frames.
-    pub(in crate::vfs) fn flush_wal(&self, wal: &dyn File, connection: ConnectionId) -> Result<(), Failure> {
+    pub(crate) fn flush_wal(&self, wal: &dyn File, connection: ConnectionId) -> Result<(), Failure> {
         if self.buffering.load(Ordering::Relaxed) != connection.0 {
             return Ok(());
         }

@@ -9,5 +9,8 @@ pub const OLDEST: u16 = 2;
 /// Adds the `V3` parts of reports and of the topology.
 pub const V3: u16 = 3;
 
+/// Adds version 2 of queue records and requests, and the account limits and spool changes that go with them.
+pub const V4: u16 = 4;
+
 /// The newest version that this release supports.
-pub const NEWEST: u16 = V3;
+pub const NEWEST: u16 = V4;

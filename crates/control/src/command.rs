@@ -1,8 +1,11 @@
 //! The commands of the control plane, and their encoding.
 
-use crate::credential::KeyId;
+use crate::credential::{KeyId, SqsCredential};
 use crate::limits::{BUCKETS_MAX, PREFIXES_MAX};
-use crate::record::{put_text, put_texts, put_time, take_scopes, take_texts, take_time};
+use crate::record::{
+    put_sqs, put_text, put_texts, put_time, put_version, take_scopes, take_sqs, take_texts, take_time, take_version,
+};
+use crate::resource::{PerResource, Resource};
 use crate::scope::Scopes;
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};
@@ -46,7 +49,7 @@ pub enum Operation {
         number: u64,
         /// Its name.
         name: String,
-        /// Its limits. [`Change::Keep`] means unlimited.
+        /// Its limits. [`Change::Keep`] means unlimited or, for a counted resource, the default.
         limits: PlanChanges,
     },
     /// Changes a plan's limits, with immediate effect on all its accounts.
@@ -66,6 +69,25 @@ pub enum Operation {
         /// The plan.
         name: String,
     },
+    /// Gives a key an SQS credential, in place of any that it had.
+    SetSqsCredential {
+        /// The key.
+        id: KeyId,
+        /// The random credential.
+        credential: SqsCredential,
+    },
+}
+
+impl Operation {
+    /// Whether it is encoded in version 2, which every node must support before it is proposed.
+    #[must_use]
+    pub fn needs_version_2(&self) -> bool {
+        match self {
+            Self::CreatePlan { limits, .. } | Self::PatchPlan { limits, .. } => limits.changes_counts(),
+            Self::SetSqsCredential { .. } => true,
+            _ => false,
+        }
+    }
 }
 
 /// A new key.
@@ -152,23 +174,27 @@ pub struct PlanChanges {
     pub append_bytes_per_second: Change,
     /// Of [`crate::PlanLimits::replicas`].
     pub replicas: Change,
+    /// Of [`crate::PlanLimits::counts`]. [`Change::Clear`] restores the default.
+    pub counts: PerResource<Change>,
 }
 
 impl PlanChanges {
-    /// All changes, in encoding order.
+    fn changes_counts(&self) -> bool {
+        self.counts != PerResource::default()
+    }
+
+    /// The changes of version 1, in encoding order.
     pub(crate) fn all(&self) -> [Change; 5] {
-        let Self { storage_bytes_max, requests_per_second, requests_burst, append_bytes_per_second, replicas } = *self;
+        let Self { storage_bytes_max, requests_per_second, requests_burst, append_bytes_per_second, replicas, .. } =
+            *self;
         [storage_bytes_max, requests_per_second, requests_burst, append_bytes_per_second, replicas]
     }
 
-    fn of(all: [Change; 5]) -> Self {
+    fn of(all: [Change; 5], counts: PerResource<Change>) -> Self {
         let [storage_bytes_max, requests_per_second, requests_burst, append_bytes_per_second, replicas] = all;
-        Self { storage_bytes_max, requests_per_second, requests_burst, append_bytes_per_second, replicas }
+        Self { storage_bytes_max, requests_per_second, requests_burst, append_bytes_per_second, replicas, counts }
     }
 }
-
-/// The only supported encoding version. See `docs/formats/control.md`.
-const VERSION: u16 = 1;
 
 const CREATE_KEY: u8 = 1;
 const REVOKE_KEY: u8 = 2;
@@ -179,6 +205,7 @@ const CREATE_PLAN: u8 = 6;
 const PATCH_PLAN: u8 = 7;
 const DELETE_ACCOUNT: u8 = 8;
 const DELETE_PLAN: u8 = 9;
+const SET_SQS_CREDENTIAL: u8 = 10;
 
 impl Command {
     /// Encodes the command for the log.
@@ -191,7 +218,7 @@ impl Command {
     #[must_use]
     pub fn encode_behind(&self, header: &[u8]) -> Vec<u8> {
         let mut w = Writer::new();
-        w.raw(header).u16(VERSION).u64(self.at.0);
+        put_version(w.raw(header), self.operation.needs_version_2()).u64(self.at.0);
         match &self.operation {
             Operation::CreateKey(key) => {
                 w.u8(CREATE_KEY).u64(key.id.get()).raw(&key.secret.0).u16(key.scopes.bits());
@@ -225,6 +252,9 @@ impl Command {
             Operation::DeletePlan { name } => {
                 w.u8(DELETE_PLAN).bytes(name.as_bytes());
             }
+            Operation::SetSqsCredential { id, credential } => {
+                put_sqs(w.u8(SET_SQS_CREDENTIAL).u64(id.get()), credential)
+            }
         }
         w.into_vec()
     }
@@ -235,10 +265,7 @@ impl Command {
     /// `Version` for a newer version, or another decoding error.
     pub fn decode(record: Bytes) -> Result<Self, DecodeError> {
         let mut r = Reader::new(record);
-        let version = r.u16()?;
-        if version != VERSION {
-            return Err(DecodeError::Version(version));
-        }
+        let version_2 = take_version(&mut r)?;
         let at = Millis(r.u64()?);
         let operation = match r.u8()? {
             CREATE_KEY => Operation::CreateKey(CreateKey {
@@ -265,12 +292,18 @@ impl Command {
                 buckets: r.option(|r| take_texts(r, BUCKETS_MAX, "buckets"))?,
                 revoked: r.option(Reader::bool)?,
             }),
-            CREATE_PLAN => Operation::CreatePlan { number: r.u64()?, name: r.string()?, limits: take_changes(&mut r)? },
-            PATCH_PLAN => Operation::PatchPlan { name: r.string()?, limits: take_changes(&mut r)? },
+            CREATE_PLAN => {
+                Operation::CreatePlan { number: r.u64()?, name: r.string()?, limits: take_changes(&mut r, version_2)? }
+            }
+            PATCH_PLAN => Operation::PatchPlan { name: r.string()?, limits: take_changes(&mut r, version_2)? },
             DELETE_ACCOUNT => Operation::DeleteAccount { name: r.string()? },
             DELETE_PLAN => Operation::DeletePlan { name: r.string()? },
+            SET_SQS_CREDENTIAL => Operation::SetSqsCredential { id: take_id(&mut r)?, credential: take_sqs(&mut r)? },
             _ => return Err(DecodeError::Invalid("operation")),
         };
+        if version_2 != operation.needs_version_2() {
+            return Err(DecodeError::Invalid("version"));
+        }
         r.finish()?;
         Ok(Self { at, operation })
     }
@@ -282,7 +315,8 @@ fn take_id(r: &mut Reader) -> Result<KeyId, DecodeError> {
 }
 
 fn put_changes(w: &mut Writer, changes: &PlanChanges) {
-    for change in changes.all() {
+    let counted = if changes.changes_counts() { Resource::ALL } else { &[] };
+    for change in changes.all().into_iter().chain(counted.iter().map(|resource| changes.counts[*resource])) {
         match change {
             Change::Keep => w.u8(0),
             Change::Clear => w.u8(1),
@@ -291,15 +325,25 @@ fn put_changes(w: &mut Writer, changes: &PlanChanges) {
     }
 }
 
-fn take_changes(r: &mut Reader) -> Result<PlanChanges, DecodeError> {
+fn take_changes(r: &mut Reader, version_2: bool) -> Result<PlanChanges, DecodeError> {
     let mut all = [Change::Keep; 5];
     for change in &mut all {
-        *change = match r.u8()? {
-            0 => Change::Keep,
-            1 => Change::Clear,
-            2 => Change::Set(r.u64()?),
-            _ => return Err(DecodeError::Invalid("change")),
-        };
+        *change = take_change(r)?;
     }
-    Ok(PlanChanges::of(all))
+    let mut counts = PerResource::default();
+    if version_2 {
+        for resource in Resource::ALL {
+            counts[*resource] = take_change(r)?;
+        }
+    }
+    Ok(PlanChanges::of(all, counts))
+}
+
+fn take_change(r: &mut Reader) -> Result<Change, DecodeError> {
+    match r.u8()? {
+        0 => Ok(Change::Keep),
+        1 => Ok(Change::Clear),
+        2 => Ok(Change::Set(r.u64()?)),
+        _ => Err(DecodeError::Invalid("change")),
+    }
 }

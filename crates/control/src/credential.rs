@@ -1,4 +1,4 @@
-//! The text form of an API key: `hw_<id>_<secret>`.
+//! The text form of an API key, `hw_<id>_<secret>`, and of its SQS credential.
 
 use highwater_base::Digest;
 use serde::{Deserialize, Serialize};
@@ -75,13 +75,7 @@ impl Credential {
     /// Builds a key from an ID and 256 random bits.
     #[must_use]
     pub fn new(id: KeyId, drawn: [u64; 4]) -> Self {
-        let bits: Vec<u8> = drawn.iter().flat_map(|word| word.to_be_bytes()).chain([0]).collect();
-        let digit = |place: usize| {
-            let (byte, shift) = (place * 5 / 8, place * 5 % 8);
-            let pair = u16::from(bits[byte]) << 8 | u16::from(bits[byte + 1]);
-            char::from(DIGITS[usize::from(pair << shift >> 11)])
-        };
-        Self { id, secret: (0..SECRET_DIGITS).map(digit).collect() }
+        Self { id, secret: base32(&drawn, SECRET_DIGITS) }
     }
 
     /// Keeps the secret and changes the ID, for when the first ID was taken.
@@ -124,6 +118,45 @@ impl fmt::Debug for Credential {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Credential").field("id", &self.id).finish_non_exhaustive()
     }
+}
+
+/// A key's second credential, for Signature Version 4. Its secret is stored, because a signature check needs it.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SqsCredential {
+    /// Public, and unrelated to the API key: clients log it.
+    pub access_key_id: String,
+    pub(crate) secret: String,
+}
+
+impl SqsCredential {
+    /// Builds a credential from random bits. The ID has 20 uppercase characters, like Amazon's.
+    #[must_use]
+    pub fn new(id: [u64; 2], secret: [u64; 4]) -> Self {
+        Self { access_key_id: format!("HW{}", base32(&id, 18).to_uppercase()), secret: base32(&secret, SECRET_DIGITS) }
+    }
+
+    /// The secret access key.
+    #[must_use]
+    pub fn secret(&self) -> &str {
+        &self.secret
+    }
+}
+
+impl fmt::Debug for SqsCredential {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SqsCredential").field("access_key_id", &self.access_key_id).finish_non_exhaustive()
+    }
+}
+
+/// The first `digits` digits of these bits, padded with zeros.
+fn base32(words: &[u64], digits: usize) -> String {
+    let bits: Vec<u8> = words.iter().flat_map(|word| word.to_be_bytes()).chain([0]).collect();
+    let digit = |place: usize| {
+        let (byte, shift) = (place * 5 / 8, place * 5 % 8);
+        let pair = u16::from(bits[byte]) << 8 | u16::from(bits[byte + 1]);
+        char::from(DIGITS[usize::from(pair << shift >> 11)])
+    };
+    (0..digits).map(digit).collect()
 }
 
 #[cfg(test)]

@@ -1,13 +1,14 @@
 //! Applies control commands.
 
 use crate::command::{Command, CreateAccount, CreateKey, Operation, PatchAccount, PlanChanges};
-use crate::credential::KeyId;
+use crate::credential::{KeyId, SqsCredential};
 use crate::limits::{
     ACCOUNTS_MAX, BUCKETS_MAX, KEYS_MAX, NOTE_BYTES_MAX, PREFIXES_MAX, REQUEST_ID_BYTES_MAX, is_name, is_prefix,
     is_segment,
 };
 use crate::outcome::{Outcome, Refusal};
 use crate::record::{Account, Key, Plan, PlanLimits, Record, account_object, key_object, plan_object};
+use crate::resource::Resource;
 use crate::scope::Scope;
 use crate::view::View;
 use bytes::Bytes;
@@ -59,7 +60,11 @@ impl Machine {
             match Record::decode(object, record)? {
                 Record::Key(key) => {
                     let request = key.request.clone().map(|request| (request, key.id));
-                    let taken = machine.view().key(key.id).is_some();
+                    let taken = machine.view.key(key.id).is_some()
+                        || key
+                            .sqs
+                            .as_ref()
+                            .is_some_and(|sqs| machine.view.access_keys.contains_key(&sqs.access_key_id));
                     if taken || request.is_some_and(|(request, id)| machine.requests.insert(request, id).is_some()) {
                         return Err(DecodeError::Invalid("key"));
                     }
@@ -103,6 +108,7 @@ impl Machine {
             Operation::PatchPlan { name, limits } => self.patch_plan(name, limits),
             Operation::DeleteAccount { name } => self.delete_account(name),
             Operation::DeletePlan { name } => self.delete_plan(name),
+            Operation::SetSqsCredential { id, credential } => self.set_sqs_credential(*id, credential),
         };
         Applied { result, changed: self.updates != before }
     }
@@ -148,6 +154,7 @@ impl Machine {
             revoked: None,
             note: create.note.clone(),
             request: create.request.clone(),
+            sqs: None,
         };
         if let Some(request) = &key.request {
             self.requests.insert(request.clone(), id);
@@ -179,7 +186,7 @@ impl Machine {
         if !last && (only || administers && !self.has_admin_key(at, Some(id))) {
             return Err(Refusal::AdminKeyLast);
         }
-        let key = Key { revoked: Some(at), ..key.as_ref().clone() };
+        let key = Key { revoked: Some(at), sqs: None, ..key.as_ref().clone() };
         Ok(Outcome::Key(self.put_key(key)))
     }
 
@@ -197,6 +204,18 @@ impl Machine {
             return Err(Refusal::AdminKeyLast);
         }
         let key = Key { expires, ..key.as_ref().clone() };
+        Ok(Outcome::Key(self.put_key(key)))
+    }
+
+    fn set_sqs_credential(&mut self, id: KeyId, credential: &SqsCredential) -> Result<Outcome, Refusal> {
+        let key = self.view.key(id).ok_or(Refusal::KeyNotFound)?;
+        if key.revoked.is_some() {
+            return Err(Refusal::KeyRevoked);
+        }
+        if self.view.access_keys.get(&credential.access_key_id).is_some_and(|owner| *owner != id) {
+            return Err(Refusal::Exists(format!("the access key ID {}", credential.access_key_id)));
+        }
+        let key = Key { sqs: Some(credential.clone()), ..key.as_ref().clone() };
         Ok(Outcome::Key(self.put_key(key)))
     }
 
@@ -343,6 +362,12 @@ impl Machine {
         }
         let view = Arc::make_mut(&mut self.view);
         let before = view.keys.insert(id, Arc::clone(&key));
+        if let Some(replaced) = before.as_ref().and_then(|before| before.sqs.as_ref()) {
+            view.access_keys.remove(&replaced.access_key_id);
+        }
+        if let Some(sqs) = &key.sqs {
+            view.access_keys.insert(sqs.access_key_id.clone(), id);
+        }
         view.unrevoked += usize::from(key.revoked.is_none());
         view.unrevoked -= usize::from(before.is_some_and(|before| before.revoked.is_none()));
         key
@@ -447,5 +472,9 @@ fn changed(limits: PlanLimits, changes: &PlanChanges) -> PlanLimits {
     for (limit, change) in all.iter_mut().zip(changes.all()) {
         *limit = change.apply(*limit);
     }
-    PlanLimits::of(all)
+    let mut counts = limits.counts;
+    for resource in Resource::ALL {
+        counts[*resource] = changes.counts[*resource].apply(counts[*resource]);
+    }
+    PlanLimits::of(all, counts)
 }

@@ -1,6 +1,8 @@
 //! The results and rejections of control commands.
 
-use crate::record::{Account, Key, Plan};
+use crate::credential::SqsCredential;
+use crate::record::{Account, Key, Plan, PlanLimits};
+use crate::resource::PerResource;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -8,6 +10,7 @@ use thiserror::Error;
 
 /// What a change did.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "WireOutcome", into = "WireOutcome")]
 pub enum Outcome {
     /// A key was created or changed.
     Key(Arc<Key>),
@@ -82,6 +85,9 @@ pub enum Refusal {
     /// A limit was reached.
     #[error("the limit on the number of {0} is reached")]
     Full(#[serde(deserialize_with = "intern")] StaticText),
+    /// The command needs protocol version 4. The node that received the request decides this, so it is never sent.
+    #[error("this needs a newer version of Highwater on every node; finish the upgrade first")]
+    UpgradeFirst,
 }
 
 /// An alias, so that serde does not try to borrow the text from its input.
@@ -96,4 +102,69 @@ fn intern<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<StaticTex
         known.insert(text.clone().leak());
     }
     Ok(known.get(text.as_str()).copied().unwrap_or("the control leader rejected the request"))
+}
+
+/// The form in which an [`Outcome`] travels between nodes.
+///
+/// The encoding is positional, so [`Key`] and [`Plan`] skip their fields of protocol version 4. A record that uses
+/// them, which it does only once every node supports that version, travels in a variant of its own.
+#[derive(Serialize, Deserialize)]
+enum WireOutcome {
+    Key(KeyV1),
+    KeyRepeated(KeyV1),
+    Account(Arc<Account>, bool),
+    Plan(PlanV1, bool),
+    AccountDeleted(Arc<Account>),
+    PlanDeleted(PlanV1),
+    KeyV4(KeyV1, Option<SqsCredential>),
+    KeyRepeatedV4(KeyV1, Option<SqsCredential>),
+    PlanV4(PlanV1, Counts, bool),
+    PlanDeletedV4(PlanV1, Counts),
+}
+
+type KeyV1 = Arc<Key>;
+type PlanV1 = Arc<Plan>;
+type Counts = PerResource<Option<u64>>;
+
+impl From<Outcome> for WireOutcome {
+    fn from(outcome: Outcome) -> Self {
+        match outcome {
+            Outcome::Key(key) if key.sqs.is_none() => Self::Key(key),
+            Outcome::Key(key) => Self::KeyV4(Arc::clone(&key), key.sqs.clone()),
+            Outcome::KeyRepeated(key) if key.sqs.is_none() => Self::KeyRepeated(key),
+            Outcome::KeyRepeated(key) => Self::KeyRepeatedV4(Arc::clone(&key), key.sqs.clone()),
+            Outcome::Account { account, created } => Self::Account(account, created),
+            Outcome::AccountDeleted(account) => Self::AccountDeleted(account),
+            Outcome::Plan { plan, created } if !plan.limits.sets_counts() => Self::Plan(plan, created),
+            Outcome::Plan { plan, created } => Self::PlanV4(Arc::clone(&plan), plan.limits.counts, created),
+            Outcome::PlanDeleted(plan) if !plan.limits.sets_counts() => Self::PlanDeleted(plan),
+            Outcome::PlanDeleted(plan) => Self::PlanDeletedV4(Arc::clone(&plan), plan.limits.counts),
+        }
+    }
+}
+
+impl From<WireOutcome> for Outcome {
+    fn from(wire: WireOutcome) -> Self {
+        match wire {
+            WireOutcome::Key(key) => Self::Key(key),
+            WireOutcome::KeyV4(key, sqs) => Self::Key(with_sqs(key, sqs)),
+            WireOutcome::KeyRepeated(key) => Self::KeyRepeated(key),
+            WireOutcome::KeyRepeatedV4(key, sqs) => Self::KeyRepeated(with_sqs(key, sqs)),
+            WireOutcome::Account(account, created) => Self::Account { account, created },
+            WireOutcome::AccountDeleted(account) => Self::AccountDeleted(account),
+            WireOutcome::Plan(plan, created) => Self::Plan { plan, created },
+            WireOutcome::PlanV4(plan, counts, created) => Self::Plan { plan: with_counts(plan, counts), created },
+            WireOutcome::PlanDeleted(plan) => Self::PlanDeleted(plan),
+            WireOutcome::PlanDeletedV4(plan, counts) => Self::PlanDeleted(with_counts(plan, counts)),
+        }
+    }
+}
+
+fn with_sqs(key: KeyV1, sqs: Option<SqsCredential>) -> Arc<Key> {
+    Arc::new(Key { sqs, ..Arc::unwrap_or_clone(key) })
+}
+
+fn with_counts(plan: PlanV1, counts: Counts) -> Arc<Plan> {
+    let limits = PlanLimits { counts, ..plan.limits };
+    Arc::new(Plan { limits, ..Arc::unwrap_or_clone(plan) })
 }

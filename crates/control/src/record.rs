@@ -1,7 +1,8 @@
 //! Keys, accounts and plans, and their stored form. See `docs/formats/control.md`.
 
-use crate::credential::KeyId;
+use crate::credential::{KeyId, SqsCredential};
 use crate::limits::{BUCKETS_MAX, PREFIXES_MAX};
+use crate::resource::{PerResource, Resource};
 use crate::scope::Scopes;
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};
@@ -31,6 +32,9 @@ pub struct Key {
     pub note: String,
     /// The ID of the request that created it, which makes creation idempotent.
     pub request: Option<String>,
+    /// Its credential for the SQS endpoint. Revocation removes it.
+    #[serde(skip)]
+    pub sqs: Option<SqsCredential>,
 }
 
 impl Key {
@@ -77,6 +81,9 @@ pub struct PlanLimits {
     pub append_bytes_per_second: Option<u64>,
     /// The number of replicas of an account's new spools.
     pub replicas: Option<u64>,
+    /// The limits of counted resources. Here `None` means the default; see [`Self::limit`].
+    #[serde(skip)]
+    pub counts: PerResource<Option<u64>>,
 }
 
 /// A named set of limits.
@@ -92,8 +99,19 @@ pub struct Plan {
     pub(crate) object: u64,
 }
 
-/// The only supported encoding version.
-const VERSION: u16 = 1;
+/// Version 2 adds SQS credentials and counted resources. Commands and records use the oldest version that holds them.
+pub(crate) fn put_version(w: &mut Writer, needs_version_2: bool) -> &mut Writer {
+    w.u16(if needs_version_2 { 2 } else { 1 })
+}
+
+/// Whether the version is 2.
+pub(crate) fn take_version(r: &mut Reader) -> Result<bool, DecodeError> {
+    match r.u16()? {
+        1 => Ok(false),
+        2 => Ok(true),
+        other => Err(DecodeError::Version(other)),
+    }
+}
 
 const KIND_KEY: u8 = 1;
 const KIND_ACCOUNT: u8 = 2;
@@ -128,11 +146,14 @@ pub(crate) fn plan_object(number: u64) -> u64 {
 impl Key {
     pub(crate) fn encode(&self) -> Bytes {
         let mut w = Writer::new();
-        w.u16(VERSION).u8(KIND_KEY).raw(&self.secret.0).u16(self.scopes.bits());
+        put_version(&mut w, self.sqs.is_some()).u8(KIND_KEY).raw(&self.secret.0).u16(self.scopes.bits());
         put_texts(&mut w, &self.prefixes);
         w.option(self.account.as_deref(), put_text).u64(self.created.0);
         w.option(self.expires, put_time).option(self.revoked, put_time);
         w.bytes(self.note.as_bytes()).option(self.request.as_deref(), put_text);
+        if let Some(sqs) = &self.sqs {
+            put_sqs(&mut w, sqs);
+        }
         w.into_vec().into()
     }
 }
@@ -140,7 +161,7 @@ impl Key {
 impl Account {
     pub(crate) fn encode(&self) -> Bytes {
         let mut w = Writer::new();
-        w.u16(VERSION).u8(KIND_ACCOUNT).bytes(self.name.as_bytes()).bytes(self.plan.as_bytes());
+        put_version(&mut w, false).u8(KIND_ACCOUNT).bytes(self.name.as_bytes()).bytes(self.plan.as_bytes());
         put_texts(&mut w, &self.buckets);
         w.u64(self.created.0).option(self.revoked, put_time);
         w.into_vec().into()
@@ -150,28 +171,42 @@ impl Account {
 impl Plan {
     pub(crate) fn encode(&self) -> Bytes {
         let mut w = Writer::new();
-        w.u16(VERSION).u8(KIND_PLAN).bytes(self.name.as_bytes());
+        put_version(&mut w, self.limits.sets_counts()).u8(KIND_PLAN).bytes(self.name.as_bytes());
         for limit in self.limits.all() {
-            w.option(limit, |w, limit| {
-                w.u64(limit);
-            });
+            w.option(limit, put_limit);
         }
         w.u64(self.created.0);
+        if self.limits.sets_counts() {
+            for resource in Resource::ALL {
+                w.option(self.limits.counts[*resource], put_limit);
+            }
+        }
         w.into_vec().into()
     }
 }
 
 impl PlanLimits {
-    /// All limits, in encoding order.
+    /// The limit of a counted resource in effect. `None` means unlimited.
+    #[must_use]
+    pub fn limit(&self, resource: Resource) -> Option<u64> {
+        Some(self.counts[resource].unwrap_or(resource.default_limit())).filter(|limit| *limit != Resource::UNLIMITED)
+    }
+
+    pub(crate) fn sets_counts(&self) -> bool {
+        self.counts != PerResource::default()
+    }
+
+    /// The limits of version 1, in encoding order.
     pub(crate) fn all(&self) -> [Option<u64>; 5] {
-        let Self { storage_bytes_max, requests_per_second, requests_burst, append_bytes_per_second, replicas } = *self;
+        let Self { storage_bytes_max, requests_per_second, requests_burst, append_bytes_per_second, replicas, .. } =
+            *self;
         [storage_bytes_max, requests_per_second, requests_burst, append_bytes_per_second, replicas]
     }
 
     /// The inverse of [`Self::all`].
-    pub(crate) fn of(all: [Option<u64>; 5]) -> Self {
+    pub(crate) fn of(all: [Option<u64>; 5], counts: PerResource<Option<u64>>) -> Self {
         let [storage_bytes_max, requests_per_second, requests_burst, append_bytes_per_second, replicas] = all;
-        Self { storage_bytes_max, requests_per_second, requests_burst, append_bytes_per_second, replicas }
+        Self { storage_bytes_max, requests_per_second, requests_burst, append_bytes_per_second, replicas, counts }
     }
 }
 
@@ -179,10 +214,7 @@ impl Record {
     /// Decodes a record, whose kind must match its object key.
     pub(crate) fn decode(object: u64, record: Bytes) -> Result<Self, DecodeError> {
         let mut r = Reader::new(record);
-        let version = r.u16()?;
-        if version != VERSION {
-            return Err(DecodeError::Version(version));
-        }
+        let version_2 = take_version(&mut r)?;
         let kind = r.u8()?;
         if object >> KIND_SHIFT != u64::from(kind) {
             return Err(DecodeError::Invalid("object"));
@@ -199,8 +231,9 @@ impl Record {
                 revoked: r.option(take_time)?,
                 note: r.string()?,
                 request: r.option(Reader::string)?,
+                sqs: if version_2 { Some(take_sqs(&mut r)?) } else { None },
             }),
-            KIND_ACCOUNT => Self::Account(Account {
+            KIND_ACCOUNT if !version_2 => Self::Account(Account {
                 name: r.string()?,
                 plan: r.string()?,
                 buckets: take_texts(&mut r, BUCKETS_MAX, "buckets")?,
@@ -214,7 +247,18 @@ impl Record {
                 for limit in &mut all {
                     *limit = r.option(Reader::u64)?;
                 }
-                Self::Plan(Plan { name, limits: PlanLimits::of(all), created: Millis(r.u64()?), object })
+                let created = Millis(r.u64()?);
+                let mut counts = PerResource::default();
+                if version_2 {
+                    for resource in Resource::ALL {
+                        counts[*resource] = r.option(Reader::u64)?;
+                    }
+                }
+                let limits = PlanLimits::of(all, counts);
+                if version_2 != limits.sets_counts() {
+                    return Err(DecodeError::Invalid("version"));
+                }
+                Self::Plan(Plan { name, limits, created, object })
             }
             _ => return Err(DecodeError::Invalid("kind")),
         };
@@ -225,6 +269,19 @@ impl Record {
 
 pub(crate) fn put_text(w: &mut Writer, text: &str) {
     w.bytes(text.as_bytes());
+}
+
+fn put_limit(w: &mut Writer, limit: u64) {
+    w.u64(limit);
+}
+
+pub(crate) fn put_sqs(w: &mut Writer, credential: &SqsCredential) {
+    put_text(w, &credential.access_key_id);
+    put_text(w, &credential.secret);
+}
+
+pub(crate) fn take_sqs(r: &mut Reader) -> Result<SqsCredential, DecodeError> {
+    Ok(SqsCredential { access_key_id: r.string()?, secret: r.string()? })
 }
 
 pub(crate) fn put_time(w: &mut Writer, time: Millis) {

@@ -3,6 +3,7 @@
 use crate::credential::{Credential, KeyId};
 use crate::limits::{bucket_of, covers};
 use crate::record::{Account, Key, Plan};
+use crate::resource::Resource;
 use crate::scope::Scope;
 use highwater_base::Millis;
 use std::collections::BTreeMap;
@@ -18,6 +19,8 @@ pub struct View {
     pub(crate) plans: BTreeMap<String, Arc<Plan>>,
     /// The owner of each bucket.
     pub(crate) owners: BTreeMap<String, Arc<Account>>,
+    /// The key of each SQS access key ID.
+    pub(crate) access_keys: BTreeMap<String, KeyId>,
     /// Keys that are not revoked.
     pub(crate) unrevoked: usize,
 }
@@ -53,6 +56,14 @@ impl View {
             return Err(Denied::Invalid);
         }
         self.in_force(key, at).map(|()| Arc::clone(key))
+    }
+
+    /// The secret of an SQS access key ID, and its key. After checking the signature, call [`Self::recheck`], so that
+    /// expiry is reported only to a caller who has the secret.
+    #[must_use]
+    pub fn sqs_secret(&self, access_key_id: &str) -> Option<(&str, &Arc<Key>)> {
+        let key = self.keys.get(self.access_keys.get(access_key_id)?)?;
+        Some((key.sqs.as_ref()?.secret(), key))
     }
 
     /// Checks that a previously authenticated key is still valid.
@@ -113,6 +124,12 @@ impl View {
     #[must_use]
     pub fn plan_of(&self, account: &Account) -> Option<&Arc<Plan>> {
         self.plans.get(&account.plan)
+    }
+
+    /// An account's limit of a counted resource. `None` if it is unlimited, or there is no such account.
+    #[must_use]
+    pub fn limit(&self, account: &str, resource: Resource) -> Option<u64> {
+        self.plan_of(self.account(account)?)?.limits.limit(resource)
     }
 
     /// Every key, in the order of their ids.

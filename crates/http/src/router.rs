@@ -251,8 +251,8 @@ fn authorize<S: Service>(context: &Context<S>, head: &mut Parts, arrival: &Arriv
     let body = match authority {
         Err(error) => Err((error, body)),
         Ok(None) => Ok(body),
-        Ok(Some(authority)) => {
-            let metered = context.guard.meter(&authority, &head.method, body);
+        Ok(Some(mut authority)) => {
+            let metered = context.guard.meter(&mut authority, &head.method, body);
             head.extensions.insert(authority);
             metered
         }

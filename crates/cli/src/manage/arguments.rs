@@ -1,6 +1,7 @@
 //! The command line of keys, accounts and plans.
 
 use clap::{Args, Subcommand};
+use serde::Serialize;
 use std::path::PathBuf;
 
 /// Which server, and by what right.
@@ -46,6 +47,14 @@ pub enum KeyCommand {
     },
     /// List the keys, without their secrets
     List {
+        /// Which server.
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Create or replace a key's credential for the SQS endpoint; the secret is shown only once
+    Sqs {
+        /// Key ID: the 12 characters after hw_
+        id: String,
         /// Which server.
         #[command(flatten)]
         target: Target,
@@ -133,8 +142,8 @@ pub enum AccountCommand {
     },
 }
 
-/// Limits, each a number or `none`.
-#[derive(Debug, Args)]
+/// Limits, each a number, `none` or `default`. The fields have the server's names.
+#[derive(Debug, Args, Serialize)]
 pub struct Limits {
     /// Storage quota per account in bytes
     #[arg(long, value_name = "BYTES")]
@@ -148,12 +157,45 @@ pub struct Limits {
     /// Average appended bytes per second
     #[arg(long, value_name = "BYTES")]
     pub append_bytes_per_second: Option<String>,
+    /// Copies of the default spool, and the most that any new spool may have
+    #[arg(long, value_name = "COUNT")]
+    pub replicas: Option<String>,
+    /// Streams and forks (default: 100000)
+    #[arg(long, value_name = "COUNT")]
+    pub streams_max: Option<String>,
+    /// Queues (default: 1000)
+    #[arg(long, value_name = "COUNT")]
+    pub queues_max: Option<String>,
+    /// Spools, including `default` (default: 8)
+    #[arg(long, value_name = "COUNT")]
+    pub spools_max: Option<String>,
+    /// Messages in all queues (default: 10000000)
+    #[arg(long, value_name = "COUNT")]
+    pub messages_max: Option<String>,
+    /// Dedup keys in all queues (default: 200000)
+    #[arg(long, value_name = "COUNT")]
+    pub dedup_keys_max: Option<String>,
+    /// Schedules of recurring messages (default: 1000)
+    #[arg(long, value_name = "COUNT")]
+    pub schedules_max: Option<String>,
+    /// Outbox sources in all queues (default: 10000)
+    #[arg(long, value_name = "COUNT")]
+    pub outbox_sources_max: Option<String>,
+    /// Subscriptions (default: 100)
+    #[arg(long, value_name = "COUNT")]
+    pub subscriptions_max: Option<String>,
+    /// Streams linked to subscriptions (default: 20000)
+    #[arg(long, value_name = "COUNT")]
+    pub subscription_links_max: Option<String>,
+    /// Requests in progress on each node, including long polls (default: 4096)
+    #[arg(long, value_name = "COUNT")]
+    pub open_requests_max: Option<String>,
 }
 
 /// What can be done with plans.
 #[derive(Debug, Subcommand)]
 pub enum PlanCommand {
-    /// Create a plan; omitted limits are unlimited
+    /// Create a plan; an omitted limit has its default, or else is unlimited
     Create {
         /// Name
         name: String,
@@ -170,7 +212,7 @@ pub enum PlanCommand {
         #[command(flatten)]
         target: Target,
     },
-    /// Change a plan's limits with immediate effect; `none` removes a limit
+    /// Change a plan's limits with immediate effect; `none` removes a limit and `default` resets it
     Set {
         /// Name
         name: String,

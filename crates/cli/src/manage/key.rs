@@ -28,6 +28,10 @@ pub fn run(command: KeyCommand, nodes: &Nodes) -> Result<()> {
             }
         }
         KeyCommand::List { target } => list(&target, nodes),
+        KeyCommand::Sqs { id, target } => {
+            let path = format!("/v1/keys/{}/sqs", segment(id_of(&id)));
+            show_sqs(&Server::new(&target)?.with_nodes(nodes).ask(Verb::Post, &path, None, None)?, target.json)
+        }
         KeyCommand::Revoke { id, last, target } => {
             let query = if last { "?last=true" } else { "" };
             let server = Server::new(&target)?.with_nodes(nodes);
@@ -150,7 +154,7 @@ fn describe(credential: &Credential, outcome: Outcome) -> Result<Value> {
     Ok(json!({
         "id": key.id.to_string(), "key": spelled, "scopes": scopes, "prefixes": key.prefixes,
         "account": key.account, "note": key.note, "state": "active", "created_ms": key.created.0,
-        "expires_ms": key.expires.map(|at| at.0), "revoked_ms": null,
+        "expires_ms": key.expires.map(|at| at.0), "revoked_ms": null, "sqs_access_key_id": null,
     }))
 }
 
@@ -173,6 +177,20 @@ fn show(made: &Value, json: bool) -> Result<()> {
         text(&made["id"]),
         joined(&made["scopes"], "nothing"),
         reach(made)
+    );
+    Ok(())
+}
+
+/// Prints an SQS credential as the environment variables that AWS SDKs read.
+fn show_sqs(key: &Value, json: bool) -> Result<()> {
+    if json {
+        return output::json(key);
+    }
+    println!("AWS_ACCESS_KEY_ID={}", text(&key["sqs_access_key_id"]));
+    println!("AWS_SECRET_ACCESS_KEY={}", text(&key["sqs_secret_access_key"]));
+    eprintln!(
+        "highwater: this replaces any earlier SQS credential of the key {}; the secret is shown only once",
+        text(&key["id"])
     );
     Ok(())
 }
@@ -202,11 +220,12 @@ fn list(target: &Target, nodes: &Nodes) -> Result<()> {
             joined(&key["prefixes"], if key["account"].is_null() { "everywhere" } else { "its buckets" }),
             text(&key["account"]),
             key["expires_ms"].as_u64().map_or_else(|| "never".to_owned(), output::time),
+            text(&key["sqs_access_key_id"]),
             note,
         ]
     };
     let rows: Vec<_> = answer["keys"].as_array().into_iter().flatten().map(row).collect();
-    columns(&["ID", "STATE", "SCOPES", "PREFIXES", "ACCOUNT", "EXPIRES", "NOTE"], &rows)
+    columns(&["ID", "STATE", "SCOPES", "PREFIXES", "ACCOUNT", "EXPIRES", "SQS ACCESS KEY", "NOTE"], &rows)
 }
 
 fn tell(key: &Value, what: &str, json: bool) -> Result<()> {

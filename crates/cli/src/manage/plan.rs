@@ -6,10 +6,12 @@ use crate::exit::{self, Status};
 use crate::{output, values};
 use anyhow::Result;
 use highwater_client::{Nodes, Verb};
+use highwater_control::Resource;
 use serde_json::{Value, json};
 
-/// The limits, as the server names them.
-const LIMITS: [&str; 4] = ["storage_bytes_max", "requests_per_second", "requests_burst", "append_bytes_per_second"];
+/// The limits without a default, as the server names them.
+const LIMITS: [&str; 5] =
+    ["storage_bytes_max", "requests_per_second", "requests_burst", "append_bytes_per_second", "replicas"];
 
 /// Runs one command.
 pub fn run(command: PlanCommand, nodes: &Nodes) -> Result<()> {
@@ -37,24 +39,32 @@ pub fn run(command: PlanCommand, nodes: &Nodes) -> Result<()> {
             if target.json {
                 return output::json(&answer);
             }
-            let row = |plan: &Value| std::iter::once("name").chain(LIMITS).map(|name| text(&plan[name])).collect();
+            let row = |plan: &Value| {
+                let counts = changed_counts(plan).collect::<Vec<_>>().join(", ");
+                let counts = if counts.is_empty() { "defaults".to_owned() } else { counts };
+                std::iter::once("name").chain(LIMITS).map(|name| text(&plan[name])).chain([counts]).collect()
+            };
             let rows: Vec<Vec<String>> = answer["plans"].as_array().into_iter().flatten().map(row).collect();
-            columns(&["NAME", "STORAGE BYTES", "REQUESTS/S", "BURST", "APPEND BYTES/S"], &rows)
+            columns(
+                &["NAME", "STORAGE BYTES", "REQUESTS/S", "BURST", "APPEND BYTES/S", "REPLICAS", "OTHER LIMITS"],
+                &rows,
+            )
         }
     }
 }
 
 impl Limits {
     fn body(&self) -> Result<Value> {
-        let given =
-            [&self.storage_bytes_max, &self.requests_per_second, &self.requests_burst, &self.append_bytes_per_second];
+        let given = serde_json::to_value(self)?;
         let mut body = json!({});
-        for (name, text) in LIMITS.iter().zip(given) {
-            let Some(text) = text else { continue };
-            body[*name] = match text.as_str() {
+        for name in LIMITS.into_iter().chain(Resource::ALL.iter().map(|resource| resource.field())) {
+            let Some(text) = given[name].as_str() else { continue };
+            body[name] = match text {
+                "default" if LIMITS.contains(&name) => Value::Null,
+                "default" => text.into(),
                 "none" => Value::Null,
                 number => values::number(name, number)
-                    .map_err(|why| exit::with(Status::Wrong, format!("{name} = {number:?}: {why}, or none")))?
+                    .map_err(|why| exit::with(Status::Wrong, format!("{name} = {number:?}: {why}, none or default")))?
                     .into(),
             };
         }
@@ -62,13 +72,21 @@ impl Limits {
     }
 }
 
+/// The limits of counted resources that differ from their defaults.
+fn changed_counts(plan: &Value) -> impl Iterator<Item = String> {
+    Resource::ALL.iter().filter_map(|resource| {
+        let limit = plan.get(resource.field()).filter(|limit| **limit != resource.default_limit())?;
+        Some(format!("{} {}", resource.field(), if limit.is_null() { "none".to_owned() } else { text(limit) }))
+    })
+}
+
 fn tell(plan: &Value, json: bool) -> Result<()> {
     if json {
         return output::json(plan);
     }
     let set = LIMITS.iter().filter(|name| !plan[**name].is_null()).map(|name| format!("{name} {}", plan[*name]));
-    let set: Vec<String> = set.collect();
-    let set = if set.is_empty() { "no limits".to_owned() } else { set.join(", ") };
+    let set: Vec<String> = set.chain(changed_counts(plan)).collect();
+    let set = if set.is_empty() { "the default limits".to_owned() } else { set.join(", ") };
     println!("the plan {}: {set}", text(&plan["name"]));
     Ok(())
 }

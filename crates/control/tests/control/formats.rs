@@ -1,9 +1,10 @@
 //! Golden tests for the formats in `docs/formats/control.md`.
 
 use highwater_base::codec::DecodeError;
-use highwater_base::{Digest, Millis};
+use highwater_base::{Digest, Millis, wire};
 use highwater_control::{
-    Change, Command, CreateAccount, CreateKey, KeyId, Machine, Operation, PatchAccount, PlanChanges, Scope, Scopes,
+    Change, Command, CreateAccount, CreateKey, KeyId, Machine, Operation, Outcome, PatchAccount, PlanChanges, Resource,
+    Scope, Scopes, SqsCredential,
 };
 use std::path::Path;
 
@@ -28,6 +29,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         requests_burst: Change::Clear,
         append_bytes_per_second: Change::Keep,
         replicas: Change::Set(3),
+        ..PlanChanges::default()
     };
     let key = CreateKey {
         id,
@@ -100,11 +102,49 @@ fn version_1_matches_golden_files() {
 }
 
 #[test]
+fn version_2_matches_golden_files_and_its_outcomes_reach_other_nodes() {
+    let mut limits = PlanChanges::default();
+    for (limit, resource) in (1..).zip(Resource::ALL) {
+        limits.counts[*resource] = Change::Set(limit);
+    }
+    limits.counts[Resource::Spools] = Change::Clear;
+    let credential = SqsCredential::new([1, 2], [3, 4, 5, 6]);
+    let mut machine = Machine::new();
+    machine.apply(&commands()[2].1).result.expect("an admin key");
+    for (name, operation) in [
+        ("create-plan", Operation::CreatePlan { number: 5, name: "small".to_owned(), limits }),
+        ("set-sqs-credential", Operation::SetSqsCredential { id: KeyId::new(7), credential }),
+    ] {
+        let command = Command { at: Millis(1_700_000_000_000), operation };
+        let encoded = command.encode();
+        golden(&format!("{name}-v2.bin"), &encoded);
+        assert!((0..encoded.len()).all(|cut| Command::decode(encoded[..cut].to_vec().into()).is_err()), "{name}");
+        assert_eq!(Command::decode(encoded.into()), Ok(command.clone()), "{name}");
+        let outcome = machine.apply(&command).result.expect("applied");
+        assert_eq!(wire::decode::<Outcome>(&wire::encode(&[], &outcome)), Ok(outcome));
+    }
+    let records = Vec::from_iter(machine.take_changed().into_iter().filter_map(|(o, r)| Some((o, r?))));
+    for (object, record) in &records {
+        let kind = ["", "key", "account", "plan"][(object >> 60) as usize];
+        golden(&format!("{kind}-{object:016x}-v2.bin"), record);
+    }
+    assert_eq!(Machine::load(records).expect("readable").view(), machine.view());
+}
+
+#[test]
+fn an_outcome_without_new_fields_keeps_the_encoding_of_older_nodes() {
+    let create = Operation::CreatePlan { number: 0, name: "p".to_owned(), limits: PlanChanges::default() };
+    let outcome = Machine::new().apply(&Command { at: Millis(9), operation: create }).result.expect("created");
+    let older = (3u8, "p", [None::<u64>; 5], 9u64, 3u64 << 60, true);
+    assert_eq!(wire::encode(&[], &outcome), wire::encode(&[], &older));
+}
+
+#[test]
 fn unknown_version_is_rejected() {
     for (name, command) in commands() {
         let mut encoded = command.encode();
-        encoded[0] = 2;
-        assert_eq!(Command::decode(encoded.into()), Err(DecodeError::Version(2)), "{name}");
+        encoded[0] = 3;
+        assert_eq!(Command::decode(encoded.into()), Err(DecodeError::Version(3)), "{name}");
     }
     let mut machine = Machine::new();
     machine.apply(&commands()[0].1).result.expect("made");

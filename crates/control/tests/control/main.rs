@@ -3,3 +3,4 @@
 mod formats;
 mod key_management;
 mod model;
+mod sqs;

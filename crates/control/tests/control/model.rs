@@ -155,6 +155,7 @@ impl Model {
                 self.accounts.remove(place);
                 true
             }
+            Operation::SetSqsCredential { .. } => unreachable!("not generated"),
             Operation::DeletePlan { name } => {
                 let place = self.plans.iter().position(|plan| plan == name);
                 // Every account of these commands has the one plan that there is.

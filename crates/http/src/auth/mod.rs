@@ -5,6 +5,7 @@
 //! contacted, so a rejection reveals nothing about what exists. Repeated failures are slowed down.
 
 mod live;
+mod open_requests;
 mod quota;
 mod rates;
 mod throttle;
@@ -22,9 +23,10 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::Response;
 use highwater_base::Millis;
-use highwater_control::{Credential, Denied, Key, KeyId, Scope, View};
+use highwater_control::{Credential, Denied, Key, KeyId, Resource, Scope, View};
 use highwater_node::rooms::Asker;
 use highwater_node::usage::{RateLimiter, Spent};
+use open_requests::{OpenRequest, OpenRequests};
 use rates::Rates;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::IpAddr;
@@ -45,6 +47,7 @@ pub(crate) struct Guard {
     view: watch::Receiver<Option<Arc<View>>>,
     throttle: Throttle,
     rates: Rates,
+    open_requests: OpenRequests,
 }
 
 /// A request's authorization. Every request carries one as an extension.
@@ -56,6 +59,8 @@ pub(crate) struct Authority {
     key: Option<Arc<Key>>,
     /// The permission granted on a stream.
     permitted: Option<Permitted>,
+    /// Counts against the account's open requests until the last clone is dropped, which a long response holds.
+    open_request: Option<Arc<OpenRequest>>,
 }
 
 /// A granted permission, kept so that it can be checked again.
@@ -69,7 +74,7 @@ struct Permitted {
 
 impl Guard {
     pub(crate) fn new(view: watch::Receiver<Option<Arc<View>>>) -> Self {
-        Self { view, throttle: Throttle::default(), rates: Rates::default() }
+        Self { view, throttle: Throttle::default(), rates: Rates::default(), open_requests: OpenRequests::default() }
     }
 
     /// The current control state.
@@ -92,7 +97,7 @@ impl Guard {
         open: bool,
     ) -> Result<Authority, Error> {
         if open && !view.is_keyed() {
-            return Ok(Authority { view, key: None, permitted: None });
+            return Ok(Authority::new(view, None));
         }
         let mut presented = headers.get_all(header::AUTHORIZATION).iter();
         let Some(value) = presented.next() else {
@@ -101,7 +106,7 @@ impl Guard {
         };
         let credential = if presented.next().is_some() { None } else { value.to_str().ok().and_then(bearer) };
         let key = credential.ok_or(Denied::Invalid).and_then(|credential| view.authenticate(&credential, at));
-        key.map(|key| Authority { view, key: Some(key), permitted: None }).map_err(denied)
+        key.map(|key| Authority::new(view, Some(key))).map_err(denied)
     }
 
     /// The current authority of a key that started background work; `None` stands for open mode.
@@ -110,18 +115,24 @@ impl Guard {
         let key = key
             .map(|id| KeyId::parse(id).and_then(|id| view.key(id).cloned()).ok_or_else(|| denied(Denied::Invalid)))
             .transpose()?;
-        let authority = Authority { view, key, permitted: None };
+        let authority = Authority::new(view, key);
         authority.recheck(&authority.view, at).map(|()| authority)
     }
 
-    /// Charges a request to its account's rate limits, and meters the body if the plan limits bytes.
+    /// Charges a request to its account's rate limits and open requests, and meters the body if the plan limits bytes.
     /// # Errors
     /// `RATE_LIMITED`, with the seconds until the next request is allowed.
-    pub(crate) fn meter(&self, authority: &Authority, method: &Method, body: Body) -> Result<Body, (Error, Body)> {
+    pub(crate) fn meter(&self, authority: &mut Authority, method: &Method, body: Body) -> Result<Body, (Error, Body)> {
         let Some(account) = authority.key.as_ref().and_then(|key| authority.view.account_of(key)) else {
             return Ok(body);
         };
         let Some(plan) = authority.view.plan_of(account) else { return Ok(body) };
+        let limit = plan.limits.limit(Resource::OpenRequests).unwrap_or(Resource::UNLIMITED);
+        let Some(open_request) = self.open_requests.open(&account.name, limit) else {
+            let message = Resource::OpenRequests.limit_message(&account.name, limit);
+            return Err((Error::new(Code::RateLimited, message).with(header::RETRY_AFTER, 1), body));
+        };
+        authority.open_request = Some(Arc::new(open_request));
         let writes = matches!(*method, Method::POST | Method::PUT);
         match self.rates.take(&account.name, &plan.limits, writes) {
             Ok(None) => Ok(body),
@@ -175,6 +186,11 @@ pub(crate) fn room_of(head: &Parts) -> Asker {
 }
 
 impl Authority {
+    /// The authority of a key that has been authenticated; `None` stands for open mode.
+    pub(crate) fn new(view: Arc<View>, key: Option<Arc<Key>>) -> Self {
+        Self { view, key, permitted: None, open_request: None }
+    }
+
     /// The authorization that the router attached to a request.
     pub(crate) fn of(head: &Parts) -> Result<&Self, Error> {
         head.extensions

@@ -177,6 +177,7 @@ impl From<highwater_control::Refusal> for Error {
             Refusal::AdminKeyFirst => Code::AdminKeyFirst,
             Refusal::AdminKeyLast => Code::AdminKeyLast,
             Refusal::Full(_) => Code::LimitReached,
+            Refusal::UpgradeFirst => Code::ClusterConflict,
         };
         Self::new(code, refusal.to_string())
     }

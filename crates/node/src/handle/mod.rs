@@ -99,6 +99,10 @@ impl Handle {
     /// # Errors
     /// [`Unavailable`]. The variant says whether the change may have been applied.
     pub async fn control(&self, operation: highwater_control::Operation) -> Result<ControlAnswer, Unavailable> {
+        if operation.needs_version_2() && !self.routes().topology.supports(highwater_cluster::version::V4) {
+            let result = Err(highwater_control::Refusal::UpgradeFirst);
+            return Ok(ControlAnswer { result, durability: crate::api::Durability { synced: 0, of: 0 } });
+        }
         let proposal = Proposal::control(self.wall(), operation);
         let local = || self.control_here(Reply::Control, proposal.clone());
         self.routed(self.groups(), Retry::WRITE, || Request::Control(proposal.clone()), local).await

@@ -246,12 +246,15 @@ fn effects(operation: &Operation) -> Vec<(Field, String)> {
         Operation::PatchPlan { name, limits } => limited(name, limits, false),
         Operation::DeleteAccount { name } => vec![((account(name), GONE), String::new())],
         Operation::DeletePlan { name } => vec![((plan(name), GONE), String::new())],
+        // The workload sends none.
+        Operation::SetSqsCredential { .. } => Vec::new(),
     }
 }
 
 fn limited(name: &str, changes: &PlanChanges, anew: bool) -> Vec<(Field, String)> {
-    let PlanChanges { storage_bytes_max, requests_per_second, requests_burst, append_bytes_per_second, replicas } =
-        *changes;
+    let PlanChanges {
+        storage_bytes_max, requests_per_second, requests_burst, append_bytes_per_second, replicas, ..
+    } = *changes;
     let all = [storage_bytes_max, requests_per_second, requests_burst, append_bytes_per_second, replicas];
     let moved = LIMITS.into_iter().zip(all).filter(|(_, change)| anew || *change != Change::Keep);
     moved.map(|(limit, change)| ((plan(name), limit), format!("{:?}", change.apply(None)))).collect()

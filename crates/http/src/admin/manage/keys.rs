@@ -9,7 +9,7 @@ use axum::extract::{Path, Query, Request, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use highwater_base::Millis;
-use highwater_control::{CreateKey, Credential, Key, KeyId, Operation, Outcome, Scope, Scopes};
+use highwater_control::{CreateKey, Credential, Key, KeyId, Operation, Outcome, Scope, Scopes, SqsCredential};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -105,6 +105,23 @@ pub(crate) async fn create<S: Service>(State(app): State<Admin<S>>, request: Req
     }
 }
 
+/// POST `/v1/keys/{id}/sqs`: creates or replaces a key's SQS credential. Its secret appears only in this response.
+pub(crate) async fn create_sqs<S: Service>(
+    State(app): State<Admin<S>>,
+    Path(id): Path<String>,
+    request: Request,
+) -> Result<Response, Error> {
+    let (head, _) = request.into_parts();
+    let draw = |_| app.service.draw();
+    let credential = SqsCredential::new(std::array::from_fn(draw), std::array::from_fn(draw));
+    let operation = Operation::SetSqsCredential { id: parse_id(&id)?, credential: credential.clone() };
+    let (Outcome::Key(key), durability) = ordered(&app, operation).await? else { return Err(internal()) };
+    tracing::info!(event = "key_sqs_created", key = %key.id, by = by(&head), "SQS credential created");
+    let mut value = describe(&key, app.service.wall());
+    value["sqs_secret_access_key"] = credential.secret().into();
+    Ok(written(StatusCode::CREATED, &value, durability))
+}
+
 /// PATCH `/v1/keys/{id}`: sets or removes a key's expiry.
 pub(crate) async fn change<S: Service>(
     State(app): State<Admin<S>>,
@@ -153,6 +170,7 @@ fn describe(key: &Key, now: Millis) -> Value {
         "prefixes": key.prefixes,
         "account": key.account,
         "note": key.note,
+        "sqs_access_key_id": key.sqs.as_ref().map(|sqs| &sqs.access_key_id),
         "state": match () {
             () if key.revoked.is_some() => "revoked",
             () if key.is_expired(now) => "expired",

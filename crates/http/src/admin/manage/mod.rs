@@ -19,7 +19,7 @@ use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{MethodRouter, get};
+use axum::routing::{MethodRouter, get, post};
 use highwater_control::{Operation, Outcome};
 use highwater_node::Durability;
 use hyper::body::Body as _;
@@ -38,6 +38,7 @@ pub(crate) fn routes<S: Service>() -> Router<Admin<S>> {
             "/v1/keys/{id}",
             only("GET, PATCH, DELETE", get(keys::one::<S>).patch(keys::change::<S>).delete(keys::revoke::<S>)),
         )
+        .route("/v1/keys/{id}/sqs", only("POST", post(keys::create_sqs::<S>)))
         .route("/v1/accounts", only("GET, POST", get(accounts::list::<S>).post(accounts::create::<S>)))
         .route(
             "/v1/accounts/{name}",

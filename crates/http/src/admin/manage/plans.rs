@@ -1,41 +1,42 @@
 //! `/v1/plans`.
 
-use super::{answered, by, change as ordered, internal, present, read, written};
+use super::{answered, by, change as ordered, internal, invalid, read, written};
 use crate::admin::state::Admin;
 use crate::error::{Code, Error};
 use crate::service::Service;
 use axum::extract::{Path, Request, State};
 use axum::http::StatusCode;
 use axum::response::Response;
-use highwater_control::{Change, Operation, Outcome, Plan, PlanChanges};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use highwater_control::{Change, Operation, Outcome, Plan, PlanChanges, Resource};
+use serde_json::{Map, Value, json};
 
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct New {
-    name: String,
-    storage_bytes_max: Option<u64>,
-    requests_per_second: Option<u64>,
-    requests_burst: Option<u64>,
-    append_bytes_per_second: Option<u64>,
-    replicas: Option<u64>,
-}
-
-/// An absent limit is unchanged, and `null` removes it.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Changes {
-    #[serde(default, deserialize_with = "present")]
-    storage_bytes_max: Option<Option<u64>>,
-    #[serde(default, deserialize_with = "present")]
-    requests_per_second: Option<Option<u64>>,
-    #[serde(default, deserialize_with = "present")]
-    requests_burst: Option<Option<u64>>,
-    #[serde(default, deserialize_with = "present")]
-    append_bytes_per_second: Option<Option<u64>>,
-    #[serde(default, deserialize_with = "present")]
-    replicas: Option<Option<u64>>,
+/// Parses the limits in a body. An absent limit is unchanged, and `null` removes it.
+fn changes(fields: Map<String, Value>) -> Result<PlanChanges, Error> {
+    let mut changes = PlanChanges::default();
+    for (field, value) in fields {
+        let wrong = |expected: &str| invalid(format!("invalid request body: {field} must be {expected}"));
+        if let Some(resource) = Resource::ALL.iter().find(|resource| resource.field() == field) {
+            changes.counts[*resource] = match value {
+                Value::Null => Change::Set(Resource::UNLIMITED),
+                _ if value == "default" => Change::Clear,
+                _ => Change::Set(value.as_u64().ok_or_else(|| wrong("a whole number, null or \"default\""))?),
+            };
+            continue;
+        }
+        let change = match field.as_str() {
+            "storage_bytes_max" => &mut changes.storage_bytes_max,
+            "requests_per_second" => &mut changes.requests_per_second,
+            "requests_burst" => &mut changes.requests_burst,
+            "append_bytes_per_second" => &mut changes.append_bytes_per_second,
+            "replicas" => &mut changes.replicas,
+            _ => return Err(invalid(format!("invalid request body: unknown field `{field}`"))),
+        };
+        *change = match value {
+            Value::Null => Change::Clear,
+            _ => Change::Set(value.as_u64().ok_or_else(|| wrong("a whole number or null"))?),
+        };
+    }
+    Ok(changes)
 }
 
 /// GET `/v1/plans`.
@@ -56,16 +57,11 @@ pub(crate) async fn one<S: Service>(State(app): State<Admin<S>>, Path(name): Pat
 /// POST `/v1/plans`: creates a plan, or confirms one with the same limits.
 pub(crate) async fn create<S: Service>(State(app): State<Admin<S>>, request: Request) -> Result<Response, Error> {
     let (head, body) = request.into_parts();
-    let new: New = read(&app, &head, body).await?;
-    let set = |limit: Option<u64>| limit.map_or(Change::Keep, Change::Set);
-    let limits = PlanChanges {
-        storage_bytes_max: set(new.storage_bytes_max),
-        requests_per_second: set(new.requests_per_second),
-        requests_burst: set(new.requests_burst),
-        append_bytes_per_second: set(new.append_bytes_per_second),
-        replicas: set(new.replicas),
+    let mut fields: Map<String, Value> = read(&app, &head, body).await?;
+    let Some(Value::String(name)) = fields.remove("name") else {
+        return Err(invalid("invalid request body: the field `name` must be a string".to_owned()));
     };
-    let operation = Operation::CreatePlan { number: app.service.draw(), name: new.name, limits };
+    let operation = Operation::CreatePlan { number: app.service.draw(), name, limits: changes(fields)? };
     settle(&app, operation, by(&head)).await
 }
 
@@ -76,19 +72,7 @@ pub(crate) async fn change<S: Service>(
     request: Request,
 ) -> Result<Response, Error> {
     let (head, body) = request.into_parts();
-    let changes: Changes = read(&app, &head, body).await?;
-    let set = |limit: Option<Option<u64>>| match limit {
-        None => Change::Keep,
-        Some(None) => Change::Clear,
-        Some(Some(limit)) => Change::Set(limit),
-    };
-    let limits = PlanChanges {
-        storage_bytes_max: set(changes.storage_bytes_max),
-        requests_per_second: set(changes.requests_per_second),
-        requests_burst: set(changes.requests_burst),
-        append_bytes_per_second: set(changes.append_bytes_per_second),
-        replicas: set(changes.replicas),
-    };
+    let limits = changes(read(&app, &head, body).await?)?;
     settle(&app, Operation::PatchPlan { name, limits }, by(&head)).await
 }
 
@@ -114,7 +98,7 @@ async fn settle<S: Service>(app: &Admin<S>, operation: Operation, by: String) ->
 
 fn describe(plan: &Plan) -> Value {
     let limits = plan.limits;
-    json!({
+    let mut described = json!({
         "name": plan.name,
         "storage_bytes_max": limits.storage_bytes_max,
         "requests_per_second": limits.requests_per_second,
@@ -122,5 +106,9 @@ fn describe(plan: &Plan) -> Value {
         "append_bytes_per_second": limits.append_bytes_per_second,
         "replicas": limits.replicas,
         "created_ms": plan.created.0,
-    })
+    });
+    for resource in Resource::ALL {
+        described[resource.field()] = limits.limit(*resource).into();
+    }
+    described
 }

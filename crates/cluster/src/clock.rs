@@ -201,8 +201,11 @@ impl ClusterClock {
             }
         } else if self.offset <= latest {
             self.confirm(self.offset.max(earliest));
-        } else if monotonic >= *self.ahead_since.get_or_insert(monotonic) + STEP_BACK_DELAY_MS {
-            self.confirm(latest);
+        } else {
+            let ahead_since = *self.ahead_since.get_or_insert(monotonic);
+            if monotonic >= ahead_since + STEP_BACK_DELAY_MS {
+                self.confirm(latest);
+            }
         }
     }
 }

@@ -25,65 +25,84 @@ const SUCCESSOR_MS: u64 = 3_000;
 /// How soon after one election an impaired primary may be deposed. It can win again, if no other copy has its writes.
 const DEPOSE_PAUSE_MS: u64 = 5_000;
 
-/// When this leader first saw things. It assumes that they happened no earlier.
+/// One spool's deadlines. They run from when this leader first saw an event, which may be later than the event.
 #[derive(Debug, Clone, Copy, Default)]
-struct Seen {
+struct Timers {
     epoch: u64,
     epoch_at: u64,
     /// The earliest time at which an impaired primary is deposed.
     depose_from: u64,
-    /// The end of the previous primary's lease. Later renewals tell it of this epoch.
+    /// The end of the previous primary's lease. A later renewal also informs it of this epoch.
     lease_end: u64,
-    elected: u64,
+    /// The epoch of the latest election.
+    elected_epoch: u64,
     /// The end of that primary's own wait for its predecessor.
     hold_end: u64,
+}
+
+impl Timers {
+    fn observe(&mut self, spool: &Spool, peers: &Peers, leading_since: u64, now: u64) {
+        let last_election = spool.history.last();
+        if self.epoch != spool.epoch {
+            self.depose_from = if self.epoch == 0 { 0 } else { now + DEPOSE_PAUSE_MS };
+            self.epoch = spool.epoch;
+            self.epoch_at = now;
+            self.lease_end = 0;
+            if let Some(election) = last_election {
+                let heard_at = peers.get(election.primary.node()).map_or(0, |peer| peer.heard_at);
+                // An earlier control leader may have renewed the lease until this one took over.
+                self.lease_end = heard_at.max(leading_since) + LEASE_MS + DRIFT_MS;
+            }
+        }
+        if let Some(election) = last_election
+            && election.epoch != self.elected_epoch
+        {
+            self.elected_epoch = election.epoch;
+            self.hold_end = now + election.hold_ms;
+        }
+    }
 }
 
 /// The volatile state of one control leadership.
 #[derive(Debug)]
 pub struct Elections {
     since: u64,
-    seen: BTreeMap<u32, Seen>,
+    timers: BTreeMap<u32, Timers>,
 }
 
 impl Elections {
     /// A leadership that began at this monotonic time.
     #[must_use]
     pub fn new(since: u64) -> Self {
-        Self { since, seen: BTreeMap::new() }
+        Self { since, timers: BTreeMap::new() }
     }
 
     /// The next change to each spool that needs one. Spool `n` is partition `groups + n`.
     pub fn decide(&mut self, spools: &Spools, groups: u32, peers: &Peers, now: u64, wall: Millis) -> Vec<SpoolChange> {
-        self.seen.retain(|number, _| spools.by_number.contains_key(number));
-        let decide = |(number, spool): (u32, &Spool)| {
-            let (seen, last) = (self.seen.entry(number).or_default(), spool.history.last());
-            if seen.epoch != spool.epoch {
-                let heard =
-                    |last: &Elected| peers.get(last.primary.node()).map_or(0, |peer| peer.heard_at).max(self.since);
-                seen.depose_from = if seen.epoch == 0 { 0 } else { now + DEPOSE_PAUSE_MS };
-                (seen.epoch, seen.epoch_at) = (spool.epoch, now);
-                seen.lease_end = last.map_or(0, |last| heard(last) + LEASE_MS + DRIFT_MS);
+        self.timers.retain(|number, _| spools.by_number.contains_key(number));
+        let mut changes = Vec::new();
+        for (number, spool) in spools.active() {
+            let timers = self.timers.entry(number).or_default();
+            timers.observe(spool, peers, self.since, now);
+            let view = SpoolView { spool, partition: groups + number, peers, timers: *timers, now };
+            if let Some(decision) = view.decide(wall) {
+                changes.push(SpoolChange::Decide(number, spool.epoch, decision));
             }
-            if let Some(last) = last.filter(|last| last.epoch != seen.elected) {
-                (seen.elected, seen.hold_end) = (last.epoch, now + last.hold_ms);
-            }
-            let case = Case { spool, partition: groups + number, peers, seen: *seen, now };
-            Some(SpoolChange::Decide(number, spool.epoch, case.decide(wall)?))
-        };
-        spools.active().filter_map(decide).collect()
+        }
+        changes
     }
 }
 
-struct Case<'a> {
+/// What the control leader knows about one spool at one moment.
+struct SpoolView<'a> {
     spool: &'a Spool,
     partition: u32,
     peers: &'a Peers,
-    seen: Seen,
+    timers: Timers,
     now: u64,
 }
 
-impl Case<'_> {
+impl SpoolView<'_> {
     /// The copies that the spool's nodes have now, counted or not.
     fn hosted(&self) -> impl Iterator<Item = &ReplicaReport> {
         self.spool.nodes.iter().filter_map(|node| self.peers.replica(*node, self.partition))
@@ -101,7 +120,7 @@ impl Case<'_> {
     fn should_depose(&self, primary: ReplicaId) -> bool {
         let able = || self.spool.copies.iter().filter(|id| self.live(**id).is_some() && !self.is_unable(**id)).count();
         let needed = if self.spool.sync == 0 { 1 } else { self.spool.seals_needed() };
-        self.is_unable(primary) && self.now >= self.seen.depose_from && able() >= needed
+        self.is_unable(primary) && self.now >= self.timers.depose_from && able() >= needed
     }
 
     fn decide(&self, wall: Millis) -> Option<Decision> {
@@ -121,67 +140,106 @@ impl Case<'_> {
             Some(primary) if same_process && primary.successor.is_none() => self.replace_copies(primary),
             // An only copy needs no lease, and may be serving beyond a partition.
             None if spool.replicas == 1 && !self.peers.is_up(node) && spool.nodes.contains(&node) => None,
-            None if self.peers.get(node).is_none() && self.now < self.seen.epoch_at + SILENCE_MS_MAX => None,
+            None if self.peers.get(node).is_none() && self.now < self.timers.epoch_at + SILENCE_MS_MAX => None,
             _ => Some(Decision::Begin(epoch + 1)),
         }
     }
 
+    /// Ends the running election, if enough copies have sealed.
     fn elect(&self, wall: Millis) -> Option<Decision> {
-        let Self { spool, peers, seen, now, .. } = *self;
-        let (first, previous) = (spool.copies.is_empty(), spool.history.last().map(|last| last.primary));
-        let counted = if first { Vec::from_iter(self.hosted().map(|copy| copy.id)) } else { spool.copies.clone() };
+        let Self { spool, peers, timers, now, .. } = *self;
+        let is_first = spool.copies.is_empty();
+        let counted = if is_first { Vec::from_iter(self.hosted().map(|copy| copy.id)) } else { spool.copies.clone() };
         let live = Vec::from_iter(counted.iter().filter_map(|id| self.live(*id)));
-        let sealed = Vec::from_iter(live.iter().filter(|copy| copy.term == spool.epoch && copy.sealed.is_some()));
-        let expected = if first { spool.nodes.iter().filter(|node| peers.is_up(**node)).count() } else { live.len() };
-        let mut successors = live.iter().filter_map(|copy| self.live(copy.successor?));
-        let awaited = successors.any(|successor| sealed.iter().all(|copy| copy.id != successor.id));
-        if sealed.len() < expected && now < seen.epoch_at + if awaited { SUCCESSOR_MS } else { STRAGGLER_MS } {
+        let has_sealed = |copy: &&ReplicaReport| copy.term == spool.epoch && copy.sealed.is_some();
+        let sealed = Vec::from_iter(live.iter().copied().filter(has_sealed));
+        if self.awaits_stragglers(&live, &sealed) {
             return None;
         }
-        let lost = |id: &&ReplicaId| {
-            self.live(**id).is_none() && (peers.is_up(id.node()) || !spool.nodes.contains(&id.node()))
-        };
-        let lost = spool.copies.iter().filter(lost).count();
-        if spool.forced && !first && lost == spool.copies.len() {
+        let lost = spool.copies.iter().filter(|id| self.is_lost(**id)).count();
+        if spool.forced && !is_first && lost == spool.copies.len() {
             return Some(Decision::Reset);
         }
+
         // The last primary's log holds every acknowledged write, so it is enough alone.
-        let returned = sealed.iter().find(|copy| Some(copy.id) == previous);
+        let returned = sealed.iter().copied().find(|copy| Some(copy.id) == self.previous_primary());
         let seals = sealed.len() + if active(Bug::EmptyCopyVotes) { lost } else { 0 };
-        let safe = first || returned.is_some() || seals >= spool.seals_needed() || active(Bug::TooFewSeals);
-        // Waiting for a deposed primary gains nothing if another copy has everything that it reports as committed.
-        let deposed = previous.and_then(|id| self.live(id)).filter(|old| self.is_unable(old.id));
-        let covered = deposed.is_some_and(|old| sealed.iter().any(|copy| copy.sealed >= Some((old.term, old.commit))));
-        let wait_ms = if covered { 0 } else { ASYNC_WAIT_MS };
-        let gave_up = spool.sync == 0 && spool.replicas > 1 && now >= seen.lease_end + wait_ms;
-        if !(safe || gave_up || spool.forced && now >= seen.lease_end) {
+        let is_safe = is_first || returned.is_some() || seals >= spool.seals_needed() || active(Bug::TooFewSeals);
+        if !is_safe && !self.accepts_loss(&sealed) {
             return None;
         }
-        let furthest = |copy: &ReplicaReport| {
-            copy.sealed.map(|(epoch, lsn)| (if active(Bug::FurthestByLsn) { 0 } else { epoch }, lsn))
-        };
-        let rank = |id: ReplicaId| {
-            let preference = spool.nodes.iter().position(|node| *node == id.node()).unwrap_or(usize::MAX);
-            Reverse((peers.fitness(id.node()), preference))
-        };
         let winner = match returned {
-            Some(old) => {
-                let relieves = |id| Some(id) == old.successor || self.is_unable(old.id) && !self.is_unable(id);
-                sealed.iter().find(|copy| relieves(copy.id) && copy.sealed == old.sealed).unwrap_or(old)
-            }
-            None => sealed.iter().max_by_key(|copy| (furthest(copy), rank(copy.id)))?,
+            Some(previous) => self.successor_of(previous, &sealed).unwrap_or(previous),
+            None => self.furthest(&sealed)?,
         };
-        let lease_end = if returned.is_some() || spool.replicas == 1 { 0 } else { seen.lease_end };
+        let (_, lsn) = winner.sealed?;
+        let lease_end = if returned.is_some() || spool.replicas == 1 { 0 } else { timers.lease_end };
         let elected = Elected {
             epoch: spool.epoch,
             primary: winner.id,
             process: peers.get(winner.id.node())?.process,
-            lsn: winner.sealed?.1,
+            lsn,
             at: wall,
-            possible_loss: !safe,
-            hold_ms: lease_end.max(seen.hold_end).saturating_sub(now),
+            possible_loss: !is_safe,
+            hold_ms: lease_end.max(timers.hold_end).saturating_sub(now),
         };
-        Some(Decision::Elect(elected, if first { counted } else { Vec::new() }))
+        Some(Decision::Elect(elected, if is_first { counted } else { Vec::new() }))
+    }
+
+    fn previous_primary(&self) -> Option<ReplicaId> {
+        self.spool.history.last().map(|last| last.primary)
+    }
+
+    /// Whether a copy cannot come back: its node runs without it, or is no longer one of the spool's.
+    fn is_lost(&self, id: ReplicaId) -> bool {
+        self.live(id).is_none() && (self.peers.is_up(id.node()) || !self.spool.nodes.contains(&id.node()))
+    }
+
+    /// Whether the election still waits for copies that are up and have not sealed.
+    fn awaits_stragglers(&self, live: &[&ReplicaReport], sealed: &[&ReplicaReport]) -> bool {
+        let expected = if self.spool.copies.is_empty() {
+            self.spool.nodes.iter().filter(|node| self.peers.is_up(**node)).count()
+        } else {
+            live.len()
+        };
+        let mut successors = live.iter().filter_map(|copy| self.live(copy.successor?));
+        let awaits_successor = successors.any(|successor| sealed.iter().all(|copy| copy.id != successor.id));
+        let wait_ms = if awaits_successor { SUCCESSOR_MS } else { STRAGGLER_MS };
+        sealed.len() < expected && self.now < self.timers.epoch_at + wait_ms
+    }
+
+    /// Whether the election may end with too few seals: by an operator's choice, or because `numSync` is 0.
+    fn accepts_loss(&self, sealed: &[&ReplicaReport]) -> bool {
+        if self.now < self.timers.lease_end {
+            return false;
+        }
+        if self.spool.forced {
+            return true;
+        }
+        if self.spool.sync > 0 || self.spool.replicas == 1 {
+            return false;
+        }
+        // Waiting for a deposed primary gains nothing if another copy has everything that it reports as committed.
+        let deposed = self.previous_primary().and_then(|id| self.live(id)).filter(|old| self.is_unable(old.id));
+        let is_covered =
+            deposed.is_some_and(|old| sealed.iter().any(|copy| copy.sealed >= Some((old.term, old.commit))));
+        is_covered || self.now >= self.timers.lease_end + ASYNC_WAIT_MS
+    }
+
+    /// A copy with the same log as the previous primary, if that is handing over or cannot work.
+    fn successor_of<'r>(&self, previous: &ReplicaReport, sealed: &[&'r ReplicaReport]) -> Option<&'r ReplicaReport> {
+        let takes_over = |id| Some(id) == previous.successor || self.is_unable(previous.id) && !self.is_unable(id);
+        sealed.iter().copied().find(|copy| takes_over(copy.id) && copy.sealed == previous.sealed)
+    }
+
+    /// The copy with the highest epoch and LSN. The fitter node wins a tie, and then the preferred one.
+    fn furthest<'r>(&self, sealed: &[&'r ReplicaReport]) -> Option<&'r ReplicaReport> {
+        sealed.iter().copied().max_by_key(|copy| {
+            let log_end = copy.sealed.map(|(epoch, lsn)| (if active(Bug::FurthestByLsn) { 0 } else { epoch }, lsn));
+            let node = copy.id.node();
+            let preference = self.spool.nodes.iter().position(|other| *other == node).unwrap_or(usize::MAX);
+            (log_end, Reverse(self.peers.fitness(node)), Reverse(preference))
+        })
     }
 
     /// A new copy is counted before an old one leaves, which only raises the number of seals that an election needs.
@@ -218,8 +276,8 @@ mod tests {
                     [(0, ReplicaReport { id, term: 2, sealed, successor, ..ReplicaReport::default() })].into();
                 peers.admit(id.node(), 1, Some(NodeReport { replicas, ..NodeReport::default() }), now);
             }
-            let case = Case { spool: &spool, partition: 0, peers: &peers, seen: Seen::default(), now };
-            let Some(Decision::Elect(elected, _)) = case.elect(Millis(0)) else { return None };
+            let view = SpoolView { spool: &spool, partition: 0, peers: &peers, timers: Timers::default(), now };
+            let Some(Decision::Elect(elected, _)) = view.elect(Millis(0)) else { return None };
             Some(elected.primary)
         };
         assert_eq!(

@@ -1,4 +1,4 @@
-//! Tells a replica that is stuck from one that is a moment behind. Under load, lag in entries never reaches zero.
+//! Distinguishes a replica that is stuck from one that is a moment behind. Under load, lag in entries never reaches zero.
 
 use crate::peers::Peers;
 use std::collections::{BTreeMap, VecDeque};
@@ -12,21 +12,28 @@ const SAMPLE_MS: u64 = 1_000;
 #[derive(Debug, Default)]
 pub struct CommitHistory {
     /// Oldest first. Only the first can be older than [`STALE_MS`].
-    samples: VecDeque<(u64, BTreeMap<u32, u64>)>,
+    samples: VecDeque<Sample>,
     now: u64,
+}
+
+#[derive(Debug)]
+struct Sample {
+    at: u64,
+    /// The commit index of each partition.
+    commits: BTreeMap<u32, u64>,
 }
 
 impl CommitHistory {
     /// Notes what the leaders report, if a sample is due.
     pub fn observe(&mut self, peers: &Peers, now: u64) {
         self.now = now;
-        if self.samples.back().is_some_and(|(at, _)| now < at + SAMPLE_MS) {
+        if self.samples.back().is_some_and(|sample| now < sample.at + SAMPLE_MS) {
             return;
         }
         let replicas = peers.up().flat_map(|(_, peer)| &peer.report.replicas);
         let commits = replicas.filter(|(_, replica)| replica.leads).map(|(number, leader)| (*number, leader.commit));
-        self.samples.push_back((now, commits.collect()));
-        while self.samples.get(1).is_some_and(|(at, _)| now >= at + STALE_MS) {
+        self.samples.push_back(Sample { at: now, commits: commits.collect() });
+        while self.samples.get(1).is_some_and(|sample| now >= sample.at + STALE_MS) {
             self.samples.pop_front();
         }
     }
@@ -35,8 +42,8 @@ impl CommitHistory {
     /// falls if a spool election accepts loss.
     #[must_use]
     pub fn is_stale(&self, partition: u32, index: u64, commit: u64) -> bool {
-        let old = self.samples.front().filter(|(at, _)| self.now >= at + STALE_MS);
-        old.and_then(|(_, commits)| commits.get(&partition)).is_some_and(|then| index < commit.min(*then))
+        let old = self.samples.front().filter(|sample| self.now >= sample.at + STALE_MS);
+        old.and_then(|sample| sample.commits.get(&partition)).is_some_and(|then| index < commit.min(*then))
     }
 }
 

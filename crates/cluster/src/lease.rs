@@ -5,6 +5,7 @@
 
 use crate::peers::Peers;
 use crate::report::Grants;
+use std::collections::BTreeMap;
 
 /// The length of a lease, in milliseconds.
 pub const LEASE_MS: u64 = 3_000;
@@ -27,23 +28,34 @@ pub fn lease_end(peers: &Peers, process: u64, control_applied: u64) -> u64 {
 pub struct Granter {
     /// The renewals for the next report.
     pub grants: Grants,
-    round: Option<(u64, Grants)>,
+    round: Option<Round>,
     next_at: u64,
+}
+
+/// Renewals that wait for a majority to confirm the leadership.
+#[derive(Debug)]
+struct Round {
+    context: u64,
+    clocks: BTreeMap<u64, u64>,
 }
 
 impl Granter {
     /// Begins a round if one is due. `confirm` asks a majority to confirm the leadership, and returns a context.
     pub fn renew(&mut self, peers: &Peers, now: u64, confirm: impl FnOnce() -> Option<u64>) {
-        if self.round.is_none() && now >= self.next_at {
+        if self.round.is_some() || now < self.next_at {
+            return;
+        }
+        self.next_at = now + ROUND_MS;
+        if let Some(context) = confirm() {
             let clocks = peers.up().map(|(_, peer)| (peer.process, peer.report.clock)).collect();
-            (self.round, self.next_at) =
-                (confirm().map(|context| (context, Grants { index: 0, clocks })), now + ROUND_MS);
+            self.round = Some(Round { context, clocks });
         }
     }
 
     /// Takes a confirmation. Returns whether it ends the round.
     pub fn confirmed(&mut self, context: u64, index: u64) -> bool {
-        let round = self.round.take_if(|(asked, _)| *asked == context);
-        round.map(|(_, grants)| self.grants = Grants { index, ..grants }).is_some()
+        let Some(round) = self.round.take_if(|round| round.context == context) else { return false };
+        self.grants = Grants { index, clocks: round.clocks };
+        true
     }
 }

@@ -7,7 +7,7 @@
 //! # Modules
 //! - [`topology`]: the replicated list of nodes and the placement of groups
 //! - `placement`: spreading replicas and leaders evenly
-//! - [`report`]: what each node tells the others about its replicas
+//! - [`report`]: each node's report on its replicas
 //! - [`peers`]: liveness, leader routing and rollback detection, from those reports
 //! - [`clock`]: the time that a majority of the nodes' clocks supports
 //! - [`health`], [`monitor`]: whether a node can do its work, and how it finds out

@@ -67,9 +67,12 @@ impl Leader<'_> {
         if let Some(id) = own.learners.iter().copied().find(|id| votes(id) && self.healthy(*id)) {
             return Some(Step::Promote(id));
         }
-        // A voter leaves only after its replacement votes, and only if those who stay still have a live majority.
+        // A voter leaves only after its replacement votes, and only if the remaining voters still have a live majority.
+        if own.voters.len() <= placement.voters.len() {
+            return None;
+        }
         let surplus = own.voters.iter().copied().filter(|id| !votes(id) && *id != own.id);
-        let id = surplus.min_by_key(|id| self.healthy(*id)).filter(|_| own.voters.len() > placement.voters.len())?;
+        let id = surplus.min_by_key(|id| self.healthy(*id))?;
         let staying = own.voters.iter().filter(|voter| **voter != id && self.healthy(**voter)).count();
         (staying > (own.voters.len() - 1) / 2).then_some(Step::Learner(id))
     }
@@ -80,13 +83,19 @@ impl Leader<'_> {
 
     /// The fittest other voter that can lead, and of those the most preferred.
     fn successor(&self) -> Option<ReplicaId> {
-        let unplaced = self.own.voters.iter().map(|id| id.node()).filter(|_| self.yielding);
-        let nodes = self.placement.voters.iter().copied().chain(unplaced);
-        let nodes = nodes.filter(|node| self.peers.may_take_over(self.own.id.node(), *node, self.now));
-        let replicas = nodes.filter_map(|node| self.peers.replica(node, self.partition));
-        // A replica ignores a transfer until it has applied its own promotion.
-        let able = replicas.filter(|other| !other.corrupt && other.voters == self.own.voters).map(|other| other.id);
-        let able = able.filter(|id| *id != self.own.id && self.own.voters.contains(id) && self.healthy(*id));
-        able.min_by_key(|id| self.peers.fitness(id.node()))
+        let Self { own, peers, .. } = *self;
+        let mut nodes = self.placement.voters.clone();
+        if self.yielding {
+            nodes.extend(own.voters.iter().map(|id| id.node()));
+        }
+        nodes
+            .into_iter()
+            .filter(|node| peers.may_take_over(own.id.node(), *node, self.now))
+            .filter_map(|node| peers.replica(node, self.partition))
+            // A replica ignores a transfer until it has applied its own promotion.
+            .filter(|other| !other.corrupt && other.voters == own.voters)
+            .map(|other| other.id)
+            .filter(|id| *id != own.id && own.voters.contains(id) && self.healthy(*id))
+            .min_by_key(|id| peers.fitness(id.node()))
     }
 }

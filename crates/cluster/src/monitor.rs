@@ -1,4 +1,4 @@
-//! How a node judges its own health from its disk and its links.
+//! How a node assesses its own health from its disk and its links.
 
 use crate::health::{Health, Impairment};
 use crate::peers::Peers;

@@ -8,6 +8,9 @@ use std::collections::BTreeMap;
 /// Milliseconds of silence after which a node counts as down.
 pub const SILENCE_MS_MAX: u64 = 1_500;
 
+/// How long a node must have been up before it is given a leadership.
+const SETTLE_MS: u64 = 1_000;
+
 /// Replica IDs remembered for each node and partition.
 const REMEMBERED_MAX: usize = 4;
 
@@ -24,9 +27,17 @@ pub struct Peer {
     pub reported_at: u64,
     /// Since when it has been up, if it is.
     pub up_since: Option<u64>,
-    /// The highest position that each of its replicas reported, and the process that reported it.
-    positions: BTreeMap<u32, Vec<(ReplicaId, u64, u64)>>,
+    /// By partition, the latest replica first.
+    positions: BTreeMap<u32, Vec<ReportedPosition>>,
     rolled_back: Vec<(u32, ReplicaId)>,
+}
+
+/// The highest WAL position that a replica reported.
+#[derive(Debug, Clone)]
+struct ReportedPosition {
+    replica: ReplicaId,
+    position: u64,
+    process: u64,
 }
 
 impl Peer {
@@ -41,22 +52,28 @@ impl Peer {
         self.process != 0 && self.health().is_none()
     }
 
-    fn take(&mut self, mut report: NodeReport) {
+    /// Stores a report, without the replicas that opened with less than an earlier process had reported.
+    fn take_report(&mut self, mut report: NodeReport) {
         self.rolled_back.clear();
-        report.replicas.retain(|partition, replica| {
-            let seen = self.positions.entry(*partition).or_default();
-            let stale = |(id, position, process): &(ReplicaId, u64, u64)| {
-                *id == replica.id && *process != self.process && replica.position_at_open < *position
-            };
-            if seen.iter().any(stale) {
+        for (partition, replica) in &report.replicas {
+            let positions = self.positions.entry(*partition).or_default();
+            let is_rolled_back = positions.iter().any(|known| {
+                known.replica == replica.id
+                    && known.process != self.process
+                    && replica.position_at_open < known.position
+            });
+            if is_rolled_back {
                 self.rolled_back.push((*partition, replica.id));
-                return false;
+                continue;
             }
-            seen.retain(|(id, ..)| *id != replica.id);
-            seen.insert(0, (replica.id, replica.position, self.process));
-            seen.truncate(REMEMBERED_MAX);
-            true
-        });
+            positions.retain(|known| known.replica != replica.id);
+            positions
+                .insert(0, ReportedPosition { replica: replica.id, position: replica.position, process: self.process });
+            positions.truncate(REMEMBERED_MAX);
+        }
+        for (partition, _) in &self.rolled_back {
+            report.replicas.remove(partition);
+        }
         self.report = report;
     }
 }
@@ -75,18 +92,21 @@ impl Peers {
         if !known && (report.is_none() || peer.up_since.is_some()) {
             return false;
         }
-        (peer.process, peer.heard_at) = (process, now);
+        peer.process = process;
+        peer.heard_at = now;
         peer.up_since.get_or_insert(now);
         if let Some(report) = report.filter(|report| !known || report.clock >= peer.report.clock) {
             peer.reported_at = now;
-            peer.take(report);
+            peer.take_report(report);
         }
         true
     }
 
     /// Marks a node as down.
     pub fn disconnect(&mut self, node: u64) {
-        self.0.entry(node).and_modify(|peer| peer.up_since = None);
+        if let Some(peer) = self.0.get_mut(&node) {
+            peer.up_since = None;
+        }
     }
 
     /// Marks silent nodes as down.
@@ -122,7 +142,8 @@ impl Peers {
     /// Whether a node has been up for a second and is willing to lead.
     #[must_use]
     pub fn may_lead(&self, node: u64, now: u64) -> bool {
-        self.get(node).is_some_and(|peer| !peer.report.yielding && peer.up_since.is_some_and(|at| now >= at + 1_000))
+        self.get(node)
+            .is_some_and(|peer| !peer.report.yielding && peer.up_since.is_some_and(|at| now >= at + SETTLE_MS))
     }
 
     /// The health of a node that is up.
@@ -151,7 +172,7 @@ impl Peers {
     /// Whether a leadership may go from one node to another. An impaired node takes one only from a node that is worse off.
     #[must_use]
     pub fn may_take_over(&self, from: u64, to: u64, now: u64) -> bool {
-        let settled = self.get(to).and_then(|peer| peer.up_since).is_some_and(|since| now >= since + 1_000);
+        let settled = self.get(to).and_then(|peer| peer.up_since).is_some_and(|since| now >= since + SETTLE_MS);
         let fitness = self.fitness(to);
         settled && self.hears(to, from) && (fitness <= Fitness::Recovering || fitness < self.fitness(from))
     }

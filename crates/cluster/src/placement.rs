@@ -10,47 +10,100 @@ pub(crate) const REPLICAS: usize = 3;
 
 /// Places every group on `nodes`. The first node of a group is its preferred leader.
 pub(crate) fn rebalance(groups: &mut [Vec<u64>], nodes: &[u64], zones: &Zones) {
-    let mut load: BTreeMap<u64, i64> = nodes.iter().map(|node| (*node, 0)).collect();
-    let mut leads = load.clone();
-    let count = |counts: &mut BTreeMap<u64, i64>, node: u64, by: i64| *counts.entry(node).or_default() += by;
+    spread_replicas(groups, nodes, zones);
+    spread_leaders(groups, nodes);
+}
+
+/// The number of replicas, or of leaders, on each node.
+struct Load(BTreeMap<u64, i64>);
+
+impl Load {
+    fn new(nodes: &[u64]) -> Self {
+        Self(nodes.iter().map(|node| (*node, 0)).collect())
+    }
+
+    fn of(&self, node: u64) -> i64 {
+        self.0[&node]
+    }
+
+    fn add(&mut self, node: u64, count: i64) {
+        *self.0.entry(node).or_default() += count;
+    }
+}
+
+/// What moving one replica changes. Zones count before load, and less is better.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct MoveCost {
+    shared_zones: i64,
+    load_difference: i64,
+}
+
+/// A move to a node with one replica less would only swap the two loads.
+const NO_GAIN: MoveCost = MoveCost { shared_zones: 0, load_difference: -1 };
+
+fn spread_replicas(groups: &mut [Vec<u64>], nodes: &[u64], zones: &Zones) {
+    let mut load = Load::new(nodes);
     for group in groups.iter_mut() {
         group.retain(|node| nodes.contains(node));
-        group.iter().for_each(|node| count(&mut load, *node, 1));
+        for node in group {
+            load.add(*node, 1);
+        }
     }
-    while groups.iter_mut().fold(false, |moved, group| {
-        let outside = nodes.iter().copied().filter(|node| !group.contains(node));
-        let to = if group.len() < REPLICAS {
-            let Some(to) = outside.min_by_key(|node| (zones.shared(*node, group), load[node])) else { return moved };
-            to
-        } else {
-            // First the change in shared zones, then the difference in load.
-            let cost = |&(from, to): &(u64, u64)| {
-                let staying = Vec::from_iter(group.iter().copied().filter(|node| *node != from));
-                (zones.shared(to, &staying) as i64 - zones.shared(from, &staying) as i64, load[&to] - load[&from])
-            };
-            let moves = group.iter().rev().flat_map(|from| outside.clone().map(|to| (*from, to)));
-            let Some((from, to)) = moves.min_by_key(cost).filter(|best| cost(best) < (0, -1)) else { return moved };
-            group.retain(|node| *node != from);
-            count(&mut load, from, -1);
-            to
-        };
-        group.push(to);
-        count(&mut load, to, 1);
-        true
-    }) {}
+    let mut changed = true;
+    while changed {
+        changed = false;
+        for group in groups.iter_mut() {
+            changed |= improve_group(group, nodes, zones, &mut load);
+        }
+    }
+}
 
-    for group in groups.iter_mut() {
-        group.sort_by_key(|node| leads[node]);
-        group.first().inspect(|node| count(&mut leads, **node, 1));
+/// Adds a missing replica, or else makes the best move. Returns whether the group changed.
+fn improve_group(group: &mut Vec<u64>, nodes: &[u64], zones: &Zones, load: &mut Load) -> bool {
+    let outside = nodes.iter().copied().filter(|node| !group.contains(node));
+    if group.len() < REPLICAS {
+        let Some(to) = outside.min_by_key(|node| (zones.shared(*node, group), load.of(*node))) else { return false };
+        group.push(to);
+        load.add(to, 1);
+        return true;
     }
-    while groups.iter_mut().fold(false, |moved, group| {
-        let to = (0..group.len()).min_by_key(|at| leads[&group[*at]]);
-        let Some(to) = to.filter(|to| leads[&group[0]] > leads[&group[*to]] + 1) else { return moved };
-        count(&mut leads, group[0], -1);
-        count(&mut leads, group[to], 1);
-        group.swap(0, to);
-        true
-    }) {}
+    let cost = |&(from, to): &(u64, u64)| {
+        let staying = Vec::from_iter(group.iter().copied().filter(|node| *node != from));
+        MoveCost {
+            shared_zones: zones.shared(to, &staying) as i64 - zones.shared(from, &staying) as i64,
+            load_difference: load.of(to) - load.of(from),
+        }
+    };
+    let moves = group.iter().rev().flat_map(|from| outside.clone().map(|to| (*from, to)));
+    let Some((from, to)) = moves.min_by_key(cost).filter(|best| cost(best) < NO_GAIN) else { return false };
+    group.retain(|node| *node != from);
+    group.push(to);
+    load.add(from, -1);
+    load.add(to, 1);
+    true
+}
+
+fn spread_leaders(groups: &mut [Vec<u64>], nodes: &[u64]) {
+    let mut leaders = Load::new(nodes);
+    for group in groups.iter_mut() {
+        group.sort_by_key(|node| leaders.of(*node));
+        if let Some(leader) = group.first() {
+            leaders.add(*leader, 1);
+        }
+    }
+    let mut changed = true;
+    while changed {
+        changed = false;
+        for group in groups.iter_mut() {
+            let Some(least_busy) = (0..group.len()).min_by_key(|index| leaders.of(group[*index])) else { continue };
+            if leaders.of(group[0]) > leaders.of(group[least_busy]) + 1 {
+                leaders.add(group[0], -1);
+                leaders.add(group[least_busy], 1);
+                group.swap(0, least_busy);
+                changed = true;
+            }
+        }
+    }
 }
 
 #[cfg(test)]

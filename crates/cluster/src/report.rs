@@ -1,4 +1,4 @@
-//! What each node tells the others, several times a second.
+//! The status report that each node sends to the others, several times a second.
 
 use crate::health::Health;
 use crate::history::Point;

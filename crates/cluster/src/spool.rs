@@ -99,28 +99,75 @@ impl Spool {
     }
 
     fn decide(&mut self, decision: Decision) -> Result<(), Rejection> {
-        match (decision, self.elected().is_some()) {
-            (Decision::Begin(epoch), _) if epoch > self.epoch => self.epoch = epoch,
-            (Decision::Elect(elected, first_copies), false) => {
-                if self.copies.is_empty() {
-                    self.copies = first_copies;
-                }
-                if self.history.len() >= HISTORY_MAX {
-                    self.history.remove(self.history.iter().position(|past| !past.possible_loss).unwrap_or(0));
-                }
-                self.history.push(Elected { possible_loss: elected.possible_loss || self.rewound, ..elected });
-                (self.forced, self.rewound) = (false, false);
-                self.prefer(elected.primary.node());
+        let has_primary = self.elected().is_some();
+        match decision {
+            Decision::Begin(epoch) if epoch > self.epoch => self.epoch = epoch,
+            Decision::Elect(elected, first_copies) if !has_primary => self.record_election(elected, first_copies),
+            Decision::Reset if !has_primary => {
+                self.copies.clear();
+                self.retiring.clear();
+                self.rewound = true;
             }
-            (Decision::Reset, false) => (self.copies, self.retiring, self.rewound) = (Vec::new(), Vec::new(), true),
-            (Decision::Add(id), true) if !self.copies.contains(&id) => self.copies.push(id),
-            (Decision::Retire(id), true) => self.retiring.push(id),
-            (Decision::Drop(id), true) => {
-                [&mut self.copies, &mut self.retiring].into_iter().for_each(|ids| ids.retain(|other| *other != id))
+            Decision::Add(id) if has_primary && !self.copies.contains(&id) => self.copies.push(id),
+            Decision::Retire(id) if has_primary => self.retiring.push(id),
+            Decision::Drop(id) if has_primary => {
+                self.copies.retain(|other| *other != id);
+                self.retiring.retain(|other| *other != id);
             }
             _ => return Err(outdated()),
         }
+        assert!(self.sync < self.replicas, "numSync is less than numReplicas");
         Ok(())
+    }
+
+    fn record_election(&mut self, elected: Elected, first_copies: Vec<ReplicaId>) {
+        assert!(self.history.last().is_none_or(|last| last.epoch < self.epoch), "an epoch has one election");
+        if self.copies.is_empty() {
+            self.copies = first_copies;
+        }
+        if self.history.len() >= HISTORY_MAX {
+            let oldest_without_loss = self.history.iter().position(|past| !past.possible_loss);
+            self.history.remove(oldest_without_loss.unwrap_or(0));
+        }
+        self.history.push(Elected { possible_loss: elected.possible_loss || self.rewound, ..elected });
+        self.forced = false;
+        self.rewound = false;
+        self.prefer(elected.primary.node());
+    }
+
+    fn check_placed_on(&self, node: u64) -> Result<(), Rejection> {
+        if self.nodes.contains(&node) {
+            return Ok(());
+        }
+        Err(Rejection::Conflict(format!("node {node} holds no copy of this spool")))
+    }
+
+    fn move_copy(&mut self, from: u64, to: u64, data_nodes: &[u64]) -> Result<(), Rejection> {
+        self.check_placed_on(from)?;
+        if !data_nodes.contains(&to) || self.nodes.contains(&to) {
+            return Err(Rejection::Conflict(format!("node {to} is not an active data node, or already holds a copy")));
+        }
+        self.nodes.retain(|node| *node != from);
+        self.nodes.push(to);
+        Ok(())
+    }
+
+    fn force_election(&mut self) -> Result<(), Rejection> {
+        if self.epoch == 0 || self.elected().is_some() {
+            let message = "the spool is not waiting for an election. If its only node is lost, replace that node first";
+            return Err(Rejection::Conflict(message.to_owned()));
+        }
+        self.forced = true;
+        Ok(())
+    }
+
+    /// Whether it lacks a node, or has two in one zone. An only copy waits for its absent node.
+    fn is_misplaced(&self, present: &[u64], absent: &[u64], zones: &Zones) -> bool {
+        if self.replicas == 1 && self.nodes.iter().any(|node| absent.contains(node)) {
+            return false;
+        }
+        let holders = || self.nodes.iter().filter(|node| present.contains(node));
+        holders().count() < self.replicas || holders().any(|node| zones.shared(*node, &self.nodes) > 0)
     }
 }
 
@@ -221,7 +268,6 @@ impl Spools {
 
     /// `nodes` are the data nodes; a single node has none listed.
     pub(crate) fn apply(&mut self, change: SpoolChange, nodes: &[u64], zones: &Zones) -> Result<u64, Rejection> {
-        let conflict = |message: String| Err(Rejection::Conflict(message));
         let number = match change {
             SpoolChange::Create { account, name, replicas, sync } => {
                 self.create(Spool { account, name, replicas, sync, ..Spool::default() }, nodes.len().max(1))?
@@ -233,52 +279,45 @@ impl Spools {
                 if self.queues.values().flat_map(BTreeMap::values).any(|spool| *spool == number) {
                     return Err(Rejection::SpoolNotEmpty);
                 }
-                self.by_number.remove_entry(&number).ok_or(Rejection::SpoolNotFound)?.0
+                self.by_number.remove(&number).ok_or(Rejection::SpoolNotFound)?;
+                number
             }
             SpoolChange::Bind { account, queue, from, to } => self.bind(account, queue, from, to)?,
-            SpoolChange::HandOver(number, node) | SpoolChange::MoveCopy(number, node, _)
-                if !self.get_mut(number)?.nodes.contains(&node) =>
-            {
-                return conflict(format!("node {node} holds no copy of this spool"));
-            }
             SpoolChange::HandOver(number, node) => {
-                self.get_mut(number).map(|spool| spool.prefer(node)).and(Ok(number))?
+                let spool = self.get_mut(number)?;
+                spool.check_placed_on(node)?;
+                spool.prefer(node);
+                number
             }
             SpoolChange::MoveCopy(number, from, to) => {
-                let spool = self.get_mut(number)?;
-                if !nodes.contains(&to) || spool.nodes.contains(&to) {
-                    return conflict(format!("node {to} is not an active data node, or already holds a copy"));
-                }
-                spool.nodes.retain(|node| *node != from);
-                spool.nodes.push(to);
+                self.get_mut(number)?.move_copy(from, to, nodes)?;
                 number
             }
             SpoolChange::Promote(number) => {
-                let spool = self.get_mut(number)?;
-                if spool.epoch == 0 || spool.elected().is_some() {
-                    return conflict(
-                        "the spool is not waiting for an election. If its only node is lost, replace that node first"
-                            .to_owned(),
-                    );
-                }
-                spool.forced = true;
+                self.get_mut(number)?.force_election()?;
                 number
             }
             SpoolChange::Decide(number, epoch, decision) => {
-                let reset = decision == Decision::Reset;
-                Some(self.get_mut(number)?)
-                    .filter(|spool| spool.epoch == epoch)
-                    .ok_or_else(outdated)?
-                    .decide(decision)?;
-                if reset {
-                    Arc::make_mut(&mut self.queues)
-                        .values_mut()
-                        .for_each(|queues| queues.retain(|_, spool| *spool != number));
-                }
+                self.decide(number, epoch, decision)?;
                 number
             }
         };
         Ok(number.into())
+    }
+
+    fn decide(&mut self, number: u32, epoch: u64, decision: Decision) -> Result<(), Rejection> {
+        let spool = self.get_mut(number)?;
+        if spool.epoch != epoch {
+            return Err(outdated());
+        }
+        let deletes_queues = decision == Decision::Reset;
+        spool.decide(decision)?;
+        if deletes_queues {
+            for queues in Arc::make_mut(&mut self.queues).values_mut() {
+                queues.retain(|_, spool| *spool != number);
+            }
+        }
+        Ok(())
     }
 
     fn create(&mut self, spool: Spool, nodes: usize) -> Result<u32, Rejection> {
@@ -314,7 +353,8 @@ impl Spools {
             zones.fill(&mut nodes, &running, spool.replicas);
             zones.fill(&mut nodes, &down, spool.replicas);
             nodes.sort_by_key(|node| (!up.contains(node), primaries.iter().filter(|other| *other == node).count()));
-            (spool.nodes, spool.epoch) = (nodes, 1);
+            spool.nodes = nodes;
+            spool.epoch = 1;
         }
         Ok(number)
     }
@@ -324,14 +364,18 @@ impl Spools {
         if current != from && current != to {
             return Err(Rejection::QueueElsewhere(current));
         }
-        to.map(|number| self.get_mut(number)).transpose()?;
+        if to.is_some_and(|number| !self.by_number.contains_key(&number)) {
+            return Err(Rejection::SpoolNotFound);
+        }
         if current.is_none() && self.queues.values().map(BTreeMap::len).sum::<usize>() >= QUEUES_MAX {
             return Err(Rejection::Limit(format!("a cluster has at most {QUEUES_MAX} queues")));
         }
         let accounts = Arc::make_mut(&mut self.queues);
         let queues = accounts.entry(account).or_default();
-        queues.remove(&queue);
-        queues.extend(to.map(|number| (queue, number)));
+        match to {
+            Some(number) => queues.insert(queue, number),
+            None => queues.remove(&queue),
+        };
         accounts.retain(|_, queues| !queues.is_empty());
         Ok(to.unwrap_or(0))
     }
@@ -349,13 +393,10 @@ impl Spools {
     /// Gives every spool as many of the `present` data nodes as it wants. Copies on them stay, unless they share a zone.
     /// A copy on an `absent` node stays if it is the only one, or if there is no other node for it.
     pub(crate) fn place(&mut self, present: &[u64], absent: &[u64], zones: &Zones) {
-        let misplaced = |spool: &Spool| {
-            let held = || spool.nodes.iter().filter(|node| present.contains(node));
-            let waits = spool.replicas == 1 && spool.nodes.iter().any(|node| absent.contains(node));
-            !waits && (held().count() < spool.replicas || held().any(|node| zones.shared(*node, &spool.nodes) > 0))
-        };
-        for number in Vec::from_iter(self.active().filter(|(_, spool)| misplaced(spool)).map(|(number, _)| number)) {
-            let (mut candidates, mut chosen) = (self.by_load(present), Vec::new());
+        let misplaced = self.active().filter(|(_, spool)| spool.is_misplaced(present, absent, zones));
+        for number in Vec::from_iter(misplaced.map(|(number, _)| number)) {
+            let mut candidates = self.by_load(present);
+            let mut chosen = Vec::new();
             let Ok(spool) = self.get_mut(number) else { continue };
             candidates.sort_by_key(|node| spool.nodes.iter().position(|held| held == node).unwrap_or(usize::MAX));
             zones.fill(&mut chosen, &candidates, spool.replicas);
@@ -385,23 +426,26 @@ impl Spools {
     }
 
     pub(crate) fn check_drain(&self, node: u64, left: usize, force: bool) -> Result<(), Rejection> {
-        let needed = |spool: &Spool| if force { spool.sync + 1 } else { spool.replicas };
-        self.active().find(|(_, spool)| spool.nodes.contains(&node) && needed(spool) > left).map_or(
-            Ok(()),
-            |(_, spool)| {
-                let (name, needed) = (&spool.name, needed(spool));
-                Err(Rejection::Conflict(format!(
+        for (_, spool) in self.active().filter(|(_, spool)| spool.nodes.contains(&node)) {
+            let needed = if force { spool.sync + 1 } else { spool.replicas };
+            if needed > left {
+                let name = &spool.name;
+                return Err(Rejection::Conflict(format!(
                     "spool {name} needs {needed} data nodes, and {left} would remain. Join another node first"
-                )))
-            },
-        )
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// After a restore: each spool has one copy, on `node`, and its next election records possible loss.
     pub fn restore(&mut self, node: u64) {
         for spool in self.by_number.values_mut().filter(|spool| spool.epoch > 0).map(Arc::make_mut) {
-            (spool.nodes, spool.copies, spool.retiring) = (vec![node], vec![ReplicaId(node)], Vec::new());
-            (spool.epoch, spool.rewound) = (spool.epoch + 1, true);
+            spool.nodes = vec![node];
+            spool.copies = vec![ReplicaId(node)];
+            spool.retiring.clear();
+            spool.epoch += 1;
+            spool.rewound = true;
         }
     }
 }

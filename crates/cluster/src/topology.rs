@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Nodes of a cluster. Each node connects to every other.
 pub const NODES_MAX: usize = 32;
 
-/// The format version, with a high bit that tells these records from commands about keys and accounts.
+/// The format version, with a high bit that distinguishes these records from commands about keys and accounts.
 pub const TAG: [u8; 2] = 0x8001_u16.to_le_bytes();
 
 /// The tag of a stored topology that includes [`TopologyV3`].
@@ -222,7 +222,8 @@ impl Topology {
         let id = match change {
             Change::Init { id, node, groups } => {
                 check_node(&node)?;
-                (self.nodes, self.pds_node) = ([(id, node)].into(), id);
+                self.nodes = [(id, node)].into();
+                self.pds_node = id;
                 self.groups = vec![Vec::new(); groups.min(4096) as usize];
                 id
             }
@@ -267,16 +268,7 @@ impl Topology {
                 self.put(id, Node { witness, state, ..node })?
             }
             Change::Drain { id, force } => {
-                let left = self.data_nodes().iter().filter(|node| **node != id).count();
-                self.spools.check_drain(id, left, force)?;
-                let node = self.member(id)?;
-                if left == 0 || !force && !node.witness && node.state == NodeState::Active && left < REPLICAS {
-                    return Err(Rejection::Conflict(format!(
-                        "draining node {id} would leave {left} data nodes, and groups need {REPLICAS}. Join another node \
-                         first, or pass --force to keep fewer replicas (at least one)"
-                    )));
-                }
-                node.state = NodeState::Draining;
+                self.begin_drain(id, force)?;
                 id
             }
             Change::Drained(id) => {
@@ -298,6 +290,21 @@ impl Topology {
         rebalance(&mut self.groups, &nodes, &self.v3.zones);
         self.spools.place(&nodes, &Vec::from_iter(self.v3.absent.iter().copied()), &self.v3.zones);
         Ok(id)
+    }
+
+    fn begin_drain(&mut self, id: u64, force: bool) -> Result<(), Rejection> {
+        let left = self.data_nodes().iter().filter(|node| **node != id).count();
+        self.spools.check_drain(id, left, force)?;
+        let node = self.member(id)?;
+        let loses_replicas = !node.witness && node.state == NodeState::Active && left < REPLICAS;
+        if left == 0 || loses_replicas && !force {
+            return Err(Rejection::Conflict(format!(
+                "draining node {id} would leave {left} data nodes, and groups need {REPLICAS}. Join another node \
+                 first, or pass --force to keep fewer replicas (at least one)"
+            )));
+        }
+        node.state = NodeState::Draining;
+        Ok(())
     }
 
     fn accept_single_copy(&mut self) -> Result<u64, Rejection> {
@@ -446,7 +453,9 @@ mod tests {
             Change::SetAbsent(3, true),
         ];
         let mut topology = Topology::default();
-        changes.iter().for_each(|change| _ = topology.apply(change.clone()).expect("accepted"));
+        for change in &changes {
+            topology.apply(change.clone()).expect("accepted");
+        }
         let golden: (Vec<Change>, Vec<u8>) =
             wire::decode(include_bytes!("../golden/topology-2.bin")).expect("readable");
         assert_eq!(golden, (changes, topology.encode()));
@@ -462,10 +471,8 @@ mod tests {
             witness: id == 5,
             ..Node::default()
         };
-        let (create, id) = (
-            |name: &str| Create { account: "a".into(), name: name.into(), replicas: 3, sync: 1 },
-            ReplicaId::new(4, 9),
-        );
+        let create = |name: &str| Create { account: "a".into(), name: name.into(), replicas: 3, sync: 1 };
+        let id = ReplicaId::new(4, 9);
         let elected = Elected { epoch: 1, primary: ReplicaId(2), process: 3, lsn: 4, hold_ms: 5, ..Elected::default() };
         let decisions = [
             Decision::Reset,
@@ -484,7 +491,9 @@ mod tests {
         changes.extend([Change::Replace(2, node(6)), Change::Drain { id: 3, force: false }, Change::Drained(3)]);
 
         let mut topology = Topology::default();
-        changes.iter().for_each(|change| _ = topology.apply(change.clone()).expect("accepted"));
+        for change in &changes {
+            topology.apply(change.clone()).expect("accepted");
+        }
         assert_eq!(topology.spools.by_number[&1].nodes, [2, 4, 1]);
         assert!(matches!(topology.apply(Change::Drain { id: 4, force: false }), Err(Rejection::Conflict(_))));
         assert_eq!(decode(include_bytes!("../golden/topology-1.bin")), Ok((changes, topology)));

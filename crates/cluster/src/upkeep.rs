@@ -51,13 +51,17 @@ mod tests {
             changes.extend([create, SpoolChange::Activate(number, vec![1])].map(Change::Spool));
         }
         let mut topology = Topology::default();
-        changes.into_iter().for_each(|change| _ = topology.apply(change).expect("accepted"));
+        for change in changes {
+            topology.apply(change).expect("accepted");
+        }
         topology
     }
 
     fn up(nodes: impl IntoIterator<Item = u64>) -> Peers {
         let mut peers = Peers::default();
-        nodes.into_iter().for_each(|node| _ = peers.admit(node, 1, Some(NodeReport::default()), 0));
+        for node in nodes {
+            peers.admit(node, 1, Some(NodeReport::default()), 0);
+        }
         peers
     }
 

@@ -49,7 +49,8 @@ pub(crate) fn receive(
     hello: &Hello,
     receiver: &dyn Receiver,
 ) -> io::Result<()> {
-    let (mut encrypted, mut plain) = (vec![0; 256 << 10], BytesMut::new());
+    let mut encrypted = vec![0; 256 << 10];
+    let mut plain = BytesMut::new();
     loop {
         let mut rest = match socket.read(&mut encrypted) {
             Ok(0) => return Ok(()),
@@ -78,7 +79,10 @@ pub(crate) fn receive(
                 break;
             }
             plain.advance(4);
-            frames.extend((length > 0).then(|| plain.split_to(length).freeze()));
+            // An empty frame is a keepalive.
+            if length > 0 {
+                frames.push(plain.split_to(length).freeze());
+            }
             if length > 1 << 20 {
                 // Do not keep the allocation of a large frame.
                 plain = BytesMut::from(&plain[..]);

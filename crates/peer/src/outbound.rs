@@ -18,6 +18,9 @@ use std::time::Duration;
 /// Bytes encrypted and written at a time.
 const CHUNK_BYTES: usize = 128 << 10;
 
+/// How often an idle connection carries an empty frame.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The state of the connections to one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LinkStatus {
@@ -46,9 +49,10 @@ impl Session {
             self.tls.write_tls(&mut self.encrypted)?;
         }
         let written = if blocking {
-            (&*self.socket).write_all(&self.encrypted).map(|()| self.encrypted.len())?
+            (&*self.socket).write_all(&self.encrypted)?;
+            self.encrypted.len()
         } else {
-            // After an error the bytes stay, and the link's thread meets it again.
+            // After an error the bytes stay, and the link's thread gets the same error.
             let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
             SockRef::from(&*self.socket).send_with_flags(&self.encrypted, flags).unwrap_or(0)
         };
@@ -97,7 +101,10 @@ impl State {
         if let Some(socket) = self.socket.take() {
             drop(socket.shutdown(Shutdown::Both));
         }
-        (self.session, self.queue, self.queued_bytes, self.begun) = (None, VecDeque::new(), 0, false);
+        self.session = None;
+        self.queue = VecDeque::new();
+        self.queued_bytes = 0;
+        self.begun = false;
     }
 }
 
@@ -112,13 +119,14 @@ pub(crate) struct Link {
 impl Link {
     pub fn start(
         address: String,
-        (node, channel): (u64, Channel),
+        node: u64,
+        channel: Channel,
         identity: SharedIdentity,
         receiver: Arc<dyn Receiver>,
     ) -> io::Result<Arc<Self>> {
         let link = Arc::new(Self { address, node, channel, state: Mutex::default(), wake: Condvar::new() });
-        let of_thread = Arc::clone(&link);
-        std::thread::Builder::new().name("peer-send".to_owned()).spawn(move || of_thread.run(&identity, &*receiver))?;
+        let sender = Arc::clone(&link);
+        std::thread::Builder::new().name("peer-send".to_owned()).spawn(move || sender.run(&identity, &*receiver))?;
         Ok(link)
     }
 
@@ -220,7 +228,10 @@ impl Link {
         let hello = Hello { to: self.node, channel: self.channel, ..identity.hello };
         let mut connected = Err(io::Error::other("the name has no address"));
         for address in self.address.to_socket_addrs()? {
-            connected = connected.or_else(|_| TcpStream::connect_timeout(&address, Duration::from_secs(2)));
+            connected = TcpStream::connect_timeout(&address, Duration::from_secs(2));
+            if connected.is_ok() {
+                break;
+            }
         }
         let mut socket = connected?;
         socket.set_nodelay(true)?;
@@ -245,7 +256,8 @@ impl Link {
         std::thread::scope(|scope| {
             let mut state = self.state();
             state.version = session.version;
-            (state.socket, state.session) = (Some(Arc::clone(&socket)), Some(Box::new(session)));
+            state.socket = Some(Arc::clone(&socket));
+            state.session = Some(Box::new(session));
             state.status.error = None;
             // The peer sends nothing more, so the end of a read is the end of the connection.
             let watcher = std::thread::Builder::new().name("peer-watch".to_owned()).spawn_scoped(scope, || {
@@ -258,10 +270,12 @@ impl Link {
                     state = self.write(state, true);
                     continue;
                 }
-                let waited;
-                (state, waited) =
-                    self.wake.wait_timeout(state, Duration::from_secs(1)).unwrap_or_else(PoisonError::into_inner);
-                state.queue.extend(waited.timed_out().then(Bytes::new));
+                let (guard, wait) =
+                    self.wake.wait_timeout(state, KEEPALIVE_INTERVAL).unwrap_or_else(PoisonError::into_inner);
+                state = guard;
+                if wait.timed_out() {
+                    state.queue.push_back(Bytes::new());
+                }
             }
             state.disconnect();
         });

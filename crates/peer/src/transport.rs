@@ -8,6 +8,7 @@ use crate::tls;
 use bytes::Bytes;
 use socket2::SockRef;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::io;
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -16,8 +17,18 @@ use std::time::{Duration, Instant};
 /// Connections that have not authenticated yet. A further one closes the oldest.
 const HANDSHAKES_MAX: usize = 64;
 
-/// An accepted connection, with its node once it has authenticated.
-type Accepted = (Arc<TcpStream>, Option<(u64, Channel)>);
+/// A connection from another node.
+struct Accepted {
+    socket: Arc<TcpStream>,
+    /// Its node and channel, once it has authenticated.
+    peer: Option<(u64, Channel)>,
+}
+
+impl Accepted {
+    fn close(&self) {
+        drop(self.socket.shutdown(Shutdown::Both));
+    }
+}
 
 #[derive(Default)]
 struct Connections {
@@ -56,10 +67,14 @@ impl Transport {
             channel: Channel::Calls,
         };
         let identity = SharedIdentity::new(Identity { hello, client, server });
-        let (connections, rejection_logged) = Default::default();
         let listener = Arc::new(listener);
-        let current = Mutex::new(Arc::clone(&listener));
-        let transport = Arc::new(Self { identity, listener: current, receiver, connections, rejection_logged });
+        let transport = Arc::new(Self {
+            identity,
+            listener: Mutex::new(Arc::clone(&listener)),
+            receiver,
+            connections: RwLock::default(),
+            rejection_logged: Mutex::default(),
+        });
         transport.spawn_listener(listener)?;
         Ok(transport)
     }
@@ -102,8 +117,12 @@ impl Transport {
     /// Closes every connection, so that each peer has to authenticate again.
     pub fn reconnect(&self) {
         let connections = self.read();
-        connections.links.values().for_each(|link| link.reconnect());
-        connections.accepted.iter().for_each(|(socket, _)| drop(socket.shutdown(Shutdown::Both)));
+        for link in connections.links.values() {
+            link.reconnect();
+        }
+        for accepted in &connections.accepted {
+            accepted.close();
+        }
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Connections> {
@@ -119,18 +138,18 @@ impl Transport {
     /// If no thread can be created.
     pub fn set_peers(&self, addresses: &BTreeMap<u64, String>) -> io::Result<()> {
         let Connections { links, stopped, .. } = &mut *self.write();
-        links
-            .extract_if(.., |(node, _), link| addresses.get(node) != Some(&link.address))
-            .for_each(|(_, link)| link.stop());
-        for (&to, address) in addresses.iter().filter(|_| !*stopped) {
+        for (_, link) in links.extract_if(.., |(node, _), link| addresses.get(node) != Some(&link.address)) {
+            link.stop();
+        }
+        if *stopped {
+            return Ok(());
+        }
+        for (&to, address) in addresses {
             for channel in [Channel::Replication, Channel::Calls] {
-                if let std::collections::btree_map::Entry::Vacant(entry) = links.entry((to, channel)) {
-                    entry.insert(Link::start(
-                        address.clone(),
-                        (to, channel),
-                        self.identity.clone(),
-                        Arc::clone(&self.receiver),
-                    )?);
+                if let Entry::Vacant(entry) = links.entry((to, channel)) {
+                    let receiver = Arc::clone(&self.receiver);
+                    let link = Link::start(address.clone(), to, channel, self.identity.clone(), receiver)?;
+                    entry.insert(link);
                 }
             }
         }
@@ -159,13 +178,17 @@ impl Transport {
 
     /// Writes the queued frames of a channel, as far as that does not block.
     pub fn flush(&self, channel: Channel) {
-        self.read().links.iter().filter(|(key, _)| key.1 == channel).for_each(|(_, link)| link.flush());
+        for ((_, link_channel), link) in &self.read().links {
+            if *link_channel == channel {
+                link.flush();
+            }
+        }
     }
 
     /// Whether a node has a connection on which it can respond.
     #[must_use]
     pub fn hears(&self, node: u64, channel: Channel) -> bool {
-        self.read().accepted.iter().any(|(_, peer)| *peer == Some((node, channel)))
+        self.read().accepted.iter().any(|accepted| accepted.peer == Some((node, channel)))
     }
 
     /// The state of the links to each node.
@@ -173,7 +196,8 @@ impl Transport {
     pub fn status(&self) -> BTreeMap<u64, LinkStatus> {
         let mut nodes = BTreeMap::<u64, LinkStatus>::new();
         for ((node, _), link) in &self.read().links {
-            let (sum, status) = (nodes.entry(*node).or_default(), link.status());
+            let sum = nodes.entry(*node).or_default();
+            let status = link.status();
             sum.error = sum.error.take().or(status.error);
             sum.sent_bytes += status.sent_bytes;
             sum.dropped_frames += status.dropped_frames;
@@ -185,8 +209,12 @@ impl Transport {
     pub fn stop(&self) {
         let mut connections = self.write();
         connections.stopped = true;
-        std::mem::take(&mut connections.links).values().for_each(|link| link.stop());
-        connections.accepted.iter().for_each(|(socket, _)| drop(socket.shutdown(Shutdown::Both)));
+        for link in std::mem::take(&mut connections.links).values() {
+            link.stop();
+        }
+        for accepted in &connections.accepted {
+            accepted.close();
+        }
         self.close_listener();
     }
 
@@ -202,50 +230,62 @@ impl Transport {
                 std::thread::sleep(Duration::from_millis(100));
                 continue;
             };
-            let pending = connections.accepted.iter().rev().filter(|(_, peer)| peer.is_none());
-            pending.skip(HANDSHAKES_MAX).for_each(|(socket, _)| drop(socket.shutdown(Shutdown::Both)));
-            let (transport, socket) = (Arc::clone(&self), Arc::new(socket));
-            connections.accepted.push((Arc::clone(&socket), None));
-            if std::thread::Builder::new()
-                .name("peer-receive".to_owned())
-                .spawn(move || transport.serve(&socket))
-                .is_err()
-            {
+            let handshakes = connections.accepted.iter().rev().filter(|accepted| accepted.peer.is_none());
+            for oldest in handshakes.skip(HANDSHAKES_MAX) {
+                oldest.close();
+            }
+            let socket = Arc::new(socket);
+            connections.accepted.push(Accepted { socket: Arc::clone(&socket), peer: None });
+            let transport = Arc::clone(&self);
+            let spawned =
+                std::thread::Builder::new().name("peer-receive".to_owned()).spawn(move || transport.serve(&socket));
+            if spawned.is_err() {
                 connections.accepted.pop();
             }
         }
     }
 
     fn serve(&self, socket: &Arc<TcpStream>) {
-        let forget = || self.write().accepted.retain(|(other, _)| !Arc::ptr_eq(other, socket));
         let identity = self.identity.lock().clone();
         let (hello, tls) = match inbound::accept(socket, &identity.hello, identity.server) {
             Ok(accepted) => accepted,
             Err(error) => {
-                let mut logged = self.rejection_logged.lock().unwrap_or_else(PoisonError::into_inner);
-                if error.kind() == io::ErrorKind::Other && logged.is_none_or(|at| at.elapsed().as_secs() >= 10) {
-                    *logged = Some(Instant::now());
-                    let from = socket.peer_addr().map(|address| address.ip().to_string()).unwrap_or_default();
-                    tracing::warn!(event = "peer_rejected", from, "rejected a peer connection: {error}");
-                }
-                return forget();
+                self.log_rejection(socket, &error);
+                self.remove_accepted(socket);
+                return;
             }
         };
-        let key = (hello.from, hello.channel);
-        let mut connections = self.write();
-        connections
-            .accepted
-            .iter_mut()
-            .filter(|(other, _)| Arc::ptr_eq(other, socket))
-            .for_each(|own| own.1 = Some(key));
-        // The node is back: connect to it without waiting for the next attempt.
-        connections.links.get(&key).inspect(|link| link.wake());
-        drop(connections);
+        self.register_peer(socket, hello.from, hello.channel);
         if let Err(error) = inbound::receive(socket, tls, &hello, &*self.receiver) {
             tracing::debug!(node = hello.from, %error, "a peer connection failed");
         }
-        forget();
+        self.remove_accepted(socket);
         self.receiver.closed(hello.from, hello.channel);
+    }
+
+    /// Logs at most one rejected peer in ten seconds, and no plain I/O errors.
+    fn log_rejection(&self, socket: &TcpStream, error: &io::Error) {
+        let mut logged = self.rejection_logged.lock().unwrap_or_else(PoisonError::into_inner);
+        if error.kind() == io::ErrorKind::Other && logged.is_none_or(|at| at.elapsed().as_secs() >= 10) {
+            *logged = Some(Instant::now());
+            let from = socket.peer_addr().map(|address| address.ip().to_string()).unwrap_or_default();
+            tracing::warn!(event = "peer_rejected", from, "rejected a peer connection: {error}");
+        }
+    }
+
+    fn register_peer(&self, socket: &Arc<TcpStream>, node: u64, channel: Channel) {
+        let mut connections = self.write();
+        if let Some(accepted) = connections.accepted.iter_mut().find(|other| Arc::ptr_eq(&other.socket, socket)) {
+            accepted.peer = Some((node, channel));
+        }
+        // The node is back: connect to it without waiting for the next attempt.
+        if let Some(link) = connections.links.get(&(node, channel)) {
+            link.wake();
+        }
+    }
+
+    fn remove_accepted(&self, socket: &Arc<TcpStream>) {
+        self.write().accepted.retain(|other| !Arc::ptr_eq(&other.socket, socket));
     }
 }
 
@@ -258,13 +298,15 @@ mod tests {
 
     impl Receiver for Inbox {
         fn frames(&self, _: u64, _: Channel, frames: Vec<Bytes>) {
-            frames.into_iter().for_each(|frame| drop(self.0.send(frame)));
+            for frame in frames {
+                drop(self.0.send(frame));
+            }
         }
 
         fn closed(&self, _: u64, _: Channel) {}
     }
 
-    /// Node 1 of cluster `a` with secret 1, told that the other transport is node 2.
+    /// Node 1 of cluster `a` with secret 1, which expects node 2 at the other transport.
     fn pair(cluster: &str, node: u64, secret: u8) -> ([Arc<Transport>; 2], mpsc::Receiver<Bytes>) {
         let (sender, inbox) = mpsc::sync_channel(0);
         let pair = [("a", 1, 1), (cluster, node, secret)].map(|(cluster, node, secret)| {
@@ -275,12 +317,24 @@ mod tests {
         (pair, inbox)
     }
 
+    fn stop(pair: &[Arc<Transport>]) {
+        for transport in pair {
+            transport.stop();
+        }
+    }
+
     fn until<T>(mut poll: impl FnMut() -> Option<T>) -> T {
-        (0..3_000).inspect(|_| std::thread::sleep(Duration::from_millis(10))).find_map(|_| poll()).expect("in time")
+        for _ in 0..3_000 {
+            std::thread::sleep(Duration::from_millis(10));
+            if let Some(value) = poll() {
+                return value;
+            }
+        }
+        panic!("timed out");
     }
 
     #[test]
-    fn a_stalled_peer_fills_a_bounded_buffer_and_then_gets_every_accepted_frame_in_order() {
+    fn stalled_peer_gets_buffered_frames_in_order() {
         let (pair, inbox) = pair("a", 2, 1);
         let frame = |number: usize| Bytes::from(vec![number as u8; (1 << 20) + number]);
         let send = |number: &usize| {
@@ -293,7 +347,7 @@ mod tests {
         let accepted = (1..200).take_while(send).count();
         assert!((31..100).contains(&accepted), "{accepted} MiB were accepted");
         assert!((0..=accepted).all(|number| inbox.recv_timeout(Duration::from_secs(30)) == Ok(frame(number))));
-        pair.iter().for_each(|transport| transport.stop());
+        stop(&pair);
     }
 
     #[test]
@@ -305,11 +359,11 @@ mod tests {
         pair[1].set_secrets(&[9; 32], &[]).expect("certificates");
         pair[1].reconnect();
         until(|| pair[0].status().remove(&2)?.error.filter(|_| !pair[1].hears(1, Channel::Calls)));
-        pair.iter().for_each(|transport| transport.stop());
+        stop(&pair);
     }
 
     #[test]
-    fn a_wrong_certificate_cluster_node_or_version_is_named() {
+    fn handshake_errors_name_their_cause() {
         for (cluster, node, secret, expected) in
             [("a", 2, 9, "wrong certificate"), ("b", 2, 1, "wrong cluster id"), ("a", 3, 1, "wrong node id")]
         {
@@ -320,7 +374,7 @@ mod tests {
             let own = pair[0].identity.lock().hello.clone();
             let later = Hello { version: VERSION + 1, newest: VERSION + 1, ..own.clone() };
             assert!(own.check(&later).expect_err("differs").to_string().contains("wrong version"));
-            pair.iter().for_each(|transport| transport.stop());
+            stop(&pair);
         }
     }
 }

@@ -1,8 +1,8 @@
 //! One copy of one spool, in either role.
 
 use crate::follower::Follower;
-use crate::log::Log;
-use crate::message::{Body, Message};
+use crate::log::{Log, PendingBatch};
+use crate::message::{Append, Body, EntryId, Message};
 use crate::primary::{Directive, Primary};
 use highwater_base::NodeId;
 use highwater_base::planted::{Bug, active};
@@ -16,13 +16,24 @@ use std::sync::Arc;
 
 const HEARTBEAT_TICKS: u64 = 3;
 
-/// One copy of one spool. Its host drives it as it drives a Raft replica.
+/// Responses that may wait for a sync. The primary repeats what an older one would have confirmed.
+const HELD_RESPONSES_MAX: usize = 1_024;
+
+/// A response that may leave once a batch is durable.
+struct HeldResponse {
+    batch: u64,
+    to: ReplicaId,
+    message: Message,
+}
+
+/// One copy of one spool. The node drives it in the same way as a Raft replica.
 pub struct SpoolCopy {
     id: ReplicaId,
     log: Log,
+    /// The epoch below which it rejects all messages.
     promised: u64,
     /// The promise in the latest batch.
-    promised_handed: u64,
+    promised_submitted: u64,
     batch_latest: u64,
     /// The last entry handed out to be applied.
     delivered: u64,
@@ -38,8 +49,7 @@ pub struct SpoolCopy {
     proposals: VecDeque<u64>,
     ready: Ready,
     outbox: Vec<(ReplicaId, Message)>,
-    /// Responses that wait for the batch with this number.
-    held: VecDeque<(u64, ReplicaId, Message)>,
+    held: VecDeque<HeldResponse>,
     now: u64,
     ticks: u64,
 }
@@ -48,21 +58,22 @@ impl SpoolCopy {
     /// A copy as it was found on disk. It follows until the control group elects this process.
     #[must_use]
     pub fn open(id: ReplicaId, log: RecoveredLog, archive: Arc<dyn Archive>) -> Self {
-        let (last, (base, entries)) = (log.last(), log.into_parts());
-        let (applied, promised) = ((base.term, base.index), base.hard_state.term);
+        let last = log.last();
+        let (base, entries) = log.into_parts();
+        let promised = base.hard_state.term;
         Self {
             id,
             log: Log {
-                applied,
+                applied: EntryId { epoch: base.term, lsn: base.index },
                 entries,
                 archive,
                 visible: base.index,
-                handed: last,
+                submitted: last,
                 durable: last,
-                batches: VecDeque::new(),
+                pending_batches: VecDeque::new(),
             },
             promised,
-            promised_handed: promised,
+            promised_submitted: promised,
             batch_latest: 0,
             delivered: base.index,
             follower: Follower::default(),
@@ -87,14 +98,11 @@ impl SpoolCopy {
         self.copies.clone_from(&spool.copies);
         self.promise(spool.epoch);
         if let Some(elected) = spool.elected().filter(|elected| elected.epoch == self.promised) {
-            (self.leader, self.successor) = (Some(elected.primary), None);
-            let chosen =
-                elected.primary == self.id && (elected.process == directive.process || active(Bug::ResumeEpoch));
-            if chosen && self.primary.is_none() {
-                // Everything inherited is visible at once, so that receives go on while confirmations are missing.
-                self.log.visible = self.log.last().1;
-                self.primary = Some(Primary::new(self.log.last(), directive.now + elected.hold_ms));
-                self.append(EntryKind::Noop, vec![0; ENTRY_HEADER_BYTES]);
+            self.leader = Some(elected.primary);
+            self.successor = None;
+            let same_process = elected.process == directive.process || active(Bug::ResumeEpoch);
+            if elected.primary == self.id && same_process && self.primary.is_none() {
+                self.become_primary(directive.now + elected.hold_ms);
             }
         }
         if let Some(primary) = &mut self.primary {
@@ -103,19 +111,37 @@ impl SpoolCopy {
         self.set_time(directive.now);
     }
 
+    fn become_primary(&mut self, hold_end: u64) {
+        let inherited = self.log.last();
+        assert!(inherited.epoch <= self.promised, "a log holds no entry of an epoch above its promise");
+        // Everything inherited is visible at once, so that receives go on while confirmations are missing.
+        self.log.visible = inherited.lsn;
+        self.primary = Some(Primary::new(inherited, hold_end));
+        self.append(EntryKind::Noop, vec![0; ENTRY_HEADER_BYTES]);
+    }
+
+    /// Leaves an older epoch. The promise never falls.
     fn promise(&mut self, epoch: u64) {
-        if epoch > self.promised {
-            self.successor = self.primary.take().and_then(|primary| primary.ready_successor(&self.log));
-            (self.promised, self.follower, self.leader) = (epoch, Follower::default(), None);
-            self.ready.proposals_lost.extend(self.proposals.drain(..));
+        if epoch <= self.promised {
+            return;
         }
+        self.successor = self.primary.as_ref().and_then(|primary| primary.ready_successor(&self.log));
+        self.primary = None;
+        self.promised = epoch;
+        self.follower = Follower::default();
+        self.leader = None;
+        self.abandon_proposals();
+    }
+
+    fn abandon_proposals(&mut self) {
+        self.ready.proposals_lost.extend(std::mem::take(&mut self.proposals));
     }
 
     /// Sets the monotonic time. Without a lease, waiting writes become unconfirmed.
     pub fn set_time(&mut self, now: u64) {
         self.now = now;
         if self.leased().is_none() {
-            self.ready.proposals_lost.extend(self.proposals.drain(..));
+            self.abandon_proposals();
         }
     }
 
@@ -126,7 +152,8 @@ impl SpoolCopy {
     /// The epoch in which this copy takes requests, if it does.
     #[must_use]
     pub fn serving_epoch(&self) -> Option<u64> {
-        self.leased().filter(|primary| self.log.applied.1 >= primary.inherited.1).map(|_| self.promised)
+        let has_applied_inherited = self.log.applied.lsn >= self.leased()?.inherited.lsn;
+        has_applied_inherited.then_some(self.promised)
     }
 
     /// The monotonic time from which no earlier primary hands out messages.
@@ -137,14 +164,18 @@ impl SpoolCopy {
 
     /// Proposes a record that begins with room for the entry header. Returns its LSN.
     pub fn propose(&mut self, record: Vec<u8>) -> Option<u64> {
-        self.leased().filter(|primary| primary.successor.is_none())?;
+        let is_handing_over = self.leased()?.successor.is_some();
+        if is_handing_over {
+            return None;
+        }
         let lsn = self.append(EntryKind::Command, record);
         self.proposals.push_back(lsn);
         Some(lsn)
     }
 
     fn append(&mut self, kind: EntryKind, mut record: Vec<u8>) -> u64 {
-        let (term, index) = (self.promised, self.log.last().1 + 1);
+        let term = self.promised;
+        let index = self.log.last().lsn + 1;
         record[..ENTRY_HEADER_BYTES].copy_from_slice(&Entry::record(kind, term, &[]));
         self.log.put(Entry { index, term, kind, record: record.into() });
         index
@@ -152,15 +183,19 @@ impl SpoolCopy {
 
     /// Confirms a read by the lease.
     pub fn read_index(&mut self, context: u64) -> bool {
-        let read = self.serving_epoch().map(|_| ReadConfirmed { context, index: self.log.applied.1 });
-        self.ready.reads.extend(read);
-        read.is_some()
+        if self.serving_epoch().is_none() {
+            return false;
+        }
+        self.ready.reads.push(ReadConfirmed { context, index: self.log.applied.lsn });
+        true
     }
 
     /// Lets a tenth of a second pass.
     pub fn tick(&mut self) {
         self.ticks += 1;
-        if let Some(primary) = self.primary.as_mut().filter(|_| self.ticks.is_multiple_of(HEARTBEAT_TICKS)) {
+        if self.ticks.is_multiple_of(HEARTBEAT_TICKS)
+            && let Some(primary) = &mut self.primary
+        {
             primary.heartbeat(&self.log);
         }
     }
@@ -173,112 +208,139 @@ impl SpoolCopy {
         self.promise(epoch);
         match (&mut self.primary, body) {
             (Some(primary), body) => {
-                let notice = primary.response(&self.log, from, round, &body);
-                self.outbox.extend(notice.map(|body| (from, Message { epoch, round, body })));
+                if let Some(body) = primary.take_response(&self.log, from, round, &body) {
+                    self.outbox.push((from, Message { epoch, round, body }));
+                }
             }
-            (None, Body::Append(append)) => {
-                let response = self.follower.append(&mut self.log, epoch, append);
-                let batch = self.batch_latest + u64::from(self.has_batch());
-                // A later response replaces one that waits for the same batch.
-                self.held.pop_back_if(|(number, _, held)| {
-                    *number == batch && held.round <= round && matches!(response, Some(Body::Confirm(_)))
-                });
-                self.held.extend(response.map(|body| (batch, from, Message { epoch, round, body })));
-                self.held.drain(..self.held.len().saturating_sub(1_024));
-            }
-            (None, Body::Compacted(lsn)) => self.follower.compacted(lsn),
+            (None, Body::Append(append)) => self.take_append(from, epoch, round, append),
+            (None, Body::Compacted(lsn)) => self.follower.note_compacted(lsn),
             (None, Body::Confirm(_) | Body::Reject(_)) => {}
         }
     }
 
+    fn take_append(&mut self, from: ReplicaId, epoch: u64, round: u64, append: Append) {
+        let Some(body) = self.follower.append(&mut self.log, epoch, append) else { return };
+        let batch = if self.has_batch() { self.batch_latest + 1 } else { self.batch_latest };
+        if matches!(body, Body::Confirm(_)) {
+            // A confirmation replaces an earlier response that waits for the same batch.
+            self.held.pop_back_if(|held| held.batch == batch && held.message.round <= round);
+        }
+        self.held.push_back(HeldResponse { batch, to: from, message: Message { epoch, round, body } });
+        if self.held.len() > HELD_RESPONSES_MAX {
+            self.held.pop_front();
+        }
+    }
+
     fn has_batch(&self) -> bool {
-        self.promised != self.promised_handed || self.log.handed < self.log.last().1
+        self.promised != self.promised_submitted || self.log.submitted < self.log.last().lsn
+    }
+
+    /// The last LSN that may be applied.
+    fn applicable_lsn(&self) -> u64 {
+        self.log.visible.min(self.log.durable)
     }
 
     /// Whether [`Self::ready`] has anything.
     #[must_use]
     pub fn has_ready(&self) -> bool {
-        let (log, ready) = (&self.log, &self.ready);
+        let has_work =
+            |primary: &Primary| primary.quorum_lsn(&self.log) > primary.commit || primary.has_messages(&self.log);
         self.has_batch()
-            || self.delivered < log.visible.min(log.durable)
-            || !(ready.proposals_lost.is_empty() && ready.reads.is_empty())
-            || self
-                .primary
-                .as_ref()
-                .is_some_and(|primary| primary.quorum(log) > primary.commit || primary.has_messages(log))
+            || self.delivered < self.applicable_lsn()
+            || !self.ready.proposals_lost.is_empty()
+            || !self.ready.reads.is_empty()
+            || self.primary.as_ref().is_some_and(has_work)
     }
 
     /// What to store and to apply. Messages come from [`Self::take_messages`].
     pub fn ready(&mut self) -> Ready {
-        let (mut ready, has_batch, log) = (std::mem::take(&mut self.ready), self.has_batch(), &mut self.log);
+        let mut ready = std::mem::take(&mut self.ready);
         if let Some(primary) = &mut self.primary {
-            primary.commit = primary.commit.max(primary.quorum(log));
-            log.visible = log.visible.max(primary.commit);
-            primary.send(log, self.promised, &mut self.outbox);
+            primary.advance_commit(&self.log);
+            self.log.visible = self.log.visible.max(primary.commit);
+            primary.send(&self.log, self.promised, &mut self.outbox);
         }
-        if has_batch {
-            (self.batch_latest, self.promised_handed) = (self.batch_latest + 1, self.promised);
-            let hard_state = Some(HardState { term: self.promised, vote: 0, commit: log.visible.min(log.handed) });
-            ready.batch =
-                Some(Batch { number: self.batch_latest, hard_state, entries: log.slice(log.handed, log.last().1) });
-            log.handed = log.last().1;
-            log.batches.push_back((self.batch_latest, log.handed));
+        assert!(self.log.visible <= self.log.last().lsn, "the commit position is within the log");
+        if self.has_batch() {
+            ready.batch = Some(self.take_batch());
         }
-        ready.committed = log.slice(self.delivered, log.visible.min(log.durable));
+        ready.committed = self.log.slice(self.delivered, self.applicable_lsn());
         self.delivered += ready.committed.len() as u64;
-        while self.proposals.pop_front_if(|lsn| *lsn <= self.delivered).is_some() {}
+        while self.proposals.front().is_some_and(|lsn| *lsn <= self.delivered) {
+            self.proposals.pop_front();
+        }
         ready
+    }
+
+    fn take_batch(&mut self) -> Batch {
+        let log = &mut self.log;
+        let last_lsn = log.last().lsn;
+        // A crash may keep the hard state and lose the entries of its batch.
+        let hard_state = HardState { term: self.promised, vote: 0, commit: log.visible.min(log.submitted) };
+        let entries = log.slice(log.submitted, last_lsn);
+        self.batch_latest += 1;
+        self.promised_submitted = self.promised;
+        log.submitted = last_lsn;
+        log.pending_batches.push_back(PendingBatch { number: self.batch_latest, last_lsn });
+        Batch { number: self.batch_latest, hard_state: Some(hard_state), entries }
     }
 
     /// The messages that may leave.
     pub fn take_messages(&mut self) -> Vec<(ReplicaId, Message)> {
-        let durable = self.log.batches.front().map_or(self.batch_latest, |(number, _)| number - 1);
-        while let Some((_, to, message)) = self.held.pop_front_if(|(number, ..)| *number <= durable) {
-            self.outbox.push((to, message));
+        let durable_batch = self.log.pending_batches.front().map_or(self.batch_latest, |batch| batch.number - 1);
+        while let Some(held) = self.held.pop_front_if(|held| held.batch <= durable_batch) {
+            self.outbox.push((held.to, held.message));
         }
         std::mem::take(&mut self.outbox)
     }
 
     /// Notes that a batch, and every one before it, is durable.
     pub fn persisted(&mut self, batch: u64) {
-        while let Some((_, end)) = self.log.batches.pop_front_if(|(number, _)| *number <= batch) {
-            self.log.durable = end;
+        while let Some(pending) = self.log.pending_batches.pop_front_if(|pending| pending.number <= batch) {
+            self.log.durable = pending.last_lsn;
         }
     }
 
-    /// Notes that the host has applied, and archived, every entry up to `lsn`.
+    /// Notes that the node has applied, and archived, every entry up to `lsn`.
     pub fn applied(&mut self, lsn: u64) {
+        assert!(lsn <= self.delivered, "only committed entries are applied");
         while let Some(entry) = self.log.entries.pop_front_if(|entry| entry.index <= lsn) {
-            self.log.applied = (entry.term, entry.index);
+            self.log.applied = EntryId { epoch: entry.term, lsn: entry.index };
         }
     }
 
     /// Its role and positions.
     #[must_use]
     pub fn standing(&self) -> Standing {
-        let (log, role) = (&self.log, if self.primary.is_some() { Role::Leader } else { Role::Follower });
-        let leader = self.leader.map(|id| NodeId(id.0));
-        Standing { role, leader, term: self.promised, commit: log.visible, applied: log.applied.1, last: log.last().1 }
+        Standing {
+            role: if self.primary.is_some() { Role::Leader } else { Role::Follower },
+            leader: self.leader.map(|id| NodeId(id.0)),
+            term: self.promised,
+            commit: self.log.visible,
+            applied: self.log.applied.lsn,
+            last: self.log.last().lsn,
+        }
     }
 
     /// How many copies are known to hold an applied entry, and `numReplicas`.
     #[must_use]
     pub fn holders(&self, lsn: u64) -> (usize, usize) {
-        (
-            self.primary
-                .as_ref()
-                .map_or(1, |primary| 1 + primary.confirmed().filter(|(_, confirmed)| *confirmed >= lsn).count())
-                .min(self.replicas),
-            self.replicas,
-        )
+        let confirmations = self.primary.iter().flat_map(Primary::confirmed);
+        let others = confirmations.filter(|(_, confirmed)| *confirmed >= lsn).count();
+        ((1 + others).min(self.replicas), self.replicas)
     }
 
     /// What an election waits for: its seal, or the copy that it is ready to hand over to.
     #[must_use]
     pub fn ballot(&self) -> (Option<(u64, u64)>, Option<ReplicaId>) {
-        let sealed = self.leader.is_none() && !self.has_batch() && self.log.batches.is_empty();
-        let successor = self.primary.as_ref().map_or(self.successor, |primary| primary.ready_successor(&self.log));
-        (sealed.then(|| self.log.last()), successor)
+        let is_sealed = self.leader.is_none() && !self.has_batch() && self.log.pending_batches.is_empty();
+        let last = self.log.last();
+        let seal = is_sealed.then_some((last.epoch, last.lsn));
+        let successor = match &self.primary {
+            Some(primary) => primary.ready_successor(&self.log),
+            None => self.successor,
+        };
+        (seal, successor)
     }
 
     /// Its part of the node's report.
@@ -291,7 +353,7 @@ impl SpoolCopy {
             leads: self.primary.is_some(),
             commit: self.log.visible,
             // What a diverged copy has applied is not the primary's log.
-            applied: if self.needs_snapshot() { 0 } else { self.log.applied.1 },
+            applied: if self.needs_snapshot() { 0 } else { self.log.applied.lsn },
             voters: self.copies.clone(),
             confirmed: self.primary.iter().flat_map(Primary::confirmed).collect(),
             sealed,
@@ -301,18 +363,18 @@ impl SpoolCopy {
         }
     }
 
-    /// What a checkpoint at the last applied entry stores. Members are the control group's business.
+    /// What a checkpoint at the last applied entry stores. The control group stores the members.
     #[must_use]
     pub fn base(&self) -> Base {
-        let (term, index) = self.log.applied;
+        let EntryId { epoch: term, lsn: index } = self.log.applied;
         let hard_state = HardState { term: self.promised, vote: 0, commit: index };
         Base { index, term, hard_state, conf_state: ConfState::lone(NodeId(self.id.0)) }
     }
 
-    /// The entries that were handed out for storage and are not applied.
+    /// The entries that were submitted for storage and are not applied.
     #[must_use]
     pub fn unapplied(&self) -> Vec<Entry> {
-        self.log.slice(self.log.applied.1, self.log.handed)
+        self.log.slice(self.log.applied.lsn, self.log.submitted)
     }
 
     /// Whether the primary cannot bring this copy up to date from its log.
@@ -331,7 +393,8 @@ impl SpoolCopy {
     #[must_use]
     pub fn accepts_snapshot(&self, epoch: u64, lsn: u64) -> bool {
         let last = self.log.last();
-        let current = epoch == self.promised || self.follower.inherited == Some((epoch, lsn));
-        self.needs_snapshot() && current && (last.0 < self.promised || last.1 <= lsn)
+        let is_current = epoch == self.promised || self.follower.inherited == Some(EntryId { epoch, lsn });
+        let covers_confirmed = last.epoch < self.promised || last.lsn <= lsn;
+        self.needs_snapshot() && is_current && covers_confirmed
     }
 }

@@ -1,27 +1,30 @@
-//! How a copy matches the log of one epoch's primary.
+//! How a copy matches its log to that of one epoch's primary.
 
 use crate::log::Log;
-use crate::message::{Append, Body, Point};
+use crate::message::{Append, Body, EntryId};
 use highwater_consensus::Entry;
 
 #[derive(Default)]
 pub(crate) struct Follower {
-    /// How far the log is known to equal the primary's.
+    /// The LSN up to which the log is known to equal the primary's.
     matched: Option<u64>,
-    pub inherited: Option<Point>,
-    /// The primary's log begins after this LSN, or has no common point that this copy can go back to.
-    snapshot_after: Option<u64>,
+    /// The last entry that the primary inherited.
+    pub inherited: Option<EntryId>,
+    /// The primary's log begins after this LSN.
+    compacted: Option<u64>,
+    /// The log differs from the primary's and cannot be truncated to a common entry.
+    diverged: bool,
     /// Its tail may hold acknowledged writes that the primary lacks.
     pub holds_lost_writes: bool,
 }
 
 impl Follower {
     pub fn needs_snapshot(&self) -> bool {
-        self.snapshot_after > self.matched
+        self.diverged || self.compacted > self.matched
     }
 
-    pub fn compacted(&mut self, lsn: u64) {
-        self.snapshot_after = self.snapshot_after.max(Some(lsn));
+    pub fn note_compacted(&mut self, lsn: u64) {
+        self.compacted = self.compacted.max(Some(lsn));
     }
 
     /// Takes an append of `epoch` and returns the response, which must wait until the log is durable.
@@ -29,30 +32,41 @@ impl Follower {
         let Append { inherited, lossy_epoch, previous, commit, records } = append;
         let last = log.last();
         self.inherited = Some(inherited);
-        if self.snapshot_after == Some(u64::MAX) {
+        if self.diverged {
             return None;
         }
-        if last.0 == epoch || last == inherited {
-            self.matched = Some(last.1);
-        } else if previous.1 >= log.visible && log.epoch(previous.1) == Some(previous.0) {
-            self.matched = self.matched.max(Some(previous.1));
+        if last.epoch == epoch || last == inherited {
+            self.matched = Some(last.lsn);
+        } else if previous.lsn >= log.visible && log.epoch(previous.lsn) == Some(previous.epoch) {
+            self.matched = self.matched.max(Some(previous.lsn));
         }
+
         // Entries that the primary does not have may have been acknowledged only if an election accepted loss.
-        let lossy = last.0 < lossy_epoch && self.matched < Some(last.1);
-        let conflict = previous.1 <= last.1 && log.epoch(previous.1).is_some_and(|own| own != previous.0);
-        let applied_too_much =
-            self.matched.is_none() && (log.visible > inherited.1 || conflict && previous.1 <= log.visible);
-        if applied_too_much || lossy && (conflict || last.1 > inherited.1) {
-            return self.diverge(log, lossy);
+        let lossy = last.epoch < lossy_epoch && self.matched < Some(last.lsn);
+        let conflict = previous.lsn <= last.lsn && log.epoch(previous.lsn).is_some_and(|own| own != previous.epoch);
+        let visible_conflict = conflict && previous.lsn <= log.visible;
+        let applied_too_much = self.matched.is_none() && (log.visible > inherited.lsn || visible_conflict);
+        let has_lost_tail = lossy && (conflict || last.lsn > inherited.lsn);
+        if applied_too_much || has_lost_tail {
+            self.diverge(log, lossy);
+            return None;
         }
-        let Some(mut matched) = self.matched.filter(|matched| previous.1 <= *matched) else {
-            return Some(Body::Reject(self.matched.unwrap_or(if previous.1 > last.1 { last.1 } else { log.visible })));
+
+        let mut matched = match self.matched {
+            Some(matched) if previous.lsn <= matched => matched,
+            Some(matched) => return Some(Body::Reject(matched)),
+            None if previous.lsn > last.lsn => return Some(Body::Reject(last.lsn)),
+            None => return Some(Body::Reject(log.visible)),
         };
-        for (lsn, record) in (previous.1 + 1..).zip(records).skip((matched - previous.1) as usize) {
+        let already_matched = (matched - previous.lsn) as usize;
+        for (lsn, record) in (previous.lsn + 1..).zip(records).skip(already_matched) {
             let entry = Entry::decode(lsn, record.0).ok().filter(|entry| entry.term <= epoch)?;
             match log.epoch(lsn) {
                 Some(own) if own == entry.term => {}
-                Some(_) if lossy => return self.diverge(log, true),
+                Some(_) if lossy => {
+                    self.diverge(log, true);
+                    return None;
+                }
                 _ => log.put(entry),
             }
             matched = lsn;
@@ -62,12 +76,12 @@ impl Follower {
         Some(Body::Confirm(matched))
     }
 
-    fn diverge(&mut self, log: &mut Log, lossy: bool) -> Option<Body> {
-        (self.snapshot_after, self.holds_lost_writes) = (Some(u64::MAX), lossy);
+    fn diverge(&mut self, log: &mut Log, lossy: bool) {
+        self.diverged = true;
+        self.holds_lost_writes = lossy;
         if lossy {
-            // Applied, so that the checkpoint that is kept for the operator holds all of it.
-            log.visible = log.last().1;
+            // Apply the tail, so that the checkpoint that is kept for the operator holds all of it.
+            log.visible = log.last().lsn;
         }
-        None
     }
 }

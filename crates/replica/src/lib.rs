@@ -2,7 +2,7 @@
 //!
 //! # Purpose
 //! One [`SpoolCopy`] is one copy of one spool. The control group issues epochs and elects primaries; this crate streams
-//! the log, counts confirmations and cuts conflicting tails. It stores the same records as a Raft replica: an entry's term
+//! the log, counts confirmations and truncates conflicting tails. It stores the same records as a Raft replica: an entry's term
 //! is its epoch, its index its LSN, and the hard state's term the promised epoch.
 //!
 //! # Modules
@@ -10,7 +10,7 @@
 //! - `primary`: streaming, the commit position, handover
 //! - `follower`: matching the primary's log
 //! - `log`: the unapplied entries, in front of the archive
-//! - `message`: what copies send each other
+//! - `message`: messages between copies
 //!
 //! # Invariants
 //! A write is committed when it is durable on the primary and on `numSync` other copies. A confirmation leaves only after

@@ -1,30 +1,37 @@
 //! A copy's log: unapplied entries in memory, applied ones in the archive.
 
-use crate::message::Point;
+use crate::message::EntryId;
 use highwater_consensus::{Archive, Entry};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+/// A batch that was submitted for storage and is not durable yet.
+pub(crate) struct PendingBatch {
+    pub number: u64,
+    pub last_lsn: u64,
+}
+
 pub(crate) struct Log {
-    pub applied: Point,
+    pub applied: EntryId,
+    /// The entries after `applied`.
     pub entries: VecDeque<Entry>,
     pub archive: Arc<dyn Archive>,
-    /// Entries up to here may be applied, and so cannot be cut any more.
+    /// Entries up to this LSN may be applied, and so can no longer be truncated.
     pub visible: u64,
-    /// The last entry handed out for storage.
-    pub handed: u64,
+    /// The last LSN that was submitted for storage.
+    pub submitted: u64,
     pub durable: u64,
-    /// Batches that are not durable: the number and last LSN of each.
-    pub batches: VecDeque<(u64, u64)>,
+    pub pending_batches: VecDeque<PendingBatch>,
 }
 
 impl Log {
-    pub fn last(&self) -> Point {
-        self.entries.back().map_or(self.applied, |entry| (entry.term, entry.index))
+    pub fn last(&self) -> EntryId {
+        self.entries.back().map_or(self.applied, |entry| EntryId { epoch: entry.term, lsn: entry.index })
     }
 
     fn in_memory(&self, lsn: u64) -> Option<&Entry> {
-        self.entries.get(usize::try_from(lsn.checked_sub(self.applied.1 + 1)?).ok()?)
+        let offset = lsn.checked_sub(self.applied.lsn + 1)?;
+        self.entries.get(usize::try_from(offset).ok()?)
     }
 
     pub fn epoch(&self, lsn: u64) -> Option<u64> {
@@ -42,13 +49,22 @@ impl Log {
 
     /// Appends an entry, in place of those from its LSN on.
     pub fn put(&mut self, entry: Entry) {
-        let before = entry.index - 1;
-        assert!(before >= self.visible && before <= self.last().1, "entry {} does not follow the log", entry.index);
-        if before < self.last().1 {
-            self.entries.truncate((before - self.applied.1) as usize);
-            let ends = self.batches.iter_mut().map(|(_, end)| end).chain([&mut self.handed, &mut self.durable]);
-            ends.for_each(|end| *end = before.min(*end));
+        let previous = entry.index - 1;
+        assert!(previous >= self.visible, "entry {} would replace a visible entry", entry.index);
+        assert!(previous <= self.last().lsn, "entry {} would leave a gap", entry.index);
+        if previous < self.last().lsn {
+            self.truncate(previous);
         }
         self.entries.push_back(entry);
+    }
+
+    /// Removes the entries after `lsn`.
+    fn truncate(&mut self, lsn: u64) {
+        self.entries.truncate((lsn - self.applied.lsn) as usize);
+        self.submitted = self.submitted.min(lsn);
+        self.durable = self.durable.min(lsn);
+        for batch in &mut self.pending_batches {
+            batch.last_lsn = batch.last_lsn.min(lsn);
+        }
     }
 }

@@ -1,10 +1,14 @@
-//! What copies send each other.
+//! Messages between the copies of a spool.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// An entry's epoch and LSN, which name its content and everything before it.
-pub(crate) type Point = (u64, u64);
+/// Identifies an entry's content and the whole log before it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EntryId {
+    pub epoch: u64,
+    pub lsn: u64,
+}
 
 /// A message between a primary and another copy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,17 +26,17 @@ pub(crate) enum Body {
     Compacted(u64),
     /// The copy durably holds the primary's log up to this LSN.
     Confirm(u64),
-    /// The append did not fit. Try the entries after this LSN.
+    /// The append does not match the copy's log. Try the entries after this LSN.
     Reject(u64),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Append {
     /// The last entry that the primary inherited.
-    pub inherited: Point,
+    pub inherited: EntryId,
     /// The latest epoch that began with possible loss.
     pub lossy_epoch: u64,
-    pub previous: Point,
+    pub previous: EntryId,
     pub commit: u64,
     pub records: Vec<Record>,
 }

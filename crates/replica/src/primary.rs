@@ -1,7 +1,7 @@
 //! The primary of one epoch: streams its log, counts confirmations, and hands over.
 
 use crate::log::Log;
-use crate::message::{Append, Body, Message, Point, Record};
+use crate::message::{Append, Body, EntryId, Message, Record};
 use highwater_cluster::{Peers, ReplicaId, Spool};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,7 +18,7 @@ const HANDOVER_RETRY_MS: u64 = 10_000;
 /// The same pause for a primary that is impaired or shutting down.
 const YIELD_RETRY_MS: u64 = 3_000;
 
-/// What a copy is told by its node.
+/// A copy's view of the cluster, from its node.
 #[derive(Clone, Copy)]
 pub struct Directive<'a> {
     /// The spool, as this node's control replica has it.
@@ -37,6 +37,7 @@ pub struct Directive<'a> {
     pub now: u64,
 }
 
+/// What the primary knows about one other copy.
 #[derive(Default)]
 struct Progress {
     sent: u64,
@@ -44,9 +45,10 @@ struct Progress {
     round: u64,
     /// Whether the copy has accepted this round. Until then it gets empty appends only.
     streaming: bool,
+    /// The last LSN of each unconfirmed message.
     in_flight: VecDeque<u64>,
     /// Each response allows one read of the archive, so that a copy paces its own catch-up.
-    may_read: bool,
+    may_read_archive: bool,
     heartbeat_due: bool,
     live: bool,
     /// For a retiring copy: the last LSN that its confirmations can have counted for.
@@ -55,82 +57,144 @@ struct Progress {
 
 impl Progress {
     fn may_send(&self, log: &Log) -> bool {
-        let readable = self.may_read || self.sent >= log.applied.1;
-        self.live && self.streaming && self.sent < log.last().1 && self.in_flight.len() < IN_FLIGHT_MAX && readable
+        let readable = self.may_read_archive || self.sent >= log.applied.lsn;
+        let has_window = self.in_flight.len() < IN_FLIGHT_MAX;
+        self.live && self.streaming && self.sent < log.last().lsn && has_window && readable
+    }
+
+    /// The records of the next message.
+    fn take_records(&mut self, log: &Log) -> Vec<Record> {
+        if self.sent < log.applied.lsn {
+            self.may_read_archive = false;
+        }
+        let mut records = Vec::new();
+        let mut bytes = 0;
+        while bytes < MESSAGE_BYTES
+            && let Some(entry) = log.entry(self.sent + 1)
+        {
+            bytes += entry.record.len();
+            self.sent = entry.index;
+            records.push(Record(entry.record));
+        }
+        self.in_flight.push_back(self.sent);
+        records
     }
 }
 
 #[derive(Default)]
 pub(crate) struct Primary {
-    pub inherited: Point,
+    /// The last entry of earlier epochs.
+    pub inherited: EntryId,
     /// The last committed LSN; 0 until the epoch's first entry is committed.
     pub commit: u64,
     pub lease_end: u64,
+    /// When the previous primary's lease has certainly ended.
     pub hold_end: u64,
     sync: usize,
+    /// The latest epoch that began with possible loss.
     lossy_epoch: u64,
     copies: BTreeMap<ReplicaId, Progress>,
     retiring: bool,
-    /// The last LSN at the last two heartbeats, the older first.
-    recent: [u64; 2],
+    last_lsn_at_heartbeat: u64,
+    /// The last LSN one heartbeat earlier. A copy that has confirmed it counts as caught up.
+    caught_up_lsn: u64,
     pub successor: Option<ReplicaId>,
     handover_at: Option<u64>,
 }
 
 impl Primary {
-    pub fn new(inherited: Point, hold_end: u64) -> Self {
-        Self { inherited, hold_end, recent: [inherited.1 + 1; 2], ..Self::default() }
+    pub fn new(inherited: EntryId, hold_end: u64) -> Self {
+        let first_lsn = inherited.lsn + 1;
+        Self { inherited, hold_end, last_lsn_at_heartbeat: first_lsn, caught_up_lsn: first_lsn, ..Self::default() }
     }
 
     pub fn direct(&mut self, own: ReplicaId, log: &Log, directive: &Directive<'_>) {
-        let Directive { spool, partition, peers, yielding, now, .. } = *directive;
-        (self.sync, self.retiring) = (spool.sync, spool.retiring.contains(&own));
+        let spool = directive.spool;
+        assert!(spool.sync < spool.replicas, "numSync is less than numReplicas");
+        self.sync = spool.sync;
+        self.retiring = spool.retiring.contains(&own);
         self.lease_end = if spool.replicas == 1 { u64::MAX } else { self.lease_end.max(directive.lease_end) };
         self.lossy_epoch = spool.history.iter().rfind(|past| past.possible_loss).map_or(0, |past| past.epoch);
+        self.update_copies(own, log, directive);
+        self.update_handover(own, directive);
+    }
+
+    fn update_copies(&mut self, own: ReplicaId, log: &Log, directive: &Directive<'_>) {
+        let Directive { spool, partition, peers, .. } = *directive;
         self.copies.retain(|id, _| spool.copies.contains(id));
         for id in spool.copies.iter().filter(|id| **id != own) {
-            let (copy, live) = (self.copies.entry(*id).or_default(), peers.live(*id, partition).is_some());
-            copy.heartbeat_due = live && (copy.heartbeat_due || !copy.live);
-            copy.retired_at = spool.retiring.contains(id).then(|| copy.retired_at.unwrap_or(log.last().1));
-            copy.live = live;
+            let copy = self.copies.entry(*id).or_default();
+            let was_live = copy.live;
+            copy.live = peers.live(*id, partition).is_some();
+            copy.heartbeat_due = copy.live && (copy.heartbeat_due || !was_live);
+            if !spool.retiring.contains(id) {
+                copy.retired_at = None;
+            } else if copy.retired_at.is_none() {
+                copy.retired_at = Some(log.last().lsn);
+            }
         }
+    }
 
-        let since = self.handover_at.map_or(u64::MAX, |at| now - at);
-        self.successor.take_if(|_| since > HANDOVER_MS_MAX);
-        let leaves = yielding || self.retiring || !spool.nodes.contains(&own.node());
-        let nodes = spool.nodes.iter().take(if leaves { usize::MAX } else { 1 });
-        let nodes = nodes.filter(|node| peers.may_take_over(own.node(), **node, now));
-        let others = nodes.filter_map(|node| peers.replica(*node, partition)).filter(|copy| !copy.corrupt);
-        let able = |copy: &Progress| copy.retired_at.is_none() && copy.confirmed >= self.recent[0];
-        let others = others.filter(|other| self.copies.get(&other.id).is_some_and(able));
-        let retry_ms = if yielding { YIELD_RETRY_MS } else { HANDOVER_RETRY_MS };
-        if since > retry_ms
-            && let Some(next) = others.min_by_key(|other| peers.fitness(other.id.node()))
-        {
-            (self.successor, self.handover_at) = (Some(next.id), Some(now));
+    /// Abandons a handover that takes too long, and begins one if another copy should be the primary.
+    fn update_handover(&mut self, own: ReplicaId, directive: &Directive<'_>) {
+        let elapsed_ms = self.handover_at.map_or(u64::MAX, |at| directive.now - at);
+        if elapsed_ms > HANDOVER_MS_MAX {
+            self.successor = None;
         }
+        let retry_ms = if directive.yielding { YIELD_RETRY_MS } else { HANDOVER_RETRY_MS };
+        if elapsed_ms > retry_ms
+            && let Some(successor) = self.choose_successor(own, directive)
+        {
+            self.successor = Some(successor);
+            self.handover_at = Some(directive.now);
+        }
+    }
+
+    /// The fittest copy that is caught up. A primary that may stay gives way only to the preferred node.
+    fn choose_successor(&self, own: ReplicaId, directive: &Directive<'_>) -> Option<ReplicaId> {
+        let Directive { spool, partition, peers, yielding, now, .. } = *directive;
+        let must_leave = yielding || self.retiring || !spool.nodes.contains(&own.node());
+        let candidate_count = if must_leave { spool.nodes.len() } else { 1 };
+        let is_caught_up = |copy: &Progress| copy.retired_at.is_none() && copy.confirmed >= self.caught_up_lsn;
+        let candidates = spool.nodes.iter().take(candidate_count);
+        candidates
+            .filter(|node| peers.may_take_over(own.node(), **node, now))
+            .filter_map(|node| peers.replica(*node, partition))
+            .filter(|report| !report.corrupt && self.copies.get(&report.id).is_some_and(is_caught_up))
+            .map(|report| report.id)
+            .min_by_key(|id| peers.fitness(id.node()))
     }
 
     pub fn heartbeat(&mut self, log: &Log) {
-        self.recent = [self.recent[1], log.last().1];
-        self.copies.values_mut().for_each(|copy| copy.heartbeat_due = copy.live);
+        self.caught_up_lsn = self.last_lsn_at_heartbeat;
+        self.last_lsn_at_heartbeat = log.last().lsn;
+        for copy in self.copies.values_mut() {
+            copy.heartbeat_due = copy.live;
+        }
     }
 
     /// Takes a copy's response, and returns a notice if it needs a snapshot.
-    pub fn response(&mut self, log: &Log, from: ReplicaId, round: u64, body: &Body) -> Option<Body> {
+    pub fn take_response(&mut self, log: &Log, from: ReplicaId, round: u64, body: &Body) -> Option<Body> {
         let copy = self.copies.get_mut(&from)?;
         match *body {
-            Body::Confirm(lsn) if lsn <= log.last().1 => {
+            Body::Confirm(lsn) if lsn <= log.last().lsn => {
                 copy.confirmed = copy.confirmed.max(lsn);
                 copy.in_flight.retain(|end| *end > lsn);
                 copy.sent = if copy.streaming { copy.sent.max(lsn) } else { lsn };
-                (copy.streaming, copy.may_read) = (true, true);
+                copy.streaming = true;
+                copy.may_read_archive = true;
             }
             Body::Reject(lsn) if round == copy.round => {
-                (copy.round, copy.streaming, copy.sent) = (round + 1, false, lsn.min(log.last().1));
+                copy.round += 1;
+                copy.streaming = false;
+                copy.sent = lsn.min(log.last().lsn);
                 copy.in_flight.clear();
-                copy.heartbeat_due = log.epoch(copy.sent).is_some();
-                return (!copy.heartbeat_due).then(|| Body::Compacted(log.archive.base().0));
+                let is_retained = log.epoch(copy.sent).is_some();
+                copy.heartbeat_due = is_retained;
+                if !is_retained {
+                    let (compacted_lsn, _) = log.archive.base();
+                    return Some(Body::Compacted(compacted_lsn));
+                }
             }
             _ => {}
         }
@@ -143,21 +207,17 @@ impl Primary {
 
     pub fn send(&mut self, log: &Log, epoch: u64, out: &mut Vec<(ReplicaId, Message)>) {
         for (id, copy) in &mut self.copies {
-            while std::mem::take(&mut copy.heartbeat_due) || copy.may_send(log) {
-                let previous = log.epoch(copy.sent).map(|epoch| (epoch, copy.sent));
-                copy.streaming &= previous.is_some();
-                let (mut records, mut bytes) = (Vec::new(), 0);
-                if copy.may_send(log) {
-                    copy.may_read &= copy.sent >= log.applied.1;
-                    while bytes < MESSAGE_BYTES
-                        && let Some(entry) = log.entry(copy.sent + 1)
-                    {
-                        (bytes, copy.sent) = (bytes + entry.record.len(), entry.index);
-                        records.push(Record(entry.record));
+            while copy.heartbeat_due || copy.may_send(log) {
+                copy.heartbeat_due = false;
+                let previous = match log.epoch(copy.sent) {
+                    Some(epoch) => EntryId { epoch, lsn: copy.sent },
+                    None => {
+                        // The entry was compacted. Probe from the end of the log.
+                        copy.streaming = false;
+                        log.last()
                     }
-                    copy.in_flight.push_back(copy.sent);
-                }
-                let previous = previous.unwrap_or(log.last());
+                };
+                let records = if copy.may_send(log) { copy.take_records(log) } else { Vec::new() };
                 let append = Append {
                     inherited: self.inherited,
                     lossy_epoch: self.lossy_epoch,
@@ -170,11 +230,22 @@ impl Primary {
         }
     }
 
+    /// Raises the commit position as far as the confirmations allow.
+    pub fn advance_commit(&mut self, log: &Log) {
+        self.commit = self.commit.max(self.quorum_lsn(log));
+        assert!(self.commit <= log.durable, "a committed entry is durable on the primary");
+        assert!(
+            self.commit == 0 || self.commit > self.inherited.lsn,
+            "inherited entries commit with the epoch's first"
+        );
+    }
+
     /// The last LSN of this epoch that is durable here and on `numSync` copies that stay; 0 if there is none.
-    pub fn quorum(&self, log: &Log) -> u64 {
-        let counted = || self.copies.values().filter(|copy| copy.retired_at.is_none()).map(|copy| copy.confirmed);
-        let enough = |lsn: &u64| *lsn > self.inherited.1 && counted().filter(|other| other >= lsn).count() >= self.sync;
-        counted().filter(|lsn| *lsn < log.durable).chain([log.durable]).filter(enough).max().unwrap_or(0)
+    pub fn quorum_lsn(&self, log: &Log) -> u64 {
+        let confirmations = || self.copies.values().filter(|copy| copy.retired_at.is_none()).map(|copy| copy.confirmed);
+        let has_quorum = |lsn: &u64| confirmations().filter(|confirmed| confirmed >= lsn).count() >= self.sync;
+        let candidates = confirmations().filter(|lsn| *lsn < log.durable).chain([log.durable]);
+        candidates.filter(|lsn| *lsn > self.inherited.lsn).filter(has_quorum).max().unwrap_or(0)
     }
 
     /// The LSN that each other copy has confirmed.
@@ -182,15 +253,19 @@ impl Primary {
         self.copies.iter().map(|(id, copy)| (*id, copy.confirmed))
     }
 
+    /// The retiring copies on which no acknowledged write depends.
     pub fn dispensable(&self, log: &Log) -> Vec<ReplicaId> {
-        let covered = |copy: &Progress| !self.retiring && copy.retired_at.is_some_and(|lsn| self.quorum(log) >= lsn);
-        self.copies.iter().filter(|(_, copy)| covered(copy)).map(|(id, _)| *id).collect()
+        if self.retiring {
+            return Vec::new();
+        }
+        let is_covered = |copy: &Progress| copy.retired_at.is_some_and(|lsn| self.quorum_lsn(log) >= lsn);
+        self.copies.iter().filter(|(_, copy)| is_covered(copy)).map(|(id, _)| *id).collect()
     }
 
     /// The successor, once it holds the whole log and every write has its response.
     pub fn ready_successor(&self, log: &Log) -> Option<ReplicaId> {
-        self.successor.filter(|id| {
-            log.entries.is_empty() && self.copies.get(id).is_some_and(|copy| copy.confirmed == log.applied.1)
-        })
+        let successor = self.successor?;
+        let has_whole_log = self.copies.get(&successor)?.confirmed == log.applied.lsn;
+        (log.entries.is_empty() && has_whole_log).then_some(successor)
     }
 }

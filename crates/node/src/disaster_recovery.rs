@@ -128,7 +128,9 @@ impl Survivor {
             crate::offload::check_none_away(&**disk, data)?;
         }
         let rollback = if Mark::read(&**disk, data)?.is_some() { Rollback::Accept } else { Rollback::Reject };
-        let (options, anchor, groups) = (log_options(config, random), data.join("wal.anchor"), cluster.groups);
+        let options = log_options(config, random);
+        let anchor = data.join("wal.anchor");
+        let groups = cluster.groups;
         let open_log = || Log::open_anchored(Arc::clone(disk), &data.join("wal"), options.clone(), &anchor, rollback);
         let stores = Stores { disk: Arc::clone(disk), root: data.join("store"), groups };
         settle_stores(&stores, &mut open_log()?.0, false).map_err(failed)?;
@@ -151,7 +153,8 @@ impl Survivor {
         let open = |number: &u32| (stores.owner(*number), open_group(&recovery, &opener, *number, true));
         let mut replays = numbers.iter().map(open).collect();
         replay(&recovered, &mut replays);
-        let (mut replicas, mut spools) = (BTreeMap::new(), Spools::default());
+        let mut replicas = BTreeMap::new();
+        let mut spools = Spools::default();
         for number in numbers {
             let Some(found) = replays.remove(&stores.owner(number)).and_then(Result::transpose) else { continue };
             let replica = found.and_then(|mut replay| {
@@ -210,7 +213,8 @@ impl Replica {
         if !begun {
             return Err("its checkpoint is missing".to_owned());
         }
-        let (reader, mut faults) = (store.reader(wal.clone()), Vec::new());
+        let reader = store.reader(wal.clone());
+        let mut faults = Vec::new();
         reader.scrub_index(&store.plan_index_scrub(), &mut |_| true, &mut faults);
         let mut cursor = Some(ScrubCursor::default());
         while let Some(from) = cursor.filter(|_| faults.is_empty()) {
@@ -239,7 +243,8 @@ fn best(survivors: &[Survivor], number: u32) -> Option<(usize, &Replica)> {
 
 impl Step {
     fn new(survivors: &[Survivor], number: u32, listed: bool) -> Self {
-        let (own, best) = (&survivors[0], best(survivors, number).filter(|_| listed));
+        let own = &survivors[0];
+        let best = best(survivors, number).filter(|_| listed);
         let owner = own.opener.stores.owner(number);
         let (source, from) = match (best, own.replicas.get(&number).filter(|_| listed)) {
             (Some((at, Replica { fault: Some(reason), .. })), _) => {
@@ -251,7 +256,8 @@ impl Step {
             (None, Some(Err(reason))) => (Source::Corrupt { reason: reason.clone() }, Some(0)),
             (None, _) => (Source::Empty, None),
         };
-        let (mut skipped, mut kept) = (Vec::new(), Vec::new());
+        let mut skipped = Vec::new();
+        let mut kept = Vec::new();
         for (at, survivor) in survivors.iter().enumerate().filter(|(at, _)| Some(*at) != from) {
             let reason = match (survivor.replicas.get(&number), best) {
                 (None, _) => continue,
@@ -264,8 +270,8 @@ impl Step {
                     _ => continue,
                 },
             };
-            let (node, (term, index)) =
-                (survivor.cluster.node.0, survivor.replica(number).map_or((0, 0), |replica| replica.end));
+            let node = survivor.cluster.node.0;
+            let (term, index) = survivor.replica(number).map_or((0, 0), |replica| replica.end);
             let name = divergent_name(owner, term, index);
             skipped.push(Skipped { node, reason, kept: format!("{DIVERGENT}/{name}-node-{node}") });
             kept.push(at);
@@ -287,7 +293,8 @@ impl Plan {
         let mut survivors: Vec<Survivor> = Vec::new();
         for data in [&config.data].into_iter().chain(others) {
             let reject = |why| Err(OpenError::Settings(format!("{} {why}", data.display())));
-            let (node, member) = (ClusterFile::read(&**disk, data)?.map(|file| file.node), Member::read(&**disk, data));
+            let node = ClusterFile::read(&**disk, data)?.map(|file| file.node);
+            let member = Member::read(&**disk, data);
             if let (Some(first), Ok(Some(member))) = (survivors.first(), member)
                 && !same_cluster(&**disk, (&first.data, &first.member), (data, &member))
             {
@@ -332,8 +339,10 @@ impl Plan {
     /// The disk's. The directory is then still a member's, and does not vote.
     pub fn execute(self, random: &mut dyn Random, progress: &mut dyn FnMut(u64, u64)) -> io::Result<()> {
         let own = &self.survivors[0];
-        let (stores, node) = (&own.opener.stores, own.cluster.node);
-        let (disk, newest) = (&*stores.disk, stores.list()?.iter().map(|(_, generation)| *generation).max());
+        let stores = &own.opener.stores;
+        let node = own.cluster.node;
+        let disk = &*stores.disk;
+        let newest = stores.list()?.iter().map(|(_, generation)| *generation).max();
         restore_marker::write_mark(disk, &own.data, random)?;
         restore_marker::take_place(disk, &own.data)?;
         for Step { number, choice, from, kept, listed } in &self.steps {

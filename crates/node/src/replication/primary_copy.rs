@@ -11,6 +11,7 @@ use highwater_replica::{Directive, Message, SpoolCopy};
 pub(crate) struct PrimaryCopy {
     id: ReplicaId,
     copy: SpoolCopy,
+    /// The ballot as of the last report.
     reported: (Option<(u64, u64)>, Option<ReplicaId>),
 }
 
@@ -39,7 +40,10 @@ impl Replication for PrimaryCopy {
     }
 
     fn take_report_due(&mut self) -> bool {
-        std::mem::replace(&mut self.reported, self.copy.ballot()) != self.reported
+        let ballot = self.copy.ballot();
+        let changed = ballot != self.reported;
+        self.reported = ballot;
+        changed
     }
 
     fn take_messages(&mut self) -> Vec<(ReplicaId, Vec<u8>)> {

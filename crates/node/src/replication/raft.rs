@@ -26,12 +26,14 @@ pub(crate) struct Raft {
     held: VecDeque<(u64, Message)>,
     batch_latest: u64,
     ticks: u64,
-    /// The commit index at the last two ticks, the older first.
-    commits: [u64; 2],
+    commit_at_tick: u64,
+    /// The commit index one tick earlier. A member that holds it counts as caught up.
+    caught_up_index: u64,
     /// The next leader. Proposals stop first, so that none has an unknown outcome.
     successor: Option<NodeId>,
-    /// Term and tick of the last handover.
-    handover: (u64, u64),
+    /// When the last handover began.
+    handover_term: u64,
+    handover_tick: u64,
 }
 
 impl Raft {
@@ -39,14 +41,29 @@ impl Raft {
         if group.voters() == [NodeId(id.0)] {
             group.campaign();
         }
-        let (outbox, held, commits) = (Vec::new(), VecDeque::new(), [group.standing().commit; 2]);
-        Self { id, group, outbox, held, batch_latest: 0, ticks: 0, commits, successor: None, handover: (0, 0) }
+        let commit = group.standing().commit;
+        Self {
+            id,
+            group,
+            outbox: Vec::new(),
+            held: VecDeque::new(),
+            batch_latest: 0,
+            ticks: 0,
+            commit_at_tick: commit,
+            caught_up_index: commit,
+            successor: None,
+            handover_term: 0,
+            handover_tick: 0,
+        }
     }
 
+    /// Transfers the leadership once the proposals in flight are applied, or have had their time.
     fn hand_over(&mut self) {
-        let drained = |standing: Standing| standing.applied == standing.last || standing.role != Role::Leader;
-        let due = |_: &mut NodeId| drained(self.group.standing()) || self.ticks >= self.handover.1 + DRAIN_TICKS;
-        if let Some(successor) = self.successor.take_if(due) {
+        let Some(successor) = self.successor else { return };
+        let standing = self.group.standing();
+        let drained = standing.applied == standing.last || standing.role != Role::Leader;
+        if drained || self.ticks >= self.handover_tick + DRAIN_TICKS {
+            self.successor = None;
             self.group.transfer_leadership(successor);
         }
     }
@@ -65,24 +82,30 @@ impl Replication for Raft {
     }
 
     fn step(&mut self, from: ReplicaId, message: Bytes, has_room: bool) -> Result<(), RolledBack> {
-        let wanted = |message: &Message| message.from().0 == from.0 && (has_room || !message.has_entries());
-        match Message::decode(message).ok().filter(wanted).map(|message| self.group.step(message)) {
-            Some(Err(StepError::CommitBeyondLog { .. })) => return Err(RolledBack),
-            Some(Err(error)) => tracing::debug!(node = from.node(), %error, "ignored a Raft message"),
-            Some(Ok(())) | None => {}
+        let Ok(message) = Message::decode(message) else { return Ok(()) };
+        if message.from().0 != from.0 || !has_room && message.has_entries() {
+            return Ok(());
+        }
+        match self.group.step(message) {
+            Err(StepError::CommitBeyondLog { .. }) => return Err(RolledBack),
+            Err(error) => tracing::debug!(node = from.node(), %error, "ignored a Raft message"),
+            Ok(()) => {}
         }
         Ok(())
     }
 
     fn tick(&mut self) {
         self.ticks += 1;
-        self.commits = [self.commits[1], self.group.standing().commit];
+        self.caught_up_index = self.commit_at_tick;
+        self.commit_at_tick = self.group.standing().commit;
         self.group.tick();
         self.hand_over();
     }
 
     fn unreachable(&mut self, node: u64) {
-        self.report().members().filter(|id| id.node() == node).for_each(|id| self.group.unreachable(NodeId(id.0)));
+        for id in self.report().members().filter(|id| id.node() == node) {
+            self.group.unreachable(NodeId(id.0));
+        }
     }
 
     fn reconcile(&mut self, cluster: &Surroundings<'_>) {
@@ -96,18 +119,21 @@ impl Replication for Raft {
         let unknown = Placement::default();
         let placement = if self.current_term().is_some() { placement } else { &unknown };
         let retry_ticks = if yielding { YIELD_RETRY_TICKS } else { HANDOVER_RETRY_TICKS };
-        let caught_up = |id: ReplicaId| self.group.matched(NodeId(id.0)) >= self.commits[0];
-        let change =
-            match (Leader { partition, own, placement, peers, caught_up: &caught_up, yielding, now }).next_step() {
-                Some(Step::Learner(id)) => MembershipChange::Learner(NodeId(id.0)),
-                Some(Step::Promote(id)) => MembershipChange::Voter(NodeId(id.0)),
-                Some(Step::Remove(id)) => MembershipChange::Remove(NodeId(id.0)),
-                Some(Step::HandOver(id)) if self.handover.0 != term || self.ticks >= self.handover.1 + retry_ticks => {
-                    (self.successor, self.handover) = (Some(NodeId(id.0)), (term, self.ticks));
-                    return self.hand_over();
-                }
-                Some(Step::HandOver(_)) | None => return,
-            };
+        let caught_up = |id: ReplicaId| self.group.matched(NodeId(id.0)) >= self.caught_up_index;
+        let leader = Leader { partition, own, placement, peers, caught_up: &caught_up, yielding, now };
+        let may_hand_over = self.handover_term != term || self.ticks >= self.handover_tick + retry_ticks;
+        let change = match leader.next_step() {
+            Some(Step::Learner(id)) => MembershipChange::Learner(NodeId(id.0)),
+            Some(Step::Promote(id)) => MembershipChange::Voter(NodeId(id.0)),
+            Some(Step::Remove(id)) => MembershipChange::Remove(NodeId(id.0)),
+            Some(Step::HandOver(id)) if may_hand_over => {
+                self.successor = Some(NodeId(id.0));
+                self.handover_term = term;
+                self.handover_tick = self.ticks;
+                return self.hand_over();
+            }
+            Some(Step::HandOver(_)) | None => return,
+        };
         if self.group.propose_membership(change).is_ok() {
             tracing::debug!(event = "membership_change", group = partition, ?change, "proposed a membership change");
         }
@@ -161,9 +187,18 @@ impl Replication for Raft {
 
     fn report(&self) -> ReplicaReport {
         let ids = |list: &[NodeId]| list.iter().map(|id| ReplicaId(id.0)).collect();
-        let (members, Standing { role, term, commit, applied, .. }) = (self.group.conf_state(), self.group.standing());
-        let (voters, learners, leads) = (ids(&members.voters), ids(&members.learners), role == Role::Leader);
-        ReplicaReport { id: self.id, term, leads, commit, applied, voters, learners, ..ReplicaReport::default() }
+        let members = self.group.conf_state();
+        let Standing { role, term, commit, applied, .. } = self.group.standing();
+        ReplicaReport {
+            id: self.id,
+            term,
+            leads: role == Role::Leader,
+            commit,
+            applied,
+            voters: ids(&members.voters),
+            learners: ids(&members.learners),
+            ..ReplicaReport::default()
+        }
     }
 
     fn base(&self) -> Base {

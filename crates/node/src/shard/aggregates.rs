@@ -7,7 +7,7 @@ use super::{ShardCore, Slot, Token};
 use crate::api::GroupState;
 
 /// Aggregates over all groups. Valid unless `stale` is set.
-pub(super) struct Noted {
+pub(super) struct Aggregates {
     /// The values must be recomputed.
     stale: bool,
     /// The number of waiting readers, and their earliest deadline.
@@ -24,9 +24,9 @@ pub(super) struct Noted {
 }
 
 /// A shard checks for a due checkpoint at every tick, and this many times per checkpoint threshold of bytes written.
-const LOOKS: u64 = 16;
+const CHECKS_PER_THRESHOLD: u64 = 16;
 
-impl Default for Noted {
+impl Default for Aggregates {
     fn default() -> Self {
         Self {
             stale: true,
@@ -40,14 +40,15 @@ impl Default for Noted {
     }
 }
 
-impl Noted {
+impl Aggregates {
     /// Invalidates everything, after an input other than a single group's write or read.
-    pub fn forget(&mut self) {
-        (self.stale, self.checkpoint_due) = (true, true);
+    pub fn invalidate_all(&mut self) {
+        self.stale = true;
+        self.checkpoint_due = true;
     }
 
     /// Invalidates the aggregates after a group's readers or state changed.
-    pub fn changed(&mut self) {
+    pub fn invalidate(&mut self) {
         self.stale = true;
     }
 
@@ -55,8 +56,9 @@ impl Noted {
     pub fn logged(&mut self, segment_first: Option<u64>, bytes: u64, rolled: bool, checkpoint_bytes: u64) {
         self.segment_oldest = self.segment_oldest.or(segment_first);
         self.logged_bytes += bytes;
-        if rolled || self.logged_bytes >= checkpoint_bytes / LOOKS {
-            (self.logged_bytes, self.checkpoint_due) = (0, true);
+        if rolled || self.logged_bytes >= checkpoint_bytes / CHECKS_PER_THRESHOLD {
+            self.logged_bytes = 0;
+            self.checkpoint_due = true;
         }
     }
 
@@ -68,37 +70,42 @@ impl Noted {
 
 impl<T: Token> ShardCore<T> {
     /// Recomputes stale aggregates.
-    pub(super) fn note(&mut self) {
-        if self.noted.stale {
-            let (waiting, deadline) = (self.count_live_reads(), self.find_deadline());
-            let (starting, segment_oldest) = (self.count_starting(), self.find_segment_oldest());
-            self.noted = Noted { stale: false, waiting, deadline, starting, segment_oldest, ..self.noted };
+    pub(super) fn refresh_aggregates(&mut self) {
+        if self.aggregates.stale {
+            self.aggregates = Aggregates {
+                stale: false,
+                waiting: self.count_live_reads(),
+                deadline: self.find_deadline(),
+                starting: self.count_starting(),
+                segment_oldest: self.find_segment_oldest(),
+                ..self.aggregates
+            };
         }
     }
 
     /// Readers that wait.
     #[must_use]
     pub fn live_reads(&self) -> usize {
-        if self.noted.stale { self.count_live_reads() } else { self.noted.waiting }
+        if self.aggregates.stale { self.count_live_reads() } else { self.aggregates.waiting }
     }
 
     /// The monotonic time in milliseconds at which a turn is due even without input.
     #[must_use]
     pub fn deadline(&self) -> Option<u64> {
-        if self.noted.stale { self.find_deadline() } else { self.noted.deadline }
+        if self.aggregates.stale { self.find_deadline() } else { self.aggregates.deadline }
     }
 
     /// Whether every group that can serve does. In a cluster: whether this node is in contact with a majority.
     #[must_use]
     pub fn ready(&self) -> bool {
-        let starting = if self.noted.stale { self.count_starting() } else { self.noted.starting };
+        let starting = if self.aggregates.stale { self.count_starting() } else { self.aggregates.starting };
         let serves = if self.is_member() { self.cluster.ready } else { starting == 0 };
         serves && self.failed.is_none() && !self.is_out_of_service()
     }
 
     /// The oldest segment that holds something that is still needed.
     pub(super) fn segment_oldest(&self) -> Option<u64> {
-        if self.noted.stale { self.find_segment_oldest() } else { self.noted.segment_oldest }
+        if self.aggregates.stale { self.find_segment_oldest() } else { self.aggregates.segment_oldest }
     }
 
     fn count_live_reads(&self) -> usize {
@@ -110,11 +117,13 @@ impl<T: Token> ShardCore<T> {
     }
 
     fn count_starting(&self) -> usize {
-        self.going_on().filter(|group| group.id.0 <= self.groups() && group.state != GroupState::Serving).count()
+        self.running_partitions()
+            .filter(|group| group.id.0 <= self.groups() && group.state != GroupState::Serving)
+            .count()
     }
 
     fn find_segment_oldest(&self) -> Option<u64> {
         // Stopped groups do not count: the WAL sets their segments aside when it needs the space.
-        self.going_on().filter_map(|group| group.checkpoint.segment_oldest()).min()
+        self.running_partitions().filter_map(|group| group.checkpoint.segment_oldest()).min()
     }
 }

@@ -17,7 +17,7 @@ impl<T: Token> ShardCore<T> {
         if self.failed.is_some() {
             return Some(Unavailable::ApplyStopped);
         }
-        if self.log_refuses(bytes, makes_room) || bytes > frame_bytes_max(self.options.wal_segment_bytes) {
+        if self.wal_lacks_space(bytes, makes_room) || bytes > frame_bytes_max(self.options.wal_segment_bytes) {
             return Some(Unavailable::WalDiskPressure);
         }
         (self.uncommitted_bytes + bytes > self.options.uncommitted_bytes_max && self.uncommitted_bytes > 0)
@@ -27,7 +27,7 @@ impl<T: Token> ShardCore<T> {
     /// Makes sends stop while checkpoints and two more WAL segments still fit. Only a checkpoint frees acked messages,
     /// and the WAL's reserve alone is too small to ack a backlog.
     pub(crate) fn set_disk_free(&mut self, free: u64) {
-        let unmoved: u64 = self.going_on().map(|partition| partition.store.unmoved_bytes()).sum();
+        let unmoved: u64 = self.running_partitions().map(|partition| partition.store.unmoved_bytes()).sum();
         // A message is in the WAL and in a data file for a while.
         self.send_room = free.saturating_sub(unmoved + 2 * self.options.wal_segment_bytes) / 2;
         self.reclaim_due = self.send_room < self.options.wal_segment_bytes;
@@ -46,7 +46,7 @@ impl<T: Token> ShardCore<T> {
                 self.pressure(batch.bytes() + 256, false)
             }
             // Acks leave enough for a purge.
-            Request::Settle(_) if self.log_refuses(self.reserve_bytes(true), true) => {
+            Request::Settle(_) if self.wal_lacks_space(self.reserve_bytes(true), true) => {
                 Some(Unavailable::WalDiskPressure)
             }
             _ => self.pressure(1_024, true),
@@ -55,13 +55,13 @@ impl<T: Token> ShardCore<T> {
 
     /// Whether a follower takes more entries. It keeps the last of the log for votes and membership changes.
     pub(super) fn follower_has_room(&self, bytes: u64) -> bool {
-        !self.log_refuses(bytes, bytes < 4_096)
+        !self.wal_lacks_space(bytes, bytes < 4_096)
     }
 
     /// Whether the log has no room for a further write, however small.
     #[must_use]
     pub fn log_full(&self) -> bool {
-        self.log_refuses(0, false)
+        self.wal_lacks_space(0, false)
     }
 
     /// The largest write that fits into the WAL after those in flight, if disk space is the limit.
@@ -73,7 +73,7 @@ impl<T: Token> ShardCore<T> {
 
     /// Whether the WAL may lack space for the writes in flight plus `bytes`. Such a write is rejected before it is
     /// proposed, so the client gets an error instead of a stall.
-    fn log_refuses(&self, bytes: u64, makes_room: bool) -> bool {
+    fn wal_lacks_space(&self, bytes: u64, makes_room: bool) -> bool {
         // Keep two segments free for writes already proposed and for internal records. A delete is small, and may use
         // one of them.
         let segments = if makes_room { 1 } else { 2 };

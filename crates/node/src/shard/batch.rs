@@ -21,7 +21,8 @@ impl<T: Token> ShardCore<T> {
         if self.in_flight.is_none() && self.failed.is_none() && !self.next.frames.is_empty() {
             let batch = std::mem::take(&mut self.next);
             out.push(Output::Append(batch.frames.clone()));
-            (self.in_flight, self.in_flight_since) = (Some(batch), self.ticks);
+            self.in_flight = Some(batch);
+            self.in_flight_since = self.ticks;
         }
     }
 
@@ -42,7 +43,7 @@ impl<T: Token> ShardCore<T> {
                 self.persisted(&batch, &locations);
             }
             Err(AppendError::Full { bytes }) => {
-                self.noted.forget();
+                self.aggregates.invalidate_all();
                 if self.full.is_none() {
                     tracing::warn!(
                         event = "log_full",
@@ -51,7 +52,7 @@ impl<T: Token> ShardCore<T> {
                     );
                 }
                 let since_tick = self.full.map_or(self.ticks, |full| full.since_tick);
-                self.full = Some(Full { since_tick, asked_again: false });
+                self.full = Some(Full { since_tick, resubmitted: false });
             }
             Err(error @ (AppendError::TooLarge { .. } | AppendError::Poisoned(_))) => self.fail(error.to_string(), out),
         }
@@ -59,18 +60,23 @@ impl<T: Token> ShardCore<T> {
 
     pub(super) fn persisted(&mut self, batch: &Pending, locations: &[Location]) {
         let segment = locations.last().map_or(self.segment_newest, |l| l.segment.max(self.segment_newest));
-        let rolled = std::mem::replace(&mut self.segment_newest, segment) != segment;
-        let (first, bytes) =
-            (locations.first().map(|l| l.segment), locations.iter().map(|l| u64::from(l.length)).sum());
-        self.noted.logged(first, bytes, rolled, self.options.checkpoint_bytes);
+        let rolled = segment != self.segment_newest;
+        self.segment_newest = segment;
+        let first = locations.first().map(|location| location.segment);
+        let bytes = locations.iter().map(|location| u64::from(location.length)).sum();
+        self.aggregates.logged(first, bytes, rolled, self.options.checkpoint_bytes);
         let mut rest = locations;
         for (number, handed) in &batch.handed {
             let (own, others) = rest.split_at(handed.frames);
             rest = others;
             let stream = *number < self.groups();
-            own.iter().for_each(|location| self.bulk.logged(location.length.into(), stream));
+            for location in own {
+                self.bulk.logged(location.length.into(), stream);
+            }
             if let Some(partition) = self.running_mut(*number) {
-                own.iter().for_each(|location| partition.checkpoint.logged(*location));
+                for location in own {
+                    partition.checkpoint.logged(*location);
+                }
                 partition.journal.persisted(handed, own);
                 partition.replication.persisted(handed.number);
                 self.dirty.insert(*number);
@@ -85,9 +91,11 @@ impl<T: Token> ShardCore<T> {
         }
         tracing::error!(event = "node_failed", reason, "the node failed and is shutting down");
         self.abandon_all(&Unavailable::ApplyStopped, out);
-        (self.in_flight, self.next, self.uncommitted_bytes) = (None, Pending::default(), 0);
+        self.in_flight = None;
+        self.next = Pending::default();
+        self.uncommitted_bytes = 0;
         self.failed = Some(reason.clone());
-        self.noted.forget();
+        self.aggregates.invalidate_all();
         out.push(Output::Failed(reason));
     }
 
@@ -95,8 +103,9 @@ impl<T: Token> ShardCore<T> {
     /// later batch's.
     pub(super) fn retry(&mut self, out: &mut Vec<Output<T>>) {
         if let (Some(full), Some(batch)) = (&mut self.full, &self.in_flight)
-            && !std::mem::replace(&mut full.asked_again, true)
+            && !full.resubmitted
         {
+            full.resubmitted = true;
             out.push(Output::Append(batch.frames.clone()));
         }
     }
@@ -108,7 +117,11 @@ impl<T: Token> ShardCore<T> {
             return;
         }
         for partition in self.slots.values_mut().filter_map(Slot::running_mut) {
-            out.extend(partition.proposals.values_mut().filter_map(|waiting| waiting.give_up(false)));
+            for waiting in partition.proposals.values_mut() {
+                if let Some(response) = waiting.give_up(false) {
+                    out.push(response);
+                }
+            }
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Which partition makes a checkpoint next, so that none holds the WAL.
+//! Chooses the partition to checkpoint next, so that none pins the WAL.
 
 use super::{Now, Output, ShardCore, Slot, Token};
 use highwater_cluster::version::V3;
@@ -14,7 +14,7 @@ impl<T: Token> ShardCore<T> {
         }
         let reclaim = std::mem::take(&mut self.reclaim_due);
         let (segments_max, bytes_max) = self.bulk.checkpoint_limits(&self.options, self.send_room);
-        let ready = || self.going_on().filter(|g| g.checkpoint.may_begin(now.monotonic));
+        let ready = || self.running_partitions().filter(|g| g.checkpoint.may_begin(now.monotonic));
         let pinning = ready().filter_map(|g| g.checkpoint.segment_oldest().map(|s| (s, g.id))).min();
         let pinning = pinning.filter(|(segment, _)| {
             if self.log_room.is_some() {
@@ -61,8 +61,9 @@ impl<T: Token> ShardCore<T> {
     }
 
     /// Stops a group that can never checkpoint again because of corruption, before it makes the WAL fill up.
-    fn stop_doomed(&mut self, number: u32, out: &mut Vec<Output<T>>) {
-        let (newest, options) = (self.segment_newest, &self.options);
+    fn stop_if_checkpoint_impossible(&mut self, number: u32, out: &mut Vec<Output<T>>) {
+        let newest = self.segment_newest;
+        let options = &self.options;
         let Some(group) = self.running(number) else { return };
         let pinned = group.checkpoint.segment_oldest().map_or(0, |oldest| newest.saturating_sub(oldest));
         let behind = pinned.saturating_mul(options.wal_segment_bytes) > options.wal_bytes_max / 2;
@@ -88,7 +89,7 @@ impl<T: Token> ShardCore<T> {
             }
             service.partition_mut().end_checkpoint(result, now.monotonic, out);
         }
-        self.stop_doomed(number, out);
+        self.stop_if_checkpoint_impossible(number, out);
         self.copy_forward(number);
         self.retry(out);
     }
@@ -97,7 +98,8 @@ impl<T: Token> ShardCore<T> {
     fn copy_forward(&mut self, number: u32) {
         let full = self.log_room.is_some() || self.full.is_some();
         let Some(partition) = self.slots.get_mut(&number).and_then(Slot::running_mut) else { return };
-        let (journal, segment_bytes) = (&mut partition.journal, self.options.wal_segment_bytes);
+        let journal = &mut partition.journal;
+        let segment_bytes = self.options.wal_segment_bytes;
         let bytes: u64 = journal.unapplied().iter().map(|stored| u64::from(stored.location.length)).sum();
         // Far enough back that the copy itself does not call for another.
         let old = |segment: u64| segment + 2 + 2 * bytes / segment_bytes <= self.segment_newest;
@@ -107,7 +109,8 @@ impl<T: Token> ShardCore<T> {
             && journal.unapplied().front().is_some_and(|first| old(first.location.segment))
         {
             let batch = Batch { number: 0, hard_state: None, entries: partition.replication.unapplied() };
-            self.next.handed.push((number, journal.frames(batch, &mut self.next.frames)));
+            let handed = journal.frames(batch, &mut self.next.frames);
+            self.next.handed.push((number, handed));
         }
     }
 }

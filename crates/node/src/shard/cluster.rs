@@ -1,9 +1,9 @@
-//! The shard among other nodes: packets, reports, routes, and each partition's placement.
+//! The shard's part in a cluster: packets, reports, routes, and each partition's placement.
 
 use super::{Now, Output, Packet, Partition, Routes, ShardCore, Slot, Token};
 use crate::replication::Surroundings;
 use crate::runtime::input::Envelope;
-use highwater_cluster::report::NodeReportV3;
+use highwater_cluster::report::{Grants, NodeReportV3};
 use highwater_cluster::{NodeReport, NodeState, Peers, Placement, Spool, Topology, lease, version};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ pub(super) struct Cluster {
     report_due: bool,
     reconcile_due: bool,
     pub leaving: bool,
-    /// When the control replica was last level with its leader.
+    /// When the control replica was last caught up with its leader.
     current_at: Option<u64>,
     /// When some stream group or spool last had a leader.
     led_at: u64,
@@ -57,7 +57,8 @@ impl Cluster {
 
     /// Something changed that other nodes should hear at once.
     pub fn changed(&mut self) {
-        (self.report_due, self.reconcile_due) = (true, true);
+        self.report_due = true;
+        self.reconcile_due = true;
     }
 
     pub fn spool(&self, number: u32) -> Option<&Spool> {
@@ -95,33 +96,52 @@ impl Cluster {
 
     /// Sends each node what was collected for it.
     pub fn flush<T>(&mut self, out: &mut Vec<Output<T>>) {
-        let (report, mut outbox) = (self.report.take(), std::mem::take(&mut self.outbox));
+        let report = self.report.take();
+        let mut outbox = std::mem::take(&mut self.outbox);
         for node in self.addresses.keys() {
-            let (mut report, mut rest) = (report.clone(), outbox.remove(node).unwrap_or_default());
-            while report.is_some() || !rest.is_empty() {
-                let mut bytes = 0;
-                let last = rest.iter().position(|envelope| {
-                    bytes += envelope.message.len();
-                    bytes >= PACKET_BYTES
-                });
-                let later = rest.split_off(last.map_or(rest.len(), |last| last + 1));
-                let messages = std::mem::replace(&mut rest, later);
-                out.push(Output::Send(*node, Packet { process: self.process, report: report.take(), messages }));
+            let mut packet = Packet { process: self.process, report: report.clone(), messages: Vec::new() };
+            let mut bytes = 0;
+            for envelope in outbox.remove(node).unwrap_or_default() {
+                bytes += envelope.message.len();
+                packet.messages.push(envelope);
+                if bytes >= PACKET_BYTES {
+                    out.push(Output::Send(*node, packet));
+                    packet = Packet { process: self.process, report: None, messages: Vec::new() };
+                    bytes = 0;
+                }
+            }
+            if packet.report.is_some() || !packet.messages.is_empty() {
+                out.push(Output::Send(*node, packet));
             }
         }
     }
 
-    /// A running node knows its own address best. The topology may be older than the member file, so only its changes count.
+    /// A running node's own report takes precedence. The topology may be older than the member file, so only its changes count.
     fn learn_addresses(&mut self, topology: &Topology) {
-        let before = &self.routes.topology.nodes;
-        let moved = |id: &u64, address: &str| before.get(id).is_some_and(|node| node.peer_address != address);
-        let listed =
-            topology.members().filter(|(id, node)| !self.addresses.contains_key(id) || moved(id, &node.peer_address));
-        let listed = Vec::from_iter(listed.map(|(id, node)| (id, node.peer_address.clone())));
-        self.addresses
-            .extend(listed.into_iter().chain(self.peers.up().map(|(id, peer)| (id, peer.report.peer_address.clone()))));
+        for (id, node) in topology.members() {
+            let previous = self.routes.topology.nodes.get(&id);
+            let has_moved = previous.is_some_and(|previous| previous.peer_address != node.peer_address);
+            if has_moved || !self.addresses.contains_key(&id) {
+                self.addresses.insert(id, node.peer_address.clone());
+            }
+        }
+        for (id, peer) in self.peers.up() {
+            self.addresses.insert(id, peer.report.peer_address.clone());
+        }
         let removed = |id: &u64| topology.nodes.get(id).is_some_and(|node| node.state == NodeState::Removed);
         self.addresses.retain(|id, _| *id != self.node && !removed(id));
+    }
+
+    /// Whether a partition has a serving leader, and this node's replica, if it has one, knows all that is committed.
+    fn is_caught_up(&self, number: u32) -> bool {
+        let Some(leader) = self.peers.leader(number).filter(|leader| leader.serves) else { return false };
+        self.peers.replica(self.node, number).is_none_or(|own| own.commit >= leader.commit)
+    }
+
+    /// Whether this node has a control replica, and that has applied everything that its leader reports as committed.
+    fn is_control_current(&self, control: u32) -> bool {
+        let has_applied = self.peers.leader(control).is_some_and(|leader| self.routes.control_applied >= leader.commit);
+        has_applied && self.peers.replica(self.node, control).is_some() && self.is_caught_up(control)
     }
 }
 
@@ -163,17 +183,25 @@ impl<T: Token> ShardCore<T> {
     }
 
     pub(super) fn become_member(&mut self, mut addresses: BTreeMap<u64, String>) {
-        (self.cluster.address, self.cluster.addresses) = (addresses.remove(&self.cluster.node), addresses);
-        self.slots.values_mut().filter_map(Slot::running_mut).for_each(|partition| partition.journal.retains = true);
+        self.cluster.address = addresses.remove(&self.cluster.node);
+        self.cluster.addresses = addresses;
+        for partition in self.slots.values_mut().filter_map(Slot::running_mut) {
+            partition.journal.retains = true;
+        }
         self.cluster.changed();
     }
 
     pub(super) fn receive(&mut self, from: u64, packet: Packet, now: Now, out: &mut Vec<Output<T>>) {
-        let (cluster, Packet { process, report, messages }) = (&mut self.cluster, packet);
-        let (was_up, reported) = (cluster.peers.is_up(from), report.is_some());
+        let Packet { process, report, messages } = packet;
+        let cluster = &mut self.cluster;
+        if from == cluster.node || cluster.address.is_none() {
+            return;
+        }
+        let was_up = cluster.peers.is_up(from);
+        let reported = report.is_some();
         let rolled_back = report.as_ref().map(|report| report.rolled_back.clone()).unwrap_or_default();
-        let foreign = from == cluster.node || cluster.address.is_none();
-        if foreign || !cluster.peers.admit(from, process, report.map(|report| *report), now.monotonic) {
+        let admitted = cluster.peers.admit(from, process, report.map(|report| *report), now.monotonic);
+        if !admitted {
             return;
         }
         cluster.reconcile_due |= reported || !was_up;
@@ -207,32 +235,50 @@ impl<T: Token> ShardCore<T> {
     pub(super) fn disconnected(&mut self, node: u64) {
         self.cluster.peers.disconnect(node);
         self.cluster.reconcile_due = true;
-        self.slots
-            .values_mut()
-            .filter_map(Slot::running_mut)
-            .for_each(|partition| partition.replication.unreachable(node));
+        for partition in self.slots.values_mut().filter_map(Slot::running_mut) {
+            partition.replication.unreachable(node);
+        }
     }
 
     /// Acts on what changed in the cluster. Returns whether anything had.
     pub(super) fn reconcile(&mut self, now: Now, out: &mut Vec<Output<T>>) -> bool {
-        if !std::mem::take(&mut self.cluster.reconcile_due) || self.failed.is_some() {
+        let is_due = std::mem::take(&mut self.cluster.reconcile_due);
+        if !is_due || self.failed.is_some() {
             return false;
         }
-        let yielding = self.cluster.leaving || self.vitals.health.impairment.is_some();
+        self.publish_report(now);
+        self.publish_routes(out);
+        let current = self.check_control(now, out);
+        self.reconcile_partitions(current, now, out);
+        self.plan_rebuilds(current, now, out);
         let groups = self.groups();
+        if let Some(Slot::Control(control)) = self.slots.get_mut(&groups) {
+            control.govern(&self.cluster.peers, now, &mut self.uncommitted_bytes);
+            if control.partition.replication.has_ready() {
+                self.dirty.insert(groups);
+            }
+        }
+        true
+    }
+
+    /// Whether this node should give up its leaderships.
+    fn is_yielding(&self) -> bool {
+        self.cluster.leaving || self.vitals.health.impairment.is_some()
+    }
+
+    /// Updates this node's own entry among the peers, and queues the report for the others if it is due.
+    fn publish_report(&mut self, now: Now) {
+        let grants = match self.slots.get(&self.groups()) {
+            Some(Slot::Control(control)) => control.granter.grants.clone(),
+            _ => Grants::default(),
+        };
+        let partitions = self.running_partitions().filter(|partition| partition.leaving.is_none());
         let report = NodeReport {
-            grants: match self.slots.get(&groups) {
-                Some(Slot::Control(control)) => control.granter.grants.clone(),
-                _ => Default::default(),
-            },
+            grants,
             clock: now.monotonic,
             peer_address: self.cluster.address.clone().unwrap_or_default(),
-            yielding,
-            replicas: self
-                .going_on()
-                .filter(|partition| partition.leaving.is_none())
-                .map(|partition| (partition.id.0, partition.report()))
-                .collect(),
+            yielding: self.is_yielding(),
+            replicas: partitions.map(|partition| (partition.id.0, partition.report())).collect(),
             rolled_back: self.cluster.peers.rolled_back(),
             v3: NodeReportV3 {
                 version: version::NEWEST,
@@ -241,40 +287,39 @@ impl<T: Token> ShardCore<T> {
             },
         };
         let cluster = &mut self.cluster;
-        if std::mem::take(&mut cluster.report_due) && !cluster.addresses.is_empty() {
+        if cluster.report_due && !cluster.addresses.is_empty() {
             cluster.report = Some(Box::new(report.clone()));
         }
+        cluster.report_due = false;
         cluster.peers.admit(cluster.node, cluster.process, Some(report), now.monotonic);
-        self.publish_routes(out);
-        let current = self.check_control(now, out);
+    }
+
+    /// Gives each replica the cluster's state. `current` says whether the topology can be relied on.
+    fn reconcile_partitions(&mut self, current: bool, now: Now, out: &mut Vec<Output<T>>) {
+        let groups = self.groups();
+        let yielding = self.is_yielding();
         let process = self.cluster.process;
         let lease_end = lease::lease_end(&self.cluster.peers, process, self.cluster.routes.control_applied);
-        for number in Vec::from_iter(self.going_on().map(|partition| partition.id.0)) {
+        for number in Vec::from_iter(self.running_partitions().map(|partition| partition.id.0)) {
             self.release(number, out);
             // An old topology must not undo a newer placement.
             let placement = if current { self.placement(number) } else { Placement::default() };
             let Some(partition) = self.slots.get_mut(&number).and_then(Slot::running_mut) else { continue };
-            let (peers, now) = (&self.cluster.peers, now.monotonic);
-            let spool = self.cluster.spool(number.saturating_sub(groups));
+            let spool_number = number.saturating_sub(groups);
             partition.replication.reconcile(&Surroundings {
-                spool,
+                spool: self.cluster.spool(spool_number),
                 process,
                 lease_end,
                 partition: number,
                 placement: &placement,
-                peers,
+                peers: &self.cluster.peers,
                 yielding,
-                now,
+                now: now.monotonic,
             });
-            let due = partition.replication.has_ready() || partition.replication.current_term() != partition.serving;
-            self.dirty.extend(due.then_some(number));
+            if partition.replication.has_ready() || partition.replication.current_term() != partition.serving {
+                self.dirty.insert(number);
+            }
         }
-        self.plan_rebuilds(current, now, out);
-        if let Some(Slot::Control(control)) = self.slots.get_mut(&groups) {
-            control.govern(&self.cluster.peers, now, &mut self.uncommitted_bytes);
-            self.dirty.extend(control.partition.replication.has_ready().then_some(groups));
-        }
-        true
     }
 
     fn publish_routes(&mut self, out: &mut Vec<Output<T>>) {
@@ -290,7 +335,8 @@ impl<T: Token> ShardCore<T> {
         let peers = &self.cluster.peers;
         let served = peers.up().flat_map(|(_, peer)| &peer.report.replicas).filter(|(_, replica)| replica.serves);
         let leaders = served.filter_map(|(number, _)| Some((*number, peers.leader(*number)?.id.node()))).collect();
-        let (up, addresses) = (peers.up().map(|(id, _)| id).collect(), self.cluster.addresses.clone());
+        let up = peers.up().map(|(id, _)| id).collect();
+        let addresses = self.cluster.addresses.clone();
         let routes = Routes { topology, control_applied, leaders, up, addresses };
         if routes != *self.cluster.routes {
             self.cluster.routes = Arc::new(routes);
@@ -298,26 +344,19 @@ impl<T: Token> ShardCore<T> {
         }
     }
 
-    /// Updates readiness and the published keys. Returns whether the control replica is level with its leader.
+    /// Updates readiness and the published keys. Returns whether the control replica is caught up with its leader.
     fn check_control(&mut self, now: Now, out: &mut Vec<Output<T>>) -> bool {
-        let (groups, cluster) = (self.groups(), &self.cluster);
-        let level = |number: u32| {
-            let leader = cluster.peers.leader(number).filter(|leader| leader.serves)?;
-            Some(cluster.peers.replica(cluster.node, number).map(|own| own.commit >= leader.commit))
-        };
-        let applied =
-            cluster.peers.leader(groups).is_some_and(|leader| cluster.routes.control_applied >= leader.commit);
-        let current = level(groups) == Some(Some(true)) && applied;
+        let groups = self.groups();
+        let current = self.cluster.is_control_current(groups);
         if !self.is_member() {
             return current;
         }
-        let started = cluster.ready
-            || self.ticks > START_TICKS
-            || (0..groups).all(|number| level(number).is_some_and(|own| own != Some(false)));
         let cluster = &mut self.cluster;
+        let started = cluster.ready || self.ticks > START_TICKS || (0..groups).all(|group| cluster.is_caught_up(group));
         if current {
             cluster.current_at = Some(now.monotonic);
-        } else if cluster.current_at.take_if(|at| now.monotonic > *at + STALE_KEYS_MS_MAX).is_some() {
+        } else if cluster.current_at.is_some_and(|at| now.monotonic > at + STALE_KEYS_MS_MAX) {
+            cluster.current_at = None;
             tracing::warn!(
                 event = "keys_stale",
                 "no contact with the control group for 60 s: this node serves only its status and metrics until a majority is reachable"
@@ -335,7 +374,7 @@ impl<T: Token> ShardCore<T> {
         current
     }
 
-    /// Releases the WAL as far as every replica has come. At most half of it is kept for lagging ones.
+    /// Releases the WAL as far as every replica has applied it. At most half of it is kept for lagging ones.
     fn release(&mut self, number: u32, out: &mut Vec<Output<T>>) {
         let applied = |node| self.cluster.peers.last_known(node, number).map_or(0, |replica| replica.applied);
         let through = self.placement(number).nodes().map(applied).min().unwrap_or(0);
@@ -344,7 +383,9 @@ impl<T: Token> ShardCore<T> {
         let segment_min = (self.segment_newest + 1).saturating_sub(segments);
         if let Some(partition) = self.running_mut(number).filter(|partition| partition.journal.retains) {
             partition.journal.trim(through, segment_min);
-            out.extend(partition.journal.take_release().map(|needed| Output::Release(partition.owner, needed)));
+            if let Some(first_needed) = partition.journal.take_release() {
+                out.push(Output::Release(partition.owner, first_needed));
+            }
         }
     }
 }

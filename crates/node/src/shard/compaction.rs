@@ -47,8 +47,9 @@ impl<T: Token> ShardCore<T> {
         if self.options.compaction_bytes_per_second == 0 || now.monotonic < self.compaction.not_before {
             return None;
         }
-        let due =
-            self.going_on().filter(|group| group.checkpoint.may_begin(now.monotonic) && group.store.compaction_due());
+        let due = self
+            .running_partitions()
+            .filter(|group| group.checkpoint.may_begin(now.monotonic) && group.store.compaction_due());
         due.max_by_key(|group| group.store.status().dead_bytes).map(|group| group.id)
     }
 }

@@ -16,7 +16,9 @@ const DIVERGED: &str = "its history differs from its group's, so it must not vot
 impl<T: Token> ShardCore<T> {
     /// Checks every replica against a node's latest report.
     pub(super) fn compare_histories(&mut self, node: u64) {
-        let (groups, peers, mut outvoted) = (self.groups(), &self.cluster.peers, Vec::new());
+        let groups = self.groups();
+        let peers = &self.cluster.peers;
+        let mut outvoted = Vec::new();
         for partition in self.slots.values_mut().filter_map(Slot::running_mut) {
             let number = partition.id.0;
             let Some(other) = peers.replica(node, number).filter(|_| partition.leaving.is_none()) else { continue };
@@ -43,7 +45,8 @@ impl<T: Token> ShardCore<T> {
 
     /// Whether installing this snapshot would drop applied entries, although no election accepted that.
     pub(super) fn snapshot_drops_writes(&self, partition: &Partition<T>, snapshot: &Meta) -> bool {
-        let (own, last) = (&partition.journal.history, partition.journal.history.last());
+        let own = &partition.journal.history;
+        let last = own.last();
         let spool = self.cluster.spool(partition.id.0.saturating_sub(self.groups()));
         let expected = partition.replication.holds_lost_writes()
             || spool.is_some_and(|spool| spool.was_inherited(last.term, last.index));
@@ -95,7 +98,8 @@ impl<T: Token> ShardCore<T> {
             }
             return;
         }
-        let (reason, keep_as) = (leaving.reason, leaving.keep_as.clone());
+        let reason = leaving.reason;
+        let keep_as = leaving.keep_as.clone();
         if let Some(pin) = partition.store.pin().filter(|_| !partition.has_unsaved_tail()) {
             let keep = keep_as.map_or(Keep::Nothing, |name| Keep::Checkpoint(Arc::new(pin), name));
             self.close_for(number, Task::Retire { keep }, GroupState::Damaged(reason.to_owned()), out);

@@ -80,7 +80,8 @@ impl<T: Token> ShardCore<T> {
     pub(super) fn check_health(&mut self, now: Now, out: &mut Vec<Output<T>>) {
         self.log_clock();
         self.record_jump(now, out);
-        let (node, peers) = (self.cluster.node, &self.cluster.peers);
+        let node = self.cluster.node;
+        let peers = &self.cluster.peers;
         let symptoms = Symptoms {
             node,
             peers,
@@ -109,9 +110,10 @@ impl<T: Token> ShardCore<T> {
     fn log_clock(&mut self) {
         let skew_ms = self.vitals.clock.skew_ms();
         let wrong = skew_ms.unsigned_abs() > SKEW_MS_MAX;
-        if std::mem::replace(&mut self.vitals.clock_wrong, wrong) == wrong {
+        if wrong == self.vitals.clock_wrong {
             return;
         }
+        self.vitals.clock_wrong = wrong;
         if !wrong {
             tracing::info!(event = "clock_agrees", "the system clock agrees with the server's time again");
         } else if self.vitals.clock.state() == ClockState::Jumped {

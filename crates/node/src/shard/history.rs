@@ -22,8 +22,8 @@ impl<T: Token> ShardCore<T> {
                 self.mark = None;
                 out.push(Output::HistoryRecorded);
             }
-            Some(group) if !self.mark_stays => {
-                self.mark_stays = true;
+            Some(group) if !self.marker_kept_logged => {
+                self.marker_kept_logged = true;
                 tracing::warn!(
                     group,
                     nonce,

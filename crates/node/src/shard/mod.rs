@@ -37,7 +37,7 @@ use crate::runtime::replay::Opener;
 use crate::runtime::service::{Context, Pending};
 use crate::services::Slot;
 use crate::services::streams::Question;
-use aggregates::Noted;
+use aggregates::Aggregates;
 use highwater_base::limits;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -66,8 +66,8 @@ pub struct ShardOptions {
 #[derive(Clone, Copy)]
 struct Full {
     since_tick: u64,
-    /// The batch was resubmitted, and the result is pending.
-    asked_again: bool,
+    /// The batch was submitted again, and the result is pending.
+    resubmitted: bool,
 }
 
 /// All groups of a node. `T` is the reply handle.
@@ -88,7 +88,7 @@ pub struct ShardCore<T> {
     /// The batch being written. Only one is in flight, so that a full WAL cannot leave a gap before a later, durable
     /// batch.
     in_flight: Option<Pending>,
-    /// The tick at which that batch was handed over.
+    /// The tick at which that batch was submitted.
     in_flight_since: u64,
     /// Set if the batch in flight found no space. It is resubmitted whenever space may have been freed.
     full: Option<Full>,
@@ -97,14 +97,14 @@ pub struct ShardCore<T> {
     /// Bytes that queues may store until the disk's free space is measured again. Checkpoints are delayed only
     /// while it is large.
     send_room: u64,
-    /// The disk is nearly full, so a spool should give back the space of its settled messages.
+    /// The disk is nearly full, so a spool should reclaim the space of its settled messages.
     reclaim_due: bool,
     segment_newest: u64,
     checkpoint_running: Option<u32>,
     compaction: compaction::Pace,
     bulk: bulk::Bulk,
     uncommitted_bytes: u64,
-    noted: Noted,
+    aggregates: Aggregates,
     ticks: u64,
     /// Something came since the last turn that should not wait for the batch in flight.
     turn_due: bool,
@@ -112,7 +112,7 @@ pub struct ShardCore<T> {
     /// The restore marker, until every group has recorded its new history.
     mark: Option<Mark>,
     /// Whether it was logged that the marker cannot be removed.
-    mark_stays: bool,
+    marker_kept_logged: bool,
     /// Whether any group's availability may have changed since the last check.
     refusals_changed: bool,
 }
@@ -122,7 +122,9 @@ impl<T: Token> ShardCore<T> {
     pub fn start(&mut self, now: Now, out: &mut Vec<Output<T>>) {
         self.start_clock(now);
         for (number, slot) in &self.slots {
-            out.extend(slot.running().is_none().then(|| Output::Abandon(owner(*number, self.groups()))));
+            if slot.running().is_none() {
+                out.push(Output::Abandon(owner(*number, self.groups())));
+            }
             self.dirty.insert(*number);
         }
         self.turn(now, out);
@@ -139,7 +141,7 @@ impl<T: Token> ShardCore<T> {
             input,
             Input::Checkpointed { .. } | Input::Pin { .. } | Input::Export { .. } | Input::Failed(_) | Input::Tick
         ) {
-            self.noted.forget();
+            self.aggregates.invalidate_all();
         }
         match input {
             Input::Write { token, proposal } => self.propose(token, proposal, now, out),
@@ -158,7 +160,7 @@ impl<T: Token> ShardCore<T> {
             Input::Export { token, group } => self.want_export(token, group.0, out),
             Input::LogRoom(room) => {
                 if room.is_some() {
-                    self.noted.forget();
+                    self.aggregates.invalidate_all();
                 }
                 self.log_room = room;
             }
@@ -190,7 +192,7 @@ impl<T: Token> ShardCore<T> {
         }
         let now = self.cluster_time(system);
         self.turn_due = false;
-        self.note();
+        self.refresh_aggregates();
         if self.deadline().is_some_and(|deadline| deadline <= now.monotonic) {
             let due = |slot: &Slot<T>| {
                 slot.service().and_then(|service| service.waiting().1).is_some_and(|at| at <= now.monotonic)
@@ -203,10 +205,10 @@ impl<T: Token> ShardCore<T> {
         }
         self.settle_history(out);
         self.submit(out);
-        if self.noted.take_checkpoint_due() {
+        if self.aggregates.take_checkpoint_due() {
             self.begin_checkpoint(now, out);
         }
-        self.note();
+        self.refresh_aggregates();
     }
 
     /// Whether the next turn can wait for the batch in flight. It can if only writes have arrived, since they form the
@@ -217,7 +219,7 @@ impl<T: Token> ShardCore<T> {
     }
 
     fn turn_groups(&mut self, now: Now, out: &mut Vec<Output<T>>) {
-        self.note();
+        self.refresh_aggregates();
         let mut waiters_left = self.options.live_reads_max.saturating_sub(self.live_reads());
         while self.failed.is_none()
             && let Some(number) = self.dirty.pop_first()
@@ -235,38 +237,54 @@ impl<T: Token> ShardCore<T> {
         waiters_left: &mut usize,
         out: &mut Vec<Output<T>>,
     ) -> Result<(), String> {
-        let ([may_write, may_free], control) = (self.own_writes_allowed(), number == self.groups());
+        let may_write = self.may_write_own_record();
+        let may_free = self.may_free_space();
+        let control = number == self.groups();
         let service = self.slots.get_mut(&number).and_then(Slot::service_mut);
         let Some(service) = service.filter(|service| service.partition().goes_on()) else { return Ok(()) };
         let applied = |partition: &Partition<T>| control.then(|| partition.replication.standing().applied);
-        let (waiting, applied_before, outputs) = (service.waiting(), applied(service.partition()), out.len());
-        let (uncommitted, may_expire) = (&mut self.uncommitted_bytes, self.vitals.clock.may_expire());
+        let waiting = service.waiting();
+        let applied_before = applied(service.partition());
+        let outputs = out.len();
+        let uncommitted = &mut self.uncommitted_bytes;
+        let may_expire = self.vitals.clock.may_expire();
         let mut cx = Context { now, uncommitted, waiters_left, may_write, may_free, may_expire, out };
         let changed = service.turn(&mut self.next, &mut cx)?;
         if changed || waiting != service.waiting() {
-            self.noted.changed();
+            self.aggregates.invalidate();
         }
         self.refusals_changed |= changed;
-        self.loading.extend(out[outputs..].iter().any(|output| matches!(output, Output::Load(..))).then_some(number));
+        if out[outputs..].iter().any(|output| matches!(output, Output::Load(..))) {
+            self.loading.insert(number);
+        }
         let partition = service.partition_mut();
         if changed || applied(partition) != applied_before {
             self.cluster.changed();
         }
         self.cluster.collect(partition);
-        self.dirty.extend(partition.replication.has_ready().then_some(number));
+        if partition.replication.has_ready() {
+            self.dirty.insert(number);
+        }
         Ok(())
     }
 
-    /// Whether services may propose small records, and small records that free space.
-    fn own_writes_allowed(&self) -> [bool; 2] {
-        [false, true].map(|frees| self.pressure(OWN_BYTES_MAX, frees).is_none())
+    /// Whether a service may propose a small record by itself.
+    fn may_write_own_record(&self) -> bool {
+        self.pressure(OWN_BYTES_MAX, false).is_none()
+    }
+
+    /// The same for a record that frees space.
+    fn may_free_space(&self) -> bool {
+        self.pressure(OWN_BYTES_MAX, true).is_none()
     }
 
     fn tick(&mut self, now: Now, out: &mut Vec<Output<T>>) {
         self.ticks += 1;
         self.bulk.tick();
-        let [may_write, may_free] = self.own_writes_allowed();
-        let (uncommitted, may_expire) = (&mut self.uncommitted_bytes, self.vitals.clock.may_expire());
+        let may_write = self.may_write_own_record();
+        let may_free = self.may_free_space();
+        let may_expire = self.vitals.clock.may_expire();
+        let uncommitted = &mut self.uncommitted_bytes;
         let mut cx = Context { now, uncommitted, waiters_left: &mut 0, may_write, may_free, may_expire, out };
         for service in
             self.slots.values_mut().filter_map(Slot::service_mut).filter(|service| service.partition().goes_on())
@@ -274,7 +292,9 @@ impl<T: Token> ShardCore<T> {
             let due = service.tick(self.ticks, &mut cx);
             let partition = service.partition_mut();
             partition.replication.tick();
-            self.dirty.extend((due || partition.replication.has_ready()).then_some(partition.id.0));
+            if due || partition.replication.has_ready() {
+                self.dirty.insert(partition.id.0);
+            }
         }
         self.cluster.tick(self.ticks, now);
         self.check_health(now, out);
@@ -290,7 +310,7 @@ impl<T: Token> ShardCore<T> {
         }
         self.refusals_changed = true;
         self.cluster.changed();
-        self.noted.forget();
+        self.aggregates.invalidate_all();
     }
 
     fn abandon_all(&mut self, why: &Unavailable, out: &mut Vec<Output<T>>) {
@@ -316,7 +336,7 @@ impl<T: Token> ShardCore<T> {
         self.slots.get_mut(&number)?.running_mut()
     }
 
-    fn going_on(&self) -> impl Iterator<Item = &Partition<T>> {
+    fn running_partitions(&self) -> impl Iterator<Item = &Partition<T>> {
         self.slots.values().filter_map(Slot::running)
     }
 

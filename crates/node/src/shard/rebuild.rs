@@ -23,20 +23,38 @@ const FETCHES_MAX: usize = 2;
 /// Milliseconds for which corruption is reported before a rebuild, so that two corrupt replicas take turns.
 const CORRUPT_MS_MIN: u64 = 2_000;
 
+/// The first and the longest pause before a task is repeated.
+const PAUSE_MS_MIN: u64 = 500;
+const PAUSE_MS_MAX: u64 = 30_000;
+
 pub(super) struct Rebuilds {
     /// Each partition's next task, which waits until nothing uses its old files.
     queued: BTreeMap<u32, Task>,
     running: BTreeMap<u32, Task>,
-    /// After a failure: when to try again, and how long the pause was.
-    backoff: BTreeMap<u32, (u64, u64)>,
+    backoff: BTreeMap<u32, Backoff>,
     generation: u64,
     random: SplitMix,
 }
 
+/// The pause after a failed task.
+struct Backoff {
+    until: u64,
+    pause_ms: u64,
+}
+
 impl Rebuilds {
     pub fn new(generation: u64, seed: u64) -> Self {
-        let (queued, running, backoff) = Default::default();
-        Self { queued, running, backoff, generation, random: SplitMix::new(seed) }
+        Self {
+            queued: BTreeMap::new(),
+            running: BTreeMap::new(),
+            backoff: BTreeMap::new(),
+            generation,
+            random: SplitMix::new(seed),
+        }
+    }
+
+    fn pause(&mut self, number: u32, pause_ms: u64, now: Now) {
+        self.backoff.insert(number, Backoff { until: now.monotonic + pause_ms, pause_ms });
     }
 }
 
@@ -77,7 +95,7 @@ impl<T: Token> ShardCore<T> {
         let spools = self.cluster.routes.topology.spools.active().map(|(spool, _)| self.groups() + spool);
         let numbers: BTreeSet<u32> = (0..=self.groups()).chain(spools).chain(self.slots.keys().copied()).collect();
         for number in numbers {
-            let paused = self.rebuilds.backoff.get(&number).is_some_and(|(until, _)| now.monotonic < *until);
+            let paused = self.rebuilds.backoff.get(&number).is_some_and(|backoff| now.monotonic < backoff.until);
             if paused || self.rebuilds.running.contains_key(&number) {
                 continue;
             }
@@ -90,7 +108,8 @@ impl<T: Token> ShardCore<T> {
                 || self.loading.contains(&number)
                 || handed.any(|(of, _)| *of == number);
             if !in_use || !matches!(task, Task::Install { .. } | Task::Remove { .. }) {
-                self.rebuilds.running.extend(self.rebuilds.queued.remove_entry(&number));
+                self.rebuilds.queued.remove(&number);
+                self.rebuilds.running.insert(number, task.clone());
                 out.push(Output::Job(Job { opener: Arc::clone(&self.opener), number, task }));
             }
         }
@@ -104,7 +123,8 @@ impl<T: Token> ShardCore<T> {
             return;
         }
         let node = self.cluster.node;
-        let (spool, spools) = (number.saturating_sub(self.groups()), &self.cluster.routes.topology.spools);
+        let spool = number.saturating_sub(self.groups());
+        let spools = &self.cluster.routes.topology.spools;
         match self.cluster.spool(spool).filter(|_| current) {
             Some(spool) if spool.copies.is_empty() && spool.nodes.contains(&node) && self.running(number).is_none() => {
                 return self.create_copy(number, out);
@@ -144,7 +164,8 @@ impl<T: Token> ShardCore<T> {
         let node = self.cluster.node;
         let id = if self.is_member() { ReplicaId::new(node, self.rebuilds.random.next_u64()) } else { ReplicaId(node) };
         self.rebuilds.generation += 1;
-        let (generation, meta) = (self.rebuilds.generation, Box::new(Meta::new(Base::bootstrap(NodeId(id.0)), id)));
+        let generation = self.rebuilds.generation;
+        let meta = Box::new(Meta::new(Base::bootstrap(NodeId(id.0)), id));
         let keep = self.closed_copy(number);
         self.close_for(number, Task::Install { generation, meta, keep }, GroupState::Starting, out);
     }
@@ -159,12 +180,13 @@ impl<T: Token> ShardCore<T> {
 
     /// The name under which a diverged copy is kept: its spool, its last epoch, and the LSNs that the spool lacks.
     fn divergent_name(&self, partition: &Partition<T>) -> String {
-        let (Base { term, index, .. }, spool) =
-            (partition.replication.base(), self.cluster.spool(partition.id.0 - self.groups()));
+        let Base { term, index, .. } = partition.replication.base();
+        let spool = self.cluster.spool(partition.id.0 - self.groups());
         let later = spool.iter().flat_map(|spool| &spool.history).filter(|past| past.epoch > term);
         let common = later.map(|past| past.lsn).min().filter(|lsn| *lsn < index).unwrap_or(0);
         let name = format!("{}-epoch-{term}-lsn-{}-{index}", partition.owner, common + 1);
-        let (spool, entries) = (spool.map(|spool| &spool.name), index - common);
+        let spool = spool.map(|spool| &spool.name);
+        let entries = index - common;
         tracing::warn!(
             event = "divergent_tail",
             spool,
@@ -176,7 +198,9 @@ impl<T: Token> ShardCore<T> {
 
     /// Whether a corrupt replica can give up its ID without costing the group its majority.
     fn may_repair(&self, partition: &Partition<T>, now: Now) -> bool {
-        let (peers, number, own) = (&self.cluster.peers, partition.id.0, partition.replica);
+        let peers = &self.cluster.peers;
+        let number = partition.id.0;
+        let own = partition.replica;
         let stays = |id: &ReplicaId| peers.live(*id, number).is_some_and(|other| !other.corrupt || *id >= own);
         partition.corrupt_since.is_some_and(|since| now.monotonic >= since + CORRUPT_MS_MIN)
             && peers.leader(number).is_some_and(|leader| {
@@ -187,10 +211,11 @@ impl<T: Token> ShardCore<T> {
 
     pub(super) fn job_done(&mut self, JobDone { number, result }: JobDone, now: Now, out: &mut Vec<Output<T>>) {
         let Some(task) = self.rebuilds.running.remove(&number) else { return };
-        let (id, owner, backoff) =
-            (GroupId(number), self.opener.stores.owner(number), self.rebuilds.backoff.remove(&number));
+        let id = GroupId(number);
+        let owner = self.opener.stores.owner(number);
+        let backoff = self.rebuilds.backoff.remove(&number);
         self.cluster.changed();
-        self.noted.forget();
+        self.aggregates.invalidate_all();
         match (task, result) {
             (Task::Fetch { generation, .. }, Ok(Outcome::Fetched(meta))) => {
                 self.fetched(number, generation, *meta, now, out)
@@ -203,12 +228,14 @@ impl<T: Token> ShardCore<T> {
                 self.slots.insert(number, slot.unwrap_or_else(|reason| Slot::Down(GroupState::Damaged(reason))));
                 self.dirty.insert(number);
             }
-            (Task::Remove { .. }, Ok(_)) => drop(self.slots.remove(&number)),
+            (Task::Remove { .. }, Ok(_)) => {
+                self.slots.remove(&number);
+            }
             (_, Ok(_)) => {}
             (task, Err(error)) => {
                 tracing::warn!(event = "replica_rebuild_failed", group = %owner, %error, "cannot rebuild or remove a replica; retrying");
-                let pause_ms = backoff.map_or(500, |(_, pause_ms)| (pause_ms * 2).min(30_000));
-                self.rebuilds.backoff.insert(number, (now.monotonic + pause_ms, pause_ms));
+                let pause_ms = backoff.map_or(PAUSE_MS_MIN, |last| (last.pause_ms * 2).min(PAUSE_MS_MAX));
+                self.rebuilds.pause(number, pause_ms, now);
                 if !matches!(task, Task::Fetch { .. }) {
                     self.rebuilds.queued.entry(number).or_insert(task);
                 }
@@ -232,20 +259,24 @@ impl<T: Token> ShardCore<T> {
         let diverged = self.running(number).filter(|partition| partition.replication.holds_lost_writes());
         let pin =
             diverged.filter(|partition| !partition.has_unsaved_tail()).and_then(|partition| partition.store.pin());
-        let (saved, mut keep) = (diverged.is_none() || pin.is_some(), self.closed_copy(number));
+        let saved = diverged.is_none() || pin.is_some();
+        let mut keep = self.closed_copy(number);
         let mut state = HardState { term: meta.base.term, vote: 0, commit: meta.base.index };
         match self.running(number) {
             Some(partition) if saved && partition.replication.accepts_snapshot(&meta.base) => {
                 keep = pin.map_or(Keep::Nothing, |pin| Keep::Checkpoint(Arc::new(pin), self.divergent_name(partition)));
                 let own = partition.replication.base().hard_state;
                 if own.term >= state.term {
-                    (state.term, state.vote) = (own.term, own.vote);
+                    state.term = own.term;
+                    state.vote = own.vote;
                 }
-                (meta.replica, meta.position) = (partition.replica, partition.journal.next);
+                meta.replica = partition.replica;
+                meta.position = partition.journal.next;
             }
             Some(partition) if !self.may_repair(partition, now) => {
-                self.rebuilds.backoff.insert(number, (now.monotonic + 500, 500));
-                return drop(self.rebuilds.queued.insert(number, Task::Discard));
+                self.rebuilds.pause(number, PAUSE_MS_MIN, now);
+                self.rebuilds.queued.insert(number, Task::Discard);
+                return;
             }
             _ => meta.replica = ReplicaId::new(self.cluster.node, self.rebuilds.random.next_u64()),
         }

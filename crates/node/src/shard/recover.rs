@@ -172,12 +172,12 @@ impl<T> ShardCore<T> {
             checkpoint_running: None,
             compaction: Default::default(),
             uncommitted_bytes: 0,
-            noted: super::aggregates::Noted::default(),
+            aggregates: super::aggregates::Aggregates::default(),
             ticks: 0,
             turn_due: false,
             failed: None,
             mark: recovery.mark,
-            mark_stays: false,
+            marker_kept_logged: false,
             refusals_changed: true,
         };
         (core, readers)

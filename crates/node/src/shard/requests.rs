@@ -1,4 +1,4 @@
-//! Takes each request to the service of its partition.
+//! Routes each request to the service of its partition.
 
 use super::{Answer, Now, Output, Place, Proposal, ShardCore, Slot, Token};
 use crate::api::GroupState;
@@ -15,7 +15,7 @@ impl<T: Token> ShardCore<T> {
     pub(super) fn refusal(&self, number: u32) -> Option<Unavailable> {
         let partition = self.running(number).filter(|_| self.failed.is_none());
         let refusal = partition.map_or(Some(Unavailable::ApplyStopped), |partition| partition.refusal());
-        // Whatever is wrong here, another replica can take over.
+        // In a cluster, another replica can take over.
         refusal.map(|why| if self.is_member() { Unavailable::NoLeader { group: number } } else { why })
     }
 
@@ -25,7 +25,7 @@ impl<T: Token> ShardCore<T> {
         (0..self.groups()).map(|number| self.refusal(number)).collect()
     }
 
-    /// Whether [`Self::refusals`] may have changed since this was last asked.
+    /// Whether [`Self::refusals`] may have changed since the last call.
     pub fn take_refusals_changed(&mut self) -> bool {
         std::mem::take(&mut self.refusals_changed)
     }
@@ -50,7 +50,8 @@ impl<T: Token> ShardCore<T> {
     }
 
     pub(super) fn propose(&mut self, token: T, mut proposal: Proposal, now: Now, out: &mut Vec<Output<T>>) {
-        let (number, member) = (proposal.partition(self.groups()), self.is_member());
+        let number = proposal.partition(self.groups());
+        let member = self.is_member();
         let refusal = self.pressure(proposal.record.len() as u64, proposal.makes_room).or_else(|| self.refusal(number));
         let mut caller = Some((token, proposal.failure()));
         if refusal.is_none()
@@ -63,8 +64,9 @@ impl<T: Token> ShardCore<T> {
                     streams.stamp(&mut proposal.record, now);
                 }
             }
-            slot.running_mut()
-                .map(|partition| partition.propose(proposal.record, &mut caller, &mut self.uncommitted_bytes));
+            if let Some(partition) = slot.running_mut() {
+                partition.propose(proposal.record, &mut caller, &mut self.uncommitted_bytes);
+            }
             self.dirty.insert(number);
         }
         if let Some((token, failure)) = caller {
@@ -78,7 +80,9 @@ impl<T: Token> ShardCore<T> {
         match self.streams(number) {
             Ok(streams) => {
                 let due = streams.query(asked, now, out);
-                self.dirty.extend(due.then_some(number));
+                if due {
+                    self.dirty.insert(number);
+                }
             }
             Err(why) => out.push(asked.refuse(why)),
         }
@@ -93,29 +97,19 @@ impl<T: Token> ShardCore<T> {
         now: Now,
         out: &mut Vec<Output<T>>,
     ) {
-        self.note();
-        let (number, waiters_left) =
-            (self.groups() + spool, &mut self.options.live_reads_max.saturating_sub(self.live_reads()));
+        self.refresh_aggregates();
+        let number = self.groups() + spool;
+        let waiters_left = &mut self.options.live_reads_max.saturating_sub(self.live_reads());
         let pressure = self.queue_pressure(&request);
         let why = match (self.refusal(number).or(pressure), self.slots.get_mut(&number)) {
             (None, Some(Slot::Queues(queues))) => {
-                let (uncommitted, waiting) = (&mut self.uncommitted_bytes, queues.waiting());
-                queues.request(
-                    token,
-                    queue,
-                    request,
-                    &mut Context {
-                        now,
-                        uncommitted,
-                        waiters_left,
-                        may_write: true,
-                        may_free: true,
-                        may_expire: false,
-                        out,
-                    },
-                );
+                let waiting = queues.waiting();
+                let uncommitted = &mut self.uncommitted_bytes;
+                let mut cx =
+                    Context { now, uncommitted, waiters_left, may_write: true, may_free: true, may_expire: false, out };
+                queues.request(token, queue, request, &mut cx);
                 if queues.waiting() != waiting {
-                    self.noted.changed();
+                    self.aggregates.invalidate();
                 }
                 self.dirty.insert(number);
                 return;

@@ -21,7 +21,7 @@ impl<T: Token> ShardCore<T> {
     /// Whether no write is in flight that a shutdown should wait for.
     #[must_use]
     pub fn idle(&self) -> bool {
-        self.in_flight.is_none() && self.going_on().all(|group| group.proposals.is_empty())
+        self.in_flight.is_none() && self.running_partitions().all(|group| group.proposals.is_empty())
     }
 
     /// The stream groups on this node, for the status page.

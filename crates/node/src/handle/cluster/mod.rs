@@ -95,7 +95,9 @@ impl Handle {
     /// # Errors
     /// [`ClusterError`]. Until another node joins, repeating the call corrects the addresses.
     pub async fn init_cluster(&self, node: NodeInfo, listen: Option<String>) -> Result<(), ClusterError> {
-        let (shared, id, node) = (&self.shared, self.identity().node_id, NodeInfo { witness: false, ..node });
+        let shared = &self.shared;
+        let id = self.identity().node_id;
+        let node = NodeInfo { witness: false, ..node };
         let mut runtime = shared.peer_runtime.lock().await;
         if self.is_member() {
             let topology = Arc::clone(&self.routes().topology);
@@ -138,15 +140,19 @@ impl Handle {
     /// [`ClusterError`].
     pub async fn invite(&self, node: NodeInfo, replaces: Option<u64>) -> Result<Invitation, ClusterError> {
         let secret = self.shared.network.get().ok_or(Rejection::NotInitialized)?.member().secret;
-        let (routes, listen) = (self.routes(), node.peer_address.clone());
+        let routes = self.routes();
+        let listen = node.peer_address.clone();
         let known = routes.topology.members().find(|(_, known)| known.peer_address == listen).map(|(id, _)| id);
         if let Some(id) = replaces.or(known).filter(|id| routes.up.contains(id)) {
             return conflict(format!(
                 "node {id} is running. Stop it before another node takes its ID or its peer address"
             ));
         }
-        let id =
-            self.change_topology(replaces.map_or(Change::Join(node.clone()), |id| Change::Replace(id, node))).await??;
+        let change = match replaces {
+            Some(id) => Change::Replace(id, node),
+            None => Change::Join(node),
+        };
+        let id = self.change_topology(change).await??;
         let others = routes.topology.members().map(|(id, node)| (id, node.peer_address.clone()));
         let addresses = others.chain([(id, listen.clone())]).collect();
         let member = Member { secret, listen, addresses, pds_node: routes.topology.pds_node };

@@ -34,7 +34,8 @@ pub(crate) fn bind(address: &str) -> Result<TcpListener, String> {
 
 /// Connects this node to its peers.
 pub(crate) fn start(handle: &Handle, member: Member, listener: TcpListener) -> io::Result<Runtime> {
-    let (identity, local) = (handle.identity(), Arc::new(Handle { forwards: false, ..handle.clone() }));
+    let identity = handle.identity();
+    let local = Arc::new(Handle { forwards: false, ..handle.clone() });
     let inbox = Arc::new(Inbox(Arc::downgrade(&local)));
     let transport = Transport::start(listener, &identity.cluster_id, identity.node_id, &member.secret, inbox)?;
     transport.set_secrets(&member.secret, &rotation::load(&*handle.shared.disk, &handle.shared.data)?)?;
@@ -44,9 +45,14 @@ pub(crate) fn start(handle: &Handle, member: Member, listener: TcpListener) -> i
         .enable_time()
         .build()?;
     let network = handle.shared.network.get_or_init(|| {
-        let (runtime, next_id, (flush_due, calls)) =
-            (runtime.handle().clone(), handle.draw().into(), Default::default());
-        Arc::new(Network { transport, runtime, member: Mutex::new(member), next_id, flush_due, calls })
+        Arc::new(Network {
+            transport,
+            runtime: runtime.handle().clone(),
+            member: Mutex::new(member),
+            next_id: handle.draw().into(),
+            flush_due: Default::default(),
+            calls: Mutex::default(),
+        })
     });
     runtime.spawn(quotas::share_rates(Arc::clone(&local), Arc::clone(network)));
     runtime.spawn(quotas::count_stored(Arc::clone(&local), Arc::clone(network)));
@@ -70,7 +76,8 @@ async fn count_divergent(handle: Arc<Handle>) {
 
 /// Keeps the connections and the member file in line with the cluster.
 async fn follow_routes(handle: Arc<Handle>, network: Arc<Network>) {
-    let (shared, mut watch) = (&handle.shared, handle.shared.routes.subscribe());
+    let shared = &handle.shared;
+    let mut watch = shared.routes.subscribe();
     loop {
         let routes = Arc::clone(&watch.borrow_and_update());
         network.fail_calls(|node| !routes.up.contains(&node));
@@ -106,7 +113,8 @@ pub(crate) fn hand_over(handle: &Handle) {
     if handle.shared.network.get().is_none() || handle.send(Input::Leave).is_err() {
         return;
     }
-    let (began, own) = (Instant::now(), handle.identity().node_id);
+    let began = Instant::now();
+    let own = handle.identity().node_id;
     let unfinished = move |core: &ShardCore<Reply>| {
         let willing = |node| core.peers().up().any(|(id, peer)| id == node && !peer.report.yielding);
         let mut replicas = core.peers().get(own).into_iter().flat_map(|peer| &peer.report.replicas);
@@ -226,7 +234,9 @@ async fn serve(handle: Arc<Handle>, network: Arc<Network>, call: CallId, request
         }
         Request::Spent(accounts) => {
             if let Some(limiter) = handle.shared.usage.limiter.get() {
-                accounts.iter().for_each(|(account, spent)| limiter.charge(account, *spent));
+                for (account, spent) in accounts {
+                    limiter.charge(&account, spent);
+                }
             }
             network.respond(call, &Ok(()));
         }
@@ -258,13 +268,15 @@ async fn serve(handle: Arc<Handle>, network: Arc<Network>, call: CallId, request
         Request::Export { partition, backup } => {
             let export = |sender| Input::Export { token: Reply::Pin(sender), group: GroupId(partition) };
             let pin = if backup { handle.pin(partition).await } else { handle.query(export).await };
-            let opened = pin.map(|pin| {
-                let (files, mut calls) = (pin.list(), network.calls());
+            let (_, export_id) = call;
+            let opened = pin.as_ref().map(|pin| (export_id, pin.list())).map_err(Unavailable::clone);
+            if let Ok(pin) = pin {
+                let mut calls = network.calls();
+                // A call that was cancelled meanwhile must not keep its checkpoint pinned.
                 if calls.serving.contains_key(&call) {
                     calls.exports.insert(call, Arc::new(pin));
                 }
-                (call.1, files)
-            });
+            }
             network.respond(call, &opened);
         }
         Request::ReadExport { call: id, name, offset, length } => {

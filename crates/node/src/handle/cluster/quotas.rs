@@ -13,24 +13,27 @@ const STORED_INTERVAL: Duration = Duration::from_millis(500);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Buckets per call, and the pause after it: the leader's shard counts them between writes.
-const PAGE: (usize, Duration) = (2_000, Duration::from_millis(20));
+const PAGE_BUCKETS: usize = 2_000;
+const PAGE_PAUSE: Duration = Duration::from_millis(20);
 
-/// Tells the other nodes what was spent here. A lost message only lets an account spend that amount twice.
+/// Reports to the other nodes what was spent here. A lost message only lets an account spend that amount twice.
 pub(super) async fn share_rates(handle: Arc<Handle>, network: Arc<Network>) {
     let take = || handle.shared.usage.limiter.get().map(|limiter| limiter.take_spent()).unwrap_or_default();
     // What was spent before `cluster init` is long paid for.
     take();
     loop {
         sleep(RATES_INTERVAL).await;
-        let (spent, routes) = (take(), handle.routes());
+        let spent = take();
+        let routes = handle.routes();
         for node in routes.up.iter().copied().filter(|node| !spent.is_empty() && *node != handle.identity().node_id) {
-            let (network, request) = (Arc::clone(&network), Request::Spent(spent.clone()));
+            let network = Arc::clone(&network);
+            let request = Request::Spent(spent.clone());
             tokio::spawn(timeout(CALL_TIMEOUT, async move { network.call::<()>(node, &request).await }));
         }
     }
 }
 
-/// Asks the leaders of groups that this node does not hold. While one is unreachable, its last count stands.
+/// Asks the leaders of groups that this node does not hold. While one is unreachable, its last count is used.
 pub(super) async fn count_stored(handle: Arc<Handle>, network: Arc<Network>) {
     let counts = || handle.shared.usage.stored_elsewhere.write().unwrap_or_else(PoisonError::into_inner);
     let groups = handle.groups();
@@ -59,14 +62,15 @@ async fn count_group(
     group: u32,
     buckets: &[String],
 ) -> Option<BTreeMap<String, u64>> {
-    let (leader, mut counted) = (*handle.routes().leaders.get(&group)?, BTreeMap::new());
-    for page in buckets.chunks(PAGE.0) {
+    let leader = *handle.routes().leaders.get(&group)?;
+    let mut counted = BTreeMap::new();
+    for page in buckets.chunks(PAGE_BUCKETS) {
         let request = Request::StoredBytes(group, page.to_vec());
         let Ok(Ok(Ok(Some::<Vec<u64>>(bytes)))) = timeout(CALL_TIMEOUT, network.call(leader, &request)).await else {
             return None;
         };
         counted.extend(page.iter().cloned().zip(bytes).filter(|(_, bytes)| *bytes > 0));
-        sleep(PAGE.1).await;
+        sleep(PAGE_PAUSE).await;
     }
     Some(counted)
 }

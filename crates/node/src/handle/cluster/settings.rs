@@ -30,7 +30,8 @@ impl Handle {
         url: Option<String>,
     ) -> Result<(), ClusterError> {
         let network = self.shared.network.get().ok_or(Rejection::NotInitialized)?;
-        let (id, routes) = (self.identity().node_id, self.routes());
+        let id = self.identity().node_id;
+        let routes = self.routes();
         let known = routes.topology.nodes.get(&id).cloned().ok_or(Unavailable::NoLeader { group: self.groups() })?;
         let changes_url = url.as_ref().is_some_and(|url| *url != known.url);
         let node = NodeInfo { peer_address, url: url.unwrap_or(known.url), ..known };
@@ -38,8 +39,8 @@ impl Handle {
         if let Some((other, _)) = routes.addresses.iter().find(|(_, address)| **address == node.peer_address) {
             return conflict(format!("node {other} already has the peer address {}", node.peer_address));
         }
-        let (old_listen, listen) =
-            (network.member().listen.clone(), listen.unwrap_or_else(|| node.peer_address.clone()));
+        let old_listen = network.member().listen.clone();
+        let listen = listen.unwrap_or_else(|| node.peer_address.clone());
         move_listener(network, &old_listen, &listen)?;
         // A mistyped address would cut this node off, and with it the way to correct the mistake.
         if let Err(error) = probe(node.peer_address.clone()).await {

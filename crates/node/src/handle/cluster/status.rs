@@ -4,6 +4,7 @@ use crate::api::{Impairment, Unavailable};
 use crate::handle::Handle;
 use crate::shard::{ShardCore, Token};
 use highwater_cluster::{Node, NodeState, ReplicaId, Spool};
+use highwater_peer::LinkStatus;
 use serde::{Deserialize, Serialize};
 
 /// The whole cluster. A single node is shown as a cluster of one.
@@ -153,6 +154,28 @@ pub struct ReplicaStatus {
 }
 
 impl<T: Token> ShardCore<T> {
+    fn node_status(&self, id: u64, info: Node, link: LinkStatus, groups: u32) -> NodeStatus {
+        let peers = self.peers();
+        let topology = &self.routes().topology;
+        let up = self.routes().up.contains(&id);
+        let members = topology.members().map(|(other, _)| other);
+        NodeStatus {
+            id,
+            up,
+            zone: topology.v3.zones.get(id).map(str::to_owned),
+            absent: topology.v3.absent.contains(&id),
+            error: link.error,
+            sent_bytes: link.sent_bytes,
+            dropped_frames: link.dropped_frames,
+            impairment: peers.health(id).and_then(|health| health.impairment),
+            clock_skew_ms: self.clock().peer_skew_ms(peers, id).filter(|_| up),
+            unheard: members.filter(|other| up && !peers.hears(id, *other)).collect(),
+            drain_blocked: if info.state == NodeState::Draining { self.drain_obstacle(id, groups) } else { None },
+            divergent_copies: peers.get(id).map_or(0, |peer| peer.report.v3.divergent_copies),
+            info,
+        }
+    }
+
     fn spool_summary(&self, partition: u32, spool: &Spool) -> SpoolSummary {
         let primary = self.routes().leaders.get(&partition).copied();
         let mut copies = Vec::from_iter(spool.copies.iter().map(|id| id.node()));
@@ -178,19 +201,21 @@ impl<T: Token> ShardCore<T> {
     /// The status of a partition across the cluster.
     #[must_use]
     pub fn partition_status(&self, id: u32) -> PartitionStatus {
-        let (peers, placement, leader) = (self.peers(), self.placement(id), self.routes().leaders.get(&id).copied());
+        let peers = self.peers();
+        let placement = self.placement(id);
+        let leader = self.routes().leaders.get(&id).copied();
         let furthest = peers.up().filter_map(|(node, _)| peers.replica(node, id)).max_by_key(|replica| replica.commit);
         let best = peers.leader(id).or(furthest).cloned().unwrap_or_default();
         let replica = |member: ReplicaId| {
             let known = peers.last_known(member.node(), id).filter(|known| known.id == member);
-            let (lag, corrupt) =
-                known.map_or((best.commit, false), |known| (best.commit.saturating_sub(known.applied), known.corrupt));
+            let lag = best.commit.saturating_sub(known.map_or(0, |known| known.applied));
+            let corrupt = known.is_some_and(|known| known.corrupt);
             let diverged = known.is_some_and(|known| best.members().any(|id| known.v3.conflicts.contains(&id)));
             let stale = self.commits().is_stale(id, best.commit - lag, best.commit);
             ReplicaStatus { node: member.node(), up: peers.live(member, id).is_some(), corrupt, diverged, lag, stale }
         };
-        let (mut replicas, mut voters) =
-            (Vec::from_iter(best.members().map(replica)), Vec::from_iter(best.voters.iter().map(|id| id.node())));
+        let mut replicas = Vec::from_iter(best.members().map(replica));
+        let mut voters = Vec::from_iter(best.voters.iter().map(|id| id.node()));
         replicas.sort_by_key(|replica| replica.node);
         voters.sort_unstable();
         let agrees = |member| peers.live(member, id).is_some_and(|known| !known.corrupt && known.voters == best.voters);
@@ -217,42 +242,25 @@ impl Handle {
     /// # Errors
     /// `GroupRestarting` after a shutdown.
     pub async fn cluster_status(&self) -> Result<ClusterStatus, Unavailable> {
-        let (count, identity, clustered) = (self.groups(), self.identity().clone(), self.is_member());
+        let count = self.groups();
+        let identity = self.identity().clone();
+        let clustered = self.is_member();
         let mut links = self.shared.network.get().map(|network| network.transport.status()).unwrap_or_default();
         self.ask(move |core| {
-            let (routes, node_id) = (core.routes(), identity.node_id);
-            let mut nodes = if clustered { routes.topology.nodes.clone() } else { Default::default() };
-            nodes.entry(node_id).or_default();
-            routes
-                .addresses
-                .iter()
-                .for_each(|(id, address)| nodes.entry(*id).or_default().peer_address.clone_from(address));
-            let nodes = nodes.into_iter().map(|(id, info)| {
-                let highwater_peer::LinkStatus { error, sent_bytes, dropped_frames } =
-                    links.remove(&id).unwrap_or_default();
-                let (peers, up) = (core.peers(), routes.up.contains(&id));
-                let members = routes.topology.members().map(|(other, _)| other);
-                NodeStatus {
-                    id,
-                    up,
-                    zone: routes.topology.v3.zones.get(id).map(str::to_owned),
-                    absent: routes.topology.v3.absent.contains(&id),
-                    error,
-                    sent_bytes,
-                    dropped_frames,
-                    impairment: peers.health(id).and_then(|health| health.impairment),
-                    clock_skew_ms: core.clock().peer_skew_ms(peers, id).filter(|_| up),
-                    unheard: members.filter(|other| up && !peers.hears(id, *other)).collect(),
-                    drain_blocked: (info.state == NodeState::Draining)
-                        .then(|| core.drain_obstacle(id, count))
-                        .flatten(),
-                    divergent_copies: peers.get(id).map_or(0, |peer| peer.report.v3.divergent_copies),
-                    info,
-                }
-            });
-            let nodes = Vec::from_iter(nodes);
-            let (groups, control) =
-                (Vec::from_iter((0..count).map(|id| core.partition_status(id))), core.partition_status(count));
+            let routes = core.routes();
+            let node_id = identity.node_id;
+            let mut known = if clustered { routes.topology.nodes.clone() } else { Default::default() };
+            known.entry(node_id).or_default();
+            for (id, address) in &routes.addresses {
+                known.entry(*id).or_default().peer_address.clone_from(address);
+            }
+            let mut nodes = Vec::new();
+            for (id, info) in known {
+                let link = links.remove(&id).unwrap_or_default();
+                nodes.push(core.node_status(id, info, link, count));
+            }
+            let groups = Vec::from_iter((0..count).map(|id| core.partition_status(id)));
+            let control = core.partition_status(count);
             let spools = routes.topology.spools.by_number.iter();
             let spools = Vec::from_iter(spools.map(|(number, spool)| core.spool_summary(count + number, spool)));
             let impaired = nodes.iter().any(|node| node.info.state != NodeState::Removed && node.impairment.is_some());

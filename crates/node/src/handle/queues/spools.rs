@@ -56,13 +56,12 @@ pub enum CopyState {
 
 impl<T: Token> ShardCore<T> {
     pub(super) fn spool_status(&self, partition: u32, spool: Spool) -> SpoolStatus {
-        let (peers, primary) = (self.peers(), self.routes().leaders.get(&partition).copied());
+        let peers = self.peers();
+        let primary = self.routes().leaders.get(&partition).copied();
+        let leader = peers.leader(partition);
         let works = |node: u64| peers.is_up(node) && !peers.health(node).is_some_and(Health::is_unable);
         let copy = |node: u64| {
-            let (known, leader) = (
-                peers.last_known(node, partition).filter(|copy| spool.copies.contains(&copy.id)),
-                peers.leader(partition),
-            );
+            let known = peers.last_known(node, partition).filter(|copy| spool.copies.contains(&copy.id));
             let confirmed_lsn = known.map_or(0, |copy| {
                 leader.and_then(|leader| leader.confirmed.get(&copy.id)).map_or(copy.commit, |lsn| *lsn)
             });
@@ -167,19 +166,17 @@ impl Handle {
 
     /// The same, after giving the spool its copies if it had none.
     pub(super) async fn active_spool(&self, account: &str, name: &str) -> Result<u32, QueueError> {
-        let (number, routes) = (self.spool_number(account, name).await?, self.routes());
-        if routes.topology.spools.by_number.get(&number).is_none_or(|spool| spool.epoch == 0) {
+        let number = self.spool_number(account, name).await?;
+        if self.routes().topology.spools.by_number.get(&number).is_none_or(|spool| spool.epoch == 0) {
             let guard = self.shared.spool_activation.lock().await;
-            self.change_spool(self.ask(move |core| core.activation(number)).await??).await?;
+            let activation = self.ask(move |core| core.activation(number)).await??;
+            self.change_spool(activation).await?;
             drop(guard);
-            let (mut routes, partition) = (self.shared.routes.subscribe(), self.groups() + number);
-            drop(
-                tokio::time::timeout(
-                    Duration::from_secs(3),
-                    routes.wait_for(|routes| routes.leaders.contains_key(&partition)),
-                )
-                .await,
-            );
+            let partition = self.groups() + number;
+            let mut routes = self.shared.routes.subscribe();
+            let has_primary = routes.wait_for(|routes| routes.leaders.contains_key(&partition));
+            // The spool exists even if its first election takes longer.
+            drop(tokio::time::timeout(Duration::from_secs(3), has_primary).await);
         }
         Ok(number)
     }
@@ -222,7 +219,8 @@ impl Handle {
     /// # Errors
     /// `Spool` after a shutdown.
     pub async fn spools(&self, account: &str) -> Result<Vec<SpoolStatus>, QueueError> {
-        let (groups, default) = (self.groups(), self.default_spool(account));
+        let groups = self.groups();
+        let default = self.default_spool(account);
         let listed = self.ask(move |core| {
             let spools = core.routes().topology.spools.of_account(&default.account);
             let mut spools =

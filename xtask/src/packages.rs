@@ -107,7 +107,9 @@ impl Site {
             let packages = dist::build(built, &site.path("dist"));
             drivers.join().ok().context("the installation panicked")?.and(packages)
         })?;
-        checked(site.pip()?.arg("--no-index").arg(&packages.wheel))?;
+        // The wheel's dependencies come from the registry, in the tested versions.
+        let versions = root().join("clients/python/requirements.txt");
+        checked(site.pip()?.arg("--constraint").arg(versions).arg(&packages.wheel))?;
         let install =
             ["install", "--prefer-offline", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"];
         checked(command("npm").args(install).arg(&packages.npm).current_dir(site.path("")))?;

@@ -2,15 +2,20 @@
 
 from ._connection import Connection, Cursor, agate, gate, open
 from ._extension import Error, SyncedTimeout, load, loadable_path
-from ._queue import Message, Queue, QueueError
+from ._queue import AsyncQueue, Message, NewMessage, PermanentFailure, Queue, QueueError, RetryAfter, Settlement
 
 __all__ = [
+    "AsyncQueue",
     "Connection",
     "Cursor",
     "Error",
     "Message",
+    "NewMessage",
+    "PermanentFailure",
     "Queue",
     "QueueError",
+    "RetryAfter",
+    "Settlement",
     "SyncedTimeout",
     "agate",
     "gate",

@@ -31,6 +31,7 @@ class Scripted(BaseHTTPRequestHandler):
 class Queues(Case):
     def queue(self):
         highwater("queue", "create", self.name, "--dedup-window-seconds", "1m", "--lease-seconds", "2s")
+        highwater("queue", "set", self.name, "--retry-delay", "0")
         return Queue(self.name, token=TOKEN)
 
     def test_a_worker_extends_nacks_and_acks(self):

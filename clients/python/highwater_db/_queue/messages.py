@@ -1,0 +1,155 @@
+"""The values that a queue client takes and returns."""
+
+import base64
+import functools
+import math
+import threading
+from collections.abc import Mapping
+from dataclasses import KW_ONLY, dataclass
+from typing import Any, Literal, TypedDict
+
+Json = dict[str, Any]
+
+DELAY_SECONDS_MAX = 1_209_600
+_REASON_CHARS_MAX = 256
+
+
+class RetryAfter(Exception):
+    """Raise it in a handler to get the message again after `seconds`. It counts an attempt."""
+
+    def __init__(self, seconds: float, reason: str = "") -> None:
+        if math.isnan(seconds):
+            raise ValueError("seconds must be a number")
+        super().__init__(seconds, reason)
+        self.seconds = math.ceil(min(max(seconds, 0), DELAY_SECONDS_MAX))
+        self.reason = reason or f"retry after {self.seconds} s"
+
+
+class PermanentFailure(Exception):
+    """Raise it in a handler to make the message dead at once."""
+
+
+@dataclass(frozen=True)
+class Message:
+    id: str
+    body: str | bytes
+    attempts: int
+    attributes: Mapping[str, str]
+    key: str | None
+    group: str | None
+    lease: str | None = None
+    reason: str | None = None
+    source_queue: str | None = None
+
+    @functools.cached_property
+    def cancelled(self) -> threading.Event:
+        """Set when a worker's handler should give up: after a timeout, a lost lease or Ctrl-C."""
+        return threading.Event()
+
+    def __getstate__(self) -> Json:
+        # An event cannot be pickled or copied.
+        return {name: value for name, value in vars(self).items() if name != "cancelled"}
+
+
+@dataclass(frozen=True)
+class NewMessage:
+    """A message of a batch, with the options of `send`."""
+
+    body: str | bytes
+    _: KW_ONLY
+    key: str | None = None
+    group: str | None = None
+    priority: int | None = None
+    delay_seconds: int | None = None
+    ttl_seconds: int | None = None
+    attributes: Mapping[str, str] | None = None
+
+
+@dataclass(frozen=True)
+class Settlement:
+    """One operation of `settle`, on a received message or its lease token."""
+
+    message: Message | str
+    op: Literal["ack", "nack", "release", "extend", "dead-letter"] = "ack"
+    _: KW_ONLY
+    delay_seconds: int | None = None
+    lease_seconds: int | None = None
+    reason: str | None = None
+
+
+class Settings(TypedDict, total=False):
+    """A queue's settings. `retry_delay` is the minimum and the maximum in seconds."""
+
+    spool: str
+    ordered: bool
+    lease_seconds: int
+    retention_seconds: int
+    delay_seconds: int
+    max_attempts: int
+    dedup_window_seconds: int
+    dead_letter: str | None
+    retry_delay: tuple[int, int] | Mapping[str, int] | None
+    max_messages: int | None
+    max_bytes: int | None
+
+
+def _camel_case(name: str) -> str:
+    first, *others = name.split("_")
+    return first + "".join(word.title() for word in others)
+
+
+def json_fields(**values: object) -> Json:
+    """The values other than None, under their names in the HTTP API."""
+    return {_camel_case(name): value for name, value in values.items() if value is not None}
+
+
+def encode_settings(settings: Settings) -> Json:
+    encoded = {_camel_case(name): value for name, value in settings.items()}
+    if isinstance(delay := encoded.get("retryDelay"), tuple | list):
+        encoded["retryDelay"] = dict(zip(("min", "max"), delay, strict=True))
+    return encoded
+
+
+def encode_message(message: NewMessage) -> Json:
+    body = message.body
+    if not isinstance(body, str | bytes | bytearray | memoryview):
+        raise TypeError("the body must be a string or bytes; use json.dumps for other values")
+    return json_fields(
+        body=body if isinstance(body, str) else base64.b64encode(body).decode(),
+        encoding="text" if isinstance(body, str) else "base64",
+        key=message.key,
+        group=message.group,
+        priority=message.priority,
+        delay_seconds=message.delay_seconds,
+        ttl_seconds=message.ttl_seconds,
+        attributes=dict(message.attributes or {}),
+    )
+
+
+def decode_message(got: Json) -> Message:
+    return Message(
+        id=got["id"],
+        body=base64.b64decode(got["body"]) if got["encoding"] == "base64" else got["body"],
+        attempts=got["attempts"],
+        attributes=got["attributes"],
+        key=got.get("key"),
+        group=got.get("group"),
+        lease=got.get("lease"),
+        reason=got.get("reason"),
+        source_queue=got.get("sourceQueue"),
+    )
+
+
+def encode_settlement(settlement: Settlement) -> Json:
+    message, reason = settlement.message, settlement.reason
+    lease = message if isinstance(message, str) else message.lease
+    if lease is None:
+        raise ValueError("only a received message has a lease to settle")
+    return json_fields(
+        lease=lease,
+        op=settlement.op,
+        delay_seconds=settlement.delay_seconds,
+        lease_seconds=settlement.lease_seconds,
+        # A long reason or a lone surrogate would make the server reject the whole batch.
+        reason=str(reason)[:_REASON_CHARS_MAX].encode(errors="replace").decode() if reason else None,
+    )

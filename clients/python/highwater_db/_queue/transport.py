@@ -1,0 +1,121 @@
+"""Requests to the queue API, with failover and the retries that are safe."""
+
+import json
+import os
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any
+from urllib.parse import SplitResult, quote, urlsplit
+
+from .network import Network, NoResponse, Request, read_file_variable
+
+# How long the server may hold a write. A socket times out after twice that.
+WAIT_SECONDS = 5
+_RETRY_PAUSE_SECONDS = 0.2
+
+
+class QueueError(Exception):
+    """A failed request. It had no effect unless `unconfirmed` is true. `status` is 0 without a response."""
+
+    def __init__(self, code: str, detail: str, status: int = 0, unconfirmed: bool = False) -> None:
+        super().__init__(code, detail)
+        self.code, self.status, self.unconfirmed = code, status, unconfirmed
+        self.transient = unconfirmed or code == "unreachable" or status in (429, 503, 507)
+        self.retry_after = _RETRY_PAUSE_SECONDS
+
+    def __str__(self) -> str:
+        return ": ".join(self.args) + ("; the outcome is unknown" if self.unconfirmed else "")
+
+
+class Transport:
+    def __init__(
+        self,
+        network: Network,
+        name: str,
+        url: str | None,
+        token: str | None,
+        nodes: Sequence[str] | None,
+        retry_for: float,
+    ) -> None:
+        if nodes is None:
+            nodes = os.environ.get("HIGHWATER_NODES", "")
+        others = nodes.replace(",", " ").split() if isinstance(nodes, str) else nodes
+        first = _server(url or os.environ.get("HIGHWATER_URL") or "http://127.0.0.1:4437")
+        # HTTPS never fails over to HTTP.
+        self._servers = [first, *(node for node in map(_server, others) if node.scheme in (first.scheme, "https"))]
+        self._path, self._token, self._retry_for = "/v1/queues/" + segment(name), token, retry_for
+        self._network = network
+        self._current = 0
+
+    async def request(
+        self,
+        method: str,
+        path: str,
+        body: object = None,
+        *,
+        may_repeat: Callable[[], Awaitable[bool]] | None = None,
+        give_up: Callable[[], bool] = lambda: False,
+    ) -> dict[str, Any]:
+        """`may_repeat` is asked after an unknown outcome. `give_up` ends the retries, but not an attempt."""
+        deadline, unconfirmed = time.monotonic() + self._retry_for, None
+        while True:
+            current = self._current
+            try:
+                return await self._attempt(self._servers[current], method, path, body)
+            except QueueError as error:
+                failure = error
+            if failure.unconfirmed:
+                unconfirmed = failure
+            if failure.transient:
+                self._current = (current + 1) % len(self._servers)
+            if not failure.transient or give_up() or time.monotonic() + failure.retry_after > deadline:
+                break
+            await self._network.sleep(failure.retry_after)
+            if unconfirmed and may_repeat and not await may_repeat():
+                break
+        # A later rejection says nothing about an earlier attempt.
+        raise unconfirmed or failure
+
+    async def _attempt(self, server: SplitResult, method: str, path: str, body: object) -> dict[str, Any]:
+        headers = {"Content-Type": "application/json", "Prefer": f"wait={WAIT_SECONDS}"}
+        if token := self._token or read_file_variable("HIGHWATER_TOKEN_FILE") or os.environ.get("HIGHWATER_TOKEN"):
+            headers["Authorization"] = f"Bearer {token.strip()}"
+        data = None if body is None else json.dumps(body).encode()
+        request = Request(method, server.geturl() + self._path + path, headers, data, 2 * WAIT_SECONDS)
+        try:
+            response = await self._network.exchange(request)
+        except NoResponse as error:
+            code = "operation_unconfirmed" if error.sent else "tls" if error.tls else "unreachable"
+            why = "this port does not use TLS; use an http:// URL" if "WRONG_VERSION_NUMBER" in str(error) else error
+            raise QueueError(code, f"{server.geturl()}: {why}", unconfirmed=error.sent) from None
+        return _decode(response.status, response.body, response.retry_after)
+
+
+def segment(name: str) -> str:
+    """Percent-encodes a name. Unencoded, `..` would address the parent resource."""
+    return name.replace(".", "%2E") if name in (".", "..") else quote(name, safe="")
+
+
+def _decode(status: int, data: bytes, retry_after: str) -> dict[str, Any]:
+    try:
+        value = dict(json.loads(data))
+    except (ValueError, TypeError):
+        value = {}
+    if status == 204 or (status < 300 and value):
+        return value
+    # A proxy's 408 or 503 does not prove that nothing happened.
+    ours = "code" in value and "requestId" in value
+    rejected = ours if status in (408, 503, 507) else 300 <= status < 500
+    detail = value.get("detail", f"status {status} is not from Highwater's queue API; check the URL")
+    error = QueueError(value["code"] if ours else "unknown", str(detail), status, not rejected)
+    if status == 429 and retry_after.isdecimal():
+        error.retry_after = max(error.retry_after, int(retry_after))
+    raise error
+
+
+def _server(url: str) -> SplitResult:
+    url = url.strip().rstrip("/")
+    server = urlsplit(f"http://127.0.0.1{url}" if url[:1] == ":" and url[1:].isdecimal() else url)
+    if server.scheme not in ("http", "https") or not server.hostname:
+        raise ValueError(f"{url!r} is not a server URL such as http://127.0.0.1:4437")
+    return server

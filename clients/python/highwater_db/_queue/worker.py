@@ -1,0 +1,294 @@
+"""Receives messages for free handlers, keeps their leases, and settles them in batches.
+
+A worker runs on its own threads, so that a busy handler or event loop does not delay a lease. It does not call
+handlers: `start` passes each job to a runner, which reports back through `finish`.
+"""
+
+import logging
+import math
+import random
+import threading
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from dataclasses import dataclass
+from typing import Protocol
+
+from .client import BATCH_MAX, receive_request
+from .messages import Json, Message, PermanentFailure, RetryAfter, Settlement, decode_message, encode_settlement
+from .network import complete
+from .transport import QueueError, Transport
+
+_log = logging.getLogger("highwater_db")
+
+# Bounds how long an idle worker takes to stop.
+_POLL_SECONDS = 2
+# How long a cancelled handler has to end before its message is settled without it.
+_GRACE_SECONDS = 2
+_TICK_SECONDS = 0.1
+# After the process has stalled this long, an extension gets as long before its lease counts as lost.
+_STALL_SECONDS = 0.5
+_SETTINGS_AGE_SECONDS_MAX = 10
+_BACKOFF_SECONDS_MAX = 600
+
+
+class Flag(Protocol):
+    def is_set(self) -> bool: ...
+
+
+@dataclass(frozen=True)
+class Options:
+    concurrency: int
+    timeout_seconds: float | None
+    lease_seconds: int | None
+    groups: Sequence[str]
+    until_empty: bool
+    stop: Flag | None
+
+    def __post_init__(self) -> None:
+        if not isinstance(self.concurrency, int) or self.concurrency < 1:
+            raise ValueError("concurrency must be a whole number of at least 1")
+        if self.timeout_seconds is not None and not self.timeout_seconds > 0:
+            raise ValueError("timeout_seconds must be above 0, or None for no timeout")
+
+
+@dataclass(eq=False)
+class Job:
+    """A message whose handler runs. Times are those of `time.monotonic`."""
+
+    message: Message
+    lease_seconds: int
+    leased_until: float
+    extend_at: float
+    timeout_at: float
+    abandon_at: float
+    # Once a job is cancelled, this is its outcome: the handler may return without having done the work.
+    cancellation: Settlement | None = None
+
+
+class Runner(Protocol):
+    """Runs handlers. Its methods are called on the worker's threads and must not block."""
+
+    def start(self, job: Job) -> None: ...
+
+    def cancel(self, job: Job) -> None: ...
+
+    def abandon(self, job: Job) -> None: ...
+
+
+def backoff_seconds(attempts: int) -> int:
+    """Between half and all of a limit that doubles with each attempt."""
+    limit = min(1 << min(attempts, 32), _BACKOFF_SECONDS_MAX)
+    return random.SystemRandom().randint(limit // 2, limit)
+
+
+class Worker:
+    def __init__(self, transport: Transport, options: Options) -> None:
+        self.options = options
+        # Resolves when every job is settled, with the error that `work` must raise, if any.
+        self.done: Future[BaseException | None] = Future()
+        self.done.set_running_or_notify_cancel()
+        self._transport = transport
+        self._settings: Json = {}
+        self._settings_read_at = -math.inf
+        self._stopped = False
+        self._aborted = False
+        self._error: BaseException | None = None
+        self._closed = threading.Event()
+        self._lock = threading.RLock()
+        self._slot_freed = threading.Condition(self._lock)
+        self._job_finished = threading.Condition(self._lock)
+        self._running: set[Job] = set()
+        self._unsettled: list[tuple[Job, Settlement]] = []
+        # A job keeps its slot until it is settled, so that a crash of the next one cannot repeat it.
+        self._slots_used = 0
+
+    def start(self, runner: Runner) -> None:
+        self._runner = runner
+        for loop in (self._settle_loop, self._extend_loop, self._deadline_loop, self._run):
+            threading.Thread(target=loop, name="highwater-worker", daemon=True).start()
+
+    def stop(self, error: BaseException | None = None) -> None:
+        """Takes no further message. Safe in a signal handler."""
+        self._error = self._error or error
+        self._stopped = True
+
+    def abort(self, error: BaseException) -> None:
+        """Also cancels the running handlers and releases their messages."""
+        with self._lock:
+            self.stop(error)
+            self._aborted = True
+            for job in self._running:
+                job.abandon_at = min(job.abandon_at, time.monotonic() + _GRACE_SECONDS)
+                self._cancel(job, Settlement(job.message, "release"))
+
+    def finish(self, job: Job, error: BaseException | None) -> None:
+        """Settles a job whose handler returned, or raised `error`. Only the first call counts."""
+        with self._lock:
+            if job not in self._running:
+                return
+            self._running.remove(job)
+            self._unsettled.append((job, job.cancellation or self._outcome(job.message, error)))
+            self._job_finished.notify()
+
+    def _outcome(self, message: Message, error: BaseException | None) -> Settlement:
+        if error is None:
+            return Settlement(message)
+        if isinstance(error, RetryAfter):
+            return Settlement(message, "nack", delay_seconds=error.seconds, reason=error.reason)
+        _log.error("message %s failed on attempt %s", message.id, message.attempts, exc_info=error)
+        if isinstance(error, PermanentFailure):
+            return Settlement(message, "dead-letter", reason=_text(str, error) or "failed permanently")
+        return self._failure(message, _text(ascii, error))
+
+    def _failure(self, message: Message, reason: str) -> Settlement:
+        delay = backoff_seconds(message.attempts) if self._settings.get("retryDelay") is None else None
+        return Settlement(message, "nack", delay_seconds=delay, reason=reason)
+
+    def _cancel(self, job: Job, outcome: Settlement) -> None:
+        if job.cancellation is not None:
+            return
+        if outcome.reason:
+            _log.warning("cancelling message %s: %s", job.message.id, outcome.reason)
+        job.cancellation = outcome
+        job.message.cancelled.set()
+        self._runner.cancel(job)
+
+    def _stopping(self) -> bool:
+        return self._stopped or (self.options.stop is not None and self.options.stop.is_set())
+
+    def _run(self) -> None:
+        try:
+            self._receive_loop()
+        except Exception as error:
+            self.stop(error)
+        with self._lock:
+            self._slot_freed.wait_for(lambda: self._slots_used == 0)
+            self._closed.set()
+            self._job_finished.notify()
+        self.done.set_result(self._error)
+
+    def _receive_loop(self) -> None:
+        while True:
+            with self._lock:
+                self._slot_freed.wait_for(lambda: self._slots_used < self.options.concurrency)
+                used = self._slots_used
+            if self._stopping():
+                return
+            try:
+                received = self._receive(min(self.options.concurrency - used, BATCH_MAX))
+            except QueueError as error:
+                if not error.transient:
+                    raise
+                _log.warning("cannot receive: %s", error)
+                time.sleep(min(error.retry_after, _POLL_SECONDS))
+                continue
+            if not received and self.options.until_empty:
+                if used == 0:
+                    return
+                # Settling a job can make another message ready.
+                with self._lock:
+                    if self._slots_used == used:
+                        self._slot_freed.wait(_POLL_SECONDS)
+
+    def _receive(self, count: int) -> int:
+        if time.monotonic() - self._settings_read_at > _SETTINGS_AGE_SECONDS_MAX:
+            self._settings = complete(self._transport.request("GET", "", give_up=self._stopping))
+            self._settings_read_at = time.monotonic()
+        lease = self.options.lease_seconds or self._settings["leaseSeconds"]
+        body = receive_request(count, 0 if self.options.until_empty else _POLL_SECONDS, lease, self.options.groups)
+        received = complete(self._transport.request("POST", "/receive", body, give_up=self._stopping))["messages"]
+        now = time.monotonic()
+        timeout_at = now + (self.options.timeout_seconds or math.inf)
+        with self._lock:
+            for got in received:
+                message = decode_message(got)
+                # Creates the event before two threads can race to do so.
+                message.cancelled.clear()
+                job = Job(message, lease, now + lease, now + lease / 3, timeout_at, timeout_at + _GRACE_SECONDS)
+                self._slots_used += 1
+                self._running.add(job)
+                if self._stopping():
+                    job.cancellation = Settlement(message, "release")
+                    self.finish(job, None)
+                else:
+                    self._runner.start(job)
+        return len(received)
+
+    def _settle(self, settlements: list[Settlement], give_up: Callable[[], bool]) -> list[bool]:
+        body = {"operations": [encode_settlement(settlement) for settlement in settlements]}
+        settled = complete(self._transport.request("POST", "/settle", body, give_up=give_up))
+        return [result["status"] == 204 for result in settled["results"]]
+
+    def _settle_loop(self) -> None:
+        while True:
+            with self._lock:
+                self._job_finished.wait_for(lambda: self._unsettled or self._closed.is_set())
+                batch = self._unsettled[:BATCH_MAX]
+                del self._unsettled[:BATCH_MAX]
+            if not batch:
+                return
+            why: object = "its lease has ended"
+            try:
+                results = self._settle([settlement for _, settlement in batch], lambda: self._aborted)
+            except Exception as error:
+                results, why = [False] * len(batch), error
+            for (job, settlement), settled in zip(batch, results, strict=False):
+                if not settled:
+                    _log.warning("message %s may be delivered again: cannot %s: %s", job.message.id, settlement.op, why)
+            with self._lock:
+                self._slots_used -= len(batch)
+                self._slot_freed.notify()
+
+    def _extend_loop(self) -> None:
+        while not self._closed.wait(_TICK_SECONDS):
+            now = time.monotonic()
+            with self._lock:
+                due = [job for job in self._running if job.extend_at <= now]
+            for start in range(0, len(due), BATCH_MAX):
+                self._extend(due[start : start + BATCH_MAX])
+
+    def _extend(self, jobs: list[Job]) -> None:
+        requested_at = time.monotonic()
+        extensions = [Settlement(job.message, "extend", lease_seconds=job.lease_seconds) for job in jobs]
+        try:
+            results = self._settle(extensions, lambda: self._running.isdisjoint(jobs))
+        except Exception as error:
+            if not self._running.isdisjoint(jobs):
+                _log.warning("cannot extend leases: %s", error)
+            for job in jobs:
+                job.extend_at = time.monotonic() + min(job.lease_seconds / 3, 1)
+            return
+        for job, extended in zip(jobs, results, strict=False):
+            job.leased_until = requested_at + job.lease_seconds if extended else -math.inf
+            job.extend_at = requested_at + job.lease_seconds / 3 if extended else math.inf
+
+    def _deadline_loop(self) -> None:
+        """Makes no request, so that it notices a lease's end while the server does not respond."""
+        now = time.monotonic()
+        while not self._closed.wait(_TICK_SECONDS):
+            previous, now = now, time.monotonic()
+            with self._lock:
+                for job in list(self._running):
+                    if now - previous > _STALL_SECONDS and job.extend_at != math.inf:
+                        # The server extends an expired lease unless the message was delivered again.
+                        job.leased_until = max(job.leased_until, now + _STALL_SECONDS)
+                    self._check_deadlines(job, now)
+
+    def _check_deadlines(self, job: Job, now: float) -> None:
+        if now >= job.timeout_at:
+            self._cancel(job, self._failure(job.message, f"timed out after {self.options.timeout_seconds:g} s"))
+        elif now >= job.leased_until:
+            self._cancel(job, self._failure(job.message, "the lease was lost"))
+        if now >= job.abandon_at:
+            _log.warning("the handler of message %s ignores its cancellation and is left running", job.message.id)
+            self._runner.abandon(job)
+            self.finish(job, None)
+
+
+def _text(convert: Callable[[object], str], error: BaseException) -> str:
+    """A broken `__str__` or `__repr__` must not keep a message from being settled."""
+    try:
+        return convert(error)
+    except Exception:
+        return type(error).__name__

@@ -1,4 +1,9 @@
 export { open, type OpenOptions, type Replicated, type Status } from "./database.js";
 export { HighwaterError, loadablePath, type Connection, type DriverName, type Statement } from "./driver.js";
-export { Queue, type Message, type SendOptions, type WorkOptions } from "./queue.js";
+export type { ReceiveOptions } from "./leases.js";
+export { PermanentFailure, RetryAfter } from "./messages.js";
+export type { LeasedMessage, Message, NewMessage, SendOptions, Settlement } from "./messages.js";
+export { Queue } from "./queue.js";
+export type { Description, RedriveOptions, Settings, Stats, Task } from "./queue.js";
+export type { Handler, Job, WorkOptions } from "./queue-worker.js";
 export { QueueError, type QueueOptions } from "./transport.js";

@@ -1,42 +1,58 @@
-// A queue client: send, and a worker loop.
+// A queue client.
 
-import { randomUUID } from "node:crypto";
-import { pause, QueueError, Transport, WAIT_SECONDS, type QueueOptions } from "./transport.js";
+import { receive, settle, type ReceiveOptions } from "./leases.js";
+import { BATCH_MAX, decodeMessage, encodeMessage, encodeSettlement } from "./messages.js";
+import type { Encoded, LeasedMessage, Message, NewMessage, SendOptions, Settlement } from "./messages.js";
+import { QueueWorker, type Handler, type WorkOptions } from "./queue-worker.js";
+import { Transport, WAIT_SECONDS, type QueueOptions, type Retries } from "./transport.js";
 
-export interface SendOptions {
-  /** The dedup key. Without one, an unconfirmed send is never retried. */
-  key?: string;
-  group?: string;
-  priority?: number;
-  delaySeconds?: number;
-  ttlSeconds?: number;
-  attributes?: Record<string, string>;
-}
-
-export interface Message {
-  id: string;
-  body: string | Uint8Array;
-  attempts: number;
-  attributes: Record<string, string>;
-  key?: string | null;
-  group?: string | null;
-}
-
-export interface WorkOptions {
-  /** Stops the loop after the current message. */
-  signal?: AbortSignal;
+export interface Settings {
+  spool?: string;
+  ordered?: boolean;
   leaseSeconds?: number;
-  /** Return when no message is ready. */
-  untilEmpty?: boolean;
-  /** Gets the errors that the loop survives. Defaults to `console.error`. */
-  onError?: (error: unknown) => void;
+  retentionSeconds?: number;
+  delaySeconds?: number;
+  maxAttempts?: number;
+  dedupWindowSeconds?: number;
+  deadLetter?: string | null;
+  retryDelay?: { min: number; max: number } | null;
+  maxMessages?: number | null;
+  maxBytes?: number | null;
 }
 
-type Handler = (message: Message) => unknown;
-type Leased = Message & { body: string; encoding: string; lease: string };
-type Settings = { leaseSeconds: number; dedupWindowSeconds: number };
+export interface Stats {
+  ready: number;
+  delayed: number;
+  leased: number;
+  dead: number;
+  bytes: number;
+  oldestReadySeconds: number;
+  sent: number;
+  acked: number;
+  waitingWrites: number;
+}
 
-/** An existing queue. */
+export interface Description extends Required<Settings> {
+  name: string;
+  stats: Stats;
+}
+
+export interface RedriveOptions {
+  /** Defaults to the queue in which each message failed. */
+  to?: string;
+  max?: number;
+  ratePerSecond?: number;
+}
+
+export interface Task {
+  id: string;
+  state: string;
+  moved: number;
+}
+
+/** For a request whose repetition would have a second effect. */
+const ONCE: Retries = { mayRepeat: async () => false };
+
 export class Queue {
   readonly #transport: Transport;
 
@@ -44,59 +60,128 @@ export class Queue {
     this.#transport = new Transport(`/v1/queues/${encodeURIComponent(name)}`, options);
   }
 
+  /** Creates the queue. Repeating it with the same settings is harmless. */
+  create(settings: Settings = {}): Promise<Description> {
+    return this.#transport.request("PUT", "", settings);
+  }
+
+  /** Changes the given settings. */
+  update(settings: Settings): Promise<Description> {
+    return this.#transport.request("PATCH", "", settings);
+  }
+
+  describe(): Promise<Description> {
+    return this.#transport.request("GET", "");
+  }
+
+  stats(): Promise<Stats> {
+    return this.#transport.request("GET", "/stats");
+  }
+
+  /** Deletes the queue and its messages. */
+  async delete(): Promise<void> {
+    await this.#transport.request("DELETE", "", undefined, ONCE);
+  }
+
+  /** Deletes all messages and returns their number. */
+  async purge(options: { clearDedup?: boolean } = {}): Promise<number> {
+    return (await this.#transport.request<{ purged: number }>("POST", "/purge", options, ONCE)).purged;
+  }
+
   /** Stores a message and returns its ID. */
   async send(body: string | Uint8Array, options: SendOptions = {}): Promise<string> {
-    if (typeof body !== "string" && !(body instanceof Uint8Array)) {
-      throw new TypeError("the body must be a string or bytes; use JSON.stringify for other values");
-    }
+    const retries = options.key ? this.withinDedupWindow() : ONCE;
+    return (await this.#transport.request<Message>("POST", "/messages", encodeMessage({ ...options, body }), retries)).id;
+  }
+
+  /** Stores up to 100 messages atomically and returns their IDs. */
+  async sendBatch(messages: (NewMessage | string | Uint8Array)[]): Promise<string[]> {
+    if (messages.length === 0) return [];
+    const batch = messages.map((one): NewMessage => (typeof one === "string" || one instanceof Uint8Array ? { body: one } : one));
+    const retries = batch.every(({ key }) => key) ? this.withinDedupWindow() : ONCE;
+    const body = { messages: batch.map(encodeMessage) };
+    return (await this.#transport.request<{ ids: string[] }>("POST", "/messages/batch", body, retries)).ids;
+  }
+
+  private withinDedupWindow(): Retries {
     const begun = performance.now();
-    const withinDedupWindow = async (): Promise<boolean> => {
-      const settings = options.key && (await this.#transport.request<Settings>("").catch(() => undefined));
+    const mayRepeat = async (): Promise<boolean> => {
+      const settings = await this.describe().catch(() => undefined);
       return !!settings && (performance.now() - begun) / 1000 + WAIT_SECONDS < settings.dedupWindowSeconds;
     };
-    const content = typeof body === "string" ? { body } : { body: Buffer.from(body).toString("base64"), encoding: "base64" };
-    return (await this.#transport.request<Message>("/messages", { ...options, ...content }, undefined, withinDedupWindow)).id;
+    return { mayRepeat };
+  }
+
+  /** Leases messages. The result is empty if none came in time. */
+  async receive({ waitSeconds: left = 0, ...options }: ReceiveOptions = {}): Promise<LeasedMessage[]> {
+    for (;;) {
+      const waitSeconds = Math.ceil(Math.min(left, WAIT_SECONDS));
+      const messages = await receive(this.#transport, { ...options, waitSeconds });
+      left -= waitSeconds;
+      if (messages.length > 0 || !(left > 0)) return messages;
+    }
+  }
+
+  /** Settles leases, 100 per request. False means that a lease had ended. */
+  settle(settlements: Settlement[]): Promise<boolean[]> {
+    return settle(this.#transport, settlements);
+  }
+
+  private async settleOne(settlement: Settlement): Promise<void> {
+    await this.#transport.request("POST", `/${settlement.op}`, { ...encodeSettlement(settlement), op: undefined });
+  }
+
+  /** Deletes a received message. Like the other single settles, fails with `stale_token` if its lease has ended. */
+  ack(message: LeasedMessage | string): Promise<void> {
+    return this.settleOne({ message, op: "ack" });
+  }
+
+  /** Counts a failed attempt. The message returns after `delaySeconds` or the queue's retry delay. */
+  nack(message: LeasedMessage | string, options: { delaySeconds?: number; reason?: string } = {}): Promise<void> {
+    return this.settleOne({ ...options, message, op: "nack" });
+  }
+
+  /** Returns a message without counting an attempt. */
+  release(message: LeasedMessage | string): Promise<void> {
+    return this.settleOne({ message, op: "release" });
+  }
+
+  /** Lets the lease end `leaseSeconds` from now. */
+  extend(message: LeasedMessage | string, leaseSeconds: number): Promise<void> {
+    return this.settleOne({ message, op: "extend", leaseSeconds });
+  }
+
+  /** Makes a message dead at once. */
+  deadLetter(message: LeasedMessage | string, options: { reason?: string } = {}): Promise<void> {
+    return this.settleOne({ ...options, message, op: "dead-letter" });
+  }
+
+  /** Reads messages without leasing them. */
+  async browse(state?: "ready" | "delayed" | "leased" | "dead", { limit = 100 } = {}): Promise<Message[]> {
+    const messages: Message[] = [];
+    const query = new URLSearchParams(state ? { state } : {});
+    while (messages.length < limit) {
+      query.set("limit", String(Math.min(limit - messages.length, BATCH_MAX)));
+      const page = await this.#transport.request<{ messages: Encoded<Message>[]; cursor: string | null }>("GET", `/messages?${query}`);
+      messages.push(...page.messages.map((message) => decodeMessage<Message>(message)));
+      if (page.cursor === null) break;
+      query.set("cursor", page.cursor);
+    }
+    return messages;
+  }
+
+  /** Starts to make dead messages deliverable again. */
+  redrive(options: RedriveOptions = {}): Promise<Task> {
+    return this.#transport.request("POST", "/redrive", options, ONCE);
   }
 
   /** Awaits `handler` for each message and extends the lease meanwhile. Success acks the message; an error nacks it. */
-  async work(handler: Handler, { signal, leaseSeconds, untilEmpty, onError = console.error }: WorkOptions = {}): Promise<void> {
-    while (!signal?.aborted) {
-      try {
-        leaseSeconds ??= (await this.#transport.request<Settings>("", undefined, signal)).leaseSeconds;
-        const receive = { waitSeconds: untilEmpty ? 0 : 2, leaseSeconds, receiveId: randomUUID() };
-        const { messages } = await this.#transport.request<{ messages: Leased[] }>("/receive", receive, signal);
-        if (messages.length) await this.handle(messages[0], handler, leaseSeconds, onError);
-        else if (untilEmpty) return;
-      } catch (error) {
-        if (!(error instanceof QueueError && error.transient)) throw error;
-        onError(error);
-        await pause(error.retryAfterMs, signal);
-      }
-    }
+  async work(handler: Handler, options: WorkOptions = {}): Promise<void> {
+    await new QueueWorker(this.#transport, handler, options).run();
   }
 
-  private async handle(leased: Leased, handler: Handler, leaseSeconds: number, onError: (error: unknown) => void): Promise<void> {
-    const { lease, encoding, body, ...message } = leased;
-    const finished = new AbortController();
-    const extend = async (): Promise<void> => {
-      while (await pause((leaseSeconds * 1000) / 3, finished.signal)) {
-        await this.#transport.request("/extend", { lease, leaseSeconds }, finished.signal).catch((error: QueueError) => {
-          if (!finished.signal.aborted) onError(error);
-          if (!error.transient) finished.abort();
-        });
-      }
-    };
-    void extend();
-    let reason: string | undefined;
-    try {
-      await handler({ ...message, body: encoding === "base64" ? Buffer.from(body, "base64") : body });
-    } catch (error) {
-      // The round trip replaces a surrogate pair that the cut has split.
-      reason = Buffer.from(String(error).slice(0, 256)).toString() || "failed";
-      onError(error);
-    } finally {
-      finished.abort();
-    }
-    await this.#transport.request(reason ? "/nack" : "/ack", { lease, reason }).catch(onError);
+  /** Closes the connections. Idle ones never keep a process alive, so this is optional. */
+  close(): Promise<void> {
+    return this.#transport.close();
   }
 }

@@ -1,11 +1,9 @@
 // Requests to the queue API, with failover and the retries that are safe.
 
 import { readFileSync } from "node:fs";
-import http from "node:http";
-import https from "node:https";
-import { text } from "node:stream/consumers";
 import { setTimeout } from "node:timers/promises";
 import tls from "node:tls";
+import type { Agent, Dispatcher } from "undici";
 
 /** How long the server may hold a write. A socket times out after twice that. */
 export const WAIT_SECONDS = 5;
@@ -38,11 +36,25 @@ export function pause(ms: number, signal?: AbortSignal): Promise<boolean> {
   return setTimeout(ms, true, { signal }).catch(() => false);
 }
 
+export interface Retries {
+  /** Ends the retries, but not an attempt. */
+  signal?: AbortSignal;
+  /** Asked after an unknown outcome. */
+  mayRepeat?: () => Promise<boolean>;
+}
+
+/** No connection was established, so the server got nothing. */
+class ConnectError extends Error {
+  constructor(cause: NodeJS.ErrnoException, readonly tlsFailed: boolean) {
+    super(cause.message || cause.code);
+  }
+}
+
 export class Transport {
   readonly #servers: string[];
   readonly #options: QueueOptions;
   #current = 0;
-  #secureContext?: tls.SecureContext;
+  #agent?: Promise<Agent>;
 
   constructor(private readonly root: string, options: QueueOptions) {
     const first = server(options.url || process.env.HIGHWATER_URL || "http://127.0.0.1:4437");
@@ -52,14 +64,13 @@ export class Transport {
     this.#options = options;
   }
 
-  /** A POST, or a GET without `body`. `signal` ends the retries, but not an attempt. */
-  async request<T>(path: string, body?: object, signal?: AbortSignal, mayRepeat?: () => Promise<boolean>): Promise<T> {
+  async request<T>(method: string, path: string, body?: object, { signal, mayRepeat }: Retries = {}): Promise<T> {
     const deadline = performance.now() + (this.#options.retryForMs ?? 30_000);
     let unconfirmed: QueueError | undefined;
     for (;;) {
       const current = this.#current;
       try {
-        return (await this.attempt(this.#servers[current] + this.root + path, JSON.stringify(body))) as T;
+        return (await this.attempt(this.#servers[current], method, this.root + path, JSON.stringify(body))) as T;
       } catch (error) {
         if (!(error instanceof QueueError)) throw unconfirmed ?? error;
         if (error.unconfirmed) unconfirmed = error;
@@ -73,38 +84,59 @@ export class Transport {
     }
   }
 
-  private attempt(url: string, body?: string): Promise<unknown> {
+  /** Closes the connections once their requests have ended. */
+  async close(): Promise<void> {
+    const agent = this.#agent;
+    this.#agent = undefined;
+    await (await agent)?.close();
+  }
+
+  private async attempt(server: string, method: string, path: string, body?: string): Promise<unknown> {
     const token = this.#options.token || read("HIGHWATER_TOKEN_FILE") || process.env.HIGHWATER_TOKEN;
-    const authorization = token ? { authorization: `Bearer ${token.trim()}` } : {};
-    const secure = url.startsWith("https:");
-    const options = {
-      method: body ? "POST" : "GET",
-      headers: { "content-type": "application/json", prefer: `wait=${WAIT_SECONDS}`, ...authorization },
-      timeout: 2000 * WAIT_SECONDS,
-      // With a new connection, a node that is down certainly got nothing.
-      agent: false,
-      secureContext: secure ? (this.#secureContext ??= trust()) : undefined,
-    };
-    return new Promise((resolve, reject) => {
-      let sent = false;
-      const request = (secure ? https : http).request(url, options);
-      const fail = (error: NodeJS.ErrnoException): void => {
-        const untrusted = error.code === "EPROTO" || (request.socket as tls.TLSSocket | null)?.authorizationError;
-        const code = sent ? "operation_unconfirmed" : untrusted ? "tls" : "unreachable";
-        const plain = error.message.includes("wrong version number") && "this port does not use TLS; use an http:// URL";
-        reject(new QueueError(code, `${url}: ${plain || error.message || error.code}`, 0, sent));
-      };
-      request
-        .on("socket", (socket) => socket.once(secure ? "secureConnect" : "connect", () => (sent = true)))
-        .on("response", (response) => text(response).then((data) => resolve(decode(response, data)), fail).catch(reject))
-        .on("timeout", () => request.destroy(new Error("timed out")))
-        .on("error", fail)
-        .end(body);
-    });
+    const headers: Record<string, string> = { "content-type": "application/json", prefer: `wait=${WAIT_SECONDS}` };
+    if (token) headers.authorization = `Bearer ${token.trim()}`;
+    this.#agent ??= createAgent(this.#servers.some((url) => url.startsWith("https:")) ? trust() : undefined);
+    const agent = await this.#agent;
+    const { origin, pathname } = new URL(server);
+    let response: Dispatcher.ResponseData;
+    let data: string;
+    try {
+      response = await agent.request({ origin, path: pathname.replace(/\/$/, "") + path, method, headers, body });
+      data = await response.body.text();
+    } catch (error) {
+      const { message, code } = error as NodeJS.ErrnoException;
+      if (code === "UND_ERR_INVALID_ARG") throw new TypeError(message, { cause: error });
+      if (!(error instanceof ConnectError)) throw new QueueError("operation_unconfirmed", `${server}: ${message}`, 0, true);
+      const why = message.includes("wrong version number") ? "this port does not use TLS; use an http:// URL" : message;
+      throw new QueueError(error.tlsFailed ? "tls" : "unreachable", `${server}: ${why}`, 0, false);
+    }
+    return decode(response, data);
   }
 }
 
-function decode({ statusCode: status = 0, headers }: http.IncomingMessage, data: string): unknown {
+/** Loads undici on first use, so that programs which use only databases do not pay for it. */
+async function createAgent(secureContext?: tls.SecureContext): Promise<Agent> {
+  const { Agent, buildConnector } = await import("undici");
+  const timeout = 2000 * WAIT_SECONDS;
+  const connector = buildConnector({ secureContext, timeout });
+  return new Agent({
+    headersTimeout: timeout,
+    bodyTimeout: timeout,
+    connect(options, callback) {
+      connector(options, (...result) => {
+        if (result[0]) callback(new ConnectError(result[0], isTlsFailure(result[0])), null);
+        else callback(...result);
+      });
+    },
+  });
+}
+
+/** Certificate errors have dozens of codes, so this rules out the failures of the network instead. */
+function isTlsFailure({ code, syscall }: NodeJS.ErrnoException): boolean {
+  return code === "EPROTO" || (!syscall && !!code && !/^(E[A-Z]+|UND_ERR_\w+|ERR_SOCKET_\w+)$/.test(code));
+}
+
+function decode({ statusCode: status, headers }: Dispatcher.ResponseData, data: string): unknown {
   let value: Record<string, string> | undefined;
   try {
     value = JSON.parse(data);

@@ -10,7 +10,7 @@ const { HIGHWATER_URL, TEST_TOKEN: token } = process.env;
 const highwater = (line) => execFileSync("highwater", line.split(" "), { env: { ...process.env, HIGHWATER_TOKEN: token } });
 
 test("a worker extends, nacks, acks and stops", async () => {
-  highwater("queue create node --dedup-window-seconds 1m --lease-seconds 2s");
+  highwater("queue create node --dedup-window-seconds 1m --lease-seconds 2s --retry-delay 0");
   const [queue, seen, errors, stop] = [new Queue("node", { token }), [], [], new AbortController()];
   assert.equal(await queue.send("slow é", { key: "k" }), await queue.send("slow é", { key: "k" }));
   const failure = new Error("😀\n".repeat(500));

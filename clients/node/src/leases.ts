@@ -1,0 +1,32 @@
+// The two requests that a queue and its worker share.
+
+import { randomUUID } from "node:crypto";
+import { BATCH_MAX, decodeMessage, encodeSettlement, type Encoded, type LeasedMessage, type Settlement } from "./messages.js";
+import type { Transport } from "./transport.js";
+
+export interface ReceiveOptions {
+  /** Defaults to 1. */
+  max?: number;
+  /** How long to wait for the first message. */
+  waitSeconds?: number;
+  leaseSeconds?: number;
+  /** Only messages of these groups. */
+  groups?: string[];
+}
+
+export async function receive(transport: Transport, options: ReceiveOptions, signal?: AbortSignal): Promise<LeasedMessage[]> {
+  // The ID lets a retry recover the leases of a lost response.
+  const body = { ...options, receiveId: randomUUID() };
+  const { messages } = await transport.request<{ messages: Encoded<LeasedMessage>[] }>("POST", "/receive", body, { signal });
+  return messages.map((message) => decodeMessage<LeasedMessage>(message));
+}
+
+export async function settle(transport: Transport, settlements: Settlement[], signal?: AbortSignal): Promise<boolean[]> {
+  const settled: boolean[] = [];
+  for (let start = 0; start < settlements.length; start += BATCH_MAX) {
+    const operations = settlements.slice(start, start + BATCH_MAX).map(encodeSettlement);
+    const { results } = await transport.request<{ results: { status: number }[] }>("POST", "/settle", { operations }, { signal });
+    settled.push(...results.map(({ status }) => status === 204));
+  }
+  return settled;
+}

@@ -1,0 +1,269 @@
+// Receives messages for free handlers, keeps their leases, and settles them in batches.
+
+import { randomInt } from "node:crypto";
+import { receive, settle } from "./leases.js";
+import { BATCH_MAX, PermanentFailure, RetryAfter, type LeasedMessage, type Settlement } from "./messages.js";
+import { onSigterm } from "./sigterm.js";
+import { pause, QueueError, type Transport } from "./transport.js";
+
+/** Bounds how long an idle worker takes to stop. */
+const POLL_SECONDS = 2;
+/** How long a handler has to end after its timeout before its message is settled without it. */
+const GRACE_MS = 2000;
+const TICK_MS = 100;
+/** After the event loop has stalled this long, an extension gets as long before its lease counts as lost. */
+const STALL_MS = 500;
+const SETTINGS_AGE_MS_MAX = 10_000;
+const BACKOFF_SECONDS_MAX = 600;
+
+export interface Job extends LeasedMessage {
+  /** Fires when the handler should give up: after a timeout or a lost lease. */
+  readonly signal: AbortSignal;
+}
+
+export type Handler = (message: Job) => unknown;
+
+export interface WorkOptions {
+  /** Stops the worker once the running handlers have finished. */
+  signal?: AbortSignal;
+  /** Handlers that run at once. Defaults to 1. */
+  concurrency?: number;
+  /** A handler that runs longer is aborted, and its message nacked. */
+  timeoutSeconds?: number;
+  leaseSeconds?: number;
+  /** Only messages of these groups. */
+  groups?: string[];
+  /** Return when no message is ready. */
+  untilEmpty?: boolean;
+  /** Whether SIGTERM stops the worker like `signal`. Defaults to true. */
+  handleSigterm?: boolean;
+  /** Gets the errors that the loop survives. Defaults to `console.error`. */
+  onError?: (error: unknown) => void;
+}
+
+/** A message whose handler runs. Times are those of `performance.now`. */
+interface Running {
+  message: LeasedMessage;
+  controller: AbortController;
+  leaseSeconds: number;
+  leasedUntil: number;
+  extendAt: number;
+  timeoutAt: number;
+  /** Once a job is cancelled, this is its outcome: the handler may return without having done the work. */
+  cancellation?: Settlement;
+}
+
+type Settings = { leaseSeconds: number; retryDelay?: object | null };
+
+/** Between half and all of a limit that doubles with each attempt. */
+function backoffSeconds(attempts: number): number {
+  const limit = Math.min(2 ** attempts, BACKOFF_SECONDS_MAX);
+  return randomInt(limit / 2, limit + 1);
+}
+
+/** Not every thrown value converts to a string. */
+function describe(error: unknown): string {
+  try {
+    return String(error) || "failed";
+  } catch {
+    return "failed";
+  }
+}
+
+export class QueueWorker {
+  readonly #stop = new AbortController();
+  readonly #running = new Set<Running>();
+  readonly #concurrency: number;
+  #unsettled: Settlement[] = [];
+  /** A job keeps its slot until it is settled, so that a crash of the next one cannot repeat it. */
+  #slotsUsed = 0;
+  #onSlotFreed = (): void => {};
+  #settings?: Settings;
+  #settingsReadAt = 0;
+  #tickedAt = performance.now();
+  #fatal?: { error: unknown };
+
+  constructor(private readonly transport: Transport, private readonly handler: Handler, private readonly options: WorkOptions) {
+    this.#concurrency = options.concurrency ?? 1;
+    if (!Number.isInteger(this.#concurrency) || this.#concurrency < 1) {
+      throw new RangeError("concurrency must be a whole number of at least 1");
+    }
+    if (!((options.timeoutSeconds ?? 1) > 0)) throw new RangeError("timeoutSeconds must be above 0; omit it for no timeout");
+  }
+
+  async run(): Promise<void> {
+    const { signal, handleSigterm = true } = this.options;
+    if (signal?.aborted) return;
+    const stop = (): void => this.#stop.abort();
+    signal?.addEventListener("abort", stop);
+    const forgetSigterm = handleSigterm ? onSigterm(stop) : undefined;
+    const timer = setInterval(() => this.tick(), TICK_MS);
+    await this.receiveLoop().catch((error) => this.fail(error));
+    while (this.#slotsUsed > 0) await this.slotFreed();
+    clearInterval(timer);
+    forgetSigterm?.();
+    signal?.removeEventListener("abort", stop);
+    if (this.#fatal) throw this.#fatal.error;
+  }
+
+  /** Runs the handler, and settles its message. */
+  private async handle(job: Running): Promise<void> {
+    const { message, controller } = job;
+    // Not enumerable, so that the message can still be cloned and serialized.
+    const argument = Object.defineProperty({ ...message }, "signal", { get: () => controller.signal }) as Job;
+    let outcome: Settlement = { message, op: "ack" };
+    try {
+      await this.handler.call(undefined, argument);
+    } catch (error) {
+      if (!job.cancellation) outcome = this.outcomeOf(message, error);
+    }
+    this.finish(job, job.cancellation ?? outcome);
+  }
+
+  private outcomeOf(message: LeasedMessage, error: unknown): Settlement {
+    if (error instanceof RetryAfter) return { message, op: "nack", delaySeconds: error.seconds, reason: error.message };
+    this.report(error);
+    if (error instanceof PermanentFailure) return { message, op: "dead-letter", reason: error.message || "failed permanently" };
+    return this.failure(message, describe(error));
+  }
+
+  private failure(message: LeasedMessage, reason: string): Settlement {
+    const delaySeconds = this.#settings?.retryDelay ? undefined : backoffSeconds(message.attempts);
+    return { message, op: "nack", delaySeconds, reason };
+  }
+
+  /** Only the first call counts. Jobs that finish in one turn of the event loop share a request. */
+  private finish(job: Running, outcome: Settlement): void {
+    if (!this.#running.delete(job)) return;
+    this.#unsettled.push(outcome);
+    if (this.#unsettled.length === 1) setImmediate(() => void this.flush());
+  }
+
+  private async flush(): Promise<void> {
+    const batch = this.#unsettled;
+    this.#unsettled = [];
+    try {
+      const results = await settle(this.transport, batch);
+      for (const { message, op } of batch.filter((_, index) => !results[index])) {
+        const detail = `cannot ${op} message ${(message as LeasedMessage).id}: its lease has ended`;
+        this.report(new QueueError("stale_token", detail, 410, false));
+      }
+    } catch (error) {
+      this.report(error);
+    }
+    this.#slotsUsed -= batch.length;
+    this.#onSlotFreed();
+  }
+
+  private slotFreed(): Promise<void> {
+    return new Promise((resolve) => (this.#onSlotFreed = resolve));
+  }
+
+  private async receiveLoop(): Promise<void> {
+    const { signal } = this.#stop;
+    while (!signal.aborted) {
+      const used = this.#slotsUsed;
+      if (used >= this.#concurrency) {
+        await this.slotFreed();
+        continue;
+      }
+      try {
+        const received = await this.receive(Math.min(this.#concurrency - used, BATCH_MAX));
+        if (received > 0 || !this.options.untilEmpty) continue;
+        if (used === 0) return;
+        // Settling a job can make another message ready.
+        if (this.#slotsUsed === used) await Promise.race([this.slotFreed(), pause(TICK_MS)]);
+      } catch (error) {
+        if (!(error instanceof QueueError && error.transient)) throw error;
+        this.report(error);
+        await pause(error.retryAfterMs, signal);
+      }
+    }
+  }
+
+  private async receive(max: number): Promise<number> {
+    const { signal } = this.#stop;
+    if (!this.#settings || performance.now() - this.#settingsReadAt > SETTINGS_AGE_MS_MAX) {
+      this.#settings = await this.transport.request<Settings>("GET", "", undefined, { signal });
+      this.#settingsReadAt = performance.now();
+    }
+    const { groups, untilEmpty, timeoutSeconds } = this.options;
+    const leaseSeconds = this.options.leaseSeconds ?? this.#settings.leaseSeconds;
+    const waitSeconds = untilEmpty ? 0 : POLL_SECONDS;
+    const messages = await receive(this.transport, { max, waitSeconds, leaseSeconds, groups }, signal);
+    const now = performance.now();
+    for (const message of messages) {
+      const job: Running = {
+        message,
+        controller: new AbortController(),
+        leaseSeconds,
+        leasedUntil: now + leaseSeconds * 1000,
+        extendAt: now + (leaseSeconds * 1000) / 3,
+        timeoutAt: now + (timeoutSeconds ?? Infinity) * 1000,
+      };
+      this.#slotsUsed += 1;
+      this.#running.add(job);
+      if (signal.aborted) this.finish(job, { message, op: "release" });
+      else void this.handle(job);
+    }
+    return messages.length;
+  }
+
+  private tick(): void {
+    const now = performance.now();
+    const stalled = now - this.#tickedAt > STALL_MS;
+    this.#tickedAt = now;
+    for (const job of this.#running) {
+      // The server extends an expired lease unless the message was delivered again.
+      if (stalled) job.leasedUntil = Math.max(job.leasedUntil, now + STALL_MS);
+      if (now >= job.timeoutAt) this.cancel(job, "TimeoutError", `timed out after ${this.options.timeoutSeconds} s`);
+      else if (now >= job.leasedUntil) this.cancel(job, "AbortError", "the lease was lost");
+      if (job.cancellation && now >= job.timeoutAt + GRACE_MS) {
+        this.report(new Error(`the handler of message ${job.message.id} ignores its signal and is left running`));
+        this.finish(job, job.cancellation);
+      }
+    }
+    const due = [...this.#running].filter((job) => job.extendAt <= now);
+    if (due.length > 0) void this.extend(due);
+  }
+
+  private async extend(jobs: Running[]): Promise<void> {
+    const requestedAt = performance.now();
+    for (const job of jobs) job.extendAt = Infinity;
+    const extensions = jobs.map(({ message, leaseSeconds }): Settlement => ({ message, op: "extend", leaseSeconds }));
+    try {
+      // One attempt, so that no retry outlives the jobs. A later tick repeats it.
+      const results = await settle(this.transport, extensions, AbortSignal.abort());
+      for (const [index, job] of jobs.entries()) {
+        if (results[index]) {
+          job.leasedUntil = requestedAt + job.leaseSeconds * 1000;
+          job.extendAt = requestedAt + (job.leaseSeconds * 1000) / 3;
+        } else if (this.#running.has(job)) this.cancel(job, "AbortError", "the lease was lost");
+      }
+    } catch (error) {
+      if (jobs.some((job) => this.#running.has(job))) this.report(error);
+      for (const job of jobs) job.extendAt = performance.now() + Math.min(job.leaseSeconds * 100, 1000);
+    }
+  }
+
+  private cancel(job: Running, name: "AbortError" | "TimeoutError", reason: string): void {
+    if (job.cancellation) return;
+    job.cancellation = this.failure(job.message, reason);
+    const error = new DOMException(`message ${job.message.id}: ${reason}`, name);
+    this.report(error);
+    job.controller.abort(error);
+  }
+
+  private report(error: unknown): void {
+    try {
+      (this.options.onError ?? console.error)(error);
+    } catch (thrown) {
+      this.fail(thrown);
+    }
+  }
+
+  private fail(error: unknown): void {
+    this.#fatal ??= { error };
+    this.#stop.abort();
+  }
+}

@@ -9,6 +9,7 @@ mod cluster;
 mod config;
 mod db;
 mod exit;
+mod guard;
 mod health;
 mod input;
 mod install;
@@ -31,6 +32,9 @@ use clap::{CommandFactory as _, FromArgMatches as _};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    if guard::is_guard() {
+        return guard::run().map_or_else(|error| exit::report(&error), |()| ExitCode::SUCCESS);
+    }
     exit::quiet_on_closed_output();
     let matches = values::apply(Arguments::command()).get_matches();
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());

@@ -86,6 +86,8 @@ pub enum QueueCommand {
     ///
     /// The command gets the body on standard input, and HIGHWATER_MESSAGE_ID, HIGHWATER_ATTEMPTS and HIGHWATER_ATTRIBUTES
     /// (JSON) in its environment. The lease is extended while it runs. Exit status 0 acks the message; any other nacks it.
+    /// If the queue has no retry delay, the worker backs off exponentially. After a timeout or a lost lease, the command
+    /// gets SIGTERM, and SIGKILL two seconds later. No process that it starts outlives the job or the worker.
     /// Ctrl-C or SIGTERM lets the command finish. A second one kills it and releases the message.
     Work(Work),
     /// Print messages without leasing them
@@ -235,6 +237,9 @@ pub struct Work {
     /// Exit when no message is ready
     #[arg(long)]
     pub until_empty: bool,
+    /// Stop a command that runs longer, and count a failed attempt
+    #[arg(long)]
+    pub timeout_seconds: Option<u64>,
     #[command(flatten)]
     pub lease: Lease,
     /// The program and its arguments; no shell is involved

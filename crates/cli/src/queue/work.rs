@@ -1,13 +1,13 @@
 //! `highwater queue work`: runs a command for each message.
 
 use super::arguments::Work;
+use crate::exit::{self, Status};
+use crate::guard::Guarded;
 use anyhow::{Context as _, Result};
 use highwater_client::queue::{Message, Queues, Receive, Settle, path};
-use rustix::process::{Pid, Signal, kill_process_group};
-use std::io::{ErrorKind, Write as _};
-use std::os::unix::process::CommandExt as _;
-use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::hash::{BuildHasher as _, RandomState};
+use std::io::{self, ErrorKind};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -21,6 +21,22 @@ static KILL: AtomicBool = AtomicBool::new(false);
 /// Bounds how long an idle worker takes to stop.
 const POLL_SECONDS: u64 = 2;
 
+const BACKOFF_SECONDS_MAX: u64 = 600;
+
+/// A message whose command runs.
+struct Job<'a> {
+    message: &'a Message,
+    begun: Instant,
+    /// When the lease ends, in milliseconds after `begun`.
+    leased_until_ms: AtomicU64,
+}
+
+impl Job<'_> {
+    fn elapsed_ms(&self) -> u64 {
+        self.begun.elapsed().as_millis() as u64
+    }
+}
+
 struct Worker<'a> {
     work: &'a Work,
     queues: &'a Queues,
@@ -28,6 +44,12 @@ struct Worker<'a> {
 }
 
 pub fn run(work: &Work, queues: &Queues) -> Result<()> {
+    if work.timeout_seconds == Some(0) {
+        return Err(exit::with(
+            Status::Wrong,
+            "--timeout-seconds must be at least 1; omit it for no timeout".to_owned(),
+        ));
+    }
     let default = queues.get(&path(&work.name, ""))?["leaseSeconds"].as_u64().context("unexpected response")?;
     let worker = Worker { work, queues, lease_seconds: work.lease.lease_seconds.unwrap_or(default) };
     watch_signals()?;
@@ -75,10 +97,11 @@ impl Worker<'_> {
     }
 
     fn handle(&self, message: &Message) -> Result<()> {
+        let job = &Job { message, begun: Instant::now(), leased_until_ms: AtomicU64::new(self.lease_seconds * 1_000) };
         thread::scope(|scope| {
             let (running, finished) = mpsc::channel();
-            scope.spawn(move || self.extend(message, &finished));
-            let outcome = if STOP.load(Relaxed) { Ok(Settle::Release) } else { self.execute(message) };
+            scope.spawn(move || self.extend(job, &finished));
+            let outcome = if STOP.load(Relaxed) { Ok(Settle::Release) } else { self.execute(job) };
             drop(running);
             let why = match self.queues.settle(
                 &self.work.name,
@@ -93,35 +116,32 @@ impl Worker<'_> {
         })
     }
 
-    fn extend(&self, message: &Message, finished: &Receiver<()>) {
+    fn extend(&self, job: &Job, finished: &Receiver<()>) {
         let extend = Settle::Extend { lease_seconds: self.lease_seconds };
-        while finished.recv_timeout(Duration::from_secs(self.lease_seconds) / 3) == Err(RecvTimeoutError::Timeout) {
-            match self.queues.settle(&self.work.name, &[&message.lease], &extend) {
-                Ok(extended) if extended == [true] => {}
-                Ok(_) => return,
-                Err(error) => eprintln!("highwater: cannot extend the lease of message {}: {error}", message.id),
+        let interval = Duration::from_secs(self.lease_seconds) / 3;
+        let mut pause = interval;
+        while finished.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+            let requested_ms = job.elapsed_ms();
+            match self.queues.settle(&self.work.name, &[&job.message.lease], &extend) {
+                Ok(extended) if extended == [true] => {
+                    job.leased_until_ms.store(requested_ms + self.lease_seconds * 1_000, Relaxed);
+                    pause = interval;
+                }
+                Ok(_) => return job.leased_until_ms.store(0, Relaxed),
+                Err(error) => {
+                    eprintln!("highwater: cannot extend the lease of message {}: {error}", job.message.id);
+                    pause = interval.min(Duration::from_secs(1));
+                }
             }
         }
     }
 
-    fn execute(&self, message: &Message) -> Result<Settle> {
-        let (program, body) = (&self.work.command[0], message.body.to_bytes().context("unexpected response")?);
-        let failed = |reason: String| {
-            eprintln!("highwater: message {} failed on attempt {}: {reason}", message.id, message.attempts);
-            Settle::Nack { delay_seconds: None, reason: Some(reason) }
-        };
-        let spawned = Command::new(program)
-            .args(&self.work.command[1..])
-            .env("HIGHWATER_MESSAGE_ID", &message.id)
-            .env("HIGHWATER_ATTEMPTS", message.attempts.to_string())
-            .env("HIGHWATER_ATTRIBUTES", serde_json::to_string(&message.attributes)?)
-            .stdin(Stdio::piped())
-            // Keeps the terminal's Ctrl-C from reaching it.
-            .process_group(0)
-            .spawn();
-        let mut child = match spawned {
+    fn execute(&self, job: &Job) -> Result<Settle> {
+        let program = &self.work.command[0];
+        let body = job.message.body.to_bytes().context("unexpected response")?;
+        match self.supervise(job, body) {
             Err(error) if error.kind() == ErrorKind::ArgumentListTooLong => {
-                return Ok(failed("its attributes are too large for the environment".to_owned()));
+                Ok(self.fail(job.message, "its attributes are too large for the environment".to_owned()))
             }
             Err(error) if error.kind() == ErrorKind::NotFound && std::path::Path::new(program).is_file() => {
                 anyhow::bail!(
@@ -129,20 +149,78 @@ impl Worker<'_> {
                     program.display()
                 );
             }
-            other => other.with_context(|| format!("cannot run {}", program.display()))?,
-        };
-        let (input, begun) = (child.stdin.take(), Instant::now());
-        // The command need not read its input.
-        thread::spawn(move || input.map(|mut input| input.write_all(&body)));
-        loop {
-            match child.try_wait()? {
-                Some(status) if status.success() => return Ok(Settle::Ack),
-                Some(_) if KILL.load(Relaxed) => return Ok(Settle::Release),
-                Some(status) => return Ok(failed(status.to_string())),
-                None if KILL.load(Relaxed) => kill_process_group(Pid::from_child(&child), Signal::KILL)?,
-                None => {}
-            }
-            thread::sleep((begun.elapsed() / 4).min(Duration::from_millis(50)));
+            other => other.with_context(|| format!("cannot run {}", program.display())),
         }
+    }
+
+    fn supervise(&self, job: &Job, body: Vec<u8>) -> io::Result<Settle> {
+        let message = job.message;
+        let environment = [
+            ("HIGHWATER_MESSAGE_ID", message.id.clone()),
+            ("HIGHWATER_ATTEMPTS", message.attempts.to_string()),
+            ("HIGHWATER_ATTRIBUTES", serde_json::to_string(&message.attributes)?),
+        ];
+        let mut command = Guarded::spawn(&self.work.command, &environment, body)?;
+        let mut interruption = None;
+        let status = loop {
+            if let Some(status) = command.poll()? {
+                break status;
+            }
+            if KILL.load(Relaxed) {
+                command.kill();
+            } else if interruption.is_none()
+                && let Some(reason) = self.reason_to_interrupt(job)
+            {
+                command.terminate();
+                interruption = Some(reason);
+            }
+        };
+        Ok(match interruption {
+            // An interrupted command may exit with 0 without having done its work.
+            Some(reason) => self.fail(message, reason),
+            None if status.success() => Settle::Ack,
+            None if KILL.load(Relaxed) => Settle::Release,
+            None => self.fail(message, status.to_string()),
+        })
+    }
+
+    fn reason_to_interrupt(&self, job: &Job) -> Option<String> {
+        if job.elapsed_ms() >= job.leased_until_ms.load(Relaxed) {
+            return Some("the lease was lost".to_owned());
+        }
+        let exceeded = self.work.timeout_seconds.filter(|seconds| job.begun.elapsed().as_secs() >= *seconds);
+        exceeded.map(|seconds| format!("timed out after {seconds} s"))
+    }
+
+    fn fail(&self, message: &Message, reason: String) -> Settle {
+        eprintln!("highwater: message {} failed on attempt {}: {reason}", message.id, message.attempts);
+        // Read each time, because the setting can change while the worker runs.
+        let settings = self.queues.get(&path(&self.work.name, ""));
+        let has_retry_delay = settings.is_ok_and(|settings| settings["retryDelay"].is_object());
+        let random = RandomState::new().hash_one(&message.lease);
+        let delay_seconds = (!has_retry_delay).then(|| backoff_seconds(message.attempts, random));
+        Settle::Nack { delay_seconds, reason: Some(reason) }
+    }
+}
+
+/// Between half and all of a limit that doubles with each attempt.
+fn backoff_seconds(attempts: u64, random: u64) -> u64 {
+    let limit = (1 << attempts.clamp(1, 32)).min(BACKOFF_SECONDS_MAX);
+    limit / 2 + random % (limit / 2 + 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backoff_spreads_ten_attempts_over_minutes() {
+        let range = |attempts| {
+            let delays = Vec::from_iter((0..1_000).map(|random| backoff_seconds(attempts, random)));
+            (delays.iter().min().copied(), delays.iter().max().copied())
+        };
+        assert_eq!(range(1), (Some(1), Some(2)));
+        assert_eq!(range(1_000_000), (Some(300), Some(600)));
+        assert_eq!((1..10).filter_map(|attempts| range(attempts).0).sum::<u64>(), 511);
     }
 }

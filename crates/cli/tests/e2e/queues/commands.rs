@@ -6,7 +6,7 @@ use rustix::process::Signal;
 use serde_json::json;
 use std::process::Command;
 
-fn queue(server: &Server, words: &str) -> Command {
+pub fn queue(server: &Server, words: &str) -> Command {
     let mut command = program(env!("CARGO_BIN_EXE_highwater"));
     command
         .env("HIGHWATER_URL", Api::of(server).url)
@@ -42,7 +42,7 @@ fn a_worker_extends_acks_nacks_and_stops_cleanly() {
     let folder = folder();
     let server = Server::start(folder.path());
     let (api, file) = (Api::of(&server), |name| folder.path().join(name));
-    api.call("PUT queues/q", json!({"leaseSeconds": 2})).is(201);
+    api.call("PUT queues/q", json!({"leaseSeconds": 2, "retryDelay": {"min": 0, "max": 0}})).is(201);
     Ran::of(&mut queue(&server, "send q"), b"\xff\0").ok();
     Ran::of(&mut queue(&server, "work q -- ./missing"), b"").fails(1, &["cannot run"]);
     let script = "cat >> seen; test $HIGHWATER_ATTEMPTS = 2";

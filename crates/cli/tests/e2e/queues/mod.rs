@@ -3,6 +3,7 @@
 mod api;
 mod commands;
 mod replication;
+mod work;
 
 use crate::bed::{SOON, Server, wait_for};
 use serde_json::{Value, json};

@@ -1,0 +1,77 @@
+//! `highwater queue work` when its command, its lease or the worker itself fails.
+
+use super::Api;
+use super::commands::queue;
+use crate::bed::{Ran, Server, folder, signal, wait_for};
+use rustix::process::Signal;
+use serde_json::json;
+use std::fs;
+use std::path::Path;
+
+/// Starts a daemon that leaves its session and ignores SIGTERM. Writes its PID and the shell's to `pids`.
+const DAEMON: &str = "(trap '' TERM; setsid sleep 60 & echo $! $$ > started); mv started pids";
+
+fn pids(folder: &Path) -> String {
+    wait_for("the command", || fs::read_to_string(folder.join("pids")).ok())
+}
+
+fn all_ended(pids: &str) -> bool {
+    pids.split_whitespace().all(|pid| !Path::new("/proc").join(pid).exists())
+}
+
+#[test]
+fn a_failure_backs_off_unless_the_queue_sets_a_delay() {
+    let folder = folder();
+    let server = Server::start(folder.path());
+    let api = Api::of(&server);
+    api.call("PUT queues/q", json!({"maxAttempts": 8})).is(201);
+    api.send("q", "job").is(201);
+    // Six earlier failures make the next delay longer than this test.
+    for _ in 0..6 {
+        api.call("POST queues/q/nack", json!({"lease": api.receive("q")["lease"]})).is(204);
+    }
+    Ran::of(&mut queue(&server, "work q --until-empty -- false"), b"").ok();
+    assert_eq!(api.get("queues/q/stats")["delayed"], 1);
+
+    api.call("PATCH queues/q", json!({"retryDelay": {"min": 0, "max": 0}})).is(200);
+    api.send("q", "job").is(201);
+    Ran::of(&mut queue(&server, "work q --until-empty -- false"), b"").ok();
+    assert_eq!(api.get("queues/q/stats")["dead"], 1);
+}
+
+#[test]
+fn a_timeout_fails_the_job_even_if_the_command_then_exits_with_zero() {
+    let folder = folder();
+    let server = Server::start(folder.path());
+    let api = Api::of(&server);
+    api.call("PUT queues/q", json!({"maxAttempts": 1})).is(201);
+    api.send("q", "job").is(201);
+    Ran::of(&mut queue(&server, "work q --timeout-seconds 0 -- true"), b"").fails(2, &["at least 1"]);
+    let script = format!("trap 'exit 0' TERM; {DAEMON}; sleep 60 & wait");
+    Ran::of(queue(&server, "work q --until-empty --timeout-seconds 2s -- sh -c").arg(script), b"").ok();
+    assert!(all_ended(&pids(folder.path())));
+    assert_eq!(api.get("queues/q/messages?state=dead")["messages"][0]["reason"], "timed out after 2 s");
+}
+
+#[test]
+fn a_lost_lease_or_a_killed_worker_ends_every_descendant() {
+    let folder = folder();
+    let server = Server::start(folder.path());
+    let api = Api::of(&server);
+    api.call("PUT queues/q", json!({"leaseSeconds": 3})).is(201);
+    let script = format!("trap 'touch terminated; exit' TERM; {DAEMON}; sleep 60 & wait");
+    let mut worker = queue(&server, "work q -- sh -c").arg(script).spawn().expect("it runs");
+
+    api.send("q", "purged").is(201);
+    let first = pids(folder.path());
+    api.call("POST queues/q/purge", json!({})).is(200);
+    wait_for("the first job to end", || all_ended(&first).then_some(()));
+    assert!(folder.path().join("terminated").exists());
+
+    fs::remove_file(folder.path().join("pids")).expect("it exists");
+    api.send("q", "orphaned").is(201);
+    let second = pids(folder.path());
+    signal(&worker, Signal::KILL);
+    worker.wait().expect("it ends");
+    wait_for("the second job to end", || all_ended(&second).then_some(()));
+}

@@ -12,6 +12,7 @@ mod cluster;
 mod daemon;
 mod database;
 mod growth;
+mod jobs;
 mod load;
 mod nodes;
 mod peers;

@@ -3,6 +3,7 @@
 use crate::appends;
 use crate::cell::Row;
 use crate::daemon::retry;
+use crate::jobs;
 use crate::load::{self, Client, Load, Repeat, Until};
 use crate::nodes::{Nodes, Retry, Setup, Workload};
 use crate::peers::{nats, rabbitmq, redis};
@@ -12,7 +13,9 @@ use crate::wire::Wire;
 use anyhow::{Context as _, Result, ensure};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::time::Instant;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::time::{Duration, Instant};
 
 const QUEUE: &str = "/v1/queues/bench";
 const JSON: &str = "Content-Type: application/json\r\n";
@@ -20,13 +23,17 @@ const BYTES: usize = 1 << 10;
 const ONE: &str = "numReplicas = 1, fdatasync before every response";
 const THREE: &str = "numReplicas = 3, numSync = 1, fdatasync on two nodes before every response";
 
-pub const TABLE: [Workload; 6] = [
+pub const TABLE: [Workload; 10] = [
     ("sends: 1 KiB, one copy", ONE, sends),
     ("batches: 100 messages of 1 KiB, 16 connections", ONE, batches),
     ("cycle: send, receive and ack, 1 KiB, 64 workers", ONE, cycle),
     ("replicated: 1 KiB, three copies, 64 connections", THREE, replicated),
     ("failover: primary killed", THREE, failover),
     ("backlog: 1 and 10 million messages of 32 B", ONE, backlog),
+    ("delayed: 2 million messages of 32 B", ONE, delayed),
+    ("move: 1 million messages of 32 B, one sender and one receiver", ONE, live_move),
+    ("python jobs: one process, 16 concurrent empty jobs", ONE, jobs::python),
+    ("node jobs: one process, 16 concurrent empty jobs", ONE, jobs::node),
 ];
 
 fn post(operation: &str, body: &Value) -> Vec<u8> {
@@ -144,26 +151,36 @@ fn failover(setup: Setup) -> Result<Vec<Row>> {
         nodes.serve(victim)?;
         // The spool may hand back to its preferred primary.
         nodes.settle()?;
-        std::thread::sleep(std::time::Duration::from_secs(1));
+        std::thread::sleep(Duration::from_secs(1));
     }
     Ok(rows)
 }
 
-fn backlog(setup: Setup) -> Result<Vec<Row>> {
+/// Sends `count` messages, which `batch` holds 100 of.
+fn fill(nodes: &Nodes, batch: &[u8], count: usize) -> Result<()> {
     const SENDERS: usize = 10;
+    for tenth in 1..=10 {
+        let each = count / 10 / 100 / SENDERS;
+        load::drive(&nodes.addresses(), vec![Retry(batch.to_vec()); SENDERS], Until::Operations(each))?;
+        eprintln!("  {tenth}0 % of {count} messages sent");
+    }
+    Ok(())
+}
+
+fn get(nodes: &Nodes, path: &str) -> Result<Value> {
+    retry(|| nodes.json(0, &request("GET", path, "", b"")))
+}
+
+fn backlog(setup: Setup) -> Result<Vec<Row>> {
     let (mut rows, mut rates) = (Vec::new(), Vec::new());
     for count in [1_000_000, 10_000_000].map(|count| setup.scaled(count)) {
         let mut nodes = start(setup, 1)?;
-        for tenth in 1..=10 {
-            let each = count / 10 / 100 / SENDERS;
-            load::drive(&nodes.addresses(), vec![Retry(batch(32)); SENDERS], Until::Operations(each))?;
-            eprintln!("  {tenth}0 % of {count} messages sent");
-        }
+        fill(&nodes, &batch(32), count)?;
         let filling = peak_mib(nodes.all[0].pid())?;
         nodes.all[0].kill();
         let began = Instant::now();
         nodes.serve(0)?;
-        let stats: Value = retry(|| nodes.json(0, &request("GET", &format!("{QUEUE}/stats"), "", b"")))?;
+        let stats = get(&nodes, &format!("{QUEUE}/stats"))?;
         let restart = began.elapsed().as_secs_f64();
         ensure!(stats["ready"] == count, "expected {count} messages after the restart: {stats}");
         let rate = load::drive(&nodes.addresses(), workers(None), setup.timed())?.per_second;
@@ -175,4 +192,122 @@ fn backlog(setup: Setup) -> Result<Vec<Row>> {
     }
     rows.push(Row::at_least("receive rate, large / small backlog", rates[1] / rates[0], 0.8, "within 20 %"));
     Ok(rows)
+}
+
+fn delayed(setup: Setup) -> Result<Vec<Row>> {
+    let count = setup.scaled(2_000_000);
+    let mut nodes = start(setup, 1)?;
+    // Due times are spread over a day, and are not in the order of sending.
+    let message = |index: u64| json!({ "body": "x".repeat(32), "delaySeconds": 3_600 + index * 37 % 100 * 864 });
+    let messages = Vec::from_iter((0..100).map(message));
+    fill(&nodes, &post("messages/batch", &json!({ "messages": messages })), count)?;
+    let filling = peak_mib(nodes.all[0].pid())?;
+    nodes.all[0].kill();
+    nodes.serve(0)?;
+    let stats = get(&nodes, &format!("{QUEUE}/stats"))?;
+    ensure!(stats["delayed"] == count, "expected {count} delayed messages after the restart: {stats}");
+    Ok(vec![
+        Row::at_most("peak memory while sending, MiB", filling, 128.0, "< 128"),
+        Row::at_most("peak memory after a restart, MiB", peak_mib(nodes.all[0].pid())?, 128.0, "< 128"),
+    ])
+}
+
+/// Repeats a request until it succeeds, so that its latency is the pause that a user sees. Counts the failures.
+#[derive(Clone)]
+struct Persistent {
+    request: Vec<u8>,
+    failures: Arc<AtomicUsize>,
+}
+
+impl Persistent {
+    fn new(request: Vec<u8>) -> Self {
+        Self { request, failures: Arc::default() }
+    }
+}
+
+impl Client for Persistent {
+    async fn exchange(&mut self, wire: &mut Wire) -> Result<()> {
+        while wire.ask(&self.request).await.is_err() {
+            self.failures.fetch_add(1, Relaxed);
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            wire.reconnect().await?;
+        }
+        Ok(())
+    }
+}
+
+/// Receives until it has acked one message. A move may void a lease.
+#[derive(Clone)]
+struct Consumer;
+
+impl Client for Consumer {
+    async fn exchange(&mut self, wire: &mut Wire) -> Result<()> {
+        let began = Instant::now();
+        let mut worker = Worker { send: None, receive: post("receive", &json!({ "max": 1 })) };
+        while let Err(error) = worker.exchange(wire).await {
+            ensure!(began.elapsed() < Duration::from_secs(10), "nothing was acked for 10 s: {error:#}");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            wire.reconnect().await?;
+        }
+        Ok(())
+    }
+}
+
+/// Runs one client until `done`. Returns its operations and its longest one in seconds.
+fn drive_until(nodes: &Nodes, client: &(impl Client + Clone), done: &AtomicBool) -> Result<(usize, f64)> {
+    let (mut operations, mut longest_us) = (0, 0.0_f64);
+    while !done.load(Relaxed) {
+        let slice = Until::Elapsed(Duration::from_millis(200));
+        let latency_us = load::drive(&nodes.addresses(), vec![client.clone()], slice)?.latency_us;
+        operations += latency_us.count as usize;
+        longest_us = longest_us.max(latency_us.max);
+    }
+    Ok((operations, longest_us / 1e6))
+}
+
+/// Returns the seconds that the move took.
+fn move_queue(nodes: &Nodes) -> Result<f64> {
+    let began = Instant::now();
+    let task: Value = nodes.json(0, &post("move", &json!({ "spool": "target" })))?;
+    let path = format!("/v1/tasks/{}", task["id"].as_str().context("the task has no ID")?);
+    retry(|| {
+        let task = get(nodes, &path)?;
+        ensure!(task["state"] == "done", "the move has not finished: {task}");
+        Ok(began.elapsed().as_secs_f64())
+    })
+}
+
+fn live_move(setup: Setup) -> Result<Vec<Row>> {
+    const MARGIN: Duration = Duration::from_millis(500);
+    let count = setup.scaled(1_000_000);
+    let nodes = start(setup, 1)?;
+    let target = json!({ "name": "target", "numReplicas": 1, "numSync": 0 });
+    nodes.json::<Value>(0, &request("POST", "/v1/spools", JSON, target.to_string().as_bytes()))?;
+    fill(&nodes, &batch(32), count)?;
+    let sender = Persistent::new(post("messages", &json!({ "body": "x".repeat(32) })));
+    let done = AtomicBool::new(false);
+    let (seconds, sending, receiving) = std::thread::scope(|scope| {
+        let sending = scope.spawn(|| drive_until(&nodes, &sender, &done));
+        let receiving = scope.spawn(|| drive_until(&nodes, &Consumer, &done));
+        std::thread::sleep(MARGIN);
+        let seconds = move_queue(&nodes);
+        std::thread::sleep(MARGIN);
+        done.store(true, Relaxed);
+        (seconds, sending.join(), receiving.join())
+    });
+    let seconds = seconds?;
+    let (sent, send_pause) = sending.ok().context("the sender panicked")??;
+    let (acked, receive_pause) = receiving.ok().context("the receiver panicked")??;
+    let queue = get(&nodes, QUEUE)?;
+    ensure!(queue["spool"] == "target", "the queue has not moved: {queue}");
+    let left: u64 = ["ready", "leased"].iter().filter_map(|state| queue["stats"][state].as_u64()).sum();
+    let miscounted = (left as usize + acked).abs_diff(count + sent);
+    Ok(vec![
+        Row::figure("the move", seconds, "s"),
+        Row::figure("sends meanwhile", sent as f64, ""),
+        Row::at_most("failed sends", sender.failures.load(Relaxed) as f64, 0.0, "0"),
+        Row::at_most("longest pause of the sender, s", send_pause, 1.0, "< 1"),
+        Row::at_most("longest pause of the receiver, s", receive_pause, 1.0, "< 1"),
+        Row::at_most("messages missing or in excess", miscounted as f64, 0.0, "0"),
+    ])
 }

@@ -33,8 +33,25 @@ pub fn artifacts(arguments: &[&str]) -> Result<PathBuf> {
 
 /// Builds the server on its own, so that it has the features of a release, and runs a benchmark.
 pub fn bench(arguments: &[&str]) -> Result<()> {
+    if arguments.first() == Some(&"queues") {
+        install_job_benchmarks()?;
+    }
     artifacts(&[])?;
     run("cargo", &[&["run", "--profile=dist", "--locked", "--package", "highwater-bench", "--"], arguments].concat())
+}
+
+/// Installs RQ, `BullMQ` and what our own clients need to run from the checkout.
+pub fn install_job_benchmarks() -> Result<()> {
+    let scripts = root().join("bench/peers/jobs");
+    install_python(&scripts.join("requirements.txt"), &scripts.join(".venv"))?;
+    install_packages(&scripts)?;
+    compile_typescript(&root().join("clients/node/dist"))
+}
+
+fn compile_typescript(out: &Path) -> Result<()> {
+    let source = root().join("clients/node");
+    install_packages(&source)?;
+    checked(command("node").args(["node_modules/.bin/tsc", "--outDir"]).arg(out).current_dir(&source)).map(drop)
 }
 
 pub fn release(arguments: &[&str]) -> Result<()> {
@@ -48,7 +65,7 @@ pub fn release(arguments: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// The Python that has the build backend, the linters, Django, gunicorn and SQLAlchemy.
+/// The Python that has the build backend, the linters, HTTPX, Django, gunicorn and SQLAlchemy.
 pub fn python() -> Result<String> {
     let environment = root().join(target()).join("packages-venv");
     install_python(&root().join("clients/python/requirements.txt"), &environment)?;
@@ -117,10 +134,7 @@ fn tarball(stage: &Path, out: &Path) -> Result<PathBuf> {
 
 fn npm(stage: &Path, out: &Path) -> Result<PathBuf> {
     let (source, package) = (root().join("clients/node"), stage.join("npm"));
-    install_packages(&source)?;
-    checked(
-        command("node").args(["node_modules/.bin/tsc", "--outDir"]).arg(package.join("dist")).current_dir(&source),
-    )?;
+    compile_typescript(&package.join("dist"))?;
     let mut manifest: Value = serde_json::from_slice(&fs::read(source.join("package.json"))?)?;
     let cpu = ARCH.replace("x86_64", "x64").replace("aarch64", "arm64");
     (manifest["version"], manifest["os"], manifest["cpu"]) = (json!(VERSION), json!([OS]), json!([cpu]));

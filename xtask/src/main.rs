@@ -35,6 +35,7 @@ usage: cargo xtask <command>
   chaos   check histories of a cluster under faults; --minutes N, 20 by default
   upgrade upgrade a cluster of the previous release under load; --from DIRECTORY holds a build of it
   bench   all|streams|growth|cluster|queues|pds [--only ROW] [--seconds N], on builds with the dist profile
+          install: the libraries that the job benchmarks of `queues` need
           databases [--from DIRECTORY]: the extension beside stock SQLite and Litestream
           bindings [--from DIRECTORY]: what the Python and Node.js packages add to a commit and to synced()
   dist    build the tarball, the wheel and the npm package; --from DIRECTORY packages an existing build
@@ -81,6 +82,7 @@ fn run() -> Result<()> {
         ["bench", "databases", rest @ ..] => {
             process::run(&process::python()?, &["bench/peers/databases.py", &dist::artifacts(rest)?.to_string_lossy()])
         }
+        ["bench", "install"] => dist::install_job_benchmarks(),
         ["bench", "bindings", rest @ ..] => packages::bench(rest),
         ["bench", rest @ ..] if matches!(rest, ["all" | "streams" | "growth" | "cluster" | "queues" | "pds", ..]) => {
             dist::bench(rest)

@@ -9,12 +9,17 @@ use std::process::Command;
 
 pub const NAME: &str = "Redis stream, appendfsync always";
 
-pub fn rate(setup: Setup, connections: usize, body: &str) -> Result<f64> {
+pub fn start(setup: Setup) -> Result<Daemon> {
     let (mut server, mut command) = (Daemon::new(setup.directory)?, Command::new("redis-server"));
     command.args(["--bind", "127.0.0.1", "--port", &server.address.port().to_string(), "--dir"]).arg(server.path(""));
     // A rewrite would slow Redis down, and its child process would outlive the kill.
     command.args(["--save", "", "--auto-aof-rewrite-percentage", "0"]);
     server.start(command.args(["--appendonly", "yes", "--appendfsync", "always"]))?;
+    Ok(server)
+}
+
+pub fn rate(setup: Setup, connections: usize, body: &str) -> Result<f64> {
+    let server = start(setup)?;
     let words = ["XADD", "bench", "*", "body", body].map(|word| format!("${}\r\n{word}\r\n", word.len()));
     let client = Add(format!("*5\r\n{}", words.concat()));
     Ok(load::drive(&[server.address], vec![client; connections], setup.timed())?.per_second)

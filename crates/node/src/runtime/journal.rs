@@ -4,6 +4,7 @@
 //! or entries are replaced. The WAL is released by position, so a vote is kept until a checkpoint holds it, and a
 //! replaced entry is neither replayed nor kept.
 
+use super::error::PartitionError;
 use highwater_base::OwnerId;
 use highwater_cluster::history::History;
 use highwater_consensus::{Archive, Batch, Entry};
@@ -128,15 +129,22 @@ impl Journal {
 
     /// Adds a batch's frames. Hard state comes first, because a crash may keep only a prefix.
     pub fn frames(&mut self, batch: Batch, frames: &mut Vec<Frame>) -> Handed {
-        let (owner, start, entries) = (self.owner, frames.len(), batch.entries.len());
+        let owner = self.owner;
+        let start = frames.len();
+        let entries = batch.entries.len();
         let first = batch.entries.first().map(|entry| entry.index);
         let frame = |kind, position, payload| Frame { owner, kind, position, payload };
-        frames.extend(batch.hard_state.map(|state| frame(FRAME_HARD_STATE, self.next, state.encode())));
-        let jump = first.filter(|_| first != self.next_index);
-        frames.extend(jump.map(|index| frame(FRAME_INDEX, self.next, index.to_le_bytes().to_vec().into())));
-        frames.extend(
-            (self.next..).zip(batch.entries).map(|(position, entry)| frame(FRAME_ENTRY, position, entry.record)),
-        );
+        if let Some(state) = batch.hard_state {
+            frames.push(frame(FRAME_HARD_STATE, self.next, state.encode()));
+        }
+        if let Some(index) = first
+            && first != self.next_index
+        {
+            frames.push(frame(FRAME_INDEX, self.next, index.to_le_bytes().to_vec().into()));
+        }
+        for (position, entry) in (self.next..).zip(batch.entries) {
+            frames.push(frame(FRAME_ENTRY, position, entry.record));
+        }
         self.next += entries.max(1) as u64;
         self.next_index = first.map(|first| first + entries as u64);
         Handed {
@@ -149,11 +157,12 @@ impl Journal {
     }
 
     pub fn persisted(&mut self, handed: &Handed, locations: &[Location]) {
-        let positions = handed.end - handed.entries as u64..;
-        for ((index, position), &location) in
-            (handed.first..).zip(positions).zip(&locations[handed.frames - handed.entries..])
-        {
-            self.store(index, Stored { position, location });
+        assert!(handed.end <= self.next, "a persisted batch was never handed to the WAL");
+        assert!(handed.end >= self.durable, "batches must be persisted in order");
+        let first_position = handed.end - handed.entries as u64;
+        let entry_locations = &locations[handed.frames - handed.entries..];
+        for (offset, &location) in (0..).zip(entry_locations) {
+            self.store(handed.first + offset, Stored { position: first_position + offset, location });
         }
         self.durable = handed.end;
     }
@@ -167,9 +176,9 @@ impl Journal {
     }
 
     /// Where the next entry to apply is stored.
-    pub fn location(&self, entry: &Entry) -> Result<Location, String> {
+    pub fn location(&self, entry: &Entry) -> Result<Location, PartitionError> {
         let stored = self.unapplied.front().filter(|_| entry.index == self.applied + 1);
-        stored.map(|stored| stored.location).ok_or_else(|| format!("committed entry {} is not in the WAL", entry.index))
+        stored.map(|stored| stored.location).ok_or(PartitionError::MissingEntry { index: entry.index })
     }
 
     pub fn applied(&mut self, entry: &Entry) {
@@ -205,6 +214,8 @@ impl Journal {
     /// The same, if it has moved since the last call.
     pub fn take_release(&mut self) -> Option<u64> {
         let needed = self.first_needed();
-        (std::mem::replace(&mut self.released, needed) < needed).then_some(needed)
+        let advanced = needed > self.released;
+        self.released = needed;
+        advanced.then_some(needed)
     }
 }

@@ -1,6 +1,7 @@
 //! What every partition has, whichever service it runs and however it is replicated.
 
 pub(crate) mod checkpoint;
+pub(crate) mod error;
 pub(crate) mod input;
 pub(crate) mod job;
 pub(crate) mod journal;

@@ -1,6 +1,7 @@
 //! Opens a partition's checkpoint and replays its WAL frames.
 
 use super::checkpoint::CheckpointState;
+use super::error::PartitionError;
 use super::journal::{FRAME_BASE, FRAME_ENTRY, FRAME_HARD_STATE, FRAME_INDEX, Journal, Stored};
 use super::meta::Meta;
 use super::stores::Stores;
@@ -21,7 +22,7 @@ pub(crate) type Changes = (Bytes, Vec<(u64, Option<Bytes>)>);
 /// The replicated state of a service.
 pub(crate) trait StateMachine: Any + Send {
     /// Applies a command during recovery. May read the store.
-    fn replay(&mut self, entry: &Entry, location: Location, store: &mut Store) -> Result<(), String>;
+    fn replay(&mut self, entry: &Entry, location: Location, store: &mut Store) -> Result<(), PartitionError>;
 
     fn checkpoint(&mut self) -> Changes;
 
@@ -35,7 +36,8 @@ pub(crate) trait StateMachine: Any + Send {
 }
 
 /// Loads an owner's machine from its checkpoint, within a memory budget in bytes.
-pub(crate) type LoadMachine = fn(OwnerId, Bytes, Opening, u64) -> Result<(Box<dyn StateMachine>, Store), String>;
+pub(crate) type LoadMachine =
+    fn(OwnerId, Bytes, Opening, u64) -> Result<(Box<dyn StateMachine>, Store), PartitionError>;
 
 /// Everything needed to open a partition of this node.
 pub(crate) struct Opener {
@@ -71,13 +73,17 @@ impl Opener {
     pub fn open(&self, number: u32, directory: PathBuf, adopt: Option<Meta>, retains: bool) -> Result<Replay, String> {
         let owner = self.stores.owner(number);
         let opening = Store::opening(Arc::clone(&self.stores.disk), &directory, owner, self.options.clone())
-            .map_err(|error| format!("cannot open its store: {error}"))?;
-        let stored = Some(opening.meta().clone()).filter(|meta| !meta.is_empty()).map(Meta::decode).transpose();
-        let stored = stored.map_err(|error| format!("its checkpoint is corrupt: {error}"))?;
+            .map_err(PartitionError::OpenStore)?;
+        let stored = if opening.meta().is_empty() {
+            None
+        } else {
+            Some(Meta::decode(opening.meta().clone()).map_err(PartitionError::CorruptCheckpoint)?)
+        };
         if stored.as_ref().map_or(0, |meta| meta.base.index) != opening.applied() {
             return Err(format!("its checkpoint is corrupt: the metadata is not of entry {}", opening.applied()));
         }
-        let (adopted, begun) = (adopt.is_some(), adopt.is_some() || stored.is_some());
+        let adopted = adopt.is_some();
+        let begun = adopted || stored.is_some();
         let meta = adopt.or(stored).unwrap_or_else(|| Meta::new(Base::bootstrap(self.node), ReplicaId(self.node.0)));
         let mut journal =
             Journal::new(owner, self.log.clone(), (meta.base.index, meta.base.term), meta.position, retains);
@@ -119,7 +125,8 @@ impl Replay {
         }
         let journal = &mut self.journal;
         journal.next = journal.next.max(position.saturating_add(1));
-        (journal.durable, journal.next_index) = (journal.next, None);
+        journal.durable = journal.next;
+        journal.next_index = None;
         match kind {
             FRAME_INDEX => self.offset = position.wrapping_sub(Reader::new(payload).u64().map_err(corrupt)?),
             FRAME_ENTRY => {
@@ -135,7 +142,9 @@ impl Replay {
             FRAME_HARD_STATE => {
                 self.log.hard_state(HardState::decode(payload).map_err(corrupt)?);
                 // Applied as early as possible, so that a long log is never in memory as a whole.
-                self.log.take_committed().iter().try_for_each(|entry| self.apply(entry))?;
+                for entry in self.log.take_committed() {
+                    self.apply(&entry)?;
+                }
             }
             other => {
                 return Err(format!("its WAL has a record of kind {other}, which needs a newer version of Highwater"));
@@ -144,7 +153,7 @@ impl Replay {
         Ok(())
     }
 
-    fn apply(&mut self, entry: &Entry) -> Result<(), String> {
+    fn apply(&mut self, entry: &Entry) -> Result<(), PartitionError> {
         if entry.kind == EntryKind::Command {
             self.machine.replay(entry, self.journal.location(entry)?, &mut self.store)?;
         }
@@ -160,11 +169,12 @@ impl Replay {
     }
 
     /// Applies the whole log, committed or not. The replica must never take part in its group again.
-    pub fn apply_all(&mut self) -> Result<(), String> {
+    pub fn apply_all(&mut self) -> Result<(), PartitionError> {
         let (mut base, entries) = self.log.clone().into_parts();
         for entry in &entries {
             self.apply(entry)?;
-            (base.index, base.term) = (entry.index, entry.term);
+            base.index = entry.index;
+            base.term = entry.term;
         }
         base.hard_state.commit = base.index;
         self.log = RecoveredLog::new(base);
@@ -183,7 +193,8 @@ impl Replay {
 
     /// Stores everything that was applied.
     pub fn write_checkpoint(&mut self, wal: &LogReader) -> Result<(), String> {
-        let ((machine, changed), base) = (self.machine.checkpoint(), self.log.base().clone());
+        let (machine, changed) = self.machine.checkpoint();
+        let base = self.log.base().clone();
         let history = self.stores_history.then(|| self.journal.history.clone());
         let meta = Meta { base, machine, replica: self.replica, position: self.journal.resume_position(), history };
         let done = self.store.begin_checkpoint(meta.base.index, meta.encode(), changed).run(wal);

@@ -1,5 +1,6 @@
 //! What a service adds to a partition, and the loop that drives the two.
 
+use super::error::PartitionError;
 use super::input::{Answer, Now, Output};
 use super::journal::Handed;
 use super::partition::Partition;
@@ -46,7 +47,7 @@ pub(crate) trait Service<T> {
     fn machine(&mut self) -> &mut dyn StateMachine;
 
     /// Applies a committed command. An error stops the partition.
-    fn apply(&mut self, entry: &Entry, location: Location, cx: &mut Context<'_, T>) -> Result<Applied, String>;
+    fn apply(&mut self, entry: &Entry, location: Location, cx: &mut Context<'_, T>) -> Result<Applied, PartitionError>;
 
     /// This replica has become the leader. Called every turn until it says that it may take requests.
     fn lead(&mut self, _term: u64, _cx: &mut Context<'_, T>) -> bool {
@@ -87,7 +88,7 @@ pub(crate) trait Service<T> {
     }
 
     /// Stores, applies and responds. Returns whether the replica's role or members changed.
-    fn turn(&mut self, pending: &mut Pending, cx: &mut Context<'_, T>) -> Result<bool, String> {
+    fn turn(&mut self, pending: &mut Pending, cx: &mut Context<'_, T>) -> Result<bool, PartitionError> {
         self.partition_mut().replication.set_time(cx.now.monotonic);
         self.begin_turn(cx);
         let mut changed = apply_committed(self, cx)?;
@@ -95,32 +96,44 @@ pub(crate) trait Service<T> {
             let partition = self.partition_mut();
             let ready = partition.replication.ready();
             if let Some(batch) = ready.batch {
-                pending.handed.push((partition.id.0, partition.journal.frames(batch, &mut pending.frames)));
+                let handed = partition.journal.frames(batch, &mut pending.frames);
+                pending.handed.push((partition.id.0, handed));
             }
-            for mut waiting in ready.proposals_lost.iter().filter_map(|index| partition.proposals.remove(index)) {
+            for index in &ready.proposals_lost {
+                let Some(mut waiting) = partition.proposals.remove(index) else { continue };
                 *cx.uncommitted = cx.uncommitted.saturating_sub(waiting.bytes);
-                cx.out.extend(waiting.give_up(true));
+                if let Some(response) = waiting.give_up(true) {
+                    cx.out.push(response);
+                }
             }
-            partition
-                .pins
-                .extend(ready.reads.iter().filter_map(|read| partition.pins_confirming.remove(&read.context)));
+            for read in &ready.reads {
+                if let Some(token) = partition.pins_confirming.remove(&read.context) {
+                    partition.pins.push(token);
+                }
+            }
             for context in &ready.reads_lost {
-                let token = partition.pins_confirming.remove(context);
-                cx.out.extend(token.map(|token| Output::Answer(token, Answer::Pin(Err(partition.no_leader())))));
+                if let Some(token) = partition.pins_confirming.remove(context) {
+                    cx.out.push(Output::Answer(token, Answer::Pin(Err(partition.no_leader()))));
+                }
             }
             partition.committed.extend(ready.committed);
             self.reads_confirmed(&ready.reads, &ready.reads_lost, cx.out);
             changed |= apply_committed(self, cx)?;
         }
-        changed |= follow_role(self, cx) | self.take_report_due();
+        changed |= follow_role(self, cx);
+        changed |= self.take_report_due();
         self.end_turn(cx);
         Ok(changed)
     }
 }
 
 /// Returns whether the members changed.
-fn apply_committed<T, S: Service<T> + ?Sized>(service: &mut S, cx: &mut Context<'_, T>) -> Result<bool, String> {
-    let (mut last, mut changed) = (None, false);
+fn apply_committed<T, S: Service<T> + ?Sized>(
+    service: &mut S,
+    cx: &mut Context<'_, T>,
+) -> Result<bool, PartitionError> {
+    let mut last_applied = None;
+    let mut changed = false;
     while let Some(entry) = service.partition_mut().committed.pop_front() {
         let location = service.partition().journal.location(&entry)?;
         let applied = match entry.kind {
@@ -128,7 +141,9 @@ fn apply_committed<T, S: Service<T> + ?Sized>(service: &mut S, cx: &mut Context<
             EntryKind::Noop => Applied::Done(None),
             EntryKind::Membership => {
                 changed = true;
-                service.partition_mut().replication.apply_membership(&entry).map(|()| Applied::Done(None))?
+                let replication = &mut service.partition_mut().replication;
+                replication.apply_membership(&entry).map_err(PartitionError::InvalidMembership)?;
+                Applied::Done(None)
             }
         };
         let partition = service.partition_mut();
@@ -137,34 +152,47 @@ fn apply_committed<T, S: Service<T> + ?Sized>(service: &mut S, cx: &mut Context<
             break;
         };
         partition.journal.applied(&entry);
-        last = Some(entry.index);
+        last_applied = Some(entry.index);
         if let Some(waiting) = partition.proposals.remove(&entry.index) {
             *cx.uncommitted = cx.uncommitted.saturating_sub(waiting.bytes);
-            cx.out.extend(waiting.caller.zip(answer).map(|((token, _), answer)| Output::Answer(token, answer)));
+            if let Some((token, _)) = waiting.caller
+                && let Some(answer) = answer
+            {
+                cx.out.push(Output::Answer(token, answer));
+            }
         }
     }
-    last.inspect(|last| service.partition_mut().replication.applied(*last));
+    if let Some(index) = last_applied {
+        service.partition_mut().replication.applied(index);
+    }
     Ok(changed)
 }
 
 /// Starts or stops taking requests. Returns whether that, or the state, changed.
 fn follow_role<T, S: Service<T> + ?Sized>(service: &mut S, cx: &mut Context<'_, T>) -> bool {
     let partition = service.partition_mut();
-    let (term, before) = (partition.replication.current_term(), (partition.serving, partition.state.clone()));
-    if partition.serving.take_if(|serving| Some(*serving) != term).is_some() {
+    let term = partition.replication.current_term();
+    let serving_before = partition.serving;
+    let state_before = partition.state.clone();
+    if serving_before.is_some() && serving_before != term {
+        partition.serving = None;
         let why = partition.no_leader();
         service.step_down(&why, cx.out);
     }
-    let opens = term != before.0 && term.is_some_and(|term| service.lead(term, cx));
+    let starts_serving = match term {
+        Some(new_term) if term != serving_before => service.lead(new_term, cx),
+        _ => false,
+    };
     let partition = service.partition_mut();
-    if opens {
+    if starts_serving {
         tracing::debug!(group = %partition.owner, term, "this node leads the group");
-        (partition.serving, partition.state) = (term, GroupState::Serving);
+        partition.serving = term;
+        partition.state = GroupState::Serving;
     } else if partition.state == GroupState::Starting {
-        let standing = partition.replication.standing();
-        if standing.role == Role::Follower && standing.leader.is_some() {
+        let status = partition.replication.standing();
+        if status.role == Role::Follower && status.leader.is_some() {
             partition.state = GroupState::Serving;
         }
     }
-    partition.serving != before.0 || partition.state != before.1
+    partition.serving != serving_before || partition.state != state_before
 }

@@ -1,5 +1,6 @@
 //! What a follower's frames replay to after checkpoints, reclaim and a power cut.
 
+use super::error::PartitionError;
 use super::meta::Meta;
 use super::replay::{Changes, Opener, Replay, StateMachine};
 use super::stores::Stores;
@@ -15,7 +16,7 @@ use std::sync::Arc;
 struct Stateless;
 
 impl StateMachine for Stateless {
-    fn replay(&mut self, _: &Entry, _: Location, _: &mut Store) -> Result<(), String> {
+    fn replay(&mut self, _: &Entry, _: Location, _: &mut Store) -> Result<(), PartitionError> {
         Ok(())
     }
 

@@ -1,6 +1,7 @@
 //! The control service: keys, accounts, plans and the cluster topology.
 
 use crate::api::{ControlAnswer, Durability};
+use crate::runtime::error::PartitionError;
 use crate::runtime::input::{Answer, Now, Output, Proposal};
 use crate::runtime::partition::Partition;
 use crate::runtime::replay::{Changes, StateMachine};
@@ -25,21 +26,21 @@ pub(crate) struct ControlState {
 }
 
 impl ControlState {
-    pub fn load(meta: &[u8], opening: Opening) -> Result<(Self, Store), String> {
-        let corrupt = |error| format!("its checkpoint is corrupt: {error}");
+    pub fn load(meta: &[u8], opening: Opening) -> Result<(Self, Store), PartitionError> {
+        let corrupt = PartitionError::CorruptCheckpoint;
         let mut objects = Vec::new();
         let store = opening.load(&mut |visited| {
             objects.push((visited.key, visited.state));
             Ok(Keep::Resident)
         });
-        let store = store.map_err(|error| format!("cannot open its store: {error}"))?;
+        let store = store?;
         let topology =
             if meta.is_empty() { Arc::default() } else { Arc::new(Topology::decode(meta).map_err(corrupt)?) };
         Ok((Self { keys: Machine::load(objects).map_err(corrupt)?, topology, unpublished: true }, store))
     }
 
-    fn apply(&mut self, entry: &Entry, durability: Durability) -> Result<Answer, String> {
-        let (data, invalid) = (entry.data(), |error| format!("entry {} is not a valid command: {error}", entry.index));
+    fn apply(&mut self, entry: &Entry, durability: Durability) -> Result<Answer, PartitionError> {
+        let (data, invalid) = (entry.data(), |source| PartitionError::InvalidCommand { index: entry.index, source });
         if data.starts_with(&TAG) {
             let change = topology::decode(&data).map_err(invalid)?;
             return Ok(Answer::Topology(Ok(Arc::make_mut(&mut self.topology).apply(change))));
@@ -51,7 +52,7 @@ impl ControlState {
 }
 
 impl StateMachine for ControlState {
-    fn replay(&mut self, entry: &Entry, _: Location, _: &mut Store) -> Result<(), String> {
+    fn replay(&mut self, entry: &Entry, _: Location, _: &mut Store) -> Result<(), PartitionError> {
         self.apply(entry, Durability { synced: 0, of: 0 }).map(drop)
     }
 
@@ -168,7 +169,7 @@ impl<T> Service<T> for Control<T> {
         &mut self.state
     }
 
-    fn apply(&mut self, entry: &Entry, _: Location, _: &mut Context<'_, T>) -> Result<Applied, String> {
+    fn apply(&mut self, entry: &Entry, _: Location, _: &mut Context<'_, T>) -> Result<Applied, PartitionError> {
         Ok(Applied::Done(Some(self.state.apply(entry, self.partition.replication.durability(entry.index))?)))
     }
 

@@ -9,6 +9,7 @@ use crate::data_dir::restore_marker::Mark;
 use crate::replication::Replication;
 use crate::replication::primary_copy::PrimaryCopy;
 use crate::replication::raft::Raft;
+use crate::runtime::error::PartitionError;
 use crate::runtime::input::Token;
 use crate::runtime::partition::Partition;
 use crate::runtime::replay::{Replay, StateMachine};
@@ -37,7 +38,7 @@ pub(crate) fn load(
     meta: Bytes,
     opening: Opening,
     hot_bytes_max: u64,
-) -> Result<(Box<dyn StateMachine>, Store), String> {
+) -> Result<(Box<dyn StateMachine>, Store), PartitionError> {
     fn boxed((machine, store): (impl StateMachine, Store)) -> (Box<dyn StateMachine>, Store) {
         (Box::new(machine), store)
     }

@@ -2,6 +2,7 @@
 
 use crate::api::queue::{QueueAnswer, QueueLocated};
 use crate::api::{Durability, Unavailable};
+use crate::runtime::error::PartitionError;
 use crate::runtime::input::{Answer, Output, Token};
 use crate::runtime::partition::{Failure, Partition};
 use crate::runtime::replay::{Changes, StateMachine};
@@ -20,13 +21,13 @@ const WAITING_WRITES_MAX: usize = 65_536;
 
 pub(crate) const FAILURE: Failure = |why| Answer::Queue(Err(why));
 
-pub(crate) fn load(meta: &[u8], opening: Opening) -> Result<(Machine, Store), String> {
-    let corrupt = |error| format!("its checkpoint is corrupt: {error}");
+pub(crate) fn load(meta: &[u8], opening: Opening) -> Result<(Machine, Store), PartitionError> {
+    let corrupt = PartitionError::CorruptCheckpoint;
     let mut machine = Machine::load(meta).map_err(corrupt)?;
     let store = opening.load(&mut |visited| {
-        machine.load_object(visited.key, &visited.state).map(|()| Keep::Resident).map_err(corrupt)
+        machine.load_object(visited.key, &visited.state).map(|()| Keep::Resident).map_err(|error| corrupt(error).into())
     });
-    Ok((machine, store.map_err(|error| format!("cannot open its store: {error}"))?))
+    Ok((machine, store?))
 }
 
 fn apply(
@@ -34,9 +35,9 @@ fn apply(
     entry: &Entry,
     location: Location,
     store: &mut Store,
-) -> Result<Result<Response, Error>, String> {
-    let record = Record::decode(entry.data())
-        .map_err(|error| format!("entry {} is not a valid record: {error}", entry.index))?;
+) -> Result<Result<Response, Error>, PartitionError> {
+    let record =
+        Record::decode(entry.data()).map_err(|source| PartitionError::InvalidRecord { index: entry.index, source })?;
     let result = machine.apply(record);
     for effect in machine.take_effects() {
         match effect {
@@ -53,7 +54,7 @@ fn apply(
 }
 
 impl StateMachine for Machine {
-    fn replay(&mut self, entry: &Entry, location: Location, store: &mut Store) -> Result<(), String> {
+    fn replay(&mut self, entry: &Entry, location: Location, store: &mut Store) -> Result<(), PartitionError> {
         apply(self, entry, location, store).map(drop)
     }
 
@@ -216,7 +217,7 @@ impl<T: Token> Service<T> for Queues<T> {
         &mut self.machine
     }
 
-    fn apply(&mut self, entry: &Entry, location: Location, _: &mut Context<'_, T>) -> Result<Applied, String> {
+    fn apply(&mut self, entry: &Entry, location: Location, _: &mut Context<'_, T>) -> Result<Applied, PartitionError> {
         let result = apply(&mut self.machine, entry, location, &mut self.partition.store)?;
         while let Some((_, bytes)) = self.waiting.0.pop_front_if(|(lsn, _)| *lsn <= entry.index) {
             self.waiting.1 -= bytes;

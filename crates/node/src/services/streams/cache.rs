@@ -11,6 +11,7 @@ use super::machine::{admit, evict, is_stored, lookup, resident_bytes};
 use super::read::ReadAsked;
 use super::wait::Waiter;
 use crate::api::{ReadRequest, Unavailable};
+use crate::runtime::error::PartitionError;
 use crate::runtime::input::{Answer, Now, Output};
 use highwater_store::{Found, LookupError};
 use std::collections::BTreeSet;
@@ -182,7 +183,12 @@ impl<T> Streams<T> {
         if self.hot.loading || self.hot.wanted.is_empty() || now.monotonic < self.hot.not_before {
             return;
         }
-        let keys = std::iter::from_fn(|| self.hot.wanted.pop_first()).take(KEYS_MAX).collect();
+        let mut keys = Vec::new();
+        while keys.len() < KEYS_MAX
+            && let Some(key) = self.hot.wanted.pop_first()
+        {
+            keys.push(key);
+        }
         self.hot.loading = true;
         out.push(Output::Load(self.partition.id, lookup(keys, &self.partition.store)));
     }
@@ -199,7 +205,8 @@ impl<T> Streams<T> {
         self.hot.figures.loads_us += took_us;
         // Requests that still miss will queue their keys again.
         self.hot.resumed.append(&mut self.hot.parked);
-        self.hot.sweep_due |= std::mem::take(&mut self.hot.sweep_waits) && result.is_ok();
+        self.hot.sweep_due |= self.hot.sweep_waits && result.is_ok();
+        self.hot.sweep_waits = false;
         match result {
             Ok(found) => {
                 self.hot.failures = 0;
@@ -209,7 +216,8 @@ impl<T> Streams<T> {
                 if !self.partition.committed.is_empty() {
                     self.hot.held.extend(found.iter().map(Found::key));
                 }
-                admit(&mut self.state.machine, &mut self.partition.store, found)
+                admit(&mut self.state.machine, &mut self.partition.store, found)?;
+                Ok(())
             }
             Err(LookupError::Io { path, source }) if self.hot.failures < FAILURES_MAX => {
                 if self.hot.failures == 0 {
@@ -220,7 +228,7 @@ impl<T> Streams<T> {
                 self.hot.failures += 1;
                 Ok(())
             }
-            Err(error) => Err(format!("cannot read its index: {error}")),
+            Err(error) => Err(PartitionError::ReadIndex(error).into()),
         }
     }
 

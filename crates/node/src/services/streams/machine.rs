@@ -1,5 +1,6 @@
 //! The stream machine together with its store.
 
+use crate::runtime::error::PartitionError;
 use crate::runtime::load::Load;
 use crate::runtime::replay::{Changes, StateMachine};
 use bytes::Bytes;
@@ -20,9 +21,7 @@ pub(crate) struct StreamState {
 
 impl StreamState {
     /// Loads a checkpoint. Streams stay in memory up to two thirds of `hot_bytes_max`; the rest are loaded on demand.
-    pub fn load(meta: Bytes, opening: Opening, hot_bytes_max: u64) -> Result<(Self, Store), String> {
-        let unreadable = |error| format!("its checkpoint is corrupt: {error}");
-        let unopened = |error| format!("cannot open its store: {error}");
+    pub fn load(meta: Bytes, opening: Opening, hot_bytes_max: u64) -> Result<(Self, Store), PartitionError> {
         let mut loading = Loading::new(highwater_stream::Options::default());
         let mut visit = |visited: Visited| {
             let Visited { key, state, .. } = visited;
@@ -36,22 +35,24 @@ impl StreamState {
             loading.take(key, state, keep).map_err(|error| format!("a corrupt record: {error}"))?;
             Ok(if keep { Keep::Resident } else { Keep::Stored })
         };
-        let store = opening.load(&mut visit).map_err(unopened)?;
-        let machine = loading.finish(meta).map_err(unreadable)?;
+        let store = opening.load(&mut visit)?;
+        let machine = loading.finish(meta).map_err(PartitionError::CorruptCheckpoint)?;
         Ok((Self { machine, hot_bytes_max }, store))
     }
 }
 
 impl StateMachine for StreamState {
-    fn replay(&mut self, entry: &Entry, location: Location, store: &mut Store) -> Result<(), String> {
-        let (command, machine) = (command(entry)?, &mut self.machine);
+    fn replay(&mut self, entry: &Entry, location: Location, store: &mut Store) -> Result<(), PartitionError> {
+        let command = command(entry)?;
+        let machine = &mut self.machine;
         while let missing = machine.missing(&command, &|key| is_stored(store, key))
             && !missing.is_empty()
         {
-            let found = lookup(missing, store).run().map_err(|error| format!("cannot read its index: {error}"))?;
+            let found = lookup(missing, store).run()?;
             admit(machine, store, found)?;
         }
-        keep(&command, &machine.apply(&command), location, store);
+        let applied = machine.apply(&command);
+        keep(&command, &applied, location, store);
         if resident_bytes(machine, store) > self.hot_bytes_max {
             evict(machine, store, self.hot_bytes_max, &BTreeSet::new());
         }
@@ -64,8 +65,8 @@ impl StateMachine for StreamState {
     }
 }
 
-pub(super) fn command(entry: &Entry) -> Result<Command, String> {
-    Command::decode(entry.data()).map_err(|error| format!("entry {} is not a valid command: {error}", entry.index))
+pub(super) fn command(entry: &Entry) -> Result<Command, PartitionError> {
+    Command::decode(entry.data()).map_err(|source| PartitionError::InvalidCommand { index: entry.index, source })
 }
 
 pub(super) fn lookup(keys: Vec<u64>, store: &Store) -> Load {
@@ -80,11 +81,13 @@ pub(super) fn is_stored(store: &Store, key: u64) -> bool {
 /// Adds a lookup's results to the machine and the store.
 /// # Errors
 /// If a record is invalid.
-pub(super) fn admit(streams: &mut Machine, store: &mut Store, found: Vec<Found>) -> Result<(), String> {
-    for found in found.iter().filter(|found| store.admit(found)) {
+pub(super) fn admit(streams: &mut Machine, store: &mut Store, found: Vec<Found>) -> Result<(), PartitionError> {
+    for found in &found {
+        if !store.admit(found) {
+            continue;
+        }
         let Some(state) = found.state() else { continue };
-        let admitted = streams.admit(found.key(), state.clone());
-        admitted.map_err(|error| format!("its index holds a corrupt record: {error}"))?;
+        streams.admit(found.key(), state.clone()).map_err(PartitionError::CorruptIndexRecord)?;
     }
     Ok(())
 }
@@ -97,12 +100,13 @@ pub(super) fn evict(
     bytes_max: u64,
     held: &BTreeSet<u64>,
 ) -> highwater_stream::Swept {
-    let (of_machine, of_store) = (streams.resident().bytes, store.resident().1);
+    let machine_bytes = streams.resident().bytes;
+    let (_, store_bytes) = store.resident();
     // Shrink both proportionally. Leave an eighth free, so that not every load causes an eviction.
-    let share =
-        u128::from(bytes_max - bytes_max / 8) * u128::from(of_machine) / u128::from(of_machine + of_store).max(1);
-    streams
-        .evict(u64::try_from(share).unwrap_or(u64::MAX), LOOKS_MAX, &mut |key| !held.contains(&key) && store.evict(key))
+    let target_bytes = u128::from(bytes_max - bytes_max / 8);
+    let machine_target = target_bytes * u128::from(machine_bytes) / u128::from(machine_bytes + store_bytes).max(1);
+    let machine_target = u64::try_from(machine_target).unwrap_or(u64::MAX);
+    streams.evict(machine_target, LOOKS_MAX, &mut |key| !held.contains(&key) && store.evict(key))
 }
 
 /// Approximate memory used by streams and their block locations.

@@ -14,6 +14,7 @@ pub(crate) use read::{Question, ReadAsked};
 
 use crate::api::{GroupState, GroupStatus, HotStatus, Unavailable, WriteAnswer};
 use crate::data_dir::restore_marker::Mark;
+use crate::runtime::error::PartitionError;
 use crate::runtime::input::{Answer, Now, Output, Token};
 use crate::runtime::partition::Partition;
 use crate::runtime::replay::StateMachine;
@@ -109,8 +110,9 @@ impl<T: Token> Service<T> for Streams<T> {
         &mut self.state
     }
 
-    fn apply(&mut self, entry: &Entry, location: Location, _: &mut Context<'_, T>) -> Result<Applied, String> {
-        let (command, store) = (machine::command(entry)?, &mut self.partition.store);
+    fn apply(&mut self, entry: &Entry, location: Location, _: &mut Context<'_, T>) -> Result<Applied, PartitionError> {
+        let command = machine::command(entry)?;
+        let store = &mut self.partition.store;
         let missing = self.state.machine.missing(&command, &|key| machine::is_stored(store, key));
         if !missing.is_empty() {
             self.hot.want(missing);
@@ -140,9 +142,12 @@ impl<T: Token> Service<T> for Streams<T> {
 
     fn step_down(&mut self, why: &Unavailable, out: &mut Vec<Output<T>>) {
         self.forget_touches();
-        out.extend(self.reads.take_all().into_iter().map(|asked| asked.refuse(why.clone())));
-        let waiters = self.waiters.take_all().into_iter();
-        out.extend(waiters.map(|waiter| Output::Answer(waiter.token, Answer::Read(Err(why.clone())))));
+        for asked in self.reads.take_all() {
+            out.push(asked.refuse(why.clone()));
+        }
+        for waiter in self.waiters.take_all() {
+            out.push(Output::Answer(waiter.token, Answer::Read(Err(why.clone()))));
+        }
         self.hot.abandon(why, out);
     }
 
@@ -196,7 +201,8 @@ impl<T: Token> Service<T> for Streams<T> {
     }
 
     fn status(&self) -> GroupStatus {
-        let (machine, cache::Figures { loads, loads_us, evictions }) = (&self.state.machine, self.hot.figures);
+        let machine = &self.state.machine;
+        let cache::Figures { loads, loads_us, evictions } = self.hot.figures;
         let hot =
             HotStatus { streams: machine.resident().streams, bytes: self.resident_bytes(), loads, loads_us, evictions };
         GroupStatus {

@@ -105,7 +105,8 @@ impl Entry {
 
     /// Converts from the `raft` crate's type.
     pub(crate) fn from_raft(entry: eraftpb::Entry) -> Self {
-        let (index, term) = (entry.index, entry.term);
+        let index = entry.index;
+        let term = entry.term;
         let (kind, record) = match entry.get_entry_type() {
             eraftpb::EntryType::EntryNormal if entry.data.is_empty() => {
                 (EntryKind::Noop, Self::record(EntryKind::Noop, term, &[]))
@@ -214,7 +215,10 @@ impl ConfState {
             }
             (0..length).map(|_| reader.u64().map(NodeId)).collect()
         };
-        let (voters, learners, voters_outgoing, learners_next) = (list()?, list()?, list()?, list()?);
+        let voters = list()?;
+        let learners = list()?;
+        let voters_outgoing = list()?;
+        let learners_next = list()?;
         Ok(Self { voters, learners, voters_outgoing, learners_next, auto_leave: reader.bool()? })
     }
 
@@ -284,7 +288,8 @@ impl Base {
     pub fn decode(record: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(record);
         version(&mut reader)?;
-        let (index, term) = (reader.u64()?, reader.u64()?);
+        let index = reader.u64()?;
+        let term = reader.u64()?;
         let hard_state = HardState::read(&mut reader)?;
         let conf_state = ConfState::read(&mut reader)?;
         reader.finish()?;

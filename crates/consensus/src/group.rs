@@ -375,13 +375,15 @@ impl Group {
             if (state.term, state.vote) != (self.hard_state.term, self.hard_state.vote) {
                 self.batch_vote = self.batch_latest;
             }
-            (self.hard_state, self.hard_state_owed) = (HardState::from_raft(state), true);
+            self.hard_state = HardState::from_raft(state);
+            self.hard_state_owed = true;
         }
         // The library reads entries back from the log before they are durable, so they go there first.
         self.raw.mut_store().append(raw.entries());
         let membership = self.sort_committed(raw.take_committed_entries(), ready);
         if membership {
-            (self.batch_membership, self.hard_state_owed) = (self.batch_latest, true);
+            self.batch_membership = self.batch_latest;
+            self.hard_state_owed = true;
         }
         let notices = raw.messages().iter().filter(|message| message.get_msg_type() == MessageType::MsgSnapshot);
         let notified: Vec<u64> = notices.map(|message| message.to).collect();

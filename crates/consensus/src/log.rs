@@ -60,7 +60,8 @@ impl MemoryLog {
             if first.index > index {
                 break;
             }
-            (self.base_index, self.base_term) = (first.index, first.term);
+            self.base_index = first.index;
+            self.base_term = first.term;
             self.entries.pop_front();
         }
         // Release the capacity left over from a burst.

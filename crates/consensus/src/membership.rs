@@ -35,7 +35,8 @@ impl MembershipChange {
     /// `Short`, `Trailing` or `Invalid`.
     pub fn decode(data: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(data);
-        let (kind, id) = (reader.u8()?, NodeId(reader.u64()?));
+        let kind = reader.u8()?;
+        let id = NodeId(reader.u64()?);
         reader.finish()?;
         match kind {
             1 => Ok(Self::Voter(id)),

@@ -113,11 +113,17 @@ impl Message {
         let (_, kind) = KINDS.iter().find(|(n, _)| *n == kind).ok_or(DecodeError::Invalid("message kind"))?;
         let mut message = eraftpb::Message::default();
         message.set_msg_type(*kind);
-        (message.to, message.from, message.term) = (reader.u64()?, reader.u64()?, reader.u64()?);
-        (message.log_term, message.index) = (reader.u64()?, reader.u64()?);
-        (message.commit, message.commit_term) = (reader.u64()?, reader.u64()?);
-        (message.request_snapshot, message.reject) = (reader.u64()?, reader.bool()?);
-        (message.reject_hint, message.priority) = (reader.u64()?, reader.u64()?.cast_signed());
+        message.to = reader.u64()?;
+        message.from = reader.u64()?;
+        message.term = reader.u64()?;
+        message.log_term = reader.u64()?;
+        message.index = reader.u64()?;
+        message.commit = reader.u64()?;
+        message.commit_term = reader.u64()?;
+        message.request_snapshot = reader.u64()?;
+        message.reject = reader.bool()?;
+        message.reject_hint = reader.u64()?;
+        message.priority = reader.u64()?.cast_signed();
         message.context = reader.bytes()?;
         if reader.bool()? {
             message.snapshot = Some(read_snapshot(&mut reader)?).into();
@@ -152,7 +158,8 @@ impl Message {
         (message.get_msg_type() == MessageType::MsgSnapshot).then(|| {
             let metadata = message.take_snapshot().take_metadata();
             message.set_msg_type(MessageType::MsgAppend);
-            (message.index, message.log_term) = (metadata.index, metadata.term);
+            message.index = metadata.index;
+            message.log_term = metadata.term;
             (metadata.index, metadata.term)
         })
     }
@@ -210,7 +217,8 @@ impl Message {
 fn read_snapshot(reader: &mut Reader) -> Result<eraftpb::Snapshot, DecodeError> {
     let mut snapshot = eraftpb::Snapshot::default();
     let meta = snapshot.mut_metadata();
-    (meta.index, meta.term) = (reader.u64()?, reader.u64()?);
+    meta.index = reader.u64()?;
+    meta.term = reader.u64()?;
     meta.set_conf_state(read_conf_state(reader)?.to_raft());
     snapshot.data = reader.bytes()?;
     Ok(snapshot)

@@ -129,7 +129,8 @@ impl RecoveredLog {
     pub fn hard_state(&mut self, state: HardState) {
         let known = &mut self.base.hard_state;
         if state.term > known.term || (state.term == known.term && known.vote == 0) {
-            (known.term, known.vote) = (state.term, state.vote);
+            known.term = state.term;
+            known.vote = state.vote;
         }
         known.commit = known.commit.max(state.commit);
     }
@@ -142,7 +143,8 @@ impl RecoveredLog {
             if first.index > self.base.hard_state.commit || first.kind == EntryKind::Membership {
                 break;
             }
-            (self.base.index, self.base.term) = (first.index, first.term);
+            self.base.index = first.index;
+            self.base.term = first.term;
             committed.extend(self.entries.pop_front());
         }
         committed
@@ -175,7 +177,8 @@ impl RecoveredLog {
         // and a replica two configurations behind could form a disjoint majority.
         let mut changes = self.entries.iter().rev().filter(|entry| entry.kind == EntryKind::Membership);
         base.hard_state.commit = commit.max(changes.nth(1).map_or(base.index, |entry| entry.index));
-        let (commit, last) = (base.hard_state.commit, base.index + self.entries.len() as u64);
+        let commit = base.hard_state.commit;
+        let last = base.index + self.entries.len() as u64;
         if commit > last {
             return Err(RecoveryError::CommitBeyondLog { commit, last });
         }

@@ -140,7 +140,9 @@ impl Network {
     /// Fails this node's calls to the nodes for which `gone` holds.
     pub fn fail_calls(&self, gone: impl Fn(u64) -> bool) {
         let failed: Vec<_> = self.calls().waiting.extract_if(.., |(node, _), _| gone(*node)).collect();
-        failed.into_iter().for_each(|(call, _)| self.cancel(call));
+        for (call, _) in failed {
+            self.cancel(call);
+        }
     }
 
     /// Ends the calls and exports that this node serves, where `ended` holds.
@@ -150,6 +152,8 @@ impl Network {
         // Dropping a pin may delete files, so it happens after the lock is released.
         let _pins: Vec<_> = calls.exports.extract_if(ended, |_, _| true).collect();
         drop(calls);
-        tasks.iter().for_each(|(_, task)| task.abort());
+        for (_, task) in tasks.iter() {
+            task.abort();
+        }
     }
 }

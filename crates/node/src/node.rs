@@ -200,7 +200,11 @@ impl Node {
         };
         join(shard);
         peering::stop(&self.shared);
-        [checkpointer, scrubber.thread].into_iter().chain(loaders).for_each(join);
+        join(checkpointer);
+        join(scrubber.thread);
+        for loader in loaders {
+            join(loader);
+        }
         if let Err(error) = writer.stop() {
             tracing::error!(event = "log_not_closed", %error, "cannot close the WAL");
         }

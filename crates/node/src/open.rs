@@ -81,7 +81,8 @@ pub fn open<T: shard::Token>(
         Some(cluster) => cluster,
         None => make(config, disk.as_ref(), random)?,
     };
-    let (log_path, store_path) = (data.join("wal"), data.join("store"));
+    let log_path = data.join("wal");
+    let store_path = data.join("store");
     if cluster.bootstrapped && !Log::exists(disk, &log_path).map_err(io(&log_path))? {
         return Err(OpenError::LogMissing(data.clone()));
     }

@@ -101,9 +101,11 @@ impl State {
     /// Dequeues the waiters that fit now. Skips those over their share, but stops at one that only lacks space, so that
     /// large responses do not starve.
     fn served(&mut self) -> Vec<Waiting> {
-        let (mut served, mut at) = (Vec::new(), 0);
+        let mut served = Vec::new();
+        let mut at = 0;
         while let Some(Waiting { asker, units, sender }) = self.queue.get(at) {
-            let (asker, units) = (*asker, *units);
+            let asker = *asker;
+            let units = *units;
             if sender.is_closed() {
                 self.queue.remove(at);
             } else if self.has_enough(asker, units) {

@@ -19,6 +19,20 @@ struct Known {
 /// The node's known corruption, shared between the threads that find it and the status page.
 pub(crate) struct Faults(Mutex<Known>);
 
+impl Known {
+    /// Keeps the faults for which `keep` holds, given the fault and the last pass that found it.
+    fn retain(&mut self, keep: impl Fn(&StorageFault, u64) -> bool) {
+        let faults = std::mem::take(&mut self.status.faults);
+        let passes = std::mem::take(&mut self.met);
+        for (fault, pass) in faults.into_iter().zip(passes) {
+            if keep(&fault, pass) {
+                self.status.faults.push(fault);
+                self.met.push(pass);
+            }
+        }
+    }
+}
+
 impl Faults {
     pub fn new(bytes_per_second: u64) -> Self {
         let status = ScrubStatus { bytes_per_second, ..ScrubStatus::default() };
@@ -40,9 +54,7 @@ impl Faults {
 
     /// Drops the faults of a group whose files were replaced.
     pub fn forget(&self, group: u32) {
-        let Known { status, met, .. } = &mut *self.known();
-        (status.faults, *met) =
-            status.faults.drain(..).zip(met.drain(..)).filter(|(fault, _)| fault.group != group).unzip();
+        self.known().retain(|fault, _| fault.group != group);
     }
 
     pub fn began(&self, wall_ms: u64) {
@@ -64,10 +76,7 @@ impl Faults {
     pub fn ended(&self, wall_ms: u64) -> Option<ScrubPass> {
         let mut known = self.known();
         let pass = known.pass;
-        let met = std::mem::take(&mut known.met);
-        let mut still = met.iter().map(|last| *last == pass);
-        known.status.faults.retain(|_| still.next().unwrap_or(true));
-        known.met = met.into_iter().filter(|last| *last == pass).collect();
+        known.retain(|_, last_seen| last_seen == pass);
         let mut ended = known.status.running.take()?;
         ended.ended_ms = Some(wall_ms);
         ended.faults = known.status.faults.len() as u64 + known.status.faults_unlisted;

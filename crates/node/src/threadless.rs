@@ -134,7 +134,8 @@ impl<T: Token> Solo<T> {
     }
 
     fn turn_once(&mut self, inputs: impl IntoIterator<Item = Input<T>>) {
-        let (now, mut out) = (self.now(), Vec::new());
+        let now = self.now();
+        let mut out = Vec::new();
         for input in inputs {
             self.core.step(now, input, &mut out);
         }
@@ -166,7 +167,8 @@ impl<T: Token> Solo<T> {
 
     /// Moves the clocks without a tick, as between two ticks or while the process is paused.
     pub fn advance(&mut self, milliseconds: u64) {
-        (self.monotonic, self.wall) = (self.monotonic + milliseconds, self.wall.plus(milliseconds));
+        self.monotonic = self.monotonic + milliseconds;
+        self.wall = self.wall.plus(milliseconds);
     }
 
     /// Lets time pass, a tick at each 100 ms.

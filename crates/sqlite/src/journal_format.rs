@@ -86,7 +86,8 @@ fn restore_pages(journal: &dyn File, database: &dyn File, first: &Header) -> io:
         offset += u64::from(first.sector_bytes);
         for _ in 0..segment.records {
             let whole = journal.read_at(&mut record, offset)? == record.len();
-            let (page_number, page) = (number(&record), &record[4..4 + page_bytes]);
+            let page_number = number(&record);
+            let page = &record[4..4 + page_bytes];
             if !whole || page_number == 0 || record != segment.encode_record(page_number, page) {
                 return Ok(());
             }

@@ -32,7 +32,8 @@ fn mode_for(entry: &Metadata, database: &Metadata) -> u32 {
 
 /// Only root can give a file away, and some file systems have no modes. The entry then stays private to its creator.
 fn inherit(created: &fs::File, database: &Metadata) -> io::Result<()> {
-    let (user, group) = (Some(database.uid()), Some(database.gid()));
+    let user = Some(database.uid());
+    let group = Some(database.gid());
     drop(fchown(created, user, group).or_else(|_| fchown(created, None, group)));
     drop(created.set_permissions(Permissions::from_mode(mode_for(&created.metadata()?, database))));
     Ok(())

@@ -87,7 +87,8 @@ pub fn adopt(
         Ok(_) if maybe_hidden => {}
         other => return Ok(other.map(|_| None)?),
     }
-    let (shape, last) = (Shape::of(&*file, &layout)?, scanned.index.last_lsn());
+    let shape = Shape::of(&*file, &layout)?;
+    let last = scanned.index.last_lsn();
     if shape.page_size != meta.binding.page_size {
         return Err(RepairError::Refused(
             "page_size",
@@ -207,7 +208,8 @@ fn copy_database(
     progress: BindProgress<'_>,
 ) -> Result<(), BindError> {
     let file = disk.open(&source.database, OpenMode::Read)?;
-    let (shape, mut copy) = (Shape::of(&*file, source)?, Restoring::begin(disk, output)?);
+    let shape = Shape::of(&*file, source)?;
+    let mut copy = Restoring::begin(disk, output)?;
     if let Err(error) = shape.encode(&*file, (1, None), &mut |bytes| copy.push(bytes), progress) {
         drop(copy.abandon());
         return Err(error.into());

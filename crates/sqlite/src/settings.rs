@@ -27,7 +27,10 @@ pub fn set_retention_ms(disk: &dyn Disk, database: &Path, window: Option<u64>) -
 pub(crate) fn replace(disk: &dyn Disk, path: &Path, text: &str) -> io::Result<()> {
     let (temporary, file) = create_temporary(disk, path)?;
     let written = file.write_at(text.as_bytes(), 0).and_then(|()| file.sync_all());
-    written.and_then(|()| disk.rename(&temporary, path)).inspect_err(|_| drop(disk.remove(&temporary)))?;
+    if let Err(error) = written.and_then(|()| disk.rename(&temporary, path)) {
+        drop(disk.remove(&temporary));
+        return Err(error);
+    }
     disk.sync_directory(path.parent().unwrap_or(path))
 }
 

@@ -103,7 +103,8 @@ fn class(length: u64) -> u32 {
 /// Afterwards at most 16 extents follow the last settled one: [`LARGE_EXTENTS_MAX`] up to the last large one,
 /// [`CLASS_EXTENTS_MAX`] of each lower class, and one small one.
 pub(crate) fn kept(extents: &[FileExtent], added: u64) -> usize {
-    let (mut keep, mut run) = (extents.len(), added);
+    let mut keep = extents.len();
+    let mut run = added;
     loop {
         let own = class(run);
         let trailing = extents[..keep].iter().rev().map(|extent| class(u64::from(extent.length)));

@@ -262,7 +262,8 @@ impl Files {
     ) -> Result<(), FileError> {
         let payload = BLOCK_PAYLOAD_BYTES as u64;
         let run = u64::from(extent.length);
-        let (from, to) = (range.start - extent.start, range.end - extent.start);
+        let from = range.start - extent.start;
+        let to = range.end - extent.start;
         let step = if self.is_offloaded(extent.file) { READ_BYTES } else { READ_STEP_BYTES };
         let mut block = from / payload;
         while block * payload < to {
@@ -280,7 +281,8 @@ impl Files {
                 let place = position + (index * BLOCK_BYTES) as u64;
                 let bytes = data::check_block(bytes, extent.file, object, extent.start + first, expected)
                     .map_err(|fault| self.damaged(extent.file, place, fault))?;
-                let (low, high) = (from.max(first) - first, to.min(first + expected as u64) - first);
+                let low = from.max(first) - first;
+                let high = to.min(first + expected as u64) - first;
                 out.extend_from_slice(&bytes[low as usize..high as usize]);
             }
             if length < buffer.len() {
@@ -319,7 +321,8 @@ impl Files {
         };
         let payload = BLOCK_PAYLOAD_BYTES as u64;
         let step = (READ_BYTES / BLOCK_BYTES) as u64 * payload;
-        let (mut from, mut bytes) = (extent.start, 0);
+        let mut from = extent.start;
+        let mut bytes = 0;
         let mut buffer = Vec::new();
         while from < extent.end() {
             let to = extent.end().min(from + step);
@@ -336,7 +339,8 @@ impl Files {
                 Err(_) => self.check_block_by_block(&*handle, object, extent, from..to, position, report),
             }
             drop(handle.forget_cached(position, length));
-            (from, bytes) = (to, bytes + length);
+            from = to;
+            bytes = bytes + length;
         }
         Some(bytes)
     }
@@ -351,7 +355,8 @@ impl Files {
         position: u64,
         report: &mut dyn FnMut(u64, Range<u64>, String),
     ) {
-        let (mut from, mut at) = (range.start, 0);
+        let mut from = range.start;
+        let mut at = 0;
         while from < range.end {
             let to = range.end.min(from + BLOCK_PAYLOAD_BYTES as u64);
             let end = bytes.len().min(at + BLOCK_BYTES);
@@ -359,7 +364,8 @@ impl Files {
             if let Err(fault) = data::check_block(block, extent.file, object, from, (to - from) as usize) {
                 report(position + at as u64, from..to, fault.to_string());
             }
-            (from, at) = (to, at + BLOCK_BYTES);
+            from = to;
+            at = at + BLOCK_BYTES;
         }
     }
 
@@ -373,7 +379,8 @@ impl Files {
         position: u64,
         report: &mut dyn FnMut(u64, Range<u64>, String),
     ) {
-        let (mut from, mut at) = (range.start, position);
+        let mut from = range.start;
+        let mut at = position;
         while from < range.end {
             let to = range.end.min(from + BLOCK_PAYLOAD_BYTES as u64);
             let mut block = vec![0; BLOCK_HEADER_BYTES + (to - from) as usize];
@@ -381,7 +388,8 @@ impl Files {
                 Ok(read) => self.check_blocks(object, extent, from..to, &block[..read], at, report),
                 Err(error) => report(at, from..to, error.to_string()),
             }
-            (from, at) = (to, at + BLOCK_BYTES as u64);
+            from = to;
+            at = at + BLOCK_BYTES as u64;
         }
     }
 }

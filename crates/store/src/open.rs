@@ -162,9 +162,13 @@ impl Opening {
     /// unless removing the leftovers failed.
     pub fn load(self, visit: &mut dyn FnMut(Visited) -> Result<Keep, String>) -> Result<Store, OpenError> {
         let Self { disk, directory, owner, options, listing, index, opened } = self;
-        let (head, mut residents, mut survey) = (opened.head.clone(), Residents::default(), FileSurvey::default());
+        let head = opened.head.clone();
+        let mut residents = Residents::default();
+        let mut survey = FileSurvey::default();
         let loaded = opened.read(&mut |key, image| {
-            image.extents.iter().for_each(|extent| survey.add(extent));
+            for extent in image.extents.iter() {
+                survey.add(extent);
+            }
             let visited = Visited { key, state: image.state, evictable: true };
             let keep = visit(visited).map_err(|what| ScanError::Refused { key, what })?;
             if keep == Keep::Resident {

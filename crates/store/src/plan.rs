@@ -69,7 +69,8 @@ impl ReadPlan {
     /// boundary within `length`, at the first boundary if there is none, or at the end of a frame's part.
     pub fn cut(&mut self, length: u64) {
         let stop = self.range.start.saturating_add(length.max(1));
-        let (mut at, mut kept) = (self.range.start, 0);
+        let mut at = self.range.start;
+        let mut kept = 0;
         for piece in &mut self.pieces {
             if at >= stop {
                 break;

@@ -121,7 +121,8 @@ const KEPT_BYTES_MAX: usize = 64 << 10;
 /// The buffer capacity that a plan needs. WAL frames are read whole and then trimmed. A buffer that had to grow would
 /// be copied, and would return to the pool oversized.
 fn capacity_bytes(plan: &ReadPlan) -> usize {
-    let (mut at, mut room) = (0, 0);
+    let mut at = 0;
+    let mut room = 0;
     for piece in &plan.pieces {
         let (bytes, read) = match piece {
             Piece::File { range, .. } => (range.end - range.start, range.end - range.start),
@@ -150,7 +151,8 @@ fn append_log(
     out: &mut Vec<u8>,
     scratch: &mut Vec<u8>,
 ) -> Result<(), ReadError> {
-    let (at, within) = (out.len(), within.start as usize..within.end as usize);
+    let at = out.len();
+    let within = within.start as usize..within.end as usize;
     log.read_into(source, out, scratch)?;
     if at + within.end > out.len() {
         return Err(short());

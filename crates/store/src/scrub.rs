@@ -108,7 +108,9 @@ impl ScrubSlice {
                 return gathered;
             }
         }
-        known.for_each(|(key, extent)| gathered.push(key, extent));
+        for (key, extent) in known {
+            gathered.push(key, extent);
+        }
         gathered
     }
 }

@@ -151,7 +151,9 @@ impl Store {
         next_file: u32,
     ) -> Self {
         let FileSurvey { usage, active } = survey;
-        usage.iter().for_each(|(file, _)| files.name(file));
+        for (file, _) in usage.iter() {
+            files.name(file);
+        }
         // Never append to a file whose upload has started.
         let active = active.filter(|active| !files.has_marker(active.file));
         Self {
@@ -363,7 +365,8 @@ impl Store {
         for (key, _) in all.iter().filter(|(_, state)| state.is_some()) {
             self.residents.ensure(*key);
         }
-        let (removed, fronts) = (std::mem::take(&mut self.removed), std::mem::take(&mut self.fronts));
+        let removed = std::mem::take(&mut self.removed);
+        let fronts = std::mem::take(&mut self.fronts);
         for key in &removed {
             all.entry(*key).or_insert(None);
         }
@@ -419,8 +422,10 @@ impl Store {
                 let kept = if added > 0 { extent::kept(stored, added) } else { stored.len() };
                 // Offloaded extents are never fetched for a merge.
                 let kept = stored.iter().rposition(|e| away.contains(&e.file)).map_or(kept, |last| kept.max(last + 1));
-                let (state, front) = (state.cloned().flatten(), fronts.get(&key).copied().unwrap_or_default());
-                let (relocations, absorbed) = (compaction.relocations(key, &stored[..kept]), stored[kept..].to_vec());
+                let state = state.cloned().flatten();
+                let front = fronts.get(&key).copied().unwrap_or_default();
+                let relocations = compaction.relocations(key, &stored[..kept]);
+                let absorbed = stored[kept..].to_vec();
                 work.push(Work::Store { key, state, front, relocations, absorbed });
             }
         }
@@ -483,7 +488,9 @@ impl Store {
         self.applied = done.applied;
         self.apply_file_state(done.after);
         self.note_recorded(&flight.recorded);
-        released.iter().for_each(|extent| self.usage.release(extent));
+        for extent in released.iter() {
+            self.usage.release(extent);
+        }
         // Delete even the active file once it has no live data, so that a deleted stream frees all its space.
         self.active = self.active.filter(|active| self.usage.get(active.file).is_some_and(|file| file.payload > 0));
         let mut numbers = self.usage.take_dead(self.active.map(|active| active.file));

@@ -50,7 +50,9 @@ pub fn verify(disk: Arc<dyn Disk>, directory: &Path, owner: OwnerId, pace: Pace<
     let files = Arc::new(Files::new(disk, directory.into(), owner, 1));
     let read = opened.read(&mut |key, image| {
         let extents: Vec<_> = image.extents.iter().map(|extent| (key, *extent)).collect();
-        extents.iter().for_each(|(_, extent)| files.name(extent.file));
+        for (_, extent) in extents.iter() {
+            files.name(extent.file);
+        }
         verified.bytes += check_extents(&files, &extents, pace, &mut verified.faults);
         verified.objects.push((key, image.state));
         Ok(())

@@ -131,13 +131,16 @@ endpoints! {
 impl Endpoint {
     /// The parameters of a matching path. No valid name or ID needs percent-encoding.
     fn parameters<'a>(&self, path: &'a str) -> Option<[&'a str; 2]> {
-        let (mut found, mut segments) = ([""; 2], path.split('/'));
+        let mut found = [""; 2];
+        let mut segments = path.split('/');
         let mut free = found.iter_mut();
         for expected in self.path.split('/') {
-            match segments.next()? {
-                segment if expected.starts_with('{') && !segment.is_empty() => *free.next()? = segment,
-                segment if segment == expected => {}
-                _ => return None,
+            let segment = segments.next()?;
+            if expected.starts_with('{') && !segment.is_empty() {
+                let parameter = free.next()?;
+                *parameter = segment;
+            } else if segment != expected {
+                return None;
             }
         }
         segments.next().is_none().then_some(found)

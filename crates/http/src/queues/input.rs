@@ -30,7 +30,7 @@ pub(super) fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
             && bytes.len() <= TREE_BYTES_MAX
             && let Ok(mut tree) = serde_json::from_slice(bytes)
         {
-            whole_numbers(&mut tree);
+            convert_integral_floats(&mut tree);
             return serde_path_to_error::deserialize(tree).map_err(|error| locate(&error));
         }
         Err(match serde_path_to_error::deserialize::<_, T>(&mut serde_json::Deserializer::from_slice(bytes)) {
@@ -41,11 +41,25 @@ pub(super) fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
 }
 
 /// JSON Schema counts `30.0` as an integer, and Python writes a duration that way.
-fn whole_numbers(value: &mut Value) {
-    match (value.as_f64(), value) {
-        (_, Value::Array(items)) => items.iter_mut().for_each(whole_numbers),
-        (_, Value::Object(fields)) => fields.values_mut().for_each(whole_numbers),
-        (Some(number), value) if value.is_f64() && number == number as i64 as f64 => *value = (number as i64).into(),
+fn convert_integral_floats(value: &mut Value) {
+    match value {
+        Value::Array(items) => {
+            for item in items {
+                convert_integral_floats(item);
+            }
+        }
+        Value::Object(fields) => {
+            for field in fields.values_mut() {
+                convert_integral_floats(field);
+            }
+        }
+        Value::Number(number) if number.is_f64() => {
+            let Some(float) = number.as_f64() else { return };
+            let integer = float as i64;
+            if integer as f64 == float {
+                *number = integer.into();
+            }
+        }
         _ => {}
     }
 }
@@ -60,7 +74,10 @@ fn locate(error: &serde_path_to_error::Error<impl Display>) -> Problem {
     let short = |text: String| String::from_iter(text.chars().take(400));
     let (path, message) = (short(error.path().to_string()), short(error.inner().to_string()));
     let named = message.strip_prefix("missing field `").or(message.strip_prefix("duplicate field `"));
-    let field = named.and_then(|rest| rest.split('`').next()).map_or(path.clone(), |name| format!("{path}.{name}"));
+    let field = match named.and_then(|rest| rest.split('`').next()) {
+        Some(name) => format!("{path}.{name}"),
+        None => path.clone(),
+    };
     let field = field.trim_start_matches('.');
     let problem = Problem::new(Kind::InvalidRequest, format!("{field}: {message}")).at(field);
     match error.path().iter().nth(1) {
@@ -69,7 +86,7 @@ fn locate(error: &serde_path_to_error::Error<impl Display>) -> Problem {
     }
 }
 
-/// Tells `null` from an absent field.
+/// Distinguishes `null` from an absent field.
 pub(super) fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(from: D) -> Result<Option<T>, D::Error> {
     T::deserialize(from).map(Some)
 }

@@ -18,12 +18,13 @@ pub(super) fn serve(method: &Method) -> Result<Response, Problem> {
 }
 
 fn document() -> Value {
-    let (mut paths, mut components) =
-        (json!({}), json!({"securitySchemes": {"key": {"type": "http", "scheme": "bearer"}}}));
+    let mut paths = json!({});
+    let mut components = json!({"securitySchemes": {"key": {"type": "http", "scheme": "bearer"}}});
     for (status, kinds) in KINDS {
+        let media_type = register(schemas::<ProblemDetails>(), &mut components);
         components["responses"][format!("Error{status}")] = json!({
             "description": Vec::from_iter(kinds.iter().map(|kind| kind.name())).join(", "),
-            "content": {"application/problem+json": register(schemas::<ProblemDetails>(), &mut components)},
+            "content": {"application/problem+json": media_type},
         });
     }
     for endpoint in ENDPOINTS {
@@ -40,19 +41,26 @@ fn document() -> Value {
 
 /// Adds schemas to the components, and returns a media type that refers to the first.
 fn register(schemas: Schemas, components: &mut Value) -> Value {
-    schemas.iter().for_each(|(name, schema)| components["schemas"][name] = json!(schema));
-    json!({"schema": {"$ref": format!("#/components/schemas/{}", schemas[0].0)}})
+    for (name, schema) in &schemas {
+        components["schemas"][name] = json!(schema);
+    }
+    let (first_name, _) = &schemas[0];
+    json!({"schema": {"$ref": format!("#/components/schemas/{first_name}")}})
 }
 
 fn operation(endpoint: &Endpoint, components: &mut Value) -> Value {
     let scopes = Vec::from_iter(endpoint.scopes.iter().map(|scope| scope.name())).join(" or ");
     let mut operation = json!({"operationId": endpoint.id, "summary": endpoint.summary.trim(), "description": format!("Scope: {scopes}.")});
-    let (input, mut parameters) = (json!((endpoint.input)()[0].1), parameters(endpoint));
+    let input_schemas = (endpoint.input)();
+    let (_, input_schema) = &input_schemas[0];
+    let input = json!(input_schema);
+    let mut parameters = parameters(endpoint);
     if matches!(endpoint.method, "GET" | "DELETE") {
         let fields = input["properties"].as_object().into_iter().flatten();
         parameters.extend(fields.map(|(name, schema)| json!({"name": name, "in": "query", "schema": schema})));
     } else {
-        let content = json!({"application/json": register((endpoint.input)(), components)});
+        let media_type = register(input_schemas, components);
+        let content = json!({"application/json": media_type});
         operation["requestBody"] = json!({"required": input["required"].is_array(), "content": content});
     }
     operation["parameters"] = parameters.into();
@@ -74,19 +82,24 @@ fn operation(endpoint: &Endpoint, components: &mut Value) -> Value {
 }
 
 fn parameters(endpoint: &Endpoint) -> Vec<Value> {
+    let mut parameters = Vec::new();
     let names = endpoint.path.split('/').filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'));
-    let path = names.map(|name| {
+    for name in names {
         let schema = json!({"type": "string", "pattern": "^[A-Za-z0-9_-][A-Za-z0-9_.-]{0,79}$"});
-        json!({"name": name, "in": "path", "required": true, "schema": schema})
-    });
-    let optional = [
-        (true, "query", "account", "Act for this account. Needs the admin scope."),
-        (true, "header", "Request-Id", "Returned in the response."),
-        (endpoint.method != "GET", "header", "Prefer", "`wait=N`: seconds that a write waits for confirmations."),
-        (endpoint.id == "send", "header", "Idempotency-Key", "The same as `key`."),
-    ];
-    let optional = optional.into_iter().filter(|(applies, ..)| *applies).map(|(_, place, name, description)| {
-        json!({"name": name, "in": place, "description": description, "schema": {"type": "string"}})
-    });
-    path.chain(optional).collect()
+        parameters.push(json!({"name": name, "in": "path", "required": true, "schema": schema}));
+    }
+    parameters.push(optional("query", "account", "Act for this account. Needs the admin scope."));
+    parameters.push(optional("header", "Request-Id", "Returned in the response."));
+    if endpoint.method != "GET" {
+        parameters.push(optional("header", "Prefer", "`wait=N`: seconds that a write waits for confirmations."));
+    }
+    if endpoint.id == "send" {
+        parameters.push(optional("header", "Idempotency-Key", "The same as `key`."));
+    }
+    parameters
+}
+
+/// An optional string parameter.
+fn optional(location: &str, name: &str, description: &str) -> Value {
+    json!({"name": name, "in": location, "description": description, "schema": {"type": "string"}})
 }

@@ -148,8 +148,10 @@ impl Problem {
     }
 
     pub fn render(self, path: &str, request_id: &str) -> Response {
-        let (name, status) = (self.kind.name(), self.kind.status());
-        let (transient, retry) = (matches!(status, 408 | 429 | 503 | 507), (status == 504).then_some(self.retry));
+        let name = self.kind.name();
+        let status = self.kind.status();
+        let transient = matches!(status, 408 | 429 | 503 | 507);
+        let retry = (status == 504).then_some(self.retry);
         let details = ProblemDetails {
             r#type: format!("/errors/{name}"),
             title: name.replace('_', " "),
@@ -191,7 +193,10 @@ impl From<Error> for Problem {
             (Code::StoredBytesDamaged, _) => Kind::DataCorrupt,
             (Code::PaymentRequired, _) => Kind::PlanLimit,
             (_, 503) => Kind::Overloaded,
-            (_, status) => KINDS.iter().find(|row| row.0 == status).map_or(Kind::Internal, |row| row.1[0]),
+            (_, status) => match KINDS.iter().find(|(listed, _)| *listed == status) {
+                Some((_, kinds)) => kinds[0],
+                None => Kind::Internal,
+            },
         };
         let detail = match kind {
             Kind::OperationUnconfirmed => "the write was not confirmed in time and may still take effect",

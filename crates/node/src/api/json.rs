@@ -35,7 +35,8 @@ pub fn cut(answer: &mut ReadAnswer) -> bool {
         answer.body.truncate(whole);
         answer.next = Offset(answer.start.0 + whole as u64);
         // The truncated bytes are still to be read.
-        (answer.up_to_date, answer.closed) = (false, false);
+        answer.up_to_date = false;
+        answer.closed = false;
     }
     true
 }

@@ -268,9 +268,15 @@ impl GroupStatus {
     /// The status of a group of which only the state is known.
     pub(crate) fn down(id: u32, state: GroupState) -> Self {
         let voters = Vec::new();
-        let (term, commit, applied, streams, store_bytes, unmoved_bytes) = (0, 0, 0, 0, 0, 0);
+        let term = 0;
+        let commit = 0;
+        let applied = 0;
+        let streams = 0;
+        let store_bytes = 0;
+        let unmoved_bytes = 0;
         let storage = StorageBytes::default();
-        let (hot, history_events) = (HotStatus::default(), 0);
+        let hot = HotStatus::default();
+        let history_events = 0;
         Self {
             id,
             leader: None,

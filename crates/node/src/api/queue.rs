@@ -35,7 +35,8 @@ impl QueueLocated {
     /// `Moved` if the request must be repeated, or what is wrong.
     pub fn fetch(mut self, reader: Option<&StoreReader>) -> Result<QueueAnswer, ReadError> {
         let Ok(Response::Messages(messages, _)) = &mut self.answer.result else { return Ok(self.answer) };
-        let (mut plans, mut run) = (self.plans.iter(), Bytes::new());
+        let mut plans = self.plans.iter();
+        let mut run = Bytes::new();
         for message in messages {
             if run.is_empty()
                 && let Some(plan) = plans.next()

@@ -185,7 +185,8 @@ impl Copier<'_> {
         let failed = |error| CopyError::Io { path: path.clone(), error };
         let copy = self.disk.open(&path, OpenMode::CreateNew).map_err(failed)?;
         let mut hasher = blake3::Hasher::new();
-        let (mut offset, before) = (0, self.done.copied_bytes + self.done.shared_bytes);
+        let mut offset = 0;
+        let before = self.done.copied_bytes + self.done.shared_bytes;
         while offset < file.bytes {
             let length = PIECE_BYTES.min(file.bytes - offset);
             let read = self.source.read(&file.path, offset, length);

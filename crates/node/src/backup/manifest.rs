@@ -192,7 +192,9 @@ impl Manifest {
     }
 
     fn fields(mut reader: Reader) -> Result<Self, DecodeError> {
-        let (node, groups, began_ms) = (reader.u64()?, reader.u32()?, reader.u64()?);
+        let node = reader.u64()?;
+        let groups = reader.u32()?;
+        let began_ms = reader.u64()?;
         let cluster_id = reader.string()?;
         let absent = Self::absent(&mut reader)?;
         let count = reader.u32()? as usize;
@@ -213,7 +215,8 @@ impl Manifest {
         let count = reader.u32()? as usize;
         let mut absent: Vec<AbsentGroup> = Vec::with_capacity(count.min(reader.remaining() / ABSENT_BYTES_MIN));
         for _ in 0..count {
-            let (group, why) = (reader.string()?, reader.string()?);
+            let group = reader.string()?;
+            let why = reader.string()?;
             let last = absent.last().map(|last| last.group.as_str());
             if owner_of(&group).is_none() || last.is_some_and(|last| last >= group.as_str()) {
                 return Err(DecodeError::Invalid("group"));

@@ -167,7 +167,8 @@ fn copy(
     entry: &Entry,
     progress: &mut dyn FnMut(u64),
 ) -> Result<(), RestoreError> {
-    let (from, to) = (backup.join(&entry.path), data.join(&entry.path));
+    let from = backup.join(&entry.path);
+    let to = data.join(&entry.path);
     let damaged = |what: &str| RestoreError::Damaged { path: from.clone(), what: what.to_owned() };
     let source = disk.open(&from, OpenMode::Read).map_err(failed(&from))?;
     if source.length().map_err(failed(&from))? != entry.bytes {
@@ -175,7 +176,8 @@ fn copy(
     }
     let file = disk.open(&to, OpenMode::CreateNew).map_err(failed(&to))?;
     let mut hasher = blake3::Hasher::new();
-    let (mut offset, mut piece) = (0, Vec::new());
+    let mut offset = 0;
+    let mut piece = Vec::new();
     while offset < entry.bytes {
         piece.resize(PIECE_BYTES.min(entry.bytes - offset) as usize, 0);
         source.read_exact_at(&mut piece, offset).map_err(failed(&from))?;

@@ -42,9 +42,11 @@ impl Handle {
         }
         let began_ms = shared.clock.wall().0;
         let groups = self.groups();
-        let (mut pins, mut absent) = (BTreeMap::new(), Vec::new());
+        let mut pins = BTreeMap::new();
+        let mut absent = Vec::new();
         // Spools come after the control group that lists them. One that is newer than its checkpoint is left out.
-        let (mut numbers, mut spools) = (Vec::from_iter((0..=groups).rev()), Vec::new());
+        let mut numbers = Vec::from_iter((0..=groups).rev());
+        let mut spools = Vec::new();
         let active = || Vec::from_iter(self.routes().topology.spools.active().map(|(spool, _)| groups + spool));
         while let Some(number) = numbers.pop() {
             if number == groups {

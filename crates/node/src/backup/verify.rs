@@ -82,7 +82,8 @@ pub(super) fn check_file(
         return Err(format!("it has {length} bytes, expected {}", entry.bytes));
     }
     let mut hasher = blake3::Hasher::new();
-    let (mut offset, mut piece) = (0, Vec::new());
+    let mut offset = 0;
+    let mut piece = Vec::new();
     while offset < length {
         piece.resize(PIECE_BYTES.min(length - offset) as usize, 0);
         file.read_exact_at(&mut piece, offset).map_err(words)?;

@@ -70,7 +70,8 @@ impl ClusterFile {
     /// A new cluster of one node.
     #[must_use]
     pub fn draw(groups: u32, random: &mut dyn Random) -> Self {
-        let (high, low) = (random.next_u64(), random.next_u64());
+        let high = random.next_u64();
+        let low = random.next_u64();
         let cluster_id = format!("hw-{high:016x}{low:016x}");
         Self { cluster_id, node: NodeId(1), groups, bootstrapped: false }
     }

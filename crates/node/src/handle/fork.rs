@@ -77,7 +77,8 @@ impl Handle {
         let mut offset = anchor;
         while offset.since(anchor) <= json::MESSAGE_BYTES_MAX {
             // Read even for a count of 0, which checks that the anchor is a message boundary.
-            let (path, from) = (source.to_owned(), ReadFrom::At(offset));
+            let path = source.to_owned();
+            let from = ReadFrom::At(offset);
             let request = ReadRequest { path, incarnation, from, length_max: SCAN_BYTES, leader: true, wait_ms: None };
             let read = match self.read(request).await? {
                 Ok(read) => read,
@@ -112,7 +113,8 @@ impl Handle {
 
     /// Cleans up after expired forks and interrupted requests, until dropped. A server runs this once.
     pub async fn sweep_forks(self) {
-        let (mut due, mut running) = (self.shared.cleanups.subscribe(), JoinSet::new());
+        let mut due = self.shared.cleanups.subscribe();
+        let mut running = JoinSet::new();
         loop {
             for step in due.recv().await.unwrap_or_default() {
                 if running.len() >= CLEANUPS_MAX {

@@ -129,7 +129,8 @@ impl Handle {
         C: Future<Output = Result<Result<R, Unavailable>, CallError>>,
         F: Future<Output = Result<R, Unavailable>>,
     {
-        let (no_leader, mut waited) = (Unavailable::NoLeader { group: partition }, Duration::ZERO);
+        let no_leader = Unavailable::NoLeader { group: partition };
+        let mut waited = Duration::ZERO;
         loop {
             let leader = self.shared.routes.borrow().leaders.get(&partition).copied();
             let attempt = match leader {
@@ -149,7 +150,8 @@ impl Handle {
             if waited >= LEADER_WAIT {
                 return Err(no_leader);
             }
-            let (since, mut routes) = (Instant::now(), self.shared.routes.subscribe());
+            let since = Instant::now();
+            let mut routes = self.shared.routes.subscribe();
             let changed = routes.wait_for(|routes| routes.leaders.get(&partition).copied() != leader);
             drop(timeout(Duration::from_millis(100), changed).await);
             waited += since.elapsed();
@@ -225,7 +227,9 @@ impl Export for RemoteExport {
     }
 
     fn report_corrupt(&self) {
-        let (network, node, request) = (Arc::clone(&self.network), self.call.0, Request::Verify(self.partition));
+        let network = Arc::clone(&self.network);
+        let node = self.call.0;
+        let request = Request::Verify(self.partition);
         if network.transport.version(node) >= Some(V3) {
             // The result is not needed: the next attempt goes to whichever replica leads then.
             drop(block_on::<bool>(&self.network, node, async move { network.call(node, &request).await }));

@@ -19,11 +19,13 @@ impl Handle {
         bytes: u64,
         asker: Asker,
     ) -> Result<Option<ReadAnswer>, Unavailable> {
-        let (is_json, start) = (json::is_json(&scope.content_type), scope.start.0);
+        let is_json = json::is_json(&scope.content_type);
+        let start = scope.start.0;
         let length = scope.next.since(scope.start).min(request.length_max).min(limits::READ_BYTES_MAX);
         // The byte before a JSON read shows whether it begins at a message boundary.
         let lead = usize::from(is_json && scope.start > scope.retained);
-        let (from, to) = (start - lead as u64, start + if is_json { length } else { length.min(bytes) });
+        let from = start - lead as u64;
+        let to = start + if is_json { length } else { length.min(bytes) };
 
         // Each stream of the chain, newest first, with the offset at which its share ends.
         let mut chain = vec![(ForkId { path: request.path.clone(), object: scope.object }, to)];
@@ -36,7 +38,8 @@ impl Handle {
         }
 
         let room = self.shared.rooms.wait(to - from, asker).await.ok_or(Unavailable::ReadBytesExhausted)?;
-        let (mut chunks, mut at) = (Vec::new(), from);
+        let mut chunks = Vec::new();
+        let mut at = from;
         for (stream, end) in chain.into_iter().rev() {
             while at < end {
                 let Some(chunk) = self.read_part(&stream.path, stream.object, at..end).await? else { return Ok(None) };

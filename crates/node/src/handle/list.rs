@@ -23,7 +23,13 @@ impl Handle {
         while group < self.groups() && streams.len() < limit {
             let (page, next) = self.scan(group, from, limit - streams.len()).await?;
             streams.extend(page.into_iter().map(|summary| summary.listed));
-            (group, from) = next.map_or((group + 1, 0), |next| (group, next));
+            match next {
+                Some(next) => from = next,
+                None => {
+                    group += 1;
+                    from = 0;
+                }
+            }
         }
         Ok((streams, (group < self.groups()).then_some((group, from))))
     }

@@ -147,9 +147,10 @@ impl Handle {
         bytes: u64,
         asker: Asker,
     ) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
-        let (clock, wait_ms) =
-            (&self.shared.clock, request.wait_ms.map(|wait_ms| wait_ms.min(limits::LONG_POLL_MS_MAX)));
-        let (until, forwarded) = (wait_ms.map(|wait_ms| clock.monotonic() + wait_ms), AtomicBool::new(false));
+        let clock = &self.shared.clock;
+        let wait_ms = request.wait_ms.map(|wait_ms| wait_ms.min(limits::LONG_POLL_MS_MAX));
+        let until = wait_ms.map(|wait_ms| clock.monotonic() + wait_ms);
+        let forwarded = AtomicBool::new(false);
         let attempt = |remote| {
             forwarded.store(remote, Ordering::Relaxed);
             ReadRequest { wait_ms: until.map(|until| until.saturating_sub(clock.monotonic())), ..request.clone() }
@@ -197,7 +198,9 @@ impl Handle {
                 request.incarnation = Some(located.incarnation);
             }
             request.from = ReadFrom::At(located.start);
-            let (group, start, next) = (located.group.0, located.start.0, located.next.0);
+            let group = located.group.0;
+            let start = located.start.0;
+            let next = located.next.0;
             let memory = located.plan.as_ref().map_or(0, highwater_store::ReadPlan::memory);
             let place = self.cold_place(located.plan.as_ref(), located.group).await?;
             let room = self.shared.rooms.wait(memory, asker).await.ok_or(Unavailable::ReadBytesExhausted)?;

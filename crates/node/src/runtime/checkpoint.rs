@@ -70,7 +70,8 @@ impl CheckpointState {
 
     /// The checkpoint is durable. Returns where replay begins, and the WAL bytes that it covered.
     pub fn succeeded(&mut self) -> Option<(u64, u64)> {
-        (self.failing, self.damage) = (false, None);
+        self.failing = false;
+        self.damage = None;
         self.segment_oldest = self.segment_oldest_next.take();
         self.running.take().map(|running| (running.position, running.logged_bytes))
     }

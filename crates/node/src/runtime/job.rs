@@ -113,14 +113,18 @@ impl Job {
     }
 
     fn perform(&self, export: OpenExport<'_>, forget: &mut dyn FnMut(OwnerId) -> bool) -> io::Result<Outcome> {
-        let (stores, number) = (&self.opener.stores, self.number);
+        let stores = &self.opener.stores;
+        let number = self.number;
         let mut forget =
             || forget(stores.owner(number)).then_some(()).ok_or_else(|| io::Error::other("cannot write the WAL state"));
         let tidy = || stores.remove_others(number, stores.current(number)?.as_deref());
         match &self.task {
             Task::Fetch { from, generation } => {
                 let fetched = self.fetch(&stores.path(number, *generation), &mut || export(*from, GroupId(number)));
-                return fetched.map(|meta| Outcome::Fetched(Box::new(meta))).inspect_err(|_| drop(tidy()));
+                if fetched.is_err() {
+                    drop(tidy());
+                }
+                return fetched.map(|meta| Outcome::Fetched(Box::new(meta)));
             }
             Task::Install { generation, meta, keep } => {
                 self.keep(keep)?;
@@ -167,7 +171,8 @@ impl Job {
     }
 
     fn keep_if_dropped(&self, spool: &Spool) -> io::Result<()> {
-        let (stores, owner) = (&self.opener.stores, self.opener.stores.owner(self.number));
+        let stores = &self.opener.stores;
+        let owner = self.opener.stores.owner(self.number);
         let Some(path) = stores.current(self.number)? else { return Ok(()) };
         let index = highwater_store::verify(Arc::clone(&stores.disk), &path, owner, &mut |_| false).ok();
         let end = index.and_then(|index| Meta::decode(index.meta).ok()).map(|meta| (meta.base.term, meta.base.index));
@@ -187,7 +192,8 @@ impl Job {
     }
 
     fn fetch(&self, path: &Path, open: &mut dyn FnMut() -> io::Result<Box<dyn Export>>) -> io::Result<Meta> {
-        let (disk, owner) = (&self.opener.stores.disk, self.opener.stores.owner(self.number));
+        let disk = &self.opener.stores.disk;
+        let owner = self.opener.stores.owner(self.number);
         disk.create_directory(path)?;
         let mut have = BTreeMap::new();
         let mut export = open()?;
@@ -211,11 +217,13 @@ impl Job {
 
     /// Copies what `have` lacks and returns how much that was. A store only appends to its files.
     fn copy(&self, export: &dyn Export, path: &Path, have: &mut BTreeMap<String, u64>) -> io::Result<u64> {
-        let (disk, files) = (&self.opener.stores.disk, BTreeMap::from_iter(export.list()));
+        let disk = &self.opener.stores.disk;
+        let files = BTreeMap::from_iter(export.list());
         for (name, _) in have.extract_if(.., |name, bytes| files.get(name) < Some(bytes)) {
             disk.remove(&path.join(name))?;
         }
-        let (mut copied, total) = (0, files.values().sum::<u64>() - have.values().sum::<u64>());
+        let mut copied = 0;
+        let total = files.values().sum::<u64>() - have.values().sum::<u64>();
         for (name, bytes) in files {
             if !(name.starts_with("index-") || name.starts_with("data-")) || name.contains('/') {
                 return Err(io::Error::other(format!("the snapshot lists an unexpected file, {name:?}")));

@@ -44,7 +44,8 @@ impl Meta {
         let mut meta = Self::new(Base::decode(reader.bytes()?)?, ReplicaId(1));
         meta.machine = reader.bytes()?;
         if reader.remaining() > 0 {
-            (meta.replica, meta.position) = (ReplicaId(reader.u64()?), reader.u64()?);
+            meta.replica = ReplicaId(reader.u64()?);
+            meta.position = reader.u64()?;
         }
         if reader.remaining() > 0 {
             meta.history = Some(wire::decode(&reader.bytes()?)?);

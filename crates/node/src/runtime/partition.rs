@@ -131,7 +131,9 @@ impl<T> Partition<T> {
         }
         let confirming = std::mem::take(&mut self.pins_confirming).into_values();
         let pins = self.pins_running.drain(..).chain(self.pins.drain(..)).chain(confirming);
-        out.extend(pins.map(|token| Output::Answer(token, Answer::Pin(Err(why.clone())))));
+        for token in pins {
+            out.push(Output::Answer(token, Answer::Pin(Err(why.clone()))));
+        }
     }
 
     /// Begins a checkpoint of everything applied, which moves `compaction_bytes_max` bytes out of mostly dead files.
@@ -186,7 +188,9 @@ impl<T> Partition<T> {
             () if error.is_damage() => Unavailable::StoredBytesDamaged(error.fault.to_string()),
             () => Unavailable::Internal(format!("group {}: {error}", self.id.0)),
         };
-        out.extend(self.pins_running.drain(..).map(|token| Output::Answer(token, Answer::Pin(Err(why.clone())))));
+        for token in self.pins_running.drain(..) {
+            out.push(Output::Answer(token, Answer::Pin(Err(why.clone()))));
+        }
         if self.checkpoint.failed(&error, monotonic) {
             tracing::warn!(event = "checkpoint_failed", group = %self.owner, error = %error, "a checkpoint failed and will be retried");
         }
@@ -205,7 +209,8 @@ impl<T> Partition<T> {
     }
 
     pub fn status(&self) -> GroupStatus {
-        let (standing, store) = (self.replication.standing(), self.store.status());
+        let standing = self.replication.standing();
+        let store = self.store.status();
         let mut voters: Vec<u64> = self.replication.report().voters.iter().map(|id| id.node()).collect();
         voters.sort_unstable();
         GroupStatus {

@@ -69,10 +69,12 @@ impl Stores {
         let disk = &*self.disk;
         let names = Vec::from_iter(disk.list(from)?.into_iter().filter(|name| !is_marker(name)));
         let open = |name| disk.open(&from.join(name), OpenMode::Read);
-        let (mut copied, total) = (0, names.iter().map(|name| open(name)?.length()).sum::<io::Result<u64>>()?);
+        let mut copied = 0;
+        let total = names.iter().map(|name| open(name)?.length()).sum::<io::Result<u64>>()?;
         highwater_disk::create_directory_durably(disk, to)?;
         for name in &names {
-            let (source, target) = (open(name)?, disk.open(&to.join(name), OpenMode::Create)?);
+            let source = open(name)?;
+            let target = disk.open(&to.join(name), OpenMode::Create)?;
             let length = source.length()?;
             for offset in (0..length).step_by(CHUNK_BYTES as usize) {
                 let mut chunk = vec![0; CHUNK_BYTES.min(length - offset) as usize];
@@ -163,7 +165,9 @@ impl Stores {
             // The marker goes last, so that a half-deleted store is never opened.
             let (last, first): (Vec<_>, Vec<_>) = self.disk.list(&path)?.into_iter().partition(|name| name == RETIRED);
             for names in [first, last] {
-                names.iter().try_for_each(|name| self.disk.remove(&path.join(name)))?;
+                for name in names.iter() {
+                    self.disk.remove(&path.join(name))?;
+                }
                 self.disk.sync_directory(&path)?;
             }
             self.disk.remove_directory(&path)?;

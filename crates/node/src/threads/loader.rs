@@ -33,7 +33,8 @@ pub(crate) fn pool<W: Send + 'static>(
 ) -> io::Result<Vec<JoinHandle<()>>> {
     let queue = Arc::new(Mutex::new(queue));
     let start = |_| {
-        let (queue, shard) = (Arc::clone(&queue), Arc::clone(shard));
+        let queue = Arc::clone(&queue);
+        let shard = Arc::clone(shard);
         let run = move || {
             let _loud = Loud { shard: Arc::clone(&shard), name };
             let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).recv().ok();

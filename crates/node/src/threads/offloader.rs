@@ -141,7 +141,8 @@ impl Moving {
         while self.throttle.sleep(Duration::from_millis(wait_ms)) {
             match self.look() {
                 Ok(()) => {
-                    (wait_ms, retry_ms) = (self.options.interval_ms, RETRY_MS_MIN);
+                    wait_ms = self.options.interval_ms;
+                    retry_ms = RETRY_MS_MIN;
                     if self.standing.succeeded() {
                         tracing::info!(
                             event = "object_store_recovered",
@@ -155,7 +156,8 @@ impl Moving {
                     if self.standing.failed(self.shared.clock.wall().0, &error) {
                         tracing::warn!(event = "object_store_failed", %error, "cannot offload files to the object store; retrying with backoff");
                     }
-                    (wait_ms, retry_ms) = (retry_ms, (retry_ms * 2).min(RETRY_MS_MAX));
+                    wait_ms = retry_ms;
+                    retry_ms = (retry_ms * 2).min(RETRY_MS_MAX);
                 }
             }
         }

@@ -70,7 +70,8 @@ impl Scrub {
     /// The first group varies between starts, so that a server that restarts often still covers all of them.
     fn pass(&mut self) -> bool {
         let shared = Arc::clone(&self.shared);
-        let (known, wall_ms) = (&shared.storage, || shared.clock.wall().0);
+        let known = &shared.storage;
+        let wall_ms = || shared.clock.wall().0;
         let mut readers = shared.all_readers();
         let first = wall_ms() as usize % readers.len().max(1);
         readers.rotate_left(first);

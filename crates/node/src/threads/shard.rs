@@ -119,7 +119,8 @@ impl Shard {
             counted: BTreeMap::new(),
         };
         let writer = shared.writer.clone();
-        let (inbox, engine) = (Mutex::default(), Mutex::new(Some(engine)));
+        let inbox = Mutex::default();
+        let engine = Mutex::new(Some(engine));
         Arc::new(Self {
             shared,
             writer,
@@ -160,7 +161,9 @@ impl Shard {
     }
 
     fn flush(&self, channel: Channel) {
-        self.shared.network.get().inspect(|network| network.transport.flush(channel));
+        if let Some(network) = self.shared.network.get() {
+            network.transport.flush(channel);
+        }
     }
 
     fn post_as(self: &Arc<Self>, mail: Mail, driver: Driver) {
@@ -302,7 +305,8 @@ impl Shard {
 
     /// Performs the core's outputs. Replies and WAL appends are slow, so they are returned to be done outside the lock.
     fn perform(&self, engine: &mut Engine) -> Due {
-        let (mut due, mut loads) = (Due::default(), Vec::new());
+        let mut due = Due::default();
+        let mut loads = Vec::new();
         for output in engine.out.drain(..) {
             match output {
                 Output::Answer(reply, answer) => due.answers.push((reply, answer)),
@@ -374,7 +378,8 @@ impl Shard {
     }
 
     fn publish(&self, engine: &mut Engine) {
-        let (shared, core) = (&self.shared, &mut engine.core);
+        let shared = &self.shared;
+        let core = &mut engine.core;
         if core.clock().offset() != shared.time_offset.load(Ordering::Relaxed) {
             self.publish_health(core);
         }
@@ -429,7 +434,8 @@ impl Shard {
 impl Engine {
     /// Passes the new inputs and any due tick to the core.
     fn step(&mut self, now: Now, shard: &Shard) {
-        let (core, out) = (&mut self.core, &mut self.out);
+        let core = &mut self.core;
+        let out = &mut self.out;
         core.step(now, Input::LogRoom(shard.writer.metrics().room), out);
         for mail in self.mails.drain(..) {
             match mail {

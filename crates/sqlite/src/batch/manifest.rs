@@ -46,7 +46,8 @@ impl Manifest {
     /// The manifest's bytes.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let (mut writer, time) = (Writer::new(), |time: Option<Millis>| time.map_or(0, |time| time.0));
+        let mut writer = Writer::new();
+        let time = |time: Option<Millis>| time.map_or(0, |time| time.0);
         writer
             .raw(MAGIC)
             .u16(VERSION)
@@ -80,8 +81,9 @@ impl Manifest {
         let mut reader = Reader::new(Bytes::copy_from_slice(&body[MAGIC.len()..]));
         require(reader.u16()? == VERSION, "snapshot version")?;
         let time = |ms: u64| (ms != 0).then_some(Millis(ms));
-        let (retention_ms, window_start, count) =
-            (Some(reader.u64()?).filter(|ms| *ms != u64::MAX), time(reader.u64()?), reader.u8()?);
+        let retention_ms = Some(reader.u64()?).filter(|ms| *ms != u64::MAX);
+        let window_start = time(reader.u64()?);
+        let count = reader.u8()?;
         require((1..=IMAGES_MAX).contains(&count), "image count")?;
         let image = |_| {
             let boundary = Boundary {

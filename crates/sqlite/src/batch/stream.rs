@@ -287,7 +287,8 @@ impl StreamReader {
             given = taken;
             let Some(commit) = commit else { break };
             let (back, skip) = if rest.is_empty() { (0, 0) } else { (header.batch_bytes() as u64, taken as u32) };
-            let (offset, time) = (Offset(self.splitter.offset() - back), self.arrival());
+            let offset = Offset(self.splitter.offset() - back);
+            let time = self.arrival();
             self.last = Boundary { offset, skip, epoch: self.epoch, lsn: commit.lsn, time };
             sink.describe(commit);
             sink.committed(commit.lsn)?;

@@ -113,7 +113,9 @@ fn read_shape(mut header: [u8; 100], read: usize, length: u64) -> Result<Shape, 
     if header[18] > 2 || header[19] > 2 || header[18] == 0 || header[19] == 0 {
         return Err(format!("its format versions are {} and {}", header[18], header[19]));
     }
-    let (counter, stated, valid_for) = (number(24), number(28), number(92));
+    let counter = number(24);
+    let stated = number(28);
+    let valid_for = number(92);
     let on_disk = length / u64::from(page_size);
     // The header's page count is valid only if the last writer updated it.
     let pages = if stated > 0 && counter == valid_for { u64::from(stated) } else { on_disk };

@@ -182,7 +182,8 @@ impl Restoring {
                 Some(Event::Begin(header)) => self.state.check(header.lsn, header.page_size)?,
                 Some(Event::Pages { .. }) => {}
                 Some(Event::Commit { .. }) => {
-                    let (file, state) = (&self.file, &mut self.state);
+                    let file = &self.file;
+                    let state = &mut self.state;
                     self.record.drain(&mut |event| state.event(file, event))?;
                 }
             }
@@ -247,7 +248,8 @@ impl Restoring {
         let segment = laydown::FirstSegment::create(&*self.disk, &self.layout, binding.lineage, lsn + 1);
         let segment = segment.map_err(&io_error)?;
         segment.sync(&*self.disk, &self.layout).map_err(&io_error)?;
-        let (pages, checksum) = (table.pages(), table.checksum());
+        let pages = table.pages();
+        let checksum = table.checksum();
         let checkpoint = Checkpoint { position: segment.end, lsn: *lsn, pages, checksum };
         let fingerprint = Some(fingerprint(&*self.file).map_err(&io_error)?);
         let meta = Meta::new(binding, checkpoint, stream.end);
@@ -348,7 +350,8 @@ impl State {
                     );
                 }
                 self.table.apply(change);
-                (self.lsn, self.first) = (header.lsn, false);
+                self.lsn = header.lsn;
+                self.first = false;
             }
         }
         if let Some(applier) = &mut self.applier {

@@ -54,7 +54,8 @@ impl Engine {
     }
 
     fn lead(disk: &Arc<dyn Disk>, opened: Opened, options: &OpenOptions) -> Result<Arc<Self>, OpenError> {
-        let (io_error, process) = (OpenError::io(&opened.layout), opened.locks.process.clone());
+        let io_error = OpenError::io(&opened.layout);
+        let process = opened.locks.process.clone();
         let shared = match create_shared(&**disk, &opened) {
             // One process can still use the database.
             Err(error)
@@ -89,7 +90,8 @@ impl Engine {
         shared.allocate(Table::WalIndex, 0).map_err(&io_error)?;
         let meta = Meta::decode(shared.text(Text::Meta).into()).map_err(|error| io_error(io::Error::other(error)))?;
         let log = Log::join(disk.clone(), layout, meta.binding.lineage, shared.clone());
-        let (database, meta_file) = (open(&layout.database)?, MetaFile::resume(open(&layout.meta)?, 0));
+        let database = open(&layout.database)?;
+        let meta_file = MetaFile::resume(open(&layout.meta)?, 0);
         let opened = Opened { layout: layout.clone(), locks, database, meta_file, meta, log };
         let engine = Self::new(disk.clone(), opened, shared, options.clone());
         match engine.stop_reason() {

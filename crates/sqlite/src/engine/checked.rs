@@ -39,7 +39,8 @@ impl Geometry {
     fn overlaps(self, offset: u64, length: usize) -> impl Iterator<Item = (usize, Range<usize>)> {
         let end = offset + length as u64;
         (self.pages_before(offset)..).map_while(move |index| {
-            let (from, to) = (self.start(index).max(offset), (self.start(index) + self.page).min(end));
+            let from = self.start(index).max(offset);
+            let to = (self.start(index) + self.page).min(end);
             (from < to).then(|| (index, (from - offset) as usize..(to - offset) as usize))
         })
     }
@@ -123,15 +124,23 @@ impl File for CheckedFile {
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let pages = || self.geometry.overlaps(offset, bytes.len());
-        pages().try_for_each(|(index, _)| self.set_checksum(index, UNKNOWN))?;
+        for (index, _) in pages() {
+            self.set_checksum(index, UNKNOWN)?;
+        }
         self.file.write_at(bytes, offset)?;
-        let mut complete = pages().filter(|(_, range)| range.len() as u64 == self.geometry.page);
-        complete.try_for_each(|(index, range)| self.set_checksum(index, checksum(&bytes[range])))
+        let complete = pages().filter(|(_, range)| range.len() as u64 == self.geometry.page);
+        for (index, range) in complete {
+            self.set_checksum(index, checksum(&bytes[range]))?;
+        }
+        Ok(())
     }
 
     fn set_length(&self, length: u64) -> io::Result<()> {
-        let (kept, count) = (self.geometry.pages_before(length), self.shared.get(self.count) as usize);
-        (kept..count).try_for_each(|index| self.set_checksum(index, UNKNOWN))?;
+        let kept = self.geometry.pages_before(length);
+        let count = self.shared.get(self.count) as usize;
+        for index in kept..count {
+            self.set_checksum(index, UNKNOWN)?;
+        }
         self.shared.set(self.count, kept.min(count) as u64);
         self.file.set_length(length)
     }

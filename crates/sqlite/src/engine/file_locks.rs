@@ -59,7 +59,11 @@ pub(crate) fn handles() -> MutexGuard<'static, Handles> {
 impl Handles {
     /// In a forked child, which would otherwise keep its parent's locks alive.
     pub fn disown(&mut self) {
-        self.open.drain(..).filter_map(|handle| handle.upgrade()).for_each(|handle| handle.disown());
+        for handle in self.open.drain(..) {
+            if let Some(handle) = handle.upgrade() {
+                handle.disown();
+            }
+        }
         self.probed.clear();
     }
 }
@@ -69,7 +73,9 @@ fn open(disk: &dyn Disk, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File
     if handles.open.len() == handles.open.capacity() {
         handles.open.retain(|handle| handle.strong_count() > 0);
     }
-    disk.open(path, mode).inspect(|file| handles.open.push(Arc::downgrade(file)))
+    let file = disk.open(path, mode)?;
+    handles.open.push(Arc::downgrade(&file));
+    Ok(file)
 }
 
 /// Waits until no other process is attaching or detaching, which may include recovery.

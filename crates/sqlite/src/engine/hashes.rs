@@ -59,7 +59,8 @@ impl Hashes<'_> {
     pub fn stage(&self, pages_after: PageNumber, hashes: Vec<(PageNumber, u64)>) -> io::Result<Change> {
         self.shared.allocate(Table::PageHashes, 2 * pages_after as usize + 1)?;
         self.shared.allocate(Table::DatabaseChecksums, pages_after as usize)?;
-        let (mut checksum, mut writes_gap) = (self.at.checksum, false);
+        let mut checksum = self.at.checksum;
+        let mut writes_gap = false;
         for (number, hash) in &hashes {
             checksum ^= hash ^ self.hash(*number)?;
             writes_gap |= self.get(*number)?.0 > KNOWN;
@@ -81,12 +82,17 @@ impl Hashes<'_> {
                 }
             }
         }
-        change.hashes.iter().try_for_each(|(number, hash)| self.set(*number, KNOWN, *hash))
+        for (number, hash) in &change.hashes {
+            self.set(*number, KNOWN, *hash)?;
+        }
+        Ok(())
     }
 
     /// Zeroes the gaps that records up to `upto` added, and calls `sync` before it forgets them.
     pub fn zero_gaps(&self, upto: LogPosition, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        let (mut page, mut zeroed, mut remaining) = (vec![0; self.page_size as usize], Vec::new(), None);
+        let mut page = vec![0; self.page_size as usize];
+        let mut zeroed = Vec::new();
+        let mut remaining = None;
         for number in self.shared.get(Word::FirstGap).max(1) as PageNumber..=self.at.pages {
             match self.get(number)?.0 {
                 IN_FILE | KNOWN => {}
@@ -104,7 +110,9 @@ impl Hashes<'_> {
         if !zeroed.is_empty() {
             sync()?;
         }
-        zeroed.into_iter().try_for_each(|number| self.set(number, KNOWN, 0))?;
+        for number in zeroed {
+            self.set(number, KNOWN, 0)?;
+        }
         self.shared.set(Word::FirstGap, remaining.unwrap_or(0).into());
         Ok(())
     }

@@ -100,7 +100,9 @@ fn current(disk: &dyn Disk, layout: &Layout, published: Value, check_file: bool)
             has_member(&*lock).unwrap_or(false) || (earlier && published.is_object() && lives(read_pid(&*lock)))
         })
     };
-    let (owner_lives, meta, recovery) = (is_open(), read_meta()?, Recovery { disk, layout });
+    let owner_lives = is_open();
+    let meta = read_meta()?;
+    let recovery = Recovery { disk, layout };
     let mut scanned = recovery.scan(&meta);
     // A scan beside a writer can see a record half written.
     for _ in 0..5 {
@@ -136,8 +138,8 @@ fn current(disk: &dyn Disk, layout: &Layout, published: Value, check_file: bool)
         status["ownership"] = stopped(reason.code.as_str(), reason.text);
     }
     let now = SystemClock::new().wall();
-    let (pid, published_ms) =
-        (published["pid"].as_u64().unwrap_or(0) as u32, published["published_ms"].as_u64().unwrap_or(now.0));
+    let pid = published["pid"].as_u64().unwrap_or(0) as u32;
+    let published_ms = published["published_ms"].as_u64().unwrap_or(now.0);
     (status["pid"], status["published_ms"]) = (pid.into(), published_ms.into());
     Ok(StatusRead { status, age_ms: now.since(Millis(published_ms)), pid, owner_lives })
 }

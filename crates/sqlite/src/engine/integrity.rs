@@ -71,7 +71,8 @@ impl Engine {
 
     /// `None` if the cache is missing, torn, or describes other content.
     fn read_cache(&self, at: Checkpoint) -> Option<Vec<u32>> {
-        let (file, header) = (self.disk.open(&self.cache_path(), OpenMode::Read).ok()?, cache_header(at));
+        let file = self.disk.open(&self.cache_path(), OpenMode::Read).ok()?;
+        let header = cache_header(at);
         let mut bytes = vec![0; header.len() + 4 * at.pages as usize + 4];
         file.read_exact_at(&mut bytes, 0).ok()?;
         decode_checksum_cache(&bytes, &header)

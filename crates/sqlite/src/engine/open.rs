@@ -156,7 +156,8 @@ impl Recovery<'_> {
         let target = if end == from.position { from } else { target };
         let changed = self.check(&**database, &meta, &scanned)?;
         remove_if_there(self.disk, &self.layout.shared()).map_err(&io_error)?;
-        let (segments, replay) = (scanned.segments.clone(), end > from.position);
+        let segments = scanned.segments.clone();
+        let replay = end > from.position;
         if !scanned.obsolete.is_empty() {
             // The save that made them obsolete may not have been synced before the process died.
             meta_file.sync().map_err(&io_error)?;
@@ -245,8 +246,9 @@ impl Recovery<'_> {
         };
         self.each(&scanned.segments, meta.checkpoint.position, scanned.index.end(), &mut fold).map_err(&io_error)?;
         // The log would silently overwrite a change to one of its own pages.
-        let (expected, mut index, mut overwritten) =
-            (leftover_checksums(self.disk, &self.layout.shared(), meta.checkpoint.lsn), 0, false);
+        let expected = leftover_checksums(self.disk, &self.layout.shared(), meta.checkpoint.lsn);
+        let mut index = 0;
+        let mut overwritten = false;
         let found = table.scan(database, &mut |page| {
             overwritten |=
                 expected.as_ref().is_some_and(|expected| ![UNKNOWN, checksum(page)].contains(&expected(index)));

@@ -32,7 +32,8 @@ impl Engine {
         };
         // Read after `meta`, so that the acknowledged position is never ahead of the logged one.
         let last = self.log.confirmed();
-        (progress.last_lsn, progress.confirmed_end) = (last.lsn, last.position);
+        progress.last_lsn = last.lsn;
+        progress.confirmed_end = last.position;
         progress
     }
 
@@ -91,8 +92,12 @@ impl Engine {
         }
         let (record, lsn) = self.record_at(upto)?;
         self.update_meta(false, |meta| {
-            (meta.acknowledged, meta.acknowledged_record, meta.acknowledged_lsn) = (upto, record, lsn);
-            (meta.stream_end, meta.next_seq, meta.in_flight) = (stream_end, next_seq, None);
+            meta.acknowledged = upto;
+            meta.acknowledged_record = record;
+            meta.acknowledged_lsn = lsn;
+            meta.stream_end = stream_end;
+            meta.next_seq = next_seq;
+            meta.in_flight = None;
         })?;
         self.release()?;
         self.counts_changed();
@@ -105,8 +110,12 @@ impl Engine {
     pub fn save_epoch(&self, claim: ClaimWon) -> io::Result<()> {
         let (record, lsn) = self.record_at(claim.resume)?;
         self.update_meta(true, |meta| {
-            (meta.epoch, meta.next_seq, meta.stream_end) = (claim.epoch, claim.next_seq, claim.stream_end);
-            (meta.acknowledged, meta.acknowledged_record, meta.acknowledged_lsn) = (claim.resume, record, lsn);
+            meta.epoch = claim.epoch;
+            meta.next_seq = claim.next_seq;
+            meta.stream_end = claim.stream_end;
+            meta.acknowledged = claim.resume;
+            meta.acknowledged_record = record;
+            meta.acknowledged_lsn = lsn;
             meta.in_flight = None;
         })?;
         self.status_changed();

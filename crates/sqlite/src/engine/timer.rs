@@ -78,7 +78,9 @@ impl Timer {
         if due.generation != generation {
             // After a fork, the scheduled work and the threads belong to the parent.
             due.engines.clear();
-            (due.generation, due.threads, due.free) = (generation, 0, 0);
+            due.generation = generation;
+            due.threads = 0;
+            due.free = 0;
         }
         self.staff(&mut due);
         if due.threads == 0 {

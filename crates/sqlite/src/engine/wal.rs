@@ -27,7 +27,8 @@ impl Engine {
         if let Some(wal) = &*wal {
             return Ok(wal.clone());
         }
-        let (file, page) = (self.disk.open(&self.layout.wal, OpenMode::Create)?, u64::from(self.page_size()));
+        let file = self.disk.open(&self.layout.wal, OpenMode::Create)?;
+        let page = u64::from(self.page_size());
         let geometry = Geometry { first: HEADER_BYTES + FRAME_HEADER_BYTES, stride: FRAME_HEADER_BYTES + page, page };
         let checked = CheckedFile::new(
             file,
@@ -85,7 +86,8 @@ impl Engine {
     }
 
     fn confirm_from_log(&self) -> io::Result<()> {
-        let (written, mut hashes) = (self.log.written(), Vec::new());
+        let written = self.log.written();
+        let mut hashes = Vec::new();
         self.log.read_unconfirmed(&mut |event| {
             if let Event::Pages { numbers, images } = event {
                 let pages = numbers.iter().zip(images.chunks_exact(self.page_size() as usize));

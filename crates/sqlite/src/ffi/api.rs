@@ -82,7 +82,9 @@ impl Api {
         match if routines.is_null() { 0 } else { api.version() } {
             VERSION_MIN.. => Ok(api),
             version @ VERSION_TELL_MIN.. => {
-                let (major, minor, patch) = (version / 1_000_000, version / 1_000 % 1_000, version % 1_000);
+                let major = version / 1_000_000;
+                let minor = version / 1_000 % 1_000;
+                let patch = version % 1_000;
                 let text = format!("highwater: SQLite {major}.{minor}.{patch} is too old, 3.40.1 or later is needed");
                 Err(api.allocate_text(&text))
             }

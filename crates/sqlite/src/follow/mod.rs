@@ -59,7 +59,8 @@ pub fn follow_with(
     report: &mut dyn FnMut(Event),
     kept: &mut dyn FnMut(&Path),
 ) -> Result<Infallible, StreamError> {
-    let (remote, layout) = (Remote::new(url, client)?, Layout::of(path));
+    let remote = Remote::new(url, client)?;
+    let layout = Layout::of(path);
     let head = Source::open(&remote)?.found.head;
     let replica = Replica::open(disk, &layout, &remote.url(), &head)?;
     let mut follower = Follower { disk, layout: &layout, remote: &remote, replica, incarnation: head.incarnation };
@@ -104,7 +105,8 @@ impl Follower<'_> {
         }
         // Retries happen here, where they are reported.
         let impatient = self.remote.clone().until(Some(Instant::now()));
-        let (mut applied, mut caught_up) = (0, false);
+        let mut applied = 0;
+        let mut caught_up = false;
         loop {
             if reader.lsn() > applied {
                 let updated = self.replica.update(&mut restoring, self.incarnation, reader.boundary());

@@ -117,7 +117,8 @@ impl<'a> Replica<'a> {
     }
 
     fn roll_back(&self) -> io::Result<()> {
-        let (file, path) = (self.lock_out_readers()?, self.layout.beside("-journal"));
+        let file = self.lock_out_readers()?;
+        let path = self.layout.beside("-journal");
         // A reader may have rolled it back first.
         if !is_hot(&**self.disk, &path)? {
             return Ok(());
@@ -131,7 +132,8 @@ impl<'a> Replica<'a> {
 
     /// Copies what changed in `source`, as one transaction. Waits for open read transactions.
     pub fn update(&mut self, source: &mut Restoring, incarnation: Incarnation, boundary: Boundary) -> io::Result<()> {
-        let (page_size, mut changed) = (source.page_size(), source.take_changed());
+        let page_size = source.page_size();
+        let mut changed = source.take_changed();
         let mut header = vec![0; page_size as usize];
         source.read_page(1, &mut header)?;
         header.truncate(HEADER_BYTES);
@@ -140,7 +142,8 @@ impl<'a> Replica<'a> {
         let all_changed = changed.len() as PageNumber + lock_pages >= source.pages();
         let cookie = |header: &[u8]| header.get(SCHEMA_COOKIE..SCHEMA_COOKIE + 4).map(<[u8]>::to_vec);
         let new_schema = all_changed || self.position.as_ref().is_none_or(|old| cookie(&old.header) != cookie(&header));
-        let (pages, checksum) = (source.pages(), source.checksum());
+        let pages = source.pages();
+        let checksum = source.checksum();
         self.announce(Position { incarnation: incarnation.get(), boundary, page_size, pages, checksum, header })?;
         self.disk.open(&marker(self.layout, incarnation), OpenMode::Create)?;
 
@@ -197,7 +200,8 @@ impl<'a> Replica<'a> {
         (page_size, pages): (u32, PageNumber),
     ) -> io::Result<()> {
         let journal = self.disk.open(&self.layout.record_new, OpenMode::Create)?;
-        let (mut page, mut header) = (vec![0; page_size as usize], journal_format::Header::new(page_size, pages));
+        let mut page = vec![0; page_size as usize];
+        let mut header = journal_format::Header::new(page_size, pages);
         for number in numbers {
             file.read_exact_at(&mut page, page_offset(number, page_size))?;
             journal.write_at(&header.encode_record(number, &page), header.bytes())?;

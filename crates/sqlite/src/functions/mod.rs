@@ -135,7 +135,8 @@ unsafe fn answer<const HOST: usize>(
 unsafe extern "C" fn x_bind<const HOST: usize>(context: *mut Context, count: c_int, values: *mut *mut Value) {
     unsafe {
         answer::<HOST>(context, count, values, |_, arguments| {
-            let (path, url) = (arguments.required(0, "the path")?, arguments.required(1, "the URL")?);
+            let path = arguments.required(0, "the path")?;
+            let url = arguments.required(1, "the URL")?;
             let options = bind::Options::parse(&arguments.text(2).unwrap_or_default())?;
             bind::bind(Path::new(&path), &url, options).map(Answer::Text)
         });
@@ -165,7 +166,8 @@ unsafe extern "C" fn x_sync_wait<const HOST: usize>(context: *mut Context, count
     unsafe {
         answer::<HOST>(context, count, values, |_, arguments| {
             let path = arguments.required(0, "the path")?;
-            let (point, timeout) = (arguments.required(1, "the sync point")?, arguments.timeout(2)?);
+            let point = arguments.required(1, "the sync point")?;
+            let timeout = arguments.timeout(2)?;
             let reached = synced::wait(Path::new(&path), &point, timeout, &|| arguments.api.is_interrupted(context))?;
             Ok(Answer::Integer(reached.into()))
         });

@@ -67,7 +67,8 @@ impl<'a> CatchUp<'a> {
         if self.reader.offset() <= before.stream_end && self.reader.lsn() == before.acknowledged_lsn {
             return Ok(());
         }
-        let (disk, layout) = (engine.disk(), engine.layout());
+        let disk = engine.disk();
+        let layout = engine.layout();
         if let Some(window) = self.reader.retention_ms()
             && window != settings::retention_ms(disk, &layout.database)
         {

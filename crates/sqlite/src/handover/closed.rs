@@ -181,7 +181,8 @@ impl Closed<'_> {
 
     /// Restores the database beside the stopped file, and then puts it in that file's place.
     fn replace(&self, report: Report<'_>) -> Result<CaughtUp, StreamError> {
-        let (disk, layout) = (&**self.disk, self.layout);
+        let disk = &**self.disk;
+        let layout = self.layout;
         let _process = lock_process(disk, layout).map_err(BindError::Open)?;
         let (_, meta) = open_meta(disk, layout).map_err(BindError::Open)?;
         let mut source = Source::open(self.remote)?;
@@ -199,7 +200,8 @@ impl Closed<'_> {
 
     /// Frees the database's path. If this is interrupted, the next start repeats it or restores the missing file.
     fn retire(&self, meta: &Meta) -> Result<Option<SetAside>, BindError> {
-        let (disk, layout) = (&**self.disk, self.layout);
+        let disk = &**self.disk;
+        let layout = self.layout;
         let commit = Recovery { disk, layout }.scan(meta)?.index.last_lsn();
         let exists = disk.exists(&layout.database)?;
         let _database = exists.then(|| lock_database(disk, layout)).transpose()?;
@@ -228,7 +230,8 @@ impl Closed<'_> {
     }
 
     fn keep(&self, record: &SetAside) -> io::Result<()> {
-        let (disk, layout) = (&**self.disk, self.layout);
+        let disk = &**self.disk;
+        let layout = self.layout;
         disk.create_directory(&layout.lost())?;
         disk.sync_directory(&layout.folder)?;
         let fields = serde_json::json!({ "reason": record.reason, "acknowledged": record.acknowledged, "commit": record.commit });

@@ -37,9 +37,11 @@ pub(super) fn round(
     report: Report<'_>,
 ) -> Result<Round, StreamError> {
     let mut catch_up = CatchUp::begin(engine).map_err(BindError::Io)?;
-    let (start, first_lsn) = (catch_up.next(), catch_up.lsn());
+    let start = catch_up.next();
+    let first_lsn = catch_up.lsn();
     let result = loop {
-        let (read, left) = (catch_up.next().since(start), head.next.since(catch_up.next()));
+        let read = catch_up.next().since(start);
+        let left = head.next.since(catch_up.next());
         report(RestoreProgress { bytes: read, bytes_total: read + left, lsn: catch_up.lsn() });
         if left == 0 && catch_up.lsn() < engine.progress().last_lsn {
             return Ok(Round::Diverged("the stream lacks commits of the local file".into()));

@@ -153,7 +153,8 @@ impl Standby {
     /// `None` ends the standby: the replicator reports what happened to the stream when it is next used.
     fn head(&self, remote: &Remote) -> Result<Option<Head>, StreamError> {
         let head = fetch::head_of(remote, &self.engine.binding())?;
-        let (shared, now) = (&self.engine.shared, wall().0);
+        let shared = &self.engine.shared;
+        let now = wall().0;
         match &head {
             None => self.engine.leave_standby(),
             Some(head) if self.lacks(head) => shared.set(Word::OwnerSeenAt, now),

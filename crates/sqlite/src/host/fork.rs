@@ -43,8 +43,10 @@ extern "C" fn at_exit() {
 unsafe extern "C" fn before() {
     // Use the normal lock order, to avoid a deadlock.
     let hosts = host::hosts();
-    let (registry, upkeep) = (host::registry().freeze(), upkeep::freeze());
-    let (timer, handles) = (timer::freeze(), file_locks::handles());
+    let registry = host::registry().freeze();
+    let upkeep = upkeep::freeze();
+    let timer = timer::freeze();
+    let handles = file_locks::handles();
     let held = Locks { _hosts: hosts, registry, handles, _upkeep: upkeep, _timer: timer };
     // SAFETY: the locks were just taken, so no other fork is between its handlers.
     unsafe { *HELD.0.get() = Some(held) };

@@ -67,7 +67,8 @@ impl Host {
         if let Some(host) = hosts.iter().find(|host| host.api == api) {
             return Ok(host);
         }
-        let (number, below) = (hosts.len(), api.vfs_find(None));
+        let number = hosts.len();
+        let below = api.vfs_find(None);
         if below.is_null() || number >= HOSTS_MAX {
             return Err(code::ERROR);
         }

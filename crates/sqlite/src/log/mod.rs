@@ -136,7 +136,8 @@ impl Log {
         }
         let mut log = Self::join(disk, layout, lineage, Shared::private());
         let view = log.view.get_mut().unwrap_or_else(std::sync::PoisonError::into_inner);
-        (view.index, view.segments) = (scanned.index, scanned.segments);
+        view.index = scanned.index;
+        view.segments = scanned.segments;
         view.tail = Some((tail_start, tail));
         let shared = log.shared.clone();
         Ok(log.share(shared))
@@ -193,7 +194,8 @@ impl Log {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "the previous record is unconfirmed"));
         }
         let last = self.confirmed();
-        let (start, lsn) = (last.position, last.lsn + 1);
+        let start = last.position;
+        let lsn = last.lsn + 1;
         if start.0 - self.shared.get(Word::Segment) >= self.segment_bytes {
             // On a full disk this fails, and recovery removes a segment without a complete header.
             create_segment(
@@ -233,7 +235,8 @@ impl Log {
 
     /// Commits the unconfirmed record and returns its end, or `None` if there is none.
     pub fn confirm(&self) -> Option<LogPosition> {
-        let (start, written) = (self.confirmed().position, self.written());
+        let start = self.confirmed().position;
+        let written = self.written();
         if written.position == start {
             return None;
         }
@@ -267,7 +270,11 @@ impl Log {
         self.shared.set(Word::Zeroed, 0);
         let (segment, file) = self.tail()?;
         file.set_length(SEGMENT_HEADER_BYTES + last.position.since(segment))?;
-        file.sync_data().inspect_err(|_| self.shared.set(Word::SyncFailed, 1))
+        let result = file.sync_data();
+        if result.is_err() {
+            self.shared.set(Word::SyncFailed, 1);
+        }
+        result
     }
 
     /// Makes everything written durable; a no-op if it already is.
@@ -279,14 +286,20 @@ impl Log {
         if self.shared.get(Word::SyncFailed) != 0 {
             return Err(io::Error::other("an earlier sync failed"));
         }
-        self.sync_written()
-            .inspect_err(|error| self.shared.set(Word::SyncFailed, (!is_out_of_descriptors(error)).into()))
+        let result = self.sync_written();
+        if let Err(error) = &result
+            && !is_out_of_descriptors(error)
+        {
+            self.shared.set(Word::SyncFailed, 1);
+        }
+        result
     }
 
     /// What [`Log::sync`] does under its lock.
     fn sync_written(&self) -> io::Result<()> {
         let upto = self.written().position;
-        let (first, tail) = (self.shared.get(Word::SyncedSegment), self.shared.get(Word::Segment));
+        let first = self.shared.get(Word::SyncedSegment);
+        let tail = self.shared.get(Word::Segment);
         if self.synced() == upto && first == tail {
             return Ok(());
         }
@@ -336,12 +349,14 @@ impl Log {
         }
         let filled = into.len();
         into.resize(filled + length, 0);
-        let (mut at, mut rest) = (from, &mut into[filled..]);
+        let mut at = from;
+        let mut rest = &mut into[filled..];
         while at < end {
             let (file, offset, length) = lock(&self.view).locate(&self.shared, at, end)?;
             let (now, later) = rest.split_at_mut(length as usize);
             file.read_exact_at(now, offset)?;
-            (at, rest) = (at.plus(length), later);
+            at = at.plus(length);
+            rest = later;
         }
         Ok(())
     }

@@ -163,7 +163,8 @@ fn verdict(
     bad: Option<Bad>,
     floor: LogPosition,
 ) -> Result<(), Damage> {
-    let (position, lsn) = (scanned.index.end(), scanned.index.last_lsn() + 1);
+    let position = scanned.index.end();
+    let lsn = scanned.index.last_lsn() + 1;
     let segment = scanned.segments.back().copied().unwrap_or(position);
     let damage = |why: String| Damage::Record { lsn, position, segment: name(layout, segment), why };
     let error = bad.as_ref().map(|bad| bad.error);

@@ -66,7 +66,8 @@ impl View {
         if after == 0 {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{at}..{end} is not in the log")));
         }
-        let (start, until) = (segments[after - 1], segments.get(after).map_or(end, |next| end.min(*next)));
+        let start = segments[after - 1];
+        let until = segments.get(after).map_or(end, |next| end.min(*next));
         Ok((self.file(shared, start)?, SEGMENT_HEADER_BYTES + at.since(start), until.since(at)))
     }
 
@@ -87,7 +88,9 @@ impl View {
     }
 
     fn index_until(&mut self, shared: &Shared, end: LogPosition) -> io::Result<()> {
-        let (mut at, mut decoder, mut block) = (self.index.end(), Decoder::checking(), Vec::new());
+        let mut at = self.index.end();
+        let mut decoder = Decoder::checking();
+        let mut block = Vec::new();
         while at < end {
             let (file, offset, length) = self.locate(shared, at, end.min(at.plus(BLOCK_BYTES)))?;
             block.resize(length as usize, 0);

@@ -159,22 +159,29 @@ impl Meta {
     pub fn decode(body: Bytes) -> Result<Self, DecodeError> {
         let mut r = Reader::new(body);
         let lineage = r.array()?;
-        let (url, cluster_id) = (text(&mut r, URL_BYTES_MAX)?, text(&mut r, CLUSTER_ID_BYTES_MAX)?);
-        let (incarnation, protocol) = (incarnation(&mut r)?, r.u32()?);
-        let (epoch, next_seq) = (r.u64()?, r.u64()?);
-        let (acknowledged, acknowledged_record) = (LogPosition(r.u64()?), LogPosition(r.u64()?));
-        let (acknowledged_lsn, stream_end) = (r.u64()?, Offset(r.u64()?));
+        let url = text(&mut r, URL_BYTES_MAX)?;
+        let cluster_id = text(&mut r, CLUSTER_ID_BYTES_MAX)?;
+        let incarnation = incarnation(&mut r)?;
+        let protocol = r.u32()?;
+        let epoch = r.u64()?;
+        let next_seq = r.u64()?;
+        let acknowledged = LogPosition(r.u64()?);
+        let acknowledged_record = LogPosition(r.u64()?);
+        let acknowledged_lsn = r.u64()?;
+        let stream_end = Offset(r.u64()?);
         let in_flight = r.option(seal)?;
         let checkpoint =
             Checkpoint { position: LogPosition(r.u64()?), lsn: r.u64()?, pages: r.u32()?, checksum: r.u64()? };
-        let (image_end, page_size) = (LogPosition(r.u64()?), r.u32()?);
+        let image_end = LogPosition(r.u64()?);
+        let page_size = r.u32()?;
         if !crate::record::is_page_size(page_size) {
             return Err(DecodeError::Invalid("page size"));
         }
         let fingerprint = r.option(|r| {
             Ok(Fingerprint { length: r.u64()?, header: r.array()?, modified_ns: r.option(Reader::u64)? })
         })?;
-        let (unsynced, boot_id) = (r.bool()?, r.option(Reader::array)?);
+        let unsynced = r.bool()?;
+        let boot_id = r.option(Reader::array)?;
         let stop = r.option(|r| {
             let code = StopCode::ALL.get(usize::from(r.u8()?)).ok_or(DecodeError::Invalid("stop code"))?;
             Ok(StopReason { code: *code, text: text(r, STOP_TEXT_BYTES_MAX)? })

@@ -144,7 +144,8 @@ pub fn record_retention(
 }
 
 fn claim_again(engine: &Arc<Engine>, client: ConnectOptions, timeout: Duration) -> Result<(), PushError> {
-    let (shared, started) = (&engine.shared, Instant::now());
+    let shared = &engine.shared;
+    let started = Instant::now();
     let replication = Replication::start_with(Arc::clone(engine), client)?;
     // The epoch that was given up, once no other process was sending.
     let mut old_epoch = None;
@@ -211,8 +212,10 @@ fn push_open(
 
 /// Whether the stream has other bytes after what it acknowledged. Fails if acknowledged bytes are missing.
 fn held(engine: &Engine, client: ConnectOptions, deadline: Option<Instant>) -> Result<bool, PushError> {
-    let (binding, acknowledged) = (engine.binding(), engine.progress().stream_end);
-    let (path, url) = (engine.layout().database.display().to_string(), binding.url);
+    let binding = engine.binding();
+    let acknowledged = engine.progress().stream_end;
+    let path = engine.layout().database.display().to_string();
+    let url = binding.url;
     let remote = Remote::new(&url, client)?.until(deadline);
     let head = remote.look()?.ok_or_else(|| StreamError::NotFound { url: url.clone() })?.head;
     if head.incarnation != binding.incarnation {

@@ -267,7 +267,8 @@ impl Decoder {
 /// The length and the last page number of the chunk that starts with `prefix`. Neither is verified.
 pub(crate) fn chunk_extent(prefix: &[u8]) -> Option<(u64, PageNumber)> {
     let head = prefix.get(..CHUNK_HEAD_BYTES)?;
-    let (pages, packed) = (u64::from(field_u32(head, 0)), u64::from(field_u32(head, 4)));
+    let pages = u64::from(field_u32(head, 0));
+    let packed = u64::from(field_u32(head, 4));
     let numbers_end = CHUNK_HEAD_BYTES as u64 + 4 * pages;
     let last = prefix.get(CHUNK_HEAD_BYTES..usize::try_from(numbers_end).ok()?)?.last_chunk()?;
     Some((numbers_end + packed + CHECKSUM_BYTES as u64, u32::from_le_bytes(*last)))

@@ -79,7 +79,9 @@ impl Encoder {
         self.numbers.clear();
         self.raw.clear();
         self.out.clear();
-        (self.checksum, self.length, self.pages) = (0, 0, 0);
+        self.checksum = 0;
+        self.length = 0;
+        self.pages = 0;
         let bytes = header.encode_at(time);
         let (covered, checksum) = bytes.split_at(super::HEADER_BYTES - super::CHECKSUM_BYTES);
         self.put(covered);
@@ -143,7 +145,9 @@ impl Encoder {
         let mut head = Vec::with_capacity(super::CHUNK_HEAD_BYTES + 4 * self.numbers.len());
         head.extend_from_slice(&(self.numbers.len() as u32).to_le_bytes());
         head.extend_from_slice(&(self.packed.len() as u32).to_le_bytes());
-        self.numbers.iter().for_each(|number| head.extend_from_slice(&number.to_le_bytes()));
+        for number in self.numbers.iter() {
+            head.extend_from_slice(&number.to_le_bytes());
+        }
         let checksum = crc32c::crc32c_append(crc32c::crc32c(&head), &self.packed);
         self.put(&head);
         let packed = std::mem::take(&mut self.packed);
@@ -183,7 +187,9 @@ pub(crate) fn encode_image(
     read: &mut dyn FnMut(PageNumber, &mut [u8]) -> io::Result<()>,
     sink: Sink<'_>,
 ) -> io::Result<u64> {
-    let (lock, mut encoder, mut checksum) = (lock_page(page_size), Encoder::take()?, 0);
+    let lock = lock_page(page_size);
+    let mut encoder = Encoder::take()?;
+    let mut checksum = 0;
     encoder.begin_at(
         Header { lsn, synced: 0, page_size, pages_after: pages, page_count: pages - u32::from(lock <= pages) },
         time,

@@ -114,7 +114,8 @@ impl Remote {
 
     /// The bytes from `at` on, as the leader has them.
     pub(crate) fn read(&self, at: Offset, bytes_max: u64, incarnation: Incarnation) -> Result<Piece, StreamError> {
-        let (from, bytes_max) = (From::At(at), Some(bytes_max));
+        let from = From::At(at);
+        let bytes_max = Some(bytes_max);
         let request = Read { from, bytes_max, leader: true, incarnation: Some(incarnation), wait_ms: None };
         let piece = self.request(|| self.stream.read(&request).1)?;
         if piece.incarnation == incarnation { Ok(piece) } else { Err(StreamError::Replaced { url: self.url() }) }

@@ -251,7 +251,8 @@ impl Driver {
     }
 
     fn follow_address(&self, core: &mut Core) {
-        let (stream, meta) = (&mut core.performer.stream, self.engine.meta());
+        let stream = &mut core.performer.stream;
+        let meta = self.engine.meta();
         if stream.url().as_str() != meta.binding.url
             && let Ok(url) = StreamUrl::parse(&meta.binding.url)
             && url.as_str() != stream.url().as_str()
@@ -262,7 +263,8 @@ impl Driver {
     }
 
     fn lead(&self, core: &mut Core) -> bool {
-        let (shared, mut leading) = (&self.engine.shared, lock(&self.leading));
+        let shared = &self.engine.shared;
+        let mut leading = lock(&self.leading);
         *leading = !self.closed.load(SeqCst) && shared.try_acquire(Lock::Replicator);
         if *leading && self.engine.refresh().is_err() {
             *leading = false;
@@ -279,7 +281,8 @@ impl Driver {
                 core.machine.resume(start(&self.engine), next_seq);
             }
             core.machine.forget_waiters();
-            (core.requested, core.pending_since) = (shared.get(Word::SyncResolved), None);
+            core.requested = shared.get(Word::SyncResolved);
+            core.pending_since = None;
             core.claim_requested |= self.urgent.swap(false, SeqCst);
         }
         *leading
@@ -296,9 +299,11 @@ impl Driver {
     /// All new `synced()` calls as one waiter, once their commits are confirmed.
     fn next_request(&self, core: &mut Core) -> Option<(WaiterId, u64)> {
         let requested = self.engine.shared.get(Word::SyncRequested);
-        let (target_lsn, progress) = (self.engine.shared.get(Word::SyncTarget), self.engine.progress());
+        let target_lsn = self.engine.shared.get(Word::SyncTarget);
+        let progress = self.engine.progress();
         (requested > core.requested && target_lsn <= progress.last_lsn).then(|| {
-            (core.requested, core.limit) = (requested, progress.confirmed_end);
+            core.requested = requested;
+            core.limit = progress.confirmed_end;
             (WaiterId(requested), target_lsn)
         })
     }
@@ -308,7 +313,8 @@ impl Driver {
             let window = settings::retention_ms(self.engine.disk(), &self.engine.layout().database);
             core.machine.set_claim_note(ClaimNote::new(window, core.performer.stream.client().server_time()));
         }
-        let (mut out, log) = (Vec::new(), Limited(&self.engine, core.limit));
+        let mut out = Vec::new();
+        let log = Limited(&self.engine, core.limit);
         core.machine.step(
             event,
             &mut Environment { now_ms: self.clock.monotonic(), log: &log, random: &mut SystemRandom },
@@ -405,10 +411,13 @@ impl Task for Driver {
             return Next::Idle;
         }
         let outcome = catch_unwind(AssertUnwindSafe(|| {
-            let (mut core, now) = (lock(&self.core), self.clock.monotonic());
+            let mut core = lock(&self.core);
+            let now = self.clock.monotonic();
             if now >= core.polled_at + POLL_MS {
                 core.polled_at = now;
-                self.poll.get().inspect(|poll| poll(self.active.load(SeqCst)));
+                if let Some(poll) = self.poll.get() {
+                    poll(self.active.load(SeqCst));
+                }
             }
             self.round(&mut core, now).min(now + POLL_MS)
         }));

@@ -58,7 +58,8 @@ impl Replication {
         let url = StreamUrl::parse(&binding.url)?;
         let client = client.or_remembered(engine.disk(), engine.layout())?.connect()?;
         let stream = Stream::new(Arc::new(client.with_cluster_id(&binding.cluster_id)), url);
-        let (driver, nonce) = (Driver::new(engine, stream), SystemRandom.next_u64() as u32);
+        let driver = Driver::new(engine, stream);
+        let nonce = SystemRandom.next_u64() as u32;
         let replication = Arc::new(Self { driver, process: std::process::id(), nonce, waiting: AtomicUsize::new(0) });
         replication.hook();
         Ok(replication)
@@ -66,7 +67,8 @@ impl Replication {
 
     /// The engine's hooks do not keep the replication alive.
     fn hook(self: &Arc<Self>) {
-        let (engine, weak) = (&self.driver.engine, Arc::downgrade(&self.driver));
+        let engine = &self.driver.engine;
+        let weak = Arc::downgrade(&self.driver);
         engine.on_confirmed(Box::new(move || {
             if let Some(driver) = weak.upgrade() {
                 driver.active.store(true, SeqCst);
@@ -121,7 +123,8 @@ impl Replication {
     /// `Stopped` or `Forked`.
     pub fn sync_point(&self) -> Result<SyncPoint, SyncedError> {
         self.running()?;
-        let (shared, lsn) = (&self.driver.engine.shared, self.driver.engine.visible_lsn());
+        let shared = &self.driver.engine.shared;
+        let lsn = self.driver.engine.visible_lsn();
         shared.raise(Word::SyncTarget, lsn);
         let request = shared.increment(Word::SyncRequested);
         self.driver.active.store(true, SeqCst);
@@ -136,7 +139,8 @@ impl Replication {
         if point.nonce != self.nonce {
             return Err(closed());
         }
-        let (engine, started) = (&self.driver.engine, Instant::now());
+        let engine = &self.driver.engine;
+        let started = Instant::now();
         self.waiting.fetch_add(1, SeqCst);
         let resolved = self
             .wait_until(timeout.unwrap_or(Duration::MAX), |_| engine.shared.get(Word::SyncResolved) >= point.request);
@@ -150,9 +154,11 @@ impl Replication {
 
     /// `done` gets the time that is left. Returns `false` on timeout.
     fn wait_until(&self, timeout: Duration, done: impl Fn(Duration) -> bool) -> Result<bool, SyncedError> {
-        let (progress, started) = (self.driver.engine.shared.word(Word::Progress), Instant::now());
+        let progress = self.driver.engine.shared.word(Word::Progress);
+        let started = Instant::now();
         loop {
-            let (seen, left) = (progress.load(SeqCst), timeout.saturating_sub(started.elapsed()));
+            let seen = progress.load(SeqCst);
+            let left = timeout.saturating_sub(started.elapsed());
             if done(left) {
                 return Ok(true);
             }
@@ -199,7 +205,8 @@ impl Replication {
         if self.is_forked() {
             return false;
         }
-        let (engine, end) = (&self.driver.engine, self.driver.engine.confirmed_end());
+        let engine = &self.driver.engine;
+        let end = self.driver.engine.confirmed_end();
         let drained = || engine.progress().acknowledged >= end;
         // Closing is no reason for a claim.
         if !drained() && !at_most.is_zero() && self.driver.active.load(SeqCst) {

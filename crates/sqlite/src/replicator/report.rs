@@ -30,8 +30,8 @@ impl Report {
     /// Stores `shown`, whose clock reads `now`. Returns whether more than the batch size changed.
     pub fn store(shared: &Shared, shown: &Snapshot, now: u64) -> bool {
         let to_wall = |at: u64| (wall().0 + at).saturating_sub(now);
-        let (before, condition) =
-            (Self::load(shared), shown.condition.map(|(condition, _)| condition.as_str().to_owned()));
+        let before = Self::load(shared);
+        let condition = shown.condition.map(|(condition, _)| condition.as_str().to_owned());
         let report = Self {
             state: Some(shown.state.to_owned()),
             since: before

@@ -83,7 +83,8 @@ impl Incoming {
 }
 
 fn receive(connection: &mut TcpStream) -> Option<Incoming> {
-    let (mut head, mut byte) = (Vec::new(), [0]);
+    let mut head = Vec::new();
+    let mut byte = [0];
     while !head.ends_with(b"\r\n\r\n") {
         if connection.read(&mut byte).ok()? == 0 {
             return None;
@@ -93,7 +94,8 @@ fn receive(connection: &mut TcpStream) -> Option<Incoming> {
     let head = String::from_utf8(head).ok()?;
     let mut lines = head.lines();
     let mut first = lines.next()?.split(' ');
-    let (method, target) = (first.next()?.to_owned(), first.next()?.to_owned());
+    let method = first.next()?.to_owned();
+    let target = first.next()?.to_owned();
     let fields: Vec<_> = lines
         .filter_map(|line| line.split_once(": "))
         .map(|(name, value)| (name.to_ascii_lowercase(), value.to_owned()))
@@ -174,7 +176,8 @@ impl Served {
         if let Some(Fault::Refuse(raw)) = fault {
             return (raw, Vec::new(), None);
         }
-        let (epoch, seq) = (incoming.number("producer-epoch"), incoming.number("producer-seq"));
+        let epoch = incoming.number("producer-epoch");
+        let seq = incoming.number("producer-seq");
         let raw = self.server.append(epoch, seq, &incoming.body);
         match fault {
             Some(Fault::Break) => (raw, Vec::new(), Some(Duration::ZERO)),

@@ -35,10 +35,12 @@ pub fn history(
 ) -> Result<History, StreamError> {
     let remote = Remote::new(url, client)?;
     let source = Source::open(&remote)?;
-    let (start, snapshot) = (source.oldest(), source.manifest.images.first().map(|image| image.boundary));
+    let start = source.oldest();
+    let snapshot = source.manifest.images.first().map(|image| image.boundary);
     let mut history =
         History { oldest: (start.lsn > 0).then_some((start.lsn, start.time)), snapshot, limit, ..History::default() };
-    let (mut reader, mut bytes) = (StreamReader::resume(start, until), 0);
+    let mut reader = StreamReader::resume(start, until);
+    let mut bytes = 0;
     source.replay(&mut reader, &mut history, &mut |more, lsn| {
         bytes += more as u64;
         progress(RestoreProgress { bytes, bytes_total: source.snapshot.head.next.since(start.offset), lsn });

@@ -45,7 +45,8 @@ impl<'a> Source<'a> {
         count: Count<'_>,
     ) -> Result<Source<'a>, StreamError> {
         let gone = || StreamError::NotFound { url: self.remote.url() };
-        let (mut newest_lsn, mut attempts_without_progress) = (first.boundary.lsn, 0);
+        let mut newest_lsn = first.boundary.lsn;
+        let mut attempts_without_progress = 0;
         while attempts_without_progress < RESTARTS_MAX {
             let later = Source::open(self.remote)?;
             let continues = later.found.head.incarnation == self.found.head.incarnation

@@ -90,12 +90,15 @@ pub fn restore_as(
         RestoreMode::At(time) => Until { time, ..Until::END },
         RestoreMode::Bound | RestoreMode::Detached => Until::END,
     };
-    let (mut source, mut bytes) = (Source::open(&remote)?, 0);
+    let mut source = Source::open(&remote)?;
+    let mut bytes = 0;
     let Rebuilt { restoring, reader } = source.rebuild(disk, path, until, &mut |at| {
         bytes = at.bytes;
         progress(at);
     })?;
-    let (lsn, epoch, url) = (reader.lsn(), reader.epoch(), url.to_owned());
+    let lsn = reader.lsn();
+    let epoch = reader.epoch();
+    let url = url.to_owned();
     let missing = match mode {
         RestoreMode::At(_) if reader.boundary().time.is_none() => Some(StreamError::Files(BindError::Option(
             "no commit is known to be that old. `highwater db history` lists commit times; restore a commit without \
@@ -114,7 +117,8 @@ pub fn restore_as(
         drop(restoring.abandon());
         return Err(error);
     }
-    let (pages, incomplete) = (restoring.pages(), restoring.partial_bytes() > 0 && !reader.is_done());
+    let pages = restoring.pages();
+    let incomplete = restoring.partial_bytes() > 0 && !reader.is_done();
     if mode == RestoreMode::Bound {
         finish_bound(disk.as_ref(), &Layout::of(path), &source, restoring, &reader)?;
         remember(disk.as_ref(), path, &nodes.unwrap_or_default())?;

@@ -134,7 +134,8 @@ impl<'a> Source<'a> {
         for image in self.manifest.images.iter().filter(fits).map(Some).chain((retained == 0).then_some(None)) {
             let mut restoring = Restoring::begin(disk, path)?;
             let (start, range) = image.map(|image| (image.boundary, image.bytes.clone())).unwrap_or_default();
-            let (total, mut bytes) = (range.end - range.start + self.snapshot.head.next.since(start.offset), 0);
+            let total = range.end - range.start + self.snapshot.head.next.since(start.offset);
+            let mut bytes = 0;
             let mut count = |more: usize, lsn| {
                 bytes += more as u64;
                 report(RestoreProgress { bytes, bytes_total: total.max(bytes), lsn });
@@ -205,7 +206,8 @@ impl<'a> Source<'a> {
         sink: &mut dyn Sink,
         count: &mut dyn FnMut(usize, u64),
     ) -> Result<(), StreamError> {
-        let (mut at, end) = (reader.next(), self.snapshot.head.next);
+        let mut at = reader.next();
+        let end = self.snapshot.head.next;
         let mut has_more = false;
         let fetch = || {
             let piece = self.remote.read(at, READ_BYTES, self.found.head.incarnation)?;

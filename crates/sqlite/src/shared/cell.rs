@@ -53,7 +53,9 @@ impl Cell<'_> {
 
     fn store(&self, words: impl IntoIterator<Item = u64>) {
         let version = self.0[0].load(SeqCst) + 1;
-        self.buffer(version).iter().zip(words).for_each(|(target, word)| target.store(word, Release));
+        for (target, word) in self.buffer(version).iter().zip(words) {
+            target.store(word, Release);
+        }
         self.0[0].store(version, SeqCst);
     }
 }

@@ -199,7 +199,8 @@ impl Shared {
     /// The table from `index` to the end of its chunk, which is allocated if necessary.
     pub fn entries(&self, table: Table, index: usize) -> io::Result<&[AtomicU64]> {
         let chunk = chunk_of(index);
-        let (words, before) = (CHUNK_WORDS << chunk, (CHUNK_WORDS << chunk) - CHUNK_WORDS);
+        let words = CHUNK_WORDS << chunk;
+        let before = (CHUNK_WORDS << chunk) - CHUNK_WORDS;
         let cell = &self.chunks[table as usize][chunk];
         let memory = match cell.get() {
             Some(memory) => memory,
@@ -222,7 +223,11 @@ impl Shared {
 
     /// Allocates the entries below `end`, so that using them cannot fail in this process.
     pub fn allocate(&self, table: Table, end: usize) -> io::Result<()> {
-        (0..=chunk_of(end)).try_for_each(|chunk| self.entry(table, (CHUNK_WORDS << chunk) - CHUNK_WORDS).map(drop))
+        for chunk in 0..=chunk_of(end) {
+            let first_entry = (CHUNK_WORDS << chunk) - CHUNK_WORDS;
+            self.entry(table, first_entry)?;
+        }
+        Ok(())
     }
 
     pub fn is_allocated(&self, table: Table, index: usize) -> bool {
@@ -237,7 +242,9 @@ impl Shared {
     /// In a forked child: SQLite writes to the wal-index when it rolls back an inherited transaction.
     pub fn unshare(&self) {
         self.header.unshare();
-        self.chunks.iter().flatten().filter_map(OnceLock::get).for_each(|memory| memory.unshare());
+        for memory in self.chunks.iter().flatten().filter_map(OnceLock::get) {
+            memory.unshare();
+        }
     }
 }
 

@@ -70,7 +70,9 @@ impl Index {
 
     /// Invalidates the wal-index: the next connection rebuilds it from the `-wal`.
     pub fn clear(&self) {
-        self.first_region().iter().take(word::BACKFILL_ATTEMPTED + 1).for_each(|word| word.store(0, Ordering::SeqCst));
+        for word in self.first_region().iter().take(word::BACKFILL_ATTEMPTED + 1) {
+            word.store(0, Ordering::SeqCst);
+        }
     }
 
     /// The last frame of the published header; `None` while no valid header is published, as before a recovery.
@@ -129,7 +131,8 @@ impl Index {
 
     fn insert(&self, frame: u32, page: u32) -> io::Result<()> {
         let position = frame as usize - 1 + HEADER_WORDS;
-        let (number, reserved) = (position / REGION_FRAMES, if position < REGION_FRAMES { HEADER_WORDS } else { 0 });
+        let number = position / REGION_FRAMES;
+        let reserved = if position < REGION_FRAMES { HEADER_WORDS } else { 0 };
         let region =
             self.map(number, REGION_BYTES, true).map_err(|_| io::Error::other("cannot extend the wal-index"))?;
         // SAFETY: a region holds these two arrays and lives as long as `self`.
@@ -144,7 +147,9 @@ impl Index {
             for slot in slots.iter().filter(|slot| usize::from(slot.load(Ordering::SeqCst)) > earlier) {
                 slot.store(0, Ordering::SeqCst);
             }
-            pages[earlier..].iter().for_each(|page| page.store(0, Ordering::SeqCst));
+            for page in pages[earlier..].iter() {
+                page.store(0, Ordering::SeqCst);
+            }
         }
         let mut probes = (0..HASH_SLOTS).map(|step| &slots[(page.wrapping_mul(383) as usize + step) % HASH_SLOTS]);
         let free = probes.find(|slot| slot.load(Ordering::SeqCst) == 0);

@@ -99,19 +99,23 @@ impl<'a> Attempt<'a> {
     }
 
     fn look(&self, state: &mut State) -> Result<Source<'a>, StreamError> {
-        let (source, binding) = (Source { by_arrival: true, ..Source::open(self.remote)? }, &self.meta.binding);
+        let source = Source { by_arrival: true, ..Source::open(self.remote)? };
+        let binding = &self.meta.binding;
         if source.found.head.incarnation != binding.incarnation
             || source.found.identity.cluster_id != binding.cluster_id
         {
             return Err(StreamError::Replaced { url: self.remote.url() });
         }
         let latest = source.manifest.images.first().map(|image| image.boundary).unwrap_or_default();
-        (state.offset, state.commit, state.commit_ms) = (latest.offset.0, latest.lsn, latest.time.map(|time| time.0));
+        state.offset = latest.offset.0;
+        state.commit = latest.lsn;
+        state.commit_ms = latest.time.map(|time| time.0);
         state.bytes = source.manifest.images.last().map_or(0, |image| image.bytes.end);
         if state.retained_offset != source.snapshot.head.retained.0 {
             state.oldest_commit_ms = None;
         }
-        (state.retained_offset, state.retention_ms) = (source.snapshot.head.retained.0, source.manifest.retention_ms);
+        state.retained_offset = source.snapshot.head.retained.0;
+        state.retention_ms = source.manifest.retention_ms;
         Ok(source)
     }
 
@@ -120,7 +124,8 @@ impl<'a> Attempt<'a> {
         if source.snapshot.bytes_max.is_some() {
             self.remote.request(|| source.snapshots().discard_parts())?;
         }
-        let (io_error, path) = (BindError::io(self.layout), self.layout.folder.join("snapshot.new"));
+        let io_error = BindError::io(self.layout);
+        let path = self.layout.folder.join("snapshot.new");
         // The copies must not take the space that commits need.
         let needed = 3 * self.facts.database_bytes;
         if self.disk.free_bytes(&self.layout.folder).map_err(&io_error)? < needed {
@@ -175,7 +180,8 @@ fn append_image(
     bytes_max: u64,
 ) -> io::Result<()> {
     let start = manifest.images.last().map_or(MANIFEST_BYTES as u64, |image| image.bytes.end);
-    let (boundary, mut end) = (reader.boundary(), start);
+    let boundary = reader.boundary();
+    let mut end = start;
     let mut write = |bytes: &[u8]| {
         file.write_at(bytes, end)?;
         end += bytes.len() as u64;

@@ -85,7 +85,8 @@ impl Scheduler {
         if progress.acknowledged_lsn == 0 || engine.shared.is_locked(Lock::Snapshot) || !engine.is_in_place() {
             return false;
         }
-        let (state, facts) = (state(engine), facts(engine, progress.stream_end.0));
+        let state = state(engine);
+        let facts = facts(engine, progress.stream_end.0);
         let overdue = state.has_overdue_history(facts) && progress.acknowledged_lsn > state.commit;
         let expiring =
             !state.is_paused(facts.now_ms, quiet) && (overdue || (may_examine && state.is_unexamined(facts)));
@@ -138,7 +139,10 @@ fn attempt(
     trigger: Trigger,
     progress: &mut dyn FnMut(RestoreProgress),
 ) -> Result<State, StreamError> {
-    let (disk, layout, started, mut state) = (&engine.disk, engine.layout(), Instant::now(), state(engine));
+    let disk = &engine.disk;
+    let layout = engine.layout();
+    let started = Instant::now();
+    let mut state = state(engine);
     let meta = engine.meta().clone();
     let result = client.or_remembered(&**disk, layout).and_then(|client| {
         engine.sync_meta().map_err(BindError::Io)?;

@@ -29,13 +29,16 @@ pub(super) fn upload(
     file: &dyn File,
     last_check: impl FnOnce() -> Result<(), StreamError>,
 ) -> Result<(), StreamError> {
-    let (remote, snapshots) = (source.remote, source.snapshots());
-    let (offset, length) = (manifest.images[0].boundary.offset, manifest.images[manifest.images.len() - 1].bytes.end);
+    let remote = source.remote;
+    let snapshots = source.snapshots();
+    let offset = manifest.images[0].boundary.offset;
+    let length = manifest.images[manifest.images.len() - 1].bytes.end;
     let part_bytes = source.snapshot.bytes_max.map_or(length, |_| PART_BYTES.min(request_bytes_max(source)));
     let mut hasher = blake3::Hasher::new();
     hasher.update(&(CONTENT_TYPE.len() as u64).to_le_bytes()).update(CONTENT_TYPE.as_bytes());
     let mut verifier = Verifier::new(length - MANIFEST_BYTES as u64).map_err(BindError::Io)?;
-    let (mut part, mut ids) = (manifest.encode(), Vec::new());
+    let mut part = manifest.encode();
+    let mut ids = Vec::new();
     for at in (0..length).step_by(part_bytes as usize) {
         part.resize(part_bytes.min(length - at) as usize, 0);
         let skip = if at == 0 { MANIFEST_BYTES } else { 0 };
@@ -76,7 +79,9 @@ impl Verifier {
                 Event::Begin(_) => self.checksum = 0,
                 Event::Pages { numbers, images } => {
                     let pages = numbers.iter().zip(images.chunks_exact(images.len() / numbers.len()));
-                    pages.for_each(|(number, page)| self.checksum ^= page_hash(*number, page));
+                    for (number, page) in pages {
+                        self.checksum ^= page_hash(*number, page);
+                    }
                 }
                 Event::Commit { checksum, .. } if checksum != self.checksum => return corrupt(),
                 Event::Commit { .. } => {}

@@ -197,7 +197,8 @@ fn compare(
     let replayed = disk.open(beside, OpenMode::Read)?;
     let page_bytes = u64::from(engine.page_size());
     let (pages, different, different_pages) = differences(engine.database().as_ref(), replayed.as_ref(), page_bytes)?;
-    let (acknowledged_lsn, lsn) = (local.acknowledged_lsn, local.last_lsn);
+    let acknowledged_lsn = local.acknowledged_lsn;
+    let lsn = local.last_lsn;
     Ok(Verified { acknowledged_lsn, lsn, pages, different, different_pages, stopped: None })
 }
 
@@ -217,14 +218,18 @@ fn overlay(engine: &Engine, local: crate::engine::Progress, restoring: &mut Rest
 /// Pages in the longer file, how many of them differ, and the first of those.
 fn differences(one: &dyn File, other: &dyn File, page_bytes: u64) -> io::Result<(u64, u64, Vec<u32>)> {
     let (shorter, length) = {
-        let (one, other) = (one.length()?, other.length()?);
+        let one = one.length()?;
+        let other = other.length()?;
         (one.min(other), one.max(other))
     };
-    let (mut different, mut numbers) = (0, Vec::new());
-    let (mut left, mut right) = (vec![0; COMPARE_BYTES], vec![0; COMPARE_BYTES]);
+    let mut different = 0;
+    let mut numbers = Vec::new();
+    let mut left = vec![0; COMPARE_BYTES];
+    let mut right = vec![0; COMPARE_BYTES];
     let mut at = 0;
     while at < length {
-        let (found_left, found_right) = (fill(one, &mut left, at)?, fill(other, &mut right, at)?);
+        let found_left = fill(one, &mut left, at)?;
+        let found_right = fill(other, &mut right, at)?;
         let longer = found_left.max(found_right);
         let pages = left[..longer].chunks(page_bytes as usize).zip(right[..longer].chunks(page_bytes as usize));
         for (number, (mine, theirs)) in (at / page_bytes + 1..).zip(pages) {

@@ -56,7 +56,8 @@ fn compare(
         return Err(StreamError::Empty { url: url.to_owned() }.into());
     }
     restoring.finish_detached()?;
-    let (ours, theirs) = (disk.open(&layout.database, OpenMode::Read)?, disk.open(beside, OpenMode::Read)?);
+    let ours = disk.open(&layout.database, OpenMode::Read)?;
+    let theirs = disk.open(beside, OpenMode::Read)?;
     let mut header = [0; 100];
     fill(&*theirs, &mut header, 0)?;
     Ok((reader.lsn(), differences(&*ours, &*theirs, page_bytes(&header)?)?))

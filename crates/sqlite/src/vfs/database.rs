@@ -335,8 +335,11 @@ impl Database {
         if !writes {
             return Ok(());
         }
-        self.begin_write(connection, synchronous)
-            .inspect_err(|_| self.locks.release(|locks| locks.release(connection, slots)))
+        let result = self.begin_write(connection, synchronous);
+        if result.is_err() {
+            self.locks.release(|locks| locks.release(connection, slots));
+        }
+        result
     }
 
     fn begin_write(&self, connection: ConnectionId, synchronous: Synchronous) -> Result<(), Failure> {

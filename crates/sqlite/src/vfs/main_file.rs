@@ -41,7 +41,8 @@ impl MainFile {
         name: *const c_char,
     ) -> Self {
         let connection = database.connect(name as usize);
-        let (synchronous, mapped) = (AtomicU8::new(Synchronous::Normal as u8), AtomicBool::new(false));
+        let synchronous = AtomicU8::new(Synchronous::Normal as u8);
+        let mapped = AtomicBool::new(false);
         Self {
             api,
             vfs_name,

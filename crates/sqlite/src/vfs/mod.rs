@@ -235,7 +235,9 @@ impl Scope {
             && flags & code::OPEN_READWRITE != 0
             && !upkeep
         {
-            self.registry.replication(database.path()).inspect(|replication| replication.activate());
+            if let Some(replication) = self.registry.replication(database.path()) {
+                replication.activate();
+            }
             if database.standby().is_some() {
                 upkeep::look_after(self.api, &self.name, &self.registry, database.path());
             }

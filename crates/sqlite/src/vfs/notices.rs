@@ -49,7 +49,8 @@ impl Watch {
 
 /// The line to log at exit, if any.
 pub(super) fn at_exit(seen: &Observation) -> Option<String> {
-    let (count, cause) = (seen.pending_commits, cause(seen));
+    let count = seen.pending_commits;
+    let cause = cause(seen);
     match &seen.stop {
         _ if count == 0 => None,
         Some(reason) => Some(format!("exiting with {count} unsent commit(s): {reason}")),

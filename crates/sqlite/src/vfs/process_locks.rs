@@ -65,7 +65,8 @@ impl ProcessLocks {
     }
 
     fn publish(&self, table: &LockTable) {
-        let (id, entry) = (self.shared.id, &self.shared.members()[self.shared.slot]);
+        let id = self.shared.id;
+        let entry = &self.shared.members()[self.shared.slot];
         // After a detach the entry may belong to another process.
         if entry.load(SeqCst) >> 32 == id {
             entry.store(id << 32 | u64::from(table.bits()), SeqCst);

@@ -172,7 +172,9 @@ impl Slot {
             if let Some(maps) = self.maps.upgrade() {
                 lock(&maps).open.remove(&(generation(), open.database.path().to_owned()));
             }
-            open.replication.as_ref().inspect(|replication| replication.stop());
+            if let Some(replication) = &open.replication {
+                replication.stop();
+            }
             open.database.engine.close();
         }
         state
@@ -212,7 +214,9 @@ pub struct Frozen<'a>(MutexGuard<'a, Maps>);
 impl Frozen<'_> {
     /// In the child: keeps inherited connections from changing the parent's shared memory.
     pub fn disown(&self) {
-        self.0.open.values().for_each(|database| database.engine.shared.unshare());
+        for database in self.0.open.values() {
+            database.engine.shared.unshare();
+        }
     }
 }
 
@@ -256,7 +260,8 @@ impl Registry {
         let slot = self.slot(path);
         let (_, real) = self.key(path);
         let (preset, token) = lock(&self.maps).presets.get(&real).cloned().unwrap_or_default();
-        let (given, settings) = (settings.is_some(), settings.cloned().unwrap_or_default().or(preset));
+        let given = settings.is_some();
+        let settings = settings.cloned().unwrap_or_default().or(preset);
         let differs = |open: &Open| {
             given && (settings != open.settings || token != open.token || environment() != open.environment)
         };
@@ -266,7 +271,13 @@ impl Registry {
             None => {
                 let engine = Engine::attach(self.disk.clone(), path, settings.options(&self.options));
                 let engine = engine.map_err(|error| open_failure(&error))?;
-                let open = self.complete(&slot, &engine, settings, token).inspect_err(|_| engine.close())?;
+                let open = match self.complete(&slot, &engine, settings, token) {
+                    Ok(open) => open,
+                    Err(failure) => {
+                        engine.close();
+                        return Err(failure);
+                    }
+                };
                 lock(&self.maps).open.insert((generation(), open.database.path().to_owned()), open.database.clone());
                 state.open.insert(Arc::new(open))
             }
@@ -284,7 +295,8 @@ impl Registry {
         token: Option<String>,
     ) -> Result<Open, Failure> {
         let client = {
-            let (settings, token) = (settings.clone(), token.clone());
+            let settings = settings.clone();
+            let token = token.clone();
             move || settings.client(token.as_deref())
         };
         let mut database = Database::new(self.disk.clone(), engine.clone());
@@ -294,7 +306,8 @@ impl Registry {
         let database = Arc::new(database);
         let drain_ms = settings.sync_close_ms.unwrap_or(self.options.sync_close_ms);
         self.drain_ms_max.fetch_max(drain_ms, Ordering::Relaxed);
-        let (drain, environment) = (Duration::from_millis(drain_ms), environment());
+        let drain = Duration::from_millis(drain_ms);
+        let environment = environment();
         let mut open = Open {
             database,
             replication: None,
@@ -309,16 +322,21 @@ impl Registry {
             let started = Replication::start(engine.clone(), client());
             let replication = started.map_err(|error| Failure::new(code::CANTOPEN, error.to_string()))?;
             let snapshots = Scheduler::new(engine.clone(), Box::new(client));
-            let (slot, engine, scheduler) = (Arc::downgrade(slot), engine.clone(), snapshots.clone());
+            let slot = Arc::downgrade(slot);
+            let engine = engine.clone();
+            let scheduler = snapshots.clone();
             replication.on_poll(Box::new(move |may_write| {
                 // An idle process must not keep the others from recovering.
                 if engine.stop_reason().or_else(|| engine.corruption()).is_some() {
-                    slot.upgrade().inspect(|slot| drop(slot.detach_if(|open| !open.is_reusable())));
+                    if let Some(slot) = slot.upgrade() {
+                        drop(slot.detach_if(|open| !open.is_reusable()));
+                    }
                 } else if may_write {
                     scheduler.poll();
                 }
             }));
-            (open.replication, open.snapshots) = (Some(replication), Some(snapshots));
+            open.replication = Some(replication);
+            open.snapshots = Some(snapshots);
         }
         Ok(open)
     }
@@ -385,10 +403,15 @@ impl Registry {
 
     /// Returns the database that has been idle longest, if there are too many.
     fn note_idle(&self, path: &Path) -> Option<PathBuf> {
-        let (key, idle) = (self.key(path), &mut lock(&self.maps).idle);
+        let key = self.key(path);
+        let idle = &mut lock(&self.maps).idle;
         idle.retain(|other| *other != key && other.0 == key.0);
         idle.push_back(key);
-        (idle.len() > IDLE_MAX).then(|| idle.pop_front()).flatten().map(|(_, path)| path)
+        if idle.len() <= IDLE_MAX {
+            return None;
+        }
+        let (_, oldest) = idle.pop_front()?;
+        Some(oldest)
     }
 
     /// Detaches a database without connections. Returns `false` if it has some.
@@ -455,8 +478,11 @@ impl Registry {
             let waited = open.settings.sync_close_ms.is_some() && !open.database.is_connected();
             let drained = open.drain(if waited { Duration::ZERO } else { left() });
             open.database.engine.tick();
-            if drained && open.replication.as_ref().is_some_and(|replication| replication.has_sent()) {
-                open.snapshots.as_ref().inspect(|snapshots| snapshots.finish(left()));
+            if drained
+                && open.replication.as_ref().is_some_and(|replication| replication.has_sent())
+                && let Some(snapshots) = &open.snapshots
+            {
+                snapshots.finish(left());
             }
             drop(slot.detach_if(|_| true));
         }

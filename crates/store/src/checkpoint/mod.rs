@@ -186,13 +186,17 @@ impl Checkpoint {
         let head = Head { applied: self.applied, meta: self.meta.clone(), file_next: writer.next_file() };
         match self.write_index(records, &head) {
             Ok(index) => {
-                let (active, next_file, grown) = (writer.active(), writer.next_file(), writer.grown());
+                let active = writer.active();
+                let next_file = writer.next_file();
+                let grown = writer.grown();
                 let after = FileState { index, active, next_file, orphans: Vec::new(), grown };
                 Ok(CheckpointDone { applied: self.applied, placed, after, copied_bytes, stuck })
             }
             Err(IndexFault { fault, index: Some(index) }) => {
                 // The index on disk may reference the new data, so keep it, and never write to those files again.
-                let (orphans, next_file, grown) = (writer.made().to_vec(), writer.next_file(), writer.grown());
+                let orphans = writer.made().to_vec();
+                let next_file = writer.next_file();
+                let grown = writer.grown();
                 let after = FileState { index, active: None, next_file, orphans, grown };
                 Err(CheckpointError { fault, after: Box::new(after) })
             }
@@ -210,7 +214,8 @@ impl Checkpoint {
     fn write_index(&self, mut records: Vec<Record>, head: &Head) -> Result<Position, IndexFault> {
         // Stable, so that a removal stays before the record that creates its key again.
         records.sort_by_key(Record::key);
-        let (view, added) = (&self.index.view, records.iter().map(Record::encoded_bytes).sum::<usize>());
+        let view = &self.index.view;
+        let added = records.iter().map(Record::encoded_bytes).sum::<usize>();
         let allowed = view.base_bytes.clamp(self.options.index_delta_bytes_min, self.options.index_delta_bytes_max);
         if self.index.appendable && view.layers.len() <= DELTAS_MAX && self.index.delta_bytes(added as u64) <= allowed {
             self.append(&records, head)
@@ -241,7 +246,8 @@ impl Checkpoint {
     }
 
     fn fold(&self, records: Vec<Record>, head: &Head) -> Result<Position, IndexFault> {
-        let (disk, directory) = (&*self.files.disk, &self.files.directory);
+        let disk = &*self.files.disk;
+        let directory = &self.files.directory;
         let newest = self.index.stale.iter().copied().max().unwrap_or(0).max(self.index.generation());
         let generation = newest + 1;
         let temporary = index::temporary_path(directory, generation);

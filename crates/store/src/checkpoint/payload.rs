@@ -162,7 +162,8 @@ impl Checkpoint {
         let absorbed_bytes = absorbed_bytes.unwrap_or_default();
         writer.begin(key, first.start - absorbed_bytes.len() as u64, last.end());
         writer.push(&absorbed_bytes).map_err(write_fault)?;
-        let (mut payload, mut scratch) = (Vec::new(), Vec::new());
+        let mut payload = Vec::new();
+        let mut scratch = Vec::new();
         for extent in moving {
             payload.clear();
             log.read_into(extent.source, &mut payload, &mut scratch)

@@ -32,7 +32,8 @@ impl Checkpoint {
     /// forever.
     pub(crate) fn sweep(&self, writer: &mut RunWriter<'_>, moved: &mut Moved) -> Result<(), Failure> {
         let Some(Sweep { plan, except }) = self.sweep.as_deref() else { return Ok(()) };
-        let (mut plan, mut objects) = (plan.clone(), 0);
+        let mut plan = plan.clone();
+        let mut objects = 0;
         for object in self.index.view.objects_from(0) {
             let (key, image) = object.map_err(|error| (scan_fault(self.index.view.path.clone(), error), true))?;
             if except.binary_search(&key).is_ok() {

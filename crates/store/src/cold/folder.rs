@@ -42,7 +42,8 @@ impl Folder {
 
     fn write(&self, path: &Path, pieces: Pieces<'_>) -> Result<(), ColdError> {
         let failed = |error: io::Error| self.unreachable(path, &error);
-        let (temporary, folder) = (Self::temporary(path), path.parent().unwrap_or(&self.root));
+        let temporary = Self::temporary(path);
+        let folder = path.parent().unwrap_or(&self.root);
         self.disk.list(&self.root).map_err(|error| self.unreachable(&self.root, &error))?;
         create_directory_durably(&*self.disk, folder).map_err(failed)?;
         let file = self.disk.open(&temporary, OpenMode::Create).map_err(failed)?;

@@ -101,7 +101,10 @@ impl Marker {
         };
         let number = u32::from_le_bytes(array(take(4)?));
         let mut long = || Ok::<u64, MarkerError>(u64::from_le_bytes(array(take(8)?)));
-        let (of, life, nonce, length) = (long()?, Life(long()?), long()?, long()?);
+        let of = long()?;
+        let life = Life(long()?);
+        let nonce = long()?;
+        let length = long()?;
         if (OwnerId(of), number) != (owner, file) {
             return Err(MarkerError::Identity);
         }

@@ -25,13 +25,15 @@ impl StoreReader {
             .map_err(|error| MoveError::Io { path: marker_path, source: io::Error::other(error) })?;
         let object = files.object(file, &cold)?;
         let failed = files.tier_error(file, &cold);
-        let (path, temporary) = (files.path(file), temporary_path(&files.directory, file));
+        let path = files.path(file);
+        let temporary = temporary_path(&files.directory, file);
         let io = |source| MoveError::Io { path: path.clone(), source };
 
         let local = files.disk.open(&temporary, OpenMode::Create).map_err(io)?;
         local.set_length(0).map_err(io)?;
         let mut hasher = blake3::Hasher::new();
-        let (mut at, mut piece) = (0, Vec::new());
+        let mut at = 0;
+        let mut piece = Vec::new();
         while at < cold.bytes {
             let length = PIECE_BYTES.min(cold.bytes - at);
             if !pace(length) {

@@ -164,7 +164,8 @@ impl StoreReader {
         let read = local.read_at(&mut header, 0).map_err(io)?;
         check_file_header(&header[..read], self.files.owner, file).map_err(|fault| damaged(0, fault))?;
         let mut window = Window { local, start: 0, bytes: Vec::new() };
-        let (mut at, mut bad) = (u64::from(PAGE_BYTES), None);
+        let mut at = u64::from(PAGE_BYTES);
+        let mut bad = None;
         while at + (BLOCK_HEADER_BYTES as u64) < bytes {
             let block = window.at(at).map_err(io)?;
             if let Some(next) = next_block(block, file) {
@@ -213,7 +214,8 @@ impl Window<'_> {
 /// The digest of a file of `bytes` bytes; `None` if `pace` said to stop.
 pub(super) fn digest(file: &dyn File, bytes: u64, pace: Pace<'_>) -> io::Result<Option<FileDigest>> {
     let mut hasher = blake3::Hasher::new();
-    let (mut at, mut piece) = (0, Vec::new());
+    let mut at = 0;
+    let mut piece = Vec::new();
     while at < bytes {
         let length = PIECE_BYTES.min(bytes - at);
         if !pace(length) {

@@ -134,7 +134,8 @@ pub(crate) struct Layout {
 impl<'a> BlockWriter<'a> {
     pub fn new(file: &'a dyn File, position: u64, layout: Layout) -> Self {
         let Layout { kind, identity, checkpoint, body_bytes } = layout;
-        let (body, table) = (Writer::new(), TableBuilder::new(kind == Kind::Delta));
+        let body = Writer::new();
+        let table = TableBuilder::new(kind == Kind::Delta);
         Self { file, position, kind, identity, checkpoint, number: 0, body, body_bytes, table, unwritten: Vec::new() }
     }
 

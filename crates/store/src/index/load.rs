@@ -67,7 +67,9 @@ impl Opened {
         let (base, table) = Scan::new(&*self.file, self.identity)?.base()?;
         let layers = std::iter::once(table).chain(self.deltas).map(Arc::new).collect();
         let view = View { identity: self.identity, base_bytes: base.end, path: self.path, file: self.file, layers };
-        view.objects_from(0).try_for_each(|object| object.and_then(|(key, image)| each(key, image)))?;
+        for object in view.objects_from(0) {
+            object.and_then(|(key, image)| each(key, image))?;
+        }
         let position = Position { checkpoint: self.checkpoint, end: self.end, ..Position::of(view, Vec::new()) };
         Ok(Loaded { position, last_start: self.last_start, torn_bytes: self.torn_bytes })
     }
@@ -82,7 +84,8 @@ impl Loaded {
     /// # Errors
     /// If a file operation fails.
     pub fn settle(&self) -> io::Result<()> {
-        let (file, end) = (&self.position.view.file, self.position.end);
+        let file = &self.position.view.file;
+        let end = self.position.end;
         if self.torn_bytes > 0 {
             file.set_length(end)?;
         }

@@ -32,7 +32,9 @@ impl View {
             self.layers.iter().map(|layer| (layer.start(from), VecDeque::new())).chain([(0, records.into())]).collect();
         let mut objects =
             Objects { view: self, from, cursors, heads: BinaryHeap::new(), unreadable: Vec::new(), bytes_read: 0 };
-        (0..=self.layers.len()).for_each(|layer| objects.enqueue(layer));
+        for layer in 0..=self.layers.len() {
+            objects.enqueue(layer);
+        }
         objects
     }
 }
@@ -54,7 +56,8 @@ impl Objects<'_> {
                 damaged(view.layers.get(layer).map_or(0, |table| table.place(*next - 1).0), error.to_string())
             }),
             None => {
-                let (number, table) = (std::mem::replace(next, *next + 1), &view.layers[layer]);
+                let number = std::mem::replace(next, *next + 1);
+                let table = &view.layers[layer];
                 let (position, length) = table.place(number);
                 self.bytes_read += if table.first(number) < from { 0 } else { u64::from(length) };
                 let mut keep = |record: Record| {
@@ -81,7 +84,8 @@ impl Iterator for Objects<'_> {
                 .unreadable
                 .iter()
                 .any(|(layer, bad)| self.view.layers[*layer].candidates(key).any(|number| number == *bad));
-            let (mut image, mut result) = (None, Ok(()));
+            let mut image = None;
+            let mut result = Ok(());
             while let Some(Reverse((_, layer))) = self.heads.peek().copied().filter(|Reverse((head, _))| *head == key) {
                 self.heads.pop();
                 result = result.and(self.advance(layer, &mut image, skip));

@@ -151,7 +151,9 @@ pub(crate) fn fold(
     write_base(disk, directory, owner, (generation, old.checkpoint + 1), body_bytes, |emit| {
         for object in old.view.objects_with(0, records) {
             let (key, image) = object?;
-            image.records(key).try_for_each(|record| emit(&record))?;
+            for record in image.records(key) {
+                emit(&record)?;
+            }
         }
         Ok(head.clone())
     })
@@ -180,7 +182,8 @@ pub(crate) fn append_delta(
     body_bytes: usize,
 ) -> Result<Position, AppendFault> {
     let file = disk.open(&path(directory, position.generation()), OpenMode::Write).map_err(AppendFault::Clean)?;
-    let (identity, checkpoint) = (position.view.identity, position.checkpoint + 1);
+    let identity = position.view.identity;
+    let checkpoint = position.checkpoint + 1;
     let start = position.end.next_multiple_of(ALIGNMENT);
     let layout = Layout { kind: Kind::Delta, identity, checkpoint, body_bytes };
     let mut writer = BlockWriter::new(&*file, start, layout);

@@ -135,11 +135,14 @@ impl Record {
     pub fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
         match reader.u8()? {
             CHECKPOINT => {
-                let (applied, file_next) = (reader.u64()?, reader.u32()?);
+                let applied = reader.u64()?;
+                let file_next = reader.u32()?;
                 Ok(Self::Checkpoint(Head { applied, meta: reader.bytes()?, file_next }))
             }
             OBJECT => {
-                let (key, state, front) = (reader.u64()?, reader.option(Reader::bytes)?, reader.u64()?);
+                let key = reader.u64()?;
+                let state = reader.option(Reader::bytes)?;
+                let front = reader.u64()?;
                 let count = reader.u32()? as usize;
                 if count > reader.remaining() / EXTENT_BYTES {
                     return Err(DecodeError::Short);
@@ -154,7 +157,8 @@ impl Record {
 }
 
 fn decode_extent(reader: &mut Reader) -> Result<FileExtent, DecodeError> {
-    let (start, length) = (reader.u64()?, reader.u32()?);
+    let start = reader.u64()?;
+    let length = reader.u32()?;
     let extent = FileExtent { start, length, file: reader.u32()?, position: reader.u32()? };
     let file_end = u64::from(extent.position) + data::run_bytes(u64::from(length));
     let within_file = extent.position >= data::PAGE_BYTES && file_end <= u64::from(data::FILE_BYTES_MAX);

@@ -94,13 +94,15 @@ impl<'a> Scan<'a> {
         let mut at = At::default();
         loop {
             let header = self.base_header(&mut at)?;
-            let (position, end) = (at.position, at.position + HEADER_BYTES as u64 + u64::from(header.body_bytes));
+            let position = at.position;
+            let end = at.position + HEADER_BYTES as u64 + u64::from(header.body_bytes);
             if header.last {
                 let head = deliver(self.base_body(position, &header)?, position, true, &mut |_| Ok(()))?;
                 let head = head.expect("the last block has one, or it is refused");
                 return Ok(Reached { checkpoint: at.checkpoint, start: 0, end, head });
             }
-            (at.position, at.number) = (end, at.number + 1);
+            at.position = end;
+            at.number = at.number + 1;
         }
     }
 
@@ -117,7 +119,8 @@ impl<'a> Scan<'a> {
             })?;
             let length = HEADER_BYTES as u32 + header.body_bytes;
             table.block(at.position, length);
-            (at.position, at.number) = (at.position + u64::from(length), at.number + 1);
+            at.position = at.position + u64::from(length);
+            at.number = at.number + 1;
             if let Some(head) = head {
                 return Ok((
                     Reached { checkpoint: at.checkpoint, start: 0, end: at.position, head },
@@ -169,7 +172,8 @@ impl<'a> Scan<'a> {
             }
             match self.delta(position, reached.checkpoint + 1)? {
                 Delta::Whole { bodies, end } => {
-                    let (blocks, mut table) = (bodies.len(), TableBuilder::new(true));
+                    let blocks = bodies.len();
+                    let mut table = TableBuilder::new(true);
                     for (index, (at, body)) in bodies.into_iter().enumerate() {
                         let length = (HEADER_BYTES + body.len()) as u32;
                         if let Some(head) =
@@ -180,7 +184,9 @@ impl<'a> Scan<'a> {
                         table.block(at, length);
                     }
                     tables.extend(Some(table.finish(reached.checkpoint + 1)).filter(|table| table.blocks() > 0));
-                    (reached.checkpoint, reached.start, reached.end) = (reached.checkpoint + 1, position, end);
+                    reached.checkpoint = reached.checkpoint + 1;
+                    reached.start = position;
+                    reached.end = end;
                 }
                 Delta::Bad if self.later_block(position, reached.checkpoint + 1)? => {
                     return damaged(position, "an index delta before the latest checkpoint is corrupt");

@@ -44,7 +44,8 @@ fn bits(key: u64, words: usize) -> impl Iterator<Item = usize> {
     mixed = (mixed ^ mixed >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
     mixed ^= mixed >> 31;
-    let (first, step) = (mixed & 0xffff_ffff, mixed >> 32 | 1);
+    let first = mixed & 0xffff_ffff;
+    let step = mixed >> 32 | 1;
     let bits = (words * WORD_BITS) as u64;
     (0..HASHES).map(move |number| {
         (((first + number * step + number * number * (mixed >> 16 & 0xffff_ffff)) % (1 << 32) * bits) >> 32) as usize

@@ -45,10 +45,12 @@ impl View {
     pub fn find(&self, keys: &[u64]) -> Result<Vec<Option<ObjectEntry>>, ScanError> {
         let mut order = Vec::from_iter(keys.iter().copied().zip(0..));
         order.sort_unstable();
-        let (mut found, mut block) = (Vec::with_capacity(keys.len()), Vec::new());
+        let mut found = Vec::with_capacity(keys.len());
+        let mut block = Vec::new();
         // Newest first, so that the search for a key can end at a record that replaces all earlier ones.
         for (layer, table) in self.layers.iter().enumerate().rev() {
-            let (mut loaded, mut unfinished) = (None, 0);
+            let mut loaded = None;
+            let mut unfinished = 0;
             for at in 0..order.len() {
                 let ((key, index), mut whole) = (order[at], false);
                 for number in table.candidates(key) {

@@ -261,12 +261,15 @@ impl<T> Streams<T> {
 
     /// Records a finished checkpoint, whose records can now be evicted.
     pub fn note_stored(&mut self) {
-        (self.hot.stuck, self.hot.evicting, self.hot.idle_looks) = (false, false, 0);
+        self.hot.stuck = false;
+        self.hot.evicting = false;
+        self.hot.idle_looks = 0;
     }
 
     /// Whether eviction needs a checkpoint, or soon will.
     pub fn is_pressed(&self) -> bool {
-        let (machine, bytes_max) = (&self.state.machine, self.hot.bytes_max);
+        let machine = &self.state.machine;
+        let bytes_max = self.hot.bytes_max;
         let changed = machine.changed_records();
         let crowded = self.hot.evicting && changed > machine.resident().streams / 4 * 3;
         (self.hot.stuck || crowded) && changed * CHANGED_BYTES > bytes_max / 8

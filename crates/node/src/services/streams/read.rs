@@ -212,7 +212,8 @@ impl<T> Streams<T> {
                 // Fix the incarnation and offset, so that the wait continues from here whatever the request first
                 // named.
                 let wait_ms = wait_ms.clamp(1, limits::LONG_POLL_MS_MAX);
-                let (incarnation, from) = (Some(scope.incarnation), ReadFrom::At(scope.start));
+                let incarnation = Some(scope.incarnation);
+                let from = ReadFrom::At(scope.start);
                 Evaluated::Wait(ReadRequest { incarnation, from, ..request }, wait_ms)
             }
             _ => Evaluated::Answer(Answer::Read(Ok(Ok(self.located(scope, request.length_max))))),

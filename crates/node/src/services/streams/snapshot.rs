@@ -12,7 +12,8 @@ impl<T> Streams<T> {
     /// Serves a snapshot query from the current state.
     pub fn snapshot(&self, question: &SnapshotQuestion, at: Millis) -> Result<SnapshotAnswer, Refusal> {
         let streams = &self.state.machine;
-        let (path, asked) = (&question.path, question.incarnation);
+        let path = &question.path;
+        let asked = question.incarnation;
         match &question.about {
             SnapshotAbout::SourceOf(fork) => streams.source_of(path, fork).map(SnapshotAnswer::SourceOf),
             SnapshotAbout::Tail => Ok(SnapshotAnswer::Tail(self.changes(None).0, streams.tail(path))),

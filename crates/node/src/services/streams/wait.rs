@@ -53,7 +53,13 @@ impl<T> Waiters<T> {
     /// Removes and returns a stream's waiters, in arrival order.
     pub fn take_path(&mut self, path: &str) -> Vec<Waiter<T>> {
         let numbers = self.by_path.remove(path).unwrap_or_default();
-        numbers.into_iter().filter_map(|number| self.remove(number)).collect()
+        let mut waiters = Vec::with_capacity(numbers.len());
+        for number in numbers {
+            if let Some(waiter) = self.remove(number) {
+                waiters.push(waiter);
+            }
+        }
+        waiters
     }
 
     /// Removes and returns the waiters whose deadline has passed.

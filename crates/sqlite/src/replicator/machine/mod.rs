@@ -173,8 +173,11 @@ impl Machine {
     /// Continues from what another process saved. With `next_seq` its epoch is continued; otherwise a claim comes
     /// first. No request may be outstanding.
     pub fn resume(&mut self, start: Start, next_seq: Option<u64>) {
-        (self.acknowledged, self.acknowledged_lsn) = (start.acknowledged, start.acknowledged_lsn);
-        (self.stream_end, self.epoch, self.next_seq) = (start.stream_end, start.epoch, next_seq.unwrap_or(0));
+        self.acknowledged = start.acknowledged;
+        self.acknowledged_lsn = start.acknowledged_lsn;
+        self.stream_end = start.stream_end;
+        self.epoch = start.epoch;
+        self.next_seq = next_seq.unwrap_or(0);
         let before = std::mem::replace(&mut self.in_flight, start.in_flight.map(InFlight::of_earlier_process));
         if let Some((now, before)) =
             self.in_flight.as_mut().zip(before).filter(|(now, before)| now.sealed == before.sealed)

@@ -342,6 +342,7 @@ impl Group {
         if self.raw.has_ready() {
             self.take_raw_ready(&mut ready);
         }
+        assert!(ready.committed.is_sorted_by(|a, b| a.index + 1 == b.index), "committed entries must be consecutive");
         for entry in &ready.committed {
             match self.proposals.remove(&entry.index) {
                 Some(term) if term != entry.term => ready.proposals_lost.push(entry.index),
@@ -372,6 +373,9 @@ impl Group {
         let mut raw = self.raw.ready();
         self.batch_latest = raw.number();
         if let Some(state) = raw.hs() {
+            assert!(state.term >= self.hard_state.term, "the term must never decrease");
+            let has_voted = state.term == self.hard_state.term && self.hard_state.vote != 0;
+            assert!(!has_voted || state.vote == self.hard_state.vote, "a replica votes at most once per term");
             if (state.term, state.vote) != (self.hard_state.term, self.hard_state.vote) {
                 self.batch_vote = self.batch_latest;
             }

@@ -48,7 +48,7 @@ impl MemoryLog {
     pub(crate) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         let keep = first.index.saturating_sub(self.base_index + 1);
-        assert!(keep <= self.entries.len() as u64, "entries {} leave a gap behind {}", first.index, self.last());
+        assert!(keep <= self.entries.len() as u64, "entries {} leave a gap after {}", first.index, self.last());
         assert!(first.index > self.base_index, "entry {} is below the base {}", first.index, self.base_index);
         self.entries.truncate(usize::try_from(keep).expect("entries in memory fit its size"));
         self.entries.extend(entries.iter().cloned());

@@ -139,13 +139,14 @@ impl RecoveredLog {
     /// the running group can apply.
     pub fn take_committed(&mut self) -> Vec<Entry> {
         let mut committed = Vec::new();
-        while let Some(first) = self.entries.front() {
-            if first.index > self.base.hard_state.commit || first.kind == EntryKind::Membership {
-                break;
-            }
-            self.base.index = first.index;
-            self.base.term = first.term;
-            committed.extend(self.entries.pop_front());
+        let commit = self.base.hard_state.commit;
+        while let Some(entry) =
+            self.entries.pop_front_if(|entry| entry.index <= commit && entry.kind != EntryKind::Membership)
+        {
+            assert_eq!(entry.index, self.base.index + 1, "a recovered log has no gaps");
+            self.base.index = entry.index;
+            self.base.term = entry.term;
+            committed.push(entry);
         }
         committed
     }

@@ -370,11 +370,13 @@ impl Store {
         for key in &removed {
             all.entry(*key).or_insert(None);
         }
+        debug_assert_eq!(self.fresh_bytes, self.fresh.values().flatten().map(LogExtent::length).sum::<u64>());
         let moving = Arc::new(std::mem::take(&mut self.fresh));
         let (compaction, more) = self.plan_compaction(bytes_max);
         let work =
             self.work(Changes { states: &all, removed: &removed, fronts: &fronts, moving: &moving }, &compaction);
         let recorded = recorded(&work);
+        assert!(recorded.is_sorted_by(|(a, _), (b, _)| a < b), "index records must be written in key order");
         let sweep =
             more.then(|| Box::new(Sweep { plan: compaction, except: recorded.iter().map(|(key, _)| *key).collect() }));
         self.in_flight = Some(InFlight {
@@ -433,6 +435,7 @@ impl Store {
     }
 
     fn apply_file_state(&mut self, after: FileState) {
+        assert!(after.next_file >= self.next_file, "a data file's number must never be reused");
         self.index = after.index;
         self.active = after.active;
         self.next_file = after.next_file;
@@ -450,7 +453,7 @@ impl Store {
     /// # Panics
     /// If no checkpoint is running.
     pub fn finish_checkpoint(&mut self, done: CheckpointDone) -> Reclaim {
-        let flight = self.in_flight.take().expect("a checkpoint is under way");
+        let flight = self.in_flight.take().expect("a checkpoint is running");
         let mut released = flight.dying;
         for placed in done.placed {
             for extent in &placed.added {
@@ -494,6 +497,10 @@ impl Store {
         // Delete even the active file once it has no live data, so that a deleted stream frees all its space.
         self.active = self.active.filter(|active| self.usage.get(active.file).is_some_and(|file| file.payload > 0));
         let mut numbers = self.usage.take_dead(self.active.map(|active| active.file));
+        assert!(
+            self.active.is_none_or(|active| !numbers.contains(&active.file)),
+            "the active file must not be deleted"
+        );
         numbers.append(&mut self.orphans);
         self.stuck.extend(done.stuck);
         for file in &numbers {
@@ -517,7 +524,7 @@ impl Store {
     /// # Panics
     /// If no checkpoint is running.
     pub fn fail_checkpoint(&mut self, error: CheckpointError) {
-        let flight = self.in_flight.take().expect("a checkpoint is under way");
+        let flight = self.in_flight.take().expect("a checkpoint is running");
         self.apply_file_state(*error.after);
         self.fresh_bytes += flight.moving_bytes;
         let moving = Arc::try_unwrap(flight.moving).unwrap_or_else(|shared| (*shared).clone());

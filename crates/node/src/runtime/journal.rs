@@ -182,6 +182,7 @@ impl Journal {
     }
 
     pub fn applied(&mut self, entry: &Entry) {
+        assert_eq!(entry.index, self.applied + 1, "entries must be applied in order, each once");
         self.applied = entry.index;
         self.history.apply(entry.index, entry.term, &entry.record);
         let mut window = self.retained.window();

@@ -35,7 +35,8 @@ impl Index {
 
     /// Adds a record that ends at `end`.
     pub fn push(&mut self, entry: Entry, end: LogPosition) {
-        debug_assert!(entry.start == self.end && end > self.end);
+        assert_eq!(entry.start, self.end, "records must be contiguous");
+        debug_assert!(end > self.end);
         self.records.push_back(entry);
         self.end = end;
     }

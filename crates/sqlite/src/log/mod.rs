@@ -212,6 +212,9 @@ impl Log {
 
     /// The record is written; it stays unconfirmed until [`Log::confirm`].
     pub fn finish(&self, record: &Appending, entry: Entry) {
+        // The VFS catches a panic, stops the database and returns `SQLITE_IOERR`.
+        assert_eq!(entry.start, record.start, "the index entry must describe this record");
+        assert!(record.end > record.start, "a record is never empty");
         let end = SEGMENT_HEADER_BYTES + record.end.since(record.segment);
         let zeroed = self.shared.get(Word::Zeroed);
         if end >= zeroed {

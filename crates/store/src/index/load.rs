@@ -68,7 +68,8 @@ impl Opened {
         let layers = std::iter::once(table).chain(self.deltas).map(Arc::new).collect();
         let view = View { identity: self.identity, base_bytes: base.end, path: self.path, file: self.file, layers };
         for object in view.objects_from(0) {
-            object.and_then(|(key, image)| each(key, image))?;
+            let (key, image) = object?;
+            each(key, image)?;
         }
         let position = Position { checkpoint: self.checkpoint, end: self.end, ..Position::of(view, Vec::new()) };
         Ok(Loaded { position, last_start: self.last_start, torn_bytes: self.torn_bytes })

@@ -5,9 +5,9 @@
 //! its VFS, `file:app.db?vfs=highwater`; a commit is local, and one replicator per database sends it on.
 //!
 //! # Modules
-//! - [`host`]: the SQLite library it is loaded into: entry points, registration, forks, checkpoints of our own
+//! - [`host`]: the SQLite library it is loaded into: entry points, registration, forks
 //! - [`ffi`]: SQLite's C interface, written by hand
-//! - [`vfs`]: the VFS: files, locks, the wal-index, the capture of commits
+//! - [`vfs`]: the VFS: files, locks, the wal-index, the capture of commits, background checkpoints
 //! - [`functions`]: the SQL functions
 //! - [`engine`]: one open database: its log, checkpoints, recovery
 //! - [`record`], [`log`], [`meta`]: the local file formats
@@ -19,6 +19,7 @@
 //! - [`repair`]: adopting outside writes, exporting lost commits, changing the URL
 //! - [`settings`]: the point-in-time window
 //! - [`permissions`]: owner and mode of the files beside a database
+//! - [`spawn`]: threads inside the application's process
 //! - `shared`: what the processes of one database share
 //! - `wal_format`, `journal_format`: SQLite's `-wal` and `-journal` files
 //! - `guard`: locking that ignores poisoning
@@ -58,6 +59,7 @@ pub mod restore;
 pub mod settings;
 mod shared;
 pub mod snapshot;
+pub mod spawn;
 pub mod verify;
 pub mod vfs;
 #[doc(hidden)]

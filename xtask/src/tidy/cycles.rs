@@ -5,13 +5,6 @@ use crate::process::root;
 use crate::sizes::source_files;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Imports that still close a cycle: crate directory, importing module, imported module.
-const EXCEPTIONS: &[(&str, &str, &str)] = &[
-    ("crates/atproto/xrpc", "auth", "context"),
-    ("crates/atproto/xrpc", "auth", "sessions"),
-    ("crates/sqlite", "host", "vfs"),
-];
-
 /// Each crate's modules with their text, by the crate's directory. Test files and `compat.rs` are left out.
 fn crates() -> BTreeMap<String, BTreeMap<ItemPath, String>> {
     let mut crates = BTreeMap::<_, BTreeMap<_, _>>::new();
@@ -43,7 +36,7 @@ fn reachable<'a>(graph: &'a Graph, start: &'a ItemPath) -> BTreeMap<&'a ItemPath
     previous
 }
 
-/// Whether two modules may be in one cycle: parent and child, or siblings. The crate root is nobody's parent here.
+/// Whether two modules may be in one cycle: parent and child, or siblings. The crate root does not count as a parent.
 fn are_family(a: &ItemPath, b: &ItemPath) -> bool {
     let parent = |module: &ItemPath| module.split_last().map(|(_, parent)| parent.to_vec()).filter(|p| !p.is_empty());
     a == b || parent(a).is_some_and(|p| p == *b || Some(p) == parent(b)) || parent(b).is_some_and(|p| p == *a)
@@ -84,11 +77,7 @@ fn import_cycles_stay_within_a_module_and_its_children() {
     assert!(crates.contains_key("crates/node"), "no sources were found");
     let mut report = String::new();
     for (directory, sources) in crates {
-        let mut graph = graph(&sources);
-        for (_, from, to) in EXCEPTIONS.iter().filter(|(own, ..)| *own == directory) {
-            let path = |module: &str| module.split("::").map(str::to_owned).collect::<ItemPath>();
-            graph.entry(path(from)).or_default().remove(&path(to));
-        }
+        let graph = graph(&sources);
         let mut cycles = Vec::from_iter(forbidden_cycles(&graph));
         // One import usually closes many cycles, and the shortest show it best.
         cycles.sort_by_key(|cycle| cycle.lines().count());

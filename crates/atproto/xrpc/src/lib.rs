@@ -26,12 +26,9 @@
 //! `disk`, `wal` or `store`. All storage access goes through the `host` crate.
 
 mod admin;
-pub mod auth;
 mod blobs;
 mod bsky;
-pub mod call;
 mod compat;
-pub mod context;
 pub mod dns;
 pub mod error;
 mod firehose;
@@ -50,12 +47,12 @@ mod proxy;
 pub mod query;
 mod quota;
 mod repo;
+mod request;
 mod response;
 mod response_budget;
 pub mod router;
 mod server;
 pub mod services;
-pub mod sessions;
 mod streaming;
 mod sync;
 
@@ -68,6 +65,7 @@ pub use context::{Context, Dependencies};
 pub use error::{Error, Name};
 pub use options::Options;
 pub use quota::Party;
+pub use request::{auth, call, context, sessions};
 pub use router::router;
 pub use services::{AppView, Services};
 pub use sessions::{Auth, AuthError, AuthOptions};

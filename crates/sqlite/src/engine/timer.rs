@@ -6,7 +6,7 @@
 
 use crate::engine::Engine;
 use crate::fork_generation::generation;
-use crate::host::threads;
+use crate::spawn::spawn;
 use std::collections::BTreeMap;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
@@ -66,7 +66,7 @@ impl Timer {
     /// Starts another thread if none is idle. If that fails, the existing threads carry on.
     fn staff(&'static self, due: &mut Due) {
         let run = || self.run();
-        if due.free == 0 && due.threads < THREADS_MAX && threads::spawn("highwater-timer", run).is_ok() {
+        if due.free == 0 && due.threads < THREADS_MAX && spawn("highwater-timer", run).is_ok() {
             due.threads += 1;
             due.free += 1;
         }

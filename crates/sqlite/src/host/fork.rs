@@ -1,8 +1,9 @@
 //! Fork handling. A child must not touch its parent's databases.
 
 use crate::engine::{file_locks, timer};
-use crate::host::{self, Host, upkeep};
+use crate::host::{self, Host};
 use crate::vfs::registry::Frozen;
+use crate::vfs::upkeep;
 use std::cell::UnsafeCell;
 use std::sync::{MutexGuard, Once};
 

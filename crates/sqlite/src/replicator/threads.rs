@@ -1,6 +1,6 @@
 //! The process's sender threads: a few for all databases, none while nothing is to be done.
 
-use crate::host::threads;
+use crate::spawn::spawn;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicPtr, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
@@ -152,7 +152,7 @@ impl Pool {
     }
 
     fn spawn(&'static self, state: &mut State) {
-        let spawned = threads::spawn("highwater-send", || self.work());
+        let spawned = spawn("highwater-send", || self.work());
         // If no thread starts, the task stays queued. The next wake, or a caller that waits for it, tries again.
         state.threads += usize::from(spawned.is_ok());
     }
@@ -329,7 +329,7 @@ mod tests {
             let pool: &'static Pool = Box::leak(Box::new(pool));
             let counting: Arc<Counting> = Arc::default();
             let task = Arc::clone(&counting) as Arc<dyn Task>;
-            threads::refusals::set(1);
+            crate::spawn::refusals::set(1);
             pool.wake(&task);
             assert_eq!(pool.lock().threads, 0, "refused");
             again(pool, &task);

@@ -6,12 +6,12 @@ use crate::batch::HEADER_BYTES;
 use crate::bind::BindError;
 use crate::engine::inspect::read_json;
 use crate::engine::{Engine, wall};
-use crate::host::threads;
 use crate::replicator::connect::Remote;
 use crate::replicator::{ConnectOptions, StreamError};
 use crate::restore::RestoreProgress;
 use crate::settings;
 use crate::shared::Lock;
+use crate::spawn::spawn;
 use highwater_base::Offset;
 use highwater_disk::Disk;
 use std::path::Path;
@@ -110,7 +110,7 @@ impl Scheduler {
             }
             RUNNING.store(0, SeqCst);
         };
-        if threads::spawn("highwater-snapshot", run).is_err() {
+        if spawn("highwater-snapshot", run).is_err() {
             RUNNING.store(0, SeqCst);
         }
     }

@@ -2,13 +2,13 @@
 
 use crate::engine::Synchronous;
 use crate::ffi::{Api, code};
-use crate::host::{self, upkeep};
 use crate::shared::Word;
 use crate::vfs::database::Database;
 use crate::vfs::failure::Failure;
 use crate::vfs::file::VfsFile;
 use crate::vfs::locks::{ConnectionId, Level, SLOT_WRITE, Slots};
 use crate::vfs::registry::{Registry, Use};
+use crate::vfs::{status::status, upkeep};
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
@@ -89,7 +89,7 @@ impl MainFile {
         }
         if is("highwater_status") {
             self.database.ours()?;
-            return Ok(Some(host::status(self.api, &self.database.engine)));
+            return Ok(Some(status(self.api, &self.database.engine)));
         }
         if is("highwater_max_pending_bytes") {
             self.database.ours()?;

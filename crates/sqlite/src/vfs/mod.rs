@@ -14,6 +14,8 @@ mod notices;
 mod process_locks;
 pub mod refused_file;
 pub mod registry;
+pub(crate) mod status;
+pub mod upkeep;
 pub mod wal_file;
 
 pub use crate::shared::wal_index as index;
@@ -23,7 +25,7 @@ pub use wal_file::WalFile;
 use crate::engine::Engine;
 use crate::ffi::{Api, FileBase, Vfs, code};
 use crate::fork_generation::generation;
-use crate::host::upkeep;
+
 use failure::Failure;
 use file::VfsFile;
 use refused_file::RefusedFile;

@@ -8,9 +8,9 @@ use crate::ffi::code;
 use crate::fork_generation::generation;
 use crate::guard::lock;
 use crate::handover::standby::Standby;
-use crate::host::threads;
 use crate::replicator::Replication;
 use crate::snapshot::Scheduler;
+use crate::spawn::spawn;
 use crate::vfs::database::Database;
 use crate::vfs::failure::Failure;
 use crate::vfs::notices::{self, Observation, Watch};
@@ -463,7 +463,7 @@ impl Registry {
         }
         let started = *self.exit_started.get_or_init(Instant::now);
         // On another thread, because a signal handler may call exit() while this one holds a lock.
-        let Ok(thread) = threads::spawn("highwater-exit", move || self.detach_all(started)) else { return };
+        let Ok(thread) = spawn("highwater-exit", move || self.detach_all(started)) else { return };
         let limit = Duration::from_millis(self.drain_ms_max.load(Ordering::Relaxed)) + EXIT_MARGIN;
         while !thread.is_finished() && started.elapsed() < limit {
             std::thread::sleep(Duration::from_micros(500));

@@ -4,7 +4,7 @@ use super::hooked::Hooks;
 use super::host::*;
 use crate::engine::timer::own;
 use crate::engine::{Acknowledgement, CommitShape, Engine, Layout, OpenOptions, Seal, StopCode, Synchronous};
-use crate::host::threads::refusals;
+use crate::spawn::refusals;
 use highwater_base::random::SplitMix;
 use highwater_base::{Digest, Offset, Random};
 use highwater_disk::SimDisk;

@@ -5,7 +5,7 @@
 //! checkpoints such databases. It also keeps standbys up to date.
 
 use crate::ffi::{Api, code};
-use crate::host::threads;
+use crate::spawn::spawn;
 use crate::vfs::database::Database;
 use crate::vfs::registry::Registry;
 use std::ffi::{CStr, CString};
@@ -80,7 +80,7 @@ pub fn look_after(api: Api, vfs: &'static CStr, registry: &Arc<Registry>, path: 
     if queue.running != Some(generation) {
         // After a fork, the queued work belongs to the parent.
         queue.work.clear();
-        if threads::spawn("highwater-upkeep", run).is_err() {
+        if spawn("highwater-upkeep", run).is_err() {
             return;
         }
         queue.running = Some(generation);

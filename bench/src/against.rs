@@ -1,4 +1,4 @@
-//! The same cells against a server that somebody else started, so that servers can be compared in one run.
+//! Runs the stream benchmarks against an external server, so that servers can be compared in one run.
 
 use crate::cell::Row;
 use crate::subject::{Dialect, Subject};
@@ -9,19 +9,19 @@ use serde::Serialize;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// What is measured against what.
+/// The server to measure and the benchmarks to run.
 #[derive(Debug, Args)]
 pub struct Arguments {
-    /// Where the server listens
+    /// The server's address
     #[arg(long)]
     address: SocketAddr,
-    /// How it is asked
+    /// The server's protocol
     #[arg(long, value_enum, default_value = "durable-streams")]
     dialect: Dialect,
-    /// What the paths of its streams begin with; they must not exist
+    /// The path prefix of the streams, which must not exist yet
     #[arg(long, default_value = "/v1/stream/bench")]
     prefix: String,
-    /// Its process, for its memory and processor time
+    /// The server's process ID, to measure its memory and CPU time
     #[arg(long)]
     pid: Option<u32>,
     /// Seconds for each measurement
@@ -30,20 +30,20 @@ pub struct Arguments {
     /// Only cells whose name contains one of these
     #[arg(long)]
     only: Vec<String>,
-    /// Streams that the creating cell makes
+    /// The number of streams that the creation benchmark creates
     #[arg(long, default_value_t = 10_000)]
     streams: usize,
 }
 
 #[derive(Serialize)]
-struct Figures {
+struct CellResults {
     name: String,
-    /// Why it has none: what the server answered.
+    /// The server's error, if the benchmark failed.
     failed: Option<String>,
     rows: Vec<Row>,
 }
 
-/// Measures and prints one JSON document a line.
+/// Runs the benchmarks and prints one JSON document per line.
 pub fn run(arguments: &Arguments) -> Result<()> {
     let Arguments { address, dialect, ref prefix, pid, .. } = *arguments;
     let subject = Subject { address, dialect, prefix: prefix.clone(), pid };
@@ -54,11 +54,11 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             return Ok(());
         }
         eprintln!("{name} …");
-        let figures = match measure() {
-            Ok(rows) => Figures { name, failed: None, rows },
-            Err(error) => Figures { name, failed: Some(format!("{error:#}")), rows: Vec::new() },
+        let results = match measure() {
+            Ok(rows) => CellResults { name, failed: None, rows },
+            Err(error) => CellResults { name, failed: Some(format!("{error:#}")), rows: Vec::new() },
         };
-        println!("{}", serde_json::to_string(&figures)?);
+        println!("{}", serde_json::to_string(&results)?);
         Ok(())
     };
     for (name, load) in appends::loads() {

@@ -1,4 +1,4 @@
-//! Appends over HTTP against the round trip, the sync and the no-op rate.
+//! HTTP append benchmarks, compared with the round-trip time, the sync time and the no-op request rate.
 
 use crate::calibrate::{self, Calibration};
 use crate::cell::{Cell, Row};
@@ -9,12 +9,12 @@ use anyhow::Result;
 use std::path::Path;
 use std::time::Duration;
 
-/// What is promised of every write in these cells.
+/// The durability of every write in these benchmarks.
 pub const SYNCED: &str = "synced=1, of=1 (fdatasync before every answer)";
 
 const KIB: usize = 1 << 10;
 
-/// The loads, each with its name.
+/// The named workloads.
 pub fn loads() -> Vec<(String, Load)> {
     let mut loads = Vec::new();
     for (bytes, size) in [(256, "256 B"), (16 * KIB, "16 KiB")] {
@@ -24,16 +24,16 @@ pub fn loads() -> Vec<(String, Load)> {
             loads.push((format!("append, {writers} {plural}, {size}"), load));
         }
     }
-    let crowd = Load { writers: 64, streams: 64, ..Load::default() };
+    let fan_out = Load { writers: 64, streams: 64, ..Load::default() };
     for writers in [16, 64] {
-        let load = Load { writers, streams: 1, ..crowd };
+        let load = Load { writers, streams: 1, ..fan_out };
         loads.push((format!("append, {writers} writers on one stream, 256 B"), load));
     }
-    loads.push(("append, 64 producers, 256 B".to_owned(), Load { keyed: true, ..crowd }));
+    loads.push(("append, 64 producers, 256 B".to_owned(), Load { keyed: true, ..fan_out }));
     loads
 }
 
-/// The cells of this file.
+/// The append benchmarks.
 pub fn cells() -> Vec<Cell> {
     let mut cells: Vec<Cell> = loads()
         .into_iter()
@@ -65,7 +65,7 @@ pub fn cells() -> Vec<Cell> {
     cells
 }
 
-/// Makes the streams of a load and appends to them.
+/// Creates a workload's streams and appends to them.
 pub fn run(subject: &Subject, load: &Load, duration: Duration) -> Result<Report> {
     let name = format!("a{}-{}-{}-", load.writers, load.streams, load.bytes);
     let runtime = tokio::runtime::Runtime::new()?;
@@ -73,7 +73,7 @@ pub fn run(subject: &Subject, load: &Load, duration: Duration) -> Result<Report>
     load::run(subject, &name, load, duration)
 }
 
-/// A load's figures, against the limits where these were measured.
+/// A workload's results, relative to the calibration if there is one.
 pub fn rows(load: &Load, report: &Report, limits: Option<&Calibration>) -> Vec<Row> {
     let mut rows = vec![
         Row::figure("appends", report.per_second, "/s"),
@@ -99,7 +99,7 @@ pub fn rows(load: &Load, report: &Report, limits: Option<&Calibration>) -> Vec<R
     rows
 }
 
-/// The two in turns, so that both meet the same machine.
+/// Alternates the two workloads, so that noise affects both equally.
 fn one_against_many(directory: &Path, _: &Calibration, duration: Duration) -> Result<Vec<Row>> {
     let server = Highwater::start(directory)?;
     let many = Load { writers: 64, streams: 64, ..Load::default() };
@@ -116,7 +116,7 @@ fn one_against_many(directory: &Path, _: &Calibration, duration: Duration) -> Re
     ])
 }
 
-/// At fixed shares of the highest rate, latencies from when a request was due.
+/// Latency at fixed fractions of the maximum rate, measured from each request's scheduled time.
 fn open_loop(directory: &Path, _: &Calibration, duration: Duration) -> Result<Vec<Row>> {
     let server = Highwater::start(directory)?;
     let load = Load { writers: 64, streams: 64, ..Load::default() };

@@ -1,4 +1,4 @@
-//! What must not grow: with streams that idle, with what was written, at a restart, and behind a crash.
+//! Resource benchmarks: the cost of idle streams, memory under sustained writes, restart time and loss after a crash.
 
 use crate::appends::{self, SYNCED};
 use crate::calibrate::Calibration;
@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
-/// The cells of this file.
+/// The resource benchmarks.
 pub fn cells() -> Vec<Cell> {
     vec![
         Cell { name: "streams that idle, 100,000".to_owned(), durability: SYNCED, run: Box::new(idle) },
@@ -24,19 +24,19 @@ pub fn cells() -> Vec<Cell> {
     ]
 }
 
-/// How many streams: all of them in a measurement, few to see that it works.
+/// The number of streams: the full count in a measurement, a few in a smoke test.
 fn streams(duration: Duration) -> usize {
     if duration >= Duration::from_secs(1) { 100_000 } else { 1_000 }
 }
 
-/// Makes very many streams; what each costs, whether appends get slower, and how long a restart takes.
+/// Creates many streams, and measures memory per stream, append slowdown and restart time.
 fn idle(directory: &Path, _: &Calibration, duration: Duration) -> Result<Vec<Row>> {
     let server = Highwater::start(directory)?;
     let count = streams(duration);
     let load = Load { writers: 64, streams: 64, ..Load::default() };
     let few = appends::run(&server.subject(), &load, duration)?.per_second;
     let mut rows = create(&server.subject(), count)?;
-    // The creates' own checkpoints end.
+    // Lets the checkpoints of the creates finish.
     std::thread::sleep(duration.min(Duration::from_secs(2)));
     let many = load::run(&server.subject(), "a64-64-256-", &load, duration)?.per_second;
     rows.push(Row::figure("appends, 64 streams there", few, "/s"));
@@ -66,7 +66,7 @@ pub fn create(subject: &Subject, count: usize) -> Result<Vec<Row>> {
     Ok(rows)
 }
 
-/// Appends 16 KiB at a time until the time is over, and looks at the memory.
+/// Appends 16 KiB bodies for the given time and samples memory use.
 fn written(directory: &Path, _: &Calibration, duration: Duration) -> Result<Vec<Row>> {
     let server = Highwater::start(directory)?;
     let load = Load { writers: 16, streams: 16, bytes: 16 << 10, ..Load::default() };
@@ -78,7 +78,7 @@ fn written(directory: &Path, _: &Calibration, duration: Duration) -> Result<Vec<
     ])
 }
 
-/// Writers on their own streams, a kill in the middle, and what of the acknowledged is gone afterwards.
+/// Kills the server under load, one writer per stream, and counts the acknowledged writes that were lost.
 fn lost(directory: &Path, _: &Calibration, duration: Duration) -> Result<Vec<Row>> {
     const WRITERS: usize = 16;
     const BYTES: usize = 1_000;

@@ -1,4 +1,4 @@
-//! The physical limits, measured in the same run as what is compared with them.
+//! Measures the machine's physical limits in the same run as the benchmarks that are compared with them.
 
 use crate::load;
 use crate::quantiles::Quantiles;
@@ -12,27 +12,27 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// What this machine can do at this moment.
+/// The machine's current limits.
 #[derive(Debug, Clone, Serialize)]
 pub struct Calibration {
-    /// F: a 4 KiB write and `fdatasync` into a file that was filled with zeros before, microseconds.
+    /// F: a 4 KiB write and `fdatasync` in a preallocated, zero-filled file, in microseconds.
     pub sync_us: Quantiles,
-    /// R1: one no-op POST of 256 B at a time on one loopback connection, microseconds.
+    /// R1: the round trip of a 256 B no-op POST on one loopback connection, in microseconds.
     pub round_trip_us: Quantiles,
-    /// H: no-op POSTs of 256 B a second over 64 connections.
+    /// H: 256 B no-op POSTs per second over 64 connections.
     pub no_op_per_second: f64,
-    /// C: nanoseconds for a fixed computation; tells whether the processor was shared.
+    /// C: nanoseconds for a fixed computation. Shows whether the CPU was shared.
     pub compute_ns: u64,
 }
 
 impl Calibration {
-    /// Measures everything; about four times `duration`.
+    /// Measures every limit. Takes about four times `duration`.
     pub fn measure(directory: &Path, duration: Duration) -> Result<Self> {
         let (round_trip_us, no_op_per_second) = no_op(duration)?;
         Ok(Self { sync_us: sync(directory, duration)?, round_trip_us, no_op_per_second, compute_ns: compute() })
     }
 
-    /// The largest relative change of a limit between two calibrations; a cell above 0.2 is noise.
+    /// The largest relative change of any limit between two calibrations. Above 0.2, results are noise.
     pub fn drift(&self, after: &Self) -> f64 {
         let change = |before: f64, after: f64| (after / before - 1.0).abs();
         [
@@ -49,13 +49,13 @@ impl Calibration {
 const BLOCK_BYTES: usize = 4096;
 const FILE_BYTES: usize = 16 << 20;
 
-/// A file that was filled with zeros, to be written block by block, again and again.
-struct Zeroed {
+/// A zero-filled file that is overwritten block by block, cyclically.
+struct PreallocatedFile {
     file: Arc<dyn File>,
     block: AtomicU64,
 }
 
-impl Zeroed {
+impl PreallocatedFile {
     fn make(path: &Path) -> Result<Self> {
         let file = OsDisk::new().open(path, OpenMode::Create)?;
         file.write_at(&vec![0; FILE_BYTES], 0)?;
@@ -72,7 +72,7 @@ impl Zeroed {
 
 fn sync(directory: &Path, duration: Duration) -> Result<Quantiles> {
     let path = directory.join("calibration");
-    let zeroed = Zeroed::make(&path)?;
+    let zeroed = PreallocatedFile::make(&path)?;
     let mut quantiles = Quantiles::recorder();
     let start = Instant::now();
     while start.elapsed() < duration {
@@ -84,11 +84,11 @@ fn sync(directory: &Path, duration: Duration) -> Result<Quantiles> {
     Ok(quantiles.finish())
 }
 
-/// One POST of 256 B at a time to a server that writes 4 KiB and syncs them before each answer, and does nothing else,
-/// microseconds. More than a round trip and a sync after each other: processors rest while the disk works.
+/// The round trip of a 256 B POST to a server that only writes and syncs 4 KiB per request, in microseconds. It exceeds
+/// the sum of a round trip and a sync, because CPUs go idle during the sync.
 pub fn round_trip_synced(directory: &Path, duration: Duration) -> Result<Quantiles> {
     let path = directory.join("calibration");
-    let zeroed = Arc::new(Zeroed::make(&path)?);
+    let zeroed = Arc::new(PreallocatedFile::make(&path)?);
     let answer = async move |_: axum::body::Bytes| match zeroed.write_and_sync() {
         Ok(()) => StatusCode::NO_CONTENT,
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR,
@@ -103,8 +103,8 @@ fn no_op(duration: Duration) -> Result<(Quantiles, f64)> {
     let router = Router::new().route("/", post(|_: axum::body::Bytes| async { "" }));
     let server = load::Server::start(router)?;
     let alone = load::no_op(server.address(), 1, 256, duration)?;
-    let crowd = load::no_op(server.address(), 64, 256, duration)?;
-    Ok((alone.latency_us, crowd.per_second))
+    let fan_out = load::no_op(server.address(), 64, 256, duration)?;
+    Ok((alone.latency_us, fan_out.per_second))
 }
 
 fn compute() -> u64 {

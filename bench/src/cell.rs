@@ -1,4 +1,4 @@
-//! One thing that is measured, between two calibrations.
+//! A cell is one benchmark, run between two calibrations.
 
 use crate::calibrate::Calibration;
 use anyhow::{Context as _, Result};
@@ -7,39 +7,39 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
-/// How much the limits may move while a cell is measured before its figures are marked as noise.
+/// The calibration drift above which a cell's results are marked as noise.
 const DRIFT_MAX: f64 = 0.2;
 
-/// What measures a cell: it gets an empty directory, the limits before it and how long each part may take.
+/// A cell's body. It gets an empty directory, the calibration and the duration of each phase.
 type Measure = Box<dyn Fn(&Path, &Calibration, Duration) -> Result<Vec<Row>>>;
 
-/// Something to measure.
+/// One benchmark.
 pub struct Cell {
     /// Its name on the command line and in the results.
     pub name: String,
-    /// What is promised of each write that is counted.
+    /// The durability of each counted write.
     pub durability: &'static str,
-    /// How it is measured.
+    /// The function that runs it.
     pub run: Measure,
 }
 
-/// One figure.
+/// One result.
 #[derive(Debug, Clone, Serialize)]
 pub struct Row {
-    /// What it is.
+    /// The quantity measured.
     pub what: String,
     /// Its value; NaN, or `null` in JSON, if it was not run.
     pub value: f64,
     /// Its unit; empty for a ratio.
     pub unit: &'static str,
-    /// What it should reach, in words.
+    /// The target, as text.
     pub target: &'static str,
-    /// Whether it does; absent where there is no target.
+    /// Whether the target is met. Absent if there is none.
     pub met: Option<bool>,
 }
 
 impl Row {
-    /// A figure without a target.
+    /// A result without a target.
     pub fn figure(what: impl Into<String>, value: f64, unit: &'static str) -> Self {
         Self { what: what.into(), value, unit, target: "", met: None }
     }
@@ -65,18 +65,18 @@ impl Row {
     }
 }
 
-/// A cell's figures and the limits around them.
+/// A cell's results with its calibration.
 #[derive(Debug, Serialize)]
 pub struct Outcome {
-    /// The cell.
+    /// The cell's name.
     pub name: String,
     /// Its durability.
     pub durability: &'static str,
-    /// The limits before it.
+    /// The calibration before the run.
     pub before: Calibration,
-    /// The largest relative change of a limit until after it.
+    /// The largest relative change of a limit during the run.
     pub drift: f64,
-    /// Its figures.
+    /// The results.
     pub rows: Vec<Row>,
 }
 

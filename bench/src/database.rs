@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 pub use many::measure as many;
 pub use restore::child as restore_child;
 
-/// The cells of this file.
+/// The database benchmarks.
 pub fn cells() -> Vec<Cell> {
     vec![
         Cell {
@@ -42,8 +42,8 @@ pub fn cells() -> Vec<Cell> {
     ]
 }
 
-/// Commits until the time is over, the two databases taking turns so that both see the same machine.
-fn in_turns(pair: [&mut Database; 2], duration: Duration) -> Result<[Quantiles; 2]> {
+/// Commits for the given time. The two databases alternate, so that noise affects both equally.
+fn alternate(pair: [&mut Database; 2], duration: Duration) -> Result<[Quantiles; 2]> {
     let mut recorders = [Quantiles::recorder(), Quantiles::recorder()];
     let start = Instant::now();
     let [stock, ours] = pair;
@@ -62,12 +62,12 @@ fn compare(directory: &Path, duration: Duration, synchronous: Synchronous) -> Re
     let server = Highwater::start(directory)?;
     let mut stock = Database::stock(&directory.join("stock.db"), synchronous)?;
     let mut ours = Database::replicated(&directory.join("ours.db"), &server.url("bench/db"), synchronous)?;
-    let result = in_turns([&mut stock, &mut ours], duration)?;
+    let result = alternate([&mut stock, &mut ours], duration)?;
     ours.synced()?;
     Ok(result)
 }
 
-fn figures([stock, ours]: [Quantiles; 2]) -> Vec<Row> {
+fn results([stock, ours]: [Quantiles; 2]) -> Vec<Row> {
     vec![
         Row::figure("stock p50", stock.p50, "µs"),
         Row::figure("stock p99", stock.p99, "µs"),
@@ -78,7 +78,7 @@ fn figures([stock, ours]: [Quantiles; 2]) -> Vec<Row> {
 
 fn normal(directory: &Path, _: &Calibration, duration: Duration) -> Result<Vec<Row>> {
     let [stock, ours] = compare(directory, duration, Synchronous::Normal)?;
-    let mut rows = figures([stock, ours]);
+    let mut rows = results([stock, ours]);
     rows.push(Row::at_most("overhead p50 / 120 µs", (ours.p50 - stock.p50) / 120.0, 1.0, "≤ 1 (0.12 ms)"));
     rows.push(Row::at_most("overhead p99 / 300 µs", (ours.p99 - stock.p99) / 300.0, 1.0, "≤ 1 (0.3 ms)"));
     Ok(rows)
@@ -86,7 +86,7 @@ fn normal(directory: &Path, _: &Calibration, duration: Duration) -> Result<Vec<R
 
 fn full(directory: &Path, _: &Calibration, duration: Duration) -> Result<Vec<Row>> {
     let [stock, ours] = compare(directory, duration, Synchronous::Full)?;
-    let mut rows = figures([stock, ours]);
+    let mut rows = results([stock, ours]);
     rows.push(Row::at_least("rate against stock FULL", stock.p50 / ours.p50, 0.95, "≥ 0.95"));
     Ok(rows)
 }

@@ -17,7 +17,7 @@ const WRITERS: usize = 250;
 /// Enough for each group to rewrite its index at a million streams.
 const APPENDS: usize = 1_500_000;
 
-/// The two servers take turns, so that a change in the speed of the machine affects both.
+/// The two servers alternate, so that noise affects both equally.
 const ROUNDS: usize = 30;
 
 /// Sends one method to the streams that an iterator names.
@@ -66,9 +66,9 @@ fn growth(setup: Setup<'_>) -> Result<Vec<Row>> {
         anyhow::Ok([cpu_us, elapsed_us[server], bytes])
     };
     let (few, many) = (costs(0)?, costs(1)?);
-    let figures =
+    let results =
         [("server CPU", "µs"), ("elapsed time", "µs"), ("checkpoint bytes", "B")].into_iter().zip(few).zip(many);
-    let rows = figures.flat_map(|(((what, unit), few), many)| {
+    let rows = results.flat_map(|(((what, unit), few), many)| {
         [
             Row::figure(format!("{what} per append, {} streams", setup.scaled(100_000)), few, unit),
             Row::figure("with ten times as many", many, unit),

@@ -1,5 +1,5 @@
-//! Appends over loopback: closed loop, where each connection sends its next request when the last was answered, or open
-//! loop, where requests are due at fixed times and a late answer counts from when its request was due.
+//! The load generator. In a closed loop, each connection sends its next request after the previous response. In an open
+//! loop, requests are scheduled at fixed times and latency is measured from the scheduled time.
 
 use crate::process::Usage;
 use crate::quantiles::{Quantiles, Recorder};
@@ -12,18 +12,18 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 
-/// What is sent.
+/// A workload.
 #[derive(Debug, Clone, Copy)]
 pub struct Load {
     /// Connections, each with one request in flight.
     pub writers: usize,
-    /// Streams that they write to in turn.
+    /// The number of streams, written round-robin.
     pub streams: usize,
     /// Bytes of every body.
     pub bytes: usize,
-    /// Each writer is a producer, whose repeats would be recognised.
+    /// Whether each writer is an idempotent producer.
     pub keyed: bool,
-    /// Requests a second in all, or as many as are answered.
+    /// Total requests per second, or `None` for a closed loop.
     pub per_second: Option<f64>,
 }
 
@@ -33,37 +33,37 @@ impl Default for Load {
     }
 }
 
-/// What came of it.
+/// A workload's results.
 #[derive(Debug, Clone, Copy)]
 pub struct Report {
-    /// Requests answered a second.
+    /// Responses per second.
     pub per_second: f64,
-    /// To the answer's last byte, from the request's first or from when it was due.
+    /// Latency to the last response byte, from the request's start or its scheduled time.
     pub latency_us: Quantiles,
-    /// What the server's process used meanwhile, if it is known; its memory is that of the end.
+    /// The server's resource use during the run, if known. Memory is sampled at the end.
     pub used: Option<Usage>,
 }
 
 impl Report {
-    /// Microseconds of the server's processor time for each request.
+    /// Server CPU time per request, in microseconds.
     pub fn cpu_us_each(&self) -> Option<f64> {
         self.used.map(|used| used.cpu_us as f64 / self.latency_us.count.max(1) as f64)
     }
 
-    /// Times that a thread of the server went to sleep, for each request.
+    /// The server's voluntary context switches per request.
     pub fn switches_each(&self) -> Option<f64> {
         self.used.map(|used| used.switches as f64 / self.latency_us.count.max(1) as f64)
     }
 }
 
-/// A server on a loopback port of its own threads, stopped when dropped.
+/// An in-process loopback server with its own threads, stopped on drop.
 pub struct Server {
     address: SocketAddr,
     runtime: Option<Runtime>,
 }
 
 impl Server {
-    /// Serves `router` as the server serves its own.
+    /// Serves `router` with the same HTTP stack as Highwater.
     pub fn start(router: Router) -> Result<Self> {
         let runtime = Runtime::new()?;
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0"))?;
@@ -73,7 +73,7 @@ impl Server {
         Ok(Self { address, runtime: Some(runtime) })
     }
 
-    /// Where it listens.
+    /// The server's address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -98,7 +98,7 @@ pub fn run(subject: &Subject, name: &str, load: &Load, duration: Duration) -> Re
     send(subject, requests.collect(), load.per_second, duration)
 }
 
-/// Sends the same bodies to a server that does nothing with them.
+/// Sends the same bodies to a no-op server.
 pub fn no_op(address: SocketAddr, connections: usize, bytes: usize, duration: Duration) -> Result<Report> {
     let subject =
         Subject { address, dialect: crate::subject::Dialect::DurableStreams, prefix: String::new(), pid: None };
@@ -193,7 +193,7 @@ fn measure(
         }
         let (begun, many) = (Instant::now(), connected.len() as u32);
         let tasks = (0..).zip(connected).map(|(number, (wire, client))| {
-            // Those that are due at fixed times take turns.
+            // Staggers the connections of an open loop.
             let schedule = pause.map(|pause| (pause, pause * number / many));
             tokio::spawn(connection(wire, client, schedule, until))
         });
@@ -236,7 +236,7 @@ async fn connection(
     Ok(latencies)
 }
 
-/// Asks for something once, on a connection of its own.
+/// Sends one request on a new connection.
 pub async fn get(subject: &Subject, path: &str) -> Result<crate::wire::Head> {
     Wire::connect(subject.address).await?.ask(&request("GET", path, "", b"")).await
 }

@@ -1,34 +1,34 @@
-//! What a process has used, as the kernel tells it.
+//! Reads a process's resource use from `/proc`.
 
 use anyhow::{Context as _, Result};
 
-/// Microseconds of a clock tick in `/proc/*/stat`; Linux has 100 a second on every platform of today.
+/// Microseconds per clock tick in `/proc/*/stat`. Linux uses 100 ticks per second on all current platforms.
 const TICK_US: u64 = 10_000;
 
-/// What a process has used so far.
+/// A process's resource use since it started.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Usage {
-    /// Time on processors, in the program and in the kernel for it, microseconds.
+    /// User and system CPU time, in microseconds.
     pub cpu_us: u64,
-    /// Memory now, bytes: what is its own, without the files that it maps.
+    /// Resident anonymous memory in bytes. Excludes mapped files.
     pub memory_bytes: u64,
-    /// Times that a thread of it went to sleep.
+    /// Voluntary context switches of all threads.
     pub switches: u64,
 }
 
 impl Usage {
-    /// That of a process.
+    /// Reads the usage of a process.
     pub fn of(pid: u32) -> Result<Self> {
         let read = |name: &str| std::fs::read_to_string(format!("/proc/{pid}/{name}"));
         let stat = read("stat")?;
-        // Behind the name, which may hold anything, fields are separated by spaces: user and system time are 12 and 13.
+        // The name may contain spaces. After it, user and system time are fields 12 and 13.
         let fields: Vec<&str> = stat.rsplit_once(')').context("a stat line")?.1.split_whitespace().collect();
         let ticks = |at: usize| fields.get(at).and_then(|field| field.parse::<u64>().ok()).unwrap_or(0);
         let cpu_us = (ticks(11) + ticks(12)) * TICK_US;
         let memory_bytes = number(&read("status")?, "RssAnon:") * 1024;
         let mut switches = 0;
         for task in std::fs::read_dir(format!("/proc/{pid}/task"))? {
-            // A thread may have ended since.
+            // The thread may have exited.
             let status = std::fs::read_to_string(task?.path().join("status")).unwrap_or_default();
             switches += number(&status, "voluntary_ctxt_switches:");
         }
@@ -36,7 +36,7 @@ impl Usage {
     }
 }
 
-/// The most resident memory that a process has held, mapped files included.
+/// A process's peak resident memory, including mapped files.
 pub fn peak_mib(pid: u32) -> Result<f64> {
     Ok(number(&std::fs::read_to_string(format!("/proc/{pid}/status"))?, "VmHWM:") as f64 / 1024.0)
 }

@@ -6,15 +6,15 @@ use std::time::Duration;
 /// Quantiles of a latency in microseconds.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub struct Quantiles {
-    /// How many were measured.
+    /// The number of samples.
     pub count: u64,
     /// The median.
     pub p50: f64,
-    /// 99 of 100 were at most this.
+    /// The 99th percentile.
     pub p99: f64,
-    /// 999 of 1,000 were at most this.
+    /// The 99.9th percentile.
     pub p999: f64,
-    /// The longest.
+    /// The maximum.
     pub max: f64,
 }
 
@@ -39,7 +39,7 @@ impl Recorder {
         self.0.extend(&other.0);
     }
 
-    /// The quantiles of what was added, by nearest rank.
+    /// The quantiles of the samples, by nearest rank.
     pub fn finish(&self) -> Quantiles {
         let mut sorted = self.0.clone();
         sorted.sort_unstable();

@@ -1,4 +1,4 @@
-//! Reads: catching up, looking at the tail, and waiting for what comes.
+//! Read benchmarks: catch-up, reads at the tail, SSE fan-out and long polls.
 
 use crate::calibrate::Calibration;
 use crate::cell::{Cell, Row};
@@ -15,15 +15,15 @@ use tokio::runtime::Runtime;
 use tokio::sync::Barrier;
 use tokio::task::JoinSet;
 
-/// Bytes of the stream that is caught up with.
+/// The size of the stream in the catch-up benchmark.
 const CATCH_UP_BYTES: u64 = 16 << 20;
 
-/// Events a second of the fan-out cells.
+/// Events per second in the fan-out benchmarks.
 const EVENTS_PER_SECOND: f64 = 20.0;
 
 const READS: &str = "reads; what they read was synced";
 
-/// The cells of this file.
+/// The read benchmarks.
 pub fn cells() -> Vec<Cell> {
     let cell = |name: String, run: Measure| Cell { name, durability: READS, run };
     let mut cells = Vec::new();
@@ -49,20 +49,20 @@ fn with_server(measure: impl Fn(&Subject, Duration) -> Result<Vec<Row>> + 'stati
     Box::new(move |directory, _, duration| measure(&Highwater::start(directory)?.subject(), duration))
 }
 
-/// Appends so many bytes to a new stream.
+/// Creates a stream and fills it to the given size.
 async fn fill(subject: &Subject, name: &str, bytes: u64) -> Result<()> {
-    const PIECE: usize = 256 << 10;
+    const CHUNK_BYTES: usize = 256 << 10;
     subject.create(name, 1, "application/octet-stream").await?;
-    let template = subject.append_template(&format!("{name}0"), &vec![b'y'; PIECE], "application/octet-stream");
+    let template = subject.append_template(&format!("{name}0"), &vec![b'y'; CHUNK_BYTES], "application/octet-stream");
     let (mut wire, mut append) = (Wire::connect(subject.address).await?, Vec::new());
     template.write(format_args!(""), &mut append);
-    for _ in 0..bytes / PIECE as u64 {
+    for _ in 0..bytes / CHUNK_BYTES as u64 {
         wire.ask(&append).await?;
     }
     Ok(())
 }
 
-/// Reads a stream from its start to its end, over and over.
+/// Reads a stream from start to end, repeatedly.
 pub fn catch_up(subject: &Subject, connections: usize, duration: Duration) -> Result<Vec<Row>> {
     Runtime::new()?.block_on(async {
         let name = format!("catch-up{connections}-");
@@ -78,8 +78,8 @@ pub fn catch_up(subject: &Subject, connections: usize, duration: Duration) -> Re
                 while begun.elapsed() < duration {
                     wire.send(&request("GET", &format!("{path}?offset={offset}"), "", b"")).await?;
                     let head = wire
-                        .receive(|piece| {
-                            read.fetch_add(piece.len() as u64, Ordering::Relaxed);
+                        .receive(|chunk| {
+                            read.fetch_add(chunk.len() as u64, Ordering::Relaxed);
                         })
                         .await?;
                     ensure!(head.status == 200, "{}", head.status);
@@ -102,7 +102,7 @@ pub fn catch_up(subject: &Subject, connections: usize, duration: Duration) -> Re
     })
 }
 
-/// Asks for what follows the last byte, which is nothing.
+/// Reads at the tail, which returns no data.
 pub fn tail(subject: &Subject, connections: usize, duration: Duration) -> Result<Vec<Row>> {
     Runtime::new()?.block_on(async {
         let name = format!("tail{connections}-");
@@ -110,17 +110,17 @@ pub fn tail(subject: &Subject, connections: usize, duration: Duration) -> Result
         let end = crate::load::get(subject, &format!("{}?offset=now", subject.path(&format!("{name}0")))).await?;
         let offset = end.next_offset.context("the tail")?;
         let path = format!("{}?offset={}", subject.path(&format!("{name}0")), offset.text());
-        let ask = request("GET", &path, "", b"");
+        let read_request = request("GET", &path, "", b"");
         let begun = Instant::now();
         let mut readers: JoinSet<Result<Recorder>> = JoinSet::new();
         for _ in 0..connections {
-            let (address, ask) = (subject.address, ask.clone());
+            let (address, read_request) = (subject.address, read_request.clone());
             readers.spawn(async move {
                 let (mut wire, mut latencies) = (Wire::connect(address).await?, Quantiles::recorder());
                 while begun.elapsed() < duration {
-                    let asked = Instant::now();
-                    wire.ask(&ask).await?;
-                    latencies.record(asked.elapsed());
+                    let sent_at = Instant::now();
+                    wire.ask(&read_request).await?;
+                    latencies.record(sent_at.elapsed());
                 }
                 Ok(latencies)
             });
@@ -143,7 +143,7 @@ async fn merged(tasks: &mut JoinSet<Result<Recorder>>) -> Result<Quantiles> {
     Ok(all.finish())
 }
 
-/// One writer, many readers of its events: from the append's start to each reader's receipt.
+/// One writer and many SSE readers. Measures from the start of an append to its receipt by each reader.
 pub fn fan_out(subject: &Subject, readers: usize, duration: Duration) -> Result<Vec<Row>> {
     Runtime::new()?.block_on(async {
         let name = format!("fan-out{readers}-");
@@ -202,8 +202,8 @@ pub fn fan_out(subject: &Subject, readers: usize, duration: Duration) -> Result<
     })
 }
 
-/// Receives so many events and notes how long each was under way. An event says when it was sent, as `t=` and 16 hex
-/// digits, which may come in pieces.
+/// Receives events and records the latency of each. An event carries its send time as `t=` and 16 hex digits, which may
+/// span chunks.
 async fn follow(wire: &mut Wire, epoch: Instant, events: u64) -> Result<Recorder> {
     const MARK_BYTES: usize = 18;
     let (mut latencies, mut seen, mut rest) = (Quantiles::recorder(), 0, Vec::new());
@@ -227,7 +227,7 @@ async fn follow(wire: &mut Wire, epoch: Instant, events: u64) -> Result<Recorder
     Ok(latencies)
 }
 
-/// Ten thousand readers that wait at the tail of a hundred streams, and are all woken.
+/// Wakes ten thousand readers that wait at the tails of a hundred streams.
 pub fn waiting(subject: &Subject, duration: Duration) -> Result<Vec<Row>> {
     let readers = if duration >= Duration::from_secs(1) { 10_000 } else { 500 };
     const STREAMS: usize = 100;
@@ -250,7 +250,7 @@ pub fn waiting(subject: &Subject, duration: Duration) -> Result<Vec<Row>> {
                 Ok(latency)
             });
         }
-        // The last of them have been asked, and not yet been taken note of.
+        // The server may not have registered the last requests yet.
         tokio::time::sleep(Duration::from_secs(1).min(duration * 2)).await;
         let memory =
             subject.usage().zip(before).map(|(now, before)| now.memory_bytes.saturating_sub(before.memory_bytes));

@@ -1,5 +1,5 @@
-//! Repositories over HTTP: writes until they are durable and on the stream, replay, export, many followers. The requests are
-//! those of any server of the protocol, so that another can be measured beside this one.
+//! PDS benchmarks: write latency, firehose latency, replay, export and fan-out. They use only standard AT Protocol
+//! requests, so they also run against other servers.
 
 mod accounts;
 pub mod bots;
@@ -17,22 +17,22 @@ use std::path::Path;
 use std::time::Duration;
 use subject::{Account, Host, Subject};
 
-/// What is promised of every write in these cells.
+/// The durability of every write in these benchmarks.
 const SYNCED: &str = "fdatasync before every answer and before every frame";
 
-/// Milliseconds beyond the round trip and the sync that a lone write may take.
-const LONE_EXTRA_US: f64 = 400.0;
+/// How much longer than a round trip and a sync a single write may take.
+const SINGLE_WRITE_OVERHEAD_US: f64 = 400.0;
 
-/// What measures one thing, for so long; the limits are known in a cell of ours.
+/// A benchmark that runs against any PDS. It gets a calibration only when it measures Highwater.
 type Measure = fn(&Subject, Option<&Calibration>, Duration) -> Result<Vec<Row>>;
 
-/// What measures many accounts in a directory of its own.
+/// A benchmark that creates many accounts in its own directory.
 type Many = fn(&Path, &Calibration, Duration) -> Result<Vec<Row>>;
 
-/// What is measured of any server.
+/// The benchmarks that run against any PDS.
 const MEASURES: [(&str, Measure); 7] = [
     ("createRecord, 1 client", lone),
-    ("createRecord, 64 clients", crowd),
+    ("createRecord, 64 clients", fan_out),
     ("applyWrites of 200", batches),
     ("request to frame", to_frame),
     ("replay", replay),
@@ -40,7 +40,7 @@ const MEASURES: [(&str, Measure); 7] = [
     ("50 followers beside idle ones", many_followers),
 ];
 
-/// The cells of this file.
+/// The PDS benchmarks.
 pub fn cells() -> Vec<Cell> {
     let cell = |(name, run): (&str, Measure)| Cell {
         name: format!("repositories, {name}"),
@@ -66,16 +66,16 @@ pub fn cells() -> Vec<Cell> {
 
 pub use accounts::child as accounts_child;
 
-/// What is measured against what.
+/// The server to measure and the benchmarks to run.
 #[derive(Debug, Args)]
 pub struct Arguments {
-    /// Where the server listens
+    /// The server's address
     #[arg(long)]
     address: SocketAddr,
-    /// An account, as `DID,PASSWORD`; once for each that is to write
+    /// An account to write to, as `DID,PASSWORD`; may be repeated
     #[arg(long = "account", required = true)]
     accounts: Vec<String>,
-    /// Its process, for its memory and processor time
+    /// The server's process ID, to measure its memory and CPU time
     #[arg(long)]
     pid: Option<u32>,
     /// Seconds for each measurement
@@ -86,7 +86,7 @@ pub struct Arguments {
     only: Vec<String>,
 }
 
-/// Measures a server that somebody else started, and prints one JSON document a line.
+/// Measures an external server, and prints one JSON document per line.
 pub fn against(arguments: &Arguments) -> Result<()> {
     let accounts = arguments.accounts.iter().map(|account| {
         let (did, password) = account.split_once(',').context("an account is DID,PASSWORD")?;
@@ -138,14 +138,14 @@ fn lone(subject: &Subject, limits: Option<&Calibration>, duration: Duration) -> 
     ];
     if let Some(limits) = limits {
         let extra = report.latency_us.p50 - limits.round_trip_us.p50 - limits.sync_us.p50;
-        let row = Row::at_most("p50 beyond R1 + F", extra, LONE_EXTRA_US, "≤ 400 µs");
+        let row = Row::at_most("p50 beyond R1 + F", extra, SINGLE_WRITE_OVERHEAD_US, "≤ 400 µs");
         rows.push(Row { unit: "µs", ..row });
     }
     rows.extend(used(before, subject, report.latency_us.count));
     Ok(rows)
 }
 
-fn crowd(subject: &Subject, _: Option<&Calibration>, duration: Duration) -> Result<Vec<Row>> {
+fn fan_out(subject: &Subject, _: Option<&Calibration>, duration: Duration) -> Result<Vec<Row>> {
     let before = subject.usage();
     let report = writes::create(subject, 64, duration)?;
     let rate = Row::at_least("records", report.per_second, 2_000.0, "≥ 2,000/s");
@@ -202,21 +202,21 @@ fn export(subject: &Subject, _: Option<&Calibration>, _: Duration) -> Result<Vec
 
 fn many_followers(subject: &Subject, _: Option<&Calibration>, duration: Duration) -> Result<Vec<Row>> {
     let before = subject.usage();
-    // An idle follower may leave 4,096 frames.
+    // An idle subscriber may lag by 4,096 frames.
     let duration = duration.min(Duration::from_secs(4));
-    let crowd = followers::crowd(subject, 50, 1_000.0, duration)?;
-    let dropped = Row::at_most("followers dropped", crowd.dropped as f64, 0.0, "none");
+    let fan_out = followers::fan_out(subject, 50, 1_000.0, duration)?;
+    let dropped = Row::at_most("followers dropped", fan_out.dropped as f64, 0.0, "none");
     let mut rows = vec![
-        Row::figure("idle followers", crowd.idle as f64, ""),
-        Row::at_most("idle followers dropped", crowd.idle_dropped as f64, 0.0, "none"),
-        Row::figure("events written", crowd.written as f64 / duration.as_secs_f64(), "/s"),
-        Row::figure("frames received", crowd.received as f64 / duration.as_secs_f64(), "/s"),
+        Row::figure("idle followers", fan_out.idle as f64, ""),
+        Row::at_most("idle followers dropped", fan_out.idle_dropped as f64, 0.0, "none"),
+        Row::figure("events written", fan_out.written as f64 / duration.as_secs_f64(), "/s"),
+        Row::figure("frames received", fan_out.received as f64 / duration.as_secs_f64(), "/s"),
         Row { unit: "", ..dropped },
-        Row::figure("frames missing at a follower", crowd.missing as f64, ""),
-        Row::figure("request to the last follower's frame, p50", crowd.latency_us.p50, "µs"),
-        Row::figure("request to the last follower's frame, p99", crowd.latency_us.p99, "µs"),
+        Row::figure("frames missing at a follower", fan_out.missing as f64, ""),
+        Row::figure("request to the last follower's frame, p50", fan_out.latency_us.p50, "µs"),
+        Row::figure("request to the last follower's frame, p99", fan_out.latency_us.p99, "µs"),
     ];
-    rows.extend(crowd.idle_bytes.map(|bytes| Row::figure("memory for each idle follower", bytes / 1e3, "kB")));
-    rows.extend(used(before, subject, crowd.written));
+    rows.extend(fan_out.idle_bytes.map(|bytes| Row::figure("memory for each idle follower", bytes / 1e3, "kB")));
+    rows.extend(used(before, subject, fan_out.written));
     Ok(rows)
 }

@@ -1,4 +1,4 @@
-//! A Highwater server in a process of its own, on the operating system's disk.
+//! Runs a Highwater server in a child process, on the real disk.
 
 use crate::subject::{Dialect, Subject};
 use anyhow::{Context as _, Result};
@@ -12,20 +12,20 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Connections of the server that is measured: enough for the largest cell.
+/// The server's connection limit, enough for the largest benchmark.
 const CONNECTIONS_MAX: usize = 16_384;
 
-/// A server of one node, killed when dropped.
+/// A single-node server, killed on drop.
 pub struct Highwater {
     child: Child,
     address: SocketAddr,
     directory: PathBuf,
-    /// From its start until it served.
+    /// The time from process start until it served requests.
     pub started: Duration,
 }
 
 impl Highwater {
-    /// Opens the directory `server` below this one, or makes it, and serves it on loopback.
+    /// Opens or creates the subdirectory `server`, and serves it on loopback.
     pub fn start(directory: &Path) -> Result<Self> {
         let directory = directory.join("server");
         let begun = Instant::now();
@@ -42,7 +42,7 @@ impl Highwater {
         Ok(Self { child, address, directory, started: begun.elapsed() })
     }
 
-    /// Kills it as a crash would, and starts it again.
+    /// Kills the server and restarts it.
     pub fn kill_and_restart(mut self) -> Result<Self> {
         self.child.kill()?;
         self.child.wait()?;
@@ -50,7 +50,7 @@ impl Highwater {
         Self::start(&parent)
     }
 
-    /// Stops it cleanly, and starts it again.
+    /// Stops the server cleanly and restarts it.
     pub fn restart(mut self) -> Result<Self> {
         drop(self.child.stdin.take());
         self.child.wait()?;
@@ -58,7 +58,7 @@ impl Highwater {
         Self::start(&parent)
     }
 
-    /// It, to be measured.
+    /// The server as a benchmark target.
     pub fn subject(&self) -> Subject {
         Subject {
             address: self.address,
@@ -76,13 +76,13 @@ impl Highwater {
 
 impl Drop for Highwater {
     fn drop(&mut self) {
-        // It may have ended already.
+        // It may have exited already.
         drop(self.child.kill());
         drop(self.child.wait());
     }
 }
 
-/// Is the server: prints its address, and ends when its input does.
+/// The child process: prints its address and serves until standard input closes.
 pub fn child(directory: &Path) -> Result<()> {
     let config = Config::new(directory);
     let node = Node::open(config, Arc::new(OsDisk::new()), Arc::new(SystemClock::new()), Box::new(SystemRandom))?;

@@ -66,8 +66,8 @@ fn measure(setup: Setup<'_>, server: &Daemon, run: u8, load: Option<Load>) -> Re
     if let Some(load) = load {
         return Ok(appends::run(&subject, &load, setup.duration)?.per_second);
     }
-    let figures = reads::fan_out(&subject, setup.scaled(1_000), setup.duration)?;
-    Ok(figures.iter().find(|row| row.what == "p99").context("no p99")?.value)
+    let fan_out_rows = reads::fan_out(&subject, setup.scaled(1_000), setup.duration)?;
+    Ok(fan_out_rows.iter().find(|row| row.what == "p99").context("no p99")?.value)
 }
 
 fn median(runs: &[f64]) -> f64 {

@@ -1,29 +1,29 @@
-//! A server that is measured, whoever made it and however it was started.
+//! The stream server under test, which may be Highwater or another product.
 
 use crate::process::Usage;
 use crate::wire::Wire;
 use anyhow::Result;
 use std::net::SocketAddr;
 
-/// How a server is asked.
+/// The server's protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Dialect {
     /// The Durable Streams Protocol.
     DurableStreams,
-    /// S2's records, one of text in each append.
+    /// The S2 API, with one text record per append.
     S2,
 }
 
-/// A server that runs.
+/// A running server.
 #[derive(Debug, Clone)]
 pub struct Subject {
-    /// Where it listens.
+    /// The server's address.
     pub address: SocketAddr,
-    /// How it is asked.
+    /// The server's protocol.
     pub dialect: Dialect,
-    /// What its streams' paths begin with, such as `/v1/stream/bench`.
+    /// The path prefix of its streams, such as `/v1/stream/bench`.
     pub prefix: String,
-    /// Its process, if its memory and time are to be told.
+    /// The server's process ID, to measure its memory and CPU time.
     pub pid: Option<u32>,
 }
 
@@ -35,13 +35,13 @@ impl Subject {
 
     /// Creates streams named `{name}0` and so on, several at a time.
     pub async fn create(&self, name: &str, count: usize, content_type: &str) -> Result<()> {
-        const AT_ONCE: usize = 64;
+        const CONCURRENCY: usize = 64;
         let mut tasks = tokio::task::JoinSet::new();
-        for lane in 0..AT_ONCE.min(count) {
+        for worker in 0..CONCURRENCY.min(count) {
             let (subject, name, content_type) = (self.clone(), name.to_owned(), content_type.to_owned());
             tasks.spawn(async move {
                 let mut wire = Wire::connect(subject.address).await?;
-                for number in (lane..count).step_by(AT_ONCE) {
+                for number in (worker..count).step_by(CONCURRENCY) {
                     wire.ask(&subject.create_request(&format!("{name}{number}"), &content_type)).await?;
                 }
                 anyhow::Ok(())
@@ -62,7 +62,7 @@ impl Subject {
         }
     }
 
-    /// An append of so many bytes, as a template to complete.
+    /// A request template for an append of the given size.
     pub fn append_template(&self, stream: &str, body: &[u8], content_type: &str) -> Template {
         let path = self.path(stream);
         match self.dialect {
@@ -78,7 +78,7 @@ impl Subject {
         }
     }
 
-    /// What its process has used, if it is known.
+    /// The server's resource use, if known.
     pub fn usage(&self) -> Option<Usage> {
         self.pid.and_then(|pid| Usage::of(pid).ok())
     }
@@ -94,7 +94,7 @@ pub struct Template {
 }
 
 impl Template {
-    /// Writes the request with further header lines into a buffer that is used again.
+    /// Writes the request with extra header lines into a reusable buffer.
     pub fn write(&self, headers: std::fmt::Arguments<'_>, request: &mut Vec<u8>) {
         use std::io::Write as _;
         request.clear();
@@ -109,7 +109,7 @@ fn head(method: &str, path: &str, headers: &str, length: usize) -> String {
     format!("{method} {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: {length}\r\n{headers}")
 }
 
-/// A whole request.
+/// A complete request.
 pub fn request(method: &str, path: &str, headers: &str, body: &[u8]) -> Vec<u8> {
     let mut request = head(method, path, headers, body.len()).into_bytes();
     request.extend_from_slice(b"\r\n");

@@ -1,19 +1,20 @@
-//! HTTP/1.1 as a load generator speaks it: requests as bytes, answers parsed only as far as they are needed.
+//! A minimal HTTP/1.1 client for the load generator. Requests are prepared bytes, and responses are parsed only as far
+//! as needed.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// Bytes that are received at once; a mebibyte of a catch-up read takes sixteen of them.
+/// The receive buffer's size. A 1 MiB catch-up read fills it sixteen times.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// What the head of an answer says.
+/// The parsed head of a response.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Head {
     /// The status code.
     pub status: u16,
-    /// `Stream-Next-Offset`, as the server writes it.
+    /// `Stream-Next-Offset`, verbatim.
     pub next_offset: Option<Next>,
     /// Whether the read reached the stream's end.
     pub up_to_date: bool,
@@ -21,7 +22,7 @@ pub struct Head {
     chunked: bool,
 }
 
-/// An offset, which is a server's own text.
+/// An offset, as the server's opaque text.
 #[derive(Debug, Clone, Copy)]
 pub struct Next {
     text: [u8; 64],
@@ -40,7 +41,7 @@ impl Next {
         std::str::from_utf8(&self.text[..self.length]).unwrap_or_default()
     }
 
-    /// Its number, where it is one.
+    /// Its value, if it is numeric.
     pub fn number(&self) -> Option<u64> {
         self.text().parse().ok()
     }
@@ -56,14 +57,14 @@ pub struct Wire {
 }
 
 impl Wire {
-    /// Connects without delay of small writes.
+    /// Connects with `TCP_NODELAY`.
     pub async fn connect(address: SocketAddr) -> Result<Self> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         Ok(Self { address, stream, buffer: vec![0; BUFFER_BYTES], start: 0, end: 0 })
     }
 
-    /// A connection whose memory is small, for very many of them.
+    /// Connects with a small buffer, for benchmarks with many connections.
     pub async fn connect_small(address: SocketAddr) -> Result<Self> {
         let wire = Self::connect(address).await?;
         Ok(Self { buffer: vec![0; 2048], ..wire })
@@ -81,7 +82,7 @@ impl Wire {
         Ok(())
     }
 
-    /// Receives an answer; `sink` gets its body piece by piece.
+    /// Receives a response and passes its body to `sink` in chunks.
     pub async fn receive(&mut self, mut sink: impl FnMut(&[u8])) -> Result<Head> {
         let head = self.head().await?;
         if head.chunked {
@@ -99,16 +100,16 @@ impl Wire {
         Ok(head)
     }
 
-    /// Sends a request and receives its answer, which must be a success.
+    /// Sends a request and receives its response, which must be a success.
     pub async fn ask(&mut self, request: &[u8]) -> Result<Head> {
         self.send(request).await?;
         let mut body = Vec::new();
-        let head = self.receive(|piece| body.extend_from_slice(&piece[..piece.len().min(300)])).await?;
+        let head = self.receive(|chunk| body.extend_from_slice(&chunk[..chunk.len().min(300)])).await?;
         ensure!((200..300).contains(&head.status), "{}: {}", head.status, String::from_utf8_lossy(&body));
         Ok(head)
     }
 
-    /// Receives the head of an answer whose body does not end.
+    /// Receives the head of a streaming response.
     pub async fn head(&mut self) -> Result<Head> {
         loop {
             let received = &self.buffer[self.start..self.end];
@@ -121,14 +122,14 @@ impl Wire {
         }
     }
 
-    /// Receives whatever comes of a body that does not end.
+    /// Receives the next chunk of a streaming response.
     pub async fn some(&mut self) -> Result<&[u8]> {
         if self.start == self.end {
             self.fill().await?;
         }
-        let piece = self.start..self.end;
+        let chunk = self.start..self.end;
         self.start = self.end;
-        Ok(&self.buffer[piece])
+        Ok(&self.buffer[chunk])
     }
 
     async fn take(&mut self, mut length: usize, sink: &mut impl FnMut(&[u8])) -> Result<()> {
@@ -136,10 +137,10 @@ impl Wire {
             if self.start == self.end {
                 self.fill().await?;
             }
-            let piece = &self.buffer[self.start..self.end.min(self.start + length)];
-            sink(piece);
-            length -= piece.len();
-            self.start += piece.len();
+            let chunk = &self.buffer[self.start..self.end.min(self.start + length)];
+            sink(chunk);
+            length -= chunk.len();
+            self.start += chunk.len();
         }
         Ok(())
     }
@@ -164,7 +165,7 @@ impl Wire {
     /// Receives exactly `length` bytes.
     pub async fn bytes(&mut self, length: usize) -> Result<Vec<u8>> {
         let mut bytes = Vec::new();
-        self.take(length, &mut |piece| bytes.extend_from_slice(piece)).await?;
+        self.take(length, &mut |chunk| bytes.extend_from_slice(chunk)).await?;
         Ok(bytes)
     }
 
@@ -172,7 +173,7 @@ impl Wire {
     pub async fn json<T: serde::de::DeserializeOwned>(&mut self, request: &[u8]) -> Result<T> {
         self.send(request).await?;
         let mut body = Vec::new();
-        let head = self.receive(|piece| body.extend_from_slice(piece)).await?;
+        let head = self.receive(|chunk| body.extend_from_slice(chunk)).await?;
         ensure!((200..300).contains(&head.status), "{}: {}", head.status, String::from_utf8_lossy(&body));
         Ok(serde_json::from_slice(&body)?)
     }

@@ -1,7 +1,7 @@
 //! The gate: one command that checks everything and changes no source file.
 
 use crate::process::{self, run};
-use crate::schedule::Lane::{Background, Exclusive, Shared};
+use crate::schedule::Concurrency::{Background, Exclusive, Shared};
 use crate::schedule::{self, State, Step};
 use crate::{console, dist, interop, packages, sqlite, tools, workspace};
 use anyhow::{Context as _, Result, bail, ensure};
@@ -21,23 +21,23 @@ const ERROR_LINES_MAX: usize = 40;
 
 const BUILD: &[&str] = &["build"];
 
-/// Within a lane, steps start in this order, so the long ones come first. `lints`, `doctests` and `docs` wait for the
+/// Steps with the same concurrency start in this order, so the long ones come first. `lints`, `doctests` and `docs` wait for the
 /// build because cargo locks its target directory.
 const STEPS: &[Step] = &[
-    Step { name: "build", lane: Exclusive, needs: &[], run: workspace::build },
-    Step { name: "tests", lane: Exclusive, needs: BUILD, run: workspace::test },
-    Step { name: "suite", lane: Shared, needs: BUILD, run: || interop::suite(&[]) },
-    Step { name: "packages", lane: Shared, needs: BUILD, run: packages::test },
-    Step { name: "clients", lane: Shared, needs: BUILD, run: || interop::clients(&[]) },
-    Step { name: "demo", lane: Shared, needs: BUILD, run: || process::demo(&["--quick"]) },
-    Step { name: "sqlite", lane: Shared, needs: BUILD, run: sqlite::test },
-    Step { name: "console", lane: Shared, needs: BUILD, run: console::test },
-    Step { name: "bench", lane: Shared, needs: BUILD, run: bench },
-    Step { name: "format", lane: Background, needs: &[], run: || run("cargo", &["fmt", "--all", "--check"]) },
-    Step { name: "downloads", lane: Background, needs: &[], run: downloads },
-    Step { name: "lints", lane: Background, needs: BUILD, run: lints },
-    Step { name: "docs", lane: Background, needs: BUILD, run: docs },
-    Step { name: "doctests", lane: Background, needs: BUILD, run: doctests },
+    Step { name: "build", concurrency: Exclusive, needs: &[], run: workspace::build },
+    Step { name: "tests", concurrency: Exclusive, needs: BUILD, run: workspace::test },
+    Step { name: "suite", concurrency: Shared, needs: BUILD, run: || interop::suite(&[]) },
+    Step { name: "packages", concurrency: Shared, needs: BUILD, run: packages::test },
+    Step { name: "clients", concurrency: Shared, needs: BUILD, run: || interop::clients(&[]) },
+    Step { name: "demo", concurrency: Shared, needs: BUILD, run: || process::demo(&["--quick"]) },
+    Step { name: "sqlite", concurrency: Shared, needs: BUILD, run: sqlite::test },
+    Step { name: "console", concurrency: Shared, needs: BUILD, run: console::test },
+    Step { name: "bench", concurrency: Shared, needs: BUILD, run: bench },
+    Step { name: "format", concurrency: Background, needs: &[], run: || run("cargo", &["fmt", "--all", "--check"]) },
+    Step { name: "downloads", concurrency: Background, needs: &[], run: downloads },
+    Step { name: "lints", concurrency: Background, needs: BUILD, run: lints },
+    Step { name: "docs", concurrency: Background, needs: BUILD, run: docs },
+    Step { name: "doctests", concurrency: Background, needs: BUILD, run: doctests },
 ];
 
 /// The fuzz targets are behind a feature because they have no `main`. Here they only have to compile.
@@ -88,7 +88,7 @@ fn select(names: &[&str]) -> Result<Vec<&'static Step>> {
     let mut wanted = names.to_vec();
     for name in names {
         let step = find(name)?;
-        if step.lane != Background {
+        if step.concurrency != Background {
             wanted.extend(step.needs);
         }
     }
@@ -102,7 +102,7 @@ fn run_in_child(xtask: &Path, step: &Step) -> Result<()> {
     let started = Instant::now();
     let (output, input) = std::io::pipe()?;
     let mut child = process::command("nice")
-        .args(["-n", if step.lane == Background { "19" } else { "0" }])
+        .args(["-n", if step.concurrency == Background { "19" } else { "0" }])
         .arg(xtask)
         .args(["step", name])
         .stdout(input.try_clone()?)

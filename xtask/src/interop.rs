@@ -62,7 +62,7 @@ pub fn install_packages(folder: &Path) -> Result<()> {
     })
 }
 
-/// Makes an environment with exactly the packages that `requirements.txt` names.
+/// Creates a virtual environment with exactly the packages in `requirements.txt`.
 pub fn install_python(wanted: &Path, environment: &Path) -> Result<()> {
     unless_installed(wanted, environment, || {
         run(&process::python()?, &["-m", "venv", "--clear", &text(environment)?])?;
@@ -73,7 +73,7 @@ pub fn install_python(wanted: &Path, environment: &Path) -> Result<()> {
     })
 }
 
-/// Installs into `folder` unless what `list` says now is there already.
+/// Installs into `folder`, unless it already matches the current contents of `list`.
 fn unless_installed(list: &Path, folder: &Path, install: impl FnOnce() -> Result<()>) -> Result<()> {
     let wanted = std::fs::read(list).with_context(|| list.display().to_string())?;
     // Steps that run side by side may need the same packages.
@@ -91,7 +91,7 @@ fn folder() -> PathBuf {
     root().join("interop")
 }
 
-/// Where cargo builds, as the programs of `interop/` see it.
+/// Cargo's target directory, for the programs in `interop/`.
 pub fn target() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root().join("target"), PathBuf::from)
 }

@@ -6,11 +6,11 @@ use std::process::Command;
 
 /// The root of the work tree.
 pub fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask lies in the work tree").to_owned()
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask is in the work tree").to_owned()
 }
 
-/// The seed of the property tests. A gate gives the same verdict on the same tree each time; who wants to look further
-/// sets another one, and `PROPTEST_CASES`, by hand.
+/// The seed of the property tests, fixed so that the gate is reproducible. To explore further, set another seed and
+/// `PROPTEST_CASES`.
 const RANDOM_SEED: &str = "PROPTEST_RNG_SEED";
 
 /// A command in the work tree's root, with seeded property tests.

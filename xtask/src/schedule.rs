@@ -1,4 +1,4 @@
-//! Runs the steps of the gate side by side, and goes on after a failure.
+//! Runs the steps of the gate concurrently, and continues after a failure.
 
 use anyhow::Result;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -10,7 +10,7 @@ const SHARED_MAX: usize = 2;
 
 /// What may run beside a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lane {
+pub enum Concurrency {
     /// Keeps the machine busy. Only a background step runs beside it.
     Exclusive,
     /// Often waits, so it runs beside another shared step.
@@ -23,7 +23,7 @@ pub enum Lane {
 pub struct Step {
     /// Its name on the command line and in the report.
     pub name: &'static str,
-    pub lane: Lane,
+    pub concurrency: Concurrency,
     /// Steps that must pass before this one starts. They must come earlier in the list.
     pub needs: &'static [&'static str],
     pub run: fn() -> Result<()>,
@@ -55,16 +55,18 @@ impl<'a> Schedule<'a> {
         index.map_or(&State::Passed, |index| &self.states[index])
     }
 
-    fn running(&self, lane: Lane) -> usize {
+    fn running(&self, concurrency: Concurrency) -> usize {
         let steps = self.steps.iter().zip(&self.states);
-        steps.filter(|(step, state)| step.lane == lane && **state == State::Running).count()
+        steps.filter(|(step, state)| step.concurrency == concurrency && **state == State::Running).count()
     }
 
-    fn has_capacity(&self, lane: Lane) -> bool {
-        match lane {
-            Lane::Exclusive => self.running(Lane::Exclusive) + self.running(Lane::Shared) == 0,
-            Lane::Shared => self.running(Lane::Exclusive) == 0 && self.running(Lane::Shared) < SHARED_MAX,
-            Lane::Background => self.running(Lane::Background) == 0,
+    fn has_capacity(&self, concurrency: Concurrency) -> bool {
+        match concurrency {
+            Concurrency::Exclusive => self.running(Concurrency::Exclusive) + self.running(Concurrency::Shared) == 0,
+            Concurrency::Shared => {
+                self.running(Concurrency::Exclusive) == 0 && self.running(Concurrency::Shared) < SHARED_MAX
+            }
+            Concurrency::Background => self.running(Concurrency::Background) == 0,
         }
     }
 
@@ -77,7 +79,7 @@ impl<'a> Schedule<'a> {
             let needs: Vec<_> = step.needs.iter().map(|name| self.state(name)).collect();
             if needs.iter().any(|state| matches!(state, State::Failed(_) | State::Skipped)) {
                 self.states[index] = State::Skipped;
-            } else if needs.iter().all(|state| **state == State::Passed) && self.has_capacity(step.lane) {
+            } else if needs.iter().all(|state| **state == State::Passed) && self.has_capacity(step.concurrency) {
                 self.states[index] = State::Running;
                 return Some(index);
             }
@@ -118,12 +120,12 @@ pub fn run(steps: &[&Step], execute: impl Fn(&Step) -> Result<()> + Sync) -> Vec
 
 #[cfg(test)]
 mod tests {
-    use super::Lane::*;
+    use super::Concurrency::*;
     use super::*;
     use anyhow::bail;
 
-    fn step(name: &'static str, lane: Lane, needs: &'static [&'static str]) -> Step {
-        Step { name, lane, needs, run: || Ok(()) }
+    fn step(name: &'static str, concurrency: Concurrency, needs: &'static [&'static str]) -> Step {
+        Step { name, concurrency, needs, run: || Ok(()) }
     }
 
     /// Passes the named step, and returns the steps that then start.
@@ -137,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn lanes_limit_what_overlaps() {
+    fn concurrency_classes_limit_overlap() {
         let steps = [
             step("build", Exclusive, &[]),
             step("tests", Exclusive, &["build"]),

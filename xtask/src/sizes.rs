@@ -1,4 +1,4 @@
-//! How long the files are.
+//! Reports the lengths of source files.
 
 use crate::process::root;
 use anyhow::Result;

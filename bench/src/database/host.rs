@@ -1,4 +1,4 @@
-//! SQLite as a host program uses it.
+//! Uses SQLite the way an application does.
 
 use anyhow::Result;
 use rusqlite::{Connection, OpenFlags, params};
@@ -86,7 +86,7 @@ impl Database {
         Ok(database)
     }
 
-    /// Half text, half noise: about what rows of an application compress to.
+    /// Half text and half random bytes, which compresses about as well as application data.
     fn bytes(&mut self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(3000);
         while bytes.len() < 3000 {
@@ -101,7 +101,7 @@ impl Database {
         self.state
     }
 
-    /// Changes some pages in one commit; how long it took.
+    /// Changes some pages in one commit and returns its latency.
     pub fn commit(&mut self) -> Result<Duration> {
         let first = (self.next() >> 33) % (ROWS - PAGES);
         let images: Vec<Vec<u8>> = (0..PAGES).map(|_| self.bytes()).collect();
@@ -115,7 +115,7 @@ impl Database {
         Ok(begun.elapsed())
     }
 
-    /// Waits until the stream holds everything.
+    /// Waits until every commit is replicated.
     pub fn synced(&self) -> Result<()> {
         let path = self.path.to_string_lossy();
         self.connection.prepare_cached("SELECT highwater_synced(?1, 60000)")?.query_row([path], |_| Ok(()))?;

@@ -1,4 +1,4 @@
-//! How fast a database comes back, and in how much memory.
+//! The speed and peak memory of a database restore.
 
 use super::host::{Database, Synchronous};
 use crate::calibrate::Calibration;
@@ -12,12 +12,12 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Rows of about one page each: 20,000 for a second of measuring, 64 MiB and more for the usual five.
+/// Rows of about one page each: 20,000 per second of duration, so at least 64 MiB for the default five seconds.
 fn rows(duration: Duration) -> u64 {
     (duration.as_millis() as u64 * 20).clamp(2_000, 200_000)
 }
 
-/// Restores in a process of its own, whose memory is its own.
+/// Restores in a child process, to measure its memory separately.
 pub fn measure(directory: &Path, _: &Calibration, duration: Duration) -> Result<Vec<Row>> {
     let server = Highwater::start(directory)?;
     let url = server.url("bench/restore");
@@ -48,7 +48,7 @@ pub fn measure(directory: &Path, _: &Calibration, duration: Duration) -> Result<
     ])
 }
 
-/// Writes as many bytes through the page cache, and syncs them.
+/// Writes the same number of bytes through the page cache, and syncs them.
 fn buffered_write_mib_per_second(directory: &Path, mib: f64) -> Result<f64> {
     use std::io::Write as _;
     let path = directory.join("yardstick");
@@ -64,7 +64,7 @@ fn buffered_write_mib_per_second(directory: &Path, mib: f64) -> Result<f64> {
     Ok(rate)
 }
 
-/// The restoring process: prints its peak memory in KiB.
+/// The child process. Prints its peak memory in KiB.
 pub fn child(url: &str, target: &Path) -> Result<()> {
     let disk: Arc<dyn Disk> = Arc::new(OsDisk::new());
     highwater_sqlite::restore::restore(&disk, url, target, Options::default(), &mut |_| {})?;

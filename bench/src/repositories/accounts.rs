@@ -1,4 +1,4 @@
-//! Many accounts in a directory: how long a start takes, and what each of them costs in memory.
+//! Startup time and memory per account, with many PDS accounts.
 
 use super::subject::{Host, free_address};
 use crate::calibrate::Calibration;
@@ -19,23 +19,23 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Records of a commit, at the most.
+/// The maximum number of records per commit.
 const BATCH: usize = 200;
 
-/// Accounts that are written to at once.
-const AT_ONCE: usize = 50;
+/// The number of accounts written concurrently.
+const CONCURRENCY: usize = 50;
 
-/// Records in the commits of an account whose memory is told: a hundred, of which most come in one commit.
+/// Records per commit in the memory benchmark: a hundred per account, most of them in one commit.
 const COMMITS: [usize; 11] = [1, 1, 1, 1, 1, 90, 1, 1, 1, 1, 1];
 
-/// Accounts of which the memory is told, in a measurement.
+/// The number of accounts in a full run of the memory benchmark.
 const MEMORY: [usize; 3] = [100, 1_000, 10_000];
 
 fn is_measurement(duration: Duration) -> bool {
     duration >= Duration::from_secs(1)
 }
 
-/// The server of accounts in this process.
+/// An in-process PDS.
 struct Inside {
     host: highwater_host::Host,
     running: Running,
@@ -63,10 +63,11 @@ impl Inside {
         pending.into_iter().map(|pending| Ok(pending.wait()?)).collect()
     }
 
-    /// Writes commits of so many records to every account: those of some accounts at once, from two threads.
+    /// Writes commits of the given sizes to every account, several accounts at a time, from two threads.
     fn write(&self, accounts: &[AccountId], commits: &[usize]) -> Result<()> {
         let each = |accounts: &[AccountId]| -> Result<()> {
-            for (accounts, records) in accounts.chunks(AT_ONCE).flat_map(|some| commits.iter().map(move |n| (some, *n)))
+            for (accounts, records) in
+                accounts.chunks(CONCURRENCY).flat_map(|some| commits.iter().map(move |n| (some, *n)))
             {
                 let batch = || WriteBatch { writes: (0..records).map(create).collect(), swap_commit: None };
                 let pending: Vec<_> = accounts.iter().map(|account| self.host.write(*account, batch())).collect();
@@ -93,7 +94,7 @@ fn create(number: usize) -> RecordWrite {
     }
 }
 
-/// A record of about 200 bytes, as a short post has.
+/// A record of about 200 bytes, the size of a short post.
 fn record(number: usize) -> Bytes {
     let mut map = Map::new();
     map.insert("$type", Value::Text("com.example.bench".into()));
@@ -102,7 +103,7 @@ fn record(number: usize) -> Bytes {
     encode(&Value::Map(map)).into()
 }
 
-/// A thousand accounts with a million records: from the process's start until it answers.
+/// The time from process start to the first response, with a thousand accounts and a million records.
 pub fn start(directory: &Path, _: &Calibration, duration: Duration) -> Result<Vec<Row>> {
     let (accounts, commits) = if is_measurement(duration) { (1_000, 5) } else { (20, 1) };
     let address = free_address()?;
@@ -128,7 +129,7 @@ pub fn start(directory: &Path, _: &Calibration, duration: Duration) -> Result<Ve
     ])
 }
 
-/// A thousand accounts of ten records: a start with the marker of a restore beside one without it.
+/// Startup time with and without a restore marker, with a thousand accounts of ten records.
 pub fn restore(directory: &Path, _: &Calibration, duration: Duration) -> Result<Vec<Row>> {
     let accounts = if is_measurement(duration) { 1_000 } else { 20 };
     let address = free_address()?;
@@ -145,7 +146,7 @@ pub fn restore(directory: &Path, _: &Calibration, duration: Duration) -> Result<
         ensure!(open == accounts, "{open} of {accounts} accounts are served");
         Ok(took)
     };
-    // The first start brings the program and the directory into memory; all end by a kill.
+    // The first start warms the page cache. Every run ends with a kill.
     start()?;
     let without = start()?;
     mark_restored(&OsDisk::new(), &pds, 1, (None, None))?;
@@ -159,7 +160,7 @@ pub fn restore(directory: &Path, _: &Calibration, duration: Duration) -> Result<
     ])
 }
 
-/// What accounts cost that are written to: each in a process of its own.
+/// Memory per active account. Each measurement runs in a child process.
 pub fn memory(directory: &Path, _: &Calibration, duration: Duration) -> Result<Vec<Row>> {
     let counts = if is_measurement(duration) { &MEMORY[..] } else { &[20][..] };
     let mut rows = Vec::new();
@@ -183,20 +184,20 @@ pub fn memory(directory: &Path, _: &Calibration, duration: Duration) -> Result<V
     Ok(rows)
 }
 
-/// Bytes of memory for each account.
+/// Bytes of memory per account.
 #[derive(Serialize, Deserialize)]
 struct Costs {
     loaded: f64,
     rested: f64,
-    /// As the server tells its operator.
+    /// The value that the server reports in its status.
     counted: f64,
 }
 
-/// Writes to many accounts, and prints what they cost this process; the cell runs it as a process of its own.
+/// The child process: writes to many accounts and prints its memory use.
 pub fn child(directory: &Path, count: usize) -> Result<()> {
     let inside = Inside::open(directory, "pds.example")?;
-    // Frames in memory, the log's buffers and the threads are there whoever writes.
-    let other = inside.accounts(AT_ONCE)?;
+    // Cached frames, WAL buffers and threads are a fixed cost, independent of the accounts.
+    let other = inside.accounts(CONCURRENCY)?;
     inside.write(&other, &[1; 85])?;
     inside.write(&other, &COMMITS)?;
     let memory = || Ok::<_, anyhow::Error>(Usage::of(std::process::id())?.memory_bytes as f64);

@@ -28,14 +28,14 @@ pub fn cells(baseline: Option<PathBuf>) -> Vec<Cell> {
     ]
 }
 
-/// The median figure of each side.
+/// The median result of each side.
 fn compare(sides: [Side; 2], duration: Duration, figure: fn(&Report) -> f64) -> Result<[f64; 2]> {
-    let mut figures = [Vec::new(), Vec::new()];
+    let mut results = [Vec::new(), Vec::new()];
     for side in [0, 1].repeat(ROUNDS) {
         let (address, clients) = sides[side].clone();
-        figures[side].push(figure(&drive(&[address], clients, Until::Elapsed(duration / ROUNDS as u32))?));
+        results[side].push(figure(&drive(&[address], clients, Until::Elapsed(duration / ROUNDS as u32))?));
     }
-    Ok(figures.map(|mut figures| *figures.select_nth_unstable_by(ROUNDS / 2, f64::total_cmp).1))
+    Ok(results.map(|mut results| *results.select_nth_unstable_by(ROUNDS / 2, f64::total_cmp).1))
 }
 
 fn create(account: &Account, collection: &str, record: &Value, validate: bool) -> Repeat {

@@ -1,4 +1,4 @@
-//! Who follows the stream: how soon, how fast, how many.
+//! Firehose benchmarks: latency, replay rate and fan-out.
 
 use super::subject::Subject;
 use super::writes::create_request;
@@ -13,20 +13,20 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How long nothing may come before a follower counts as having everything.
-const QUIET: Duration = Duration::from_millis(500);
-/// Idle followers.
+/// A subscriber counts as caught up after this long without a frame.
+const CAUGHT_UP_AFTER: Duration = Duration::from_millis(500);
+/// The number of idle subscribers.
 const IDLE: usize = 500;
-/// Of one address, which may have 64 sockets by default. Every address below 127 is this machine's, on Linux.
+/// The default limit is 64 sockets per address. On Linux, all of 127.0.0.0/8 is local.
 const IDLE_PER_ADDRESS: usize = 50;
-/// Bytes that the system takes for an idle follower before it takes nothing more.
+/// The receive buffer of an idle subscriber's socket.
 const IDLE_RECEIVED_BYTES: usize = 4 << 10;
-/// Bytes of a segment to it, as on a network: loopback's segments of 64 KiB let the server's kernel hold megabytes for each.
+/// A typical network MSS. With loopback's 64 KiB segments, the server's kernel buffers megabytes per socket.
 const IDLE_SEGMENT_BYTES: u32 = 1_460;
-/// Bytes that both ends of such a socket hold at the most.
+/// The most that both ends of such a socket buffer.
 const IDLE_HELD_BYTES_MAX: usize = 1 << 20;
-/// Before a cell gives up.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// The timeout of each benchmark.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn follow(subject: &Subject, cursor: Option<u64>) -> Result<WebSocket> {
     let cursor = cursor.map(|cursor| format!("?cursor={cursor}")).unwrap_or_default();
@@ -42,7 +42,7 @@ fn frame(socket: &mut WebSocket, wait: Duration) -> Result<Option<usize>> {
     }
 }
 
-/// One client writes one record at a time; from the request's first byte to the frame's last.
+/// One client writes one record at a time. Measures from the request's first byte to the frame's last.
 pub fn to_frame(subject: &Subject, duration: Duration) -> Result<Quantiles> {
     let mut socket = follow(subject, None)?;
     let request = create_request(&subject.accounts[0], 0);
@@ -60,7 +60,7 @@ pub fn to_frame(subject: &Subject, duration: Duration) -> Result<Quantiles> {
                 anyhow::Ok(wire)
             }
         });
-        ensure!(frame(&mut socket, PATIENCE)?.is_some() || first, "no frame came");
+        ensure!(frame(&mut socket, TIMEOUT)?.is_some() || first, "no frame came");
         if !first {
             latencies.record(begun.elapsed());
         }
@@ -70,22 +70,22 @@ pub fn to_frame(subject: &Subject, duration: Duration) -> Result<Quantiles> {
     Ok(latencies.finish())
 }
 
-/// What a replay was.
+/// The results of a replay.
 pub struct Replayed {
-    /// Frames.
+    /// The number of frames.
     pub events: u64,
-    /// Bytes of them.
+    /// Their total size.
     pub bytes: u64,
-    /// From connecting to the last one.
+    /// The time from connecting to the last frame.
     pub took: Duration,
 }
 
-/// Reads everything that is kept.
+/// Reads all retained frames.
 pub fn replay(subject: &Subject) -> Result<Replayed> {
     let begun = Instant::now();
     let mut socket = follow(subject, Some(0))?;
     let mut replayed = Replayed { events: 0, bytes: 0, took: Duration::ZERO };
-    while let Some(bytes) = frame(&mut socket, QUIET)? {
+    while let Some(bytes) = frame(&mut socket, CAUGHT_UP_AFTER)? {
         replayed.events += 1;
         replayed.bytes += bytes as u64;
         replayed.took = begun.elapsed();
@@ -94,7 +94,7 @@ pub fn replay(subject: &Subject) -> Result<Replayed> {
     Ok(replayed)
 }
 
-/// Sockets that follow the stream and take nothing of it.
+/// Subscribers that never read.
 struct Idle(Vec<TcpStream>);
 
 impl Idle {
@@ -112,7 +112,7 @@ impl Idle {
     }
 }
 
-/// Whether the end comes behind what the kernels hold; a socket that is open has no such end, and would be filled again.
+/// Whether EOF follows the buffered data. An open socket has no EOF, and the server would refill it.
 fn is_closed(socket: &mut TcpStream) -> Result<bool> {
     let (mut bytes, mut left) = ([0; 64 << 10], IDLE_HELD_BYTES_MAX);
     while left > 0 {
@@ -136,7 +136,7 @@ fn idle(address: SocketAddr, number: usize) -> Result<TcpStream> {
     socket.set_tcp_mss(IDLE_SEGMENT_BYTES)?;
     socket.connect(&address.into())?;
     let mut stream = TcpStream::from(socket);
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     let upgrade = format!(
         "GET /xrpc/com.atproto.sync.subscribeRepos HTTP/1.1\r\nHost: {address}\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
          Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
@@ -153,37 +153,37 @@ fn idle(address: SocketAddr, number: usize) -> Result<TcpStream> {
     Ok(stream)
 }
 
-/// What became of many followers.
-pub struct Crowd {
-    /// Idle followers beside them.
+/// The results of a fan-out run.
+pub struct FanOut {
+    /// The number of idle subscribers.
     pub idle: u64,
-    /// Of these, those that the server closed.
+    /// Idle subscribers that the server disconnected.
     pub idle_dropped: u64,
-    /// Memory of the server's process for each of them, if it is known.
+    /// Server memory per idle subscriber, if known.
     pub idle_bytes: Option<f64>,
     /// Records that were written.
     pub written: u64,
-    /// Frames that all followers received together.
+    /// Frames received by all subscribers together.
     pub received: u64,
-    /// Followers that the server closed.
+    /// Active subscribers that the server disconnected.
     pub dropped: u64,
-    /// Frames that some follower did not get.
+    /// Frames that a subscriber missed.
     pub missing: u64,
-    /// From a write's request to its frame at the last of the busy followers; of one write in each round.
+    /// The time from a write's request until the last active subscriber has its frame. Sampled once per round.
     pub latency_us: Quantiles,
 }
 
-/// Each of `busy` followers reads everything, beside idle ones, which take nothing. Records are written at a rate over a few
-/// connections. Servers let go who leaves some thousands of frames, so that there are fewer of them in all.
-pub fn crowd(subject: &Subject, busy: usize, per_second: f64, duration: Duration) -> Result<Crowd> {
+/// Runs `busy` subscribers that read everything beside idle ones that read nothing. Records are written at a fixed rate
+/// over a few connections. Servers disconnect subscribers that lag by a few thousand frames, so fewer are written.
+pub fn fan_out(subject: &Subject, busy: usize, per_second: f64, duration: Duration) -> Result<FanOut> {
     let over = Arc::new(AtomicBool::new(false));
     let memory = || subject.usage().map(|used| used.memory_bytes as f64);
     let without = memory();
     let mut idle = Idle::connect(subject)?;
-    std::thread::sleep(QUIET);
+    std::thread::sleep(CAUGHT_UP_AFTER);
     let idle_bytes = memory().zip(without).map(|(with, without)| (with - without) / IDLE as f64);
     let (received, dropped) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
-    // When each follower got its n-th frame: the last of them is what counts.
+    // When each subscriber received its n-th frame. The latest time counts.
     let last_seen: Arc<Mutex<Vec<Instant>>> = Arc::default();
     let mut threads = Vec::new();
     for _ in 0..busy {
@@ -193,7 +193,7 @@ pub fn crowd(subject: &Subject, busy: usize, per_second: f64, duration: Duration
         threads.push(std::thread::Builder::new().stack_size(256 << 10).spawn(move || {
             let mut mine = 0_usize;
             loop {
-                match frame(&mut socket, QUIET) {
+                match frame(&mut socket, CAUGHT_UP_AFTER) {
                     Ok(Some(_)) => {
                         received.fetch_add(1, Ordering::Relaxed);
                         note(&last_seen, mine);
@@ -209,19 +209,19 @@ pub fn crowd(subject: &Subject, busy: usize, per_second: f64, duration: Duration
             }
         })?);
     }
-    std::thread::sleep(QUIET);
+    std::thread::sleep(CAUGHT_UP_AFTER);
     let sent = write(subject, per_second, duration)?;
     over.store(true, Ordering::Relaxed);
     let counts: Vec<usize> =
         threads.into_iter().map(|thread| thread.join().ok().context("a follower panicked")).collect::<Result<_>>()?;
     let mut latencies = Quantiles::recorder();
     let seen = last_seen.lock().unwrap_or_else(PoisonError::into_inner);
-    // Answers come in the order of the log, so that the n-th request is about the n-th frame.
+    // Responses follow log order, so the n-th request corresponds roughly to the n-th frame.
     for (sent, seen) in sent.iter().zip(seen.iter()) {
         latencies.record(seen.saturating_duration_since(*sent));
     }
     let missing = counts.iter().map(|count| sent.len().saturating_sub(*count) as u64).max().unwrap_or(0);
-    Ok(Crowd {
+    Ok(FanOut {
         idle: idle.0.len() as u64,
         idle_dropped: idle.closed()? as u64,
         idle_bytes,
@@ -242,18 +242,18 @@ fn note(last_seen: &Mutex<Vec<Instant>>, number: usize) {
     }
 }
 
-/// Writes at a rate over as many connections as there are accounts; returns when each request was sent, in order.
+/// Writes at a fixed rate, one connection per account. Returns the send times in order.
 fn write(subject: &Subject, per_second: f64, duration: Duration) -> Result<Vec<Instant>> {
-    let lanes = subject.accounts.len();
+    let connections = subject.accounts.len();
     let runtime = tokio::runtime::Runtime::new()?;
     runtime.block_on(async {
-        let pause = Duration::from_secs_f64(lanes as f64 / per_second);
+        let pause = Duration::from_secs_f64(connections as f64 / per_second);
         let start = Instant::now();
-        let tasks = (0..lanes).map(|lane| {
-            let (address, request) = (subject.address, create_request(&subject.accounts[lane], lane));
+        let tasks = (0..connections).map(|connection| {
+            let (address, request) = (subject.address, create_request(&subject.accounts[connection], connection));
             tokio::spawn(async move {
                 let mut wire = Wire::connect(address).await?;
-                let (mut due, mut sent) = (start + pause * lane as u32 / lanes as u32, Vec::new());
+                let (mut due, mut sent) = (start + pause * connection as u32 / connections as u32, Vec::new());
                 while start.elapsed() < duration {
                     tokio::time::sleep_until(due.into()).await;
                     sent.push(Instant::now());

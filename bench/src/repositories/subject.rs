@@ -1,4 +1,4 @@
-//! A server of repositories, and accounts on it.
+//! The PDS under test and its accounts.
 
 use crate::process::Usage;
 use crate::subject::request;
@@ -10,15 +10,15 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// How long a server may take to be ready, on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The startup timeout, generous for a busy machine.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An account that is logged in.
 #[derive(Debug, Clone)]
 pub struct Account {
     /// Its DID.
     pub did: String,
-    /// What it shows with each request.
+    /// Its access token.
     pub token: String,
 }
 
@@ -30,31 +30,31 @@ impl Account {
         Ok(Self { did: did.to_owned(), token: session["accessJwt"].as_str().context("a token")?.to_owned() })
     }
 
-    /// The header that says who asks.
+    /// The `Authorization` header.
     pub fn authorization(&self) -> String {
         format!("Authorization: Bearer {}\r\n", self.token)
     }
 }
 
-/// A server that runs.
+/// A running PDS.
 #[derive(Debug, Clone)]
 pub struct Subject {
-    /// Where it listens.
+    /// The server's address.
     pub address: SocketAddr,
-    /// Accounts that write.
+    /// The accounts to write to.
     pub accounts: Vec<Account>,
-    /// Its process, if its memory and time are to be told.
+    /// The server's process ID, to measure its memory and CPU time.
     pub pid: Option<u32>,
 }
 
 impl Subject {
-    /// What its process has used, if it is known.
+    /// The server's resource use, if known.
     pub fn usage(&self) -> Option<Usage> {
         self.pid.and_then(|pid| Usage::of(pid).ok())
     }
 }
 
-/// Calls a procedure once; returns what it answered.
+/// Calls a procedure and returns the response body.
 pub fn post(address: SocketAddr, method: &str, account: Option<&Account>, body: &Value) -> Result<Value> {
     let headers =
         format!("Content-Type: application/json\r\n{}", account.map(Account::authorization).unwrap_or_default());
@@ -64,25 +64,25 @@ pub fn post(address: SocketAddr, method: &str, account: Option<&Account>, body: 
         let mut wire = Wire::connect(address).await?;
         wire.send(&request).await?;
         let mut answer = Vec::new();
-        let head = wire.receive(|piece| answer.extend_from_slice(piece)).await?;
+        let head = wire.receive(|chunk| answer.extend_from_slice(chunk)).await?;
         ensure!(head.status == 200, "{method}: {} {}", head.status, String::from_utf8_lossy(&answer));
         Ok(serde_json::from_slice(&answer)?)
     })
 }
 
-/// `highwater serve` in a process of its own, killed when dropped; the program lies beside this one.
+/// A `highwater serve` process, killed on drop. The binary is next to this program.
 pub struct Host {
     child: Child,
     address: SocketAddr,
 }
 
 impl Host {
-    /// Serves a new directory below this one, without limits on how often may be asked.
+    /// Starts a server in a new subdirectory, without rate limits.
     pub fn start(directory: &Path) -> Result<Self> {
         Self::start_at(directory, free_address()?)
     }
 
-    /// Serves the directory `server` below this one at an address.
+    /// Starts a server on the subdirectory `server`, at the given address.
     pub fn start_at(directory: &Path, address: SocketAddr) -> Result<Self> {
         Self::start_with(&program()?, directory, address, &[])
     }
@@ -105,7 +105,7 @@ impl Host {
     fn wait(&mut self) -> Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let begun = Instant::now();
-        while begun.elapsed() < PATIENCE {
+        while begun.elapsed() < START_TIMEOUT {
             ensure!(self.child.try_wait()?.is_none(), "the server ended");
             let ready = runtime
                 .block_on(async { Wire::connect(self.address).await?.ask(&request("GET", "/readyz", "", b"")).await });
@@ -117,25 +117,25 @@ impl Host {
         anyhow::bail!("the server did not become ready")
     }
 
-    /// How many accounts it serves.
+    /// The number of accounts that it serves.
     pub fn accounts(&self) -> Result<usize> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(async {
             let (mut wire, mut answer) = (Wire::connect(self.address).await?, Vec::new());
             wire.send(&request("GET", "/v1/pds/status", "", b"")).await?;
-            let head = wire.receive(|piece| answer.extend_from_slice(piece)).await?;
+            let head = wire.receive(|chunk| answer.extend_from_slice(chunk)).await?;
             ensure!(head.status == 200, "status: {} {}", head.status, String::from_utf8_lossy(&answer));
             let status: Value = serde_json::from_slice(&answer)?;
             Ok(status["accounts"]["active"].as_u64().context("accounts in the status")? as usize)
         })
     }
 
-    /// What its process has used.
+    /// The server's resource use.
     pub fn usage(&self) -> Result<Usage> {
         Usage::of(self.child.id())
     }
 
-    /// It, to be measured, with as many accounts as clients write at once.
+    /// The server as a benchmark target, with one account per concurrent client.
     pub fn subject(&self) -> Result<Subject> {
         const ACCOUNTS: usize = 8;
         let accounts = (0..ACCOUNTS).map(|_| self.account()).collect::<Result<_>>()?;
@@ -153,7 +153,7 @@ impl Host {
     }
 }
 
-/// An address that nobody listens at.
+/// A free loopback address.
 pub fn free_address() -> Result<SocketAddr> {
     Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?)
 }
@@ -164,7 +164,7 @@ pub fn program() -> Result<std::path::PathBuf> {
 
 impl Drop for Host {
     fn drop(&mut self) {
-        // It may have ended already.
+        // It may have exited already.
         drop(self.child.kill());
         drop(self.child.wait());
     }

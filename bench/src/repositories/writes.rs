@@ -1,4 +1,4 @@
-//! Records written and exported.
+//! Record write and repository export benchmarks.
 
 use super::subject::{Account, Subject, post};
 use crate::load::Report;
@@ -10,13 +10,13 @@ use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// Writes of a batch: as many as a commit takes.
+/// Writes per batch: the maximum for one commit.
 pub const BATCH: usize = 200;
 
-/// The kind of record that is written.
+/// The collection that records are written to.
 const COLLECTION: &str = "com.example.bench";
 
-/// A record of about 200 bytes, as a short post has.
+/// A record of about 200 bytes, the size of a short post.
 fn record(number: usize) -> Value {
     json!({ "$type": COLLECTION, "number": number, "createdAt": "2026-01-31T12:00:00.000Z", "text": "word ".repeat(24) })
 }
@@ -39,7 +39,7 @@ fn batch(account: &Account) -> Value {
     json!({ "repo": account.did, "validate": false, "writes": writes.collect::<Vec<_>>() })
 }
 
-/// Creates records over so many connections, each with one request in flight, spread over the accounts.
+/// Creates records in a closed loop, with the connections spread over the accounts.
 pub fn create(subject: &Subject, clients: usize, duration: Duration) -> Result<Report> {
     send(subject, clients, duration, |client| {
         create_request(&subject.accounts[client % subject.accounts.len()], client)
@@ -55,7 +55,7 @@ pub fn batches(subject: &Subject, duration: Duration) -> Result<Report> {
     })
 }
 
-/// Sends the same request again and again over each connection.
+/// Repeats the same request on each connection.
 fn send(subject: &Subject, clients: usize, duration: Duration, request: impl Fn(usize) -> Vec<u8>) -> Result<Report> {
     let runtime = tokio::runtime::Runtime::new()?;
     runtime.block_on(async {
@@ -83,9 +83,9 @@ async fn repeat(address: SocketAddr, request: Vec<u8>, duration: Duration) -> Re
     Ok(latencies)
 }
 
-/// Fills the first account's repository until its export has so many bytes.
+/// Fills the first account's repository until its export reaches the given size.
 pub fn fill(subject: &Subject, bytes: usize) -> Result<()> {
-    /// What a record adds to an export at the most.
+    /// The most that one record adds to an export.
     const RECORD_BYTES_MAX: usize = 400;
     let account = &subject.accounts[0];
     loop {
@@ -99,13 +99,13 @@ pub fn fill(subject: &Subject, bytes: usize) -> Result<()> {
     }
 }
 
-/// What exporting took.
+/// The results of an export run.
 pub struct Exported {
-    /// Bytes of the archive.
+    /// The size of the CAR file.
     pub bytes: usize,
-    /// The shortest.
+    /// The shortest export time.
     pub fastest: Duration,
-    /// The longest.
+    /// The longest export time.
     pub slowest: Duration,
 }
 
@@ -130,7 +130,7 @@ fn once(subject: &Subject) -> Result<(Duration, usize)> {
         let mut wire = Wire::connect(subject.address).await?;
         let (begun, mut bytes) = (Instant::now(), 0);
         wire.send(&request("GET", &path, "", b"")).await?;
-        let head = wire.receive(|piece| bytes += piece.len()).await?;
+        let head = wire.receive(|chunk| bytes += chunk.len()).await?;
         ensure!(head.status == 200, "getRepo: {}", head.status);
         Ok((begun.elapsed(), bytes))
     })

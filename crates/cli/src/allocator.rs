@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blocks_have_the_alignment_that_was_asked_for() {
+    fn blocks_have_the_requested_alignment() {
         for (size, align) in [1, 8, 24, 1_000].into_iter().flat_map(|size| [1, 8, 16, 128].map(|align| (size, align))) {
             let layout = Layout::from_size_align(size, align).expect("a layout");
             // SAFETY: the size is not zero, and each block is freed once with its layout.

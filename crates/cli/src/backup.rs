@@ -87,7 +87,7 @@ pub fn run(arguments: BackupArguments) -> Result<()> {
         eprintln!("highwater: PDS accounts are NOT in this backup: {why}");
     }
     sound(&to, &verified.faults)?;
-    whole(&to, &manifest.absent)?;
+    report_absent(&to, &manifest.absent)?;
     instead.map_or(Ok(()), |instead| Err(exit::with(Status::Partly, instead)))
 }
 
@@ -160,9 +160,9 @@ fn of_server(url: &str, to: &Path, since: Option<&Path>, except_damaged: bool) -
         return Err(wrong(format!("{url} is not a server URL; use a form such as http://127.0.0.1:4437")));
     }
     // The server makes checkpoints before it responds.
-    let patience = Duration::from_millis(backup::session::IDLE_MS_MAX);
-    let client =
-        Client::new(Options { patience, ..Options::from_environment() }).context("cannot set up the HTTP client")?;
+    let timeout = Duration::from_millis(backup::session::IDLE_MS_MAX);
+    let client = Client::new(Options { patience: timeout, ..Options::from_environment() })
+        .context("cannot set up the HTTP client")?;
     let client = BackupClient::new(client, url);
     let answer = client.begin(except_damaged).map_err(|refused| not_taken(url, &refused))?;
     let plan: BackupPlan = serde_json::from_slice(&answer).context("the server sent an invalid backup manifest")?;
@@ -306,11 +306,11 @@ fn verify(backup: &Path, json: bool) -> Result<()> {
         ])?;
     }
     sound(backup, &faults)?;
-    whole(backup, &manifest.absent)
+    report_absent(backup, &manifest.absent)
 }
 
 /// Fails with a list of the groups that the backup omits, if there are any.
-fn whole(backup: &Path, absent: &[AbsentGroup]) -> Result<()> {
+fn report_absent(backup: &Path, absent: &[AbsentGroup]) -> Result<()> {
     if absent.is_empty() {
         return Ok(());
     }
@@ -340,8 +340,8 @@ pub fn restore(backup: &Path, data: &Path, except_damaged: bool, json: bool) -> 
     let disk: Arc<dyn Disk> = Arc::new(OsDisk::private_in(data));
     let total = backup::Manifest::read(&*disk, backup)?.bytes();
     let mut progress = Progress::new("restoring");
-    let mut told = |bytes| progress.set(bytes, total);
-    let restored = backup::restore(&disk, backup, data, except_damaged, &mut SystemRandom, &mut told)
+    let mut report_progress = |bytes| progress.set(bytes, total);
+    let restored = backup::restore(&disk, backup, data, except_damaged, &mut SystemRandom, &mut report_progress)
         .with_context(|| format!("{} was not restored", data.display()))?;
     drop(progress);
     let manifest = restored.manifest;
@@ -372,5 +372,5 @@ pub fn restore(backup: &Path, data: &Path, except_damaged: bool, json: bool) -> 
             "highwater: this backup holds no PDS accounts; if the server had any, run `highwater pds restore` before starting it"
         );
     }
-    whole(backup, &manifest.absent)
+    report_absent(backup, &manifest.absent)
 }

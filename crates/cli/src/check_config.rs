@@ -190,9 +190,9 @@ fn print(found: &Found) -> Result<()> {
             rows.push(("relays", relays.join(", ")));
         }
     }
-    if let Some(place) = &found.object_store {
+    if let Some(location) = &found.object_store {
         let whose = found.object_store_cluster.as_deref().unwrap_or("no cluster yet");
-        rows.push(("object store", format!("{place}  of {whose}")));
+        rows.push(("object store", format!("{location}  of {whose}")));
     }
     output::table(&rows)
 }

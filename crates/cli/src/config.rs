@@ -333,16 +333,16 @@ impl Settings {
     /// # Errors
     /// If its location or limits are invalid.
     pub fn cold(&self) -> Result<Option<ColdOptions>> {
-        let place = self.text("object_store");
+        let location = self.text("object_store");
         let local_bytes_max = self.number("object_store_local_bytes")?;
         let bytes_per_second = match self.number("object_store_bytes_per_second")? {
             bytes if bytes >= 1 << 20 => bytes,
             bytes => bail!("object_store_bytes_per_second = {bytes} is below {} (1 MiB)", 1 << 20),
         };
-        if place.is_empty() {
+        if location.is_empty() {
             return Ok(None);
         }
-        let tier = object_store::open(place).context("object_store")?;
+        let tier = object_store::open(location).context("object_store")?;
         Ok(Some(ColdOptions { local_bytes_max, bytes_per_second, ..ColdOptions::new(tier) }))
     }
 

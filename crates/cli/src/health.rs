@@ -10,7 +10,7 @@ use std::net::{TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
 
 /// How long the server may take to answer.
-const PATIENCE: Duration = Duration::from_secs(4);
+const TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The response size limit. A reason is only one line.
 const ANSWER_BYTES_MAX: u64 = 64 << 10;
@@ -32,13 +32,13 @@ pub fn run(url: &str, json: bool) -> Result<()> {
         let words = format!("{url} is not a server URL; use a form such as http://127.0.0.1:4437");
         return Err(exit::with(Status::Wrong, words));
     };
-    let health = match if secure { ask_securely(host) } else { ask(host) } {
+    let health = match if secure { get_over_tls(host) } else { ask(host) } {
         // Any further text describes a service that is unavailable.
-        Ok((200, said)) => {
-            let rest = said.trim().strip_prefix("ready").map(|rest| rest.trim_start_matches(';').trim().to_owned());
+        Ok((200, body)) => {
+            let rest = body.trim().strip_prefix("ready").map(|rest| rest.trim_start_matches(';').trim().to_owned());
             Health { ready: true, reason: rest.filter(|rest| !rest.is_empty()) }
         }
-        Ok((status, said)) => Health { ready: false, reason: Some(format!("{status}: {}", said.trim())) },
+        Ok((status, body)) => Health { ready: false, reason: Some(format!("{status}: {}", body.trim())) },
         Err(error) => Health { ready: false, reason: Some(format!("{error:#}")) },
     };
     if json {
@@ -55,8 +55,8 @@ pub fn run(url: &str, json: bool) -> Result<()> {
 }
 
 /// As [`ask`], over TLS. No key is sent: none is needed.
-fn ask_securely(host: &str) -> Result<(u16, String)> {
-    let options = Options { token: TokenSource::none(), patience: PATIENCE, ..Options::from_environment() };
+fn get_over_tls(host: &str) -> Result<(u16, String)> {
+    let options = Options { token: TokenSource::none(), patience: TIMEOUT, ..Options::from_environment() };
     let client = Client::new(options).context("cannot set up the HTTP client")?;
     let answer = client.manage(Verb::Get, &format!("https://{host}/readyz"), None, None);
     let answer = answer.map_err(anyhow::Error::msg)?;
@@ -71,9 +71,9 @@ pub fn ask(host: &str) -> Result<(u16, String)> {
         format!("{host}:80")
     };
     let address = with_port.to_socket_addrs()?.next().context("the host name did not resolve")?;
-    let mut stream = TcpStream::connect_timeout(&address, PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.set_write_timeout(Some(PATIENCE))?;
+    let mut stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_write_timeout(Some(TIMEOUT))?;
     write!(stream, "GET /readyz HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n")?;
     let mut answer = Vec::new();
     stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer)?;

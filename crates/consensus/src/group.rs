@@ -46,7 +46,7 @@ pub struct NotLeader;
 pub enum Role {
     /// Takes entries from a leader.
     Follower,
-    /// Asks for votes.
+    /// Requests votes.
     Candidate,
     /// Appends entries.
     Leader,
@@ -54,7 +54,7 @@ pub enum Role {
 
 /// A replica's status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Standing {
+pub struct RaftStatus {
     /// Its role.
     pub role: Role,
     /// The leader, as far as it knows.
@@ -124,7 +124,7 @@ pub struct Group {
     leads: Option<u64>,
     /// The hard state of the latest [`Ready`] that held one, and whether it is still to be handed out.
     hard_state: HardState,
-    hard_state_owed: bool,
+    hard_state_dirty: bool,
     /// Numbers of the batches that were handed out and are not yet durable, oldest first.
     batches: VecDeque<u64>,
     /// The number of the latest batch, durable or not, empty or not.
@@ -204,7 +204,7 @@ impl Group {
             proposals_lost: Vec::new(),
             leads: None,
             hard_state: base.hard_state,
-            hard_state_owed: false,
+            hard_state_dirty: false,
             batches: VecDeque::new(),
             batch_latest: 0,
             batch_vote: 0,
@@ -220,8 +220,8 @@ impl Group {
     /// Starts an election. A single voter becomes the leader at once; otherwise pre-vote runs first (Raft thesis 9.6).
     pub fn campaign(&mut self) {
         // The library fails only for a local message that arrived from the network, which this is not.
-        let asked = self.raw.campaign();
-        debug_assert!(asked.is_ok());
+        let campaign = self.raw.campaign();
+        debug_assert!(campaign.is_ok());
         self.settle();
     }
 
@@ -263,7 +263,7 @@ impl Group {
     /// # Errors
     /// [`NotLeader`]: nothing was proposed.
     pub fn propose(&mut self, mut record: Vec<u8>) -> Result<(u64, u64), NotLeader> {
-        assert!(record.len() >= ENTRY_HEADER_BYTES, "a command's record has room for the header");
+        assert!(record.len() >= ENTRY_HEADER_BYTES, "a command's record must include space for the header");
         let term = self.leads.filter(|_| self.accepts_proposals()).ok_or(NotLeader)?;
         record[..ENTRY_HEADER_BYTES].copy_from_slice(&Entry::record(EntryKind::Command, term, &[]));
         self.queued.push(eraftpb::Entry { data: Bytes::from(record), ..Default::default() });
@@ -290,7 +290,7 @@ impl Group {
         self.raw.raft.bcast_append();
     }
 
-    /// Asks for a confirmation that this replica still leads (ReadIndex, Raft thesis 6.4). `context` comes back in a
+    /// Requests a confirmation that this replica still leads (ReadIndex, Raft thesis 6.4). `context` comes back in a
     /// [`Ready`], in `reads` or in `reads_lost`.
     /// # Errors
     /// [`NotLeader`], also while no entry of the leader's own term is committed.
@@ -356,7 +356,7 @@ impl Group {
     ///
     /// A replica that restarts without the commit index of such a change goes back to the members before it, and a majority
     /// of the new members may then be unable to elect a leader.
-    fn sort_committed(&mut self, entries: Vec<eraftpb::Entry>, ready: &mut Ready) -> bool {
+    fn release_committed(&mut self, entries: Vec<eraftpb::Entry>, ready: &mut Ready) -> bool {
         let mut membership = false;
         for entry in entries.into_iter().map(Entry::from_raft) {
             membership |= entry.kind == EntryKind::Membership && !active(Bug::UnpersistedMembership);
@@ -380,14 +380,14 @@ impl Group {
                 self.batch_vote = self.batch_latest;
             }
             self.hard_state = HardState::from_raft(state);
-            self.hard_state_owed = true;
+            self.hard_state_dirty = true;
         }
         // The library reads entries back from the log before they are durable, so they go there first.
         self.raw.mut_store().append(raw.entries());
-        let membership = self.sort_committed(raw.take_committed_entries(), ready);
+        let membership = self.release_committed(raw.take_committed_entries(), ready);
         if membership {
             self.batch_membership = self.batch_latest;
-            self.hard_state_owed = true;
+            self.hard_state_dirty = true;
         }
         let notices = raw.messages().iter().filter(|message| message.get_msg_type() == MessageType::MsgSnapshot);
         let notified: Vec<u64> = notices.map(|message| message.to).collect();
@@ -404,10 +404,10 @@ impl Group {
             let entries: Vec<_> = raw.take_entries().into_iter().map(Entry::from_raft).collect();
             // Any other commit index is not worth its own write, and goes with the next batch. It is capped below that
             // batch's entries, which a crash may lose.
-            let owed = std::mem::take(&mut self.hard_state_owed);
+            let dirty = std::mem::take(&mut self.hard_state_dirty);
             let commit_max = entries.first().map_or(u64::MAX, |first| first.index - 1);
             let commit = self.hard_state.commit.min(commit_max);
-            let hard_state = owed.then_some(HardState { commit, ..self.hard_state });
+            let hard_state = dirty.then_some(HardState { commit, ..self.hard_state });
             ready.batch = Some(Batch { number: self.batch_latest, hard_state, entries });
             self.batches.push_back(self.batch_latest);
         }
@@ -442,7 +442,7 @@ impl Group {
         self.settle();
     }
 
-    /// Notes that the host has applied every entry up to `index`, and releases their memory.
+    /// Notes that the driver has applied every entry up to `index`, and releases their memory.
     pub fn applied(&mut self, index: u64) {
         self.raw.advance_apply_to(index);
         // A leader keeps the entries that a follower still lacks.
@@ -454,9 +454,9 @@ impl Group {
 
     /// The replica's status.
     #[must_use]
-    pub fn standing(&self) -> Standing {
+    pub fn status(&self) -> RaftStatus {
         let raft = &self.raw.raft;
-        Standing {
+        RaftStatus {
             role: match raft.state {
                 StateRole::Leader => Role::Leader,
                 StateRole::Follower => Role::Follower,
@@ -468,6 +468,12 @@ impl Group {
             applied: raft.raft_log.applied,
             last: raft.raft_log.last_index() + self.queued.len() as u64,
         }
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn standing(&self) -> RaftStatus {
+        self.status()
     }
 
     /// Members that vote, and that therefore count for an acknowledgement.
@@ -526,6 +532,9 @@ impl Group {
 
 impl std::fmt::Debug for Group {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Group").field("node", &self.node).field("standing", &self.standing()).finish_non_exhaustive()
+        f.debug_struct("Group").field("node", &self.node).field("standing", &self.status()).finish_non_exhaustive()
     }
 }
+
+#[doc(hidden)]
+pub use self::RaftStatus as Standing;

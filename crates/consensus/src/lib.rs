@@ -29,7 +29,9 @@ pub mod message;
 pub mod recovery;
 
 pub use entry::{Base, ConfState, Entry, EntryKind, HardState};
-pub use group::{Batch, Group, GroupOptions, NotLeader, ReadConfirmed, Ready, Role, Standing};
+#[doc(hidden)]
+pub use group::Standing;
+pub use group::{Batch, Group, GroupOptions, NotLeader, RaftStatus, ReadConfirmed, Ready, Role};
 pub use log::Archive;
 pub use membership::MembershipChange;
 pub use message::{Message, StepError};

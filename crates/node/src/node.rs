@@ -5,12 +5,12 @@ use crate::api::{GroupState, GroupStatus, Identity, Unavailable};
 use crate::data_dir::clock_jump;
 use crate::handle::Handle;
 use crate::handle::cluster::peering;
-use crate::offload::Standing;
+use crate::offload::OffloadStatus;
 use crate::open::{OpenError, Opened, open};
-use crate::read_budget::Rooms;
+use crate::read_budget::ReadBudget;
 use crate::scrub::Faults;
 use crate::threads::{
-    Commits, Mail, Mover, Reply, ScrubOptions, Scrubber, Shard, Shared, checkpointer, loaders, pool, refusal_code,
+    Commits, Mail, Mover, Reply, ScrubOptions, Scrubber, Shard, Shared, checkpointer, loaders, pool, rejection_code,
 };
 use highwater_base::{Clock, GroupId, Random};
 use highwater_disk::{Disk, File};
@@ -78,7 +78,7 @@ impl Node {
             writer: writer.handle(),
             ingress_bytes: AtomicU64::new(0),
             ingress_bytes_max: config.ingress_bytes_max,
-            rooms: Rooms::new(config.read_bytes_held_max, config.read_room_wait_ms_max),
+            rooms: ReadBudget::new(config.read_bytes_held_max, config.read_room_wait_ms_max),
             uncommitted_bytes: AtomicU64::new(0),
             uncommitted_bytes_max: config.uncommitted_bytes_effective(),
             live_reads: AtomicU64::new(0),
@@ -92,7 +92,7 @@ impl Node {
             stored_bytes: RwLock::default(),
             usage: Default::default(),
             refusals: (0..cluster.groups)
-                .map(|_| AtomicU8::new(refusal_code(Some(&Unavailable::GroupRestarting))))
+                .map(|_| AtomicU8::new(rejection_code(Some(&Unavailable::GroupRestarting))))
                 .collect(),
             looks_restored,
             history_pending: AtomicBool::new(core.history_pending()),
@@ -103,7 +103,7 @@ impl Node {
             backups: Default::default(),
             cleanups: broadcast::Sender::new(64),
             cold: config.cold.as_ref().zip(cold.as_ref()).map(|(options, cold)| {
-                Arc::new(Standing::new(options.store.0.place(), cold.life, options.local_bytes_max))
+                Arc::new(OffloadStatus::new(options.store.0.place(), cold.life, options.local_bytes_max))
             }),
             cold_reads: Semaphore::new(config.cold_reads_max),
             disk,
@@ -126,8 +126,8 @@ impl Node {
             ScrubOptions { bytes_per_second: config.scrub_bytes_per_second, interval_ms: config.scrub_interval_ms };
         let scrubber = Scrubber::spawn(scrub, Arc::clone(&shared), Arc::clone(&shard)).map_err(spawn_failed)?;
         let moving = config.cold.clone().zip(cold).zip(shared.cold.clone());
-        let mover = moving.map(|((options, cold), standing)| {
-            Mover::spawn(options, cold, standing, Arc::clone(&shared), Arc::clone(&shard))
+        let mover = moving.map(|((options, cold), offload_status)| {
+            Mover::spawn(options, cold, offload_status, Arc::clone(&shared), Arc::clone(&shard))
         });
         let mover = mover.transpose().map_err(spawn_failed)?;
         let of_thread = Arc::clone(&shard);

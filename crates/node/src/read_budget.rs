@@ -18,18 +18,21 @@ const UNIT_BYTES: u64 = 1 << 10;
 
 /// Responses up to this size need no reservation. Most live reads are smaller, and all connections together can hold
 /// only 64 MiB of them, so accounting is not worth its cost.
-const FREE_BYTES_MAX: u64 = 4 << 10;
+const UNMETERED_BYTES_MAX: u64 = 4 << 10;
 
 /// The multiple of its own usage that a client must leave free.
-const LEFT_FACTOR: u64 = 3;
+const FREE_FACTOR: u64 = 3;
 
 /// The client that a reservation is charged to, identified by key or address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Asker(u64);
+pub struct ClientId(u64);
 
-impl Asker {
+impl ClientId {
     /// For shared and internal reads, which have no per-client quota.
-    pub const NOBODY: Self = Self(0);
+    pub const UNMETERED: Self = Self(0);
+
+    #[doc(hidden)]
+    pub const NOBODY: Self = Self::UNMETERED;
 
     /// The client with this number, such as a hash of its key or address.
     #[must_use]
@@ -40,14 +43,14 @@ impl Asker {
 
 /// The memory budget for read responses. Clones share it.
 #[derive(Debug, Clone)]
-pub struct Rooms {
+pub struct ReadBudget {
     inner: Arc<Inner>,
     wait: Duration,
 }
 
 #[derive(Debug)]
 struct Inner {
-    all: u64,
+    capacity: u64,
     state: Mutex<State>,
 }
 
@@ -55,69 +58,69 @@ struct Inner {
 struct State {
     free: u64,
     /// Units held by each client that holds any.
-    held: BTreeMap<Asker, u64>,
+    held: BTreeMap<ClientId, u64>,
     /// Waiters in arrival order.
     queue: VecDeque<Waiting>,
 }
 
 #[derive(Debug)]
 struct Waiting {
-    asker: Asker,
+    client: ClientId,
     units: u64,
-    sender: oneshot::Sender<Room>,
+    sender: oneshot::Sender<Reservation>,
 }
 
 /// The reservation for one response, released on drop.
 #[derive(Debug)]
-pub struct Room {
+pub struct Reservation {
     /// `None` for a response that needs no reservation.
-    of: Option<(Arc<Inner>, Asker)>,
+    owner: Option<(Arc<Inner>, ClientId)>,
     units: u64,
 }
 
 impl State {
     /// Whether `units` more would exceed the client's fair share.
-    fn has_enough(&self, asker: Asker, units: u64) -> bool {
-        self.held.get(&asker).is_some_and(|held| (held + units).saturating_mul(LEFT_FACTOR) > self.free)
+    fn exceeds_share(&self, client: ClientId, units: u64) -> bool {
+        self.held.get(&client).is_some_and(|held| (held + units).saturating_mul(FREE_FACTOR) > self.free)
     }
 
-    fn take(&mut self, asker: Asker, units: u64) {
+    fn take(&mut self, client: ClientId, units: u64) {
         self.free -= units;
-        if asker != Asker::NOBODY {
-            *self.held.entry(asker).or_default() += units;
+        if client != ClientId::UNMETERED {
+            *self.held.entry(client).or_default() += units;
         }
     }
 
-    fn give(&mut self, asker: Asker, units: u64) {
+    fn release(&mut self, client: ClientId, units: u64) {
         self.free += units;
-        if let Some(held) = self.held.get_mut(&asker) {
+        if let Some(held) = self.held.get_mut(&client) {
             *held -= units;
             if *held == 0 {
-                self.held.remove(&asker);
+                self.held.remove(&client);
             }
         }
     }
 
     /// Dequeues the waiters that fit now. Skips those over their share, but stops at one that only lacks space, so that
     /// large responses do not starve.
-    fn served(&mut self) -> Vec<Waiting> {
-        let mut served = Vec::new();
+    fn dequeue_granted(&mut self) -> Vec<Waiting> {
+        let mut granted = Vec::new();
         let mut at = 0;
-        while let Some(Waiting { asker, units, sender }) = self.queue.get(at) {
-            let asker = *asker;
+        while let Some(Waiting { client, units, sender }) = self.queue.get(at) {
+            let client = *client;
             let units = *units;
             if sender.is_closed() {
                 self.queue.remove(at);
-            } else if self.has_enough(asker, units) {
+            } else if self.exceeds_share(client, units) {
                 at += 1;
             } else if units > self.free {
                 break;
             } else if let Some(waiting) = self.queue.remove(at) {
-                self.take(asker, units);
-                served.push(waiting);
+                self.take(client, units);
+                granted.push(waiting);
             }
         }
-        served
+        granted
     }
 }
 
@@ -128,108 +131,115 @@ impl Inner {
     }
 
     /// Joins the end of the queue.
-    fn queue(self: &Arc<Self>, asker: Asker, units: u64) -> oneshot::Receiver<Room> {
+    fn queue(self: &Arc<Self>, client: ClientId, units: u64) -> oneshot::Receiver<Reservation> {
         let (sender, receiver) = oneshot::channel();
         let mut state = self.state();
-        state.queue.push_back(Waiting { asker, units, sender });
-        let served = state.served();
+        state.queue.push_back(Waiting { client, units, sender });
+        let granted = state.dequeue_granted();
         drop(state);
-        self.serve(served);
+        self.grant(granted);
         receiver
     }
 
     /// Sends reservations to dequeued waiters.
-    fn serve(self: &Arc<Self>, served: Vec<Waiting>) {
-        for Waiting { asker, units, sender } in served {
+    fn grant(self: &Arc<Self>, granted: Vec<Waiting>) {
+        for Waiting { client, units, sender } in granted {
             // If the waiter has gone, dropping its reservation serves the next one.
-            drop(sender.send(Room { of: Some((self.clone(), asker)), units }));
+            drop(sender.send(Reservation { owner: Some((self.clone(), client)), units }));
         }
     }
 
-    fn give(self: &Arc<Self>, asker: Asker, units: u64) {
+    fn release(self: &Arc<Self>, client: ClientId, units: u64) {
         let mut state = self.state();
-        state.give(asker, units);
-        let served = state.served();
+        state.release(client, units);
+        let granted = state.dequeue_granted();
         drop(state);
-        self.serve(served);
+        self.grant(granted);
     }
 }
 
-impl Rooms {
+impl ReadBudget {
     /// A budget of `bytes`, with a limit on how long a read waits for it.
     #[must_use]
     pub fn new(bytes: u64, wait_ms_max: u64) -> Self {
-        let all = bytes.div_ceil(UNIT_BYTES);
-        let state = State { free: all, held: BTreeMap::new(), queue: VecDeque::new() };
-        let inner = Arc::new(Inner { all, state: Mutex::new(state) });
+        let capacity = bytes.div_ceil(UNIT_BYTES);
+        let state = State { free: capacity, held: BTreeMap::new(), queue: VecDeque::new() };
+        let inner = Arc::new(Inner { capacity, state: Mutex::new(state) });
         Self { inner, wait: Duration::from_millis(wait_ms_max) }
     }
 
     /// Reserves `bytes`, or returns `None` after the timeout. A request larger than the budget reserves all of it.
-    pub async fn wait(&self, bytes: u64, asker: Asker) -> Option<Room> {
-        if bytes <= FREE_BYTES_MAX {
-            return Some(Room { of: None, units: 0 });
+    pub async fn wait(&self, bytes: u64, client: ClientId) -> Option<Reservation> {
+        if bytes <= UNMETERED_BYTES_MAX {
+            return Some(Reservation { owner: None, units: 0 });
         }
-        let units = bytes.div_ceil(UNIT_BYTES).min(self.inner.all);
-        tokio::time::timeout(self.wait, self.inner.queue(asker, units)).await.ok()?.ok()
+        let units = bytes.div_ceil(UNIT_BYTES).min(self.inner.capacity);
+        tokio::time::timeout(self.wait, self.inner.queue(client, units)).await.ok()?.ok()
     }
 
     /// Reserves `bytes` if they are free now and no other read is waiting.
-    pub fn take_now(&self, bytes: u64, asker: Asker) -> Option<Room> {
-        if bytes <= FREE_BYTES_MAX {
-            return Some(Room { of: None, units: 0 });
+    pub fn take_now(&self, bytes: u64, client: ClientId) -> Option<Reservation> {
+        if bytes <= UNMETERED_BYTES_MAX {
+            return Some(Reservation { owner: None, units: 0 });
         }
-        let units = bytes.div_ceil(UNIT_BYTES).min(self.inner.all);
+        let units = bytes.div_ceil(UNIT_BYTES).min(self.inner.capacity);
         let mut state = self.inner.state();
         state.queue.retain(|waiting| !waiting.sender.is_closed());
-        if !state.queue.is_empty() || units > state.free || state.has_enough(asker, units) {
+        if !state.queue.is_empty() || units > state.free || state.exceeds_share(client, units) {
             return None;
         }
-        state.take(asker, units);
-        Some(Room { of: Some((self.inner.clone(), asker)), units })
+        state.take(client, units);
+        Some(Reservation { owner: Some((self.inner.clone(), client)), units })
     }
 
     /// Bytes that are held.
     #[must_use]
     pub fn held(&self) -> u64 {
-        (self.inner.all - self.inner.state().free) * UNIT_BYTES
+        (self.inner.capacity - self.inner.state().free) * UNIT_BYTES
     }
 }
 
-impl Room {
+impl Reservation {
     /// Attaches the reservation to `bytes`, and releases any excess.
     #[must_use]
     pub fn around(mut self, bytes: Bytes) -> Bytes {
-        let Some((inner, asker)) = &self.of else { return bytes };
+        let Some((inner, client)) = &self.owner else { return bytes };
         let kept = (bytes.len() as u64).div_ceil(UNIT_BYTES).min(self.units);
-        let more = self.units - kept;
-        if more > 0 {
+        let excess = self.units - kept;
+        if excess > 0 {
             self.units = kept;
-            inner.give(*asker, more);
+            inner.release(*client, excess);
         }
-        if kept == 0 { bytes } else { Bytes::from_owner(Roomed { bytes, _room: self }) }
+        if kept == 0 { bytes } else { Bytes::from_owner(ReservedBytes { bytes, _reservation: self }) }
     }
 }
 
-impl Drop for Room {
+impl Drop for Reservation {
     fn drop(&mut self) {
-        if let Some((inner, asker)) = self.of.take().filter(|_| self.units > 0) {
-            inner.give(asker, self.units);
+        if let Some((inner, client)) = self.owner.take().filter(|_| self.units > 0) {
+            inner.release(client, self.units);
         }
     }
 }
 
 /// Bytes with their reservation.
-struct Roomed {
+struct ReservedBytes {
     bytes: Bytes,
-    _room: Room,
+    _reservation: Reservation,
 }
 
-impl AsRef<[u8]> for Roomed {
+impl AsRef<[u8]> for ReservedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
+
+#[doc(hidden)]
+pub use self::ClientId as Asker;
+#[doc(hidden)]
+pub use self::ReadBudget as Rooms;
+#[doc(hidden)]
+pub use self::Reservation as Room;
 
 #[cfg(test)]
 mod tests {
@@ -238,83 +248,83 @@ mod tests {
     use std::pin::pin;
     use std::task::Poll;
 
-    const ONE: Asker = Asker(1);
-    const TWO: Asker = Asker(2);
+    const ONE: ClientId = ClientId(1);
+    const TWO: ClientId = ClientId(2);
 
     #[tokio::test]
-    async fn room_is_held_by_the_bytes_and_by_every_part_of_them() {
-        let rooms = Rooms::new(100 << 10, 20);
-        let room = rooms.wait(80 << 10, Asker::NOBODY).await.expect("room");
-        assert_eq!(rooms.held(), 80 << 10, "taken before anything is fetched");
-        assert!(rooms.wait(21 << 10, Asker::NOBODY).await.is_none(), "no room for another");
-        assert!(rooms.wait(FREE_BYTES_MAX, Asker::NOBODY).await.is_some(), "small answers need none");
-        let bytes = room.around(Bytes::from(vec![7; 50 << 10]));
-        assert_eq!(rooms.held(), 50 << 10, "what only fetching took is given back");
+    async fn reservation_lasts_until_the_last_slice_is_dropped() {
+        let budget = ReadBudget::new(100 << 10, 20);
+        let reservation = budget.wait(80 << 10, ClientId::UNMETERED).await.expect("enough space");
+        assert_eq!(budget.held(), 80 << 10, "taken before anything is fetched");
+        assert!(budget.wait(21 << 10, ClientId::UNMETERED).await.is_none(), "a second reservation does not fit");
+        assert!(budget.wait(UNMETERED_BYTES_MAX, ClientId::UNMETERED).await.is_some(), "small answers need none");
+        let bytes = reservation.around(Bytes::from(vec![7; 50 << 10]));
+        assert_eq!(budget.held(), 50 << 10, "the excess is released");
         let part = bytes.slice(10..20);
         drop(bytes);
-        assert_eq!(rooms.held(), 50 << 10, "a part keeps all of it in memory");
+        assert_eq!(budget.held(), 50 << 10, "a part keeps all of it in memory");
         drop(part);
-        assert_eq!(rooms.held(), 0);
-        let all = rooms.wait(1 << 30, ONE).await.expect("what is larger than all room takes all of it");
-        assert_eq!(rooms.held(), 100 << 10);
+        assert_eq!(budget.held(), 0);
+        let all = budget.wait(1 << 30, ONE).await.expect("an oversized request reserves the entire budget");
+        assert_eq!(budget.held(), 100 << 10);
         drop(all.around(Bytes::new()));
-        assert_eq!(rooms.held(), 0);
+        assert_eq!(budget.held(), 0);
     }
 
     /// One client's slow readers must not use up the budget and lock out other clients.
     #[tokio::test]
-    async fn however_many_one_asker_wants_the_next_one_finds_some() {
-        let rooms = Rooms::new(64 << 20, 1);
+    async fn one_client_cannot_exhaust_the_budget() {
+        let budget = ReadBudget::new(64 << 20, 1);
         let mut held = Vec::new();
         for number in 1..=20 {
-            let asker = Asker(number);
+            let client = ClientId(number);
             let mut own = 0;
-            while let Some(room) = rooms.take_now(8 << 10, asker) {
-                held.push(room);
+            while let Some(reservation) = budget.take_now(8 << 10, client) {
+                held.push(reservation);
                 own += 8 << 10;
             }
             assert!(own > 0, "asker {number} finds some");
-            assert!(rooms.wait(8 << 10, asker).await.is_none(), "and waits in vain for more");
+            assert!(budget.wait(8 << 10, client).await.is_none(), "and waits in vain for more");
             if number == 1 {
                 assert_eq!(own, 16 << 20, "the only one holds a quarter");
             }
         }
-        assert!(rooms.take_now(8 << 10, Asker::NOBODY).is_some(), "what many read has no share of its own");
+        assert!(budget.take_now(8 << 10, ClientId::UNMETERED).is_some(), "what many read has no share of its own");
         drop(held);
-        assert_eq!(rooms.held(), 0);
-        assert!(rooms.inner.state().held.is_empty());
+        assert_eq!(budget.held(), 0);
+        assert!(budget.inner.state().held.is_empty());
     }
 
     #[tokio::test]
-    async fn whoever_waits_is_served_in_turn_and_those_who_have_enough_are_passed_over() {
-        let rooms = Rooms::new(100 << 10, 60_000);
-        let own = rooms.take_now(40 << 10, ONE).expect("room");
-        let rest = rooms.take_now(20 << 10, Asker::NOBODY).expect("room");
-        let mut greedy = pin!(rooms.wait(30 << 10, ONE));
-        let mut large = pin!(rooms.wait(45 << 10, TWO));
-        let mut small = pin!(rooms.wait(5 << 10, Asker(3)));
+    async fn waiters_are_served_in_order_unless_over_their_share() {
+        let budget = ReadBudget::new(100 << 10, 60_000);
+        let own = budget.take_now(40 << 10, ONE).expect("enough space");
+        let rest = budget.take_now(20 << 10, ClientId::UNMETERED).expect("enough space");
+        let mut greedy = pin!(budget.wait(30 << 10, ONE));
+        let mut large = pin!(budget.wait(45 << 10, TWO));
+        let mut small = pin!(budget.wait(5 << 10, ClientId(3)));
         let first = poll_fn(|cx| {
             assert!(greedy.as_mut().poll(cx).is_pending(), "it has as much as is left");
             assert!(large.as_mut().poll(cx).is_pending(), "there are 40");
-            assert!(small.as_mut().poll(cx).is_pending(), "it came behind the large one");
+            assert!(small.as_mut().poll(cx).is_pending(), "it queued after the large request");
             Poll::Ready(())
         });
         first.await;
         drop(rest);
-        let large = large.await.expect("room");
-        let small = small.await.expect("room");
+        let large = large.await.expect("enough space");
+        let small = small.await.expect("enough space");
         assert!(poll_fn(|cx| Poll::Ready(greedy.as_mut().poll(cx).is_pending())).await);
         drop((own, large, small));
-        drop(greedy.await.expect("room"));
-        assert_eq!(rooms.held(), 0);
+        drop(greedy.await.expect("enough space"));
+        assert_eq!(budget.held(), 0);
     }
 
     #[tokio::test]
-    async fn room_for_one_that_went_away_comes_back() {
-        let rooms = Rooms::new(100 << 10, 1);
-        let all = rooms.take_now(100 << 10, Asker::NOBODY).expect("room");
-        assert!(rooms.wait(50 << 10, ONE).await.is_none(), "it went away");
+    async fn cancelled_waiter_releases_its_reservation() {
+        let budget = ReadBudget::new(100 << 10, 1);
+        let all = budget.take_now(100 << 10, ClientId::UNMETERED).expect("enough space");
+        assert!(budget.wait(50 << 10, ONE).await.is_none(), "it went away");
         drop(all);
-        assert_eq!(rooms.held(), 0);
+        assert_eq!(budget.held(), 0);
     }
 }

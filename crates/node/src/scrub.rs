@@ -12,7 +12,7 @@ const FAULTS_MAX: usize = 256;
 struct Known {
     status: ScrubStatus,
     /// For each listed fault, the last pass that found it.
-    met: Vec<u64>,
+    last_seen: Vec<u64>,
     pass: u64,
 }
 
@@ -23,11 +23,11 @@ impl Known {
     /// Keeps the faults for which `keep` holds, given the fault and the last pass that found it.
     fn retain(&mut self, keep: impl Fn(&StorageFault, u64) -> bool) {
         let faults = std::mem::take(&mut self.status.faults);
-        let passes = std::mem::take(&mut self.met);
+        let passes = std::mem::take(&mut self.last_seen);
         for (fault, pass) in faults.into_iter().zip(passes) {
             if keep(&fault, pass) {
                 self.status.faults.push(fault);
-                self.met.push(pass);
+                self.last_seen.push(pass);
             }
         }
     }
@@ -36,7 +36,7 @@ impl Known {
 impl Faults {
     pub fn new(bytes_per_second: u64) -> Self {
         let status = ScrubStatus { bytes_per_second, ..ScrubStatus::default() };
-        Self(Mutex::new(Known { status, met: Vec::new(), pass: 0 }))
+        Self(Mutex::new(Known { status, last_seen: Vec::new(), pass: 0 }))
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
@@ -94,7 +94,7 @@ impl Faults {
                 && (fault.position > 0 || known.what == fault.what)
         };
         if let Some(index) = known.status.faults.iter().position(same) {
-            known.met[index] = pass;
+            known.last_seen[index] = pass;
             return;
         }
         let StorageFault { group, file, position, what, stream, snapshot, from, to } = &fault;
@@ -117,7 +117,7 @@ impl Faults {
             known.status.faults_unlisted += 1;
         } else {
             known.status.faults.push(fault);
-            known.met.push(pass);
+            known.last_seen.push(pass);
         }
     }
 }
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_is_listed_once_and_goes_when_a_later_scrub_does_not_find_it() {
+    fn fault_is_listed_once_and_cleared_by_a_clean_scrub() {
         let faults = Faults::new(1);
         faults.note(fault(1));
         faults.began(10);
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn more_places_than_are_listed_are_counted() {
+    fn faults_over_the_list_limit_are_counted() {
         let faults = Faults::new(1);
         faults.began(1);
         (0..FAULTS_MAX as u64 + 5).for_each(|position| faults.note(fault(position)));

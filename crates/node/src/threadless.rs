@@ -167,7 +167,7 @@ impl<T: Token> Solo<T> {
 
     /// Moves the clocks without a tick, as between two ticks or while the process is paused.
     pub fn advance(&mut self, milliseconds: u64) {
-        self.monotonic = self.monotonic + milliseconds;
+        self.monotonic += milliseconds;
         self.wall = self.wall.plus(milliseconds);
     }
 
@@ -293,8 +293,8 @@ impl<T: Token> Solo<T> {
         known.began(self.monotonic);
         for (number, reader) in (0..).zip(&self.readers) {
             if let Some(reader) = reader {
-                let whole = scrub_group(GroupId(number), reader, &self.core, &mut |_| true, &known);
-                debug_assert!(whole.is_some(), "the core answers");
+                let completed = scrub_group(GroupId(number), reader, &self.core, &mut |_| true, &known);
+                debug_assert!(completed.is_some(), "the core answers");
             }
         }
         known.ended(self.monotonic);

@@ -149,9 +149,9 @@ async fn snapshot(handle: &Handle, offset: u64) -> Vec<u8> {
     for part in scope.parts {
         let mut at = 0;
         while at < part.length {
-            let piece = handle.read_part(PATH, part.object, at..part.length).await.expect("readable").expect("there");
-            at += piece.len() as u64;
-            bytes.extend_from_slice(&piece);
+            let chunk = handle.read_part(PATH, part.object, at..part.length).await.expect("readable").expect("there");
+            at += chunk.len() as u64;
+            bytes.extend_from_slice(&chunk);
         }
     }
     assert_eq!(bytes.len() as u64, scope.length);
@@ -175,19 +175,19 @@ fn snapshot_retention_and_reads_agree_after_a_restart() {
     let disk: Arc<dyn Disk> = Arc::new(OsDisk::new());
     let content = bytes(1, 3 << 20);
     let parts: Vec<Vec<u8>> = (0..3).map(|number| bytes(number, 700_000)).collect();
-    let whole = parts.concat();
+    let contents = parts.concat();
     let node = open(Arc::clone(&disk), config(directory.path()));
     let handle = node.handle();
     runtime.block_on(async {
         create(&handle).await;
-        for piece in content.chunks(200_000) {
-            append(&handle, piece).await;
+        for chunk in content.chunks(200_000) {
+            append(&handle, chunk).await;
         }
         let mut ids = Vec::new();
         for part in &parts {
             ids.push(stage(&handle, part).await.expect("serves"));
         }
-        let head = named(2 << 20, &[&whole]);
+        let head = named(2 << 20, &[&contents]);
         assert!(matches!(commit(&handle, head, &ids).await, Ok(Outcome::Published { .. })));
         assert!(matches!(retain(&handle, 2 << 20).await, Ok(Outcome::Retained { .. })));
     });
@@ -195,9 +195,9 @@ fn snapshot_retention_and_reads_agree_after_a_restart() {
         let gone = runtime.block_on(read(handle, (2 << 20) - 1));
         assert!(matches!(gone, Err(Refusal::Gone { retained: Offset(0x20_0000), .. })), "{when}: {gone:?}");
         assert_eq!(runtime.block_on(read(handle, 2 << 20)).expect("retained"), content[2 << 20..], "{when}");
-        assert_eq!(runtime.block_on(snapshot(handle, 2 << 20)), whole, "{when}");
+        assert_eq!(runtime.block_on(snapshot(handle, 2 << 20)), contents, "{when}");
         let head = runtime.block_on(handle.head(PATH)).expect("serves").expect("a stream");
-        assert_eq!((head.retained, head.snapshot), (Offset(2 << 20), Some(named(2 << 20, &[&whole]))), "{when}");
+        assert_eq!((head.retained, head.snapshot), (Offset(2 << 20), Some(named(2 << 20, &[&contents]))), "{when}");
     };
     check(&handle, "at once");
     node.shutdown().expect("a clean end");
@@ -251,7 +251,7 @@ fn parts_staged_before_a_kill_are_committed_after_it() {
 
 /// A full disk is an answer: nothing half staged stays, and what was there before is whole.
 #[test]
-fn a_full_disk_refuses_parts_and_keeps_what_was_published() {
+fn full_disk_rejects_parts_and_keeps_the_published_snapshot() {
     let disk = SimDisk::new(3);
     let runtime = runtime();
     let node = open(Arc::new(disk.clone()), config(Path::new("/data")));
@@ -274,7 +274,10 @@ fn a_full_disk_refuses_parts_and_keeps_what_was_published() {
         );
         assert_eq!(snapshot(&handle, 0).await, b"the snapshot");
         let discarded = write(&handle, Operation::DiscardParts { incarnation: None }).await;
-        assert!(matches!(discarded, Ok(Outcome::PartsDiscarded { .. })), "what makes room is taken: {discarded:?}");
+        assert!(
+            matches!(discarded, Ok(Outcome::PartsDiscarded { .. })),
+            "a write that frees space is accepted: {discarded:?}"
+        );
         disk.set_capacity(None);
         let mut tries = 0;
         while stage(&handle, b"after").await.is_err() {
@@ -310,9 +313,9 @@ fn a_commit_whose_parts_cannot_be_read_publishes_nothing() {
     });
 }
 
-/// Two owners publish at once: one wins, and the other is told who did.
+/// Two owners publish concurrently. One wins, and the other's response names the winner.
 #[test]
-fn publishes_that_race_leave_one_whole_snapshot() {
+fn concurrent_publishes_leave_one_intact_snapshot() {
     let directory = tempfile::tempdir().expect("a directory");
     let runtime = runtime();
     let node = open(Arc::new(OsDisk::new()), config(directory.path()));
@@ -381,7 +384,7 @@ fn commits_are_bounded_and_one_of_a_stream_runs_at_a_time() {
 
 /// A quarter of a gibibyte in parts of 8 MiB, committed and read: what is held does not grow with it.
 #[test]
-fn a_large_snapshot_passes_through_and_is_never_whole_in_memory() {
+fn large_snapshot_is_streamed_in_bounded_memory() {
     let directory = tempfile::tempdir().expect("a directory");
     let runtime = runtime();
     let config = Config { wal_segment_bytes: 16 << 20, wal_bytes_max: 128 << 20, ..config(directory.path()) };
@@ -408,8 +411,8 @@ fn a_large_snapshot_passes_through_and_is_never_whole_in_memory() {
         let scope = scope(&handle, 0).await.expect("published");
         assert_eq!(scope.length, 256 << 20);
         for part in scope.parts {
-            let piece = handle.read_part(PATH, part.object, 0..part.length).await.expect("readable").expect("there");
-            assert_eq!(piece.len(), 8 << 20);
+            let chunk = handle.read_part(PATH, part.object, 0..part.length).await.expect("readable").expect("there");
+            assert_eq!(chunk.len(), 8 << 20);
         }
         let grown = HELD_MAX.load(Ordering::Relaxed) - before;
         assert!(grown < 128 << 20, "{grown} bytes more for a snapshot of {}", scope.length);

@@ -1,7 +1,7 @@
 //! The life cycle of a request: sending, loss, execution, reply and timeout.
 
 use crate::invariants::{Checked, Invariant, hold, violated};
-use crate::message::{Ask, Party, Reply};
+use crate::message::{ClientRequest, Party, Reply};
 use crate::network::{PATIENCE_MS, Return};
 use crate::trace::Trace;
 use crate::wire;
@@ -18,33 +18,33 @@ type EarlyAnswer = Result<Option<WriteAnswer>, Unavailable>;
 
 impl World {
     /// Sends a request.
-    pub(crate) fn send(&mut self, from: Party, ask: Ask) {
+    pub(crate) fn send(&mut self, from: Party, request: ClientRequest) {
         let now_ms = self.schedule.now_ms();
         self.next += 1;
         let call = self.next;
-        let copies = self.network.request(&ask, from, now_ms, &self.swarm, &mut self.random);
+        let copies = self.network.request(&request, from, now_ms, &self.swarm, &mut self.random);
         for copy in copies {
             self.schedule.after(copy.delay_ms, Event::Arrive(call, copy.returns));
         }
         self.schedule.after(PATIENCE_MS, Event::GiveUp(call));
-        self.calls.insert(call, Call { from, ask });
+        self.calls.insert(call, Call { from, request });
         self.outstanding.insert(from, call);
     }
 
     pub(crate) fn arrive(&mut self, call: u64, returns: Return) {
         let now_ms = self.schedule.now_ms();
-        let Some(Call { from, ask }) = self.calls.get(&call) else { return };
+        let Some(Call { from, request }) = self.calls.get(&call) else { return };
         if !self.server.is_up() {
             // A closed port rejects the connection at once.
-            self.schedule.after(1, Event::Answer(call, Box::new(ask.unanswered("the server is down"))));
+            self.schedule.after(1, Event::Answer(call, Box::new(request.unanswered("the server is down"))));
             return;
         }
         let limit = self.swarm.request_bytes_max;
-        if matches!(from, Party::Database(_)) && ask.body_bytes() > limit {
+        if matches!(from, Party::Database(_)) && request.body_bytes() > limit {
             self.trace.meet("a request was too large");
-            let reply = Reply::Written(wire::too_large(ask.kind(), limit));
+            let reply = Reply::Written(wire::too_large(request.kind(), limit));
             let plain = returns == Return::Plain;
-            let (party, kept) = (*from, if plain { reply } else { ask.unanswered("a layer timed out") });
+            let (party, kept) = (*from, if plain { reply } else { request.unanswered("a layer timed out") });
             if let Some(delay_ms) = self.network.answer(party, now_ms, &self.swarm, &mut self.random) {
                 self.schedule.after(delay_ms, Event::Answer(call, Box::new(kept)));
             }
@@ -52,22 +52,22 @@ impl World {
         }
         self.next += 1;
         let token = self.next;
-        let (party, ask) = (*from, ask.clone());
-        let write = match &ask {
-            Ask::Commit { write, .. } => {
-                self.ask_snapshot(token, &ask);
+        let (party, request) = (*from, request.clone());
+        let write = match &request {
+            ClientRequest::Commit { write, .. } => {
+                self.request_snapshot(token, &request);
                 Some(*write)
             }
-            Ask::Snapshot { .. } => {
-                self.ask_snapshot(token, &ask);
+            ClientRequest::Snapshot { .. } => {
+                self.request_snapshot(token, &request);
                 None
             }
-            Ask::Control { operation, order } => {
+            ClientRequest::Control { operation, order } => {
                 self.oracle.control.arrived(*order);
                 self.server.control(token, operation.clone(), now_ms);
                 None
             }
-            Ask::Write { path, operation, write } => {
+            ClientRequest::Write { path, operation, write } => {
                 let early = self.random.below(8) == 0 && self.server.early(token, path, operation);
                 if !early {
                     self.oracle.arrived(*write, self.server.wall(now_ms));
@@ -75,17 +75,17 @@ impl World {
                 }
                 Some(*write)
             }
-            Ask::Head { path } => {
+            ClientRequest::Head { path } => {
                 self.server.head(token, path.clone(), now_ms);
                 None
             }
-            Ask::Read(request) => {
+            ClientRequest::Read(request) => {
                 self.server.read(token, request.clone());
                 None
             }
         };
         let located = None;
-        self.executions.insert(token, Execution { call, party, ask, write, returns, located });
+        self.executions.insert(token, Execution { call, party, request, write, returns, located });
         self.plan_turn();
     }
 
@@ -114,16 +114,16 @@ impl World {
                     if let (Some(write), Ok(WriteAnswer { result: Ok(outcome), .. })) = (execution.write, &answer) {
                         self.oracle.acknowledged(write, outcome)?;
                     }
-                    if execution.ask.is_told() {
-                        let ask = execution.ask.clone();
-                        self.told_write(&ask, &answer)?
+                    if execution.request.has_text_reply() {
+                        let request = execution.request.clone();
+                        self.describe_write(&request, &answer)?
                     } else {
-                        Reply::Written(wire::written(execution.ask.kind(), &answer))
+                        Reply::Written(wire::written(execution.request.kind(), &answer))
                     }
                 }
                 Answer::Control(answer) => {
-                    let ask = execution.ask.clone();
-                    self.control_answered(&ask, &answer)?
+                    let request = execution.request.clone();
+                    self.control_answered(&request, &answer)?
                 }
                 Answer::Snapshot(answer) => match self.snapshot_answered(token, answer)? {
                     Some(reply) => reply,
@@ -134,7 +134,7 @@ impl World {
                     Reply::Head(wire::head(self.server.cluster_id(), limit, answer))
                 }
                 Answer::Read(Ok(Ok(located))) => {
-                    if let Ask::Read(request) = &execution.ask {
+                    if let ClientRequest::Read(request) = &execution.request {
                         self.server.keep(token, request.clone(), located);
                         // A slow fetch lets a checkpoint relocate the bytes first.
                         let most_ms = if self.random.below(4) == 0 { 400 } else { 10 };
@@ -142,7 +142,7 @@ impl World {
                     }
                     continue;
                 }
-                Answer::Read(Ok(Err(refusal))) => Reply::Read(wire::piece(Ok(Err(refusal)))),
+                Answer::Read(Ok(Err(rejection))) => Reply::Read(wire::piece(Ok(Err(rejection)))),
                 Answer::Read(Err(unavailable)) => Reply::Read(wire::piece(Err(unavailable))),
                 Answer::Early(answer) => match self.early(token, answer)? {
                     Some(reply) => reply,
@@ -159,7 +159,9 @@ impl World {
     /// The reply from a write's headers alone; `None` if the write must be executed.
     fn early(&mut self, token: u64, answer: EarlyAnswer) -> Checked<Option<Reply>> {
         let now_ms = self.schedule.now_ms();
-        let Some(Execution { ask: Ask::Write { path, operation, write }, .. }) = self.executions.get(&token) else {
+        let Some(Execution { request: ClientRequest::Write { path, operation, write }, .. }) =
+            self.executions.get(&token)
+        else {
             return Ok(None);
         };
         let (write, kind) = (*write, WriteKind::Keyed);
@@ -186,9 +188,9 @@ impl World {
     }
 
     pub(crate) fn fetch(&mut self, token: u64) -> Checked {
-        let request = match self.executions.get(&token).map(|execution| &execution.ask) {
-            Some(Ask::Read(request)) => request.clone(),
-            Some(Ask::Commit { .. } | Ask::Snapshot { .. }) => {
+        let request = match self.executions.get(&token).map(|execution| &execution.request) {
+            Some(ClientRequest::Read(request)) => request.clone(),
+            Some(ClientRequest::Commit { .. } | ClientRequest::Snapshot { .. }) => {
                 if let Some(reply) = self.fetch_objects(token)? {
                     self.leave(token, reply);
                 }
@@ -219,13 +221,13 @@ impl World {
     /// Sends a reply from the server.
     fn leave(&mut self, token: u64, reply: Reply) {
         let now_ms = self.schedule.now_ms();
-        let Some(Execution { call, party, ask, returns, .. }) = self.executions.remove(&token) else { return };
+        let Some(Execution { call, party, request, returns, .. }) = self.executions.remove(&token) else { return };
         self.trace.note(now_ms, format_args!("{party:?} call {call} is answered: {}", reply.describe()));
         let reply = match returns {
             Return::Plain => reply,
             Return::Never => return,
             Return::SuccessOnly if reply.succeeded() => reply,
-            Return::SuccessOnly => ask.unanswered("a layer timed out"),
+            Return::SuccessOnly => request.unanswered("a layer timed out"),
         };
         if let Some(delay_ms) = self.network.answer(party, now_ms, &self.swarm, &mut self.random) {
             self.schedule.after(delay_ms, Event::Answer(call, Box::new(reply)));
@@ -233,14 +235,14 @@ impl World {
     }
 
     pub(crate) fn give_up(&mut self, call: u64) -> Checked {
-        let Some(Call { from, ask }) = self.calls.get(&call) else { return Ok(()) };
+        let Some(Call { from, request }) = self.calls.get(&call) else { return Ok(()) };
         let waits = self.outstanding.get(from) == Some(&call);
         if !waits {
             // Already completed or abandoned. Late duplicates may still arrive for a while.
             self.calls.remove(&call);
             return Ok(());
         }
-        let reply = ask.unanswered("no answer in time");
+        let reply = request.unanswered("no answer in time");
         self.answer(call, &reply)?;
         self.schedule.after(3 * PATIENCE_MS, Event::GiveUp(call));
         Ok(())
@@ -280,7 +282,7 @@ pub(crate) fn meet(trace: &mut Trace, answer: &Result<WriteAnswer, Unavailable>)
             Outcome::Retained { .. } => "a stream's front was given up",
             _ => return,
         },
-        Ok(WriteAnswer { result: Err(refusal), .. }) => match refusal {
+        Ok(WriteAnswer { result: Err(rejection), .. }) => match rejection {
             Refusal::EpochClosedByClaim { .. } | Refusal::EpochStale { .. } => "a raw producer was fenced",
             Refusal::ProducerExpired { .. } => "a raw producer was forgotten",
             Refusal::SnapshotDigestMismatch => "a snapshot had another digest",

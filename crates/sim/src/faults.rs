@@ -16,7 +16,7 @@ use highwater_sqlite::bind::BoundStream;
 const TAKEOVERS_MAX: usize = 8;
 
 /// Bytes that a full disk still has, at the most.
-const ROOM_BYTES_MAX: u64 = 64 << 10;
+const FREE_BYTES_MAX: u64 = 64 << 10;
 
 /// What a disk fails with EIO; what happens most, most often.
 const FAILING: [Operation; 14] = [
@@ -99,7 +99,7 @@ impl World {
         Ok(())
     }
 
-    /// Takes a copy of the server's files, or puts an earlier one in their place and says so.
+    /// Backs up the server's files, or restores an earlier backup and marks it as restored.
     fn old_files(&mut self) -> Checked {
         let taken = match &self.copy {
             Some(taken) if self.random.below(3) > 0 => taken,
@@ -137,7 +137,7 @@ impl World {
             FaultKind::DatabaseOldFiles => {
                 let database = &mut self.databases[index];
                 database.die(Death::Process);
-                let old = database.put_back(&mut self.oracle);
+                let old = database.restore_backup(&mut self.oracle);
                 if old {
                     self.trace.meet("a database's files were old");
                 }
@@ -176,7 +176,7 @@ impl World {
         let stream = self.databases[index].stream.clone();
         let processes = self.databases.iter().filter(|database| database.stream == stream).count();
         let Some(bound) = self.bound.iter().find(|bound| bound.url == stream).cloned() else { return Ok(()) };
-        // The stream may have been told of a restore since the last one.
+        // The stream may have recorded a restore since the last one.
         let Some(incarnation) = self.oracle.token(&stream) else { return Ok(()) };
         let bound = BoundStream { incarnation, ..bound };
         if processes >= TAKEOVERS_MAX && !self.healed {
@@ -190,13 +190,13 @@ impl World {
         }
         let number = self.databases.len();
         let shape = (number, self.swarm.page_size, self.random.next_u64());
-        let mut asks = Vec::new();
+        let mut requests = Vec::new();
         let mut context = crate::database::Context {
             now_ms: self.schedule.now_ms(),
             server_time,
             oracle: &mut self.oracle,
             trace: &mut self.trace,
-            asks: &mut asks,
+            asks: &mut requests,
         };
         if let Some(database) = Database::restored(shape, &bound, &mut self.server, &mut context)? {
             self.trace.meet("a database was restored");
@@ -230,7 +230,7 @@ impl World {
         let operation = FAILING[self.random.below(FAILING.len() as u64) as usize];
         let (disk, after) = (self.disk(database), self.random.below(20));
         if operation == Operation::Read {
-            // One failed read may pass; two in a row are a lost sector, which is damage and not this fault.
+            // A single failed read is transient. Two in a row would be a lost sector, which is a different fault.
             disk.clear_faults();
         }
         disk.fail(operation, "", after, 1, EIO);
@@ -238,7 +238,7 @@ impl World {
 
     fn fill(&mut self, database: Option<usize>) {
         let disk = self.disk(database);
-        disk.set_capacity(Some(disk.used_bytes() + self.random.below(ROOM_BYTES_MAX)));
+        disk.set_capacity(Some(disk.used_bytes() + self.random.below(FREE_BYTES_MAX)));
         self.schedule.after(self.random.below(10_000), Event::Space(database));
     }
 }

@@ -21,7 +21,7 @@ pub struct WriteId(pub usize);
 
 /// A request.
 #[derive(Debug, Clone)]
-pub enum Ask {
+pub enum ClientRequest {
     /// A write.
     Write {
         /// The stream.
@@ -67,7 +67,7 @@ pub enum Ask {
     },
 }
 
-impl Ask {
+impl ClientRequest {
     /// What a success of this write must carry.
     #[must_use]
     pub fn kind(&self) -> WriteKind {
@@ -81,7 +81,7 @@ impl Ask {
 
     /// Whether the reply is only a description, because the extension's client has no such request.
     #[must_use]
-    pub fn is_told(&self) -> bool {
+    pub fn has_text_reply(&self) -> bool {
         match self {
             Self::Commit { .. } | Self::Snapshot { .. } | Self::Control { .. } => true,
             Self::Write { operation, .. } => {
@@ -89,6 +89,11 @@ impl Ask {
             }
             Self::Head { .. } | Self::Read(_) => false,
         }
+    }
+
+    #[doc(hidden)]
+    pub fn is_told(&self) -> bool {
+        self.has_text_reply()
     }
 
     /// Bytes of the request's body.
@@ -144,7 +149,7 @@ impl Ask {
     #[must_use]
     pub fn unanswered(&self, why: &str) -> Reply {
         match self {
-            told if told.is_told() => Reply::Told { done: false, words: why.to_owned() },
+            request if request.has_text_reply() => Reply::Told { done: false, words: why.to_owned() },
             Self::Write { .. } => Reply::Written(Answer::none(why.to_owned())),
             Self::Head { .. } => Reply::Head(HeadAnswer { identity: None, answer: Answer::none(why.to_owned()) }),
             _ => Reply::Read(Answer::none(why.to_owned())),
@@ -194,3 +199,6 @@ impl Reply {
         (200..300).contains(&status)
     }
 }
+
+#[doc(hidden)]
+pub use self::ClientRequest as Ask;

@@ -1,6 +1,6 @@
 //! The simulated network, which drops, delays, reorders, duplicates and partitions.
 
-use crate::message::{Ask, Party};
+use crate::message::{ClientRequest, Party};
 use crate::swarm::{Swarm, chance};
 use highwater_base::Random;
 use highwater_base::random::SplitMix;
@@ -63,7 +63,14 @@ impl Network {
     }
 
     /// Decides which copies of a request arrive, and when.
-    pub fn request(&self, ask: &Ask, from: Party, now_ms: u64, swarm: &Swarm, random: &mut SplitMix) -> Vec<Copy> {
+    pub fn request(
+        &self,
+        request: &ClientRequest,
+        from: Party,
+        now_ms: u64,
+        swarm: &Swarm,
+        random: &mut SplitMix,
+    ) -> Vec<Copy> {
         let delay_ms = self.delay(swarm, random);
         if self.healed {
             return vec![Copy { delay_ms, returns: Return::Plain }];
@@ -71,7 +78,7 @@ impl Network {
         if self.is_cut(from, now_ms) || chance(random, swarm.lose_request) {
             return Vec::new();
         }
-        if ask.repeatable() && chance(random, swarm.duplicate) {
+        if request.repeatable() && chance(random, swarm.duplicate) {
             let again_ms = self.delay(swarm, random);
             return vec![
                 Copy { delay_ms, returns: Return::Never },

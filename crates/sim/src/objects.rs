@@ -2,7 +2,7 @@
 
 use crate::exchange::meet;
 use crate::invariants::{Checked, Invariant, violated};
-use crate::message::{Ask, Reply};
+use crate::message::{ClientRequest, Reply};
 use crate::world::{Event, Execution, World};
 use highwater_base::Random;
 use highwater_node::shard::{SnapshotAbout, SnapshotAnswer, SnapshotQuestion};
@@ -21,21 +21,21 @@ enum Fetched {
 
 impl World {
     /// Passes a snapshot or parts query to the server.
-    pub(crate) fn ask_snapshot(&mut self, token: u64, ask: &Ask) {
-        let question = match ask {
-            Ask::Commit { path, publish, parts, .. } => SnapshotQuestion {
+    pub(crate) fn request_snapshot(&mut self, token: u64, request: &ClientRequest) {
+        let query = match request {
+            ClientRequest::Commit { path, publish, parts, .. } => SnapshotQuestion {
                 path: path.clone(),
                 incarnation: publish.incarnation,
                 about: SnapshotAbout::Parts(parts.clone()),
             },
-            Ask::Snapshot { path, incarnation, offset } => SnapshotQuestion {
+            ClientRequest::Snapshot { path, incarnation, offset } => SnapshotQuestion {
                 path: path.clone(),
                 incarnation: *incarnation,
                 about: SnapshotAbout::Latest(*offset),
             },
             _ => return,
         };
-        self.server.snapshot(token, question);
+        self.server.snapshot(token, query);
     }
 
     /// Takes the reply to a snapshot query. Returns `None` if the parts must be read first.
@@ -53,40 +53,40 @@ impl World {
                 self.schedule.after(delay_ms, Event::ServerFetch(token));
                 None
             }
-            Ok(Err(refusal)) => {
-                if let Ask::Commit { path, parts, .. } = &execution.ask {
-                    self.oracle.refused_parts(path, parts, &refusal)?;
+            Ok(Err(rejection)) => {
+                if let ClientRequest::Commit { path, parts, .. } = &execution.request {
+                    self.oracle.refused_parts(path, parts, &rejection)?;
                 }
-                if matches!(refusal, Refusal::UnknownPart { .. }) {
+                if matches!(rejection, Refusal::UnknownPart { .. }) {
                     self.trace.meet("a part was gone when a snapshot was made of it");
                 }
-                Some(told(false, refusal))
+                Some(described(false, rejection))
             }
-            Err(unavailable) => Some(told(false, unavailable)),
+            Err(unavailable) => Some(described(false, unavailable)),
         })
     }
 
     /// Reads a snapshot's parts, to return them or to verify their digest before publishing.
     pub(crate) fn fetch_objects(&mut self, token: u64) -> Checked<Option<Reply>> {
-        let Some(Execution { ask, located, .. }) = self.executions.get(&token) else { return Ok(None) };
-        match (ask.clone(), located.clone()) {
-            (Ask::Snapshot { path, .. }, Some(SnapshotAnswer::Latest(scope))) => {
+        let Some(Execution { request, located, .. }) = self.executions.get(&token) else { return Ok(None) };
+        match (request.clone(), located.clone()) {
+            (ClientRequest::Snapshot { path, .. }, Some(SnapshotAnswer::Latest(scope))) => {
                 self.trace.meet("a snapshot was read");
                 match self.fetch_parts(&path, &scope.parts)? {
-                    Fetched::Unknown => Ok(Some(told(false, "the bytes could not be read"))),
+                    Fetched::Unknown => Ok(Some(described(false, "the bytes could not be read"))),
                     Fetched::Gone => {
                         self.oracle.snapshot_read(&path, &scope, None)?;
-                        Ok(Some(told(false, "cut off")))
+                        Ok(Some(described(false, "cut off")))
                     }
                     Fetched::Bytes(bytes) => {
                         self.oracle.snapshot_read(&path, &scope, Some(&bytes))?;
-                        Ok(Some(told(true, "the snapshot")))
+                        Ok(Some(described(true, "the snapshot")))
                     }
                 }
             }
-            (Ask::Commit { path, publish, write, .. }, Some(SnapshotAnswer::Parts(parts))) => {
+            (ClientRequest::Commit { path, publish, write, .. }, Some(SnapshotAnswer::Parts(parts))) => {
                 let digest_matches = match self.fetch_parts(&path, &parts)? {
-                    Fetched::Unknown => return Ok(Some(told(false, "the bytes could not be read"))),
+                    Fetched::Unknown => return Ok(Some(described(false, "the bytes could not be read"))),
                     Fetched::Gone => false,
                     Fetched::Bytes(bytes) => {
                         let mut hasher = SnapshotHasher::new(&publish.content_type);
@@ -109,7 +109,7 @@ impl World {
         let mut bytes = Vec::new();
         for part in parts.iter().filter(|part| part.length > 0) {
             match self.server.probe_object(path, part.object, part.length) {
-                Some(Ok(Some(piece))) => bytes.extend_from_slice(&piece),
+                Some(Ok(Some(chunk))) => bytes.extend_from_slice(&chunk),
                 Some(Ok(None)) => return Ok(Fetched::Gone),
                 Some(Err(error @ ReadError::Damaged { .. })) => {
                     return violated(Invariant::SnapshotIsWhole, error.to_string());
@@ -121,33 +121,41 @@ impl World {
     }
 
     /// The reply to a write that the extension's client does not have.
-    pub(crate) fn told_write(&mut self, ask: &Ask, answer: &Result<WriteAnswer, Unavailable>) -> Checked<Reply> {
-        if let (Ask::Commit { path, parts, .. }, Ok(WriteAnswer { result: Err(refusal), .. })) = (ask, answer) {
-            self.oracle.refused_parts(path, parts, refusal)?;
+    pub(crate) fn describe_write(
+        &mut self,
+        request: &ClientRequest,
+        answer: &Result<WriteAnswer, Unavailable>,
+    ) -> Checked<Reply> {
+        if let (ClientRequest::Commit { path, parts, .. }, Ok(WriteAnswer { result: Err(rejection), .. })) =
+            (request, answer)
+        {
+            self.oracle.refused_parts(path, parts, rejection)?;
         }
         Ok(match answer {
-            Ok(WriteAnswer { result: Ok(outcome), .. }) => told(true, format_args!("{outcome:?}")),
-            Ok(WriteAnswer { result: Err(refusal), .. }) => told(false, refusal),
-            Err(unavailable) => told(false, unavailable),
+            Ok(WriteAnswer { result: Ok(outcome), .. }) => described(true, format_args!("{outcome:?}")),
+            Ok(WriteAnswer { result: Err(rejection), .. }) => described(false, rejection),
+            Err(unavailable) => described(false, unavailable),
         })
     }
 
     /// The control plane answered.
     pub(crate) fn control_answered(
         &mut self,
-        ask: &Ask,
+        request: &ClientRequest,
         answer: &Result<ControlAnswer, Unavailable>,
     ) -> Checked<Reply> {
-        if let (Ask::Control { order, operation }, Ok(ControlAnswer { result: Ok(_), .. })) = (ask, answer) {
+        if let (ClientRequest::Control { order, operation }, Ok(ControlAnswer { result: Ok(_), .. })) =
+            (request, answer)
+        {
             if matches!(operation, highwater_control::Operation::RevokeKey { .. }) {
                 self.trace.meet("a key was revoked");
             }
             self.oracle.control.acknowledged(*order)?;
         }
         Ok(match answer {
-            Ok(ControlAnswer { result: Ok(_), .. }) => told(true, "done"),
-            Ok(ControlAnswer { result: Err(refusal), .. }) => told(false, refusal),
-            Err(unavailable) => told(false, unavailable),
+            Ok(ControlAnswer { result: Ok(_), .. }) => described(true, "done"),
+            Ok(ControlAnswer { result: Err(rejection), .. }) => described(false, rejection),
+            Err(unavailable) => described(false, unavailable),
         })
     }
 
@@ -156,14 +164,16 @@ impl World {
     pub(crate) fn take_in(&mut self, answers: &[(u64, highwater_node::shard::Answer)]) -> Checked {
         use highwater_node::shard::Answer;
         for (token, answer) in answers {
-            let Some(Execution { write, ask, .. }) = self.executions.get(token) else { continue };
-            match (answer, ask) {
+            let Some(Execution { write, request, .. }) = self.executions.get(token) else { continue };
+            match (answer, request) {
                 (Answer::Write(answer), _) => {
                     let Some(write) = *write else { continue };
                     meet(&mut self.trace, answer);
                     self.oracle.answered(write, answer)?;
                 }
-                (Answer::Control(answer), Ask::Control { order, .. }) => self.oracle.control.answered(*order, answer),
+                (Answer::Control(answer), ClientRequest::Control { order, .. }) => {
+                    self.oracle.control.answered(*order, answer)
+                }
                 _ => {}
             }
         }
@@ -171,6 +181,6 @@ impl World {
     }
 }
 
-fn told(done: bool, words: impl ToString) -> Reply {
+fn described(done: bool, words: impl ToString) -> Reply {
     Reply::Told { done, words: words.to_string() }
 }

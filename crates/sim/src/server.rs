@@ -117,8 +117,8 @@ impl Server {
             return violated(Invariant::RestartAgrees, format!("the cluster {known} became {}", node.cluster_id()));
         }
         self.node = Some(node);
-        let believed = self.check_groups();
-        if believed.is_err() && !self.disk.stopped() {
+        let checked = self.check_groups();
+        if checked.is_err() && !self.disk.stopped() {
             // A failed read is not corruption: the files must pass validation once the disk works.
             self.die(Death::Process);
             self.disk.clear_faults();
@@ -206,8 +206,8 @@ impl Server {
     }
 
     /// Queues a snapshot query.
-    pub fn snapshot(&mut self, token: u64, question: SnapshotQuestion) {
-        self.inbox.push(Input::Snapshot { token, question });
+    pub fn snapshot(&mut self, token: u64, query: SnapshotQuestion) {
+        self.inbox.push(Input::Snapshot { token, question: query });
     }
 
     /// Queues the early check of a keyed write with an incarnation ID. Returns `false` for any other write.
@@ -315,7 +315,7 @@ impl Server {
         self.fetches.push((token, request, located));
     }
 
-    /// Fetches the bytes of one located read; `Err` if it must be asked again or the disk failed.
+    /// Fetches the bytes of a located read. Returns `Err` if it must be retried or the disk failed.
     pub fn fetch(&mut self, token: u64) -> Option<Result<ReadAnswer, ReadError>> {
         let at = self.fetches.iter().position(|(kept, _, _)| *kept == token)?;
         let (_, request, located) = self.fetches.remove(at);

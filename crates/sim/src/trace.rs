@@ -52,8 +52,7 @@ pub const MEETINGS: [&str; 40] = [
 
 /// The trace of one run.
 ///
-/// Everything that a run decides or observes is noted here, so that two runs have the same hash only if they were the
-/// same run.
+/// Records everything that a run decides or observes, so two runs have the same hash only if they were identical.
 #[derive(Debug, Default)]
 pub struct Trace {
     hash: u64,
@@ -75,9 +74,9 @@ impl Trace {
     pub fn note(&mut self, now_ms: u64, event: fmt::Arguments<'_>) {
         let line = format!("{now_ms:>9} {event}");
         self.mix(line.len() as u64);
-        for piece in line.as_bytes().chunks(8) {
+        for chunk in line.as_bytes().chunks(8) {
             let mut word = [0; 8];
-            word[..piece.len()].copy_from_slice(piece);
+            word[..chunk.len()].copy_from_slice(chunk);
             self.mix(u64::from_le_bytes(word));
         }
         if self.print {

@@ -21,7 +21,7 @@ impl Wire {
         Self { status, ..Self::default() }
     }
 
-    fn refusal(status: u16, code: &'static str) -> Self {
+    fn rejection(status: u16, code: &'static str) -> Self {
         Self { status, code, fields: Vec::new() }
     }
 
@@ -54,7 +54,7 @@ impl Wire {
 pub fn written(kind: WriteKind, answer: &Result<WriteAnswer, Unavailable>) -> Answer<Written> {
     let wire = match answer {
         Ok(WriteAnswer { result: Ok(outcome), .. }) => done(outcome),
-        Ok(WriteAnswer { result: Err(refusal), .. }) => refused(refusal),
+        Ok(WriteAnswer { result: Err(rejection), .. }) => refused(rejection),
         Err(unavailable) => unavailable_wire(unavailable),
     };
     wire.read(kind)
@@ -63,7 +63,7 @@ pub fn written(kind: WriteKind, answer: &Result<WriteAnswer, Unavailable>) -> An
 /// The client's result when a proxy rejects a body above `limit` bytes.
 #[must_use]
 pub fn too_large(kind: WriteKind, limit: u64) -> Answer<Written> {
-    Wire::refusal(413, "REQUEST_TOO_LARGE").with("ursula-max-request-bytes", limit).read(kind)
+    Wire::rejection(413, "REQUEST_TOO_LARGE").with("ursula-max-request-bytes", limit).read(kind)
 }
 
 /// The client's result for a read.
@@ -74,7 +74,7 @@ pub fn piece(answer: Result<Result<ReadAnswer, Refusal>, Unavailable>) -> Answer
             let ReadAnswer { next, incarnation, content_type, up_to_date, closed, body, .. } = read;
             return succeeded(Piece { body, content_type, next, incarnation, up_to_date, closed });
         }
-        Ok(Err(refusal)) => refused(&refusal),
+        Ok(Err(rejection)) => refused(&rejection),
         Err(unavailable) => unavailable_wire(&unavailable),
     };
     failed(wire)
@@ -99,7 +99,7 @@ pub fn head(
             expiry: None,
             request_bytes_max: Some(request_bytes_max),
         }),
-        Ok(Err(refusal)) => failed(refused(&refusal)),
+        Ok(Err(rejection)) => failed(refused(&rejection)),
         Err(unavailable) => failed(unavailable_wire(&unavailable)),
     };
     HeadAnswer { identity, answer }
@@ -114,7 +114,7 @@ fn succeeded<T>(done: T) -> Answer<T> {
 fn failed<T>(wire: Wire) -> Answer<T> {
     let Answer { outcome, status, code, message, retry_after_ms } = wire.read(WriteKind::Delete);
     let outcome = match outcome {
-        Outcome::Refused(refusal) => Outcome::Refused(refusal),
+        Outcome::Refused(rejection) => Outcome::Refused(rejection),
         Outcome::Redirected => Outcome::Redirected,
         Outcome::Done(_) | Outcome::Unknown => Outcome::Unknown,
     };
@@ -166,18 +166,18 @@ fn receipt_wire(status: u16, receipt: &Receipt) -> Wire {
     if receipt.closed_stream { wire.with("stream-closed", "true") } else { wire }
 }
 
-fn refused(refusal: &Refusal) -> Wire {
+fn refused(rejection: &Refusal) -> Wire {
     let fence = |code, epoch: u64, outcome: &'static str| {
-        Wire::refusal(403, code).with("producer-epoch", epoch).with("producer-outcome", outcome)
+        Wire::rejection(403, code).with("producer-epoch", epoch).with("producer-outcome", outcome)
     };
-    let next = |status, code, next: &Offset| Wire::refusal(status, code).with("stream-next-offset", next);
-    match refusal {
-        Refusal::StreamNotFound => Wire::refusal(404, "STREAM_NOT_FOUND"),
-        Refusal::IncarnationMismatch { current: None } => Wire::refusal(412, "INCARNATION_MISMATCH"),
+    let next = |status, code, next: &Offset| Wire::rejection(status, code).with("stream-next-offset", next);
+    match rejection {
+        Refusal::StreamNotFound => Wire::rejection(404, "STREAM_NOT_FOUND"),
+        Refusal::IncarnationMismatch { current: None } => Wire::rejection(412, "INCARNATION_MISMATCH"),
         Refusal::IncarnationMismatch { current: Some(current) } => {
-            Wire::refusal(412, "INCARNATION_MISMATCH").with("stream-incarnation", current)
+            Wire::rejection(412, "INCARNATION_MISMATCH").with("stream-incarnation", current)
         }
-        Refusal::AlreadyExists => Wire::refusal(409, "STREAM_ALREADY_EXISTS_CONFLICT"),
+        Refusal::AlreadyExists => Wire::rejection(409, "STREAM_ALREADY_EXISTS_CONFLICT"),
         Refusal::EpochClosedByClaim { current, closed } => {
             fence("PRODUCER_EPOCH_CLOSED", *current, "epoch-closed;by=claim").closed(Some(*closed))
         }
@@ -187,19 +187,21 @@ fn refused(refusal: &Refusal) -> Wire {
         Refusal::EpochStale { current } => fence("PRODUCER_EPOCH_STALE", *current, "stale-epoch"),
         Refusal::KeyConflict { current } => fence("PRODUCER_KEY_CONFLICT", *current, "key-conflict"),
         Refusal::ProducerExpired { floor } => fence("PRODUCER_EXPIRED", *floor, "producer-expired"),
-        Refusal::EpochNotClaimed => Wire::refusal(400, "INVALID_PRODUCER").with("producer-expected-seq", 0),
-        Refusal::SeqGap { expected, received } => Wire::refusal(409, "PRODUCER_SEQ_CONFLICT")
+        Refusal::EpochNotClaimed => Wire::rejection(400, "INVALID_PRODUCER").with("producer-expected-seq", 0),
+        Refusal::SeqGap { expected, received } => Wire::rejection(409, "PRODUCER_SEQ_CONFLICT")
             .with("producer-expected-seq", expected)
             .with("producer-received-seq", received),
-        Refusal::ProducerLimit => Wire::refusal(429, "PRODUCER_LIMIT"),
+        Refusal::ProducerLimit => Wire::rejection(429, "PRODUCER_LIMIT"),
         Refusal::StreamClosed { next: end } => next(409, "STREAM_CLOSED", end).with("stream-closed", "true"),
-        Refusal::DigestMismatch => Wire::refusal(400, "PRODUCER_DIGEST_MISMATCH"),
-        Refusal::EmptyAppend | Refusal::EmptyArray => Wire::refusal(400, "EMPTY_APPEND"),
-        Refusal::InvalidJson => Wire::refusal(400, "INVALID_JSON"),
-        Refusal::NotJsonBoundary => Wire::refusal(400, "NOT_JSON_BOUNDARY"),
-        Refusal::MissingContentType => Wire::refusal(400, "MISSING_CONTENT_TYPE"),
+        Refusal::DigestMismatch => Wire::rejection(400, "PRODUCER_DIGEST_MISMATCH"),
+        Refusal::EmptyAppend | Refusal::EmptyArray => Wire::rejection(400, "EMPTY_APPEND"),
+        Refusal::InvalidJson => Wire::rejection(400, "INVALID_JSON"),
+        Refusal::NotJsonBoundary => Wire::rejection(400, "NOT_JSON_BOUNDARY"),
+        Refusal::MissingContentType => Wire::rejection(400, "MISSING_CONTENT_TYPE"),
         Refusal::ContentTypeMismatch { next: end, .. } => next(409, "CONTENT_TYPE_MISMATCH", end),
-        Refusal::StreamSeqConflict { last } => Wire::refusal(409, "STREAM_SEQ_CONFLICT").with("stream-last-seq", last),
+        Refusal::StreamSeqConflict { last } => {
+            Wire::rejection(409, "STREAM_SEQ_CONFLICT").with("stream-last-seq", last)
+        }
         Refusal::OffsetOutOfRange { next: end, incarnation } => {
             next(416, "OFFSET_OUT_OF_RANGE", end).with("stream-incarnation", incarnation)
         }
@@ -207,7 +209,7 @@ fn refused(refusal: &Refusal) -> Wire {
             next(410, "STREAM_GONE", retained).with("stream-incarnation", incarnation)
         }
         Refusal::SnapshotConflict { latest, incarnation } => {
-            let wire = Wire::refusal(409, "SNAPSHOT_CONFLICT").with("stream-incarnation", incarnation);
+            let wire = Wire::rejection(409, "SNAPSHOT_CONFLICT").with("stream-incarnation", incarnation);
             match latest {
                 Some(latest) => {
                     wire.with("stream-snapshot-offset", latest.offset).with("stream-snapshot-digest", latest.digest)
@@ -219,42 +221,42 @@ fn refused(refusal: &Refusal) -> Wire {
             next(409, "SNAPSHOT_CONFLICT", end).with("stream-incarnation", incarnation)
         }
         Refusal::SnapshotNotFound { incarnation } => {
-            Wire::refusal(404, "SNAPSHOT_NOT_FOUND").with("stream-incarnation", incarnation)
+            Wire::rejection(404, "SNAPSHOT_NOT_FOUND").with("stream-incarnation", incarnation)
         }
         Refusal::UnknownPart { incarnation } => {
-            Wire::refusal(400, "UNKNOWN_PART").with("stream-incarnation", incarnation)
+            Wire::rejection(400, "UNKNOWN_PART").with("stream-incarnation", incarnation)
         }
-        Refusal::SnapshotDigestMismatch => Wire::refusal(400, "SNAPSHOT_DIGEST_MISMATCH"),
+        Refusal::SnapshotDigestMismatch => Wire::rejection(400, "SNAPSHOT_DIGEST_MISMATCH"),
         Refusal::SnapshotTooLarge { bytes_max } => {
-            Wire::refusal(413, "SNAPSHOT_TOO_LARGE").with("ursula-max-snapshot-bytes", bytes_max)
+            Wire::rejection(413, "SNAPSHOT_TOO_LARGE").with("ursula-max-snapshot-bytes", bytes_max)
         }
         Refusal::SoftDeleted | Refusal::Fork(_) | Refusal::Inherited(_) => unreachable!("this workload has no forks"),
         Refusal::StagedPartsLimit { incarnation, .. } => {
-            Wire::refusal(429, "STAGED_PARTS_LIMIT").with("stream-incarnation", incarnation)
+            Wire::rejection(429, "STAGED_PARTS_LIMIT").with("stream-incarnation", incarnation)
         }
     }
 }
 
 fn unavailable_wire(unavailable: &Unavailable) -> Wire {
-    let again = |code| Wire::refusal(503, code).with("retry-after", 1);
+    let again = |code| Wire::rejection(503, code).with("retry-after", 1);
     match unavailable {
         Unavailable::NoLeader { .. } => again("NO_LEADER"),
         Unavailable::OutcomeUnknown { leadership_lost: true } => again("OUTCOME_UNKNOWN"),
-        Unavailable::OutcomeUnknown { leadership_lost: false } => Wire::refusal(503, "OUTCOME_UNKNOWN"),
+        Unavailable::OutcomeUnknown { leadership_lost: false } => Wire::rejection(503, "OUTCOME_UNKNOWN"),
         Unavailable::WalDiskPressure => again("WAL_DISK_PRESSURE"),
         Unavailable::RaftLogPressure => again("RAFT_LOG_PRESSURE"),
         Unavailable::RaftUncommittedBackpressure => again("RAFT_UNCOMMITTED_BACKPRESSURE"),
         Unavailable::IngressBodyBytesLimit => again("INGRESS_BODY_BYTES_LIMIT_REACHED"),
         Unavailable::HistoryPending => again("HISTORY_PENDING"),
         Unavailable::GroupRestarting => again("GROUP_RESTARTING"),
-        Unavailable::ApplyStopped => Wire::refusal(503, "APPLY_STOPPED"),
-        Unavailable::ReadBytesExhausted => Wire::refusal(503, "LIVE_READ_BACKPRESSURE").with("retry-after", 1),
+        Unavailable::ApplyStopped => Wire::rejection(503, "APPLY_STOPPED"),
+        Unavailable::ReadBytesExhausted => Wire::rejection(503, "LIVE_READ_BACKPRESSURE").with("retry-after", 1),
         Unavailable::ColdStoreUnreachable | Unavailable::ColdReadsExhausted => again("COLD_BACKPRESSURE"),
-        Unavailable::LiveReadsExhausted => Wire::refusal(429, "LIVE_READS_EXHAUSTED").with("retry-after", 1),
+        Unavailable::LiveReadsExhausted => Wire::rejection(429, "LIVE_READS_EXHAUSTED").with("retry-after", 1),
         Unavailable::SnapshotCommitsBusy => again("SNAPSHOT_COMMITS_BUSY"),
         Unavailable::SnapshotCommitInProgress => again("SNAPSHOT_COMMIT_IN_PROGRESS"),
-        Unavailable::LedElsewhere { url, .. } => Wire::refusal(307, "").with("location", url),
-        Unavailable::StoredBytesDamaged(_) => Wire::refusal(500, "STORED_BYTES_DAMAGED"),
-        Unavailable::Internal(_) => Wire::refusal(500, "INTERNAL"),
+        Unavailable::LedElsewhere { url, .. } => Wire::rejection(307, "").with("location", url),
+        Unavailable::StoredBytesDamaged(_) => Wire::rejection(500, "STORED_BYTES_DAMAGED"),
+        Unavailable::Internal(_) => Wire::rejection(500, "INTERNAL"),
     }
 }

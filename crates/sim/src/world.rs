@@ -1,9 +1,9 @@
 //! The single-server simulation: its state and event loop.
 
-use crate::clients::{Administrator, Client, Producer, Publisher, Visitor};
+use crate::clients::{Administrator, Client, KeylessClient, Producer, Publisher};
 use crate::database::{Context, Database};
 use crate::invariants::{Checked, Invariant, Violation, hold};
-use crate::message::{Ask, Party, Reply, WriteId};
+use crate::message::{ClientRequest, Party, Reply, WriteId};
 use crate::network::{Network, Return};
 use crate::ops::Draft;
 use crate::oracle::{Memory, Oracle};
@@ -57,7 +57,7 @@ pub enum Event {
 #[derive(Debug)]
 pub(crate) struct Call {
     pub(crate) from: Party,
-    pub(crate) ask: Ask,
+    pub(crate) request: ClientRequest,
 }
 
 /// One copy of a request in the server.
@@ -65,7 +65,7 @@ pub(crate) struct Call {
 pub(crate) struct Execution {
     pub(crate) call: u64,
     pub(crate) party: Party,
-    pub(crate) ask: Ask,
+    pub(crate) request: ClientRequest,
     pub(crate) write: Option<WriteId>,
     pub(crate) returns: Return,
     /// The snapshot whose bytes are to be read, and then handed out or published.
@@ -159,7 +159,7 @@ impl World {
             self.clients.push(Client::Producer(Producer::new(path, id)));
         }
         for _ in 0..self.swarm.visitors {
-            self.clients.push(Client::Visitor(Visitor { paths: paths.clone() }));
+            self.clients.push(Client::Visitor(KeylessClient { paths: paths.clone() }));
         }
         self.clients.extend((0..self.swarm.publishers).map(|_| Client::Publisher(Publisher { paths: paths.clone() })));
         self.clients.extend((0..self.swarm.administrators).map(|_| Client::Administrator(Administrator)));
@@ -182,7 +182,7 @@ impl World {
     fn bind(&mut self, index: usize, path: &str) -> Checked {
         let draft = &mut self.draft();
         let new_incarnation = highwater_base::Incarnation::issue(draft.random);
-        let deed = crate::oracle::register::Deed::Create(new_incarnation, None);
+        let deed = crate::oracle::register::WriteIntent::Create(new_incarnation, None);
         let write = draft.oracle.register.add(path, deed, None, false, bytes::Bytes::new());
         let create = Create {
             content_type: CONTENT_TYPE.to_owned(),
@@ -318,10 +318,10 @@ impl World {
                         body_bytes_max: self.swarm.body_bytes_max,
                         expires: self.swarm.expires,
                     };
-                    let asked = self.clients[index].act(quiet, &mut draft);
-                    if let Some(ask) = asked {
-                        self.trace.note(now_ms, format_args!("{party:?} asks {}", ask.describe()));
-                        self.send(party, ask);
+                    let next_request = self.clients[index].act(quiet, &mut draft);
+                    if let Some(request) = next_request {
+                        self.trace.note(now_ms, format_args!("{party:?} asks {}", request.describe()));
+                        self.send(party, request);
                     }
                 }
             }
@@ -387,8 +387,8 @@ impl World {
             self.schedule.after(20 + self.random.below(500), Event::DatabaseStart(index));
             return Ok(());
         }
-        for ask in asks {
-            self.send(Party::Database(index), ask);
+        for request in asks {
+            self.send(Party::Database(index), request);
         }
         Ok(())
     }
@@ -419,7 +419,7 @@ impl World {
             // The client may notice the broken connection after a delay.
             if self.random.below(2) == 0 && execution.returns == Return::Plain {
                 let delay_ms = 1 + self.random.below(self.swarm.latency_ms + 1);
-                let reply = execution.ask.unanswered("the connection broke");
+                let reply = execution.request.unanswered("the connection broke");
                 self.schedule.after(delay_ms, Event::Answer(execution.call, Box::new(reply)));
             }
         }

@@ -85,10 +85,10 @@ fn restore_pages(journal: &dyn File, database: &dyn File, first: &Header) -> io:
     while let Some(segment) = Header::read(journal, offset)? {
         offset += u64::from(first.sector_bytes);
         for _ in 0..segment.records {
-            let whole = journal.read_at(&mut record, offset)? == record.len();
+            let complete = journal.read_at(&mut record, offset)? == record.len();
             let page_number = number(&record);
             let page = &record[4..4 + page_bytes];
-            if !whole || page_number == 0 || record != segment.encode_record(page_number, page) {
+            if !complete || page_number == 0 || record != segment.encode_record(page_number, page) {
                 return Ok(());
             }
             if page_number <= first.pages {

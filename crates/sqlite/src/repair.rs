@@ -224,7 +224,7 @@ pub fn set_url(disk: &Arc<dyn Disk>, path: &Path, url: &str, client: ConnectOpti
     let meta = open_meta(&**disk, &bound(&**disk, path)?)?.1;
     let nodes = client.nodes.clone().unwrap_or_default();
     let remote = Remote::new(url, client)?;
-    let found = remote.look()?.ok_or_else(|| StreamError::NotFound { url: remote.url() })?;
+    let found = remote.find()?.ok_or_else(|| StreamError::NotFound { url: remote.url() })?;
     let stream = remote.bound(&found, found.head.next);
     check_stream(&stream)?;
     if stream.cluster_id != meta.binding.cluster_id

@@ -8,7 +8,7 @@ use std::thread;
 /// If the thread cannot be created.
 pub fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<thread::JoinHandle<()>> {
     #[cfg(test)]
-    refusals::next()?;
+    failures::next()?;
     // SAFETY: both sets are initialised by the calls that receive them, and the mask is this thread's own.
     unsafe {
         let mut all = std::mem::zeroed::<libc::sigset_t>();
@@ -24,7 +24,7 @@ pub fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<thr
 
 /// Lets tests simulate a failure to create a thread.
 #[cfg(test)]
-pub(crate) mod refusals {
+pub(crate) mod failures {
     use std::cell::Cell;
     use std::io;
 

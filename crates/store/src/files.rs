@@ -340,7 +340,7 @@ impl Files {
             }
             drop(handle.forget_cached(position, length));
             from = to;
-            bytes = bytes + length;
+            bytes += length;
         }
         Some(bytes)
     }
@@ -365,7 +365,7 @@ impl Files {
                 report(position + at as u64, from..to, fault.to_string());
             }
             from = to;
-            at = at + BLOCK_BYTES;
+            at += BLOCK_BYTES;
         }
     }
 
@@ -389,7 +389,7 @@ impl Files {
                 Err(error) => report(at, from..to, error.to_string()),
             }
             from = to;
-            at = at + BLOCK_BYTES as u64;
+            at += BLOCK_BYTES as u64;
         }
     }
 }

@@ -1,11 +1,11 @@
-//! Who may depend on whom, and on what from outside.
+//! Rules for dependencies between crates and on external crates.
 
 use crate::process::root;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
-/// Crates that decide: inside the workspace they depend on `base` only, and from outside on little.
+/// Pure crates. They depend on `base` and on few external crates.
 const PURE: [(&str, &[&str]); 10] = [
     ("highwater-queue", &["blake3", "bytes", "serde", "thiserror"]),
     ("highwater-replica", &["highwater-cluster", "highwater-consensus", "bytes", "serde"]),
@@ -32,11 +32,11 @@ const PURE: [(&str, &[&str]); 10] = [
         ],
     ),
     ("highwater-consumer", &["highwater-repo", "bytes", "thiserror"]),
-    // What an account holds are repositories; it knows no other way to make one.
+    // Accounts hold repositories, and `pds` builds them only through this crate.
     ("highwater-pds", &["highwater-repo", "bytes", "chrono", "thiserror"]),
 ];
 
-/// Lower to higher: a crate depends only on crates that stand before it.
+/// From lowest to highest. A crate depends only on those listed before it.
 const LAYERS: [&str; 25] = [
     "highwater-base",
     "highwater-disk",
@@ -65,7 +65,7 @@ const LAYERS: [&str; 25] = [
     "xtask",
 ];
 
-/// What consensus and storage rest on, pinned to one version.
+/// Dependencies of consensus and storage, which are pinned to an exact version.
 const PINNED: [&str; 9] = ["raft", "slog", "crc32c", "blake3", "zstd", "rustix", "k256", "p256", "primeorder"];
 
 /// Not `--offline`: the metadata covers crates of other platforms, which no build downloads.
@@ -112,11 +112,11 @@ fn pure_crates_depend_on_base_and_little_else() {
 }
 
 #[test]
-fn nothing_calls_back_up() {
+fn crates_depend_only_on_lower_layers() {
     let metadata = metadata();
     let rank = |name: &str| LAYERS.iter().position(|layer| *layer == name);
     for (name, dependencies) in edges(&metadata) {
-        let own = rank(name).unwrap_or_else(|| panic!("{name} has no place among the layers"));
+        let own = rank(name).unwrap_or_else(|| panic!("{name} is not listed in the layers"));
         for (dependency, _) in dependencies {
             assert!(rank(dependency).is_none_or(|other| other < own), "{name} must not depend on {dependency}");
         }

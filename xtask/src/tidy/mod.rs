@@ -1,4 +1,4 @@
-//! Style as a test: only what breaks correctness when it slips.
+//! Style rules as tests, limited to those that protect correctness.
 
 mod cycles;
 mod dependencies;

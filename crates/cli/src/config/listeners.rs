@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_a_listener_is_said_with_its_name() {
+    fn listener_error_names_the_listener() {
         refused("tls_key = \"k\"", &["without tls_certificate"]);
         refused("tls_certificate = \"k\"", &["without tls_key"]);
         refused("behind_proxy = \"proxy.example.com\"", &["behind_proxy", "proxy.example.com", "10.0.0.0/8"]);

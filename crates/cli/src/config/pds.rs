@@ -261,7 +261,7 @@ impl Settings {
             url_public: self.pds_url("pds.public_url")?,
             contact: match self.text("pds.contact") {
                 "" => None,
-                text if is_mail(text) => Some(text.to_owned()),
+                text if is_email(text) => Some(text.to_owned()),
                 text => bail!("pds.contact = {text:?} is not an email address such as admin@example.com"),
             },
             admin_password_file: path("pds.admin_password_file"),
@@ -394,7 +394,7 @@ impl Settings {
 }
 
 /// Whether `text` could be an email address. The part before the last @ is not validated.
-fn is_mail(text: &str) -> bool {
+fn is_email(text: &str) -> bool {
     let spaced = text.contains(|c: char| c.is_whitespace() || c.is_control());
     text.rsplit_once('@').is_some_and(|(name, host)| !name.is_empty() && !host.is_empty() && !spaced)
 }
@@ -516,13 +516,13 @@ mod tests {
     #[test]
     fn files_inside_the_data_directory_cause_a_warning() {
         let folder = tempfile::tempdir().unwrap();
-        let told = |path: &Path| {
+        let describe_path = |path: &Path| {
             let settings = pds(&format!("[pds]\nwitness_path = {:?}", path.display().to_string())).unwrap().unwrap();
             settings.notes(&folder.path().join("data"))
         };
         std::fs::create_dir(folder.path().join("data")).unwrap();
-        assert!(told(&folder.path().join("witness")).is_empty());
-        assert!(told(&folder.path().join("data/witness"))[0].contains("keep it elsewhere"));
+        assert!(describe_path(&folder.path().join("witness")).is_empty());
+        assert!(describe_path(&folder.path().join("data/witness"))[0].contains("keep it elsewhere"));
         assert!(pds("[pds]\ncheck_on_boot = true").unwrap().unwrap().notes(folder.path())[0].contains("pds.relays"));
     }
 }

@@ -82,7 +82,8 @@ A remote listener requires API keys, and TLS or a proxy. See [Deploy a server](.
 ";
 
 fn path() -> PathBuf {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the crate lies two folders deep");
+    let root =
+        Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the crate is two levels below the root");
     root.join("docs/reference/settings.md")
 }
 

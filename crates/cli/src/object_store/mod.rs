@@ -13,18 +13,18 @@ use std::sync::Arc;
 ///
 /// # Errors
 /// If the URL is not supported.
-pub fn open(place: &str) -> Result<Arc<dyn ColdTier>> {
-    if place.split_once("://").is_some_and(|(_, rest)| rest.contains('@')) {
+pub fn open(location: &str) -> Result<Arc<dyn ColdTier>> {
+    if location.split_once("://").is_some_and(|(_, rest)| rest.contains('@')) {
         // Do not echo the URL: the part before the at sign may be a secret.
         bail!("the URL must not contain credentials; set them in the environment");
     }
-    if let Some(path) = place.strip_prefix("file://") {
+    if let Some(path) = location.strip_prefix("file://") {
         return folder(path);
     }
-    if place.starts_with("s3://") {
-        return bucket(place);
+    if location.starts_with("s3://") {
+        return bucket(location);
     }
-    bail!("{place} is not an object store URL; use file:///srv/archive or s3://bucket/prefix")
+    bail!("{location} is not an object store URL; use file:///srv/archive or s3://bucket/prefix")
 }
 
 fn folder(path: &str) -> Result<Arc<dyn ColdTier>> {
@@ -35,12 +35,12 @@ fn folder(path: &str) -> Result<Arc<dyn ColdTier>> {
 }
 
 #[cfg(feature = "s3")]
-fn bucket(place: &str) -> Result<Arc<dyn ColdTier>> {
-    s3::open(place)
+fn bucket(location: &str) -> Result<Arc<dyn ColdTier>> {
+    s3::open(location)
 }
 
 #[cfg(not(feature = "s3"))]
-fn bucket(_place: &str) -> Result<Arc<dyn ColdTier>> {
+fn bucket(_location: &str) -> Result<Arc<dyn ColdTier>> {
     bail!("this binary was built without S3; rebuild with `--features s3`, or use a file:// URL")
 }
 
@@ -48,18 +48,18 @@ fn bucket(_place: &str) -> Result<Arc<dyn ColdTier>> {
 mod tests {
     use super::*;
 
-    fn refused(place: &str) -> String {
-        open(place).err().expect("refused").to_string()
+    fn refused(location: &str) -> String {
+        open(location).err().expect("refused").to_string()
     }
 
     #[test]
     fn an_object_store_is_named_without_credentials() {
-        let said = refused("s3://AKIAEXAMPLE:wJalrXUtnFEMI@bucket/prefix");
-        assert!(said.contains("environment") && !said.contains("AKIA") && !said.contains("wJal"), "{said}");
+        let message = refused("s3://AKIAEXAMPLE:wJalrXUtnFEMI@bucket/prefix");
+        assert!(message.contains("environment") && !message.contains("AKIA") && !message.contains("wJal"), "{message}");
     }
 
     #[test]
-    fn a_place_is_an_absolute_folder_or_a_bucket() {
+    fn location_is_an_absolute_path_or_a_bucket() {
         assert_eq!(open("file:///srv/archive").expect("a folder").place(), "file:///srv/archive");
         assert!(refused("file://srv/archive").contains("absolute"));
         assert!(refused("/srv/archive").contains("not an object store URL"));

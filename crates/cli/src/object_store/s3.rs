@@ -17,10 +17,10 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 
 /// The upload timeout: 64 MiB at 0.3 MB/s.
-const PUT_PATIENCE: Duration = Duration::from_secs(240);
+const PUT_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// The timeout of other requests. A slower read of 1 MiB is better retried.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A bucket, or a prefix in it.
 pub struct Bucket {
@@ -48,8 +48,8 @@ pub fn open(place: &str) -> Result<Arc<dyn ColdTier>> {
     let retry = RetryConfig { max_retries: 2, retry_timeout: Duration::from_secs(15), ..RetryConfig::default() };
     let built = AmazonS3Builder::from_env().with_bucket_name(name).with_retry(retry);
     let built = built.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::ConnectTimeout), "5 seconds");
-    let patience = format!("{} seconds", PUT_PATIENCE.as_secs());
-    let built = built.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), patience).build();
+    let timeout = format!("{} seconds", PUT_TIMEOUT.as_secs());
+    let built = built.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), timeout).build();
     let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("s3").enable_all().build();
     Ok(Arc::new(Bucket {
         bucket: built.context("cannot configure the S3 client")?,
@@ -74,14 +74,14 @@ impl Bucket {
     }
 
     /// Blocks on a request, with a timeout.
-    fn wait<T>(&self, patience: Duration, answer: impl Future<Output = Result<T, Error>>) -> Result<T, ColdError> {
+    fn wait<T>(&self, timeout: Duration, answer: impl Future<Output = Result<T, Error>>) -> Result<T, ColdError> {
         let runtime =
             self.runtime.as_ref().ok_or_else(|| ColdError::Unreachable("the S3 client is closed".to_owned()))?;
-        match runtime.block_on(async { tokio::time::timeout(patience, answer).await }) {
+        match runtime.block_on(async { tokio::time::timeout(timeout, answer).await }) {
             Ok(Ok(answered)) => Ok(answered),
             Ok(Err(Error::NotFound { .. })) => Err(ColdError::Missing),
             Ok(Err(error)) => Err(ColdError::Unreachable(error.to_string())),
-            Err(_) => Err(ColdError::Unreachable(format!("no response within {} s", patience.as_secs()))),
+            Err(_) => Err(ColdError::Unreachable(format!("no response within {} s", timeout.as_secs()))),
         }
     }
 }
@@ -90,21 +90,21 @@ impl ColdTier for Bucket {
     fn put(&self, name: &str, _bytes: u64, pieces: Pieces<'_>) -> Result<(), ColdError> {
         let mut payload = Vec::new();
         loop {
-            let piece = pieces().map_err(|error| ColdError::Source(error.to_string()))?;
-            if piece.is_empty() {
+            let chunk = pieces().map_err(|error| ColdError::Source(error.to_string()))?;
+            if chunk.is_empty() {
                 break;
             }
-            payload.push(piece);
+            payload.push(chunk);
         }
         let path = self.path(name);
-        self.wait(PUT_PATIENCE, self.bucket.put(&path, PutPayload::from_iter(payload))).map(drop)
+        self.wait(PUT_TIMEOUT, self.bucket.put(&path, PutPayload::from_iter(payload))).map(drop)
     }
 
     fn read(&self, name: &str, offset: u64, length: u64) -> Result<Bytes, ColdError> {
         let path = self.path(name);
-        match self.wait(PATIENCE, self.bucket.get_range(&path, offset..offset.saturating_add(length))) {
+        match self.wait(TIMEOUT, self.bucket.get_range(&path, offset..offset.saturating_add(length))) {
             // A range past the end is rejected, and servers word that differently. Compare with the object's size.
-            Err(ColdError::Unreachable(why)) => match self.wait(PATIENCE, self.bucket.head(&path)) {
+            Err(ColdError::Unreachable(why)) => match self.wait(TIMEOUT, self.bucket.head(&path)) {
                 Ok(head) if head.size <= offset => Ok(Bytes::new()),
                 Err(ColdError::Missing) => Err(ColdError::Missing),
                 _ => Err(ColdError::Unreachable(why)),
@@ -114,7 +114,7 @@ impl ColdTier for Bucket {
     }
 
     fn delete(&self, name: &str) -> Result<(), ColdError> {
-        match self.wait(PATIENCE, self.bucket.delete(&self.path(name))) {
+        match self.wait(TIMEOUT, self.bucket.delete(&self.path(name))) {
             Err(ColdError::Missing) => Ok(()),
             answer => answer,
         }

@@ -81,8 +81,15 @@ fn list(target: &Target) -> Result<()> {
         return output::json(&answer);
     }
     let row = |account: &Value| {
-        let (now, told) = (position(&account["position"]), announcement(account));
-        vec![text(&account["handle"]), text(&account["did"]), text(&account["state"]), now, told, text(&account["rev"])]
+        let (now, announced) = (position(&account["position"]), announcement(account));
+        vec![
+            text(&account["handle"]),
+            text(&account["did"]),
+            text(&account["state"]),
+            now,
+            announced,
+            text(&account["rev"]),
+        ]
     };
     let rows: Vec<_> = answer["accounts"].as_array().into_iter().flatten().map(row).collect();
     columns(&["HANDLE", "DID", "STATE", "POSITION", "ANNOUNCED", "REV"], &rows)
@@ -108,8 +115,8 @@ fn show(one: &One) -> Result<()> {
 
 /// Describes an account's last announced status relative to its current one.
 fn announcement(account: &Value) -> String {
-    let (now, told) = (position(&account["position"]), position(&account["announced"]));
-    if now == told { told } else { format!("{told} (announcement pending)") }
+    let (now, announced) = (position(&account["position"]), position(&account["announced"]));
+    if now == announced { announced } else { format!("{announced} (announcement pending)") }
 }
 
 /// The API path of an account.

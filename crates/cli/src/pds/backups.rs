@@ -130,10 +130,10 @@ fn copy(disk: &OsDisk, from: &Path, to: &Path) -> std::io::Result<u64> {
     let (source, target) = (disk.open(from, OpenMode::Read)?, disk.open(to, OpenMode::CreateNew)?);
     let (length, mut offset) = (source.length()?, 0);
     while offset < length {
-        let mut piece = vec![0; CHUNK_BYTES.min(length - offset) as usize];
-        source.read_exact_at(&mut piece, offset)?;
-        target.write_at(&piece, offset)?;
-        offset += piece.len() as u64;
+        let mut chunk = vec![0; CHUNK_BYTES.min(length - offset) as usize];
+        source.read_exact_at(&mut chunk, offset)?;
+        target.write_at(&chunk, offset)?;
+        offset += chunk.len() as u64;
     }
     target.sync_all()?;
     Ok(length)

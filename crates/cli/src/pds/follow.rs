@@ -96,15 +96,15 @@ impl Session<'_> {
 
     /// Reports a connection failure, and fails once the timeout has passed.
     fn report_failure(&mut self, error: &anyhow::Error) -> Result<()> {
-        let patience_s = self.arguments.timeout_s;
+        let timeout_s = self.arguments.timeout_s;
         let Some(since) = self.unreachable else {
             self.unreachable = Some(Instant::now());
-            let until = if patience_s == 0 { "until interrupted".to_owned() } else { format!("for {patience_s} s") };
+            let until = if timeout_s == 0 { "until interrupted".to_owned() } else { format!("for {timeout_s} s") };
             eprintln!("highwater: {error:#}; reconnecting every second, {until}");
             return Ok(());
         };
-        if patience_s > 0 && since.elapsed() >= Duration::from_secs(patience_s) {
-            let words = format!("{} was unreachable for {patience_s} s: {error:#}", self.url);
+        if timeout_s > 0 && since.elapsed() >= Duration::from_secs(timeout_s) {
+            let words = format!("{} was unreachable for {timeout_s} s: {error:#}", self.url);
             return Err(exit::with(Status::Later, words));
         }
         Ok(())
@@ -135,22 +135,22 @@ impl Session<'_> {
 
     /// Reads one connection until `--until` is reached.
     fn read(&mut self, mut connection: WebSocket) -> Result<(), Disconnect> {
-        let mut asked = false;
+        let mut requested = false;
         loop {
             let read = connection.read(QUIET)?;
-            asked &= read.is_none();
+            requested &= read.is_none();
             match read {
                 Some(Message::Binary(bytes)) => self.message(bytes)?,
                 Some(Message::Close { code, reason }) => {
                     return Err(anyhow!("the server closed the connection: {code} {reason}").into());
                 }
                 Some(_) => {}
-                None if asked => {
+                None if requested => {
                     return Err(anyhow!("the server sent nothing for {} s", 2 * QUIET.as_secs()).into());
                 }
                 None => {
                     connection.ping()?;
-                    asked = true;
+                    requested = true;
                 }
             }
             if self.arguments.until.is_some_and(|until| self.follower.cursor() >= Some(until)) {

@@ -184,26 +184,26 @@ fn announce(resync: bool, force: bool, yes: bool, target: &Target) -> Result<()>
         );
         confirm("announce", "nothing was sent")?;
     }
-    let told = server.change(Verb::Post, "/v1/pds/announce", &json!({ "resync": resync, "force": force }))?;
-    let relays = told["relays"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let response = server.change(Verb::Post, "/v1/pds/announce", &json!({ "resync": resync, "force": force }))?;
+    let relays = response["relays"].as_array().map(Vec::as_slice).unwrap_or_default();
     if target.json {
-        output::json(&told)?;
+        output::json(&response)?;
     } else if resync {
-        println!("{} events were sent", told["frames"]);
-        for failed in told["failed_listed"].as_array().into_iter().flatten() {
+        println!("{} events were sent", response["frames"]);
+        for failed in response["failed_listed"].as_array().into_iter().flatten() {
             eprintln!("highwater: cannot announce {}: {}", text(&failed["did"]), text(&failed["message"]));
         }
     }
-    let untold = told["failed"].as_u64().unwrap_or(0);
+    let untold = response["failed"].as_u64().unwrap_or(0);
     if relays.is_empty() {
-        const NOBODY: &str = "no crawl was requested because pds.relays is empty";
+        const NO_RELAYS: &str = "no crawl was requested because pds.relays is empty";
         let status = server.get("/v1/pds/status")?;
         // No relay can reach a localhost PDS.
         if text(&status["zone"]).starts_with("localhost") {
-            eprintln!("highwater: {NOBODY}");
+            eprintln!("highwater: {NO_RELAYS}");
             return check_all_announced(untold);
         }
-        return Err(exit::with(Status::Wrong, NOBODY));
+        return Err(exit::with(Status::Wrong, NO_RELAYS));
     }
     if !target.json {
         let row = |relay: &Value| vec![text(&relay["url"]), text(&relay["outcome"]), text(&relay["message"])];

@@ -126,7 +126,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     #[test]
-    fn a_directory_that_others_may_enter_is_told_and_one_of_its_own_is_not() {
+    fn only_a_directory_open_to_others_gets_a_warning() {
         let folder = tempfile::tempdir().unwrap();
         let mode = |mode| {
             std::fs::set_permissions(folder.path(), std::fs::Permissions::from_mode(mode)).unwrap();
@@ -134,14 +134,14 @@ mod tests {
         };
         assert_eq!(mode(0o700), None);
         for wide in [0o755, 0o750, 0o701] {
-            let told = mode(wide).unwrap();
-            assert!(told.contains("chmod 700") && told.contains(&format!("{wide:04o}")), "{told}");
+            let warning = mode(wide).unwrap();
+            assert!(warning.contains("chmod 700") && warning.contains(&format!("{wide:04o}")), "{warning}");
         }
         assert_eq!(exposed(&folder.path().join("none")), None);
     }
 
     #[test]
-    fn a_directory_that_is_open_is_told_from_one_that_is_not_and_from_a_file() {
+    fn locked_directory_is_distinguished_from_unlocked_and_from_a_file() {
         let folder = tempfile::tempdir().unwrap();
         assert!(!in_use(folder.path()).unwrap(), "an empty one");
         let lock = OsDisk::new().open(&folder.path().join("lock"), OpenMode::Create).unwrap();

@@ -165,7 +165,7 @@ mod tests {
     use crate::config::Settings;
 
     /// Whether the file's first listener is open. Fails if it is rejected.
-    async fn judge(file: &str, keys: bool) -> Result<bool> {
+    async fn check_exposure(file: &str, keys: bool) -> Result<bool> {
         let settings = Settings::resolve(&Default::default(), |_| None, Some(&file.parse()?))?;
         let accounts_public = settings.pds()?.is_some_and(|pds| pds.is_public());
         let planned = Planned::new(settings.listeners()?.remove(0), accounts_public).await?;
@@ -179,13 +179,13 @@ mod tests {
         const URL: &str = "public_url = \"https://s.example.com\"\n";
         for local in ["127.0.0.1:0", "[::1]:0", "localhost:0", "[::ffff:127.0.0.1]:0"] {
             let listen = format!("listen = \"{local}\"\n");
-            assert!(judge(&listen, false).await.unwrap(), "{local} alone is open");
+            assert!(check_exposure(&listen, false).await.unwrap(), "{local} alone is open");
             for passed_on in [PROXY, URL] {
                 let file = format!("{listen}{passed_on}");
-                let error = judge(&file, false).await.expect_err(&file).to_string();
+                let error = check_exposure(&file, false).await.expect_err(&file).to_string();
                 assert!(error.contains("remove behind_proxy and public_url"), "it listens on loopback: {error}");
                 assert!(error.contains("no API keys") && error.contains("highwater key create"), "{error}");
-                assert!(!judge(&file, true).await.unwrap(), "{file} takes keys");
+                assert!(!check_exposure(&file, true).await.unwrap(), "{file} takes keys");
             }
         }
         for public in ["0.0.0.0:0", "[::]:0", "192.0.2.1:0"] {
@@ -196,10 +196,10 @@ mod tests {
                 (URL, true, "without TLS"),
                 (PROXY, false, "no API keys"),
             ] {
-                let error = judge(&format!("{listen}{rest}"), keys).await.expect_err(public).to_string();
+                let error = check_exposure(&format!("{listen}{rest}"), keys).await.expect_err(public).to_string();
                 assert!(error.contains(words) && error.contains("127.0.0.1"), "{public} {rest}: {error}");
             }
-            assert!(!judge(&format!("{listen}{PROXY}"), true).await.unwrap(), "{public} takes keys");
+            assert!(!check_exposure(&format!("{listen}{PROXY}"), true).await.unwrap(), "{public} takes keys");
         }
     }
 
@@ -208,12 +208,12 @@ mod tests {
     async fn a_zone_ends_open_mode_and_localhost_does_not() {
         const LISTEN: &str = "listen = \"127.0.0.1:0\"\n[pds]\n";
         for public in ["zone = \"pds.example.com\"", "public_url = \"https://pds.example.com\""] {
-            let error = judge(&format!("{LISTEN}{public}"), false).await.expect_err(public).to_string();
+            let error = check_exposure(&format!("{LISTEN}{public}"), false).await.expect_err(public).to_string();
             assert!(error.contains("pds.zone") && error.contains("highwater key create"), "{error}");
-            assert!(!judge(&format!("{LISTEN}{public}"), true).await.unwrap(), "{public} takes keys");
-            assert!(judge(&format!("{LISTEN}{public}\nenabled = false"), false).await.unwrap(), "no PDS data");
+            assert!(!check_exposure(&format!("{LISTEN}{public}"), true).await.unwrap(), "{public} takes keys");
+            assert!(check_exposure(&format!("{LISTEN}{public}\nenabled = false"), false).await.unwrap(), "no PDS data");
         }
-        assert!(judge(&format!("{LISTEN}zone = \"localhost:4437\""), false).await.unwrap());
+        assert!(check_exposure(&format!("{LISTEN}zone = \"localhost:4437\""), false).await.unwrap());
     }
 
     #[tokio::test]
@@ -237,7 +237,7 @@ mod tests {
         let elsewhere = planned("203.0.113.9:9").await.probe().await.unwrap_err().to_string();
         assert!(elsewhere.contains("does not belong to this machine"), "{elsewhere}");
         let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let told = planned(&taken.local_addr().unwrap().to_string()).await.probe().await.unwrap().unwrap();
-        assert!(told.contains("another program"), "{told}");
+        let warning = planned(&taken.local_addr().unwrap().to_string()).await.probe().await.unwrap().unwrap();
+        assert!(warning.contains("another program"), "{warning}");
     }
 }

@@ -114,8 +114,8 @@ async fn serve(settings: &Settings) -> Result<()> {
     }
     let node = open(config.clone(), &data).await?;
     let handle = node.handle();
-    if let Some(told) = data::exposed(&data) {
-        tracing::warn!(event = "data_exposed", "{told}");
+    if let Some(warning) = data::exposed(&data) {
+        tracing::warn!(event = "data_exposed", "{warning}");
     }
     // A member learns its keys from a majority, which may come later. Until then it rejects requests.
     if let Some(refused) = refused_without_keys
@@ -134,8 +134,8 @@ async fn serve(settings: &Settings) -> Result<()> {
     greet(&listeners, &data, &handle, settings.log_is_json()?)?;
 
     let (stop_now, stopped) = tokio::sync::oneshot::channel::<()>();
-    let lanes = ConnectionThreads::start().context("cannot start the connection threads")?;
-    let mut server = Server::new(handle.clone(), options).over(lanes).with_webhooks(webhooks);
+    let connection_threads = ConnectionThreads::start().context("cannot start the connection threads")?;
+    let mut server = Server::new(handle.clone(), options).over(connection_threads).with_webhooks(webhooks);
     if let Some(accounts) = &accounts {
         server = server.beside(accounts.mounted.clone());
     }

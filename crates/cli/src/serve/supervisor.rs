@@ -6,30 +6,30 @@ use std::time::Duration;
 
 /// Reports that the server is ready.
 pub fn ready(status: &str) {
-    tell(&[NotifyState::Ready, NotifyState::Status(status)]);
+    send_notification(&[NotifyState::Ready, NotifyState::Status(status)]);
 }
 
 /// Reports that the server is stopping.
 pub fn stopping() {
-    tell(&[NotifyState::Stopping]);
+    send_notification(&[NotifyState::Stopping]);
 }
 
 /// Sends watchdog pings if `WatchdogSec` is set. It pings only while the shard responds, so that a hung server is
 /// restarted.
 pub async fn watch(handle: Handle) {
-    let Some(patience) = sd_notify::watchdog_enabled() else { return std::future::pending().await };
+    let Some(watchdog_timeout) = sd_notify::watchdog_enabled() else { return std::future::pending().await };
     loop {
-        let asked = handle.clone();
-        let answers = tokio::task::spawn_blocking(move || asked.answers(patience / 2)).await;
+        let probe = handle.clone();
+        let answers = tokio::task::spawn_blocking(move || probe.answers(watchdog_timeout / 2)).await;
         if answers.is_ok_and(|answers| answers) {
-            tell(&[NotifyState::Watchdog]);
+            send_notification(&[NotifyState::Watchdog]);
         }
-        tokio::time::sleep((patience / 4).max(Duration::from_millis(50))).await;
+        tokio::time::sleep((watchdog_timeout / 4).max(Duration::from_millis(50))).await;
     }
 }
 
 /// Without a service manager this does nothing.
-fn tell(states: &[NotifyState<'_>]) {
+fn send_notification(states: &[NotifyState<'_>]) {
     if let Err(error) = notify(states) {
         tracing::debug!(%error, "cannot notify the service manager");
     }

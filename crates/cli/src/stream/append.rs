@@ -2,7 +2,7 @@
 
 use super::batches::{Batches, PIPE_LINGER};
 use super::producer::{self, PROBE};
-use super::{done, is_json, is_transient, look};
+use super::{done, fetch_head, is_json, is_transient};
 use crate::{exit, output};
 use anyhow::{Context as _, Result};
 use highwater_client::{Append, Key, Outcome, Stream, Written};
@@ -18,7 +18,7 @@ const REPEAT_FOR: Duration = Duration::from_secs(30);
 
 /// Appends everything that the input holds.
 pub fn run(stream: &Stream, file: Option<&Path>, content_type: Option<String>, close: bool, json: bool) -> Result<()> {
-    let head = look(stream)?;
+    let head = fetch_head(stream)?;
     let input = match file.filter(|path| *path != "-" || path.exists()) {
         Some(path) => {
             File::open(path).with_context(|| format!("cannot read {}", path.display())).map_err(exit::wrong)?

@@ -43,7 +43,7 @@ pub fn run(command: StreamCommand, nodes: &Nodes) -> Result<()> {
     }
 }
 
-/// The stream behind a URL, with the token of the environment.
+/// The stream at a URL, authenticated with the token from the environment.
 pub fn open(url: &str, nodes: &Nodes) -> Result<Stream> {
     let url = StreamUrl::parse(url).with_context(|| format!("{url} is not a stream URL"))?;
     let client = Client::new(Options::from_environment()).context("cannot set up the HTTP client")?;
@@ -52,31 +52,32 @@ pub fn open(url: &str, nodes: &Nodes) -> Result<Stream> {
 
 /// The successful result, or an error with the cause and advice.
 fn done<T>(stream: &Stream, answer: Answer<T>) -> Result<T> {
-    let mut said = answer.describe();
+    let mut message = answer.describe();
     let url = stream.url();
-    if let Outcome::Refused(refusal) = &answer.outcome {
-        said.push_str(&advice(url.as_str(), refusal));
+    if let Outcome::Refused(rejection) = &answer.outcome {
+        message.push_str(&advice(url.as_str(), rejection));
     }
     match answer.outcome {
         Outcome::Done(done) => Ok(done),
-        Outcome::Refused(refusal) if matches!(refusal.status, 404 | 410) => {
-            Err(exit::with(Status::NotFound, format!("{url}: {said}")))
+        Outcome::Refused(rejection) if matches!(rejection.status, 404 | 410) => {
+            Err(exit::with(Status::NotFound, format!("{url}: {message}")))
         }
-        Outcome::Refused(refusal) if refusal.status == 503 || refusal.status == 429 => {
-            Err(exit::with(Status::Later, format!("{url}: {said}; this request had no effect, try again")))
+        Outcome::Refused(rejection) if rejection.status == 503 || rejection.status == 429 => {
+            Err(exit::with(Status::Later, format!("{url}: {message}; this request had no effect, try again")))
         }
-        Outcome::Refused(_) => Err(exit::with(Status::Failed, format!("{url}: {said}; this request had no effect"))),
+        Outcome::Refused(_) => Err(exit::with(Status::Failed, format!("{url}: {message}; this request had no effect"))),
         Outcome::Redirected => {
             Err(exit::with(Status::Failed, format!("{url}: redirects are not followed; use the final URL")))
         }
         Outcome::Unknown if answer.status == 0 => {
             // A certificate error shows that a server is running.
-            let advice = if said.contains("certificate") { "" } else { "; is the server running?" };
-            Err(exit::with(Status::Later, format!("{url}: no response ({said}){advice}")))
+            let advice = if message.contains("certificate") { "" } else { "; is the server running?" };
+            Err(exit::with(Status::Later, format!("{url}: no response ({message}){advice}")))
         }
-        Outcome::Unknown => {
-            Err(exit::with(Status::Later, format!("{url}: {said}; the outcome is unknown, so check before retrying")))
-        }
+        Outcome::Unknown => Err(exit::with(
+            Status::Later,
+            format!("{url}: {message}; the outcome is unknown, so check before retrying"),
+        )),
     }
 }
 
@@ -84,17 +85,17 @@ fn done<T>(stream: &Stream, answer: Answer<T>) -> Result<T> {
 fn is_transient<T>(answer: &Answer<T>) -> bool {
     match &answer.outcome {
         Outcome::Unknown => true,
-        Outcome::Refused(refusal) => matches!(refusal.status, 429 | 503),
+        Outcome::Refused(rejection) => matches!(rejection.status, 429 | 503),
         Outcome::Done(_) | Outcome::Redirected => false,
     }
 }
 
 /// Advice for rejections whose message gives none. HEAD responses have no message.
-fn advice(url: &str, refusal: &Refusal) -> String {
-    match (refusal.status, refusal.next) {
+fn advice(url: &str, rejection: &Refusal) -> String {
+    match (rejection.status, rejection.next) {
         (403 | 404, _) if !url.contains("/v1/stream/") => "; stream URLs contain /v1/stream/".to_owned(),
         (401, _) => "; set a valid API key in HIGHWATER_TOKEN_FILE or HIGHWATER_TOKEN".to_owned(),
-        (403, _) if refusal.producer.is_none() => "; check the key's scopes and prefixes".to_owned(),
+        (403, _) if rejection.producer.is_none() => "; check the key's scopes and prefixes".to_owned(),
         (404, _) => "; create the stream or correct the path".to_owned(),
         (410, Some(retained)) => {
             format!("; data before offset {0} is no longer retained; continue with --offset {0}", retained.0)
@@ -112,7 +113,7 @@ fn create(stream: &Stream, create: &Create<'_>, json: bool) -> Result<()> {
 fn report_created<T>(stream: &Stream, answer: Answer<T>, json: bool) -> Result<()> {
     let made = answer.status == 201;
     done(stream, answer)?;
-    let head = look(stream)?;
+    let head = fetch_head(stream)?;
     if json {
         let mut value = describe(&head);
         value["created"] = made.into();
@@ -123,7 +124,7 @@ fn report_created<T>(stream: &Stream, answer: Answer<T>, json: bool) -> Result<(
     Ok(())
 }
 
-fn look(stream: &Stream) -> Result<Head> {
+fn fetch_head(stream: &Stream) -> Result<Head> {
     let (_, head) = stream.head();
     done(stream, head.answer)
 }
@@ -151,7 +152,7 @@ fn describe(head: &Head) -> serde_json::Value {
 }
 
 fn head(stream: &Stream, json: bool) -> Result<()> {
-    let head = look(stream)?;
+    let head = fetch_head(stream)?;
     if json {
         return output::json(&describe(&head));
     }
@@ -171,19 +172,19 @@ fn head(stream: &Stream, json: bool) -> Result<()> {
 }
 
 fn close(stream: &Stream, json: bool) -> Result<()> {
-    let content_type = look(stream)?.content_type;
+    let content_type = fetch_head(stream)?.content_type;
     let append = Append { body: &[], content_type: &content_type, incarnation: None, key: None, close: true };
     let (_, answer) = stream.append(&append);
     done(stream, answer)?;
     if json {
-        return output::json(&describe(&look(stream)?));
+        return output::json(&describe(&fetch_head(stream)?));
     }
     println!("{} is closed", stream.url());
     Ok(())
 }
 
 fn delete(stream: &Stream, yes: bool) -> Result<()> {
-    let head = look(stream)?;
+    let head = fetch_head(stream)?;
     if !yes && !confirmed(stream, &head)? {
         return Err(exit::with(Status::Failed, "nothing was deleted"));
     }

@@ -45,7 +45,7 @@ pub fn correction(key: &Key, outcome: &Outcome<Written>) -> Option<(u64, u64)> {
         Outcome::Done(Written::Receipt(receipt)) if receipt.repeat && !receipt.closes_stream => {
             Some((key.epoch, PROBE))
         }
-        Outcome::Refused(refusal) => Some(match refusal.producer? {
+        Outcome::Refused(rejection) => Some(match rejection.producer? {
             SeqGap { expected, .. } => (key.epoch, expected),
             EpochNotClaimed => (key.epoch, 0),
             Expired { epoch } | EpochClosed { by: ClosedBy::History, epoch, .. } => (epoch + 1, 0),

@@ -54,19 +54,19 @@ pub fn tail(stream: &Stream, offset: Option<From>, json: bool) -> Result<()> {
 
 /// Prints a response and moves `read` past it. An error after the first response says how far the output is complete.
 fn advance(stream: &Stream, read: &mut Read, answer: Answer<Piece>, json: bool) -> Result<Piece> {
-    let printed = done(stream, answer).and_then(|piece| print(&piece, json).map(|()| piece));
-    let piece = match (read.from, read.incarnation) {
+    let printed = done(stream, answer).and_then(|chunk| print(&chunk, json).map(|()| chunk));
+    let chunk = match (read.from, read.incarnation) {
         (From::At(at), Some(_)) => printed.with_context(|| format!("the output is complete up to offset {}", at.0))?,
         _ => printed?,
     };
-    (read.from, read.incarnation) = (From::At(piece.next), Some(piece.incarnation));
-    Ok(piece)
+    (read.from, read.incarnation) = (From::At(chunk.next), Some(chunk.incarnation));
+    Ok(chunk)
 }
 
 /// The first retained offset, if a read was rejected for starting below it.
 fn gone_below(answer: &Answer<Piece>) -> Option<Offset> {
     match &answer.outcome {
-        Outcome::Refused(refusal) if refusal.status == 410 => refusal.next,
+        Outcome::Refused(rejection) if rejection.status == 410 => rejection.next,
         _ => None,
     }
 }
@@ -82,35 +82,35 @@ struct Part<'a> {
 }
 
 /// Prints what a read found: the bytes of a stream as they are, or of a JSON stream a line for each message.
-fn print(piece: &Piece, json: bool) -> Result<()> {
-    if piece.body.is_empty() {
+fn print(chunk: &Piece, json: bool) -> Result<()> {
+    if chunk.body.is_empty() {
         return Ok(());
     }
-    if is_json(&piece.content_type) {
-        return print_messages(piece, json);
+    if is_json(&chunk.content_type) {
+        return print_messages(chunk, json);
     }
     if json {
-        let hex: String = piece.body.iter().map(|byte| format!("{byte:02x}")).collect();
-        let start = piece.next.0.saturating_sub(piece.body.len() as u64);
-        return output::json(&Part { offset: start, next_offset: piece.next.0, bytes_hex: Some(hex), messages: None });
+        let hex: String = chunk.body.iter().map(|byte| format!("{byte:02x}")).collect();
+        let start = chunk.next.0.saturating_sub(chunk.body.len() as u64);
+        return output::json(&Part { offset: start, next_offset: chunk.next.0, bytes_hex: Some(hex), messages: None });
     }
     let mut out = std::io::stdout().lock();
-    out.write_all(&piece.body)?;
+    out.write_all(&chunk.body)?;
     out.flush()?;
     Ok(())
 }
 
-fn print_messages(piece: &Piece, json: bool) -> Result<()> {
+fn print_messages(chunk: &Piece, json: bool) -> Result<()> {
     let messages: Vec<&RawValue> =
-        serde_json::from_slice(&piece.body).context("the server's response is not a valid JSON array of messages")?;
+        serde_json::from_slice(&chunk.body).context("the server's response is not a valid JSON array of messages")?;
     if messages.is_empty() {
         return Ok(());
     }
     if json {
         // Each stored message ends with one byte, which the array replaces with a comma or bracket. The opening bracket
         // is extra.
-        let start = piece.next.0.saturating_sub(piece.body.len() as u64 - 1);
-        let next_offset = piece.next.0;
+        let start = chunk.next.0.saturating_sub(chunk.body.len() as u64 - 1);
+        let next_offset = chunk.next.0;
         return output::json(&Part { offset: start, next_offset, bytes_hex: None, messages: Some(messages) });
     }
     let mut out = std::io::stdout().lock();

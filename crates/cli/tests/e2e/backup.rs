@@ -23,7 +23,7 @@ fn data_file(folder: &Path) -> PathBuf {
 /// Write, back up, write more, lose the disk, restore: the stream is what the backup holds, under another token, and the
 /// database that had written more learns that the server went back in time.
 #[test]
-fn a_lost_server_comes_back_from_its_backup_and_who_had_written_more_is_told() {
+fn restore_from_backup_notifies_clients_that_wrote_later() {
     let folder = folder();
     let mut server = Server::start(folder.path());
     let (url, notes) = (server.url("apps/one"), server.url("notes"));
@@ -59,7 +59,7 @@ fn a_lost_server_comes_back_from_its_backup_and_who_had_written_more_is_told() {
 }
 
 #[test]
-fn a_stopped_server_is_backed_up_with_what_its_log_alone_holds() {
+fn offline_backup_includes_wal_only_data() {
     let folder = folder();
     let mut server = Server::start(folder.path());
     let notes = server.url("notes");
@@ -81,7 +81,7 @@ fn a_stopped_server_is_backed_up_with_what_its_log_alone_holds() {
 }
 
 #[test]
-fn a_damaged_backup_is_told_from_a_sound_one_and_not_restored() {
+fn corrupt_backup_is_detected_and_not_restored() {
     let folder = folder();
     let server = Server::start(folder.path());
     let notes = server.url("notes");
@@ -93,7 +93,7 @@ fn a_damaged_backup_is_told_from_a_sound_one_and_not_restored() {
     assert!(shared["shared_bytes"].as_u64() > Some(100_000), "{shared}");
     highwater(["backup", "verify", text(&next)]).ok();
     let file = fs::File::options().write(true).open(data_file(&backup)).expect("a data file");
-    file.write_all_at(&[1, 2, 3], 4096 + 500).expect("it can be damaged");
+    file.write_all_at(&[1, 2, 3], 4096 + 500).expect("the file is writable");
     highwater(["backup", "verify", text(&backup)]).fails(4, &["corrupt", "stream notes"]);
     let restored = folder.path().join("restored");
     highwater(["restore", text(&backup), "--data", text(&restored)]).fails(1, &["is corrupt", "Use another backup"]);
@@ -103,22 +103,22 @@ fn a_damaged_backup_is_told_from_a_sound_one_and_not_restored() {
     assert!(!refused.status.success(), "a part of a restore is not a data directory");
 }
 
-/// The story: one damaged group of sixteen made a backup of the others impossible. Now whoever asks for them gets them, and is
-/// told each time that something is missing.
+/// Regression: one corrupt group of sixteen prevented a backup of the others. A partial backup is now possible on
+/// request, and every command reports what it lacks.
 #[test]
-fn a_backup_without_a_damaged_group_says_so_wherever_it_goes() {
+fn partial_backup_is_reported_by_every_command() {
     let folder = folder();
     let mut server = Server::start(folder.path());
     let urls: Vec<String> = (0..40).map(|number| server.url(&format!("s{number}"))).collect();
     for url in &urls {
         highwater(["stream", "create", url]).ok();
     }
-    let whole = folder.path().join("whole");
-    highwater(["backup", &base(&server), text(&whole)]).ok();
+    let intact = folder.path().join("whole");
+    highwater(["backup", &base(&server), text(&intact)]).ok();
     server.kill();
     let index = server.data.join("store/g0/index-0000000000000001");
     let file = fs::File::options().write(true).open(index).expect("it made a checkpoint");
-    file.write_all_at(&[1, 2, 3], 20).expect("it can be damaged");
+    file.write_all_at(&[1, 2, 3], 20).expect("the file is writable");
 
     let part = folder.path().join("part");
     let take = |more: &[&str]| highwater([&["backup", "--data", text(&server.data), text(&part)], more].concat());
@@ -146,7 +146,7 @@ fn a_backup_without_a_damaged_group_says_so_wherever_it_goes() {
 
 /// The keys of a server protect nothing from other users of its machine if they can read the files.
 #[test]
-fn what_a_server_and_its_backup_and_its_restore_keep_is_their_users_alone_whatever_the_umask() {
+fn data_backup_and_restore_are_private_under_any_umask() {
     use std::os::unix::fs::PermissionsExt as _;
     let folder = folder();
     let data = folder.path().join("data");

@@ -1,4 +1,4 @@
-//! What every test stands on: a folder on the real disk, a server that can be killed, and the `highwater` program.
+//! Test fixtures: a directory on the real disk, a server that can be killed, and the `highwater` binary.
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -168,7 +168,7 @@ impl Server {
         let ready = format!("http://127.0.0.1:{}/readyz", self.port);
         wait_for("the server to be ready", || {
             let process = self.process.as_mut().expect("it was started");
-            if let Some(status) = process.try_wait().expect("its state can be asked") {
+            if let Some(status) = process.try_wait().expect("the process status is readable") {
                 panic!("the server ended with {status}:\n{}", self.log());
             }
             ureq::get(&ready).call().ok()
@@ -221,7 +221,7 @@ impl Server {
     pub fn terminate(&mut self) -> ExitStatus {
         signal(self.process.as_ref().expect("it runs"), Signal::TERM);
         let mut process = self.process.take().expect("it runs");
-        wait_for("the server to end", || process.try_wait().expect("its state can be asked"))
+        wait_for("the server to end", || process.try_wait().expect("the process status is readable"))
     }
 
     /// Bytes of memory that it held at the most.

@@ -1,4 +1,4 @@
-//! A server whose old data files lie in a folder, which goes away and comes back.
+//! A server that offloads old data files to a directory, which disappears and returns.
 
 use crate::bed::{Server, folder, highwater, highwater_with, text, wait_for};
 use serde_json::Value;
@@ -33,14 +33,14 @@ fn content(server: &Server, parts: u8) -> bool {
 }
 
 #[test]
-fn old_data_lies_in_a_folder_and_its_absence_is_told_and_survived() {
+fn offload_to_a_folder_reports_and_survives_its_absence() {
     let folder = folder();
     let archive = folder.path().join("archive");
     fs::create_dir(&archive).expect("made");
-    let place = format!("file://{}", text(&archive));
+    let store_url = format!("file://{}", text(&archive));
     let mut server = Server::new(folder.path());
     server.options =
-        ["--groups", "1", "--object-store", &place, "--object-store-local-bytes", "0"].map(String::from).into();
+        ["--groups", "1", "--object-store", &store_url, "--object-store-local-bytes", "0"].map(String::from).into();
     server.restart();
     let films = server.url("films");
     highwater(["stream", "create", &films]).ok();
@@ -48,7 +48,7 @@ fn old_data_lies_in_a_folder_and_its_absence_is_told_and_survived() {
         highwater_with(["stream", "append", &films], &part(number)).ok();
     }
     wait_for("a file to move", || (status(&server)["moved_files"].as_u64()? > 0).then_some(()));
-    assert_eq!(status(&server)["place"], place.as_str());
+    assert_eq!(status(&server)["place"], store_url.as_str());
     assert!(content(&server, 4));
 
     // The folder's disk is gone: what is here is served, what is there is not, and writes go on.
@@ -71,7 +71,7 @@ fn old_data_lies_in_a_folder_and_its_absence_is_told_and_survived() {
     highwater(["backup", &format!("http://127.0.0.1:{}", server.port), text(&running)]).ok();
     server.kill();
     highwater(["backup", "--data", text(&server.data), text(&stopped)]).fails(1, &["object_store"]);
-    highwater(["backup", "--data", text(&server.data), "--object-store", &place, text(&stopped)]).ok();
+    highwater(["backup", "--data", text(&server.data), "--object-store", &store_url, text(&stopped)]).ok();
     for backup in [&running, &stopped] {
         let restored = folder.path().join("restored");
         highwater(["restore", text(backup), "--data", text(&restored)]).ok();
@@ -82,17 +82,17 @@ fn old_data_lies_in_a_folder_and_its_absence_is_told_and_survived() {
         alone.kill();
         fs::remove_dir_all(&restored).expect("removed");
     }
-    refusals(&server, &place, folder.path());
+    check_rejections(&server, &store_url, folder.path());
 }
 
 /// A server does not start without what it needs, nor on what is another's.
-fn refusals(server: &Server, place: &str, folder: &Path) {
+fn check_rejections(server: &Server, store_url: &str, folder: &Path) {
     let data = text(&server.data);
     highwater(["serve", "--data", data, "--listen", "127.0.0.1:0"]).fails(1, &["none is configured"]);
     let other = folder.join("other");
-    highwater(["serve", "--data", text(&other), "--listen", "127.0.0.1:0", "--object-store", place])
+    highwater(["serve", "--data", text(&other), "--listen", "127.0.0.1:0", "--object-store", store_url])
         .fails(1, &["is the object store of cluster hw-"]);
-    let found = highwater(["check-config", "--data", data, "--object-store", place, "--json"]).json();
+    let found = highwater(["check-config", "--data", data, "--object-store", store_url, "--json"]).json();
     assert!(found["object_store_cluster"].as_str().is_some_and(|id| id.starts_with("hw-")), "{found}");
     highwater(["check-config", "--data", data, "--object-store", "file:///nowhere/at/all"]).fails(1, &["nowhere"]);
     highwater(["check-config", "--data", data, "--object-store", "ftp://x"]).fails(2, &["not an object store URL"]);

@@ -11,7 +11,7 @@ use std::time::SystemTime;
 /// `--json` used to print other numbers than the stream holds, one of two members of one name, and to end in a panic where
 /// a message had a number that no float can hold.
 #[test]
-fn what_a_json_stream_holds_is_printed_to_the_byte_as_json_too() {
+fn json_stream_is_printed_byte_for_byte() {
     let folder = folder();
     let server = Server::start(folder.path());
     let url = &server.url("exact");
@@ -25,7 +25,7 @@ fn what_a_json_stream_holds_is_printed_to_the_byte_as_json_too() {
 
 /// Without an offset a read of a stream whose first bytes are gone was refused, and nothing said where to begin.
 #[test]
-fn a_read_begins_at_the_first_byte_that_is_still_there_and_an_offset_before_it_is_told_where_that_is() {
+fn read_starts_at_the_retained_offset_and_earlier_offsets_name_it() {
     let folder = folder();
     let server = Server::start(folder.path());
     let url = &server.url("kept");
@@ -76,7 +76,7 @@ fn a_stream_is_made_written_read_closed_and_deleted() {
 }
 
 #[test]
-fn input_larger_than_one_request_is_appended_whole() {
+fn input_larger_than_one_request_is_fully_appended() {
     let folder = folder();
     let server = Server::start(folder.path());
     let url = &server.url("large");
@@ -110,7 +110,7 @@ fn a_json_stream_takes_texts_and_prints_a_message_a_line() {
 }
 
 #[test]
-fn a_tail_prints_what_comes_until_the_stream_is_closed() {
+fn tail_prints_appends_until_the_stream_closes() {
     let folder = folder();
     let server = Server::start(folder.path());
     let url = &server.url("tailed");
@@ -132,7 +132,7 @@ fn a_tail_prints_what_comes_until_the_stream_is_closed() {
 }
 
 #[test]
-fn without_a_server_a_command_says_so_and_may_be_tried_later() {
+fn unreachable_server_is_a_retryable_error() {
     let folder = folder();
     let url = &format!("http://127.0.0.1:{}/v1/stream/nobody/home", free_port());
     highwater(["stream", "head", url]).fails(5, &["no response", "is the server running?"]);
@@ -151,7 +151,7 @@ fn a_wrong_command_line_ends_with_2_and_shows_the_usage() {
 }
 
 #[test]
-fn what_is_not_bound_or_not_there_is_told_apart() {
+fn unbound_and_missing_files_have_distinct_errors() {
     let folder = folder();
     let server = Server::start(folder.path());
     let file = &folder.path().join("app.db");
@@ -194,7 +194,7 @@ fn a_database_is_bound_pushed_restored_and_verified() {
     assert!(status.contains("not open; last in") && status.contains("commits pending       0"), "{status}");
 }
 
-/// A disk may give back other bytes than it was given, and no program wrote them: size and times are as they were.
+/// Simulates silent disk corruption: the contents change, but the size and timestamps do not.
 #[test]
 fn verify_finds_a_page_that_changed_without_anyone_writing_it() {
     let folder = folder();
@@ -220,13 +220,16 @@ fn verify_finds_a_page_that_changed_without_anyone_writing_it() {
 }
 
 #[test]
-fn a_populated_file_says_what_is_left_to_do_after_its_bind() {
+fn binding_a_populated_file_prints_the_next_step() {
     let folder = folder();
     let server = Server::start(folder.path());
     let (url, file) = (&server.url("apps/old"), &folder.path().join("old.db"));
     stock_write(file, "CREATE TABLE t (n INTEGER); INSERT INTO t VALUES (7)");
-    let said = highwater(["db", "bind", text(file), url]).ok();
-    assert!(said.contains("its 2 pages will be sent") && said.contains("highwater db push"), "{said}");
+    let output_text = highwater(["db", "bind", text(file), url]).ok();
+    assert!(
+        output_text.contains("its 2 pages will be sent") && output_text.contains("highwater db push"),
+        "{output_text}"
+    );
     wait_for("the pages to be sent", || highwater(["db", "push", text(file)]).ok().contains("1 commits").then_some(()));
     highwater(["db", "verify", text(file), url]).ok();
 }

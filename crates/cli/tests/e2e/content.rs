@@ -6,7 +6,7 @@ use std::path::Path;
 /// Debian's shell.
 pub const SHELL: &str = "/usr/bin/sqlite3";
 
-/// What the stock shell prints for `sql` on a file that nobody has open; the file is not touched.
+/// The stock shell's output for `sql` on a closed database. Does not modify the file.
 #[track_caller]
 pub fn stock(path: &Path, sql: &str) -> String {
     let uri = format!("file:{}?mode=ro&immutable=1", path.display());
@@ -19,13 +19,13 @@ pub fn stock_write(path: &Path, sql: &str) {
     Ran::of(program(SHELL).args(["-bail", text(path), sql]), b"").ok();
 }
 
-/// Fails unless the file is a sound database.
+/// Fails unless the file is a valid database.
 #[track_caller]
 pub fn assert_sound(path: &Path) {
     assert_eq!(stock(path, "PRAGMA integrity_check"), "ok\n", "{}", path.display());
 }
 
-/// Fails unless two files that nobody has open are sound and hold the same.
+/// Fails unless two closed databases are valid and have the same contents.
 #[track_caller]
 pub fn assert_same(one: &Path, other: &Path) {
     assert_sound(one);

@@ -24,7 +24,7 @@ impl Draw {
 /// A process that commits until it is killed.
 struct Writer {
     process: Child,
-    said: Receiver<String>,
+    output_text: Receiver<String>,
     /// Rows that it found when it opened the database.
     found: u64,
 }
@@ -37,10 +37,11 @@ impl Writer {
         command.stderr(if seed == 0 { Stdio::inherit() } else { Stdio::null() });
         let mut process = command.stdout(Stdio::piped()).spawn().expect("Python can be run");
         let lines = BufReader::new(process.stdout.take().expect("it is piped")).lines();
-        let (tell, said) = channel();
-        thread::spawn(move || lines.map_while(Result::ok).try_for_each(|line| tell.send(line)));
-        let mut writer = Self { process, said, found: 0 };
-        let first = writer.said.recv_timeout(crate::bed::SOON).expect("the writer opens the database and checks it");
+        let (sender, output_text) = channel();
+        thread::spawn(move || lines.map_while(Result::ok).try_for_each(|line| sender.send(line)));
+        let mut writer = Self { process, output_text, found: 0 };
+        let first =
+            writer.output_text.recv_timeout(crate::bed::SOON).expect("the writer opens the database and checks it");
         writer.found = number(&first, "found");
         writer
     }
@@ -53,8 +54,8 @@ impl Writer {
     /// As [`Writer::kill`], with another signal.
     fn end(mut self, how: Signal) -> u64 {
         signal(&self.process, how);
-        wait_for("the writer to end", || self.process.try_wait().expect("its state can be asked"));
-        self.said.iter().map(|line| number(&line, "committed")).last().unwrap_or(self.found)
+        wait_for("the writer to end", || self.process.try_wait().expect("the process status is readable"));
+        self.output_text.iter().map(|line| number(&line, "committed")).last().unwrap_or(self.found)
     }
 }
 
@@ -125,7 +126,7 @@ fn a_writer_and_its_server_killed_in_turns_lose_nothing_and_send_nothing_twice()
     killed("killed/both", "NORMAL", 8, true);
 }
 
-/// LiteFS 76 and 171: a writer that was asked to end left a database that nobody could write for a while.
+/// LiteFS 76 and 171: after a writer was terminated, the database could not be written for a while.
 #[test]
 fn a_writer_that_is_interrupted_leaves_a_database_that_serves_at_once() {
     let folder = folder();
@@ -146,7 +147,7 @@ fn a_writer_that_is_interrupted_leaves_a_database_that_serves_at_once() {
 
 /// One commit in many requests: the run of its parts is broken off by both deaths, and begun again.
 #[test]
-fn a_commit_larger_than_a_request_is_whole_or_absent_through_deaths_in_its_middle() {
+fn multi_request_commit_is_atomic_across_crashes() {
     let folder = folder();
     let mut server = Server::start(folder.path());
     let url = &server.url("killed/large");

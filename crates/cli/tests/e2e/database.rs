@@ -51,9 +51,9 @@ fn commits_go_on_while_the_server_is_dead_and_reach_it_once_after_its_restart() 
     highwater(["db", "verify", text(file), url]).ok();
 }
 
-/// A server that stands still keeps its connections; the attempt on its way is answered when it goes on.
+/// A frozen server keeps its connections, and responds to the request in flight when it resumes.
 #[test]
-fn a_server_that_stands_still_stops_no_commit() {
+fn frozen_server_does_not_block_commits() {
     let folder = folder();
     let server = Server::start(folder.path());
     let url = &server.url("apps/paused");
@@ -106,12 +106,12 @@ fn a_file_that_stock_sqlite_wrote_while_it_was_closed_is_explained_and_left_alon
     let bytes = std::fs::read(file).expect("the file is there");
 
     let mut session = Session::python();
-    let refused = session.open("main", &uri(file)).expect_err("somebody else wrote");
+    let refused = session.open("main", &uri(file)).expect_err("another program wrote");
     for words in ["foreign_write", "was changed by another program while it was closed", "highwater db restore"] {
         assert!(refused.message.contains(words), "{refused:?}");
     }
-    let said = highwater(["db", "push", text(file)]);
-    said.fails(1, &["foreign_write", "highwater db restore", "rename this file and bind it"]);
+    let output_text = highwater(["db", "push", text(file)]);
+    output_text.fails(1, &["foreign_write", "highwater db restore", "rename this file and bind it"]);
     assert!(std::fs::read(file).expect("the file is there") == bytes, "the file was touched");
 
     // Both ways out work.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the crate lies two folders deep").to_owned()
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the crate is two levels below the root").to_owned()
 }
 
 /// The page's `sh` blocks as one script: the server on a port of its own, built programs instead of a build.
@@ -56,7 +56,7 @@ fn free_port() -> u16 {
 fn run_page(page: &str) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let binary = Path::new(env!("CARGO_BIN_EXE_highwater"));
-    let built = binary.parent().expect("the binary lies in a folder");
+    let built = binary.parent().expect("the binary has a parent directory");
     let path = format!("{}:{}", built.display(), std::env::var("PATH").unwrap_or_default());
     let script = script(page, free_port());
     let log = folder.path().join("page.log");
@@ -75,8 +75,8 @@ fn run_page(page: &str) {
         .expect("bash runs");
     let status = child.wait().expect("bash ends");
     end_group(child.id());
-    let said = fs::read_to_string(log).unwrap_or_default();
-    assert!(status.success(), "{page} fails:\n{script}\n-- it said:\n{said}");
+    let output_text = fs::read_to_string(log).unwrap_or_default();
+    assert!(status.success(), "{page} fails:\n{script}\n-- it said:\n{output_text}");
 }
 
 /// Ends the server that the page started.

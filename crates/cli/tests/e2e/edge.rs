@@ -24,7 +24,7 @@ fn reached(url: &str, trusted: &Path) -> bool {
 }
 
 #[test]
-fn a_certificate_is_renewed_under_a_running_server_and_a_bad_one_is_told_and_not_used() {
+fn certificate_reloads_and_an_invalid_one_is_rejected() {
     let folder = folder();
     let (first, second) = (folder.path().join("first.pem"), folder.path().join("second.pem"));
     certify(folder.path(), &first);
@@ -61,7 +61,7 @@ fn event(line: &str, log: &str) -> String {
 }
 
 #[test]
-fn each_listener_serves_what_its_table_says() {
+fn each_listener_serves_its_configured_routes() {
     let folder = folder();
     let (streams, admin) = (free_port(), free_port());
     let file = folder.path().join("highwater.toml");
@@ -111,9 +111,9 @@ fn sigterm_answers_a_waiting_reader_at_once() {
     assert!(answer.starts_with("HTTP/1.1 204 "), "{answer}");
 }
 
-/// The way from a server on loopback to one that others reach, as the refusals tell it.
+/// Follows the error messages from a loopback server to a publicly reachable one.
 #[test]
-fn a_server_that_others_reach_starts_with_keys_and_tls_and_answers_nobody_without_a_key() {
+fn exposed_server_starts_with_tls_and_requires_a_key() {
     let folder = folder();
     let trusted = folder.path().join("trusted.pem");
     certify(folder.path(), &trusted);
@@ -141,8 +141,8 @@ fn a_server_that_others_reach_starts_with_keys_and_tls_and_answers_nobody_withou
     process.kill().and_then(|()| process.wait()).expect("it ends");
 }
 
-/// A hundred readers that asked for the largest answer and took none of it used to hold 873 MB of them, although the
-/// budget was 256 MiB: each was fetched before room for it was asked.
+/// Regression: a hundred stalled readers of the largest response held 873 MB with a budget of 256 MiB, because data was
+/// fetched before memory was reserved.
 #[test]
 fn a_hundred_readers_who_take_nothing_stay_within_the_memory_for_answers() {
     const BUDGET: u64 = 256 << 20;
@@ -154,20 +154,20 @@ fn a_hundred_readers_who_take_nothing_stay_within_the_memory_for_answers() {
     let url = server.url("large");
     highwater(["stream", "create", &url]).ok();
     highwater(["stream", "append", &url, text(&file)]).ok();
-    let ask = |n: u64| {
+    let send = |n: u64| {
         let mut reader = TcpStream::connect(("127.0.0.1", server.port)).expect("it listens");
         let offset = n % 3 * (8 << 20);
         write!(reader, "GET /v1/stream/large?offset={offset} HTTP/1.1\r\nHost: localhost\r\n\r\n")
             .expect("it is taken");
         reader
     };
-    // The first one is served before the others come: which of many is, is nobody's promise.
-    let (mut first, mut begun) = (ask(0), [0; 12]);
+    // Serve the first reader before the others start, because their order is unspecified.
+    let (mut first, mut begun) = (send(0), [0; 12]);
     first.read_exact(&mut begun).expect("an answer");
     assert_eq!(&begun, b"HTTP/1.1 200");
-    let others: Vec<TcpStream> = (1..100).map(ask).collect();
+    let others: Vec<TcpStream> = (1..100).map(send).collect();
     std::thread::sleep(Duration::from_secs(2));
-    // Those for whom there is no room are told, or wait; either way the memory is bounded.
+    // Readers over the budget are rejected or wait. Memory is bounded either way.
     let peak = server.memory_peak();
     assert!(peak < BUDGET + REST, "{} MiB", peak >> 20);
     let metrics = ureq::get(&format!("http://127.0.0.1:{}/metrics", server.port)).call().expect("an answer");
@@ -204,9 +204,9 @@ fn settings_are_checked_without_a_start() {
     assert!(!folder.path().join("data").exists(), "nothing was made");
 }
 
-/// What a check said nothing of, and a start then met: whoever holds the port or the directory, and who may read it.
+/// Regression: the check missed a port or directory in use, and a directory that other users can read.
 #[test]
-fn a_check_of_settings_notes_what_a_server_holds_and_who_else_reads_the_directory() {
+fn check_config_reports_a_running_server_and_directory_permissions() {
     use std::os::unix::fs::PermissionsExt as _;
     let folder = folder();
     let server = Server::start(folder.path());

@@ -68,7 +68,7 @@ fn a_file_of_any_page_size_and_vacuum_mode_is_bound_sent_and_restored_equal() {
 }
 
 #[test]
-fn a_new_file_has_the_page_size_and_vacuum_mode_that_were_asked_for() {
+fn new_file_has_the_requested_page_size_and_vacuum_mode() {
     let folder = folder();
     let server = Server::start(folder.path());
     let (url, file) = (&server.url("new/shaped"), &folder.path().join("new.db"));

@@ -1,4 +1,4 @@
-//! Two owners of one stream: the later one goes on, the earlier one is told and keeps its files.
+//! Two owners of one stream: the later one continues, and the earlier one is fenced and keeps its files.
 
 use crate::bed::{Server, copy_folder, folder, highwater, text, wait_for};
 use crate::content::stock;
@@ -28,7 +28,7 @@ fn pair(name: &str) -> Pair {
     Pair { folder, server, url, file, owner, copy }
 }
 
-/// The bytes of a database's log, in order, without the zeros that lie ahead in its last file.
+/// The bytes of a database's commit log, without the preallocated zeros of its last segment.
 fn log(file: &Path) -> Vec<u8> {
     let folder = PathBuf::from(format!("{}-highwater/log", file.display()));
     let entries = std::fs::read_dir(folder).expect("the log is there");
@@ -40,7 +40,7 @@ fn log(file: &Path) -> Vec<u8> {
 }
 
 #[test]
-fn who_only_reads_a_copy_fences_nobody() {
+fn reading_a_copy_does_not_fence_the_writer() {
     let mut pair = pair("apps/reader");
     let mut reader = Session::on(&pair.copy);
     assert_eq!(reader.value("SELECT count(*) FROM t"), 2);
@@ -65,8 +65,8 @@ fn the_owner_of_before_is_fenced_by_the_first_write_elsewhere_and_keeps_its_file
     let before = log(&pair.file);
     assert!(pair.owner.run("SELECT count(*) FROM t").is_err(), "a fenced database must not be read");
     assert!(pair.owner.run("INSERT INTO t VALUES ('late')").is_err(), "a fenced database must not be written");
-    let told = pair.owner.status(&pair.file);
-    assert_eq!(told["ownership"]["state"], "stopped", "{told}");
+    let owner_status = pair.owner.status(&pair.file);
+    assert_eq!(owner_status["ownership"]["state"], "stopped", "{owner_status}");
     let page = wait_for("the reason to be published", || {
         published(&pair.file).filter(|page| page["ownership"]["state"] == "stopped")
     });
@@ -110,9 +110,9 @@ fn a_fence_holds_through_the_death_of_the_owner_that_set_it_and_of_the_server() 
     assert_eq!(third.value("SELECT group_concat(who) FROM t"), "first,first,second,third");
 }
 
-/// Files copied aside and put back later hold an old position: their commits must not follow what came after it.
+/// Restored files have an old position. Their commits must not be appended after newer ones.
 #[test]
-fn files_put_back_from_a_backup_do_not_write_over_what_came_after_them() {
+fn restored_files_do_not_overwrite_later_commits() {
     let pair = pair("apps/backup");
     let beside = PathBuf::from(format!("{}-highwater", pair.file.display()));
     let backup = pair.folder.path().join("backup");
@@ -125,7 +125,7 @@ fn files_put_back_from_a_backup_do_not_write_over_what_came_after_them() {
     later.finish();
 
     std::fs::remove_dir_all(&beside).expect("it can be removed");
-    std::fs::copy(backup.join("file"), &pair.file).expect("it can be put back");
+    std::fs::copy(backup.join("file"), &pair.file).expect("the file can be restored");
     copy_folder(&backup.join("folder"), &beside);
     let mut old = Session::python();
     if old.open("main", &uri(&pair.file)).is_ok() {

@@ -26,7 +26,7 @@ fn restore(url: &str, options: &[&str]) -> (Value, u64) {
     let copy = folder.path().join("copy.db");
     let result = highwater([&["db", "restore", "--json", url, text(&copy)], options].concat()).json();
     let found = stock(&copy, "SELECT n FROM t, pragma_integrity_check WHERE integrity_check = 'ok'");
-    (result, found.trim().parse().expect("a sound database"))
+    (result, found.trim().parse().expect("a valid database"))
 }
 
 fn snapshot(file: &Path, window: &str) -> Value {
@@ -56,7 +56,7 @@ impl Drop for Background {
 }
 
 #[test]
-fn snapshots_come_by_default_and_history_goes_only_when_the_window_says_so() {
+fn snapshots_are_default_and_history_follows_the_window() {
     let folder = folder();
     let server = Server::start(folder.path());
     let url = &server.url("apps/app");
@@ -183,7 +183,7 @@ fn a_snapshot_that_reads_back_corrupt_or_is_killed_after_any_request_loses_nothi
 }
 
 #[test]
-fn a_replica_shows_whole_commits_through_kills_outages_and_retention() {
+fn replica_shows_complete_commits_through_kills_outages_and_retention() {
     let folder = folder();
     let mut server = Server::start(folder.path());
     let url = &server.url("apps/app");
@@ -200,7 +200,7 @@ fn a_replica_shows_whole_commits_through_kills_outages_and_retention() {
             .ok()
             .trim()
             .parse::<u64>()
-            .expect("a sound replica")
+            .expect("a valid replica")
     };
     let reaches = |n| wait_for("the replica", || (replica.exists() && read() == n).then_some(()));
     let mut follower = follow();

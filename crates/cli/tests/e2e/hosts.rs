@@ -1,4 +1,4 @@
-//! The hosts that people load the extension into, each through the same life of a database.
+//! Runs the same database life cycle in each program that can load the extension.
 
 use crate::bed::{Ran, Server, extension, folder, highwater, program, text};
 use crate::content::{SHELL, assert_same, assert_sound, stock};
@@ -119,17 +119,17 @@ fn debians_shell_by_name_and_by_default() {
     let url = &server.url("hosts/shell");
     let file = &bound(folder.path(), url);
     let (name, path) = (uri(file), file.display());
-    let said = shell(&format!(
+    let output_text = shell(&format!(
         ".open {name}\nCREATE TABLE t (n INTEGER);\nINSERT INTO t VALUES (1);\n\
          SELECT highwater_synced('{path}', 30000);\nSELECT highwater_status('{path}');\n"
     ));
-    assert!(said.starts_with("1\n{") && said.contains("\"pending\":0"), "{said}");
+    assert!(output_text.starts_with("1\n{") && output_text.contains("\"pending\":0"), "{output_text}");
 
-    let said = shell(&format!(
+    let output_text = shell(&format!(
         "SELECT highwater_default_vfs(1);\n.open {path}\nSELECT n FROM t;\nINSERT INTO t VALUES (2);\n\
          SELECT highwater_synced('{path}', 30000);\n"
     ));
-    assert_eq!(said, "1\n1\n1\n");
+    assert_eq!(output_text, "1\n1\n1\n");
 
     let copy = folder.path().join("copy.db");
     highwater(["db", "restore", url, text(&copy)]).ok();
@@ -148,7 +148,7 @@ fn the_shells_import_dump_and_backup_work_on_a_bound_database() {
         (folder.path().join("in.csv"), folder.path().join("backup.db"), folder.path().join("vacuumed.db"));
     let rows: String = (0..3000).map(|n| format!("{n},row {n}\n")).collect();
     std::fs::write(&csv, rows).expect("it can be written");
-    let said = shell(&format!(
+    let output_text = shell(&format!(
         ".open {}\nCREATE TABLE t (n INTEGER, text TEXT);\n.mode csv\n.import {} t\n.backup {}\n\
          VACUUM INTO 'file:{}?vfs=unix';\nVACUUM;\nSELECT count(*) FROM t;\nSELECT highwater_synced('{}', 30000);\n",
         uri(file),
@@ -157,7 +157,7 @@ fn the_shells_import_dump_and_backup_work_on_a_bound_database() {
         vacuumed.display(),
         file.display(),
     ));
-    assert_eq!(said.trim().replace('\r', ""), "3000\n1");
+    assert_eq!(output_text.trim().replace('\r', ""), "3000\n1");
     highwater(["db", "verify", text(file), url]).ok();
     assert_sound(&backup);
     assert_same(&backup, &vacuumed);

@@ -24,8 +24,8 @@ fn an_append_that_fails_part_way_reports_exactly_what_was_appended() {
     append.stdin.as_mut().expect("piped").write_all(&vec![0; 10 << 20]).expect("written");
     let stored = highwater(["stream", "close", bytes, "--json"]).json()["next_offset"].clone();
     drop(append.stdin.as_mut().expect("piped").write_all(b"after the close"));
-    let said = String::from_utf8(append.wait_with_output().expect("ends").stderr).expect("text");
-    assert!(said.contains(&format!("the first {stored} bytes of the input were appended")), "{said}");
+    let output_text = String::from_utf8(append.wait_with_output().expect("ends").stderr).expect("text");
+    assert!(output_text.contains(&format!("the first {stored} bytes of the input were appended")), "{output_text}");
 }
 
 #[test]

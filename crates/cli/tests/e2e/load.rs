@@ -34,7 +34,7 @@ pub struct Acknowledged {
     number: u64,
 }
 
-/// What the writers were told.
+/// The responses that the writers received.
 #[derive(Default)]
 pub struct Book {
     pub acknowledged: Vec<Acknowledged>,
@@ -127,7 +127,7 @@ impl Load {
                     self.turn_over(false);
                     continue;
                 }
-                Outcome::Refused(refusal) if refusal.status == 503 => {
+                Outcome::Refused(rejection) if rejection.status == 503 => {
                     self.turn_over(false);
                     continue;
                 }
@@ -196,9 +196,9 @@ impl Load {
             let from = From::At(Offset(bytes.len() as u64));
             let read = Read { from, bytes_max: None, leader: true, incarnation: None, wait_ms: None };
             let (_, answer) = stream.read(&read);
-            let piece = answer.done().expect("the stream can be read");
-            bytes.extend_from_slice(&piece.body);
-            if piece.up_to_date {
+            let chunk = answer.done().expect("the stream can be read");
+            bytes.extend_from_slice(&chunk.body);
+            if chunk.up_to_date {
                 return bytes;
             }
         }
@@ -243,7 +243,7 @@ impl Load {
                 panic!("{producer} {}: the repeat is answered {answer:?}", key.seq);
             };
             assert!(again.repeat, "{producer} {}: applied a second time: {again:?}", key.seq);
-            // A write whose answer was lost may have applied behind it; then its range is no longer kept.
+            // A write whose response was lost may have been applied later. Its range is then no longer retained.
             let evicted = again.range.is_none() && book.pending.contains_key(producer);
             assert!(evicted || again.range == receipt.range, "{producer} {}: {again:?}, {receipt:?}", key.seq);
             assert_eq!(again.incarnation, receipt.incarnation);

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 fn packaged(name: &str) -> PathBuf {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the crate lies two folders deep");
+    let root =
+        Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the crate is two levels below the root");
     root.join("packaging").join(name)
 }
 
@@ -121,7 +122,7 @@ fn the_container_file_builds_in_stages_and_runs_nothing_as_root() {
     let health = of("HEALTHCHECK");
     let health = words(&health[0]);
     assert_eq!(health[0], "highwater");
-    // The same words, asked of a port where nothing listens: a command that is there, and an answer.
+    // Runs the same command against a closed port, to check that it exists and reports a result.
     let mut command = program(env!("CARGO_BIN_EXE_highwater"));
     command.args(&health[1..]).arg("http://127.0.0.1:9");
     Ran::of(&mut command, b"").fails(5, &["is not ready"]);
@@ -143,17 +144,17 @@ fn notifies(variable: &str, address: &SocketAddr) {
     socket.set_read_timeout(Some(crate::bed::SOON)).expect("a timeout");
     let mut command = crate::bed::Server::command(&folder.path().join("data"), crate::bed::free_port());
     let mut process = command.env("NOTIFY_SOCKET", variable).env("WATCHDOG_USEC", "400000").spawn().expect("it runs");
-    let hear = |wanted: &str| loop {
+    let wait_for = |wanted: &str| loop {
         let mut bytes = [0; 4_096];
         let length = socket.recv(&mut bytes).unwrap_or_else(|error| panic!("never heard {wanted}: {error}"));
         if String::from_utf8_lossy(&bytes[..length]).lines().any(|line| line == wanted) {
             return;
         }
     };
-    hear("READY=1");
-    hear("WATCHDOG=1");
-    hear("WATCHDOG=1");
+    wait_for("READY=1");
+    wait_for("WATCHDOG=1");
+    wait_for("WATCHDOG=1");
     crate::bed::signal(&process, rustix::process::Signal::TERM);
-    hear("STOPPING=1");
+    wait_for("STOPPING=1");
     assert!(process.wait().expect("it ends").success());
 }

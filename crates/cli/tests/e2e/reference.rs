@@ -11,16 +11,17 @@ use std::path::{Path, PathBuf};
 const GENERATED: &str = "reference -->\n";
 
 fn page() -> PathBuf {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the crate lies two folders deep");
+    let root =
+        Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the crate is two levels below the root");
     root.join("docs/reference/cli.md")
 }
 
 /// A command's help, and below it that of each of its own commands.
 fn help(command: &[&str], out: &mut String) {
-    let said = highwater(command.iter().copied().chain(["--help"])).ok();
+    let output_text = highwater(command.iter().copied().chain(["--help"])).ok();
     let named = std::iter::once("highwater").chain(command.iter().copied()).collect::<Vec<_>>().join(" ");
-    out.push_str(&format!("\n### `{named}`\n\n```text\n{}\n```\n", said.trim_end()));
-    let below = said.split_once("Commands:\n").map_or("", |(_, rest)| rest);
+    out.push_str(&format!("\n### `{named}`\n\n```text\n{}\n```\n", output_text.trim_end()));
+    let below = output_text.split_once("Commands:\n").map_or("", |(_, rest)| rest);
     let names = below.lines().map_while(|line| line.strip_prefix("  ")?.split(' ').next());
     for name in names.filter(|name| *name != "help") {
         help(&[command, &[name]].concat(), out);
@@ -30,7 +31,7 @@ fn help(command: &[&str], out: &mut String) {
 #[test]
 fn the_page_of_the_command_line_has_every_command_and_flag() {
     let written = fs::read_to_string(page()).expect("the page is there");
-    let (by_hand, _) = written.split_once(GENERATED).expect("the page has a place for what is generated");
+    let (by_hand, _) = written.split_once(GENERATED).expect("the page has a generated section");
     let mut expected = format!("{by_hand}{GENERATED}");
     help(&[], &mut expected);
     if std::env::var_os("HIGHWATER_WRITE_DOCS").is_some() {
@@ -162,14 +163,14 @@ fn every_command_prints_the_members_that_the_page_names_and_no_others() {
 
 fn accounts(check: &mut Check, folder: &Path, server: &Server) {
     let url = format!("http://127.0.0.1:{}", server.port);
-    let asked = ["--url", &url];
-    let made = check.run("pds account create", &asked, b"").json();
+    let url_flags = ["--url", &url];
+    let made = check.run("pds account create", &url_flags, b"").json();
     let did = made["did"].as_str().expect("a DID");
-    check.run("pds account list", &asked, b"").ok();
+    check.run("pds account list", &url_flags, b"").ok();
     check.run("pds account show", &[did, "--url", &url], b"").ok();
     check.run("pds account lock", &[did, "--url", &url], b"").ok();
-    check.run("pds status", &asked, b"").ok();
-    check.run("pds announce", &asked, b"").ok();
+    check.run("pds status", &url_flags, b"").ok();
+    check.run("pds announce", &url_flags, b"").ok();
     check.run("pds backup", &[text(&folder.join("pds-backup")), "--url", &url], b"").ok();
     check.run("pds follow", &[&url, "--cursor", "0", "--until", "4"], b"").ok();
     check.run("pds new-key", &[text(&folder.join("pds.key"))], b"").ok();

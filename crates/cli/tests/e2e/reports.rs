@@ -16,17 +16,17 @@ fn follow(url: &str, done: &AtomicBool) -> Vec<u8> {
         let read = Read { from, bytes_max: None, leader: false, incarnation: None, wait_ms: Some(300) };
         let ending = done.load(Ordering::SeqCst);
         let begun = Instant::now();
-        let piece = match stream.read(&read).1.outcome {
-            Outcome::Done(piece) => piece,
+        let chunk = match stream.read(&read).1.outcome {
+            Outcome::Done(chunk) => chunk,
             // It is starting, or it died; a reader asks again.
             Outcome::Unknown => continue,
-            Outcome::Refused(refusal) if refusal.status == 503 => continue,
+            Outcome::Refused(rejection) if rejection.status == 503 => continue,
             other => panic!("a waiting reader was answered {other:?}"),
         };
         waited_ms_max = waited_ms_max.max(begun.elapsed().as_millis());
-        assert_eq!(piece.next.0, (bytes.len() + piece.body.len()) as u64, "an answer that leaves something out");
-        bytes.extend_from_slice(&piece.body);
-        if ending && piece.up_to_date && piece.body.is_empty() {
+        assert_eq!(chunk.next.0, (bytes.len() + chunk.body.len()) as u64, "an answer that leaves something out");
+        bytes.extend_from_slice(&chunk.body);
+        if ending && chunk.up_to_date && chunk.body.is_empty() {
             assert!(waited_ms_max < SOON.as_millis(), "a wait of 300 ms took {waited_ms_max} ms");
             return bytes;
         }
@@ -42,7 +42,7 @@ fn a_waiting_reader_hears_every_append_through_restarts_of_the_server() {
     let load = Load::new(&server);
     let url = server.url("load/shared");
     let done = AtomicBool::new(false);
-    let heard = thread::scope(|scope| {
+    let received = thread::scope(|scope| {
         let reader = scope.spawn(|| follow(&url, &done));
         under_load(&load, || {
             for round in 0..4 {
@@ -61,11 +61,11 @@ fn a_waiting_reader_hears_every_append_through_restarts_of_the_server() {
         reader.join().expect("the reader")
     });
     load.check();
-    assert!(heard == load.bytes("shared"), "the reader heard {} bytes that are not the stream's", heard.len());
-    assert!(heard.len() > 100_000, "only {} bytes were written", heard.len());
+    assert!(received == load.bytes("shared"), "the reader heard {} bytes that are not the stream's", received.len());
+    assert!(received.len() > 100_000, "only {} bytes were written", received.len());
 }
 
-/// electric #4703 once more, and a crash behind it: what was created at once is there for good.
+/// electric #4703, followed by a crash: concurrently created streams must be durable.
 #[test]
 fn three_hundred_streams_created_at_once_are_all_there_after_a_kill() {
     let folder = folder();
@@ -87,12 +87,11 @@ fn three_hundred_streams_created_at_once_are_all_there_after_a_kill() {
     }
 }
 
-/// Ursula 0.11.5: without an object store, 65 MiB in one group and the server refused every write for good. Here the
-/// capacity is the disk; the log, which is smaller than what is written, is given back as it goes.
-/// `HIGHWATER_REPORT_BYTES` asks for another amount than what fits a gate.
+/// Ursula 0.11.5: without an object store, the server rejected all writes after 65 MiB in one group. Here only the disk
+/// limits capacity, because the WAL is reclaimed continuously. `HIGHWATER_REPORT_BYTES` overrides the amount written.
 #[test]
 fn more_than_the_log_holds_is_written_to_one_stream_without_an_object_store() {
-    const PIECE_BYTES: usize = 4 << 20;
+    const CHUNK_BYTES: usize = 4 << 20;
     const LOG_BYTES_MAX: u64 = 256 << 20;
     let bytes: u64 = std::env::var("HIGHWATER_REPORT_BYTES")
         .map_or(LOG_BYTES_MAX + (32 << 20), |bytes| bytes.parse().expect("HIGHWATER_REPORT_BYTES is a number"));
@@ -102,34 +101,34 @@ fn more_than_the_log_holds_is_written_to_one_stream_without_an_object_store() {
     server.restart();
     let stream = stream(&server.url("large/one"));
     assert_eq!(stream.create(CONTENT_TYPE, None, false).1.status, 201);
-    let piece = |number: u64| -> Vec<u8> {
-        let mut bytes = number.to_le_bytes().repeat(PIECE_BYTES / 8);
+    let chunk = |number: u64| -> Vec<u8> {
+        let mut bytes = number.to_le_bytes().repeat(CHUNK_BYTES / 8);
         bytes[17] = b'x';
         bytes
     };
-    let pieces = bytes / PIECE_BYTES as u64;
-    for number in 0..pieces {
-        let body = piece(number);
+    let chunks = bytes / CHUNK_BYTES as u64;
+    for number in 0..chunks {
+        let body = chunk(number);
         let append = Append { body: &body, content_type: CONTENT_TYPE, incarnation: None, key: None, close: false };
         let begun = Instant::now();
-        // A log that is full for a moment says so and is asked again; one that stays full fails this.
-        while let Outcome::Refused(refusal) = stream.append(&append).1.outcome {
-            assert_eq!(refusal.status, 503, "{refusal:?}");
-            assert!(begun.elapsed() < SOON, "piece {number} of {pieces}: {refusal:?}");
+        // A briefly full WAL returns an error, and the write is retried. One that stays full fails the test.
+        while let Outcome::Refused(rejection) = stream.append(&append).1.outcome {
+            assert_eq!(rejection.status, 503, "{rejection:?}");
+            assert!(begun.elapsed() < SOON, "chunk {number} of {chunks}: {rejection:?}");
             thread::sleep(Duration::from_millis(50));
         }
     }
     server.kill();
     server.restart();
-    for number in 0..pieces {
-        let (from, mut found) = (number * PIECE_BYTES as u64, Vec::new());
-        while found.len() < PIECE_BYTES {
+    for number in 0..chunks {
+        let (from, mut found) = (number * CHUNK_BYTES as u64, Vec::new());
+        while found.len() < CHUNK_BYTES {
             let at = From::At(Offset(from + found.len() as u64));
-            let bytes_max = Some((PIECE_BYTES - found.len()) as u64);
+            let bytes_max = Some((CHUNK_BYTES - found.len()) as u64);
             let read = Read { from: at, bytes_max, leader: false, incarnation: None, wait_ms: None };
             found.extend_from_slice(&stream.read(&read).1.done().expect("it can be read").body);
         }
-        assert!(found == piece(number), "piece {number} is another");
+        assert!(found == chunk(number), "chunk {number} differs");
     }
     assert_eq!(stream.head().1.answer.status, 200);
 }

@@ -1,4 +1,4 @@
-//! A server whose data directory was put back from an older copy.
+//! A server whose data directory was restored from an older copy.
 
 use crate::bed::{Server, copy_folder, folder, highwater, highwater_with, text, wait_for};
 use crate::content::stock;
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 /// The database's stream.
 const DATABASE: &str = "apps/history";
 
-/// Puts an older copy of the data directory in the place of the present one, as an operator does.
+/// Replaces the data directory with an older copy, as an operator would.
 fn put_back(copy: &Path, data: &Path) {
     fs::remove_dir_all(data).expect("the newer directory is gone");
     copy_folder(copy, data);
@@ -39,15 +39,15 @@ fn copied(folder: &Path) -> (Server, PathBuf, Session, PathBuf) {
 /// Inserts `n` until the owner has stopped; its status then.
 fn stops(owner: &mut Session, file: &Path, n: u32) -> Value {
     wait_for("the owner to stop", || {
-        // A refusal is what is waited for.
+        // Waits for a rejection.
         owner.run(&format!("INSERT INTO t VALUES ({n})")).ok();
         published(file).filter(|page| page["ownership"]["state"] == "stopped")
     })
 }
 
-/// Was told on the runbook's page as the one thing not to do: the stream rewound without a word, the owner's next write
-/// met a gap, and two owners could each be told that their commits are safe. Marked, the owner stops with `history`
-/// before anything of its own comes to lie on the older stream, and keeps its files.
+/// Without a restore marker, the stream rewound silently, the owner's next write hit a gap, and two owners could both
+/// get acknowledgements. With it, the owner stops with `history` before writing to the older stream, and keeps its
+/// files.
 #[test]
 fn an_owner_learns_of_an_older_copy_that_was_marked_and_stops_with_history() {
     let folder = folder();
@@ -79,8 +79,8 @@ fn an_owner_learns_of_an_older_copy_that_was_marked_and_stops_with_history() {
     std::fs::copy(&file, &kept_file).expect("it can be copied");
     highwater(["db", "bind", text(&kept_file), &server.url("apps/kept")]).ok();
     highwater(["db", "push", text(&kept_file)]).ok();
-    let told = server.log();
-    assert!(told.contains("marked as restored") && told.contains("restore complete"), "{told}");
+    let server_log = server.log();
+    assert!(server_log.contains("marked as restored") && server_log.contains("restore complete"), "{server_log}");
     let status = status(&server);
     assert_eq!((&status["history_pending"], &status["looks_restored"]), (&Value::Bool(false), &Value::Bool(false)));
     assert!(!server.data.join("restored").exists(), "the mark is gone once it was acted on");
@@ -102,7 +102,7 @@ fn an_owner_that_lost_nothing_stops_with_history_too_and_keeps_everything() {
 
 /// A directory that was copied is warned about, and nothing more: it may be the newest there is.
 #[test]
-fn a_directory_that_looks_restored_is_warned_about_until_someone_says_what_it_is() {
+fn suspected_restore_warns_until_the_operator_resolves_it() {
     let folder = folder();
     let mut server = Server::start(folder.path());
     let url = server.url("notes");
@@ -134,10 +134,10 @@ fn a_directory_that_looks_restored_is_warned_about_until_someone_says_what_it_is
     highwater(["mark-restored", "--data", text(&elsewhere)]).fails(3, &["not a data directory"]);
 }
 
-/// A plain writer is told too: its bytes behind the copy's end are gone, and its next append says so if it names the
-/// token that it knows.
+/// A plain writer is notified too. Its bytes after the copy's end are lost, and its next append fails if it sends the
+/// incarnation ID that it knows.
 #[test]
-fn a_reader_at_a_lost_offset_is_told_of_the_new_history() {
+fn reader_at_a_lost_offset_is_notified_of_the_new_history() {
     let folder = folder();
     let mut server = Server::start(folder.path());
     let url = server.url("events");
@@ -153,9 +153,9 @@ fn a_reader_at_a_lost_offset_is_told_of_the_new_history() {
     put_back(&copy, &server.data);
     highwater(["mark-restored", "--data", text(&server.data)]).ok();
     server.restart();
-    let asked = ureq::get(format!("{url}?offset=4&live=long-poll"))
+    let long_poll = ureq::get(format!("{url}?offset=4&live=long-poll"))
         .header("stream-incarnation", token.as_str().expect("a token"))
         .call();
-    assert!(matches!(asked, Err(ureq::Error::StatusCode(412))), "{asked:?}");
+    assert!(matches!(long_poll, Err(ureq::Error::StatusCode(412))), "{long_poll:?}");
     assert_eq!(highwater(["stream", "read", &url]).ok(), "kept");
 }

@@ -79,7 +79,7 @@ fn a_server_killed_while_it_makes_its_directory_starts_the_next_time() {
 }
 
 #[test]
-fn a_second_server_on_the_same_directory_is_refused_and_the_first_goes_on() {
+fn second_server_on_a_directory_is_rejected() {
     let folder = folder();
     let server = Server::start(folder.path());
     let mut second = Server::command(&server.data, free_port());

@@ -58,7 +58,7 @@ impl Session {
         session
     }
 
-    fn ask(&mut self, request: &Value) -> Value {
+    fn call(&mut self, request: &Value) -> Value {
         let input = self.input.as_mut().expect("the session is open");
         writeln!(input, "{request}").expect("the process reads");
         self.answer()
@@ -80,7 +80,7 @@ impl Session {
 
     /// Opens a connection under a name of its own.
     pub fn open(&mut self, connection: &str, uri: &str) -> Result<(), Failed> {
-        Self::outcome(&self.ask(&json!({ "do": "open", "connection": connection, "uri": uri })))
+        Self::outcome(&self.call(&json!({ "do": "open", "connection": connection, "uri": uri })))
     }
 
     /// Runs one statement on `main`; its rows.
@@ -90,7 +90,7 @@ impl Session {
 
     /// Runs one statement on `main`; its rows, and the time it took there.
     pub fn timed(&mut self, sql: &str) -> Result<(Vec<Value>, Duration), Failed> {
-        let answer = self.ask(&json!({ "do": "run", "connection": "main", "sql": sql }));
+        let answer = self.call(&json!({ "do": "run", "connection": "main", "sql": sql }));
         Self::outcome(&answer)?;
         let rows = answer["rows"].as_array().cloned().unwrap_or_default();
         Ok((rows, Duration::from_secs_f64(answer["seconds"].as_f64().unwrap_or_default())))

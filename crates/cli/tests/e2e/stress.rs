@@ -15,12 +15,12 @@ fn concurrent_writers_and_checkpoints_lose_no_page() {
     let url = &server.url("stress/reset");
     let file = &bound(folder.path(), url);
     let mut command = program(PYTHON);
-    let said = Ran::of(command.arg(script("stress.py")).arg(extension()).arg(file).arg(&seconds), b"").ok();
-    println!("{said}");
-    assert!(said.contains("nothing is missing"), "{said}");
-    let restarts = said.split("WAL restarts ").nth(1).and_then(|rest| rest.lines().next());
+    let output_text = Ran::of(command.arg(script("stress.py")).arg(extension()).arg(file).arg(&seconds), b"").ok();
+    println!("{output_text}");
+    assert!(output_text.contains("nothing is missing"), "{output_text}");
+    let restarts = output_text.split("WAL restarts ").nth(1).and_then(|rest| rest.lines().next());
     let restarts: u64 = restarts.and_then(|number| number.parse().ok()).expect("the script counts restarts");
-    assert!(restarts > 20, "the WAL was hardly ever restarted, so nothing was shown: {said}");
+    assert!(restarts > 20, "the WAL was hardly ever restarted, so nothing was shown: {output_text}");
     highwater(["db", "verify", text(file), url]).ok();
     let copy = folder.path().join("copy.db");
     highwater(["db", "restore", url, text(&copy)]).ok();

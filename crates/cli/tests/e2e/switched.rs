@@ -66,7 +66,7 @@ fn a_stream_that_was_deleted_and_made_again_stops_the_database_and_keeps_its_com
     assert_eq!(head["next_offset"], 0, "nothing was sent to a stream that is not the database's own");
 }
 
-/// The server's directory is put back from an older copy: it holds less than it acknowledged.
+/// Restores the server's directory from an older copy, so that it holds less than it acknowledged.
 #[test]
 fn a_server_that_lost_acknowledged_commits_is_refused_and_every_local_file_is_kept() {
     let folder = folder();
@@ -90,8 +90,8 @@ fn a_server_that_lost_acknowledged_commits_is_refused_and_every_local_file_is_ke
     session.all(&["INSERT INTO t VALUES (3)"]);
     assert_eq!(shown(&mut session, file), "rejected");
     let page = session.status(file);
-    let said = page["replication"]["last_error"].as_str().unwrap_or_default();
-    assert!(said.starts_with("server_lost_data") && said.contains("the local files are kept"), "{page}");
+    let last_error = page["replication"]["last_error"].as_str().unwrap_or_default();
+    assert!(last_error.starts_with("server_lost_data") && last_error.contains("the local files are kept"), "{page}");
     let synced = session.run(&format!("SELECT highwater_synced('{}', 300)", file.display()));
     assert!(synced.expect_err("it is not acknowledged").message.contains("synced_timeout"));
     session.finish();
@@ -107,7 +107,7 @@ fn a_server_that_lost_acknowledged_commits_is_refused_and_every_local_file_is_ke
     assert_eq!(highwater(["stream", "head", url, "--json"]).json(), before);
 }
 
-/// Nothing is pending, so that nothing would have to be sent: whoever asks wants to know whether the stream has it.
+/// Nothing is pending, but a push must still verify that the stream holds every commit.
 #[test]
 fn a_push_with_nothing_to_send_finds_a_stream_that_lost_what_it_acknowledged() {
     let folder = folder();

@@ -162,13 +162,13 @@ impl Drop for Mute {
     }
 }
 
-/// A link that moves 20 KB a second, both ways, to the server behind it.
+/// A proxy limited to 20 KB per second in each direction.
 fn slow_link(port: u16, to: u16) {
     let listener = TcpListener::bind(("127.0.0.1", port)).expect("the port is free");
     let pump = |mut from: TcpStream, mut to: TcpStream| {
-        let mut piece = [0; 1000];
-        while let Ok(length @ 1..) = from.read(&mut piece) {
-            if to.write_all(&piece[..length]).is_err() {
+        let mut chunk = [0; 1000];
+        while let Ok(length @ 1..) = from.read(&mut chunk) {
+            if to.write_all(&chunk[..length]).is_err() {
                 break;
             }
             thread::sleep(Duration::from_millis(50));

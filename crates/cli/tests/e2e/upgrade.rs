@@ -98,7 +98,7 @@ impl Fixture {
 }
 
 #[test]
-fn a_killed_released_server_and_a_database_with_pending_commits_open_whole() {
+fn released_server_and_database_open_after_a_kill() {
     let mut fixture = Fixture::unpack();
     // The second start reads what the first one migrated.
     for _ in 0..2 {
@@ -137,7 +137,7 @@ fn a_killed_released_server_and_a_database_with_pending_commits_open_whole() {
 }
 
 #[test]
-fn released_backups_verify_and_restore_whole() {
+fn released_backups_verify_and_restore() {
     for name in ["backup-online", "backup-offline"] {
         let mut fixture = Fixture::unpack();
         let (backup, pds, data) = (fixture.path(name), fixture.path("backup-pds"), fixture.path("restored"));

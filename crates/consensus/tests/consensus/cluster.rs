@@ -92,7 +92,7 @@ impl Cluster {
 
     fn leader(&self) -> Option<u64> {
         let leads = |(id, node): (&u64, &Node)| {
-            (!self.cut.contains(id) && node.group.standing().role == Role::Leader).then_some(*id)
+            (!self.cut.contains(id) && node.group.status().role == Role::Leader).then_some(*id)
         };
         self.nodes.iter().find_map(leads)
     }
@@ -131,9 +131,9 @@ fn a_leader_that_is_cut_off_gives_up_its_proposals_and_its_reads() {
     cluster.tick_until(|c| c.leader().is_some());
     let old = cluster.leader().expect("elected");
     cluster.cut.push(old);
-    let (_, index) = cluster.group(old).propose(command(b"lost")).expect("still believes that it leads");
-    cluster.group(old).read_index(77).expect("still believes that it leads");
-    cluster.tick_until(|c| c.leader().is_some_and(|l| l != old) && c.group(old).standing().role != Role::Leader);
+    let (_, index) = cluster.group(old).propose(command(b"lost")).expect("still considers itself the leader");
+    cluster.group(old).read_index(77).expect("still considers itself the leader");
+    cluster.tick_until(|c| c.leader().is_some_and(|l| l != old) && c.group(old).status().role != Role::Leader);
     assert_eq!((&cluster.nodes[&old].lost, &cluster.nodes[&old].reads_lost), (&vec![index], &vec![77]));
     assert!(cluster.nodes[&old].reads.is_empty(), "a read was confirmed without a majority");
     // The new leader's log replaces the lost entry everywhere.

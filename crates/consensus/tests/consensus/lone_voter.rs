@@ -60,7 +60,7 @@ fn leading() -> Group {
 fn a_lone_voter_leads_at_once_and_its_first_entry_is_a_noop() {
     let mut group = fresh();
     group.campaign();
-    assert_eq!(group.standing().role, Role::Leader);
+    assert_eq!(group.status().role, Role::Leader);
     let ready = drain(&mut group);
     let batch = ready[0].batch.as_ref().expect("vote and noop are stored together");
     assert_eq!(batch.entries.len(), 1);
@@ -83,21 +83,21 @@ fn nothing_is_committed_before_it_is_durable() {
 }
 
 #[test]
-fn batches_become_durable_in_their_order_while_later_ones_are_on_their_way() {
+fn batches_become_durable_in_order() {
     let mut group = leading();
     let mut numbers = Vec::new();
     for text in [b"a", b"b", b"c"] {
         group.propose(command(text)).expect("leads");
         numbers.extend(drain(&mut group).into_iter().filter_map(|r| r.batch.map(|b| b.number)));
     }
-    let before = group.standing().commit;
+    let before = group.status().commit;
     group.persisted(numbers[0]);
-    assert_eq!(group.standing().commit, before + 1);
+    assert_eq!(group.status().commit, before + 1);
     // The new commit index needs no sync. It must not mark the batches in flight as durable.
     drain(&mut group);
-    assert_eq!(group.standing().commit, before + 1);
+    assert_eq!(group.status().commit, before + 1);
     group.persisted(numbers[2]);
-    assert_eq!(group.standing().commit, before + 3);
+    assert_eq!(group.status().commit, before + 3);
 }
 
 #[test]
@@ -116,7 +116,7 @@ fn a_read_is_refused_until_an_entry_of_the_leaders_own_term_is_committed() {
     settle(&mut group);
     group.read_index(2).expect("the noop is committed");
     let reads: Vec<_> = drain(&mut group).into_iter().flat_map(|r| r.reads).collect();
-    assert_eq!((reads[0].context, reads[0].index), (2, group.standing().commit));
+    assert_eq!((reads[0].context, reads[0].index), (2, group.status().commit));
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn applied_entries_leave_memory_and_the_base_moves_with_them() {
 }
 
 #[test]
-fn a_restart_keeps_what_was_stored_and_leads_in_a_later_term() {
+fn restart_keeps_the_log_and_raises_the_term() {
     let mut group = leading();
     group.propose(command(b"kept")).expect("leads");
     let batch = drain(&mut group).into_iter().find_map(|r| r.batch).expect("stored");
@@ -158,7 +158,7 @@ fn election_timeouts_follow_from_the_seed() {
         let mut group = Group::open(US, log, GroupOptions::default(), &mut SplitMix::new(seed)).expect("valid");
         (1..).find(|_| {
             group.tick();
-            group.standing().role == Role::Leader
+            group.status().role == Role::Leader
         })
     };
     let first: Vec<_> = (0..32).map(ticks_to_lead).collect();

@@ -55,7 +55,7 @@ fn terms_never_fall_along_a_log() {
 }
 
 #[test]
-fn a_replica_is_never_behind_its_own_log() {
+fn term_is_never_below_the_last_entry() {
     let mut log = RecoveredLog::new(Base::bootstrap(US));
     log.entry(entry(2, 5)).expect("follows");
     assert_eq!(open(log).err(), Some(RecoveryError::TermBehindLog { term: 1, log_term: 5 }));
@@ -86,7 +86,7 @@ fn committed_entries_can_be_taken_out_as_they_are_read() {
     // Entries that the checkpoint or the replay already covers are skipped.
     log.entry(entry(3, 1)).expect("covered");
     let group = open(log).expect("valid");
-    assert_eq!((group.standing().applied, group.standing().last), (4, 5));
+    assert_eq!((group.status().applied, group.status().last), (4, 5));
 }
 
 #[test]
@@ -149,16 +149,16 @@ proptest! {
         let (index, term, hard_term, vote, commit) = base;
         let hard_state = HardState { term: hard_term, vote, commit };
         let mut log = RecoveredLog::new(Base { index, term, hard_state, conf_state });
-        let mut whole = true;
+        let mut valid = true;
         for (kind, index, term, commit) in frames {
             if kind == 0 {
-                whole &= log.entry(entry(index, term.max(1))).is_ok();
+                valid &= log.entry(entry(index, term.max(1))).is_ok();
             } else {
                 log.hard_state(HardState { term, vote: 1, commit });
                 log.take_committed();
             }
         }
-        if whole && let Ok(mut group) = open(log) {
+        if valid && let Ok(mut group) = open(log) {
             group.campaign();
             for _ in 0..50 {
                 while group.has_ready() {

@@ -27,13 +27,13 @@ pub fn first_bytes(bytes: &[u8]) -> Option<usize> {
 
 /// Truncates a response after its last complete message. Returns `false` if it has only part of one.
 pub fn cut(answer: &mut ReadAnswer) -> bool {
-    let whole = whole_bytes(&answer.body);
-    if whole == 0 && !answer.body.is_empty() {
+    let complete_bytes = whole_bytes(&answer.body);
+    if complete_bytes == 0 && !answer.body.is_empty() {
         return false;
     }
-    if whole < answer.body.len() {
-        answer.body.truncate(whole);
-        answer.next = Offset(answer.start.0 + whole as u64);
+    if complete_bytes < answer.body.len() {
+        answer.body.truncate(complete_bytes);
+        answer.next = Offset(answer.start.0 + complete_bytes as u64);
         // The truncated bytes are still to be read.
         answer.up_to_date = false;
         answer.closed = false;
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parameters_do_not_change_what_json_is() {
+    fn content_type_parameters_are_ignored() {
         for (content_type, json) in [
             ("application/json", true),
             ("application/json; charset=utf-8", true),
@@ -67,9 +67,9 @@ mod tests {
     }
 
     #[test]
-    fn whole_messages_end_with_the_last_boundary() {
-        for (bytes, whole) in [(&b""[..], 0), (b"1", 0), (b"1\n", 2), (b"1\n23", 2), (b"1\n2\n", 4)] {
-            assert_eq!(whole_bytes(bytes), whole);
+    fn complete_messages_end_at_the_last_boundary() {
+        for (bytes, complete_bytes) in [(&b""[..], 0), (b"1", 0), (b"1\n", 2), (b"1\n23", 2), (b"1\n2\n", 4)] {
+            assert_eq!(whole_bytes(bytes), complete_bytes);
         }
     }
 }

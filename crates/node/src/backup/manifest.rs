@@ -171,11 +171,11 @@ impl Manifest {
     /// # Errors
     /// [`ManifestError`], but not for a missing file or a failed read.
     pub fn decode(bytes: Bytes, path: &Path) -> Result<Self, ManifestError> {
-        let damaged = || ManifestError::Damaged(path.to_owned());
-        let body = bytes.len().checked_sub(blake3::OUT_LEN).ok_or_else(damaged)?;
-        let whole = blake3::hash(&bytes[..body]).as_bytes()[..] == bytes[body..];
-        if bytes.get(..MAGIC.len()) != Some(&MAGIC[..]) || !whole {
-            return Err(damaged());
+        let corrupt = || ManifestError::Damaged(path.to_owned());
+        let body = bytes.len().checked_sub(blake3::OUT_LEN).ok_or_else(corrupt)?;
+        let intact = blake3::hash(&bytes[..body]).as_bytes()[..] == bytes[body..];
+        if bytes.get(..MAGIC.len()) != Some(&MAGIC[..]) || !intact {
+            return Err(corrupt());
         }
         let content = |error| ManifestError::Content { path: path.to_owned(), error };
         let mut reader = Reader::new(bytes.slice(MAGIC.len()..body));
@@ -279,7 +279,7 @@ mod tests {
     #[test]
     fn a_manifest_reads_back_and_every_flipped_bit_is_found() {
         let bytes = manifest().encode();
-        assert_eq!(decode(bytes.clone()).expect("whole"), manifest());
+        assert_eq!(decode(bytes.clone()).expect("intact"), manifest());
         for bit in 0..bytes.len() * 8 {
             let mut flipped = bytes.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_group_is_not_absent() {
+    fn invalid_group_cannot_be_listed_as_absent() {
         for groups in [&["g01"][..], &["other"], &[""], &["g1", "g0"], &["g1", "g1"]] {
             let absent = groups.iter().map(|group| AbsentGroup { group: (*group).to_owned(), why: String::new() });
             let bad = Manifest { absent: absent.collect(), ..manifest() };

@@ -140,8 +140,8 @@ pub fn restore(
         disk.sync_directory(folder).map_err(failed(folder))?;
     }
     let control = OwnerId::CONTROL.to_string();
-    let anew = manifest.absent.iter().any(|absent| absent.group == control).then_some(cluster.node);
-    make_log(disk, &data.join("wal"), anew, random)?;
+    let new_node = manifest.absent.iter().any(|absent| absent.group == control).then_some(cluster.node);
+    make_log(disk, &data.join("wal"), new_node, random)?;
     restore_marker::write_mark(&**disk, data, random).map_err(failed(data))?;
     cluster.bootstrapped = true;
     cluster.write(&**disk, data).map_err(failed(&data.join(cluster_file::NAME)))?;
@@ -169,41 +169,41 @@ fn copy(
 ) -> Result<(), RestoreError> {
     let from = backup.join(&entry.path);
     let to = data.join(&entry.path);
-    let damaged = |what: &str| RestoreError::Damaged { path: from.clone(), what: what.to_owned() };
+    let corrupt = |what: &str| RestoreError::Damaged { path: from.clone(), what: what.to_owned() };
     let source = disk.open(&from, OpenMode::Read).map_err(failed(&from))?;
     if source.length().map_err(failed(&from))? != entry.bytes {
-        return Err(damaged("its size does not match the manifest"));
+        return Err(corrupt("its size does not match the manifest"));
     }
     let file = disk.open(&to, OpenMode::CreateNew).map_err(failed(&to))?;
     let mut hasher = blake3::Hasher::new();
     let mut offset = 0;
-    let mut piece = Vec::new();
+    let mut chunk = Vec::new();
     while offset < entry.bytes {
-        piece.resize(PIECE_BYTES.min(entry.bytes - offset) as usize, 0);
-        source.read_exact_at(&mut piece, offset).map_err(failed(&from))?;
-        hasher.update(&piece);
-        file.write_at(&piece, offset).map_err(failed(&to))?;
-        offset += piece.len() as u64;
-        progress(piece.len() as u64);
+        chunk.resize(PIECE_BYTES.min(entry.bytes - offset) as usize, 0);
+        source.read_exact_at(&mut chunk, offset).map_err(failed(&from))?;
+        hasher.update(&chunk);
+        file.write_at(&chunk, offset).map_err(failed(&to))?;
+        offset += chunk.len() as u64;
+        progress(chunk.len() as u64);
     }
     if Digest(*hasher.finalize().as_bytes()) != entry.digest {
-        return Err(damaged("its checksum does not match the manifest"));
+        return Err(corrupt("its checksum does not match the manifest"));
     }
     file.sync_all().map_err(failed(&to))
 }
 
-/// Creates an empty WAL, since the checkpoints hold all data. With `control_anew`, also bootstraps an empty control
+/// Creates an empty WAL, since the checkpoints hold all data. With `new_control_node`, also bootstraps an empty control
 /// group on that node.
 fn make_log(
     disk: &Arc<dyn Disk>,
     directory: &Path,
-    control_anew: Option<NodeId>,
+    new_control_node: Option<NodeId>,
     random: &mut dyn Random,
 ) -> Result<(), RestoreError> {
     let options = highwater_wal::Options { identity_new: Some(random.next_u64()), ..Default::default() };
     let (mut log, _) =
         Log::open(Arc::clone(disk), directory, options).map_err(|error| RestoreError::Log(error.to_string()))?;
-    if let Some(node) = control_anew {
+    if let Some(node) = new_control_node {
         crate::shard::begin_group(&mut log, OwnerId::CONTROL, node)
             .map_err(|error| RestoreError::Log(error.to_string()))?;
     }

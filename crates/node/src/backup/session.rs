@@ -63,7 +63,7 @@ impl Handle {
                     absent.push(AbsentGroup { group: group.to_string(), why: why.to_string() });
                 }
                 Err(why @ (Unavailable::ApplyStopped | Unavailable::StoredBytesDamaged(_))) if except_damaged => {
-                    let why = self.damage_of(number, &why);
+                    let why = self.describe_corruption(number, &why);
                     tracing::warn!(event = "backup_without_group", %group, why, "backup skipped a corrupt group");
                     absent.push(AbsentGroup { group: group.to_string(), why });
                 }
@@ -93,7 +93,7 @@ impl Handle {
     }
 
     /// The reason, from the status, why a group cannot provide a checkpoint.
-    fn damage_of(&self, number: u32, why: &Unavailable) -> String {
+    fn describe_corruption(&self, number: u32, why: &Unavailable) -> String {
         let status = self.status();
         let group = status.groups.iter().chain([&status.control]).find(|group| group.id == number);
         match group.map(|group| &group.state) {

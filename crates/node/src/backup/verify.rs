@@ -41,11 +41,11 @@ pub fn verify(disk: &Arc<dyn Disk>, backup: &Path, progress: &mut dyn FnMut(u64)
     let mut verified = Verified { manifest: manifest.clone(), streams: 0, faults: Vec::new() };
     let mut through = 0;
     for entry in &manifest.files {
-        let mut noted = |bytes| {
+        let mut report_progress = |bytes| {
             through += bytes;
             progress(through);
         };
-        if let Err(what) = check_file(&**disk, backup, entry, &mut noted) {
+        if let Err(what) = check_file(&**disk, backup, entry, &mut report_progress) {
             verified.faults.push(BackupFault { file: entry.path.clone(), what, stream: None });
         }
     }
@@ -83,13 +83,13 @@ pub(super) fn check_file(
     }
     let mut hasher = blake3::Hasher::new();
     let mut offset = 0;
-    let mut piece = Vec::new();
+    let mut chunk = Vec::new();
     while offset < length {
-        piece.resize(PIECE_BYTES.min(length - offset) as usize, 0);
-        file.read_exact_at(&mut piece, offset).map_err(words)?;
-        hasher.update(&piece);
-        offset += piece.len() as u64;
-        progress(piece.len() as u64);
+        chunk.resize(PIECE_BYTES.min(length - offset) as usize, 0);
+        file.read_exact_at(&mut chunk, offset).map_err(words)?;
+        hasher.update(&chunk);
+        offset += chunk.len() as u64;
+        progress(chunk.len() as u64);
     }
     if Digest(*hasher.finalize().as_bytes()) == entry.digest {
         Ok(())

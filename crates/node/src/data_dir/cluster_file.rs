@@ -113,11 +113,11 @@ impl ClusterFile {
     }
 
     fn decode(bytes: Bytes, path: &Path) -> Result<Self, ClusterFileError> {
-        let damaged = || ClusterFileError::Damaged(path.to_owned());
-        let body = bytes.len().checked_sub(blake3::OUT_LEN).ok_or_else(damaged)?;
+        let corrupt = || ClusterFileError::Damaged(path.to_owned());
+        let body = bytes.len().checked_sub(blake3::OUT_LEN).ok_or_else(corrupt)?;
         if bytes.get(..MAGIC.len()) != Some(&MAGIC[..]) || blake3::hash(&bytes[..body]).as_bytes()[..] != bytes[body..]
         {
-            return Err(damaged());
+            return Err(corrupt());
         }
         let mut reader = Reader::new(bytes.slice(MAGIC.len()..body));
         let content = |error| ClusterFileError::Content { path: path.to_owned(), error };

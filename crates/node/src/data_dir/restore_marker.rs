@@ -23,10 +23,10 @@ pub const NAME_MARK: &str = "restored";
 /// The identity file's name.
 pub const NAME_PLACE: &str = "place";
 pub(crate) const NAME_MARK_TEMPORARY: &str = "restored.tmp";
-const NAME_PLACE_TEMPORARY: &str = "place.tmp";
+const NAME_IDENTITY_TEMPORARY: &str = "place.tmp";
 
 const MAGIC_MARK: &[u8; 8] = b"HWRESTOR";
-const MAGIC_PLACE: &[u8; 8] = b"HWPLACE\0";
+const MAGIC_IDENTITY: &[u8; 8] = b"HWPLACE\0";
 const VERSION: u16 = 1;
 /// Magic, version, one number and a digest.
 const FILE_BYTES: usize = 8 + 2 + 8 + blake3::OUT_LEN;
@@ -160,13 +160,13 @@ impl Place {
     /// Any I/O error.
     pub fn check(disk: &dyn Disk, data: &Path) -> io::Result<Self> {
         let path = data.join(NAME_PLACE);
-        let noted = read(disk, &path)?.map(|bytes| decode(MAGIC_PLACE, bytes));
-        let Some(Ok(noted)) = noted else {
+        let stored = read(disk, &path)?.map(|bytes| decode(MAGIC_IDENTITY, bytes));
+        let Some(Ok(stored)) = stored else {
             take_place(disk, data)?;
             return Ok(Self::Same);
         };
         let found = disk.open(&path, OpenMode::Read)?.identity()?;
-        if found.is_some_and(|found| found != noted) {
+        if found.is_some_and(|found| found != stored) {
             return Ok(Self::Other);
         }
         // On a full disk, keep the old file and start anyway.
@@ -179,7 +179,7 @@ impl Place {
 
 /// Atomically replaces the identity file. It must be a new file, so that copies of the old one no longer match.
 pub(crate) fn take_place(disk: &dyn Disk, data: &Path) -> io::Result<()> {
-    let temporary = data.join(NAME_PLACE_TEMPORARY);
+    let temporary = data.join(NAME_IDENTITY_TEMPORARY);
     match disk.remove(&temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
@@ -190,7 +190,7 @@ pub(crate) fn take_place(disk: &dyn Disk, data: &Path) -> io::Result<()> {
         drop(file);
         return disk.remove(&temporary);
     };
-    file.write_at(&encode(MAGIC_PLACE, identity), 0)?;
+    file.write_at(&encode(MAGIC_IDENTITY, identity), 0)?;
     file.sync_all()?;
     disk.rename(&temporary, &data.join(NAME_PLACE))?;
     disk.sync_directory(data)
@@ -218,10 +218,10 @@ fn encode(magic: &[u8; 8], number: u64) -> Vec<u8> {
 }
 
 fn decode(magic: &[u8; 8], bytes: Bytes) -> Result<u64, String> {
-    let damaged = || "the file is corrupt".to_owned();
-    let body = bytes.len().checked_sub(blake3::OUT_LEN).ok_or_else(damaged)?;
+    let corrupt = || "the file is corrupt".to_owned();
+    let body = bytes.len().checked_sub(blake3::OUT_LEN).ok_or_else(corrupt)?;
     if bytes.get(..magic.len()) != Some(&magic[..]) || blake3::hash(&bytes[..body]).as_bytes()[..] != bytes[body..] {
-        return Err(damaged());
+        return Err(corrupt());
     }
     let number = |mut reader: Reader| match reader.u16()? {
         VERSION => {

@@ -16,10 +16,10 @@ pub(crate) fn with_digest(writer: Writer) -> Vec<u8> {
 
 /// The fields of such a record, if it has this magic and version and the digest is right.
 pub(crate) fn checked(magic: &[u8; 8], version: u16, bytes: &Bytes) -> Result<Reader, String> {
-    let damaged = || "the file is corrupt".to_owned();
-    let body = bytes.len().checked_sub(blake3::OUT_LEN).filter(|body| *body >= magic.len()).ok_or_else(damaged)?;
+    let corrupt = || "the file is corrupt".to_owned();
+    let body = bytes.len().checked_sub(blake3::OUT_LEN).filter(|body| *body >= magic.len()).ok_or_else(corrupt)?;
     if bytes[..magic.len()] != magic[..] || blake3::hash(&bytes[..body]).as_bytes()[..] != bytes[body..] {
-        return Err(damaged());
+        return Err(corrupt());
     }
     let mut reader = Reader::new(bytes.slice(magic.len()..body));
     match reader.u16().map_err(|error| error.to_string())? {

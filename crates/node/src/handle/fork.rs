@@ -38,7 +38,7 @@ impl Handle {
                 let step = Box::new(Step::Commit(object, request, grant));
                 self.write_admitted(path, Operation::Fork { step, body }, admission).await
             }
-            Ok(Err(refusal)) => Ok(WriteAnswer { result: Err(about_source(refusal)), ..begun }),
+            Ok(Err(rejection)) => Ok(WriteAnswer { result: Err(about_source(rejection)), ..begun }),
             Err(why) => Err(why),
         };
         if !matches!(answer, Ok(WriteAnswer { result: Ok(Outcome::Created(_)), .. })) {
@@ -54,13 +54,13 @@ impl Handle {
         };
         let (offset, incarnation) = match resolved {
             Ok(resolved) => resolved.unzip(),
-            Err(refusal) => return Ok(Err(refusal)),
+            Err(rejection) => return Ok(Err(rejection)),
         };
         let step = Step::Hold { fork, offset, incarnation, content_type: request.content_type.clone() };
         match self.write(request.source.clone(), step.into()).await?.result {
             Ok(Outcome::Fork(Progress::Held(grant))) => Ok(Ok(grant)),
             Ok(other) => Err(Unavailable::Internal(format!("unexpected result of a hold: {other:?}"))),
-            Err(refusal) => Ok(Err(refusal)),
+            Err(rejection) => Ok(Err(rejection)),
         }
     }
 
@@ -82,7 +82,7 @@ impl Handle {
             let request = ReadRequest { path, incarnation, from, length_max: SCAN_BYTES, leader: true, wait_ms: None };
             let read = match self.read(request).await? {
                 Ok(read) => read,
-                Err(refusal) => return Ok(Err(refusal)),
+                Err(rejection) => return Ok(Err(rejection)),
             };
             for (message, _) in read.body.split_inclusive(|byte| *byte == json::BOUNDARY).zip(0..count) {
                 offset.0 += message.len() as u64;
@@ -128,8 +128,8 @@ impl Handle {
 }
 
 /// Rewords an error of the source, which a client would otherwise attribute to the fork's path.
-fn about_source(refusal: Refusal) -> Refusal {
-    match refusal {
+fn about_source(rejection: Refusal) -> Refusal {
+    match rejection {
         Refusal::StreamNotFound => ForkError::SourceNotFound.into(),
         Refusal::SoftDeleted | Refusal::IncarnationMismatch { .. } => ForkError::SourceDeleted.into(),
         Refusal::OffsetOutOfRange { .. } => ForkError::PastEnd.into(),

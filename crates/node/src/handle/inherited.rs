@@ -4,7 +4,7 @@ use super::Handle;
 use crate::api::json;
 use crate::api::snapshot::{SnapshotAbout, SnapshotAnswer};
 use crate::api::{ReadAnswer, ReadRequest, Unavailable};
-use crate::read_budget::Asker;
+use crate::read_budget::ClientId;
 use bytes::Bytes;
 use highwater_base::{Offset, limits};
 use highwater_stream::ReadScope;
@@ -17,7 +17,7 @@ impl Handle {
         request: &ReadRequest,
         (scope, origin): (ReadScope, Origin),
         bytes: u64,
-        asker: Asker,
+        client: ClientId,
     ) -> Result<Option<ReadAnswer>, Unavailable> {
         let is_json = json::is_json(&scope.content_type);
         let start = scope.start.0;
@@ -37,7 +37,7 @@ impl Handle {
             parent = layer.origin;
         }
 
-        let room = self.shared.rooms.wait(to - from, asker).await.ok_or(Unavailable::ReadBytesExhausted)?;
+        let reservation = self.shared.rooms.wait(to - from, client).await.ok_or(Unavailable::ReadBytesExhausted)?;
         let mut chunks = Vec::new();
         let mut at = from;
         for (stream, end) in chain.into_iter().rev() {
@@ -57,7 +57,7 @@ impl Handle {
             up_to_date: next == scope.next,
             closed: scope.closed && next == scope.next,
             boundary: lead == 0 || body[0] == json::BOUNDARY,
-            body: room.around(body.slice(lead..)),
+            body: reservation.around(body.slice(lead..)),
             timed_out: false,
         }))
     }

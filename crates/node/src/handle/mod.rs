@@ -155,7 +155,7 @@ impl Handle {
         self.shared.refusals.len() as u32
     }
 
-    /// Whether this node believes that it leads the group of a stream.
+    /// Whether this node considers itself the leader of a stream's group.
     #[must_use]
     pub fn leads(&self, path: &str) -> bool {
         self.shared.refusal(GroupId(self.group(path))).is_none()
@@ -284,12 +284,12 @@ impl Handle {
         self.shared.status()
     }
 
-    /// Whether the shard responds within `patience`. Blocks for at most that long.
+    /// Whether the shard responds within `timeout`. Blocks for at most that long.
     #[must_use]
-    pub fn answers(&self, patience: std::time::Duration) -> bool {
+    pub fn answers(&self, timeout: std::time::Duration) -> bool {
         let (sender, receiver) = mpsc::channel();
         self.shard.post(Mail::Status(sender));
-        receiver.recv_timeout(patience).is_ok()
+        receiver.recv_timeout(timeout).is_ok()
     }
 
     /// Whether the node serves.

@@ -5,7 +5,7 @@ use super::forward::{Request, Retry};
 use crate::api::StorageFault;
 use crate::api::json;
 use crate::api::{ReadAnswer, ReadRequest, Unavailable};
-use crate::read_budget::Asker;
+use crate::read_budget::ClientId;
 use crate::shard::{Input, ReadLocated};
 use crate::threads::Reply;
 use bytes::BytesMut;
@@ -22,7 +22,7 @@ use tokio::sync::{SemaphorePermit, oneshot};
 pub(crate) const FETCH_INLINE_BYTES_MAX: u64 = 16 << 10;
 
 /// How long a read waits for an object store permit.
-const COLD_PATIENCE: std::time::Duration = std::time::Duration::from_secs(5);
+const COLD_READ_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// Limit on retries of a read whose bytes were relocated. Each retry means that a checkpoint finished between locating
 /// and fetching.
@@ -33,83 +33,83 @@ impl Handle {
     /// # Errors
     /// `NoLeader`, `LiveReadsExhausted`, or the error of a stopped group.
     pub async fn read(&self, request: ReadRequest) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
-        self.read_begun(request, u64::MAX, Asker::NOBODY).await
+        self.read_begun(request, u64::MAX, ClientId::UNMETERED).await
     }
 
     /// As [`Self::read`], but fetches only about the first `bytes` of a large response. The other fields describe the
     /// whole range from `start` to `next`; the caller reads the rest with further calls.
     ///
     /// Two cases are fetched in full: JSON streams, whose end depends on their bytes, and streams with known
-    /// corruption, so that the error can still be reported. The memory is charged to `asker`.
+    /// corruption, so that the error can still be reported. The memory is charged to `client`.
     /// # Errors
     /// As [`Self::read`].
     pub async fn read_begun(
         &self,
         request: ReadRequest,
         bytes: u64,
-        asker: Asker,
+        client: ClientId,
     ) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
         let path = request.path.clone();
-        match self.read_piece(request, bytes, asker).await? {
-            Ok(piece) if json::is_json(&piece.content_type) => self.whole_messages(path, piece, asker).await,
+        match self.read_chunk(request, bytes, client).await? {
+            Ok(chunk) if json::is_json(&chunk.content_type) => self.complete_messages(path, chunk, client).await,
             other => Ok(other),
         }
     }
 
     /// Truncates a response after its last complete message, or reads the rest of its only message.
-    async fn whole_messages(
+    async fn complete_messages(
         &self,
         path: String,
-        mut piece: ReadAnswer,
-        asker: Asker,
+        mut chunk: ReadAnswer,
+        client: ClientId,
     ) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
-        if !piece.boundary {
+        if !chunk.boundary {
             return Ok(Err(Refusal::NotJsonBoundary));
         }
-        if json::cut(&mut piece) {
-            return Ok(Ok(piece));
+        if json::cut(&mut chunk) {
+            return Ok(Ok(chunk));
         }
-        let mut message = BytesMut::from(piece.body);
+        let mut message = BytesMut::from(chunk.body);
         loop {
             let request = ReadRequest {
                 path: path.clone(),
-                incarnation: Some(piece.incarnation),
-                from: ReadFrom::At(piece.next),
+                incarnation: Some(chunk.incarnation),
+                from: ReadFrom::At(chunk.next),
                 length_max: limits::READ_BYTES_MAX,
                 leader: false,
                 wait_ms: None,
             };
-            let more = match self.read_piece(request, u64::MAX, asker).await? {
+            let more = match self.read_chunk(request, u64::MAX, client).await? {
                 Ok(more) => more,
-                Err(refusal) => return Ok(Err(refusal)),
+                Err(rejection) => return Ok(Err(rejection)),
             };
             let taken = json::first_bytes(&more.body).unwrap_or(more.body.len());
             message.extend_from_slice(&more.body[..taken]);
-            piece.next = Offset(more.start.0 + taken as u64);
+            chunk.next = Offset(more.start.0 + taken as u64);
             if message.last() == Some(&json::BOUNDARY) {
-                let last = more.next == piece.next;
-                piece.up_to_date = last && more.up_to_date;
-                piece.closed = last && more.closed;
-                piece.body = message.freeze();
-                return Ok(Ok(piece));
+                let last = more.next == chunk.next;
+                chunk.up_to_date = last && more.up_to_date;
+                chunk.closed = last && more.closed;
+                chunk.body = message.freeze();
+                return Ok(Ok(chunk));
             }
             if taken == 0 || message.len() as u64 > json::MESSAGE_BYTES_MAX {
-                return Err(Unavailable::Internal(format!("the message at offset {} has no end", piece.start.0)));
+                return Err(Unavailable::Internal(format!("the message at offset {} has no end", chunk.start.0)));
             }
         }
     }
 
-    async fn read_piece(
+    async fn read_chunk(
         &self,
         request: ReadRequest,
         bytes: u64,
-        asker: Asker,
+        client: ClientId,
     ) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
         for _ in 0..RELOCATIONS_MAX {
-            match self.read_own(request.clone(), bytes, asker).await? {
+            match self.read_own(request.clone(), bytes, client).await? {
                 Err(Refusal::Inherited(found)) => {
                     // If bytes are missing, the fork was probably deleted or trimmed meanwhile; the next attempt says so.
-                    if let Some(answer) = Box::pin(self.read_inherited(&request, *found, bytes, asker)).await? {
+                    if let Some(answer) = Box::pin(self.read_inherited(&request, *found, bytes, client)).await? {
                         return Ok(Ok(answer));
                     }
                 }
@@ -126,26 +126,26 @@ impl Handle {
         &self,
         mut request: ReadRequest,
         bytes: u64,
-        asker: Asker,
+        client: ClientId,
     ) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
         if self.forwarding().is_none() {
-            return self.read_here(request, bytes, asker).await;
+            return self.read_here(request, bytes, client).await;
         }
         if request.from == ReadFrom::Now && request.wait_ms.is_some() {
             // Fix the offset first: a wait that moves to a new leader must not skip what was appended meanwhile.
-            match self.read_routed(ReadRequest { wait_ms: None, ..request.clone() }, bytes, asker).await? {
+            match self.read_routed(ReadRequest { wait_ms: None, ..request.clone() }, bytes, client).await? {
                 Ok(tail) => (request.from, request.incarnation) = (ReadFrom::At(tail.start), Some(tail.incarnation)),
                 refused => return Ok(refused),
             }
         }
-        self.read_routed(request, bytes, asker).await
+        self.read_routed(request, bytes, client).await
     }
 
     async fn read_routed(
         &self,
         request: ReadRequest,
         bytes: u64,
-        asker: Asker,
+        client: ClientId,
     ) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
         let clock = &self.shared.clock;
         let wait_ms = request.wait_ms.map(|wait_ms| wait_ms.min(limits::LONG_POLL_MS_MAX));
@@ -159,16 +159,16 @@ impl Handle {
             timeout: Retry::READ.timeout + std::time::Duration::from_millis(wait_ms.unwrap_or(0)),
             ..Retry::READ
         };
-        let local = || self.read_here(attempt(false), bytes, asker);
+        let local = || self.read_here(attempt(false), bytes, client);
         match self.routed(self.group(&request.path), retry, || Request::Read(attempt(true), bytes), local).await? {
             Ok(answer) if forwarded.load(Ordering::Relaxed) => {
-                let room = self
+                let reservation = self
                     .shared
                     .rooms
-                    .wait(answer.body.len() as u64, asker)
+                    .wait(answer.body.len() as u64, client)
                     .await
                     .ok_or(Unavailable::ReadBytesExhausted)?;
-                Ok(Ok(ReadAnswer { body: room.around(answer.body), ..answer }))
+                Ok(Ok(ReadAnswer { body: reservation.around(answer.body), ..answer }))
             }
             other => Ok(other),
         }
@@ -178,14 +178,14 @@ impl Handle {
         &self,
         mut request: ReadRequest,
         bytes: u64,
-        asker: Asker,
+        client: ClientId,
     ) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
         for _ in 0..RELOCATIONS_MAX {
             let (sender, receiver) = oneshot::channel();
             self.send(Input::Read { token: Reply::Read(sender), request: request.clone() })?;
             let mut located = match receiver.await.unwrap_or(Err(Unavailable::GroupRestarting))? {
                 Ok(located) => located,
-                Err(refusal) => return Ok(Err(refusal)),
+                Err(rejection) => return Ok(Err(rejection)),
             };
             if let Some(plan) = located.plan.as_mut().filter(|plan| plan.length() > bytes)
                 && !json::is_json(&located.content_type)
@@ -202,10 +202,10 @@ impl Handle {
             let start = located.start.0;
             let next = located.next.0;
             let memory = located.plan.as_ref().map_or(0, highwater_store::ReadPlan::memory);
-            let place = self.cold_place(located.plan.as_ref(), located.group).await?;
-            let room = self.shared.rooms.wait(memory, asker).await.ok_or(Unavailable::ReadBytesExhausted)?;
-            match self.fetch(located, place.is_some()).await {
-                Ok(answer) => return Ok(Ok(ReadAnswer { body: room.around(answer.body), ..answer })),
+            let permit = self.cold_place(located.plan.as_ref(), located.group).await?;
+            let reservation = self.shared.rooms.wait(memory, client).await.ok_or(Unavailable::ReadBytesExhausted)?;
+            match self.fetch(located, permit.is_some()).await {
+                Ok(answer) => return Ok(Ok(ReadAnswer { body: reservation.around(answer.body), ..answer })),
                 Err(ReadError::Moved) => {}
                 Err(ReadError::Damaged { path, position, fault }) => {
                     let why = format!("{}, byte {position}: {fault}", path.display());
@@ -222,7 +222,7 @@ impl Handle {
                     return Err(Unavailable::StoredBytesDamaged(why));
                 }
                 Err(ReadError::LogDamaged(why)) => {
-                    self.note_log_damage(group, &why, request.path, false, start..next);
+                    self.record_log_corruption(group, &why, request.path, false, start..next);
                     return Err(Unavailable::StoredBytesDamaged(why));
                 }
                 Err(error) => return Err(self.read_failed(&error)),
@@ -232,7 +232,14 @@ impl Handle {
     }
 
     /// Records WAL corruption that a read found. The group's next checkpoint will hit it too.
-    pub(crate) fn note_log_damage(&self, group: u32, why: &str, stream: String, snapshot: bool, bytes: Range<u64>) {
+    pub(crate) fn record_log_corruption(
+        &self,
+        group: u32,
+        why: &str,
+        stream: String,
+        snapshot: bool,
+        bytes: Range<u64>,
+    ) {
         self.shared.storage.note(StorageFault {
             group,
             file: self.shared.data.join("wal").display().to_string(),
@@ -268,8 +275,8 @@ impl Handle {
         if !reaches_out {
             return Ok(None);
         }
-        match tokio::time::timeout(COLD_PATIENCE, shared.cold_reads.acquire()).await {
-            Ok(Ok(place)) => Ok(Some(place)),
+        match tokio::time::timeout(COLD_READ_TIMEOUT, shared.cold_reads.acquire()).await {
+            Ok(Ok(permit)) => Ok(Some(permit)),
             Ok(Err(_)) | Err(_) => Err(Unavailable::ColdReadsExhausted),
         }
     }

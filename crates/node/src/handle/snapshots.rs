@@ -82,7 +82,7 @@ impl Handle {
         match self.ask_snapshot(path, incarnation, SnapshotAbout::Publish(named)).await? {
             Ok(SnapshotAnswer::Publish(known)) => Ok(Ok(known)),
             Ok(_) => Err(other_kind()),
-            Err(refusal) => Ok(Err(refusal)),
+            Err(rejection) => Ok(Err(rejection)),
         }
     }
 
@@ -98,7 +98,7 @@ impl Handle {
         match self.ask_snapshot(path, incarnation, SnapshotAbout::Latest(offset)).await? {
             Ok(SnapshotAnswer::Latest(scope)) => Ok(Ok(scope)),
             Ok(_) => Err(other_kind()),
-            Err(refusal) => Ok(Err(refusal)),
+            Err(rejection) => Ok(Err(rejection)),
         }
     }
 
@@ -135,10 +135,10 @@ impl Handle {
             let Some(reader) = reader else {
                 return Err(Unavailable::Internal("the group's files are not open".to_owned()));
             };
-            let place = self.cold_place(Some(&located.plan), located.group).await?;
+            let permit = self.cold_place(Some(&located.plan), located.group).await?;
             let group = located.group.0;
             let read = tokio::task::spawn_blocking(move || reader.read(&located.plan)).await;
-            drop(place);
+            drop(permit);
             // Forks read streams' own objects this way too.
             let of_stream = move |core: &crate::shard::ShardCore<Reply>| {
                 core.led_streams(group)
@@ -164,7 +164,7 @@ impl Handle {
                     return Err(Unavailable::StoredBytesDamaged(why));
                 }
                 Err(ReadError::LogDamaged(why)) => {
-                    self.note_log_damage(group, &why, path.to_owned(), snapshot, range);
+                    self.record_log_corruption(group, &why, path.to_owned(), snapshot, range);
                     return Err(Unavailable::StoredBytesDamaged(why));
                 }
                 Err(error) => return Err(self.read_failed(&error)),
@@ -199,7 +199,7 @@ impl Handle {
         let digest_matches = match self.ask_snapshot(&commit.path, commit.incarnation, about).await? {
             Ok(SnapshotAnswer::Parts(parts)) => self.has_digest(&commit, &parts).await?,
             Ok(_) => return Err(other_kind()),
-            Err(refusal) => return Ok(Err(refusal)),
+            Err(rejection) => return Ok(Err(rejection)),
         };
         let publish = PublishSnapshot {
             incarnation: commit.incarnation,

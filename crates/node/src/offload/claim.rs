@@ -177,11 +177,11 @@ mod tests {
     }
 
     #[test]
-    fn a_place_is_claimed_once_and_refuses_other_clusters() {
+    fn object_store_is_claimed_by_one_cluster() {
         let (_disk, tier) = folder();
         let ours = Claimed::new(tier.clone(), "hw-1".to_owned(), false);
-        ours.claim().expect("nobody's");
-        Claimed::new(tier.clone(), "hw-1".to_owned(), false).claim().expect("ours, in another life");
+        ours.claim().expect("unclaimed");
+        Claimed::new(tier.clone(), "hw-1".to_owned(), false).claim().expect("ours, from another generation");
         let other = Claimed::new(tier.clone(), "hw-2".to_owned(), false);
         assert!(matches!(other.claim(), Err(ClaimError::Foreign(_))));
         let refused = other.put("x", 1, &mut || Ok(Bytes::new()));
@@ -191,14 +191,14 @@ mod tests {
 
     /// A folder whose disk is not mounted looks empty.
     #[test]
-    fn a_place_that_is_empty_and_was_not_is_neither_written_to_nor_believed_to_have_lost_anything() {
+    fn emptied_object_store_is_not_written_or_reported_as_loss() {
         let (disk, tier) = folder();
         let ours = Claimed::new(tier.clone(), "hw-1".to_owned(), true);
         assert!(matches!(ours.claim(), Err(ClaimError::Gone(_))));
         assert!(matches!(ours.put("x", 0, &mut || Ok(Bytes::new())), Err(ColdError::Unreachable(_))));
         assert!(matches!(ours.read("x", 0, 1), Err(ColdError::Unreachable(_))));
         assert!(disk.files().is_empty());
-        Claimed::new(tier, "hw-1".to_owned(), false).claim().expect("nobody's");
+        Claimed::new(tier, "hw-1".to_owned(), false).claim().expect("unclaimed");
         assert!(matches!(ours.read("x", 0, 1), Err(ColdError::Missing)));
     }
 }

@@ -19,7 +19,7 @@ const FILE_BYTES: usize = 8 + 2 + 8 + 8 + 1 + blake3::OUT_LEN;
 
 /// One generation of a data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct LifeFile {
+pub(crate) struct GenerationFile {
     pub life: Life,
     /// The nonce of the restore marker that started this generation, or 0.
     pub mark: u64,
@@ -27,7 +27,7 @@ pub(crate) struct LifeFile {
     pub established: bool,
 }
 
-impl LifeFile {
+impl GenerationFile {
     pub fn draw(mark: u64, established: bool, random: &mut dyn Random) -> Self {
         Self { life: Life(random.next_u64()), mark, established }
     }
@@ -88,40 +88,40 @@ mod tests {
     use highwater_base::random::SplitMix;
     use highwater_disk::SimDisk;
 
-    fn sample() -> LifeFile {
-        LifeFile { life: Life(0x0123_4567_89ab_cdef), mark: 7, established: true }
+    fn sample() -> GenerationFile {
+        GenerationFile { life: Life(0x0123_4567_89ab_cdef), mark: 7, established: true }
     }
 
     #[test]
     fn the_bytes_of_version_1_are_those_of_the_golden_file_and_no_others_are_read() {
         let golden = include_bytes!("../../golden/life-1.bin");
         assert_eq!(sample().encode(), golden);
-        assert_eq!(LifeFile::decode(Bytes::from_static(golden)), Ok(sample()));
+        assert_eq!(GenerationFile::decode(Bytes::from_static(golden)), Ok(sample()));
         for bit in 0..golden.len() * 8 {
             let mut flipped = golden.to_vec();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert!(LifeFile::decode(flipped.into()).is_err(), "bit {bit}");
+            assert!(GenerationFile::decode(flipped.into()).is_err(), "bit {bit}");
         }
         for cut in 0..golden.len() {
-            assert!(LifeFile::decode(Bytes::from_static(&golden[..cut])).is_err(), "cut at {cut}");
+            assert!(GenerationFile::decode(Bytes::from_static(&golden[..cut])).is_err(), "cut at {cut}");
         }
         let mut later = golden[..golden.len() - blake3::OUT_LEN].to_vec();
         later[8] = 2;
         later.extend_from_slice(blake3::hash(&later).as_bytes());
-        assert!(LifeFile::decode(later.into()).expect_err("a later version").contains("version 2"));
+        assert!(GenerationFile::decode(later.into()).expect_err("a later version").contains("version 2"));
     }
 
     #[test]
-    fn one_that_is_damaged_refuses_and_one_that_is_missing_does_not() {
+    fn corrupt_file_is_an_error_and_missing_file_is_not() {
         let (disk, data) = (SimDisk::new(1), Path::new("/data"));
         disk.create_directory(data).expect("made");
         disk.sync_directory(Path::new("/")).expect("synced");
-        assert_eq!(LifeFile::read(&disk, data).expect("readable"), None);
-        let file = LifeFile::draw(0, false, &mut SplitMix::new(1));
+        assert_eq!(GenerationFile::read(&disk, data).expect("readable"), None);
+        let file = GenerationFile::draw(0, false, &mut SplitMix::new(1));
         file.write(&disk, data).expect("written");
         disk.power_loss();
-        assert_eq!(LifeFile::read(&disk, data).expect("readable"), Some(file));
+        assert_eq!(GenerationFile::read(&disk, data).expect("readable"), Some(file));
         disk.flip_bit(&data.join(NAME), 12).expect("a byte");
-        assert!(matches!(LifeFile::read(&disk, data), Err(OpenError::ObjectStore(_))));
+        assert!(matches!(GenerationFile::read(&disk, data), Err(OpenError::ObjectStore(_))));
     }
 }

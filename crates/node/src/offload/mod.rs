@@ -8,8 +8,8 @@ mod generation;
 mod status;
 
 pub(crate) use claim::Claimed;
-pub(crate) use generation::LifeFile;
-pub(crate) use status::Standing;
+pub(crate) use generation::GenerationFile;
+pub(crate) use status::OffloadStatus;
 
 use crate::api::ColdOptions;
 use crate::api::config::Config;
@@ -24,7 +24,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 /// How long startup waits for the ownership check. An unreachable object store does not prevent a start.
-const CLAIM_PATIENCE: Duration = Duration::from_secs(5);
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The object store of an open directory.
 #[derive(Clone)]
@@ -66,20 +66,20 @@ pub(crate) fn open(
     let Some(options) = &config.cold else {
         return check_none_away(&**disk, data).map(|()| None);
     };
-    let known = LifeFile::read(&**disk, data)?;
+    let known = GenerationFile::read(&**disk, data)?;
     let mark = mark.map_or(0, |mark| mark.nonce);
-    let mut file = known.clone().unwrap_or_else(|| LifeFile::draw(mark, false, random));
+    let mut file = known.clone().unwrap_or_else(|| GenerationFile::draw(mark, false, random));
     if mark != 0 && file.mark != mark {
         // The original directory may have written more objects since the backup. A new generation avoids name
         // collisions.
-        file = LifeFile::draw(mark, file.established, random);
+        file = GenerationFile::draw(mark, file.established, random);
     }
     let tier = Arc::new(Claimed::new(Arc::clone(&options.store.0), cluster.cluster_id.clone(), file.established));
     if known.as_ref() != Some(&file) {
         file.write(&**disk, data).map_err(failed)?;
     }
     if claim_patiently(&tier)? && !file.established {
-        LifeFile { established: true, ..file.clone() }.write(&**disk, data).map_err(failed)?;
+        GenerationFile { established: true, ..file.clone() }.write(&**disk, data).map_err(failed)?;
     }
     Ok(Some(Cold { tier, life: file.life }))
 }
@@ -87,14 +87,14 @@ pub(crate) fn open(
 /// Claims the object store, with a timeout. Returns whether it responded.
 fn claim_patiently(tier: &Arc<Claimed>) -> Result<bool, OpenError> {
     let (sender, receiver) = mpsc::channel();
-    let asked = Arc::clone(tier);
-    let ask = move || {
+    let claimed_tier = Arc::clone(tier);
+    let try_claim = move || {
         // The caller may have timed out.
-        drop(sender.send(asked.claim()));
+        drop(sender.send(claimed_tier.claim()));
     };
-    let spawned = std::thread::Builder::new().name("object-store".to_owned()).spawn(ask);
+    let spawned = std::thread::Builder::new().name("object-store".to_owned()).spawn(try_claim);
     spawned.map_err(|error| OpenError::LogFailed(format!("cannot start a thread: {error}")))?;
-    match receiver.recv_timeout(CLAIM_PATIENCE) {
+    match receiver.recv_timeout(CLAIM_TIMEOUT) {
         Ok(Ok(())) => Ok(true),
         Ok(Err(claim::ClaimError::Foreign(foreign))) => Err(OpenError::ObjectStore(foreign.to_string())),
         Ok(Err(error)) => {

@@ -6,9 +6,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The current [`ColdStatus`], shared between threads.
 #[derive(Debug)]
-pub(crate) struct Standing(Mutex<ColdStatus>);
+pub(crate) struct OffloadStatus(Mutex<ColdStatus>);
 
-impl Standing {
+impl OffloadStatus {
     pub fn new(place: String, life: Life, local_bytes_max: u64) -> Self {
         let life = format!("life-{:016x}", life.0);
         Self(Mutex::new(ColdStatus { place, life, local_bytes_max, ..ColdStatus::default() }))

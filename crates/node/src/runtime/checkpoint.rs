@@ -30,11 +30,11 @@ pub(crate) struct CheckpointState {
     /// Whether the last checkpoint failed, so that a run of failures is logged once.
     failing: bool,
     /// Corruption that the latest checkpoints hit, and that a retry will hit again.
-    damage: Option<Damage>,
+    corruption: Option<Corruption>,
 }
 
 /// Corruption that prevents a group's checkpoints.
-struct Damage {
+struct Corruption {
     /// Consecutive attempts that hit it.
     attempts: u32,
     /// Whether it is in the WAL.
@@ -43,7 +43,7 @@ struct Damage {
 }
 
 /// Attempts that must hit WAL corruption before it counts as permanent, since a read error may be transient.
-const DAMAGED_ATTEMPTS: u32 = 2;
+const CORRUPT_ATTEMPTS_MAX: u32 = 2;
 
 impl CheckpointState {
     /// Notes a frame of the group in the log.
@@ -71,7 +71,7 @@ impl CheckpointState {
     /// The checkpoint is durable. Returns where replay begins, and the WAL bytes that it covered.
     pub fn succeeded(&mut self) -> Option<(u64, u64)> {
         self.failing = false;
-        self.damage = None;
+        self.corruption = None;
         self.segment_oldest = self.segment_oldest_next.take();
         self.running.take().map(|running| (running.position, running.logged_bytes))
     }
@@ -79,8 +79,8 @@ impl CheckpointState {
     /// The checkpoint failed. Returns whether the one before it had succeeded.
     pub fn failed(&mut self, error: &CheckpointError, monotonic: u64) -> bool {
         self.logged_bytes += self.running.take().map_or(0, |running| running.logged_bytes);
-        self.damage = error.is_damage().then(|| Damage {
-            attempts: self.damage.as_ref().map_or(0, |damage| damage.attempts) + 1,
+        self.corruption = error.is_damage().then(|| Corruption {
+            attempts: self.corruption.as_ref().map_or(0, |corruption| corruption.attempts) + 1,
             of_log: error.is_log_damage(),
             reason: error.fault.to_string(),
         });
@@ -98,7 +98,7 @@ impl CheckpointState {
     /// WAL corruption stops the group: recovery rejects such a log, so further acknowledged writes would be lost at a
     /// restart. A group with corrupt store files runs until its WAL space is needed, so that its streams can be copied.
     pub fn doom(&self, behind: bool) -> Option<String> {
-        let Damage { attempts, of_log, reason } = self.damage.as_ref()?;
-        (behind || *of_log && *attempts >= DAMAGED_ATTEMPTS).then(|| reason.clone())
+        let Corruption { attempts, of_log, reason } = self.corruption.as_ref()?;
+        (behind || *of_log && *attempts >= CORRUPT_ATTEMPTS_MAX).then(|| reason.clone())
     }
 }

@@ -26,7 +26,7 @@ pub(crate) struct Stored {
 }
 
 /// One batch of a partition inside a batch of the WAL.
-pub(crate) struct Handed {
+pub(crate) struct SubmittedBatch {
     /// The replication's number for it.
     pub number: u64,
     pub frames: usize,
@@ -128,7 +128,7 @@ impl Journal {
     }
 
     /// Adds a batch's frames. Hard state comes first, because a crash may keep only a prefix.
-    pub fn frames(&mut self, batch: Batch, frames: &mut Vec<Frame>) -> Handed {
+    pub fn frames(&mut self, batch: Batch, frames: &mut Vec<Frame>) -> SubmittedBatch {
         let owner = self.owner;
         let start = frames.len();
         let entries = batch.entries.len();
@@ -147,7 +147,7 @@ impl Journal {
         }
         self.next += entries.max(1) as u64;
         self.next_index = first.map(|first| first + entries as u64);
-        Handed {
+        SubmittedBatch {
             number: batch.number,
             frames: frames.len() - start,
             first: first.unwrap_or(0),
@@ -156,15 +156,15 @@ impl Journal {
         }
     }
 
-    pub fn persisted(&mut self, handed: &Handed, locations: &[Location]) {
-        assert!(handed.end <= self.next, "a persisted batch was never handed to the WAL");
-        assert!(handed.end >= self.durable, "batches must be persisted in order");
-        let first_position = handed.end - handed.entries as u64;
-        let entry_locations = &locations[handed.frames - handed.entries..];
+    pub fn persisted(&mut self, submitted: &SubmittedBatch, locations: &[Location]) {
+        assert!(submitted.end <= self.next, "a persisted batch was never handed to the WAL");
+        assert!(submitted.end >= self.durable, "batches must be persisted in order");
+        let first_position = submitted.end - submitted.entries as u64;
+        let entry_locations = &locations[submitted.frames - submitted.entries..];
         for (offset, &location) in (0..).zip(entry_locations) {
-            self.store(handed.first + offset, Stored { position: first_position + offset, location });
+            self.store(submitted.first + offset, Stored { position: first_position + offset, location });
         }
-        self.durable = handed.end;
+        self.durable = submitted.end;
     }
 
     /// Notes a durable entry, which replaces those from its index on.

@@ -2,7 +2,7 @@
 
 use super::error::PartitionError;
 use super::input::{Answer, Now, Output};
-use super::journal::Handed;
+use super::journal::SubmittedBatch;
 use super::partition::Partition;
 use super::replay::StateMachine;
 use crate::api::{GroupState, GroupStatus, Unavailable};
@@ -16,9 +16,9 @@ pub(crate) struct Context<'a, T> {
     pub uncommitted: &'a mut u64,
     /// How many more requests may wait for data.
     pub waiters_left: &'a mut usize,
-    /// Whether the WAL has room for a small record.
+    /// Whether the WAL has space for a small record.
     pub may_write: bool,
-    /// Whether it has room for a small record that frees space.
+    /// Whether it has space for a small record that frees more.
     pub may_free: bool,
     /// Whether the time is certain enough to delete data for its age.
     pub may_expire: bool,
@@ -37,7 +37,7 @@ pub(crate) enum Applied {
 #[derive(Default)]
 pub(crate) struct Pending {
     pub frames: Vec<Frame>,
-    pub handed: Vec<(u32, Handed)>,
+    pub handed: Vec<(u32, SubmittedBatch)>,
 }
 
 /// A state machine with its volatile state: waiting reads, leases, timers.

@@ -60,11 +60,11 @@ impl Follower {
 
     fn store(&mut self, term: u64, vote: u64, indexes: Range<u64>) {
         let (hard_state, mut frames) = (Some(HardState { term, vote, commit: 1 }), Vec::new());
-        let handed = self.replay.journal.frames(
+        let submitted = self.replay.journal.frames(
             Batch { number: 1, hard_state, entries: indexes.map(|index| entry(index, term)).collect() },
             &mut frames,
         );
-        self.replay.journal.persisted(&handed, &self.wal.append(&frames).expect("room"));
+        self.replay.journal.persisted(&submitted, &self.wal.append(&frames).expect("enough space"));
         self.wal.sync().expect("synced");
         frames
             .iter()
@@ -86,7 +86,7 @@ impl Follower {
     /// Another owner fills and releases some segments. Returns whether any was reclaimed.
     fn churn(&mut self) -> bool {
         let frame = Frame { owner: OwnerId::PDS, kind: 0, position: 0, payload: vec![0; 32 << 10].into() };
-        self.wal.append(&vec![frame; 4]).expect("room");
+        self.wal.append(&vec![frame; 4]).expect("enough space");
         self.wal.sync().expect("synced");
         self.wal.release(OwnerId::PDS, 1).expect("released").segments > 0
     }
@@ -120,7 +120,7 @@ fn a_replaced_tail_is_not_replayed_and_holds_no_segment() {
 }
 
 #[test]
-fn a_tail_that_was_copied_forward_in_part_is_still_whole() {
+fn partly_copied_tail_replays_completely() {
     let mut follower = Follower::open(SimDisk::new(1));
     follower.store(2, 0, 2..8);
     follower.checkpoint(2, 2..4);

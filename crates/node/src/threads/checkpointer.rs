@@ -1,6 +1,6 @@
 //! The thread that moves bytes from the log into data files.
 
-use super::{Loud, Mail, Shard, Shared};
+use super::{Mail, PanicGuard, Shard, Shared};
 use crate::api::StorageFault;
 use crate::data_dir::clock_jump::ClockJump;
 use crate::data_dir::restore_marker::Mark;
@@ -53,7 +53,7 @@ pub(crate) fn checkpointer(
     shard: Arc<Shard>,
 ) -> io::Result<JoinHandle<()>> {
     let run = move || {
-        let _loud = Loud { shard: Arc::clone(&shard), name: "checkpointer" };
+        let _loud = PanicGuard { shard: Arc::clone(&shard), name: "checkpointer" };
         while let Ok(work) = queue.recv() {
             match work {
                 Work::Reclaim(reclaim) => drop(reclaim),

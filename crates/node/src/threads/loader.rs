@@ -1,7 +1,7 @@
 //! The threads that run index lookups for cache misses.
 
 use super::shard::Loads;
-use super::{Loud, Reply, Shard, Shared};
+use super::{PanicGuard, Reply, Shard, Shared};
 use crate::shard::{Input, Load};
 use highwater_base::GroupId;
 use std::io;
@@ -36,7 +36,7 @@ pub(crate) fn pool<W: Send + 'static>(
         let queue = Arc::clone(&queue);
         let shard = Arc::clone(shard);
         let run = move || {
-            let _loud = Loud { shard: Arc::clone(&shard), name };
+            let _loud = PanicGuard { shard: Arc::clone(&shard), name };
             let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).recv().ok();
             while let Some(work) = next() {
                 shard.post_all(perform(shard.shared(), work));

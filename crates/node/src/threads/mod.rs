@@ -28,8 +28,8 @@ pub(crate) use snapshot_commits::Commits;
 
 use crate::api::{GroupStatus, Identity, NodeHealth, Status, Unavailable};
 use crate::network::Network;
-use crate::offload::Standing;
-use crate::read_budget::Rooms;
+use crate::offload::OffloadStatus;
+use crate::read_budget::ReadBudget;
 use crate::scrub::Faults;
 use crate::shard::{Input, Routes, ShardCore};
 use backups::Backups;
@@ -46,26 +46,26 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, mpsc};
 use tokio::sync::{Semaphore, broadcast, watch};
 
 /// A read-only query of the core.
-pub(crate) type Question = Box<dyn FnOnce(&ShardCore<Reply>) + Send>;
+pub(crate) type CoreQuery = Box<dyn FnOnce(&ShardCore<Reply>) + Send>;
 
 /// A message to the shard.
 pub(crate) enum Mail {
     Input(Input<Reply>),
     Status(mpsc::Sender<(Vec<GroupStatus>, GroupStatus)>),
     /// A read-only query.
-    Ask(Question),
+    Ask(CoreQuery),
     /// Finish the work in flight, then stop.
     Stop,
 }
 
 /// A guard that fails the node if its thread panics: readiness is cleared, `failed` reports the reason, and the shard
 /// stops taking requests.
-pub(crate) struct Loud {
+pub(crate) struct PanicGuard {
     pub shard: Arc<Shard>,
     pub name: &'static str,
 }
 
-impl Drop for Loud {
+impl Drop for PanicGuard {
     fn drop(&mut self) {
         if !std::thread::panicking() {
             return;
@@ -95,13 +95,13 @@ pub(crate) struct Shared {
     pub ingress_bytes: AtomicU64,
     pub ingress_bytes_max: u64,
     /// The memory budget for read responses.
-    pub rooms: Rooms,
+    pub rooms: ReadBudget,
     pub uncommitted_bytes: AtomicU64,
     pub uncommitted_bytes_max: u64,
     pub live_reads: AtomicU64,
     pub commits: Arc<Commits>,
     pub log_full: AtomicBool,
-    /// Bytes of the largest write that the log has room for.
+    /// The size of the largest write that fits in the WAL.
     pub log_room: AtomicU64,
     pub ready: AtomicBool,
     pub closing: AtomicBool,
@@ -125,7 +125,7 @@ pub(crate) struct Shared {
     pub backups: Backups,
     /// Fork cleanup that is due. The oldest batches are dropped when it is full.
     pub cleanups: broadcast::Sender<Vec<Cleanup>>,
-    pub cold: Option<Arc<Standing>>,
+    pub cold: Option<Arc<OffloadStatus>>,
     /// Permits for reads from the object store.
     pub cold_reads: Semaphore,
     pub disk: Arc<dyn Disk>,
@@ -133,7 +133,7 @@ pub(crate) struct Shared {
 }
 
 /// Why a group takes no request, as a number that is shared without a lock; 0 if it does.
-pub(crate) fn refusal_code(refusal: Option<&Unavailable>) -> u8 {
+pub(crate) fn rejection_code(refusal: Option<&Unavailable>) -> u8 {
     match refusal {
         None => 0,
         Some(Unavailable::GroupRestarting) => 1,

@@ -3,9 +3,9 @@
 //! It is the only writer to the object store, and handles one file at a time. After a failure it backs off and starts a
 //! new pass.
 
-use super::{Loud, Mail, Reply, Shard, Shared};
+use super::{Mail, PanicGuard, Reply, Shard, Shared};
 use crate::api::ColdOptions;
-use crate::offload::{Cold, Standing};
+use crate::offload::{Cold, OffloadStatus};
 use crate::shard::ShardCore;
 
 use highwater_store::{ColdPlan, Erased, MoveError, Outward, StoreReader};
@@ -23,7 +23,7 @@ const RETRY_MS_MAX: u64 = 60_000;
 const DEBT: Duration = Duration::from_millis(10);
 
 /// How long a shutdown waits for the thread, so that an unreachable object store cannot block it.
-const STOP_PATIENCE: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The thread.
 pub(crate) struct Mover {
@@ -37,7 +37,7 @@ impl Mover {
     pub fn spawn(
         options: ColdOptions,
         cold: Cold,
-        standing: Arc<Standing>,
+        offload_status: Arc<OffloadStatus>,
         shared: Arc<Shared>,
         shard: Arc<Shard>,
     ) -> io::Result<Self> {
@@ -46,7 +46,7 @@ impl Mover {
         let stopping = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&stopping);
         let run = move || {
-            let _loud = Loud { shard: Arc::clone(&shard), name: "mover" };
+            let _loud = PanicGuard { shard: Arc::clone(&shard), name: "mover" };
             // Dropped when the thread ends, also by a panic.
             let _end = end;
             let throttle = Throttle {
@@ -55,7 +55,7 @@ impl Mover {
                 stopped,
                 stopping: flag,
             };
-            Moving { options, cold, standing, shard, shared, throttle }.run();
+            Moving { options, cold, offload_status, shard, shared, throttle }.run();
         };
         let thread = std::thread::Builder::new().name("mover".to_owned()).spawn(run)?;
         Ok(Self { stop, stopping, ended, thread })
@@ -65,7 +65,7 @@ impl Mover {
     pub fn stop(self) {
         self.stopping.store(true, Ordering::Relaxed);
         drop(self.stop);
-        match self.ended.recv_timeout(STOP_PATIENCE) {
+        match self.ended.recv_timeout(STOP_TIMEOUT) {
             Err(mpsc::RecvTimeoutError::Timeout) => {
                 tracing::warn!(
                     event = "object_store_unreachable",
@@ -122,7 +122,7 @@ impl From<MoveError> for Broken {
 struct Moving {
     options: ColdOptions,
     cold: Cold,
-    standing: Arc<Standing>,
+    offload_status: Arc<OffloadStatus>,
     shard: Arc<Shard>,
     shared: Arc<Shared>,
     throttle: Throttle,
@@ -139,21 +139,21 @@ impl Moving {
         let mut wait_ms = self.options.interval_ms.min(RETRY_MS_MIN);
         let mut retry_ms = RETRY_MS_MIN;
         while self.throttle.sleep(Duration::from_millis(wait_ms)) {
-            match self.look() {
+            match self.offload_pass() {
                 Ok(()) => {
                     wait_ms = self.options.interval_ms;
                     retry_ms = RETRY_MS_MIN;
-                    if self.standing.succeeded() {
+                    if self.offload_status.succeeded() {
                         tracing::info!(
                             event = "object_store_recovered",
-                            place = self.cold_place(),
+                            place = self.store_url(),
                             "the object store is available again"
                         );
                     }
                 }
                 Err(Broken::Stopped) => return,
                 Err(Broken::Failed(error)) => {
-                    if self.standing.failed(self.shared.clock.wall().0, &error) {
+                    if self.offload_status.failed(self.shared.clock.wall().0, &error) {
                         tracing::warn!(event = "object_store_failed", %error, "cannot offload files to the object store; retrying with backoff");
                     }
                     wait_ms = retry_ms;
@@ -163,18 +163,18 @@ impl Moving {
         }
     }
 
-    fn cold_place(&self) -> String {
+    fn store_url(&self) -> String {
         self.options.store.0.place()
     }
 
     /// Runs one pass over all groups.
-    fn look(&mut self) -> Result<(), Broken> {
+    fn offload_pass(&mut self) -> Result<(), Broken> {
         let mut groups = self.plans().ok_or(Broken::Stopped)?;
         let (plans, of) =
             (&groups, |of: fn(&ColdPlan) -> u64, plans: &[Planned]| plans.iter().map(|p| of(&p.plan)).sum());
         let mut local: u64 = of(|plan| plan.local_bytes, plans);
         {
-            let mut status = self.standing.lock();
+            let mut status = self.offload_status.lock();
             status.local_bytes = local;
             status.files = of(|plan| plan.cold_files, plans);
             status.bytes = of(|plan| plan.cold_bytes, plans);
@@ -204,7 +204,7 @@ impl Moving {
 
     fn erase(&self, reader: &StoreReader, file: u32) -> Result<(), Broken> {
         match reader.erase(file, self.cold.life)? {
-            Erased::Deleted => self.standing.lock().erased_objects += 1,
+            Erased::Deleted => self.offload_status.lock().erased_objects += 1,
             Erased::Left => {
                 tracing::info!(
                     event = "object_left",
@@ -220,7 +220,7 @@ impl Moving {
     fn recall(&mut self, reader: &StoreReader, file: u32) -> Result<u64, Broken> {
         let throttle = &mut self.throttle;
         let Some(bytes) = reader.bring_back(file, &mut |bytes| throttle.pace(bytes))? else { return Ok(0) };
-        self.standing.lock().recalled_files += 1;
+        self.offload_status.lock().recalled_files += 1;
         tracing::info!(event = "file_recalled", file, bytes, "downloaded a file from the object store to compact it");
         Ok(bytes)
     }
@@ -246,7 +246,7 @@ impl Moving {
                 Ok(None) => {}
                 Ok(Some(bytes)) => {
                     local = local.saturating_sub(bytes);
-                    let mut status = self.standing.lock();
+                    let mut status = self.offload_status.lock();
                     status.moved_files += 1;
                     status.moved_bytes += bytes;
                     status.files += 1;
@@ -260,7 +260,7 @@ impl Moving {
                 Err(error) => return Err(error.into()),
             }
         }
-        self.standing.lock().files_kept = kept;
+        self.offload_status.lock().files_kept = kept;
         Ok(())
     }
 
@@ -270,8 +270,8 @@ impl Moving {
         for (id, reader) in self.shared.all_readers() {
             let reader = Arc::unwrap_or_clone(reader);
             let (sender, receiver) = mpsc::channel();
-            let question = move |core: &ShardCore<Reply>| drop(sender.send(core.cold_plan(id)));
-            self.shard.post(Mail::Ask(Box::new(question)));
+            let query = move |core: &ShardCore<Reply>| drop(sender.send(core.cold_plan(id)));
+            self.shard.post(Mail::Ask(Box::new(query)));
             if let Some(plan) = receiver.recv().ok()? {
                 plans.push(Planned { reader, plan });
             }

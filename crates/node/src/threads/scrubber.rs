@@ -1,6 +1,6 @@
 //! The thread that slowly reads all stored data, to find corruption before a client needs the bytes.
 
-use super::{Loud, Mail, Reply, Shard, Shared};
+use super::{Mail, PanicGuard, Reply, Shard, Shared};
 use crate::scrub::{ScrubSource, scrub_group};
 use crate::shard::ShardCore;
 use highwater_base::GroupId;
@@ -36,7 +36,7 @@ impl Scrubber {
     pub fn spawn(options: ScrubOptions, shared: Arc<Shared>, shard: Arc<Shard>) -> io::Result<Self> {
         let (stop, stopped) = mpsc::channel();
         let run = move || {
-            let _loud = Loud { shard: Arc::clone(&shard), name: "scrubber" };
+            let _loud = PanicGuard { shard: Arc::clone(&shard), name: "scrubber" };
             Scrub { options, shard, shared, stopped, debt: Duration::ZERO }.run();
         };
         let thread = std::thread::Builder::new().name("scrubber".to_owned()).spawn(run)?;
@@ -80,10 +80,10 @@ impl Scrub {
             let Some(reader) = shared.reader(id) else { continue };
             let source = Mailbox(Arc::clone(&self.shard));
             let replaced = || shared.reader(id).is_none_or(|now| !Arc::ptr_eq(&now, &reader));
-            let whole = scrub_group(id, &reader, &source, &mut |bytes| !replaced() && self.pace(bytes), known);
+            let completed = scrub_group(id, &reader, &source, &mut |bytes| !replaced() && self.pace(bytes), known);
             if replaced() {
                 known.forget(id.0);
-            } else if whole.is_none() {
+            } else if completed.is_none() {
                 return false;
             }
         }
@@ -127,25 +127,27 @@ pub(crate) fn scrub_now(shared: &Shared, shard: Arc<Shard>, id: GroupId) -> bool
 struct Mailbox(Arc<Shard>);
 
 impl Mailbox {
-    fn ask<R: Send + 'static>(&self, question: impl FnOnce(&ShardCore<Reply>) -> R + Send + 'static) -> Option<R> {
+    fn query_core<R: Send + 'static>(&self, query: impl FnOnce(&ShardCore<Reply>) -> R + Send + 'static) -> Option<R> {
         let (sender, receiver) = mpsc::channel();
         // The caller may have gone. A stopped shard drops the query.
-        self.0.post(Mail::Ask(Box::new(move |core| drop(sender.send(question(core))))));
+        self.0.post(Mail::Ask(Box::new(move |core| drop(sender.send(query(core))))));
         receiver.recv().ok()
     }
 }
 
 impl ScrubSource for Mailbox {
     fn index(&self, id: GroupId) -> Option<Option<IndexSlice>> {
-        self.ask(move |core| core.scrub_index(id))
+        self.query_core(move |core| core.scrub_index(id))
     }
 
     fn slice(&self, id: GroupId, from: ScrubCursor) -> Option<Option<ScrubSlice>> {
-        self.ask(move |core| core.scrub_slice(id, from))
+        self.query_core(move |core| core.scrub_slice(id, from))
     }
 
     fn streams(&self, id: GroupId, objects: Vec<Option<u64>>) -> Option<Vec<Option<(String, bool)>>> {
         let name = move |core: &ShardCore<Reply>, object: u64| core.stream_of(id, object);
-        self.ask(move |core| objects.into_iter().map(|object| object.and_then(|object| name(core, object))).collect())
+        self.query_core(move |core| {
+            objects.into_iter().map(|object| object.and_then(|object| name(core, object))).collect()
+        })
     }
 }

@@ -5,7 +5,7 @@
 //! again. Other callers post and move on, so batches grow with the load. A lone write is also appended and synced on
 //! the caller's thread.
 
-use super::{Loud, Mail, Reply, Shared, Work, refusal_code};
+use super::{Mail, PanicGuard, Reply, Shared, Work, rejection_code};
 use crate::shard::{Answer, Input, Job, Load, Now, Output, ShardCore};
 use highwater_base::GroupId;
 use highwater_peer::Channel;
@@ -138,8 +138,8 @@ impl Shard {
     }
 
     /// Posts a message, and drives the core unless another thread does. May write and sync the WAL.
-    pub fn post(self: &Arc<Self>, mail: Mail) {
-        self.post_as(mail, Driver::Caller);
+    pub fn post(self: &Arc<Self>, message: Mail) {
+        self.post_as(message, Driver::Caller);
     }
 
     /// As [`Self::post`], for inputs that share a turn.
@@ -157,7 +157,7 @@ impl Shard {
     fn inbox_may_wait(&self) -> bool {
         let inbox = self.inbox();
         let syncing = self.syncing.load(Ordering::SeqCst);
-        inbox.iter().all(|mail| syncing && matches!(mail, Mail::Input(input) if input.is_write()))
+        inbox.iter().all(|message| syncing && matches!(message, Mail::Input(input) if input.is_write()))
     }
 
     fn flush(&self, channel: Channel) {
@@ -166,15 +166,15 @@ impl Shard {
         }
     }
 
-    fn post_as(self: &Arc<Self>, mail: Mail, driver: Driver) {
-        self.inbox().push(mail);
+    fn post_as(self: &Arc<Self>, message: Mail, driver: Driver) {
+        self.inbox().push(message);
         self.drive(driver);
     }
 
     /// The shard's thread: starts the groups, ticks, and takes over from callers. Returns when the shard stops.
     pub fn run(self: &Arc<Self>) {
         // On a panic, the node must be marked as failed before any waiting caller is released.
-        let _loud = Loud { shard: Arc::clone(self), name: "shard" };
+        let _loud = PanicGuard { shard: Arc::clone(self), name: "shard" };
         self.thread.get_or_init(std::thread::current);
         if let Some(engine) = self.engine().as_mut() {
             let now = self.now();
@@ -362,8 +362,8 @@ impl Shard {
     /// Makes frames durable: on this thread if that is allowed and fast, otherwise on the WAL thread. The core has one
     /// batch in flight, so the two paths cannot reorder batches.
     fn append(self: &Arc<Self>, frames: Vec<Frame>, here: bool) {
-        let handed = if here { self.writer.write_here(frames) } else { Err(frames) };
-        match handed {
+        let written = if here { self.writer.write_here(frames) } else { Err(frames) };
+        match written {
             Ok(result) => self.inbox().push(Mail::Input(Input::Appended(result))),
             Err(frames) => {
                 let shard = Arc::clone(self);
@@ -385,7 +385,7 @@ impl Shard {
         }
         if core.take_refusals_changed() {
             for (code, refusal) in shared.refusals.iter().zip(core.refusals()) {
-                code.store(refusal_code(refusal.as_ref()), Ordering::Relaxed);
+                code.store(rejection_code(refusal.as_ref()), Ordering::Relaxed);
             }
         }
         shared.history_pending.store(core.history_pending(), Ordering::Relaxed);
@@ -399,9 +399,9 @@ impl Shard {
         // On a full disk the groups cannot elect a leader yet. The node opens anyway, to report that and to free space.
         if ready != shared.ready.load(Ordering::Relaxed) || failed.is_some() || log_full {
             shared.ready.store(ready, Ordering::Relaxed);
-            let told = engine.started.send(failed.map_or(Ok(()), Err));
+            let sent = engine.started.send(failed.map_or(Ok(()), Err));
             // The receiver is gone once the node has opened.
-            drop(told);
+            drop(sent);
         }
     }
 
@@ -437,8 +437,8 @@ impl Engine {
         let core = &mut self.core;
         let out = &mut self.out;
         core.step(now, Input::LogRoom(shard.writer.metrics().room), out);
-        for mail in self.mails.drain(..) {
-            match mail {
+        for message in self.mails.drain(..) {
+            match message {
                 Mail::Input(input) => {
                     if let Input::Loaded { result: Ok(found), took_us, .. } = &input {
                         self.loads_cached = *took_us < CACHED_LOOKUP_US * found.len() as u64;
@@ -446,7 +446,7 @@ impl Engine {
                     core.step(now, input, out);
                 }
                 Mail::Status(sender) => drop(sender.send((core.status(), core.control_status()))),
-                Mail::Ask(question) => question(core),
+                Mail::Ask(query) => query(core),
                 Mail::Stop => {
                     self.stop_at.get_or_insert(now.monotonic + DRAIN_MS_MAX);
                 }

@@ -13,8 +13,7 @@ fn mebibytes() -> u64 {
     std::env::var("HIGHWATER_BOUNDS_MIB").ok().and_then(|mib| mib.parse().ok()).unwrap_or(160)
 }
 
-/// The story: memory grew with what was appended until the server was restarted (s2 #449); another held 3.8 GB after
-/// 2 GB of appends.
+/// Other servers' memory grew with appended data until a restart (s2 #449). One held 3.8 GB after 2 GB of appends.
 #[test]
 fn a_long_stream_is_written_and_read_in_bounded_memory() {
     const MIB: usize = 1 << 20;
@@ -31,7 +30,7 @@ fn a_long_stream_is_written_and_read_in_bounded_memory() {
         }
     });
     println!("{total} MiB written with {} MiB at most", writing >> 20);
-    // A write of one mebibyte in its few forms, and a checkpoint's buffers, which take in what lies in small pieces.
+    // Allows for a few copies of a 1 MiB write, and for the checkpoint's buffers, which merge small extents.
     assert!(writing < 48 << 20, "{writing} bytes at once");
     let left = held() - before;
     assert!(left < 8 << 20, "{left} bytes are still held");
@@ -47,7 +46,7 @@ fn a_long_stream_is_written_and_read_in_bounded_memory() {
                     .body
                     .chunks(MIB)
                     .zip(offset / MIB as u64..)
-                    .all(|(piece, n)| piece.iter().all(|b| *b == n as u8))
+                    .all(|(chunk, n)| chunk.iter().all(|b| *b == n as u8))
             );
             sum += answer.body.len() as u64;
             offset = answer.next.0;

@@ -60,15 +60,14 @@ fn a_hundred_thousand_idle_streams_cost_300_bytes_each_and_a_restart_reads_no_pa
     assert_eq!(host.node.core().status().iter().map(|group| group.streams).sum::<u64>(), STREAMS);
 }
 
-/// Streams for which there is no room in memory cost a few bytes each, from the first to the last and after a restart, and are
-/// read and written like all others.
+/// Evicted streams cost a few bytes each, also after a restart, and can be read and written like any other.
 #[test]
-fn streams_beyond_the_room_in_memory_cost_a_few_bytes_each() {
+fn evicted_streams_cost_a_few_bytes_each() {
     let _alone = alone();
-    let room = 4 << 20;
+    let budget_bytes = 4 << 20;
     let directory = tempfile::tempdir().expect("a directory");
     let before = held();
-    let mut host = Host::open_with(directory.path(), &CountingDisk::default(), room);
+    let mut host = Host::open_with(directory.path(), &CountingDisk::default(), budget_bytes);
     let empty = held() - before;
     let mut costs = Vec::new();
     for part in 0..5 {
@@ -77,7 +76,7 @@ fn streams_beyond_the_room_in_memory_cost_a_few_bytes_each() {
     }
     host.node.close().expect("a clean end");
     let before = held();
-    let mut host = Host::open_with(directory.path(), &CountingDisk::default(), room);
+    let mut host = Host::open_with(directory.path(), &CountingDisk::default(), budget_bytes);
     let restarted = held() - before - empty;
     println!("{costs:?} bytes for each fifth of {STREAMS} streams, {restarted} after a restart");
     let status = host.node.core().status();
@@ -98,15 +97,15 @@ fn streams_beyond_the_room_in_memory_cost_a_few_bytes_each() {
         let Some(Answer::Read(Ok(Ok(located)))) = host.read(request) else { panic!("{number} is there") };
         assert_eq!(host.node.fetch(located).expect("its bytes are there").body, b"xmore"[..]);
     }
-    // What changed since the last checkpoints, of which 2 MiB in the log begin one, is in memory beside the room.
-    let bound = room as i64 + (12 << 20);
+    // Changes since the last checkpoint stay in memory beyond the budget. A checkpoint starts after 2 MiB of WAL.
+    let bound = budget_bytes as i64 + (12 << 20);
     assert!(costs.iter().chain([&restarted]).all(|cost| *cost < bound), "{costs:?}, {restarted}");
     let grown = costs[4] - costs[1];
     assert!(grown < STREAMS as i64 * 20, "{grown} bytes for three fifths of {STREAMS} streams");
 }
 
-/// The story: with 100,000 streams there, appends to 64 of them fell to a third, because every round looked at all
-/// (electric #4695, #4697). Here the work of an append, of a tick and of a checkpoint must not know how many idle.
+/// electric #4695 and #4697: with 100,000 streams, the append rate fell to a third because each round scanned them all.
+/// The cost of an append, a tick and a checkpoint must not depend on the number of idle streams.
 #[test]
 fn appends_cost_the_same_with_a_hundred_streams_and_with_a_hundred_thousand() {
     let _alone = alone();
@@ -119,7 +118,7 @@ fn appends_cost_the_same_with_a_hundred_streams_and_with_a_hundred_thousand() {
     // A new base of an index, which goes through all of a group's streams, comes once for many checkpoints.
     let many = (0..4).map(|_| work(&mut host)).min().unwrap_or_default();
     println!("{few} ns with 100 streams, {many} ns with {STREAMS}");
-    assert!(few > 0, "the system tells how long a thread ran");
+    assert!(few > 0, "the thread's CPU time is readable");
     assert!(many < few * 4, "{few} ns with 100 streams, {many} ns with {STREAMS}");
 }
 

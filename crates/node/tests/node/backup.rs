@@ -125,7 +125,7 @@ impl Source for Busy<'_> {
                 self.local.handle.write("d".to_owned(), delete).await.expect("serves").result.expect("deleted");
             }
         });
-        // Small pieces, so that much happens in between.
+        // Small chunks, so that many writes happen between them.
         self.local.read(path, offset, length.min(50_000))
     }
 
@@ -135,7 +135,7 @@ impl Source for Busy<'_> {
 }
 
 #[test]
-fn what_was_acknowledged_before_a_backup_is_restored_though_the_server_went_on_meanwhile() {
+fn online_backup_includes_all_acknowledged_writes() {
     let runtime = runtime();
     let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
     let node = open(&disk, Path::new("/data")).expect("opens");
@@ -174,7 +174,7 @@ fn what_was_acknowledged_before_a_backup_is_restored_though_the_server_went_on_m
 }
 
 #[test]
-fn a_second_backup_names_the_files_that_the_first_has_and_stands_alone() {
+fn incremental_backup_reuses_files_and_is_self_contained() {
     let runtime = runtime();
     let folder = tempfile::tempdir().expect("a folder");
     let disk: Arc<dyn Disk> = Arc::new(OsDisk::new());
@@ -196,7 +196,7 @@ fn a_second_backup_names_the_files_that_the_first_has_and_stands_alone() {
     assert_eq!(runtime.block_on(content(&node.handle(), "a")).len(), expected().len() + 10);
 }
 
-/// A directory that came back from an older copy gives the numbers of its files anew: a number and a length prove nothing.
+/// A restored directory reuses file numbers, so a file's number and length do not identify it.
 #[test]
 fn a_file_of_the_same_name_and_length_with_other_bytes_is_copied_again() {
     let runtime = runtime();
@@ -238,7 +238,7 @@ fn a_flipped_bit_of_a_backup_is_found_with_its_stream_and_not_restored() {
 }
 
 #[test]
-fn a_missing_file_or_manifest_is_said_and_nothing_is_restored_over_data() {
+fn restore_rejects_missing_files_and_existing_data() {
     let runtime = runtime();
     let (sim, disk) = backed_up(&runtime);
     let into =
@@ -295,17 +295,17 @@ fn a_copy_that_broke_off_is_no_backup_and_a_backup_that_ended_is_not_read() {
 
 /// Whatever operation of a restore the power fails at: afterwards there is a data directory, whole and marked, or none.
 #[test]
-fn a_restore_that_was_interrupted_is_whole_or_refused() {
+fn interrupted_restore_is_complete_or_rejected() {
     let runtime = runtime();
     let (sim, _) = backed_up(&runtime);
     let into = |sim: &SimDisk| {
         let disk: Arc<dyn Disk> = Arc::new(sim.clone());
         restore(&disk, Path::new("/backup"), Path::new("/again"), false, &mut SplitMix::new(3), &mut |_| {}).is_ok()
     };
-    let whole = sim.fork(0);
-    let before = whole.operations();
-    assert!(into(&whole));
-    let total = whole.operations() - before;
+    let baseline = sim.fork(0);
+    let before = baseline.operations();
+    assert!(into(&baseline));
+    let total = baseline.operations() - before;
     let (mut refused, mut restored) = (0, 0);
     // Of the last operations every outcome must be met.
     let seeds = |stop| if stop + 3 > total { 16 } else { 1 };
@@ -319,7 +319,7 @@ fn a_restore_that_was_interrupted_is_whole_or_refused() {
         if !names.contains(&"cluster".to_owned()) {
             assert!(!done, "operation {stop}: it was said to be done");
             refused += 1;
-            // An empty directory is nobody's yet; anything else must not be taken for one that may be made.
+            // Only an empty directory may be treated as new.
             if names.iter().any(|name| name == "store" || name == "wal") {
                 open(&disk, Path::new("/again")).expect_err("a part of a restore");
             }
@@ -352,8 +352,8 @@ fn spread() -> impl Iterator<Item = String> {
     (0..12).map(|number| format!("spread-{number}"))
 }
 
-/// A node's directory with streams in both groups, of which one is damaged, and its backup without that one.
-fn backed_up_in_part(runtime: &Runtime, damaged: &str) -> (Arc<dyn Disk>, BackupPlan) {
+/// A data directory with streams in both groups, one of them corrupt, and a backup without that group.
+fn backed_up_in_part(runtime: &Runtime, corrupt: &str) -> (Arc<dyn Disk>, BackupPlan) {
     let sim = SimDisk::new(1);
     let disk: Arc<dyn Disk> = Arc::new(sim.clone());
     let node = open(&disk, Path::new("/data")).expect("opens");
@@ -367,7 +367,7 @@ fn backed_up_in_part(runtime: &Runtime, damaged: &str) -> (Arc<dyn Disk>, Backup
     let pins: Vec<_> = (0..3).map(|group| runtime.block_on(node.handle().pin(group)).expect("a checkpoint")).collect();
     drop(pins);
     node.shutdown().expect("a clean end");
-    let folder = format!("/data/store/{damaged}/index-");
+    let folder = format!("/data/store/{corrupt}/index-");
     let index = sim.files().into_iter().map(|(path, _)| path).find(|path| path.to_string_lossy().starts_with(&folder));
     sim.flip_bit(&index.expect("it made a checkpoint"), 20).expect("in the file");
 
@@ -375,7 +375,7 @@ fn backed_up_in_part(runtime: &Runtime, damaged: &str) -> (Arc<dyn Disk>, Backup
     let handle = node.handle();
     let refused = runtime.block_on(handle.begin_backup(false));
     let Err(BackupError::Group { group, .. }) = refused else { panic!("{refused:?}") };
-    assert_eq!(group.to_string(), damaged);
+    assert_eq!(group.to_string(), corrupt);
     let plan = runtime.block_on(handle.begin_backup(true)).expect("the others are sound");
     let local = Local { handle: &handle, id: &plan.id };
     copy(&plan, &local, &*disk, Path::new("/backup"), None, &mut |_| {}).expect("copied");
@@ -384,9 +384,9 @@ fn backed_up_in_part(runtime: &Runtime, damaged: &str) -> (Arc<dyn Disk>, Backup
     (disk, plan)
 }
 
-/// The story: one damaged group of sixteen made a backup of the fifteen others impossible.
+/// Regression: one corrupt group of sixteen prevented a backup of the other fifteen.
 #[test]
-fn a_damaged_group_is_left_out_of_a_backup_that_names_it_and_the_others_come_back() {
+fn partial_backup_lists_the_corrupt_group_and_restores_the_rest() {
     let runtime = runtime();
     let (disk, plan) = backed_up_in_part(&runtime, "g0");
     let [absent] = &plan.absent[..] else { panic!("{:?}", plan.absent) };
@@ -402,14 +402,14 @@ fn a_damaged_group_is_left_out_of_a_backup_that_names_it_and_the_others_come_bac
     restore(&disk, Path::new("/backup"), again, true, &mut random, &mut |_| {}).expect("restored");
     let node = open(&disk, again).expect("opens");
     let handle = node.handle();
-    let (mut whole, mut refused) = (0, 0);
+    let (mut complete, mut refused) = (0, 0);
     assert!(matches!(handle.status().groups[0].state, GroupState::Damaged(_)), "a group that is not there serves");
     for path in spread() {
         match runtime.block_on(handle.head(&path)) {
             Ok(head) => {
                 assert!(head.is_ok(), "{path}");
                 assert_eq!(runtime.block_on(content(&handle, &path)), vec![5; 5_000], "{path}");
-                whole += 1;
+                complete += 1;
             }
             Err(why) => {
                 assert_eq!(why, Unavailable::ApplyStopped, "{path} is not said to be gone");
@@ -417,12 +417,12 @@ fn a_damaged_group_is_left_out_of_a_backup_that_names_it_and_the_others_come_bac
             }
         }
     }
-    assert!(whole > 0 && refused > 0, "{whole} whole, {refused} refused");
+    assert!(complete > 0 && refused > 0, "{complete} complete, {refused} rejected");
     node.shutdown().expect("a clean end");
 }
 
 #[test]
-fn a_backup_without_the_control_group_comes_back_without_keys_and_serves_the_streams() {
+fn backup_without_control_group_restores_streams_without_keys() {
     let runtime = runtime();
     let (disk, plan) = backed_up_in_part(&runtime, "control");
     assert_eq!(plan.absent.iter().map(|absent| absent.group.as_str()).collect::<Vec<_>>(), ["control"]);

@@ -1,5 +1,4 @@
-//! A node with an object store: its oldest files move there, and nothing that a client is told depends on it but reads of
-//! what moved.
+//! A node that offloads its oldest files to an object store. Only reads of offloaded data depend on that store.
 
 use bytes::Bytes;
 use highwater_base::Offset;
@@ -17,8 +16,8 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 use tokio::runtime::{Builder, Runtime};
 
-const PIECE: usize = 30_000;
-const PIECES: u8 = 20;
+const CHUNK_BYTES: usize = 30_000;
+const CHUNKS: u8 = 20;
 
 fn runtime() -> Runtime {
     Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime")
@@ -92,14 +91,14 @@ fn open_with(disk: &SimDisk, config: Config) -> Result<Node, OpenError> {
 }
 
 async fn append(handle: &Handle, path: &str, fill: u8) {
-    let append = Append::plain("application/octet-stream", Bytes::from(vec![fill; PIECE]));
+    let append = Append::plain("application/octet-stream", Bytes::from(vec![fill; CHUNK_BYTES]));
     handle.write(path.to_owned(), Operation::Append(append)).await.expect("serves").result.expect("taken");
 }
 
 async fn fill(handle: &Handle, path: &str) {
     let create = Create::plain("application/octet-stream", handle.issue_incarnation(), Bytes::new());
     handle.write(path.to_owned(), Operation::Create(create)).await.expect("serves").result.expect("created");
-    for fill in 0..PIECES {
+    for fill in 0..CHUNKS {
         append(handle, path, fill).await;
     }
 }
@@ -119,10 +118,10 @@ async fn read(handle: &Handle, path: &str, from: usize) -> Result<Bytes, Unavail
 /// Reads a stream from its beginning and checks every byte.
 async fn check(handle: &Handle, path: &str, pieces: usize) {
     let mut at = 0;
-    while at < pieces * PIECE {
+    while at < pieces * CHUNK_BYTES {
         let bytes = read(handle, path, at).await.expect("readable");
         assert!(!bytes.is_empty(), "{path} ends at {at}");
-        assert!(bytes.iter().enumerate().all(|(index, byte)| usize::from(*byte) == (at + index) / PIECE % 256));
+        assert!(bytes.iter().enumerate().all(|(index, byte)| usize::from(*byte) == (at + index) / CHUNK_BYTES % 256));
         at += bytes.len();
     }
 }
@@ -132,11 +131,11 @@ fn cold(handle: &Handle) -> ColdStatus {
 }
 
 /// Waits until the status says so.
-fn wait(handle: &Handle, what: &str, said: impl Fn(&ColdStatus) -> bool) -> ColdStatus {
+fn wait(handle: &Handle, what: &str, condition: impl Fn(&ColdStatus) -> bool) -> ColdStatus {
     let until = Instant::now() + Duration::from_secs(60);
     loop {
         let status = cold(handle);
-        if said(&status) {
+        if condition(&status) {
             return status;
         }
         assert!(Instant::now() < until, "{what}: {status:?}");
@@ -162,8 +161,8 @@ fn old_files_move_and_are_read_from_there_and_a_deleted_stream_takes_its_objects
     let status = wait(&handle, "files to move", |status| status.moved_files >= 4);
     assert!(status.place == "file:///cold" && status.failing_since_ms.is_none(), "{status:?}");
     runtime.block_on(async {
-        check(&handle, "a", PIECES.into()).await;
-        check(&handle, "b", PIECES.into()).await;
+        check(&handle, "a", CHUNKS.into()).await;
+        check(&handle, "b", CHUNKS.into()).await;
     });
     let of_groups: u64 = handle.status().groups.iter().map(|group| group.storage.cold).sum();
     assert!(of_groups > 4 * 100_000, "{of_groups}");
@@ -172,7 +171,7 @@ fn old_files_move_and_are_read_from_there_and_a_deleted_stream_takes_its_objects
     let node = open(&disk, "/data", &tier).expect("opens again");
     let handle = node.handle();
     runtime.block_on(async {
-        check(&handle, "a", PIECES.into()).await;
+        check(&handle, "a", CHUNKS.into()).await;
         for path in ["a", "b"] {
             let delete = Operation::Delete { incarnation: None };
             handle.write(path.to_owned(), delete).await.expect("serves").result.expect("deleted");
@@ -187,7 +186,7 @@ fn old_files_move_and_are_read_from_there_and_a_deleted_stream_takes_its_objects
 }
 
 #[test]
-fn without_its_object_store_a_node_starts_writes_and_serves_what_it_has_and_says_what_it_has_not() {
+fn node_serves_local_data_without_its_object_store() {
     let (runtime, disk) = (runtime(), SimDisk::new(1));
     let tier = Fickle::new(&disk);
     let node = open(&disk, "/data", &tier).expect("opens");
@@ -200,22 +199,22 @@ fn without_its_object_store_a_node_starts_writes_and_serves_what_it_has_and_says
     let handle = node.handle();
     runtime.block_on(async {
         assert_eq!(read(&handle, "a", 0).await, Err(Unavailable::ColdStoreUnreachable));
-        for round in 0..PIECES {
-            append(&handle, "a", PIECES + round).await;
+        for round in 0..CHUNKS {
+            append(&handle, "a", CHUNKS + round).await;
         }
-        let tail = read(&handle, "a", (2 * usize::from(PIECES) - 1) * PIECE).await.expect("it lies on the disk");
-        assert_eq!(tail.len(), PIECE);
+        let tail = read(&handle, "a", (2 * usize::from(CHUNKS) - 1) * CHUNK_BYTES).await.expect("it is stored locally");
+        assert_eq!(tail.len(), CHUNK_BYTES);
     });
     let status = wait(&handle, "failures to be told", |status| status.moves_failed > 0 && status.reads_failed > 0);
     assert!(status.failing_since_ms.is_some(), "{status:?}");
     assert!(status.last_error.expect("why").contains("connection refused"));
     tier.set(0);
     wait(&handle, "it to recover", |status| status.failing_since_ms.is_none() && status.moved_files > 0);
-    runtime.block_on(check(&handle, "a", 2 * usize::from(PIECES)));
+    runtime.block_on(check(&handle, "a", 2 * usize::from(CHUNKS)));
     node.shutdown().expect("a clean end");
 }
 
-/// An object store that never answers holds a few readers of it and nobody else, and no shutdown.
+/// A hung object store blocks only a few of its own readers, and never a shutdown.
 #[test]
 fn an_object_store_that_answers_nothing_holds_up_neither_writes_nor_reads_of_the_disk_nor_the_end() {
     let (runtime, disk) = (runtime(), SimDisk::new(1));
@@ -234,26 +233,26 @@ fn an_object_store_that_answers_nothing_holds_up_neither_writes_nor_reads_of_the
         })
         .collect();
     runtime.block_on(async {
-        for round in 0..PIECES {
-            append(&handle, "a", PIECES + round).await;
+        for round in 0..CHUNKS {
+            append(&handle, "a", CHUNKS + round).await;
         }
-        let tail = read(&handle, "a", (2 * usize::from(PIECES) - 1) * PIECE).await.expect("it lies on the disk");
-        assert_eq!(tail.len(), PIECE);
-        // Two have the places; the others are told soon that there is none.
-        let (mut told, mut others) = (0, Vec::new());
+        let tail = read(&handle, "a", (2 * usize::from(CHUNKS) - 1) * CHUNK_BYTES).await.expect("it is stored locally");
+        assert_eq!(tail.len(), CHUNK_BYTES);
+        // Two readers hold the permits. The others are rejected quickly.
+        let (mut reported, mut others) = (0, Vec::new());
         for task in waiting {
             match tokio::time::timeout(Duration::from_secs(10), task).await {
                 Ok(answer) => {
                     assert_eq!(answer.expect("no panic"), Err(Unavailable::ColdReadsExhausted));
-                    told += 1;
+                    reported += 1;
                 }
                 Err(_) => others.push(()),
             }
-            if told == 4 {
+            if reported == 4 {
                 break;
             }
         }
-        assert_eq!(told, 4);
+        assert_eq!(reported, 4);
     });
     let (sender, ended) = mpsc::channel();
     std::thread::spawn(move || sender.send(node.shutdown().is_ok()));
@@ -275,7 +274,7 @@ fn a_node_refuses_the_object_store_of_another_cluster_and_a_start_without_the_on
     assert!(error.contains("is the object store of cluster hw-"), "{error}");
     let error = open_with(&disk, config("/data", None)).expect_err("files are away").to_string();
     assert!(error.contains("none is configured") && error.contains("object_store"), "{error}");
-    // The right kind of place, and the wrong one: an empty folder, as one that is not mounted would be.
+    // An empty directory, as an unmounted volume would appear.
     disk.create_directory(Path::new("/empty")).expect("made");
     let empty: Arc<dyn ColdTier> = Arc::new(Folder::new(Arc::new(disk.clone()), "/empty"));
     let node = open_with(&disk, config("/data", Some(empty))).expect("it may come back");
@@ -291,7 +290,7 @@ fn a_node_refuses_the_object_store_of_another_cluster_and_a_start_without_the_on
 
 /// An older copy of the directory is restored, and the newer one's objects are in the same object store.
 #[test]
-fn a_directory_restored_from_an_older_copy_keeps_its_hands_off_what_the_newer_one_wrote() {
+fn restored_directory_leaves_newer_objects_untouched() {
     let (runtime, disk) = (runtime(), SimDisk::new(1));
     let tier = Fickle::new(&disk);
     let node = open(&disk, "/data", &tier).expect("opens");
@@ -299,7 +298,7 @@ fn a_directory_restored_from_an_older_copy_keeps_its_hands_off_what_the_newer_on
     wait(&node.handle(), "files to move", |status| status.moved_files >= 2);
     let life = cold(&node.handle()).life;
     node.shutdown().expect("a clean end");
-    // The copy; then the newer life goes on.
+    // Take the copy, then continue the newer generation.
     for (path, bytes) in disk.files().into_iter().filter(|(path, _)| path.starts_with("/data")) {
         let copy = Path::new("/copy").join(path.strip_prefix("/data").expect("below it"));
         disk.create_directory(copy.parent().expect("a folder")).expect("made");
@@ -314,9 +313,9 @@ fn a_directory_restored_from_an_older_copy_keeps_its_hands_off_what_the_newer_on
     restored::mark(&disk, Path::new("/copy"), &mut SplitMix::new(3)).expect("marked");
     let node = open(&disk, "/copy", &tier).expect("opens");
     let handle = node.handle();
-    assert_ne!(cold(&handle).life, life, "the copy has a life of its own");
+    assert_ne!(cold(&handle).life, life, "the copy has its own generation ID");
     runtime.block_on(async {
-        check(&handle, "a", PIECES.into()).await;
+        check(&handle, "a", CHUNKS.into()).await;
         let delete = Operation::Delete { incarnation: None };
         handle.write("a".to_owned(), delete).await.expect("serves").result.expect("deleted");
         fill(&handle, "c").await;
@@ -324,23 +323,23 @@ fn a_directory_restored_from_an_older_copy_keeps_its_hands_off_what_the_newer_on
     wait(&handle, "it to move files of its own", |status| status.moved_files >= 2);
     let own = cold(&handle).life;
     node.shutdown().expect("a clean end");
-    // The mark is used up; the life stays.
+    // The marker is consumed, and the generation ID stays.
     let node = open(&disk, "/copy", &tier).expect("opens again");
     assert_eq!(cold(&node.handle()).life, own);
     node.shutdown().expect("a clean end");
     let after = objects(&disk);
-    assert!(newer.iter().all(|object| after.contains(object)), "every object of the newer life is there, unaltered");
+    assert!(newer.iter().all(|object| after.contains(object)), "every object of the newer generation is unchanged");
 
     let node = open(&disk, "/data", &tier).expect("the newer one opens too");
     runtime.block_on(async {
-        check(&node.handle(), "a", PIECES.into()).await;
-        check(&node.handle(), "b", PIECES.into()).await;
+        check(&node.handle(), "a", CHUNKS.into()).await;
+        check(&node.handle(), "b", CHUNKS.into()).await;
     });
     node.shutdown().expect("a clean end");
 }
 
 #[test]
-fn a_backup_holds_the_bytes_that_lie_in_the_object_store_and_is_restored_without_it() {
+fn backup_includes_offloaded_data() {
     let (runtime, disk) = (runtime(), SimDisk::new(1));
     let tier = Fickle::new(&disk);
     let node = open(&disk, "/data", &tier).expect("opens");
@@ -357,6 +356,6 @@ fn a_backup_holds_the_bytes_that_lie_in_the_object_store_and_is_restored_without
     restore(&shared, Path::new("/backup"), Path::new("/again"), false, &mut SplitMix::new(1), &mut |_| {})
         .expect("restored");
     let node = open_with(&disk, config("/again", None)).expect("it needs no object store");
-    runtime.block_on(check(&node.handle(), "a", PIECES.into()));
+    runtime.block_on(check(&node.handle(), "a", CHUNKS.into()));
     node.shutdown().expect("a clean end");
 }

@@ -34,7 +34,7 @@ fn create(id: KeyId, scope: Scope) -> Operation {
 fn change(host: &mut Host, operation: Operation) -> ControlAnswer {
     let token = host.token();
     let proposal = Proposal::control(Millis(5_000), operation);
-    match host.ask(token, Input::Write { token, proposal }) {
+    match host.request(token, Input::Write { token, proposal }) {
         Some(Answer::Control(Ok(answer))) => answer,
         other => panic!("a change was answered with {other:?}"),
     }
@@ -117,7 +117,7 @@ fn nothing_is_published_before_the_group_is_current() {
 }
 
 #[test]
-fn a_control_group_that_cannot_be_believed_lets_nobody_in_while_streams_go_on() {
+fn corrupt_control_group_blocks_authentication_but_not_streams() {
     let mut host = Host::serving(4);
     with_keys(&mut host);
     host.create("s");
@@ -137,12 +137,12 @@ fn a_control_group_that_cannot_be_believed_lets_nobody_in_while_streams_go_on() 
     host.append("s", b"more");
     let token = host.token();
     let proposal = Proposal::control(Millis(1), create(id(3), Scope::Admin));
-    let answer = host.ask(token, Input::Write { token, proposal });
+    let answer = host.request(token, Input::Write { token, proposal });
     assert!(matches!(answer, Some(Answer::Control(Err(_)))), "{answer:?}");
 }
 
 #[test]
-fn what_the_buckets_of_accounts_hold_is_summed_over_the_groups() {
+fn bucket_usage_is_summed_over_groups() {
     let mut host = Host::serving(5);
     for name in ["app/a", "app/b", "app/c", "app/d", "other/a", "alone"] {
         host.create(name);

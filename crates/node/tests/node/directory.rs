@@ -39,16 +39,16 @@ fn each_directory_names_its_log_at_random_and_keeps_the_name() {
     assert_eq!(identity(&one), before);
 }
 
-/// The story: the log's state file was lost, every group refused to serve for the byte 0 of a segment, and nothing named
-/// the file.
+/// Regression: when the WAL's state file was lost, every group reported corruption at byte 0 of a segment, and no
+/// message named the file.
 #[test]
 fn a_lost_state_file_of_the_log_is_named_by_every_group_that_refuses_and_at_every_start() {
-    for damaged in [false, true] {
+    for corrupt in [false, true] {
         let mut host = Host::serving(1);
         host.create("s");
         host.kill();
         let state = Path::new("/data/wal/state");
-        match damaged {
+        match corrupt {
             false => host.disk.remove(state).expect("removed"),
             true => host.disk.flip_bit(state, 20).expect("a byte"),
         }

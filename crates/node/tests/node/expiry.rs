@@ -1,4 +1,4 @@
-//! Streams that end by themselves: who keeps one alive, and what is told of one that is over.
+//! Stream expiry: what keeps a stream alive, and the responses for an expired one.
 
 use crate::harness::{Host, append, create, delete, keyed};
 use highwater_base::{Incarnation, Millis, Offset};
@@ -26,7 +26,7 @@ fn streams(host: &mut Host) -> u64 {
 }
 
 #[test]
-fn a_stream_that_nobody_reaches_is_over_after_its_window_and_then_removed() {
+fn idle_stream_expires_and_is_removed() {
     let mut host = sliding(1);
     host.pass(2_000);
     assert!(host.head("s").is_ok(), "it lives through its window");
@@ -73,12 +73,12 @@ fn closing_a_closed_stream_again_renews_its_window() {
 }
 
 #[test]
-fn a_stream_that_somebody_waits_for_does_not_expire() {
+fn stream_with_a_waiting_reader_does_not_expire() {
     let mut host = sliding(4);
     let token = host.token();
     let wait_ms = Some(20_000);
     let request = ReadRequest { wait_ms, ..Host::read_request("s", ReadFrom::Now) };
-    assert!(host.ask(token, Input::Read { token, request }).is_none(), "it waits");
+    assert!(host.request(token, Input::Read { token, request }).is_none(), "it waits");
     host.pass(10_000);
     assert!(host.head("s").is_ok());
     assert!(host.answer(token).is_none(), "and still does");
@@ -86,27 +86,27 @@ fn a_stream_that_somebody_waits_for_does_not_expire() {
     let answer = host.answer(token).expect("it is woken");
     assert_eq!(host.fetch(answer).map(|read| read.map(|read| read.body.to_vec())), Ok(Ok(b"more".to_vec())));
     host.pass(4_000);
-    assert_eq!(host.head("s"), Err(Refusal::StreamNotFound), "nobody waits any more");
+    assert_eq!(host.head("s"), Err(Refusal::StreamNotFound), "no reader is waiting");
 }
 
 #[test]
-fn a_time_that_stands_is_not_moved_by_readers_and_ends_their_wait() {
+fn fixed_expiry_ignores_readers_and_ends_their_wait() {
     let mut host = Host::serving(5);
     let token = host.issue();
     let ends = host.wall().plus(2_000);
     host.done("s", expiring(token, Expiry::At(ends)));
     let (reader, wait_ms) = (host.token(), Some(30_000));
     let request = ReadRequest { wait_ms, ..Host::read_request("s", ReadFrom::Now) };
-    assert!(host.ask(reader, Input::Read { token: reader, request }).is_none(), "it waits");
+    assert!(host.request(reader, Input::Read { token: reader, request }).is_none(), "it waits");
     host.pass(1_500);
     assert!(host.content("s").is_some());
     host.pass(1_500);
     assert_eq!(host.head("s"), Err(Refusal::StreamNotFound));
-    let answer = host.answer(reader).expect("the reader is told");
+    let answer = host.answer(reader).expect("the reader gets a response");
     assert_eq!(host.fetch(answer), Ok(Err(Refusal::StreamNotFound)));
 }
 
-/// The published suite deletes nothing itself: it waits for the end of a stream and makes it anew at once.
+/// The published suite never deletes a stream. It waits for expiry and recreates the stream immediately.
 #[test]
 fn a_stream_made_where_one_is_over_is_another_one() {
     let mut host = sliding(6);
@@ -138,9 +138,9 @@ fn settings_of_expiry_are_compared_when_a_stream_is_created_again() {
     }
 }
 
-/// The server was down for longer than the window. Nobody could reach the stream meanwhile, so it gets one more.
+/// The server was down for longer than the TTL. No client could reach the stream, so its TTL restarts.
 #[test]
-fn a_stream_has_a_whole_window_after_the_server_was_away() {
+fn ttl_restarts_after_downtime() {
     let mut host = sliding(8);
     host.kill();
     host.skip(3_600_000);
@@ -182,11 +182,11 @@ fn a_stream_that_is_read_all_the_time_costs_few_entries() {
 }
 
 #[test]
-fn answers_to_nobody_are_not_kept() {
+fn internal_proposals_leave_no_responses() {
     let mut host = sliding(11);
     host.pass(10_000);
     let token = host.token();
-    let answered = host.ask(token, Input::Head { token, path: "s".to_owned(), at: host.wall() });
+    let answered = host.request(token, Input::Head { token, path: "s".to_owned(), at: host.wall() });
     assert!(matches!(answered, Some(Answer::Head(Ok(Err(Refusal::StreamNotFound))))));
     assert!(host.node().core().idle(), "nothing of the sweep is left over");
 }

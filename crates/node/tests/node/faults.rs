@@ -19,7 +19,7 @@ fn a_sync_that_fails_answers_no_one_and_stops_the_node() {
     let answer = host.write("s", append(b"unknown"));
     assert_eq!(answer, Err(Unavailable::OutcomeUnknown { leadership_lost: false }));
     assert!(host.node().failed().is_some(), "the node goes on after a failed sync");
-    // Nothing is taken or told any more, whatever the disk does now.
+    // The node accepts and acknowledges nothing more, even if the disk recovers.
     assert_eq!(host.write("s", append(b"more")), Err(Unavailable::ApplyStopped));
     assert!(!host.node().core().ready());
     host.power_off();
@@ -29,7 +29,7 @@ fn a_sync_that_fails_answers_no_one_and_stops_the_node() {
 }
 
 #[test]
-fn a_full_disk_refuses_writes_keeps_everything_and_goes_on_when_there_is_space() {
+fn full_disk_rejects_writes_until_space_is_free() {
     let mut host = Host::serving(1);
     host.create("s");
     let mut kept = 0usize;
@@ -52,7 +52,7 @@ fn a_full_disk_refuses_writes_keeps_everything_and_goes_on_when_there_is_space()
         }
     }
     assert_eq!(refused, Some(Unavailable::WalDiskPressure), "after {kept} bytes");
-    assert!(host.node().failed().is_none(), "a full disk is an answer, not damage");
+    assert!(host.node().failed().is_none(), "a full disk is an error, not corruption");
     assert_eq!(host.content("s").map(|c| c.len()), Some(kept), "reads go on");
     // Space comes back: what waited is taken, and new writes too.
     host.disk.set_capacity(None);
@@ -73,7 +73,7 @@ fn a_full_disk_refuses_writes_keeps_everything_and_goes_on_when_there_is_space()
     assert_eq!(host.content("s").map(|c| c.len()), Some(kept + 1));
 }
 
-/// A host whose disk has no space for the next batch, with one write waiting for it and one behind that.
+/// A node whose disk is too full for the next batch, with one write in that batch and one queued after it.
 fn full_with_two_waiting() -> (Host, u64, u64) {
     let mut host = Host::serving(9);
     let (in_0, in_1) = two_groups();
@@ -102,7 +102,7 @@ fn full_with_two_waiting() -> (Host, u64, u64) {
 }
 
 #[test]
-fn a_batch_that_found_no_space_is_handed_over_again_once_at_a_time() {
+fn batch_is_retried_serially_on_a_full_disk() {
     let (mut host, first, second) = full_with_two_waiting();
     // A slow log: several ticks pass before it says anything about the second attempt.
     host.node().pass(400);
@@ -190,7 +190,7 @@ fn a_checkpoint_that_fails_loses_nothing_and_is_tried_again() {
 }
 
 #[test]
-fn a_damaged_group_refuses_to_serve_and_the_others_serve() {
+fn corrupt_group_does_not_affect_other_groups() {
     let mut host = Host::serving(1);
     let (in_0, in_1) = two_groups();
     for path in [&in_0, &in_1] {
@@ -217,8 +217,8 @@ fn a_damaged_group_refuses_to_serve_and_the_others_serve() {
     assert!(host.disk.files().iter().any(|(path, _)| path == &index), "its files are kept");
 }
 
-/// The story: an append met the full disk after it had been proposed. It was answered after five seconds, with an
-/// unknown outcome, where the page on full disks says that nothing was proposed.
+/// Regression: an append hit the full disk after it was proposed, and returned an unknown outcome after five seconds.
+/// The documented behaviour is a rejection with nothing proposed.
 #[test]
 fn an_append_that_meets_a_full_disk_is_refused_at_once_and_was_not_proposed() {
     let (mut host, kept) = full_disk_with_a_prepared_log();
@@ -271,7 +271,7 @@ fn full_disk_after(prepare: impl FnOnce(&mut Host)) -> (Host, usize) {
 
 /// The story: the page on full disks says to delete streams, and the delete was refused because the disk was full.
 #[test]
-fn on_a_full_disk_a_stream_is_deleted_and_its_bytes_are_given_back() {
+fn delete_reclaims_space_on_a_full_disk() {
     let (mut host, _) = full_disk_with_a_prepared_log();
     let (in_0, in_1) = two_groups();
     let used = host.disk.used_bytes();
@@ -296,7 +296,7 @@ fn on_a_full_disk_a_key_is_revoked_and_stays_revoked() {
     let (mut host, _) = full_disk_with_keys();
     let small = |host: &mut Host| host.write(&two_groups().0, append(b"x")).is_ok();
     for id in [READER, LEAKED] {
-        assert!((0..1_000).any(|_| !small(&mut host)), "there is room for whatever is small");
+        assert!((0..1_000).any(|_| !small(&mut host)), "small writes fit");
         let operation = ControlOperation::RevokeKey { id, last: false };
         host.control(operation).expect("it is taken").result.expect("revoked");
     }
@@ -334,10 +334,10 @@ fn full_disk_with_keys() -> (Host, usize) {
     full_disk_after(with_keys)
 }
 
-/// The story: one damaged group released nothing any more, so the log filled up behind its oldest frame, and the healthy
-/// ones were refused every write for good.
+/// Regression: a corrupt group stopped releasing WAL space, so the WAL filled up and the healthy groups rejected all
+/// writes.
 #[test]
-fn a_damaged_group_does_not_fill_the_log_for_the_healthy_ones() {
+fn corrupt_group_does_not_fill_the_shared_wal() {
     let mut host = Host::serving(3);
     let (in_0, in_1) = two_groups();
     for path in [&in_0, &in_1] {
@@ -362,7 +362,7 @@ fn a_damaged_group_does_not_fill_the_log_for_the_healthy_ones() {
         }
         assert!(host.node().log_bytes() <= host.config.wal_bytes_max);
         let kept = host.disk.files().into_iter().filter(|(path, _)| path.to_string_lossy().ends_with(".kept"));
-        assert!(kept.count() > 0, "what the damaged group had in the log is gone");
+        assert!(kept.count() > 0, "the corrupt group's WAL frames are reclaimed");
         host.kill();
     }
     // Its files are put right, but what it had in the log is no part of that any more: it may not serve without it.
@@ -372,8 +372,8 @@ fn a_damaged_group_does_not_fill_the_log_for_the_healthy_ones() {
     assert_eq!(host.content(&in_1).map(|c| c.len()), Some(60_000 + 2 * 100 * 60_000));
 }
 
-/// The story: a group stopped in the middle of a batch. Its next checkpoint stored what it had applied of that under the
-/// index before it, so that a restart would have applied the same entries a second time; and the log waited for it.
+/// Regression: a group stopped in the middle of a batch, and its next checkpoint stored the partly applied batch under
+/// the previous index. A restart would have applied those entries twice. The WAL also waited for that checkpoint.
 #[test]
 fn a_group_that_stopped_makes_no_checkpoint_and_does_not_fill_the_log_either() {
     let mut host = Host::serving(4);
@@ -405,11 +405,10 @@ fn a_group_that_stopped_makes_no_checkpoint_and_does_not_fill_the_log_either() {
     host.append(&in_1, b"x");
 }
 
-/// The story: a sector of the log went bad while the server ran. The group's checkpoint failed once a second from then on,
-/// its writes were acknowledged although no restart would have found them, and the log filled up behind it until nobody
-/// could write.
+/// Regression: a WAL sector went bad at runtime. The group's checkpoint failed every second, its writes were
+/// acknowledged although a restart would have lost them, and the WAL filled up until all writes failed.
 #[test]
-fn a_group_whose_log_is_damaged_under_it_stops_and_the_others_go_on() {
+fn wal_corruption_at_runtime_stops_only_its_group() {
     let mut host = Host::serving(5);
     let (in_0, in_1) = two_groups();
     host.create(&in_0);
@@ -444,7 +443,7 @@ fn two_groups() -> (String, String) {
 }
 
 #[test]
-fn a_checkpoint_behind_what_the_log_gave_back_is_damage_and_not_an_older_state() {
+fn checkpoint_older_than_the_wal_start_is_corruption() {
     let mut host = Host::serving(1);
     let (in_0, _) = two_groups();
     host.create(&in_0);

@@ -1,4 +1,4 @@
-//! A node without threads on a simulated disk, and short words for what is asked of it.
+//! A threadless node on a simulated disk, with helpers for common requests.
 
 use bytes::Bytes;
 use highwater_base::random::SplitMix;
@@ -23,7 +23,7 @@ pub struct Host {
     random: SplitMix,
     token: u64,
     at: u64,
-    /// Answers that nobody has asked for yet.
+    /// Responses that the test has not collected yet.
     answers: BTreeMap<u64, Answer>,
 }
 
@@ -38,7 +38,7 @@ pub fn config() -> Config {
     }
 }
 
-/// The same with no room for streams in memory: whatever may leave it does, and every checkpoint writes a new base.
+/// The same with a zero stream cache: everything evictable is evicted, and every checkpoint writes a new base index.
 pub fn config_cold() -> Config {
     Config { hot_metadata_bytes: 0, ..config() }
 }
@@ -123,7 +123,7 @@ impl Host {
     }
 
     /// Gives one input and lets everything it leads to happen; the answer, if there is one by then.
-    pub fn ask(&mut self, token: u64, input: Input<u64>) -> Option<Answer> {
+    pub fn request(&mut self, token: u64, input: Input<u64>) -> Option<Answer> {
         let at = Millis(self.at);
         let node = self.node();
         node.set_wall(at);
@@ -152,7 +152,7 @@ impl Host {
 
     pub fn try_write(&mut self, path: &str, operation: Operation) -> Option<Written> {
         let (token, input) = self.proposal(path, operation);
-        match self.ask(token, input)? {
+        match self.request(token, input)? {
             Answer::Write(answer) => Some(answer),
             other => panic!("a write was answered with {other:?}"),
         }
@@ -181,7 +181,7 @@ impl Host {
     ) -> Result<highwater_node::ControlAnswer, Unavailable> {
         let token = self.token();
         let proposal = Proposal::control(Millis(self.at), operation);
-        match self.ask(token, Input::Write { token, proposal }) {
+        match self.request(token, Input::Write { token, proposal }) {
             Some(Answer::Control(answer)) => answer,
             other => panic!("a change was answered with {other:?}"),
         }
@@ -208,7 +208,7 @@ impl Host {
     /// Asks for a read; `None` if it waits.
     pub fn try_read(&mut self, request: ReadRequest) -> Option<Read> {
         let token = self.token();
-        let answer = self.ask(token, Input::Read { token, request })?;
+        let answer = self.request(token, Input::Read { token, request })?;
         Some(self.fetch(answer))
     }
 
@@ -240,7 +240,7 @@ impl Host {
 
     pub fn head(&mut self, path: &str) -> Result<Head, Refusal> {
         let token = self.token();
-        match self.ask(token, Input::Head { token, path: path.to_owned(), at: Millis(self.at) }) {
+        match self.request(token, Input::Head { token, path: path.to_owned(), at: Millis(self.at) }) {
             Some(Answer::Head(answer)) => answer.expect("the node serves"),
             other => panic!("a head was answered with {other:?}"),
         }

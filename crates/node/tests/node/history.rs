@@ -1,4 +1,4 @@
-//! A data directory that was put back from an older copy.
+//! A data directory that was restored from an older copy.
 
 use crate::harness::{Host, append, config, keyed, receipt};
 use highwater_base::random::SplitMix;
@@ -29,9 +29,9 @@ fn tokened(host: &mut Host, token: highwater_base::Incarnation, seq: u64) -> Res
     host.write("db", operation).expect("serves").result
 }
 
-/// The story of every restore: an owner was told that its writes are safe, the disk was lost, and an older copy put in
-/// its place. Without a word the owner's next write would be refused as a gap, or worse, other bytes would come to lie
-/// under its offsets. Marked, the stream has another token, names what both histories share, and closes the epoch.
+/// A restore loses acknowledged writes. Without a marker, the owner's next write would be rejected as a gap, or other
+/// bytes would be stored at its offsets. With one, the stream gets a new incarnation ID, reports the prefix that both
+/// histories share, and closes the producer's epoch.
 #[test]
 fn an_older_copy_that_was_marked_begins_a_new_history() {
     let mut host = Host::serving(1);
@@ -46,7 +46,7 @@ fn an_older_copy_that_was_marked_begins_a_new_history() {
     }
     let lost = host.head("db").expect("there").next;
     assert!(lost > kept);
-    // The newer directory is gone; the copy takes its place.
+    // Replace the newer directory with the copy.
     let mut host = Host::on(copy, 2);
     mark(&host, 7);
     host.open().expect("it recovers");
@@ -127,7 +127,7 @@ fn a_crash_while_the_history_is_recorded_leaves_one_event() {
 
 /// Nothing is answered between the start and the event: neither from the old history nor from a guess.
 #[test]
-fn requests_before_the_event_is_recorded_are_told_to_come_again() {
+fn requests_are_retryable_until_the_restore_is_recorded() {
     let mut host = Host::serving(7);
     host.create("db");
     host.kill();
@@ -150,7 +150,7 @@ fn requests_before_the_event_is_recorded_are_told_to_come_again() {
 
 /// A group that cannot be read cannot record its event. The others go on, and the mark stays for it.
 #[test]
-fn the_mark_stays_as_long_as_a_group_is_damaged() {
+fn marker_stays_while_a_group_is_corrupt() {
     let mut host = Host::with(8, Config { groups: 2, ..config() });
     host.open().expect("made");
     for n in 0..8 {
@@ -171,20 +171,20 @@ fn the_mark_stays_as_long_as_a_group_is_damaged() {
     assert!(host.node().core().ready(), "what can serve, serves");
 }
 
-/// Long-polls that wait when a history begins are told at once; their offsets belong to another history.
+/// Waiting long polls end as soon as a new history begins, because their offsets belong to the old one.
 #[test]
-fn waiting_readers_are_told_of_a_new_history() {
+fn waiting_readers_are_notified_of_a_new_history() {
     let mut host = Host::with(9, Config { groups: 1, ..config() });
     host.open().expect("made");
     let before = host.create("db");
     let token = host.token();
     let wait_ms = Some(limits::LONG_POLL_MS_MAX);
     let request = ReadRequest { wait_ms, ..Host::read_request("db", ReadFrom::Now) };
-    assert!(host.ask(token, Input::Read { token, request }).is_none(), "it waits");
+    assert!(host.request(token, Input::Read { token, request }).is_none(), "it waits");
     let event = host.token();
     let proposal = Proposal::new(host.wall(), String::new(), Operation::History { nonce: 5 });
-    assert!(host.ask(event, Input::Write { token: event, proposal }).is_some());
-    let answer = host.answer(token).expect("the reader is told");
+    assert!(host.request(event, Input::Write { token: event, proposal }).is_some());
+    let answer = host.answer(token).expect("the reader gets a response");
     let Ok(Err(Refusal::IncarnationMismatch { current: Some(current) })) = host.fetch(answer) else {
         panic!("another history")
     };

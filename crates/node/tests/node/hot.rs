@@ -30,7 +30,7 @@ fn chill(host: &mut Host) {
     for group in 0..2 {
         let token = host.token();
         let pin = Input::Pin { token, group: highwater_base::GroupId(group) };
-        assert!(host.ask(token, pin).is_none(), "answered by the checkpoint");
+        assert!(host.request(token, pin).is_none(), "answered by the checkpoint");
         host.node().checkpoint();
         assert!(matches!(host.answer(token), Some(Answer::Pin(Ok(_)))));
     }
@@ -61,7 +61,7 @@ fn a_stream_on_disk_alone_is_read_written_deleted_and_made_again() {
         if restart {
             host.power_off();
             host.open().expect("what was synced is there");
-            assert_eq!(hot(&mut host).streams, 0, "a restart keeps nothing that has no room");
+            assert_eq!(hot(&mut host).streams, 0, "a restart respects the cache budget");
         }
         let before = hot(&mut host).loads;
         for number in (0..STREAMS).step_by(7) {
@@ -88,7 +88,7 @@ fn a_stream_on_disk_alone_is_read_written_deleted_and_made_again() {
 
 /// Everything about one stream is answered in its order, and another stream does not wait for it.
 #[test]
-fn what_waits_for_a_stream_keeps_its_order() {
+fn requests_waiting_for_a_load_keep_their_order() {
     let mut host = cold(2);
     host.node().hold_loads(true);
     let (first, one) = host.proposal(&path(5), append(b"one"));
@@ -102,7 +102,7 @@ fn what_waits_for_a_stream_keeps_its_order() {
     host.node().turn([read, head]);
     assert!(host.node().loads_waiting());
     for token in [first, second, reader, header] {
-        assert!(host.answer(token).is_none(), "nobody knows the stream yet");
+        assert!(host.answer(token).is_none(), "the stream is not loaded yet");
     }
     assert_eq!(host.node().load(), 1, "one trip for all of them");
     let start = path(5).len() as u64;
@@ -129,7 +129,7 @@ fn a_write_looks_its_stream_up_while_the_log_is_synced() {
     host.node().turn([input]);
     assert!(host.node().loads_waiting() && host.node().appends_waiting() == 1);
     assert_eq!(host.node().load(), 1);
-    // Here nothing stays in memory for longer than somebody waits for it.
+    // Here a stream stays in memory only while a request waits for it.
     host.node().hold_loads(false);
     host.node().sync();
     assert!(matches!(host.answer(token), Some(Answer::Write(Ok(answer))) if answer.result.is_ok()));
@@ -175,18 +175,18 @@ fn an_index_that_could_not_be_read_is_read_again() {
     host.disk.fail(Operation::Read, "index", 0, 3, EIO);
     let token = host.token();
     let head = Input::Head { token, path: path(1), at: host.wall() };
-    assert!(host.ask(token, head).is_none(), "the read of the index failed");
+    assert!(host.request(token, head).is_none(), "the read of the index failed");
     host.pass(1_000);
     assert!(matches!(host.answer(token), Some(Answer::Head(Ok(Ok(_))))));
 }
 
 /// One that cannot be read at all stops its group: nothing of it is answered from what happens to be in memory.
 #[test]
-fn a_group_whose_index_does_not_read_stops_and_says_why() {
+fn unreadable_index_stops_the_group_with_a_reason() {
     let mut host = cold(6);
     let (token, write) = host.proposal(&path(1), append(b"more"));
     host.disk.fail(Operation::Read, "index", 0, u64::MAX, EIO);
-    assert!(host.ask(token, write).is_none());
+    assert!(host.request(token, write).is_none());
     host.pass(5_000);
     let unknown = Unavailable::OutcomeUnknown { leadership_lost: false };
     assert!(matches!(host.answer(token), Some(Answer::Write(Err(why))) if why == unknown));

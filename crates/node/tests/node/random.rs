@@ -91,14 +91,14 @@ impl World {
                     Ok(_) | Err(Refusal::StreamNotFound) => return,
                     Err(other) => panic!("{}: {path}: {other:?}", self.what),
                 },
-                Some(Err(Unavailable::WalDiskPressure)) | None if !self.host.disk.stopped() => self.make_room(),
+                Some(Err(Unavailable::WalDiskPressure)) | None if !self.host.disk.stopped() => self.free_space(),
                 Some(Err(_)) | None => self.restart(true),
             }
         }
         panic!("{}: {path}: a write was never answered", self.what);
     }
 
-    fn make_room(&mut self) {
+    fn free_space(&mut self) {
         self.host.disk.set_capacity(None);
         for _ in 0..15 {
             self.host.node().pass(100);
@@ -113,9 +113,9 @@ impl World {
     }
 
     fn fill_for_a_while(&mut self) {
-        let room = self.random.below(200 << 10);
+        let free_bytes = self.random.below(200 << 10);
         let used = self.host.disk.used_bytes();
-        self.host.disk.set_capacity(Some(used + room));
+        self.host.disk.set_capacity(Some(used + free_bytes));
     }
 
     fn restart(&mut self, power: bool) {
@@ -141,8 +141,8 @@ impl World {
         assert_eq!(self.host.content(path), expected, "{}: {path}", self.what);
     }
 
-    /// Acknowledged bytes are there, and behind them at most one write that was never answered. Called where such a
-    /// write may be on its way, which is repeated afterwards.
+    /// Checks that the stream holds the acknowledged bytes, followed by at most one unacknowledged write. Called when
+    /// such a write may be in flight; the caller retries it afterwards.
     fn check(&mut self) {
         for path in PATHS {
             let Some(found) = self.host.content(path) else { continue };

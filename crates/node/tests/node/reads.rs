@@ -14,7 +14,7 @@ fn waiting(path: &str, from: ReadFrom, wait_ms: u64) -> ReadRequest {
 /// Begins to wait; the token under which the answer will come.
 fn wait(host: &mut Host, request: ReadRequest) -> u64 {
     let token = host.token();
-    let answer = host.ask(token, Input::Read { token, request });
+    let answer = host.request(token, Input::Read { token, request });
     assert!(answer.is_none(), "it did not wait: {answer:?}");
     token
 }
@@ -25,11 +25,11 @@ fn woken(host: &mut Host, token: u64) -> Result<ReadAnswer, Refusal> {
 }
 
 #[test]
-fn a_stream_larger_than_the_log_reads_back_whole() {
+fn stream_larger_than_the_wal_is_readable() {
     let mut host = Host::serving(5);
     host.create("s");
     let mut expected = Vec::new();
-    // 6 MB through a log of at most 2 MiB, in pieces of all sizes.
+    // Writes 6 MB through a WAL of at most 2 MiB, in appends of various sizes.
     for round in 0..300u32 {
         let body: Vec<u8> = (0..round * 131 % 40_000 + 1).map(|i| (i ^ round) as u8).collect();
         host.append("s", &body);
@@ -67,7 +67,7 @@ fn a_restart_after_a_checkpoint_reads_no_payload() {
         .into_iter()
         .filter(|(path, bytes)| path.starts_with("/data/store/g0") && bytes.len() > 100_000)
         .collect();
-    assert!(!data.is_empty(), "the payload lies in data files");
+    assert!(!data.is_empty(), "the payload is in data files");
     for (path, _) in &data {
         host.disk.fail(highwater_disk::sim::Operation::Read, &path.to_string_lossy(), 0, u64::MAX, 5);
     }
@@ -78,7 +78,7 @@ fn a_restart_after_a_checkpoint_reads_no_payload() {
 }
 
 #[test]
-fn one_answer_holds_at_most_what_was_asked_for_and_what_is_allowed() {
+fn response_respects_the_requested_and_server_limits() {
     let mut host = Host::with(
         5,
         Config { wal_segment_bytes: 64 << 20, wal_bytes_max: 256 << 20, checkpoint_bytes: 64 << 20, ..config() },
@@ -116,7 +116,7 @@ fn a_waiting_reader_is_woken_by_the_end_of_its_stream() {
     host.done("s", keyed(None, b"", true));
     let answer = woken(&mut host, token).expect("readable");
     assert!(answer.closed && answer.body.is_empty() && !answer.timed_out);
-    // At a closed tail nobody waits.
+    // A read at the tail of a closed stream does not wait.
     let answer = host.try_read(waiting("s", ReadFrom::Start, 1_000)).expect("at once");
     assert!(answer.expect("serves").expect("readable").closed);
 }
@@ -190,7 +190,8 @@ fn an_early_answer_comes_from_the_head_alone() {
     };
     let token = host.token();
     let input = Input::Early { token, path: "s".to_owned(), incarnation, key };
-    let Some(Answer::Early(Ok(Some(WriteAnswer { result: Ok(outcome), durability })))) = host.ask(token, input) else {
+    let Some(Answer::Early(Ok(Some(WriteAnswer { result: Ok(outcome), durability })))) = host.request(token, input)
+    else {
         panic!("a repeat is answered early")
     };
     assert!(crate::harness::receipt(&outcome).is_some_and(|(_, repeat)| repeat));
@@ -198,16 +199,16 @@ fn an_early_answer_comes_from_the_head_alone() {
 }
 
 #[test]
-fn a_plan_whose_bytes_moved_is_made_anew() {
+fn read_is_replanned_after_relocation() {
     let mut host = Host::serving(5);
     host.create("s");
     host.append("s", &[1; 60_000]);
     let token = host.token();
     let request = Host::read_request("s", ReadFrom::Start);
-    let Some(Answer::Read(Ok(Ok(located)))) = host.ask(token, Input::Read { token, request }) else {
+    let Some(Answer::Read(Ok(Ok(located)))) = host.request(token, Input::Read { token, request }) else {
         panic!("located")
     };
-    // The bytes move to a data file and the log's segments are given back, before they are fetched.
+    // Before the bytes are fetched, they move to a data file and the WAL segments are reclaimed.
     for _ in 0..30 {
         host.append("s", &[2; 60_000]);
         host.node().checkpoint();

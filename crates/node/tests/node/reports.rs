@@ -7,16 +7,16 @@ use highwater_node::shard::Answer;
 use highwater_stream::Outcome;
 use std::collections::BTreeMap;
 
-/// A life of a node: writes that make a small log roll many times, each acknowledged before the next but for the last
-/// ones, which the power takes together with the process.
-struct Life<'a> {
+/// A workload that rolls a small WAL many times. Each write is acknowledged before the next, except for the last few,
+/// which are in flight when the power fails.
+struct Workload<'a> {
     host: &'a mut Host,
     random: &'a mut SplitMix,
     /// What was acknowledged: a stream's bytes.
     streams: &'a mut BTreeMap<String, Vec<u8>>,
 }
 
-impl Life<'_> {
+impl Workload<'_> {
     fn step(&mut self, number: u64) {
         let path = format!("s{}", self.random.below(6));
         match (self.random.below(10), self.streams.contains_key(&path)) {
@@ -59,17 +59,17 @@ impl Life<'_> {
 /// electric #4675, three bugs: a recovery over several segments dropped acknowledged records and cut files; an
 /// acknowledged DELETE came back after a crash; a torn tail that was never acknowledged was shown.
 #[test]
-fn many_rolls_of_a_small_log_and_many_power_losses_drop_nothing_and_bring_nothing_back() {
+fn wal_rollover_and_power_loss_neither_lose_nor_resurrect_data() {
     let mut rolled = 0;
     for seed in 0..12 {
         let (mut host, mut random) = (Host::serving(seed), SplitMix::new(!seed));
         let mut streams = BTreeMap::new();
         for number in 0..5 {
-            let mut life = Life { host: &mut host, random: &mut random, streams: &mut streams };
+            let mut workload = Workload { host: &mut host, random: &mut random, streams: &mut streams };
             for step in 0..40 {
-                life.step(step);
+                workload.step(step);
             }
-            let unacknowledged = life.last_words();
+            let unacknowledged = workload.last_words();
             rolled += host.node().log_bytes() / host.config.wal_segment_bytes;
             host.power_off();
             host.open().unwrap_or_else(|error| panic!("seed {seed}: {error}"));
@@ -88,8 +88,12 @@ fn check(host: &mut Host, streams: &mut BTreeMap<String, Vec<u8>>, last: Option<
             continue;
         }
         let (last_path, body) = last.as_ref().unwrap_or_else(|| panic!("{what}: {path} is not as acknowledged"));
-        let whole = acknowledged.map(|bytes| [bytes.as_slice(), body].concat());
-        assert!(*last_path == path && found == whole, "{what}: {path} holds {:?} bytes", found.map(|f| f.len()));
+        let with_last_append = acknowledged.map(|bytes| [bytes.as_slice(), body].concat());
+        assert!(
+            *last_path == path && found == with_last_append,
+            "{what}: {path} holds {:?} bytes",
+            found.map(|f| f.len())
+        );
         streams.insert(path, found.expect("it equals what is there"));
     }
 }
@@ -125,7 +129,7 @@ fn three_hundred_streams_created_at_once_share_their_syncs() {
 
 /// s2 #669 and #670: acknowledged data was gone after a crash with a local folder, and the database did not open again.
 #[test]
-fn after_any_power_loss_the_node_opens_and_has_what_it_acknowledged() {
+fn acknowledged_writes_survive_any_power_loss() {
     for seed in 0..40 {
         let mut host = Host::serving(seed);
         host.create("s");

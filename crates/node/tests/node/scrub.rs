@@ -1,10 +1,10 @@
-//! The scrub's thread, and what readers of damaged bytes are told.
+//! The scrubber thread, and the errors for reads of corrupt data.
 
 use bytes::Bytes;
 use highwater_base::Offset;
 use highwater_disk::SimDisk;
 use highwater_disk::system::{SystemClock, SystemRandom};
-use highwater_node::rooms::Asker;
+use highwater_node::rooms::ClientId;
 use highwater_node::{Config, Handle, Node, ReadRequest, ScrubPass, Unavailable};
 use highwater_stream::{Append, Create, Operation, ReadFrom};
 use std::path::Path;
@@ -68,7 +68,7 @@ async fn next_scrub(handle: &Handle) -> ScrubPass {
 }
 
 #[test]
-fn a_scrub_runs_by_itself_shows_its_progress_and_tells_of_damage_that_nobody_read() {
+fn background_scrub_reports_progress_and_corruption() {
     let disk = SimDisk::new(1);
     let node = open(&disk, config());
     let handle = node.handle();
@@ -85,7 +85,7 @@ fn a_scrub_runs_by_itself_shows_its_progress_and_tells_of_damage_that_nobody_rea
         let fault = &status.faults[0];
         assert_eq!((fault.position, fault.from, fault.to), (4096, Some(0), Some(65_504)));
         let stream = fault.stream.clone().expect("named");
-        let refused = handle.read(read(&stream, 0)).await.expect_err("damaged bytes are not served");
+        let refused = handle.read(read(&stream, 0)).await.expect_err("corrupt bytes are not served");
         assert!(matches!(&refused, Unavailable::StoredBytesDamaged(why) if why.contains("data-00000001")), "{refused}");
         let sound = handle.read(read(&stream, 70_000)).await.expect("serves").expect("readable");
         assert_eq!(sound.body[..], [7; 60_000]);
@@ -96,7 +96,7 @@ fn a_scrub_runs_by_itself_shows_its_progress_and_tells_of_damage_that_nobody_rea
 }
 
 #[test]
-fn a_reader_who_meets_damage_first_puts_it_on_the_status_page() {
+fn corruption_found_by_a_read_appears_in_the_status() {
     let disk = SimDisk::new(1);
     let node = open(&disk, Config { scrub_bytes_per_second: 0, ..config() });
     let handle = node.handle();
@@ -105,8 +105,8 @@ fn a_reader_who_meets_damage_first_puts_it_on_the_status_page() {
         drop(handle.pin(0).await.expect("a checkpoint"));
         assert!(handle.status().scrub.faults.is_empty());
         disk.flip_bit(Path::new("/data/store/g0/data-00000001"), 4096 + 9).expect("a data file");
-        handle.read(read("s", 0)).await.expect_err("damaged");
-        handle.read(read("s", 0)).await.expect_err("still damaged");
+        handle.read(read("s", 0)).await.expect_err("corrupt");
+        handle.read(read("s", 0)).await.expect_err("still corrupt");
         let status = handle.status();
         let [fault] = &status.scrub.faults[..] else { panic!("{:?}", status.scrub) };
         assert_eq!(fault.stream.as_deref(), Some("s"));
@@ -137,7 +137,7 @@ fn a_shutdown_does_not_wait_for_the_scrub() {
 
 /// An answer of eight mebibytes was fetched whole before its first byte was sent, and a few readers held a gigabyte.
 #[test]
-fn a_long_read_comes_in_parts_that_end_where_blocks_do_and_names_damage_before_it_begins_again() {
+fn long_read_is_split_at_blocks_and_reports_corruption() {
     const BLOCK: u64 = 65_504;
     let disk = SimDisk::new(2);
     let node = open(&disk, Config { checkpoint_bytes: 8 << 20, scrub_bytes_per_second: 0, ..config() });
@@ -147,31 +147,40 @@ fn a_long_read_comes_in_parts_that_end_where_blocks_do_and_names_damage_before_i
             fill(&handle, "s").await;
         }
         drop(handle.pin(0).await.expect("a checkpoint of all of it"));
-        let ask = |from| ReadRequest { length_max: u64::MAX, ..read("s", from) };
-        let whole = handle.read(ask(0)).await.expect("serves").expect("readable");
+        let request_from = |from| ReadRequest { length_max: u64::MAX, ..read("s", from) };
+        let contents = handle.read(request_from(0)).await.expect("serves").expect("readable");
         let (mut at, mut parts) = (0, Vec::new());
-        while at < whole.next.0 {
-            let part =
-                handle.read_begun(ask(at), 3 * BLOCK + 7, Asker::NOBODY).await.expect("serves").expect("readable");
-            assert_eq!((part.start.0, part.next, part.up_to_date), (at, whole.next, true), "all else is of the whole");
-            let rest = whole.next.0 - at;
+        while at < contents.next.0 {
+            let part = handle
+                .read_begun(request_from(at), 3 * BLOCK + 7, ClientId::UNMETERED)
+                .await
+                .expect("serves")
+                .expect("readable");
+            assert_eq!(
+                (part.start.0, part.next, part.up_to_date),
+                (at, contents.next, true),
+                "the other fields describe the full read"
+            );
+            let rest = contents.next.0 - at;
             assert_eq!(part.body.len() as u64, rest.min(3 * BLOCK));
             parts.extend_from_slice(&part.body);
             at += part.body.len() as u64;
         }
-        assert!(parts == whole.body, "the parts are the whole");
+        assert!(parts == contents.body, "the parts add up to the full read");
 
         let file = Path::new("/data/store/g0").join("data-00000001");
         disk.flip_bit(&file, 4096 + 5 * 65_536 + 99).expect("a data file");
-        let begun = handle.read_begun(ask(0), BLOCK, Asker::NOBODY).await.expect("serves").expect("sound");
+        let begun =
+            handle.read_begun(request_from(0), BLOCK, ClientId::UNMETERED).await.expect("serves").expect("sound");
         assert_eq!(begun.body.len() as u64, BLOCK);
-        handle.read_begun(ask(5 * BLOCK), BLOCK, Asker::NOBODY).await.expect_err("damaged");
-        let told = handle
-            .read_begun(ask(0), BLOCK, Asker::NOBODY)
+        handle.read_begun(request_from(5 * BLOCK), BLOCK, ClientId::UNMETERED).await.expect_err("corrupt");
+        let reported = handle
+            .read_begun(request_from(0), BLOCK, ClientId::UNMETERED)
             .await
             .expect_err("an answer that could not be ended does not begin");
-        assert!(matches!(told, Unavailable::StoredBytesDamaged(_)), "{told}");
-        let sound = handle.read_begun(ReadRequest { length_max: BLOCK, ..read("s", 0) }, BLOCK, Asker::NOBODY).await;
+        assert!(matches!(reported, Unavailable::StoredBytesDamaged(_)), "{reported}");
+        let sound =
+            handle.read_begun(ReadRequest { length_max: BLOCK, ..read("s", 0) }, BLOCK, ClientId::UNMETERED).await;
         assert!(sound.expect("serves").is_ok(), "what is sound is still served");
     });
     node.shutdown().expect("a clean end");

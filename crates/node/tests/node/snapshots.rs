@@ -23,10 +23,10 @@ fn stage(host: &mut Host, body: &[u8]) -> Incarnation {
     }
 }
 
-fn ask(host: &mut Host, about: SnapshotAbout) -> Result<SnapshotAnswer, Refusal> {
+fn request(host: &mut Host, about: SnapshotAbout) -> Result<SnapshotAnswer, Refusal> {
     let token = host.token();
     let question = SnapshotQuestion { path: "s".to_owned(), incarnation: None, about };
-    match host.ask(token, Input::Snapshot { token, question }) {
+    match host.request(token, Input::Snapshot { token, question }) {
         Some(Answer::Snapshot(answer)) => answer.expect("the node serves"),
         other => panic!("{other:?}"),
     }
@@ -35,7 +35,7 @@ fn ask(host: &mut Host, about: SnapshotAbout) -> Result<SnapshotAnswer, Refusal>
 /// Whether all bytes of an object are planned.
 fn stored(host: &mut Host, object: u64, length: u64) -> bool {
     let token = host.token();
-    match host.ask(token, Input::Locate { token, path: "s".to_owned(), object, range: 0..length }) {
+    match host.request(token, Input::Locate { token, path: "s".to_owned(), object, range: 0..length }) {
         Some(Answer::Located(Ok(located))) => located.plan.length() == length,
         other => panic!("{other:?}"),
     }
@@ -52,7 +52,7 @@ fn publish(parts: Vec<Incarnation>, offset: u64, fill: u8) -> Operation {
     })
 }
 
-/// Runs checkpoints until nothing lies in the log alone; the bytes that are stored then.
+/// Runs checkpoints until no data is only in the WAL. Returns the stored bytes.
 fn settle(host: &mut Host) -> u64 {
     for _ in 0..50 {
         host.append("filler", &[0; 30_000]);
@@ -76,8 +76,8 @@ fn parts_that_no_snapshot_took_are_gone_after_a_day_and_their_space_with_them() 
         let token = host.token();
         let at = Millis(1_000_000 + days * DAY_MS);
         let proposal = Proposal::new(at, "s".to_owned(), Operation::Expire { incarnation });
-        assert!(matches!(host.ask(token, Input::Write { token, proposal }), Some(Answer::Write(Ok(_)))));
-        let found = ask(&mut host, SnapshotAbout::Parts(parts.clone()));
+        assert!(matches!(host.request(token, Input::Write { token, proposal }), Some(Answer::Write(Ok(_)))));
+        let found = request(&mut host, SnapshotAbout::Parts(parts.clone()));
         assert_eq!(found.is_ok(), left, "after {days} days: {found:?}");
         assert!(left || matches!(found, Err(Refusal::UnknownPart { .. })), "{found:?}");
         assert!(parts.iter().all(|part| stored(&mut host, part.get(), 60_000) == left), "after {days} days");
@@ -86,7 +86,7 @@ fn parts_that_no_snapshot_took_are_gone_after_a_day_and_their_space_with_them() 
     assert!(after + 8 * 60_000 <= before + 50 * 30_000, "{before} bytes before, {after} after, with the filler's");
     host.kill();
     host.open().expect("what is stored and what streams name agree");
-    assert!(matches!(ask(&mut host, SnapshotAbout::Parts(parts)), Err(Refusal::UnknownPart { .. })));
+    assert!(matches!(request(&mut host, SnapshotAbout::Parts(parts)), Err(Refusal::UnknownPart { .. })));
 }
 
 #[test]
@@ -110,27 +110,27 @@ fn a_snapshot_that_is_replaced_takes_its_parts_with_it_and_the_others_stay() {
             _ => {}
         }
         assert!(!stored(&mut host, parts[0].get(), 50_000) && !stored(&mut host, parts[1].get(), 50_000), "{when}");
-        let latest = ask(&mut host, SnapshotAbout::Latest(Offset(20))).expect("the latest");
+        let latest = request(&mut host, SnapshotAbout::Latest(Offset(20))).expect("the latest");
         let SnapshotAnswer::Latest(scope) = latest else { panic!("{latest:?}") };
         let part = SnapshotPart { object: parts[2].get(), length: 50_000 };
         assert_eq!((scope.parts, scope.length), (vec![part], 50_000), "{when}");
         assert!(stored(&mut host, part.object, 50_000), "{when}");
-        let older = ask(&mut host, SnapshotAbout::Latest(Offset(10)));
+        let older = request(&mut host, SnapshotAbout::Latest(Offset(10)));
         assert!(matches!(older, Err(Refusal::SnapshotNotFound { .. })), "{when}: {older:?}");
     }
-    let known = ask(
+    let known = request(
         &mut host,
         SnapshotAbout::Publish(SnapshotHead { offset: Offset(20), digest: highwater_base::Digest([2; 32]) }),
     );
     assert!(matches!(known, Ok(SnapshotAnswer::Publish(Some(Outcome::Published { .. })))), "{known:?}");
 }
 
-/// The power fails anywhere in a life of staging, publishing and retaining: the store and the streams agree, and what was
-/// acknowledged is there.
+/// Cuts the power at every point of staging, publishing and retention. The store must agree with the streams, and
+/// acknowledged writes must survive.
 #[test]
 fn snapshots_and_retention_survive_a_power_loss_at_every_operation() {
     // The rounds whose snapshot and whose retention were acknowledged.
-    let life = |host: &mut Host, reached: &mut (u64, u64)| -> Option<()> {
+    let workload = |host: &mut Host, reached: &mut (u64, u64)| -> Option<()> {
         host.open().ok()?;
         let token = host.issue();
         host.try_write("s", create(token, b""))?.ok()?;
@@ -152,7 +152,7 @@ fn snapshots_and_retention_survive_a_power_loss_at_every_operation() {
     let operations = {
         let mut host = Host::with(0, one_group());
         let mut reached = (0, 0);
-        assert_eq!((life(&mut host, &mut reached), reached), (Some(()), (4, 4)));
+        assert_eq!((workload(&mut host, &mut reached), reached), (Some(()), (4, 4)));
         host.disk.operations()
     };
     let mut stops = 0;
@@ -160,7 +160,7 @@ fn snapshots_and_retention_survive_a_power_loss_at_every_operation() {
         let mut host = Host::with(stop, one_group());
         host.disk.stop_at(stop);
         let mut reached = (0, 0);
-        life(&mut host, &mut reached);
+        workload(&mut host, &mut reached);
         host.power_off();
         host.open().unwrap_or_else(|error| panic!("stop {stop}: {error}"));
         let Ok(head) = host.head("s") else {
@@ -176,7 +176,7 @@ fn snapshots_and_retention_survive_a_power_loss_at_every_operation() {
         assert_eq!(content.next, head.next, "stop {stop}");
         if let Some(snapshot) = head.snapshot {
             assert!(head.retained <= snapshot.offset, "stop {stop}");
-            let latest = ask(&mut host, SnapshotAbout::Latest(snapshot.offset)).expect("the latest");
+            let latest = request(&mut host, SnapshotAbout::Latest(snapshot.offset)).expect("the latest");
             let SnapshotAnswer::Latest(scope) = latest else { panic!("{latest:?}") };
             assert!(scope.parts.iter().all(|part| stored(&mut host, part.object, part.length)), "stop {stop}");
         }

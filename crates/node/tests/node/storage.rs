@@ -1,4 +1,4 @@
-//! Storage in the long run: damage is found and told, and space comes back.
+//! Long-running storage: corruption is detected and reported, and space is reclaimed.
 
 use crate::harness::{Host, append, config, delete};
 use highwater_base::random::SplitMix;
@@ -24,7 +24,7 @@ fn groups(host: &mut Host) -> Vec<GroupStatus> {
 }
 
 #[test]
-fn damage_is_found_with_its_stream_and_offsets_and_only_reads_of_it_fail() {
+fn corruption_is_located_and_fails_only_affected_reads() {
     let mut host = Host::serving(1);
     for path in ["hit", "spared", "elsewhere"] {
         host.create(path);
@@ -46,23 +46,23 @@ fn damage_is_found_with_its_stream_and_offsets_and_only_reads_of_it_fail() {
     for path in ["hit", "spared", "elsewhere"] {
         let token = host.token();
         let request = Host::read_request(path, ReadFrom::At(Offset(0)));
-        let Some(Answer::Read(Ok(Ok(located)))) = host.ask(token, Input::Read { token, request }) else {
+        let Some(Answer::Read(Ok(Ok(located)))) = host.request(token, Input::Read { token, request }) else {
             panic!("{path} is located")
         };
         match host.node().fetch(located) {
             Err(ReadError::Damaged { position, .. }) => assert_eq!((path, position), (hit.as_str(), 4096)),
             answer => {
                 assert_eq!(answer.expect("readable").body[..30_000], [7; 30_000]);
-                assert_ne!(path, hit, "damaged bytes were served");
+                assert_ne!(path, hit, "corrupt bytes were served");
             }
         }
     }
-    // The damaged stream takes writes, and gives what is sound.
+    // The corrupt stream accepts writes and serves its intact ranges.
     host.append(&hit, b"more");
     let request = Host::read_request(&hit, ReadFrom::At(Offset(60_000)));
     let answer = host.try_read(request).expect("answered").expect("serves").expect("readable");
     assert_eq!(&answer.body[..], b"more");
-    // Deleting it takes the damage away.
+    // Deleting the stream clears the fault.
     host.done(&hit, delete());
     settle(&mut host);
     for path in ["hit", "spared", "elsewhere"].into_iter().filter(|path| *path != hit) {
@@ -75,7 +75,7 @@ fn damage_is_found_with_its_stream_and_offsets_and_only_reads_of_it_fail() {
 }
 
 #[test]
-fn a_damaged_index_is_told_before_the_restart_that_would_refuse_it() {
+fn scrub_reports_a_corrupt_index_before_restart() {
     let mut host = Host::serving(1);
     host.create("s");
     host.append("s", &[7; 60_000]);
@@ -90,8 +90,8 @@ fn a_damaged_index_is_told_before_the_restart_that_would_refuse_it() {
     assert_eq!(host.content("s").map(|content| content.len()), Some(60_000));
 }
 
-/// Public report S16 (Ursula 107 and 111: log and journal never shrink, whatever is deleted). Here streams come, grow and
-/// go for a long time, and neither the log nor the data files keep more than a small multiple of what lives.
+/// Ursula 107 and 111: the log and journal never shrank after deletes. Here streams are created, filled and deleted for
+/// a long time, and the WAL and data files stay within a small multiple of the live data.
 #[test]
 fn log_and_journal_never_shrink_is_not_our_story() {
     let small = highwater_store::Options { file_bytes_max: 256 << 10, ..Default::default() };

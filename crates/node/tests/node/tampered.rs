@@ -14,7 +14,9 @@ fn served(host: &mut Host) -> Option<usize> {
     let mut length = 0;
     loop {
         let (token, request) = (host.token(), Host::read_request("s", ReadFrom::At(Offset(length as u64))));
-        let Some(Answer::Read(located)) = host.ask(token, Input::Read { token, request }) else { panic!("no reply") };
+        let Some(Answer::Read(located)) = host.request(token, Input::Read { token, request }) else {
+            panic!("no reply")
+        };
         let Ok(located) = located.ok()? else { return Some(length) };
         match host.node().fetch(located).ok()?.body.len() {
             0 => return Some(length),

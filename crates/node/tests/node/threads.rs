@@ -81,7 +81,7 @@ async fn content(handle: &Handle, path: &str) -> Vec<u8> {
 }
 
 #[test]
-fn what_was_acknowledged_is_there_after_a_shutdown_and_after_a_drop() {
+fn acknowledged_writes_survive_shutdown_and_drop() {
     let directory = tempfile::tempdir().expect("a directory");
     let runtime = runtime();
     let mut expected = Vec::new();
@@ -190,13 +190,13 @@ fn a_stream_larger_than_the_log_is_written_and_read_while_checkpoints_run() {
     let node = open_with(config.clone()).expect("opens");
     let handle = node.handle();
     let runtime = runtime();
-    let piece = |i: u32| -> Vec<u8> { (0..500_000u32).map(|b| (b ^ i) as u8).collect() };
+    let chunk = |i: u32| -> Vec<u8> { (0..500_000u32).map(|b| (b ^ i) as u8).collect() };
     runtime.block_on(async {
         create(&handle, "s").await;
         for i in 0..64 {
             // A log that is full for a moment is an answer; the client tries again.
             loop {
-                match handle.write("s".to_owned(), append(&piece(i), None)).await {
+                match handle.write("s".to_owned(), append(&chunk(i), None)).await {
                     Ok(answer) => break drop(answer.result.expect("taken")),
                     Err(Unavailable::WalDiskPressure) => tokio::time::sleep(Duration::from_millis(20)).await,
                     Err(other) => panic!("{other}"),
@@ -205,7 +205,7 @@ fn a_stream_larger_than_the_log_is_written_and_read_while_checkpoints_run() {
         }
         let read = content(&handle, "s").await;
         assert_eq!(read.len(), 32_000_000);
-        assert!((0..64).all(|i| read[i as usize * 500_000..][..500_000] == piece(i)));
+        assert!((0..64).all(|i| read[i as usize * 500_000..][..500_000] == chunk(i)));
         assert!(handle.status().wal_bytes <= 16 << 20);
     });
     node.shutdown().expect("a clean end");
@@ -217,7 +217,7 @@ fn a_stream_larger_than_the_log_is_written_and_read_while_checkpoints_run() {
 }
 
 #[test]
-fn a_waiting_reader_is_woken_at_once_and_goes_away_in_time() {
+fn waiting_reader_wakes_on_append_or_times_out() {
     let directory = tempfile::tempdir().expect("a directory");
     let node = open(directory.path()).expect("opens");
     let handle = node.handle();
@@ -238,7 +238,7 @@ fn a_waiting_reader_is_woken_at_once_and_goes_away_in_time() {
         handle.write("s".to_owned(), append(b"news", None)).await.expect("serves").result.expect("taken");
         let answer = reader.await.expect("it ended").expect("serves").expect("readable");
         assert_eq!((&answer.body[..], answer.timed_out), (&b"news"[..], false));
-        // A reader that went away makes room.
+        // A disconnected reader frees its slot.
         let abandoned = tokio::spawn({
             let handle = handle.clone();
             async move { handle.read(ReadRequest { wait_ms: Some(30_000), ..request("s", 4) }).await }
@@ -256,13 +256,13 @@ fn a_waiting_reader_is_woken_at_once_and_goes_away_in_time() {
 }
 
 #[test]
-fn the_body_limit_is_refused_before_a_body_is_read_and_given_back_after_its_answer() {
+fn body_budget_is_reserved_before_reading_and_released_after() {
     let directory = tempfile::tempdir().expect("a directory");
     let node = open_with(Config { ingress_bytes_max: 1_000, ..config(directory.path()) }).expect("opens");
     let handle = node.handle();
     runtime().block_on(async {
         create(&handle, "s").await;
-        let held = handle.admit(900).expect("room");
+        let held = handle.admit(900).expect("enough space");
         assert_eq!(handle.admit(200).err(), Some(Unavailable::IngressBodyBytesLimit));
         let answer = handle.write_admitted("s".to_owned(), append(&[0; 900], None), held).await;
         answer.expect("serves").result.expect("taken");
@@ -271,7 +271,7 @@ fn the_body_limit_is_refused_before_a_body_is_read_and_given_back_after_its_answ
 }
 
 #[test]
-fn keyed_repeats_and_early_answers_come_back_over_threads_too() {
+fn keyed_retries_and_early_responses_work_with_threads() {
     let directory = tempfile::tempdir().expect("a directory");
     let node = open(directory.path()).expect("opens");
     let handle = node.handle();
@@ -296,7 +296,7 @@ fn keyed_repeats_and_early_answers_come_back_over_threads_too() {
 }
 
 #[test]
-fn a_failed_sync_is_told_to_everyone_and_the_node_stops_loudly() {
+fn failed_sync_fails_all_requests_and_the_node() {
     let disk = SimDisk::new(1);
     let config = Config { wal_segment_bytes: 1 << 20, wal_bytes_max: 8 << 20, ..Config::new("/data") };
     let open = || {
@@ -330,7 +330,7 @@ fn a_failed_sync_is_told_to_everyone_and_the_node_stops_loudly() {
 }
 
 #[test]
-fn a_write_whose_caller_goes_away_is_still_applied_once() {
+fn cancelled_write_is_applied_once() {
     let directory = tempfile::tempdir().expect("a directory");
     let node = open(directory.path()).expect("opens");
     let handle = node.handle();
@@ -348,14 +348,14 @@ fn a_write_whose_caller_goes_away_is_still_applied_once() {
             assert!(matches!(answer.result, Ok(Outcome::Applied(_) | Outcome::Repeated(_))), "{answer:?}");
         }
         assert_eq!(content(&handle, "s").await, b"x".repeat(50));
-        assert_eq!(handle.status().ingress_bytes, 0, "room was not given back");
+        assert_eq!(handle.status().ingress_bytes, 0, "the reservation was not released");
     });
 }
 
-/// The story: the append that met the full disk was proposed, and answered after five seconds with an unknown outcome;
-/// the delete that the page on full disks names was refused; and the log asked the disk for space without a pause.
+/// Regression: an append on a full disk returned an unknown outcome after five seconds, the documented delete was
+/// rejected, and the WAL retried its allocation in a busy loop.
 #[test]
-fn on_a_full_disk_every_append_is_refused_at_once_and_a_delete_makes_room() {
+fn full_disk_rejects_appends_until_a_delete_frees_space() {
     let disk = SimDisk::new(1);
     let config = Config {
         wal_segment_bytes: 1 << 20,
@@ -390,10 +390,10 @@ fn on_a_full_disk_every_append_is_refused_at_once_and_a_delete_makes_room() {
         // Full to the last byte, a disk takes no checkpoint either, as the page says.
         disk.set_capacity(Some(disk.used_bytes() + (64 << 10)));
         let delete = Operation::Delete { incarnation: None };
-        handle.write("s".to_owned(), delete).await.expect("a delete makes room").result.expect("done");
+        handle.write("s".to_owned(), delete).await.expect("a delete frees space").result.expect("done");
         let began = Instant::now();
         while handle.write("t".to_owned(), append(b"x", None)).await == Err(Unavailable::WalDiskPressure) {
-            assert!(began.elapsed() < Duration::from_secs(20), "no room came of it");
+            assert!(began.elapsed() < Duration::from_secs(20), "no space was freed");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         assert_eq!(content(&handle, "t").await, b"x");
@@ -401,8 +401,8 @@ fn on_a_full_disk_every_append_is_refused_at_once_and_a_delete_makes_room() {
     node.shutdown().expect("a clean end");
 }
 
-/// Panics on the thread of a name, once it is told to: in the clock, which the shard's thread asks in every turn, or in
-/// the disk below a path.
+/// Once armed, panics on the named thread: either in the clock, which the shard reads in every iteration, or in a disk
+/// operation under a path.
 #[derive(Clone)]
 struct Planted {
     thread: &'static str,
@@ -486,23 +486,23 @@ fn a_panic_on(thread: &'static str, body_bytes: usize, answered: bool) {
 }
 
 #[test]
-fn a_panic_of_the_shards_thread_is_told_to_everyone_and_the_node_stops_loudly() {
+fn shard_thread_panic_fails_the_node() {
     a_panic_on("shard", 10, true);
 }
 
 /// A caller drives the shard for all others; a panic there is the caller's and everybody's.
 #[test]
-fn a_panic_of_a_caller_in_the_shard_is_told_to_everyone_and_the_node_stops_loudly() {
+fn caller_panic_inside_the_shard_fails_the_node() {
     a_panic_on(CALLER, 10, true);
 }
 
 #[test]
-fn a_panic_of_the_logs_thread_is_told_to_everyone_and_the_node_stops_loudly() {
+fn wal_thread_panic_fails_the_node() {
     // Too large to be written by its caller.
     a_panic_on("wal", 100_000, false);
 }
 
 #[test]
-fn a_panic_of_the_checkpointers_thread_is_told_to_everyone_and_the_node_stops_loudly() {
+fn checkpointer_panic_fails_the_node() {
     a_panic_on("checkpointer", 10_000, true);
 }

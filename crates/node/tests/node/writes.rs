@@ -26,12 +26,12 @@ fn a_write_is_answered_after_its_sync_and_never_before() {
 }
 
 #[test]
-fn an_answer_says_on_how_many_copies_it_was_durable() {
+fn response_reports_the_durable_replica_count() {
     let mut host = Host::serving(1);
     host.create("s");
     let answer = host.write("s", append(b"x")).expect("serves");
     assert_eq!(answer.durability, Durability { synced: 1, of: 1 });
-    // A refusal is as durable as what it rests on.
+    // A rejection is as durable as the state that it was checked against.
     let answer = host.write("missing", append(b"x")).expect("serves");
     assert_eq!(answer.result, Err(Refusal::StreamNotFound));
     assert_eq!(answer.durability, Durability { synced: 1, of: 1 });
@@ -130,7 +130,7 @@ fn the_largest_request_is_taken_with_the_default_settings() {
 }
 
 #[test]
-fn too_many_uncommitted_bytes_are_refused_and_taken_once_there_is_room() {
+fn uncommitted_byte_limit_applies_backpressure() {
     let mut host = Host::with(1, Config { uncommitted_bytes_max: 50_000, ..config() });
     host.open().expect("made");
     host.create("s");

@@ -1,6 +1,6 @@
 //! A client that changes keys, accounts and plans.
 
-use crate::message::Ask;
+use crate::message::ClientRequest;
 use crate::ops::{self, Draft};
 
 /// Makes random control plane changes, using the published list of keys.
@@ -9,7 +9,7 @@ pub struct Administrator;
 
 impl Administrator {
     /// The next request.
-    pub fn act(&mut self, draft: &mut Draft<'_>) -> Ask {
+    pub fn act(&mut self, draft: &mut Draft<'_>) -> ClientRequest {
         ops::control(draft)
     }
 }

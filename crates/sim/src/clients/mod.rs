@@ -1,16 +1,16 @@
 //! Clients of raw streams. Each has one request in flight at a time.
 
 mod administrator;
+mod keyless;
 mod producer;
 mod publisher;
-mod visitor;
 
 pub use administrator::Administrator;
+pub use keyless::KeylessClient;
 pub use producer::Producer;
 pub use publisher::Publisher;
-pub use visitor::Visitor;
 
-use crate::message::{Ask, Reply};
+use crate::message::{ClientRequest, Reply};
 use crate::ops::Draft;
 
 /// A client.
@@ -19,7 +19,7 @@ pub enum Client {
     /// Writes with a producer key, and retries writes whose outcome is unknown.
     Producer(Producer),
     /// Sends random requests, without retries.
-    Visitor(Visitor),
+    Visitor(KeylessClient),
     /// Publishes snapshots.
     Publisher(Publisher),
     /// Changes keys, accounts and plans.
@@ -28,11 +28,11 @@ pub enum Client {
 
 impl Client {
     /// Its next request, if any. In the `quiet` phase at the end of a run, it only finishes pending work.
-    pub fn act(&mut self, quiet: bool, draft: &mut Draft<'_>) -> Option<Ask> {
+    pub fn act(&mut self, quiet: bool, draft: &mut Draft<'_>) -> Option<ClientRequest> {
         match self {
             Self::Producer(producer) => producer.act(quiet, draft),
             _ if quiet => None,
-            Self::Visitor(visitor) => Some(visitor.act(draft)),
+            Self::Visitor(client) => Some(client.act(draft)),
             Self::Publisher(publisher) => publisher.act(draft),
             Self::Administrator(administrator) => Some(administrator.act(draft)),
         }
@@ -55,3 +55,6 @@ impl Client {
         }
     }
 }
+
+#[doc(hidden)]
+pub use self::KeylessClient as Visitor;

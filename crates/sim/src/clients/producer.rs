@@ -1,6 +1,6 @@
 //! A client that writes with a producer key. Several may share a producer ID and fence each other.
 
-use crate::message::{Ask, Reply, WriteId};
+use crate::message::{ClientRequest, Reply, WriteId};
 use crate::ops::{self, Draft};
 use crate::oracle::register::Key;
 use highwater_base::{Incarnation, Random};
@@ -37,7 +37,7 @@ impl Producer {
     }
 
     /// The next request: a retry of the pending write, or a new one.
-    pub fn act(&mut self, quiet: bool, draft: &mut Draft<'_>) -> Option<Ask> {
+    pub fn act(&mut self, quiet: bool, draft: &mut Draft<'_>) -> Option<ClientRequest> {
         if !quiet && draft.random.below(60) == 0 {
             // Simulate a restart, which forgets everything except the epoch.
             (self.seq, self.pending) = (None, None);
@@ -89,7 +89,7 @@ impl Producer {
         match outcome {
             Outcome::Done(_) => (self.seq, self.pending) = (Some(seq), None),
             Outcome::Unknown | Outcome::Redirected => {}
-            Outcome::Refused(refusal) => match refusal.producer {
+            Outcome::Refused(rejection) => match rejection.producer {
                 Some(
                     ProducerRefusal::EpochClosed { epoch, .. }
                     | ProducerRefusal::StaleEpoch { epoch }
@@ -101,7 +101,7 @@ impl Producer {
                 }
                 Some(_) => (self.seq, self.pending) = (None, None),
                 // A temporary rejection: retry the same write.
-                None if refusal.status >= 429 || refusal.status == 408 => {}
+                None if rejection.status >= 429 || rejection.status == 408 => {}
                 None => {
                     // The stream was deleted, closed or replaced.
                     (self.token, self.seq, self.pending) = (None, None, None);

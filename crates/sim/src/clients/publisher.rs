@@ -1,6 +1,6 @@
 //! A client that publishes snapshots.
 
-use crate::message::Ask;
+use crate::message::ClientRequest;
 use crate::ops::{self, Draft};
 use highwater_base::Random;
 
@@ -13,7 +13,7 @@ pub struct Publisher {
 
 impl Publisher {
     /// The next request; `None` while the chosen stream does not exist.
-    pub fn act(&mut self, draft: &mut Draft<'_>) -> Option<Ask> {
+    pub fn act(&mut self, draft: &mut Draft<'_>) -> Option<ClientRequest> {
         let path = &self.paths[draft.random.below(self.paths.len() as u64) as usize];
         draft.oracle.token(path)?;
         Some(match draft.random.below(20) {

@@ -43,7 +43,7 @@ impl Database {
                 context.trace.meet("a database's disk was full");
             }
             if matches!(failed, AppendFailed::Stopped(_)) {
-                // The disk failed over the cut too: the next start tells whether the record stands.
+                // The truncation failed too. The next start determines whether the record is committed.
                 self.model(context.oracle).logged(transaction.after);
             }
             return;
@@ -145,7 +145,7 @@ impl Database {
     }
 }
 
-/// Syncs the database file; after a failure nobody knows what it holds, so that the database must be opened again.
+/// Syncs the database file. After a failure its contents are unknown, so the database must be reopened.
 fn sync_file(file: &dyn File, engine: &Engine) -> io::Result<()> {
     file.sync_data().inspect_err(|error| {
         engine.stop(StopReason::new(StopCode::LogFailed, format!("the database file cannot be synced: {error}")));

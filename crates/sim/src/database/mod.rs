@@ -9,7 +9,7 @@ pub mod retention;
 pub mod standby;
 
 use crate::invariants::{Checked, Invariant, hold};
-use crate::message::Ask;
+use crate::message::ClientRequest;
 use crate::oracle::Oracle;
 use crate::oracle::batches::Lineage;
 use crate::server::Death;
@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Where the database lies on its disk.
+/// The database's path on its disk.
 pub const FILE: &str = "/db/app.db";
 
 /// What a step of a database needs of the world.
@@ -40,7 +40,7 @@ pub struct Context<'a> {
     /// The trace.
     pub trace: &'a mut Trace,
     /// Requests to send, each answered later.
-    pub asks: &'a mut Vec<Ask>,
+    pub asks: &'a mut Vec<ClientRequest>,
 }
 
 /// A copy of a database's files, and what the log's history was then.
@@ -111,11 +111,11 @@ impl Database {
         let mut this = Self::new(index, path, page_size, seed);
         let options = BindOptions { page_size, auto_vacuum: 0 };
         let disk = this.handle();
-        make_place(&*disk).expect("a sound disk");
+        create_directory(&*disk).expect("a working disk");
         bind_as(&disk, Path::new(FILE), options, stream, lineage(&mut this.random), &mut |_, _| {})
-            .expect("a sound disk");
-        let engine = Engine::open(disk, Path::new(FILE), this.options()).expect("a sound disk");
-        let image = read_image(&engine).expect("a sound disk");
+            .expect("a working disk");
+        let engine = Engine::open(disk, Path::new(FILE), this.options()).expect("a working disk");
+        let image = read_image(&engine).expect("a working disk");
         this.lineage = engine.binding().lineage;
         let last = engine.progress().last_lsn;
         oracle.databases.insert(this.lineage, Model::new(last, image));
@@ -220,7 +220,7 @@ impl Database {
             if matches!(error, OpenError::Io { .. }) {
                 return Ok(None);
             }
-            // Whatever it believes of its files, a disk that works must convince it otherwise.
+            // On a working disk it must open, whatever state its files are in.
             hold(Invariant::ConfirmedSurvives, !again, || format!("{}: {error}", self.name()))?;
             self.disk.clear_faults();
             again = true;
@@ -343,8 +343,8 @@ impl Database {
         self.backup = Some(Backup { disk, images: model.images().clone(), last: model.last, durable: model.durable });
     }
 
-    /// Puts the copy in the place of the files; `false` if there is none. The process must be down.
-    pub fn put_back(&mut self, oracle: &mut Oracle) -> bool {
+    /// Replaces the files with the backup, or returns `false` if there is none. The process must be down.
+    pub fn restore_backup(&mut self, oracle: &mut Oracle) -> bool {
         let Some(backup) = self.backup.take() else { return false };
         self.disk = backup.disk;
         self.lost_power = false;
@@ -352,7 +352,12 @@ impl Database {
         true
     }
 
-    /// Whether nothing is pending and nobody waits, as the engine and the replicator see it.
+    #[doc(hidden)]
+    pub fn put_back(&mut self, oracle: &mut Oracle) -> bool {
+        self.restore_backup(oracle)
+    }
+
+    /// Whether the engine and the replicator have no pending commits and no waiters.
     #[must_use]
     pub fn is_drained(&self) -> bool {
         let (Some(engine), Some(replicator)) = (&self.engine, &self.replicator) else { return false };
@@ -376,8 +381,8 @@ fn lineage(random: &mut SplitMix) -> Lineage {
     lineage
 }
 
-/// Makes the directory that the database lies in, durably: that is not the database's own business.
-fn make_place(disk: &dyn Disk) -> std::io::Result<()> {
+/// Durably creates the database's directory, which is the application's job.
+fn create_directory(disk: &dyn Disk) -> std::io::Result<()> {
     disk.create_directory(Path::new("/db"))?;
     disk.sync_directory(Path::new("/"))
 }

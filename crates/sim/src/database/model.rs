@@ -20,7 +20,7 @@ pub struct Model {
     pub last: u64,
     /// The last commit that a sync covered after it was confirmed, or that was sent.
     pub durable: u64,
-    /// An older copy of the files took the place of newer ones at some time.
+    /// Whether the files were ever restored from an older copy.
     pub rewound: bool,
     /// What was made before that: requests of that time may still arrive.
     earlier: Vec<BTreeMap<u64, Image>>,
@@ -58,7 +58,7 @@ impl Model {
         self.images.extend((self.last + 1..).zip(images));
     }
 
-    /// The logged commit stands.
+    /// The logged commit is confirmed.
     pub fn confirmed(&mut self) {
         self.last += 1;
     }

@@ -4,10 +4,10 @@
 use super::retention::WINDOW_MS;
 use super::{Context, Database, RestoredFrom};
 use crate::invariants::{Checked, Invariant, hold};
-use crate::message::{Ask, Reply as Arrived};
+use crate::message::{ClientRequest, Reply as Arrived};
 use crate::oracle::Oracle;
 use crate::oracle::batches::{Claimed, Lineage};
-use crate::oracle::register::{Deed, Key};
+use crate::oracle::register::{Key, WriteIntent};
 use bytes::Bytes;
 use highwater_base::random::SplitMix;
 use highwater_base::{Digest, Incarnation, Offset};
@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 /// Milliseconds after which a failed write of the local files is tried again, as in production.
 const LOCAL_RETRY_MS: u64 = 1_000;
-/// Bytes asked for to see whose stream it is, as in production.
+/// Bytes read to identify the stream's database, as in production.
 const OPENING_BYTES: u64 = 4 << 10;
 
 /// A caller of `synced()`.
@@ -53,7 +53,7 @@ pub struct Replicator {
     promises: BTreeMap<WaiterId, Promise>,
     next_waiter: u64,
     sent: Sent,
-    stop_told: bool,
+    stop_reported: bool,
 }
 
 impl Replicator {
@@ -68,7 +68,7 @@ impl Replicator {
             promises: BTreeMap::new(),
             next_waiter: 0,
             sent: Sent::default(),
-            stop_told: false,
+            stop_reported: false,
         }
     }
 
@@ -91,9 +91,9 @@ impl Replicator {
     }
 }
 
-/// A request's body and what is noted about it.
+/// A request's body and its metadata.
 struct Prepared {
-    ask: Ask,
+    outgoing: ClientRequest,
     sent: Sent,
 }
 
@@ -125,9 +125,9 @@ impl Database {
         let (Some(engine), Some(replicator)) = (self.engine.clone(), &mut self.replicator) else { return Ok(()) };
         replicator.machine.set_claim_note(ClaimNote::new(Some(WINDOW_MS), Some(context.server_time)));
         if let Some(reason) = engine.stop_reason()
-            && !replicator.stop_told
+            && !replicator.stop_reported
         {
-            replicator.stop_told = true;
+            replicator.stop_reported = true;
             step(replicator, &engine, Event::Stopped(reason), context.now_ms);
         }
         if replicator.machine.deadline().is_some_and(|at| at <= context.now_ms) {
@@ -254,10 +254,10 @@ impl Database {
         let prepared = self.prepare(request, engine, context);
         let Some(replicator) = &mut self.replicator else { return };
         match prepared {
-            Ok(Prepared { ask, sent }) => {
+            Ok(Prepared { outgoing, sent }) => {
                 replicator.sent = Sent { at_ms: context.now_ms, ..sent };
                 context.trace.note(context.now_ms, format_args!("database {} sends {request:?}", self.index));
-                context.asks.push(ask);
+                context.asks.push(outgoing);
             }
             Err(error) => {
                 context
@@ -272,7 +272,7 @@ impl Database {
     fn prepare(&mut self, request: &Request, engine: &Arc<Engine>, context: &mut Context<'_>) -> io::Result<Prepared> {
         let incarnation = engine.binding().incarnation;
         let read = |at: Offset, bytes_max: u64| {
-            Ask::Read(ReadRequest {
+            ClientRequest::Read(ReadRequest {
                 path: self.stream.clone(),
                 incarnation: Some(incarnation),
                 from: ReadFrom::At(at),
@@ -281,8 +281,8 @@ impl Database {
                 wait_ms: None,
             })
         };
-        let ask = match request {
-            Request::Head => Ask::Head { path: self.stream.clone() },
+        let outgoing = match request {
+            Request::Head => ClientRequest::Head { path: self.stream.clone() },
             Request::Opening => read(Offset(0), OPENING_BYTES),
             Request::Tail { at, bytes_max } => read(*at, *bytes_max),
             Request::Claim(claim) => {
@@ -296,7 +296,7 @@ impl Database {
                 return Ok(self.append(incarnation, (sealed.epoch, sealed.seq), body, context));
             }
         };
-        Ok(Prepared { ask, sent: Sent::default() })
+        Ok(Prepared { outgoing, sent: Sent::default() })
     }
 
     fn write_seal(
@@ -333,7 +333,7 @@ impl Database {
         let key = Key { producer: PRODUCER_ID.to_owned(), epoch, seq };
         let register = &mut context.oracle.register;
         // The same bytes under the same key are the same write, whichever process sends them.
-        let deed = Deed::Keyed(key);
+        let deed = WriteIntent::Keyed(key);
         let known = register
             .by_digest(&self.stream, digest)
             .filter(|id| register.get(*id).is_some_and(|fact| fact.deed == deed));
@@ -348,7 +348,7 @@ impl Database {
             close: false,
             body,
         });
-        Prepared { ask: Ask::Write { path: self.stream.clone(), operation, write }, sent }
+        Prepared { outgoing: ClientRequest::Write { path: self.stream.clone(), operation, write }, sent }
     }
 
     /// The outstanding request ended.

@@ -1,7 +1,7 @@
 //! Another process restores a database from its stream and goes on with it.
 
 use super::model::{Model, difference};
-use super::{Context, Database, FILE, RestoredFrom, lineage, make_place, read_image};
+use super::{Context, Database, FILE, RestoredFrom, create_directory, lineage, read_image};
 use crate::invariants::{Checked, Invariant, hold, violated};
 use crate::server::Server;
 use highwater_base::{Incarnation, Offset};
@@ -48,7 +48,7 @@ impl Database {
         let mut this = Self::new(index, &path, page_size, seed);
         this.restored_from = RestoredFrom { claims, end: bytes.len() as u64 };
         let broken = |what: String| violated(Invariant::RestoreEqualsDatabase, format!("{path}: {what}"));
-        match this.lay_down(&bytes, stream) {
+        match this.install(&bytes, stream) {
             Ok(restored) if restored == lsn => {}
             Ok(restored) => return broken(format!("{restored} commits were restored, the stream has {lsn}")),
             Err(what) => return broken(what),
@@ -73,14 +73,14 @@ impl Database {
         Ok(Some(this))
     }
 
-    fn lay_down(&mut self, bytes: &[u8], stream: &BoundStream) -> Result<u64, String> {
+    fn install(&mut self, bytes: &[u8], stream: &BoundStream) -> Result<u64, String> {
         let disk = self.handle();
-        make_place(&*disk).map_err(|error| error.to_string())?;
+        create_directory(&*disk).map_err(|error| error.to_string())?;
         let restoring = Restoring::begin(&disk, Path::new(FILE)).map_err(|error| error.to_string())?;
         let (mut reader, mut target) = (StreamReader::new(), Target(restoring));
-        // In pieces, as they come from a network.
-        for piece in bytes.chunks(5_000) {
-            reader.push(piece, &mut target).map_err(|error| format!("at {}: {error}", reader.offset()))?;
+        // In chunks, as from a network.
+        for chunk in bytes.chunks(5_000) {
+            reader.push(chunk, &mut target).map_err(|error| format!("at {}: {error}", reader.offset()))?;
         }
         let lsn = reader.lsn();
         resume::save(&*disk, &Layout::of(Path::new(FILE)), &reader).map_err(|error| error.to_string())?;

@@ -30,9 +30,9 @@ impl Sink for Discard {
 /// `HistoryIsKept`.
 pub fn check_nothing_expires(stream: &[u8], server_time: Millis) -> Checked {
     let mut reader = StreamReader::new();
-    for piece in stream.chunks(5_000) {
+    for chunk in stream.chunks(5_000) {
         // A restore of the same bytes reports a malformed stream.
-        if reader.push(piece, &mut Discard).is_err() {
+        if reader.push(chunk, &mut Discard).is_err() {
             break;
         }
         for error_ms in CLOCK_ERRORS_MS {

@@ -45,7 +45,7 @@ impl Database {
         let (Some(stream), Some(batches)) = (stream, context.oracle.batches(&self.stream)) else { return Ok(()) };
         let (before, stream_lsn) = (engine.progress(), batches.lsn());
         let incoming = Vec::from_iter((before.last_lsn + 1..=stream_lsn).filter_map(|lsn| batches.image_after(lsn)));
-        let is_behind = self.is_prefix_of_stream(before.last_lsn, context.oracle);
+        let is_lagging = self.is_prefix_of_stream(before.last_lsn, context.oracle);
         self.model(context.oracle).expect(incoming);
 
         let complete = !chance(&mut self.random, 300);
@@ -63,7 +63,7 @@ impl Database {
             Err(_) => true,
             Ok(()) => complete && (after.acknowledged_lsn, after.last_lsn) != (stream_lsn, stream_lsn),
         };
-        hold(Invariant::BehindCatchesUp, !(diverged && is_behind), || format!("{} at {after:?}", self.name()))?;
+        hold(Invariant::BehindCatchesUp, !(diverged && is_lagging), || format!("{} at {after:?}", self.name()))?;
         if diverged {
             context.trace.meet("a returning database had commits of its own");
             engine.stop(StopReason::new(StopCode::Fenced, "the stream does not continue the file"));
@@ -77,8 +77,8 @@ impl Database {
         let mut catch_up = CatchUp::begin(engine).map_err(StreamFault::Sink)?;
         let unread = &stream[catch_up.next().0 as usize..];
         let length = if complete { unread.len() } else { self.random.below(unread.len() as u64 + 1) as usize };
-        for piece in unread[..length].chunks(5_000) {
-            catch_up.push(piece)?;
+        for chunk in unread[..length].chunks(5_000) {
+            catch_up.push(chunk)?;
         }
         catch_up.finish().map_err(StreamFault::Sink)
     }

@@ -1,17 +1,17 @@
 //! Append without a key, which is never retried.
 
 use super::{CONTENT_TYPE, Draft};
-use crate::message::Ask;
-use crate::oracle::register::Deed;
+use crate::message::ClientRequest;
+use crate::oracle::register::WriteIntent;
 use highwater_base::Random;
 use highwater_stream::{Append, Operation};
 
 /// Appends to the stream at `path`, sometimes conditional on the last seen incarnation ID.
-pub fn append(draft: &mut Draft<'_>, path: &str) -> Ask {
+pub fn append(draft: &mut Draft<'_>, path: &str) -> ClientRequest {
     let tokened = draft.random.below(2) == 0;
     let incarnation = draft.oracle.token(path).filter(|_| tokened);
     let (_, body) = draft.body();
-    let write = draft.oracle.register.add(path, Deed::Keyless, incarnation, false, body.clone());
+    let write = draft.oracle.register.add(path, WriteIntent::Keyless, incarnation, false, body.clone());
     let operation = Operation::Append(Append {
         incarnation,
         producer: None,
@@ -21,5 +21,5 @@ pub fn append(draft: &mut Draft<'_>, path: &str) -> Ask {
         close: false,
         body,
     });
-    Ask::Write { path: path.to_owned(), operation, write }
+    ClientRequest::Write { path: path.to_owned(), operation, write }
 }

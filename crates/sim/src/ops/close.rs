@@ -1,17 +1,17 @@
 //! Close: with last bytes or without.
 
 use super::{CONTENT_TYPE, Draft};
-use crate::message::Ask;
-use crate::oracle::register::Deed;
+use crate::message::ClientRequest;
+use crate::oracle::register::WriteIntent;
 use bytes::Bytes;
 use highwater_base::Random;
 use highwater_stream::{Append, Operation};
 
 /// Closes the stream at `path`.
-pub fn close(draft: &mut Draft<'_>, path: &str) -> Ask {
+pub fn close(draft: &mut Draft<'_>, path: &str) -> ClientRequest {
     let body = if draft.random.below(2) == 0 { draft.body().1 } else { Bytes::new() };
     let incarnation = draft.oracle.token(path);
-    let write = draft.oracle.register.add(path, Deed::Keyless, incarnation, true, body.clone());
+    let write = draft.oracle.register.add(path, WriteIntent::Keyless, incarnation, true, body.clone());
     let operation = Operation::Append(Append {
         incarnation,
         producer: None,
@@ -21,5 +21,5 @@ pub fn close(draft: &mut Draft<'_>, path: &str) -> Ask {
         close: true,
         body,
     });
-    Ask::Write { path: path.to_owned(), operation, write }
+    ClientRequest::Write { path: path.to_owned(), operation, write }
 }

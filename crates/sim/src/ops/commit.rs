@@ -1,14 +1,14 @@
 //! Commit: a snapshot of parts that were staged before, some of which may be gone.
 
 use super::Draft;
-use crate::message::Ask;
-use crate::oracle::register::Deed;
+use crate::message::ClientRequest;
+use crate::oracle::register::WriteIntent;
 use crate::oracle::snapshots::SNAPSHOT_TYPE;
 use highwater_base::{Incarnation, Random};
 use highwater_stream::{PublishSnapshot, SnapshotHead, SnapshotSource};
 
 /// Publishes a snapshot of the stream at `path` of some of its parts, in any order.
-pub fn commit(draft: &mut Draft<'_>, path: &str) -> Ask {
+pub fn commit(draft: &mut Draft<'_>, path: &str) -> ClientRequest {
     let incarnation = draft.oracle.token(path);
     let history = draft.oracle.history(path);
     let known = history.map(|history| history.snapshots.parts().clone()).unwrap_or_default();
@@ -31,7 +31,7 @@ pub fn commit(draft: &mut Draft<'_>, path: &str) -> Ask {
     let offset = draft.covered(path);
     let (digest, honest) = draft.digest(&body);
     let head = SnapshotHead { offset, digest };
-    let deed = Deed::Publish { head, honest, parts: parts.clone() };
+    let deed = WriteIntent::Publish { head, honest, parts: parts.clone() };
     let write = draft.oracle.register.add(path, deed, incarnation, false, body.into());
     let publish = PublishSnapshot {
         incarnation,
@@ -41,5 +41,5 @@ pub fn commit(draft: &mut Draft<'_>, path: &str) -> Ask {
         content_type: SNAPSHOT_TYPE.to_owned(),
         source: SnapshotSource::Parts(parts.clone()),
     };
-    Ask::Commit { path: path.to_owned(), publish, parts, write }
+    ClientRequest::Commit { path: path.to_owned(), publish, parts, write }
 }

@@ -1,7 +1,7 @@
 //! Control: creates, changes and revokes keys, accounts and plans.
 
 use super::Draft;
-use crate::message::Ask;
+use crate::message::ClientRequest;
 use highwater_base::{Digest, Random};
 use highwater_control::{Change, CreateAccount, CreateKey, KeyId, Operation, PatchAccount, PlanChanges, Scope, Scopes};
 
@@ -9,7 +9,7 @@ use highwater_control::{Change, CreateAccount, CreateKey, KeyId, Operation, Patc
 const NAMES: u64 = 3;
 
 /// A random control plane change.
-pub fn control(draft: &mut Draft<'_>) -> Ask {
+pub fn control(draft: &mut Draft<'_>) -> ClientRequest {
     let keys = draft.oracle.control.keys().to_vec();
     let random = &mut *draft.random;
     let known = keys.get(random.below(keys.len() as u64) as usize).copied();
@@ -41,7 +41,7 @@ pub fn control(draft: &mut Draft<'_>) -> Ask {
         _ => Operation::CreateKey(create_key(random)),
     };
     let order = draft.oracle.control.add(&operation);
-    Ask::Control { operation, order }
+    ClientRequest::Control { operation, order }
 }
 
 fn create_key(random: &mut impl Random) -> CreateKey {

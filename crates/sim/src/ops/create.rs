@@ -1,24 +1,24 @@
 //! Create: a new stream, with or without initial bytes.
 
 use super::{CONTENT_TYPE, Draft};
-use crate::message::Ask;
-use crate::oracle::register::Deed;
+use crate::message::ClientRequest;
+use crate::oracle::register::WriteIntent;
 use bytes::Bytes;
 use highwater_base::{Incarnation, Random};
 use highwater_stream::{Create, Expiry, Operation};
 
 /// Creates the stream at `path`, unless it exists.
-pub fn create(draft: &mut Draft<'_>, path: &str) -> Ask {
+pub fn create(draft: &mut Draft<'_>, path: &str) -> ClientRequest {
     let new_incarnation = Incarnation::issue(draft.random);
     let closed = draft.random.below(20) == 0;
     let body = if draft.random.below(3) == 0 { draft.body().1 } else { Bytes::new() };
     let expiry = if draft.expires && draft.random.below(2) == 0 { Some(expiry(draft)) } else { None };
-    let deed = Deed::Create(new_incarnation, expiry);
+    let deed = WriteIntent::Create(new_incarnation, expiry);
     let write = draft.oracle.register.add(path, deed, None, closed, body.clone());
     let content_type = CONTENT_TYPE.to_owned();
     let operation =
         Operation::Create(Create { content_type, closed, incarnation: None, new_incarnation, expiry, body });
-    Ask::Write { path: path.to_owned(), operation, write }
+    ClientRequest::Write { path: path.to_owned(), operation, write }
 }
 
 /// An expiry within the run, or one that only a clock jump reaches.

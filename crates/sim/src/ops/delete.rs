@@ -1,16 +1,16 @@
 //! Delete: unconditional, or conditional on the last seen incarnation ID.
 
 use super::Draft;
-use crate::message::Ask;
-use crate::oracle::register::Deed;
+use crate::message::ClientRequest;
+use crate::oracle::register::WriteIntent;
 use bytes::Bytes;
 use highwater_base::Random;
 use highwater_stream::Operation;
 
 /// Deletes the stream at `path`.
-pub fn delete(draft: &mut Draft<'_>, path: &str) -> Ask {
+pub fn delete(draft: &mut Draft<'_>, path: &str) -> ClientRequest {
     let tokened = draft.random.below(2) == 0;
     let incarnation = draft.oracle.token(path).filter(|_| tokened);
-    let write = draft.oracle.register.add(path, Deed::Delete, incarnation, false, Bytes::new());
-    Ask::Write { path: path.to_owned(), operation: Operation::Delete { incarnation }, write }
+    let write = draft.oracle.register.add(path, WriteIntent::Delete, incarnation, false, Bytes::new());
+    ClientRequest::Write { path: path.to_owned(), operation: Operation::Delete { incarnation }, write }
 }

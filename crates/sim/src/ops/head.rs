@@ -1,9 +1,9 @@
 //! Head: reads a stream's metadata.
 
-use crate::message::Ask;
+use crate::message::ClientRequest;
 
 /// Asks for the head of the stream at `path`.
 #[must_use]
-pub fn head(path: &str) -> Ask {
-    Ask::Head { path: path.to_owned() }
+pub fn head(path: &str) -> ClientRequest {
+    ClientRequest::Head { path: path.to_owned() }
 }

@@ -1,23 +1,23 @@
 //! Append with a producer key. Every attempt sends the same write. Sequence number 0 claims the epoch.
 
 use super::{CONTENT_TYPE, Draft};
-use crate::message::{Ask, WriteId};
-use crate::oracle::register::{Deed, Key};
+use crate::message::{ClientRequest, WriteId};
+use crate::oracle::register::{Key, WriteIntent};
 use highwater_base::{Digest, Incarnation};
 use highwater_stream::{Append, Operation, ProducerKey};
 
 /// Registers a new keyed write for one incarnation.
 pub fn keyed(draft: &mut Draft<'_>, path: &str, incarnation: Incarnation, key: Key) -> WriteId {
     let (_, body) = draft.body();
-    draft.oracle.register.add(path, Deed::Keyed(key), Some(incarnation), false, body)
+    draft.oracle.register.add(path, WriteIntent::Keyed(key), Some(incarnation), false, body)
 }
 
 impl Draft<'_> {
     /// One more attempt of a keyed write.
     #[must_use]
-    pub fn attempt(&self, write: WriteId) -> Option<Ask> {
+    pub fn attempt(&self, write: WriteId) -> Option<ClientRequest> {
         let fact = self.oracle.register.get(write)?;
-        let Deed::Keyed(Key { producer, epoch, seq }) = &fact.deed else { return None };
+        let WriteIntent::Keyed(Key { producer, epoch, seq }) = &fact.deed else { return None };
         let digest = Some(Digest::of(&fact.body));
         let operation = Operation::Append(Append {
             incarnation: fact.token,
@@ -28,6 +28,6 @@ impl Draft<'_> {
             close: false,
             body: fact.body.clone(),
         });
-        Some(Ask::Write { path: fact.path.clone(), operation, write })
+        Some(ClientRequest::Write { path: fact.path.clone(), operation, write })
     }
 }

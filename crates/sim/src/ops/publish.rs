@@ -1,22 +1,22 @@
 //! Publish: a snapshot in one request, sometimes with a wrong digest.
 
 use super::Draft;
-use crate::message::Ask;
-use crate::oracle::register::Deed;
+use crate::message::ClientRequest;
+use crate::oracle::register::WriteIntent;
 use crate::oracle::snapshots::SNAPSHOT_TYPE;
 use highwater_base::{Digest, Incarnation, Offset, Random};
 use highwater_node::SnapshotHasher;
 use highwater_stream::{Operation, PublishSnapshot, SnapshotHead, SnapshotSource};
 
 /// Publishes a snapshot of the stream at `path`.
-pub fn publish(draft: &mut Draft<'_>, path: &str) -> Ask {
+pub fn publish(draft: &mut Draft<'_>, path: &str) -> ClientRequest {
     let part = Incarnation::issue(draft.random);
     let incarnation = draft.oracle.token(path);
     let (_, body) = draft.body();
     let offset = draft.covered(path);
     let (digest, honest) = draft.digest(&body);
     let head = SnapshotHead { offset, digest };
-    let deed = Deed::Publish { head, honest, parts: Vec::new() };
+    let deed = WriteIntent::Publish { head, honest, parts: Vec::new() };
     let write = draft.oracle.register.add(path, deed, incarnation, false, body.clone());
     let operation = Operation::PublishSnapshot(PublishSnapshot {
         incarnation,
@@ -26,7 +26,7 @@ pub fn publish(draft: &mut Draft<'_>, path: &str) -> Ask {
         content_type: SNAPSHOT_TYPE.to_owned(),
         source: SnapshotSource::Body { part, body },
     });
-    Ask::Write { path: path.to_owned(), operation, write }
+    ClientRequest::Write { path: path.to_owned(), operation, write }
 }
 
 impl Draft<'_> {

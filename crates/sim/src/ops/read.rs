@@ -1,13 +1,13 @@
 //! Read: any range, local or linearizable, with or without waiting.
 
 use super::Draft;
-use crate::message::Ask;
+use crate::message::ClientRequest;
 use highwater_base::{Offset, Random};
 use highwater_node::ReadRequest;
 use highwater_stream::ReadFrom;
 
 /// Reads from the stream at `path`.
-pub fn read(draft: &mut Draft<'_>, path: &str) -> Ask {
+pub fn read(draft: &mut Draft<'_>, path: &str) -> ClientRequest {
     let end = draft.oracle.history(path).map_or(0, |history| history.end().0);
     let from = match draft.random.below(4) {
         0 => ReadFrom::Start,
@@ -17,7 +17,7 @@ pub fn read(draft: &mut Draft<'_>, path: &str) -> Ask {
     };
     let waits = draft.random.below(4) == 0;
     let tokened = draft.random.below(2) == 0;
-    Ask::Read(ReadRequest {
+    ClientRequest::Read(ReadRequest {
         path: path.to_owned(),
         incarnation: draft.oracle.token(path).filter(|_| tokened),
         from,

@@ -1,11 +1,11 @@
 //! Snapshot: reads the latest one, or one that is not there.
 
 use super::Draft;
-use crate::message::Ask;
+use crate::message::ClientRequest;
 use highwater_base::{Offset, Random};
 
 /// Reads a snapshot of the stream at `path`.
-pub fn snapshot(draft: &mut Draft<'_>, path: &str) -> Ask {
+pub fn snapshot(draft: &mut Draft<'_>, path: &str) -> ClientRequest {
     let latest = draft.oracle.history(path).and_then(|history| history.snapshots.latest());
     let offset = match latest {
         Some(latest) if draft.random.below(8) > 0 => latest.offset,
@@ -13,5 +13,5 @@ pub fn snapshot(draft: &mut Draft<'_>, path: &str) -> Ask {
     };
     let tokened = draft.random.below(2) == 0;
     let incarnation = draft.oracle.token(path).filter(|_| tokened);
-    Ask::Snapshot { path: path.to_owned(), incarnation, offset }
+    ClientRequest::Snapshot { path: path.to_owned(), incarnation, offset }
 }

@@ -2,7 +2,7 @@
 
 use super::batches::{Batches, Databases};
 use super::lifetime::Lifetime;
-use super::register::{Deed, Key, Place, Register, body_head};
+use super::register::{Key, Place, Register, WriteIntent, body_head};
 use super::snapshots::Snapshots;
 use crate::invariants::{Checked, Invariant, hold, violated};
 use crate::message::WriteId;
@@ -173,13 +173,13 @@ impl History {
     /// Any invariant that they violate.
     pub fn push(&mut self, path: &str, bytes: &[u8], register: &mut Register, databases: &mut Databases) -> Checked {
         self.seen.extend_from_slice(bytes);
-        while let Some(length) = self.whole(path)? {
+        while let Some(length) = self.complete_writes(path)? {
             let start = self.parsed;
             let write = self.identify(path, start..start + length, register)?;
             let (start_offset, end) = (Offset(start as u64), Offset((start + length) as u64));
             let place = Place { token: self.token_at(start_offset), start: start_offset, end };
             register.found(write, place)?;
-            if let Some(Deed::Keyed(key)) = register.get(write).map(|fact| fact.deed.clone()) {
+            if let Some(WriteIntent::Keyed(key)) = register.get(write).map(|fact| fact.deed.clone()) {
                 self.key(path, &key, start_offset)?;
             }
             if let Content::Batches(batches) = &mut self.content {
@@ -193,7 +193,7 @@ impl History {
     }
 
     /// The length of the next unparsed write, if it is complete.
-    fn whole(&self, path: &str) -> Checked<Option<usize>> {
+    fn complete_writes(&self, path: &str) -> Checked<Option<usize>> {
         let rest = &self.seen[self.parsed..];
         let length = match &self.content {
             Content::Raw => body_head(rest).map(|(_, length)| length.max(1)),

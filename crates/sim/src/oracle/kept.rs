@@ -1,7 +1,7 @@
 //! Checks of snapshot replies and bucket usage.
 
 use super::paths::Oracle;
-use super::register::{Deed, Fact};
+use super::register::{Fact, WriteIntent};
 use super::snapshots::Part;
 use crate::invariants::{Checked, Invariant, hold, violated};
 use crate::message::WriteId;
@@ -31,7 +31,7 @@ impl Oracle {
             Outcome::PartStaged { part, .. } => snapshots.staged(*part, body),
             Outcome::PartsDiscarded { .. } => snapshots.discarded(),
             Outcome::Published { snapshot, .. } => {
-                if let Deed::Publish { parts, honest, .. } = &deed {
+                if let WriteIntent::Publish { parts, honest, .. } = &deed {
                     snapshots.taken(parts);
                     hold(Invariant::SnapshotIsWhole, *honest, || {
                         format!("{path}: {snapshot:?} was published with bytes of another digest")
@@ -58,14 +58,14 @@ impl Oracle {
     /// Checks a rejection for an unknown part.
     /// # Errors
     /// `SnapshotIsWhole` if all parts exist.
-    pub fn refused_parts(&self, path: &str, parts: &[Incarnation], refusal: &Refusal) -> Checked {
-        let Refusal::UnknownPart { incarnation } = refusal else { return Ok(()) };
+    pub fn refused_parts(&self, path: &str, parts: &[Incarnation], rejection: &Refusal) -> Checked {
+        let Refusal::UnknownPart { incarnation } = rejection else { return Ok(()) };
         let Some(history) = self.history(path).filter(|history| history.token() == *incarnation) else { return Ok(()) };
         let known = history.snapshots.parts();
         let sure = |part: &Incarnation| known.get(&part.get()).is_some_and(Part::is_sure);
         let distinct: BTreeSet<_> = parts.iter().collect();
         let missing = distinct.len() < parts.len() || !parts.iter().all(sure);
-        hold(Invariant::SnapshotIsWhole, missing, || format!("{path}: the parts {parts:?} are there, and {refusal}"))
+        hold(Invariant::SnapshotIsWhole, missing, || format!("{path}: the parts {parts:?} are there, and {rejection}"))
     }
 
     /// Checks a snapshot that was read against the published one. `bytes` is `None` if its parts were gone.
@@ -96,9 +96,9 @@ impl Oracle {
             *bytes += history.held_bytes();
         }
         for (bucket, stored) in buckets {
-            let told = server.stored_bytes(bucket);
-            hold(Invariant::UsageIsWhatIsStored, told == stored, || {
-                format!("when time has run out, the bucket {bucket} is said to hold {told} bytes of {stored}")
+            let reported = server.stored_bytes(bucket);
+            hold(Invariant::UsageIsWhatIsStored, reported == stored, || {
+                format!("when time has run out, the bucket {bucket} is said to hold {reported} bytes of {stored}")
             })?;
         }
         Ok(())
@@ -122,20 +122,20 @@ impl Oracle {
                 *most = most.saturating_add(history.held_bytes() + parts.sum::<u64>());
             }
             // The stream may have expired before it was observed, and may not be removed yet.
-            let ends = |fact: &Fact| matches!(fact.deed, Deed::Create(_, Some(_))) && fact.possible();
+            let ends = |fact: &Fact| matches!(fact.deed, WriteIntent::Create(_, Some(_))) && fact.possible();
             if known.current.is_none() && self.register.of_path(path).any(ends) {
                 *most = u64::MAX;
                 continue;
             }
             let undecided = self.register.of_path(path).filter(|fact| fact.undecided > 0);
             *most = most.saturating_add(
-                undecided.filter(|f| matches!(f.deed, Deed::Stage(_))).map(|f| f.body.len() as u64).sum::<u64>(),
+                undecided.filter(|f| matches!(f.deed, WriteIntent::Stage(_))).map(|f| f.body.len() as u64).sum::<u64>(),
             );
         }
         for (bucket, (least, most)) in buckets {
-            let told = server.stored_bytes(bucket);
-            hold(Invariant::UsageIsWhatIsStored, (least..=most).contains(&told), || {
-                format!("the bucket {bucket} is said to hold {told} bytes, and holds {least} to {most}")
+            let reported = server.stored_bytes(bucket);
+            hold(Invariant::UsageIsWhatIsStored, (least..=most).contains(&reported), || {
+                format!("the bucket {bucket} is said to hold {reported} bytes, and holds {least} to {most}")
             })?;
         }
         Ok(())

@@ -4,7 +4,7 @@ use super::batches::{Batches, Databases};
 use super::control::Control;
 use super::history::{Content, History};
 use super::lifetime::Lifetime;
-use super::register::{Deed, Register};
+use super::register::{Register, WriteIntent};
 use super::snapshots::Place;
 use crate::invariants::{Checked, Invariant, hold, violated};
 use crate::message::WriteId;
@@ -92,8 +92,8 @@ impl Oracle {
     /// Whether every stream reflects every server restore.
     #[must_use]
     pub fn is_settled(&self) -> bool {
-        let told = |history: &History| history.restores() == self.restores;
-        self.paths.values().all(|known| known.current.as_ref().is_none_or(told))
+        let restore_reported = |history: &History| history.restores() == self.restores;
+        self.paths.values().all(|known| known.current.as_ref().is_none_or(restore_reported))
     }
 
     /// Saves the oracle's state for a server backup.
@@ -133,8 +133,8 @@ impl Oracle {
             let Some(history) = &mut known.current else { continue };
             for fact in self.register.of_path(path).filter(|fact| fact.undecided > 0) {
                 match &fact.deed {
-                    Deed::Discard => history.snapshots.doubt(None),
-                    Deed::Publish { parts, .. } => history.snapshots.doubt(Some(parts)),
+                    WriteIntent::Discard => history.snapshots.doubt(None),
+                    WriteIntent::Publish { parts, .. } => history.snapshots.doubt(Some(parts)),
                     _ => {}
                 }
             }
@@ -150,7 +150,7 @@ impl Oracle {
     pub fn arrived(&mut self, write: WriteId, wall: Millis) {
         self.register.arrived(write, wall, self.life);
         if let Some(fact) = self.register.get(write)
-            && fact.deed == Deed::Delete
+            && fact.deed == WriteIntent::Delete
             && let Some(path) = self.paths.get_mut(&fact.path)
         {
             path.deletes += 1;
@@ -172,7 +172,7 @@ impl Oracle {
             Err(unavailable) => !matches!(unavailable, Unavailable::OutcomeUnknown { .. } | Unavailable::Internal(_)),
         };
         if let (true, Some(fact)) = (refused, self.register.get(write))
-            && fact.deed == Deed::Delete
+            && fact.deed == WriteIntent::Delete
             && let Some(path) = self.paths.get_mut(&fact.path)
         {
             path.deletes -= 1;
@@ -246,12 +246,12 @@ impl Oracle {
     /// Any invariant violation.
     pub fn look(&mut self, server: &mut Server, now_ms: u64) -> Checked {
         for path in self.paths() {
-            self.look_at(&path, server, now_ms)?;
+            self.observe_path(&path, server, now_ms)?;
         }
         self.control.look(server.view(), server.wall(now_ms))
     }
 
-    fn look_at(&mut self, path: &str, server: &mut Server, now_ms: u64) -> Checked {
+    fn observe_path(&mut self, path: &str, server: &mut Server, now_ms: u64) -> Checked {
         let wall = server.wall(now_ms);
         let Some(head) = server.probe_head(path, now_ms) else { return Ok(()) };
         let (restores, known) = (self.restores, self.paths.entry(path.to_owned()).or_default());
@@ -262,8 +262,8 @@ impl Oracle {
                 self.ended += u64::from(known.token.is_none() && known.over.is_some());
                 return Ok(());
             }
-            Err(refusal) => {
-                return violated(Invariant::AcknowledgedIsThere, format!("{path}: its head says {refusal}"));
+            Err(rejection) => {
+                return violated(Invariant::AcknowledgedIsThere, format!("{path}: its head says {rejection}"));
             }
         };
         if known.token != Some(head.incarnation) {
@@ -295,8 +295,8 @@ impl Oracle {
             history.push(path, &answer.body, &mut self.register, &mut self.databases)?;
         }
         if head.closed && !history.is_closed() {
-            let asked = self.register.of_path(path).any(|fact| fact.closes && fact.possible());
-            hold(Invariant::DeletedStaysDeleted, asked, || format!("{path} was closed unasked"))?;
+            let close_requested = self.register.of_path(path).any(|fact| fact.closes && fact.possible());
+            hold(Invariant::DeletedStaysDeleted, close_requested, || format!("{path} was closed unasked"))?;
             history.close();
         }
         let place = Place { path, token: head.incarnation };
@@ -311,9 +311,9 @@ impl Oracle {
         for (path, known) in &mut self.paths {
             let (Some(history), Some(token)) = (&mut known.current, known.token) else { continue };
             let place = Place { path, token };
-            let told = history.snapshots.verify_latest(place, server)?
+            let restore_reported = history.snapshots.verify_latest(place, server)?
                 && history.snapshots.verify_parts(place, &self.register, server)?;
-            if !told {
+            if !restore_reported {
                 return Ok(false);
             }
             self.register.settle_snapshots(path, self.life);
@@ -379,7 +379,7 @@ impl Path {
             format!("{path}: the deleted history {token} is back")
         })?;
         let made = register.of_path(path).find_map(|fact| match fact.deed {
-            Deed::Create(drawn, expiry) if drawn == token && fact.possible() => Some((expiry, fact.at)),
+            WriteIntent::Create(drawn, expiry) if drawn == token && fact.possible() => Some((expiry, fact.at)),
             _ => None,
         });
         let Some((expiry, at)) = made else {

@@ -26,7 +26,7 @@ pub struct Key {
 
 /// What a write would do.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Deed {
+pub enum WriteIntent {
     /// Create a stream with this incarnation ID and optional expiry.
     Create(Incarnation, Option<Expiry>),
     /// Append under a key.
@@ -52,7 +52,7 @@ pub enum Deed {
     Retain(Offset),
 }
 
-impl Deed {
+impl WriteIntent {
     /// Whether its bytes are appended to the stream.
     #[must_use]
     pub fn appends(&self) -> bool {
@@ -77,7 +77,7 @@ pub struct Fact {
     /// The stream.
     pub path: String,
     /// What it would do.
-    pub deed: Deed,
+    pub deed: WriteIntent,
     /// The incarnation ID that it requires.
     pub token: Option<Incarnation>,
     /// Whether it closes the stream.
@@ -119,7 +119,14 @@ impl Register {
     }
 
     /// Adds a write that may be sent.
-    pub fn add(&mut self, path: &str, deed: Deed, token: Option<Incarnation>, closes: bool, body: Bytes) -> WriteId {
+    pub fn add(
+        &mut self,
+        path: &str,
+        deed: WriteIntent,
+        token: Option<Incarnation>,
+        closes: bool,
+        body: Bytes,
+    ) -> WriteId {
         let id = self.next();
         self.by_digest.insert((path.to_owned(), Digest::of(&body)), id);
         let path = path.to_owned();
@@ -157,8 +164,10 @@ impl Register {
     /// resolved when they are found in a stream.
     pub fn settle_snapshots(&mut self, path: &str, life: u64) {
         let settles = |fact: &Fact| {
-            let snapshots =
-                matches!(fact.deed, Deed::Stage(_) | Deed::Discard | Deed::Publish { .. } | Deed::Retain(_));
+            let snapshots = matches!(
+                fact.deed,
+                WriteIntent::Stage(_) | WriteIntent::Discard | WriteIntent::Publish { .. } | WriteIntent::Retain(_)
+            );
             snapshots && fact.path == path && fact.life < life
         };
         self.facts.iter_mut().filter(|fact| settles(fact)).for_each(|fact| fact.undecided = 0);
@@ -181,8 +190,8 @@ impl Register {
         let fact = &mut self.facts[id.0];
         let decided = match answer {
             Ok(WriteAnswer { result: Ok(outcome), .. }) => {
-                let anew = matches!(outcome, Outcome::Applied(_));
-                hold(Invariant::RepeatHasTheReceipt, !(anew && fact.applied), || {
+                let newly_applied = matches!(outcome, Outcome::Applied(_));
+                hold(Invariant::RepeatHasTheReceipt, !(newly_applied && fact.applied), || {
                     format!("{:?} on {} applied twice", fact.deed, fact.path)
                 })?;
                 fact.applied = true;
@@ -254,3 +263,6 @@ pub fn body_head(bytes: &[u8]) -> Option<(WriteId, usize)> {
     length.copy_from_slice(&head[8..]);
     Some((WriteId(usize::try_from(u64::from_le_bytes(id)).ok()?), u32::from_le_bytes(length) as usize))
 }
+
+#[doc(hidden)]
+pub use self::WriteIntent as Deed;

@@ -1,6 +1,6 @@
 //! The snapshot state of one history: its retention start offset, latest snapshot and staged parts.
 
-use super::register::{Deed, Fact, Register};
+use super::register::{Fact, Register, WriteIntent};
 use crate::invariants::{Checked, Invariant, hold, violated};
 use crate::server::Server;
 use bytes::Bytes;
@@ -111,9 +111,9 @@ impl Snapshots {
             hold(Invariant::RetainedNeverGoesBack, head.retained > self.retained, || {
                 format!("{path} was given up below {} and is below {} now", self.retained, head.retained)
             })?;
-            let asks = |fact: &Fact| fact.deed == Deed::Retain(head.retained) && fact.possible();
-            let asked = register.of_path(path).any(asks);
-            hold(Invariant::RetainedNeverGoesBack, asked, || {
+            let is_request = |fact: &Fact| fact.deed == WriteIntent::Retain(head.retained) && fact.possible();
+            let requested = register.of_path(path).any(is_request);
+            hold(Invariant::RetainedNeverGoesBack, requested, || {
                 format!("{path} is given up below {}, which nobody asked for", head.retained)
             })?;
             self.retained = head.retained;
@@ -144,7 +144,9 @@ impl Snapshots {
             format!("the snapshot {named:?} of {path} took the place of {before:?}")
         })?;
         let published = register.of_path(path).find_map(|fact| match &fact.deed {
-            Deed::Publish { head, honest: true, parts } if *head == named && fact.possible() => Some((fact, parts)),
+            WriteIntent::Publish { head, honest: true, parts } if *head == named && fact.possible() => {
+                Some((fact, parts))
+            }
             _ => None,
         });
         let Some((fact, parts)) = published else {
@@ -161,8 +163,8 @@ impl Snapshots {
     pub fn verify_latest(&self, Place { path, token }: Place<'_>, server: &mut Server) -> Checked<bool> {
         let Some((named, _)) = &self.latest else { return Ok(true) };
         let about = SnapshotAbout::Latest(named.offset);
-        let question = SnapshotQuestion { path: path.to_owned(), incarnation: Some(token), about };
-        let scope = match server.probe_snapshot(question) {
+        let query = SnapshotQuestion { path: path.to_owned(), incarnation: Some(token), about };
+        let scope = match server.probe_snapshot(query) {
             Some(Ok(SnapshotAnswer::Latest(scope))) => scope,
             Some(other) => {
                 return violated(Invariant::SnapshotIsWhole, format!("{path}: {named:?} is answered with {other:?}"));
@@ -172,7 +174,7 @@ impl Snapshots {
         let mut bytes = Vec::new();
         for part in &scope.parts {
             match server.probe_object(path, part.object, part.length) {
-                Some(Ok(Some(piece))) => bytes.extend_from_slice(&piece),
+                Some(Ok(Some(chunk))) => bytes.extend_from_slice(&chunk),
                 Some(Ok(None)) => {
                     let seen = format!("{path}: the bytes of the snapshot {named:?} are gone");
                     return violated(Invariant::SnapshotIsWhole, seen);
@@ -207,7 +209,7 @@ impl Snapshots {
     /// `SnapshotIsWhole` if a part is missing or differs.
     pub fn verify_parts(&mut self, at: Place<'_>, register: &Register, server: &mut Server) -> Checked<bool> {
         let undecided = register.of_path(at.path).filter_map(|fact| match fact.deed {
-            Deed::Stage(drawn) if fact.undecided > 0 => {
+            WriteIntent::Stage(drawn) if fact.undecided > 0 => {
                 Some((drawn.get(), Part { bytes: fact.body.clone(), doubtful: true, aged: true }))
             }
             _ => None,
@@ -216,8 +218,8 @@ impl Snapshots {
         let known = self.parts.iter().map(|(number, part)| (*number, part.clone()));
         for (number, part) in known.chain(undecided) {
             match server.probe_object(at.path, number, part.bytes.len() as u64) {
-                Some(Ok(Some(piece))) => {
-                    hold(Invariant::SnapshotIsWhole, piece == part.bytes, || {
+                Some(Ok(Some(chunk))) => {
+                    hold(Invariant::SnapshotIsWhole, chunk == part.bytes, || {
                         format!("{}: the part {number} has other bytes", at.path)
                     })?;
                     found.insert(number, Part { doubtful: false, ..part });
@@ -234,7 +236,7 @@ impl Snapshots {
         // A committed part is still an object, but is no longer staged.
         if let Some((named, _)) = &self.latest {
             let taken = register.of_path(at.path).filter_map(|fact| match &fact.deed {
-                Deed::Publish { head, parts, .. } if head == named => Some(parts),
+                WriteIntent::Publish { head, parts, .. } if head == named => Some(parts),
                 _ => None,
             });
             taken.flatten().for_each(|part| drop(found.remove(&part.get())));

@@ -23,9 +23,9 @@ const COPIES_MAX: usize = 3;
 /// The minimum duration of a restore.
 const PUT_BACK_MS_MIN: u64 = 120_000;
 /// The greatest clock lag with which a restore succeeds: the relays' limit less a margin.
-const BEHIND_MS_MAX: u64 = 240_000;
+const CLOCK_LAG_MS_MAX: u64 = 240_000;
 /// The greatest clock lag used to make a restore fail.
-const BEHIND_MS_TOO_MUCH: u64 = 3_600_000;
+const CLOCK_LAG_MS_EXCESSIVE: u64 = 3_600_000;
 
 /// A backup, with the model's state at the time.
 pub(crate) struct Backup {
@@ -43,7 +43,7 @@ pub(crate) struct Backups {
     kept: Vec<Backup>,
     made: u64,
     /// The numbers of the restored backups, in order.
-    put_back: Vec<u64>,
+    restored: Vec<u64>,
     /// Whether the operator ever supplied a minimum sequence number.
     told: bool,
     /// The highest revisions of the lost runs.
@@ -60,13 +60,13 @@ impl Backups {
     /// from the same backup, if the clock is right and the backup has a timestamp. It does not cover runs from another
     /// backup or runs that were given a minimum.
     fn needs_min_seq(&self, has_time: bool) -> bool {
-        let Some((last, before)) = self.put_back.split_last() else { return false };
+        let Some((last, before)) = self.restored.split_last() else { return false };
         before.iter().any(|number| number != last) || !before.is_empty() && (!has_time || self.told)
     }
 
     /// Whether any backup has been restored.
     pub fn is_restored(&self) -> bool {
-        !self.put_back.is_empty()
+        !self.restored.is_empty()
     }
 }
 
@@ -87,10 +87,10 @@ impl World {
             }
             return Ok(());
         }
-        let place = self.random.below(self.backups.kept.len() as u64) as usize;
-        self.put_back(place)?;
+        let index = self.random.below(self.backups.kept.len() as u64) as usize;
+        self.restore_backup(index)?;
         let repeated =
-            self.backups.put_back.iter().rev().skip(1).any(|number| *number == self.backups.kept[place].number);
+            self.backups.restored.iter().rev().skip(1).any(|number| *number == self.backups.kept[index].number);
         self.trace.meet(if repeated {
             "a copy of accounts was put back again"
         } else {
@@ -102,8 +102,8 @@ impl World {
     /// Backs up the stopped server, dropping an older backup if necessary.
     pub(crate) fn take_backup(&mut self) {
         if self.backups.kept.len() == COPIES_MAX {
-            let place = self.random.below(COPIES_MAX as u64) as usize;
-            self.backups.kept.remove(place);
+            let index = self.random.below(COPIES_MAX as u64) as usize;
+            self.backups.kept.remove(index);
         }
         self.backups.made += 1;
         let accounts = self.accounts.iter().map(|(id, known)| (*id, known.remembered())).collect();
@@ -113,20 +113,20 @@ impl World {
     }
 
     /// Replaces the files with a backup. Consumers still remember the lost events.
-    pub(crate) fn put_back(&mut self, place: usize) -> Checked {
+    pub(crate) fn restore_backup(&mut self, index: usize) -> Checked {
         self.trace.mix(self.server.disk.trace_hash());
-        let copied = &self.backups.kept[place];
-        let latest = self.backups.put_back.iter().max();
+        let copied = &self.backups.kept[index];
+        let latest = self.backups.restored.iter().max();
         if latest.is_some_and(|latest| *latest > copied.number) {
             self.trace.meet("a copy was put back that is older than one put back before");
         }
-        self.backups.put_back.push(copied.number);
+        self.backups.restored.push(copied.number);
         let accounts = copied.accounts.iter().map(|(id, known)| (*id, known.remembered())).collect();
         let creating = copied.creating.iter().map(|shape| (shape.clone(), None)).collect();
         let lost = std::mem::replace(&mut self.accounts, accounts);
         self.creating = creating;
         self.seen.history = copied.history.clone();
-        let witness = self.server.put_back(&copied.disk);
+        let witness = self.server.restore_backup(&copied.disk);
         self.restoring = true;
         let erased = |known: &Known| known.ahead().standing.erased;
         let revived = lost.iter().filter(|(id, known)| erased(known) && !self.accounts.get(id).is_some_and(erased));
@@ -137,28 +137,28 @@ impl World {
             self.backups.revs.extend(newest.map(|newest| (did, newest)));
         }
         hold(Invariant::Heals, witness.is_ok(), || format!("what lies outside the volume: {witness:?}"))?;
-        let ms = PUT_BACK_MS_MIN + self.random.below(BEHIND_MS_TOO_MUCH);
+        let ms = PUT_BACK_MS_MIN + self.random.below(CLOCK_LAG_MS_EXCESSIVE);
         self.server.clocks.pass(ms);
         Ok(())
     }
 
     /// Marks the restore as an operator would. The new machine's clock may differ.
     fn mark(&mut self) -> Checked {
-        let behind_ms = match self.random.below(5) {
-            0 => self.random.below(BEHIND_MS_MAX),
-            1 => BEHIND_MS_MAX + self.random.below(BEHIND_MS_TOO_MUCH),
+        let clock_lag_ms = match self.random.below(5) {
+            0 => self.random.below(CLOCK_LAG_MS_MAX),
+            1 => CLOCK_LAG_MS_MAX + self.random.below(CLOCK_LAG_MS_EXCESSIVE),
             _ => 0,
         };
-        self.server.clocks.set_behind(behind_ms);
-        if behind_ms > 0 {
-            self.clock_was_behind = true;
+        self.server.clocks.set_clock_lag(clock_lag_ms);
+        if clock_lag_ms > 0 {
+            self.clock_lagged = true;
             self.trace.meet("a restored server's clock was behind");
         }
         let newest = self.backups.revs.values().copied().max().max(self.seen.rev_max());
         let id = (self.random.below(2) == 0).then(|| self.random.next_u64());
-        let rev_min = newest.filter(|_| behind_ms > 0 || self.random.below(3) == 0);
+        let rev_min = newest.filter(|_| clock_lag_ms > 0 || self.random.below(3) == 0);
         // The operator may supply a minimum even when none is needed.
-        let untold = !self.swarm.witness && self.backups.needs_min_seq(behind_ms == 0 && !self.accounts.is_empty());
+        let untold = !self.swarm.witness && self.backups.needs_min_seq(clock_lag_ms == 0 && !self.accounts.is_empty());
         let told = untold || self.random.below(4) == 0;
         let seq_min = self.seen.newest_ever().filter(|_| told);
         self.backups.told |= told;
@@ -172,8 +172,8 @@ impl World {
 
     /// Writes the restore marker.
     pub(crate) fn write_marker(&mut self, marker: &Marker) -> Checked {
-        let behind_ms = self.server.clocks.behind_ms();
-        self.note(format_args!("a copy is put back, the clock is {behind_ms} ms behind, the marker is {marker:?}"));
+        let clock_lag_ms = self.server.clocks.clock_lag_ms();
+        self.note(format_args!("a copy is put back, the clock is {clock_lag_ms} ms behind, the marker is {marker:?}"));
         let path = self.server.options().directory.join(MARKER_NAME);
         match files::replace(&self.server.disk, &path, marker.to_string().as_bytes()) {
             Ok(()) => Ok(()),

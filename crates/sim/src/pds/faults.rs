@@ -9,7 +9,7 @@ use highwater_disk::sim::{EIO, Operation};
 use highwater_host::OpenError;
 
 /// The most free space left on a full disk.
-const ROOM_BYTES_MAX: u64 = 300 << 10;
+const FREE_BYTES_MAX: u64 = 300 << 10;
 /// A scheduled stop occurs within this many disk operations.
 const OPERATIONS: u64 = 40;
 
@@ -37,7 +37,7 @@ impl World {
         // Earlier faults end at random.
         match self.random.below(4) {
             0 => self.server.disk.set_capacity(None),
-            1 => self.server.clocks.set_behind(0),
+            1 => self.server.clocks.set_clock_lag(0),
             _ => {}
         }
         match kind {
@@ -54,8 +54,8 @@ impl World {
                 Ok(())
             }
             FaultKind::Full => {
-                let room = self.random.below(ROOM_BYTES_MAX);
-                self.server.disk.set_capacity(Some(self.server.disk.used_bytes() + room));
+                let free_bytes = self.random.below(FREE_BYTES_MAX);
+                self.server.disk.set_capacity(Some(self.server.disk.used_bytes() + free_bytes));
                 Ok(())
             }
             FaultKind::OldFiles => self.old_files(),
@@ -117,7 +117,7 @@ impl World {
         self.server.die(Death::Process);
         if matches!(error, OpenError::Restore(_)) && self.server.clocks.behind_ms() > 0 {
             self.trace.meet("a restore was refused for the clock");
-            self.server.clocks.set_behind(0);
+            self.server.clocks.set_clock_lag(0);
             return Ok(());
         }
         self.server.disk.clear_faults();

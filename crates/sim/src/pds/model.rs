@@ -34,7 +34,7 @@ pub struct Wanted {
 
 /// A request to an account.
 #[derive(Debug, Clone)]
-pub enum Asked {
+pub enum PendingRequest {
     /// A status change.
     Change(Change),
     /// A batch of writes, and whether its `swapCommit` can never match.
@@ -48,24 +48,24 @@ impl Shape {
     #[must_use]
     pub fn new(activate: Option<Announce>) -> Self {
         let shape = Self::default();
-        activate.and_then(|announce| shape.after(&Asked::Change(Change::Activate(announce)))).unwrap_or(shape)
+        activate.and_then(|announce| shape.after(&PendingRequest::Change(Change::Activate(announce)))).unwrap_or(shape)
     }
 
     /// The state after a request, or `None` if it must be rejected.
     #[must_use]
-    pub fn after(&self, asked: &Asked) -> Option<Self> {
+    pub fn after(&self, asked: &PendingRequest) -> Option<Self> {
         let mut after = self.clone();
         match asked {
-            Asked::Password(_) if self.standing.erased => return None,
-            Asked::Password(hash) => after.password = Some(hash.clone()),
-            Asked::Change(change) => {
+            PendingRequest::Password(_) if self.standing.erased => return None,
+            PendingRequest::Password(hash) => after.password = Some(hash.clone()),
+            PendingRequest::Change(change) => {
                 after.standing = changed(self.standing, *change)?;
                 if after.standing.erased {
                     after.password = None;
                 }
             }
-            Asked::Write(_, wrong) if *wrong || !self.standing.may_write() => return None,
-            Asked::Write(wanted, _) => {
+            PendingRequest::Write(_, wrong) if *wrong || !self.standing.may_write() => return None,
+            PendingRequest::Write(wanted, _) => {
                 for Wanted { action, path, cid, swap } in wanted {
                     let there = self.records.get(path).copied();
                     let refused = match action {
@@ -211,7 +211,7 @@ pub struct Known {
     /// Its acknowledged state.
     pub settled: Shape,
     /// Its unacknowledged requests, in order.
-    pub asked: VecDeque<(Asked, Waiting)>,
+    pub asked: VecDeque<(PendingRequest, Waiting)>,
     /// The latest durable revision.
     pub rev: Option<Tid>,
     /// Whether it has changed since the last check.
@@ -267,14 +267,14 @@ impl Known {
             }
             self.asked.pop_front();
         }
-        self.look_ahead()
+        self.check_pending()
     }
 
     /// Checks results that overtook earlier requests. Such a result must be a rejection that follows from the
     /// acknowledged state, since a power failure can undo anything newer.
     /// # Errors
     /// [`Invariant::AnswersAreDurable`].
-    fn look_ahead(&mut self) -> Checked {
+    fn check_pending(&mut self) -> Checked {
         for (asked, waiting) in self.asked.iter_mut().skip(1) {
             let Some(answer) = waiting.take() else { continue };
             let early = match &answer {
@@ -334,3 +334,6 @@ impl Known {
         }
     }
 }
+
+#[doc(hidden)]
+pub use self::PendingRequest as Asked;

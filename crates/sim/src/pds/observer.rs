@@ -128,12 +128,12 @@ impl Observer {
         });
     }
 
-    /// Connects at its cursor. A new consumer starts at the oldest event if `whole`, and otherwise live.
+    /// Connects at its cursor. A new consumer starts at the oldest event if `from_start`, and otherwise live.
     /// # Errors
     /// [`Invariant::CursorsAreKnown`].
-    pub fn connect(&mut self, host: &Host, whole: bool, now: Millis) -> Checked {
+    pub fn connect(&mut self, host: &Host, from_start: bool, now: Millis) -> Checked {
         self.disconnect();
-        let cursor = self.follower.cursor().or(whole.then_some(0));
+        let cursor = self.follower.cursor().or(from_start.then_some(0));
         let oldest = host.state(|state| state.events.oldest());
         self.partial |= match cursor {
             None => true,

@@ -65,7 +65,7 @@ pub(crate) fn heal(world: &mut World) -> Checked {
     for _ in 0..3 {
         world.server.disk.clear_faults();
         world.server.disk.set_capacity(None);
-        world.server.clocks.set_behind(0);
+        world.server.clocks.set_clock_lag(0);
         world.end_if_failed()?;
         if world.server.process.is_none() {
             world.server.clocks.pass(10_000);
@@ -88,19 +88,19 @@ pub(crate) fn heal(world: &mut World) -> Checked {
 /// Checks that all consumers converge, before and after one more write to each account.
 pub(crate) fn converge(world: &mut World) -> Checked {
     read_everything(world)?;
-    for place in 0..world.observers.len() {
-        let observer = &world.observers[place];
+    for index in 0..world.observers.len() {
+        let observer = &world.observers[index];
         if !observer.missed && !observer.is_partial() {
-            agrees(world, place, true)?;
+            agrees(world, index, true)?;
         }
     }
     world.activate_all()?;
     world.write_everywhere()?;
     world.settle()?;
     read_everything(world)?;
-    for place in 0..world.observers.len() {
-        let whole = !world.observers[place].is_partial();
-        agrees(world, place, whole)?;
+    for index in 0..world.observers.len() {
+        let from_start = !world.observers[index].is_partial();
+        agrees(world, index, from_start)?;
     }
     Ok(())
 }
@@ -118,7 +118,7 @@ pub(crate) fn read_everything(world: &mut World) -> Checked {
 }
 
 /// Checks that a consumer matches the server, for all accounts or only the active ones.
-fn agrees(world: &World, place: usize, of_all: bool) -> Checked {
+fn agrees(world: &World, index: usize, of_all: bool) -> Checked {
     let Some(host) = world.server.host() else { return Ok(()) };
     let rows: Vec<Account> = host.state(|state| state.accounts.values().cloned().collect());
     for row in rows {
@@ -129,8 +129,8 @@ fn agrees(world: &World, place: usize, of_all: bool) -> Checked {
         if elsewhere || !active && !of_all {
             continue;
         }
-        let seen = |what: String| format!("consumer {place}, {} at {position:?}: {what}", row.did);
-        let Some(held) = world.observers[place].follower.account(&row.did) else {
+        let seen = |what: String| format!("consumer {index}, {} at {position:?}: {what}", row.did);
+        let Some(held) = world.observers[index].follower.account(&row.did) else {
             return violated(Invariant::FollowersConverge, seen("it knows nothing of it".into()));
         };
         hold(Invariant::FollowersConverge, held.position() == Some(told(position)), || {
@@ -144,7 +144,7 @@ fn agrees(world: &World, place: usize, of_all: bool) -> Checked {
         let same = theirs.map(|head| (head.rev, head.commit, head.data))
             == ours.map(|head| (head.rev, head.commit, head.data));
         hold(Invariant::FollowersConverge, same, || seen(format!("it holds {theirs:?} and the server {ours:?}")))?;
-        let chained = world.observers[place].chained_rev(&row.did);
+        let chained = world.observers[index].chained_rev(&row.did);
         hold(Invariant::FollowersConverge, !of_all || chained == ours.map(|head| head.rev), || {
             seen(format!("by #sync and #commit alone it reaches {chained:?}, and the server is at {ours:?}"))
         })?;

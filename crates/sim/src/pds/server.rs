@@ -21,7 +21,7 @@ const EPOCH_MS: u64 = 1_800_000_000_000;
 #[derive(Debug)]
 pub struct Clocks {
     true_ms: AtomicU64,
-    behind_ms: AtomicU64,
+    clock_lag_ms: AtomicU64,
 }
 
 impl Clocks {
@@ -36,19 +36,29 @@ impl Clocks {
     }
 
     /// Sets the wall clock's lag.
+    pub fn set_clock_lag(&self, ms: u64) {
+        self.clock_lag_ms.store(ms, Ordering::Relaxed);
+    }
+
+    #[doc(hidden)]
     pub fn set_behind(&self, ms: u64) {
-        self.behind_ms.store(ms, Ordering::Relaxed);
+        self.set_clock_lag(ms)
     }
 
     /// The wall clock's lag.
+    pub fn clock_lag_ms(&self) -> u64 {
+        self.clock_lag_ms.load(Ordering::Relaxed)
+    }
+
+    #[doc(hidden)]
     pub fn behind_ms(&self) -> u64 {
-        self.behind_ms.load(Ordering::Relaxed)
+        self.clock_lag_ms()
     }
 }
 
 impl Clock for Clocks {
     fn wall(&self) -> Millis {
-        Millis(self.true_ms() - self.behind_ms.load(Ordering::Relaxed))
+        Millis(self.true_ms() - self.clock_lag_ms.load(Ordering::Relaxed))
     }
 
     fn monotonic(&self) -> u64 {
@@ -103,7 +113,7 @@ impl Server {
         }
         Self {
             disk,
-            clocks: Arc::new(Clocks { true_ms: AtomicU64::new(EPOCH_MS), behind_ms: AtomicU64::new(0) }),
+            clocks: Arc::new(Clocks { true_ms: AtomicU64::new(EPOCH_MS), clock_lag_ms: AtomicU64::new(0) }),
             death_at_stop: Death::Power,
             process: None,
             start_operations: 0,
@@ -188,7 +198,7 @@ impl Server {
     /// Restores a backup, keeping the files outside the volume.
     /// # Errors
     /// I/O errors.
-    pub fn put_back(&mut self, copy: &SimDisk) -> io::Result<()> {
+    pub fn restore_backup(&mut self, copy: &SimDisk) -> io::Result<()> {
         self.process = None;
         let lost = std::mem::replace(&mut self.disk, copy.fork(self.random.next_u64()));
         self.disk.set_capacity(None);
@@ -198,6 +208,11 @@ impl Server {
             Some(witness) => files::replace(&self.disk, path, &witness),
             None => files::remove(&self.disk, path),
         }
+    }
+
+    #[doc(hidden)]
+    pub fn put_back(&mut self, copy: &SimDisk) -> io::Result<()> {
+        self.restore_backup(copy)
     }
 }
 

@@ -73,7 +73,7 @@ impl World {
         let newest_ever = self.seen.newest_ever();
         self.resolve(&host)?;
         let frames = all_behind(&host, 0)?;
-        let told_before = self.seen.history.told.clone();
+        let announced_before = self.seen.history.told.clone();
         let erased: BTreeSet<_> = host.state(|state| {
             let erased = state.accounts.values().filter(|account| account.standing.erased);
             erased.map(|account| account.did.clone()).collect()
@@ -85,7 +85,7 @@ impl World {
         if marked {
             self.check_restore(&host, newest_ever)?;
         } else {
-            self.check_news(boot, &new, &told_before)?;
+            self.check_news(boot, &new, &announced_before)?;
         }
         self.check_rows()?;
         self.check_blocks(&host, now)?;
@@ -95,7 +95,7 @@ impl World {
 
     fn keeping(&self) -> Keeping {
         let options = self.server.options();
-        let disorder_ms = if self.clock_was_behind { DISORDER_MS } else { 0 };
+        let disorder_ms = if self.clock_lagged { DISORDER_MS } else { 0 };
         let before = self.server.clocks.true_ms() + disorder_ms;
         let before = Micros(before.saturating_sub(options.retention_seconds * 1_000) * 1_000);
         Keeping { before, capped: options.events_bytes_max < EVENTS_BYTES_UNBOUND }
@@ -204,9 +204,9 @@ impl World {
         &mut self,
         boot: &Boot,
         new: &[u64],
-        told_before: &BTreeMap<highwater_repo::syntax::Did, Told>,
+        announced_before: &BTreeMap<highwater_repo::syntax::Did, Told>,
     ) -> Checked {
-        let mut told = told_before.clone();
+        let mut told = announced_before.clone();
         let sent = new.len().saturating_sub(boot.frames as usize);
         for (place, seq) in new.iter().enumerate() {
             let Some(shown) = self.seen.history.window.get(seq) else { continue };

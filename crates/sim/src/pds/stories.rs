@@ -17,7 +17,7 @@ const ROUND_MS: u64 = 2_000;
 /// The most writes needed to trigger a compaction.
 const WRITES_MAX: usize = 400;
 /// Writes after the compaction.
-const WRITES_BEHIND: u64 = 3;
+const WRITES_AFTER: u64 = 3;
 /// The limit on startup attempts.
 const STARTS_MAX: usize = 3;
 
@@ -108,7 +108,7 @@ pub fn crowded(last: Option<u64>, death: Death) -> Checked<u64> {
     world.server.death_at_stop = death;
     let begin = world.server.disk.operations();
     let last = last.map(|last| begin + last);
-    let (mut together, mut left) = (None, WRITES_BEHIND);
+    let (mut together, mut left) = (None, WRITES_AFTER);
     for _ in 0..WRITES_MAX {
         world.up(last)?;
         world.create();
@@ -150,7 +150,7 @@ pub fn restore(active: u64, dying: &[u64], death: Death) -> Checked<u64> {
     go_on(&mut world)?;
     read_everything(&mut world)?;
     world.die(Death::Power)?;
-    world.put_back(0)?;
+    world.restore_backup(0)?;
     world.write_marker(&Marker::default())?;
     for operation in dying {
         world.server.death_at_stop = death;
@@ -177,7 +177,7 @@ fn accounts(world: &mut World, active: u64) -> Checked {
     }
     let ids: Vec<AccountId> = world.accounts.keys().copied().collect();
     for (id, change) in ids.into_iter().skip(1).zip([Change::Lock, Change::Erase, Change::Decommission]) {
-        world.ask_change(&host, id, change)?;
+        world.submit_change(&host, id, change)?;
     }
     world.settle()
 }
@@ -186,7 +186,7 @@ fn accounts(world: &mut World, active: u64) -> Checked {
 fn go_on(world: &mut World) -> Checked {
     let Some(host) = world.server.host().cloned() else { return violated(Invariant::Heals, "it does not run") };
     for id in world.accounts.keys().copied().collect::<Vec<_>>() {
-        world.ask_change(&host, id, Change::Lift)?;
+        world.submit_change(&host, id, Change::Lift)?;
     }
     world.write_everywhere()?;
     world.settle()

@@ -1,7 +1,7 @@
 //! The simulation's state and its random workload.
 
 use super::backups::Backups;
-use super::model::{Asked, Known, Shape, Waiting, Wanted};
+use super::model::{Known, PendingRequest, Shape, Waiting, Wanted};
 use super::observer::Observer;
 use super::seen::Seen;
 use super::server::{Server, taken};
@@ -49,7 +49,7 @@ pub struct World {
     pub(crate) backups: Backups,
     /// Whether a restore marker exists.
     pub(crate) restoring: bool,
-    pub(crate) clock_was_behind: bool,
+    pub(crate) clock_lagged: bool,
     pub(crate) healed: bool,
     records: u64,
 }
@@ -79,7 +79,7 @@ impl World {
             observers,
             backups: Backups::default(),
             restoring: false,
-            clock_was_behind: false,
+            clock_lagged: false,
             healed: false,
             records: 0,
         }
@@ -248,8 +248,8 @@ impl World {
     }
 
     fn pick(&mut self) -> Option<AccountId> {
-        let place = self.random.below(self.accounts.len() as u64) as usize;
-        self.accounts.keys().nth(place).copied()
+        let index = self.random.below(self.accounts.len() as u64) as usize;
+        self.accounts.keys().nth(index).copied()
     }
 
     pub(crate) fn create(&mut self) {
@@ -329,10 +329,10 @@ impl World {
         let (wanted, writes): (Vec<_>, Vec<_>) = wanted.into_iter().unzip();
         self.note(format_args!("account {}: write {}", id.0, writes.len()));
         let waiting = Waiting::Write(host.write(id, WriteBatch { writes, swap_commit }));
-        self.ask(id, Asked::Write(wanted, wrong), waiting)
+        self.submit(id, PendingRequest::Write(wanted, wrong), waiting)
     }
 
-    fn ask(&mut self, id: AccountId, asked: Asked, waiting: Waiting) -> Checked {
+    fn submit(&mut self, id: AccountId, asked: PendingRequest, waiting: Waiting) -> Checked {
         let Some(known) = self.accounts.get_mut(&id) else { return Ok(()) };
         known.asked.push_back((asked, waiting));
         known.changed = true;
@@ -342,7 +342,7 @@ impl World {
     pub(crate) fn change(&mut self) -> Checked {
         let Some((host, id)) = self.server.host().cloned().zip(self.pick()) else { return Ok(()) };
         let change = self.draw_change(id);
-        self.ask_change(&host, id, change)
+        self.submit_change(&host, id, change)
     }
 
     fn draw_change(&mut self, id: AccountId) -> Change {
@@ -365,7 +365,7 @@ impl World {
     }
 
     /// Requests a status change.
-    pub(crate) fn ask_change(&mut self, host: &Host, id: AccountId, change: Change) -> Checked {
+    pub(crate) fn submit_change(&mut self, host: &Host, id: AccountId, change: Change) -> Checked {
         if change == Change::Lift && self.accounts[&id].ahead().standing.suspended {
             self.trace.meet("an account was locked and lifted");
         }
@@ -374,7 +374,7 @@ impl World {
         }
         self.note(format_args!("account {}: {change:?}", id.0));
         let waiting = Waiting::Change(host.change(id, change));
-        self.ask(id, Asked::Change(change), waiting)
+        self.submit(id, PendingRequest::Change(change), waiting)
     }
 
     fn password(&mut self) -> Checked {
@@ -384,7 +384,7 @@ impl World {
         let fact = Fact::Credentials(id, credentials::Change::Password(hash.clone()));
         self.note(format_args!("account {}: {hash}", id.0));
         let waiting = Waiting::Fact(host.fact(id, fact));
-        self.ask(id, Asked::Password(hash), waiting)
+        self.submit(id, PendingRequest::Password(hash), waiting)
     }
 
     /// Requests a resync. It changes no state, so the result is ignored.
@@ -398,11 +398,11 @@ impl World {
     /// Performs a random consumer action.
     pub(crate) fn observe(&mut self) -> Checked {
         let Some(host) = self.server.host().cloned() else { return Ok(()) };
-        let place = self.random.below(self.observers.len() as u64) as usize;
-        let (choice, whole) = (self.random.below(8), self.random.below(3) > 0);
+        let index = self.random.below(self.observers.len() as u64) as usize;
+        let (choice, from_start) = (self.random.below(8), self.random.below(3) > 0);
         let most = 1 + self.random.below(40) as usize;
         let now = Millis(self.server.clocks.true_ms());
-        let observer = &mut self.observers[place];
+        let observer = &mut self.observers[index];
         let (outdated, fetched) = (observer.outdated, observer.fetched);
         let read = match choice {
             0 if observer.is_connected() => {
@@ -410,7 +410,7 @@ impl World {
                 0
             }
             _ if !observer.is_connected() => {
-                observer.connect(&host, whole, now)?;
+                observer.connect(&host, from_start, now)?;
                 0
             }
             _ => observer.read(&self.server, most)?,
@@ -423,7 +423,7 @@ impl World {
         if fetched {
             self.trace.meet("a consumer fetched a repository");
         }
-        self.note(format_args!("consumer {place} read {read} and is at {cursor:?}"));
+        self.note(format_args!("consumer {index} read {read} and is at {cursor:?}"));
         Ok(())
     }
 
@@ -465,7 +465,7 @@ impl World {
                 self.trace.meet("only a lost run had announced an account");
             }
             let change = Change::Activate(self.swarm.announce);
-            self.ask(row.id, Asked::Change(change), Waiting::Change(host.change(row.id, change)))?;
+            self.submit(row.id, PendingRequest::Change(change), Waiting::Change(host.change(row.id, change)))?;
         }
         self.settle()
     }
@@ -490,7 +490,11 @@ impl World {
                 swap_record: None,
             };
             let waiting = Waiting::Write(host.write(id, WriteBatch { writes: vec![write], swap_commit: None }));
-            self.ask(id, Asked::Write(vec![Wanted { action: Action::Put, path, cid, swap: None }], false), waiting)?;
+            self.submit(
+                id,
+                PendingRequest::Write(vec![Wanted { action: Action::Put, path, cid, swap: None }], false),
+                waiting,
+            )?;
         }
         Ok(())
     }

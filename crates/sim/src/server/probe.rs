@@ -54,8 +54,8 @@ impl Server {
     }
 
     /// The reply to a snapshot query; `None` if the server is unavailable.
-    pub fn probe_snapshot(&mut self, question: SnapshotQuestion) -> Option<Result<SnapshotAnswer, Refusal>> {
-        match self.probe(Input::Snapshot { token: PROBE, question })? {
+    pub fn probe_snapshot(&mut self, query: SnapshotQuestion) -> Option<Result<SnapshotAnswer, Refusal>> {
+        match self.probe(Input::Snapshot { token: PROBE, question: query })? {
             Answer::Snapshot(Ok(answer)) => Some(answer),
             _ => None,
         }

@@ -41,7 +41,7 @@ impl Runs {
         }
     }
 
-    fn tell(&self) {
+    fn print_summary(&self) {
         let (seeds, seconds) = (self.seeds, self.spent.as_secs_f64());
         println!(
             "{}: {seeds} seeds in {seconds:.1} s, {:.0} a minute; {} events: {:#?}",
@@ -72,16 +72,16 @@ fn random_runs_keep_every_promise() {
     let mut runs = WORLDS.map(Runs::new);
     let started = Instant::now();
     while started.elapsed() < budget {
-        // The one that is furthest behind its share.
+        // Pick the world that has used the least of its time share.
         let [streams, accounts] = &mut runs;
-        let behind = streams.spent / streams.world.share <= accounts.spent / accounts.world.share;
-        if behind { streams.next(first) } else { accounts.next(first) }
+        let streams_next = streams.spent / streams.world.share <= accounts.spent / accounts.world.share;
+        if streams_next { streams.next(first) } else { accounts.next(first) }
     }
     for runs in &mut runs {
         // A slow machine takes longer; it does not check less.
         while runs.seeds < COVERING_SEEDS && !runs.missing().is_empty() {
             runs.next(first);
         }
-        runs.tell();
+        runs.print_summary();
     }
 }

@@ -16,7 +16,7 @@ use highwater_sim::pds::swarm::{EVENTS_BYTES_UNBOUND, Swarm};
 use std::collections::{BTreeSet, VecDeque};
 
 const MINUTE_MS: u64 = 60_000;
-/// Bytes that lie between two programs at the most.
+/// The most bytes buffered between two programs.
 const SOCKET_BYTES: usize = 64 << 10;
 /// Milliseconds without progress after which the server closes.
 const WRITE_MS_MAX: u64 = 120_000;
@@ -91,8 +91,8 @@ fn restored(accounts: usize, limit: u64) -> (Wire, Vec<(AccountId, Did)>, u64) {
         }
     }
     let dids: Vec<(AccountId, Did)> = server.host().expect("it runs").state(|state| {
-        let told = state.accounts.values().filter(|row| row.position().is_some());
-        told.map(|row| (row.id, row.did.clone())).collect()
+        let announced = state.accounts.values().filter(|row| row.position().is_some());
+        announced.map(|row| (row.id, row.did.clone())).collect()
     });
     assert_eq!(dids.len(), accounts);
     server.stop();
@@ -103,7 +103,7 @@ fn restored(accounts: usize, limit: u64) -> (Wire, Vec<(AccountId, Did)>, u64) {
     }
     let cursor = seq(&server);
     server.stop();
-    server.put_back(&copy).expect("put back");
+    server.restore_backup(&copy).expect("restored");
     server.clocks.pass(2 * MINUTE_MS);
     let marker = server.options().directory.join(restore::MARKER_NAME);
     files::replace(&server.disk, &marker, b"").expect("marked");
@@ -160,7 +160,7 @@ impl Wire {
         self.socket = Some(Socket { subscription, ready, way, bytes: 0, progress });
     }
 
-    /// Writes what there is room for, and brings what the relay would read.
+    /// Writes as much as fits in the buffer, and returns what the relay would read.
     fn transfer(&mut self) {
         loop {
             let Some(socket) = &mut self.socket else { return };
@@ -260,7 +260,7 @@ fn a_relay_reads_the_restore_of_a_thousand_accounts_within_two_minutes() {
     assert_eq!((wire.dials.as_slice(), wire.outdated), ([Some(cursor)].as_slice(), 1));
     for (id, did) in dids.iter().skip(400) {
         let head = wire.server.host().expect("it runs").head(*id).expect("served");
-        let held = wire.relay.account(did).expect("it was told of");
+        let held = wire.relay.account(did).expect("it was announced");
         assert_eq!((held.rev, held.throttled), (Some(head.rev), false), "{did}");
     }
 }

@@ -1,4 +1,4 @@
-//! Every place at which a server of accounts can die, in short lives.
+//! Crashes the PDS at every operation of short scenarios.
 
 use highwater_sim::pds::stories::{crowded, life, restore};
 use highwater_sim::server::Death;
@@ -11,7 +11,7 @@ fn a_server_may_die_at_any_operation() {
     for death in DEATHS {
         let operations = life(None, death).unwrap_or_else(|broken| panic!("{broken}"));
         assert!(operations > 80, "{operations} operations");
-        // A process that dies leaves more to its successor than the power does: every second place is enough.
+        // A process crash loses less than a power failure, so every second crash point is enough.
         let step = if death == Death::Power { 1 } else { 2 };
         for last in (1..=operations).step_by(step) {
             life(Some(last), death).unwrap_or_else(|broken| panic!("{death:?} at operation {last}: {broken}"));
@@ -22,7 +22,7 @@ fn a_server_may_die_at_any_operation() {
 /// Operations that the blocks of an account take at the most to be written together.
 const TOGETHER: u64 = 24;
 
-/// What an account holds is written anew, and what lay there before goes: neither is lost at any place in between.
+/// Compaction rewrites an account's data and deletes the old copy. A crash in between must lose nothing.
 #[test]
 fn a_server_may_die_while_it_writes_blocks_together() {
     let operations = crowded(None, Death::Power).unwrap_or_else(|broken| panic!("{broken}"));
@@ -31,8 +31,9 @@ fn a_server_may_die_while_it_writes_blocks_together() {
     }
 }
 
-/// Each account is told of once, above everything of the lost run; the marker is gone; whoever followed the lost run ends with what the
-/// copy has; and a further start sends nothing, although nobody has read a frame yet.
+/// Each account is announced once, with a sequence number above those of the lost run, and the marker is removed.
+/// Subscribers of the lost run converge on the backup's state. A further start sends nothing, although no frame has
+/// been read yet.
 #[test]
 fn a_restore_may_die_at_any_operation() {
     for death in DEATHS {
@@ -44,8 +45,8 @@ fn a_restore_may_die_at_any_operation() {
     }
 }
 
-/// Between two of the places at which a start dies that goes on with a restore. Each place comes up with every such part of the places
-/// at which the first start died: all pairs together take too long for every push.
+/// The stride between crash points of the start that resumes a restore. Each point is paired with that fraction of the
+/// first start's crash points, because all pairs take too long for the gate.
 const STRIDE: usize = 4;
 
 /// The same with a start that goes on with the restore, and dies in turn at an operation of its own.

@@ -19,7 +19,7 @@ pub const MANIFEST_BYTES: usize = 256;
 pub struct Image {
     /// Where the stream continues.
     pub boundary: Boundary,
-    /// The record's place in the snapshot.
+    /// The record's position in the snapshot.
     pub bytes: Range<u64>,
 }
 

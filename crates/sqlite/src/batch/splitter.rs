@@ -42,9 +42,9 @@ impl Splitter {
         if self.held.len() < header.batch_bytes() {
             return Ok(None);
         }
-        let whole = Bytes::from(std::mem::take(&mut self.held));
-        let batch = header.with_payload(whole.slice(HEADER_BYTES..))?;
-        self.offset += whole.len() as u64;
+        let complete = Bytes::from(std::mem::take(&mut self.held));
+        let batch = header.with_payload(complete.slice(HEADER_BYTES..))?;
+        self.offset += complete.len() as u64;
         Ok(Some(batch))
     }
 

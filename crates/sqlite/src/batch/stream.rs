@@ -84,10 +84,10 @@ pub enum StreamFault {
     /// The stream was not written by this extension.
     #[error("the stream does not start with a Highwater database claim ({0})")]
     Foreign(Fault),
-    /// A batch is damaged.
+    /// A batch is corrupt.
     #[error("{0}")]
     Batch(Fault),
-    /// A record is damaged.
+    /// A record is corrupt.
     #[error("{0}")]
     Record(RecordError),
     /// A rule of the format is broken.

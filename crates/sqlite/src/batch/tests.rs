@@ -12,10 +12,10 @@ fn data(epoch: u64, lsn: u64, offset: u64, payload: &[u8]) -> Vec<u8> {
     bytes
 }
 
-fn split(bytes: &[u8], piece: usize) -> Result<Vec<Batch>, Fault> {
+fn split(bytes: &[u8], chunk: usize) -> Result<Vec<Batch>, Fault> {
     let (mut splitter, mut batches) = (Splitter::at(0), Vec::new());
-    for mut piece in bytes.chunks(piece) {
-        while let Some(batch) = splitter.next(&mut piece)? {
+    for mut chunk in bytes.chunks(chunk) {
+        while let Some(batch) = splitter.next(&mut chunk)? {
             batches.push(batch);
         }
     }
@@ -28,8 +28,8 @@ fn batches_read_back_however_the_bytes_arrive() {
     let mut bytes = encode_claim(&claim(4));
     bytes.extend(data(4, 4, 0, b"first"));
     bytes.extend(data(4, 4, 5, b"second"));
-    for piece in [1, 7, 48, 80, 4096] {
-        let batches = split(&bytes, piece).expect("whole batches");
+    for chunk in [1, 7, 48, 80, 4096] {
+        let batches = split(&bytes, chunk).expect("complete batches");
         assert_eq!(batches.len(), 3);
         assert_eq!(batches[0].body, Body::Claim(claim(4)));
         assert_eq!(batches[1].body, Body::Data(Bytes::from_static(b"first")));
@@ -131,10 +131,10 @@ mod reading {
         }
     }
 
-    fn read(stream: &[u8], piece: usize) -> Result<(StreamReader, Seen), (u64, String)> {
+    fn read(stream: &[u8], chunk: usize) -> Result<(StreamReader, Seen), (u64, String)> {
         let (mut reader, mut seen) = (StreamReader::new(), Seen::default());
-        for piece in stream.chunks(piece) {
-            reader.push(piece, &mut seen).map_err(|fault| (reader.offset().0, fault.to_string()))?;
+        for chunk in stream.chunks(chunk) {
+            reader.push(chunk, &mut seen).map_err(|fault| (reader.offset().0, fault.to_string()))?;
         }
         Ok((reader, seen))
     }
@@ -166,8 +166,8 @@ mod reading {
         stream.extend(data(7, 2, 0, &both[..12_345]));
         stream.extend(data(7, 2, 12_345, &both[12_345..two.len() + 100]));
         stream.extend(data(7, 3, 100, &both[two.len() + 100..]));
-        for piece in [1, 100, 4_096, stream.len()] {
-            let (reader, seen) = read(&stream, piece).expect("a stream that follows its rules");
+        for chunk in [1, 100, 4_096, stream.len()] {
+            let (reader, seen) = read(&stream, chunk).expect("a stream that follows its rules");
             assert_eq!((reader.lsn(), reader.epoch(), reader.offset().0), (3, 7, stream.len() as u64));
             assert_eq!(seen.voids, 1);
             assert_eq!(seen.commits, [(1, one.clone()), (2, two.clone()), (3, three.clone())]);
@@ -180,14 +180,14 @@ mod reading {
         let golden = include_bytes!("../../golden/batch-v1.bin");
         let (reader, seen) = read(golden, 64).expect("version 1");
         assert_eq!((reader.lsn(), reader.epoch(), seen.voids), (1, 2, 1));
-        let [(1, whole)] = seen.commits.as_slice() else { panic!("one commit") };
-        assert!(golden.ends_with(whole), "the record as it was sent anew");
+        let [(1, complete)] = seen.commits.as_slice() else { panic!("one commit") };
+        assert!(golden.ends_with(complete), "the resent record");
         // The batches themselves are still written like this; the record inside depends on the compressor.
         let mut written = claim_of(1, 0);
-        written.extend(data(1, 1, 0, &whole[..700]));
-        written.extend(data(1, 1, 700, &whole[700..1_000]));
+        written.extend(data(1, 1, 0, &complete[..700]));
+        written.extend(data(1, 1, 700, &complete[700..1_000]));
         written.extend(claim_of(2, 0));
-        written.extend(data(2, 1, 0, whole));
+        written.extend(data(2, 1, 0, complete));
         assert_eq!(written, golden);
     }
 
@@ -232,7 +232,7 @@ mod reading {
 
     proptest! {
         #[test]
-        fn a_damaged_stream_never_gives_out_a_wrong_commit(at in any::<prop::sample::Index>(), bit in 0u8..8) {
+        fn corrupt_stream_never_yields_a_wrong_commit(at in any::<prop::sample::Index>(), bit in 0u8..8) {
             let mut stream = broken_run();
             let at = at.index(stream.len());
             stream[at] ^= 1 << bit;

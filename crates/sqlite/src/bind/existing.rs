@@ -1,6 +1,6 @@
 //! A populated database: all of its pages become the first commit.
 
-use super::{BindError, BindProgress, Bound, BoundStream, Lineage, laydown};
+use super::{BindError, BindProgress, Bound, BoundStream, Lineage, install};
 use crate::engine::Layout;
 use crate::engine::open::{fingerprint, is_hot};
 use crate::meta::{Checkpoint, Meta};
@@ -45,8 +45,8 @@ pub(super) fn bind(
 ) -> Result<Bound, BindError> {
     let io_error = BindError::io(layout);
     let shape = Shape::of(database, layout)?;
-    let binding = laydown::new_binding(stream, shape.page_size, lineage);
-    let mut segment = laydown::FirstSegment::create(&**disk, layout, binding.lineage, 1).map_err(&io_error)?;
+    let binding = install::new_binding(stream, shape.page_size, lineage);
+    let mut segment = install::FirstSegment::create(&**disk, layout, binding.lineage, 1).map_err(&io_error)?;
     let checksum = shape.encode(database, (1, time), &mut |bytes| segment.write(bytes), progress).map_err(&io_error)?;
     segment.sync(&**disk, layout).map_err(&io_error)?;
     if !shape.is_wal {
@@ -59,7 +59,7 @@ pub(super) fn bind(
     let checkpoint = Checkpoint { position: segment.end, lsn: 1, pages: shape.pages, checksum };
     let fingerprint = Some(fingerprint(database).map_err(&io_error)?);
     let meta = Meta { fingerprint, image_end: segment.end, ..Meta::new(binding, checkpoint, stream.end) };
-    laydown::commit(&**disk, layout, &meta)?;
+    install::commit(&**disk, layout, &meta)?;
     Ok(Bound::Existing { pages: shape.pages })
 }
 

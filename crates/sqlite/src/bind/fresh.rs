@@ -1,6 +1,6 @@
 //! A new database: one page, as SQLite writes it for an empty database in WAL mode.
 
-use super::{BindError, BindOptions, Bound, BoundStream, Lineage, laydown};
+use super::{BindError, BindOptions, Bound, BoundStream, Lineage, install};
 use crate::engine::Layout;
 use crate::engine::open::fingerprint;
 use crate::meta::{Checkpoint, Meta};
@@ -21,12 +21,12 @@ pub(super) fn bind(
 ) -> Result<Bound, BindError> {
     let io_error = BindError::io(layout);
     check_options(options)?;
-    laydown::require_vacant(&**disk, layout)?;
+    install::require_vacant(&**disk, layout)?;
     let page = empty_page(options.page_size, options.auto_vacuum);
     let file = disk.open(&layout.database_new, OpenMode::Create).map_err(&io_error)?;
     file.write_at(&page, 0).and_then(|()| file.sync_all()).map_err(&io_error)?;
-    let binding = laydown::new_binding(stream, options.page_size, lineage);
-    let mut segment = laydown::FirstSegment::create(&**disk, layout, binding.lineage, 1).map_err(&io_error)?;
+    let binding = install::new_binding(stream, options.page_size, lineage);
+    let mut segment = install::FirstSegment::create(&**disk, layout, binding.lineage, 1).map_err(&io_error)?;
     let mut read = |_, buffer: &mut [u8]| {
         buffer.copy_from_slice(&page);
         Ok(())
@@ -36,7 +36,7 @@ pub(super) fn bind(
     segment.sync(&**disk, layout).map_err(&io_error)?;
     let checkpoint = Checkpoint { position: segment.end, lsn: 1, pages: 1, checksum };
     let fingerprint = Some(fingerprint(&*file).map_err(&io_error)?);
-    laydown::commit(&**disk, layout, &Meta { fingerprint, ..Meta::new(binding, checkpoint, stream.end) })?;
+    install::commit(&**disk, layout, &Meta { fingerprint, ..Meta::new(binding, checkpoint, stream.end) })?;
     Ok(Bound::Created)
 }
 

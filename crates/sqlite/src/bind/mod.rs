@@ -5,7 +5,7 @@
 
 pub(crate) mod existing;
 mod fresh;
-pub(crate) mod laydown;
+pub(crate) mod install;
 mod restored;
 #[cfg(test)]
 mod tests;
@@ -168,7 +168,7 @@ pub fn bind(
     stream: &BoundStream,
     progress: BindProgress<'_>,
 ) -> Result<Bound, BindError> {
-    bind_at(disk, path, options, stream, (laydown::fresh_lineage()?, Some(crate::engine::wall())), progress)
+    bind_at(disk, path, options, stream, (install::fresh_lineage()?, Some(crate::engine::wall())), progress)
 }
 
 /// As [`bind`], with a given lineage, for deterministic simulations.
@@ -199,7 +199,7 @@ fn bind_at(
     if let Some(bound) = already_bound(&**disk, &layout, stream)? {
         return Ok(bound);
     }
-    laydown::require_regular_file(&layout)?;
+    install::require_regular_file(&layout)?;
     disk.create_directory(&layout.log).map_err(&io_error)?;
     // Workers that start together all bind.
     let _entrance = lock_entrance(&**disk, &layout).map_err(&io_error)?;
@@ -211,7 +211,7 @@ fn bind_at(
     if let Some(bound) = already_bound(&**disk, &layout, stream)? {
         return Ok(bound);
     }
-    laydown::clear(&**disk, &layout).map_err(&io_error)?;
+    install::clear(&**disk, &layout).map_err(&io_error)?;
     let exists = disk.exists(&layout.database).map_err(&io_error)?;
     let guard = exists.then(|| lock_database(&**disk, &layout)).transpose()?.map(|(file, _)| file);
     let populated = match &guard {
@@ -233,7 +233,7 @@ fn bind_at(
 pub(crate) fn check(disk: &dyn Disk, path: &Path, options: BindOptions) -> Result<(), BindError> {
     let layout = Layout::of(path);
     let io_error = BindError::io(&layout);
-    laydown::require_regular_file(&layout)?;
+    install::require_regular_file(&layout)?;
     let exists = disk.exists(&layout.database).map_err(&io_error)?;
     let file = match exists.then(|| lock_database(disk, &layout)).transpose() {
         // Another worker may be binding it. The bind itself waits for that.
@@ -247,7 +247,7 @@ pub(crate) fn check(disk: &dyn Disk, path: &Path, options: BindOptions) -> Resul
         return existing::Shape::of(&*file, &layout).map(drop);
     }
     fresh::check_options(options)?;
-    laydown::require_vacant(disk, &layout)
+    install::require_vacant(disk, &layout)
 }
 
 /// The stream that the database at `path` is bound to, `None` if it is not bound.

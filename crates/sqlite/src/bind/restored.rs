@@ -1,6 +1,6 @@
 //! Builds a bound database from commit records.
 
-use super::{BindError, BoundStream, Lineage, laydown};
+use super::{BindError, BoundStream, Lineage, install};
 use crate::engine::Layout;
 use crate::engine::PageNumber;
 use crate::engine::apply::Applier;
@@ -62,11 +62,11 @@ impl Restoring {
     pub fn begin(disk: &Arc<dyn Disk>, path: &Path) -> Result<Self, BindError> {
         let layout = Layout::of(path);
         let io_error = BindError::io(&layout);
-        laydown::require_vacant(&**disk, &layout)?;
+        install::require_vacant(&**disk, &layout)?;
         disk.create_directory(&layout.log).map_err(&io_error)?;
         let process = lock_process(&**disk, &layout)?;
-        laydown::require_vacant(&**disk, &layout)?;
-        laydown::clear(&**disk, &layout).map_err(&io_error)?;
+        install::require_vacant(&**disk, &layout)?;
+        install::clear(&**disk, &layout).map_err(&io_error)?;
         let file = disk.open(&layout.database_new, OpenMode::CreateNew).map_err(&io_error)?;
         let arriving = Decoder::new().map_err(&io_error)?;
         let state = State {
@@ -130,9 +130,9 @@ impl Restoring {
     /// Makes `layout` the target instead. The caller holds its lock and has freed its path.
     pub(crate) fn move_to(&mut self, layout: &Layout) -> io::Result<()> {
         self.record.clear();
-        laydown::clear(&*self.disk, layout)?;
+        install::clear(&*self.disk, layout)?;
         self.disk.rename(&self.layout.database_new, &layout.database_new)?;
-        laydown::remove_folder(&*self.disk, &self.layout)?;
+        install::remove_folder(&*self.disk, &self.layout)?;
         self.layout = layout.clone();
         Ok(())
     }
@@ -232,7 +232,7 @@ impl Restoring {
     /// # Errors
     /// See [`BindError`]; `Empty` if no commit was complete.
     pub fn finish(self, stream: &BoundStream) -> Result<(), BindError> {
-        let lineage = laydown::fresh_lineage().map_err(BindError::io(&self.layout))?;
+        let lineage = install::fresh_lineage().map_err(BindError::io(&self.layout))?;
         self.finish_as(stream, lineage)
     }
 
@@ -244,8 +244,8 @@ impl Restoring {
         super::check_stream(stream)?;
         self.complete_file()?;
         let State { lsn, page_size, table, .. } = &self.state;
-        let binding = laydown::new_binding(stream, *page_size, lineage);
-        let segment = laydown::FirstSegment::create(&*self.disk, &self.layout, binding.lineage, lsn + 1);
+        let binding = install::new_binding(stream, *page_size, lineage);
+        let segment = install::FirstSegment::create(&*self.disk, &self.layout, binding.lineage, lsn + 1);
         let segment = segment.map_err(&io_error)?;
         segment.sync(&*self.disk, &self.layout).map_err(&io_error)?;
         let pages = table.pages();
@@ -253,7 +253,7 @@ impl Restoring {
         let checkpoint = Checkpoint { position: segment.end, lsn: *lsn, pages, checksum };
         let fingerprint = Some(fingerprint(&*self.file).map_err(&io_error)?);
         let meta = Meta::new(binding, checkpoint, stream.end);
-        laydown::commit(&*self.disk, &self.layout, &Meta { fingerprint, acknowledged_lsn: *lsn, ..meta })
+        install::commit(&*self.disk, &self.layout, &Meta { fingerprint, acknowledged_lsn: *lsn, ..meta })
     }
 
     /// Like [`Restoring::finish`], but leaves a plain SQLite file that is bound to nothing.
@@ -273,7 +273,7 @@ impl Restoring {
         self.empty().map_err(&io_error)?;
         self.state.applier.take().ok_or(BindError::Empty)?.finish().map_err(io_error)?;
         // An application may have created the database during a long restore.
-        laydown::require_vacant(&*self.disk, &self.layout)
+        install::require_vacant(&*self.disk, &self.layout)
     }
 
     /// Removes the partial restore, as far as possible.
@@ -281,7 +281,7 @@ impl Restoring {
     /// Any I/O error.
     pub fn abandon(mut self) -> io::Result<()> {
         self.record.clear();
-        laydown::remove_folder(&*self.disk, &self.layout)
+        install::remove_folder(&*self.disk, &self.layout)
     }
 }
 

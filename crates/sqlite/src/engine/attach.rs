@@ -109,8 +109,8 @@ impl Engine {
 
     /// Returns a lock that keeps other processes from attaching, and whether this one must clean up.
     pub(super) fn begin_detach(&self, locks: &Locks) -> (Option<Arc<dyn File>>, bool) {
-        if !self.is_in_place() || self.shared.is_private() {
-            return (None, self.is_in_place());
+        if !self.is_at_original_path() || self.shared.is_private() {
+            return (None, self.is_at_original_path());
         }
         let entrance = lock_entrance(&*self.disk, &self.layout).ok();
         let last = entrance.is_some() && locks.process.try_lock().unwrap_or(false);
@@ -118,7 +118,7 @@ impl Engine {
     }
 
     /// `false` once the files were deleted or replaced. Their paths may then belong to another database.
-    pub(crate) fn is_in_place(&self) -> bool {
+    pub(crate) fn is_at_original_path(&self) -> bool {
         identity(&self.layout) == self.identity
     }
 }

@@ -92,7 +92,7 @@ impl Engine {
         };
         self.refresh()?;
         self.log.forget(needed);
-        if self.log.can_release(needed) && self.is_in_place() {
+        if self.log.can_release(needed) && self.is_at_original_path() {
             // Before a segment is deleted, both the next segment and the `meta` that makes it obsolete must be durable.
             self.sync_meta()?;
             self.sync_log()?;
@@ -140,8 +140,8 @@ impl Engine {
         self.shared.members()[self.shared.slot].store(0, std::sync::atomic::Ordering::SeqCst);
         drop(locks);
         // A killed or read-only process leaves commits that no connection has checkpointed.
-        let behind = healthy && !self.shared.is_private() && self.meta().checkpoint.position < self.confirmed_end();
-        if last && (reset || behind) {
+        let lagging = healthy && !self.shared.is_private() && self.meta().checkpoint.position < self.confirmed_end();
+        if last && (reset || lagging) {
             // Recovery writes the rest of the log into the file.
             drop(open::open(&self.disk, &self.layout.database));
         }

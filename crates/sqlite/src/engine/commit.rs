@@ -21,7 +21,7 @@ const RESERVE_BYTES: u64 = 256 << 10;
 #[derive(Default)]
 pub(super) struct CommitState {
     pub staged: Option<Change>,
-    /// SQLite asked for it to be synced.
+    /// SQLite requested a sync for it.
     pub synced_by_host: bool,
 }
 

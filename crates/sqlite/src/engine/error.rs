@@ -57,7 +57,7 @@ pub enum OpenError {
         /// The stream's URL.
         url: String,
     },
-    /// The log is damaged.
+    /// The log is corrupt.
     #[error(
         "log_damaged: {damage}; nothing was changed. Keep {path} and its -highwater directory, and restore to \
          another path with `highwater db restore {url} FILE`"

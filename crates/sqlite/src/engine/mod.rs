@@ -306,11 +306,11 @@ impl Engine {
     }
 
     /// Queries the index once it reaches `upto`.
-    fn with_index<T>(&self, upto: LogPosition, ask: impl FnOnce(&crate::log::Index) -> Option<T>) -> Option<T> {
+    fn with_index<T>(&self, upto: LogPosition, query: impl FnOnce(&crate::log::Index) -> Option<T>) -> Option<T> {
         if self.log.with_index(|index| index.end()) < upto {
             self.refresh().ok()?;
         }
-        self.log.with_index(ask)
+        self.log.with_index(query)
     }
 
     /// Fails after a write or sync has failed, because a retry could falsely report success. After a reset, the files

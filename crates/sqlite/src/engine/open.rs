@@ -202,18 +202,18 @@ impl Recovery<'_> {
             // The page count and checksum at this older position are unknown, and are never read.
             Checkpoint { position, lsn, pages: 0, checksum: 0 }
         };
-        let damaged = |damage| OpenError::Damaged {
+        let corrupt = |damage| OpenError::Damaged {
             path: self.layout.database.display().to_string(),
             damage,
             url: meta.binding.url.clone(),
         };
         let scanned = scan(self.disk, self.layout, meta.binding.lineage, base, meta.durable_floor());
-        let scanned = scanned.map_err(damaged)?;
+        let scanned = scanned.map_err(corrupt)?;
         let at = meta.checkpoint;
         if scanned.index.checkpoint_at(at.position).map(|found| (found.lsn, found.checksum))
             != Some((at.lsn, at.checksum))
         {
-            return Err(damaged(Damage::Record {
+            return Err(corrupt(Damage::Record {
                 lsn: at.lsn,
                 position: at.position,
                 segment: self.layout.meta.display().to_string(),

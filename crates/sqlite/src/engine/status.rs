@@ -87,7 +87,7 @@ impl Engine {
         drop(status);
         if ticks > 0 {
             self.schedule();
-        } else if self.is_in_place() {
+        } else if self.is_at_original_path() {
             self.publish_now();
         }
     }

@@ -70,7 +70,7 @@ macro_rules! routine {
 }
 
 impl Api {
-    /// The routines behind the pointer that an extension's entry point is given.
+    /// Wraps the routine table that SQLite passes to an extension's entry point.
     /// # Errors
     /// An error text in the host's memory, or null where that cannot be had, if the pointer is null or the library
     /// older than [`VERSION_MIN`].

@@ -129,10 +129,10 @@ impl Follower<'_> {
                     report(Event::Retrying(error));
                     true
                 }
-                piece => {
-                    let piece = piece?;
-                    source.push(&mut reader, &piece.body, &mut restoring)?;
-                    piece.up_to_date
+                chunk => {
+                    let chunk = chunk?;
+                    source.push(&mut reader, &chunk.body, &mut restoring)?;
+                    chunk.up_to_date
                 }
             };
         }
@@ -140,7 +140,7 @@ impl Follower<'_> {
 
     /// Whether the server was restored from a backup since the follower last looked.
     fn was_restored(&self) -> bool {
-        let head = self.remote.look().ok().flatten().map(|found| found.head);
+        let head = self.remote.find().ok().flatten().map(|found| found.head);
         head.is_some_and(|head| head.incarnation != self.incarnation && head.previous.is_some())
     }
 }

@@ -5,7 +5,7 @@
 
 use super::position::{HEADER_BYTES, Position, Saved};
 use crate::batch::Boundary;
-use crate::bind::laydown::require_vacant;
+use crate::bind::install::require_vacant;
 use crate::bind::{BindError, Restoring};
 use crate::engine::file_locks::{PENDING_BYTE, lock_process};
 use crate::engine::open::{bytes_of, is_hot};

@@ -214,7 +214,9 @@ unsafe extern "C" fn x_default_vfs<const HOST: usize>(context: *mut Context, cou
 /// A database's status: live if it is open in this process, otherwise as its owner last published it.
 fn status(host: &Host, path: &Path) -> Result<String, Failure> {
     let layout = Layout::of(path);
-    if let Some(database) = host::registry().find(&layout.database).filter(|database| database.engine.is_in_place()) {
+    if let Some(database) =
+        host::registry().find(&layout.database).filter(|database| database.engine.is_at_original_path())
+    {
         return Ok(host::status(host.api, &database.engine));
     }
     let disk = &**host::registry().disk();

@@ -109,11 +109,11 @@ fn has_other_writer(remote: &Remote, meta: &Meta) -> Result<bool, StreamError> {
     }
     let mut gap = Gap::after(meta);
     while gap.next() < head.next {
-        let piece = remote.read(gap.next(), READ_BYTES, head.incarnation)?;
-        if gap.push(&piece.body).is_err() {
+        let chunk = remote.read(gap.next(), READ_BYTES, head.incarnation)?;
+        if gap.push(&chunk.body).is_err() {
             return Ok(true);
         }
-        if piece.body.is_empty() {
+        if chunk.body.is_empty() {
             break;
         }
     }
@@ -179,7 +179,7 @@ impl Closed<'_> {
         Ok((round? == Round::Complete).then_some(lsn))
     }
 
-    /// Restores the database beside the stopped file, and then puts it in that file's place.
+    /// Restores the database beside the stopped file, and then replaces that file.
     fn replace(&self, report: Report<'_>) -> Result<CaughtUp, StreamError> {
         let disk = &**self.disk;
         let layout = self.layout;

@@ -23,7 +23,7 @@ pub(super) enum Round {
 
 /// The stream's head. `None` if the URL serves another stream now, or another history of it.
 pub(super) fn head_of(remote: &Remote, binding: &Binding) -> Result<Option<Head>, StreamError> {
-    let Some(found) = remote.look()? else { return Ok(None) };
+    let Some(found) = remote.find()? else { return Ok(None) };
     let same = found.head.incarnation == binding.incarnation && found.identity.cluster_id == binding.cluster_id;
     Ok(same.then_some(found.head))
 }
@@ -52,15 +52,15 @@ pub(super) fn round(
         if read >= bytes_max && catch_up.lsn() > first_lsn {
             break Ok(Round::Partial);
         }
-        let piece = match remote.read(catch_up.next(), left.min(READ_BYTES), head.incarnation) {
-            Ok(piece) if piece.body.is_empty() => break Err(StreamError::Replaced { url: remote.url() }),
-            Ok(piece) => piece,
+        let chunk = match remote.read(catch_up.next(), left.min(READ_BYTES), head.incarnation) {
+            Ok(chunk) if chunk.body.is_empty() => break Err(StreamError::Replaced { url: remote.url() }),
+            Ok(chunk) => chunk,
             Err(StreamError::Retained { .. }) => {
                 return Ok(Round::Diverged("retention has removed commits that the local file lacks".into()));
             }
             Err(error) => break Err(error),
         };
-        match catch_up.push(&piece.body) {
+        match catch_up.push(&chunk.body) {
             Ok(()) => {}
             // The reader may be in the middle of a batch, so its position is not saved.
             Err(StreamFault::Sink(error)) if error.kind() != io::ErrorKind::InvalidData => {

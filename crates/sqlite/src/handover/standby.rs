@@ -127,7 +127,7 @@ impl Standby {
                 }
                 // The server confirms an old write of an epoch that is in use, without applying this one.
                 Outcome::Done(Written::Receipt(receipt)) => epoch = receipt.epoch + 1,
-                Outcome::Refused(refusal) => match refusal.producer? {
+                Outcome::Refused(rejection) => match rejection.producer? {
                     ProducerRefusal::EpochClosed { epoch: current, .. }
                     | ProducerRefusal::StaleEpoch { epoch: current }
                     | ProducerRefusal::KeyConflict { epoch: current }

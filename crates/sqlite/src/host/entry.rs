@@ -11,7 +11,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 /// The entry point SQLite tries first.
 ///
 /// # Safety
-/// Called by SQLite with an open connection, a place for an error text, and its routines.
+/// Called by SQLite with an open connection, an out-pointer for an error message, and its routines.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn sqlite3_extension_init(
     connection: *mut Connection,
@@ -119,8 +119,8 @@ fn connected(host: &'static Host, connection: *mut Connection) -> Result<(), Fai
         let main = host.api.main_file(connection);
         if file::is_ours(main) {
             let mut reason: *const Failure = std::ptr::null();
-            let asked = file::file_of(main).control(refused_file::FCNTL_REASON, (&raw mut reason).cast());
-            if asked.is_ok() && !reason.is_null() {
+            let result_code = file::file_of(main).control(refused_file::FCNTL_REASON, (&raw mut reason).cast());
+            if result_code.is_ok() && !reason.is_null() {
                 return Err((*reason).clone());
             }
         }
@@ -128,10 +128,10 @@ fn connected(host: &'static Host, connection: *mut Connection) -> Result<(), Fai
     }
 }
 
-/// Runs an entry point's body with the host behind `routines`; errors and panics become a result code and a text.
+/// Runs an entry point's body with the library that owns `routines`. Errors and panics become a code and a message.
 ///
 /// # Safety
-/// `error` is null or a place for a text, `routines` null or SQLite's.
+/// `error` is null or a valid out-pointer, and `routines` is null or comes from SQLite.
 unsafe fn guarded(
     error: *mut *mut c_char,
     routines: *const ApiRoutines,

@@ -61,7 +61,7 @@ fn hosts() -> MutexGuard<'static, Vec<&'static Host>> {
 }
 
 impl Host {
-    /// The library behind these routines; registers the VFS `highwater` with it the first time.
+    /// The library that owns these routines. The first call registers the VFS `highwater` with it.
     /// # Errors
     /// SQLite's result code.
     pub fn of(api: Api) -> Result<&'static Self, c_int> {

@@ -90,7 +90,7 @@ pub(crate) fn create_segment(disk: &dyn Disk, layout: &Layout, header: &SegmentH
 ///
 /// After a failed sync, the OS marks the unwritten pages clean. Reads still see them and the next sync skips them, so a
 /// power loss drops them. Rewriting makes them dirty again.
-fn write_anew(file: &dyn File, range: Range<u64>) -> io::Result<()> {
+fn rewrite_range(file: &dyn File, range: Range<u64>) -> io::Result<()> {
     let mut chunk = vec![0; REWRITE_BYTES.min(range.end.saturating_sub(range.start)) as usize];
     let mut offset = range.start;
     while offset < range.end {
@@ -125,7 +125,7 @@ impl Log {
                 let file = disk.open(&layout.segment(*start), OpenMode::Write)?;
                 let end = SEGMENT_HEADER_BYTES + scanned.segments.get(index + 1).unwrap_or(&end).since(*start);
                 let known = SEGMENT_HEADER_BYTES + scanned.durable.since(*start);
-                write_anew(&*file, if scanned.durable > *start { known } else { 0 }..end)?;
+                rewrite_range(&*file, if scanned.durable > *start { known } else { 0 }..end)?;
                 file.sync_data()?;
             }
             disk.sync_directory(&layout.log)?;
@@ -332,9 +332,9 @@ impl Log {
         LogPosition(self.shared.get(Word::Synced))
     }
 
-    /// Runs `ask` on the index of confirmed records.
-    pub fn with_index<T>(&self, ask: impl FnOnce(&Index) -> T) -> T {
-        ask(&lock(&self.view).index)
+    /// Runs `query` on the index of confirmed records.
+    pub fn with_index<T>(&self, query: impl FnOnce(&Index) -> T) -> T {
+        query(&lock(&self.view).index)
     }
 
     /// Adds the records of other processes to the index.

@@ -101,7 +101,7 @@ pub fn scan(
                 let belongs = check_segment(layout, lineage, *start, &header, number, &scanned.index)?;
                 if belongs {
                     if file.length()? < SEGMENT_HEADER_BYTES + scanned.index.end().since(*start) {
-                        // Only the first segment is entered in its middle, at a place that was durable once.
+                        // Only the first segment is read from the middle, at a position that was once durable.
                         break;
                     }
                     scanned.segments.push_back(*start);
@@ -275,8 +275,8 @@ fn segment(file: &dyn File, start: LogPosition, scanned: &mut Scanned) -> io::Re
         }
         if read < BLOCK_BYTES {
             let end = SEGMENT_HEADER_BYTES + index.end().since(start);
-            let whole = decoder.at_boundary() || zeros_from(file, end)?;
-            return Ok((!whole).then_some(Bad { error: RecordError::TrailerChecksum }));
+            let complete = decoder.at_boundary() || zeros_from(file, end)?;
+            return Ok((!complete).then_some(Bad { error: RecordError::TrailerChecksum }));
         }
     }
 }

@@ -44,7 +44,7 @@ fn file(disk: &SimDisk) -> Arc<dyn File> {
 }
 
 #[test]
-fn a_body_reads_back_and_says_where_to_scan() {
+fn body_round_trips_and_gives_the_scan_start() {
     let meta = sample(2);
     assert_eq!(Meta::decode(meta.encode().into()), Ok(meta.clone()));
     assert_eq!(meta.scan_start(), (LogPosition(400), 2));
@@ -86,7 +86,7 @@ fn a_torn_save_leaves_the_last_synced_one() {
             }
         }
         disk.power_loss();
-        let (_, read) = MetaFile::open(file(&disk)).expect("one slot is whole");
+        let (_, read) = MetaFile::open(file(&disk)).expect("one slot is valid");
         assert!((synced..=last).contains(&read.epoch), "seed {seed}: {synced} synced, {} read", read.epoch);
     }
 }
@@ -109,7 +109,7 @@ fn every_single_bit_flip_in_the_newest_slot_falls_back_or_is_refused() {
 }
 
 #[test]
-fn a_later_version_is_refused_even_beside_a_whole_slot_of_ours() {
+fn newer_version_is_rejected_even_beside_a_valid_slot() {
     let disk = SimDisk::new(1);
     MetaFile::create(file(&disk), &sample(1)).expect("create");
     let mut bytes = vec![0; SLOT_BYTES];

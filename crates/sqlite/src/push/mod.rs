@@ -217,7 +217,7 @@ fn held(engine: &Engine, client: ConnectOptions, deadline: Option<Instant>) -> R
     let path = engine.layout().database.display().to_string();
     let url = binding.url;
     let remote = Remote::new(&url, client)?.until(deadline);
-    let head = remote.look()?.ok_or_else(|| StreamError::NotFound { url: url.clone() })?.head;
+    let head = remote.find()?.ok_or_else(|| StreamError::NotFound { url: url.clone() })?.head;
     if head.incarnation != binding.incarnation {
         return Err(PushError::Replaced { path, url });
     }

@@ -14,8 +14,8 @@ pub fn lock_page(page_size: u32) -> PageNumber {
 /// Whether a page is all zeros.
 #[must_use]
 pub fn is_zero(page: &[u8]) -> bool {
-    // Most pages differ at once; the rest is compared in pieces that the compiler vectorises.
-    page.chunks(64).all(|piece| piece.iter().fold(0, |all, byte| all | byte) == 0)
+    // Most pages differ in their first bytes. The rest is compared in chunks that the compiler vectorises.
+    page.chunks(64).all(|chunk| chunk.iter().fold(0, |all, byte| all | byte) == 0)
 }
 
 /// The hash of one page: 0 if it is all zeros, otherwise the first eight bytes of BLAKE3(number ‖ image).

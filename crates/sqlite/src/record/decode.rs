@@ -14,7 +14,7 @@ pub enum RecordError {
     /// No record begins here.
     #[error("missing record header")]
     Magic,
-    /// The header is damaged.
+    /// The header is corrupt.
     #[error("the record header is corrupt")]
     HeaderChecksum,
     /// The format version is unsupported.
@@ -23,13 +23,13 @@ pub enum RecordError {
     /// A field has an invalid value.
     #[error("invalid value in record field {0}")]
     Field(&'static str),
-    /// A chunk of pages is damaged.
+    /// A chunk of pages is corrupt.
     #[error("a record chunk is corrupt")]
     ChunkChecksum,
     /// A chunk's images do not decompress to their size.
     #[error("cannot decompress a record chunk")]
     Compression,
-    /// The record's end is damaged, or the record was put together from two.
+    /// The record's trailer is corrupt, or belongs to another record.
     #[error("the record trailer is corrupt")]
     TrailerChecksum,
 }

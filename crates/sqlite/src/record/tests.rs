@@ -32,12 +32,12 @@ fn encode(commit: &Commit) -> Vec<u8> {
     bytes
 }
 
-/// Decodes bytes that arrive in pieces of `piece`; the commits, or the first error.
-fn decode(bytes: &[u8], piece: usize) -> Result<Vec<Commit>, RecordError> {
+/// Decodes bytes in chunks of the given size. Returns the commits or the first error.
+fn decode(bytes: &[u8], chunk: usize) -> Result<Vec<Commit>, RecordError> {
     let mut decoder = Decoder::new().expect("a decoder");
     let mut checker = Decoder::checking();
     let (mut commits, mut pages, mut checked) = (Vec::new(), Vec::new(), 0);
-    for mut input in bytes.chunks(piece.max(1)) {
+    for mut input in bytes.chunks(chunk.max(1)) {
         let mut again = input;
         while let Some(event) = checker.next(&mut again)? {
             checked += usize::from(matches!(event, Event::Commit { .. }));
@@ -94,11 +94,11 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
     #[test]
-    fn records_decode_to_what_was_encoded_in_any_pieces(
-        commits in proptest::collection::vec(commit(), 1..4), piece in 1usize..5000,
+    fn records_round_trip_in_any_chunk_size(
+        commits in proptest::collection::vec(commit(), 1..4), chunk in 1usize..5000,
     ) {
         let bytes: Vec<u8> = commits.iter().flat_map(encode).collect();
-        prop_assert!(decode(&bytes, piece) == Ok(commits));
+        prop_assert!(decode(&bytes, chunk) == Ok(commits));
     }
 
     #[test]
@@ -108,7 +108,7 @@ proptest! {
 
     /// Arbitrary bytes after a valid header must not exceed a size limit or cause a panic.
     #[test]
-    fn random_chunks_behind_a_valid_header_are_refused(
+    fn random_chunks_after_a_valid_header_are_rejected(
         bytes in proptest::collection::vec(any::<u8>(), 24..4000), pages in 0u32..10, small in any::<bool>(),
     ) {
         let header = Header { lsn: 1, synced: 0, page_size: 65_536, pages_after: 10, page_count: pages };
@@ -140,7 +140,7 @@ fn every_single_bit_flip_is_detected() {
 }
 
 #[test]
-fn every_prefix_is_not_whole() {
+fn every_prefix_is_incomplete() {
     let bytes = encode(&sample());
     for length in 0..bytes.len() {
         assert_eq!(decode(&bytes[..length], 64), Ok(Vec::new()), "{length} bytes");
@@ -155,7 +155,7 @@ fn the_bytes_of_a_record_are_counted_from_its_own_start() {
     let mut decoder = Decoder::checking();
     for (taken, byte) in (1..).zip([record.as_slice(), &record].concat()) {
         let mut input: &[u8] = &[byte];
-        while decoder.next(&mut input).expect("a sound record").is_some() {}
+        while decoder.next(&mut input).expect("a valid record").is_some() {}
         assert_eq!(decoder.partial_bytes(), taken % record.len() as u64);
     }
 }
@@ -203,7 +203,7 @@ fn the_lock_byte_page_is_refused() {
 }
 
 #[test]
-fn an_encoder_holds_little_whatever_it_encodes() {
+fn encoder_memory_is_bounded() {
     let header = Header { lsn: 1, synced: 0, page_size: 4096, pages_after: 25_000, page_count: 25_000 };
     let mut encoder = Encoder::take().expect("an encoder");
     let (mut most, mut total) = (0, 0);

@@ -55,9 +55,9 @@ pub fn bind_with(
     // A file that cannot be bound must not leave a new stream behind.
     let checked = bind::check(disk.as_ref(), path, options);
     let found = match checked {
-        Ok(()) => remote.look_or_create()?,
+        Ok(()) => remote.find_or_create()?,
         // Another worker has bound it meanwhile.
-        Err(_) if bind::bound_to(disk.as_ref(), path)?.is_some() => remote.look_or_create()?,
+        Err(_) if bind::bound_to(disk.as_ref(), path)?.is_some() => remote.find_or_create()?,
         Err(error) => return Err(error.into()),
     };
     if found.head.closed {

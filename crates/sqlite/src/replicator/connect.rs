@@ -51,17 +51,17 @@ impl Remote {
     }
 
     /// The stream's metadata; `None` if our server reports that it does not exist.
-    pub(crate) fn look(&self) -> Result<Option<Found>, StreamError> {
+    pub(crate) fn find(&self) -> Result<Option<Found>, StreamError> {
         let mut identity = None;
         let answer = self.patiently(|| {
             let (_, answer) = self.stream.head();
             identity = answer.identity;
             answer.answer
         })?;
-        let missing = matches!(&answer.outcome, Outcome::Refused(refusal) if refusal.status == 404);
+        let missing = matches!(&answer.outcome, Outcome::Refused(rejection) if rejection.status == 404);
         let anonymous = identity.is_none() && (200..300).contains(&answer.status);
         if !missing && !anonymous && !matches!(answer.outcome, Outcome::Done(_)) {
-            return Err(self.refusal(&answer));
+            return Err(self.rejection(&answer));
         }
         let Some(identity) = identity else {
             return Err(StreamError::NoServerIdentity { url: self.url(), found: answer.describe() });
@@ -74,15 +74,15 @@ impl Remote {
     }
 
     /// The stream's metadata. Creates the stream if it is missing.
-    pub(crate) fn look_or_create(&self) -> Result<Found, StreamError> {
-        if let Some(found) = self.look()? {
+    pub(crate) fn find_or_create(&self) -> Result<Found, StreamError> {
+        if let Some(found) = self.find()? {
             return Ok(found);
         }
         let answer = self.patiently(|| self.stream.create(CONTENT_TYPE, None, false).1)?;
         if !matches!(answer.outcome, Outcome::Done(_)) {
-            return Err(self.refusal(&answer));
+            return Err(self.rejection(&answer));
         }
-        self.look()?.ok_or_else(|| StreamError::NotFound { url: self.url() })
+        self.find()?.ok_or_else(|| StreamError::NotFound { url: self.url() })
     }
 
     /// Whether the stream holds a database. Fails if it holds anything else.
@@ -98,11 +98,11 @@ impl Remote {
         if head.next == Offset(0) {
             return Ok(false);
         }
-        let piece = match self.read(Offset(0), 4 << 10, head.incarnation) {
+        let chunk = match self.read(Offset(0), 4 << 10, head.incarnation) {
             Err(StreamError::Retained { .. }) => return Ok(true),
-            piece => piece?,
+            chunk => chunk?,
         };
-        match opening(&piece.body) {
+        match opening(&chunk.body) {
             Opening::Ours(_) => Ok(true),
             Opening::Empty => Ok(false),
             Opening::Foreign(fault) => {
@@ -117,8 +117,8 @@ impl Remote {
         let from = From::At(at);
         let bytes_max = Some(bytes_max);
         let request = Read { from, bytes_max, leader: true, incarnation: Some(incarnation), wait_ms: None };
-        let piece = self.request(|| self.stream.read(&request).1)?;
-        if piece.incarnation == incarnation { Ok(piece) } else { Err(StreamError::Replaced { url: self.url() }) }
+        let chunk = self.request(|| self.stream.read(&request).1)?;
+        if chunk.incarnation == incarnation { Ok(chunk) } else { Err(StreamError::Replaced { url: self.url() }) }
     }
 
     /// Sends a request that is safe to repeat, with retries.
@@ -130,7 +130,7 @@ impl Remote {
             Outcome::Refused(Refusal { status: 410, next: Some(next), .. }) => {
                 Err(StreamError::Retained { url: self.url(), retained: next.0 })
             }
-            _ => Err(self.refusal(&answer)),
+            _ => Err(self.rejection(&answer)),
         }
     }
 
@@ -153,7 +153,7 @@ impl Remote {
             let may_pass = match &answer.outcome {
                 // A web page at the URL does not go away.
                 Outcome::Unknown => !(200..300).contains(&answer.status) || attempts < 3,
-                Outcome::Refused(refusal) => matches!(refusal.status, 408 | 429 | 500..=599),
+                Outcome::Refused(rejection) => matches!(rejection.status, 408 | 429 | 500..=599),
                 _ => false,
             };
             if !may_pass {
@@ -163,17 +163,17 @@ impl Remote {
             if late || attempts >= self.attempts_max {
                 return Err(match answer.status {
                     0 => StreamError::Unreachable { url: self.url(), found: answer.describe() },
-                    _ => self.refusal(&answer),
+                    _ => self.rejection(&answer),
                 });
             }
             let bound = (100u64 << attempts.min(5)).min(2_000);
-            let asked = answer.retry_after_ms.unwrap_or(0).min(10_000);
-            thread::sleep(Duration::from_millis((bound / 2 + random.below(bound / 2)).max(asked)));
+            let requested_delay_ms = answer.retry_after_ms.unwrap_or(0).min(10_000);
+            thread::sleep(Duration::from_millis((bound / 2 + random.below(bound / 2)).max(requested_delay_ms)));
         }
         Err(StreamError::Unreachable { url: self.url(), found: String::new() })
     }
 
-    fn refusal<T>(&self, answer: &Answer<T>) -> StreamError {
+    fn rejection<T>(&self, answer: &Answer<T>) -> StreamError {
         let code = match (&answer.outcome, answer.status) {
             (Outcome::Redirected, _) | (Outcome::Unknown, 301..=303) => "redirected",
             (_, 401) => "unauthorized",

@@ -70,7 +70,7 @@ struct Core {
     limit: LogPosition,
     /// The last `synced()` call given to the machine.
     requested: u64,
-    /// A caller asked for a claim, whether or not commits are pending.
+    /// A caller requested a claim, whether or not commits are pending.
     claim_requested: bool,
     /// `Word::ReplicationSteps` as the machine knows it.
     steps: Option<u64>,

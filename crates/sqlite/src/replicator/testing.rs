@@ -29,7 +29,7 @@ pub(in crate::replicator) struct Served {
     pub(in crate::replicator) faults: VecDeque<Fault>,
     /// Requests, as `METHOD query`.
     pub(in crate::replicator) requests: Vec<String>,
-    /// The bearer token that is asked for, if one is.
+    /// The required bearer token, if any.
     pub(in crate::replicator) token: Option<String>,
 }
 

@@ -60,7 +60,7 @@ impl Open {
             }
             Ok(())
         };
-        self.engine.append_commit(commit, &mut fill).expect("room");
+        self.engine.append_commit(commit, &mut fill).expect("enough space");
         self.engine.confirm();
     }
 
@@ -93,7 +93,7 @@ fn image(disk: &Arc<dyn Disk>, path: &Path) -> Vec<u8> {
 }
 
 #[test]
-fn a_database_replicates_dies_and_comes_back_elsewhere_with_all_that_was_acknowledged() {
+fn acknowledged_commits_are_restored_on_another_machine() {
     let (server, disk) = (TestServer::start(), disk());
     let (first, second) = (Path::new("/a/app.db"), Path::new("/b/app.db"));
     assert_eq!(bound(&disk, first, &server).expect("an empty stream"), Bound::Created);
@@ -136,7 +136,7 @@ fn binding_takes_an_empty_stream_only_and_needs_no_network_the_second_time() {
     let requests = server.lock().requests.len();
     assert_eq!(bound(&disk, Path::new("/a.db"), &server).expect("bound before"), Bound::Already);
     assert_eq!(server.lock().requests.len(), requests, "no request");
-    let refused = bound(&disk, Path::new("/b.db"), &server).expect_err("a database lies there");
+    let refused = bound(&disk, Path::new("/b.db"), &server).expect_err("a database exists there");
     assert_eq!(refused.code(), "not_empty");
     assert!(refused.to_string().contains("highwater db restore"), "{refused}");
     let other = TestServer::start();
@@ -171,7 +171,7 @@ fn opening_and_committing_need_no_server_and_an_open_claims_nothing() {
     server.lock().faults = (0..3).map(|_| Fault::Refuse(Raw::plain(503, "NO_LEADER"))).collect();
     let started = Instant::now();
     database.commit(1, 1);
-    assert!(started.elapsed() < Duration::from_millis(500), "a commit waits for nobody");
+    assert!(started.elapsed() < Duration::from_millis(500), "a commit does not wait for the server");
     database.synced();
     assert_eq!(database.engine.pending_bytes(), 0);
     database.engine.close();
@@ -225,8 +225,8 @@ fn a_token_file_that_is_replaced_resumes_without_a_restart() {
     server.lock().token = Some("new".to_owned());
     let options = Options { token: TokenSource::file(file.path()), ..client() };
     let database = open_with(&disk, Path::new("/a.db"), options);
-    // The second refusal of one token would block for half a minute, so the server answers nothing before the file is
-    // replaced. The wait lets the first request leave with the old token; without it nothing would be refused.
+    // A second rejection of the same token would block for 30 seconds, so the server does not respond until the file is
+    // replaced. The wait lets the first request use the old token, which is the one to be rejected.
     let held = server.lock();
     database.commit(1, 1);
     std::thread::sleep(Duration::from_millis(200));
@@ -275,7 +275,7 @@ fn close_drains_for_a_while_and_push_sends_the_rest_later() {
 }
 
 #[test]
-fn close_waits_for_what_was_just_committed() {
+fn close_waits_for_the_last_commit() {
     let (server, disk) = (TestServer::start(), disk());
     let path = Path::new("/a.db");
     bound(&disk, path, &server).expect("an empty stream");
@@ -326,7 +326,7 @@ fn verify_finds_nothing_in_a_good_database_and_the_page_in_a_bad_one() {
 }
 
 #[test]
-fn a_damaged_stream_is_not_restored_and_leaves_nothing() {
+fn restoring_a_corrupt_stream_fails_and_leaves_no_files() {
     let (server, disk) = (TestServer::start(), disk());
     bound(&disk, Path::new("/a.db"), &server).expect("an empty stream");
     let database = open(&disk, Path::new("/a.db"));
@@ -335,11 +335,11 @@ fn a_damaged_stream_is_not_restored_and_leaves_nothing() {
     database.engine.close();
     let middle = server.lock().server.bytes.len() / 2;
     server.lock().server.bytes[middle] ^= 1;
-    let refused = restore(&disk, &server.url, Path::new("/b.db"), client(), &mut |_| {}).expect_err("damage");
+    let refused = restore(&disk, &server.url, Path::new("/b.db"), client(), &mut |_| {}).expect_err("corrupt");
     assert_eq!(refused.code(), "damaged");
     assert!(!disk.exists(Path::new("/b.db")).expect("a disk"));
     server.lock().server.bytes[middle] ^= 1;
-    restore(&disk, &server.url, Path::new("/b.db"), client(), &mut |_| {}).expect("whole again");
+    restore(&disk, &server.url, Path::new("/b.db"), client(), &mut |_| {}).expect("repaired");
 }
 
 #[test]
@@ -405,7 +405,7 @@ fn a_database_that_is_shown_as_stopped_takes_nothing_any_more() {
 }
 
 #[test]
-fn a_caller_who_waits_without_a_timeout_is_told_that_the_disk_failed() {
+fn disk_failure_ends_a_wait_without_timeout() {
     let server = TestServer::start();
     let sim = SimDisk::new(1);
     let disk: Arc<dyn Disk> = Arc::new(sim.clone());
@@ -415,10 +415,10 @@ fn a_caller_who_waits_without_a_timeout_is_told_that_the_disk_failed() {
     // The seal of the next batch can be written, its acknowledgement cannot.
     sim.fail(Operation::Write, "meta", 1, u64::MAX, EIO);
     database.commit(1, 1);
-    let (told, tells) = channel();
+    let (sender, receiver) = channel();
     let waiting = Arc::clone(&database.replication);
-    std::thread::spawn(move || told.send(waiting.synced(None)));
-    let refused = tells.recv_timeout(Duration::from_secs(10)).expect("an answer").expect_err("a failed disk");
+    std::thread::spawn(move || sender.send(waiting.synced(None)));
+    let refused = receiver.recv_timeout(Duration::from_secs(10)).expect("an answer").expect_err("a failed disk");
     assert_eq!(refused.code(), "log_failed");
     database.engine.close();
 }

@@ -21,7 +21,7 @@ const THREAD_IDLE: Duration = Duration::from_secs(5);
 pub(super) enum Next {
     /// Another turn, after the others' turns.
     Again,
-    /// A turn at this time, unless one is asked for earlier.
+    /// Run at this time, unless woken earlier.
     At(Instant),
     /// No turn until it is woken.
     Idle,
@@ -41,10 +41,10 @@ pub(super) trait Task: Send + Sync + 'static {
 
 /// A task's scheduling state, guarded by the pool's lock.
 #[derive(Debug, Default)]
-pub(super) struct Schedule(Mutex<Standing>);
+pub(super) struct Schedule(Mutex<TaskState>);
 
 #[derive(Debug, Default)]
-struct Standing {
+struct TaskState {
     queued: bool,
     running: bool,
     again: bool,
@@ -52,7 +52,7 @@ struct Standing {
 }
 
 impl Schedule {
-    fn lock(&self) -> MutexGuard<'_, Standing> {
+    fn lock(&self) -> MutexGuard<'_, TaskState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -115,20 +115,20 @@ impl Pool {
     }
 
     fn enqueue(&'static self, state: &mut State, task: &Arc<dyn Task>) {
-        let mut standing = task.schedule().lock();
-        if standing.running {
-            standing.again = true;
+        let mut task_state = task.schedule().lock();
+        if task_state.running {
+            task_state.again = true;
             return;
         }
-        if std::mem::replace(&mut standing.queued, true) {
-            drop(standing);
+        if std::mem::replace(&mut task_state.queued, true) {
+            drop(task_state);
             self.staff(state);
             return;
         }
-        if let Some(timer) = standing.timer.take() {
+        if let Some(timer) = task_state.timer.take() {
             state.timers.remove(&timer);
         }
-        drop(standing);
+        drop(task_state);
         state.ready.push_back(Arc::clone(task));
         if state.waiting > 0 {
             self.changed.notify_one();
@@ -187,10 +187,10 @@ impl Pool {
         loop {
             self.fire(&mut state, Instant::now());
             if let Some(task) = state.ready.pop_front() {
-                let mut standing = task.schedule().lock();
-                standing.queued = false;
-                standing.running = true;
-                drop(standing);
+                let mut task_state = task.schedule().lock();
+                task_state.queued = false;
+                task_state.running = true;
+                drop(task_state);
                 // This thread may have been watching the timers, and its request may block.
                 if !state.minded && !state.timers.is_empty() {
                     if state.waiting > 0 {
@@ -231,14 +231,14 @@ impl Pool {
     }
 
     fn settle(&'static self, state: &mut State, task: &Arc<dyn Task>, next: Next) {
-        let mut standing = task.schedule().lock();
-        standing.running = false;
-        let again = std::mem::take(&mut standing.again);
+        let mut task_state = task.schedule().lock();
+        task_state.running = false;
+        let again = std::mem::take(&mut task_state.again);
         match next {
             Next::At(at) if !again => {
                 state.timers_made += 1;
                 let timer = (at, state.timers_made);
-                standing.timer = Some(timer);
+                task_state.timer = Some(timer);
                 state.timers.insert(timer, Arc::downgrade(task));
                 // The watching thread may be waiting for a later timer, or there may be none yet.
                 if !state.minded || state.timers.keys().next() == Some(&timer) {
@@ -247,7 +247,7 @@ impl Pool {
             }
             Next::Idle if !again => {}
             _ => {
-                drop(standing);
+                drop(task_state);
                 self.enqueue(state, task);
             }
         }
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_that_the_system_refused_is_asked_for_again_at_the_next_wake() {
+    fn failed_spawn_is_retried_at_the_next_wake() {
         for again in [Pool::wake as fn(&'static Pool, &Arc<dyn Task>), |pool, _| pool.retry()] {
             let pool = Pool {
                 process: std::process::id(),
@@ -329,7 +329,7 @@ mod tests {
             let pool: &'static Pool = Box::leak(Box::new(pool));
             let counting: Arc<Counting> = Arc::default();
             let task = Arc::clone(&counting) as Arc<dyn Task>;
-            crate::spawn::refusals::set(1);
+            crate::spawn::failures::set(1);
             pool.wake(&task);
             assert_eq!(pool.lock().threads, 0, "refused");
             again(pool, &task);

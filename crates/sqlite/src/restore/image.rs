@@ -3,7 +3,7 @@
 //! The pages then come from different commits. Each commit holds whole pages, so replaying the stream from the first
 //! image's commit to the last one's makes the file consistent. It is verified there against the last image's checksum.
 
-use super::source::{Count, RESTARTS_MAX, Source, damaged_snapshot};
+use super::source::{Count, RESTARTS_MAX, Source, corrupt_snapshot};
 use crate::batch::Until;
 use crate::batch::manifest::Image;
 use crate::bind::Restoring;
@@ -32,7 +32,7 @@ impl<'a> Source<'a> {
         }
         read?;
         if restoring.lsn() != image.boundary.lsn || restoring.partial_bytes() > 0 {
-            return Err(damaged_snapshot(self.remote, image.boundary.offset, "an image has the wrong length"));
+            return Err(corrupt_snapshot(self.remote, image.boundary.offset, "an image has the wrong length"));
         }
         Ok(None)
     }
@@ -79,7 +79,7 @@ impl<'a> Source<'a> {
         restoring: &mut Restoring,
         count: Count<'_>,
     ) -> Result<u64, StreamError> {
-        let corrupt = || damaged_snapshot(self.remote, image.boundary.offset, "an image is corrupt");
+        let corrupt = || corrupt_snapshot(self.remote, image.boundary.offset, "an image is corrupt");
         let mut start = image.bytes.start + HEADER_BYTES as u64;
         let end = image.bytes.end.checked_sub(TRAILER_BYTES as u64).ok_or_else(corrupt)?;
         let header = self.read_range(image.bytes.start..start)?;

@@ -58,15 +58,15 @@ pub(crate) struct Rebuilt {
 
 impl<'a> Source<'a> {
     pub fn open(remote: &'a Remote) -> Result<Self, StreamError> {
-        match Self::look(remote) {
+        match Self::find(remote) {
             // The snapshot may have been replaced between two requests.
-            Err(StreamError::NotFound { .. }) => Self::look(remote),
+            Err(StreamError::NotFound { .. }) => Self::find(remote),
             source => source,
         }
     }
 
-    fn look(remote: &'a Remote) -> Result<Self, StreamError> {
-        let found = remote.look()?.ok_or_else(|| StreamError::NotFound { url: remote.url() })?;
+    fn find(remote: &'a Remote) -> Result<Self, StreamError> {
+        let found = remote.find()?.ok_or_else(|| StreamError::NotFound { url: remote.url() })?;
         if !remote.holds_database(&found.head)? {
             return Err(StreamError::Empty { url: remote.url() });
         }
@@ -74,7 +74,7 @@ impl<'a> Source<'a> {
         let snapshot = remote.request(|| snapshots.head())?;
         let read = |offset| {
             let bytes = remote.request(|| snapshots.read(offset, 0..MANIFEST_BYTES as u64))?;
-            Manifest::decode(&bytes).map_err(|error| damaged_snapshot(remote, offset, error))
+            Manifest::decode(&bytes).map_err(|error| corrupt_snapshot(remote, offset, error))
         };
         let mut manifest = match snapshot.offset.map(read) {
             Some(Err(error)) if snapshot.head.retained > Offset(0) => return Err(error),
@@ -150,7 +150,7 @@ impl<'a> Source<'a> {
                 .and_then(|later| later.as_ref().unwrap_or(self).replay(&mut reader, &mut restoring, &mut count))
             {
                 Ok(()) if restoring.is_consistent() => return Ok(Rebuilt { restoring, reader }),
-                Ok(()) => failure = damaged(&self.remote.url(), &reader, "it ends before its snapshot"),
+                Ok(()) => failure = corrupt(&self.remote.url(), &reader, "it ends before its snapshot"),
                 Err(error) => failure = error,
             }
             // The next attempt clears whatever this leaves.
@@ -171,7 +171,7 @@ impl<'a> Source<'a> {
     pub(super) fn image_error(&self, error: io::Error) -> StreamError {
         match error.kind() {
             io::ErrorKind::InvalidData => {
-                damaged_snapshot(self.remote, self.snapshot.offset.unwrap_or_default(), error)
+                corrupt_snapshot(self.remote, self.snapshot.offset.unwrap_or_default(), error)
             }
             _ => BindError::Io(error).into(),
         }
@@ -210,10 +210,10 @@ impl<'a> Source<'a> {
         let end = self.snapshot.head.next;
         let mut has_more = false;
         let fetch = || {
-            let piece = self.remote.read(at, READ_BYTES, self.found.head.incarnation)?;
-            at = piece.next;
-            has_more = !piece.body.is_empty() && !piece.up_to_date;
-            Ok((piece.body.clone(), !has_more || at >= end))
+            let chunk = self.remote.read(at, READ_BYTES, self.found.head.incarnation)?;
+            at = chunk.next;
+            has_more = !chunk.body.is_empty() && !chunk.up_to_date;
+            Ok((chunk.body.clone(), !has_more || at >= end))
         };
         prefetched(fetch, |bytes| {
             self.push(reader, bytes, sink)?;
@@ -221,7 +221,7 @@ impl<'a> Source<'a> {
             Ok(reader.is_done())
         })?;
         if !reader.is_done() && !has_more && reader.next() != reader.offset() {
-            return Err(damaged(&self.remote.url(), reader, "it ends inside a batch"));
+            return Err(corrupt(&self.remote.url(), reader, "it ends inside a batch"));
         }
         Ok(())
     }
@@ -229,7 +229,7 @@ impl<'a> Source<'a> {
     pub fn push(&self, reader: &mut StreamReader, bytes: &[u8], sink: &mut dyn Sink) -> Result<(), StreamError> {
         reader.push(bytes, sink).map_err(|fault| match fault {
             StreamFault::Sink(error) if error.kind() != io::ErrorKind::InvalidData => BindError::Io(error).into(),
-            fault => damaged(&self.remote.url(), reader, fault),
+            fault => corrupt(&self.remote.url(), reader, fault),
         })
     }
 }
@@ -258,12 +258,12 @@ fn prefetched(
     })
 }
 
-pub(super) fn damaged_snapshot(remote: &Remote, offset: Offset, fault: impl std::fmt::Display) -> StreamError {
+pub(super) fn corrupt_snapshot(remote: &Remote, offset: Offset, fault: impl std::fmt::Display) -> StreamError {
     StreamError::Damaged { url: remote.url(), offset: offset.0, found: format!("its snapshot is unreadable: {fault}") }
 }
 
 /// The error for a stream that cannot be applied any further, with the way to recover what precedes the fault.
-fn damaged(url: &str, reader: &StreamReader, fault: impl std::fmt::Display) -> StreamError {
+fn corrupt(url: &str, reader: &StreamReader, fault: impl std::fmt::Display) -> StreamError {
     let found = match reader.lsn() {
         0 => fault.to_string(),
         good => format!(

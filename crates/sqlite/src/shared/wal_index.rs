@@ -20,7 +20,7 @@ const REGIONS_MAX: usize = 1 << 20;
 /// A region starts with this many page numbers, one per frame, and ends with a hash table of twice as many slots.
 const REGION_FRAMES: usize = 4_096;
 const HASH_SLOTS: usize = 2 * REGION_FRAMES;
-/// The header takes the place of so many page numbers in the first region.
+/// The number of page-number slots that the header occupies in the first region.
 const HEADER_WORDS: usize = 34;
 
 /// Offsets in words of four bytes, in the first region.
@@ -82,8 +82,8 @@ impl Index {
         let words = self.first_region();
         let load = |at: usize| words.get(at).map(|word| word.load(Ordering::SeqCst));
         let initialised = load(word::INITIALISED)?.to_ne_bytes().first() == Some(&1);
-        let whole = (0..word::HEADER).all(|at| load(at) == load(at + word::HEADER));
-        if initialised && whole { load(word::FRAME_MAX) } else { None }
+        let consistent = (0..word::HEADER).all(|at| load(at) == load(at + word::HEADER));
+        if initialised && consistent { load(word::FRAME_MAX) } else { None }
     }
 
     /// The frames that are in the database file, synced or not; zero without a wal-index.

@@ -38,7 +38,7 @@ pub(super) enum Trigger {
 
 impl<'a> Attempt<'a> {
     pub fn run(mut self, state: &mut State, trigger: Trigger, report: Report<'_>) -> Result<(), StreamError> {
-        let mut source = self.look(state)?;
+        let mut source = self.find(state)?;
         // A later owner may have chosen another window.
         if !(self.is_last_writer)(source.snapshot.head.next) {
             if trigger != Trigger::Command {
@@ -54,7 +54,7 @@ impl<'a> Attempt<'a> {
         let publishes = wanted && self.meta.acknowledged_lsn > state.commit;
         if publishes {
             self.publish(&source, report)?;
-            source = self.look(state)?;
+            source = self.find(state)?;
         }
         let images = &source.manifest.images;
         let expired = images.iter().map(|image| image.boundary).find(|at| self.facts.has_expired(*at));
@@ -67,7 +67,7 @@ impl<'a> Attempt<'a> {
         if let Some(offset) = retained {
             self.check_window()?;
             self.remote.request(|| source.snapshots().retain(Offset(offset)))?;
-            source = self.look(state)?;
+            source = self.find(state)?;
             self.examine(&source, state)?;
         }
         Ok(())
@@ -98,7 +98,7 @@ impl<'a> Attempt<'a> {
             .into())
     }
 
-    fn look(&self, state: &mut State) -> Result<Source<'a>, StreamError> {
+    fn find(&self, state: &mut State) -> Result<Source<'a>, StreamError> {
         let source = Source { by_arrival: true, ..Source::open(self.remote)? };
         let binding = &self.meta.binding;
         if source.found.head.incarnation != binding.incarnation

@@ -82,7 +82,7 @@ impl Scheduler {
     fn is_due(&self, quiet: bool, may_examine: bool) -> bool {
         let engine = &self.engine;
         let progress = engine.progress();
-        if progress.acknowledged_lsn == 0 || engine.shared.is_locked(Lock::Snapshot) || !engine.is_in_place() {
+        if progress.acknowledged_lsn == 0 || engine.shared.is_locked(Lock::Snapshot) || !engine.is_at_original_path() {
             return false;
         }
         let state = state(engine);
@@ -152,7 +152,7 @@ fn attempt(
             .run(&mut state, trigger, progress)
     });
     state.finish(result.as_ref().err().map(ToString::to_string), wall().0, started.elapsed().as_millis() as u64);
-    if engine.is_in_place() {
+    if engine.is_at_original_path() {
         // The state is only a cache of what the stream says.
         drop(settings::replace(&**disk, &layout.snapshot_state(), &serde_json::json!(state).to_string()));
         engine.status_changed();

@@ -267,8 +267,8 @@ impl Capture {
 
     /// The `-wal` was cut to `length` bytes.
     pub fn cut(&mut self, length: u64) {
-        let whole = length.saturating_sub(HEADER_BYTES) / (FRAME_HEADER_BYTES + u64::from(self.page_size));
-        self.frames.truncate(usize::try_from(whole).unwrap_or(usize::MAX));
+        let complete_frames = length.saturating_sub(HEADER_BYTES) / (FRAME_HEADER_BYTES + u64::from(self.page_size));
+        self.frames.truncate(usize::try_from(complete_frames).unwrap_or(usize::MAX));
     }
 
     /// The `-wal` was deleted, which happens only once all of it is in the database file.

@@ -32,7 +32,7 @@ const FORKED: &str = "forked: this connection was inherited from the parent proc
 ///
 /// The capture is locked before the lock table. `engine` has locks of its own, taken last.
 pub struct Database {
-    /// The engine behind it.
+    /// The database's engine.
     pub engine: Arc<Engine>,
     path: PathBuf,
     file: Arc<dyn File>,
@@ -52,7 +52,7 @@ pub struct Database {
     /// A read-write connection has been open since the last time there was no connection.
     writable: AtomicBool,
     generation: u64,
-    refusal: Mutex<String>,
+    last_error: Mutex<String>,
     sqlite_version: AtomicI32,
     /// `None` if commits are sent nowhere.
     standby: Option<Standby>,
@@ -81,7 +81,7 @@ impl Database {
 
             writable: AtomicBool::new(false),
             generation: generation(),
-            refusal: Mutex::new(String::new()),
+            last_error: Mutex::new(String::new()),
             sqlite_version: AtomicI32::new(0),
             standby: None,
             caught_up: AtomicU64::new(u64::MAX),
@@ -183,28 +183,33 @@ impl Database {
     pub fn refused(&self, text: &str) {
         // In a forked child the lock may never be released, and the reason is always the fork.
         if self.is_ours() {
-            // The refusal may be a corrupt page, which the status shows.
+            // The error may be a corrupt page, which the status shows.
             self.engine.status_changed();
-            text.clone_into(&mut self.refusal.lock().unwrap_or_else(PoisonError::into_inner));
+            text.clone_into(&mut self.last_error.lock().unwrap_or_else(PoisonError::into_inner));
         }
     }
 
     /// Why something was refused last; empty if nothing was.
     #[must_use]
-    pub fn refusal(&self) -> String {
+    pub fn last_error(&self) -> String {
         if !self.is_ours() {
             return FORKED.to_owned();
         }
-        self.refusal.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.last_error.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    #[doc(hidden)]
+    pub fn refusal(&self) -> String {
+        self.last_error()
     }
 
     /// Passes the new writer's `synchronous` level to the engine.
-    fn tell_synchronous(&self, wanted: Synchronous) -> Result<(), Failure> {
-        let mut told = self.synchronous.lock().unwrap_or_else(PoisonError::into_inner);
-        if *told != wanted {
-            let noted = self.engine.set_synchronous(wanted);
-            noted.map_err(|error| Failure::io(code::IOERR, "cannot record PRAGMA synchronous", &error))?;
-            *told = wanted;
+    fn update_synchronous(&self, wanted: Synchronous) -> Result<(), Failure> {
+        let mut current = self.synchronous.lock().unwrap_or_else(PoisonError::into_inner);
+        if *current != wanted {
+            let updated = self.engine.set_synchronous(wanted);
+            updated.map_err(|error| Failure::io(code::IOERR, "cannot record PRAGMA synchronous", &error))?;
+            *current = wanted;
         }
         Ok(())
     }
@@ -362,9 +367,9 @@ impl Database {
         }
         // A checkpoint takes the slot to keep writers out, and a reader without a read mark to reread a torn header.
         if in_transaction {
-            self.engine.admit_write().map_err(|refused| refusal(&refused))?;
+            self.engine.admit_write().map_err(|refused| write_failure(&refused))?;
         }
-        self.tell_synchronous(synchronous)?;
+        self.update_synchronous(synchronous)?;
         // After a catch-up, SQLite finds its snapshot outdated and tries again. That attempt goes ahead without
         // another round, or a busy owner on the other machine could keep it from ever starting.
         if let Some(standby) = self.standby().filter(|_| in_transaction)
@@ -450,7 +455,7 @@ fn wait_until(done: impl Fn() -> bool) -> bool {
     true
 }
 
-fn refusal(refused: &Refused) -> Failure {
+fn write_failure(refused: &Refused) -> Failure {
     let result = match refused {
         Refused::BacklogFull { .. } => code::FULL,
         Refused::Stopped(_) => code::IOERR,

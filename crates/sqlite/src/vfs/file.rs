@@ -69,7 +69,7 @@ pub trait VfsFile: Send + Sync {
         Err(Failure::code(code::IOERR_SHMMAP))
     }
 
-    /// Takes or gives back lock slots of the wal-index; `flags` are of `ffi::code::SHM_*`.
+    /// Acquires or releases wal-index lock slots. `flags` are `ffi::code::SHM_*` values.
     /// # Errors
     /// `SQLITE_BUSY`; `SQLITE_FULL` where a transaction would begin while the backlog is full.
     fn lock_index(&self, _first: usize, _count: usize, _flags: c_int) -> Result<(), Failure> {
@@ -116,7 +116,7 @@ pub unsafe fn is_ours(file: *const FileBase) -> bool {
     !file.is_null() && std::ptr::eq(unsafe { (*file).methods }, &raw const METHODS)
 }
 
-/// The file behind a file object of ours.
+/// The file that one of our SQLite file objects wraps.
 ///
 /// # Safety
 /// `file` is open and one of ours ([`is_ours`]), and stays so as long as the result is used.

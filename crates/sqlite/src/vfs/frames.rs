@@ -32,7 +32,7 @@ impl Frames {
         if self.bytes.is_empty() { Ok(()) } else { wal.write_at(&self.bytes, self.offset) }
     }
 
-    /// On failure the bytes stay buffered, because SQLite was told that they are written.
+    /// On failure the bytes stay buffered, because SQLite considers them written.
     pub fn flush(&mut self, wal: &dyn File) -> io::Result<()> {
         self.write_through(wal).map(|()| self.bytes.clear())
     }

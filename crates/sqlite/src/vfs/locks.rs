@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn locks_on_the_file_exclude_each_other_as_sqlite_says() {
+    fn file_locks_follow_sqlite_semantics() {
         let mut table = LockTable::default();
         assert_eq!(table.lock(A, Level::Shared), Ok(()));
         assert_eq!(table.lock(B, Level::Shared), Ok(()));

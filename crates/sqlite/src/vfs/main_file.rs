@@ -75,9 +75,9 @@ impl MainFile {
     /// After a write, queues a background checkpoint if the database's own checkpoints do not keep up.
     fn after_write(&self, slots: Slots) {
         // Without a timer, as in simulations, there are no background threads.
-        let looked_after = self.usage == Use::Application && self.database.engine.options().timer;
-        if slots.has(SLOT_WRITE) && self.database.is_ours() && looked_after && upkeep::lags(&self.database) {
-            upkeep::look_after(self.api, self.vfs_name, &self.registry, self.database.path());
+        let maintained = self.usage == Use::Application && self.database.engine.options().timer;
+        if slots.has(SLOT_WRITE) && self.database.is_ours() && maintained && upkeep::lags(&self.database) {
+            upkeep::schedule(self.api, self.vfs_name, &self.registry, self.database.path());
         }
     }
 
@@ -85,7 +85,7 @@ impl MainFile {
         let is = |text: &str| name.eq_ignore_ascii_case(text);
         let set = |text: &str| value.is_some_and(|value| value.eq_ignore_ascii_case(text));
         if is("highwater_error") {
-            return Ok(Some(self.database.refusal()));
+            return Ok(Some(self.database.last_error()));
         }
         if is("highwater_status") {
             self.database.ours()?;

@@ -25,7 +25,6 @@ pub use wal_file::WalFile;
 use crate::engine::Engine;
 use crate::ffi::{Api, FileBase, Vfs, code};
 use crate::fork_generation::generation;
-
 use failure::Failure;
 use file::VfsFile;
 use refused_file::RefusedFile;
@@ -241,7 +240,7 @@ impl Scope {
                 replication.activate();
             }
             if database.standby().is_some() {
-                upkeep::look_after(self.api, &self.name, &self.registry, database.path());
+                upkeep::schedule(self.api, &self.name, &self.registry, database.path());
             }
         }
         Opened::Ours(match database {

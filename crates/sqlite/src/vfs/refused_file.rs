@@ -61,7 +61,7 @@ impl VfsFile for RefusedFile {
     unsafe fn control(&self, operation: c_int, argument: *mut c_void) -> Result<(), Failure> {
         match operation {
             FCNTL_REASON => {
-                // SAFETY: only our own entry point sends this, with a place for one pointer.
+                // SAFETY: only our own entry point sends this, with a valid out-pointer.
                 unsafe { *argument.cast::<*const Failure>() = &raw const self.failure };
                 Ok(())
             }

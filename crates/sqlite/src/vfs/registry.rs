@@ -121,7 +121,7 @@ impl Open {
     /// A database that has failed is recovered, or refused, by a fresh open.
     fn is_reusable(&self) -> bool {
         let engine = &self.database.engine;
-        engine.stop_reason().is_none() && engine.corruption().is_none() && engine.is_in_place()
+        engine.stop_reason().is_none() && engine.corruption().is_none() && engine.is_at_original_path()
     }
 
     fn observe(&self) -> Observation {
@@ -359,7 +359,7 @@ impl Registry {
     #[must_use]
     pub fn find(&self, path: &Path) -> Option<Arc<Database>> {
         if lock(&self.maps).open.is_empty() {
-            // Every journal and `-wal` of other databases is asked about here, too.
+            // This is also called for the journals and `-wal` files of other databases.
             return None;
         }
         let key = self.key(path);

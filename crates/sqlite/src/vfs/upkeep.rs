@@ -71,7 +71,7 @@ pub fn lags(database: &Database) -> bool {
 }
 
 /// Queues a database for the thread. `vfs` is the name under which connections of `api` open it.
-pub fn look_after(api: Api, vfs: &'static CStr, registry: &Arc<Registry>, path: &Path) {
+pub fn schedule(api: Api, vfs: &'static CStr, registry: &Arc<Registry>, path: &Path) {
     if !api.is_threadsafe() {
         return;
     }
@@ -92,10 +92,10 @@ pub fn look_after(api: Api, vfs: &'static CStr, registry: &Arc<Registry>, path: 
 }
 
 fn run() {
-    let mut held_back: Vec<Work> = Vec::new();
+    let mut blocked: Vec<Work> = Vec::new();
     loop {
         let mut queue = queue();
-        for work in held_back.drain(..) {
+        for work in blocked.drain(..) {
             if !queue.work.iter().any(|queued| queued.is_for(&work.registry, &work.path)) {
                 queue.work.push(work);
             }
@@ -110,15 +110,15 @@ fn run() {
             return;
         }
         drop(queue);
-        held_back = work.into_iter().filter(|work| !settle(work)).collect();
-        if !held_back.is_empty() {
+        blocked = work.into_iter().filter(|work| !maintain(work)).collect();
+        if !blocked.is_empty() {
             std::thread::sleep(RETRY);
         }
     }
 }
 
 /// Checkpoints one database. Returns whether it needs no more work for now.
-fn settle(work: &Work) -> bool {
+fn maintain(work: &Work) -> bool {
     let Some(database) = work.registry.find(&work.path) else { return true };
     if let Some(standby) = database.standby() {
         if database.usable().is_ok() && standby.is_behind() {
@@ -170,6 +170,9 @@ fn uri(path: &Path) -> CString {
 
 /// The parameter of `uri`.
 pub const PARAMETER: &CStr = c"highwater_upkeep";
+
+#[doc(hidden)]
+pub use self::schedule as look_after;
 
 #[cfg(test)]
 mod tests {

@@ -1,6 +1,6 @@
 //! Files that change on disk: no commit is built on them.
 
-use crate::bed::{Bed, integrity, number, path};
+use crate::fixture::{Fixture, integrity, number, path};
 use highwater_disk::{Disk, OpenMode};
 use rusqlite::Connection;
 
@@ -9,24 +9,24 @@ const WAL: &str = "app.db-highwater/wal";
 /// Padding that makes a database large enough for a checksum cache.
 const LARGE: u32 = 300_000;
 
-fn filled(padding: u32) -> (Bed, Connection) {
-    let bed = Bed::bound(1, 4_096, 0);
-    let connection = bed.open();
+fn filled(padding: u32) -> (Fixture, Connection) {
+    let fixture = Fixture::bound(1, 4_096, 0);
+    let connection = fixture.open();
     let sql = format!(
         "CREATE TABLE t(x); CREATE TABLE other(x); INSERT INTO t VALUES ('needle'); CREATE TABLE pad AS SELECT zeroblob({padding})"
     );
     connection.execute_batch(&sql).expect("filled");
-    (bed, connection)
+    (fixture, connection)
 }
 
-fn flip(bed: &Bed, name: &str) {
-    let at = bed.bytes(name).windows(6).rposition(|bytes| bytes == b"needle").expect("the row is in this file");
-    bed.disk.flip_bit(&path(name), at as u64).expect("flipped");
+fn flip(fixture: &Fixture, name: &str) {
+    let at = fixture.bytes(name).windows(6).rposition(|bytes| bytes == b"needle").expect("the row is in this file");
+    fixture.disk.flip_bit(&path(name), at as u64).expect("flipped");
 }
 
 #[track_caller]
-fn assert_rejected(bed: &Bed, connection: &Connection, sql: &str) {
-    let engine = bed.registry.find(&path("app.db")).expect("open").engine.clone();
+fn assert_rejected(fixture: &Fixture, connection: &Connection, sql: &str) {
+    let engine = fixture.registry.find(&path("app.db")).expect("open").engine.clone();
     let before = engine.confirmed_end();
     connection.execute_batch(sql).expect_err("the page is corrupt");
     connection.execute_batch("INSERT INTO other VALUES (1)").expect_err("later writes are rejected too");
@@ -38,70 +38,70 @@ fn assert_rejected(bed: &Bed, connection: &Connection, sql: &str) {
 #[test]
 fn a_bit_flipped_while_closed_is_found_at_open_or_on_the_first_read_of_its_page() {
     for padding in [0, LARGE] {
-        let (bed, connection) = filled(padding);
+        let (fixture, connection) = filled(padding);
         drop(connection);
-        flip(&bed, "app.db");
+        flip(&fixture, "app.db");
         if padding == LARGE {
-            assert_rejected(&bed, &bed.open(), "INSERT INTO t VALUES (1)");
+            assert_rejected(&fixture, &fixture.open(), "INSERT INTO t VALUES (1)");
         }
-        let error = bed.try_open("app.db").expect_err("the scan finds it");
+        let error = fixture.try_open("app.db").expect_err("the scan finds it");
         assert!(error.to_string().contains("foreign_write"), "{error}");
     }
 }
 
 #[test]
 fn a_corrupt_page_is_not_copied_into_another_table() {
-    let (bed, connection) = filled(0);
+    let (fixture, connection) = filled(0);
     connection.execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").expect("checkpoint");
-    flip(&bed, "app.db");
-    assert_rejected(&bed, &bed.open(), "INSERT INTO other SELECT x FROM t");
+    flip(&fixture, "app.db");
+    assert_rejected(&fixture, &fixture.open(), "INSERT INTO other SELECT x FROM t");
 }
 
 /// SQLite does not read the page again, but the engine does, to update the database checksum.
 #[test]
 fn a_page_corrupted_underneath_sqlites_cache_is_found() {
-    let (bed, connection) = filled(0);
+    let (fixture, connection) = filled(0);
     drop(connection);
-    let connection = bed.open();
+    let connection = fixture.open();
     assert_eq!(number(&connection, "SELECT count(*) FROM t"), 1);
-    flip(&bed, "app.db");
-    assert_rejected(&bed, &connection, "INSERT INTO t VALUES (1)");
+    flip(&fixture, "app.db");
+    assert_rejected(&fixture, &connection, "INSERT INTO t VALUES (1)");
 }
 
 #[test]
 fn a_file_emptied_or_overwritten_with_an_older_copy_while_open_is_found() {
     for emptied in [false, true] {
-        let (bed, connection) = filled(0);
+        let (fixture, connection) = filled(0);
         connection.execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").expect("checkpoint");
-        let (older, second) = (bed.bytes("app.db"), bed.open());
+        let (older, second) = (fixture.bytes("app.db"), fixture.open());
         connection.execute_batch("INSERT INTO t VALUES (1); PRAGMA wal_checkpoint(TRUNCATE)").expect("written");
-        let file = bed.disk.open(&path("app.db"), OpenMode::Write).expect("exists");
+        let file = fixture.disk.open(&path("app.db"), OpenMode::Write).expect("exists");
         if emptied { file.set_length(0) } else { file.write_at(&older, 0) }.expect("changed");
-        assert_rejected(&bed, &second, "INSERT INTO t VALUES (2)");
+        assert_rejected(&fixture, &second, "INSERT INTO t VALUES (2)");
     }
 }
 
 #[test]
 fn a_corrupt_wal_frame_is_rejected_and_reopening_repairs_it_from_the_log() {
-    let (bed, connection) = filled(0);
-    flip(&bed, WAL);
-    assert_rejected(&bed, &bed.open(), "INSERT INTO t VALUES (1)");
+    let (fixture, connection) = filled(0);
+    flip(&fixture, WAL);
+    assert_rejected(&fixture, &fixture.open(), "INSERT INTO t VALUES (1)");
     drop(connection);
-    assert_eq!(number(&bed.open(), "SELECT count(*) FROM t WHERE x = 'needle'"), 1);
+    assert_eq!(number(&fixture.open(), "SELECT count(*) FROM t WHERE x = 'needle'"), 1);
 }
 
 #[test]
 fn a_stale_or_corrupt_checksum_cache_is_rebuilt() {
-    let (bed, connection) = filled(LARGE);
+    let (fixture, connection) = filled(LARGE);
     drop(connection);
-    let stale = bed.bytes(CACHE);
-    bed.open().execute_batch("INSERT INTO t VALUES (1)").expect("written");
-    let current = bed.bytes(CACHE);
+    let stale = fixture.bytes(CACHE);
+    fixture.open().execute_batch("INSERT INTO t VALUES (1)").expect("written");
+    let current = fixture.bytes(CACHE);
     let mut corrupt = current.clone();
     corrupt[30] ^= 1;
     for cache in [stale, corrupt] {
-        bed.disk.open(&path(CACHE), OpenMode::Write).and_then(|file| file.write_at(&cache, 0)).expect("replaced");
-        assert_eq!(integrity(&bed.open()), "ok");
-        assert_eq!(bed.bytes(CACHE), current);
+        fixture.disk.open(&path(CACHE), OpenMode::Write).and_then(|file| file.write_at(&cache, 0)).expect("replaced");
+        assert_eq!(integrity(&fixture.open()), "ok");
+        assert_eq!(fixture.bytes(CACHE), current);
     }
 }

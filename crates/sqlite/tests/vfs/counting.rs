@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
-/// How many syncs of files a disk was asked for.
+/// Counts the file syncs on a disk.
 #[derive(Default)]
 pub struct Counts {
     pub syncs: AtomicU64,

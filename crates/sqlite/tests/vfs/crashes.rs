@@ -1,7 +1,7 @@
 //! The crash matrix: the machine or the process dies at every operation on the disk. What was acknowledged under
 //! `synchronous=FULL` is there afterwards, everything else is whole or absent, and the database goes on.
 
-use crate::bed::{Bed, integrity, number};
+use crate::fixture::{Fixture, integrity, number};
 use highwater_disk::SimDisk;
 use rusqlite::Connection;
 
@@ -22,8 +22,8 @@ fn prepare(connection: &Connection, synchronous: &str) -> rusqlite::Result<()> {
 }
 
 /// Commits number by number, with a checkpoint of each kind in between, and once a shrink.
-fn script(bed: &Bed, synchronous: &str, progress: &mut Progress) -> rusqlite::Result<()> {
-    let connection = bed.try_open("app.db")?;
+fn script(fixture: &Fixture, synchronous: &str, progress: &mut Progress) -> rusqlite::Result<()> {
+    let connection = fixture.try_open("app.db")?;
     prepare(&connection, synchronous)?;
     let first = number(&connection, "SELECT coalesce(max(n), 0) FROM done") + 1;
     for commit in first..=COMMITS {
@@ -47,26 +47,26 @@ fn script(bed: &Bed, synchronous: &str, progress: &mut Progress) -> rusqlite::Re
 
 /// A bound database with a schema, at rest.
 fn start(seed: u64) -> SimDisk {
-    let bed = Bed::bound(seed, 1_024, 2);
-    let connection = bed.open();
+    let fixture = Fixture::bound(seed, 1_024, 2);
+    let connection = fixture.open();
     let schema = "CREATE TABLE t(n INT, r INT, b BLOB); CREATE INDEX i ON t(n, r); CREATE TABLE done(n INT);
                   CREATE TABLE pad(b BLOB); INSERT INTO pad SELECT randomblob(900) FROM t RIGHT JOIN
                   (WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 20) SELECT x FROM c)";
     connection.execute_batch(schema).expect("schema");
     drop(connection);
-    bed.disk.clone()
+    fixture.disk.clone()
 }
 
 /// Opens what a crash left and checks it; the number of commits found.
 fn check(disk: &SimDisk, progress: &Progress, durable: bool, context: &str) -> i64 {
-    let bed = Bed::on(disk);
-    let connection = bed.try_open("app.db").unwrap_or_else(|error| panic!("{context}: {error}"));
+    let fixture = Fixture::on(disk);
+    let connection = fixture.try_open("app.db").unwrap_or_else(|error| panic!("{context}: {error}"));
     assert_eq!(integrity(&connection), "ok", "{context}");
     let last = number(&connection, "SELECT coalesce(max(n), 0) FROM done");
     let least = if durable { progress.acknowledged } else { 0 };
     assert!((least..=progress.attempted).contains(&last), "{context}: {last} of {progress:?}");
     assert_eq!(number(&connection, "SELECT count(*) FROM done"), last, "{context}");
-    assert_eq!(number(&connection, "SELECT count(*) FROM t"), last * ROWS, "{context}: whole or absent");
+    assert_eq!(number(&connection, "SELECT count(*) FROM t"), last * ROWS, "{context}: complete or absent");
     assert_eq!(number(&connection, "SELECT coalesce(max(n), 0) FROM t"), last, "{context}");
     last
 }
@@ -82,7 +82,7 @@ fn matrix(synchronous: &str, death: Death, stride: usize) {
     let base = start(7);
     let dry = base.fork(1);
     let before = dry.operations();
-    script(&Bed::on(&dry), synchronous, &mut Progress::default()).expect("a run without a crash");
+    script(&Fixture::on(&dry), synchronous, &mut Progress::default()).expect("a run without a crash");
     let operations = dry.operations() - before;
     assert!(operations > 100, "the script reaches the disk: {operations}");
 
@@ -94,7 +94,7 @@ fn matrix(synchronous: &str, death: Death, stride: usize) {
         let disk = base.fork(at + (seed << 32));
         disk.stop_at(disk.operations() + at);
         let mut progress = Progress::default();
-        let ended = script(&Bed::on(&disk), synchronous, &mut progress);
+        let ended = script(&Fixture::on(&disk), synchronous, &mut progress);
         assert!(disk.stopped() || ended.is_ok(), "{context}: {ended:?}");
         match death {
             Death::Process => disk.crash_process(),
@@ -105,7 +105,7 @@ fn matrix(synchronous: &str, death: Death, stride: usize) {
 
         // It goes on from there, and survives a second death with nothing lost.
         let mut again = Progress::default();
-        script(&Bed::on(&disk), "FULL", &mut again).unwrap_or_else(|error| panic!("{context}: {error}"));
+        script(&Fixture::on(&disk), "FULL", &mut again).unwrap_or_else(|error| panic!("{context}: {error}"));
         disk.power_loss();
         let progress = Progress { attempted: COMMITS, acknowledged: COMMITS.max(found) };
         check(&disk, &progress, true, &format!("{context}, again"));

@@ -18,12 +18,12 @@ fn library() -> PathBuf {
     folder.join(format!("{}highwater_sqlite{}", std::env::consts::DLL_PREFIX, std::env::consts::DLL_SUFFIX))
 }
 
-/// A folder with a database bound to a stream that nobody serves.
+/// A directory with a database that is bound to an unreachable stream.
 fn bound() -> (tempfile::TempDir, PathBuf) {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("app.db");
     let disk: Arc<dyn Disk> = Arc::new(OsDisk::new());
-    let mut stream = crate::bed::stream();
+    let mut stream = crate::fixture::stream();
     stream.url = "http://127.0.0.1:9/v1/stream/test/app".to_owned();
     bind(&disk, &path, BindOptions::default(), &stream, &mut |_, _| {}).expect("bind");
     (folder, path)
@@ -116,7 +116,7 @@ fn as_the_default_vfs_it_passes_other_databases_through() {
 }
 
 #[test]
-fn python_tells_what_was_refused_and_why() {
+fn python_error_explains_the_rejection() {
     let (_folder, path) = bound();
     let shown = python("refusals.py", &path, &[]);
     assert!(shown.contains("all told"), "{shown}");
@@ -139,7 +139,7 @@ fn a_child_that_lives_on_does_not_keep_its_dead_parents_database_locked() {
 }
 
 #[test]
-fn a_python_that_is_killed_has_every_commit_it_was_told_of() {
+fn killed_python_keeps_every_acknowledged_commit() {
     let (_folder, path) = bound();
     let shown = python("killed.py", &path, &[]);
     assert!(shown.contains("nothing acknowledged is lost"), "{shown}");

@@ -1,16 +1,16 @@
-//! The VFS and the engine under a real SQLite, on disks that lie and on one that does not.
+//! Tests the VFS and the engine under real SQLite, on simulated faulty disks and on the real one.
 
-mod bed;
 mod checkpoints;
 mod connections;
 mod corruption;
 mod counting;
 mod crashes;
+mod fixture;
 mod hosts;
 mod mirror;
 mod model;
 mod processes;
-mod refusals;
+mod rejections;
 mod reports;
 mod script;
 mod versions;

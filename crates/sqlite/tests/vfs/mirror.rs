@@ -1,6 +1,6 @@
 //! The stream of a bound database: filled as its replicator fills it, and rebuilt as a restore rebuilds it.
 
-use crate::bed::{path, stream};
+use crate::fixture::{path, stream};
 use crate::script::Random;
 use highwater_base::Offset;
 use highwater_disk::{Disk, SimDisk};
@@ -13,7 +13,7 @@ use highwater_sqlite::replicator::machine::Sealed;
 use std::path::Path;
 use std::sync::Arc;
 
-/// What a mirror has come across, so that a test can tell that it tested what it says.
+/// Counts the cases that a mirror has seen, so that a test can check its coverage.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct Seen {
     /// Batches of the record that took the most.
@@ -58,7 +58,7 @@ impl Mirror {
         self.bytes.extend(encode_claim(&claim));
         let stream_end = Offset(self.bytes.len() as u64);
         let won = ClaimWon { epoch: claim.epoch, stream_end, resume, next_seq: 1 };
-        engine.save_epoch(won).expect("the claim is noted");
+        engine.save_epoch(won).expect("the claim is recorded");
         self.seen.voided += u64::from(resume < progress.acknowledged);
         self.parts = 0;
     }
@@ -125,8 +125,8 @@ impl Mirror {
         self.seen.record_bytes_max = self.seen.record_bytes_max.max(end.since(start));
     }
 
-    /// Rebuilds the database from the stream, as it arrives in any pieces; its last commit and its bytes.
-    /// A snapshot at a random commit, with the rest of the stream, must give the same.
+    /// Rebuilds the database from the stream, in chunks of random size, and returns its last commit and its bytes. A
+    /// snapshot at a random commit plus the rest of the stream must give the same result.
     pub fn restore(&mut self) -> (u64, Vec<u8>) {
         let (last, whole) = self.rebuild(None, Until::END);
         let until = Until::commit(1 + self.random.below(last.lsn));
@@ -148,15 +148,15 @@ impl Mirror {
         let (mut reader, mut rest) = (StreamReader::resume(start, until), &self.bytes[start.offset.0 as usize..]);
         while !rest.is_empty() {
             let most = [100, 10_000, 1 << 20][self.random.below(3) as usize];
-            let (piece, later) = rest.split_at((1 + self.random.below(most)).min(rest.len() as u64) as usize);
-            reader.push(piece, &mut target).expect("a stream of ours");
+            let (chunk, later) = rest.split_at((1 + self.random.below(most)).min(rest.len() as u64) as usize);
+            reader.push(chunk, &mut target).expect("a stream of ours");
             rest = later;
         }
-        assert_eq!(reader.next(), reader.offset(), "it ends with a whole batch");
+        assert_eq!(reader.next(), reader.offset(), "it ends with a complete batch");
         assert_eq!(reader.lsn(), target.lsn());
         target.finish(&stream()).expect("a database");
         let file = memory.files().into_iter().find(|(name, _)| *name == path);
-        (reader.boundary(), file.expect("it lies at its path").1)
+        (reader.boundary(), file.expect("it is at its path").1)
     }
 }
 

@@ -2,7 +2,7 @@
 //! for byte: after a checkpoint, after the log was replayed over what a killed process left, and after a rebuild from
 //! the stream.
 
-use crate::bed::{Bed, integrity, path};
+use crate::fixture::{Fixture, integrity, path};
 use crate::mirror::{Mirror, Seen};
 use crate::script::{Random, Step, schema};
 use highwater_sqlite::batch::BATCH_BYTES_MAX;
@@ -14,9 +14,9 @@ const NAMES: [&str; 2] = ["app.db", "other.db"];
 
 /// The database and a second one that is attached, under the VFS and as copies under stock SQLite.
 struct Pair {
-    bed: Bed,
+    fixture: Fixture,
     /// Every second connection belongs to this other process.
-    peer: Bed,
+    peer: Fixture,
     folder: tempfile::TempDir,
     ours: Vec<Connection>,
     stock: Vec<Connection>,
@@ -27,7 +27,7 @@ struct Pair {
 fn stock_open(folder: &Path) -> Connection {
     let connection = Connection::open(folder.join("app.db")).expect("open");
     connection.busy_timeout(std::time::Duration::ZERO).expect("timeout");
-    // The file it writes is the same, and nobody pulls its plug.
+    // It writes the same file format, and never loses power.
     connection.execute_batch("PRAGMA synchronous=OFF").expect("pragma");
     connection.execute("ATTACH ?1 AS other", [folder.join("other.db").to_str().expect("a path")]).expect("attach");
     connection.execute_batch("PRAGMA other.synchronous=OFF").expect("pragma");
@@ -36,15 +36,16 @@ fn stock_open(folder: &Path) -> Connection {
 
 impl Pair {
     fn new(seed: u64, page_size: u32, auto_vacuum: u8) -> Self {
-        let bed = Bed::bound(seed, page_size, auto_vacuum);
-        bed.bind("other.db", page_size, 0);
+        let fixture = Fixture::bound(seed, page_size, auto_vacuum);
+        fixture.bind("other.db", page_size, 0);
         let folder = tempfile::tempdir().expect("a folder");
         for name in NAMES {
             // From the same first bytes, so that all the later ones can be compared.
-            std::fs::write(folder.path().join(name), bed.bytes(name)).expect("write");
+            std::fs::write(folder.path().join(name), fixture.bytes(name)).expect("write");
         }
         let mirrors = [Mirror::new(seed), Mirror::new(seed + 1)];
-        let mut pair = Self { peer: Bed::on(&bed.disk), bed, folder, ours: Vec::new(), stock: Vec::new(), mirrors };
+        let mut pair =
+            Self { peer: Fixture::on(&fixture.disk), fixture, folder, ours: Vec::new(), stock: Vec::new(), mirrors };
         pair.open(1);
         pair.replicate(Mirror::claim);
         pair
@@ -52,7 +53,7 @@ impl Pair {
 
     fn open(&mut self, connections: usize) {
         for _ in 0..connections {
-            let process = [&self.bed, &self.peer][self.ours.len() % 2];
+            let process = [&self.fixture, &self.peer][self.ours.len() % 2];
             let ours = process.open();
             ours.execute("ATTACH ?1 AS other", [process.uri("other.db")]).expect("attach");
             self.ours.push(ours);
@@ -63,7 +64,7 @@ impl Pair {
     /// Does something to both streams.
     fn replicate(&mut self, action: impl Fn(&mut Mirror, &Engine)) {
         for (name, mirror) in NAMES.iter().zip(&mut self.mirrors) {
-            let database = self.bed.registry.find(&path(name)).expect("it is open");
+            let database = self.fixture.registry.find(&path(name)).expect("it is open");
             action(mirror, &database.engine);
         }
     }
@@ -90,7 +91,7 @@ impl Pair {
     fn compare(&self, context: &str) {
         for name in NAMES {
             let stock = std::fs::read(self.folder.path().join(name)).expect("read");
-            assert_same(&self.bed.bytes(name), &stock, &format!("{context}: {name}"));
+            assert_same(&self.fixture.bytes(name), &stock, &format!("{context}: {name}"));
         }
     }
 
@@ -98,7 +99,7 @@ impl Pair {
     fn compare_rebuilt(&mut self, context: &str) {
         self.replicate(Mirror::send_all);
         for (name, mirror) in NAMES.iter().zip(&mut self.mirrors) {
-            let database = self.bed.registry.find(&path(name)).expect("it is open");
+            let database = self.fixture.registry.find(&path(name)).expect("it is open");
             let (lsn, rebuilt) = mirror.restore();
             assert_eq!(lsn, database.engine.progress().last_lsn, "{context}: commits of {name}");
             let stock = std::fs::read(self.folder.path().join(name)).expect("read");
@@ -109,13 +110,13 @@ impl Pair {
     /// The process dies with its page cache kept, and another opens the database.
     fn crash(&mut self) {
         let connections = self.ours.len();
-        self.bed.disk.crash_process();
+        self.fixture.disk.crash_process();
         self.ours.clear();
         // Stock SQLite ends with everything in its file, as recovery does.
         self.stock[0].execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").expect("checkpoint");
         self.stock.clear();
-        self.bed = Bed::on(&self.bed.disk.clone());
-        self.peer = Bed::on(&self.bed.disk);
+        self.fixture = Fixture::on(&self.fixture.disk.clone());
+        self.peer = Fixture::on(&self.fixture.disk);
         self.open(connections);
     }
 }
@@ -194,7 +195,7 @@ fn random_sql_gives_the_file_that_stock_sqlite_gives() {
             }
         }
     }
-    assert!(seen.parts_max >= 5 && seen.voided >= 24, "too little was asked of the stream: {seen:?}");
+    assert!(seen.parts_max >= 5 && seen.voided >= 24, "too few cases were covered: {seen:?}");
 }
 
 #[test]

@@ -2,8 +2,8 @@
 //!
 //! The victim is a thread that freezes while its file locks are released, so it runs no cleanup.
 
-use crate::bed::{Bed, integrity, number, path};
 use crate::counting::{STEP, step};
+use crate::fixture::{Fixture, integrity, number, path};
 use crate::mirror::Mirror;
 use highwater_disk::SimDisk;
 use highwater_sqlite::engine::OpenOptions;
@@ -15,8 +15,8 @@ use std::sync::{Arc, OnceLock};
 
 const INSERT: &str = "INSERT INTO t VALUES (randomblob(700)), (randomblob(700)), (randomblob(700))";
 
-fn process(disk: &SimDisk) -> Bed {
-    Bed::with(disk, OpenOptions { timer: false, segment_bytes: 4_000, ..OpenOptions::default() })
+fn process(disk: &SimDisk) -> Fixture {
+    Fixture::with(disk, OpenOptions { timer: false, segment_bytes: 4_000, ..OpenOptions::default() })
 }
 
 /// Adds steps that touch no file: before each wal-index lock change, and between the two copies of its header.
@@ -46,7 +46,7 @@ fn intercept(connection: &Connection) {
     }
 }
 
-fn work(victim: &Bed, committed: &AtomicI64) -> rusqlite::Result<()> {
+fn work(victim: &Fixture, committed: &AtomicI64) -> rusqlite::Result<()> {
     let connection = victim.try_open("app.db")?;
     intercept(&connection);
     for then in ["PRAGMA wal_checkpoint", "DELETE FROM pad; PRAGMA wal_checkpoint(TRUNCATE); PRAGMA cache_size=2", ""] {
@@ -103,21 +103,21 @@ fn kill_at(base: &SimDisk, at: u64, survivor_attached: bool) -> bool {
 }
 
 #[test]
-fn a_process_killed_at_any_step_leaves_whole_commits_and_a_log_that_matches_the_file() {
-    let bed = Bed::bound(1, 1_024, 1);
-    bed.open().execute_batch("CREATE TABLE t(b); CREATE TABLE pad AS SELECT randomblob(5000)").expect("schema");
+fn kill_at_any_step_leaves_atomic_commits_and_a_matching_log() {
+    let fixture = Fixture::bound(1, 1_024, 1);
+    fixture.open().execute_batch("CREATE TABLE t(b); CREATE TABLE pad AS SELECT randomblob(5000)").expect("schema");
     for survivor_attached in [true, false] {
-        let steps = (1..).take_while(|at| kill_at(&bed.disk, *at, survivor_attached)).count();
+        let steps = (1..).take_while(|at| kill_at(&fixture.disk, *at, survivor_attached)).count();
         assert!(steps > 150, "{steps}");
     }
 }
 
 #[test]
 fn a_transaction_that_meets_a_half_published_header_is_busy_and_succeeds_when_repeated() {
-    let bed = Bed::bound(2, 1_024, 0);
-    let connection = bed.open();
+    let fixture = Fixture::bound(2, 1_024, 0);
+    let connection = fixture.open();
     connection.execute_batch("CREATE TABLE t(b); BEGIN; SELECT * FROM t").expect("reading");
-    let header = bed.registry.find(&path("app.db")).expect("open").index.map(0, 32 << 10, false).expect("mapped");
+    let header = fixture.registry.find(&path("app.db")).expect("open").index.map(0, 32 << 10, false).expect("mapped");
     // SAFETY: the change counter of the header's second copy is inside the region.
     unsafe { (*header.add(14)).fetch_add(1, SeqCst) };
     assert_eq!(
@@ -128,8 +128,8 @@ fn a_transaction_that_meets_a_half_published_header_is_busy_and_succeeds_when_re
 }
 
 #[test]
-fn a_process_without_free_descriptors_stops_nobody_and_a_survivor_makes_the_promised_sync() {
-    let disk = Bed::bound(3, 1_024, 0).disk.clone();
+fn descriptor_exhaustion_leaves_the_sync_to_another_process() {
+    let disk = Fixture::bound(3, 1_024, 0).disk.clone();
     let (first, second) = (process(&disk), process(&disk));
     let (writer, _reader) = (first.open(), second.open());
     writer.execute_batch(&format!("PRAGMA synchronous=NORMAL; CREATE TABLE t(b); {INSERT}")).expect("written");
@@ -144,10 +144,11 @@ fn a_process_without_free_descriptors_stops_nobody_and_a_survivor_makes_the_prom
 #[test]
 fn a_build_with_another_memory_layout_is_refused_and_changes_nothing() {
     use highwater_disk::{Disk, OpenMode};
-    let bed = Bed::bound(4, 1_024, 0);
-    let connection = bed.open();
-    let header = bed.disk.open(&path("app.db-highwater/shm"), OpenMode::Write).and_then(|file| file.map(0, 64 << 10));
+    let fixture = Fixture::bound(4, 1_024, 0);
+    let connection = fixture.open();
+    let header =
+        fixture.disk.open(&path("app.db-highwater/shm"), OpenMode::Write).and_then(|file| file.map(0, 64 << 10));
     header.expect("mapped").words()[0].fetch_add(1 << 48, SeqCst);
-    assert!(process(&bed.disk).try_open("app.db").expect_err("refused").to_string().contains("another release"));
+    assert!(process(&fixture.disk).try_open("app.db").expect_err("refused").to_string().contains("another release"));
     connection.execute_batch("CREATE TABLE t(b)").expect("unaffected");
 }

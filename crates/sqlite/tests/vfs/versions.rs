@@ -1,6 +1,6 @@
 //! What the VFS accepts from any SQLite, whatever the order and size of its writes to the `-wal`.
 
-use crate::bed::{Bed, integrity, number};
+use crate::fixture::{Fixture, integrity, number};
 use rusqlite::{Connection, ffi};
 use std::ffi::c_int;
 
@@ -17,8 +17,8 @@ fn runs_on_the_requested_version() {
 #[test]
 fn commit_in_a_reused_frame_logs_the_new_page() {
     for kept_rows in 0..12 {
-        let bed = Bed::bound(1, 512, 0);
-        let connection = bed.open();
+        let fixture = Fixture::bound(1, 512, 0);
+        let connection = fixture.open();
         connection.execute_batch("PRAGMA cache_size = 2; CREATE TABLE t (x); CREATE TABLE pad (x)").expect("schema");
         let rows = |count: u32| {
             format!("WITH n(i) AS (SELECT 0 UNION SELECT i + 1 FROM n LIMIT {count}) SELECT randomblob(400) FROM n")
@@ -31,9 +31,9 @@ fn commit_in_a_reused_frame_logs_the_new_page() {
         );
         connection.execute_batch(&script).expect("the transaction");
         // Recovery rebuilds the database from the log alone.
-        let disk = bed.disk.fork(1);
+        let disk = fixture.disk.fork(1);
         disk.crash_process();
-        let recovered = Bed::on(&disk);
+        let recovered = Fixture::on(&disk);
         let connection = recovered.open();
         assert_eq!(number(&connection, "SELECT count(*) FROM t"), i64::from(kept_rows) + 1);
         assert_eq!(integrity(&connection), "ok");
@@ -53,9 +53,9 @@ fn write_wal(connection: &Connection, bytes: &[u8], offset: i64) -> c_int {
 }
 
 #[test]
-fn whole_frames_are_accepted_and_a_partial_page_names_the_version() {
-    let bed = Bed::bound(1, 512, 0);
-    let connection = bed.open();
+fn complete_frames_are_accepted_and_a_partial_page_names_the_version() {
+    let fixture = Fixture::bound(1, 512, 0);
+    let connection = fixture.open();
     connection.execute_batch("CREATE TABLE t (x); BEGIN IMMEDIATE").expect("a transaction");
     let next_frame = 32 + 2 * (24 + 512);
     let mut frame = [0; 24 + 512];

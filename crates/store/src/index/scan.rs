@@ -102,7 +102,7 @@ impl<'a> Scan<'a> {
                 return Ok(Reached { checkpoint: at.checkpoint, start: 0, end, head });
             }
             at.position = end;
-            at.number = at.number + 1;
+            at.number += 1;
         }
     }
 
@@ -119,8 +119,8 @@ impl<'a> Scan<'a> {
             })?;
             let length = HEADER_BYTES as u32 + header.body_bytes;
             table.block(at.position, length);
-            at.position = at.position + u64::from(length);
-            at.number = at.number + 1;
+            at.position += u64::from(length);
+            at.number += 1;
             if let Some(head) = head {
                 return Ok((
                     Reached { checkpoint: at.checkpoint, start: 0, end: at.position, head },
@@ -184,7 +184,7 @@ impl<'a> Scan<'a> {
                         table.block(at, length);
                     }
                     tables.extend(Some(table.finish(reached.checkpoint + 1)).filter(|table| table.blocks() > 0));
-                    reached.checkpoint = reached.checkpoint + 1;
+                    reached.checkpoint += 1;
                     reached.start = position;
                     reached.end = end;
                 }

@@ -25,7 +25,7 @@ use std::time::Duration;
 /// The PDS directory's name within the data directory.
 pub const DIRECTORY: &str = "pds";
 /// The witness file in the data directory, which detects a rollback or loss of the PDS directory alone.
-const WITNESS_BESIDE: &str = "pds.known";
+const HIGH_WATER_MARK_FILE: &str = "pds.known";
 
 /// Why there is no PDS when no zone is set and no listener is for this machine alone.
 pub const NO_ZONE: &str =
@@ -56,7 +56,7 @@ fn host_options(settings: &PdsSettings, data: &Path, zone: &Zone) -> highwater_h
         events_bytes_max: settings.events_bytes_max,
         account_limit: settings.account_limit,
         witness_path: settings.witness_path.clone(),
-        witness_beside_path: Some(data.join(WITNESS_BESIDE)),
+        witness_beside_path: Some(data.join(HIGH_WATER_MARK_FILE)),
         ..highwater_host::Options::new(data.join(DIRECTORY), zone.to_string())
     }
 }

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant, SystemTime};
 pub struct Consumer {
     follower: Follower,
     socket: Option<WebSocket>,
-    place: Fetcher,
+    fetcher: Fetcher,
     /// Its findings, in order.
     pub found: Vec<Output>,
 }
@@ -58,15 +58,15 @@ impl Consumer {
     /// Creates a disconnected consumer.
     pub fn new(server: &Server) -> Self {
         let follower = Follower::new(Options { bytes_kept: true, ..Options::default() });
-        Self { follower, socket: None, place: Fetcher(base(server)), found: Vec::new() }
+        Self { follower, socket: None, fetcher: Fetcher(base(server)), found: Vec::new() }
     }
 
     /// Connects at its cursor, or from the first event.
     pub fn connect(&mut self) {
         let cursor = self.cursor();
-        let url = format!("{}/xrpc/com.atproto.sync.subscribeRepos?cursor={cursor}", self.place.0);
+        let url = format!("{}/xrpc/com.atproto.sync.subscribeRepos?cursor={cursor}", self.fetcher.0);
         self.socket = Some(WebSocket::connect(&url, &WebSocketOptions::default()).expect("it connects"));
-        self.follower.follow(now(), Input::Connected { cursor: Some(cursor) }, &mut self.place);
+        self.follower.follow(now(), Input::Connected { cursor: Some(cursor) }, &mut self.fetcher);
     }
 
     /// The number of the last event.
@@ -77,10 +77,10 @@ impl Consumer {
     /// Processes the next message, and returns whether one arrived in time.
     fn step(&mut self, wait: Duration) -> bool {
         let socket = self.socket.as_mut().expect("it is connected");
-        match socket.read(wait).expect("the connection stands") {
+        match socket.read(wait).expect("the connection is open") {
             None => false,
             Some(Message::Binary(bytes)) => {
-                let found = self.follower.follow(now(), Input::Message(bytes), &mut self.place);
+                let found = self.follower.follow(now(), Input::Message(bytes), &mut self.fetcher);
                 self.found.extend(found);
                 true
             }
@@ -122,7 +122,7 @@ impl Consumer {
     /// An account's last announced status.
     pub fn position(&self, did: &str) -> (bool, Option<&'static str>) {
         let account = self.follower.account(&did.parse().expect("a DID")).expect("it heard of the account");
-        let position = account.position().expect("it was told");
+        let position = account.position().expect("the event was received");
         (position.is_active(), position.status().map(|status| status.as_str()))
     }
 }

@@ -21,22 +21,22 @@ fn follow_exits_6_if_a_key_is_unavailable() {
     let ran = highwater(["pds", "follow", &base(&server), "--cursor", "0", "--until", "4", "--json"]);
     ran.fails(6, &["2 events of 1 accounts were not verified", &account.did, "cannot fetch its signing key"]);
     let text = String::from_utf8_lossy(&ran.stdout).into_owned();
-    let told: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
-    let events: Vec<_> = told.iter().map(|event| event["event"].as_str().unwrap_or_default()).collect();
+    let printed_events: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
+    let events: Vec<_> = printed_events.iter().map(|event| event["event"].as_str().unwrap_or_default()).collect();
     assert_eq!(events, ["identity", "account", "unverified", "unverified", "end"], "{text}");
-    assert_eq!((&told[2]["sequence"], &told[3]["sequence"]), (&3.into(), &4.into()), "{text}");
-    let end = &told[4];
+    assert_eq!((&printed_events[2]["sequence"], &printed_events[3]["sequence"]), (&3.into(), &4.into()), "{text}");
+    let end = &printed_events[4];
     assert_eq!((&end["messages"], &end["unverified"], &end["violations"]), (&4.into(), &2.into(), &0.into()), "{end}");
     let words = highwater(["pds", "follow", &base(&server), "--cursor", "0", "--until", "4"]);
     words.fails(6, &["were not verified"]);
-    assert!(String::from_utf8_lossy(&words.stdout).contains("unverified"), "it is told as it comes");
+    assert!(String::from_utf8_lossy(&words.stdout).contains("unverified"), "events are printed as they arrive");
 }
 
 /// Regression: the command retried forever without saying so.
 #[test]
 fn follow_exits_5_if_unreachable_and_3_without_a_pds() {
-    let nobody = format!("http://127.0.0.1:{}", free_port());
-    let ran = highwater(["pds", "follow", &nobody, "--timeout-s", "1", "--json"]);
+    let unused_url = format!("http://127.0.0.1:{}", free_port());
+    let ran = highwater(["pds", "follow", &unused_url, "--timeout-s", "1", "--json"]);
     ran.fails(5, &["reconnecting every second, for 1 s", "was unreachable for 1 s"]);
     let end: Value = serde_json::from_slice(&ran.stdout).expect("JSON");
     assert_eq!((&end["event"], &end["messages"]), (&"end".into(), &0.into()));

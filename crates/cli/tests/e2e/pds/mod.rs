@@ -47,8 +47,8 @@ pub fn newest(server: &Server) -> u64 {
 }
 
 /// The status and JSON body of a response.
-pub fn answer(asked: Result<ureq::http::Response<ureq::Body>, ureq::Error>) -> (u16, Value) {
-    let mut answer = asked.expect("an answer");
+pub fn answer(result: Result<ureq::http::Response<ureq::Body>, ureq::Error>) -> (u16, Value) {
+    let mut answer = result.expect("an answer");
     let text = answer.body_mut().read_to_string().unwrap_or_default();
     (answer.status().as_u16(), serde_json::from_str(&text).unwrap_or(Value::String(text)))
 }
@@ -89,22 +89,22 @@ impl Account {
     /// Writes a note.
     #[track_caller]
     pub fn write(&self, server: &Server, rkey: &str, text: &str) {
-        let (status, said) = self.try_write(server, rkey, text);
-        assert_eq!(status, 200, "{said}");
+        let (status, reply) = self.try_write(server, rkey, text);
+        assert_eq!(status, 200, "{reply}");
     }
 
     /// Deletes a note.
     #[track_caller]
     pub fn delete(&self, server: &Server, rkey: &str) {
         let body = json!({ "repo": self.did, "collection": NOTES, "rkey": rkey });
-        let (status, said) = self.call(server, "com.atproto.repo.deleteRecord", &body);
-        assert_eq!(status, 200, "{said}");
+        let (status, reply) = self.call(server, "com.atproto.repo.deleteRecord", &body);
+        assert_eq!(status, 200, "{reply}");
     }
 
     /// The text of a note, if it is there.
     pub fn note(&self, server: &Server, rkey: &str) -> Option<String> {
         let query = format!("com.atproto.repo.getRecord?repo={}&collection={NOTES}&rkey={rkey}", self.query());
-        let (status, said) = get(server, &query);
-        (status == 200).then(|| said["value"]["text"].as_str().unwrap_or_default().to_owned())
+        let (status, reply) = get(server, &query);
+        (status == 200).then(|| reply["value"]["text"].as_str().unwrap_or_default().to_owned())
     }
 }

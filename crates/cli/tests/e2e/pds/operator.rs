@@ -36,19 +36,19 @@ fn streams_are_served_when_the_pds_fails_to_open() {
     let account = create(&server, &[]);
     server.terminate();
     let layout = server.data.join("pds/pds.layout");
-    let whole = fs::read(&layout).expect("it is there");
-    fs::write(&layout, b"something else").expect("it is damaged");
+    let intact = fs::read(&layout).expect("it is there");
+    fs::write(&layout, b"something else").expect("the file is overwritten");
     server.restart();
-    let (status, said) = get(&server, "com.atproto.server.describeServer");
-    assert_eq!((status, said["error"].as_str()), (503, Some("PdsUnavailable")), "{said}");
-    assert!(said["message"].as_str().is_some_and(|why| !why.contains("pds.layout")), "{said}");
+    let (status, reply) = get(&server, "com.atproto.server.describeServer");
+    assert_eq!((status, reply["error"].as_str()), (503, Some("PdsUnavailable")), "{reply}");
+    assert!(reply["message"].as_str().is_some_and(|why| !why.contains("pds.layout")), "{reply}");
     highwater(["pds", "account", "list", "--url", &base(&server)]).fails(5, &["PDS_UNAVAILABLE", "pds.layout"]);
     highwater(["stream", "create", &server.url("goes/on")]).ok();
     let ready = ureq::get(format!("{}/readyz", base(&server))).call().expect("ready").body_mut().read_to_string();
     assert!(ready.expect("text").contains("PDS is unavailable"), "readiness says so");
     assert!(server.log().contains("pds_not_opened"), "{}", server.log());
     server.terminate();
-    fs::write(&layout, whole).expect("it is whole again");
+    fs::write(&layout, intact).expect("the file is restored");
     server.restart();
     account.write(&server, "again", "nothing was changed");
 }
@@ -69,8 +69,8 @@ fn encrypted_directory_needs_its_key_file() {
     for wrong in [Vec::new(), with(&other)] {
         server.options = wrong;
         server.restart();
-        let (status, said) = get(&server, "com.atproto.server.describeServer");
-        assert_eq!(status, 503, "{said}");
+        let (status, reply) = get(&server, "com.atproto.server.describeServer");
+        assert_eq!(status, 503, "{reply}");
         highwater(["pds", "status", "--url", &base(&server)]).fails(5, &["key"]);
         server.terminate();
     }
@@ -101,16 +101,16 @@ fn corrupt_backup_is_not_restored() {
     let before = names(&server.data);
     let files = || fs::read_dir(backup.join("store")).expect("listed").map(|entry| entry.expect("an entry").path());
     let largest = files().max_by_key(|path| path.metadata().expect("a file").len()).expect("a file");
-    let whole = fs::read(&largest).expect("read");
-    let mut damaged = whole.clone();
-    for byte in damaged.iter_mut().skip(4096).step_by(64) {
+    let intact = fs::read(&largest).expect("read");
+    let mut corrupt = intact.clone();
+    for byte in corrupt.iter_mut().skip(4096).step_by(64) {
         *byte ^= 1;
     }
-    fs::write(&largest, damaged).expect("damaged");
+    fs::write(&largest, corrupt).expect("corrupt");
     let restore = || highwater(["pds", "restore", text(&backup), "--data", text(&server.data)]);
     restore().fails(4, &["nothing was restored", "corrupt"]);
     assert_eq!(names(&server.data), before);
-    fs::write(&largest, whole).expect("whole");
+    fs::write(&largest, intact).expect("intact");
     let restored = restore().ok();
     assert!(restored.contains("all valid"), "{restored}");
     server.restart();
@@ -134,8 +134,8 @@ fn lost_accounts_block_startup_until_forgotten() {
     let (pds, away) = (server.data.join("pds"), folder.path().join("away"));
     fs::rename(&pds, &away).expect("it is moved away");
     server.restart();
-    let (status, said) = get(&server, "com.atproto.server.describeServer");
-    assert_eq!(status, 503, "{said}");
+    let (status, reply) = get(&server, "com.atproto.server.describeServer");
+    assert_eq!(status, 503, "{reply}");
     highwater(["pds", "status", "--url", &base(&server)]).fails(5, &["records 1 accounts", "pds forget"]);
     highwater(["pds", "forget", "--data", text(&server.data), "--yes"]).fails(5, &["in use"]);
     server.terminate();

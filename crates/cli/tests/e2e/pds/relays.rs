@@ -12,36 +12,41 @@ use std::thread;
 struct Relay {
     url: String,
     /// The status and body of its `getHostStatus` response.
-    says: Arc<Mutex<(u16, String)>>,
+    canned_response: Arc<Mutex<(u16, String)>>,
     /// The status of its `requestCrawl` response.
     crawls_with: Arc<Mutex<u16>>,
-    asked: Arc<Mutex<Vec<String>>>,
+    requests: Arc<Mutex<Vec<String>>>,
 }
 
 impl Relay {
     fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let url = format!("http://{}", listener.local_addr().expect("an address"));
-        let relay = Self { url, says: Arc::default(), crawls_with: Arc::new(Mutex::new(200)), asked: Arc::default() };
-        relay.say(404, r#"{"error":"HostNotFound"}"#);
+        let relay = Self {
+            url,
+            canned_response: Arc::default(),
+            crawls_with: Arc::new(Mutex::new(200)),
+            requests: Arc::default(),
+        };
+        relay.respond_with(404, r#"{"error":"HostNotFound"}"#);
         let answering = relay.clone();
         thread::spawn(move || listener.incoming().flatten().for_each(|stream| answering.answer(stream)));
         relay
     }
 
-    fn say(&self, status: u16, body: &str) {
-        *self.says.lock().expect("whole") = (status, body.to_owned());
+    fn respond_with(&self, status: u16, body: &str) {
+        *self.canned_response.lock().expect("intact") = (status, body.to_owned());
     }
 
     /// Takes the recorded requests once there are `at_least`. Each is its method, plus the host for a crawl request.
-    fn asked(&self, at_least: usize) -> Option<Vec<String>> {
-        let mut asked = self.asked.lock().expect("whole");
-        (asked.len() >= at_least).then(|| std::mem::take(&mut *asked))
+    fn requests(&self, at_least: usize) -> Option<Vec<String>> {
+        let mut requests = self.requests.lock().expect("intact");
+        (requests.len() >= at_least).then(|| std::mem::take(&mut *requests))
     }
 
     /// The number of crawl requests.
     fn crawls(&self) -> usize {
-        self.asked.lock().expect("whole").iter().filter(|asked| asked.starts_with("crawl")).count()
+        self.requests.lock().expect("intact").iter().filter(|request| request.starts_with("crawl")).count()
     }
 
     fn answer(&self, mut stream: TcpStream) {
@@ -62,14 +67,14 @@ impl Relay {
         }
         let text = String::from_utf8_lossy(&bytes).into_owned();
         let crawl = text.starts_with("POST");
-        let crawled = (*self.crawls_with.lock().expect("whole"), r#"{"error":"Told"}"#.to_owned());
-        let (status, body) = if crawl { crawled } else { self.says.lock().expect("whole").clone() };
+        let crawled = (*self.crawls_with.lock().expect("intact"), r#"{"error":"Told"}"#.to_owned());
+        let (status, body) = if crawl { crawled } else { self.canned_response.lock().expect("intact").clone() };
         let told = if crawl {
             format!("crawl {}", text.split("\r\n\r\n").nth(1).unwrap_or_default())
         } else {
             "status".to_owned()
         };
-        self.asked.lock().expect("whole").push(told);
+        self.requests.lock().expect("intact").push(told);
         let head = format!(
             "HTTP/1.1 {status} .\r\ncontent-type: application/json\r\nconnection: close\r\ncontent-length: {}\r\n\r\n",
             body.len()
@@ -80,7 +85,7 @@ impl Relay {
 }
 
 /// A server configured with this relay.
-fn asking(folder: &std::path::Path, relay: &Relay, on_boot: bool) -> Server {
+fn start_with_relay(folder: &std::path::Path, relay: &Relay, on_boot: bool) -> Server {
     let mut server = Server::new(folder);
     server.options =
         ["--pds-relays", &relay.url, "--pds-check-on-boot", &on_boot.to_string()].map(str::to_owned).to_vec();
@@ -92,24 +97,24 @@ fn asking(folder: &std::path::Path, relay: &Relay, on_boot: bool) -> Server {
 fn startup_requests_a_crawl_only_if_needed() {
     let folder = folder();
     let relay = Relay::start();
-    let mut server = asking(folder.path(), &relay, true);
+    let mut server = start_with_relay(folder.path(), &relay, true);
     let status = |server: &Server| operate(server, &["status"])["relays"][0].clone();
     server.restart();
-    let told = wait_for("the relay to be asked", || relay.asked(2));
+    let told = wait_for("the relay to be asked", || relay.requests(2));
     let host = format!("crawl {{\"hostname\":\"localhost:{}\"}}", server.port);
     assert_eq!(told, ["status".to_owned(), host.clone()]);
     server.terminate();
-    relay.say(200, r#"{"hostname":"localhost","seq":7,"accountCount":250,"status":"active"}"#);
+    relay.respond_with(200, r#"{"hostname":"localhost","seq":7,"accountCount":250,"status":"active"}"#);
     server.restart();
     wait_for("the relay to be asked", || Some(status(&server)).filter(|relay| relay["status"] == "active"));
-    assert_eq!(relay.asked(0).as_deref(), Some(&["status".to_owned()][..]), "it reads the server already");
+    assert_eq!(relay.requests(0).as_deref(), Some(&["status".to_owned()][..]), "it reads the server already");
     assert_eq!(status(&server)["accounts"], 250);
     assert!(server.log().contains("relay_account_limit"), "more accounts than it may take: {}", server.log());
     server.terminate();
-    relay.say(500, "{}");
+    relay.respond_with(500, "{}");
     server.restart();
     wait_for("the relay's failure to be told", || server.log().contains("relay_unreachable").then_some(()));
-    relay.say(200, r#"{"status":"idle"}"#);
+    relay.respond_with(200, r#"{"status":"idle"}"#);
     wait_for("the relay to be asked again", || (relay.crawls() > 0).then_some(()));
 }
 
@@ -118,8 +123,8 @@ fn startup_requests_a_crawl_only_if_needed() {
 fn restore_and_announce_request_a_crawl() {
     let folder = folder();
     let relay = Relay::start();
-    relay.say(200, r#"{"status":"active"}"#);
-    let mut server = asking(folder.path(), &relay, false);
+    relay.respond_with(200, r#"{"status":"active"}"#);
+    let mut server = start_with_relay(folder.path(), &relay, false);
     // Without the relay, which a write would otherwise have checked.
     let options = std::mem::take(&mut server.options);
     server.restart();
@@ -130,7 +135,7 @@ fn restore_and_announce_request_a_crawl() {
     server.restart();
     assert_eq!(operate(&server, &["status"])["poke_pending"], true);
     assert!(server.log().contains("highwater pds announce"), "{}", server.log());
-    assert_eq!(relay.asked(0), Some(Vec::new()), "nobody said that relays are to be asked");
+    assert_eq!(relay.requests(0), Some(Vec::new()), "crawl requests are not configured");
     let outcome = |more: &[&str]| operate(&server, &[&["announce"], more].concat())["relays"][0]["outcome"].clone();
     assert_eq!(outcome(&[]), "asked");
     assert_eq!(operate(&server, &["status"])["poke_pending"], false);
@@ -153,14 +158,14 @@ fn restore_and_announce_request_a_crawl() {
 fn announce_exit_status_reflects_every_relay() {
     let folder = folder();
     let relay = Relay::start();
-    let mut server = asking(folder.path(), &relay, false);
+    let mut server = start_with_relay(folder.path(), &relay, false);
     server.restart();
     let announce = |json: &[&str]| {
         let url = super::base(&server);
         highwater([&["pds", "announce", "--force", "--url", &url], json].concat())
     };
     for (answers, exit, outcome) in [(500, 5, "failed"), (403, 1, "refused"), (429, 5, "failed")] {
-        *relay.crawls_with.lock().expect("whole") = answers;
+        *relay.crawls_with.lock().expect("intact") = answers;
         let told = announce(&["--json"]);
         told.fails(exit, &["a relay"]);
         let told: serde_json::Value = serde_json::from_slice(&told.stdout).expect("JSON");
@@ -172,7 +177,7 @@ fn announce_exit_status_reflects_every_relay() {
         let metrics = metrics.into_body().read_to_string().expect("text");
         assert!(metrics.contains("highwater_pds_relays_failing 1"), "{metrics}");
     }
-    *relay.crawls_with.lock().expect("whole") = 200;
+    *relay.crawls_with.lock().expect("intact") = 200;
     announce(&["--json"]).ok();
     server.terminate();
     server.options.clear();
@@ -185,19 +190,19 @@ fn announce_exit_status_reflects_every_relay() {
     server.options = ["--pds-zone", "pds.invalid"].map(str::to_owned).to_vec();
     let key = highwater(["key", "create", "--data", text(&server.data), "--scopes", "admin"]).ok().trim().to_owned();
     server.restart();
-    let mut asked = program(env!("CARGO_BIN_EXE_highwater"));
-    asked.env("HIGHWATER_TOKEN", key).args(["pds", "announce", "--url", &url]);
-    Ran::of(&mut asked, b"").fails(2, &["pds.relays", "no crawl was requested"]);
+    let mut requests = program(env!("CARGO_BIN_EXE_highwater"));
+    requests.env("HIGHWATER_TOKEN", key).args(["pds", "announce", "--url", &url]);
+    Ran::of(&mut requests, b"").fails(2, &["pds.relays", "no crawl was requested"]);
 }
 
 #[test]
 fn write_reconnects_a_relay_that_gave_up() {
     let (folder, relay) = (folder(), Relay::start());
-    relay.say(200, r#"{"status":"active"}"#);
-    let mut server = asking(folder.path(), &relay, true);
+    relay.respond_with(200, r#"{"status":"active"}"#);
+    let mut server = start_with_relay(folder.path(), &relay, true);
     server.restart();
-    wait_for("the check at startup", || relay.asked(1));
-    relay.say(200, r#"{"status":"offline","seq":-1}"#);
+    wait_for("the check at startup", || relay.requests(1));
+    relay.respond_with(200, r#"{"status":"offline","seq":-1}"#);
     let account = create(&server, &[]);
     wait_for("a crawl request", || (relay.crawls() == 1).then_some(()));
     let status = operate(&server, &["status"]);

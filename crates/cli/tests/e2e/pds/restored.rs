@@ -81,10 +81,10 @@ fn drill(again: bool) {
     let listed: Vec<_> = report["active"].as_array().expect("a list").iter().map(|one| one["did"].clone()).collect();
     assert!(listed.contains(&accounts[0].did.clone().into()) && listed.len() == 2, "{report}");
 
-    let told = consumer.found.len();
+    let events_before = consumer.found.len();
     consumer.connect();
     consumer.read_to(newest(&server));
-    assert_eq!(consumer.found[told], Output::Outdated, "never FutureCursor");
+    assert_eq!(consumer.found[events_before], Output::Outdated, "never FutureCursor");
     for ((account, kept), before) in accounts.iter().zip(&kept).zip(&before) {
         let (held, rev) = consumer.holds(&account.did);
         if account.did != accounts[2].did {
@@ -94,12 +94,12 @@ fn drill(again: bool) {
     }
     assert_eq!(consumer.position(&accounts[2].did), (false, Some("suspended")));
     // A session from before the backup still works, and its write follows the restore's commit.
-    let told = consumer.found.len();
+    let events_before = consumer.found.len();
     accounts[0].write(&server, "after", "after the restore");
     operate(&server, &["account", "lift", &accounts[2].did]);
     accounts[2].write(&server, "after", "after the lift");
     consumer.read_to(newest(&server));
-    let torn = consumer.found[told..]
+    let torn = consumer.found[events_before..]
         .iter()
         .find(|found| matches!(found, Output::Desynchronized { did, .. } if did.as_str() == accounts[0].did));
     assert!(torn.is_none(), "{torn:?}");
@@ -198,9 +198,9 @@ fn list_repos_shows_newer_heads_after_restore() {
     let accounts: Vec<Account> = (0..3).map(|_| create(&server, &[])).collect();
     accounts.iter().for_each(|account| account.write(&server, "kept", "kept"));
     let listed = |server: &Server| {
-        let (status, said) = get(server, "com.atproto.sync.listRepos");
-        assert_eq!(status, 200, "{said}");
-        let repos = said["repos"].as_array().cloned().unwrap_or_default();
+        let (status, reply) = get(server, "com.atproto.sync.listRepos");
+        assert_eq!(status, 200, "{reply}");
+        let repos = reply["repos"].as_array().cloned().unwrap_or_default();
         assert_eq!(repos.len(), accounts.len());
         let text = |repo: &Value, name: &str| repo[name].as_str().expect("it is there").to_owned();
         repos.iter().map(|repo| (text(repo, "did"), text(repo, "head"), text(repo, "rev"))).collect::<Vec<_>>()

@@ -22,12 +22,12 @@ fn restart_without_changes_sends_no_frame() {
     server.kill();
     server.restart();
     assert_eq!(newest(&server), before, "nor after a death");
-    let told = consumer.found.len();
+    let events_before = consumer.found.len();
     consumer.connect();
-    assert!(consumer.is_quiet(), "{:?}", &consumer.found[told..]);
+    assert!(consumer.is_quiet(), "{:?}", &consumer.found[events_before..]);
     account.write(&server, "two", "two");
     consumer.read_to(before + 1);
-    assert!(matches!(consumer.found[told], Output::Committed { sequence, .. } if sequence == before + 1));
+    assert!(matches!(consumer.found[events_before], Output::Committed { sequence, .. } if sequence == before + 1));
 }
 
 /// A lock must not wait for two-hour tokens to expire.
@@ -43,14 +43,14 @@ fn lock_is_immediate_and_lift_resynchronizes() {
     let locked = operate(&server, &["account", "lock", &account.handle]);
     assert_eq!((locked["state"].as_str(), locked["position"]["status"].as_str()), (Some("locked"), Some("suspended")));
     assert_eq!(locked["position"], locked["announced"]);
-    let (status, said) = account.try_write(&server, "two", "two");
-    assert!((400..500).contains(&status), "{said}");
+    let (status, reply) = account.try_write(&server, "two", "two");
+    assert!((400..500).contains(&status), "{reply}");
     for method in ["com.atproto.sync.getRepo", "com.atproto.sync.getLatestCommit"] {
-        let (status, said) = get(&server, &format!("{method}?did={}", account.query()));
-        assert_eq!((status, said["error"].as_str()), (400, Some("RepoSuspended")), "{method}");
+        let (status, reply) = get(&server, &format!("{method}?did={}", account.query()));
+        assert_eq!((status, reply["error"].as_str()), (400, Some("RepoSuspended")), "{method}");
     }
-    let (_, told) = get(&server, &format!("com.atproto.sync.getRepoStatus?did={}", account.query()));
-    assert_eq!((&told["active"], &told["status"]), (&false.into(), &"suspended".into()));
+    let (_, repo_status) = get(&server, &format!("com.atproto.sync.getRepoStatus?did={}", account.query()));
+    assert_eq!((&repo_status["active"], &repo_status["status"]), (&false.into(), &"suspended".into()));
     consumer.read_to(newest(&server));
     assert_eq!(consumer.position(&account.did), (false, Some("suspended")));
     operate(&server, &["account", "lift", &account.did]);
@@ -99,8 +99,8 @@ fn erasure_needs_confirmation_and_is_permanent() {
     assert_eq!(highwater_with(erase, format!("{}\n", account.handle).as_bytes()).status, 0);
     let listed = operate(&server, &["account", "list"]);
     assert_eq!(listed["accounts"][0]["state"], "erased");
-    let (_, told) = get(&server, &format!("com.atproto.sync.getRepoStatus?did={}", account.query()));
-    assert_eq!(told["status"], "deleted");
+    let (_, repo_status) = get(&server, &format!("com.atproto.sync.getRepoStatus?did={}", account.query()));
+    assert_eq!(repo_status["status"], "deleted");
     highwater(["pds", "account", "lift", &account.did, "--url", &url]).fails(1, &["ACCOUNT_STATE"]);
     highwater(["pds", "account", "create", "--handle", "gone", "--url", &url]).fails(1, &["ALREADY_EXISTS"]);
     highwater(["pds", "account", "lock", "nobody", "--url", &url]).fails(3, &["ACCOUNT_NOT_FOUND"]);

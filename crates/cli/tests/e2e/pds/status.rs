@@ -41,17 +41,18 @@ fn metrics_page_matches_a_running_pds() {
     let folder = folder();
     let server = Server::start(folder.path());
     create(&server, &[]).write(&server, "one", "one");
-    let told = scraped(&server);
+    let metrics = scraped(&server);
     let of_accounts = |name: &str| name.starts_with("highwater_pds_");
     let mut section = format!(
         "{HEADING}\n<!-- Generated; HIGHWATER_WRITE_DOCS=1 cargo test -p highwater --test e2e \
          metrics writes it. -->\n\nPDS metrics. If the PDS fails to open, only \
          `highwater_pds_serving` is reported, as 0.\n\n| name | type | meaning |\n| --- | --- | --- |\n"
     );
-    for (name, (kind, help)) in told.iter().filter(|(name, _)| of_accounts(name)) {
+    for (name, (kind, help)) in metrics.iter().filter(|(name, _)| of_accounts(name)) {
         section.push_str(&format!("| `{name}` | {kind} | {help} |\n"));
     }
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the crate lies two folders deep");
+    let root =
+        Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the crate is two levels below the root");
     let path = root.join("docs/reference/metrics.md");
     let page = fs::read_to_string(&path).expect("the page is there");
     let (others, written) = page.split_at(page.find(HEADING).unwrap_or(page.len()));
@@ -61,8 +62,8 @@ fn metrics_page_matches_a_running_pds() {
         assert!(written == section, "docs/reference/metrics.md is old; run this test with HIGHWATER_WRITE_DOCS=1");
     }
     let others = rows(others);
-    for (name, family) in told.iter().filter(|(name, _)| !of_accounts(name)) {
-        assert_eq!(others.get(name), Some(family), "{name} is told, and not on the page as it is");
+    for (name, family) in metrics.iter().filter(|(name, _)| !of_accounts(name)) {
+        assert_eq!(others.get(name), Some(family), "{name} is exported but not documented correctly");
     }
     let runbooks = ["docs/pds/monitoring.md", "docs/operations/disk-full.md"];
     for runbook in runbooks {
@@ -70,7 +71,7 @@ fn metrics_page_matches_a_running_pds() {
         let names = text.split('`').filter(|word| word.starts_with("highwater_") && !word.contains(' '));
         for name in names {
             let family = name.strip_suffix("_total").unwrap_or(name);
-            let known = told.contains_key(family) || others.contains_key(family);
+            let known = metrics.contains_key(family) || others.contains_key(family);
             assert!(known || name.ends_with('…'), "{runbook} names {name}, which is no metric");
         }
     }
@@ -173,15 +174,15 @@ fn status_reports_missing_relay_configuration() {
     let folder = folder();
     let mut server = Server::start(folder.path());
     create(&server, &[]);
-    let told = |server: &Server| highwater(["pds", "status", "--url", &base(server)]).ok();
-    assert!(told(&server).contains("crawl request pending  no"), "{}", told(&server));
+    let metrics = |server: &Server| highwater(["pds", "status", "--url", &base(server)]).ok();
+    assert!(metrics(&server).contains("crawl request pending  no"), "{}", metrics(&server));
     server.terminate();
     highwater(["pds", "mark-restored", "--data", text(&server.data)]).ok();
     server.restart();
-    assert!(told(&server).contains("pds.relays is empty"), "{}", told(&server));
+    assert!(metrics(&server).contains("pds.relays is empty"), "{}", metrics(&server));
     server.terminate();
     server.options = ["--pds-relays", "http://127.0.0.1:9"].map(str::to_owned).to_vec();
     server.restart();
-    let told = told(&server);
-    assert!(told.contains("yes: highwater pds announce") && told.contains("http://127.0.0.1:9"), "{told}");
+    let metrics = metrics(&server);
+    assert!(metrics.contains("yes: highwater pds announce") && metrics.contains("http://127.0.0.1:9"), "{metrics}");
 }

@@ -14,7 +14,7 @@ fn directory() -> SimDisk {
 }
 
 #[test]
-fn a_mark_reads_back_until_it_is_removed() {
+fn marker_persists_until_removed() {
     let (disk, data) = (directory(), Path::new(DATA));
     assert_eq!(Mark::read(&disk, data).expect("readable"), None);
     let marked = mark(&disk, data, &mut SplitMix::new(7)).expect("marked");
@@ -47,7 +47,7 @@ fn only_a_stopped_servers_directory_is_marked() {
 fn the_bytes_of_version_1_are_those_of_the_golden_files_and_no_others_are_read() {
     for (magic, golden) in [
         (MAGIC_MARK, &include_bytes!("../../../golden/restored-1.bin")[..]),
-        (MAGIC_PLACE, &include_bytes!("../../../golden/place-1.bin")[..]),
+        (MAGIC_IDENTITY, &include_bytes!("../../../golden/place-1.bin")[..]),
     ] {
         assert_eq!(encode(magic, 0x0123_4567_89ab_cdef), golden);
         assert_eq!(decode(magic, Bytes::from_static(golden)), Ok(0x0123_4567_89ab_cdef));
@@ -70,11 +70,11 @@ fn the_bytes_of_version_1_are_those_of_the_golden_files_and_no_others_are_read()
 
 /// An invalid marker cannot be ignored: the new history needs its nonce.
 #[test]
-fn a_damaged_mark_stops_the_start_and_says_what_to_do() {
+fn corrupt_marker_prevents_startup() {
     let (disk, data) = (directory(), Path::new(DATA));
     let file = disk.open(&data.join(NAME_MARK), OpenMode::Create).expect("opened");
     file.write_at(b"HWRESTOR and then something else", 0).expect("written");
-    let refused = Mark::read(&disk, data).expect_err("damaged").to_string();
+    let refused = Mark::read(&disk, data).expect_err("corrupt").to_string();
     assert!(refused.contains("mark-restored"), "{refused}");
 }
 
@@ -97,7 +97,7 @@ fn a_copy_of_a_directory_looks_restored() {
     for _ in 0..2 {
         assert_eq!(Place::check(&disk, &copy).expect("checked"), Place::Other, "a look changes nothing");
     }
-    moved(&disk, &copy).expect("noted");
+    moved(&disk, &copy).expect("recorded");
     assert_eq!(Place::check(&disk, &copy).expect("checked"), Place::Same);
     assert_eq!(Place::check(&disk, &original).expect("checked"), Place::Same);
     std::fs::remove_dir_all(base).expect("removed");
@@ -105,7 +105,7 @@ fn a_copy_of_a_directory_looks_restored() {
 
 /// Copying a backup over existing files preserves their inodes. The rollback must still be detected.
 #[test]
-fn an_older_copy_that_is_laid_over_a_directory_looks_restored() {
+fn overwriting_with_an_older_copy_is_detected() {
     let data = std::env::temp_dir().join(format!("highwater-laid-over-{}", std::process::id()));
     let disk = OsDisk::new();
     std::fs::create_dir_all(&data).expect("made");

@@ -31,7 +31,7 @@ const CHANGED_BYTES: u64 = 256;
 /// A request that waits for its stream to be loaded.
 pub(super) enum Parked<T> {
     /// A query whose leadership check has passed.
-    Asked(ReadAsked<T>),
+    Read(ReadAsked<T>),
     /// A read that needs no confirmation.
     Local(T, ReadRequest),
     Locate(T, u64, Range<u64>),
@@ -44,7 +44,7 @@ pub(super) enum Parked<T> {
 impl<T> Parked<T> {
     fn refuse(self, why: Unavailable) -> Output<T> {
         match self {
-            Self::Asked(asked) => asked.refuse(why),
+            Self::Read(pending) => pending.refuse(why),
             Self::Locate(token, ..) => Output::Answer(token, Answer::Located(Err(why))),
             Self::Local(token, _) | Self::Woken(Waiter { token, .. }) | Self::Expired(Waiter { token, .. }) => {
                 Output::Answer(token, Answer::Read(Err(why)))
@@ -55,7 +55,7 @@ impl<T> Parked<T> {
 
 /// Statistics for the status page.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Figures {
+pub(super) struct CacheStats {
     /// Index lookups.
     pub loads: u64,
     /// Total microseconds spent in them.
@@ -83,12 +83,12 @@ pub(super) struct Hot<T> {
     /// The monotonic time in milliseconds before which no lookup starts.
     not_before: u64,
     /// Records examined since the last eviction.
-    idle_looks: u64,
+    fruitless_scans: u64,
     /// Nothing more can be evicted until a checkpoint finishes.
     stuck: bool,
     /// Streams were evicted since the last checkpoint.
     evicting: bool,
-    pub figures: Figures,
+    pub stats: CacheStats,
 }
 
 impl<T> Hot<T> {
@@ -105,10 +105,10 @@ impl<T> Hot<T> {
             sweep_due: false,
             failures: 0,
             not_before: 0,
-            idle_looks: 0,
+            fruitless_scans: 0,
             stuck: false,
             evicting: false,
-            figures: Figures::default(),
+            stats: CacheStats::default(),
         }
     }
 
@@ -201,8 +201,8 @@ impl<T> Streams<T> {
         monotonic: u64,
     ) -> Result<(), String> {
         self.hot.loading = false;
-        self.hot.figures.loads += 1;
-        self.hot.figures.loads_us += took_us;
+        self.hot.stats.loads += 1;
+        self.hot.stats.loads_us += took_us;
         // Requests that still miss will queue their keys again.
         self.hot.resumed.append(&mut self.hot.parked);
         self.hot.sweep_due |= self.hot.sweep_waits && result.is_ok();
@@ -233,10 +233,10 @@ impl<T> Streams<T> {
     }
 
     /// Retries the requests that waited for a lookup.
-    pub fn resume_parked(&mut self, now: Now, room: &mut usize, out: &mut Vec<Output<T>>) {
+    pub fn resume_parked(&mut self, now: Now, waiters_left: &mut usize, out: &mut Vec<Output<T>>) {
         for parked in self.hot.take_resumed() {
             match parked {
-                Parked::Asked(asked) => self.answer(asked, now, room, out),
+                Parked::Read(pending) => self.answer(pending, now, waiters_left, out),
                 Parked::Local(token, request) => self.answer_local(token, request, now, out),
                 Parked::Locate(token, object, range) => self.locate_object(token, object, range, out),
                 Parked::Woken(waiter) => self.wake_one(waiter, now.wall, out),
@@ -251,19 +251,19 @@ impl<T> Streams<T> {
             return;
         }
         let swept = evict(&mut self.state.machine, &mut self.partition.store, self.hot.bytes_max, &self.hot.held);
-        self.hot.figures.evictions += swept.streams;
+        self.hot.stats.evictions += swept.streams;
         self.hot.evicting |= swept.streams > 0;
-        self.hot.idle_looks = if swept.records > 0 { 0 } else { self.hot.idle_looks + swept.looked_at };
+        self.hot.fruitless_scans = if swept.records > 0 { 0 } else { self.hot.fruitless_scans + swept.looked_at };
         let records = self.state.machine.resident().records;
         // Two full rounds over the objects, which may get only every other step of the scan.
-        self.hot.stuck = self.hot.idle_looks > 4 * (records + 64);
+        self.hot.stuck = self.hot.fruitless_scans > 4 * (records + 64);
     }
 
     /// Records a finished checkpoint, whose records can now be evicted.
     pub fn note_stored(&mut self) {
         self.hot.stuck = false;
         self.hot.evicting = false;
-        self.hot.idle_looks = 0;
+        self.hot.fruitless_scans = 0;
     }
 
     /// Whether eviction needs a checkpoint, or soon will.

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reader_gets_every_change_or_is_told_to_scan() {
+    fn reader_gets_every_change_or_must_rescan() {
         let (mut feed, at) = (Feed::default(), |index| Position { history: 0, index });
         assert_eq!(feed.read(at(5), Some(at(4))), None);
         (6..=10_000).for_each(|index| feed.record(at(index), &index.to_string(), None));

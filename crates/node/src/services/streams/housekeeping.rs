@@ -24,7 +24,7 @@ pub(super) struct Own {
     /// The restore marker. Its history event must precede all other commands.
     mark: Option<Mark>,
     /// The term in which the initial commands were proposed, and the index of the last one.
-    asked: Option<(u64, u64)>,
+    proposed: Option<(u64, u64)>,
 
     /// Streams that were read or written, and may need a touch to extend their expiry.
     reached: BTreeSet<String>,
@@ -50,7 +50,7 @@ impl<T> Streams<T> {
     /// Proposes a new leader's initial commands: the history event after a restore, and the grace period for sliding
     /// expiries. Returns whether they are applied.
     pub fn prepare_to_lead(&mut self, term: u64, now: Now, uncommitted: &mut u64) -> bool {
-        if let Some((_, index)) = self.own.asked.filter(|(asked, _)| *asked == term) {
+        if let Some((_, index)) = self.own.proposed.filter(|(proposed, _)| *proposed == term) {
             return self.partition.replication.standing().applied >= index;
         }
         let event =
@@ -58,7 +58,7 @@ impl<T> Streams<T> {
         let grace = (self.state.machine.streams_sliding() > 0).then_some(Operation::Lead);
         let owes = event.is_some() || grace.is_some();
         for operation in event.into_iter().chain(grace) {
-            self.own.asked =
+            self.own.proposed =
                 self.propose_own(String::new(), operation, now.wall, uncommitted).map(|index| (term, index));
         }
         !owes
@@ -166,8 +166,8 @@ fn reached_only(applied: &Applied) -> bool {
             Ok(outcome) => {
                 matches!(outcome, Outcome::Appended { .. } | Outcome::Repeated(_) | Outcome::Evicted { .. })
             }
-            Err(refusal) => !matches!(
-                refusal,
+            Err(rejection) => !matches!(
+                rejection,
                 Refusal::StreamNotFound
                     | Refusal::AlreadyExists
                     | Refusal::Fork(_)

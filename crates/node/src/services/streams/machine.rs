@@ -11,7 +11,7 @@ use highwater_wal::Location;
 use std::collections::BTreeSet;
 
 /// Records that eviction examines per turn, which takes a few hundred microseconds.
-const LOOKS_MAX: u64 = 1_024;
+const EVICTION_SCAN_MAX: u64 = 1_024;
 
 /// The streams of one group.
 pub(crate) struct StreamState {
@@ -92,7 +92,7 @@ pub(super) fn admit(streams: &mut Machine, store: &mut Store, found: Vec<Found>)
     Ok(())
 }
 
-/// Evicts streams until they and their block locations fit into `bytes_max`. Examines at most [`LOOKS_MAX`] records,
+/// Evicts streams until they and their block locations fit into `bytes_max`. Examines at most [`EVICTION_SCAN_MAX`] records,
 /// and skips the keys in `held`.
 pub(super) fn evict(
     streams: &mut Machine,
@@ -106,7 +106,7 @@ pub(super) fn evict(
     let target_bytes = u128::from(bytes_max - bytes_max / 8);
     let machine_target = target_bytes * u128::from(machine_bytes) / u128::from(machine_bytes + store_bytes).max(1);
     let machine_target = u64::try_from(machine_target).unwrap_or(u64::MAX);
-    streams.evict(machine_target, LOOKS_MAX, &mut |key| !held.contains(&key) && store.evict(key))
+    streams.evict(machine_target, EVICTION_SCAN_MAX, &mut |key| !held.contains(&key) && store.evict(key))
 }
 
 /// Approximate memory used by streams and their block locations.

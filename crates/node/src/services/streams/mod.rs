@@ -71,10 +71,10 @@ impl<T> Streams<T> {
     }
 
     /// Takes a read. Returns whether a turn is due.
-    pub fn query(&mut self, asked: ReadAsked<T>, now: Now, out: &mut Vec<Output<T>>) -> bool {
-        match asked.question {
-            Question::Read(request) if read::is_local(&request) => self.answer_local(asked.token, request, now, out),
-            _ => self.ask(asked),
+    pub fn query(&mut self, pending: ReadAsked<T>, now: Now, out: &mut Vec<Output<T>>) -> bool {
+        match pending.question {
+            Question::Read(request) if read::is_local(&request) => self.answer_local(pending.token, request, now, out),
+            _ => self.enqueue_read(pending),
         }
         self.is_due(now)
     }
@@ -88,12 +88,12 @@ impl<T> Streams<T> {
         (now, self.feed.read(now, since))
     }
 
-    fn ask(&mut self, asked: ReadAsked<T>) {
-        self.reads.asked.push(asked);
+    fn enqueue_read(&mut self, pending: ReadAsked<T>) {
+        self.reads.pending.push(pending);
     }
 
     pub fn is_due(&self, now: Now) -> bool {
-        self.has_reached() || !self.reads.asked.is_empty() || self.hot.is_due(now.monotonic)
+        self.has_reached() || !self.reads.pending.is_empty() || self.hot.is_due(now.monotonic)
     }
 }
 
@@ -142,8 +142,8 @@ impl<T: Token> Service<T> for Streams<T> {
 
     fn step_down(&mut self, why: &Unavailable, out: &mut Vec<Output<T>>) {
         self.forget_touches();
-        for asked in self.reads.take_all() {
-            out.push(asked.refuse(why.clone()));
+        for pending in self.reads.take_all() {
+            out.push(pending.refuse(why.clone()));
         }
         for waiter in self.waiters.take_all() {
             out.push(Output::Answer(waiter.token, Answer::Read(Err(why.clone()))));
@@ -156,7 +156,7 @@ impl<T: Token> Service<T> for Streams<T> {
         if self.hot.take_sweep_due() && cx.may_free {
             self.sweep(cx);
         }
-        self.confirm_asked(cx.out);
+        self.request_read_index(cx.out);
     }
 
     fn reads_confirmed(&mut self, confirmed: &[ReadConfirmed], lost: &[u64], out: &mut Vec<Output<T>>) {
@@ -202,7 +202,7 @@ impl<T: Token> Service<T> for Streams<T> {
 
     fn status(&self) -> GroupStatus {
         let machine = &self.state.machine;
-        let cache::Figures { loads, loads_us, evictions } = self.hot.figures;
+        let cache::CacheStats { loads, loads_us, evictions } = self.hot.stats;
         let hot =
             HotStatus { streams: machine.resident().streams, bytes: self.resident_bytes(), loads, loads_us, evictions };
         GroupStatus {

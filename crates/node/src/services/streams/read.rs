@@ -56,7 +56,7 @@ impl<T> ReadAsked<T> {
 /// A group's pending reads.
 pub(super) struct Reads<T> {
     /// Received since the last turn.
-    pub asked: Vec<ReadAsked<T>>,
+    pub pending: Vec<ReadAsked<T>>,
     /// Waiting for their confirmation, by its context.
     confirming: BTreeMap<u64, Vec<ReadAsked<T>>>,
     /// Confirmed, and waiting for an entry to be applied.
@@ -65,11 +65,11 @@ pub(super) struct Reads<T> {
 
 impl<T> Reads<T> {
     pub fn new() -> Self {
-        Self { asked: Vec::new(), confirming: BTreeMap::new(), confirmed: Vec::new() }
+        Self { pending: Vec::new(), confirming: BTreeMap::new(), confirmed: Vec::new() }
     }
 
     pub fn take_all(&mut self) -> Vec<ReadAsked<T>> {
-        let mut all = std::mem::take(&mut self.asked);
+        let mut all = std::mem::take(&mut self.pending);
         all.extend(std::mem::take(&mut self.confirming).into_values().flatten());
         all.extend(std::mem::take(&mut self.confirmed).into_iter().flat_map(|(_, reads)| reads));
         all
@@ -84,18 +84,18 @@ pub(super) enum Evaluated {
 
 impl<T> Streams<T> {
     /// Requests one leadership confirmation for all reads received since the last turn.
-    pub fn confirm_asked(&mut self, out: &mut Vec<Output<T>>) {
-        if self.reads.asked.is_empty() {
+    pub fn request_read_index(&mut self, out: &mut Vec<Output<T>>) {
+        if self.reads.pending.is_empty() {
             return;
         }
-        let asked = std::mem::take(&mut self.reads.asked);
+        let pending = std::mem::take(&mut self.reads.pending);
         match self.partition.confirm() {
             Some(context) => {
-                self.reads.confirming.insert(context, asked);
+                self.reads.confirming.insert(context, pending);
             }
             None => {
                 let why = self.partition.no_leader();
-                out.extend(asked.into_iter().map(|read| read.refuse(why.clone())));
+                out.extend(pending.into_iter().map(|read| read.refuse(why.clone())));
             }
         }
     }
@@ -114,25 +114,31 @@ impl<T> Streams<T> {
         }
     }
 
-    /// Serves the confirmed reads whose index is applied. `room` is how many more readers may wait.
-    pub fn answer_confirmed(&mut self, now: Now, room: &mut usize, out: &mut Vec<Output<T>>) {
+    /// Serves the confirmed reads whose index is applied. `waiters_left` is how many more readers may wait.
+    pub fn answer_confirmed(&mut self, now: Now, waiters_left: &mut usize, out: &mut Vec<Output<T>>) {
         let applied = self.partition.replication.standing().applied;
         let (due, later): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.reads.confirmed).into_iter().partition(|(index, _)| *index <= applied);
         self.reads.confirmed = later;
-        for asked in due.into_iter().flat_map(|(_, reads)| reads) {
-            self.answer(asked, now, room, out);
+        for pending in due.into_iter().flat_map(|(_, reads)| reads) {
+            self.answer(pending, now, waiters_left, out);
         }
     }
 
     /// Serves a query from the current state, or parks it until its stream is loaded.
-    pub(super) fn answer(&mut self, asked: ReadAsked<T>, now: Now, room: &mut usize, out: &mut Vec<Output<T>>) {
-        if self.lacks(asked.question.path()) {
-            return self.hot.park(Parked::Asked(asked));
+    pub(super) fn answer(
+        &mut self,
+        pending: ReadAsked<T>,
+        now: Now,
+        waiters_left: &mut usize,
+        out: &mut Vec<Output<T>>,
+    ) {
+        if self.lacks(pending.question.path()) {
+            return self.hot.park(Parked::Read(pending));
         }
-        let ReadAsked { token, question } = asked;
+        let ReadAsked { token, question } = pending;
         let answer = match question {
-            Question::Read(request) => return self.answer_read(token, request, now, room, out),
+            Question::Read(request) => return self.answer_read(token, request, now, waiters_left, out),
             Question::Snapshot(question) => Answer::Snapshot(Ok(self.snapshot(&question, now.wall))),
             Question::Head { path, at } => Answer::Head(Ok(self.state.machine.head(&path, at))),
             Question::Early { path, incarnation, key } => self.answer_early(&path, incarnation, &key, now),
@@ -150,18 +156,25 @@ impl<T> Streams<T> {
         Answer::Early(Ok(result.map(|result| WriteAnswer { result, durability })))
     }
 
-    fn answer_read(&mut self, token: T, request: ReadRequest, now: Now, room: &mut usize, out: &mut Vec<Output<T>>) {
+    fn answer_read(
+        &mut self,
+        token: T,
+        request: ReadRequest,
+        now: Now,
+        waiters_left: &mut usize,
+        out: &mut Vec<Output<T>>,
+    ) {
         let path = request.path.clone();
         match self.evaluate(request, now.wall) {
             Evaluated::Answer(answer) => {
                 self.note_read(&path, &answer, now.wall);
                 out.push(Output::Answer(token, answer));
             }
-            Evaluated::Wait(_, _) if *room == 0 => {
+            Evaluated::Wait(_, _) if *waiters_left == 0 => {
                 out.push(Output::Answer(token, Answer::Read(Err(Unavailable::LiveReadsExhausted))));
             }
             Evaluated::Wait(request, wait_ms) => {
-                *room -= 1;
+                *waiters_left -= 1;
                 if self.state.machine.slides(&path) {
                     self.reached(&path);
                     self.waited_for(&path);
@@ -205,7 +218,7 @@ impl<T> Streams<T> {
     pub(super) fn evaluate(&self, request: ReadRequest, at: Millis) -> Evaluated {
         let scope = match self.state.machine.check_read(&request.path, at, request.incarnation, request.from) {
             Ok(scope) => scope,
-            Err(refusal) => return Evaluated::Answer(Answer::Read(Ok(Err(refusal)))),
+            Err(rejection) => return Evaluated::Answer(Answer::Read(Ok(Err(rejection)))),
         };
         match request.wait_ms {
             Some(wait_ms) if scope.start == scope.next && !scope.closed => {
@@ -262,7 +275,7 @@ impl<T> Streams<T> {
                 self.note_read(&request.path, &answer, now.wall);
                 out.push(Output::Answer(token, answer));
             }
-            None => self.ask(ReadAsked { token, question: Question::Read(request) }),
+            None => self.enqueue_read(ReadAsked { token, question: Question::Read(request) }),
         }
     }
 
@@ -276,7 +289,7 @@ impl<T> Streams<T> {
                 | Refusal::IncarnationMismatch { .. }
                 | Refusal::OffsetOutOfRange { .. },
             ) => None,
-            Err(refusal) => Some(Answer::Read(Ok(Err(refusal)))),
+            Err(rejection) => Some(Answer::Read(Ok(Err(rejection)))),
             Ok(scope) => Some(Answer::Read(Ok(Ok(self.located(scope, request.length_max))))),
         }
     }

@@ -13,16 +13,16 @@ impl<T> Streams<T> {
     pub fn snapshot(&self, question: &SnapshotQuestion, at: Millis) -> Result<SnapshotAnswer, Refusal> {
         let streams = &self.state.machine;
         let path = &question.path;
-        let asked = question.incarnation;
+        let requested = question.incarnation;
         match &question.about {
             SnapshotAbout::SourceOf(fork) => streams.source_of(path, fork).map(SnapshotAnswer::SourceOf),
             SnapshotAbout::Tail => Ok(SnapshotAnswer::Tail(self.changes(None).0, streams.tail(path))),
             SnapshotAbout::Publish(named) => {
-                streams.check_publish(path, at, asked, *named).map(SnapshotAnswer::Publish)
+                streams.check_publish(path, at, requested, *named).map(SnapshotAnswer::Publish)
             }
-            SnapshotAbout::Parts(parts) => streams.check_parts(path, at, asked, parts).map(SnapshotAnswer::Parts),
+            SnapshotAbout::Parts(parts) => streams.check_parts(path, at, requested, parts).map(SnapshotAnswer::Parts),
             SnapshotAbout::Latest(offset) => {
-                streams.check_snapshot(path, at, asked, *offset).map(SnapshotAnswer::Latest)
+                streams.check_snapshot(path, at, requested, *offset).map(SnapshotAnswer::Latest)
             }
         }
     }

@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_waiter_leaves_once_by_whatever_comes_first() {
+    fn waiter_is_removed_exactly_once() {
         let mut waiters = Waiters::new();
         for (token, path, deadline) in [(1, "a", 30), (2, "b", 10), (3, "a", 20), (4, "a", 40)] {
             waiters.add(waiter(token, path, deadline));
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn an_abandoned_waiter_makes_room() {
+    fn abandoned_waiter_frees_its_slot() {
         let mut waiters = Waiters::new();
         for token in 0..4 {
             waiters.add(waiter(token, "a", 10));

@@ -71,9 +71,9 @@ fn every_death(
     attempt: &dyn Fn(&SimDisk) -> Result<(), BindError>,
     check: &dyn Fn(&SimDisk, &str),
 ) -> u64 {
-    let whole = before.fork(0);
-    attempt(&whole).expect("without a fault");
-    let operations = whole.operations() - before.operations();
+    let baseline = before.fork(0);
+    attempt(&baseline).expect("without a fault");
+    let operations = baseline.operations() - before.operations();
     for stop in 1..=operations {
         for seed in 0..6 {
             let disk = before.fork(seed * 1000 + stop);
@@ -87,11 +87,11 @@ fn every_death(
             }
             let context = format!("stop {stop} of {operations}, seed {seed}");
             check(&disk, &context);
-            if !Engine::is_bound(&disk, &path()).expect("ask") {
+            if !Engine::is_bound(&disk, &path()).expect("query") {
                 attempt(&disk).unwrap_or_else(|error| panic!("{context}: {error}"));
             }
             check(&disk, &context);
-            assert!(Engine::is_bound(&disk, &path()).expect("ask"));
+            assert!(Engine::is_bound(&disk, &path()).expect("query"));
             disk.power_loss();
             check(&disk, &context);
         }
@@ -106,7 +106,7 @@ fn a_new_file_appears_bound_or_not_at_all() {
         bind(&dynamic(disk), &path(), options, &stream(), &mut |_, _| ()).map(drop)
     };
     let check = |disk: &SimDisk, context: &str| {
-        if Engine::is_bound(disk, &path()).expect("ask") {
+        if Engine::is_bound(disk, &path()).expect("query") {
             let engine = open(disk);
             assert_eq!((engine.progress().last_lsn, engine.progress().stream_end), (1, Offset(77)), "{context}");
             assert!(contents(disk) == Some(crate::bind::fresh::empty_page(512, 0)), "{context}");
@@ -119,7 +119,7 @@ fn a_new_file_appears_bound_or_not_at_all() {
 }
 
 #[test]
-fn an_existing_file_is_bound_whole_or_left_alone() {
+fn binding_an_existing_file_is_atomic() {
     let before = disk(2);
     let original = populated(150);
     let file = before.open(&path(), OpenMode::CreateNew).expect("create");
@@ -131,7 +131,7 @@ fn an_existing_file_is_bound_whole_or_left_alone() {
     let check = |disk: &SimDisk, context: &str| {
         let found = contents(disk).expect("it was there");
         assert!(same_but_for_the_mode(&found, &original), "{context}");
-        if Engine::is_bound(disk, &path()).expect("ask") {
+        if Engine::is_bound(disk, &path()).expect("query") {
             let engine = open(disk);
             assert_eq!(found[18..20], [2, 2], "{context}");
             let mut log = Vec::new();
@@ -171,16 +171,16 @@ fn history() -> (Vec<u8>, Vec<Vec<u8>>, Vec<usize>) {
 }
 
 #[test]
-fn a_restored_database_appears_whole_or_not_at_all() {
+fn restore_is_atomic() {
     let (log, states, _) = history();
     let last = states.last().expect("some").clone();
     let attempt = |disk: &SimDisk| {
         let mut restoring = Restoring::begin(&dynamic(disk), &path())?;
-        log.chunks(300).try_for_each(|piece| restoring.push(piece))?;
+        log.chunks(300).try_for_each(|chunk| restoring.push(chunk))?;
         restoring.finish(&stream())
     };
     let check = |disk: &SimDisk, context: &str| {
-        if Engine::is_bound(disk, &path()).expect("ask") {
+        if Engine::is_bound(disk, &path()).expect("query") {
             let engine = open(disk);
             assert_eq!((engine.progress().last_lsn, engine.progress().acknowledged_lsn), (6, 6), "{context}");
             assert!(contents(disk).as_ref() == Some(&last), "{context}");
@@ -200,15 +200,15 @@ fn a_voided_run_leaves_no_trace_in_a_restore() {
         for cut in [1, 47, 60, 200] {
             let disk = disk(5);
             let mut restoring = Restoring::begin(&dynamic(&disk), &path()).expect("begin");
-            let whole = lsn.checked_sub(1).map_or(0, |index| ends[index]);
-            restoring.push(&log[..whole]).expect("whole records");
+            let baseline = lsn.checked_sub(1).map_or(0, |index| ends[index]);
+            restoring.push(&log[..baseline]).expect("complete records");
             let next = ends.get(lsn).copied().unwrap_or(log.len() + 1);
-            let run = &log[whole..(whole + cut).min(next - 1)];
+            let run = &log[baseline..(baseline + cut).min(next - 1)];
             restoring.push(run).expect("a part");
             assert_eq!((restoring.lsn(), restoring.partial_bytes()), (lsn as u64, run.len() as u64));
             restoring.void();
             if lsn < states.len() {
-                restoring.push(&log[whole..ends[lsn]]).expect("the record from its first byte");
+                restoring.push(&log[baseline..ends[lsn]]).expect("the record from its first byte");
                 let after = ends.get(lsn + 1).copied().unwrap_or(log.len() + 1);
                 restoring.push(&log[ends[lsn]..(ends[lsn] + cut).min(after - 1)]).expect("a part, and no more");
             }
@@ -225,7 +225,7 @@ fn a_voided_run_leaves_no_trace_in_a_restore() {
 }
 
 #[test]
-fn a_record_too_large_for_memory_goes_through_a_file() {
+fn large_record_spills_to_a_file() {
     let disk = disk(6);
     bind(&dynamic(&disk), &path(), BindOptions::default(), &stream(), &mut |_, _| ()).expect("bind");
     let engine = open(&disk);
@@ -249,13 +249,13 @@ fn a_record_too_large_for_memory_goes_through_a_file() {
     let copy = Path::new("/d/copy.db");
     let mut restoring = Restoring::begin(&dynamic(&disk), copy).expect("begin");
     let mut spilled = false;
-    for piece in log.chunks(1 << 20) {
-        restoring.push(piece).expect("push");
-        spilled |= disk.exists(Path::new("/d/copy.db-highwater/record.new")).expect("ask");
+    for chunk in log.chunks(1 << 20) {
+        restoring.push(chunk).expect("push");
+        spilled |= disk.exists(Path::new("/d/copy.db-highwater/record.new")).expect("query");
     }
     assert!(spilled);
     restoring.finish(&stream()).expect("finish");
-    assert!(!disk.exists(Path::new("/d/copy.db-highwater/record.new")).expect("ask"));
+    assert!(!disk.exists(Path::new("/d/copy.db-highwater/record.new")).expect("query"));
     engine.close();
     drop(engine);
     open(&disk).close();
@@ -276,6 +276,6 @@ fn a_restore_refuses_a_commit_that_does_not_follow() {
     let mut restoring = Restoring::begin(&dynamic(&disk), Path::new("/d/other.db")).expect("begin");
     let mut log = log;
     log[ends[0] + 100] ^= 1;
-    let error = restoring.push(&log).expect_err("damaged");
+    let error = restoring.push(&log).expect_err("corrupt");
     assert!(error.to_string().contains("commit 2 of the stream"), "{error}");
 }

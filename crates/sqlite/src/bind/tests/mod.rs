@@ -68,8 +68,9 @@ fn stock_sqlite_reads_and_writes_a_newly_bound_file() {
     assert_eq!(bind_to(&path, options, URL).expect("bind"), Bound::Created);
     let connection = Connection::open(&path).expect("open");
     assert_eq!(integrity(&connection), "ok");
-    let ask = |pragma: &str| connection.pragma_query_value(None, pragma, |row| row.get::<_, i64>(0)).expect("pragma");
-    assert_eq!((ask("page_size"), ask("auto_vacuum"), ask("page_count")), (1024, 2, 1));
+    let pragma_value =
+        |pragma: &str| connection.pragma_query_value(None, pragma, |row| row.get::<_, i64>(0)).expect("pragma");
+    assert_eq!((pragma_value("page_size"), pragma_value("auto_vacuum"), pragma_value("page_count")), (1024, 2, 1));
     let mode: String = connection.pragma_query_value(None, "journal_mode", |row| row.get(0)).expect("mode");
     assert_eq!(mode, "wal");
     connection.execute_batch("CREATE TABLE t(x); INSERT INTO t VALUES (1)").expect("write");
@@ -77,7 +78,7 @@ fn stock_sqlite_reads_and_writes_a_newly_bound_file() {
 }
 
 #[test]
-fn binding_twice_to_one_url_is_fine_and_to_another_says_what_to_do() {
+fn bind_is_idempotent_and_rejects_another_url() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("app.db");
     assert_eq!(bind_to(&path, BindOptions::default(), URL).expect("bind"), Bound::Created);
@@ -88,7 +89,7 @@ fn binding_twice_to_one_url_is_fine_and_to_another_says_what_to_do() {
     assert_eq!(bound_to(&*disk(), &path).expect("bound").map(|binding| binding.url), Some(URL.into()));
     let link = folder.path().join("link.db");
     std::os::unix::fs::symlink(&path, &link).expect("link");
-    assert!(Engine::is_bound(&*disk(), &link).expect("ask"), "another name of the same file");
+    assert!(Engine::is_bound(&*disk(), &link).expect("query"), "another name of the same file");
     assert_eq!(bind_to(&link, BindOptions::default(), URL).expect("bind"), Bound::Already);
 }
 
@@ -108,17 +109,18 @@ fn populate(path: &Path, page_size: u32) -> Connection {
 
 /// Everything of an existing file is logged as commit 1: a restore from those bytes alone is the same database.
 #[test]
-fn an_existing_file_is_bound_whole_and_restores_from_its_first_record() {
+fn existing_file_restores_from_its_first_record() {
     for page_size in [512, 4096, 65_536] {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("app.db");
         drop(populate(&path, page_size));
-        let mut told = Vec::new();
-        let bound = bind(&disk(), &path, BindOptions::default(), &stream(URL), &mut |done, of| told.push((done, of)));
+        let mut reported = Vec::new();
+        let bound =
+            bind(&disk(), &path, BindOptions::default(), &stream(URL), &mut |done, of| reported.push((done, of)));
         let bytes = std::fs::read(&path).expect("read");
         let pages = (bytes.len() / page_size as usize) as u32;
         assert_eq!(bound.expect("bind"), Bound::Existing { pages });
-        assert_eq!(told.last(), Some(&(u64::from(pages), u64::from(pages))));
+        assert_eq!(reported.last(), Some(&(u64::from(pages), u64::from(pages))));
         assert_eq!(bytes[18..20], [2, 2]);
 
         let engine = Engine::open(disk(), &path, quiet()).expect("open");
@@ -131,7 +133,7 @@ fn an_existing_file_is_bound_whole_and_restores_from_its_first_record() {
 
         let copy = folder.path().join("copy.db");
         let mut restoring = Restoring::begin(&disk(), &copy).expect("begin");
-        log.chunks(10_000).for_each(|piece| restoring.push(piece).expect("push"));
+        log.chunks(10_000).for_each(|chunk| restoring.push(chunk).expect("push"));
         assert_eq!((restoring.lsn(), restoring.pages()), (1, pages));
         assert!(!copy.exists());
         restoring.finish(&stream(URL)).expect("finish");
@@ -145,7 +147,7 @@ fn an_existing_file_is_bound_whole_and_restores_from_its_first_record() {
 }
 
 #[test]
-fn what_is_not_a_whole_closed_database_is_refused_untouched() {
+fn invalid_or_open_database_is_rejected_unchanged() {
     let folder = tempfile::tempdir().expect("a folder");
     let refused = |name: &str, code: &str| {
         let path = folder.path().join(name);
@@ -153,7 +155,7 @@ fn what_is_not_a_whole_closed_database_is_refused_untouched() {
         let error = bind_to(&path, BindOptions::default(), URL).expect_err(name);
         assert_eq!(error.code(), code, "{error}");
         assert!(std::fs::read(&path).expect("read") == before);
-        assert!(!Engine::is_bound(&*disk(), &path).expect("ask"));
+        assert!(!Engine::is_bound(&*disk(), &path).expect("query"));
     };
     std::fs::write(folder.path().join("text.db"), "not a database".repeat(100)).expect("write");
     refused("text.db", "not_a_database");
@@ -262,7 +264,7 @@ fn a_restore_refuses_a_taken_name_and_an_empty_stream() {
     let other = folder.path().join("other.db");
     let restoring = Restoring::begin(&disk(), &other).expect("begin");
     assert_eq!(restoring.finish(&stream(URL)).expect_err("nothing").code(), "empty_stream");
-    assert!(!other.exists() && !Engine::is_bound(&*disk(), &other).expect("ask"));
+    assert!(!other.exists() && !Engine::is_bound(&*disk(), &other).expect("query"));
 }
 
 #[test]

@@ -116,11 +116,11 @@ fn matrix(seed: u64, steps: usize, stride: u64, cases: &Cell<u64>) {
     let bound = disk(seed);
     bind_new(&bound);
     bound.power_loss();
-    let whole = bound.fork(seed);
-    live(&whole, seed, steps, promise(&bound)).1.expect("a life without a fault");
+    let baseline = bound.fork(seed);
+    live(&baseline, seed, steps, promise(&bound)).1.expect("a run without faults");
     let mut random = SplitMix::new(seed);
     let mut stop = 1 + seed % stride;
-    while stop <= whole.operations() - bound.operations() {
+    while stop <= baseline.operations() - bound.operations() {
         let disk = bound.fork(seed ^ (stop << 20));
         disk.stop_at(disk.operations() + stop);
         let context = format!("seed {seed}, stop {stop}");
@@ -177,7 +177,7 @@ fn the_matrix_finds_a_log_that_does_not_sync_its_directory() {
 /// A process crashes after an unsynced checkpoint and before removing old segments. The next one loses power while
 /// removing them. The segments that the older `meta` needs must survive.
 #[test]
-fn segments_go_only_after_what_calls_them_obsolete_is_durable() {
+fn segments_are_deleted_only_after_the_checkpoint_is_durable() {
     let before = disk(1);
     bind_new(&before);
     let mut host = Host::fresh(&before, 1);
@@ -196,10 +196,10 @@ fn segments_go_only_after_what_calls_them_obsolete_is_durable() {
         let Ok(()) = engine.database().write_at(&image, 0).and_then(|()| engine.database().sync_data()) else { return };
         drop(engine.checkpointed(engine.confirmed_end()));
     };
-    let whole = before.fork(0);
-    checkpoint(&whole);
+    let baseline = before.fork(0);
+    checkpoint(&baseline);
     let mut cases = 0;
-    let operations = whole.operations() - before.operations();
+    let operations = baseline.operations() - before.operations();
     for stop in operations.saturating_sub(8)..=operations {
         for (again, seed) in (1..40).flat_map(|again| (0..3).map(move |seed| (again, seed))) {
             let disk = before.fork(stop * 1000 + again * 10 + seed);

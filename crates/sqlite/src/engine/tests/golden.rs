@@ -12,8 +12,8 @@ fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/commit-log-1")
 }
 
-/// A database that was left by a crash: a checkpoint behind its log, a batch in flight, a record partly acknowledged.
-fn life() -> (SimDisk, Vec<u8>) {
+/// A crashed database: its checkpoint lags its log, a batch is in flight, and a record is partly acknowledged.
+fn workload() -> (SimDisk, Vec<u8>) {
     let disk = disk(1);
     bind_new(&disk);
     let mut host = Host::fresh(&disk, 1);
@@ -40,7 +40,7 @@ fn names() -> [(&'static str, PathBuf); 3] {
 #[test]
 fn version_1_opens_and_recovers() {
     if std::env::var("HIGHWATER_GOLDEN").is_ok_and(|value| value == "write") && !folder().exists() {
-        let (disk, expected) = life();
+        let (disk, expected) = workload();
         std::fs::create_dir_all(folder()).expect("create");
         for (name, path) in names() {
             std::fs::write(folder().join(name), read_file(&disk, &path)).expect("write");

@@ -5,5 +5,5 @@ mod golden;
 mod hooked;
 mod host;
 mod races;
-mod stories;
+mod scenarios;
 mod watching;

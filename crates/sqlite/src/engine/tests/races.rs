@@ -4,7 +4,7 @@ use super::hooked::Hooks;
 use super::host::*;
 use crate::engine::timer::own;
 use crate::engine::{Acknowledgement, CommitShape, Engine, Layout, OpenOptions, Seal, StopCode, Synchronous};
-use crate::spawn::refusals;
+use crate::spawn::failures;
 use highwater_base::random::SplitMix;
 use highwater_base::{Digest, Offset, Random};
 use highwater_disk::SimDisk;
@@ -111,7 +111,7 @@ fn a_segment_that_begins_during_another_threads_sync_keeps_its_name_when_the_pow
         });
         let committing = engine.clone();
         let writer = thread::spawn(move || {
-            started.recv().expect("a sync under way");
+            started.recv().expect("a sync in flight");
             append_segment(&committing, &|| {
                 begun.send(()).expect("the sync");
                 finishes.recv().expect("the end of the sync");
@@ -132,7 +132,7 @@ fn a_segment_that_begins_during_another_threads_sync_keeps_its_name_when_the_pow
 /// A background checkpoint races with a connection's later one. The later one must win, because the log below it is
 /// gone.
 #[test]
-fn of_two_checkpoints_at_once_the_later_one_stands_and_the_database_opens_again() {
+fn later_of_two_concurrent_checkpoints_wins() {
     let disk = disk(1);
     bind_new(&disk);
     let (engine, hooks) = open_hooked(&disk);
@@ -150,7 +150,7 @@ fn of_two_checkpoints_at_once_the_later_one_stands_and_the_database_opens_again(
     let (done, finished) = channel();
     let (earlier, later) = (ends[1], ends[3]);
     let connection = engine.clone();
-    // The look at the file is the last step before the position is noted.
+    // Reading the file's metadata is the last step before the position is recorded.
     hooks.at(Call::Read, Path::new(PATH), move || {
         thread::spawn(move || {
             connection.checkpointed(later).expect("checkpoint");
@@ -197,11 +197,11 @@ fn a_checkpoint_leaves_the_pages_alone_that_a_commit_not_yet_confirmed_writes() 
 
 /// If no timer thread can be started, a NORMAL commit is synced at once, and the next commit tries to start one again.
 #[test]
-fn without_a_thread_for_the_timer_a_normal_commit_is_synced_at_once_and_the_next_one_asks_again() {
+fn normal_commit_syncs_inline_if_the_timer_cannot_start() {
     own::make();
     let (engine, _) = timed(1);
     // Once for the sync, once for the status page.
-    refusals::set(2);
+    failures::set(2);
     commit(&engine);
     assert!(!engine.log.needs_sync(), "no timer would sync it");
     commit(&engine);
@@ -227,7 +227,7 @@ fn a_sync_that_hangs_leaves_the_background_syncs_of_other_databases_alone() {
     })
     .expect("append");
     hung.confirm();
-    hanging.recv_timeout(Duration::from_secs(10)).expect("a sync under way");
+    hanging.recv_timeout(Duration::from_secs(10)).expect("a sync in flight");
     commit(&other);
     eventually_synced(&other);
     release.send(()).expect("the hung sync");
@@ -248,7 +248,7 @@ fn a_writer_with_off_does_not_cancel_the_sync_that_the_commit_before_was_promise
     assert!(!engine.log.needs_sync());
     commit(&engine);
     engine.tick();
-    assert!(engine.log.needs_sync(), "OFF asks for nothing");
+    assert!(engine.log.needs_sync(), "OFF requests no sync");
 }
 
 /// After a failed write or sync, the OS may report success for the next one although the data is not on disk.
@@ -274,7 +274,7 @@ fn a_database_that_a_failed_write_of_meta_stopped_writes_nothing_more() {
 /// Two threads sync the log and the first fails. The second must fail too, because the OS has dropped the unwritten
 /// pages.
 #[test]
-fn a_sync_that_waits_behind_one_that_fails_fails_too() {
+fn sync_queued_after_a_failed_sync_fails() {
     let disk = disk(1);
     bind_new(&disk);
     let (engine, hooks) = open_hooked(&disk);
@@ -295,7 +295,7 @@ fn a_sync_that_waits_behind_one_that_fails_fails_too() {
 /// A commit is logged and acknowledged while the status is being read. The status must not show more acknowledged than
 /// logged.
 #[test]
-fn what_is_acknowledged_is_never_more_than_what_is_logged() {
+fn acknowledged_position_never_exceeds_the_log() {
     let disk = disk(1);
     bind_new(&disk);
     let (engine, _) = open_hooked(&disk);

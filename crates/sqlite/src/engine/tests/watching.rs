@@ -1,4 +1,4 @@
-//! The status page, asked for while commits are logged, synced, checkpointed and acknowledged.
+//! Reads the status page while commits are logged, synced, checkpointed and acknowledged.
 
 use super::host::*;
 use std::sync::Arc;

@@ -50,7 +50,7 @@ impl Machine {
     ) {
         let speaks_for_a_stream = match &answer.outcome {
             Outcome::Done(_) => true,
-            Outcome::Refused(refusal) => matches!(refusal.status, 404 | 410),
+            Outcome::Refused(rejection) => matches!(rejection.status, 404 | 410),
             // A web page, for example.
             _ => identity.is_none() && (200..300).contains(&answer.status),
         };
@@ -82,7 +82,7 @@ impl Machine {
             }
             Outcome::Redirected => self.redirected(answer, environment),
             Outcome::Unknown => self.unknown(answer, environment),
-            Outcome::Refused(refusal) => self.refused(refusal, token, answer, environment, out),
+            Outcome::Refused(rejection) => self.refused(rejection, token, answer, environment, out),
         }
     }
 
@@ -96,7 +96,7 @@ impl Machine {
     }
 
     /// Returns the data of a successful read, or handles its failure.
-    pub(super) fn piece(
+    pub(super) fn chunk(
         &mut self,
         token: TokenId,
         answer: &Answer<Piece>,
@@ -104,11 +104,11 @@ impl Machine {
         out: &mut Vec<Action>,
     ) -> Option<Piece> {
         match &answer.outcome {
-            Outcome::Done(piece) if piece.incarnation == self.incarnation => return Some(piece.clone()),
+            Outcome::Done(chunk) if chunk.incarnation == self.incarnation => return Some(chunk.clone()),
             Outcome::Done(_) => self.probe_then(None, environment),
             Outcome::Redirected => self.redirected(answer, environment),
             Outcome::Unknown => self.unknown(answer, environment),
-            Outcome::Refused(refusal) => self.refused(refusal, token, answer, environment, out),
+            Outcome::Refused(rejection) => self.refused(rejection, token, answer, environment, out),
         }
         None
     }
@@ -116,14 +116,14 @@ impl Machine {
     /// Handles a generic rejection. The caller has already handled producer and size errors.
     pub(super) fn refused<T>(
         &mut self,
-        refusal: &Refusal,
+        rejection: &Refusal,
         token: TokenId,
         answer: &Answer<T>,
         environment: &mut Environment<'_>,
         out: &mut Vec<Action>,
     ) {
         let text = answer.describe();
-        match refusal.status {
+        match rejection.status {
             401 => {
                 out.push(Action::RereadToken);
                 if self.trouble.refused_token.replace(token) == Some(token) {
@@ -193,7 +193,7 @@ impl Machine {
     ) {
         let attempts = self.trouble.attempts.saturating_add(1);
         self.troubled(condition, cause, attempts, pace::blocked_ms(retry_after_ms), environment.now_ms);
-        self.look_again_unless_claimed();
+        self.reread_head_unless_claimed();
     }
 
     fn block_after_probe(&mut self, condition: Condition, answer: &Answer<Head>, environment: &mut Environment<'_>) {

@@ -23,7 +23,7 @@ pub(super) struct Prepare {
     /// The server had forgotten our epoch.
     pub(super) expired: bool,
     claim: Option<Claim>,
-    /// Some attempt of this claim ended without a definite refusal.
+    /// Some attempt of this claim ended without a definite rejection.
     maybe_applied: bool,
     /// The number of the claim's last request.
     round: u64,
@@ -31,7 +31,7 @@ pub(super) struct Prepare {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
-    /// Ask for the head.
+    /// Request the stream's head.
     Head,
     /// Read the stream's first bytes.
     Opening,
@@ -138,10 +138,10 @@ impl Machine {
         environment: &mut Environment<'_>,
         out: &mut Vec<Action>,
     ) {
-        let Some(piece) = self.piece(token, answer, environment, out) else { return };
+        let Some(chunk) = self.chunk(token, answer, environment, out) else { return };
         let State::Claiming(prepare) = &mut self.state else { return };
-        let cut_short = (piece.body.len() as u64) < CLAIM_BYTES.min(prepare.tail.0);
-        match opening(&piece.body) {
+        let cut_short = (chunk.body.len() as u64) < CLAIM_BYTES.min(prepare.tail.0);
+        match opening(&chunk.body) {
             Opening::Ours(_) => {
                 prepare.step = Step::Gap;
                 self.opening_seen = true;
@@ -161,9 +161,9 @@ impl Machine {
         environment: &mut Environment<'_>,
         out: &mut Vec<Action>,
     ) {
-        let Some(piece) = self.piece(token, answer, environment, out) else { return };
+        let Some(chunk) = self.chunk(token, answer, environment, out) else { return };
         let State::Claiming(prepare) = &mut self.state else { return };
-        if piece.body.is_empty() {
+        if chunk.body.is_empty() {
             // The head promised bytes here.
             return self.retry("the end of the stream could not be read".to_owned(), None, environment);
         }
@@ -173,7 +173,7 @@ impl Machine {
         };
         let end = won.and_then(|receipt| receipt.range).map_or(prepare.tail, |(start, _)| start);
         let wanted = usize::try_from(end.since(prepare.gap.next())).unwrap_or(usize::MAX);
-        if let Err(foreign) = prepare.gap.push(&piece.body[..piece.body.len().min(wanted)]) {
+        if let Err(foreign) = prepare.gap.push(&chunk.body[..chunk.body.len().min(wanted)]) {
             return self.foreign(&foreign, out);
         }
         if prepare.gap.next() == end && !prepare.gap.complete(end) {
@@ -228,7 +228,7 @@ impl Machine {
                 self.unknown(&answer, environment);
             }
             Outcome::Redirected => self.redirected(&answer, environment),
-            Outcome::Refused(refusal) => match refusal.producer {
+            Outcome::Refused(rejection) => match rejection.producer {
                 Some(ProducerRefusal::EpochClosed { by: ClosedBy::History, .. }) => {
                     self.probe_then(Some(answer.describe()), environment);
                 }
@@ -241,16 +241,16 @@ impl Machine {
                     // Another claim was faster, or our epoch is outdated. Check who owns it before claiming a higher
                     // one.
                     prepare.floor = prepare.floor.max(epoch);
-                    self.look_again();
+                    self.reread_head();
                     self.retry(answer.describe(), answer.retry_after_ms, environment);
                 }
                 Some(ProducerRefusal::SeqGap { .. } | ProducerRefusal::EpochNotClaimed) => {
                     self.probe_then(Some(answer.describe()), environment);
                 }
-                None if refusal.status == 413 => {
+                None if rejection.status == 413 => {
                     self.block(Condition::RequestTooLarge, answer.describe(), answer.retry_after_ms, environment);
                 }
-                None => self.refused(refusal, token, &answer, environment, out),
+                None => self.refused(rejection, token, &answer, environment, out),
             },
         }
     }
@@ -268,7 +268,7 @@ impl Machine {
                  are kept",
                 prepare.gap.next()
             );
-            self.look_again();
+            self.reread_head();
             return self.block(Condition::Rejected, text, None, environment);
         }
         if prepare.gap.complete(start) {
@@ -292,7 +292,7 @@ impl Machine {
                 self.in_flight = Some(in_flight);
                 let text = "server_lost_data: the server's record of our last batch and the stream's bytes disagree; the \
                             local files are kept";
-                self.look_again();
+                self.reread_head();
                 return self.block(Condition::Rejected, text.to_owned(), None, environment);
             }
             if prepare.gap.applied() {
@@ -322,7 +322,7 @@ impl Machine {
     }
 
     /// Restarts the claim from the metadata check.
-    pub(super) fn look_again(&mut self) {
+    pub(super) fn reread_head(&mut self) {
         let gap = self.gap();
         if let State::Claiming(prepare) = &mut self.state {
             prepare.step = Step::Head;
@@ -334,12 +334,12 @@ impl Machine {
 
     /// Before a wait, during which others may write, restarts from the metadata check. A claim that may have been
     /// applied is repeated unchanged instead.
-    pub(super) fn look_again_unless_claimed(&mut self) {
+    pub(super) fn reread_head_unless_claimed(&mut self) {
         if let State::Claiming(prepare) = &self.state
             && !prepare.maybe_applied
             && !matches!(prepare.step, Step::Closing(_))
         {
-            self.look_again();
+            self.reread_head();
         }
     }
 }

@@ -187,7 +187,7 @@ impl Machine {
         match (&self.state, next_seq) {
             (State::Stopped(_), _) => {}
             (_, Some(_)) => self.state = State::Owner,
-            (State::Claiming(_), None) => self.look_again(),
+            (State::Claiming(_), None) => self.reread_head(),
             (_, None) => self.state = State::Unclaimed,
         }
     }

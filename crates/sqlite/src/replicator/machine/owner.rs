@@ -19,7 +19,7 @@ const HOPELESS_MS: u64 = 5_000;
 #[derive(Debug)]
 pub(super) struct InFlight {
     pub(super) sealed: Sealed,
-    /// Some attempt ended without a definite refusal.
+    /// Some attempt ended without a definite rejection.
     pub(super) maybe_applied: bool,
     pub(super) hopeless: u32,
 }
@@ -54,13 +54,15 @@ impl Machine {
     /// Builds a batch from the oldest pending bytes, regardless of record boundaries.
     fn seal(&self, environment: &Environment<'_>) -> Option<Sealed> {
         let end = environment.log.confirmed_end();
-        let room = self.sizing.batch_bytes().saturating_sub(HEADER_BYTES as u64);
+        let payload_bytes_max = self.sizing.batch_bytes().saturating_sub(HEADER_BYTES as u64);
         let mut from = self.acknowledged;
-        if planted::active(Bug::DropPart) && end.since(from) > room && environment.log.record_start(from) != Some(from)
+        if planted::active(Bug::DropPart)
+            && end.since(from) > payload_bytes_max
+            && environment.log.record_start(from) != Some(from)
         {
-            from = from.plus(room);
+            from = from.plus(payload_bytes_max);
         }
-        let to = LogPosition(from.plus(room).0.min(end.0));
+        let to = LogPosition(from.plus(payload_bytes_max).0.min(end.0));
         (to > from).then_some(Sealed {
             epoch: self.epoch,
             seq: self.next_seq,
@@ -95,10 +97,10 @@ impl Machine {
                 self.append_unknown(&answer, body_bytes, took_ms, environment);
             }
             Outcome::Redirected => self.redirected(&answer, environment),
-            Outcome::Refused(refusal) => match refusal.producer {
+            Outcome::Refused(rejection) => match rejection.producer {
                 Some(producer) => self.append_refused(sealed, producer, &answer, environment, out),
-                None if refusal.status == 413 => self.too_large(refusal, &answer, body_bytes, environment),
-                None => self.refused(refusal, token, &answer, environment, out),
+                None if rejection.status == 413 => self.too_large(rejection, &answer, body_bytes, environment),
+                None => self.refused(rejection, token, &answer, environment, out),
             },
         }
     }
@@ -156,7 +158,7 @@ impl Machine {
         if hopeless {
             // This batch is too large to get through. The next claim shows whether it was applied after all.
             self.sizing.hopeless(body_bytes);
-            self.claim_anew(0, false);
+            self.claim_again(0, false);
         }
         self.unknown(answer, environment);
     }
@@ -193,7 +195,7 @@ impl Machine {
             ProducerRefusal::Expired { epoch } => {
                 // The server has expired our producer state. The check before the claim shows whether others wrote
                 // since.
-                self.claim_anew(epoch, true);
+                self.claim_again(epoch, true);
                 self.retry(answer.describe(), answer.retry_after_ms, environment);
             }
             ProducerRefusal::SeqGap { expected, .. } if expected < sealed.seq => {
@@ -214,18 +216,18 @@ impl Machine {
     /// whether one was applied.
     fn too_large(
         &mut self,
-        refusal: &Refusal,
+        rejection: &Refusal,
         answer: &Answer<Written>,
         body_bytes: u64,
         environment: &mut Environment<'_>,
     ) {
-        if !self.sizing.too_large(body_bytes, refusal.request_bytes_max) {
+        if !self.sizing.too_large(body_bytes, rejection.request_bytes_max) {
             return self.block(Condition::RequestTooLarge, answer.describe(), answer.retry_after_ms, environment);
         }
         match self.in_flight.take() {
             Some(in_flight) if in_flight.maybe_applied => {
                 self.in_flight = Some(in_flight);
-                self.claim_anew(0, false);
+                self.claim_again(0, false);
             }
             _ => {}
         }
@@ -233,7 +235,7 @@ impl Machine {
     }
 
     /// Abandons the current epoch, and claims one above `floor`.
-    pub(super) fn claim_anew(&mut self, floor: u64, expired: bool) {
+    pub(super) fn claim_again(&mut self, floor: u64, expired: bool) {
         let mut prepare = Prepare::new(self.gap());
         prepare.floor = floor;
         prepare.expired = expired;
@@ -248,17 +250,17 @@ impl Machine {
         environment: &mut Environment<'_>,
         out: &mut Vec<Action>,
     ) {
-        let Some(piece) = self.piece(token, answer, environment, out) else { return };
-        if piece.body.is_empty() && piece.next == self.stream_end {
+        let Some(chunk) = self.chunk(token, answer, environment, out) else { return };
+        if chunk.body.is_empty() && chunk.next == self.stream_end {
             self.succeeded();
             self.waiters.prove(self.round);
             return;
         }
         if matches!(self.state, State::Unclaimed) {
             // It may be the claim of an earlier process of this database. The check before a claim tells.
-            return self.claim_anew(0, false);
+            return self.claim_again(0, false);
         }
-        let (code, what) = match opening(&piece.body) {
+        let (code, what) = match opening(&chunk.body) {
             Opening::Ours(claim) => (StopCode::Fenced, format!("the claim of epoch {}", claim.epoch)),
             _ => (StopCode::ForeignWrite, "bytes that this process did not write".to_owned()),
         };

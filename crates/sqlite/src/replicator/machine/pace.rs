@@ -25,15 +25,15 @@ const BATCH_MS: u64 = 2_000;
 pub(super) fn backoff_ms(attempts: u32, retry_after_ms: Option<u64>, random: &mut dyn Random) -> u64 {
     let doublings = attempts.saturating_sub(1).min(8);
     let bound = (BACKOFF_MS_MIN << doublings).min(BACKOFF_MS_MAX);
-    random.below(bound).max(asked(retry_after_ms))
+    random.below(bound).max(requested_delay_ms(retry_after_ms))
 }
 
 /// The wait while blocked.
 pub(super) fn blocked_ms(retry_after_ms: Option<u64>) -> u64 {
-    BLOCKED_MS.max(asked(retry_after_ms))
+    BLOCKED_MS.max(requested_delay_ms(retry_after_ms))
 }
 
-fn asked(retry_after_ms: Option<u64>) -> u64 {
+fn requested_delay_ms(retry_after_ms: Option<u64>) -> u64 {
     retry_after_ms.unwrap_or(0).min(RETRY_AFTER_MS_MAX)
 }
 

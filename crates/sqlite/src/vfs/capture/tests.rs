@@ -46,7 +46,7 @@ fn a_commit_takes_of_each_page_the_highest_frame() {
 
 /// The frames of a savepoint that was rolled back are written over by other pages, and fewer of them.
 #[test]
-fn a_rolled_back_savepoint_leaves_nothing_behind() {
+fn rolled_back_savepoint_is_not_captured() {
     let mut capture = capture();
     for (number, page) in [(1, 3), (2, 4), (3, 5)] {
         frame(&mut capture, number, page, 0).expect("spill");
@@ -70,7 +70,7 @@ fn a_rolled_back_spill_hides_nothing_of_the_next_transaction() {
 }
 
 #[test]
-fn what_sqlite_never_does_is_refused() {
+fn unexpected_write_patterns_are_rejected() {
     let mut capture = capture();
     assert_eq!(capture.write(B, &[0; 24], capture.frame_offset(1)), Err(Unexpected::NoTransaction));
     assert_eq!(frame(&mut capture, 2, 1, 0), Err(Unexpected::Order { frame: 2, last: 0 }));
@@ -84,7 +84,7 @@ fn what_sqlite_never_does_is_refused() {
     assert_eq!(frame(&mut capture, 1, 3, 9), Err(Unexpected::AfterCommit { frame: 1 }), "for another page");
     let (mut header, offset) = ([0; 24], capture.frame_offset(1));
     header[3] = 2;
-    assert_eq!(capture.write(A, &header, offset), Ok(Piece::Plain), "its checksum may be written anew");
+    assert_eq!(capture.write(A, &header, offset), Ok(Piece::Plain), "its checksum may be rewritten");
     assert_eq!(capture.begin(B, 2), Err(Unexpected::Lost { published: 2, captured: 1 }));
 }
 

@@ -97,10 +97,10 @@ impl Database {
         offset: u64,
     ) -> Result<(), Failure> {
         let next_frame_offset = capture.frame_offset(capture.frames() + 1);
-        let piece = match capture.write(connection, bytes, offset) {
+        let chunk = match capture.write(connection, bytes, offset) {
             // The commit was recognized by its checksum, because the frame already held this very page.
             Err(Unexpected::AfterCommit { .. }) if holds_bytes(wal, bytes, offset) => return Ok(()),
-            piece => piece.map_err(|error| self.unsupported(&error))?,
+            chunk => chunk.map_err(|error| self.unsupported(&error))?,
         };
         if offset == 0 {
             // The -wal restarts only once all of it is in the database file.
@@ -111,7 +111,7 @@ impl Database {
         }
         let mut frames = lock(&self.frames);
         self.buffering.store(connection.0, Ordering::Relaxed);
-        let commit = match (piece, capture.announced()) {
+        let commit = match (chunk, capture.announced()) {
             (Piece::CommitPage(commit), _) => Some(commit),
             (Piece::Plain, Some(commit)) if offset < next_frame_offset => {
                 frames.flush(wal).map_err(write_failure)?;

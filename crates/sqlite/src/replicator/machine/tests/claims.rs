@@ -21,7 +21,7 @@ fn nothing_is_claimed_before_a_write_or_synced() {
 }
 
 #[test]
-fn what_an_earlier_process_left_pending_waits_for_a_wish() {
+fn inherited_pending_commits_wait_for_a_request() {
     let mut owner = Owner::settled();
     owner.log.commit(1, &mut owner.random);
     let mut owner = owner.restarted();
@@ -129,7 +129,7 @@ fn foreign_claim(server: &mut Server, epoch: u64, lineage: [u8; 16]) {
 }
 
 #[test]
-fn of_two_claims_of_one_epoch_exactly_one_is_taken_and_the_other_looks_again() {
+fn one_of_two_claims_wins_and_the_other_rereads() {
     let mut owner = Owner::fresh();
     // The other one is faster by the time between our look and our claim.
     owner.writes_meet([Fate::Refused(producer_403("PRODUCER_KEY_CONFLICT", "key-conflict", 1))]);
@@ -160,14 +160,14 @@ fn p14_files_restored_from_an_older_backup_find_the_stream_past_their_end() {
     let bytes = owner.server.bytes.clone();
     let mut copy = Owner::new(owner.server, old, log, 5);
     copy.step(Event::Timer);
-    assert!(copy.sent.is_empty(), "a copy that only reads fences nobody");
+    assert!(copy.sent.is_empty(), "a read-only copy does not fence the writer");
     copy.commit(1);
     assert!(matches!(copy.stop_code(), Some(StopCode::ForeignWrite | StopCode::Fenced)), "{:?}", copy.stopped);
     assert_eq!(copy.server.bytes, bytes, "and nothing was claimed or sent");
 }
 
 #[test]
-fn another_owners_claim_behind_our_end_fences_and_other_bytes_are_a_foreign_write() {
+fn foreign_claim_fences_and_other_bytes_are_a_foreign_write() {
     let mut owner = Owner::settled();
     foreign_claim(&mut owner.server, 7, [2; 16]);
     owner.synced(1);
@@ -204,7 +204,7 @@ fn after_a_crash_the_batch_in_flight_is_found_or_sent_again() {
 }
 
 #[test]
-fn a_batch_in_flight_that_arrives_between_the_look_and_the_claim_is_counted() {
+fn batch_arriving_between_head_and_claim_is_counted() {
     let mut owner = Owner::settled();
     owner.writes_meet([lost()]);
     owner.commit(3);
@@ -221,7 +221,7 @@ fn a_batch_in_flight_that_arrives_between_the_look_and_the_claim_is_counted() {
 }
 
 #[test]
-fn a_claim_inside_a_run_of_parts_voids_the_run_and_the_record_is_sent_anew() {
+fn claim_inside_a_multipart_record_resends_it() {
     let mut owner = Owner::settled();
     // Three parts of at most 64 KiB; the second one's fate is unknown when the process dies.
     owner.bytes_per_s = 30_000;
@@ -255,7 +255,7 @@ fn an_expired_producer_claims_above_the_floor_if_nothing_was_written_since() {
 }
 
 #[test]
-fn a_413_is_cut_anew_under_the_same_key_if_every_attempt_was_refused() {
+fn batch_is_split_under_the_same_key_if_every_attempt_got_413() {
     let mut owner = Owner::settled();
     owner.log.commit(100, &mut owner.random);
     owner.writes_meet([
@@ -455,7 +455,7 @@ fn synced_never_fails_for_the_networks_sake() {
 }
 
 #[test]
-fn a_caller_who_gave_up_is_forgotten_and_replication_goes_on() {
+fn replication_continues_after_a_waiter_times_out() {
     let mut owner = Owner::settled();
     owner.writes_meet((0..3).map(|_| lost()));
     owner.log.commit(1, &mut owner.random);
@@ -467,7 +467,7 @@ fn a_caller_who_gave_up_is_forgotten_and_replication_goes_on() {
 }
 
 #[test]
-fn a_claim_of_our_own_lineage_that_nobody_answered_is_ours_after_a_restart() {
+fn unacknowledged_own_claim_is_recognized_after_restart() {
     let mut owner = Owner::settled().restarted();
     owner.writes_meet([Fate::Applied(Raw::plain(0, ""))]);
     owner.commit(1);
@@ -476,7 +476,7 @@ fn a_claim_of_our_own_lineage_that_nobody_answered_is_ours_after_a_restart() {
     owner.wait(100);
     assert!(owner.stopped.is_none());
     assert_eq!(owner.machine.snapshot().acknowledged_lsn, 3);
-    assert_eq!(owner.server.claimed_behind(Offset(0)), Some(LINEAGE));
+    assert_eq!(owner.server.claimed_after(Offset(0)), Some(LINEAGE));
 }
 
 #[test]
@@ -494,7 +494,7 @@ fn a_local_failure_sends_nothing_and_is_tried_again() {
 }
 
 #[test]
-fn a_head_that_is_no_answer_is_asked_again() {
+fn invalid_head_response_is_retried() {
     let mut owner = Owner::fresh();
     let none = || HeadAnswer { identity: None, answer: Answer::none("reset".to_owned()) };
     owner.heads_answer([none(), none()]);

@@ -153,7 +153,7 @@ impl Raw {
     pub(in crate::replicator) fn answer<T>(&self) -> Answer<T> {
         let written = self.written();
         let outcome = match written.outcome {
-            Outcome::Refused(refusal) => Outcome::Refused(refusal),
+            Outcome::Refused(rejection) => Outcome::Refused(rejection),
             Outcome::Redirected => Outcome::Redirected,
             Outcome::Done(_) | Outcome::Unknown => Outcome::Unknown,
         };
@@ -182,7 +182,7 @@ impl Server {
         self.reads += 1;
         let (from, end) = (at.0 as usize, self.bytes.len());
         if from > end {
-            let refusal = Refusal {
+            let rejection = Refusal {
                 status: 416,
                 code: "OFFSET_OUT_OF_RANGE".to_owned(),
                 producer: None,
@@ -190,7 +190,7 @@ impl Server {
                 next: Some(Offset(end as u64)),
                 request_bytes_max: None,
             };
-            return Answer { outcome: Outcome::Refused(refusal), ..Answer::none(String::new()) };
+            return Answer { outcome: Outcome::Refused(rejection), ..Answer::none(String::new()) };
         }
         let to = end.min(from + bytes_max as usize);
         done(Piece {
@@ -307,7 +307,7 @@ impl Server {
     }
 
     /// The lineage of the last claim at or after `from`, if there is one.
-    pub(in crate::replicator) fn claimed_behind(&self, from: Offset) -> Option<[u8; 16]> {
+    pub(in crate::replicator) fn claimed_after(&self, from: Offset) -> Option<[u8; 16]> {
         let (mut splitter, mut rest, mut found) = (Splitter::at(0), self.bytes.as_slice(), None);
         loop {
             let at = splitter.offset();

@@ -231,7 +231,7 @@ impl Owner {
                 self.saved.in_flight = None;
             }
             Action::Resolve { id, result } => {
-                assert!(self.resolved.insert(id, result).is_none(), "{id:?} was told twice");
+                assert!(self.resolved.insert(id, result).is_none(), "{id:?} was resolved twice");
             }
             Action::Stop(reason) => self.stopped = Some(reason),
             Action::RereadToken => {}

@@ -219,7 +219,7 @@ impl World {
         let this = &mut self.owners[owner];
         let target_lsn = this.log.last_lsn();
         let end = this.machine.snapshot().stream_end;
-        let lost_before = self.server.claimed_behind(end).is_some_and(|lineage| lineage != this.lineage);
+        let lost_before = self.server.claimed_after(end).is_some_and(|lineage| lineage != this.lineage);
         this.waiters.insert(id, Waiter { target_lsn, lost_before });
         self.step(owner, Event::Synced { id, target_lsn });
     }
@@ -288,7 +288,7 @@ impl World {
                 }
             }
             Action::Resolve { id, result } => {
-                let waiter = this.waiters.remove(&id).expect("somebody who waits");
+                let waiter = this.waiters.remove(&id).expect("a waiter");
                 self.resolved += 1;
                 if result.is_ok() {
                     assert!(!waiter.lost_before, "synced() resolved for an owner that had lost the stream");
@@ -310,12 +310,12 @@ impl World {
     fn send(&mut self, owner: usize, process: u64, request: &Request) {
         let latency = 1 + self.random.below(30);
         let trouble = if self.faulty { self.random.below(100) } else { 99 };
-        let refusal = self.refusal();
+        let rejection = self.rejection();
         let (epoch, seq, body) = match request {
             Request::Claim(claim) => (claim.epoch, 0, encode_claim(claim)),
             Request::Append(sealed) => (sealed.epoch, sealed.seq, self.sealed(owner, sealed)),
             _ => {
-                let reply = self.look(request, trouble, &refusal);
+                let reply = self.respond_to_read(request, trouble, &rejection);
                 let wait = if trouble < 5 { 10_000 } else { latency };
                 return self.later(wait, Happening::Reply(owner, process, Box::new(reply)));
             }
@@ -347,20 +347,20 @@ impl World {
             // Applied, but the response leaves the outcome unknown.
             31..=38 => {
                 self.server.append(epoch, seq, &body);
-                let lies =
+                let misreports =
                     [(500, "INTERNAL"), (502, "UPSTREAM_FAILED"), (503, "OUTCOME_UNKNOWN"), (200, ""), (504, "")];
-                let (status, code) = lies[self.random.below(lies.len() as u64) as usize];
+                let (status, code) = misreports[self.random.below(misreports.len() as u64) as usize];
                 (Raw::plain(status, code), latency)
             }
-            39..=50 => (refusal, latency),
+            39..=50 => (rejection, latency),
             _ => (self.server.append(epoch, seq, &body), latency),
         };
         let reply = Reply::Written { answer: raw.written(), body_bytes, digest, took_ms: wait };
         self.later(wait, Happening::Reply(owner, process, Box::new(reply)));
     }
 
-    /// A refusal by something in front of the stream, before anything was forwarded.
-    fn refusal(&mut self) -> Raw {
+    /// A rejection by a proxy, before anything was forwarded.
+    fn rejection(&mut self) -> Raw {
         let rows = [
             (503, "NO_LEADER"),
             (503, "WAL_DISK_PRESSURE"),
@@ -392,12 +392,12 @@ impl World {
         body
     }
 
-    fn look(&mut self, request: &Request, trouble: u64, refusal: &Raw) -> Reply {
+    fn respond_to_read(&mut self, request: &Request, trouble: u64, rejection: &Raw) -> Reply {
         let lost = trouble < 5;
-        let raw = if lost { Raw::plain(0, "") } else { refusal.clone() };
+        let raw = if lost { Raw::plain(0, "") } else { rejection.clone() };
         let refused = lost || (40..48).contains(&trouble);
         match request {
-            // A 404 without identity is a concealed stream; that is what this refusal looks like in a head.
+            // A 404 without an identity means a concealed stream. This is how the rejection appears for a HEAD request.
             Request::Head if refused => Reply::Head(HeadAnswer { identity: None, answer: raw.answer() }),
             Request::Head => Reply::Head(self.server.head()),
             _ if refused => Reply::Read(raw.answer()),
@@ -449,7 +449,7 @@ fn run(seed: u64) -> (Digest, usize, usize) {
         assert_eq!(snapshot.acknowledged_lsn, owner.log.last_lsn(), "{snapshot:?}");
         assert_eq!((commits.len() as u64, snapshot.condition), (owner.log.last_lsn(), None));
     }
-    assert!(world.owners.iter().all(|owner| owner.waiters.is_empty()), "somebody still waits");
+    assert!(world.owners.iter().all(|owner| owner.waiters.is_empty()), "a waiter is unresolved");
     (world.trace, world.stopped, world.resolved)
 }
 
@@ -457,7 +457,7 @@ fn run(seed: u64) -> (Digest, usize, usize) {
 const SEEDS: u64 = 120;
 
 #[test]
-fn the_stream_is_a_prefix_of_the_log_whatever_befalls_answers_and_processes() {
+fn stream_is_a_prefix_of_the_log_under_faults() {
     let (mut stopped, mut resolved) = (0, 0);
     for seed in 0..SEEDS {
         let result = catch_unwind(|| run(seed));
@@ -486,19 +486,23 @@ fn found(bug: Bug) -> Option<String> {
         planted::plant(Some(bug));
         let result = catch_unwind(AssertUnwindSafe(|| run(seed)));
         planted::plant(None);
-        let said = result.err()?;
-        Some(said.downcast::<String>().map_or_else(|_| "a panic without words".to_owned(), |said| *said))
+        let panic_payload = result.err()?;
+        Some(
+            panic_payload
+                .downcast::<String>()
+                .map_or_else(|_| "a panic without words".to_owned(), |panic_payload| *panic_payload),
+        )
     })
 }
 
 #[test]
-fn a_retry_that_seals_anew_is_found() {
-    let said = found(Bug::RecompressOnRetry).expect("a seed notices");
-    assert!(said.starts_with("an owner without a rival stopped: fenced"), "{said}");
+fn reencoding_a_retry_is_detected() {
+    let panic_payload = found(Bug::RecompressOnRetry).expect("a seed notices");
+    assert!(panic_payload.starts_with("an owner without a rival stopped: fenced"), "{panic_payload}");
 }
 
 #[test]
 fn a_part_that_is_left_out_is_found() {
-    let said = found(Bug::DropPart).expect("a seed notices");
-    assert!(said.starts_with("the stream breaks its format"), "{said}");
+    let panic_payload = found(Bug::DropPart).expect("a seed notices");
+    assert!(panic_payload.starts_with("the stream breaks its format"), "{panic_payload}");
 }

@@ -104,7 +104,7 @@ fn answers_that_block_and_are_tried_again_every_half_minute() {
 #[test]
 fn an_answer_that_leads_to_rejected_is_checked_against_the_head_first() {
     let owner = after(refused(404, "STREAM_NOT_FOUND"));
-    assert_eq!(owner.sent.len(), 1, "the head is asked after the short wait");
+    assert_eq!(owner.sent.len(), 1, "the head is requested after the short wait");
     let mut owner = after(refused(409, "STREAM_CLOSED"));
     owner.wait(25);
     assert_eq!(owner.sent.last().map(|(_, sent)| sent), Some(&Sent::Head));
@@ -150,7 +150,8 @@ fn answers_that_stop_the_database() {
         owner.log.commit(1, &mut owner.random);
         owner.synced(2);
         assert_eq!(owner.stop_code(), Some(code), "{raw:?}");
-        let refused = owner.resolved.get(&WaiterId(2)).expect("waiters are told").as_ref().expect_err("of the stop");
+        let refused =
+            owner.resolved.get(&WaiterId(2)).expect("waiters are notified").as_ref().expect_err("of the stop");
         assert_eq!(refused.code, code);
         let writes = owner.writes().len();
         owner.commit(1);
@@ -162,7 +163,7 @@ fn answers_that_stop_the_database() {
 }
 
 #[test]
-fn a_fence_that_says_the_batch_applied_acknowledges_it_first() {
+fn applied_batch_is_acknowledged_before_fencing() {
     let raw = producer_403("PRODUCER_EPOCH_CLOSED", "epoch-closed;by=claim", 2)
         .with("producer-closed-epoch", 1)
         .with("producer-closed-seq", 2);
@@ -172,7 +173,7 @@ fn a_fence_that_says_the_batch_applied_acknowledges_it_first() {
 }
 
 #[test]
-fn a_gap_below_what_was_acknowledged_says_that_the_server_lost_data() {
+fn gap_below_the_acknowledged_position_is_server_data_loss() {
     let raw =
         Raw::plain(409, "PRODUCER_SEQ_CONFLICT").with("producer-expected-seq", 1).with("producer-received-seq", 2);
     let mut owner = after(Fate::Refused(raw));
@@ -243,9 +244,9 @@ fn p19_a_token_that_expires_is_named_and_its_successor_resumes_without_a_restart
     owner.wait(31_000);
     assert_eq!(owner.condition(), Some("unauthorized"));
     owner.token = TokenId(8);
-    let asked = owner.writes().len();
+    let writes_before = owner.writes().len();
     owner.wait(31_000);
-    assert_eq!(owner.writes().len(), asked + 2, "another token is given its second chance at once");
+    assert_eq!(owner.writes().len(), writes_before + 2, "another token is given its second chance at once");
     assert_eq!((owner.condition(), owner.machine.snapshot().acknowledged_lsn), (None, 2));
 }
 

@@ -1,19 +1,19 @@
 //! A client without a key.
 
-use crate::message::Ask;
+use crate::message::ClientRequest;
 use crate::ops::{self, Draft};
 use highwater_base::Random;
 
 /// Reads, appends, creates, closes and deletes, ignoring the results.
 #[derive(Debug)]
-pub struct Visitor {
+pub struct KeylessClient {
     /// The streams it knows.
     pub paths: Vec<String>,
 }
 
-impl Visitor {
+impl KeylessClient {
     /// The next request.
-    pub fn act(&mut self, draft: &mut Draft<'_>) -> Ask {
+    pub fn act(&mut self, draft: &mut Draft<'_>) -> ClientRequest {
         let path = self.paths[draft.random.below(self.paths.len() as u64) as usize].clone();
         match draft.random.below(40) {
             0..=3 => ops::create(draft, &path),

@@ -75,7 +75,7 @@ fn recovery_works_with_zero_free_bytes() {
 /// After a failed sync, the page cache still shows the commits and the next sync does nothing. Reopening must make them
 /// durable, or a power loss would take commits that the stream already has.
 #[test]
-fn what_opening_shows_after_a_failed_sync_survives_the_power() {
+fn state_recovered_after_a_failed_sync_survives_power_loss() {
     for seed in 0..20 {
         let disk = bound(seed);
         let mut host = Host::fresh(&disk, seed);
@@ -110,14 +110,14 @@ fn a_flip_in_the_middle_of_the_log_is_refused_with_its_position() {
     disk.crash_process();
     let length = starts[6].0;
     for (at, lsn) in [(starts[0].0 + 3, 2), (starts[2].0 + 60, 4), (starts[5].0 - 1, 6)] {
-        let damaged = disk.fork(at);
-        damaged.flip_bit(&layout().segment(LogPosition(0)), 64 + at).expect("flip");
-        let before = damaged.files();
-        let error = open(&damaged).err().expect("refused");
+        let corrupt = disk.fork(at);
+        corrupt.flip_bit(&layout().segment(LogPosition(0)), 64 + at).expect("flip");
+        let before = corrupt.files();
+        let error = open(&corrupt).err().expect("refused");
         assert_eq!(error.code(), "log_damaged");
-        let place = starts[lsn - 2];
-        assert!(error.to_string().contains(&format!("commit {lsn} at log position {place}")), "{error}");
-        let after = damaged.files();
+        let position = starts[lsn - 2];
+        assert!(error.to_string().contains(&format!("commit {lsn} at log position {position}")), "{error}");
+        let after = corrupt.files();
         let log = |files: &[(std::path::PathBuf, Vec<u8>)]| {
             files.iter().filter(|(path, _)| path != &layout().lock).cloned().collect::<Vec<_>>()
         };
@@ -143,7 +143,7 @@ fn a_flip_in_the_middle_of_the_log_is_refused_with_its_position() {
 
 /// Trailing zeros, as a file system leaves them when it made the file longer before it wrote the data.
 #[test]
-fn trailing_zeros_and_garbage_behind_the_log_are_cut() {
+fn trailing_zeros_and_garbage_are_truncated() {
     for garbage in [vec![0; 5000], vec![0x48; 300], b"HWCR and more".to_vec()] {
         let disk = bound(4);
         let mut host = Host::fresh(&disk, 4);
@@ -245,7 +245,7 @@ fn a_full_backlog_refuses_the_next_write_and_nothing_else() {
     while host.engine.pending_bytes() >= 4_000 {
         host.replicate(true).expect("acknowledge");
     }
-    host.engine.admit_write().expect("there is room");
+    host.engine.admit_write().expect("there is space");
 }
 
 /// The local commit failed after its record was logged. It is cut off, durably, and no reader of the log sees it.
@@ -274,7 +274,7 @@ fn a_record_that_was_not_confirmed_is_never_sent() {
 /// A page that a growth brings in without writing it is zero, on the primary after its next checkpoint and after a
 /// recovery alike, whatever an earlier shrink left in the file.
 #[test]
-fn a_page_that_comes_back_unwritten_is_zero() {
+fn regrown_unwritten_page_is_zero() {
     for recover in [false, true] {
         let disk = bound(9);
         let mut host = Host::fresh(&disk, 9);
@@ -299,7 +299,7 @@ fn a_page_that_comes_back_unwritten_is_zero() {
 }
 
 #[test]
-fn a_second_owner_is_told_who_the_first_one_is() {
+fn second_owner_error_names_the_first() {
     let disk = bound(10);
     let first = open(&disk).expect("open");
     match open(&disk) {
@@ -326,7 +326,7 @@ fn a_reset_outlives_the_process_and_a_failed_sync_does_not() {
     assert_eq!(host.engine.stop_reason().map(|reason| reason.code), Some(StopCode::LogFailed));
     assert!(matches!(host.append(2, &[1]), Err(AppendFailed::Stopped(_))));
     host.engine.close();
-    let engine = open(&disk).expect("recovery looks at it anew");
+    let engine = open(&disk).expect("recovery checks it again");
     assert_eq!(engine.progress().last_lsn, 2);
     engine.stop(StopReason::new(StopCode::Fenced, "another process claimed epoch 9"));
     engine.stop(StopReason::new(StopCode::History, "later, and not noted"));
@@ -384,7 +384,7 @@ fn commits_that_no_replica_could_apply_are_refused() {
 /// Under `synchronous=OFF` nothing is synced, so a loss of power may take anything that the stream does not have;
 /// but what opens is a state that once was, or it is refused.
 #[test]
-fn with_synchronous_off_a_loss_of_power_is_told_and_never_served_torn() {
+fn power_loss_with_synchronous_off_is_detected() {
     let (mut opened, mut refused) = (0, 0);
     for seed in 0..150 {
         let disk = bound(seed);
@@ -423,7 +423,7 @@ fn with_synchronous_off_a_loss_of_power_is_told_and_never_served_torn() {
 
 /// A claim inside a run of parts: the partly sent record starts over.
 #[test]
-fn a_claim_moves_sending_back_to_the_start_of_the_voided_record() {
+fn claim_rewinds_to_the_start_of_the_voided_record() {
     let disk = bound(13);
     let mut host = Host::fresh(&disk, 13);
     host.commit(30, &(1..=30).collect::<Vec<_>>(), false).expect("commit");
@@ -460,7 +460,7 @@ fn the_status_page_is_published_by_rename_and_read_from_outside() {
     for key in ["path", "url", "role", "epoch", "commits", "replication", "stream", "ownership"] {
         assert!(read.status.get(key).is_some(), "{key}");
     }
-    assert!(!disk.exists(&layout().status_new).expect("ask"));
+    assert!(!disk.exists(&layout().status_new).expect("query"));
 }
 
 /// `synchronous=NORMAL` on the real disk and with the real timer: no commit waits for a sync, and 200 ms later nothing

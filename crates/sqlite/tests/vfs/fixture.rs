@@ -43,7 +43,7 @@ pub fn stream() -> BoundStream {
 }
 
 /// One process's view of a disk: its open databases, and a VFS of its own.
-pub struct Bed {
+pub struct Fixture {
     pub disk: SimDisk,
     pub registry: Arc<Registry>,
     counts: Arc<Counts>,
@@ -51,7 +51,7 @@ pub struct Bed {
     name: CString,
 }
 
-impl Bed {
+impl Fixture {
     /// A process that starts on this disk.
     pub fn on(disk: &SimDisk) -> Self {
         Self::with(disk, OpenOptions { timer: false, ..OpenOptions::default() })
@@ -72,9 +72,9 @@ impl Bed {
         let disk = SimDisk::new(seed);
         disk.create_directory(Path::new("/sim")).expect("a directory");
         disk.sync_directory(Path::new("/")).expect("a name");
-        let bed = Self::on(&disk);
-        bed.bind("app.db", page_size, auto_vacuum);
-        bed
+        let fixture = Self::on(&disk);
+        fixture.bind("app.db", page_size, auto_vacuum);
+        fixture
     }
 
     pub fn bind(&self, name: &str, page_size: u32, auto_vacuum: u8) {
@@ -98,7 +98,7 @@ impl Bed {
         format!("file:{}?vfs={}", path(name).display(), self.name.to_str().expect("a name"))
     }
 
-    /// Syncs of files that this process has asked for.
+    /// The number of file syncs by this process.
     pub fn syncs(&self) -> u64 {
         self.counts.syncs.load(Ordering::Relaxed)
     }
@@ -127,7 +127,7 @@ impl Bed {
     }
 }
 
-impl Drop for Bed {
+impl Drop for Fixture {
     fn drop(&mut self) {
         self.vfs.remove();
     }

@@ -1,5 +1,9 @@
 //! The `highwater` binary: the server, and the tools around it.
 
+// First, so that its printing macros apply in every other module.
+#[macro_use]
+mod output;
+
 mod allocator;
 mod arguments;
 mod backup;
@@ -18,7 +22,6 @@ mod manage;
 mod mark_restored;
 mod nodes;
 mod object_store;
-mod output;
 mod pds;
 mod queue;
 mod serve;

@@ -6,6 +6,7 @@ mod key;
 mod plan;
 
 use crate::exit::{self, Status};
+use crate::output;
 use anyhow::{Context as _, Result};
 use arguments::Target;
 use highwater_client::{Client, Nodes, Options, TokenSource, Unanswered, Verb, Why};
@@ -74,7 +75,9 @@ impl Server {
                 .with_context(|| format!("{url}: the response is not JSON; check that this is a Highwater server"));
         }
         let said: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
-        let (code, message) = (said["error"]["code"].as_str(), said["error"]["message"].as_str());
+        // The queue API responds with problem details.
+        let code = said["error"]["code"].as_str().or(said["code"].as_str());
+        let message = said["error"]["message"].as_str().or(said["detail"].as_str()).map(output::escape);
         let said = match (code, message) {
             (Some(code), Some(message)) => format!("{code}: {message}"),
             (Some(code), None) => code.to_owned(),
@@ -116,11 +119,12 @@ fn without_answer(verb: Verb, url: &str, Unanswered { why, said }: &Unanswered) 
 /// Prints rows under a heading, in columns.
 pub fn columns(heading: &[&str], rows: &[Vec<String>]) -> Result<()> {
     use std::io::Write as _;
+    let rows: Vec<Vec<String>> = rows.iter().map(|row| row.iter().map(|cell| output::escape(cell)).collect()).collect();
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).chain([heading[column].len()]).max();
     let widths: Vec<usize> = (0..heading.len()).map(|column| width(column).unwrap_or(0)).collect();
     let mut out = std::io::stdout().lock();
     let heading: Vec<String> = heading.iter().map(|text| (*text).to_owned()).collect();
-    for row in std::iter::once(&heading).chain(rows) {
+    for row in std::iter::once(&heading).chain(&rows) {
         let line: Vec<String> = row.iter().zip(&widths).map(|(text, width)| format!("{text:width$}")).collect();
         writeln!(out, "{}", line.join("  ").trim_end())?;
     }
@@ -133,9 +137,10 @@ fn joined(list: &Value, none: &str) -> String {
     if texts.is_empty() { none.to_owned() } else { texts.join(",") }
 }
 
+/// A value as one line that is safe to print.
 pub fn text(value: &Value) -> String {
     match value {
-        Value::String(text) => text.clone(),
+        Value::String(text) => output::escape(text),
         Value::Null => "-".to_owned(),
         other => other.to_string(),
     }

@@ -94,10 +94,7 @@ fn print(chunk: &Piece, json: bool) -> Result<()> {
         let start = chunk.next.0.saturating_sub(chunk.body.len() as u64);
         return output::json(&Part { offset: start, next_offset: chunk.next.0, bytes_hex: Some(hex), messages: None });
     }
-    let mut out = std::io::stdout().lock();
-    out.write_all(&chunk.body)?;
-    out.flush()?;
-    Ok(())
+    output::data(&chunk.body)
 }
 
 fn print_messages(chunk: &Piece, json: bool) -> Result<()> {
@@ -113,10 +110,9 @@ fn print_messages(chunk: &Piece, json: bool) -> Result<()> {
         let next_offset = chunk.next.0;
         return output::json(&Part { offset: start, next_offset, bytes_hex: None, messages: Some(messages) });
     }
-    let mut out = std::io::stdout().lock();
+    let mut lines = Vec::with_capacity(chunk.body.len());
     for message in messages {
-        writeln!(out, "{message}")?;
+        writeln!(lines, "{message}")?;
     }
-    out.flush()?;
-    Ok(())
+    output::data(&lines)
 }

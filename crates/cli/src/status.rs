@@ -12,6 +12,8 @@ use serde_json::{Value, json};
 /// Two WAL segments: below this, queues reject sends.
 const DISK_FREE_BYTES_MIN: u64 = 128 << 20;
 
+const SUBSCRIPTIONS_SHOWN: usize = 5;
+
 pub fn run(url: Option<&str>, mut target: Target) -> Result<()> {
     target.url = url.map_or(target.url, values::url);
     let server = Server::new(&target)?;
@@ -97,6 +99,14 @@ fn problems(status: &Value) -> Vec<String> {
         if let Some("expired" | "not_yet") = certificate["state"].as_str() {
             problems.push(format!("the certificate {} is expired or not valid yet", text(&certificate["file"])));
         }
+    }
+    let mut failed = list(&status["subscriptions"]["problems"]);
+    for subscription in failed.by_ref().take(SUBSCRIPTIONS_SHOWN) {
+        let [id, state, reason] = ["id", "state", "reason"].map(|field| text(&subscription[field]));
+        problems.push(format!("the subscription {id} is {}: {reason}", state.replace('_', " its ")));
+    }
+    if let more @ 1.. = failed.count() {
+        problems.push(format!("{more} more subscriptions do not work; see `highwater subscription list`"));
     }
     // A PDS that runs on another member, or has no zone, is absent by configuration.
     let reason = text(&pds["reason"]);

@@ -262,6 +262,29 @@ impl Spools {
         self.queues.get(account)?.get(queue).copied()
     }
 
+    /// Checks that a change does not give an account more than `limit` spools, or queues.
+    /// # Errors
+    /// `Limit`.
+    pub fn check_account_limit(&self, change: &SpoolChange, limit: u64) -> Result<(), Rejection> {
+        let (account, count, what) = match change {
+            SpoolChange::Create { account, name, .. }
+                if self.of_account(account).all(|(_, spool)| spool.name != *name) =>
+            {
+                (account, self.of_account(account).count(), "spools")
+            }
+            SpoolChange::Bind { account, queue, to: Some(_), .. } if self.of_queue(account, queue).is_none() => {
+                (account, self.queues.get(account).map_or(0, BTreeMap::len), "queues")
+            }
+            _ => return Ok(()),
+        };
+        if (count as u64) < limit {
+            return Ok(());
+        }
+        Err(Rejection::Limit(format!(
+            "the account {account} would exceed its limit of {limit} {what}. Use fewer, or raise {what}_max in its plan"
+        )))
+    }
+
     fn get_mut(&mut self, number: u32) -> Result<&mut Spool, Rejection> {
         self.by_number.get_mut(&number).map(Arc::make_mut).ok_or(Rejection::SpoolNotFound)
     }

@@ -86,6 +86,8 @@ pub enum Change {
     AcceptSingleCopy,
     /// Returns a draining node to service.
     CancelDrain(u64),
+    /// Creates a spool or a queue, unless its account already has this many.
+    SpoolWithin(SpoolChange, u64),
 }
 
 impl Change {
@@ -99,6 +101,7 @@ impl Change {
             | Self::Drain { .. }
             | Self::Drained(_)
             | Self::Spool(_) => OLDEST,
+            Self::SpoolWithin(..) => crate::version::V4,
             _ => V3,
         }
     }
@@ -233,6 +236,10 @@ impl Topology {
                     self.spools.resume_sync(&mut self.v3.suspended_sync);
                 }
                 return Ok(number);
+            }
+            Change::SpoolWithin(change, limit) => {
+                self.spools.check_account_limit(&change, limit)?;
+                return self.apply(Change::Spool(change));
             }
             Change::AcceptSingleCopy => return self.accept_single_copy(),
             Change::SetReplaceAfter(milliseconds) => {

@@ -37,6 +37,19 @@ pub fn run(command: AccountCommand, nodes: &Nodes) -> Result<()> {
             println!("the account {} is deleted", text(&account["name"]));
             Ok(())
         }
+        AccountCommand::Usage { name, target } => {
+            let usage =
+                Server::new(&target)?.with_nodes(nodes).get(&format!("/v1/usage?account={}", segment(&name)))?;
+            if target.json {
+                return output::json(&usage);
+            }
+            let row = |resource: &Value| {
+                let limit = resource["limit"].as_u64().map_or_else(|| "none".to_owned(), |limit| limit.to_string());
+                vec![text(&resource["name"]), text(&resource["used"]), limit]
+            };
+            let rows: Vec<_> = usage["resources"].as_array().into_iter().flatten().map(row).collect();
+            columns(&["RESOURCE", "USED", "LIMIT"], &rows)
+        }
         AccountCommand::List { target } => {
             let answer = Server::new(&target)?.with_nodes(nodes).get("/v1/accounts")?;
             if target.json {

@@ -109,6 +109,14 @@ pub enum AccountCommand {
         #[command(flatten)]
         target: Target,
     },
+    /// Show what an account uses of each limit
+    Usage {
+        /// Name
+        name: String,
+        /// Which server.
+        #[command(flatten)]
+        target: Target,
+    },
     /// Change an account
     Set {
         /// Name

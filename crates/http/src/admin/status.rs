@@ -104,7 +104,7 @@ fn why_not(status: &Status) -> String {
 /// `/v1/admin/status`: the node, its groups and its log, as JSON.
 pub(crate) async fn status<S: Service>(State(app): State<Admin<S>>, head: Parts) -> Result<Response, Error> {
     let now = app.service.wall();
-    let status = json!({
+    let mut status = json!({
         "node": node_status(&app).await?,
         "disk_pressure": app.of_node().is_some_and(|node| node.service.disk_pressure()),
         "pds": query_mounted(&app, |told| told.status()).await?,
@@ -114,6 +114,9 @@ pub(crate) async fn status<S: Service>(State(app): State<Admin<S>>, head: Parts)
             "certificates": app.certificates.iter().map(|tls| certificate(tls, now)).collect::<Vec<_>>(),
         },
     });
+    for source in &app.metrics {
+        source.describe(&mut status);
+    }
     Ok(([(header::CACHE_CONTROL, "no-store")], Json(status)).into_response())
 }
 

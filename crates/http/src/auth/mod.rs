@@ -28,9 +28,10 @@ use highwater_node::rooms::Asker;
 use highwater_node::usage::{RateLimiter, Spent};
 use open_requests::{OpenRequest, OpenRequests};
 use rates::Rates;
+use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 use throttle::Throttle;
 use tokio::sync::watch;
@@ -48,6 +49,8 @@ pub(crate) struct Guard {
     throttle: Throttle,
     rates: Rates,
     open_requests: OpenRequests,
+    /// The subscriptions and links of each account a moment ago.
+    subscription_usage: Mutex<BTreeMap<(String, Resource), u64>>,
 }
 
 /// A request's authorization. Every request carries one as an extension.
@@ -74,7 +77,13 @@ struct Permitted {
 
 impl Guard {
     pub(crate) fn new(view: watch::Receiver<Option<Arc<View>>>) -> Self {
-        Self { view, throttle: Throttle::default(), rates: Rates::default(), open_requests: OpenRequests::default() }
+        Self {
+            view,
+            throttle: Throttle::default(),
+            rates: Rates::default(),
+            open_requests: OpenRequests::default(),
+            subscription_usage: Mutex::default(),
+        }
     }
 
     /// The current control state.
@@ -142,6 +151,19 @@ impl Guard {
                 Err((Error::new(Code::RateLimited, message).with(header::RETRY_AFTER, seconds), body))
             }
         }
+    }
+
+    pub(crate) fn set_subscription_usage(&self, usage: BTreeMap<(String, Resource), u64>) {
+        *self.subscription_usage.lock().unwrap_or_else(PoisonError::into_inner) = usage;
+    }
+
+    /// An account's use of a resource that the front end counts: open requests, subscriptions or their links.
+    pub(crate) fn usage(&self, account: &str, resource: Resource) -> u64 {
+        if resource == Resource::OpenRequests {
+            return self.open_requests.count(account);
+        }
+        let usage = self.subscription_usage.lock().unwrap_or_else(PoisonError::into_inner);
+        usage.get(&(account.to_owned(), resource)).copied().unwrap_or(0)
     }
 
     /// Delays the response to a client that is rejected repeatedly.

@@ -21,7 +21,11 @@ impl OpenRequests {
         Some(OpenRequest(count))
     }
 
-    pub fn counter(&self, account: &str) -> Arc<AtomicU64> {
+    pub fn count(&self, account: &str) -> u64 {
+        self.counter(account).load(Ordering::Relaxed)
+    }
+
+    fn counter(&self, account: &str) -> Arc<AtomicU64> {
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match counts.get(account) {
             Some(count) => Arc::clone(count),

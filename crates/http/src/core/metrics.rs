@@ -15,6 +15,9 @@ use std::time::Duration;
 pub(crate) trait Source: Send + Sync {
     /// Appends OpenMetrics text. Must not block.
     fn render(&self, out: &mut String);
+
+    /// Adds members to the JSON status. Must not block.
+    fn describe(&self, _status: &mut serde_json::Value) {}
 }
 
 /// The status classes 1xx to 5xx.

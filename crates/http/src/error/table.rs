@@ -202,7 +202,7 @@ codes! {
         "The membership change conflicts with the state of the cluster. Nothing changed.",
         "Do what the message says.";
     LimitReached "LIMIT_REACHED" 409 None, "",
-        "The limit on keys, accounts, plans, forks or subscriptions is reached.",
+        "The limit on keys, accounts, plans, forks or subscriptions, or an account's limit on streams, is reached.",
         "Revoke or delete unused ones.";
     StreamGone "STREAM_GONE" 410 None, "`Stream-Next-Offset` (the first offset that can be read), `Stream-Incarnation`",
         "Retention removed the data at this offset. Without the headers: the stream was deleted and still has forks.",
@@ -226,7 +226,7 @@ codes! {
         "Open mode accepts only local requests: `Host` is not loopback, or a proxy forwarded the request.",
         "Use `http://127.0.0.1:PORT` or `http://localhost:PORT`, without a proxy.";
     RateLimited "RATE_LIMITED" 429 None, "`Retry-After`, 1 to 3,600 seconds",
-        "The account exceeded its request or byte rate. Nothing was done.",
+        "The account exceeded its request rate, byte rate or open requests. Nothing was done.",
         "Retry after `Retry-After`.";
     ProducerLimit "PRODUCER_LIMIT" 429 None, "",
         "The stream has 4,096 producers that wrote within the hour.",

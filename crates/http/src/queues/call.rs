@@ -126,6 +126,10 @@ impl<'a> Call<'a> {
         Ok(Self { app, node, head, authority, key, account, name, item, epoch: None, durability: None, admitted: None })
     }
 
+    pub fn guard(&self) -> &auth::Guard {
+        &self.app.context.guard
+    }
+
     /// Requires any one of these scopes.
     pub fn require(&self, scopes: &[Scope]) -> Result<(), Problem> {
         let Some(key) = self.key.filter(|key| !scopes.iter().any(|scope| key.scopes.allow(*scope))) else {

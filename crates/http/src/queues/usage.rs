@@ -2,7 +2,9 @@
 
 use super::call::{Call, Reply, reply};
 use super::input::Empty;
+use highwater_control::Resource;
 use highwater_node::queues::REPLICAS_MAX;
+use highwater_node::usage::Count;
 use highwater_queue::limits as max;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -52,6 +54,18 @@ pub(super) struct Usage {
     queue_bytes: Option<u64>,
     /// Null without an account.
     stream_bytes: Option<u64>,
+    /// What counts against the plan. Empty without an account.
+    resources: Vec<ResourceUsage>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct ResourceUsage {
+    /// With `_max`, the name of its limit in a plan.
+    name: String,
+    /// Null while a spool or a group does not respond.
+    used: Option<u64>,
+    /// Null means unlimited.
+    limit: Option<u64>,
 }
 
 pub(super) async fn limits(call: &mut Call<'_>, _: Empty) -> Reply<Limits> {
@@ -88,12 +102,39 @@ pub(super) async fn usage(call: &mut Call<'_>, _: Empty) -> Reply<Usage> {
     let queues = call.node.routes().topology.spools.queues.get(call.account).cloned().unwrap_or_default();
     let described = call.node.describe_queues(queues.values().copied().collect()).await;
     let account = call.authority.view.account(call.account);
+    let spools = call.node.spools(call.account).await?.len();
     let usage = Usage {
-        spools: call.node.spools(call.account).await?.len(),
+        spools,
+        resources: if account.is_some() { resources(call, spools, queues.len()).await } else { Vec::new() },
         account: account.map(|account| account.name.clone()),
         queues: queues.len(),
         queue_bytes: queues.iter().map(|(name, spool)| Some(described.get(spool)?.get(name)?.bytes)).sum(),
         stream_bytes: account.map(|account| call.node.stored_bytes(&account.buckets)),
     };
     reply(200, usage)
+}
+
+async fn resources(call: &Call<'_>, spools: usize, queues: usize) -> Vec<ResourceUsage> {
+    let streams = call.node.count(call.account, Resource::Streams).await;
+    let in_queues = call.node.count_in_queues(call.account).await;
+    let if_complete = |count: Count| count.complete.then_some(count.used);
+    let describe = |&resource: &Resource| {
+        let used = match resource {
+            Resource::Streams => if_complete(streams),
+            Resource::Queues => Some(queues as u64),
+            Resource::Spools => Some(spools as u64),
+            Resource::Messages | Resource::DedupKeys | Resource::Schedules | Resource::OutboxSources => {
+                if_complete(in_queues[resource])
+            }
+            Resource::Subscriptions | Resource::SubscriptionLinks | Resource::OpenRequests => {
+                Some(call.guard().usage(call.account, resource))
+            }
+        };
+        ResourceUsage {
+            name: resource.name().to_owned(),
+            used,
+            limit: call.authority.view.limit(call.account, resource),
+        }
+    };
+    Resource::ALL.iter().map(describe).collect()
 }

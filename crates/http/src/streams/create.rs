@@ -14,9 +14,10 @@ use axum::body::Body;
 use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
-use highwater_control::Scope;
+use highwater_control::{Resource, Scope};
 use highwater_node::Handle;
 use highwater_node::json::is_json;
+use highwater_node::usage::Reservation;
 use highwater_stream::fork::Request;
 use highwater_stream::{Create, Operation};
 
@@ -40,6 +41,10 @@ pub(crate) async fn create<S: Service>(
     let fork = fork::parse(headers)?;
     let expiry = expiry::parse(headers)?;
     app.service.route(&path)?;
+    let _reservation = match app.of_node() {
+        Some(node) => reserve(&node.service, &path, head).await?,
+        None => Reservation::default(),
+    };
     if let Some(fork) = fork {
         let node = app.of_node().ok_or_else(|| Error::unsupported("forks"))?;
         return create_fork(node, path, Request { content_type, expiry, closed, incarnation, ..fork }, head, body)
@@ -58,6 +63,16 @@ pub(crate) async fn create<S: Service>(
     });
     let answer = app.service.write(path, operation, whole.admission).await?;
     response::write(answer, head)
+}
+
+/// Counts a new stream against the account that owns its bucket, whichever key creates it.
+async fn reserve(node: &Handle, path: &str, head: &Parts) -> Result<Reservation, Error> {
+    let Some(account) = Authority::of(head)?.view.owner_of(path) else { return Ok(Reservation::default()) };
+    match node.reserve(&account.name, Resource::Streams, 1).await {
+        Ok(reservation) => Ok(reservation),
+        Err(_) if node.head(path).await?.is_ok() => Ok(Reservation::default()),
+        Err(reached) => Err(Error::new(Code::LimitReached, reached.0)),
+    }
 }
 
 /// The initial messages of a JSON stream. An empty body or array has none.

@@ -42,6 +42,15 @@ impl<S: Service> Streams<S> {
 impl<S: Service> Source for Streams<S> {
     fn render(&self, out: &mut String) {
         number(out, "highwater_event_readers", "gauge", "Connected SSE clients.", self.fanouts.readers());
+        if let Some(subscriptions) = &self.subscriptions {
+            subscriptions.render_metrics(out);
+        }
+    }
+
+    fn describe(&self, status: &mut serde_json::Value) {
+        if let Some(subscriptions) = &self.subscriptions {
+            status["subscriptions"] = subscriptions.status();
+        }
     }
 }
 

@@ -26,6 +26,7 @@ mod revoked;
 mod snapshots;
 mod sse;
 mod subscriptions;
+mod tenants;
 mod tls;
 mod upgrades;
 mod wire;

@@ -2,6 +2,7 @@
 
 use crate::keys::{TEXT, value};
 use crate::real::{Real, eventually};
+use crate::tenants::{send_as, set_plan, team, used};
 use crate::wire::Answer;
 use base64::Engine as _;
 use highwater_http::Network;
@@ -72,7 +73,9 @@ fn a_private_address_is_never_dialled_at_registration_or_delivery() {
 fn a_failed_webhook_and_its_key_survive_compaction_and_a_restart() {
     let (real, receiver) = (Real::start(), Receiver::new());
     real.send("PUT", "a/x", &[TEXT], "old");
-    assert_eq!(real.send("PUT", SUBSCRIPTION, &[], receiver.settings("http://hook.test", "a/*")).status, 201);
+    let mut settings = receiver.settings("http://hook.test", "a/*");
+    settings["wake_stream"] = "unused".into();
+    assert_eq!(real.send("PUT", SUBSCRIPTION, &[], settings).status, 201);
     let filler = json!({ "streams": Vec::from_iter((0..100).map(|n| format!("{n:01000}"))) });
     eventually(|| {
         assert_eq!(real.send("POST", &format!("{SUBSCRIPTION}/streams"), &[], &filler).status, 204);
@@ -82,6 +85,8 @@ fn a_failed_webhook_and_its_key_survive_compaction_and_a_restart() {
     let (first, keys) = (receiver.take(&real, 500, ""), real.get("__ds/jwks.json").text());
     assert_eq!(first["streams"][0]["acked_offset"], format!("{:020}", 3));
     fails_with(&real, "500");
+    eventually(|| value(&real.get("/v1/admin/status"))["subscriptions"]["problems"][0]["state"] == "failing");
+    assert!(real.get("/metrics").text().contains("highwater_subscriptions{state=\"failing\"} 1"));
     let mut real = real;
     real.server.stop();
     // Discards an attempt that the shutdown cut off.
@@ -129,4 +134,65 @@ fn a_subscription_has_the_permissions_of_its_key_and_a_callback_needs_only_its_t
     fails_with(&real, "revoked");
     assert_eq!(real.send("PUT", SUBSCRIPTION, &[], receiver.settings("http://hook.test", "a/*")).status, 200);
     assert_eq!(receiver.take(&real, 200, "")["generation"], 2);
+}
+
+const JSON: (&str, &str) = ("content-type", "application/json");
+
+/// Subscribes to `team/orders/**`, and appends two messages of 8 bytes each.
+fn subscribe(real: &Real) -> Value {
+    real.send("PUT", "team/wakes", &[JSON], "[]");
+    let settings = json!({ "type": "pull-wake", "pattern": "team/orders/**", "wake_stream": "team/wakes" });
+    assert_eq!(real.send("PUT", SUBSCRIPTION, &[], &settings).status, 201);
+    assert_eq!(real.send("PUT", "team/orders", &[JSON], json!([{ "n": 1 }, { "n": 2 }])).status, 201);
+    settings
+}
+
+fn claim(real: &Real, key: &Option<String>) -> Value {
+    value(&send_as(real, key, "POST", &format!("/v1/stream/{SUBSCRIPTION}/claim"), json!({ "worker": "w" })))
+}
+
+fn ack(real: &Real, wake: &Value, offset: &str) -> Answer {
+    let acks = json!([{ "stream": "team/orders", "offset": offset }]);
+    let body = json!({ "wake_id": wake["wake_id"], "generation": wake["generation"], "acks": acks });
+    send_as(real, &wake["token"].as_str().map(str::to_owned), "POST", &format!("/v1/stream/{SUBSCRIPTION}/ack"), body)
+}
+
+#[test]
+fn a_claim_moves_cursors_to_readable_offsets_and_ends_with_its_key() {
+    let (mut real, admin) = team(json!({}));
+    subscribe(&real);
+    let owner = std::mem::replace(&mut real.token, admin);
+    let worker = real.key(json!({ "scopes": ["read"], "prefixes": ["team"] }));
+    let wake = claim(&real, &worker);
+    assert_eq!([ack(&real, &wake, "3").code(), ack(&real, &wake, "99").code()], ["INVALID_OFFSET"; 2]);
+    assert_eq!(ack(&real, &wake, "8").status, 200);
+
+    let revoke = |key: &str| assert_eq!(real.send("DELETE", &format!("/v1/keys/{}", &key[3..15]), &[], "").status, 200);
+    let worker = worker.expect("a key");
+    revoke(&worker);
+    assert_eq!(ack(&real, &wake, "16").code(), "INVALID_CREDENTIAL");
+    let mut anonymous = wake.clone();
+    anonymous["token"] = wake["token"].as_str().expect("a token").replace(&format!("-{}", &worker[3..15]), "").into();
+    assert_eq!(ack(&real, &anonymous, "16").code(), "TOKEN_INVALID");
+    assert_eq!(value(&real.get(SUBSCRIPTION))["streams"][0]["acked_offset"], format!("{:020}", 8));
+
+    revoke(&owner.expect("a key"));
+    eventually(|| value(&real.get("/v1/admin/status"))["subscriptions"]["problems"][0]["state"] == "stopped");
+}
+
+#[test]
+fn subscriptions_their_links_and_their_tokens_count_against_the_plan() {
+    let (real, admin) = team(json!({ "subscriptions_max": 1, "subscription_links_max": 1 }));
+    let settings = subscribe(&real);
+    assert_eq!(real.send("PUT", "__ds/subscriptions/second", &[], settings).code(), "LIMIT_REACHED");
+    let wake = claim(&real, &real.token);
+    let link = real.send("POST", &format!("{SUBSCRIPTION}/streams"), &[], json!({ "streams": ["team/x"] }));
+    assert_eq!(link.code(), "LIMIT_REACHED");
+    real.send("PUT", "team/orders/2", &[TEXT], "data");
+    fails_with(&real, "limit");
+    set_plan(&real, &admin, json!({ "subscription_links_max": 2 }));
+    eventually(|| used(&real, "subscription_links") == 2);
+
+    set_plan(&real, &admin, json!({ "requests_per_second": 0, "requests_burst": 2 }));
+    assert_eq!([(); 3].map(|()| ack(&real, &wake, "8").status), [200, 200, 429]);
 }

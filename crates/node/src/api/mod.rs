@@ -9,6 +9,7 @@ pub(crate) mod queue;
 pub mod route;
 mod scrub;
 pub(crate) mod snapshot;
+mod tally;
 pub mod usage;
 
 pub use health::{ClockState, ClockStatus, Impairment, NodeHealth, SKEW_MS_MAX};

@@ -1,8 +1,11 @@
 //! What accounts use on other nodes, so that a plan's limits hold for the whole cluster.
 
+use super::tally::Tally;
+use highwater_control::Resource;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
+use tokio::time::Instant;
 
 /// What an account has used of its rate limits.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,4 +32,71 @@ pub(crate) struct Usage {
     pub stored_elsewhere: RwLock<BTreeMap<u32, BTreeMap<String, u64>>>,
     /// The message bytes in each spool of each account that has a quota.
     pub queue_bytes: RwLock<BTreeMap<String, BTreeMap<u32, u64>>>,
+    pub meters: Meters,
+}
+
+/// An account's use of a resource, counted over groups or spools.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Count {
+    /// The sum over those that responded.
+    pub used: u64,
+    /// Whether all did.
+    pub complete: bool,
+}
+
+/// The account would exceed a limit of its plan. Nothing was done.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct LimitReached(pub String);
+
+/// Counts against a limit. Hold it until the request that creates the resources has ended.
+#[derive(Debug, Default)]
+#[must_use]
+pub struct Reservation(Option<(Arc<Meter>, u64)>);
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        if let Some((meter, amount)) = &self.0 {
+            meter.tally().end(*amount);
+        }
+    }
+}
+
+/// Only the operator creates accounts, so no entry needs to be evicted.
+#[derive(Default)]
+pub(crate) struct Meters(Mutex<BTreeMap<(String, Resource), Arc<Meter>>>);
+
+#[derive(Debug)]
+pub(crate) struct Meter {
+    pub account: String,
+    pub resource: Resource,
+    pub epoch: Instant,
+    tally: Mutex<Tally>,
+    pub counting: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Meter {
+    pub fn tally(&self) -> MutexGuard<'_, Tally> {
+        self.tally.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn now(&self) -> u64 {
+        self.epoch.elapsed().as_millis() as u64
+    }
+
+    pub fn admit(self: &Arc<Self>, amount: u64, limit: u64) -> Option<Reservation> {
+        let admitted = self.tally().admit(amount, limit);
+        admitted.then(|| Reservation(Some((Arc::clone(self), amount))))
+    }
+}
+
+impl Meters {
+    pub fn get(&self, account: &str, resource: Resource) -> Arc<Meter> {
+        let mut meters = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let meter = meters.entry((account.to_owned(), resource)).or_insert_with(|| {
+            let (account, epoch) = (account.to_owned(), Instant::now());
+            Arc::new(Meter { account, resource, epoch, tally: Mutex::default(), counting: Arc::default() })
+        });
+        Arc::clone(meter)
+    }
 }

@@ -65,6 +65,8 @@ pub(crate) enum Request {
     Verify(u32),
     /// Since version 3: one step of a rotation of the cluster secret.
     Rotate(RotationStep),
+    /// Since version 4: the number of streams of these buckets in one group.
+    StreamCount(u32, Vec<String>),
 }
 
 /// The steps of a rotation, each with the new secret. Every member takes one before any takes the next.

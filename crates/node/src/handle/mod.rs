@@ -4,6 +4,7 @@ pub mod cluster;
 mod fork;
 pub(crate) mod forward;
 mod inherited;
+mod limits;
 mod list;
 pub mod queues;
 pub(crate) mod read;

@@ -18,6 +18,12 @@ impl<T: Token> ShardCore<T> {
         Some(buckets.iter().map(|bucket| machine.usage(bucket).bytes).collect())
     }
 
+    /// The streams of these buckets in one group; `None` if this node has no replica of it.
+    pub(crate) fn streams_in(&self, group: u32, buckets: &[String]) -> Option<u64> {
+        let machine = &self.slots.get(&group)?.streams()?.state.machine;
+        Some(buckets.iter().map(|bucket| machine.usage(bucket).streams).sum())
+    }
+
     /// Whether no write is in flight that a shutdown should wait for.
     #[must_use]
     pub fn idle(&self) -> bool {

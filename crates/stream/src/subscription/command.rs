@@ -5,7 +5,7 @@ use super::pattern::Pattern;
 use crate::tail::{Change, Position};
 use highwater_base::{Millis, Offset};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use thiserror::Error;
 
 /// One record of the log.
@@ -32,6 +32,17 @@ pub enum Command {
     To(String, u64, Action),
     /// Reports changed streams.
     Observe(Observation),
+    /// Sets the limits of these accounts, and moves the registry to version 2. Every node must support that.
+    Configure(BTreeMap<String, Limits>),
+}
+
+/// What one account may have. It keeps what it already has beyond that.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Limits {
+    /// Subscriptions.
+    pub subscriptions: u64,
+    /// Linked streams of all its subscriptions.
+    pub links: u64,
 }
 
 /// A change to one subscription.

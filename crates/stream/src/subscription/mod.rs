@@ -8,7 +8,7 @@ mod pattern;
 mod registry;
 mod wake;
 
-pub use command::{Action, Command, Delivery, Entry, Observation, Owner, Rejection, Reply, Settings, Target};
+pub use command::{Action, Command, Delivery, Entry, Limits, Observation, Owner, Rejection, Reply, Settings, Target};
 pub use links::{Cursor, LINKS_MAX};
 pub use pattern::Pattern;
 pub use registry::Registry;

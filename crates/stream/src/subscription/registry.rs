@@ -1,16 +1,19 @@
 //! All subscriptions, and how they follow the stream groups.
 
-use super::command::{Action, Command, Entry, Observation, Owner, Rejection, Reply, Settings};
+use super::command::{Action, Command, Entry, Limits, Observation, Owner, Rejection, Reply, Settings};
 use super::links::{LINKS_MAX, Link};
 use super::wake::Subscription;
 use crate::tail::{Change, Position, Tail};
-use highwater_base::Millis;
+use highwater_base::codec::DecodeError;
+use highwater_base::{Millis, wire};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Every changed stream is compared with every subscription.
 const SUBSCRIPTIONS_MAX: usize = 1_000;
-const SUBSCRIPTIONS_PER_ACCOUNT_MAX: usize = 100;
+
+/// The limits of an account that has none configured, as in version 1.
+const UNCONFIGURED: Limits = Limits { subscriptions: 100, links: u64::MAX };
 
 /// Links of all subscriptions, which are all in memory.
 const ALL_LINKS_MAX: usize = 200_000;
@@ -25,9 +28,72 @@ pub struct Registry {
     keys: Vec<([u8; 32], Millis)>,
     revision: u64,
     subscriptions: BTreeMap<String, Subscription>,
+    /// The limits of each account; `None` in version 1.
+    #[serde(skip)]
+    limits: Option<BTreeMap<String, Limits>>,
+}
+
+/// How many more streams may be linked.
+struct FreeLinks {
+    total: usize,
+    accounts: BTreeMap<String, AccountLinks>,
+}
+
+#[derive(Clone, Copy)]
+struct AccountLinks {
+    limit: usize,
+    used: usize,
+}
+
+impl FreeLinks {
+    fn account(&self, owner: &Owner) -> AccountLinks {
+        let limited = owner.account.as_ref().and_then(|account| self.accounts.get(account));
+        limited.copied().unwrap_or(AccountLinks { limit: usize::MAX, used: 0 })
+    }
+
+    fn of(&self, owner: &Owner) -> usize {
+        let AccountLinks { limit, used } = self.account(owner);
+        self.total.min(limit.saturating_sub(used))
+    }
+
+    fn take(&mut self, owner: &Owner) {
+        self.total -= 1;
+        if let Some(links) = owner.account.as_ref().and_then(|account| self.accounts.get_mut(account)) {
+            links.used += 1;
+        }
+    }
 }
 
 impl Registry {
+    /// The snapshot. In version 2, the fields that version 1 lacks follow it.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let Some(limits) = &self.limits else { return wire::encode(&[], self) };
+        let matches_parent = Vec::from_iter(self.subscriptions.values().map(|found| found.matches_parent));
+        wire::encode(&[], &(self, limits, matches_parent))
+    }
+
+    /// Reads a snapshot of either version.
+    /// # Errors
+    /// The decoder's.
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let (mut registry, rest): (Self, _) = wire::decode_prefix(bytes)?;
+        if !rest.is_empty() {
+            let (limits, matches_parent): (_, Vec<bool>) = wire::decode(rest)?;
+            registry.limits = Some(limits);
+            for (subscription, matches_parent) in registry.subscriptions.values_mut().zip(matches_parent) {
+                subscription.matches_parent = matches_parent;
+            }
+        }
+        Ok(registry)
+    }
+
+    /// The configured limits of each account; `None` in version 1.
+    #[must_use]
+    pub fn limits(&self) -> Option<&BTreeMap<String, Limits>> {
+        self.limits.as_ref()
+    }
+
     /// The seeds of the valid signing keys. The first one signs.
     pub fn keys(&self, at: Millis) -> impl Iterator<Item = [u8; 32]> {
         self.keys.iter().filter(move |(_, until)| at < *until).map(|(seed, _)| *seed)
@@ -58,6 +124,10 @@ impl Registry {
             }
             Command::Put(id, settings, owner, streams) => return self.put(entry, id, settings, owner, streams),
             Command::To(id, nonce, action) => return self.act(entry, id, *nonce, action),
+            Command::Configure(limits) => {
+                self.limits.get_or_insert_default().extend(limits.clone());
+                self.resume_overflowed();
+            }
             Command::Observe(observation) => {
                 let mut free = self.free_links();
                 self.subscriptions.values_mut().for_each(|subscription| subscription.observe(observation, &mut free));
@@ -74,28 +144,62 @@ impl Registry {
         owner: &Owner,
         streams: &[(u32, Position, Change)],
     ) -> Result<Reply, Rejection> {
+        if self.subscriptions.get(id).is_some_and(|existing| existing.settings != *settings) {
+            return Err(Rejection::Exists);
+        }
+        self.check_account(id, owner, if self.subscriptions.contains_key(id) { &[] } else { streams })?;
         if let Some(existing) = self.subscriptions.get_mut(id) {
-            if existing.settings != *settings {
-                return Err(Rejection::Exists);
-            }
             existing.owner = owner.clone();
             return Ok(Reply::Done);
-        }
-        let owned = self.subscriptions.values().filter(|other| other.owner.account == owner.account);
-        if owner.account.is_some() && owned.count() >= SUBSCRIPTIONS_PER_ACCOUNT_MAX {
-            return Err(Rejection::Limit(SUBSCRIPTIONS_PER_ACCOUNT_MAX, "subscriptions per account"));
         }
         if self.subscriptions.len() >= SUBSCRIPTIONS_MAX {
             return Err(Rejection::Limit(SUBSCRIPTIONS_MAX, "subscriptions"));
         }
-        let mut subscription = Subscription::new(entry, settings.clone());
-        subscription.link(owner, streams, self.free_links(), &mut self.revision)?;
+        let mut subscription = Subscription::new(entry, settings.clone(), self.limits.is_some());
+        subscription.link(owner, streams, self.free_links().total, &mut self.revision)?;
         self.subscriptions.insert(id.to_owned(), subscription);
         Ok(Reply::Created)
     }
 
+    /// Checks the limits of an account that is about to own a subscription with these further streams.
+    fn check_account(&self, id: &str, owner: &Owner, streams: &[(u32, Position, Change)]) -> Result<(), Rejection> {
+        let Some(account) = &owner.account else { return Ok(()) };
+        let existing = self.subscriptions.get(id);
+        if existing.is_some() && self.limits.is_none() {
+            return Ok(());
+        }
+        let limits = self.limits.as_ref().and_then(|limits| limits.get(account)).unwrap_or(&UNCONFIGURED);
+        let owned = || self.subscriptions.values().filter(|other| other.owner.account == owner.account);
+        let is_linked = |path: &String| existing.is_some_and(|existing| existing.links.contains_key(path));
+        let mut new_links = streams.iter().filter(|(.., (path, _))| !is_linked(path)).count();
+        if existing.is_none_or(|existing| existing.owner.account != owner.account) {
+            if owned().count() as u64 >= limits.subscriptions {
+                return Err(Rejection::Limit(limits.subscriptions as usize, "subscriptions per account"));
+            }
+            new_links += existing.map_or(0, |existing| existing.links.len());
+        }
+        let links: usize = owned().map(|subscription| subscription.links.len()).sum();
+        if new_links > 0 && (links + new_links) as u64 > limits.links {
+            return Err(Rejection::Limit(limits.links as usize, "linked streams per account"));
+        }
+        Ok(())
+    }
+
+    /// Lets subscriptions that left streams out use links that have become free.
+    fn resume_overflowed(&mut self) {
+        if self.limits.is_some() {
+            let free = self.free_links();
+            self.subscriptions.values_mut().for_each(|subscription| subscription.resume(&free));
+        }
+    }
+
     fn act(&mut self, entry: &Entry, id: &str, nonce: u64, action: &Action) -> Result<Reply, Rejection> {
-        let free = self.free_links();
+        let mut free = 0;
+        if let Action::Link(owner, streams) = action {
+            self.subscriptions.get(id).filter(|found| found.nonce == nonce).ok_or(Rejection::NotFound)?;
+            self.check_account(id, owner, streams)?;
+            free = self.free_links().total;
+        }
         let subscription =
             self.subscriptions.get_mut(id).filter(|found| found.nonce == nonce).ok_or(Rejection::NotFound)?;
         match action {
@@ -113,11 +217,22 @@ impl Registry {
                 return subscription.ack(entry.at, acks, *done);
             }
         }
+        if matches!(action, Action::Delete | Action::Unlink(_)) {
+            self.resume_overflowed();
+        }
         Ok(Reply::Done)
     }
 
-    fn free_links(&self) -> usize {
-        ALL_LINKS_MAX.saturating_sub(self.subscriptions.values().map(|subscription| subscription.links.len()).sum())
+    fn free_links(&self) -> FreeLinks {
+        let mut free = FreeLinks { total: ALL_LINKS_MAX, accounts: BTreeMap::new() };
+        for subscription in self.subscriptions.values() {
+            free.total = free.total.saturating_sub(subscription.links.len());
+            let Some(account) = &subscription.owner.account else { continue };
+            let Some(limits) = self.limits.as_ref().and_then(|limits| limits.get(account)) else { continue };
+            let unused = AccountLinks { limit: limits.links as usize, used: 0 };
+            free.accounts.entry(account.clone()).or_insert(unused).used += subscription.links.len();
+        }
+        free
     }
 
     /// The position after which a group's changes are needed. `Some(None)` requires a scan; `None` means that nothing
@@ -188,7 +303,7 @@ impl Subscription {
         Ok(())
     }
 
-    fn observe(&mut self, observation: &Observation, free: &mut usize) {
+    fn observe(&mut self, observation: &Observation, free: &mut FreeLinks) {
         let Observation { group, position, .. } = *observation;
         let known = self.positions.get(&group).copied();
         if self.revision > observation.revision || !self.follows(group) || known > Some(position) {
@@ -196,11 +311,11 @@ impl Subscription {
         }
         for (path, tail) in &observation.changes {
             if tail.is_some() && self.matches(path) && !self.links.contains_key(path) {
-                if *free == 0 || self.links.len() >= LINKS_MAX {
+                if free.of(&self.owner) == 0 || self.links.len() >= LINKS_MAX {
                     self.overflowed = true;
                     continue;
                 }
-                *free -= 1;
+                free.take(&self.owner);
                 // Only the first scan links streams at their end.
                 self.links.insert(path.clone(), Link::at_tail(group, position, tail.filter(|_| known.is_none())));
             }
@@ -216,8 +331,13 @@ impl Subscription {
         if observation.scanned || known != Some(RESCAN) {
             self.positions.insert(group, position);
         }
+        self.resume(free);
+    }
+
+    fn resume(&mut self, free: &FreeLinks) {
         // Waiting for 1 % of headroom avoids a scan for every deleted stream.
-        if self.overflowed && (*free).min(LINKS_MAX.saturating_sub(self.links.len())) >= LINKS_MAX / 100 {
+        let headroom = (free.account(&self.owner).limit.min(LINKS_MAX) / 100).max(1);
+        if self.overflowed && free.of(&self.owner).min(LINKS_MAX.saturating_sub(self.links.len())) >= headroom {
             self.overflowed = false;
             self.positions.values_mut().for_each(|known| *known = RESCAN);
         }

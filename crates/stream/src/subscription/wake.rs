@@ -2,6 +2,7 @@
 
 use super::command::{Delivery, Entry, Owner, Rejection, Reply, Settings, Target};
 use super::links::{Cursor, Link};
+use super::pattern::Pattern;
 use crate::tail::Position;
 use highwater_base::{Millis, Offset};
 use serde::{Deserialize, Serialize};
@@ -39,6 +40,9 @@ pub struct Subscription {
     pub(super) positions: BTreeMap<u32, Position>,
     pub(super) links: BTreeMap<String, Link>,
     wake: Option<Wake>,
+    /// Whether `a/**` also matches `a`. It does not in a subscription of version 1, whose log must replay unchanged.
+    #[serde(skip)]
+    pub(super) matches_parent: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,7 +55,7 @@ struct Wake {
 }
 
 impl Subscription {
-    pub(super) fn new(entry: &Entry, settings: Settings) -> Self {
+    pub(super) fn new(entry: &Entry, settings: Settings, matches_parent: bool) -> Self {
         let (owner, generation, failure, overflowed, revision, positions, links, wake) = Default::default();
         Self {
             nonce: entry.nonce,
@@ -65,6 +69,7 @@ impl Subscription {
             positions,
             links,
             wake,
+            matches_parent,
         }
     }
 
@@ -78,12 +83,23 @@ impl Subscription {
         let explicit = self.links.iter().filter(|(_, link)| link.explicit).map(|(path, _)| path);
         // The initial ones always count, so that removing every link does not open the subscription to every key.
         let named = explicit.chain(&self.settings.streams).map(String::as_str);
-        self.settings.pattern.iter().map(|pattern| pattern.root()).chain(named)
+        let parent =
+            self.settings.pattern.as_ref().and_then(Pattern::parent).filter(|path| self.links.contains_key(*path));
+        self.settings.pattern.iter().map(Pattern::root).chain(parent).chain(named)
     }
 
     pub(super) fn matches(&self, path: &str) -> bool {
-        self.settings.pattern.as_ref().is_some_and(|pattern| pattern.matches(path))
-            && !matches!(&self.settings.target, Target::WakeStream(own) if own == path)
+        let Some(pattern) = &self.settings.pattern else { return false };
+        // A path of one segment is in no bucket, so it belongs to no account.
+        let with_parent = self.matches_parent && (self.owner.account.is_none() || path.contains('/'));
+        let matches = if with_parent { pattern.matches(path) } else { pattern.matches_below_root(path) };
+        matches && !matches!(&self.settings.target, Target::WakeStream(own) if own == path)
+    }
+
+    /// Whether an ack would move a cursor to an offset that is not known to be readable, as the stream's end is.
+    #[must_use]
+    pub fn needs_offset_check(&self, path: &str, offset: Offset) -> bool {
+        self.links.get(path).is_some_and(|link| link.offered.is_some() && offset > link.acked && offset != link.end())
     }
 
     /// When the next delivery is due; `None` while nothing is pending.

@@ -84,7 +84,10 @@ impl Fixture {
 fn patterns_match_whole_segments() {
     for (pattern, yes, no) in [
         ("a/*", "a/b", "a a/b/c ab/c"),
-        ("a/**", "a/b a/b/c", "a b/a"),
+        ("a/**", "a a/b a/b/c", "ab b/a"),
+        ("a/b/**/**", "a/b a/b/c", "a"),
+        ("a/*/**", "a/b a/b/c", "a"),
+        ("a/**/*", "a/b a/b/c", "a"),
         ("**/z", "z a/z z/a/z", "z/a az"),
         ("a/**/b/*", "a/b/c a/b/b/b/c", "a/b a/b/c/d"),
         ("a", "a", "ab a/b"),
@@ -172,4 +175,58 @@ fn streams_beyond_the_limit_are_reported_and_scanned_for_once_there_is_room() {
     assert!(matches!(s.act(Action::Attempt), Ok(Reply::Wake { streams, .. }) if streams.len() == 1_000));
     s.observe(3, many(1_000, None));
     assert_eq!((s.get().overflowed, s.registry.since(0)), (false, Some(None)));
+}
+
+fn configure(subscriptions: u64, links: u64) -> Command {
+    Command::Configure([("team".to_owned(), Limits { subscriptions, links })].into())
+}
+
+fn put(id: &str, account: Option<&str>, pattern: &str, explicit: &[&str]) -> Command {
+    let settings = Settings {
+        target: Target::Webhook("hook".into()),
+        pattern: Some(Pattern(pattern.into())),
+        streams: explicit.iter().map(|path| (*path).to_owned()).collect(),
+        lease_ms: 1_000,
+        description: None,
+    };
+    let streams = explicit.iter().map(|path| (0, Position::default(), ((*path).to_owned(), None))).collect();
+    Command::Put(id.into(), settings.into(), Owner { account: account.map(Into::into), ..Owner::default() }, streams)
+}
+
+#[test]
+fn an_account_keeps_what_it_has_and_gets_nothing_beyond_its_limits() {
+    let (mut s, team) = (Fixture::default(), Some("team"));
+    s.apply(put("s", team, "a/*", &[])).unwrap();
+    s.observe(1, vec![("a/1".into(), tail(1, 1)), ("a/2".into(), tail(2, 1))]);
+    s.apply(configure(1, 1)).unwrap();
+    s.observe(2, vec![("a/3".into(), tail(3, 1))]);
+    assert!(s.get().overflowed && s.cursors().len() == 2);
+    assert_eq!(s.apply(put("s", team, "a/*", &[])), Ok(Reply::Done));
+
+    let too_many = Err(Rejection::Limit(1, "subscriptions per account"));
+    assert_eq!(s.apply(put("t", team, "b/*", &[])), too_many);
+    s.apply(put("t", None, "b/*", &[])).unwrap();
+    assert_eq!(s.apply(put("t", team, "b/*", &[])), too_many, "taking one over counts");
+
+    s.apply(configure(3, 3)).unwrap();
+    assert_eq!((s.get().overflowed, s.registry.since(0)), (false, Some(None)), "the group is scanned again");
+    assert_eq!(s.apply(put("u", team, "c/*", &["x/1", "x/2"])), Err(Rejection::Limit(3, "linked streams per account")));
+    s.apply(put("u", team, "c/*", &["x/1"])).unwrap();
+    let link = Action::Link(s.get().owner.clone(), vec![(0, Position::default(), ("x/2".into(), None))]);
+    assert_eq!(s.act(link), Err(Rejection::Limit(3, "linked streams per account")));
+    assert!(Registry::decode(&s.registry.encode()).unwrap() == s.registry);
+}
+
+#[test]
+fn a_double_star_follows_its_parent_unless_that_is_outside_the_account() {
+    for (account, pattern, parent, followed) in
+        [(None, "a/**", "a", true), (Some("team"), "a/b/**", "a/b", true), (Some("team"), "a/**", "a", false)]
+    {
+        let mut s = Fixture::default();
+        s.apply(configure(1, 1)).unwrap();
+        s.apply(put("s", account, pattern, &[])).unwrap();
+        s.observe(1, vec![(parent.into(), tail(1, 1))]);
+        assert_eq!(s.cursors().len(), usize::from(followed), "{pattern}");
+        assert_eq!(s.get().roots().any(|root| root == parent), followed, "{pattern}");
+    }
 }

@@ -1,6 +1,6 @@
 //! The routes of the subscription API.
 
-use super::signing;
+use super::signing::{self, Grant, Holder};
 use super::state::{Subscriptions, permit_configuring};
 use super::wire::{self, ROOT, invalid};
 use crate::auth::{self, Authority};
@@ -15,13 +15,16 @@ use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use highwater_base::Offset;
 use highwater_control::Scope;
+use highwater_node::ReadRequest;
 use highwater_node::json::is_json;
-use highwater_stream::subscription::{Action, Command, LINKS_MAX, Owner, Rejection, Reply, Subscription, Target};
+use highwater_stream::subscription::{Action, Command, Owner, Rejection, Reply, Subscription, Target};
 use highwater_stream::tail::{Change, Position};
+use highwater_stream::{ReadFrom, Refusal};
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -145,7 +148,9 @@ impl Call<'_> {
         let replica = self.app.log.replica();
         let visible =
             replica.registry.subscriptions().iter().filter(|(_, found)| self.permit(&[Scope::Read], found).is_ok());
-        let listed = Vec::from_iter(visible.map(|(id, found)| wire::summary(id, found, key_id.as_deref(), &server)));
+        let listed = Vec::from_iter(
+            visible.map(|(id, found)| wire::summary(id, found, self.app.problem(found), key_id.as_deref(), &server)),
+        );
         Ok(Json(json!({ "subscriptions": listed })).into_response())
     }
 
@@ -153,7 +158,10 @@ impl Call<'_> {
         let (key_id, server) = (self.app.keys().first().map(signing::key_id), self.owner()?.server);
         let (mut body, cursors) = self.app.with(self.id, |found| {
             self.permit(&[Scope::Read], found)?;
-            Ok((wire::summary(self.id, found, key_id.as_deref(), &server), Vec::from_iter(found.cursors())))
+            Ok((
+                wire::summary(self.id, found, self.app.problem(found), key_id.as_deref(), &server),
+                Vec::from_iter(found.cursors()),
+            ))
         })?;
         body["streams"] = wire::cursors(cursors);
         Ok((status, Json(body)).into_response())
@@ -182,6 +190,7 @@ impl Call<'_> {
         if app.keys().is_empty() {
             app.log.propose(Command::Initialize(self.seed())).await?;
         }
+        app.update_limits(owner.account.as_deref()).await?;
         let streams = self.look_up(&settings.streams, &settings.target).await?;
         let created = app.log.propose(Command::Put(self.id.to_owned(), Box::new(settings), owner, streams)).await?
             == Reply::Created;
@@ -193,7 +202,7 @@ impl Call<'_> {
         if created && app.with(self.id, |found| Ok(found.overflowed))? {
             self.act(Action::Delete, |found| self.permit(&[Scope::Create], found)).await?;
             let message =
-                format!("the pattern matches more than {LINKS_MAX} streams, or more than the server can still link");
+                "the pattern matches more streams than one subscription, the account or the server can still link";
             return Err(Error::new(Code::LimitReached, message));
         }
         self.show(if created { StatusCode::CREATED } else { StatusCode::OK })
@@ -246,7 +255,9 @@ impl Call<'_> {
         let streams = self.look_up(&paths, &target).await?;
         // A new stream that the pattern matches must keep its pending data.
         self.app.observe_all().await?;
-        self.act(Action::Link(self.owner()?, streams), check).await?;
+        let owner = self.owner()?;
+        self.app.update_limits(owner.account.as_deref()).await?;
+        self.act(Action::Link(owner, streams), check).await?;
         Ok(StatusCode::NO_CONTENT.into_response())
     }
 
@@ -271,14 +282,60 @@ impl Call<'_> {
         let Reply::Wake { wake, generation, streams } = unless_stale(claimed, observed)? else {
             return Err(Rejection::NoPendingWork.into());
         };
+        // During an upgrade, an older node may get the ack, and reads only the owner's form of token.
+        let holder = if self.app.context.service.supports_account_limits() {
+            Holder::Claimant(Authority::of(self.head)?.key_id())
+        } else {
+            Holder::Owner
+        };
         let body = json!({
             "wake_id": wire::wake_id(wake),
             "generation": generation,
-            "token": self.app.keys().first().map(|seed| signing::token(seed, self.id, wake)),
+            "token": self.app.keys().first().map(|seed| signing::token(seed, self.id, Grant { wake, holder })),
             "streams": wire::cursors(streams),
             "lease_ttl_ms": lease_ms,
         });
         Ok(Json(body).into_response())
+    }
+
+    /// The authority behind a wake's token. A claim lasts only while its key could claim again.
+    fn authority_of(&self, holder: Holder, subscription: &Subscription) -> Result<Authority, Error> {
+        let key = match holder {
+            Holder::Owner => subscription.owner.key.clone(),
+            Holder::Claimant(key) => key.map(|key| key.to_string()),
+        };
+        let authority = self.app.context.guard.resume(key.as_deref(), self.app.context.service.wall())?;
+        for root in subscription.roots() {
+            authority.permit(&[Scope::Read], root)?;
+        }
+        Ok(authority)
+    }
+
+    /// Rejects an ack that would leave a cursor where no read can begin.
+    async fn check_offsets(&self, acks: &[(String, Offset)]) -> Result<(), Error> {
+        let mut furthest = BTreeMap::new();
+        for (path, offset) in acks {
+            let known = furthest.entry(path).or_insert(*offset);
+            *known = (*known).max(*offset);
+        }
+        for (path, offset) in furthest {
+            if !self.app.with(self.id, |found| Ok(found.needs_offset_check(path, offset)))? {
+                continue;
+            }
+            let from = ReadFrom::At(offset);
+            let request =
+                ReadRequest { path: path.clone(), incarnation: None, from, length_max: 1, leader: true, wait_ms: None };
+            match self.app.context.service.read(request).await? {
+                // The cursor of a deleted stream starts again if it is recreated.
+                Ok(_) | Err(Refusal::StreamNotFound | Refusal::SoftDeleted) => {}
+                Err(refusal) => {
+                    let message =
+                        format!("cannot acknowledge {path} at offset {offset}, which cannot be read: {refusal}");
+                    return Err(Error::new(Code::InvalidOffset, message));
+                }
+            }
+        }
+        Ok(())
     }
 
     async fn ack(&self, body: Body, release: bool) -> Result<Response, Error> {
@@ -286,10 +343,12 @@ impl Call<'_> {
             .and_then(|value| value.split_once(' '));
         let token =
             presented.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")).map_or("", |(_, token)| token.trim());
-        let wake = signing::verify(&self.app.keys(), self.id, token).ok_or_else(|| {
+        let Grant { wake, holder } = signing::verify(&self.app.keys(), self.id, token).ok_or_else(|| {
             Error::new(Code::TokenInvalid, "send the wake's token as Authorization: Bearer")
                 .with(header::WWW_AUTHENTICATE, "Bearer")
         })?;
+        let mut authority = self.app.with(self.id, |found| self.authority_of(holder, found))?;
+        let body = self.app.context.guard.meter(&mut authority, &self.head.method, body).map_err(|(error, _)| error)?;
         let request: wire::Ack = self.read(body).await?;
         if request.wake_id != wire::wake_id(wake) {
             return Err(Rejection::Fenced.into());
@@ -298,9 +357,13 @@ impl Call<'_> {
         self.app.with(self.id, |found| Ok(found.check_wake(wake, generation, self.app.context.service.wall())?))?;
         // The worker may have read beyond the tails that it was given.
         let observed = if acks.is_empty() { Ok(()) } else { self.observe().await };
+        self.check_offsets(&acks).await?;
         let action = Action::Ack { wake, generation, acks, done: release || request.done };
-        let next_wake =
-            unless_stale(self.act(action, |found| self.app.check_owner(found)).await, observed)? == Reply::Acked(true);
+        let check = |found: &Subscription| {
+            self.authority_of(holder, found)?;
+            self.app.check_owner(found)
+        };
+        let next_wake = unless_stale(self.act(action, check).await, observed)? == Reply::Acked(true);
         Ok(if release {
             StatusCode::NO_CONTENT.into_response()
         } else {

@@ -2,8 +2,9 @@
 //!
 //! Every attempt is logged before it is made, so a deposed leader cannot start one.
 
+use super::signing::{Grant, Holder};
 use super::state::Subscriptions;
-use super::{log, signing, wire};
+use super::{health, log, signing, wire};
 use crate::auth;
 use crate::core::outbound::Limits;
 use crate::error::Error;
@@ -21,7 +22,7 @@ use tokio::task::{AbortHandle, JoinSet};
 /// Appends within one period share a log entry and a wake.
 const PERIOD: Duration = Duration::from_millis(100);
 
-/// The period on other nodes, and without subscriptions.
+/// The period on other nodes and without subscriptions, and that of the survey for the status.
 const IDLE_PERIOD: Duration = Duration::from_millis(500);
 
 const RESPONSE_BYTES_MAX: u64 = 64 << 10;
@@ -32,6 +33,7 @@ enum Job {
     /// By the subscription's nonce.
     Deliver(u64),
     Compact,
+    UpdateLimits,
 }
 
 /// Runs at most one task for each job, so that a slow group or receiver delays only itself.
@@ -67,13 +69,22 @@ impl Subscriptions {
         let (node, mut jobs, mut tick) = (&self.context.service, Jobs::default(), tokio::time::Instant::now());
         // The log offset at which deliveries were last examined, and when the next one was due then.
         let mut examined = (Offset(0), Millis(0));
+        let mut surveyed = Instant::now();
         loop {
             let early = tokio::time::timeout_at(tick, self.changed.notified()).await.is_ok();
             jobs.reap();
-            if !node.leads(log::PATH)
-                || self.log.catch_up(false).await.is_err()
-                || self.log.replica().registry.subscriptions().is_empty()
-            {
+            let current = self.log.catch_up(false).await.is_ok();
+            let leads = current && node.leads(log::PATH);
+            let dispatches = leads && !self.log.replica().registry.subscriptions().is_empty();
+            if !dispatches || surveyed.elapsed() >= IDLE_PERIOD {
+                surveyed = Instant::now();
+                self.survey(leads);
+                if dispatches {
+                    let app = Arc::clone(&self);
+                    jobs.start(Job::UpdateLimits, async move { app.update_limits(None).await });
+                }
+            }
+            if !dispatches {
                 tick = tokio::time::Instant::now() + IDLE_PERIOD;
                 continue;
             }
@@ -117,7 +128,7 @@ impl Subscriptions {
             ))
         })?;
         let result = match (permitted, target, self.keys().first()) {
-            (Err(error), ..) => Err(format!("{}; repeat the subscription's PUT with a valid key", error.message())),
+            (Err(error), ..) => Err(health::stopped_reason(&error)),
             (_, _, None) => Err("there is no signing key".to_owned()),
             (_, Target::Webhook(url), Some(seed)) => {
                 let body = json!({
@@ -126,7 +137,7 @@ impl Subscriptions {
                     "generation": generation,
                     "streams": wire::cursors(streams),
                     "callback_url": format!("{}{}subscriptions/{id}/callback", owner.server, wire::ROOT),
-                    "callback_token": signing::token(seed, &id, wake),
+                    "callback_token": signing::token(seed, &id, Grant { wake, holder: Holder::Owner }),
                 });
                 self.post(&url, &owner, seed, body.to_string(), timeout).await
             }

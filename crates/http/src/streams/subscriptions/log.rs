@@ -2,7 +2,7 @@
 
 use crate::error::{Code, Error};
 use bytes::Bytes;
-use highwater_base::{Offset, wire};
+use highwater_base::Offset;
 use highwater_node::json::BOUNDARY;
 use highwater_node::{Handle, ReadRequest, SnapshotHasher, Unavailable};
 use highwater_stream::subscription::{Command, Entry, Registry, Rejection, Reply};
@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 pub(super) const PATH: &str = "__ds/subscriptions";
 
-/// Carries the format version of both the entries and the snapshot.
+/// Stays at version 1. An older release rejects the `Configure` entry and the longer snapshot of version 2.
 const CONTENT_TYPE: &str = "application/json; version=1";
 const SNAPSHOT_TYPE: &str = "application/octet-stream";
 
@@ -120,7 +120,7 @@ impl Log {
                 bytes.extend_from_slice(&chunk);
             }
         }
-        let (registry, mut replica) = (wire::decode(&bytes).map_err(failed)?, self.replica());
+        let (registry, mut replica) = (Registry::decode(&bytes).map_err(failed)?, self.replica());
         (replica.registry, replica.applied) = (registry, snapshot.head.offset);
         Ok(())
     }
@@ -132,7 +132,7 @@ impl Log {
             if replica.applied.0 < replica.compact_at + CHUNK_BYTES {
                 return Ok(());
             }
-            (Bytes::from(wire::encode(&[], &replica.registry)), replica.applied)
+            (Bytes::from(replica.registry.encode()), replica.applied)
         };
         // A failed attempt waits as long as a successful one.
         self.replica().compact_at = offset.0 + bytes.len() as u64;
@@ -184,8 +184,21 @@ mod tests {
         let mut replica = Replica::default();
         replica.apply(include_bytes!("../../../golden/subscriptions-1.jsonl")).unwrap();
         let snapshot = std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/subscriptions-1.bin")).unwrap();
-        assert!(wire::decode::<Registry>(&snapshot).unwrap() == replica.registry);
+        assert!(Registry::decode(&snapshot).unwrap() == replica.registry);
         let cursors = replica.registry.subscriptions().values().flat_map(|subscription| subscription.cursors());
         assert_eq!(Vec::from_iter(cursors.map(|cursor| (cursor.acked.0, cursor.tail.0))), [(4, 9), (6, 9)]);
+    }
+
+    #[test]
+    fn version_2_log_replays_to_version_2_snapshot() {
+        let mut replica = Replica::default();
+        replica.apply(include_bytes!("../../../golden/subscriptions-2.jsonl")).unwrap();
+        let path = std::path::Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/subscriptions-2.bin"));
+        if std::env::var_os("HIGHWATER_WRITE_GOLDEN").is_some() && !path.exists() {
+            std::fs::write(path, replica.registry.encode()).unwrap();
+        }
+        assert!(Registry::decode(&std::fs::read(path).unwrap()).unwrap() == replica.registry);
+        let links = replica.registry.subscriptions().values().map(|found| (found.cursors().len(), found.overflowed));
+        assert_eq!(Vec::from_iter(links), [(1, true), (1, false)], "`new` is at its limit; `old` skips the parent");
     }
 }

@@ -1,10 +1,13 @@
 //! Subscriptions, below `/v1/stream/__ds`.
 //!
 //! `log` replicates the state machine, `observer` feeds it stream changes, `delivery` sends its wakes, and `api` serves
-//! requests. `wire` has the JSON bodies and `signing` the signatures and tokens.
+//! requests. `wire` has the JSON bodies and `signing` the signatures and tokens. `limits` copies the accounts' limits
+//! into the log, and `health` reports subscriptions that do not work.
 
 mod api;
 mod delivery;
+mod health;
+mod limits;
 mod log;
 mod observer;
 mod signing;

@@ -3,6 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use highwater_base::Millis;
+use highwater_control::KeyId;
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::{Value, json};
 
@@ -31,19 +32,56 @@ pub(super) fn signature(seed: &[u8; 32], at: Millis, body: &str) -> String {
     format!("t={seconds},kid={},ed25519={}", key_id(seed), BASE64.encode(signature))
 }
 
-fn mac(seed: &[u8; 32], id: &str, wake: u64) -> blake3::Hash {
-    blake3::keyed_hash(&blake3::derive_key("highwater subscription token v1", seed), format!("{wake}.{id}").as_bytes())
+/// What a wake's token grants, and to which client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Grant {
+    pub wake: u64,
+    pub holder: Holder,
+}
+
+/// The client whose permissions and plan a token uses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Holder {
+    /// The subscription's owner, for a webhook.
+    Owner,
+    /// The key that claimed the wake; `None` in open mode.
+    Claimant(Option<KeyId>),
+}
+
+impl Grant {
+    /// Has no dot, so that it cannot be confused with the start of an ID.
+    fn encode(self) -> String {
+        match self.holder {
+            Holder::Owner => self.wake.to_string(),
+            Holder::Claimant(None) => format!("{}-", self.wake),
+            Holder::Claimant(Some(key)) => format!("{}-{key}", self.wake),
+        }
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let (wake, holder) = match text.split_once('-') {
+            None => (text, Holder::Owner),
+            Some((wake, "")) => (wake, Holder::Claimant(None)),
+            Some((wake, key)) => (wake, Holder::Claimant(Some(KeyId::parse(key)?))),
+        };
+        Some(Self { wake: wake.parse().ok()?, holder })
+    }
+}
+
+fn mac(seed: &[u8; 32], id: &str, grant: Grant) -> blake3::Hash {
+    let key = blake3::derive_key("highwater subscription token v1", seed);
+    blake3::keyed_hash(&key, format!("{}.{id}", grant.encode()).as_bytes())
 }
 
 /// The bearer token of one wake of one subscription.
-pub(super) fn token(seed: &[u8; 32], id: &str, wake: u64) -> String {
-    format!("{wake}.{}", mac(seed, id, wake))
+pub(super) fn token(seed: &[u8; 32], id: &str, grant: Grant) -> String {
+    format!("{}.{}", grant.encode(), mac(seed, id, grant))
 }
 
-/// The wake that a token was issued for.
-pub(super) fn verify(seeds: &[[u8; 32]], id: &str, token: &str) -> Option<u64> {
-    let (wake, presented) = token.split_once('.')?;
-    let (wake, presented) = (wake.parse().ok()?, blake3::Hash::from_hex(presented).ok()?);
+/// What a token was issued for.
+pub(super) fn verify(seeds: &[[u8; 32]], id: &str, token: &str) -> Option<Grant> {
+    let (grant, presented) = token.split_once('.')?;
+    let (grant, presented) = (Grant::parse(grant)?, blake3::Hash::from_hex(presented).ok()?);
     // `Hash` compares in constant time.
-    seeds.iter().any(|seed| mac(seed, id, wake) == presented).then_some(wake)
+    seeds.iter().any(|seed| mac(seed, id, grant) == presented).then_some(grant)
 }

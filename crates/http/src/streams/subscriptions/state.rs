@@ -1,17 +1,20 @@
 //! The state that subscription requests and deliveries share, and their permission checks.
 
+use super::health::{Health, Problem};
 use super::log::Log;
 use crate::auth::Authority;
 use crate::context::Context;
 use crate::core::network::Network;
 use crate::core::outbound::Outbound;
 use crate::error::Error;
-use highwater_control::Scope;
+use highwater_control::{Resource, Scope};
 use highwater_node::Handle;
 use highwater_stream::subscription::{Owner, Rejection, Subscription, Target};
 use highwater_stream::tail::Position;
+use serde_json::Value;
+use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard, PoisonError};
 use tokio::sync::{Mutex, Notify};
 
 pub(crate) struct Subscriptions {
@@ -21,6 +24,7 @@ pub(crate) struct Subscriptions {
     pub(super) observed: Vec<Mutex<(u64, Position)>>,
     /// Wakes the dispatcher early.
     pub(super) changed: Notify,
+    health: std::sync::Mutex<Health>,
     outbound: Outbound,
     /// Also reaches loopback. For open mode, where every client is on this machine anyway.
     outbound_local: Outbound,
@@ -39,6 +43,7 @@ impl Subscriptions {
             log: Log::new(context.service.clone()),
             observed: (0..context.service.groups()).map(|_| Mutex::default()).collect(),
             changed: Notify::new(),
+            health: Default::default(),
             outbound_local: outbound.allowing(&Network::LOOPBACK),
             outbound,
         })
@@ -54,6 +59,40 @@ impl Subscriptions {
 
     pub(super) fn keys(&self) -> Vec<[u8; 32]> {
         self.log.replica().registry.keys(self.context.service.wall()).collect()
+    }
+
+    pub(super) fn problem(&self, subscription: &Subscription) -> Option<Problem> {
+        Problem::of(subscription, self.check_owner(subscription))
+    }
+
+    fn health(&self) -> MutexGuard<'_, Health> {
+        self.health.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Updates what the status, the metrics and the accounts' usage show. Only the dispatcher `logs` changes.
+    pub(super) fn survey(&self, logs: bool) {
+        let (mut health, mut usage) = (Health::default(), BTreeMap::new());
+        for (id, subscription) in self.log.replica().registry.subscriptions() {
+            health.0.insert(id.clone(), self.problem(subscription));
+            if let Some(account) = &subscription.owner.account {
+                *usage.entry((account.clone(), Resource::Subscriptions)).or_default() += 1;
+                *usage.entry((account.clone(), Resource::SubscriptionLinks)).or_default() +=
+                    subscription.cursors().len() as u64;
+            }
+        }
+        if logs {
+            health.log_changes(&self.health());
+        }
+        *self.health() = health;
+        self.context.guard.set_subscription_usage(usage);
+    }
+
+    pub(crate) fn status(&self) -> Value {
+        self.health().status()
+    }
+
+    pub(crate) fn render_metrics(&self, out: &mut String) {
+        self.health().render(out);
     }
 
     /// Checks that the owner could still create this subscription, so that revoking a key stops its subscriptions.

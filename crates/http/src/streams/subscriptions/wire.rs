@@ -1,5 +1,6 @@
 //! The JSON bodies of the subscription API.
 
+use super::health::Problem;
 use super::signing;
 use crate::core::date;
 use crate::error::{Code, Error};
@@ -76,8 +77,9 @@ struct Webhook {
 impl Put {
     pub fn settings(self) -> Result<Settings, Error> {
         let target = match (self.r#type.as_str(), self.webhook, self.wake_stream) {
-            ("webhook", Some(Webhook { url }), None) => Target::Webhook(text("webhook.url", url)?),
-            ("pull-wake", None, Some(path)) => Target::WakeStream(stream_path(&path)?),
+            // The protocol's example request has both fields. The one that the type does not use is ignored.
+            ("webhook", Some(Webhook { url }), _) => Target::Webhook(text("webhook.url", url)?),
+            ("pull-wake", _, Some(path)) => Target::WakeStream(stream_path(&path)?),
             _ => return Err(invalid("type must be webhook, with webhook.url, or pull-wake, with wake_stream")),
         };
         let pattern = self.pattern.as_deref().map(stream_path).transpose()?;
@@ -150,7 +152,13 @@ pub(super) fn cursors(cursors: impl IntoIterator<Item = Cursor>) -> Value {
 }
 
 /// A subscription without its streams.
-pub(super) fn summary(id: &str, subscription: &Subscription, key_id: Option<&str>, server: &str) -> Value {
+pub(super) fn summary(
+    id: &str,
+    subscription: &Subscription,
+    problem: Option<Problem>,
+    key_id: Option<&str>,
+    server: &str,
+) -> Value {
     let settings = &subscription.settings;
     let (kind, webhook, wake_stream) = match &settings.target {
         Target::Webhook(url) => {
@@ -159,9 +167,7 @@ pub(super) fn summary(id: &str, subscription: &Subscription, key_id: Option<&str
         }
         Target::WakeStream(path) => ("pull-wake", Value::Null, Some(path)),
     };
-    let overflow =
-        subscription.overflowed.then_some("the limit on linked streams is reached; new matches are not followed");
-    let error = overflow.or(subscription.failure.as_ref().map(|(_, why)| why.as_str()));
+    let error = problem.map(|problem| problem.reason);
     json!({
         "id": id,
         "subscription_id": id,

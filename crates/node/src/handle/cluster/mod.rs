@@ -88,7 +88,11 @@ impl Handle {
     /// # Errors
     /// [`ClusterError`].
     pub async fn change_spool(&self, change: SpoolChange) -> Result<u32, ClusterError> {
-        Ok(self.change_topology(Change::Spool(change)).await?? as u32)
+        let change = match self.check_account_limit(&change)? {
+            Some(limit) if self.supports_account_limits() => Change::SpoolWithin(change, limit),
+            _ => Change::Spool(change),
+        };
+        Ok(self.change_topology(change).await?? as u32)
     }
 
     /// Makes this single node the first member of a cluster, while it serves. `listen` defaults to the peer address.

@@ -243,6 +243,9 @@ async fn serve(handle: Arc<Handle>, network: Arc<Network>, call: CallId, request
         Request::StoredBytes(group, buckets) => {
             network.respond(call, &handle.ask(move |core| core.stored_in(group, &buckets)).await)
         }
+        Request::StreamCount(group, buckets) => {
+            network.respond(call, &handle.ask(move |core| core.streams_in(group, &buckets)).await)
+        }
         Request::List(group, from, limit) => network.respond(call, &handle.list_here(group, from, limit).await),
         Request::Changes(group, since) => network.respond(call, &handle.changes(group, since).await),
         Request::Verify(partition) => network.respond(call, &handle.verify_here(partition).await),

@@ -7,6 +7,7 @@ use crate::shard::{ShardCore, Token};
 use highwater_cluster::health::Health;
 use highwater_cluster::spool::REPLICAS_MAX;
 use highwater_cluster::{Change, Rejection, Spool, SpoolChange, Topology};
+use highwater_control::Resource;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -121,6 +122,20 @@ impl Handle {
         Some(view.plan_of(view.account(account)?)?.limits.replicas?.clamp(1, REPLICAS_MAX as u64) as usize)
     }
 
+    /// Rejects a new spool or queue of an account at its limit, without a write. Returns the limit, which the control
+    /// group checks again in the order of its log.
+    pub(crate) fn check_account_limit(&self, change: &SpoolChange) -> Result<Option<u64>, Rejection> {
+        let limit = match change {
+            SpoolChange::Create { account, name, .. } if name != DEFAULT_SPOOL => self.limit(account, Resource::Spools),
+            SpoolChange::Bind { account, from: None, .. } => self.limit(account, Resource::Queues),
+            _ => None,
+        };
+        if let Some(limit) = limit {
+            self.routes().topology.spools.check_account_limit(change, limit)?;
+        }
+        Ok(limit)
+    }
+
     /// How many nodes can hold spools.
     #[must_use]
     pub fn data_nodes(&self) -> usize {
@@ -197,6 +212,10 @@ impl Handle {
         }
         if let Some(limit) = self.plan_replicas(account).filter(|limit| replicas > *limit) {
             return Err(QueueError::PlanLimit(limit));
+        }
+        if self.limit(account, Resource::Spools).is_some() {
+            // The default spool counts, and is never refused.
+            self.spool_number(account, DEFAULT_SPOOL).await?;
         }
         let number = self
             .record_spool(Spool {

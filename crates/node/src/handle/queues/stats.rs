@@ -2,7 +2,9 @@
 
 use super::SpoolStatus;
 use crate::api::Unavailable;
+use crate::api::usage::Count;
 use crate::handle::Handle;
+use highwater_control::{PerResource, Resource};
 use highwater_queue::api::Description;
 use highwater_queue::{Request, Response};
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,6 +54,20 @@ impl Handle {
                 counts.entry(spool.account.clone()).or_default().insert(number, bytes.unwrap_or(0));
             }
         }
+    }
+
+    /// Counts what an account's queues hold.
+    pub async fn count_in_queues(&self, account: &str) -> PerResource<Count> {
+        let listed = self.routes().topology.spools.queues.get(account).map(|queues| queues.values().copied().collect());
+        let spools: BTreeSet<u32> = listed.unwrap_or_default();
+        let described = self.describe_queues(spools.clone()).await;
+        let sum = |of: fn(&Description) -> u64| Count {
+            used: described.values().flat_map(BTreeMap::values).map(of).sum(),
+            complete: described.len() == spools.len(),
+        };
+        let mut counts = PerResource::default();
+        counts[Resource::Messages] = sum(|queue| queue.ready + queue.delayed + queue.leased + queue.dead);
+        counts
     }
 
     /// The queues of these spools, by spool and name. Leaves out a spool whose primary is missing or silent.

@@ -470,6 +470,17 @@ mod tests {
     }
 
     #[test]
+    fn a_limited_change_keeps_its_bytes_and_refuses_only_what_is_new() {
+        let create = |name: &str| SpoolChange::Create { account: "a".into(), name: name.into(), replicas: 1, sync: 0 };
+        let first = Change::SpoolWithin(create("s"), 1);
+        assert_eq!(wire::encode(&[], &first), b"\x0c\x00\x01a\x01s\x01\x00\x01");
+        let mut topology = Topology::default();
+        assert_eq!(topology.apply(first.clone()), Ok(1));
+        assert_eq!(topology.apply(first), Err(Rejection::SpoolExists(1)));
+        assert!(matches!(topology.apply(Change::SpoolWithin(create("t"), 1)), Err(Rejection::Limit(_))));
+    }
+
+    #[test]
     fn changes_and_their_result_keep_the_bytes_of_version_1() {
         use SpoolChange::*;
         let node = |id: u64| Node {

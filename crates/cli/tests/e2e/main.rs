@@ -40,5 +40,6 @@ mod shim;
 mod stress;
 mod subscriptions;
 mod switched;
+mod tenants;
 mod unreachable;
 mod upgrade;

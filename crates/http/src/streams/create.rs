@@ -17,7 +17,7 @@ use bytes::Bytes;
 use highwater_control::{Resource, Scope};
 use highwater_node::Handle;
 use highwater_node::json::is_json;
-use highwater_node::usage::Reservation;
+use highwater_node::usage::LimitReservation;
 use highwater_stream::fork::Request;
 use highwater_stream::{Create, Operation};
 
@@ -43,7 +43,7 @@ pub(crate) async fn create<S: Service>(
     app.service.route(&path)?;
     let _reservation = match app.of_node() {
         Some(node) => reserve(&node.service, &path, head).await?,
-        None => Reservation::default(),
+        None => LimitReservation::default(),
     };
     if let Some(fork) = fork {
         let node = app.of_node().ok_or_else(|| Error::unsupported("forks"))?;
@@ -66,11 +66,11 @@ pub(crate) async fn create<S: Service>(
 }
 
 /// Counts a new stream against the account that owns its bucket, whichever key creates it.
-async fn reserve(node: &Handle, path: &str, head: &Parts) -> Result<Reservation, Error> {
-    let Some(account) = Authority::of(head)?.view.owner_of(path) else { return Ok(Reservation::default()) };
+async fn reserve(node: &Handle, path: &str, head: &Parts) -> Result<LimitReservation, Error> {
+    let Some(account) = Authority::of(head)?.view.owner_of(path) else { return Ok(LimitReservation::default()) };
     match node.reserve(&account.name, Resource::Streams, 1).await {
         Ok(reservation) => Ok(reservation),
-        Err(_) if node.head(path).await?.is_ok() => Ok(Reservation::default()),
+        Err(_) if node.head(path).await?.is_ok() => Ok(LimitReservation::default()),
         Err(reached) => Err(Error::new(Code::LimitReached, reached.0)),
     }
 }

@@ -52,9 +52,9 @@ pub struct LimitReached(pub String);
 /// Counts against a limit. Hold it until the request that creates the resources has ended.
 #[derive(Debug, Default)]
 #[must_use]
-pub struct Reservation(Option<(Arc<Meter>, u64)>);
+pub struct LimitReservation(Option<(Arc<Meter>, u64)>);
 
-impl Drop for Reservation {
+impl Drop for LimitReservation {
     fn drop(&mut self) {
         if let Some((meter, amount)) = &self.0 {
             meter.tally().end(*amount);
@@ -84,9 +84,9 @@ impl Meter {
         self.epoch.elapsed().as_millis() as u64
     }
 
-    pub fn admit(self: &Arc<Self>, amount: u64, limit: u64) -> Option<Reservation> {
+    pub fn admit(self: &Arc<Self>, amount: u64, limit: u64) -> Option<LimitReservation> {
         let admitted = self.tally().admit(amount, limit);
-        admitted.then(|| Reservation(Some((Arc::clone(self), amount))))
+        admitted.then(|| LimitReservation(Some((Arc::clone(self), amount))))
     }
 }
 

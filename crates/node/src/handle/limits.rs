@@ -1,6 +1,6 @@
 //! Enforces the plans' limits on resources that are spread over many groups or spools.
 
-use crate::api::usage::{Count, LimitReached, Meter, Reservation};
+use crate::api::usage::{Count, LimitReached, LimitReservation, Meter};
 use crate::handle::Handle;
 use crate::handle::forward::Request;
 use highwater_cluster::version::V4;
@@ -37,9 +37,14 @@ impl Handle {
     /// Reserves streams, or something that queues hold. It is rejected only after a new count.
     /// # Errors
     /// [`LimitReached`].
-    pub async fn reserve(&self, account: &str, resource: Resource, amount: u64) -> Result<Reservation, LimitReached> {
+    pub async fn reserve(
+        &self,
+        account: &str,
+        resource: Resource,
+        amount: u64,
+    ) -> Result<LimitReservation, LimitReached> {
         let Some(limit) = self.limit(account, resource).filter(|_| amount > 0) else {
-            return Ok(Reservation::default());
+            return Ok(LimitReservation::default());
         };
         let meter = self.shared.usage.meters.get(account, resource);
         let (arrived, counted_at) = (meter.now(), meter.tally().counted_at);

@@ -13,7 +13,7 @@ fn limits_and_credentials_hold_through_every_node() {
     wait_for("the protocol version", || (json(&lab, 1, "cluster status")["protocol"] == 4).then_some(()));
     json(&lab, 1, "plan create small --replicas 2 --queues-max 2 --streams-max 1 --spools-max none");
     json(&lab, 2, "account create team --plan small --bucket team");
-    let key = json(&lab, 3, "key create --scopes manage,create --account team");
+    let key = json(&lab, 3, "key create --scopes manage,create,read --account team");
     for node in 1..=3 {
         let plan = json(&lab, node, "plan set small --dedup-keys-max default");
         let limits = ["replicas", "queues_max", "spools_max", "dedup_keys_max"].map(|limit| plan[limit].clone());

@@ -59,7 +59,7 @@ pub fn node_member(data: &[u8]) {
 
 /// One record of a spool's log.
 pub fn queue_record(data: &[u8]) {
-    let recode = |bytes: &[u8]| Record::decode(Bytes::copy_from_slice(bytes)).map(|record| record.encode_behind(&[]));
+    let recode = |bytes: &[u8]| Record::decode(Bytes::copy_from_slice(bytes)).map(|record| record.encode_after(&[]));
     if let Ok(encoded) = recode(data) {
         assert_eq!(recode(&encoded), Ok(encoded));
     }

@@ -1,12 +1,21 @@
-//! What can be asked of a queue, and the responses.
+//! Requests to a queue, and their responses.
 
-use crate::error::{Error, check_range, check_text, invalid};
+pub use crate::chunk::Failure;
+pub use crate::dedup::DedupKey;
+pub use crate::task::{Caller, Task, TaskKind, TaskState};
+
+use crate::error::{Error, check_count, check_name, check_range, check_text};
+use crate::format::{since_2, without_version_2_fields};
 use crate::limits::{
-    BATCH_MAX, LABEL_CHARS_MAX, LEASE_SECONDS_MAX, REASON_CHARS_MAX, RETENTION_SECONDS_MAX, WAIT_SECONDS_MAX,
+    BATCH_MAX, LABEL_CHARS_MAX, LEASE_SECONDS_MAX, REASON_CHARS_MAX, RETENTION_SECONDS_MAX, TAG_CHARS_MAX, TAGS_MAX,
+    WAIT_SECONDS_MAX,
 };
-use crate::message::{Batch, Content, Hash};
+use crate::message::{Batch, Content};
+use crate::schedule::{Definition, Schedule};
 use crate::settings::{Setting, Settings};
+use crate::transfer::protocol::{Export, Import, Reply};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// A request about one queue. Each variant names its [`Response`].
@@ -37,8 +46,30 @@ pub enum Request {
     Peek(u64),
     /// `Task`, whichever queue is named.
     Task(u64),
-    /// `Keys`: a page of dedup keys from this cursor on, for a move.
+    /// `Keys`: a page of dedup keys from this cursor on, for a move of version 1.
     ExportKeys(u64),
+    // Since version 2.
+    /// Acks a message whose lease token is lost. `Settled`: `false` if an ordered queue has leased it again.
+    AckById {
+        /// The epoch in which the caller identified the message. In another one the result is `StaleToken`.
+        epoch: u64,
+        /// The message. One that is gone counts as acked.
+        id: u64,
+    },
+    /// `Tasks`: those of the queue, oldest first.
+    Tasks,
+    /// `Tags`.
+    Tags,
+    /// `Schedules`.
+    Schedules,
+    /// Creates or replaces the schedule with this name. `Schedule`.
+    PutSchedule(String, Box<Definition>),
+    /// Whether the ticks of all schedules of the spool wait, because its account is out of storage. Not logged. `Done`.
+    HoldSchedules(bool),
+    /// A step of a move, at its source.
+    Export(Export),
+    /// A step of a move, at its target.
+    Import(Box<Import>),
 }
 
 /// A logged change. The order of the variants is part of the log format.
@@ -63,15 +94,25 @@ pub enum Manage {
         clear_dedup: bool,
     },
     /// `Task`.
-    Start(TaskKind),
+    Start(TaskKind, #[serde(with = "since_2")] Caller),
     /// Cancels a task, whichever queue is named. `Task`.
     Cancel(u64),
     /// Takes the dedup keys of a queue that moves here. `Done`.
     ImportKeys(Vec<DedupKey>),
-    /// Deletes the queue of this move, which the cluster now lists in the other spool. `Task`.
+    /// Deletes the queues of this move, which the cluster now lists in the other spool, or notes that the target of a
+    /// cancelled move has discarded its copies. `Task`.
     FinishMove(u64),
-    /// Ends this move, because the other spool is gone. `Task`.
+    /// Ends this switching move, because the other spool or its copy is gone. `Task`.
     AbortMove(u64),
+    // Since version 2.
+    /// Cancels a running task, for this reason. `Task`.
+    Fail(u64, String),
+    /// Pauses or resumes deliveries. `Queue`.
+    SetPaused(bool),
+    /// Sets the tags that have a value, and removes the others. `Tags`.
+    Tag(BTreeMap<String, Option<String>>),
+    /// `Done`.
+    DeleteSchedule(String),
 }
 
 /// A receive.
@@ -87,6 +128,12 @@ pub struct Receive {
     pub receive_id: Option<String>,
     /// Only messages of these groups, unless empty.
     pub groups: Vec<String>,
+    /// Follow SQS: a lease may be 0 seconds long, and an ordered queue returns consecutive messages of a group.
+    #[serde(with = "since_2")]
+    pub sqs: bool,
+    /// Wait no longer than the queue's SQS setting says.
+    #[serde(with = "since_2")]
+    pub default_wait: bool,
 }
 
 /// What is done with a lease. The order of the variants is part of the log format.
@@ -107,6 +154,8 @@ pub enum Settle {
     Release,
     /// Lets the lease end this many seconds from now. Not logged.
     Extend(u64),
+    /// Since version 2: lets the lease run out now, which counts an attempt.
+    Lapse,
 }
 
 /// The state of a message.
@@ -125,9 +174,10 @@ pub enum State {
 /// A response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Response {
-    /// Nothing to tell.
+    /// Nothing to report.
     Done,
-    /// Each message's ID, and whether it is a duplicate. IDs are unique in a spool and rise within a queue.
+    /// Each message's ID, and whether it is a duplicate. IDs are unique in a spool and rise within a queue. A message at
+    /// or below its source's watermark has the ID 0.
     Sent(Vec<(u64, bool)>),
     /// Messages, and where a browse continues.
     Messages(Vec<Delivery>, Option<u64>),
@@ -140,9 +190,20 @@ pub enum Response {
     /// How many messages were removed, and the highest ID that they can have had.
     Purged(u64, u64),
     /// A task.
-    Task(Task),
+    Task(Box<Task>),
     /// Dedup keys, and the next cursor.
     Keys(Vec<DedupKey>, Option<u64>),
+    // Since version 2.
+    /// Tasks.
+    Tasks(Vec<Task>),
+    /// A queue's tags.
+    Tags(BTreeMap<String, String>),
+    /// A queue's schedules, by name.
+    Schedules(BTreeMap<String, Schedule>),
+    /// A schedule, and whether it was created.
+    Schedule(Box<Schedule>, bool),
+    /// The result of a step of a move.
+    Transfer(Box<Reply>),
 }
 
 /// A message in a response.
@@ -162,6 +223,12 @@ pub struct Delivery {
     pub stored: (u64, Range<u64>),
     /// The content, once the node has read it.
     pub content: Content,
+    /// For a dead letter: where it failed.
+    #[serde(with = "since_2")]
+    pub failure: Option<Box<Failure>>,
+    /// Log time of the first delivery that this primary knows of.
+    #[serde(with = "since_2")]
+    pub first_received_at: Option<u64>,
 }
 
 /// A queue's settings and statistics.
@@ -171,7 +238,7 @@ pub struct Description {
     pub name: String,
     /// Its settings.
     pub settings: Settings,
-    /// Ready messages.
+    /// Ready messages, including blocked ones.
     pub ready: u64,
     /// Delayed messages.
     pub delayed: u64,
@@ -181,7 +248,7 @@ pub struct Description {
     pub dead: u64,
     /// Stored bytes of all of them.
     pub bytes: u64,
-    /// How long the oldest deliverable message has been due.
+    /// How long the oldest ready message has been due.
     pub oldest_ready_seconds: u64,
     /// Messages ever sent.
     pub sent: u64,
@@ -189,73 +256,44 @@ pub struct Description {
     pub acked: u64,
     /// Writes of the whole spool that wait for a sync or for confirmations.
     pub waiting_writes: u64,
+    /// Ready messages that wait for an earlier one of their group.
+    #[serde(with = "since_2")]
+    pub blocked: u64,
+    /// Messages whose retention or time to live ever ended.
+    #[serde(with = "since_2")]
+    pub expired: u64,
+    /// Whether deliveries are paused.
+    #[serde(with = "since_2")]
+    pub paused: bool,
+    /// Dedup keys in memory.
+    #[serde(with = "since_2")]
+    pub dedup_keys: u64,
+    /// Schedules.
+    #[serde(with = "since_2")]
+    pub schedules: u64,
+    /// Sources with a watermark.
+    #[serde(with = "since_2")]
+    pub sources: u64,
+    /// Log time of its creation.
+    #[serde(with = "since_2")]
+    pub created_at: u64,
+    /// Log time of the last change of its settings.
+    #[serde(with = "since_2")]
+    pub modified_at: u64,
 }
 
-/// A dedup key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DedupKey {
-    pub(crate) key: Hash,
-    pub(crate) body: Hash,
-    pub(crate) id: u64,
-    /// Log time of the send; between spools, its age.
-    pub(crate) at: u64,
-}
-
-/// Background work on a queue.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Task {
-    /// Unique in its spool.
-    pub id: u64,
-    /// Its queue.
-    pub queue: String,
-    /// What it does.
-    pub kind: TaskKind,
-    /// How far it is.
-    pub state: TaskState,
-    /// Messages redriven so far.
-    pub moved: u64,
-    pub(crate) cursor: u64,
-    pub(crate) stepped_at: u64,
-}
-
-/// What a task does.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum TaskKind {
-    /// Makes the queue's dead messages, and those dead-lettered into it, deliverable again with no attempts.
-    Redrive {
-        /// In this queue, rather than the one in which each failed.
-        to: Option<String>,
-        /// How many at most.
-        max: Option<u64>,
-        /// How many a second at most.
-        rate: Option<u64>,
-    },
-    /// Rejects sends until the queue is empty, and then moves it to the spool with this number.
-    Move(u32),
-}
-
-/// How far a task is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum TaskState {
-    /// It runs.
-    Running,
-    /// The queue of a move is empty and is changing spools. It cannot be cancelled any more.
-    Switching,
-    /// It has finished.
-    Done,
-    /// It was cancelled, or its queue or target is gone.
-    Cancelled,
-}
-
-impl Task {
-    pub(crate) fn is_active(&self) -> bool {
-        matches!(self.state, TaskState::Running | TaskState::Switching)
+impl Delivery {
+    /// The length of its stored content.
+    #[must_use]
+    pub fn stored_bytes(&self) -> u64 {
+        let (_, range) = &self.stored;
+        range.end - range.start
     }
 }
 
 impl Settle {
     pub(crate) fn is_logged(&self) -> bool {
-        !matches!(self, Self::Release | Self::Extend(_))
+        matches!(self, Self::Ack | Self::Nack { .. } | Self::DeadLetter(_))
     }
 
     fn check(&self) -> Result<(), Error> {
@@ -266,7 +304,50 @@ impl Settle {
             }
             Self::DeadLetter(reason) => check_text("reason", reason.as_ref(), 0..=REASON_CHARS_MAX),
             Self::Extend(seconds) => check_range("leaseSeconds", *seconds, 1..=LEASE_SECONDS_MAX),
-            Self::Ack | Self::Release => Ok(()),
+            Self::Ack | Self::Release | Self::Lapse => Ok(()),
+        }
+    }
+}
+
+impl Receive {
+    fn check(&self) -> Result<(), Error> {
+        let shortest_lease = if self.sqs { 0 } else { 1 };
+        check_range("max", self.max as u64, 1..=BATCH_MAX as u64)?;
+        check_range("waitSeconds", self.wait_seconds, 0..=WAIT_SECONDS_MAX)?;
+        check_range("leaseSeconds", self.lease_seconds, shortest_lease..=LEASE_SECONDS_MAX)?;
+        check_text("receiveId", self.receive_id.as_ref(), 1..=LABEL_CHARS_MAX)?;
+        check_count("groups", self.groups.len(), 0..=BATCH_MAX)?;
+        self.groups.iter().try_for_each(|group| check_text("groups", Some(group), 1..=LABEL_CHARS_MAX))
+    }
+}
+
+impl Manage {
+    fn check(&self) -> Result<(), Error> {
+        match self {
+            Self::Put { settings, .. } => settings.check(),
+            Self::Start(TaskKind::Redrive { max, rate, ids, .. }, _) => {
+                check_range("max", *max, 1..=1 << 53)?;
+                check_range("ratePerSecond", *rate, 1..=1_000_000)?;
+                check_count("ids", ids.len(), 0..=BATCH_MAX)
+            }
+            Self::Tag(tags) => {
+                check_count("tags", tags.len(), 0..=TAGS_MAX)?;
+                for (name, value) in tags {
+                    check_text("tag name", Some(name), 1..=LABEL_CHARS_MAX)?;
+                    check_text("tag value", value.as_ref(), 0..=TAG_CHARS_MAX)?;
+                }
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn is_in_version_1(&self) -> bool {
+        match self {
+            Self::Patch(changes) => changes.iter().all(Setting::is_in_version_1),
+            Self::Start(TaskKind::LiveMove { .. }, _) => false,
+            Self::Fail(..) | Self::SetPaused(_) | Self::Tag(_) | Self::DeleteSchedule(_) => false,
+            _ => true,
         }
     }
 }
@@ -277,36 +358,95 @@ impl Request {
     pub fn is_write(&self) -> bool {
         match self {
             Self::Settle(operations) => operations.iter().any(|(_, operation)| operation.is_logged()),
-            other => matches!(other, Self::Send(_) | Self::Manage(_)),
+            Self::Export(export) => export.is_logged(),
+            Self::Send(_) | Self::Manage(_) | Self::AckById { .. } | Self::PutSchedule(..) | Self::Import(_) => true,
+            _ => false,
         }
+    }
+
+    /// The bytes of messages that it stores, if it stores any.
+    #[must_use]
+    pub fn stored_bytes(&self) -> Option<u64> {
+        match self {
+            Self::Send(batch) => Some(batch.bytes()),
+            Self::Import(import) => import.stored_bytes(),
+            _ => None,
+        }
+    }
+
+    /// Whether format version 1 can express it.
+    #[must_use]
+    pub fn is_in_version_1(&self) -> bool {
+        let variant_exists = match self {
+            Self::Settle(operations) => operations.iter().all(|(_, operation)| *operation != Settle::Lapse),
+            Self::Manage(manage) => manage.is_in_version_1(),
+            Self::AckById { .. } | Self::Tasks | Self::Tags | Self::Schedules | Self::PutSchedule(..) => false,
+            Self::HoldSchedules(_) | Self::Export(_) | Self::Import(_) => false,
+            _ => true,
+        };
+        variant_exists && without_version_2_fields(self) == *self
     }
 
     /// Checks the ranges.
     /// # Errors
     /// `Invalid`.
     pub fn check(&self) -> Result<(), Error> {
-        let count = |field, count: usize, min| {
-            let fits = (min..=BATCH_MAX).contains(&count);
-            fits.then_some(()).ok_or_else(|| invalid(field, format!("must have {min} to {BATCH_MAX} entries")))
-        };
         match self {
-            Self::Receive(receive) => {
-                check_range("max", receive.max as u64, 1..=BATCH_MAX as u64)?;
-                check_range("waitSeconds", receive.wait_seconds, 0..=WAIT_SECONDS_MAX)?;
-                check_range("leaseSeconds", receive.lease_seconds, 1..=LEASE_SECONDS_MAX)?;
-                check_text("receiveId", receive.receive_id.as_ref(), 1..=LABEL_CHARS_MAX)?;
-                count("groups", receive.groups.len(), 0)?;
-                receive.groups.iter().try_for_each(|group| check_text("groups", Some(group), 1..=LABEL_CHARS_MAX))
-            }
+            Self::Receive(receive) => receive.check(),
             Self::Settle(operations) => {
-                count("operations", operations.len(), 1).and(operations.iter().try_for_each(|(_, one)| one.check()))
+                check_count("operations", operations.len(), 1..=BATCH_MAX)?;
+                operations.iter().try_for_each(|(_, operation)| operation.check())
             }
             Self::Browse { limit, .. } => check_range("limit", *limit as u64, 1..=BATCH_MAX as u64),
-            Self::Manage(Manage::Put { settings, .. }) => settings.check(),
-            Self::Manage(Manage::Start(TaskKind::Redrive { max, rate, .. })) => {
-                check_range("max", *max, 1..=1 << 53).and(check_range("ratePerSecond", *rate, 1..=1_000_000))
+            Self::Manage(manage) => manage.check(),
+            Self::PutSchedule(name, definition) => {
+                check_name("schedule", name)?;
+                definition.check()
             }
             _ => Ok(()),
         }
+    }
+}
+
+impl Response {
+    /// The store objects, and the bytes of each, that the node must read to complete it.
+    #[must_use]
+    pub fn stored_ranges(&self) -> Vec<(u64, Range<u64>)> {
+        match self {
+            Self::Messages(messages, _) => {
+                let mut ranges: Vec<(u64, Range<u64>)> = Vec::new();
+                for Delivery { stored: (object, range), .. } in messages {
+                    match ranges.last_mut() {
+                        Some((last, run)) if last == object && run.end == range.start => run.end = range.end,
+                        _ => ranges.push((*object, range.clone())),
+                    }
+                }
+                ranges
+            }
+            Self::Transfer(reply) => reply.stored_ranges(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Completes it with the bytes of [`Self::stored_ranges`], in that order.
+    /// # Errors
+    /// The ID of a message that cannot be decoded.
+    pub fn fill(&mut self, ranges: Vec<bytes::Bytes>) -> Result<(), u64> {
+        match self {
+            Self::Messages(messages, _) => {
+                let mut ranges = ranges.into_iter();
+                let mut run = bytes::Bytes::new();
+                for message in messages {
+                    if run.is_empty() {
+                        run = ranges.next().unwrap_or_default();
+                    }
+                    let bytes = run.split_to(run.len().min(message.stored_bytes() as usize));
+                    message.content = Content::decode(&bytes).map_err(|_| message.id)?;
+                }
+            }
+            Self::Transfer(reply) => reply.fill(&ranges),
+            _ => {}
+        }
+        Ok(())
     }
 }

@@ -1,6 +1,7 @@
 //! A run of messages that were sent to one queue, stored as one object. It is deleted when none of them is left, so an old
 //! message keeps about 64 KiB on disk beside its own bytes.
 
+use crate::format::since_2;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -8,27 +9,63 @@ use std::ops::Range;
 /// Messages of one chunk.
 pub(crate) const MESSAGES_MAX: usize = 1_024;
 
-/// The state of a message that is more than ready, in order, in the queue it was sent to.
+/// The full state of a message.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Detail {
     /// The queue it is in now. Dead-lettering moves no bytes.
     pub queue: u64,
-    /// The queue in which it failed, while it can be redriven.
+    /// The queue in which it failed, while it can be redriven; 0 if that queue is not in this spool.
     pub failed_in: Option<u64>,
-    /// When its retention began.
+    /// When it was first due, or was dead-lettered or redriven.
     pub since: u64,
+    /// When it, or its retry, is due.
     pub not_before: u64,
+    /// `since` plus its time to live.
     pub expires: Option<u64>,
     pub priority: u8,
     pub group: Option<Box<str>>,
     pub attempts: u64,
     pub reason: Option<Box<str>>,
+    /// When it became the first of its ordered group, if it had to wait for that.
+    #[serde(with = "since_2")]
+    pub unblocked_at: u64,
+    #[serde(with = "since_2")]
+    pub failure: Option<Box<Failure>>,
+}
+
+/// Where a dead letter failed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failure {
+    /// The name of the queue, which outlasts its deletion and a move.
+    pub queue: String,
+    /// Its attempts there; unknown for a dead letter of format version 1.
+    pub attempts: Option<u64>,
 }
 
 impl Detail {
     pub fn is_dead(&self) -> bool {
         self.failed_in == Some(self.queue)
     }
+
+    /// When its retention began: the time that it spent unable to be delivered does not count.
+    pub fn retained_from(&self) -> u64 {
+        self.since.max(self.not_before).max(self.unblocked_at)
+    }
+
+    /// The end of its time to live, which counts again from a retry.
+    pub fn ttl_end(&self) -> Option<u64> {
+        Some(self.expires? + self.not_before.saturating_sub(self.since))
+    }
+}
+
+/// How a chunk stores the state of a message. The first two forms are for messages in the queue they were sent to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Slot {
+    /// Due when it was sent, and nothing else is set.
+    Plain,
+    /// Due at this time, and nothing else is set.
+    Delayed(u64),
+    Detailed(Detail),
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,11 +74,15 @@ pub(crate) struct Chunk {
     /// Where each message begins in the object.
     starts: Vec<u16>,
     pub bytes: u64,
-    /// One bit for each message that is left and has no detail.
-    pub plain: Vec<u64>,
+    /// One bit for each plain message.
+    plain: Vec<u64>,
     /// The first message of each second, and its time.
     times: Vec<(u16, u64)>,
-    pub details: BTreeMap<u16, Box<Detail>>,
+    details: BTreeMap<u16, Box<Detail>>,
+    /// For each delayed message, the milliseconds from the chunk's first send until it is due; otherwise 0. It ends with
+    /// the last delayed message.
+    #[serde(with = "since_2")]
+    delays: Vec<u32>,
 }
 
 impl Chunk {
@@ -49,6 +90,7 @@ impl Chunk {
         Self { queue, ..Self::default() }
     }
 
+    /// How many messages were ever added.
     pub fn len(&self) -> usize {
         self.starts.len()
     }
@@ -57,44 +99,156 @@ impl Chunk {
         self.len() >= MESSAGES_MAX || self.bytes > u16::MAX.into()
     }
 
-    pub fn is_valid(&self) -> bool {
-        let inside =
-            self.next_plain(self.len()).is_none() && self.details.keys().all(|at| usize::from(*at) < self.len());
-        inside && self.starts.is_sorted() && self.starts.last().is_some_and(|last| u64::from(*last) <= self.bytes)
+    pub fn has_messages(&self) -> bool {
+        self.has_plain() || self.has_delayed() || !self.details.is_empty()
     }
 
-    /// Adds a message, as not left yet. Returns its index.
+    pub fn has_plain(&self) -> bool {
+        self.plain.iter().any(|word| *word != 0)
+    }
+
+    pub fn has_delayed(&self) -> bool {
+        !self.delays.is_empty()
+    }
+
+    pub fn is_valid(&self) -> bool {
+        let states_fit = self.plain.len() == self.len().div_ceil(64)
+            && self.next_plain(self.len()).is_none()
+            && self.delays.len() <= self.len()
+            && self.details.keys().all(|index| usize::from(*index) < self.len());
+        let offsets_fit =
+            self.starts.is_sorted() && self.starts.last().is_some_and(|last| u64::from(*last) <= self.bytes);
+        states_fit && offsets_fit
+    }
+
+    /// Adds a message without a state, and returns its index.
     pub fn push(&mut self, length: u32, now: u64) -> usize {
-        let at = self.len();
+        assert!(!self.is_full(), "a full chunk takes no message");
+        let index = self.len();
         self.starts.push(self.bytes as u16);
         self.bytes += u64::from(length);
-        self.plain.resize(at / 64 + 1, 0);
+        self.plain.resize(index / 64 + 1, 0);
         if self.times.last().is_none_or(|(_, time)| now >= time + 1_000) {
-            self.times.push((at as u16, now));
+            self.times.push((index as u16, now));
         }
         if self.is_full() {
             self.starts.shrink_to_fit();
         }
-        at
+        index
     }
 
-    pub fn range(&self, at: usize) -> Range<u64> {
-        self.starts[at].into()..self.starts.get(at + 1).map_or(self.bytes, |next| (*next).into())
+    /// Takes the offsets and send times of a later copy of this chunk. The added messages have no state.
+    pub fn grow_to(&mut self, later: &Self) {
+        assert!(later.starts.starts_with(&self.starts), "a chunk only grows at its end");
+        self.starts.clone_from(&later.starts);
+        self.times.clone_from(&later.times);
+        self.bytes = later.bytes;
+        self.plain.resize(later.plain.len(), 0);
+    }
+
+    /// Changes every send time, and with them the due times of delayed messages.
+    pub fn shift_times(&mut self, shift: impl Fn(u64) -> u64) {
+        for (_, time) in &mut self.times {
+            *time = shift(*time);
+        }
+    }
+
+    pub fn range(&self, index: usize) -> Range<u64> {
+        let end = self.starts.get(index + 1).map_or(self.bytes, |next| (*next).into());
+        self.starts[index].into()..end
     }
 
     /// When a message was sent, or up to a second earlier.
-    pub fn sent(&self, at: usize) -> u64 {
-        self.times[..self.times.partition_point(|(first, _)| usize::from(*first) <= at)]
-            .last()
-            .map_or(0, |(_, time)| *time)
+    fn sent(&self, index: usize) -> u64 {
+        let earlier = self.times.partition_point(|(first, _)| usize::from(*first) <= index);
+        self.times[..earlier].last().map_or(0, |(_, time)| *time)
     }
 
-    pub fn is_plain(&self, at: usize) -> bool {
-        self.plain.get(at / 64).is_some_and(|word| word >> (at % 64) & 1 == 1)
+    fn first_sent(&self) -> u64 {
+        self.times.first().map_or(0, |(_, time)| *time)
     }
 
-    pub fn flip(&mut self, at: usize) {
-        self.plain[at / 64] ^= 1 << (at % 64);
+    /// Whether a [`Slot::Delayed`] can hold this time.
+    pub fn holds_due_time(&self, due: u64) -> bool {
+        (1..=u32::MAX.into()).contains(&due.saturating_sub(self.first_sent()))
+    }
+
+    /// The state of a message, unless it is gone.
+    pub fn slot(&self, index: usize) -> Option<Slot> {
+        if self.plain.get(index / 64).is_some_and(|word| word >> (index % 64) & 1 == 1) {
+            return Some(Slot::Plain);
+        }
+        if let Some(delay) = self.delays.get(index).filter(|delay| **delay != 0) {
+            return Some(Slot::Delayed(self.first_sent() + u64::from(*delay)));
+        }
+        self.details.get(&(index as u16)).map(|detail| Slot::Detailed(Detail::clone(detail)))
+    }
+
+    /// The full form of a message's state.
+    pub fn expand(&self, index: usize, slot: Slot) -> Detail {
+        match slot {
+            Slot::Plain => Detail { queue: self.queue, since: self.sent(index), ..Detail::default() },
+            Slot::Delayed(due) => Detail { queue: self.queue, since: due, not_before: due, ..Detail::default() },
+            Slot::Detailed(detail) => detail,
+        }
+    }
+
+    /// Gives a state to a message that has none.
+    pub fn set(&mut self, index: usize, slot: Slot) {
+        debug_assert!(index < self.len() && self.slot(index).is_none());
+        match slot {
+            Slot::Plain => self.plain[index / 64] |= 1 << (index % 64),
+            Slot::Delayed(due) => {
+                if self.delays.len() <= index {
+                    self.delays.resize(index + 1, 0);
+                }
+                self.delays[index] = (due - self.first_sent()) as u32;
+            }
+            Slot::Detailed(detail) => {
+                self.details.insert(index as u16, Box::new(detail));
+            }
+        }
+    }
+
+    /// Removes the state of a message.
+    pub fn take(&mut self, index: usize) -> Option<Slot> {
+        let slot = self.slot(index)?;
+        match slot {
+            Slot::Plain => self.plain[index / 64] &= !(1 << (index % 64)),
+            Slot::Delayed(_) => {
+                self.delays[index] = 0;
+                let end = self.delays.iter().rposition(|delay| *delay != 0).map_or(0, |last| last + 1);
+                self.delays.truncate(end);
+            }
+            Slot::Detailed(_) => {
+                self.details.remove(&(index as u16));
+            }
+        }
+        Some(slot)
+    }
+
+    /// Removes the messages of every queue that `keep` rejects.
+    pub fn retain_queues(&mut self, keep: impl Fn(u64) -> bool) {
+        if !keep(self.queue) {
+            self.plain.fill(0);
+            self.delays.clear();
+        }
+        self.details.retain(|_, detail| keep(detail.queue));
+    }
+
+    pub fn details(&self) -> impl Iterator<Item = (usize, &Detail)> {
+        self.details.iter().map(|(index, detail)| (usize::from(*index), &**detail))
+    }
+
+    pub fn details_mut(&mut self) -> impl Iterator<Item = &mut Detail> {
+        self.details.values_mut().map(|detail| &mut **detail)
+    }
+
+    /// The delayed messages from this index on, each with its due time.
+    pub fn delayed(&self, from: usize) -> impl Iterator<Item = (usize, u64)> {
+        let first_sent = self.first_sent();
+        let delays = self.delays.iter().enumerate().skip(from).filter(|(_, delay)| **delay != 0);
+        delays.map(move |(index, delay)| (index, first_sent + u64::from(*delay)))
     }
 
     pub fn next_plain(&self, from: usize) -> Option<usize> {
@@ -107,20 +261,20 @@ impl Chunk {
 
 /// All chunks of a spool, by the ID of their first message.
 #[derive(Debug, Default)]
-pub(crate) struct Chunks(pub BTreeMap<u64, Chunk>);
+pub(crate) struct Chunks {
+    pub by_key: BTreeMap<u64, Chunk>,
+}
 
 impl Chunks {
     /// The chunk of a message: its key, itself, and the message's index.
     pub fn find(&self, id: u64) -> Option<(u64, &Chunk, usize)> {
-        let (key, chunk) = self.0.range(..=id).next_back()?;
+        let (key, chunk) = self.by_key.range(..=id).next_back()?;
         (id - key < chunk.len() as u64).then(|| (*key, chunk, (id - key) as usize))
     }
 
-    /// The state of a message that is left.
+    /// The state of a message, unless it is gone.
     pub fn detail(&self, id: u64) -> Option<Detail> {
-        let (_, chunk, at) = self.find(id)?;
-        let plain =
-            chunk.is_plain(at).then(|| Detail { queue: chunk.queue, since: chunk.sent(at), ..Detail::default() });
-        plain.or_else(|| chunk.details.get(&(at as u16)).map(|detail| Detail::clone(detail)))
+        let (_, chunk, index) = self.find(id)?;
+        Some(chunk.expand(index, chunk.slot(index)?))
     }
 }

@@ -1,6 +1,6 @@
 //! Why a request was rejected.
 
-use crate::limits::{LEASES_MAX, MESSAGE_BYTES_MAX};
+use crate::limits::{LEASES_MAX, MESSAGE_BYTES_MAX, NAME_BYTES_MAX, is_name};
 use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 
@@ -33,7 +33,7 @@ pub enum Error {
     /// There is no such task.
     #[error("the task does not exist")]
     TaskNotFound,
-    /// The queue named in this field is not in the same spool, or would not be after a move.
+    /// The queue named in this field is not in the same spool, or would not be after a move of version 1.
     #[error("{0} must name an existing queue in the same spool")]
     OtherSpool(String),
     /// The lease has ended.
@@ -51,6 +51,23 @@ pub enum Error {
     /// The request conflicts with the state of the queue.
     #[error("{0}")]
     Conflict(String),
+    /// The queue is in the last step of a move. The request can be repeated, in whichever spool then holds the queue.
+    #[error("the queue is changing spools; try again")]
+    Switching,
+    /// The request would reach a queue that the caller's prefixes do not cover.
+    #[error("the key's prefixes do not cover every queue that this would change")]
+    NotCovered,
+    /// A move would part a queue from those that dead-letter settings link it to.
+    #[error(
+        "dead-letter settings link this queue to others, which must stay in one spool. Move them too with `linked`"
+    )]
+    Linked,
+    /// There is no such schedule.
+    #[error("the queue has no schedule with this name")]
+    ScheduleNotFound,
+    /// The request needs format version 2.
+    #[error("this needs a newer release on every node of the cluster. Finish the upgrade first")]
+    UpgradeNeeded,
 }
 
 /// Why one message was rejected.
@@ -65,19 +82,56 @@ pub enum ItemError {
     /// Its key was used for another body.
     #[error("key was used for a different body within the dedup window")]
     DedupKeyMismatch,
+    /// An SQS message is above its queue's limit of this many bytes.
+    #[error("the message must be at most {0} bytes")]
+    TooLarge(u64),
+    /// An SQS message has no dedup key, and its queue does not derive one from the body.
+    #[error("the message needs a deduplication ID, or its queue content-based deduplication")]
+    KeyRequired,
 }
 
 pub(crate) fn invalid(field: &str, problem: impl Into<String>) -> Error {
     Error::Invalid { field: field.to_owned(), problem: problem.into() }
 }
 
+pub(crate) fn conflict(reason: impl Into<String>) -> Error {
+    Error::Conflict(reason.into())
+}
+
 pub(crate) fn check_range(field: &str, value: impl Into<Option<u64>>, range: RangeInclusive<u64>) -> Result<(), Error> {
-    let outside = value.into().filter(|value| !range.contains(value));
-    outside.map_or(Ok(()), |_| Err(invalid(field, format!("must be between {} and {}", range.start(), range.end()))))
+    match value.into() {
+        Some(value) if !range.contains(&value) => {
+            Err(invalid(field, format!("must be between {} and {}", range.start(), range.end())))
+        }
+        _ => Ok(()),
+    }
 }
 
 pub(crate) fn check_text(field: &str, text: Option<&String>, chars: RangeInclusive<usize>) -> Result<(), Error> {
-    let outside = text.filter(|text| !chars.contains(&text.chars().count()));
-    outside
-        .map_or(Ok(()), |_| Err(invalid(field, format!("must have {} to {} characters", chars.start(), chars.end()))))
+    match text {
+        Some(text) if !chars.contains(&text.chars().count()) => {
+            Err(invalid(field, format!("must have {} to {} characters", chars.start(), chars.end())))
+        }
+        _ => Ok(()),
+    }
+}
+
+pub(crate) fn check_count(field: &str, count: usize, range: RangeInclusive<usize>) -> Result<(), Error> {
+    if range.contains(&count) {
+        return Ok(());
+    }
+    Err(invalid(field, format!("must have {} to {} entries", range.start(), range.end())))
+}
+
+/// Checks the name of a queue, a spool or a schedule.
+/// # Errors
+/// `Invalid`.
+pub fn check_name(field: &str, name: &str) -> Result<(), Error> {
+    if is_name(name) {
+        return Ok(());
+    }
+    Err(invalid(
+        field,
+        format!("must be 1 to {NAME_BYTES_MAX} letters, digits, '_', '-' or '.', and not begin with a dot"),
+    ))
 }

@@ -3,33 +3,42 @@
 //! # Purpose
 //! A pure state machine. [`Machine::request`] responds from the primary's state or returns a record for the log, and
 //! [`Machine::apply`] applies committed records on every copy. Message bodies stay in the store; a plain message takes
-//! about three bytes of memory.
+//! about three bytes of memory, and one that only has a delay about seven.
 //!
 //! # Modules
 //! - [`api`]: requests and responses; [`message`]: what is sent; [`settings`]: a queue's settings
-//! - [`limits`]: sizes, counts and name syntax
-//! - `record`: log records; `chunk`: runs of stored messages; `queue`: one queue's state and indexes
-//! - `machine`: applying records, leases, lookups, timers and checkpoints
+//! - [`schedule`]: recurring messages; [`task`]: redrives and moves; [`transfer`]: the protocol of a move
+//! - [`limits`]: sizes, counts and name syntax; [`mod@format`]: format versions
+//! - `record`: log records; `chunk`: runs of stored messages; `dedup`: dedup keys
+//! - `queue`: one queue's replicated state; `delivery`: its leases and the order of delivery
+//! - `machine`: the operations on all of these, and checkpoints
 //!
 //! # Invariants
-//! Equal logs give equal checkpoints. Leases are not logged, and end with the primary. A dedup key is stored by the same
-//! record as its message. Time in the log never goes back.
+//! Equal logs give equal checkpoints. Leases are not logged, and end with the primary. A dedup key or a watermark is
+//! stored by the same record as its message. Time in the log never goes back. A spool behaves as format version 1 did
+//! until it applies its first record of version 2.
 //!
 //! # Must not depend on
 //! Clocks, randomness, I/O, or how the log is replicated.
 
 pub mod api;
 mod chunk;
+mod dedup;
+mod delivery;
 mod error;
+pub mod format;
 pub mod limits;
 mod machine;
 pub mod message;
 mod queue;
 mod record;
+pub mod schedule;
 pub mod settings;
+pub mod task;
+pub mod transfer;
 
 pub use api::{Request, Response};
-pub use error::{Error, ItemError};
+pub use error::{Error, ItemError, check_name};
 pub use machine::{Effect, Handled, Machine};
 pub use message::{Batch, Content, Message};
 pub use record::Record;

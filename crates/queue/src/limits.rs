@@ -31,9 +31,33 @@ pub const LEASES_MAX: usize = 120_000;
 /// Dedup keys of one queue. Each takes about 120 bytes of memory.
 pub const DEDUP_KEYS_MAX: usize = 2_000_000;
 
+/// Outbox sources whose watermark one queue keeps.
+pub const SOURCES_MAX: usize = 10_000;
+/// Schedules of one queue.
+pub const SCHEDULES_MAX: usize = 32;
+/// Bytes of the body and attributes of a schedule's message.
+pub const SCHEDULE_BYTES_MAX: usize = 16 << 10;
+/// Tags of one queue.
+pub const TAGS_MAX: usize = 50;
+/// Characters of a tag's value. Its name is a label.
+pub const TAG_CHARS_MAX: usize = 256;
+
 /// Whether this can name a queue or a spool: letters, digits, `_`, `-` and `.`, but not a dot first.
 #[must_use]
 pub fn is_name(name: &str) -> bool {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
     (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.starts_with('.') && name.bytes().all(allowed)
+}
+
+/// Whether an API key's prefixes cover a name. No prefixes cover every name.
+///
+/// The prefix `app` covers `app`, `app-jobs`, `app_jobs` and `app.jobs`, but not `apple`.
+#[must_use]
+pub fn prefixes_cover(prefixes: &[String], name: &str) -> bool {
+    const SEPARATORS: [char; 3] = ['-', '_', '.'];
+    let covers = |prefix: &String| match name.strip_prefix(prefix) {
+        Some(rest) => rest.is_empty() || rest.starts_with(SEPARATORS) || prefix.ends_with(SEPARATORS),
+        None => false,
+    };
+    prefixes.is_empty() || prefixes.iter().any(covers)
 }

@@ -1,26 +1,42 @@
-//! The state of one spool, and its checkpoints (`docs/formats/queue.md`).
+//! The state of one spool, and the requests that its primary takes.
 
 mod apply;
-mod deliver;
+mod checkpoint;
+mod expire;
+mod export;
+mod import;
 mod lookup;
 mod manage;
+mod messages;
+mod receive;
+mod schedules;
+mod send;
+mod settle;
+mod tasks;
 #[cfg(test)]
 mod tests;
+mod tokens;
+mod upkeep;
 
-use crate::api::{Request, Response, Task};
+use crate::api::{Request, Response};
 use crate::chunk::{Chunk, Chunks};
 use crate::error::Error;
+use crate::format::Version;
 use crate::queue::Queue;
-use crate::record::{Operation, Record, VERSION};
+use crate::record::{Operation, Record};
+use crate::settings::Settings;
+use crate::task::Task;
 use bytes::Bytes;
-use highwater_base::codec::DecodeError;
-use highwater_base::{Digest, Millis, wire};
+use highwater_base::Millis;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Store objects, in the order in which they are loaded: queues, then chunks, then pages of dedup keys.
 const CHUNK: u64 = 1 << 60;
 const KEY_PAGE: u64 = 2 << 60;
+
+/// Messages that one timer pass or one step of a task covers.
+const STEP_MAX: usize = 4_096;
 
 /// What the store must do for an applied record.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,7 +69,7 @@ pub enum Handled {
 struct Meta {
     /// The time of the last record.
     time: u64,
-    /// The highest message ID that a chunk has reserved.
+    /// The highest message ID that is reserved.
     last_id: u64,
     /// The last number given to a queue, a task or a page of keys.
     last_number: u64,
@@ -63,88 +79,34 @@ struct Meta {
 /// The queues of one spool.
 #[derive(Debug, Default)]
 pub struct Machine {
+    /// The highest version among the applied records. It decides how records are applied and checkpoints are written.
+    version: Version,
     meta: Meta,
     names: BTreeMap<String, u64>,
     queues: BTreeMap<u64, Queue>,
     chunks: Chunks,
-    /// Objects that changed since the last checkpoint, each with the queue that holds it.
+    /// Objects that changed since the last checkpoint. A page of dedup keys comes with its queue.
     changed: BTreeMap<u64, u64>,
     effects: Vec<Effect>,
+
+    // The rest is not replicated, and matters only on the primary.
+    /// The version that every node can apply.
+    cluster_version: Version,
+    epoch: u64,
     /// Queues that may have something new to deliver.
     woken: BTreeSet<u64>,
-    tokens: deliver::Tokens,
+    tokens: tokens::Tokens,
+    /// The moves whose queues are being read, by task.
+    exports: BTreeMap<u64, export::Session>,
+    attempts_started: u64,
+    schedules_held: bool,
     /// Log time. It follows the wall clock forwards, and keeps running when that steps back.
     now: u64,
+    wall: Millis,
     monotonic: u64,
 }
 
 impl Machine {
-    /// Begins to load a checkpoint from its metadata, which is empty for a new spool.
-    /// # Errors
-    /// `Version`, or what is malformed.
-    pub fn load(meta: &[u8]) -> Result<Self, DecodeError> {
-        match meta.split_first_chunk().map(|(version, rest)| (u16::from_le_bytes(*version), rest)) {
-            None => Ok(Self::default()),
-            Some((VERSION, rest)) => Ok(Self { meta: wire::decode(rest)?, ..Self::default() }),
-            Some((other, _)) => Err(DecodeError::Version(other)),
-        }
-    }
-
-    /// Takes the checkpoint's next object, in the order of their keys.
-    /// # Errors
-    /// What is malformed.
-    pub fn load_object(&mut self, object: u64, state: &[u8]) -> Result<(), DecodeError> {
-        let orphan = DecodeError::Invalid("queue");
-        if object < CHUNK {
-            let queue = Queue { stored: wire::decode(state)?, ..Queue::default() };
-            self.names.insert(queue.stored.name.clone(), object);
-            self.queues.insert(object, queue);
-        } else if object < KEY_PAGE {
-            let (key, chunk) = (
-                object - CHUNK,
-                Some(wire::decode(state)?).filter(Chunk::is_valid).ok_or(DecodeError::Invalid("chunk"))?,
-            );
-            if chunk.next_plain(0).is_some() {
-                self.queues.get_mut(&chunk.queue).ok_or(orphan)?.chunks.insert(key);
-            }
-            for (at, detail) in &chunk.details {
-                self.queues.get_mut(&detail.queue).ok_or(orphan)?.index(key + u64::from(*at), detail, true);
-            }
-            self.chunks.0.insert(key, chunk);
-        } else {
-            let (queue, keys) = wire::decode(state)?;
-            let queue = self.queues.get_mut(&queue).ok_or(orphan)?;
-            let keys = queue.key_pages.entry(object).or_insert(keys).iter().enumerate();
-            queue.keys.extend(keys.map(|(at, key)| (key.key, (object, at))));
-        }
-        Ok(())
-    }
-
-    fn encode(&self, object: u64, queue: u64) -> Option<Bytes> {
-        let bytes = match object {
-            ..CHUNK => wire::encode(&[], &self.queues.get(&object)?.stored),
-            CHUNK..KEY_PAGE => wire::encode(&[], self.chunks.0.get(&(object - CHUNK))?),
-            _ => wire::encode(&[], &(queue, self.queues.get(&queue)?.key_pages.get(&object)?)),
-        };
-        Some(bytes.into())
-    }
-
-    /// The metadata for a checkpoint, and the objects that changed since the last one; `None` if deleted.
-    pub fn checkpoint(&mut self) -> (Bytes, Vec<(u64, Option<Bytes>)>) {
-        let changed =
-            std::mem::take(&mut self.changed).into_iter().map(|(object, queue)| (object, self.encode(object, queue)));
-        (wire::encode(&VERSION.to_le_bytes(), &self.meta).into(), changed.collect())
-    }
-
-    /// A hash of the replicated state.
-    #[must_use]
-    pub fn fingerprint(&self) -> Digest {
-        let queues = Vec::from_iter(
-            self.queues.iter().map(|(id, queue)| (id, &queue.stored, &queue.key_pages, &queue.keys, &queue.chunks)),
-        );
-        Digest(*blake3::hash(&wire::encode(&[], &(&self.meta, queues, &self.chunks.0))).as_bytes())
-    }
-
     /// Bytes of all messages.
     #[must_use]
     pub fn stored_bytes(&self) -> u64 {
@@ -156,38 +118,6 @@ impl Machine {
         self.meta.tasks.values()
     }
 
-    /// Sets the primary's clocks.
-    pub fn set_time(&mut self, monotonic: u64, wall: Millis) {
-        self.now = (self.now + monotonic.saturating_sub(self.monotonic)).max(wall.0);
-        self.monotonic = self.monotonic.max(monotonic);
-    }
-
-    /// Takes a request on the primary. A receive returns at once, with or without messages.
-    /// # Errors
-    /// [`Error`].
-    pub fn request(&mut self, name: &str, request: Request) -> Result<Handled, Error> {
-        request.check()?;
-        let queue = self.number(name);
-        Ok(Handled::Respond(match request {
-            Request::Send(batch) => {
-                queue?;
-                return Ok(Handled::Propose(Record {
-                    payload: batch.payload,
-                    ..self.record(name, Operation::Send(batch.items))
-                }));
-            }
-            Request::Manage(manage) => return Ok(Handled::Propose(self.record(name, Operation::Manage(manage)))),
-            Request::Settle(operations) => return Ok(self.settle(queue?, operations)),
-            Request::Receive(receive) => Response::Messages(self.receive(queue?, &receive)?, None),
-            Request::Describe => Response::Queue(Box::new(self.describe(queue?)), false),
-            Request::List => Response::Queues(self.names.values().map(|queue| self.describe(*queue)).collect()),
-            Request::Browse { state, from, limit } => self.browse(queue?, state, from, limit),
-            Request::Peek(id) => Response::Messages(vec![self.peek(queue?, id).ok_or(Error::MessageNotFound)?], None),
-            Request::Task(id) => Response::Task(self.meta.tasks.get(&id).cloned().ok_or(Error::TaskNotFound)?),
-            Request::ExportKeys(cursor) => self.export_keys(queue?, cursor),
-        }))
-    }
-
     /// The number of a queue. Numbers are not reused.
     /// # Errors
     /// `QueueNotFound`.
@@ -195,8 +125,112 @@ impl Machine {
         self.names.get(name).copied().ok_or(Error::QueueNotFound)
     }
 
+    /// A queue's settings.
+    #[must_use]
+    pub fn settings(&self, number: u64) -> Option<&Settings> {
+        self.queues.get(&number).map(|queue| &queue.stored.settings)
+    }
+
+    /// Becomes the primary: no message is leased, and only tokens signed with `key` are valid.
+    pub fn lead(&mut self, epoch: u64, key: [u8; 32], monotonic: u64, wall: Millis) {
+        self.epoch = epoch;
+        self.tokens = tokens::Tokens::new(key);
+        self.exports.clear();
+        self.monotonic = monotonic;
+        self.wall = wall;
+        self.now = self.now.max(self.meta.time).max(wall.0);
+        for queue in self.queues.values_mut() {
+            queue.rebuild_delivery(&self.chunks, self.now);
+        }
+    }
+
+    /// Sets the primary's clocks.
+    pub fn set_time(&mut self, monotonic: u64, wall: Millis) {
+        let elapsed = monotonic.saturating_sub(self.monotonic);
+        self.now = (self.now + elapsed).max(wall.0);
+        self.monotonic += elapsed;
+        self.wall = wall;
+    }
+
+    /// Lets the primary write records of a version, once every node can apply them.
+    pub fn set_cluster_version(&mut self, version: Version) {
+        self.cluster_version = version;
+    }
+
+    /// Takes a request on the primary. A receive returns at once, with or without messages.
+    /// # Errors
+    /// [`Error`].
+    pub fn request(&mut self, name: &str, request: Request) -> Result<Handled, Error> {
+        self.check(&request)?;
+        let queue = self.available(name);
+        let response = match request {
+            Request::Send(batch) => {
+                queue?;
+                let record = self.record(name, Operation::Send(batch.items));
+                return Ok(Handled::Propose(Record { payload: batch.payload, ..record }));
+            }
+            Request::Manage(manage) => {
+                self.check_not_frozen(name, &manage)?;
+                return Ok(Handled::Propose(self.record(name, Operation::Manage(manage))));
+            }
+            Request::Settle(operations) => return Ok(self.settle(queue?, operations)),
+            Request::AckById { epoch, id } => return self.ack_by_id(queue?, epoch, id),
+            Request::PutSchedule(schedule, definition) => return self.plan_schedule(queue?, schedule, *definition),
+            Request::Export(export) => return self.export(export),
+            Request::Import(import) => return Ok(self.propose_import(*import)),
+            Request::Receive(receive) => Response::Messages(self.receive(queue?, &receive)?, None),
+            Request::Describe => Response::Queue(Box::new(self.describe(queue?)), false),
+            Request::List => Response::Queues(self.describe_all()),
+            Request::Browse { state, from, limit } => self.browse(queue?, state, from, limit),
+            Request::Peek(id) => Response::Messages(vec![self.peek(queue?, id).ok_or(Error::MessageNotFound)?], None),
+            Request::Task(id) => Response::Task(Box::new(self.describe_task(id)?)),
+            Request::Tasks => Response::Tasks(self.describe_tasks(name)),
+            Request::Tags => Response::Tags(self.queues[&queue?].stored.tags.clone()),
+            Request::Schedules => Response::Schedules(self.queues[&queue?].stored.schedules.clone()),
+            Request::HoldSchedules(held) => {
+                self.schedules_held = held;
+                Response::Done
+            }
+            Request::ExportKeys(cursor) => self.export_keys(queue?, cursor),
+        };
+        Ok(Handled::Respond(response))
+    }
+
+    /// Checks a request's ranges, and that every node could apply what it writes.
+    /// # Errors
+    /// `Invalid` or `UpgradeNeeded`.
+    pub fn check(&self, request: &Request) -> Result<(), Error> {
+        request.check()?;
+        if self.write_version() == Version::One && !request.is_in_version_1() {
+            return Err(Error::UpgradeNeeded);
+        }
+        Ok(())
+    }
+
+    /// The number of a queue that takes requests.
+    fn available(&self, name: &str) -> Result<u64, Error> {
+        let number = self.number(name)?;
+        self.check_available(number)?;
+        Ok(number)
+    }
+
+    fn check_available(&self, number: u64) -> Result<(), Error> {
+        let queue = self.queues.get(&number).ok_or(Error::QueueNotFound)?;
+        if queue.is_staged() {
+            Err(Error::QueueNotFound)
+        } else if self.is_frozen(queue) {
+            Err(Error::Switching)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn write_version(&self) -> Version {
+        self.version.max(self.cluster_version)
+    }
+
     fn record(&self, name: &str, operation: Operation) -> Record {
-        Record { at: self.now, queue: name.to_owned(), operation, payload: Bytes::new() }
+        Record { version: self.write_version(), at: self.now, queue: name.to_owned(), operation, payload: Bytes::new() }
     }
 
     fn next_number(&mut self) -> u64 {
@@ -204,7 +238,7 @@ impl Machine {
         self.meta.last_number
     }
 
-    /// A queue whose leases or schedule change, and the chunks.
+    /// A queue whose leases or indexes change, and the chunks.
     fn volatile(&mut self, queue: u64) -> (&mut Queue, &Chunks) {
         (self.queues.get_mut(&queue).expect("a queue outlives its messages"), &self.chunks)
     }
@@ -217,7 +251,14 @@ impl Machine {
     }
 
     fn edit_chunk(&mut self, key: u64) -> &mut Chunk {
+        self.mark_chunk_changed(key);
+        self.chunks.by_key.get_mut(&key).expect("a chunk outlives its messages")
+    }
+
+    fn mark_chunk_changed(&mut self, key: u64) {
         self.changed.insert(CHUNK + key, 0);
-        self.chunks.0.get_mut(&key).expect("a chunk outlives its messages")
+        for session in self.exports.values_mut() {
+            session.mark_changed(key);
+        }
     }
 }

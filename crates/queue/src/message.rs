@@ -1,10 +1,12 @@
 //! Messages as they are sent and stored.
 
-use crate::error::{Error, ItemError, check_range, check_text, invalid};
+use crate::error::{Error, ItemError, check_count, check_range, check_text, invalid};
+use crate::format::{Version, since_2, with_version_1};
 use crate::limits::{
     ATTRIBUTES_MAX, BATCH_MAX, LABEL_CHARS_MAX, MESSAGE_BYTES_MAX, PRIORITY_MAX, RETENTION_SECONDS_MAX,
 };
 use bytes::Bytes;
+use highwater_base::codec::DecodeError;
 use highwater_base::{Millis, wire};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -27,6 +29,47 @@ pub struct Content {
     /// Its body.
     #[serde(with = "wire::bytes")]
     pub body: Bytes,
+    /// Its place in an outbox.
+    #[serde(with = "since_2")]
+    pub origin: Option<Box<Origin>>,
+    /// Present if it was sent through the SQS endpoint.
+    #[serde(with = "since_2")]
+    pub sqs: Option<Box<SqsContent>>,
+}
+
+/// A position in a source: for an outbox, the commit and the row.
+pub type Sequence = (u64, u64);
+
+/// Where a message comes from. A queue stores a message only if its sequence is above all earlier ones of its source.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    /// The sender.
+    pub source: String,
+    /// The position there.
+    pub sequence: Sequence,
+}
+
+/// What an SQS message has in addition. The SQS endpoint checks its syntax.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SqsContent {
+    /// `MessageAttributes`.
+    pub attributes: BTreeMap<String, TypedValue>,
+    /// `AWSTraceHeader`.
+    pub trace_header: Option<String>,
+    /// `SenderId`.
+    pub sender_id: Option<String>,
+    /// The dedup key is a hash of the body, which the queue must allow.
+    pub key_from_body: bool,
+}
+
+/// The value of an SQS message attribute.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TypedValue {
+    /// `String`, `Number` or `Binary`, with an optional `.label`.
+    pub data_type: String,
+    /// UTF-8, unless the type is `Binary`.
+    #[serde(with = "wire::bytes")]
+    pub value: Bytes,
 }
 
 /// A message to send.
@@ -36,14 +79,14 @@ pub struct Message {
     pub content: Content,
     /// Its delay, in place of the queue's.
     pub delay_ms: Option<u64>,
-    /// Seconds after which it is dropped, counted from when it is due.
+    /// Seconds after which it expires, counted from when it is due.
     pub ttl_seconds: Option<u64>,
 }
 
 /// The first half of a BLAKE3 hash.
 pub(crate) type Hash = [u8; 16];
 
-fn hash(bytes: &[u8]) -> Hash {
+pub(crate) fn hash(bytes: &[u8]) -> Hash {
     blake3::hash(bytes).as_bytes().as_chunks().0[0]
 }
 
@@ -57,6 +100,17 @@ pub(crate) struct Item {
     pub ttl_seconds: Option<u64>,
     pub priority: u8,
     pub group: Option<String>,
+    #[serde(with = "since_2")]
+    pub origin: Option<Box<Origin>>,
+    #[serde(with = "since_2")]
+    pub sqs: Option<SqsItem>,
+}
+
+/// What the SQS settings of a queue are checked against.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SqsItem {
+    pub size: u32,
+    pub key_from_body: bool,
 }
 
 /// Messages that are stored together or not at all.
@@ -68,23 +122,65 @@ pub struct Batch {
     pub(crate) payload: Bytes,
 }
 
+impl Content {
+    /// Bytes of the body and the attributes, as the size limits count them.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        let mut size = self.body.len();
+        for (name, value) in &self.attributes {
+            size += name.len() + value.len();
+        }
+        for (name, typed) in self.sqs.iter().flat_map(|sqs| &sqs.attributes) {
+            size += name.len() + typed.data_type.len() + typed.value.len();
+        }
+        size
+    }
+
+    /// The stored form. It has no version number: the fields of version 2 come last, and only if one is set.
+    fn encode(&self) -> Vec<u8> {
+        let version = if self.origin.is_none() && self.sqs.is_none() { Version::One } else { Version::Two };
+        version.encode(&[], self)
+    }
+
+    /// Reads the stored form.
+    /// # Errors
+    /// What is malformed.
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let (mut content, rest): (Self, _) = with_version_1(|| wire::decode_prefix(bytes))?;
+        if !rest.is_empty() {
+            (content.origin, content.sqs) = wire::decode(rest)?;
+        }
+        Ok(content)
+    }
+}
+
 impl Message {
-    fn check(&self) -> Result<(), Error> {
-        let Content { priority, key, group, attributes, .. } = &self.content;
-        check_range("priority", u64::from(*priority), 0..=PRIORITY_MAX.into())?;
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        let content = &self.content;
+        check_range("priority", u64::from(content.priority), 0..=PRIORITY_MAX.into())?;
         check_range("delaySeconds", self.delay_ms.map(|ms| ms.div_ceil(1_000)), 0..=RETENTION_SECONDS_MAX)?;
         check_range("ttlSeconds", self.ttl_seconds, 1..=RETENTION_SECONDS_MAX)?;
-        check_text("key", key.as_ref(), 1..=LABEL_CHARS_MAX)?;
-        check_text("group", group.as_ref(), 1..=LABEL_CHARS_MAX)?;
-        if attributes.len() > ATTRIBUTES_MAX
-            || attributes.keys().any(|name| !(1..=LABEL_CHARS_MAX).contains(&name.chars().count()))
-        {
-            return Err(invalid(
-                "attributes",
-                format!("must have at most {ATTRIBUTES_MAX} names, of 1 to {LABEL_CHARS_MAX} characters"),
-            ));
+        check_text("key", content.key.as_ref(), 1..=LABEL_CHARS_MAX)?;
+        check_text("group", content.group.as_ref(), 1..=LABEL_CHARS_MAX)?;
+        check_text("source", content.origin.as_ref().map(|origin| &origin.source), 1..=LABEL_CHARS_MAX)?;
+        let is_label = |name: &String| (1..=LABEL_CHARS_MAX).contains(&name.chars().count());
+        if content.attributes.len() > ATTRIBUTES_MAX || !content.attributes.keys().all(is_label) {
+            let problem = format!("must have at most {ATTRIBUTES_MAX} names, of 1 to {LABEL_CHARS_MAX} characters");
+            return Err(invalid("attributes", problem));
         }
         Ok(())
+    }
+
+    /// Appends the content to `payload`.
+    pub(crate) fn encode(self, payload: &mut Vec<u8>) -> Item {
+        let Self { content, delay_ms, ttl_seconds } = self;
+        let encoded = content.encode();
+        payload.extend_from_slice(&encoded);
+        let dedup = content.key.as_ref().map(|key| (hash(key.as_bytes()), hash(&content.body)));
+        let sqs =
+            content.sqs.as_ref().map(|sqs| SqsItem { size: content.size() as u32, key_from_body: sqs.key_from_body });
+        let Content { priority, group, origin, .. } = content;
+        Item { length: encoded.len() as u32, dedup, delay_ms, ttl_seconds, priority, group, origin, sqs }
     }
 }
 
@@ -93,27 +189,18 @@ impl Batch {
     /// # Errors
     /// `Invalid` for their number, `Item`, or `TooLarge`.
     pub fn new(messages: Vec<Message>) -> Result<Self, Error> {
-        if !(1..=BATCH_MAX).contains(&messages.len()) {
-            return Err(invalid("messages", format!("must have 1 to {BATCH_MAX} entries")));
-        }
-        let size = |content: &Content| {
-            content.attributes.iter().fold(content.body.len(), |sum, (name, value)| sum + name.len() + value.len())
-        };
-        let bytes: usize = messages.iter().map(|message| size(&message.content)).sum();
+        check_count("messages", messages.len(), 1..=BATCH_MAX)?;
+        let bytes: usize = messages.iter().map(|message| message.content.size()).sum();
         if bytes > MESSAGE_BYTES_MAX {
             return Err(Error::TooLarge);
         }
-        let (mut items, mut payload) =
-            (Vec::with_capacity(messages.len()), Vec::with_capacity(bytes + 16 * messages.len()));
+        let mut items = Vec::with_capacity(messages.len());
+        let mut payload = Vec::with_capacity(bytes + 16 * messages.len());
         for (index, message) in messages.into_iter().enumerate() {
             if let Err(Error::Invalid { field, problem }) = message.check() {
                 return Err(Error::Item(index, ItemError::Invalid(field, problem)));
             }
-            let (Message { content, delay_ms, ttl_seconds }, start) = (message, payload.len());
-            payload.extend_from_slice(&wire::encode(&[], &content));
-            let (length, dedup) =
-                ((payload.len() - start) as u32, content.key.map(|key| (hash(key.as_bytes()), hash(&content.body))));
-            items.push(Item { length, dedup, delay_ms, ttl_seconds, priority: content.priority, group: content.group });
+            items.push(message.encode(&mut payload));
         }
         Ok(Self { items, payload: payload.into() })
     }
@@ -122,5 +209,11 @@ impl Batch {
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.payload.len() as u64
+    }
+
+    /// How many of its messages have a dedup key.
+    #[must_use]
+    pub fn keys(&self) -> u64 {
+        self.items.iter().filter(|item| item.dedup.is_some()).count() as u64
     }
 }

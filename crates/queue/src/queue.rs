@@ -1,16 +1,19 @@
-//! One queue: its stored state, the indexes derived from the chunks, and the primary's leases.
+//! One queue: its stored state, the indexes derived from the chunks, and when its messages are deliverable.
 
-use crate::api::{DedupKey, State};
-use crate::chunk::{Chunks, Detail};
-use crate::limits::PRIORITY_MAX;
-use crate::message::Hash;
+use crate::api::State;
+use crate::chunk::{Chunk, Chunks, Detail, Slot};
+use crate::dedup::{DedupKey, DedupKeys};
+use crate::delivery::{DeliveryIndex, Hold, Lease};
+use crate::format::since_2;
+use crate::message::{Hash, Sequence};
+use crate::schedule::Schedule;
 use crate::settings::Settings;
+use crate::task::Attempt;
 use serde::{Deserialize, Serialize};
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What a checkpoint stores of a queue.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Stored {
     pub name: String,
     pub settings: Settings,
@@ -23,180 +26,237 @@ pub(crate) struct Stored {
     pub open: Option<u64>,
     /// The task that is moving it.
     pub moving: Option<u64>,
+    #[serde(with = "since_2")]
+    pub modified: u64,
+    #[serde(with = "since_2")]
+    pub expired: u64,
+    #[serde(with = "since_2")]
+    pub paused: bool,
+    /// Retention counts from here at the earliest.
+    #[serde(with = "since_2")]
+    pub resumed_at: u64,
+    #[serde(with = "since_2")]
+    pub tags: BTreeMap<String, String>,
+    #[serde(with = "since_2")]
+    pub schedules: BTreeMap<String, Schedule>,
+    /// The highest stored sequence of each source.
+    #[serde(with = "since_2")]
+    pub watermarks: BTreeMap<String, Sequence>,
+    /// Set if a move brought it here.
+    #[serde(with = "since_2")]
+    pub arrival: Option<Arrival>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Hold {
-    /// Until this monotonic time.
-    Until(u64),
-    /// It ran out or was released, and the message can be delivered again.
-    Lapsed,
-    /// It ran out on the last attempt, and the record of that is not applied.
-    Exhausted,
-    /// A settle is in the log; whether it is an ack.
-    Settling(bool),
+/// How far the target of a move has got with a queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Arrival {
+    pub attempt: Attempt,
+    pub phase: ArrivalPhase,
 }
 
-/// The latest delivery of a message.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Lease {
-    /// Its number; 0 once its token is void.
-    pub delivery: u64,
-    pub attempts: u64,
-    pub hold: Hold,
-}
-
-/// What is delivered next. Rebuilt when a copy becomes the primary.
-#[derive(Debug, Default)]
-pub(crate) struct Schedule {
-    /// Plain messages from here on were not delivered yet, and are not in `ready`.
-    pub cursor: u64,
-    pub ready: BTreeSet<(Reverse<u8>, u64)>,
-    pub delayed: BTreeSet<(u64, u64)>,
-    pub leases: BTreeMap<u64, Lease>,
-    /// Leases that hide their message.
-    pub leased: usize,
-    pub deadlines: BTreeSet<(u64, u64)>,
-    /// Groups of an ordered queue that have a leased message.
-    pub busy: BTreeSet<Box<str>>,
-    /// Attempts that are not yet in the log, by message.
-    pub unlogged: BTreeMap<u64, u64>,
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum ArrivalPhase {
+    /// The page with this number comes next.
+    Copying(u64),
+    Complete,
+    Active,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
     pub stored: Stored,
-    /// The chunks that have plain messages.
-    pub chunks: BTreeSet<u64>,
-    /// The messages with a detail: by ID, by the start of their retention, and by the end of their time to live.
+    /// The chunks that have plain messages, and those that have messages with only a delay.
+    pub plain_chunks: BTreeSet<u64>,
+    pub delayed_chunks: BTreeSet<u64>,
+    /// The messages with a detail.
     pub detailed: BTreeSet<u64>,
-    pub by_since: BTreeSet<(u64, u64)>,
-    pub by_expiry: BTreeSet<(u64, u64)>,
     /// Those of them that can be redriven.
     pub failed: BTreeSet<u64>,
     pub dead: u64,
-    pub groups: BTreeSet<(Box<str>, u64)>,
-    /// Dedup keys in the order of their sends, by store object, and where each key's latest entry is.
-    pub key_pages: BTreeMap<u64, Vec<DedupKey>>,
-    pub keys: BTreeMap<Hash, (u64, usize)>,
-    pub schedule: Schedule,
+    /// In an ordered queue: the messages of each group that are not dead.
+    members: BTreeSet<(Box<str>, u64)>,
+    pub keys: DedupKeys,
+    pub delivery: DeliveryIndex,
 }
 
-fn toggle<T: Ord>(set: &mut BTreeSet<T>, value: Option<T>, present: bool) {
-    value.map(|value| if present { set.insert(value) } else { set.remove(&value) });
+/// The first message from `from` on that `next` finds in these chunks.
+fn next_in(keys: &BTreeSet<u64>, chunks: &Chunks, from: u64, next: fn(&Chunk, usize) -> Option<usize>) -> Option<u64> {
+    let first_key = keys.range(..=from).next_back().copied().unwrap_or(0);
+    keys.range(first_key..).find_map(|key| {
+        let from_index = from.saturating_sub(*key).min(1 << 20) as usize;
+        Some(key + next(&chunks.by_key[key], from_index)? as u64)
+    })
 }
 
 impl Queue {
+    pub fn new(stored: Stored) -> Self {
+        Self { stored, ..Self::default() }
+    }
+
+    /// Whether it is the copy of a queue that still lives in another spool.
+    pub fn is_staged(&self) -> bool {
+        self.stored.arrival.is_some_and(|arrival| arrival.phase != ArrivalPhase::Active)
+    }
+
     /// The group within which a message keeps its order.
-    fn order<'a>(&self, detail: &'a Detail) -> Option<&'a str> {
+    pub fn ordered_group<'a>(&self, detail: &'a Detail) -> Option<&'a str> {
         self.stored.settings.ordered.then(|| detail.group.as_deref().unwrap_or_default())
     }
 
-    pub fn members(&self, group: &str) -> impl Iterator<Item = u64> + use<'_> {
-        self.groups.range((group.into(), 0)..=(group.into(), u64::MAX)).map(|(_, id)| *id)
+    /// The messages of an ordered group, from this ID on.
+    pub fn members(&self, group: &str, from: u64) -> impl Iterator<Item = u64> + use<'_> {
+        self.members.range((group.into(), from)..=(group.into(), u64::MAX)).map(|(_, id)| *id)
     }
 
-    /// Adds a message with a detail to the indexes, or removes it.
-    pub fn index(&mut self, id: u64, detail: &Detail, present: bool) {
-        let group = self.order(detail).or(detail.group.as_deref()).filter(|_| !detail.is_dead());
-        toggle(&mut self.groups, group.map(|group| (group.into(), id)), present);
-        toggle(&mut self.detailed, Some(id), present);
-        toggle(&mut self.by_since, Some((detail.since, id)), present);
-        toggle(&mut self.by_expiry, detail.expires.map(|at| (at, id)), present);
-        toggle(&mut self.failed, detail.failed_in.and(Some(id)), present);
-        self.dead = self.dead.saturating_add_signed(i64::from(detail.is_dead()) * if present { 1 } else { -1 });
+    pub fn index_detail(&mut self, id: u64, detail: &Detail) {
+        self.detailed.insert(id);
+        if detail.failed_in.is_some() {
+            self.failed.insert(id);
+        }
+        if detail.is_dead() {
+            self.dead += 1;
+        } else if let Some(group) = self.ordered_group(detail) {
+            self.members.insert((group.into(), id));
+        }
+    }
+
+    pub fn unindex_detail(&mut self, id: u64, detail: &Detail) {
+        self.detailed.remove(&id);
+        self.failed.remove(&id);
+        if detail.is_dead() {
+            self.dead -= 1;
+        } else if let Some(group) = self.ordered_group(detail) {
+            self.members.remove(&(group.into(), id));
+        }
     }
 
     pub fn next_plain(&self, chunks: &Chunks, from: u64) -> Option<u64> {
-        let first = self.chunks.range(..=from).next_back().copied().unwrap_or(0);
-        let within =
-            |key: &u64| Some(key + chunks.0[key].next_plain(from.saturating_sub(*key).min(1 << 20) as usize)? as u64);
-        self.chunks.range(first..).find_map(within)
+        next_in(&self.plain_chunks, chunks, from, Chunk::next_plain)
+    }
+
+    /// The next message that is stored with only a delay, whether that has passed or not.
+    pub fn next_delayed(&self, chunks: &Chunks, from: u64) -> Option<u64> {
+        next_in(&self.delayed_chunks, chunks, from, |chunk, from| chunk.delayed(from).next().map(|(index, _)| index))
+    }
+
+    /// The chunks that hold its messages.
+    pub fn chunk_keys(&self, chunks: &Chunks) -> BTreeSet<u64> {
+        let mut keys = &self.plain_chunks | &self.delayed_chunks;
+        let mut from = 0;
+        while let Some(id) = self.detailed.range(from..).next() {
+            let (key, chunk, _) = chunks.find(*id).expect("a chunk outlives its messages");
+            keys.insert(key);
+            from = key + chunk.len() as u64;
+        }
+        keys
     }
 
     pub fn state(&self, id: u64, detail: &Detail, now: u64) -> State {
-        match self.schedule.leases.get(&id) {
-            _ if detail.is_dead() => State::Dead,
-            Some(lease) if lease.hold != Hold::Lapsed => State::Leased,
-            _ if detail.not_before > now => State::Delayed,
-            _ => State::Ready,
+        if detail.is_dead() {
+            State::Dead
+        } else if self.delivery.hold(id).counts_as_leased() {
+            State::Leased
+        } else if detail.not_before > now {
+            State::Delayed
+        } else {
+            State::Ready
         }
     }
 
     /// Whether a message waits for another of its group.
     pub fn is_blocked(&self, id: u64, detail: &Detail) -> bool {
-        self.order(detail)
-            .is_some_and(|group| self.schedule.busy.contains(group) || self.members(group).next() != Some(id))
+        let Some(group) = self.ordered_group(detail) else { return false };
+        self.delivery.leased_by_group.contains_key(group) || self.members(group, 0).next() != Some(id)
     }
 
-    /// Schedules a message according to its state.
-    pub fn enqueue(&mut self, id: u64, detail: &Detail, now: u64) {
-        self.dequeue(id, detail);
-        match self.state(id, detail, now) {
-            State::Delayed => self.schedule.delayed.insert((detail.not_before, id)),
-            State::Ready if !self.is_blocked(id, detail) => self.schedule.ready.insert((Reverse(detail.priority), id)),
-            _ => false,
-        };
+    /// Puts a message into the delivery indexes of its state. A held message is in none, so it cannot expire.
+    pub fn reindex(&mut self, id: u64, detail: &Detail, now: u64) {
+        self.delivery.remove(id, detail);
+        if self.delivery.hold(id) != Hold::Lapsed {
+            return;
+        }
+        if detail.is_dead() {
+            self.delivery.dead_by_age.insert((detail.retained_from(), id));
+            return;
+        }
+        if detail.not_before > now {
+            self.delivery.delayed.insert((detail.not_before, id));
+            return;
+        }
+        if let Some(end) = detail.ttl_end() {
+            self.delivery.by_ttl.insert((end, id));
+        }
+        if self.is_blocked(id, detail) {
+            self.delivery.blocked.insert((detail.since, id));
+        } else {
+            self.delivery.add_ready(id, detail);
+        }
     }
 
-    pub fn dequeue(&mut self, id: u64, detail: &Detail) {
-        self.schedule.ready.remove(&(Reverse(detail.priority), id));
-        self.schedule.delayed.remove(&(detail.not_before, id));
+    /// Indexes a message that is stored with only a delay.
+    pub fn index_delayed(&mut self, chunk: u64, id: u64, detail: &Detail, now: u64) {
+        let due = detail.not_before;
+        let timers = &mut self.delivery.delayed_chunks;
+        if timers.is_waiting(chunk, due) {
+            timers.waiting += 1;
+        } else if due > now {
+            timers.set_timer(chunk, Some(due));
+            timers.waiting += 1;
+        } else {
+            self.reindex(id, detail, now);
+        }
     }
 
-    /// Schedules the first message of the group that `detail` belongs to.
-    pub fn advance_group(&mut self, chunks: &Chunks, detail: &Detail, now: u64) {
-        if let Some(head) = self.order(detail).and_then(|group| self.members(group).next())
-            && let Some(detail) = chunks.detail(head)
-        {
-            self.enqueue(head, &detail, now);
+    /// Indexes again the first message, from this ID on, of the ordered group that `detail` belongs to.
+    pub fn reindex_member(&mut self, chunks: &Chunks, detail: &Detail, from: u64, now: u64) {
+        let Some(group) = self.ordered_group(detail) else { return };
+        let Some(id) = self.members(group, from).next() else { return };
+        let detail = chunks.detail(id).expect("a group's members exist");
+        self.reindex(id, &detail, now);
+    }
+
+    /// Forgets all leases, and indexes every message as a new primary sees it.
+    pub fn rebuild_delivery(&mut self, chunks: &Chunks, now: u64) {
+        self.delivery = DeliveryIndex::default();
+        for key in self.chunk_keys(chunks) {
+            let chunk = &chunks.by_key[&key];
+            for (index, detail) in chunk.details() {
+                if self.detailed.contains(&(key + index as u64)) {
+                    self.reindex(key + index as u64, detail, now);
+                }
+            }
+            if self.delayed_chunks.contains(&key) {
+                for (index, due) in chunk.delayed(0) {
+                    let detail = chunk.expand(index, Slot::Delayed(due));
+                    self.index_delayed(key, key + index as u64, &detail, now);
+                }
+            }
         }
     }
 
     /// Replaces a message's lease, and returns the old one.
     pub fn set_lease(&mut self, id: u64, detail: &Detail, lease: Option<Lease>) -> Option<Lease> {
-        let (group, schedule) = (self.order(detail), &mut self.schedule);
-        let old = schedule.leases.remove(&id);
-        schedule.leases.extend(lease.map(|lease| (id, lease)));
-        for (lease, present) in [(old, false), (lease, true)] {
-            let Some(hold) = lease.map(|lease| lease.hold).filter(|hold| *hold != Hold::Lapsed) else { continue };
-            toggle(&mut schedule.deadlines, if let Hold::Until(end) = hold { Some((end, id)) } else { None }, present);
-            toggle(&mut schedule.busy, group.map(Box::from), present);
-            schedule.leased = if present { schedule.leased + 1 } else { schedule.leased - 1 };
-        }
-        old
+        let group = self.ordered_group(detail);
+        self.delivery.set_lease(id, group, lease)
     }
 
-    /// The first deliverable message of each priority, and the first plain one.
-    pub fn fronts(&self, chunks: &Chunks) -> impl Iterator<Item = u64> {
-        let first = |priority| self.schedule.ready.range((Reverse(priority), 0)..).next().map(|(_, id)| *id);
-        (0..=PRIORITY_MAX).filter_map(first).chain(self.next_plain(chunks, self.schedule.cursor))
-    }
-
-    /// A message whose retention or time to live has ended.
-    pub fn next_expired(&self, chunks: &Chunks, now: u64) -> Option<u64> {
-        // A plain message's time is up to a second early.
-        let over = |since: u64| since + self.stored.settings.retention_seconds * 1_000 + 1_000 <= now;
-        let plain = self.next_plain(chunks, 0).filter(|id| chunks.detail(*id).is_some_and(|detail| over(detail.since)));
-        let detailed = self
-            .by_since
-            .first()
-            .filter(|(since, _)| over(*since))
-            .or(self.by_expiry.first().filter(|(at, _)| *at <= now));
-        plain.or(detailed.map(|(_, id)| *id))
+    /// Deliveries of a message so far, including those that are not yet logged.
+    pub fn attempts(&self, id: u64, detail: &Detail) -> u64 {
+        self.delivery.leases.get(&id).map_or(0, |lease| lease.attempts).max(detail.attempts)
     }
 
     fn in_window(&self, key: &DedupKey, now: u64) -> bool {
         now < key.at + self.stored.settings.dedup_window_seconds * 1_000
     }
 
-    pub fn key(&self, key: &Hash, now: u64) -> Option<&DedupKey> {
-        self.keys.get(key).map(|(page, at)| &self.key_pages[page][*at]).filter(|key| self.in_window(key, now))
+    /// The earlier send with this key, if it is within the dedup window.
+    pub fn recent_key(&self, key: &Hash, now: u64) -> Option<&DedupKey> {
+        self.keys.get(key).filter(|key| self.in_window(key, now))
     }
 
     /// The oldest page of keys, if all of them have left the window.
-    pub fn expired_page(&self, now: u64) -> Option<u64> {
-        let (object, keys) = self.key_pages.first_key_value()?;
+    pub fn expired_key_page(&self, now: u64) -> Option<u64> {
+        let (object, keys) = self.keys.pages.first_key_value()?;
         keys.iter().rev().all(|key| !self.in_window(key, now)).then_some(*object)
     }
 }

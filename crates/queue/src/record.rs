@@ -1,23 +1,26 @@
 //! The records of a spool's log (`docs/formats/queue.md`).
 
 use crate::api::{Manage, Settle};
+use crate::format::Version;
 use crate::message::Item;
+use crate::schedule::Schedule;
+use crate::task::Attempt;
+use crate::transfer::protocol::ImportStep;
 use bytes::Bytes;
+use highwater_base::Millis;
 use highwater_base::codec::{DecodeError, Reader, Writer};
-use highwater_base::wire;
 use serde::{Deserialize, Serialize};
-
-/// The version of records, checkpoints and stored contents.
-pub(crate) const VERSION: u16 = 1;
 
 /// One write.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
+    #[serde(skip)]
+    pub(crate) version: Version,
     /// Log time, in milliseconds.
     pub(crate) at: u64,
     pub(crate) queue: String,
     pub(crate) operation: Operation,
-    /// The contents of a send. They end the encoded record, so that the store can refer to them in the WAL.
+    /// The contents of its messages. They end the encoded record, so that the store can refer to them in the WAL.
     #[serde(skip)]
     pub(crate) payload: Bytes,
 }
@@ -29,10 +32,20 @@ pub(crate) enum Operation {
     Manage(Manage),
     /// Leases ran out: each message's ID and attempts. Nobody waits for it.
     Attempts(Vec<(u64, u64)>),
-    /// Drops what retention, times to live and the dedup window have ended.
+    /// Drops the dedup keys that have left their window. In version 1 it also drops expired messages.
     Expire,
     /// Advances a task, over at most this many messages.
     Step(u64, u64),
+    // Since version 2.
+    /// Expires these messages. The primary chooses them, because only it knows the leases.
+    ExpireMessages(Vec<u64>),
+    PutSchedule(String, Box<Schedule>),
+    Tick(Box<Tick>),
+    /// Changes nothing. Its response, the task with this ID, shows that every earlier record is confirmed and applied.
+    Barrier(u64),
+    /// The target holds a complete copy from this attempt, so its move can no longer be cancelled.
+    Switch(Attempt),
+    Import(Attempt, Box<ImportStep>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,20 +59,56 @@ pub(crate) enum Settlement {
     },
 }
 
+/// Advances a schedule. The primary computes the times, so the copies need not agree on time zone rules.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Tick {
+    pub schedule: String,
+    /// The record has no effect unless this is still the schedule's next tick.
+    pub due: Option<Millis>,
+    pub next: Option<Millis>,
+    pub planned_at: Millis,
+    /// Absent if the schedule is only planned again.
+    pub message: Option<Item>,
+}
+
+impl Operation {
+    fn payload_bytes(&self) -> u64 {
+        match self {
+            Self::Send(items) => items.iter().map(|item| u64::from(item.length)).sum(),
+            Self::Tick(tick) => tick.message.as_ref().map_or(0, |item| item.length.into()),
+            Self::Import(_, step) => step.payload_bytes(),
+            _ => 0,
+        }
+    }
+}
+
 impl Record {
-    /// Whether it deletes messages and dedup keys for their age.
+    /// Whether it deletes messages or dedup keys for their age.
     #[must_use]
     pub fn is_expiry(&self) -> bool {
-        matches!(self.operation, Operation::Expire)
+        matches!(self.operation, Operation::Expire | Operation::ExpireMessages(_))
+    }
+
+    /// Whether it stores a schedule's message.
+    #[must_use]
+    pub fn is_tick(&self) -> bool {
+        matches!(self.operation, Operation::Tick(_))
     }
 
     /// The encoded record, after `header`.
     #[must_use]
-    pub fn encode_behind(&self, header: &[u8]) -> Vec<u8> {
-        let fields = wire::encode(&[], self);
+    pub fn encode_after(&self, header: &[u8]) -> Vec<u8> {
+        debug_assert_eq!(self.operation.payload_bytes(), self.payload.len() as u64);
+        let fields = self.version.encode(&[], self);
         let mut writer = Writer::with_capacity(header.len() + 6 + fields.len() + self.payload.len());
-        writer.raw(header).u16(VERSION).bytes(&fields).raw(&self.payload);
+        writer.raw(header).u16(self.version as u16).bytes(&fields).raw(&self.payload);
         writer.into_vec()
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn encode_behind(&self, header: &[u8]) -> Vec<u8> {
+        self.encode_after(header)
     }
 
     /// Decodes a record.
@@ -67,13 +116,11 @@ impl Record {
     /// `Version`, or what is malformed.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
-        let mut record: Self = match reader.u16()? {
-            VERSION => wire::decode(&reader.bytes()?)?,
-            other => return Err(DecodeError::Version(other)),
-        };
-        if let Operation::Send(items) = &record.operation {
-            record.payload = reader.raw(items.iter().map(|item| item.length as usize).sum())?;
-        }
-        reader.finish().map(|()| record)
+        let version = Version::from_number(reader.u16()?)?;
+        let mut record: Self = version.decode(&reader.bytes()?)?;
+        record.version = version;
+        record.payload = reader.raw(record.operation.payload_bytes() as usize)?;
+        reader.finish()?;
+        Ok(record)
     }
 }

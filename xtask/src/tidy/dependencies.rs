@@ -7,7 +7,7 @@ use std::process::Command;
 
 /// Pure crates. They depend on `base` and on few external crates.
 const PURE: [(&str, &[&str]); 10] = [
-    ("highwater-queue", &["blake3", "bytes", "serde", "thiserror"]),
+    ("highwater-queue", &["blake3", "bytes", "croner", "jiff", "serde", "thiserror"]),
     ("highwater-replica", &["highwater-cluster", "highwater-consensus", "bytes", "serde"]),
     ("highwater-cluster", &["serde", "thiserror", "crc32c"]),
     ("highwater-base", &["serde", "postcard", "bytes", "thiserror", "zerocopy", "blake3", "crc32c"]),

@@ -1,6 +1,7 @@
 //! The command lines of `highwater queue` and `highwater spool`.
 
 use crate::nodes::WithNodes;
+use clap::builder::BoolishValueParser;
 use clap::{Args, Subcommand, value_parser};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -109,9 +110,24 @@ pub enum QueueCommand {
         #[arg(long)]
         clear_dedup: bool,
     },
+    /// Stop delivering messages. Sends and settles go on
+    Pause { name: String },
+    /// Deliver messages again
+    Resume { name: String },
+    /// Send a message at each tick of a cron expression
+    ///
+    /// Example: highwater queue schedule jobs nightly-report '30 2 * * *' 'build the report' --time-zone Europe/Berlin
+    Schedule(Schedule),
+    /// List a queue's schedules
+    Schedules { name: String },
+    /// Delete a schedule
+    Unschedule { name: String, schedule: String },
     /// Make dead messages deliverable again, and wait for that
     Redrive {
         name: String,
+        /// Only the message with this ID; repeatable
+        #[arg(long)]
+        id: Vec<u64>,
         /// The target queue [default: where each message failed]
         #[arg(long)]
         to: Option<String>,
@@ -122,8 +138,14 @@ pub enum QueueCommand {
         #[arg(long)]
         rate_per_second: Option<u64>,
     },
-    /// Reject sends until the queue is empty, then move it to another spool
-    Move { name: String, spool: String },
+    /// Move a queue to another spool while it is in use, and wait for that
+    Move {
+        name: String,
+        spool: String,
+        /// Also move its dead-letter queue, and the other queues that use that one
+        #[arg(long)]
+        linked: bool,
+    },
     /// Show a redrive or a move
     Task {
         id: String,
@@ -167,6 +189,41 @@ pub struct Settings {
     #[arg(long, value_parser = |text: &str| clearable(text, |text| number("bytes", text)))]
     #[serde(skip_serializing_if = "Option::is_none")]
     max_bytes: Option<Value>,
+    /// Turn expired messages into dead letters instead of deleting them
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = BoolishValueParser::new())]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    dead_letter_expired: Option<bool>,
+    /// Keep delivering while no majority is reachable; an acked message may then be repeated
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = BoolishValueParser::new())]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    receive_without_majority: Option<bool>,
+}
+
+#[derive(Debug, Args)]
+pub struct Schedule {
+    pub name: String,
+    /// The schedule's name. One with the same name is replaced
+    pub schedule: String,
+    /// Five cron fields, or six with seconds first, or a name such as @daily
+    pub cron: String,
+    /// The body of each message
+    #[arg(default_value = "")]
+    pub body: String,
+    /// An IANA time zone
+    #[arg(long, default_value = "UTC")]
+    pub time_zone: String,
+    /// The messages' group
+    #[arg(long)]
+    pub group: Option<String>,
+    /// 0 to 9, higher first
+    #[arg(long, default_value_t = 0)]
+    pub priority: u8,
+    /// Expire each message this long after it is due
+    #[arg(long)]
+    pub ttl_seconds: Option<u64>,
+    /// Repeatable
+    #[arg(long, value_name = "NAME=VALUE", value_parser = attribute)]
+    pub attribute: Vec<(String, String)>,
 }
 
 fn clearable(text: &str, parse: fn(&str) -> Option<Value>) -> Result<Value, &'static str> {

@@ -4,6 +4,7 @@ pub mod arguments;
 mod print;
 mod send;
 pub mod spool;
+mod task;
 mod work;
 
 use crate::exit::{self, Status};
@@ -13,7 +14,7 @@ use clap::Subcommand;
 use highwater_client::queue::{Method, QueueError, Queues, Receive, Settle, path, segment};
 use highwater_client::{Client, Options};
 use serde_json::{Value, json};
-use std::time::Duration;
+use std::collections::BTreeMap;
 
 impl<C: Subcommand> Connection<C> {
     pub fn run(self, run: fn(C, &Queues, bool) -> Result<()>) -> Result<()> {
@@ -52,7 +53,8 @@ pub fn run(command: Command, queues: &Queues, json: bool) -> Result<()> {
     let result = match command {
         Command::Create { name, spool, ordered, settings } => {
             let mut body = json!(settings);
-            (body["spool"], body["ordered"]) = (spool.into(), ordered.into());
+            body["spool"] = spool.into();
+            body["ordered"] = ordered.into();
             request(Method::PUT, &name, "", body)?
         }
         Command::Set { name, settings } => request(Method::PATCH, &name, "", json!(settings))?,
@@ -60,8 +62,16 @@ pub fn run(command: Command, queues: &Queues, json: bool) -> Result<()> {
         Command::Delete { name } => request(Method::DELETE, &name, "", Value::Null)?,
         Command::List { prefix } => {
             let target = format!("/v1/queues?prefix={}", segment(&prefix.unwrap_or_default()));
-            let columns =
-                ["name", "spool", "stats/ready", "stats/delayed", "stats/leased", "stats/dead", "stats/bytes"];
+            let columns = [
+                "name",
+                "spool",
+                "stats/ready",
+                "stats/delayed",
+                "stats/leased",
+                "stats/dead",
+                "stats/bytes",
+                "paused",
+            ];
             return print::list("queues", &pages(queues, &target, "queues", usize::MAX)?, &columns, json);
         }
         Command::Send(send) => return send::run(send, queues, json),
@@ -85,19 +95,45 @@ pub fn run(command: Command, queues: &Queues, json: bool) -> Result<()> {
         Command::DeadLetter { name, lease, reason } => settle(&name, lease, Settle::DeadLetter { reason })?,
         Command::Browse { name, state, limit } => {
             let target = path(&name, "/messages?") + &state.map(|state| format!("state={state}")).unwrap_or_default();
-            let columns = ["id", "state", "attempts", "sentAt", "reason", "body"];
-            return print::list("messages", &pages(queues, &target, "messages", limit)?, &columns, json);
+            let messages = pages(queues, &target, "messages", limit)?;
+            let mut columns = vec!["id", "state", "attempts", "sentAt", "reason", "body"];
+            if messages.as_array().is_some_and(|all| all.iter().any(|message| message["sourceQueue"].is_string())) {
+                columns.splice(4..4, ["sourceQueue", "sourceAttempts"]);
+            }
+            return print::list("messages", &messages, &columns, json);
         }
         Command::DeleteMessage { name, id } => request(Method::DELETE, &name, &format!("/messages/{id}"), Value::Null)?,
         Command::Purge { name, clear_dedup } => {
             request(Method::POST, &name, "/purge", json!({"clearDedup": clear_dedup}))?
         }
-        Command::Redrive { name, to, max, rate_per_second } => {
-            let body = json!({"to": to, "max": max, "ratePerSecond": rate_per_second});
-            follow(queues, &name, request(Method::POST, &name, "/redrive", body)?)?
+        Command::Pause { name } => request(Method::POST, &name, "/pause", json!({}))?,
+        Command::Resume { name } => request(Method::POST, &name, "/resume", json!({}))?,
+        Command::Schedule(given) => {
+            let body = json!({
+                "cron": given.cron, "timeZone": given.time_zone, "body": given.body, "group": given.group,
+                "priority": given.priority, "ttlSeconds": given.ttl_seconds, "attributes": BTreeMap::from_iter(given.attribute),
+            });
+            request(Method::PUT, &given.name, &format!("/schedules/{}", segment(&given.schedule)), body)?
         }
-        Command::Move { name, spool } => {
-            follow(queues, &name, request(Method::POST, &name, "/move", json!({"spool": spool}))?)?
+        Command::Schedules { name } => {
+            let listed = queues.get(&path(&name, "/schedules"))?;
+            let columns = ["name", "cron", "timeZone", "nextAt", "lastAt", "body"];
+            return print::list("schedules", &listed["schedules"], &columns, json);
+        }
+        Command::Unschedule { name, schedule } => {
+            request(Method::DELETE, &name, &format!("/schedules/{}", segment(&schedule)), Value::Null)?
+        }
+        Command::Redrive { name, id, to, max, rate_per_second } => {
+            let mut body = json!({"to": to, "max": max, "ratePerSecond": rate_per_second});
+            // A server of release 0.1.0 rejects fields that it does not know.
+            if !id.is_empty() {
+                body["ids"] = id.iter().map(u64::to_string).collect();
+            }
+            return task::follow(queues, request(Method::POST, &name, "/redrive", body)?, json);
+        }
+        Command::Move { name, spool, linked } => {
+            let body = if linked { json!({"spool": spool, "linked": true}) } else { json!({"spool": spool}) };
+            return task::follow(queues, request(Method::POST, &name, "/move", body)?, json);
         }
         Command::Task { id, cancel } => {
             let method = if cancel { Method::DELETE } else { Method::GET };
@@ -108,30 +144,12 @@ pub fn run(command: Command, queues: &Queues, json: bool) -> Result<()> {
 }
 
 fn pages(queues: &Queues, target: &str, field: &str, limit: usize) -> Result<Value> {
-    let (mut all, mut cursor) = (Vec::new(), Some(String::new()));
+    let mut all = Vec::new();
+    let mut cursor = Some(String::new());
     while let Some(from) = cursor.filter(|_| all.len() < limit) {
         let page = queues.get(&format!("{target}&limit={}{from}", (limit - all.len()).min(100)))?;
         all.extend(page[field].as_array().into_iter().flatten().cloned());
         cursor = page["cursor"].as_str().map(|next| format!("&cursor={}", segment(next)));
     }
     Ok(all.into())
-}
-
-/// Waits for a task, with progress every two seconds.
-fn follow(queues: &Queues, name: &str, mut task: Value) -> Result<Value> {
-    let (id, mut polls) = (segment(task["id"].as_str().unwrap_or_default()), 0);
-    eprintln!("The task continues if you interrupt this command. To cancel it: highwater queue task {id} --cancel");
-    while task["state"] != "done" {
-        ensure!(task["state"] != "cancelled", "the task was cancelled");
-        std::thread::sleep(Duration::from_millis(200));
-        (task, polls) = (queues.get(&format!("/v1/tasks/{id}"))?, polls + 1);
-        if polls % 10 == 0 && task["kind"] == "move" {
-            let stats = queues.get(&path(name, "/stats"))?;
-            let left = ["ready", "delayed", "leased", "dead"].map(|state| format!("{} {state}", stats[state]));
-            eprintln!("waiting for the queue to empty: {}", left.join(", "));
-        } else if polls % 10 == 0 {
-            eprintln!("{} messages redriven", task["moved"]);
-        }
-    }
-    Ok(task)
 }

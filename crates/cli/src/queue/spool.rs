@@ -65,7 +65,7 @@ fn export(directory: &Path) -> Result<()> {
     let mut copy = DivergedCopy::open(Arc::new(OsDisk::new()), &directory.canonicalize()?)?;
     while let Some((queue, page)) = copy.next_page()? {
         for one in page {
-            let Content { sent_at, priority, key, group, attributes, body, binary } = one.content;
+            let Content { sent_at, priority, key, group, attributes, body, binary, .. } = one.content;
             let body = if binary { Body::binary(&body) } else { Body::new(body) };
             let message = NewMessage { body, key, group, priority, attributes, delay_seconds: None, ttl_seconds: None };
             output::json(

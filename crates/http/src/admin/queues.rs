@@ -27,6 +27,8 @@ const SPOOLS: &[Family<SpoolStatus>] = &[
 
 const QUEUES: &[Family<Description>] = &[
     ("highwater_queue_ready", "gauge", "Ready messages.", |queue| queue.ready),
+    ("highwater_queue_blocked", "gauge", "Ready messages that wait for their ordered group.", |queue| queue.blocked),
+    ("highwater_queue_paused", "gauge", "Whether deliveries are paused.", |queue| queue.paused.into()),
     ("highwater_queue_delayed", "gauge", "Delayed messages.", |queue| queue.delayed),
     ("highwater_queue_leased", "gauge", "Leased messages.", |queue| queue.leased),
     ("highwater_queue_dead", "gauge", "Dead messages.", |queue| queue.dead),
@@ -34,6 +36,7 @@ const QUEUES: &[Family<Description>] = &[
     ("highwater_queue_oldest_ready_seconds", "gauge", "Age of the backlog.", |queue| queue.oldest_ready_seconds),
     ("highwater_queue_sent", "counter", "Messages sent.", |queue| queue.sent),
     ("highwater_queue_acked", "counter", "Messages acknowledged.", |queue| queue.acked),
+    ("highwater_queue_expired", "counter", "Messages whose retention or time to live ended.", |queue| queue.expired),
 ];
 
 pub(super) async fn metrics(node: &Handle) -> String {
@@ -43,7 +46,8 @@ pub(super) async fn metrics(node: &Handle) -> String {
         .filter(|(_, status)| status.primary == Some(node.identity().node_id))
         .map(|(number, _)| *number)
         .collect();
-    let (described, mut out) = (node.describe_queues(led).await, String::new());
+    let described = node.describe_queues(led).await;
+    let mut out = String::new();
     let labels =
         |status: &SpoolStatus| [label("account", &status.spool.account), label("spool", &status.spool.name)].concat();
     render(SPOOLS, &Vec::from_iter(spools.values().map(|status| (labels(status), status))), &mut out);

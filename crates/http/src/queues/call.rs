@@ -17,7 +17,8 @@ use highwater_control::{Key, Scope};
 use highwater_node::queues::{DEFAULT_SPOOL, QueueError, Served, SpoolStatus};
 use highwater_node::rooms::Rooms;
 use highwater_node::{Admission, Durability, Handle, Unavailable};
-use highwater_queue::limits::MESSAGE_BYTES_MAX;
+use highwater_queue::api::Caller;
+use highwater_queue::limits::{MESSAGE_BYTES_MAX, prefixes_cover};
 use highwater_queue::{Request, Response as Outcome};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -139,14 +140,14 @@ impl<'a> Call<'a> {
         Err(Problem::new(Kind::Forbidden, format!("the key {} does not have the scope {names}", key.id)))
     }
 
-    /// The prefix `app` covers `app`, `app-jobs`, `app_jobs` and `app.jobs`, but not `apple`.
     pub fn covers(&self, name: &str) -> bool {
-        const SEPARATORS: [char; 3] = ['-', '_', '.'];
-        let covers = |prefix: &String| {
-            let rest = name.strip_prefix(prefix);
-            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(SEPARATORS) || prefix.ends_with(SEPARATORS))
-        };
-        self.key.is_none_or(|key| key.prefixes.is_empty() || key.prefixes.iter().any(covers))
+        self.key.is_none_or(|key| prefixes_cover(&key.prefixes, name))
+    }
+
+    /// What limits a task that this request starts.
+    pub fn caller(&self) -> Caller {
+        let Some(key) = self.key else { return Caller::default() };
+        Caller { key: Some(key.id.to_string()), prefixes: key.prefixes.clone() }
     }
 
     pub fn require_name(&self, name: &str) -> Result<(), Problem> {

@@ -3,7 +3,7 @@
 use super::call::{Call, Json};
 use super::input::Empty;
 use super::problem::{Kind, Problem};
-use super::{leases, manage, messages, spools, tasks, usage};
+use super::{leases, manage, messages, schedules, spools, tasks, usage};
 use crate::error::{Code, Error};
 use axum::body::Body;
 use axum::http::{Method, header};
@@ -98,9 +98,21 @@ endpoints! {
     GET "/v1/queues/{queue}/stats" [Send Receive Manage] manage::stats(Empty) -> manage::Stats, 200;
     /// Delete all messages, including leased ones.
     POST "/v1/queues/{queue}/purge" [Manage] manage::purge(manage::Purge) -> manage::Purged, 200;
+    /// Stop delivering messages. Sends and settles go on.
+    POST "/v1/queues/{queue}/pause" [Manage] manage::pause(Empty) -> manage::Queue, 200;
+    /// Deliver messages again.
+    POST "/v1/queues/{queue}/resume" [Manage] manage::resume(Empty) -> manage::Queue, 200;
+    /// List a queue's schedules.
+    GET "/v1/queues/{queue}/schedules" [Manage] schedules::list_schedules(Empty) -> schedules::Schedules, 200;
+    /// Send a message at each tick of a cron expression. Also needs the scope send.
+    PUT "/v1/queues/{queue}/schedules/{name}" [Manage] schedules::put_schedule(schedules::NewSchedule) -> schedules::Schedule, 201 200;
+    /// Read a schedule and its next tick.
+    GET "/v1/queues/{queue}/schedules/{name}" [Manage] schedules::get_schedule(Empty) -> schedules::Schedule, 200;
+    /// Delete a schedule.
+    DELETE "/v1/queues/{queue}/schedules/{name}" [Manage] schedules::delete_schedule(Empty) -> Empty, 204;
     /// Make dead messages deliverable again.
     POST "/v1/queues/{queue}/redrive" [Manage] tasks::redrive(tasks::Redrive) -> tasks::Task, 202;
-    /// Reject sends until the queue is empty, then move it to another spool.
+    /// Move a queue to another spool while it is in use.
     POST "/v1/queues/{queue}/move" [Manage] tasks::move_queue(tasks::Move) -> tasks::Task, 202;
     /// Read the progress of a redrive or a move.
     GET "/v1/tasks/{id}" [Manage] tasks::get_task(Empty) -> tasks::Task, 200;

@@ -132,8 +132,10 @@ pub(super) struct SettleResult {
 
 pub(super) async fn receive(call: &mut Call<'_>, asked: Receive) -> Reply<Received> {
     let Receive { max, wait_seconds, lease_seconds, receive_id, groups } = asked;
-    let (max, wait_seconds) = (max.unwrap_or(1), wait_seconds.unwrap_or(0));
-    let request = Request::Receive(api::Receive { max, wait_seconds, lease_seconds, receive_id, groups });
+    let max = max.unwrap_or(1);
+    let wait_seconds = wait_seconds.unwrap_or(0);
+    let request =
+        Request::Receive(api::Receive { max, wait_seconds, lease_seconds, receive_id, groups, ..Default::default() });
     let Response::Messages(found, _) = call.run(request).await? else { return Err(Problem::unexpected()) };
     let releases = found.iter().filter_map(|one| Some((one.lease.clone()?.0, Settle::Release))).collect();
     let now = call.node.wall();

@@ -52,6 +52,10 @@ pub(super) struct QueueSettings {
     #[serde(default, deserialize_with = "input::present")]
     #[schema(value_type = Option<u64>, minimum = 1, maximum = 9007199254740992u64)]
     max_bytes: Option<Option<u64>>,
+    /// An expired message becomes a dead letter instead of being deleted.
+    dead_letter_expired: Option<bool>,
+    /// The last primary keeps delivering while it cannot reach a majority, and may then repeat an acked message.
+    receive_without_majority: Option<bool>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -69,6 +73,9 @@ pub(super) struct Queue {
     retry_delay: Option<RetryDelay>,
     max_messages: Option<u64>,
     max_bytes: Option<u64>,
+    dead_letter_expired: bool,
+    receive_without_majority: bool,
+    paused: bool,
     stats: Stats,
 }
 
@@ -76,6 +83,8 @@ pub(super) struct Queue {
 #[serde(rename_all = "camelCase")]
 pub(super) struct Stats {
     ready: u64,
+    /// Ready messages that wait for an earlier one of their group.
+    blocked: u64,
     delayed: u64,
     leased: u64,
     dead: u64,
@@ -83,6 +92,8 @@ pub(super) struct Stats {
     oldest_ready_seconds: u64,
     sent: u64,
     acked: u64,
+    /// Messages whose retention or time to live ended.
+    expired: u64,
     /// Writes of the whole spool that wait for a sync or for confirmations.
     waiting_writes: u64,
 }
@@ -148,6 +159,8 @@ impl QueueSettings {
             self.retry_delay.map(|delay| Setting::RetryDelay(delay.map(|delay| (delay.min, delay.max)))),
             self.max_messages.map(Setting::MaxMessages),
             self.max_bytes.map(Setting::MaxBytes),
+            self.dead_letter_expired.map(Setting::DeadLetterExpired),
+            self.receive_without_majority.map(Setting::ReceiveWithoutMajority),
         ];
         Ok(changes.into_iter().flatten().collect())
     }
@@ -155,9 +168,19 @@ impl QueueSettings {
 
 impl Queue {
     fn new(spool: String, queue: Description) -> Self {
-        let Description {
-            ready, delayed, leased, dead, bytes, oldest_ready_seconds, sent, acked, waiting_writes, ..
-        } = queue;
+        let stats = Stats {
+            ready: queue.ready,
+            blocked: queue.blocked,
+            delayed: queue.delayed,
+            leased: queue.leased,
+            dead: queue.dead,
+            bytes: queue.bytes,
+            oldest_ready_seconds: queue.oldest_ready_seconds,
+            sent: queue.sent,
+            acked: queue.acked,
+            expired: queue.expired,
+            waiting_writes: queue.waiting_writes,
+        };
         let settings = queue.settings;
         Self {
             name: queue.name,
@@ -172,7 +195,10 @@ impl Queue {
             retry_delay: settings.retry_delay.map(|(min, max)| RetryDelay { min, max }),
             max_messages: settings.max_messages,
             max_bytes: settings.max_bytes,
-            stats: Stats { ready, delayed, leased, dead, bytes, oldest_ready_seconds, sent, acked, waiting_writes },
+            dead_letter_expired: settings.dead_letter_expired,
+            receive_without_majority: settings.receive_without_majority,
+            paused: queue.paused,
+            stats,
         }
     }
 }
@@ -188,7 +214,9 @@ pub(super) async fn create_queue(call: &mut Call<'_>, mut given: QueueSettings) 
     let spool = given.spool.take().unwrap_or_else(|| DEFAULT_SPOOL.to_owned());
     call.require_spool(&spool)?;
     let mut settings = Settings { ordered: given.ordered.unwrap_or(false), ..Settings::default() };
-    given.changes(call)?.into_iter().for_each(|change| settings.set(change));
+    for change in given.changes(call)? {
+        settings.set(change);
+    }
     let served = call.node.put_queue(call.account, call.name, &spool, settings, call.wait()).await?;
     let (_, Response::Queue(queue, created)) = call.served(served) else { return Err(Problem::unexpected()) };
     reply(if created { 201 } else { 200 }, Queue::new(spool, *queue))
@@ -210,8 +238,20 @@ pub(super) async fn update_queue(call: &mut Call<'_>, given: QueueSettings) -> R
     if given.ordered == Some(!current.ordered) {
         return Err(Problem::field(Kind::Immutable, "ordered", "is fixed when a queue is created"));
     }
+    // This would send messages to the dead-letter queue.
+    if given.dead_letter_expired == Some(true) && given.dead_letter.is_none() {
+        current.dead_letter.iter().try_for_each(|name| call.require_name(name))?;
+    }
     let request = Request::Manage(Manage::Patch(given.changes(call)?));
     reply(200, describe(call, request).await?)
+}
+
+pub(super) async fn pause(call: &mut Call<'_>, _: Empty) -> Reply<Queue> {
+    reply(200, describe(call, Request::Manage(Manage::SetPaused(true))).await?)
+}
+
+pub(super) async fn resume(call: &mut Call<'_>, _: Empty) -> Reply<Queue> {
+    reply(200, describe(call, Request::Manage(Manage::SetPaused(false))).await?)
 }
 
 pub(super) async fn delete_queue(call: &mut Call<'_>, _: Empty) -> Reply<Empty> {
@@ -228,7 +268,8 @@ pub(super) async fn purge(call: &mut Call<'_>, Purge { clear_dedup }: Purge) -> 
 }
 
 pub(super) async fn list_queues(call: &mut Call<'_>, List { prefix, cursor, limit }: List) -> Reply<QueuePage> {
-    let (limit, routes) = (limit.unwrap_or(PAGE_DEFAULT), call.node.routes());
+    let limit = limit.unwrap_or(PAGE_DEFAULT);
+    let routes = call.node.routes();
     if !(1..=PAGE_MAX).contains(&limit) {
         return Err(Problem::invalid("limit", &format!("must be between 1 and {PAGE_MAX}")));
     }

@@ -21,9 +21,29 @@ static IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
 #[derive(Clone, Copy, PartialEq, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
-enum Encoding {
+pub(super) enum Encoding {
     Text,
     Base64,
+}
+
+/// A content with only its body set.
+pub(super) fn decode_body(body: String, encoding: Option<Encoding>) -> Result<Content, Problem> {
+    let binary = encoding == Some(Encoding::Base64);
+    let mut body = body.into_bytes();
+    if binary {
+        // The base64 command wraps its lines.
+        body.retain(|byte| !byte.is_ascii_whitespace());
+        let decoded = STANDARD.decode(&body).or_else(|_| STANDARD_NO_PAD.decode(&body));
+        body = decoded.map_err(|_| Problem::invalid("body", "is not valid base64"))?;
+    }
+    Ok(Content { binary, body: body.into(), ..Content::default() })
+}
+
+pub(super) fn encode_body(content: &Content) -> (String, Encoding) {
+    match str::from_utf8(&content.body) {
+        Ok(text) if !content.binary => (text.to_owned(), Encoding::Text),
+        _ => (STANDARD.encode(&content.body), Encoding::Base64),
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Deserialize, Serialize, ToSchema)]
@@ -56,7 +76,7 @@ pub(super) struct NewMessage {
     /// At most 16.
     #[serde(default, deserialize_with = "input::attributes")]
     attributes: BTreeMap<String, String>,
-    /// The message is dropped this long after it is due.
+    /// The message expires this long after it, or its retry, is due.
     #[schema(minimum = 1, maximum = 1209600)]
     ttl_seconds: Option<u64>,
 }
@@ -73,7 +93,7 @@ pub(super) struct NewBatch {
 #[serde(rename_all = "camelCase")]
 pub(super) struct Sent {
     id: String,
-    /// Rises within a queue, with gaps. Starts over when the queue moves to another spool.
+    /// Rises within a queue, with gaps. A move to another spool gives every message a higher one.
     sequence: u64,
     /// Absent for a duplicate.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -105,6 +125,12 @@ pub(super) struct Message {
     state: MessageState,
     /// Why it last failed.
     reason: Option<String>,
+    /// For a dead letter: the queue in which it failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    source_queue: Option<String>,
+    /// For a dead letter: its attempts in that queue.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    source_attempts: Option<u64>,
     #[schema(format = DateTime)]
     sent_at: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -146,32 +172,22 @@ impl NewMessage {
                 }
                 _ => return Err(Problem::invalid("notBefore", "cannot be combined with delaySeconds")),
             };
-        let (binary, mut body) = (self.encoding == Some(Encoding::Base64), self.body.into_bytes());
-        if binary {
-            // The base64 command wraps its lines.
-            body.retain(|byte| !byte.is_ascii_whitespace());
-            let decoded = STANDARD.decode(&body).or_else(|_| STANDARD_NO_PAD.decode(&body));
-            body = decoded.map_err(|_| Problem::invalid("body", "is not valid base64"))?;
-        }
         let content = Content {
             sent_at: now,
-            binary,
             priority: self.priority.unwrap_or(0).try_into().unwrap_or(u8::MAX),
             key: self.key,
             group: self.group,
             attributes: self.attributes,
-            body: body.into(),
+            ..decode_body(self.body, self.encoding)?
         };
         Ok(highwater_queue::Message { content, delay_ms, ttl_seconds: self.ttl_seconds })
     }
 }
 
 impl Message {
-    pub fn new(Delivery { id, state, attempts, reason, lease, content, .. }: Delivery, now: Millis) -> Self {
-        let (encoding, body) = match str::from_utf8(&content.body) {
-            Ok(text) if !content.binary => (Encoding::Text, text.to_owned()),
-            _ => (Encoding::Base64, STANDARD.encode(&content.body)),
-        };
+    pub fn new(delivery: Delivery, now: Millis) -> Self {
+        let Delivery { id, state, attempts, reason, lease, content, failure, .. } = delivery;
+        let (body, encoding) = encode_body(&content);
         let (lease, lease_expires_at) = lease.map(|(token, ms)| (token, date::render(Millis(now.0 + ms)))).unzip();
         let state = match state {
             State::Ready => MessageState::Ready,
@@ -192,6 +208,8 @@ impl Message {
             attempts,
             state,
             reason,
+            source_attempts: failure.as_ref().and_then(|failure| failure.attempts),
+            source_queue: failure.map(|failure| failure.queue),
             sent_at: date::render(sent_at),
             lease,
             lease_expires_at,
@@ -231,7 +249,8 @@ pub(super) async fn send_batch(call: &mut Call<'_>, batch: NewBatch) -> Reply<Se
     if call.head.headers.contains_key(&IDEMPOTENCY_KEY) {
         return Err(Problem::invalid("Idempotency-Key", "does not apply to a batch; give each message a key"));
     }
-    let (now, mut messages) = (call.node.wall(), Vec::with_capacity(batch.messages.len()));
+    let now = call.node.wall();
+    let mut messages = Vec::with_capacity(batch.messages.len());
     for (index, message) in batch.messages.into_iter().enumerate() {
         messages.push(message.decode(now).map_err(|problem| problem.item(index).of_send(true))?);
     }

@@ -8,6 +8,7 @@ mod manage;
 mod messages;
 mod openapi;
 mod problem;
+mod schedules;
 mod spools;
 mod tasks;
 mod usage;

@@ -35,7 +35,7 @@ kinds! {
     400 InvalidRequest;
     401 Unauthorized;
     403 Forbidden PlanLimit;
-    404 NotFound AccountNotFound SpoolNotFound QueueNotFound MessageNotFound TaskNotFound;
+    404 NotFound AccountNotFound SpoolNotFound QueueNotFound MessageNotFound TaskNotFound ScheduleNotFound;
     405 MethodNotAllowed;
     408 RequestTimeout;
     409 QueueExists SpoolExists Immutable SpoolNotEmpty Conflict;
@@ -218,6 +218,8 @@ impl From<highwater_queue::Error> for Problem {
             E::Item(index, item) => {
                 let (kind, field) = match item {
                     ItemError::Invalid(field, _) => (Kind::InvalidRequest, field.as_str()),
+                    ItemError::TooLarge(_) => (Kind::MessageTooLarge, "body"),
+                    ItemError::KeyRequired => (Kind::InvalidRequest, "key"),
                     ItemError::NoDedupWindow => (Kind::NoDedupWindow, "key"),
                     ItemError::DedupKeyMismatch => (Kind::DedupKeyMismatch, "key"),
                 };
@@ -232,8 +234,11 @@ impl From<highwater_queue::Error> for Problem {
             E::StaleToken => new(Kind::StaleToken),
             E::QueueFull(_) => new(Kind::QueueFull),
             E::TooManyLeases => new(Kind::TooManyLeases),
-            E::Draining => new(Kind::Draining),
-            E::Conflict(_) => new(Kind::Conflict),
+            E::Draining | E::Switching => new(Kind::Draining),
+            E::Linked => new(Kind::DeadLetterOtherSpool).at("deadLetter"),
+            E::NotCovered => new(Kind::Forbidden),
+            E::ScheduleNotFound => new(Kind::ScheduleNotFound),
+            E::Conflict(_) | E::UpgradeNeeded => new(Kind::Conflict),
         }
     }
 }

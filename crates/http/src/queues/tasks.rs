@@ -1,9 +1,10 @@
 //! Redrives and moves. A task's ID is its spool's number and its number there.
 
 use super::call::{Call, Reply, reply};
-use super::input::Empty;
+use super::input::{self, Empty};
 use super::problem::Problem;
 use highwater_queue::api::{self, Manage};
+use highwater_queue::task::TaskDetails;
 use highwater_queue::{Error, Request, Response};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -17,12 +18,23 @@ pub(super) struct Redrive {
     max: Option<u64>,
     #[schema(minimum = 1, maximum = 1000000)]
     rate_per_second: Option<u64>,
+    /// Only these messages. By default all dead letters.
+    #[serde(default, deserialize_with = "some_ids")]
+    #[schema(min_items = 1, max_items = 100)]
+    ids: Option<Vec<String>>,
+}
+
+fn some_ids<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Vec<String>>, D::Error> {
+    input::batch(from).map(Some)
 }
 
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct Move {
     spool: String,
+    /// Also move its dead-letter queue, and every other queue that dead-letter settings link to it.
+    #[serde(default)]
+    linked: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Deserialize, Serialize, ToSchema)]
@@ -50,8 +62,14 @@ pub(super) struct Task {
     state: TaskState,
     /// The target queue of a redrive, or the target spool of a move.
     to: Option<String>,
-    /// Messages redriven so far.
+    /// Messages redriven or copied so far.
     moved: u64,
+    /// Messages that it had to cover at its start.
+    total: u64,
+    /// Dead letters that a redrive left where they were.
+    skipped: u64,
+    /// Why messages were skipped, why none was moved, or why it was cancelled.
+    reason: Option<String>,
 }
 
 fn task(call: &Call<'_>, status: u16, (spool, response): (u32, Response)) -> Reply<Task> {
@@ -60,8 +78,8 @@ fn task(call: &Call<'_>, status: u16, (spool, response): (u32, Response)) -> Rep
         return Err(Error::TaskNotFound.into());
     }
     let (kind, to) = match task.kind {
-        api::TaskKind::Redrive { to, .. } => (TaskKind::Redrive, to),
-        api::TaskKind::Move(to) => (TaskKind::Move, Some(call.spool_name(to))),
+        api::TaskKind::Redrive { ref to, .. } => (TaskKind::Redrive, to.clone()),
+        api::TaskKind::Move(to) | api::TaskKind::LiveMove { to, .. } => (TaskKind::Move, Some(call.spool_name(to))),
     };
     let state = match task.state {
         api::TaskState::Running => TaskState::Running,
@@ -69,25 +87,46 @@ fn task(call: &Call<'_>, status: u16, (spool, response): (u32, Response)) -> Rep
         api::TaskState::Done => TaskState::Done,
         api::TaskState::Cancelled => TaskState::Cancelled,
     };
-    reply(status, Task { id: format!("{spool}-{}", task.id), kind, queue: task.queue, state, to, moved: task.moved })
+    let id = format!("{spool}-{}", task.id);
+    let api::Task { queue, moved, details: TaskDetails { total, skipped, reason, .. }, .. } = *task;
+    reply(status, Task { id, kind, queue, state, to, moved, total, skipped, reason })
 }
 
-pub(super) async fn redrive(call: &mut Call<'_>, Redrive { to, max, rate_per_second: rate }: Redrive) -> Reply<Task> {
+pub(super) async fn redrive(
+    call: &mut Call<'_>,
+    Redrive { to, max, rate_per_second: rate, ids }: Redrive,
+) -> Reply<Task> {
     to.iter().try_for_each(|to| call.require_name(to))?;
-    let started = call.run_in_spool(Request::Manage(Manage::Start(api::TaskKind::Redrive { to, max, rate }))).await?;
+    if ids.as_ref().is_some_and(Vec::is_empty) {
+        return Err(Problem::invalid("ids", "must not be empty; leave it out to redrive all dead letters"));
+    }
+    let ids = ids
+        .iter()
+        .flatten()
+        .map(|id| id.trim().parse().map_err(|_| Error::MessageNotFound))
+        .collect::<Result<_, _>>()?;
+    let mut caller = call.caller();
+    // During a rolling upgrade a task cannot record its key. A redrive that needs the key's prefixes is then rejected.
+    let needs_prefixes = to.is_none() && !caller.prefixes.is_empty();
+    if !needs_prefixes && !call.node.queues_are_upgraded() {
+        caller = api::Caller::default();
+    }
+    let start = Manage::Start(api::TaskKind::Redrive { to, max, rate, ids }, caller);
+    let started = call.run_in_spool(Request::Manage(start)).await?;
     task(call, 202, started)
 }
 
-pub(super) async fn move_queue(call: &mut Call<'_>, Move { spool }: Move) -> Reply<Task> {
+pub(super) async fn move_queue(call: &mut Call<'_>, Move { spool, linked }: Move) -> Reply<Task> {
     call.require_spool(&spool)?;
-    let served = call.node.move_queue(call.account, call.name, &spool, call.wait()).await?;
+    let served = call.node.start_move(call.account, call.name, &spool, linked, call.caller(), call.wait()).await?;
     let started = call.served(served);
     task(call, 202, started)
 }
 
 async fn by_id(call: &mut Call<'_>, request: fn(u64) -> Request) -> Reply<Task> {
     let parsed = call.name.split_once('-').and_then(|(spool, id)| spool.parse().ok().zip(id.parse().ok()));
-    let ((number, id), routes) = (parsed.ok_or(Error::TaskNotFound)?, call.node.routes());
+    let (number, id) = parsed.ok_or(Error::TaskNotFound)?;
+    let routes = call.node.routes();
     let spool = routes.topology.spools.by_number.get(&number);
     spool.filter(|spool| spool.account == call.account && spool.epoch > 0).ok_or(Error::TaskNotFound)?;
     let served = call.node.in_spool(number, "", &request(id), call.wait()).await?;

@@ -1,8 +1,7 @@
 //! Responses of the queue service.
 
 use super::Durability;
-use bytes::Bytes;
-use highwater_base::{GroupId, wire};
+use highwater_base::GroupId;
 use highwater_queue::{Error, Response};
 use highwater_store::{ReadError, ReadPlan, StoreReader};
 use serde::{Deserialize, Serialize};
@@ -25,7 +24,7 @@ pub struct QueueLocated {
     pub answer: QueueAnswer,
     /// The spool's partition.
     pub group: GroupId,
-    /// One read for each run of adjacent messages.
+    /// One read for each of the response's stored ranges.
     pub plans: Vec<ReadPlan>,
 }
 
@@ -34,19 +33,12 @@ impl QueueLocated {
     /// # Errors
     /// `Moved` if the request must be repeated, or what is wrong.
     pub fn fetch(mut self, reader: Option<&StoreReader>) -> Result<QueueAnswer, ReadError> {
-        let Ok(Response::Messages(messages, _)) = &mut self.answer.result else { return Ok(self.answer) };
-        let mut plans = self.plans.iter();
-        let mut run = Bytes::new();
-        for message in messages {
-            if run.is_empty()
-                && let Some(plan) = plans.next()
-            {
-                run = reader.ok_or(ReadError::Moved)?.read(plan)?;
-            }
-            let bytes = run.split_to(run.len().min((message.stored.1.end - message.stored.1.start) as usize));
-            message.content = wire::decode(&bytes)
-                .map_err(|error| ReadError::Log(format!("cannot decode message {}: {error}", message.id)))?;
+        let Ok(response) = &mut self.answer.result else { return Ok(self.answer) };
+        let mut ranges = Vec::with_capacity(self.plans.len());
+        for plan in &self.plans {
+            ranges.push(reader.ok_or(ReadError::Moved)?.read(plan)?);
         }
+        response.fill(ranges).map_err(|id| ReadError::Log(format!("cannot decode message {id}")))?;
         Ok(self.answer)
     }
 }

@@ -48,9 +48,13 @@ impl Handle {
         let mut numbers = Vec::from_iter((0..=groups).rev());
         let mut spools = Vec::new();
         let active = || Vec::from_iter(self.routes().topology.spools.active().map(|(spool, _)| groups + spool));
-        while let Some(number) = numbers.pop() {
+        let mut listed = Arc::clone(&self.routes().topology.spools.queues);
+        // A queue that changes spools between their checkpoints could be in neither, so they are all taken again.
+        while let Some(number) = numbers.pop().or_else(|| self.queue_moved_since(&listed).then_some(groups)) {
             if number == groups {
                 spools = active();
+                listed = Arc::clone(&self.routes().topology.spools.queues);
+                pins.retain(|name, _| (0..groups).any(|group| *name == crate::shard::owner(group, groups).to_string()));
             }
             let group = crate::shard::owner(number, groups);
             match self.export(number).await {
@@ -70,7 +74,9 @@ impl Handle {
                 Err(why) => return Err(BackupError::Group { group, why }),
             }
         }
+        absent.retain(|absent| !pins.contains_key(&absent.group));
         absent.sort_by(|a, b| a.group.cmp(&b.group));
+        absent.dedup_by(|a, b| a.group == b.group);
         let cluster = read_cluster(&shared)?;
         let session = Session { cluster, pins, pds: OnceLock::new(), used_at: Mutex::new(shared.clock.monotonic()) };
         let draw = shared.random.lock().unwrap_or_else(PoisonError::into_inner).next_u64();
@@ -90,6 +96,16 @@ impl Handle {
         shared.backups.all().insert(id, Arc::new(session));
         self.watch_backups();
         Ok(plan)
+    }
+
+    /// Whether a queue is now listed in another spool. `listed` has each account's queues and their spools.
+    fn queue_moved_since(&self, listed: &BTreeMap<String, BTreeMap<String, u32>>) -> bool {
+        let routes = self.routes();
+        listed.iter().any(|(account, queues)| {
+            queues
+                .iter()
+                .any(|(queue, spool)| routes.topology.spools.of_queue(account, queue).is_some_and(|now| now != *spool))
+        })
     }
 
     /// The reason, from the status, why a group cannot provide a checkpoint.

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use highwater_base::Incarnation;
 use highwater_cluster::Change;
 use highwater_cluster::version::V3;
+use highwater_queue::format::Version1;
 use highwater_stream::tail::Position;
 use highwater_stream::{ProducerKey, SnapshotHead};
 use serde::de::DeserializeOwned;
@@ -36,7 +37,8 @@ pub(crate) enum Request {
     Topology(Change),
     /// Responds once this control entry is applied.
     AwaitControl(u64),
-    Queue(u32, String, highwater_queue::Request),
+    /// For a peer before version 4. Its response also leaves out the newer fields.
+    QueueVersion1(u32, String, Version1<highwater_queue::Request>),
     /// What accounts have spent of their rate limits on the caller.
     Spent(Vec<(String, Spent)>),
     /// The bytes of these buckets in one group.
@@ -65,6 +67,8 @@ pub(crate) enum Request {
     Verify(u32),
     /// Since version 3: one step of a rotation of the cluster secret.
     Rotate(RotationStep),
+    /// Since version 4.
+    Queue(u32, String, highwater_queue::Request),
     /// Since version 4: the number of streams of these buckets in one group.
     StreamCount(u32, Vec<String>),
 }

@@ -7,9 +7,11 @@ use crate::runtime::input::{Answer, Output, Token};
 use crate::runtime::partition::{Failure, Partition};
 use crate::runtime::replay::{Changes, StateMachine};
 use crate::runtime::service::{Applied, Context, Service};
+use highwater_cluster::version::V4;
 use highwater_consensus::Entry;
 use highwater_consensus::entry::ENTRY_HEADER_BYTES;
 use highwater_queue::api::Receive;
+use highwater_queue::format::Version;
 use highwater_queue::{Effect, Error, Handled, Machine, Record, Request, Response};
 use highwater_store::{Keep, Opening, Store};
 use highwater_wal::Location;
@@ -69,6 +71,37 @@ struct Receiver<T> {
     deadline: u64,
 }
 
+impl<T: Token> Receiver<T> {
+    fn is_due(&self, now: u64) -> bool {
+        now >= self.deadline || self.token.abandoned()
+    }
+}
+
+/// This primary's writes that are not yet applied.
+#[derive(Default)]
+struct Unapplied {
+    /// The LSN and the size of each.
+    writes: VecDeque<(u64, u64)>,
+    bytes: u64,
+}
+
+impl Unapplied {
+    fn push(&mut self, lsn: u64, bytes: u64) {
+        self.writes.push_back((lsn, bytes));
+        self.bytes += bytes;
+    }
+
+    fn remove_up_to(&mut self, applied: u64) {
+        while let Some((_, bytes)) = self.writes.pop_front_if(|(lsn, _)| *lsn <= applied) {
+            self.bytes -= bytes;
+        }
+    }
+
+    fn is_full(&self) -> bool {
+        self.bytes > WAITING_BYTES_MAX || self.writes.len() > WAITING_WRITES_MAX
+    }
+}
+
 pub(crate) struct Queues<T> {
     pub partition: Partition<T>,
     pub machine: Machine,
@@ -80,8 +113,7 @@ pub(crate) struct Queues<T> {
     receivers: BTreeMap<u64, VecDeque<Receiver<T>>>,
     /// An earlier primary may still hand out messages.
     holding: bool,
-    /// The LSN and size of this primary's unapplied writes, and their sum.
-    waiting: (VecDeque<(u64, u64)>, u64),
+    unapplied: Unapplied,
     /// The last record that the primary proposed by itself.
     upkeep_lsn: u64,
 }
@@ -95,9 +127,14 @@ impl<T> Queues<T> {
             epoch: 0,
             receivers: BTreeMap::new(),
             holding: false,
-            waiting: Default::default(),
+            unapplied: Unapplied::default(),
             upkeep_lsn: 0,
         }
+    }
+
+    /// Sets the protocol version that every node supports.
+    pub fn set_protocol(&mut self, protocol: u16) {
+        self.machine.set_cluster_version(if protocol >= V4 { Version::Two } else { Version::One });
     }
 }
 
@@ -114,48 +151,51 @@ impl<T: Token> Queues<T> {
     }
 
     pub fn request(&mut self, token: T, queue: &str, request: Request, cx: &mut Context<'_, T>) {
-        let full = self.waiting.1 > WAITING_BYTES_MAX || self.waiting.0.len() > WAITING_WRITES_MAX;
-        let answer = match request {
-            _ if !self.serves(cx) => FAILURE(self.partition.no_leader()),
-            _ if full && request.is_write() => FAILURE(Unavailable::RaftUncommittedBackpressure),
-            Request::Receive(ref receive) => match request.check().and(self.machine.number(queue)) {
-                Ok(number) => {
-                    let receiver = Receiver {
-                        token,
-                        receive: receive.clone(),
-                        deadline: cx.now.monotonic + receive.wait_seconds * 1_000,
-                    };
-                    match self.offer(number, receiver, cx) {
-                        Some(Receiver { token, .. }) if *cx.waiters_left == 0 => {
-                            cx.out.push(Output::Answer(token, FAILURE(Unavailable::LiveReadsExhausted)))
-                        }
-                        Some(receiver) => self.receivers.entry(number).or_default().push_back(receiver),
-                        None => {}
-                    }
-                    return;
-                }
+        let answer = if !self.serves(cx) {
+            FAILURE(self.partition.no_leader())
+        } else if self.unapplied.is_full() && request.is_write() {
+            FAILURE(Unavailable::RaftUncommittedBackpressure)
+        } else if let Request::Receive(receive) = &request {
+            match self.machine.check(&request).and(self.machine.number(queue)) {
+                Ok(number) => return self.begin_receive(token, number, receive.clone(), cx),
                 Err(error) => self.answer(Err(error), None),
-            },
-            request => match self.machine.request(queue, request) {
+            }
+        } else {
+            match self.machine.request(queue, request) {
                 Ok(Handled::Propose(record)) => {
                     self.propose(&record, Some((token, FAILURE)), cx);
                     return;
                 }
                 Ok(Handled::Respond(response)) => self.answer(Ok(response), None),
                 Err(error) => self.answer(Err(error), None),
-            },
+            }
         };
         cx.out.push(Output::Answer(token, answer));
     }
 
+    fn begin_receive(&mut self, token: T, queue: u64, receive: Receive, cx: &mut Context<'_, T>) {
+        let deadline = cx.now.monotonic + self.machine.wait_seconds(queue, &receive) * 1_000;
+        let Some(receiver) = self.offer(queue, Receiver { token, receive, deadline }, cx) else { return };
+        if *cx.waiters_left == 0 {
+            cx.out.push(Output::Answer(receiver.token, FAILURE(Unavailable::LiveReadsExhausted)));
+        } else {
+            self.receivers.entry(queue).or_default().push_back(receiver);
+        }
+    }
+
+    /// Returns the record's LSN, unless this copy is no longer the primary.
     fn propose(&mut self, record: &Record, mut caller: Option<(T, Failure)>, cx: &mut Context<'_, T>) -> Option<u64> {
-        let encoded = record.encode_behind(&[0; ENTRY_HEADER_BYTES]);
-        let (bytes, lsn) = (encoded.len() as u64, self.partition.propose(encoded, &mut caller, cx.uncommitted));
-        cx.out.extend(caller.map(|(token, _)| Output::Answer(token, FAILURE(self.partition.no_leader()))));
-        self.waiting.0.push_back((lsn?, bytes));
-        self.waiting.1 += bytes;
+        let encoded = record.encode_after(&[0; ENTRY_HEADER_BYTES]);
+        let bytes = encoded.len() as u64;
+        let Some(lsn) = self.partition.propose(encoded, &mut caller, cx.uncommitted) else {
+            if let Some((token, _)) = caller {
+                cx.out.push(Output::Answer(token, FAILURE(self.partition.no_leader())));
+            }
+            return None;
+        };
+        self.unapplied.push(lsn, bytes);
         self.machine.proposed(record);
-        lsn
+        Some(lsn)
     }
 
     /// Responds to a receiver, or returns it if it goes on waiting.
@@ -175,29 +215,49 @@ impl<T: Token> Queues<T> {
 
     /// Offers a queue's messages to its receivers. With `all`, also to those after the first that finds none.
     fn wake(&mut self, queue: u64, all: bool, cx: &mut Context<'_, T>) {
-        let Some(mut rest) = self.receivers.remove(&queue) else { return };
-        let mut kept = Vec::<Receiver<T>>::new();
-        while (all || kept.last().is_none_or(|last| !last.receive.groups.is_empty()))
-            && let Some(receiver) = rest.pop_front()
-        {
-            kept.extend(self.offer(queue, receiver, cx));
+        let Some(mut receivers) = self.receivers.remove(&queue) else { return };
+        let mut still_waiting = Vec::new();
+        while let Some(receiver) = receivers.pop_front() {
+            let Some(receiver) = self.offer(queue, receiver, cx) else { continue };
+            let queue_is_empty = receiver.receive.groups.is_empty();
+            still_waiting.push(receiver);
+            if queue_is_empty && !all {
+                break;
+            }
         }
-        kept.into_iter().rev().for_each(|receiver| rest.push_front(receiver));
-        self.receivers.extend((!rest.is_empty()).then_some((queue, rest)));
+        for receiver in still_waiting.into_iter().rev() {
+            receivers.push_front(receiver);
+        }
+        if !receivers.is_empty() {
+            self.receivers.insert(queue, receivers);
+        }
+    }
+
+    fn propose_upkeep(&mut self, cx: &mut Context<'_, T>) {
+        for record in self.machine.upkeep() {
+            let must_wait = (record.is_expiry() && !cx.may_expire) || (record.is_tick() && !cx.may_write);
+            if !must_wait {
+                self.upkeep_lsn = self.propose(&record, None, cx).unwrap_or(0);
+            }
+        }
     }
 
     fn answer(&self, mut result: Result<Response, Error>, durability: Option<Durability>) -> Answer {
-        let (mut plans, waiting) = (Vec::new(), self.waiting.0.len() as u64);
+        let waiting_writes = self.unapplied.writes.len() as u64;
+        let mut plans = Vec::new();
         match &mut result {
-            Ok(Response::Messages(messages, _)) => {
-                for run in messages.chunk_by(|a, b| a.stored.0 == b.stored.0 && a.stored.1.end == b.stored.1.start) {
-                    let ((object, first), end) = (&run[0].stored, run[run.len() - 1].stored.1.end);
-                    plans.push(self.partition.store.plan_read(*object, first.start, end - first.start));
+            Ok(Response::Queue(queue, _)) => queue.waiting_writes = waiting_writes,
+            Ok(Response::Queues(queues)) => {
+                for queue in queues {
+                    queue.waiting_writes = waiting_writes;
                 }
             }
-            Ok(Response::Queue(queue, _)) => queue.waiting_writes = waiting,
-            Ok(Response::Queues(queues)) => queues.iter_mut().for_each(|queue| queue.waiting_writes = waiting),
-            _ => {}
+            Ok(response) => {
+                for (object, range) in response.stored_ranges() {
+                    plans.push(self.partition.store.plan_read(object, range.start, range.end - range.start));
+                }
+            }
+            Err(_) => {}
         }
         let answer = QueueAnswer { result, durability, epoch: self.partition.serving.unwrap_or(0) };
         Answer::Queue(Ok(QueueLocated { answer, group: self.partition.id, plans }))
@@ -219,26 +279,28 @@ impl<T: Token> Service<T> for Queues<T> {
 
     fn apply(&mut self, entry: &Entry, location: Location, _: &mut Context<'_, T>) -> Result<Applied, PartitionError> {
         let result = apply(&mut self.machine, entry, location, &mut self.partition.store)?;
-        while let Some((_, bytes)) = self.waiting.0.pop_front_if(|(lsn, _)| *lsn <= entry.index) {
-            self.waiting.1 -= bytes;
-        }
-        Ok(Applied::Done(Some(self.answer(result, Some(self.partition.replication.durability(entry.index))))))
+        self.unapplied.remove_up_to(entry.index);
+        let durability = self.partition.replication.durability(entry.index);
+        Ok(Applied::Done(Some(self.answer(result, Some(durability)))))
     }
 
     fn lead(&mut self, epoch: u64, cx: &mut Context<'_, T>) -> bool {
         // A primary whose node lease only lapsed for a while keeps its message leases.
-        if std::mem::replace(&mut self.epoch, epoch) != epoch {
+        if self.epoch != epoch {
+            self.epoch = epoch;
             self.key = *blake3::hash(&self.key).as_bytes();
-            self.machine.lead(self.key, cx.now.monotonic, cx.now.wall);
-            (self.waiting, self.upkeep_lsn) = Default::default();
+            self.machine.lead(epoch, self.key, cx.now.monotonic, cx.now.wall);
+            self.unapplied = Unapplied::default();
+            self.upkeep_lsn = 0;
         }
         self.holding = cx.now.monotonic < self.partition.replication.exclusive_from();
         true
     }
 
     fn step_down(&mut self, why: &Unavailable, out: &mut Vec<Output<T>>) {
-        let receivers = std::mem::take(&mut self.receivers).into_values().flatten();
-        out.extend(receivers.map(|receiver| Output::Answer(receiver.token, FAILURE(why.clone()))));
+        for receiver in std::mem::take(&mut self.receivers).into_values().flatten() {
+            out.push(Output::Answer(receiver.token, FAILURE(why.clone())));
+        }
     }
 
     fn end_turn(&mut self, cx: &mut Context<'_, T>) {
@@ -254,21 +316,16 @@ impl<T: Token> Service<T> for Queues<T> {
         if !self.serves(cx) {
             return self.partition.serving.is_some();
         }
-        let (now, was_holding) = (cx.now.monotonic, self.holding);
+        let now = cx.now.monotonic;
+        let was_holding = self.holding;
         self.holding = now < self.partition.replication.exclusive_from();
-        let due = |receiver: &Receiver<T>| was_holding || now >= receiver.deadline || receiver.token.abandoned();
-        for queue in
-            Vec::from_iter(self.receivers.iter().filter(|(_, all)| all.iter().any(due)).map(|(queue, _)| *queue))
-        {
+        let due = self.receivers.iter().filter(|(_, all)| was_holding || all.iter().any(|one| one.is_due(now)));
+        for queue in Vec::from_iter(due.map(|(queue, _)| *queue)) {
             self.wake(queue, true, cx);
         }
         let woken = self.machine.tick();
         if cx.may_free && self.partition.replication.standing().applied >= self.upkeep_lsn {
-            for record in self.machine.upkeep() {
-                if cx.may_expire || !record.is_expiry() {
-                    self.upkeep_lsn = self.propose(&record, None, cx).unwrap_or(0);
-                }
-            }
+            self.propose_upkeep(cx);
         }
         woken
     }

@@ -38,13 +38,15 @@ impl<T: Token> ShardCore<T> {
 
     /// As [`Self::pressure`], for a request to a queue. All but a send may use the WAL's reserve, since they can free space.
     pub(super) fn queue_pressure(&mut self, request: &Request) -> Option<Unavailable> {
+        if let Some(bytes) = request.stored_bytes() {
+            if bytes > self.send_room {
+                return Some(Unavailable::WalDiskPressure);
+            }
+            self.send_room -= bytes;
+            return self.pressure(bytes + 256, false);
+        }
         match request {
             _ if !request.is_write() => None,
-            Request::Send(batch) if batch.bytes() > self.send_room => Some(Unavailable::WalDiskPressure),
-            Request::Send(batch) => {
-                self.send_room -= batch.bytes();
-                self.pressure(batch.bytes() + 256, false)
-            }
             // Acks leave enough for a purge.
             Request::Settle(_) if self.wal_lacks_space(self.reserve_bytes(true), true) => {
                 Some(Unavailable::WalDiskPressure)

@@ -281,6 +281,12 @@ impl<T: Token> ShardCore<T> {
     fn tick(&mut self, now: Now, out: &mut Vec<Output<T>>) {
         self.ticks += 1;
         self.bulk.tick();
+        let protocol = self.routes().topology.version();
+        for slot in self.slots.values_mut() {
+            if let Slot::Queues(queues) = slot {
+                queues.set_protocol(protocol);
+            }
+        }
         let may_write = self.may_write_own_record();
         let may_free = self.may_free_space();
         let may_expire = self.vitals.clock.may_expire();

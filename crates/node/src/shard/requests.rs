@@ -101,12 +101,14 @@ impl<T: Token> ShardCore<T> {
         let number = self.groups() + spool;
         let waiters_left = &mut self.options.live_reads_max.saturating_sub(self.live_reads());
         let pressure = self.queue_pressure(&request);
+        let protocol = self.routes().topology.version();
         let why = match (self.refusal(number).or(pressure), self.slots.get_mut(&number)) {
             (None, Some(Slot::Queues(queues))) => {
                 let waiting = queues.waiting();
                 let uncommitted = &mut self.uncommitted_bytes;
                 let mut cx =
                     Context { now, uncommitted, waiters_left, may_write: true, may_free: true, may_expire: false, out };
+                queues.set_protocol(protocol);
                 queues.request(token, queue, request, &mut cx);
                 if queues.waiting() != waiting {
                     self.aggregates.invalidate();

@@ -5,6 +5,7 @@ use crate::api::{ControlAnswer, Unavailable, WriteAnswer};
 use crate::network::{CallId, Network};
 use crate::shard::{Answer, ObjectLocated, QueueLocated, ReadLocated, SnapshotAnswer, Token};
 use highwater_cluster::Rejection;
+use highwater_queue::format::Version1;
 use highwater_store::Pin;
 use highwater_stream::{Head, Refusal};
 use std::sync::Arc;
@@ -15,6 +16,8 @@ pub(crate) enum Reply {
     Write(Sender<Result<WriteAnswer, Unavailable>>, Option<Admission>),
     /// A write of another node. Its response is queued, and the shard flushes all of a turn together.
     Forwarded(Arc<Network>, CallId),
+    /// The same for a queue write in format version 1.
+    ForwardedVersion1(Arc<Network>, CallId),
     Queue(Sender<Result<QueueLocated, Unavailable>>),
     Topology(Sender<Result<Result<u64, Rejection>, Unavailable>>),
     Control(Sender<Result<ControlAnswer, Unavailable>>),
@@ -38,6 +41,9 @@ impl Reply {
             (Self::Forwarded(network, call), Answer::Queue(located)) => {
                 return network.respond(call, &located.map(|located| located.answer));
             }
+            (Self::ForwardedVersion1(network, call), Answer::Queue(located)) => {
+                return network.respond(call, &located.map(|located| Version1(located.answer)));
+            }
             (Self::Queue(sender), Answer::Queue(answer)) => sender.send(answer).is_err(),
             (Self::Topology(sender), Answer::Topology(answer)) => sender.send(answer).is_err(),
             (Self::Control(sender), Answer::Control(answer)) => sender.send(answer).is_err(),
@@ -60,7 +66,7 @@ impl Token for Reply {
     fn abandoned(&self) -> bool {
         match self {
             Self::Write(sender, _) => sender.is_closed(),
-            Self::Forwarded(..) => false,
+            Self::Forwarded(..) | Self::ForwardedVersion1(..) => false,
             Self::Queue(sender) => sender.is_closed(),
             Self::Topology(sender) => sender.is_closed(),
             Self::Control(sender) => sender.is_closed(),

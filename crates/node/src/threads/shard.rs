@@ -236,7 +236,10 @@ impl Shard {
             if let Some(frames) = due.frames {
                 self.append(frames, std::mem::take(&mut writes_here) && due.answers.is_empty());
             }
-            let forwarded = due.answers.iter().any(|(reply, _)| matches!(reply, Reply::Forwarded(..)));
+            let forwarded = due
+                .answers
+                .iter()
+                .any(|(reply, _)| matches!(reply, Reply::Forwarded(..) | Reply::ForwardedVersion1(..)));
             for (reply, answer) in due.answers {
                 reply.send(answer);
             }

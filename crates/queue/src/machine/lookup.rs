@@ -2,18 +2,22 @@
 
 use super::{CHUNK, Machine};
 use crate::api::{DedupKey, Delivery, Description, Response, State};
-use crate::limits::RESPONSE_BYTES;
+use crate::limits::{PRIORITY_MAX, RESPONSE_BYTES};
+use crate::queue::Queue;
+use std::cmp::Reverse;
 
 /// Messages that one page of a browse examines. A page may be empty and still have a cursor.
 const SCAN_MAX: usize = 20_000;
 
+/// Pages of dedup keys in one response.
+const KEY_PAGES_MAX: usize = 16;
+
 impl Machine {
     pub(super) fn describe(&self, number: u64) -> Description {
         let queue = &self.queues[&number];
-        let (stored, delayed, leased) =
-            (&queue.stored, queue.schedule.delayed.len() as u64, queue.schedule.leased as u64);
-        let oldest =
-            queue.fronts(&self.chunks).filter_map(|id| self.chunks.detail(id)).map(|detail| detail.since).min();
+        let stored = &queue.stored;
+        let delayed = queue.delivery.delayed.len() as u64 + queue.delivery.delayed_chunks.waiting;
+        let leased = queue.delivery.leased as u64;
         Description {
             name: stored.name.clone(),
             settings: stored.settings.clone(),
@@ -22,54 +26,94 @@ impl Machine {
             leased,
             dead: queue.dead,
             bytes: stored.bytes,
-            oldest_ready_seconds: oldest.map_or(0, |since| self.now.saturating_sub(since) / 1_000),
+            oldest_ready_seconds: self.oldest_ready(queue).map_or(0, |since| self.now.saturating_sub(since) / 1_000),
             sent: stored.sent,
             acked: stored.acked,
             waiting_writes: 0,
+            blocked: queue.delivery.blocked.len() as u64,
+            expired: stored.expired,
+            paused: stored.paused,
+            dedup_keys: queue.keys.len() as u64,
+            schedules: stored.schedules.len() as u64,
+            sources: stored.watermarks.len() as u64,
+            created_at: stored.created,
+            modified_at: stored.modified.max(stored.created),
         }
     }
 
+    pub(super) fn describe_all(&self) -> Vec<Description> {
+        let present = self.names.values().filter(|number| !self.queues[number].is_staged());
+        present.map(|number| self.describe(*number)).collect()
+    }
+
+    /// When the oldest ready message, blocked or not, was first due.
+    fn oldest_ready(&self, queue: &Queue) -> Option<u64> {
+        let index = &queue.delivery;
+        let first_of_priority = |priority| index.ready.range((Reverse(priority), 0)..).next().map(|(_, id)| *id);
+        let oldest = [index.ready_by_age.first(), index.blocked.first()].into_iter().flatten().map(|(_, id)| *id);
+        let next = (0..=PRIORITY_MAX).filter_map(first_of_priority).chain(queue.next_plain(&self.chunks, index.cursor));
+        oldest.chain(next).filter_map(|id| self.chunks.detail(id)).map(|detail| detail.since).min()
+    }
+
     pub(super) fn peek(&self, number: u64, id: u64) -> Option<Delivery> {
-        let (queue, detail, (key, chunk, at)) =
-            (&self.queues[&number], self.detail_in(number, id)?, self.chunks.find(id)?);
+        let queue = &self.queues[&number];
+        let (key, chunk, index) = self.chunks.find(id)?;
+        let detail = chunk.expand(index, chunk.slot(index)?);
+        if detail.queue != number {
+            return None;
+        }
         Some(Delivery {
             id,
             state: queue.state(id, &detail, self.now),
-            attempts: queue.schedule.leases.get(&id).map_or(0, |lease| lease.attempts).max(detail.attempts),
+            attempts: queue.attempts(id, &detail),
             reason: detail.reason.map(String::from),
             lease: None,
-            stored: (CHUNK + key, chunk.range(at)),
+            stored: (CHUNK + key, chunk.range(index)),
             content: Default::default(),
+            failure: detail.failure,
+            first_received_at: queue.delivery.leases.get(&id).and_then(|lease| lease.first_received_at),
         })
+    }
+
+    /// The first message from an ID on that may be in this state.
+    fn next_candidate(&self, queue: &Queue, state: Option<State>, from: u64) -> Option<u64> {
+        let detailed = || queue.detailed.range(from..).next().copied();
+        let delayed = || queue.next_delayed(&self.chunks, from);
+        match state {
+            Some(State::Dead) => queue.failed.range(from..).next().copied(),
+            Some(State::Leased) => queue.delivery.leases.range(from..).next().map(|(id, _)| *id),
+            Some(State::Delayed) => [detailed(), delayed()].into_iter().flatten().min(),
+            Some(State::Ready) | None => {
+                [detailed(), delayed(), queue.next_plain(&self.chunks, from)].into_iter().flatten().min()
+            }
+        }
     }
 
     pub(super) fn browse(&self, number: u64, state: Option<State>, from: u64, limit: usize) -> Response {
         let queue = &self.queues[&number];
-        let next = |from: u64| match state {
-            Some(State::Dead) => queue.failed.range(from..).next().copied(),
-            Some(State::Leased) => queue.schedule.leases.range(from..).next().map(|(id, _)| *id),
-            Some(State::Delayed) => queue.detailed.range(from..).next().copied(),
-            Some(State::Ready) | None => {
-                queue.detailed.range(from..).take(1).copied().chain(queue.next_plain(&self.chunks, from)).min()
-            }
-        };
-        let (mut found, mut bytes, mut cursor) = (Vec::new(), 0, next(from));
+        let mut found = Vec::new();
+        let mut response_bytes = 0;
+        let mut cursor = self.next_candidate(queue, state, from);
         for _ in 0..SCAN_MAX {
-            let Some(id) = cursor.filter(|_| found.len() < limit && bytes < RESPONSE_BYTES) else { break };
-            let message = self.peek(number, id).filter(|message| state.is_none_or(|state| message.state == state));
-            found.extend(message.inspect(|message| bytes += message.stored.1.end - message.stored.1.start));
-            cursor = next(id + 1);
+            let Some(id) = cursor else { break };
+            if found.len() >= limit || response_bytes >= RESPONSE_BYTES {
+                break;
+            }
+            if let Some(message) = self.peek(number, id)
+                && state.is_none_or(|state| message.state == state)
+            {
+                response_bytes += message.stored_bytes();
+                found.push(message);
+            }
+            cursor = self.next_candidate(queue, state, id + 1);
         }
         Response::Messages(found, cursor)
     }
 
     pub(super) fn export_keys(&self, number: u64, cursor: u64) -> Response {
-        let mut pages = self.queues[&number].key_pages.range(cursor..);
-        let keys = pages
-            .by_ref()
-            .take(16)
-            .flat_map(|(_, keys)| keys)
-            .map(|key| DedupKey { at: self.now.saturating_sub(key.at), ..*key });
-        Response::Keys(keys.collect(), pages.next().map(|(object, _)| *object))
+        let mut pages = self.queues[&number].keys.pages.range(cursor..);
+        let keys = pages.by_ref().take(KEY_PAGES_MAX).flat_map(|(_, keys)| keys);
+        let with_ages = keys.map(|key| DedupKey { at: self.now.saturating_sub(key.at), ..*key }).collect();
+        Response::Keys(with_ages, pages.next().map(|(object, _)| *object))
     }
 }

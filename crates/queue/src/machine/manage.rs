@@ -1,38 +1,32 @@
-//! Applies changes to queues, and runs their tasks.
+//! Applies changes to whole queues.
 
 use super::Machine;
-use crate::api::{DedupKey, Manage, Response, Task, TaskKind, TaskState};
-use crate::chunk::Detail;
-use crate::error::{Error, invalid};
+use crate::api::{DedupKey, Manage, Response};
+use crate::error::{Error, conflict, invalid};
+use crate::limits::TAGS_MAX;
 use crate::queue::{Queue, Stored};
-use crate::settings::Settings;
+use crate::settings::{Setting, Settings};
+use crate::task::TaskKind;
+use std::collections::BTreeMap;
 
 /// Milliseconds after which an unlisted queue is taken for the remains of an interrupted creation.
 const ORPHAN_MS: u64 = 10_000;
 
-/// Tasks that a spool remembers, running or not.
-const TASKS_MAX: usize = 256;
-
 impl Machine {
     pub(super) fn manage(&mut self, name: String, manage: Manage) -> Result<Response, Error> {
-        let queue = self.number(&name);
+        let queue = self.writable(&name);
         match manage {
             Manage::Put { settings, unlisted } => self.put(name, settings, unlisted),
-            Manage::Patch(changes) => {
-                let queue = self.not_moving(queue?)?;
-                let mut settings = self.queues[&queue].stored.settings.clone();
-                changes.into_iter().for_each(|change| settings.set(change));
-                self.check_settings(&name, &settings)?;
-                self.edit(queue).stored.settings = settings;
-                Ok(Response::Queue(Box::new(self.describe(queue)), false))
-            }
+            Manage::Patch(changes) => self.patch(queue?, changes),
             Manage::Delete => {
                 if let Some(source) = self.dead_letter_source(&name) {
-                    return Err(Error::Conflict(format!(
+                    return Err(conflict(format!(
                         "this is the dead-letter queue of {source}. Change that setting first"
                     )));
                 }
-                self.delete(self.not_moving(queue?)?);
+                let number = queue?;
+                self.check_not_moving(number)?;
+                self.delete(number);
                 Ok(Response::Done)
             }
             Manage::DeleteMessage(id) => {
@@ -40,195 +34,193 @@ impl Machine {
                 self.replace(id, None);
                 Ok(Response::Done)
             }
-            Manage::Purge { clear_dedup } => Ok(Response::Purged(self.purge(queue?, clear_dedup), self.meta.last_id)),
-            Manage::Start(kind) => self.start(queue?, name, kind),
-            Manage::Cancel(id) => self.end_task(id, TaskState::Running, TaskState::Cancelled),
-            Manage::AbortMove(id) => self.end_task(id, TaskState::Switching, TaskState::Cancelled),
-            Manage::FinishMove(id) => {
-                let moved = queue.ok().filter(|queue| self.queues[queue].stored.moving == Some(id));
-                let response = self.end_task(id, TaskState::Switching, TaskState::Done)?;
-                moved.inspect(|queue| self.delete(*queue));
-                Ok(response)
+            Manage::Purge { clear_dedup } => {
+                let purged = self.purge(queue?, clear_dedup);
+                Ok(Response::Purged(purged, self.meta.last_id))
             }
-            Manage::ImportKeys(keys) => {
-                let (queue, now) = (queue?, self.meta.time);
-                keys.into_iter()
-                    .for_each(|key| self.add_key(queue, DedupKey { at: now.saturating_sub(key.at), ..key }));
+            Manage::SetPaused(paused) => Ok(self.set_paused(queue?, paused)),
+            Manage::Tag(changes) => self.tag(queue?, changes),
+            Manage::DeleteSchedule(schedule) => {
+                self.edit(queue?).stored.schedules.remove(&schedule).ok_or(Error::ScheduleNotFound)?;
                 Ok(Response::Done)
             }
+            Manage::ImportKeys(keys) => {
+                let number = queue?;
+                for key in keys {
+                    self.add_key(number, DedupKey { at: self.meta.time.saturating_sub(key.at), ..key });
+                }
+                Ok(Response::Done)
+            }
+            Manage::Start(kind, caller) => self.start(queue?, kind, caller),
+            Manage::Cancel(id) => self.cancel(id, None),
+            Manage::Fail(id, reason) => self.cancel(id, Some(reason)),
+            Manage::AbortMove(id) => self.abort_move(id),
+            Manage::FinishMove(id) => self.finish_move(id),
         }
     }
 
-    fn not_moving(&self, queue: u64) -> Result<u64, Error> {
-        let moving = self.queues[&queue].stored.moving;
-        moving.map_or(Ok(queue), |_| {
-            Err(Error::Conflict("the queue is moving to another spool. Wait for that task or cancel it".to_owned()))
-        })
+    /// Rejects a change to a queue that a move has frozen. Changes to tasks go on, since they end the move.
+    pub(super) fn check_not_frozen(&self, name: &str, manage: &Manage) -> Result<(), Error> {
+        let is_about_task =
+            matches!(manage, Manage::Cancel(_) | Manage::Fail(..) | Manage::AbortMove(_) | Manage::FinishMove(_));
+        match self.available(name) {
+            Err(Error::Switching) if !is_about_task => Err(Error::Switching),
+            _ => Ok(()),
+        }
     }
 
-    fn dead_letter_source(&self, name: &str) -> Option<&str> {
+    pub(super) fn check_not_moving(&self, number: u64) -> Result<(), Error> {
+        match self.queues[&number].stored.moving {
+            Some(_) => Err(conflict("the queue is moving to another spool. Wait for that task or cancel it")),
+            None => Ok(()),
+        }
+    }
+
+    /// A queue whose dead letters go to the one with this name.
+    pub(super) fn dead_letter_source(&self, name: &str) -> Option<&str> {
         let mut queues = self.queues.values().map(|queue| &queue.stored);
-        queues.find(|queue| queue.settings.dead_letter.as_deref() == Some(name)).map(|queue| queue.name.as_str())
+        let source = queues.find(|queue| queue.settings.dead_letter.as_deref() == Some(name))?;
+        Some(&source.name)
     }
 
     /// The queue that a field names, which must stay in this spool.
-    fn target(&self, field: &str, name: &str) -> Result<u64, Error> {
-        self.number(name).and_then(|queue| self.not_moving(queue)).map_err(|_| Error::OtherSpool(field.to_owned()))
+    pub(super) fn staying_queue(&self, field: &str, name: &str) -> Result<u64, Error> {
+        match self.writable(name) {
+            Ok(number) if self.check_not_moving(number).is_ok() => Ok(number),
+            _ => Err(Error::OtherSpool(field.to_owned())),
+        }
     }
 
-    fn check_settings(&self, name: &str, settings: &Settings) -> Result<(), Error> {
+    fn check_dead_letter_chain(&self, name: &str, settings: &Settings) -> Result<(), Error> {
         let mut next = &settings.dead_letter;
         while let Some(target) = next {
             if target == name {
                 return Err(invalid("deadLetter", "must not lead back to this queue"));
             }
-            next = &self.queues[&self.target("deadLetter", target)?].stored.settings.dead_letter;
+            let number = self.staying_queue("deadLetter", target)?;
+            next = &self.queues[&number].stored.settings.dead_letter;
         }
-        settings.check()
+        Ok(())
+    }
+
+    fn described(&self, number: u64, created: bool) -> Response {
+        Response::Queue(Box::new(self.describe(number)), created)
+    }
+
+    fn is_in_live_move(&self, queue: &Queue) -> bool {
+        self.move_of(queue).is_some_and(|task| matches!(task.kind, TaskKind::LiveMove { .. }))
     }
 
     fn put(&mut self, name: String, settings: Settings, unlisted: bool) -> Result<Response, Error> {
-        self.check_settings(&name, &settings)?;
-        if let Ok(queue) = self.number(&name) {
-            let stored = &self.queues[&queue].stored;
+        let existing = self.number(&name).ok();
+        let is_moving = existing.is_some_and(|number| self.is_in_live_move(&self.queues[&number]));
+        if !is_moving {
+            self.check_dead_letter_chain(&name, &settings)?;
+        }
+        settings.check()?;
+        if let Some(number) = existing {
+            let queue = &self.queues[&number];
             if unlisted {
-                self.not_moving(queue)?;
+                self.check_not_moving(number)?;
             }
-            if stored.settings == settings {
-                return Ok(Response::Queue(Box::new(self.describe(queue)), false));
+            if !queue.is_staged() && queue.stored.settings.same_native_settings(&settings) {
+                return Ok(self.described(number, false));
             }
-            if !unlisted || stored.messages > 0 || self.meta.time < stored.created + ORPHAN_MS {
+            let is_orphan = queue.stored.messages == 0 && self.meta.time >= queue.stored.created + ORPHAN_MS;
+            if !unlisted || !(is_orphan || queue.is_staged()) {
                 return Err(Error::QueueExists);
             }
-            self.delete(queue);
+            self.delete(number);
         }
-        let queue = self.next_number();
-        self.names.insert(name.clone(), queue);
-        self.queues.insert(queue, Queue::default());
-        self.edit(queue).stored = Stored { name, settings, created: self.meta.time, ..Stored::default() };
-        Ok(Response::Queue(Box::new(self.describe(queue)), true))
+        let number = self.create(Stored { name, settings, created: self.meta.time, ..Stored::default() });
+        Ok(self.described(number, true))
     }
 
-    fn delete(&mut self, queue: u64) {
-        self.purge(queue, true);
-        let Some(Queue { stored, .. }) = self.queues.remove(&queue) else { return };
+    pub(super) fn create(&mut self, stored: Stored) -> u64 {
+        let number = self.next_number();
+        self.names.insert(stored.name.clone(), number);
+        self.queues.insert(number, Queue::new(stored));
+        self.changed.insert(number, number);
+        number
+    }
+
+    fn patch(&mut self, number: u64, changes: Vec<Setting>) -> Result<Response, Error> {
+        let queue = &self.queues[&number];
+        let mut settings = queue.stored.settings.clone();
+        for change in changes {
+            settings.set(change);
+        }
+        // A live move carries the settings as they are at its end, but its set of queues is fixed.
+        if !self.is_in_live_move(queue) || settings.dead_letter != queue.stored.settings.dead_letter {
+            self.check_not_moving(number)?;
+            self.check_dead_letter_chain(&queue.stored.name, &settings)?;
+        }
+        settings.check()?;
+        let now = self.meta.time;
+        let stored = &mut self.edit(number).stored;
+        stored.settings = settings;
+        stored.modified = now;
+        Ok(self.described(number, false))
+    }
+
+    fn set_paused(&mut self, number: u64, paused: bool) -> Response {
+        let now = self.meta.time;
+        let stored = &mut self.edit(number).stored;
+        if stored.paused && !paused {
+            stored.resumed_at = now;
+        }
+        stored.paused = paused;
+        self.described(number, false)
+    }
+
+    fn tag(&mut self, number: u64, changes: BTreeMap<String, Option<String>>) -> Result<Response, Error> {
+        let mut tags = self.queues[&number].stored.tags.clone();
+        for (name, value) in changes {
+            match value {
+                Some(value) => tags.insert(name, value),
+                None => tags.remove(&name),
+            };
+        }
+        if tags.len() > TAGS_MAX {
+            return Err(invalid("tags", format!("must be at most {TAGS_MAX} for a queue")));
+        }
+        self.edit(number).stored.tags.clone_from(&tags);
+        Ok(Response::Tags(tags))
+    }
+
+    pub(super) fn delete(&mut self, number: u64) {
+        self.purge(number, true);
+        self.tokens.forget_queue(number);
+        let Some(Queue { stored, .. }) = self.queues.remove(&number) else { return };
         self.names.remove(&stored.name);
-        let tasks = self.meta.tasks.values_mut().filter(|task| task.queue == stored.name && task.is_active());
-        tasks.for_each(|task| task.state = TaskState::Cancelled);
+        self.cancel_tasks_of(&stored.name);
     }
 
+    /// Deletes every message, chunk by chunk, and returns their number.
     fn purge(&mut self, number: u64, clear_dedup: bool) -> u64 {
+        let mut keys = self.queues[&number].chunk_keys(&self.chunks);
         let queue = self.edit(number);
-        let (purged, open) = (queue.stored.messages, queue.stored.open.take());
-        for id in Vec::from_iter(queue.detailed.iter().chain(queue.schedule.leases.keys()).copied()) {
-            self.replace(id, None);
+        let mut old = std::mem::take(queue);
+        let purged = old.stored.messages;
+        keys.extend(old.stored.open);
+        queue.stored = Stored { messages: 0, bytes: 0, open: None, ..old.stored };
+        if !clear_dedup {
+            queue.keys = std::mem::take(&mut old.keys);
         }
-        for key in std::mem::take(&mut self.edit(number).chunks) {
-            self.edit_chunk(key).plain.fill(0);
-            self.collect(key);
+        for object in old.keys.pages.into_keys() {
+            self.changed.insert(object, number);
         }
-        open.inspect(|key| self.collect(*key));
-        let queue = self.edit(number);
-        (queue.stored.messages, queue.stored.bytes, queue.schedule) = Default::default();
-        if clear_dedup {
-            queue.keys.clear();
-            let pages = std::mem::take(&mut queue.key_pages);
-            self.changed.extend(pages.into_keys().map(|object| (object, number)));
+        for lease in old.delivery.leases.values() {
+            self.tokens.void(lease.delivery);
+        }
+        for key in keys {
+            self.edit_chunk(key).retain_queues(|queue| queue != number);
+            self.collect_chunk(key);
+        }
+        if clear_dedup && let Some(task) = self.queues[&number].stored.moving {
+            // A move cannot take back the keys that it has copied, so it starts again.
+            self.exports.remove(&task);
         }
         purged
-    }
-
-    fn start(&mut self, queue: u64, name: String, mut kind: TaskKind) -> Result<Response, Error> {
-        let Queue { stored, failed, .. } = &self.queues[&queue];
-        match &mut kind {
-            TaskKind::Redrive { to, max, .. } => {
-                to.as_ref().map(|to| self.target("to", to)).transpose()?;
-                *max = Some(max.unwrap_or(u64::MAX).min(failed.len() as u64));
-            }
-            TaskKind::Move(_) if stored.settings.dead_letter.is_some() || self.dead_letter_source(&name).is_some() => {
-                return Err(Error::OtherSpool("deadLetter".to_owned()));
-            }
-            TaskKind::Move(_) => {
-                if let Some(same) =
-                    stored.moving.and_then(|id| self.meta.tasks.get(&id)).filter(|task| task.kind == kind)
-                {
-                    return Ok(Response::Task(same.clone()));
-                }
-                self.not_moving(queue)?;
-            }
-        }
-        if self.meta.tasks.len() >= TASKS_MAX
-            && self.meta.tasks.extract_if(.., |_, task| !task.is_active()).next().is_none()
-        {
-            return Err(Error::Conflict(format!("the spool already runs {TASKS_MAX} tasks")));
-        }
-        let id = self.next_number();
-        if matches!(kind, TaskKind::Move(_)) {
-            self.edit(queue).stored.moving = Some(id);
-        }
-        let task =
-            Task { id, queue: name, kind, state: TaskState::Running, moved: 0, cursor: 0, stepped_at: self.meta.time };
-        Ok(Response::Task(self.meta.tasks.entry(id).or_insert(task).clone()))
-    }
-
-    fn end_task(&mut self, id: u64, from: TaskState, to: TaskState) -> Result<Response, Error> {
-        let task = self.meta.tasks.get_mut(&id).ok_or(Error::TaskNotFound)?;
-        if task.state == from {
-            task.state = to;
-        } else if task.is_active() {
-            return Err(Error::Conflict("the queue is already changing spools".to_owned()));
-        }
-        let task = task.clone();
-        if let Ok(queue) = self.number(&task.queue) {
-            self.edit(queue).stored.moving.take_if(|moving| *moving == id);
-        }
-        Ok(Response::Task(task))
-    }
-
-    pub(super) fn step(&mut self, id: u64, count: u64) {
-        let Some(mut task) = self.meta.tasks.get(&id).filter(|task| task.state == TaskState::Running).cloned() else {
-            return;
-        };
-        let (Ok(queue), now) = (self.number(&task.queue), self.meta.time) else { return };
-        match &task.kind {
-            TaskKind::Move(_) if self.queues[&queue].stored.messages == 0 => task.state = TaskState::Switching,
-            TaskKind::Move(_) => {}
-            TaskKind::Redrive { to, max, rate } => {
-                let left = max.unwrap_or(u64::MAX) - task.moved;
-                let ids = Vec::from_iter(
-                    self.queues[&queue].failed.range(task.cursor..).take(count.min(left) as usize).copied(),
-                );
-                for &id in &ids {
-                    let Some(detail) = self.chunks.detail(id) else { continue };
-                    let target = to.as_ref().map_or(detail.failed_in, |to| self.number(to).ok());
-                    // A message whose queue is gone, or is moving away, stays where it is.
-                    let open = |target: &u64| {
-                        *target == queue || self.queues.get(target).is_some_and(|target| target.stored.moving.is_none())
-                    };
-                    if let Some(queue) = target.filter(open) {
-                        self.void_lease(id, &detail);
-                        self.replace(
-                            id,
-                            Some(Detail {
-                                queue,
-                                since: now,
-                                priority: detail.priority,
-                                group: detail.group,
-                                ..Detail::default()
-                            }),
-                        );
-                        task.moved += 1;
-                    }
-                    task.cursor = id + 1;
-                }
-                task.stepped_at = rate
-                    .map_or(now, |rate| task.stepped_at + count * 1_000 / rate.max(1))
-                    .max(now.saturating_sub(1_000));
-                if (ids.len() as u64) < count || Some(task.moved) == *max {
-                    task.state = TaskState::Done;
-                }
-            }
-        }
-        self.meta.tasks.insert(id, task);
     }
 }

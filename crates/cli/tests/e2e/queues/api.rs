@@ -186,15 +186,12 @@ fn a_moved_queue_keeps_its_dedup_keys_through_a_kill_and_both_kinds_of_backup() 
     api.call("POST spools", json!({"name": "new", "numReplicas": 1, "numSync": 0})).is(201);
     api.call("PUT queues/q", json!({"dedupWindowSeconds": 600})).is(201);
     keyed.send("q", "acked").is(201);
-    let start = || format!("tasks/{}", string(&api.call("POST queues/q/move", &to).is(202)["id"]));
-    assert_eq!(api.call(&format!("DELETE {}", start()), "").is(200)["state"], "cancelled");
-    let task = start();
-    api.call("POST queues/q/messages", json!({"body": "x"})).fails(503, "draining");
+    let task = format!("tasks/{}", string(&api.call("POST queues/q/move", &to).is(202)["id"]));
+    api.send("q", "kept").is(201);
     api.settle("q", "ack", &api.receive("q")).is(204);
     server.kill();
     server.restart();
     api.until(&task, |task| task["state"] == "done");
-    api.send("q", "kept").is(201);
     api.call("DELETE spools/new", "").fails(409, "spool_not_empty");
 
     let [online, offline] = ["online", "offline"].map(|name| folder.path().join(name));

@@ -8,6 +8,7 @@ mod moves;
 mod request;
 mod spools;
 mod stats;
+mod tasks;
 
 pub use crate::api::queue::QueueAnswer;
 pub use diverged::DivergedCopy;
@@ -17,10 +18,15 @@ pub use spools::{CopyState, CopyStatus, DEFAULT_SPOOL, SpoolStatus};
 use crate::api::{Durability, Unavailable};
 use crate::handle::Handle;
 use crate::handle::cluster::ClusterError;
+use highwater_cluster::version::V4;
 use highwater_cluster::{Rejection, SpoolChange};
 use highwater_queue::api::Manage;
-use highwater_queue::{Error, Request, Response, Settings, limits};
+use highwater_queue::{Error, Request, Response, Settings, check_name};
 use std::time::Duration;
+use tokio::time::{Instant, timeout};
+
+/// How often a request is repeated while its queue changes spools, unless the routes change first.
+const SWITCH_POLL: Duration = Duration::from_millis(50);
 
 /// Why a request about a queue or a spool failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -58,14 +64,13 @@ pub struct Served {
     pub epoch: u64,
 }
 
-fn check_name(field: &str, name: &str) -> Result<(), Error> {
-    let problem = || {
-        format!("must be 1 to {} letters, digits, '_', '-' or '.', and not begin with a dot", limits::NAME_BYTES_MAX)
-    };
-    limits::is_name(name).then_some(()).ok_or_else(|| Error::Invalid { field: field.to_owned(), problem: problem() })
-}
-
 impl Handle {
+    /// Whether every node can apply version 2 of the queue format.
+    #[must_use]
+    pub fn queues_are_upgraded(&self) -> bool {
+        self.routes().topology.supports(V4)
+    }
+
     /// The number of the spool that holds a queue.
     /// # Errors
     /// `QueueNotFound`; `Control` instead on a node whose list may be outdated.
@@ -102,12 +107,21 @@ impl Handle {
         wait: Duration,
     ) -> Result<Served, QueueError> {
         request.check()?;
+        let began = Instant::now();
         loop {
             let spool = self.spool_of(account, queue)?;
-            match self.in_spool(spool, queue, request, wait).await {
+            let QueueAnswer { result, durability, epoch } =
+                self.spool_request_since(began, spool, queue, request, wait).await?;
+            match result {
                 // It has just moved.
-                Err(QueueError::Queue(Error::QueueNotFound)) if self.spool_of(account, queue)? != spool => {}
-                result => return result,
+                Err(Error::QueueNotFound) if self.spool_of(account, queue)? != spool => {}
+                Err(Error::Switching) if began.elapsed() < wait => {
+                    let mut routes = self.shared.routes.subscribe();
+                    let moved =
+                        routes.wait_for(|routes| routes.topology.spools.of_queue(account, queue) != Some(spool));
+                    drop(timeout(SWITCH_POLL, moved).await);
+                }
+                result => return Ok(Served { response: result?, durability, spool, epoch }),
             }
         }
     }

@@ -1,73 +1,116 @@
-//! Moves a queue to another spool once it is empty. Every step can be repeated by the next primary.
+//! Moves queues to another spool. Every step can be repeated by the next primary.
 
 use super::{QueueError, Served};
 use crate::handle::Handle;
-use highwater_queue::api::{Manage, Task, TaskKind, TaskState};
+use highwater_queue::api::{Caller, Manage, Task, TaskKind};
+use highwater_queue::transfer::{Listing, Mover, Step};
 use highwater_queue::{Error, Request, Response};
 use std::time::Duration;
 
 /// How long each step waits for its confirmations before the move is tried again.
-const STEP_WAIT: Duration = Duration::from_secs(5);
+pub(super) const STEP_WAIT: Duration = Duration::from_secs(5);
 
 impl Handle {
     /// Begins to move a queue. The response is its task.
     /// # Errors
     /// [`QueueError`].
     pub async fn move_queue(&self, account: &str, queue: &str, to: &str, wait: Duration) -> Result<Served, QueueError> {
-        let (from, to) = (self.spool_of(account, queue)?, self.active_spool(account, to).await?);
+        self.start_move(account, queue, to, false, Caller::default(), wait).await
+    }
+
+    /// The same for a caller with a key. With `linked`, the queues that dead-letter settings link to it move too.
+    /// # Errors
+    /// [`QueueError`].
+    pub async fn start_move(
+        &self,
+        account: &str,
+        queue: &str,
+        to: &str,
+        linked: bool,
+        caller: Caller,
+        wait: Duration,
+    ) -> Result<Served, QueueError> {
+        let from = self.spool_of(account, queue)?;
+        let to = self.active_spool(account, to).await?;
         if from == to {
             return Err(Error::Conflict("the queue is already in this spool".to_owned()).into());
         }
-        self.in_spool(from, queue, &Request::Manage(Manage::Start(TaskKind::Move(to))), wait).await
+        let start = if linked || self.queues_are_upgraded() {
+            Manage::Start(TaskKind::LiveMove { to, linked }, caller)
+        } else {
+            Manage::Start(TaskKind::Move(to), Caller::default())
+        };
+        self.in_spool(from, queue, &Request::Manage(start), wait).await
     }
 
-    /// Finishes the moves out of the spools whose primary this node is, until the node stops. A server spawns it once.
-    pub async fn run_moves(self) {
-        loop {
-            tokio::time::sleep(Duration::from_millis(500)).await;
-            let due = self.ask(|core| {
-                let led = core.spools().filter(|(.., primary)| *primary);
-                let tasks = led.flat_map(|(spool, machine, _)| machine.tasks().map(move |task| (spool, task)));
-                Vec::from_iter(
-                    tasks
-                        .filter(|(_, task)| task.state == TaskState::Switching)
-                        .map(|(spool, task)| (spool, task.clone())),
-                )
-            });
-            let Ok(due) = due.await else { return };
-            for (spool, task) in due {
-                if let Err(error) = self.switch(spool, &task).await {
-                    tracing::warn!(event = "queue_move_failed", queue = task.queue, %error, "cannot finish moving a queue; retrying");
+    async fn move_step(&self, spool: u32, queue: &str, request: Request) -> Result<Response, QueueError> {
+        Ok(self.in_spool(spool, queue, &request, STEP_WAIT).await?.response)
+    }
+
+    /// Where the cluster lists a move's queues, and the account that owns them. `None` if the source is unknown here.
+    fn listing(&self, from: u32, to: u32, queues: &[String]) -> Option<(String, Listing)> {
+        let routes = self.routes();
+        let spools = &routes.topology.spools;
+        let account = &spools.by_number.get(&from)?.account;
+        // A spool that this node has not heard of yet was not deleted.
+        let target_exists = to > spools.last_number || spools.by_number.contains_key(&to);
+        let at_source = queues.iter().filter(|queue| spools.of_queue(account, queue) == Some(from)).cloned().collect();
+        Some((account.clone(), Listing { target_exists, at_source }))
+    }
+
+    /// Takes a live move as far as it goes.
+    pub(super) async fn run_live_move(&self, from: u32, to: u32, task: Task) -> Result<(), QueueError> {
+        let queues = task.details.queues.clone();
+        let mut mover = Mover::new(from, task);
+        while let Some((account, listing)) = self.listing(from, to, &queues)
+            && let Some(step) = mover.step(&listing)
+        {
+            let result = match step {
+                Step::Source(request) => self.move_step(from, "", request).await,
+                Step::Target(request) => self.move_step(to, "", request).await,
+                Step::Bind(queue) => {
+                    let bound = self.bind(&account, &queue, Some(from), Some(to)).await;
+                    bound.map(|_| Response::Done).map_err(QueueError::from)
                 }
+                _ => Err(Error::UpgradeNeeded.into()),
+            };
+            let advanced = match result {
+                Ok(response) => mover.advance(Ok(response)).map_err(QueueError::from),
+                Err(QueueError::Queue(rejection)) => mover.advance(Err(rejection)).map_err(QueueError::from),
+                Err(no_response) => Err(no_response),
+            };
+            if let Err(error) = advanced {
+                // If this fails too, the source unfreezes the queues after a while.
+                drop(self.move_step(from, "", mover.give_up()).await);
+                return Err(error);
             }
         }
+        Ok(())
     }
 
-    async fn switch(&self, from: u32, task: &Task) -> Result<(), QueueError> {
-        let (routes, queue) = (self.routes(), task.queue.as_str());
-        let spools = &routes.topology.spools;
-        let (TaskKind::Move(to), Some(source)) = (task.kind.clone(), spools.by_number.get(&from)) else {
-            return Ok(());
-        };
-        let call = |spool, request| async move {
-            self.in_spool(spool, queue, &request, STEP_WAIT).await.map(|served| served.response)
-        };
-        if spools.of_queue(&source.account, queue) == Some(from) {
-            if to <= spools.last_number && !spools.by_number.contains_key(&to) {
-                return call(from, Request::Manage(Manage::AbortMove(task.id))).await.map(drop);
+    /// Finishes a move of format version 1, whose queue is now empty.
+    pub(super) async fn switch_empty_queue(&self, from: u32, to: u32, task: Task) -> Result<(), QueueError> {
+        let queue = &task.queue;
+        let Some((account, listing)) = self.listing(from, to, std::slice::from_ref(queue)) else { return Ok(()) };
+        if !listing.at_source.is_empty() {
+            if !listing.target_exists {
+                self.move_step(from, queue, Request::Manage(Manage::AbortMove(task.id))).await?;
+                return Ok(());
             }
-            if let Response::Queue(described, _) = call(from, Request::Describe).await? {
-                call(to, Request::Manage(Manage::Put { settings: described.settings, unlisted: true })).await?;
+            if let Response::Queue(described, _) = self.move_step(from, queue, Request::Describe).await? {
+                let put = Manage::Put { settings: described.settings, unlisted: true };
+                self.move_step(to, queue, Request::Manage(put)).await?;
             }
             let mut cursor = Some(0);
             while let Some(page) = cursor
-                && let Response::Keys(keys, next) = call(from, Request::ExportKeys(page)).await?
+                && let Response::Keys(keys, next) = self.move_step(from, queue, Request::ExportKeys(page)).await?
             {
-                call(to, Request::Manage(Manage::ImportKeys(keys))).await?;
+                self.move_step(to, queue, Request::Manage(Manage::ImportKeys(keys))).await?;
                 cursor = next;
             }
-            self.bind(&source.account, queue, Some(from), Some(to)).await?;
+            self.bind(&account, queue, Some(from), Some(to)).await?;
         }
-        call(from, Request::Manage(Manage::FinishMove(task.id))).await.map(drop)
+        self.move_step(from, queue, Request::Manage(Manage::FinishMove(task.id))).await?;
+        Ok(())
     }
 }

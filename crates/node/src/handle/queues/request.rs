@@ -10,11 +10,32 @@ use crate::network::CallError;
 use crate::read_budget::Asker;
 use crate::shard::Input;
 use crate::threads::Reply;
-use highwater_queue::api::Settle;
-use highwater_queue::{Request, Response};
+use highwater_cluster::version::V4;
+use highwater_queue::api::{Receive, Settle};
+use highwater_queue::format::Version1;
+use highwater_queue::{Error, Request, Response};
 use highwater_store::{ReadError, ReadPlan};
+use std::borrow::Cow;
 use std::time::Duration;
 use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
+
+/// How much longer than its wait a receive may take, and the time that even a short one has to find the primary.
+const RECEIVE_SLACK: Duration = Duration::from_millis(1_500);
+const RECEIVE_TIMEOUT_MIN: Duration = Duration::from_secs(10);
+
+/// A request as it is sent now: a receive waits only for what is left of its wait, to the nearest second.
+fn remaining(request: &Request, began: Instant) -> Cow<'_, Request> {
+    let Request::Receive(receive) = request else { return Cow::Borrowed(request) };
+    let waited = (began.elapsed() + Duration::from_millis(500)).as_secs();
+    if waited == 0 {
+        return Cow::Borrowed(request);
+    }
+    Cow::Owned(Request::Receive(Receive {
+        wait_seconds: receive.wait_seconds.saturating_sub(waited),
+        ..receive.clone()
+    }))
+}
 
 /// Releases the leases of a response that does not reach its caller.
 struct Undelivered<'a> {
@@ -37,8 +58,8 @@ impl Drop for Undelivered<'_> {
             self.leases = releases(&located.answer);
         }
         if !self.leases.is_empty() {
-            let (token, request) =
-                (Reply::Queue(oneshot::channel().0), Request::Settle(std::mem::take(&mut self.leases)));
+            let token = Reply::Queue(oneshot::channel().0);
+            let request = Request::Settle(std::mem::take(&mut self.leases));
             drop(self.handle.send(Input::Queue { token, spool: self.spool, queue: self.queue.to_owned(), request }));
         }
     }
@@ -56,13 +77,47 @@ impl Handle {
         request: &Request,
         confirm_wait: Duration,
     ) -> Result<QueueAnswer, Unavailable> {
+        self.spool_request_since(Instant::now(), spool, queue, request, confirm_wait).await
+    }
+
+    /// The same for a request that began earlier. A receive's wait counts from then, however often it is repeated.
+    pub(super) async fn spool_request_since(
+        &self,
+        began: Instant,
+        spool: u32,
+        queue: &str,
+        request: &Request,
+        confirm_wait: Duration,
+    ) -> Result<QueueAnswer, Unavailable> {
         let retry = if request.is_write() { Retry { timeout: confirm_wait, ..Retry::WRITE } } else { Retry::READ };
-        let remote = |node| async move {
-            let call = forward::Request::Queue(spool, queue.to_owned(), request.clone());
-            self.forwarding().ok_or(CallError::NotSent)?.call(node, &call).await
-        };
+        let remote = |node| self.forward_to(node, spool, queue, remaining(request, began).into_owned());
+        let local = || async move { self.queue_here(spool, queue, &remaining(request, began)).await };
+        let partition = self.groups() + spool;
         // Also on a single node, which elects itself after every start.
-        self.at_leader(self.groups() + spool, retry, remote, || self.queue_here(spool, queue, request)).await
+        let attempts = self.at_leader(partition, retry, remote, local);
+        let Request::Receive(receive) = request else { return attempts.await };
+        let limit = (Duration::from_secs(receive.wait_seconds) + RECEIVE_SLACK).max(RECEIVE_TIMEOUT_MIN);
+        timeout_at(began + limit, attempts).await.unwrap_or(Err(Unavailable::NoLeader { group: partition }))
+    }
+
+    /// Sends a request to another node, in the newest format that the node knows.
+    async fn forward_to(
+        &self,
+        node: u64,
+        spool: u32,
+        queue: &str,
+        request: Request,
+    ) -> Result<Result<QueueAnswer, Unavailable>, CallError> {
+        let network = self.forwarding().ok_or(CallError::NotSent)?;
+        if network.transport.version(node).ok_or(CallError::NotSent)? >= V4 {
+            return network.call(node, &forward::Request::Queue(spool, queue.to_owned(), request)).await;
+        }
+        if !request.is_in_version_1() {
+            return Ok(Ok(QueueAnswer { result: Err(Error::UpgradeNeeded), durability: None, epoch: 0 }));
+        }
+        let answer =
+            network.call(node, &forward::Request::QueueVersion1(spool, queue.to_owned(), Version1(request))).await?;
+        Ok(answer.map(|Version1(answer)| answer))
     }
 
     pub(crate) async fn queue_here(
@@ -106,9 +161,11 @@ impl Handle {
 
     /// `None` if a checkpoint has moved the messages.
     async fn fetch_messages(&self, located: QueueLocated) -> Result<Option<QueueAnswer>, Unavailable> {
-        let (group, reader) = (located.group, self.shared.reader(located.group));
+        let group = located.group;
+        let reader = self.shared.reader(group);
         let cold = located.plans.iter().find(|plan| reader.as_ref().is_some_and(|reader| reader.reaches_out(plan)));
-        let (permit, bytes) = (self.cold_place(cold, group).await?, located.plans.iter().map(ReadPlan::length).sum());
+        let permit = self.cold_place(cold, group).await?;
+        let bytes = located.plans.iter().map(ReadPlan::length).sum();
         let fetched = if permit.is_none() && bytes <= FETCH_INLINE_BYTES_MAX {
             located.fetch(reader.as_deref())
         } else {
@@ -123,7 +180,8 @@ impl Handle {
             Err(ReadError::LogDamaged(why)) => (self.shared.data.join("wal"), 0, why),
             Err(error) => return Err(self.read_failed(&error)),
         };
-        let (file, error) = (file.display().to_string(), Unavailable::StoredBytesDamaged(what.clone()));
+        let file = file.display().to_string();
+        let error = Unavailable::StoredBytesDamaged(what.clone());
         self.shared.storage.note(StorageFault {
             group: group.0,
             file,

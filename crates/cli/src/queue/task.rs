@@ -1,0 +1,53 @@
+//! Waits for a redrive or a move, and reports its outcome.
+
+use super::print;
+use anyhow::{Result, bail, ensure};
+use highwater_client::queue::{QueueError, Queues, segment};
+use serde_json::Value;
+use std::time::{Duration, Instant};
+
+const POLL: Duration = Duration::from_millis(200);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A task outlives a failover or a restart, so its progress is asked for this long before the command gives up.
+const OUTAGE_MAX: Duration = Duration::from_secs(60);
+
+pub fn follow(queues: &Queues, mut task: Value, json: bool) -> Result<()> {
+    let id = segment(task["id"].as_str().unwrap_or_default());
+    eprintln!("The task continues if you interrupt this command. To cancel it: highwater queue task {id} --cancel");
+    let mut reported = Instant::now();
+    let mut heard = Instant::now();
+    while task["state"] != "done" {
+        if task["state"] == "cancelled" {
+            bail!(
+                "the task was cancelled{}",
+                task["reason"].as_str().map(|reason| format!(": {reason}")).unwrap_or_default()
+            );
+        }
+        std::thread::sleep(POLL);
+        match queues.get(&format!("/v1/tasks/{id}")) {
+            Ok(latest) => {
+                task = latest;
+                heard = Instant::now();
+            }
+            Err(error) if is_outage(&error) && heard.elapsed() < OUTAGE_MAX => {}
+            Err(error) => return Err(error.into()),
+        }
+        if reported.elapsed() >= PROGRESS_INTERVAL {
+            let verb = if task["kind"] == "move" { "copied" } else { "redriven" };
+            eprintln!("{} of {} messages {verb}", task["moved"], task["total"]);
+            reported = Instant::now();
+        }
+    }
+    print::fields(&task, json)?;
+    let skipped = task["skipped"].as_u64().unwrap_or(0);
+    ensure!(skipped == 0, "{skipped} dead letters were not redriven: {}", task["reason"].as_str().unwrap_or_default());
+    Ok(())
+}
+
+fn is_outage(error: &QueueError) -> bool {
+    match error {
+        QueueError::Rejected(problem) => problem.status == 503,
+        QueueError::NotSent(_) | QueueError::Unconfirmed(_) => true,
+    }
+}

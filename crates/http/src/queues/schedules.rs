@@ -1,0 +1,115 @@
+//! Recurring messages.
+
+use super::call::{Call, Reply, no_content, reply};
+use super::input::{self, Empty};
+use super::messages::{Encoding, decode_body, encode_body};
+use super::problem::Problem;
+use crate::core::date;
+use highwater_control::Scope;
+use highwater_queue::api::Manage;
+use highwater_queue::schedule::{self, Definition};
+use highwater_queue::{Content, Error, Request, Response};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use utoipa::ToSchema;
+
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct NewSchedule {
+    /// Five cron fields, or six with seconds first, or a name such as `@daily`.
+    #[schema(min_length = 1, max_length = 128)]
+    cron: String,
+    /// An IANA time zone. Default `UTC`.
+    #[schema(min_length = 1, max_length = 128)]
+    time_zone: Option<String>,
+    /// At most 16 KiB, with the attributes.
+    #[serde(default)]
+    body: String,
+    encoding: Option<Encoding>,
+    #[schema(minimum = 0, maximum = 9)]
+    priority: Option<u64>,
+    #[schema(min_length = 1, max_length = 128)]
+    group: Option<String>,
+    /// At most 14.
+    #[serde(default, deserialize_with = "input::attributes")]
+    attributes: BTreeMap<String, String>,
+    #[schema(minimum = 1, maximum = 1209600)]
+    ttl_seconds: Option<u64>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Schedule {
+    name: String,
+    cron: String,
+    time_zone: String,
+    body: String,
+    encoding: Encoding,
+    priority: u8,
+    group: Option<String>,
+    attributes: BTreeMap<String, String>,
+    ttl_seconds: Option<u64>,
+    /// The next tick. It is in the past while the queue, the plan's storage or the disk is full.
+    #[schema(format = DateTime)]
+    next_at: Option<String>,
+    /// The latest tick that was sent.
+    #[schema(format = DateTime)]
+    last_at: Option<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct Schedules {
+    schedules: Vec<Schedule>,
+}
+
+impl Schedule {
+    fn new(name: String, schedule: schedule::Schedule) -> Self {
+        let Definition { cron, time_zone, content, ttl_seconds } = schedule.definition;
+        let (body, encoding) = encode_body(&content);
+        let Content { priority, group, attributes, .. } = content;
+        let next_at = schedule.next.map(date::render);
+        let last_at = schedule.last.map(date::render);
+        Self { name, cron, time_zone, body, encoding, priority, group, attributes, ttl_seconds, next_at, last_at }
+    }
+}
+
+async fn all(call: &mut Call<'_>) -> Result<BTreeMap<String, schedule::Schedule>, Problem> {
+    match call.run(Request::Schedules).await? {
+        Response::Schedules(schedules) => Ok(schedules),
+        _ => Err(Problem::unexpected()),
+    }
+}
+
+pub(super) async fn list_schedules(call: &mut Call<'_>, _: Empty) -> Reply<Schedules> {
+    let schedules = all(call).await?.into_iter().map(|(name, schedule)| Schedule::new(name, schedule)).collect();
+    call.large(Schedules { schedules }).await
+}
+
+pub(super) async fn get_schedule(call: &mut Call<'_>, _: Empty) -> Reply<Schedule> {
+    let (name, schedule) = all(call).await?.remove_entry(call.item).ok_or(Error::ScheduleNotFound)?;
+    reply(200, Schedule::new(name, schedule))
+}
+
+pub(super) async fn put_schedule(call: &mut Call<'_>, given: NewSchedule) -> Reply<Schedule> {
+    call.require(&[Scope::Send])?;
+    let content = Content {
+        priority: given.priority.unwrap_or(0).try_into().unwrap_or(u8::MAX),
+        group: given.group,
+        attributes: given.attributes,
+        ..decode_body(given.body, given.encoding)?
+    };
+    let time_zone = given.time_zone.unwrap_or_else(|| "UTC".to_owned());
+    let definition = Definition { cron: given.cron, time_zone, content, ttl_seconds: given.ttl_seconds };
+    let name = call.item.to_owned();
+    let Response::Schedule(schedule, created) =
+        call.run(Request::PutSchedule(name.clone(), Box::new(definition))).await?
+    else {
+        return Err(Problem::unexpected());
+    };
+    reply(if created { 201 } else { 200 }, Schedule::new(name, *schedule))
+}
+
+pub(super) async fn delete_schedule(call: &mut Call<'_>, _: Empty) -> Reply<Empty> {
+    call.run(Request::Manage(Manage::DeleteSchedule(call.item.to_owned()))).await?;
+    no_content()
+}

@@ -1,0 +1,192 @@
+//! The leases of one queue, and the indexes that say what is delivered or expires next.
+//!
+//! None of this is replicated. It is rebuilt when a copy becomes the primary.
+
+use crate::chunk::Detail;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What a lease does to its message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Hold {
+    /// Hides it until this monotonic time.
+    Until(u64),
+    /// Nothing: the lease ran out or was released.
+    Lapsed,
+    /// It ran out on the last attempt, and the record of that is not applied.
+    Exhausted,
+    /// An ack is in the log.
+    Acking,
+    /// A nack or a dead-lettering is in the log.
+    Failing,
+    /// Its expiry is in the log. No receiver has it.
+    Expiring,
+}
+
+impl Hold {
+    pub fn counts_as_leased(self) -> bool {
+        !matches!(self, Self::Lapsed | Self::Expiring)
+    }
+}
+
+/// The latest delivery of a message.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Lease {
+    /// Its number; 0 if it has no valid token.
+    pub delivery: u64,
+    pub attempts: u64,
+    pub hold: Hold,
+    /// Log time of the message's first delivery.
+    pub first_received_at: Option<u64>,
+}
+
+impl Lease {
+    /// For a message that is held without having been delivered.
+    pub const NONE: Self = Self { delivery: 0, attempts: 0, hold: Hold::Lapsed, first_received_at: None };
+}
+
+/// The order of delivery: higher priorities first, then lower IDs.
+pub(crate) type Rank = (Reverse<u8>, u64);
+
+/// A time and a message ID.
+type Timed = BTreeSet<(u64, u64)>;
+
+#[derive(Debug, Default)]
+pub(crate) struct DeliveryIndex {
+    /// Plain messages from this ID on were not delivered yet, and are in no other index.
+    pub cursor: u64,
+    /// Deliverable messages: in order, in order within their group, and by the start of their retention.
+    pub ready: BTreeSet<Rank>,
+    pub ready_by_group: BTreeSet<(Box<str>, Rank)>,
+    pub ready_by_age: Timed,
+    /// Due messages that wait for an earlier one of their ordered group, by the time they became due.
+    pub blocked: Timed,
+    /// Dead messages, by the start of their retention.
+    pub dead_by_age: Timed,
+    /// Deliverable and blocked messages, by the end of their time to live.
+    pub by_ttl: Timed,
+    /// Messages with a detail that are not due, by the time they will be.
+    pub delayed: Timed,
+    pub delayed_chunks: DelayedChunks,
+    pub leases: BTreeMap<u64, Lease>,
+    /// How many leases count as such.
+    pub leased: usize,
+    /// The leases that run, by their monotonic end.
+    pub deadlines: Timed,
+    /// How many messages of each ordered group are leased.
+    pub leased_by_group: BTreeMap<Box<str>, usize>,
+    /// Attempts that are not yet in the log, by message.
+    pub unlogged_attempts: BTreeMap<u64, u64>,
+}
+
+impl DeliveryIndex {
+    pub fn hold(&self, id: u64) -> Hold {
+        self.leases.get(&id).map_or(Hold::Lapsed, |lease| lease.hold)
+    }
+
+    pub fn add_ready(&mut self, id: u64, detail: &Detail) {
+        let rank = (Reverse(detail.priority), id);
+        self.ready.insert(rank);
+        self.ready_by_age.insert((detail.retained_from(), id));
+        if let Some(group) = &detail.group {
+            self.ready_by_group.insert((group.clone(), rank));
+        }
+    }
+
+    pub fn remove_ready(&mut self, id: u64, detail: &Detail) {
+        let rank = (Reverse(detail.priority), id);
+        if !self.ready.remove(&rank) {
+            return;
+        }
+        self.ready_by_age.remove(&(detail.retained_from(), id));
+        if let Some(group) = &detail.group {
+            self.ready_by_group.remove(&(group.clone(), rank));
+        }
+    }
+
+    /// Removes a message from every index but the leases.
+    pub fn remove(&mut self, id: u64, detail: &Detail) {
+        self.remove_ready(id, detail);
+        self.blocked.remove(&(detail.since, id));
+        self.dead_by_age.remove(&(detail.retained_from(), id));
+        self.delayed.remove(&(detail.not_before, id));
+        if let Some(end) = detail.ttl_end() {
+            self.by_ttl.remove(&(end, id));
+        }
+    }
+
+    pub fn first_of_group(&self, group: &str) -> Option<Rank> {
+        let (first_group, rank) = self.ready_by_group.range((group.into(), (Reverse(u8::MAX), 0))..).next()?;
+        (**first_group == *group).then_some(*rank)
+    }
+
+    /// Replaces a message's lease, and returns the old one. `group` is its group in an ordered queue.
+    pub fn set_lease(&mut self, id: u64, group: Option<&str>, lease: Option<Lease>) -> Option<Lease> {
+        let old = match lease {
+            Some(lease) => self.leases.insert(id, lease),
+            None => self.leases.remove(&id),
+        };
+        let old_hold = old.map_or(Hold::Lapsed, |lease| lease.hold);
+        let new_hold = lease.map_or(Hold::Lapsed, |lease| lease.hold);
+        if let Hold::Until(end) = old_hold {
+            self.deadlines.remove(&(end, id));
+        }
+        if let Hold::Until(end) = new_hold {
+            self.deadlines.insert((end, id));
+        }
+        match (old_hold.counts_as_leased(), new_hold.counts_as_leased()) {
+            (false, true) => self.count_lease(group),
+            (true, false) => self.uncount_lease(group),
+            _ => {}
+        }
+        old
+    }
+
+    fn count_lease(&mut self, group: Option<&str>) {
+        self.leased += 1;
+        if let Some(group) = group {
+            *self.leased_by_group.entry(group.into()).or_default() += 1;
+        }
+    }
+
+    fn uncount_lease(&mut self, group: Option<&str>) {
+        self.leased -= 1;
+        let Some(group) = group else { return };
+        let count = self.leased_by_group.get_mut(group).expect("every lease is counted in its group");
+        *count -= 1;
+        if *count == 0 {
+            self.leased_by_group.remove(group);
+        }
+    }
+}
+
+/// The timers of messages that only have a delay: one for each chunk, so that millions of them take little memory.
+#[derive(Debug, Default)]
+pub(crate) struct DelayedChunks {
+    /// For each chunk, the earliest due time of a waiting message. Messages that were due earlier are indexed as ready.
+    next_due: BTreeMap<u64, u64>,
+    by_due: BTreeSet<(u64, u64)>,
+    /// How many messages wait.
+    pub waiting: u64,
+}
+
+impl DelayedChunks {
+    pub fn is_waiting(&self, chunk: u64, due: u64) -> bool {
+        self.next_due.get(&chunk).is_some_and(|next| *next <= due)
+    }
+
+    /// The due time and the chunk of the earliest timer.
+    pub fn first(&self) -> Option<(u64, u64)> {
+        self.by_due.first().copied()
+    }
+
+    pub fn set_timer(&mut self, chunk: u64, due: Option<u64>) {
+        if let Some(old) = self.next_due.remove(&chunk) {
+            self.by_due.remove(&(old, chunk));
+        }
+        if let Some(due) = due {
+            self.next_due.insert(chunk, due);
+            self.by_due.insert((due, chunk));
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! Checkpoints of a spool (`docs/formats/queue.md`).
+
+use super::{CHUNK, KEY_PAGE, Machine};
+use crate::chunk::{Chunk, Failure};
+use crate::dedup::DedupKey;
+use crate::format::{Version, without_version_2_fields};
+use crate::queue::Queue;
+use bytes::Bytes;
+use highwater_base::Digest;
+use highwater_base::codec::DecodeError;
+
+const NO_SUCH_QUEUE: DecodeError = DecodeError::Invalid("queue");
+
+impl Machine {
+    /// Begins to load a checkpoint from its metadata, which is empty for a new spool.
+    /// # Errors
+    /// `Version`, or what is malformed.
+    pub fn load(meta: &[u8]) -> Result<Self, DecodeError> {
+        let Some((version, rest)) = meta.split_first_chunk() else { return Ok(Self::default()) };
+        let version = Version::from_number(u16::from_le_bytes(*version))?;
+        Ok(Self { version, meta: version.decode(rest)?, ..Self::default() })
+    }
+
+    /// Takes the checkpoint's next object, in the order of their keys.
+    /// # Errors
+    /// What is malformed.
+    pub fn load_object(&mut self, object: u64, state: &[u8]) -> Result<(), DecodeError> {
+        match object {
+            ..CHUNK => {
+                let queue = Queue::new(self.version.decode(state)?);
+                self.names.insert(queue.stored.name.clone(), object);
+                self.queues.insert(object, queue);
+            }
+            CHUNK..KEY_PAGE => self.load_chunk(object - CHUNK, self.version.decode(state)?)?,
+            KEY_PAGE.. => {
+                let (number, keys): (u64, Vec<DedupKey>) = self.version.decode(state)?;
+                let queue = self.queues.get_mut(&number).ok_or(NO_SUCH_QUEUE)?;
+                for key in keys {
+                    queue.keys.push(object, key);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn load_chunk(&mut self, key: u64, chunk: Chunk) -> Result<(), DecodeError> {
+        if !chunk.is_valid() {
+            return Err(DecodeError::Invalid("chunk"));
+        }
+        if chunk.has_plain() {
+            self.queues.get_mut(&chunk.queue).ok_or(NO_SUCH_QUEUE)?.plain_chunks.insert(key);
+        }
+        if chunk.has_delayed() {
+            self.queues.get_mut(&chunk.queue).ok_or(NO_SUCH_QUEUE)?.delayed_chunks.insert(key);
+        }
+        for (index, detail) in chunk.details() {
+            self.queues.get_mut(&detail.queue).ok_or(NO_SUCH_QUEUE)?.index_detail(key + index as u64, detail);
+        }
+        self.chunks.by_key.insert(key, chunk);
+        Ok(())
+    }
+
+    /// `None` if the object was deleted.
+    fn encode_object(&self, object: u64, queue: u64) -> Option<Bytes> {
+        let bytes = match object {
+            ..CHUNK => self.version.encode(&[], &self.queues.get(&object)?.stored),
+            CHUNK..KEY_PAGE => self.version.encode(&[], self.chunks.by_key.get(&(object - CHUNK))?),
+            KEY_PAGE.. => self.version.encode(&[], &(queue, self.queues.get(&queue)?.keys.pages.get(&object)?)),
+        };
+        Some(bytes.into())
+    }
+
+    /// The metadata for a checkpoint, and the objects that changed since the last one; `None` if deleted.
+    pub fn checkpoint(&mut self) -> (Bytes, Vec<(u64, Option<Bytes>)>) {
+        let changed = std::mem::take(&mut self.changed);
+        let objects = changed.into_iter().map(|(object, queue)| (object, self.encode_object(object, queue))).collect();
+        let meta = self.version.encode(&(self.version as u16).to_le_bytes(), &self.meta);
+        (meta.into(), objects)
+    }
+
+    /// A hash of the replicated state.
+    #[must_use]
+    pub fn fingerprint(&self) -> Digest {
+        let queues =
+            self.queues.iter().map(|(number, queue)| (number, &queue.stored, &queue.keys, &queue.plain_chunks));
+        let state = (&self.meta, Vec::from_iter(queues), &self.chunks.by_key);
+        Digest(*blake3::hash(&self.version.encode(&[], &state)).as_bytes())
+    }
+
+    /// Converts the state to version 2. The next checkpoint rewrites every object whose encoding changes.
+    pub(super) fn upgrade(&mut self) {
+        self.version = Version::Two;
+        // Checkpoints of version 1 dropped these fields, so only copies that have not restarted still have them.
+        self.meta = without_version_2_fields(&self.meta);
+        for (number, queue) in &mut self.queues {
+            queue.stored = without_version_2_fields(&queue.stored);
+            self.changed.insert(*number, *number);
+        }
+        for (key, chunk) in &mut self.chunks.by_key {
+            for detail in chunk.details_mut() {
+                let source = detail.failed_in.and_then(|number| self.queues.get(&number));
+                detail.failure =
+                    source.map(|queue| Box::new(Failure { queue: queue.stored.name.clone(), attempts: None }));
+            }
+            self.changed.insert(CHUNK + key, 0);
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! The target's side of a live move (see [`crate::transfer`]).
+
+use super::{CHUNK, Effect, Handled, Machine};
+use crate::api::Response;
+use crate::chunk::Chunk;
+use crate::delivery::{Hold, Lease};
+use crate::error::{Error, conflict};
+use crate::queue::{Arrival, ArrivalPhase, Queue, Stored};
+use crate::record::{Operation, Record};
+use crate::settings::Settings;
+use crate::task::Attempt;
+use crate::transfer::protocol::{
+    ChunkCopy, Import, ImportStep, LeaseCopy, Manifest, Page, Reply, ReplyKind, Translation,
+};
+use std::collections::BTreeMap;
+
+/// Message IDs stay exact in JavaScript.
+const ID_MAX: u64 = 1 << 52;
+
+fn superseded() -> Error {
+    conflict("this attempt to copy the queue is not the current one")
+}
+
+impl Machine {
+    pub(super) fn propose_import(&self, import: Import) -> Handled {
+        let record = self.record("", Operation::Import(import.attempt, Box::new(import.step)));
+        Handled::Propose(Record { payload: import.payload, ..record })
+    }
+
+    pub(super) fn import(&mut self, attempt: Attempt, step: ImportStep, payload_bytes: u32) -> Result<Response, Error> {
+        match step {
+            ImportStep::Begin(manifest) => {
+                let translation = self.begin_import(attempt, manifest)?;
+                return Ok(Response::Transfer(Box::new(Reply(ReplyKind::Translation(translation)))));
+            }
+            ImportStep::Page(page) => self.import_page(attempt, page, payload_bytes)?,
+            ImportStep::Activate(names) => self.activate(attempt, &names)?,
+            ImportStep::Discard => {
+                let same_move =
+                    |arrival: Arrival| (arrival.attempt.spool, arrival.attempt.task) == (attempt.spool, attempt.task);
+                for number in self.staged_queues(same_move) {
+                    self.delete(number);
+                }
+            }
+        }
+        Ok(Response::Done)
+    }
+
+    fn staged_queues(&self, matches: impl Fn(Arrival) -> bool) -> Vec<u64> {
+        let staged =
+            self.queues.iter().filter(|(_, queue)| queue.is_staged() && queue.stored.arrival.is_some_and(&matches));
+        staged.map(|(number, _)| *number).collect()
+    }
+
+    /// Checks that an attempt may take the name of a queue that is already here.
+    fn check_replaceable(&self, queue: &Queue, attempt: Attempt) -> Result<(), Error> {
+        match queue.stored.arrival {
+            // It has moved away and is coming back, and this spool has yet to delete it.
+            _ if self.has_switched(queue) => Err(Error::Switching),
+            Some(arrival) if arrival.attempt.spool == attempt.spool && arrival.attempt >= attempt => Err(superseded()),
+            Some(_) if queue.is_staged() => Ok(()),
+            // What an interrupted creation left.
+            None if queue.stored.sent == 0 && self.dead_letter_source(&queue.stored.name).is_none() => Ok(()),
+            _ => Err(Error::QueueExists),
+        }
+    }
+
+    fn begin_import(&mut self, attempt: Attempt, manifest: Manifest) -> Result<Translation, Error> {
+        let existing = Vec::from_iter(manifest.queues.iter().filter_map(|(_, name, _)| self.number(name).ok()));
+        for number in &existing {
+            self.check_replaceable(&self.queues[number], attempt)?;
+        }
+        // Above all of the source's IDs, so that an old ID never names another message.
+        let first_id = manifest.ids.end.max(self.meta.last_id + 1);
+        let id_offset = first_id - manifest.ids.start;
+        let last_id = manifest.ids.end + id_offset;
+        if last_id > ID_MAX {
+            return Err(conflict("the target spool has run out of message IDs"));
+        }
+        self.meta.last_id = last_id;
+        for number in existing {
+            self.delete(number);
+        }
+        let mut queues = BTreeMap::new();
+        for (source_number, name, ordered) in manifest.queues {
+            let settings = Settings { ordered, ..Settings::default() };
+            let arrival = Some(Arrival { attempt, phase: ArrivalPhase::Copying(0) });
+            queues.insert(source_number, self.create(Stored { name, settings, arrival, ..Stored::default() }));
+        }
+        Ok(Translation { queues, id_offset, time_offset: self.meta.time as i64 - manifest.now as i64 })
+    }
+
+    fn import_page(&mut self, attempt: Attempt, page: Page, payload_bytes: u32) -> Result<(), Error> {
+        let expected = Arrival { attempt, phase: ArrivalPhase::Copying(page.number) };
+        let queues = self.staged_queues(|arrival| arrival == expected);
+        if queues.is_empty() || !page.queue_numbers().all(|number| queues.contains(&number)) {
+            return Err(superseded());
+        }
+        let mut from_end = payload_bytes;
+        for copy in page.chunks {
+            let new_bytes = copy.new_bytes;
+            self.import_chunk(copy, from_end);
+            from_end -= new_bytes;
+        }
+        for (number, key) in page.keys {
+            self.add_key(number, key);
+        }
+        for lease in page.leases {
+            self.adopt_lease(lease);
+        }
+        for number in queues {
+            self.edit(number).stored.arrival = Some(Arrival { attempt, phase: ArrivalPhase::Copying(page.number + 1) });
+        }
+        for (number, last_state) in page.queues {
+            let stored = &mut self.edit(number).stored;
+            if (stored.messages, stored.bytes) != (last_state.messages, last_state.bytes) {
+                // The copy stays incomplete, so the source never switches to it.
+                return Err(conflict("the copy of the queue differs from its source"));
+            }
+            *stored = Stored { arrival: Some(Arrival { attempt, phase: ArrivalPhase::Complete }), ..last_state };
+        }
+        Ok(())
+    }
+
+    fn import_chunk(&mut self, ChunkCopy { key, chunk: new, new_bytes }: ChunkCopy, from_end: u32) {
+        if let Some(new) = &new {
+            let chunk = self.chunks.by_key.entry(key).or_insert_with(|| Chunk::new(new.queue));
+            assert_eq!(chunk.bytes + u64::from(new_bytes), new.bytes, "pages are applied in order");
+            if new_bytes > 0 {
+                self.effects.push(Effect::Append {
+                    object: CHUNK + key,
+                    start: chunk.bytes,
+                    from_end,
+                    length: new_bytes,
+                });
+            }
+            chunk.grow_to(new);
+            self.mark_chunk_changed(key);
+        }
+        let now = self.now;
+        let messages = self.chunks.by_key.get(&key).map_or(0, Chunk::len);
+        for index in 0..messages {
+            let slot = new.as_ref().and_then(|new| new.slot(index));
+            if slot == self.chunks.by_key[&key].slot(index) {
+                continue;
+            }
+            if let Some(old) = self.remove_message(key, index) {
+                let (queue, chunks) = self.volatile(old.queue);
+                queue.reindex_member(chunks, &old, 0, now);
+            }
+            if let Some(slot) = slot {
+                self.insert_message(key, index, slot);
+            }
+        }
+        self.collect_chunk(key);
+    }
+
+    fn adopt_lease(&mut self, LeaseCopy { queue, id, token, attempts, remaining_ms }: LeaseCopy) {
+        let delivery = self.tokens.next_delivery();
+        self.tokens.adopt(queue, token, (id, delivery));
+        let hold = Hold::Until(self.monotonic + remaining_ms);
+        self.change_lease(queue, id, |_| Lease { delivery, attempts, hold, first_received_at: None });
+    }
+
+    fn activate(&mut self, attempt: Attempt, names: &[String]) -> Result<(), Error> {
+        let mut numbers = Vec::new();
+        for name in names {
+            let number = self.number(name)?;
+            match self.queues[&number].stored.arrival.filter(|arrival| arrival.attempt == attempt) {
+                Some(Arrival { phase: ArrivalPhase::Complete | ArrivalPhase::Active, .. }) => numbers.push(number),
+                _ => return Err(Error::QueueNotFound),
+            }
+        }
+        for number in numbers {
+            self.edit(number).stored.arrival = Some(Arrival { attempt, phase: ArrivalPhase::Active });
+        }
+        Ok(())
+    }
+}

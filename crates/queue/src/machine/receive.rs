@@ -1,0 +1,154 @@
+//! Leases messages. Nothing here is logged.
+
+use super::Machine;
+use super::tokens::Delivered;
+use crate::api::{Delivery, Receive};
+use crate::chunk::Detail;
+use crate::delivery::{Hold, Lease};
+use crate::error::Error;
+use crate::limits::{LEASES_MAX, RESPONSE_BYTES};
+use std::cmp::Reverse;
+
+impl Machine {
+    /// A queue that may have something new to deliver.
+    pub fn take_woken(&mut self) -> Option<u64> {
+        self.woken.pop_first()
+    }
+
+    /// How long a receive waits for its first message.
+    #[must_use]
+    pub fn wait_seconds(&self, number: u64, receive: &Receive) -> u64 {
+        match self.settings(number) {
+            Some(settings) if receive.default_wait => receive.wait_seconds.min(settings.sqs.wait_seconds),
+            _ => receive.wait_seconds,
+        }
+    }
+
+    /// Leases what a queue can deliver now.
+    /// # Errors
+    /// `QueueNotFound`, `Switching` or `TooManyLeases`.
+    pub fn receive(&mut self, number: u64, receive: &Receive) -> Result<Vec<Delivery>, Error> {
+        self.check_available(number)?;
+        self.run_timers(number);
+        if let Some(receive_id) = &receive.receive_id {
+            let earlier = self.tokens.earlier_receive(number, receive_id);
+            let still_leased = Vec::from_iter(earlier.iter().filter_map(|delivered| self.leased(number, *delivered)));
+            if !still_leased.is_empty() {
+                return Ok(still_leased);
+            }
+        }
+        let queue = &self.queues[&number];
+        if queue.stored.paused {
+            return Ok(Vec::new());
+        }
+        if queue.delivery.leased >= LEASES_MAX {
+            return Err(Error::TooManyLeases);
+        }
+        let settings = &queue.stored.settings;
+        let default_seconds = if receive.sqs && settings.sqs.zero_lease { 0 } else { settings.lease_seconds };
+        let end = self.monotonic + receive.lease_seconds.unwrap_or(default_seconds) * 1_000;
+
+        let mut deliveries = Vec::new();
+        let mut delivered = Vec::new();
+        let mut response_bytes = 0;
+        let mut follower = None;
+        while deliveries.len() < receive.max && response_bytes < RESPONSE_BYTES {
+            let Some((id, detail)) = follower.take().or_else(|| self.take_next(number, &receive.groups)) else { break };
+            let lease = self.lease(id, &detail, end);
+            let delivery = self.leased(number, lease).expect("it was leased just now");
+            response_bytes += delivery.stored_bytes();
+            deliveries.push(delivery);
+            delivered.push(lease);
+            if receive.sqs {
+                follower = self.follower(id, &detail);
+            }
+        }
+        if let Some(receive_id) = receive.receive_id.as_ref().filter(|_| !delivered.is_empty()) {
+            self.tokens.remember_receive(number, receive_id, delivered);
+        }
+        Ok(deliveries)
+    }
+
+    /// Finds the next deliverable message, and takes it off the ready list.
+    fn take_next(&mut self, number: u64, groups: &[String]) -> Option<(u64, Detail)> {
+        let now = self.now;
+        let (queue, chunks) = self.volatile(number);
+        loop {
+            let plain = queue.next_plain(chunks, queue.delivery.cursor);
+            let (_, id) = if groups.is_empty() {
+                let indexed = queue.delivery.ready.first().copied();
+                indexed.into_iter().chain(plain.map(|id| (Reverse(0), id))).min()?
+            } else {
+                groups.iter().filter_map(|group| queue.delivery.first_of_group(group)).min()?
+            };
+            let detail = chunks.detail(id).expect("an indexed message exists");
+            if Some(id) == plain {
+                queue.delivery.cursor = id + 1;
+            }
+            queue.delivery.remove_ready(id, &detail);
+            // The cursor also passes messages that are held, by an expiry or by a lease from before a move.
+            let is_free = queue.delivery.hold(id) == Hold::Lapsed;
+            if is_free && detail.ttl_end().is_none_or(|end| now < end) {
+                debug_assert!(!queue.is_blocked(id, &detail), "a blocked message is not on the ready list");
+                return Some((id, detail));
+            }
+        }
+    }
+
+    /// The next message of an ordered group, if it could be delivered but for those before it.
+    fn follower(&self, id: u64, detail: &Detail) -> Option<(u64, Detail)> {
+        let queue = &self.queues[&detail.queue];
+        let next = queue.members(queue.ordered_group(detail)?, id + 1).next()?;
+        let detail = self.chunks.detail(next)?;
+        let is_due = queue.delivery.blocked.contains(&(detail.since, next));
+        (is_due && detail.ttl_end().is_none_or(|end| self.now < end)).then_some((next, detail))
+    }
+
+    fn lease(&mut self, id: u64, detail: &Detail, end: u64) -> Delivered {
+        let delivery = self.tokens.next_delivery();
+        let now = self.now;
+        let queue = self.volatile(detail.queue).0;
+        let attempts = queue.attempts(id, detail) + 1;
+        let first_received_at = queue.delivery.leases.get(&id).and_then(|lease| lease.first_received_at).or(Some(now));
+        queue.delivery.remove(id, detail);
+        let old =
+            queue.set_lease(id, detail, Some(Lease { delivery, attempts, hold: Hold::Until(end), first_received_at }));
+        if let Some(old) = old {
+            self.tokens.void(old.delivery);
+        }
+        (id, delivery)
+    }
+
+    /// A message with its token, if this delivery's lease still runs.
+    fn leased(&self, number: u64, (id, delivery): Delivered) -> Option<Delivery> {
+        let lease = self.queues[&number].delivery.leases.get(&id).filter(|lease| lease.delivery == delivery)?;
+        let Hold::Until(end) = lease.hold else { return None };
+        let token = self.tokens.sign(number, (id, delivery));
+        Some(Delivery { lease: Some((token, end.saturating_sub(self.monotonic))), ..self.peek(number, id)? })
+    }
+
+    /// Ends a message's lease without an ack. The caller indexes the message again.
+    pub(super) fn void_lease(&mut self, id: u64, detail: &Detail) {
+        let queue = self.volatile(detail.queue).0;
+        queue.delivery.unlogged_attempts.remove(&id);
+        if let Some(old) = queue.set_lease(id, detail, None) {
+            self.tokens.void(old.delivery);
+        }
+    }
+
+    /// Changes the lease of a message of this queue, and indexes the message and its group accordingly.
+    pub(super) fn change_lease(&mut self, number: u64, id: u64, change: impl FnOnce(Lease) -> Lease) {
+        let Some(detail) = self.detail_in(number, id) else { return };
+        self.woken.insert(number);
+        let now = self.now;
+        let (queue, chunks) = self.volatile(number);
+        let old = queue.delivery.leases.get(&id).copied().unwrap_or(Lease::NONE);
+        queue.set_lease(id, &detail, Some(change(old)));
+        queue.reindex(id, &detail, now);
+        queue.reindex_member(chunks, &detail, 0, now);
+    }
+
+    pub(super) fn set_hold(&mut self, number: u64, id: u64, hold: Hold) {
+        self.change_lease(number, id, |lease| Lease { hold, ..lease });
+    }
+}

@@ -1,0 +1,199 @@
+//! Applies sends: limits, dedup keys and watermarks.
+
+use super::{CHUNK, Effect, KEY_PAGE, Machine};
+use crate::api::Response;
+use crate::chunk::{Chunk, Detail, MESSAGES_MAX, Slot};
+use crate::dedup::DedupKey;
+use crate::error::{Error, ItemError};
+use crate::format::Version;
+use crate::limits::{DEDUP_KEYS_MAX, SOURCES_MAX};
+use crate::message::{Hash, Item, Sequence, hash};
+use crate::queue::Queue;
+use crate::settings::Settings;
+use crate::task::TaskKind;
+use std::collections::BTreeMap;
+
+/// The hashes of a message's dedup key and body. A queue may keep the keys of each group apart.
+fn dedup_hashes(settings: &Settings, item: &Item) -> Option<(Hash, Hash)> {
+    let (key, body) = item.dedup?;
+    match &item.group {
+        Some(group) if settings.sqs.dedup_per_group => Some((hash(&[&key, group.as_bytes()].concat()), body)),
+        _ => Some((key, body)),
+    }
+}
+
+fn check_sqs_settings(settings: &Settings, item: &Item) -> Result<(), ItemError> {
+    let Some(sqs) = item.sqs else { return Ok(()) };
+    if let Some(limit) = settings.sqs.message_bytes_max.filter(|limit| u64::from(sqs.size) > *limit) {
+        return Err(ItemError::TooLarge(limit));
+    }
+    if sqs.key_from_body && !settings.sqs.content_based_dedup {
+        return Err(ItemError::KeyRequired);
+    }
+    Ok(())
+}
+
+/// What the earlier messages of a batch would add to their queue.
+#[derive(Default)]
+struct Additions<'a> {
+    messages: u64,
+    bytes: u64,
+    keys: BTreeMap<Hash, Hash>,
+    watermarks: BTreeMap<&'a str, Sequence>,
+}
+
+impl<'a> Additions<'a> {
+    /// Whether the message is above its source's watermark, or has no source.
+    fn advances_watermark(&mut self, queue: &Queue, item: &'a Item) -> Result<bool, Error> {
+        let Some(origin) = &item.origin else { return Ok(true) };
+        let stored = &queue.stored.watermarks;
+        match self.watermarks.get(origin.source.as_str()).or(stored.get(&origin.source)) {
+            Some(watermark) if origin.sequence <= *watermark => return Ok(false),
+            None if stored.len() >= SOURCES_MAX => return Err(Error::QueueFull("sources".to_owned())),
+            _ => {}
+        }
+        self.watermarks.insert(&origin.source, origin.sequence);
+        Ok(true)
+    }
+
+    /// Whether the message's dedup key is new, or it has none.
+    fn has_new_key(&mut self, queue: &Queue, index: usize, item: &Item, now: u64) -> Result<bool, Error> {
+        let settings = &queue.stored.settings;
+        let Some((key, body)) = dedup_hashes(settings, item) else { return Ok(true) };
+        if settings.dedup_window_seconds == 0 {
+            return Err(Error::Item(index, ItemError::NoDedupWindow));
+        }
+        let earlier_body = queue.recent_key(&key, now).map(|earlier| &earlier.body).or(self.keys.get(&key));
+        match earlier_body {
+            // SQS compares only the key.
+            Some(earlier) if *earlier != body && item.sqs.is_none() => {
+                Err(Error::Item(index, ItemError::DedupKeyMismatch))
+            }
+            Some(_) => Ok(false),
+            None if queue.keys.len() >= DEDUP_KEYS_MAX => Err(Error::QueueFull("dedup keys".to_owned())),
+            None => {
+                self.keys.insert(key, body);
+                Ok(true)
+            }
+        }
+    }
+}
+
+impl Machine {
+    /// Stores all of a batch or none of it. Its contents are the last `payload_bytes` of the record.
+    pub(super) fn send(&mut self, number: u64, items: Vec<Item>, payload_bytes: u32) -> Result<Response, Error> {
+        self.check_send(number, &items)?;
+        let mut sent = Vec::with_capacity(items.len());
+        let mut from_end = payload_bytes;
+        for item in items {
+            let length = item.length;
+            sent.push(self.send_one(number, item, from_end));
+            from_end -= length;
+        }
+        Ok(Response::Sent(sent))
+    }
+
+    pub(super) fn check_send(&self, number: u64, items: &[Item]) -> Result<(), Error> {
+        let queue = &self.queues[&number];
+        let stored = &queue.stored;
+        let counted = if self.version == Version::One { stored.messages } else { stored.messages - queue.dead };
+        let mut added = Additions::default();
+        for (index, item) in items.iter().enumerate() {
+            check_sqs_settings(&stored.settings, item).map_err(|error| Error::Item(index, error))?;
+            if !added.advances_watermark(queue, item)? || !added.has_new_key(queue, index, item, self.meta.time)? {
+                continue;
+            }
+            added.messages += 1;
+            added.bytes += u64::from(item.length);
+            if stored.settings.max_messages.is_some_and(|limit| counted + added.messages > limit) {
+                return Err(Error::QueueFull("maxMessages".to_owned()));
+            }
+            if stored.settings.max_bytes.is_some_and(|limit| stored.bytes + added.bytes > limit) {
+                return Err(Error::QueueFull("maxBytes".to_owned()));
+            }
+            if self.move_of(queue).is_some_and(|task| matches!(task.kind, TaskKind::Move(_))) {
+                return Err(Error::Draining);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the message's ID, and whether it is a duplicate.
+    fn send_one(&mut self, number: u64, mut item: Item, from_end: u32) -> (u64, bool) {
+        if let Some(origin) = item.origin.take() {
+            let watermarks = &mut self.edit(number).stored.watermarks;
+            if watermarks.get(&origin.source).is_some_and(|watermark| origin.sequence <= *watermark) {
+                return (0, true);
+            }
+            watermarks.insert(origin.source, origin.sequence);
+        }
+        let now = self.meta.time;
+        let queue = &self.queues[&number];
+        let dedup = dedup_hashes(&queue.stored.settings, &item);
+        if let Some(earlier) = dedup.and_then(|(key, _)| queue.recent_key(&key, now)) {
+            return (earlier.id, true);
+        }
+        let id = self.store(number, item, from_end);
+        if let Some((key, body)) = dedup {
+            self.add_key(number, DedupKey { key, body, id, at: now });
+        }
+        (id, false)
+    }
+
+    fn store(&mut self, number: u64, item: Item, from_end: u32) -> u64 {
+        let now = self.meta.time;
+        let key = match self.queues[&number].stored.open {
+            Some(key) => key,
+            None => self.create_chunk(number),
+        };
+        let chunk = self.chunks.by_key.get_mut(&key).expect("an open chunk is not collected");
+        let start = chunk.bytes;
+        let index = chunk.push(item.length, now);
+        let id = key + index as u64;
+        if chunk.is_full() && self.meta.last_id < key + MESSAGES_MAX as u64 {
+            // No other chunk has reserved IDs since, so the next one continues without a gap.
+            self.meta.last_id = id;
+        }
+        self.effects.push(Effect::Append { object: CHUNK + key, start, from_end, length: item.length });
+
+        let stored = &mut self.queues.get_mut(&number).expect("checked by the caller").stored;
+        stored.sent += 1;
+        stored.open = (!chunk.is_full()).then_some(key);
+        let due = now + item.delay_ms.unwrap_or(stored.settings.delay_seconds * 1_000);
+        let has_options =
+            item.priority > 0 || item.group.is_some() || item.ttl_seconds.is_some() || stored.settings.ordered;
+        let slot = if !has_options && due == now {
+            Slot::Plain
+        } else if !has_options && self.version >= Version::Two && chunk.holds_due_time(due) {
+            Slot::Delayed(due)
+        } else {
+            Slot::Detailed(Detail {
+                queue: number,
+                since: due,
+                not_before: due,
+                expires: item.ttl_seconds.map(|ttl| due + ttl * 1_000),
+                priority: item.priority,
+                group: item.group.map(Box::from),
+                ..Detail::default()
+            })
+        };
+        self.insert_message(key, index, slot);
+        id
+    }
+
+    fn create_chunk(&mut self, number: u64) -> u64 {
+        let key = self.meta.last_id + 1;
+        self.meta.last_id += MESSAGES_MAX as u64;
+        self.chunks.by_key.insert(key, Chunk::new(number));
+        key
+    }
+
+    pub(super) fn add_key(&mut self, number: u64, key: DedupKey) {
+        let object = match self.queues[&number].keys.open_page() {
+            Some(object) => object,
+            None => KEY_PAGE + self.next_number(),
+        };
+        self.changed.insert(object, number);
+        self.volatile(number).0.keys.push(object, key);
+    }
+}

@@ -1,0 +1,161 @@
+//! Settles leases: the primary checks the tokens, and every copy applies the outcome.
+
+use super::{Handled, Machine};
+use crate::api::{Response, Settle};
+use crate::chunk::Detail;
+use crate::delivery::{Hold, Lease};
+use crate::error::Error;
+use crate::record::{Operation, Settlement};
+
+const STALE: Settlement = Settlement::Decided(false);
+
+/// How a message is held while this settlement is in the log.
+pub(super) fn hold_while_logged(how: &Settle) -> Hold {
+    if *how == Settle::Ack { Hold::Acking } else { Hold::Failing }
+}
+
+impl Machine {
+    pub(super) fn settle(&mut self, number: u64, operations: Vec<(String, Settle)>) -> Handled {
+        let mut settlements = Vec::with_capacity(operations.len());
+        for (token, how) in operations {
+            let settlement = self.settle_one(number, &token, how, &settlements);
+            settlements.push(settlement);
+        }
+        self.respond_or_log(number, settlements)
+    }
+
+    fn respond_or_log(&self, number: u64, settlements: Vec<Settlement>) -> Handled {
+        let decided = settlements.iter().map(|settlement| match settlement {
+            Settlement::Decided(result) => Some(*result),
+            Settlement::Logged { .. } => None,
+        });
+        match decided.collect() {
+            Some(results) => Handled::Respond(Response::Settled(results)),
+            None => Handled::Propose(self.record(&self.queues[&number].stored.name, Operation::Settle(settlements))),
+        }
+    }
+
+    /// `earlier` are the settlements of the same request.
+    fn settle_one(&mut self, number: u64, token: &str, how: Settle, earlier: &[Settlement]) -> Settlement {
+        let Some((id, delivery)) = self.tokens.verify(number, token) else { return STALE };
+        let queue = &self.queues[&number];
+        let Some(lease) = queue.delivery.leases.get(&id).copied().filter(|lease| lease.delivery == delivery) else {
+            return Settlement::Decided(how == Settle::Ack && self.tokens.was_acked(delivery));
+        };
+        let hold_in_request = earlier.iter().find_map(|settlement| match settlement {
+            Settlement::Logged { id: other, how, .. } if *other == id => Some(hold_while_logged(how)),
+            _ => None,
+        });
+        let hold = hold_in_request.unwrap_or(lease.hold);
+        let is_current = match hold {
+            Hold::Until(_) => true,
+            Hold::Lapsed => self.chunks.detail(id).is_some_and(|detail| !queue.is_blocked(id, &detail)),
+            // A repeated ack is logged again, so that its response waits for the same confirmation.
+            Hold::Acking => how == Settle::Ack,
+            Hold::Failing | Hold::Exhausted | Hold::Expiring => false,
+        };
+        if !is_current {
+            return STALE;
+        }
+        match how {
+            Settle::Release => {
+                self.tokens.void(delivery);
+                // A lease that ran out has already counted its attempt.
+                let attempts = if hold == Hold::Lapsed { lease.attempts } else { lease.attempts - 1 };
+                self.change_lease(number, id, |lease| Lease { delivery: 0, attempts, hold: Hold::Lapsed, ..lease });
+            }
+            Settle::Extend(seconds) => self.set_hold(number, id, Hold::Until(self.monotonic + seconds * 1_000)),
+            Settle::Lapse => self.lapse(number, id),
+            how => return Settlement::Logged { id, attempts: lease.attempts, how },
+        }
+        Settlement::Decided(true)
+    }
+
+    /// Ends a lease as if its time had run out.
+    pub(super) fn lapse(&mut self, number: u64, id: u64) {
+        let queue = self.volatile(number).0;
+        let attempts = queue.delivery.leases[&id].attempts;
+        queue.delivery.unlogged_attempts.insert(id, attempts);
+        let hold = if attempts >= queue.stored.settings.max_attempts { Hold::Exhausted } else { Hold::Lapsed };
+        self.set_hold(number, id, hold);
+    }
+
+    pub(super) fn ack_by_id(&self, number: u64, epoch: u64, id: u64) -> Result<Handled, Error> {
+        if epoch != self.epoch {
+            return Err(Error::StaleToken);
+        }
+        let queue = &self.queues[&number];
+        let settlement = match self.detail_in(number, id) {
+            None => Settlement::Decided(true),
+            Some(_) if queue.stored.settings.ordered && matches!(queue.delivery.hold(id), Hold::Until(_)) => STALE,
+            Some(detail) => Settlement::Logged { id, attempts: queue.attempts(id, &detail), how: Settle::Ack },
+        };
+        Ok(self.respond_or_log(number, vec![settlement]))
+    }
+
+    pub(super) fn apply_settlements(&mut self, number: u64, settlements: Vec<Settlement>) -> Response {
+        let mut results = Vec::with_capacity(settlements.len());
+        for settlement in settlements {
+            let result = match settlement {
+                Settlement::Decided(result) => result,
+                Settlement::Logged { id, attempts, how } => self.apply_settlement(number, id, attempts, how),
+            };
+            results.push(result);
+        }
+        Response::Settled(results)
+    }
+
+    fn apply_settlement(&mut self, number: u64, id: u64, attempts: u64, how: Settle) -> bool {
+        let Some(detail) = self.detail_in(number, id) else {
+            // An ack of a message that is gone has had its effect.
+            return how == Settle::Ack && self.chunks.detail(id).is_none();
+        };
+        match self.queues[&number].delivery.hold(id) {
+            Hold::Acking if how == Settle::Ack => {
+                // The token is not voided, so the ack can be repeated.
+                self.volatile(number).0.set_lease(id, &detail, None);
+            }
+            Hold::Failing => self.void_lease(id, &detail),
+            _ => {}
+        }
+        let attempts = attempts.max(detail.attempts);
+        match how {
+            Settle::Ack => {
+                self.edit(number).stored.acked += 1;
+                self.replace(id, None);
+            }
+            Settle::Nack { delay_seconds, reason } => {
+                let delay_seconds =
+                    delay_seconds.unwrap_or(self.queues[&number].stored.settings.retry_seconds(attempts));
+                let not_before = self.meta.time + delay_seconds * 1_000;
+                self.fail(id, Detail { attempts, not_before, reason: reason.map(Box::from), ..detail });
+            }
+            Settle::DeadLetter(reason) => {
+                let dead = self.dead_letter(Detail { attempts, reason: reason.map(Box::from), ..detail });
+                self.replace(id, Some(dead));
+            }
+            Settle::Release | Settle::Extend(_) | Settle::Lapse => {}
+        }
+        true
+    }
+
+    /// Records the attempts of leases that ran out.
+    pub(super) fn count_attempts(&mut self, number: u64, attempts: Vec<(u64, u64)>) {
+        for (id, attempts) in attempts {
+            let Some(detail) = self.detail_in(number, id).filter(|detail| !detail.is_dead()) else { continue };
+            let lease = self.queues[&number].delivery.leases.get(&id);
+            if lease.is_some_and(|lease| lease.hold == Hold::Exhausted && lease.attempts <= attempts) {
+                self.void_lease(id, &detail);
+            }
+            let attempts = attempts.max(detail.attempts);
+            self.fail(id, Detail { attempts, reason: Some("lease expired".into()), ..detail });
+        }
+    }
+
+    /// Records a failed attempt. After the last one the message is dead.
+    fn fail(&mut self, id: u64, detail: Detail) {
+        let is_last = detail.attempts >= self.queues[&detail.queue].stored.settings.max_attempts;
+        let new = if is_last { self.dead_letter(detail) } else { detail };
+        self.replace(id, Some(new));
+    }
+}

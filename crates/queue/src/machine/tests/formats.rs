@@ -1,0 +1,56 @@
+//! Stored logs give the checkpoints that were stored with them.
+
+use super::*;
+use crate::format::Version1;
+use highwater_base::wire;
+
+/// A log, and the metadata and objects of the checkpoint after it.
+type Golden = (Vec<Vec<u8>>, Vec<u8>, Vec<(u64, Vec<u8>)>);
+
+fn golden_of(spool: &mut Spool) -> Golden {
+    spool.fail_over();
+    let objects = spool.objects.iter().map(|(object, state)| (*object, state.to_vec())).collect();
+    (spool.log.clone(), spool.copy.checkpoint().0.to_vec(), objects)
+}
+
+fn replay(file: &[u8]) -> Spool {
+    let golden: Golden = wire::decode(file).expect("a golden file");
+    let mut spool = Spool::empty(Version::One);
+    for bytes in &golden.0 {
+        assert_eq!(Record::decode(bytes.clone().into()).expect("a record").encode_after(&[]), *bytes);
+        drop(spool.apply(bytes.clone()));
+    }
+    assert!(golden_of(&mut spool) == golden);
+    spool
+}
+
+#[test]
+fn version_1_keeps_its_bytes_and_upgrades() {
+    let mut spool = replay(include_bytes!("../../../golden/spool-1.bin"));
+    assert_eq!(spool.manage("q", Manage::SetPaused(true)), Err(Error::UpgradeNeeded));
+    let bodies = |spool: &Spool| {
+        ["q", "dead"].map(|queue| Vec::from_iter(spool.browse(queue, None).into_iter().map(|one| one.content)))
+    };
+    let before = bodies(&spool);
+    spool.primary.set_cluster_version(Version::Two);
+    spool.manage("q", Manage::SetPaused(true)).expect("paused");
+    spool.fail_over();
+    assert!(spool.describe("q").paused && bodies(&spool) == before && before.iter().any(|bodies| !bodies.is_empty()));
+}
+
+#[test]
+fn version_2_keeps_its_bytes() {
+    for file in
+        [&include_bytes!("../../../golden/spool-2.bin")[..], include_bytes!("../../../golden/spool-2-target.bin")]
+    {
+        assert_eq!(replay(file).primary.version, Version::Two);
+    }
+}
+
+#[test]
+fn request_of_version_1_keeps_its_bytes() {
+    let receive = Request::Receive(Receive { max: 3, wait_seconds: 20, ..Receive::default() });
+    assert_eq!(wire::encode(&[], &Version1(&receive)), [1, 3, 20, 0, 0, 0]);
+    assert!(receive.is_in_version_1());
+    assert!(!Request::Receive(Receive { sqs: true, ..Receive::default() }).is_in_version_1());
+}

@@ -1,0 +1,123 @@
+//! Background work on a queue: redrives and moves.
+
+use crate::format::since_2;
+use serde::{Deserialize, Serialize};
+
+/// Background work on a queue.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Task {
+    /// Unique in its spool.
+    pub id: u64,
+    /// Its queue.
+    pub queue: String,
+    /// What it does.
+    pub kind: TaskKind,
+    /// How far it is.
+    pub state: TaskState,
+    /// Messages redriven or copied so far.
+    pub moved: u64,
+    pub(crate) cursor: u64,
+    pub(crate) stepped_at: u64,
+    /// The rest.
+    #[serde(with = "since_2")]
+    pub details: TaskDetails,
+}
+
+/// What format version 2 adds to a task.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskDetails {
+    /// Log time of its start.
+    pub started_at: u64,
+    /// Messages that it had to cover at its start.
+    pub total: u64,
+    /// Dead letters that a redrive left where they were.
+    pub skipped: u64,
+    /// Why messages were skipped, why none was moved, or why it was cancelled.
+    pub reason: Option<String>,
+    /// Who started it.
+    pub caller: Caller,
+    /// For a move: every queue that moves.
+    pub queues: Vec<String>,
+    /// For a move: whether the target may hold copies that are still to be activated or discarded.
+    pub staged: bool,
+    /// For a move that is switching: the attempt whose copy is complete.
+    pub(crate) attempt: Option<Attempt>,
+}
+
+/// One try to copy the queues of a move. Later attempts of a spool compare greater.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Attempt {
+    pub(crate) spool: u32,
+    pub(crate) task: u64,
+    pub(crate) epoch: u64,
+    pub(crate) number: u64,
+}
+
+/// The API key that started a task.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Caller {
+    /// Its ID. The task is cancelled if the key is revoked.
+    pub key: Option<String>,
+    /// The task changes only queues that these cover.
+    pub prefixes: Vec<String>,
+}
+
+/// What a task does.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TaskKind {
+    /// Makes the queue's dead messages, and those dead-lettered into it, deliverable again with no attempts.
+    Redrive {
+        /// In this queue, rather than the one in which each failed.
+        to: Option<String>,
+        /// How many at most.
+        max: Option<u64>,
+        /// How many a second at most.
+        rate: Option<u64>,
+        /// Only these messages, unless empty.
+        #[serde(with = "since_2")]
+        ids: Vec<u64>,
+    },
+    /// The move of version 1: rejects sends until the queue is empty, and then moves it to the spool with this number.
+    Move(u32),
+    /// Since version 2: copies the queue to another spool while it is in use, and then switches to the copy.
+    LiveMove {
+        /// The spool's number.
+        to: u32,
+        /// Whether the queues that are linked to it by dead-letter settings move too.
+        linked: bool,
+    },
+}
+
+/// How far a task is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TaskState {
+    /// It runs.
+    Running,
+    /// The queue of a move is changing spools. It cannot be cancelled any more.
+    Switching,
+    /// It has finished.
+    Done,
+    /// It was cancelled, or its queue or target is gone.
+    Cancelled,
+}
+
+impl Task {
+    pub(crate) fn is_active(&self) -> bool {
+        matches!(self.state, TaskState::Running | TaskState::Switching)
+    }
+
+    /// Whether the spool must go on remembering it.
+    #[must_use]
+    pub fn has_work_left(&self) -> bool {
+        self.is_active() || self.details.staged
+    }
+
+    /// The target spool of a move.
+    #[must_use]
+    pub fn target_spool(&self) -> Option<u32> {
+        match self.kind {
+            TaskKind::Move(to) | TaskKind::LiveMove { to, .. } => Some(to),
+            TaskKind::Redrive { .. } => None,
+        }
+    }
+}

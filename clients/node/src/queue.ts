@@ -18,10 +18,13 @@ export interface Settings {
   retryDelay?: { min: number; max: number } | null;
   maxMessages?: number | null;
   maxBytes?: number | null;
+  deadLetterExpired?: boolean;
+  receiveWithoutMajority?: boolean;
 }
 
 export interface Stats {
   ready: number;
+  blocked: number;
   delayed: number;
   leased: number;
   dead: number;
@@ -29,15 +32,19 @@ export interface Stats {
   oldestReadySeconds: number;
   sent: number;
   acked: number;
+  expired: number;
   waitingWrites: number;
 }
 
 export interface Description extends Required<Settings> {
   name: string;
+  paused: boolean;
   stats: Stats;
 }
 
 export interface RedriveOptions {
+  /** Only these messages. */
+  ids?: string[];
   /** Defaults to the queue in which each message failed. */
   to?: string;
   max?: number;
@@ -48,6 +55,30 @@ export interface Task {
   id: string;
   state: string;
   moved: number;
+  total: number;
+  skipped: number;
+  reason: string | null;
+}
+
+export interface NewSchedule extends Omit<NewMessage, "key" | "delaySeconds"> {
+  cron: string;
+  /** An IANA time zone. Defaults to UTC. */
+  timeZone?: string;
+}
+
+/** A schedule, as the HTTP API returns it. */
+export interface Schedule {
+  name: string;
+  cron: string;
+  timeZone: string;
+  body: string;
+  encoding: "text" | "base64";
+  priority: number;
+  group: string | null;
+  attributes: Record<string, string>;
+  ttlSeconds: number | null;
+  nextAt: string | null;
+  lastAt: string | null;
 }
 
 /** For a request whose repetition would have a second effect. */
@@ -171,8 +202,35 @@ export class Queue {
   }
 
   /** Starts to make dead messages deliverable again. */
-  redrive(options: RedriveOptions = {}): Promise<Task> {
+  async redrive(options: RedriveOptions = {}): Promise<Task> {
+    if (options.ids?.length === 0) throw new RangeError("ids is empty; omit it to redrive all dead messages");
     return this.#transport.request("POST", "/redrive", options, ONCE);
+  }
+
+  /** Stops deliveries. Sends continue. */
+  async pause(): Promise<void> {
+    await this.#transport.request("POST", "/pause", {});
+  }
+
+  async resume(): Promise<void> {
+    await this.#transport.request("POST", "/resume", {});
+  }
+
+  /** Creates or replaces a schedule that sends a message at each tick of `cron`. */
+  async setSchedule(name: string, schedule: NewSchedule): Promise<Schedule> {
+    return this.#transport.request("PUT", `/schedules/${encodeURIComponent(name)}`, encodeMessage(schedule));
+  }
+
+  getSchedule(name: string): Promise<Schedule> {
+    return this.#transport.request("GET", `/schedules/${encodeURIComponent(name)}`);
+  }
+
+  async listSchedules(): Promise<Schedule[]> {
+    return (await this.#transport.request<{ schedules: Schedule[] }>("GET", "/schedules")).schedules;
+  }
+
+  async deleteSchedule(name: string): Promise<void> {
+    await this.#transport.request("DELETE", `/schedules/${encodeURIComponent(name)}`, undefined, ONCE);
   }
 
   /** Awaits `handler` for each message and extends the lease meanwhile. Success acks the message; an error nacks it. */

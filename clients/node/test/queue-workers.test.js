@@ -48,6 +48,28 @@ test("batches and every kind of settle", async () => {
   await queue.close();
 });
 
+test("pause, schedules and a redrive of one dead letter", async () => {
+  const name = randomUUID();
+  const dead = await create([], {}, `${name}-dead`);
+  const queue = await create(["a", "b"], { deadLetter: `${name}-dead` }, name);
+  await queue.pause();
+  assert.deepEqual(await queue.receive(), []);
+  await queue.resume();
+  await queue.settle((await queue.receive({ max: 2 })).map((message) => ({ message, op: "dead-letter" })));
+  const [, second] = await dead.browse();
+  assert.equal(second.sourceQueue, name);
+  await dead.redrive({ ids: [second.id] });
+  assert.deepEqual((await queue.receive({ max: 2, waitSeconds: 30 })).map(({ body }) => body), ["b"]);
+  await assertStats(queue, { expired: 0 });
+
+  await queue.setSchedule("tick", { cron: "* * * * * *", timeZone: "Europe/Berlin", body: "now" });
+  assert.equal((await queue.getSchedule("tick")).timeZone, "Europe/Berlin");
+  assert.deepEqual((await queue.listSchedules()).map(({ name }) => name), ["tick"]);
+  assert.equal((await queue.receive({ waitSeconds: 30 }))[0].body, "now");
+  await queue.deleteSchedule("tick");
+  assert.deepEqual(await queue.listSchedules(), []);
+});
+
 test("a worker batches its requests on kept-alive connections, and backs off with jitter", async () => {
   const requests = [];
   const ports = new Set();

@@ -66,6 +66,27 @@ class Clients(QueueCase):
         with self.fails("queue_not_found"):
             queue.stats()
 
+    def test_pause_schedules_and_a_redrive_of_one_dead_letter(self) -> None:
+        dead = self.enterContext(Queue(f"{self.name}-dead", token=TOKEN))
+        dead.create()
+        queue = self.create("a", "b", dead_letter=f"{self.name}-dead")
+        queue.pause()
+        self.assertEqual(queue.receive(), [])
+        queue.resume()
+        queue.settle(Settlement(message, "dead-letter") for message in queue.receive(2))
+        _, second = dead.browse()
+        self.assertEqual(second.source_queue, self.name)
+        dead.redrive(ids=[second.id])
+        self.assertEqual([message.body for message in queue.receive(2, wait_seconds=PATIENCE)], ["b"])
+        self.assert_stats(queue, expired=0)
+
+        queue.set_schedule("tick", "* * * * * *", b"\xff", time_zone="Europe/Berlin")
+        self.assertEqual(queue.get_schedule("tick")["timeZone"], "Europe/Berlin")
+        self.assertEqual([schedule["name"] for schedule in queue.list_schedules()], ["tick"])
+        self.assertEqual(queue.receive(wait_seconds=PATIENCE)[0].body, b"\xff")
+        queue.delete_schedule("tick")
+        self.assertEqual(queue.list_schedules(), [])
+
     def test_the_async_client_serves_concurrent_calls(self) -> None:
         async def main() -> None:
             async with AsyncQueue(self.name, token=TOKEN) as queue:

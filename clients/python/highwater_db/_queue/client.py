@@ -19,7 +19,7 @@ from .messages import (
     encode_settlement,
     json_fields,
 )
-from .transport import WAIT_SECONDS, QueueError, Transport
+from .transport import WAIT_SECONDS, QueueError, Transport, segment
 
 BATCH_MAX = 100
 
@@ -179,10 +179,37 @@ class Client:
     async def redrive(
         self,
         *,
+        ids: Sequence[str] | None = None,
         to: str | None = None,
         max: int | None = None,
         rate_per_second: int | None = None,
     ) -> Json:
-        """Starts to make dead messages deliverable again, and returns the task."""
-        body = json_fields(to=to, max=max, rate_per_second=rate_per_second)
+        """Starts to make dead messages deliverable again, all or those of `ids`, and returns the task."""
+        if ids is not None and not ids:
+            raise ValueError("ids is empty; omit it to redrive all dead messages")
+        body = json_fields(ids=ids, to=to, max=max, rate_per_second=rate_per_second)
         return await self._request("POST", "/redrive", body, may_repeat=_never)
+
+    async def pause(self) -> None:
+        """Stops deliveries. Sends continue."""
+        await self._request("POST", "/pause", {})
+
+    async def resume(self) -> None:
+        await self._request("POST", "/resume", {})
+
+    async def set_schedule(
+        self, name: str, cron: str, message: NewMessage | str | bytes, *, time_zone: str | None = None
+    ) -> Json:
+        """Creates or replaces a schedule that sends `message` at each tick of `cron`."""
+        content = encode_message(message if isinstance(message, NewMessage) else NewMessage(message))
+        body = content | json_fields(cron=cron, time_zone=time_zone)
+        return await self._request("PUT", f"/schedules/{segment(name)}", body)
+
+    async def get_schedule(self, name: str) -> Json:
+        return await self._request("GET", f"/schedules/{segment(name)}")
+
+    async def list_schedules(self) -> list[Json]:
+        return list((await self._request("GET", "/schedules"))["schedules"])
+
+    async def delete_schedule(self, name: str) -> None:
+        await self._request("DELETE", f"/schedules/{segment(name)}", may_repeat=_never)

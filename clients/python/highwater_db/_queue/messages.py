@@ -91,6 +91,8 @@ class Settings(TypedDict, total=False):
     retry_delay: tuple[int, int] | Mapping[str, int] | None
     max_messages: int | None
     max_bytes: int | None
+    dead_letter_expired: bool
+    receive_without_majority: bool
 
 
 def _camel_case(name: str) -> str:

@@ -57,6 +57,12 @@ class Queue:
     dead_letter = _blocking(Client.dead_letter)
     browse = _blocking(Client.browse)
     redrive = _blocking(Client.redrive)
+    pause = _blocking(Client.pause)
+    resume = _blocking(Client.resume)
+    set_schedule = _blocking(Client.set_schedule)
+    get_schedule = _blocking(Client.get_schedule)
+    list_schedules = _blocking(Client.list_schedules)
+    delete_schedule = _blocking(Client.delete_schedule)
 
     def work(
         self,

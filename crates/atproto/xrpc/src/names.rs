@@ -1,7 +1,7 @@
 //! DID documents, handle resolution and the server's self-description.
 
 use crate::call::Call;
-use crate::context::Context;
+use crate::context::{Context, server_did};
 use crate::error::{Error, Name, Result};
 use crate::identity::{self, Resolved};
 use crate::options::Options;
@@ -72,12 +72,6 @@ pub async fn did_document(State(context): State<Arc<Context>>, head: Parts) -> R
     let mut response = response::json(&document)?;
     response.headers_mut().insert(header::CONTENT_TYPE, DOCUMENT);
     Ok(response)
-}
-
-/// The server's own DID, derived from its zone.
-#[must_use]
-pub fn server_did(zone: &Zone) -> String {
-    format!("did:web:{}", zone.to_string().replace(':', "%3A"))
 }
 
 fn is_zone(zone: &Zone, asked: &str) -> bool {

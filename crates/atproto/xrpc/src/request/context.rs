@@ -9,6 +9,7 @@ use crate::quota::Pool;
 use crate::services::Services;
 use highwater_base::{Clock, Random};
 use highwater_host::Host;
+use highwater_pds::names::Zone;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{Semaphore, watch};
 
@@ -119,6 +120,12 @@ impl Context {
     pub fn subscribers(&self) -> usize {
         self.permits.taken()
     }
+}
+
+/// The server's own DID, derived from its zone.
+#[must_use]
+pub(crate) fn server_did(zone: &Zone) -> String {
+    format!("did:web:{}", zone.to_string().replace(':', "%3A"))
 }
 
 #[doc(hidden)]

@@ -8,7 +8,7 @@
 
 use crate::auth::{Access, Authenticator, Scope};
 use crate::call::{self, Call};
-use crate::context::Context;
+use crate::context::{Context, server_did};
 use crate::error::{Error, Name, Result};
 use crate::jose::{SessionClaims, SessionKey, TokenError, TokenScope};
 use crate::passwords::{Cost, Passwords};
@@ -143,7 +143,7 @@ impl Auth {
         Ok(Self {
             key: SessionKey::new(secret.ok_or(AuthError::Secret)?),
             passwords: Passwords::new(options.cost),
-            audience: crate::names::server_did(host.zone()),
+            audience: server_did(host.zone()),
             admin,
             admin_key,
         })

@@ -70,6 +70,8 @@ pub enum Request {
     Export(Export),
     /// A step of a move, at its target.
     Import(Box<Import>),
+    /// `Count`: how many of these sources have no watermark in the queue.
+    NewSources(Vec<String>),
 }
 
 /// A logged change. The order of the variants is part of the log format.
@@ -204,6 +206,8 @@ pub enum Response {
     Schedule(Box<Schedule>, bool),
     /// The result of a step of a move.
     Transfer(Box<Reply>),
+    /// A number.
+    Count(u64),
 }
 
 /// A message in a response.
@@ -381,7 +385,7 @@ impl Request {
             Self::Settle(operations) => operations.iter().all(|(_, operation)| *operation != Settle::Lapse),
             Self::Manage(manage) => manage.is_in_version_1(),
             Self::AckById { .. } | Self::Tasks | Self::Tags | Self::Schedules | Self::PutSchedule(..) => false,
-            Self::HoldSchedules(_) | Self::Export(_) | Self::Import(_) => false,
+            Self::HoldSchedules(_) | Self::NewSources(_) | Self::Export(_) | Self::Import(_) => false,
             _ => true,
         };
         variant_exists && without_version_2_fields(self) == *self

@@ -187,6 +187,10 @@ impl Machine {
             Request::Tasks => Response::Tasks(self.describe_tasks(name)),
             Request::Tags => Response::Tags(self.queues[&queue?].stored.tags.clone()),
             Request::Schedules => Response::Schedules(self.queues[&queue?].stored.schedules.clone()),
+            Request::NewSources(sources) => {
+                let known = &self.queues[&queue?].stored.watermarks;
+                Response::Count(sources.iter().filter(|source| !known.contains_key(*source)).count() as u64)
+            }
             Request::HoldSchedules(held) => {
                 self.schedules_held = held;
                 Response::Done

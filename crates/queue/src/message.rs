@@ -211,6 +211,22 @@ impl Batch {
         self.payload.len() as u64
     }
 
+    /// How many messages it has.
+    #[must_use]
+    pub fn messages(&self) -> u64 {
+        self.items.len() as u64
+    }
+
+    /// The distinct sources of its messages.
+    #[must_use]
+    pub fn sources(&self) -> Vec<String> {
+        let mut sources =
+            Vec::from_iter(self.items.iter().filter_map(|item| Some(item.origin.as_ref()?.source.clone())));
+        sources.sort();
+        sources.dedup();
+        sources
+    }
+
     /// How many of its messages have a dedup key.
     #[must_use]
     pub fn keys(&self) -> u64 {

@@ -6,12 +6,12 @@ use serde_json::{Value, json};
 
 const CELL_CHARS_MAX: usize = 200;
 
-/// Messages must not send control sequences to the terminal.
 fn cell(value: &Value) -> String {
     let text = manage::text(value);
-    let escape = |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
-    let more = text.chars().nth(CELL_CHARS_MAX).map(|_| "... (see --json)".to_owned());
-    text.chars().take(CELL_CHARS_MAX).map(escape).chain(more).collect()
+    match text.char_indices().nth(CELL_CHARS_MAX) {
+        Some((end, _)) => format!("{}... (see --json)", &text[..end]),
+        None => text,
+    }
 }
 
 /// The fields of an object, then those of its `stats`. Lists are left to [`list`].

@@ -88,6 +88,27 @@ fn streams_and_forks_count_against_the_owner_of_their_bucket() {
 }
 
 #[test]
+fn what_queues_hold_counts_across_all_queues_of_the_account() {
+    let (real, _) = team(json!({ "messages_max": 5, "dedup_keys_max": 3, "schedules_max": 1 }));
+    for queue in ["/v1/queues/a", "/v1/queues/b"] {
+        assert_eq!(real.send("PUT", queue, &[], json!({ "dedupWindowSeconds": 600 })).status, 201);
+    }
+    let keyed =
+        |n: usize| (format!("/v1/queues/{}/messages", ["a", "b"][n % 2]), json!({ "body": "", "key": n.to_string() }));
+    let at_once = created_at_once(&real, "POST", 403, keyed);
+    let later = (20..24).map(keyed).filter(|(path, body)| real.send("POST", path, &[], body).status == 201).count();
+    assert_eq!((at_once + later, used(&real, "dedup_keys")), (3, json!(3)));
+    let send = || real.send("POST", "/v1/queues/a/messages", &[], json!({ "body": "" })).status;
+    assert_eq!([send(), send(), send()], [201, 201, 403]);
+    assert!(real.send("POST", "/v1/queues/a/purge", &[], "{}").status < 300);
+    assert_eq!(send(), 201);
+
+    let yearly = json!({ "cron": "0 0 1 1 *", "body": "" });
+    let schedule = |queue| real.send("PUT", &format!("/v1/queues/{queue}/schedules/s"), &[], &yearly).status;
+    assert_eq!([schedule("a"), schedule("b"), schedule("a")], [201, 403, 200]);
+}
+
+#[test]
 fn a_reader_counts_as_an_open_request_until_it_leaves() {
     let (real, admin) = team(json!({}));
     real.send("PUT", "team/a", &[TEXT], "data");

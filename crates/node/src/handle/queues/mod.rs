@@ -6,6 +6,7 @@
 mod diverged;
 mod moves;
 mod request;
+mod reserve;
 mod spools;
 mod stats;
 mod tasks;
@@ -15,6 +16,7 @@ pub use diverged::DivergedCopy;
 pub use highwater_cluster::spool::{ACTIVE_SPOOLS_MAX, REPLICAS_MAX};
 pub use spools::{CopyState, CopyStatus, DEFAULT_SPOOL, SpoolStatus};
 
+use crate::api::usage::LimitReached;
 use crate::api::{Durability, Unavailable};
 use crate::handle::Handle;
 use crate::handle::cluster::ClusterError;
@@ -48,6 +50,12 @@ pub enum QueueError {
 impl From<Rejection> for QueueError {
     fn from(rejection: Rejection) -> Self {
         Self::Control(rejection.into())
+    }
+}
+
+impl From<LimitReached> for QueueError {
+    fn from(reached: LimitReached) -> Self {
+        Rejection::Limit(reached.0).into()
     }
 }
 
@@ -108,6 +116,11 @@ impl Handle {
     ) -> Result<Served, QueueError> {
         request.check()?;
         let began = Instant::now();
+        let _reservations = if account.is_empty() {
+            Vec::new()
+        } else {
+            Box::pin(self.reserve_for(account, self.spool_of(account, queue)?, queue, request)).await?
+        };
         loop {
             let spool = self.spool_of(account, queue)?;
             let QueueAnswer { result, durability, epoch } =
@@ -147,6 +160,9 @@ impl Handle {
         if listed.is_some_and(|listed| listed != spool) {
             return Err(Error::QueueExists.into());
         }
+        let bind =
+            SpoolChange::Bind { account: account.to_owned(), queue: queue.to_owned(), from: None, to: Some(spool) };
+        self.check_account_limit(&bind)?;
         let put = Request::Manage(Manage::Put { settings, unlisted: listed.is_none() });
         let mut served = self.in_spool(spool, queue, &put, wait).await?;
         if let (None, Response::Queue(_, created)) = (listed, &mut served.response) {

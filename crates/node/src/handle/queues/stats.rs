@@ -67,6 +67,9 @@ impl Handle {
         };
         let mut counts = PerResource::default();
         counts[Resource::Messages] = sum(|queue| queue.ready + queue.delayed + queue.leased + queue.dead);
+        counts[Resource::DedupKeys] = sum(|queue| queue.dedup_keys);
+        counts[Resource::Schedules] = sum(|queue| queue.schedules);
+        counts[Resource::OutboxSources] = sum(|queue| queue.sources);
         counts
     }
 

@@ -254,6 +254,10 @@ fn target_equals_source_after_any_faults() {
         assert_eq!((target.messages, target.counters), (source.messages, source.counters), "seed {seed}");
         // The time that the first request takes to reach the target is added to every window and delay.
         assert!(target.keys.is_superset(&source.keys), "seed {seed}");
+        world.target.pass(31);
+        while world.target.describe("q").delayed + world.target.describe("dead").delayed > 0 {
+            world.target.pass(10);
+        }
         check_counts_and_drain(&mut world.target, seed);
     }
 }

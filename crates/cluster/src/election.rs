@@ -7,7 +7,8 @@ use crate::health::Health;
 use crate::lease::{DRIFT_MS, LEASE_MS};
 use crate::peers::{Peers, SILENCE_MS_MAX};
 use crate::report::{ReplicaId, ReplicaReport};
-use crate::spool::{Decision, Elected, Spool, SpoolChange, Spools};
+use crate::spool::{Decision, Elected, Spool, SpoolChange};
+use crate::topology::Topology;
 use highwater_base::Millis;
 use highwater_base::planted::{Bug, active};
 use std::cmp::Reverse;
@@ -78,13 +79,22 @@ impl Elections {
     }
 
     /// The next change to each spool that needs one. Spool `n` is partition `groups + n`.
-    pub fn decide(&mut self, spools: &Spools, groups: u32, peers: &Peers, now: u64, wall: Millis) -> Vec<SpoolChange> {
+    pub fn decide(
+        &mut self,
+        topology: &Topology,
+        groups: u32,
+        peers: &Peers,
+        now: u64,
+        wall: Millis,
+    ) -> Vec<SpoolChange> {
+        let spools = &topology.spools;
         self.timers.retain(|number, _| spools.by_number.contains_key(number));
         let mut changes = Vec::new();
         for (number, spool) in spools.active() {
             let timers = self.timers.entry(number).or_default();
             timers.observe(spool, peers, self.since, now);
-            let view = SpoolView { spool, partition: groups + number, peers, timers: *timers, now };
+            let is_growing = topology.pending_sync(number).is_some();
+            let view = SpoolView { spool, is_growing, partition: groups + number, peers, timers: *timers, now };
             if let Some(decision) = view.decide(wall) {
                 changes.push(SpoolChange::Decide(number, spool.epoch, decision));
             }
@@ -96,6 +106,8 @@ impl Elections {
 /// What the control leader knows about one spool at one moment.
 struct SpoolView<'a> {
     spool: &'a Spool,
+    /// Its new copies may lack acknowledged writes.
+    is_growing: bool,
     partition: u32,
     peers: &'a Peers,
     timers: Timers,
@@ -116,10 +128,15 @@ impl SpoolView<'_> {
         self.peers.health(id.node()).is_some_and(Health::is_unable)
     }
 
+    /// Whether the spool gives up its latest writes rather than wait for a lost primary.
+    fn is_asynchronous(&self) -> bool {
+        self.spool.sync == 0 && self.spool.replicas > 1 && !self.is_growing
+    }
+
     /// Whether a primary cannot even hand over, and enough other copies can elect a successor without it.
     fn should_depose(&self, primary: ReplicaId) -> bool {
         let able = || self.spool.copies.iter().filter(|id| self.live(**id).is_some() && !self.is_unable(**id)).count();
-        let needed = if self.spool.sync == 0 { 1 } else { self.spool.seals_needed() };
+        let needed = if self.is_asynchronous() { 1 } else { self.spool.seals_needed() };
         self.is_unable(primary) && self.now >= self.timers.depose_from && able() >= needed
     }
 
@@ -216,7 +233,7 @@ impl SpoolView<'_> {
         if self.spool.forced {
             return true;
         }
-        if self.spool.sync > 0 || self.spool.replicas == 1 {
+        if !self.is_asynchronous() {
             return false;
         }
         // Waiting for a deposed primary gains nothing if another copy has everything that it reports as committed.
@@ -276,7 +293,14 @@ mod tests {
                     [(0, ReplicaReport { id, term: 2, sealed, successor, ..ReplicaReport::default() })].into();
                 peers.admit(id.node(), 1, Some(NodeReport { replicas, ..NodeReport::default() }), now);
             }
-            let view = SpoolView { spool: &spool, partition: 0, peers: &peers, timers: Timers::default(), now };
+            let view = SpoolView {
+                spool: &spool,
+                is_growing: false,
+                partition: 0,
+                peers: &peers,
+                timers: Timers::default(),
+                now,
+            };
             let Some(Decision::Elect(elected, _)) = view.elect(Millis(0)) else { return None };
             Some(elected.primary)
         };

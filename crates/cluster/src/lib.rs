@@ -14,6 +14,7 @@
 //! - [`lag`]: which replicas are stuck
 //! - [`spool`]: the replicated record of each spool, and which spool holds each queue
 //! - [`election`]: how the control leader elects primaries and replaces copies
+//! - [`growth`]: more copies for default spools when nodes arrive
 //! - [`lease`]: a node's time-limited right to act as a primary
 //! - [`membership`]: the next membership change or leadership transfer of a Raft group
 //! - [`history`]: checksums of a replica's applied entries
@@ -31,6 +32,7 @@
 pub mod clock;
 pub mod divergence;
 pub mod election;
+pub mod growth;
 pub mod health;
 pub mod history;
 pub mod lag;

@@ -66,6 +66,10 @@ pub struct ReplicaReport {
     /// Fields of protocol version 3.
     #[serde(skip)]
     pub v3: ReplicaReportV3,
+    /// Since protocol version 4: a primary has every acknowledged write on this many other copies, and keeps it so for the
+    /// rest of its epoch. Only while the spool has a pending `numSync`.
+    #[serde(skip)]
+    pub raised_sync: Option<usize>,
 }
 
 /// What protocol version 3 adds to a [`ReplicaReport`]. The default for an older peer.
@@ -123,11 +127,27 @@ impl NodeReport {
         wire::encode(prefix, &(&self.v3, replicas))
     }
 
-    /// Reads what [`Self::encode_v3`] wrote.
+    /// Encodes the fields of version 4 after `prefix`, which ends with those of version 3.
+    #[must_use]
+    pub fn encode_v4(&self, prefix: &[u8]) -> Vec<u8> {
+        let raised = self.replicas.iter().filter_map(|(partition, replica)| Some((*partition, replica.raised_sync?)));
+        wire::encode(prefix, &BTreeMap::from_iter(raised))
+    }
+
+    fn decode_v4(&mut self, bytes: &[u8]) -> Result<(), DecodeError> {
+        let raised: BTreeMap<u32, usize> = wire::decode(bytes)?;
+        for (partition, sync) in raised {
+            let replica = self.replicas.get_mut(&partition).ok_or(DecodeError::Invalid("partition"))?;
+            replica.raised_sync = Some(sync);
+        }
+        Ok(())
+    }
+
+    /// Reads what [`Self::encode_v3`] wrote, and the fields of version 4 if they follow.
     /// # Errors
     /// The decoder's, or `Invalid` if the fields belong to another report.
     pub fn decode_v3(&mut self, bytes: &[u8]) -> Result<(), DecodeError> {
-        let (node, replicas): (NodeReportV3, Vec<ReplicaReportV3>) = wire::decode(bytes)?;
+        let ((node, replicas), rest) = wire::decode_prefix::<(NodeReportV3, Vec<ReplicaReportV3>)>(bytes)?;
         if replicas.len() != self.replicas.len() {
             return Err(DecodeError::Invalid("replica count"));
         }
@@ -135,7 +155,7 @@ impl NodeReport {
         for (replica, v3) in self.replicas.values_mut().zip(replicas) {
             replica.v3 = v3;
         }
-        Ok(())
+        if rest.is_empty() { Ok(()) } else { self.decode_v4(rest) }
     }
 }
 

@@ -1,5 +1,6 @@
 //! The replicated record of each spool, and which spool holds each queue.
 
+use crate::growth::DEFAULT_SPOOL;
 use crate::rejection::Rejection;
 use crate::report::ReplicaId;
 use crate::zones::Zones;
@@ -171,7 +172,7 @@ impl Spool {
     }
 }
 
-fn outdated() -> Rejection {
+pub(crate) fn outdated() -> Rejection {
     Rejection::Conflict("the spool's epoch has changed".to_owned())
 }
 
@@ -285,7 +286,7 @@ impl Spools {
         )))
     }
 
-    fn get_mut(&mut self, number: u32) -> Result<&mut Spool, Rejection> {
+    pub(crate) fn get_mut(&mut self, number: u32) -> Result<&mut Spool, Rejection> {
         self.by_number.get_mut(&number).map(Arc::make_mut).ok_or(Rejection::SpoolNotFound)
     }
 
@@ -382,6 +383,31 @@ impl Spools {
         Ok(number)
     }
 
+    /// Raises a default spool's `numReplicas`, and places the new copies, preferably on `running` nodes.
+    pub(crate) fn grow(
+        &mut self,
+        number: u32,
+        replicas: usize,
+        nodes: &[u64],
+        running: &[u64],
+        zones: &Zones,
+    ) -> Result<&mut Spool, Rejection> {
+        let (up, down): (Vec<u64>, Vec<u64>) = self.by_load(nodes).into_iter().partition(|node| running.contains(node));
+        let spool = self.get_mut(number)?;
+        if spool.name != DEFAULT_SPOOL || replicas <= spool.replicas || replicas > REPLICAS_MAX {
+            return Err(Rejection::Conflict(format!("spool {} cannot grow to {replicas} copies", spool.name)));
+        }
+        if replicas > nodes.len() {
+            return Err(Rejection::NotEnoughNodes { wanted: replicas, nodes: nodes.len() });
+        }
+        spool.replicas = replicas;
+        if spool.epoch > 0 {
+            zones.fill(&mut spool.nodes, &up, replicas);
+            zones.fill(&mut spool.nodes, &down, replicas);
+        }
+        Ok(spool)
+    }
+
     fn bind(&mut self, account: String, queue: String, from: Option<u32>, to: Option<u32>) -> Result<u32, Rejection> {
         let current = self.of_queue(&account, &queue);
         if current != from && current != to {
@@ -432,14 +458,14 @@ impl Spools {
     /// Sets `numSync` to 0 in every spool, and adds the values that it replaced to `suspended`.
     pub(crate) fn suspend_sync(&mut self, suspended: &mut BTreeMap<u32, usize>) {
         for (number, spool) in self.by_number.iter_mut().filter(|(_, spool)| spool.sync > 0) {
-            suspended.insert(*number, spool.sync);
+            // A spool that was growing keeps its higher target.
+            suspended.entry(*number).or_insert(spool.sync);
             Arc::make_mut(spool).sync = 0;
         }
     }
 
-    /// Restores `numSync` in the spools that have enough copies again.
+    /// Restores `numSync` in the spools that have enough copies again. Only before protocol 4, which waits for the primary.
     pub(crate) fn resume_sync(&mut self, suspended: &mut BTreeMap<u32, usize>) {
-        suspended.retain(|number, _| self.by_number.contains_key(number));
         for (number, spool) in &mut self.by_number {
             if let Some(sync) = suspended.get(number).copied().filter(|sync| spool.copies.len() > *sync) {
                 Arc::make_mut(spool).sync = sync;
@@ -448,9 +474,17 @@ impl Spools {
         }
     }
 
-    pub(crate) fn check_drain(&self, node: u64, left: usize, force: bool) -> Result<(), Rejection> {
-        for (_, spool) in self.active().filter(|(_, spool)| spool.nodes.contains(&node)) {
-            let needed = if force { spool.sync + 1 } else { spool.replicas };
+    /// `pending_sync` has the `numSync` that a primary may already require.
+    pub(crate) fn check_drain(
+        &self,
+        node: u64,
+        left: usize,
+        force: bool,
+        pending_sync: impl Fn(u32) -> Option<usize>,
+    ) -> Result<(), Rejection> {
+        for (number, spool) in self.active().filter(|(_, spool)| spool.nodes.contains(&node)) {
+            let sync = pending_sync(number).unwrap_or(spool.sync);
+            let needed = if force { sync + 1 } else { spool.replicas };
             if needed > left {
                 let name = &spool.name;
                 return Err(Rejection::Conflict(format!(

@@ -5,7 +5,7 @@ use crate::placement::{REPLICAS, rebalance};
 use crate::rejection::Rejection;
 use crate::report::ReplicaId;
 use crate::spool::{SpoolChange, Spools};
-use crate::version::{NEWEST, OLDEST, V3};
+use crate::version::{NEWEST, OLDEST, V3, V4};
 use crate::zones::{self, Zones};
 use highwater_base::codec::DecodeError;
 use highwater_base::wire;
@@ -88,6 +88,24 @@ pub enum Change {
     CancelDrain(u64),
     /// Creates a spool or a queue, unless its account already has this many.
     SpoolWithin(SpoolChange, u64),
+    /// Raises the `numReplicas` of a default spool.
+    GrowSpool {
+        /// The spool.
+        number: u32,
+        /// Its new `numReplicas`.
+        replicas: usize,
+        /// The nodes that are up, which get the new copies.
+        running: Vec<u64>,
+    },
+    /// Records that every acknowledged write of a spool is on its primary and `sync` other copies.
+    RaiseSync {
+        /// The spool.
+        number: u32,
+        /// The epoch whose primary reported it.
+        epoch: u64,
+        /// Its new `numSync`.
+        sync: usize,
+    },
 }
 
 impl Change {
@@ -101,7 +119,7 @@ impl Change {
             | Self::Drain { .. }
             | Self::Drained(_)
             | Self::Spool(_) => OLDEST,
-            Self::SpoolWithin(..) => crate::version::V4,
+            Self::SpoolWithin(..) | Self::GrowSpool { .. } | Self::RaiseSync { .. } => V4,
             _ => V3,
         }
     }
@@ -156,7 +174,7 @@ pub struct TopologyV3 {
     pub replace_after_ms: Option<u64>,
     /// Nodes that have been down for longer. They take no replicas until they return.
     pub absent: BTreeSet<u64>,
-    /// The `numSync` of each spool that confirms writes with a single copy for now.
+    /// The `numSync` that a spool gets once enough copies hold its writes: after growth, or after it accepted a single copy.
     pub suspended_sync: BTreeMap<u32, usize>,
 }
 
@@ -232,7 +250,8 @@ impl Topology {
             }
             Change::Spool(change) => {
                 let number = self.spools.apply(change, &self.data_nodes(), &self.v3.zones)?;
-                if !self.v3.suspended_sync.is_empty() {
+                self.v3.suspended_sync.retain(|number, _| self.spools.by_number.contains_key(number));
+                if !self.v3.suspended_sync.is_empty() && self.v3.version < V4 {
                     self.spools.resume_sync(&mut self.v3.suspended_sync);
                 }
                 return Ok(number);
@@ -240,6 +259,14 @@ impl Topology {
             Change::SpoolWithin(change, limit) => {
                 self.spools.check_account_limit(&change, limit)?;
                 return self.apply(Change::Spool(change));
+            }
+            Change::GrowSpool { number, replicas, running } => {
+                self.grow_spool(number, replicas, &running)?;
+                return Ok(number.into());
+            }
+            Change::RaiseSync { number, epoch, sync } => {
+                self.raise_sync(number, epoch, sync)?;
+                return Ok(number.into());
             }
             Change::AcceptSingleCopy => return self.accept_single_copy(),
             Change::SetReplaceAfter(milliseconds) => {
@@ -301,7 +328,8 @@ impl Topology {
 
     fn begin_drain(&mut self, id: u64, force: bool) -> Result<(), Rejection> {
         let left = self.data_nodes().iter().filter(|node| **node != id).count();
-        self.spools.check_drain(id, left, force)?;
+        let pending_sync = |number| self.pending_sync(number).filter(|_| self.v3.version >= V4);
+        self.spools.check_drain(id, left, force, pending_sync)?;
         let node = self.member(id)?;
         let loses_replicas = !node.witness && node.state == NodeState::Active && left < REPLICAS;
         if left == 0 || loses_replicas && !force {

@@ -146,7 +146,7 @@ impl SpoolCopy {
     }
 
     fn leased(&self) -> Option<&Primary> {
-        self.primary.as_ref().filter(|primary| self.now < primary.lease_end)
+        self.primary.as_ref().filter(|primary| primary.has_lease(self.now))
     }
 
     /// The epoch in which this copy takes requests, if it does.
@@ -359,6 +359,7 @@ impl SpoolCopy {
             sealed,
             successor,
             dispensable: self.primary.as_ref().map(|primary| primary.dispensable(&self.log)).unwrap_or_default(),
+            raised_sync: self.primary.as_ref().and_then(Primary::raised_sync),
             ..ReplicaReport::default()
         }
     }

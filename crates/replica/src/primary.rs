@@ -23,6 +23,8 @@ const YIELD_RETRY_MS: u64 = 3_000;
 pub struct Directive<'a> {
     /// The spool, as this node's control replica has it.
     pub spool: &'a Spool,
+    /// The `numSync` that the spool gets once enough copies hold its writes.
+    pub pending_sync: Option<usize>,
     /// The spool's partition number.
     pub partition: u32,
     /// All nodes.
@@ -81,16 +83,28 @@ impl Progress {
     }
 }
 
+/// A pending `numSync` that the primary has begun to require.
+#[derive(Clone, Copy)]
+struct RaisedSync {
+    sync: usize,
+    /// The last LSN that can have been acknowledged with fewer confirmations.
+    since_lsn: u64,
+}
+
 #[derive(Default)]
 pub(crate) struct Primary {
     /// The last entry of earlier epochs.
     pub inherited: EntryId,
     /// The last committed LSN; 0 until the epoch's first entry is committed.
     pub commit: u64,
-    pub lease_end: u64,
+    lease_end: u64,
+    /// No other copy can be elected, so it serves without a lease.
+    lease_exempt: bool,
     /// When the previous primary's lease has certainly ended.
     pub hold_end: u64,
+    /// Confirmations that a write needs.
     sync: usize,
+    raised: Option<RaisedSync>,
     /// The latest epoch that began with possible loss.
     lossy_epoch: u64,
     copies: BTreeMap<ReplicaId, Progress>,
@@ -111,12 +125,45 @@ impl Primary {
     pub fn direct(&mut self, own: ReplicaId, log: &Log, directive: &Directive<'_>) {
         let spool = directive.spool;
         assert!(spool.sync < spool.replicas, "numSync is less than numReplicas");
-        self.sync = spool.sync;
         self.retiring = spool.retiring.contains(&own);
-        self.lease_end = if spool.replicas == 1 { u64::MAX } else { self.lease_end.max(directive.lease_end) };
+        self.lease_end = self.lease_end.max(directive.lease_end);
+        // A spool that grows from one copy keeps serving until its first lease arrives.
+        self.lease_exempt = spool.replicas == 1 || self.lease_exempt && self.lease_end <= directive.now;
         self.lossy_epoch = spool.history.iter().rfind(|past| past.possible_loss).map_or(0, |past| past.epoch);
         self.update_copies(own, log, directive);
+        self.update_sync(log, directive);
         self.update_handover(own, directive);
+    }
+
+    pub fn has_lease(&self, now: u64) -> bool {
+        self.lease_exempt || now < self.lease_end
+    }
+
+    /// Requires a pending `numSync` as soon as enough copies are caught up, so that writes hardly wait for them.
+    fn update_sync(&mut self, log: &Log, directive: &Directive<'_>) {
+        match directive.pending_sync {
+            None => self.raised = None,
+            Some(sync) => {
+                let is_new = self.raised.is_none_or(|raised| raised.sync < sync);
+                if is_new && !self.lease_exempt && self.is_on_copies(self.caught_up_lsn, sync) {
+                    self.raised = Some(RaisedSync { sync, since_lsn: log.last().lsn });
+                }
+            }
+        }
+        self.sync = directive.spool.sync.max(self.raised.map_or(0, |raised| raised.sync));
+    }
+
+    /// Whether `sync` copies that stay, and at least one, have confirmed an LSN.
+    fn is_on_copies(&self, lsn: u64, sync: usize) -> bool {
+        let holders =
+            self.copies.values().filter(|copy| copy.live && copy.retired_at.is_none() && copy.confirmed >= lsn);
+        holders.count() >= sync.max(1)
+    }
+
+    /// The raised `numSync`, once it also holds for everything that was written before.
+    pub fn raised_sync(&self) -> Option<usize> {
+        let RaisedSync { sync, since_lsn } = self.raised?;
+        (self.commit >= since_lsn && self.is_on_copies(since_lsn, sync)).then_some(sync)
     }
 
     fn update_copies(&mut self, own: ReplicaId, log: &Log, directive: &Directive<'_>) {

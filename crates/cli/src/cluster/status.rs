@@ -86,8 +86,9 @@ pub fn problem(status: &ClusterStatus) -> Option<String> {
         ("groups with missing, stale or moving replicas", groups().filter(|group| !group.healthy).count()),
         (
             "spools without a primary, or with missing or stale copies",
-            status.spools.iter().filter(|spool| !spool.healthy).count(),
+            status.spools.iter().filter(|spool| !spool.healthy && !spool.growing).count(),
         ),
+        ("spools that are still short of copies", status.spools.iter().filter(|spool| spool.growing).count()),
         (
             "diverged replicas",
             logs(status).flat_map(|(.., replicas)| replicas).filter(|replica| replica.diverged).count(),
@@ -176,7 +177,11 @@ pub fn print(status: &ClusterStatus, json: bool) -> Result<()> {
     }
     for spool in &status.spools {
         let name = spool_name(spool);
-        if !spool.healthy {
+        if spool.growing {
+            println!(
+                "{name} is short of copies, and may not survive the loss of a node yet; see `highwater spool show`"
+            );
+        } else if !spool.healthy {
             println!("{name} lacks a primary or a current copy; see `highwater spool show`");
         } else if status.clustered
             && let [node] = spool.copies[..]

@@ -3,8 +3,10 @@
 use crate::bed::{Server, copy_folder, folder, free_port, highwater, highwater_with, text, wait_for};
 use crate::cluster::{get, recover, send};
 use crate::lab::Lab;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::path::Path;
+use std::sync::mpsc::RecvTimeoutError;
+use std::time::Duration;
 
 fn peer() -> String {
     format!("127.0.0.1:{}", free_port())
@@ -78,6 +80,55 @@ fn addresses_change_and_the_data_stays() {
     second.restart();
     assert_eq!(cluster(&second, &["status", "--wait", "30"])["nodes"][0]["peer_address"], one);
     assert_eq!(get(&second.url("a/s")), "kept");
+}
+
+#[test]
+fn the_default_spool_grows_with_the_cluster_while_sends_continue() {
+    let folder = folder();
+    let mut first = server(folder.path(), "1");
+    first.restart();
+    let base = url(&first);
+    let run = |arguments: &[&str]| highwater([arguments, &["--url", &base]].concat());
+    let numbers = |spool: &str| {
+        let shown = run(&["spool", "show", spool, "--json"]).json();
+        json!([shown["numReplicas"], shown["numSync"], shown["growing"]])
+    };
+    run(&["queue", "create", "jobs"]).ok();
+    run(&["spool", "create", "own", "--replicas", "1", "--sync", "0"]).ok();
+
+    let (stop, stopped) = std::sync::mpsc::channel::<()>();
+    let messages = format!("{base}/v1/queues/jobs/messages");
+    let sender = std::thread::spawn(move || {
+        let mut sent = 0;
+        while stopped.recv_timeout(Duration::from_millis(10)) == Err(RecvTimeoutError::Timeout) {
+            assert_eq!(send("POST", &messages, "", r#"{"body":"job"}"#).status(), 201, "send {sent}");
+            sent += 1;
+        }
+        sent
+    });
+    cluster(&first, &["init", "--peer-address", &peer()]);
+    let mut joined = ["2", "3"].map(|name| server(folder.path(), name));
+    for new in &joined {
+        cluster(&first, &["join", "--peer-address", &peer(), "--data", text(&new.data)]);
+    }
+    assert_eq!(numbers("default"), json!([1, 0, true]));
+    assert!(run(&["cluster", "status"]).ok().contains("spool default is short of copies"));
+    for new in &mut joined {
+        new.restart();
+    }
+    cluster(&first, &["status", "--wait", "40"]);
+    assert_eq!(numbers("default"), json!([3, 1, false]));
+    assert_eq!(numbers("own"), json!([1, 0, false]));
+    drop(stop);
+    let sent = sender.join().expect("no send fails");
+
+    first.kill();
+    let survivor = url(&joined[0]);
+    let stats = wait_for("a new primary", || {
+        serde_json::from_str::<Value>(&get(&format!("{survivor}/v1/queues/jobs/stats"))).ok()?["ready"].as_u64()
+    });
+    assert_eq!(stats, sent);
+    assert!(!get(&format!("{survivor}/v1/spools/default")).contains(r#""possibleLoss":true"#));
 }
 
 #[test]

@@ -82,6 +82,8 @@ pub(super) struct Spool {
     need_copies: usize,
     have_copies: usize,
     writable: bool,
+    /// It still waits for copies, or for a `numSync`, that the cluster has the nodes for.
+    growing: bool,
     copies: Vec<SpoolCopy>,
     history: Vec<Election>,
 }
@@ -117,7 +119,7 @@ pub(super) struct Spools {
 }
 
 impl From<SpoolStatus> for Spool {
-    fn from(SpoolStatus { spool, primary, need_copies, have_copies, copies }: SpoolStatus) -> Self {
+    fn from(SpoolStatus { spool, primary, need_copies, have_copies, growing, copies }: SpoolStatus) -> Self {
         let state = match primary {
             _ if spool.epoch == 0 => SpoolState::Idle,
             Some(_) => SpoolState::Serving,
@@ -151,6 +153,7 @@ impl From<SpoolStatus> for Spool {
             need_copies,
             have_copies,
             writable: state == SpoolState::Idle || primary.is_some() && have_copies >= need_copies,
+            growing,
             copies: copies.collect(),
             history: history.collect(),
         }

@@ -15,6 +15,8 @@ pub(crate) struct Surroundings<'a> {
     pub placement: &'a Placement,
     pub peers: &'a Peers,
     pub spool: Option<&'a Spool>,
+    /// The `numSync` that the spool gets once enough copies hold its writes.
+    pub pending_sync: Option<usize>,
     pub process: u64,
     /// When this node's right to be a spool's primary ends.
     pub lease_end: u64,

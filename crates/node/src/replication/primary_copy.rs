@@ -32,11 +32,12 @@ impl Replication for PrimaryCopy {
     }
 
     fn reconcile(&mut self, cluster: &Surroundings<'_>) {
-        let Surroundings { spool: Some(spool), partition, peers, process, lease_end, now, .. } = *cluster else {
+        let Surroundings { spool: Some(spool), pending_sync, partition, peers, process, lease_end, now, .. } = *cluster
+        else {
             return;
         };
         let yielding = cluster.yielding || peers.live(self.id, partition).is_some_and(|own| own.corrupt);
-        self.copy.direct(&Directive { spool, partition, peers, process, lease_end, yielding, now });
+        self.copy.direct(&Directive { spool, pending_sync, partition, peers, process, lease_end, yielding, now });
     }
 
     fn take_report_due(&mut self) -> bool {

@@ -10,7 +10,7 @@ use bytes::{Buf, Bytes};
 use highwater_base::codec::DecodeError;
 use highwater_base::wire;
 use highwater_base::{GroupId, Incarnation, Millis, Offset, OwnerId};
-use highwater_cluster::version::V3;
+use highwater_cluster::version::{V3, V4};
 use highwater_cluster::{Change, NodeReport, Rejection, ReplicaId, Topology, topology};
 use highwater_consensus::entry::ENTRY_HEADER_BYTES;
 use highwater_store::{
@@ -133,8 +133,10 @@ impl Packet {
     #[must_use]
     pub fn encode(&self, version: impl FnOnce() -> Option<u16>) -> Vec<u8> {
         let bytes = wire::encode(&[], self);
-        match &self.report {
-            Some(report) if version() >= Some(V3) => report.encode_v3(&bytes),
+        let Some(report) = &self.report else { return bytes };
+        match version() {
+            Some(V4..) => report.encode_v4(&report.encode_v3(&bytes)),
+            Some(V3) => report.encode_v3(&bytes),
             _ => bytes,
         }
     }

@@ -9,7 +9,9 @@ use crate::runtime::service::{Applied, Context, Service};
 use bytes::Bytes;
 use highwater_base::NodeId;
 use highwater_cluster::election::Elections;
+use highwater_cluster::growth::DEFAULT_REPLICAS;
 use highwater_cluster::lease::Granter;
+use highwater_cluster::spool::REPLICAS_MAX;
 use highwater_cluster::topology::{self, TAG, Topology};
 use highwater_cluster::{Change, NodeState, Peers, ReplicaId};
 use highwater_consensus::{Entry, EntryKind, ReadConfirmed};
@@ -17,6 +19,12 @@ use highwater_control::{Command, Machine, View};
 use highwater_store::{Keep, Opening, Store};
 use highwater_wal::Location;
 use std::sync::Arc;
+
+/// The `replicas` limit of an account's plan, if it has one.
+pub(crate) fn plan_replicas(view: &View, account: &str) -> Option<usize> {
+    let limit = view.plan_of(view.account(account)?)?.limits.replicas?;
+    Some(limit.clamp(1, REPLICAS_MAX as u64) as usize)
+}
 
 pub(crate) struct ControlState {
     keys: Machine,
@@ -26,6 +34,15 @@ pub(crate) struct ControlState {
 }
 
 impl ControlState {
+    /// The `numReplicas` that an account's default spool should have, given enough nodes. A deleted account wants none.
+    pub fn wanted_replicas(&self, account: &str) -> usize {
+        let view = self.keys.view();
+        if !account.is_empty() && view.account(account).is_none() {
+            return 0;
+        }
+        plan_replicas(&view, account).unwrap_or(DEFAULT_REPLICAS)
+    }
+
     pub fn load(meta: &[u8], opening: Opening) -> Result<(Self, Store), PartitionError> {
         let corrupt = PartitionError::CorruptCheckpoint;
         let mut objects = Vec::new();
@@ -80,6 +97,8 @@ pub(crate) struct Control<T> {
     granted: bool,
     /// The monotonic time at which this replica last became the leader.
     leading_since: u64,
+    /// The applied index and the running nodes for which no default spool had to grow. Saves a pass over all accounts.
+    growth_checked: Option<(u64, Vec<u64>)>,
 }
 
 impl<T> Control<T> {
@@ -92,29 +111,44 @@ impl<T> Control<T> {
             granter: Granter::default(),
             granted: false,
             leading_since: 0,
+            growth_checked: None,
         }
     }
 
-    /// On the leader: renews leases, elects primaries and ends drains.
+    /// On the leader: renews leases, elects primaries, grows default spools and ends drains.
     pub fn govern(&mut self, peers: &Peers, now: Now, uncommitted: &mut u64) {
-        let (groups, partition, topology) = (self.partition.id.0, &mut self.partition, &self.state.topology);
-        if partition.refusal().is_some() {
+        if self.partition.refusal().is_some() {
             return;
         }
-        if topology.spools.active().any(|(_, spool)| spool.replicas > 1) {
-            self.granter.renew(peers, now.monotonic, || partition.confirm());
+        if self.state.topology.spools.active().any(|(_, spool)| spool.replicas > 1) {
+            self.granter.renew(peers, now.monotonic, || self.partition.confirm());
         }
         // Decisions are made from a state that has applied all earlier ones.
-        if partition.proposals.values().any(|waiting| waiting.caller.is_none()) {
+        if self.partition.proposals.values().any(|waiting| waiting.caller.is_none()) {
             return;
         }
-        let empty = |node: u64| {
+        let groups = self.partition.id.0;
+        let mut changes = self.node_changes(peers, now);
+        let topology = &self.state.topology;
+        changes.extend(topology.sync_changes(groups, peers));
+        let decisions = self.elections.decide(topology, groups, peers, now.monotonic, now.wall);
+        changes.extend(decisions.into_iter().map(Change::Spool));
+        changes.extend(self.growth_changes(peers));
+        for change in changes {
+            self.partition.propose(Proposal::topology(&change).record, &mut None, uncommitted);
+        }
+    }
+
+    /// Ends drains and upgrades, and records nodes that moved, failed or returned.
+    fn node_changes(&mut self, peers: &Peers, now: Now) -> Vec<Change> {
+        let groups = self.partition.id.0;
+        let topology = &self.state.topology;
+        let is_empty = |node: u64| {
             let elsewhere = |ids: &[ReplicaId]| ids.iter().all(|id| id.node() != node);
             (0..=groups).all(|number| peers.leader(number).is_some_and(|leader| elsewhere(&leader.voters)))
                 && topology.spools.active().all(|(_, spool)| elsewhere(&spool.copies))
         };
-        let drained = topology.members().filter(|(id, node)| node.state == NodeState::Draining && empty(*id));
-        let decisions = self.elections.decide(&topology.spools, groups, peers, now.monotonic, now.wall);
+        let drained = topology.members().filter(|(id, node)| node.state == NodeState::Draining && is_empty(*id));
         let absence = topology.absence_change(peers, self.leading_since, now.monotonic);
         if let Some(Change::SetAbsent(node, true)) = absence {
             tracing::warn!(
@@ -124,10 +158,22 @@ impl<T> Control<T> {
             );
         }
         let upkeep = [topology.upgrade(peers), topology.address_change(peers), absence];
-        let changes = drained.map(|(id, _)| Change::Drained(id)).chain(upkeep.into_iter().flatten());
-        for change in changes.chain(decisions.into_iter().map(Change::Spool)) {
-            partition.propose(Proposal::topology(&change).record, &mut None, uncommitted);
+        drained.map(|(id, _)| Change::Drained(id)).chain(upkeep.into_iter().flatten()).collect()
+    }
+
+    fn growth_changes(&mut self, peers: &Peers) -> Vec<Change> {
+        let topology = &self.state.topology;
+        let running = topology.running_data_nodes(peers);
+        let applied = self.partition.replication.standing().applied;
+        let is_checked = self.growth_checked.as_ref().is_some_and(|(at, nodes)| *at == applied && *nodes == running);
+        if is_checked || running.len() < 2 {
+            return Vec::new();
         }
+        let changes = topology.growth_changes(&running, |account| self.state.wanted_replicas(account));
+        if changes.is_empty() {
+            self.growth_checked = Some((applied, running));
+        }
+        changes
     }
 
     /// The keys after this replica's whole log. Without a majority it cannot learn how much of that is committed.

@@ -308,6 +308,7 @@ impl<T: Token> ShardCore<T> {
             let spool_number = number.saturating_sub(groups);
             partition.replication.reconcile(&Surroundings {
                 spool: self.cluster.spool(spool_number),
+                pending_sync: self.cluster.routes.topology.pending_sync(spool_number),
                 process,
                 lease_end,
                 partition: number,

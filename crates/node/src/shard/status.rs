@@ -65,6 +65,12 @@ impl<T: Token> ShardCore<T> {
         status
     }
 
+    /// Whether the spool of this partition still waits for copies, or for a `numSync`, that the cluster has the nodes for.
+    pub(crate) fn is_growing(&self, partition: u32, account: &str) -> bool {
+        let Some(Slot::Control(control)) = self.slots.get(&self.groups()) else { return false };
+        self.routes().topology.is_growing(partition - self.groups(), control.state.wanted_replicas(account))
+    }
+
     /// The keys in a member's control replica, which may be outdated.
     pub(crate) fn stored_keys(&self) -> Option<Arc<View>> {
         match self.slots.get(&self.groups()) {

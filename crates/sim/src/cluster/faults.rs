@@ -3,13 +3,14 @@
 use super::world::{Cluster, DATA, Event, GROUPS, Workload};
 use crate::invariants::{Checked, Invariant, Violation};
 use highwater_base::{GroupId, Random as _};
+use highwater_cluster::growth::DEFAULT_REPLICAS;
 use highwater_cluster::{Change, Node, NodeState};
 use highwater_disk::SimDisk;
 use highwater_node::member::{Invitation, Member};
 use highwater_node::shard::{Answer, Input, Proposal};
 use std::path::Path;
 
-fn info(node: u64) -> Node {
+pub(super) fn info(node: u64) -> Node {
     Node { peer_address: format!("node{node}:4439"), ..Node::default() }
 }
 
@@ -45,13 +46,19 @@ fn join(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     Ok(())
 }
 
-/// Grows a single node that already has data into a cluster.
-pub(super) fn grow(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
-    cluster.run_for(500, workload)?;
+/// Runs `cluster init` on node 1.
+pub(super) fn initialize(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     change(cluster, workload, &Change::Init { id: 1, node: info(1), groups: GROUPS })?;
     let member = member(cluster);
     member.write(&cluster.disks[&1], Path::new(DATA)).expect("a healthy disk");
     cluster.request(1, |_| Input::Member(member.addresses));
+    Ok(())
+}
+
+/// Grows a single node that already has data into a cluster.
+pub(super) fn grow(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+    cluster.run_for(500, workload)?;
+    initialize(cluster, workload)?;
     (1..cluster.size).try_for_each(|_| join(cluster, workload))?;
     if cluster.chance(50) {
         disturb(cluster, workload)?;
@@ -141,7 +148,7 @@ pub(super) fn isolate(cluster: &mut Cluster, node: u64) {
     cluster.cuts.extend(cluster.disks.keys().flat_map(|other| [(node, *other), (*other, node)]));
 }
 
-fn disturb(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+pub(super) fn disturb(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
     cluster.chaos = [0, 2, 10, 20][cluster.random.below(4) as usize];
     for _ in 0..2 + cluster.random.below(5) {
         let (node, other, duration_ms) = (victim(cluster), victim(cluster), cluster.random.below(6_000));
@@ -213,7 +220,11 @@ pub(super) fn heal(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checke
 fn unhealthy(cluster: &Cluster) -> Option<String> {
     let problem = cluster.up.iter().find_map(|(node, process)| {
         let core = process.solo.core();
-        let spools = &core.routes().topology.spools;
+        let topology = &core.routes().topology;
+        let spools = &topology.spools;
+        if let Some((_, spool)) = spools.active().find(|(number, _)| topology.is_growing(*number, DEFAULT_REPLICAS)) {
+            return Some(format!("node {node}: still growing: {spool:?}"));
+        }
         let numbers = (0..=GROUPS).chain(spools.active().map(|(spool, _)| GROUPS + spool));
         let mut statuses = numbers.map(|number| core.partition_status(number));
         let status =

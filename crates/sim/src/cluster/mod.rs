@@ -6,6 +6,7 @@
 mod failover;
 mod faults;
 mod forks;
+mod growth;
 mod impairments;
 mod operations;
 mod queues;
@@ -51,6 +52,13 @@ pub fn run_operations<W: Workload + Default>(seed: u64, print: bool) -> Result<R
 /// The first invariant that broke.
 pub fn run_failovers(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     run_phases::<Queues>(seed, print, failover::phases, "failovers")
+}
+
+/// Runs one seed in which a default spool grows with its cluster, and faults interrupt that.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_growth(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    run_phases::<Queues>(seed, print, growth::phases, "growth")
 }
 
 /// Runs one seed in which a majority is lost for good, and `cluster recover` must keep what the survivors hold.

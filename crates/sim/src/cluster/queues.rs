@@ -6,7 +6,7 @@ use crate::invariants::{Checked, Invariant, hold};
 use highwater_base::Random as _;
 use highwater_cluster::{Change, SpoolChange};
 use highwater_node::Unavailable;
-use highwater_node::queues::{QueueAnswer, REPLICAS_MAX};
+use highwater_node::queues::{DEFAULT_SPOOL, QueueAnswer, REPLICAS_MAX};
 use highwater_node::shard::{Answer, Input};
 use highwater_queue::api::{Delivery, Manage, Receive, Settle};
 use highwater_queue::{Batch, Content, Message, Request, Response, Settings};
@@ -30,7 +30,10 @@ struct Known {
 
 #[derive(Default)]
 struct Spool {
+    /// Its `numSync` when it was created.
     sync: usize,
+    /// Whether an election may give up acknowledged writes.
+    may_lose: bool,
     ordered: bool,
     messages: Vec<Known>,
     leases: Vec<(usize, String)>,
@@ -166,12 +169,24 @@ impl Queues {
 
 impl Workload for Queues {
     fn begin(&mut self, cluster: &mut Cluster) -> Checked {
-        let widest = cluster.size.min(REPLICAS_MAX);
-        let synchronous = cluster.pick(vec![(3, 1), (3, 1), (3, 2), (2, 1), (widest, widest / 2)]);
-        for (replicas, sync) in synchronous.into_iter().chain(cluster.pick(vec![(2, 0), (3, 0)])) {
-            let create = SpoolChange::Create { account: String::new(), name: format!("s{sync}"), replicas, sync };
-            let (spool, ordered) = (change(cluster, self, &Change::Spool(create))? as u32, cluster.chance(30));
-            change(cluster, self, &Change::Spool(SpoolChange::Activate(spool, Vec::new())))?;
+        let is_single_node = cluster.disks.len() == 1;
+        let mut spools = Vec::new();
+        if is_single_node {
+            spools.extend([DEFAULT_SPOOL, "own"].map(|name| (name.to_owned(), 1, 0)));
+        } else {
+            let widest = cluster.size.min(REPLICAS_MAX);
+            let synchronous = cluster.pick(vec![(3, 1), (3, 1), (3, 2), (2, 1), (widest, widest / 2)]);
+            let asynchronous = cluster.pick(vec![(2, 0), (3, 0)]);
+            for (replicas, sync) in synchronous.into_iter().chain(asynchronous) {
+                spools.push((format!("s{sync}"), replicas, sync));
+            }
+        }
+        for (name, replicas, sync) in spools {
+            let create = SpoolChange::Create { account: String::new(), name, replicas, sync };
+            let spool = change(cluster, self, &Change::Spool(create))? as u32;
+            let ordered = cluster.chance(30);
+            let preferred = if is_single_node { vec![1] } else { Vec::new() };
+            change(cluster, self, &Change::Spool(SpoolChange::Activate(spool, preferred)))?;
             let settings = Settings {
                 ordered,
                 lease_seconds: LEASE_SECONDS,
@@ -180,9 +195,9 @@ impl Workload for Queues {
                 ..Settings::default()
             };
             self.call(cluster, spool, &Request::Manage(Manage::Put { settings, unlisted: false }))?;
-            self.spools.insert(spool, Spool { sync, ordered, ..Spool::default() });
+            self.spools.insert(spool, Spool { sync, may_lose: sync == 0 && replicas > 1, ordered, ..Spool::default() });
         }
-        heal(cluster, self)
+        if is_single_node { Ok(()) } else { heal(cluster, self) }
     }
 
     fn act(&mut self, cluster: &mut Cluster) -> Checked {
@@ -221,8 +236,8 @@ impl Workload for Queues {
     fn response(&mut self, cluster: &mut Cluster, node: u64, token: u64, answer: Answer) -> Checked {
         let (Some((id, asked)), Answer::Queue(located)) = (self.pending.remove(&token), answer) else { return Ok(()) };
         let (spool, lossy) = (self.spools.entry(id).or_default(), lossy_epoch(cluster, id));
-        hold(Invariant::AcknowledgedIsThere, spool.sync == 0 || lossy == 0, || {
-            "a synchronous spool accepted loss".to_owned()
+        hold(Invariant::AcknowledgedIsThere, spool.may_lose || lossy == 0, || {
+            "a synchronous or growing spool accepted loss".to_owned()
         })?;
         let QueueAnswer { result, durability, epoch } = match (located, asked) {
             (Ok(located), _) => cluster.up[&node]
@@ -288,7 +303,7 @@ impl Workload for Queues {
             hold(Invariant::ReplicasAgree, states.iter().all(|state| *state == states[0]), || {
                 format!("spool {id}: {states:?}")
             })?;
-            if states.len() == self.spools[&id].sync + 1 {
+            if states.len() > 1 && states.len() == self.spools[&id].sync + 1 {
                 self.check_waiting(cluster, id)?;
             }
         }

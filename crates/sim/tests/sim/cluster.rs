@@ -5,7 +5,7 @@ use crate::worlds::Run;
 use highwater_base::planted::{Bug, plant};
 use highwater_sim::Invariant::{self, *};
 use highwater_sim::cluster::{
-    Forks, Queues, Streams, run, run_failovers, run_impaired, run_operations, run_recovery, run_rollback,
+    Forks, Queues, Streams, run, run_failovers, run_growth, run_impaired, run_operations, run_recovery, run_rollback,
 };
 use std::collections::BTreeMap;
 
@@ -144,6 +144,12 @@ fn random_faults_keep_the_promises_of_spools() {
         36,
         &["send acknowledged", "duplicate send", "stale token", "divergent tail kept", "received while a send waited"],
     );
+}
+
+#[test]
+fn growth_of_a_default_spool_loses_no_message() {
+    let faults = ["random faults during growth", "primary lost before numSync rose", "primary lost as numSync rose"];
+    explore(run_growth, 8, &faults);
 }
 
 #[test]

@@ -250,12 +250,15 @@ fn plans_set_the_default_spool_and_a_flipped_bit_in_one_copy_loses_nothing() {
     for (replicas, sync) in [(1, 0), (2, 0), (3, 1)] {
         api.call("POST plans", json!({"name": replicas.to_string(), "replicas": replicas})).is(201);
         api.call("POST accounts", json!({"name": replicas.to_string(), "plan": replicas.to_string()})).is(201);
-        api.call(&format!("PATCH plans/{replicas}"), json!({"replicas": 2})).is(200);
         let path = format!("spools?account={replicas}");
+        let columns =
+            |listed: &Value| json!(["name", "numReplicas", "numSync"].map(|field| column(&listed["spools"], field)));
+        assert_eq!(columns(&api.get(&path)), json!([["default"], [replicas], [sync]]));
+        api.call(&format!("PATCH plans/{replicas}"), json!({"replicas": 2})).is(200);
         api.call(&format!("POST {path}"), json!({"name": "s", "numReplicas": 3, "numSync": 0}))
             .fails(403, "plan_limit");
-        let columns = ["name", "numReplicas", "numSync"].map(|field| column(&api.get(&path)["spools"], field));
-        assert_eq!(json!(columns), json!([["default"], [replicas], [sync]]));
+        // The default spool follows its plan upwards only.
+        api.until(&path, |listed| columns(listed) == json!([["default"], [replicas.max(2)], [sync]]));
     }
 
     let spool = Spool::new(&api, (3, 1), &[3, 2, 1]);

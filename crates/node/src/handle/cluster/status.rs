@@ -53,8 +53,11 @@ pub struct SpoolSummary {
     pub epoch: u64,
     /// The nodes that hold a copy.
     pub copies: Vec<u64>,
-    /// Whether it is inactive, or has a primary and an intact, current copy on each of its nodes.
+    /// Whether it is inactive, or has a primary and an intact, current copy on each of its nodes, and is not growing.
     pub healthy: bool,
+    /// Whether it still waits for copies, or for a `numSync`, that the cluster has the nodes for.
+    #[serde(default)]
+    pub growing: bool,
     /// The last committed LSN.
     #[serde(default)]
     pub commit: u64,
@@ -185,7 +188,8 @@ impl<T: Token> ShardCore<T> {
         let PartitionStatus { commit, replicas, .. } = self.partition_status(partition);
         let current = replicas.iter().all(|copy| !copy.stale);
         let diverged = replicas.iter().any(|copy| copy.diverged);
-        let healthy = spool.epoch == 0 || primary.is_some() && !diverged && intact && placed && current;
+        let growing = self.is_growing(partition, &spool.account);
+        let healthy = spool.epoch == 0 || primary.is_some() && !diverged && intact && placed && current && !growing;
         SpoolSummary {
             account: spool.account.clone(),
             name: spool.name.clone(),
@@ -193,6 +197,7 @@ impl<T: Token> ShardCore<T> {
             epoch: spool.epoch,
             copies,
             healthy,
+            growing,
             commit,
             replicas,
         }

@@ -3,16 +3,16 @@
 use super::{QueueError, check_name};
 use crate::handle::Handle;
 use crate::handle::cluster::ClusterError;
+use crate::services::control::plan_replicas;
 use crate::shard::{ShardCore, Token};
+use highwater_cluster::growth::{DEFAULT_REPLICAS, default_sync};
 use highwater_cluster::health::Health;
-use highwater_cluster::spool::REPLICAS_MAX;
 use highwater_cluster::{Change, Rejection, Spool, SpoolChange, Topology};
 use highwater_control::Resource;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The spool that every account has.
-pub const DEFAULT_SPOOL: &str = "default";
+pub use highwater_cluster::growth::DEFAULT_SPOOL;
 
 /// A spool across the cluster, from the nodes' latest reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,6 +25,8 @@ pub struct SpoolStatus {
     pub need_copies: usize,
     /// The counted copies that are up.
     pub have_copies: usize,
+    /// Whether it still waits for copies, or for a `numSync`, that the cluster has the nodes for.
+    pub growing: bool,
     /// Its copies.
     pub copies: Vec<CopyStatus>,
 }
@@ -83,7 +85,8 @@ impl<T: Token> ShardCore<T> {
         let have_copies =
             spool.copies.iter().filter(|id| works(id.node()) && peers.live(**id, partition).is_some()).count();
         let need_copies = if primary.is_some() { spool.sync + 1 } else { spool.seals_needed() };
-        SpoolStatus { copies: nodes.into_iter().map(copy).collect(), spool, primary, need_copies, have_copies }
+        let growing = self.is_growing(partition, &spool.account);
+        SpoolStatus { copies: nodes.into_iter().map(copy).collect(), growing, spool, primary, need_copies, have_copies }
     }
 
     /// The change that gives a spool its copies, on nodes whose limit on open files allows another.
@@ -119,7 +122,7 @@ impl Handle {
     #[must_use]
     pub fn plan_replicas(&self, account: &str) -> Option<usize> {
         let view = self.shared.control.borrow().clone()?;
-        Some(view.plan_of(view.account(account)?)?.limits.replicas?.clamp(1, REPLICAS_MAX as u64) as usize)
+        plan_replicas(&view, account)
     }
 
     /// Rejects a new spool or queue of an account at its limit, without a write. Returns the limit, which the control
@@ -144,12 +147,12 @@ impl Handle {
 
     /// The default spool that an account gets now: its plan's replicas, or three, as far as there are nodes.
     fn default_spool(&self, account: &str) -> Spool {
-        let replicas = self.plan_replicas(account).unwrap_or(3).min(self.data_nodes());
+        let replicas = self.plan_replicas(account).unwrap_or(DEFAULT_REPLICAS).min(self.data_nodes());
         Spool {
             account: account.to_owned(),
             name: DEFAULT_SPOOL.to_owned(),
             replicas,
-            sync: replicas.saturating_sub(2),
+            sync: default_sync(replicas),
             ..Spool::default()
         }
     }
@@ -158,7 +161,7 @@ impl Handle {
         self.change_spool(SpoolChange::Create { account, name, replicas, sync }).await
     }
 
-    /// The number of a spool. Asking for the default spool fixes its two numbers, if they were not yet.
+    /// The number of a spool. The default spool is recorded if it was not yet.
     /// # Errors
     /// `SpoolNotFound`, or the control group's.
     pub async fn spool_number(&self, account: &str, name: &str) -> Result<u32, QueueError> {

@@ -1,0 +1,83 @@
+//! A single node with messages in its default spool becomes a cluster, under faults and while clients go on.
+
+use super::faults::{black_out, change, disturb, heal, info, initialize, isolate, provision};
+use super::world::{Cluster, GROUPS, Workload};
+use crate::invariants::{Checked, Invariant, hold};
+use highwater_base::Random as _;
+use highwater_cluster::Change;
+
+const DEFAULT: u32 = 1;
+const USER_CREATED: u32 = 2;
+
+/// Longer than an asynchronous spool waits for its primary.
+const OUTAGE_MS: u64 = 12_000;
+
+pub(super) fn phases(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+    cluster.run_for(500, workload)?;
+    workload.begin(cluster)?;
+    cluster.run_for(2_000, workload)?;
+    initialize(cluster, workload)?;
+    let nodes = Vec::from_iter(1..=cluster.size as u64);
+    for node in &nodes[1..] {
+        change(cluster, workload, &Change::Join(info(*node)))?;
+    }
+    for node in &nodes[1..] {
+        let pause_ms = cluster.random.below(2) * cluster.random.below(3_000);
+        cluster.run_for(pause_ms, workload)?;
+        provision(cluster, *node);
+    }
+    interrupt(cluster, workload, 1)?;
+    check_numbers(cluster, DEFAULT, 3, 1)?;
+    if cluster.size == 5 {
+        // As for an account whose plan has five replicas.
+        change(cluster, workload, &Change::GrowSpool { number: DEFAULT, replicas: 5, running: nodes })?;
+        interrupt(cluster, workload, 3)?;
+        check_numbers(cluster, DEFAULT, 5, 3)?;
+    }
+    check_numbers(cluster, USER_CREATED, 1, 0)?;
+    black_out(cluster, workload)?;
+    workload.finish(cluster)
+}
+
+/// Injects faults while the spool grows towards `sync`, and then lets the cluster heal.
+fn interrupt(cluster: &mut Cluster, workload: &mut dyn Workload, sync: usize) -> Checked {
+    if cluster.chance(30) {
+        cluster.trace.count("random faults during growth");
+        disturb(cluster, workload)?;
+        return heal(cluster, workload);
+    }
+    // Lost and late packets make the new copies lag.
+    cluster.chaos = 20;
+    let at_raise = cluster.chance(50);
+    for _ in 0..1_000 {
+        cluster.run_for(10, workload)?;
+        let mut topologies = cluster.up.values().map(|process| &process.solo.core().routes().topology);
+        let is_due = topologies.any(|topology| {
+            let Some(spool) = topology.spools.by_number.get(&DEFAULT) else { return false };
+            spool.sync == sync || !at_raise && spool.copies.len() > sync
+        });
+        if is_due {
+            break;
+        }
+    }
+    if let Some(primary) = cluster.leader(GROUPS + DEFAULT) {
+        cluster.trace.count(if at_raise { "primary lost as numSync rose" } else { "primary lost before numSync rose" });
+        cluster.chaos = 0;
+        if cluster.chance(50) {
+            isolate(cluster, primary);
+        } else {
+            cluster.crash(primary, true, OUTAGE_MS);
+        }
+        cluster.run_for(OUTAGE_MS, workload)?;
+    }
+    heal(cluster, workload)
+}
+
+fn check_numbers(cluster: &Cluster, number: u32, replicas: usize, sync: usize) -> Checked {
+    for process in cluster.up.values() {
+        let spool = &process.solo.core().routes().topology.spools.by_number[&number];
+        let is_expected = spool.replicas == replicas && spool.copies.len() == replicas && spool.sync == sync;
+        hold(Invariant::Heals, is_expected, || format!("expected {replicas} and {sync}: {spool:?}"))?;
+    }
+    Ok(())
+}

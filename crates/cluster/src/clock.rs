@@ -39,6 +39,8 @@ pub struct ClusterClock {
     state: ClockState,
     ahead_since: Option<u64>,
     set_back: bool,
+    /// How far the system clock was behind the majority before this process started.
+    earlier_lag_ms: Option<u64>,
 }
 
 fn offset_of(time: Millis, monotonic: u64) -> i64 {
@@ -110,7 +112,20 @@ impl ClusterClock {
         self.set_back = true;
     }
 
-    /// Whether the system clock went back, and no majority has agreed on the time since.
+    /// Notes that an earlier process found the system clock this far behind the majority's.
+    pub fn note_earlier_lag(&mut self, lag_ms: u64) {
+        self.earlier_lag_ms = Some(lag_ms);
+    }
+
+    /// Whether a peer's clock is as far ahead as the majority was before the restart. If not, this clock may have been corrected.
+    fn still_lags(&self, peer_clock: i64) -> bool {
+        // The recorded lag is itself only accurate to `SKEW_MS_MAX`.
+        let matches =
+            |lag_ms| peer_clock.abs_diff(self.system_offset.saturating_add_unsigned(lag_ms)) <= 2 * SKEW_MS_MAX;
+        self.earlier_lag_ms.is_some_and(matches)
+    }
+
+    /// Whether the system clock went back or is still behind, and no majority has agreed on the time since.
     #[must_use]
     pub fn is_set_back(&self) -> bool {
         self.set_back
@@ -118,6 +133,7 @@ impl ClusterClock {
 
     fn confirm(&mut self, offset: i64) {
         self.set_back = false;
+        self.earlier_lag_ms = None;
         self.offset = offset;
         self.state = ClockState::Confirmed;
         self.ahead_since = None;
@@ -138,7 +154,7 @@ impl ClusterClock {
         };
         let mut voters = 1;
         let mut clocks = vec![self.system_offset];
-        let mut steady_clocks = if self.set_back { Vec::new() } else { clocks.clone() };
+        let mut steady_clocks = Vec::new();
         let mut inherited = None;
         for node in others {
             let peer = peers.get(node);
@@ -152,6 +168,7 @@ impl ClusterClock {
             {
                 let clock = offset_of(health.system_time, peer.reported_at);
                 clocks.push(clock);
+                self.set_back |= self.still_lags(clock);
                 if !health.clock_set_back {
                     steady_clocks.push(clock);
                 }
@@ -160,6 +177,9 @@ impl ClusterClock {
         }
         if voters == 1 {
             return self.follow_system_clock();
+        }
+        if !self.set_back {
+            steady_clocks.push(self.system_offset);
         }
         match (self.state, inherited) {
             (ClockState::Unconfirmed, Some(offset)) => self.confirm(offset),
@@ -173,7 +193,7 @@ impl ClusterClock {
         }
         if self.state == ClockState::Unconfirmed {
             // Writes are stamped meanwhile. A late stamp would expire older data at once, so the earliest clock counts.
-            // An early one would expire the new data later, so a clock that is known to have gone back does not.
+            // An early one would expire the new data later, so a clock that is known to be behind does not.
             self.offset = steady_clocks.into_iter().min().unwrap_or(clocks[0]);
         }
     }
@@ -318,6 +338,18 @@ mod tests {
         node.clock.note_set_back();
         assert_eq!(node.tick(-5 * DAY, &[Other::Starting(0), Other::Down]), 0);
         assert!(!node.clock.may_expire());
+    }
+
+    #[test]
+    fn a_clock_that_was_behind_before_a_restart_does_not_stamp_writes() {
+        let mut node = Node::default();
+        node.clock.note_earlier_lag(5 * DAY as u64);
+        assert_eq!(node.tick(-5 * DAY, &[Other::Starting(0), Other::Down]), 0);
+        assert!(node.clock.is_set_back(), "the peer must ignore it too");
+
+        let mut corrected = Node::default();
+        corrected.clock.note_earlier_lag(5 * DAY as u64);
+        assert_eq!(corrected.tick(0, &[Other::Starting(DAY), Other::Down]), 0);
     }
 
     #[test]

@@ -35,7 +35,7 @@ impl fmt::Display for Impairment {
 pub struct Health {
     /// Its system clock.
     pub system_time: Millis,
-    /// Its system clock is earlier than its last write before it started.
+    /// Its system clock is earlier than its last write before it started, or is as far behind as it was then.
     pub clock_set_back: bool,
     /// The cluster's time, once it knows it.
     pub time: Option<Millis>,

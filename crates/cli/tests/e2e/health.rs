@@ -104,6 +104,30 @@ fn a_clock_that_went_back_during_an_outage_expires_no_new_data() {
     assert_eq!(send("HEAD", &stream, &[], "").status(), 200);
 }
 
+/// The true time here is five days ahead, so node 1's clock is behind while it runs.
+#[test]
+fn a_clock_that_was_behind_before_an_outage_expires_no_new_data() {
+    let folder = folder();
+    let lab = Lab::with_shim(folder.path());
+    let _others = [2, 3].map(|node| Injected::clock_ahead(&lab.data(node)));
+    wait_for("the lag to be recorded", || lab.data(1).join("clock-jump").exists().then_some(()));
+    wait_for("the majority's time", || {
+        [2, 3].iter().all(|node| !lab.data(*node).join("clock-jump").exists()).then_some(())
+    });
+    for node in 1..=3 {
+        lab.act("kill", node);
+    }
+    std::thread::scope(|scope| {
+        scope.spawn(|| lab.act("start", 1));
+        lab.act("start", 2);
+    });
+    let stream = lab.stream(2, "a/s");
+    wait_for("a write", || send("PUT", &stream, &[("Stream-TTL", "3600")], "[1]").status().is_success().then_some(()));
+    lab.act("start", 3);
+    lab.healthy();
+    assert_eq!(send("HEAD", &stream, &[], "").status(), 200);
+}
+
 #[test]
 fn spools_beyond_the_limit_on_open_files_are_refused() {
     let folder = folder();

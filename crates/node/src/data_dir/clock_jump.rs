@@ -15,7 +15,7 @@ const MAGIC: &[u8; 8] = b"HWCLOCK\0";
 const VERSION: u16 = 1;
 const BYTES: usize = 58;
 
-/// The server's time and the system clock, read together after the system clock jumped forwards.
+/// The server's time and the system clock, read together while they differ.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClockJump {
     pub(crate) time: Millis,
@@ -23,13 +23,15 @@ pub struct ClockJump {
 }
 
 impl ClockJump {
-    pub(crate) fn length_ms(self) -> u64 {
-        self.system_time.since(self.time)
+    /// How far the system clock was ahead; negative if it was behind.
+    pub(crate) fn skew_ms(self) -> i64 {
+        self.system_time.0.wrapping_sub(self.time.0).cast_signed()
     }
 
-    /// The server's time at a later reading of the system clock; `None` if that clock has been set back since.
+    /// After a jump forwards, the server's time at a later reading of the system clock; `None` if that clock has been set back since.
     pub(crate) fn time_at(self, system_time: Millis) -> Option<Millis> {
-        (system_time >= self.system_time).then(|| self.time.plus(system_time.since(self.system_time)))
+        let is_still_ahead = self.skew_ms() > 0 && system_time >= self.system_time;
+        is_still_ahead.then(|| self.time.plus(system_time.since(self.system_time)))
     }
 
     /// The jump that a data directory records.

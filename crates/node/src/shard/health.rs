@@ -67,6 +67,9 @@ impl<T: Token> ShardCore<T> {
         if let Some(time) = self.vitals.jump.and_then(|jump| jump.time_at(system.wall)) {
             self.vitals.clock.resume_after_jump(system.monotonic, time);
         }
+        if let Some(jump) = self.vitals.jump.filter(|jump| jump.skew_ms() < 0) {
+            self.vitals.clock.note_earlier_lag(jump.skew_ms().unsigned_abs());
+        }
         self.update_clock(system);
     }
 
@@ -131,14 +134,17 @@ impl<T: Token> ShardCore<T> {
         }
     }
 
-    /// Keeps a jump forwards on disk, or a restart would take the new time as right. A member does too, because
-    /// `cluster recover` may leave it without peers.
+    /// Keeps a wrong system clock on disk. After a restart, one that is ahead would be taken as right, and one that is
+    /// behind would stamp writes until a majority agrees.
     fn record_jump(&mut self, now: Now, out: &mut Vec<Output<T>>) {
         let clock = &self.vitals.clock;
-        let ahead = clock.state() != ClockState::Unconfirmed && clock.skew_ms() > SKEW_MS_MAX.cast_signed();
-        let jump = ahead.then(|| ClockJump { time: now.wall, system_time: clock.system_time(now.monotonic) });
+        if clock.state() == ClockState::Unconfirmed {
+            return;
+        }
+        let is_wrong = clock.skew_ms().unsigned_abs() > SKEW_MS_MAX;
+        let jump = is_wrong.then(|| ClockJump { time: now.wall, system_time: clock.system_time(now.monotonic) });
         let recorded = match (jump, self.vitals.jump) {
-            (Some(jump), Some(known)) => jump.length_ms().abs_diff(known.length_ms()) <= SKEW_MS_MAX,
+            (Some(jump), Some(known)) => jump.skew_ms().abs_diff(known.skew_ms()) <= SKEW_MS_MAX,
             (jump, known) => jump == known,
         };
         if !recorded {

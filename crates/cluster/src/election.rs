@@ -17,6 +17,12 @@ use std::collections::BTreeMap;
 /// With `numSync = 0`: how long after the primary's lease the spool still waits for it, before it risks loss.
 const ASYNC_WAIT_MS: u64 = 5_000;
 
+/// The same for a primary that reports a stalled disk or isolation. It has then been unable to work for seconds already.
+const IMPAIRED_WAIT_MS: u64 = 500;
+
+/// About how long the control group takes to replace its leader.
+const CONTROL_ELECTION_MS: u64 = 3_000;
+
 /// How long an election that could end waits for further copies that are up.
 const STRAGGLER_MS: u64 = 500;
 
@@ -35,6 +41,8 @@ struct Timers {
     depose_from: u64,
     /// The end of the previous primary's lease. A later renewal also informs it of this epoch.
     lease_end: u64,
+    /// When an asynchronous spool stops waiting for a previous primary that is silent.
+    give_up_at: u64,
     /// The epoch of the latest election.
     elected_epoch: u64,
     /// The end of that primary's own wait for its predecessor.
@@ -50,7 +58,10 @@ impl Timers {
             self.epoch_at = now;
             self.lease_end = 0;
             if let Some(election) = last_election {
-                let heard_at = peers.get(election.primary.node()).map_or(0, |peer| peer.heard_at);
+                let heard_at = peers.get(election.primary.node()).map_or(leading_since, |peer| peer.heard_at);
+                // If the primary's node also led the control group, the election of this leader counts as waiting.
+                let silent_since = heard_at.max(leading_since.saturating_sub(CONTROL_ELECTION_MS));
+                self.give_up_at = silent_since + LEASE_MS + DRIFT_MS + ASYNC_WAIT_MS;
                 // An earlier control leader may have renewed the lease until this one took over.
                 self.lease_end = heard_at.max(leading_since) + LEASE_MS + DRIFT_MS;
             }
@@ -236,11 +247,11 @@ impl SpoolView<'_> {
         if !self.is_asynchronous() {
             return false;
         }
-        // Waiting for a deposed primary gains nothing if another copy has everything that it reports as committed.
         let deposed = self.previous_primary().and_then(|id| self.live(id)).filter(|old| self.is_unable(old.id));
-        let is_covered =
-            deposed.is_some_and(|old| sealed.iter().any(|copy| copy.sealed >= Some((old.term, old.commit))));
-        is_covered || self.now >= self.timers.lease_end + ASYNC_WAIT_MS
+        let Some(deposed) = deposed else { return self.now >= self.timers.give_up_at };
+        // Waiting for it gains nothing if another copy has everything that it reports as committed.
+        let is_covered = sealed.iter().any(|copy| copy.sealed >= Some((deposed.term, deposed.commit)));
+        is_covered || self.now >= self.timers.lease_end + IMPAIRED_WAIT_MS
     }
 
     /// A copy with the same log as the previous primary, if that is handing over or cannot work.

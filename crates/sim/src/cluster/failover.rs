@@ -1,8 +1,9 @@
-//! Two failovers of a spool in quick succession. Random faults rarely get this timing.
+//! Failovers of a spool whose timing random faults rarely get.
 
-use super::faults::{grow, heal, isolate};
+use super::faults::{change, grow, heal, isolate};
 use super::world::{Cluster, GROUPS, Workload};
-use crate::invariants::Checked;
+use crate::invariants::{Checked, Invariant, hold};
+use highwater_cluster::{Change, SpoolChange};
 
 /// The first spool's partition.
 const PARTITION: u32 = GROUPS + 1;
@@ -25,6 +26,43 @@ pub(super) fn phases(cluster: &mut Cluster, workload: &mut dyn Workload) -> Chec
                 break;
             }
         }
+        heal(cluster, workload)?;
+    }
+    workload.finish(cluster)
+}
+
+/// The primary of the asynchronous spool is cut off, in both directions or one, while it has writes that no copy has.
+pub(super) fn isolated_asynchronous_primary(cluster: &mut Cluster, workload: &mut dyn Workload) -> Checked {
+    const ASYNCHRONOUS: u32 = GROUPS + 2;
+    grow(cluster, workload)?;
+    workload.begin(cluster)?;
+    for (hears, is_heard) in [(false, true), (true, false), (false, false)] {
+        // The hardest case: the control group must elect a leader first.
+        if let Some(node) = cluster.leader(GROUPS)
+            && cluster.up[&node].solo.core().placement(ASYNCHRONOUS).contains(node)
+            && cluster.chance(70)
+        {
+            change(cluster, workload, &Change::Spool(SpoolChange::HandOver(ASYNCHRONOUS - GROUPS, node)))?;
+        }
+        cluster.run_for(6_000, workload)?;
+        let Some(old) = cluster.leader(ASYNCHRONOUS) else { continue };
+        if cluster.leader(GROUPS) == Some(old) {
+            cluster.trace.count("the primary led the control group");
+        }
+        let others = Vec::from_iter(cluster.disks.keys().copied().filter(|node| *node != old));
+        for other in &others {
+            if !hears {
+                cluster.cuts.insert((*other, old));
+            }
+            if !is_heard {
+                cluster.cuts.insert((old, *other));
+            }
+        }
+        cluster.run_for(10_000, workload)?;
+        let primary = cluster.up[&others[0]].solo.core().routes().leaders.get(&ASYNCHRONOUS).copied();
+        hold(Invariant::WorkMoves, primary.is_some_and(|node| node != old), || {
+            format!("node {old} (hears: {hears}, is heard: {is_heard}) was followed by {primary:?}")
+        })?;
         heal(cluster, workload)?;
     }
     workload.finish(cluster)

@@ -182,8 +182,7 @@ fn check_handover(cluster: &mut Cluster, affected: &Affected) -> Checked {
     let can_work = |number: u32| {
         let nodes = core.placement(number).voters;
         let needed = match core.routes().topology.spools.by_number.get(&number.saturating_sub(GROUPS)) {
-            // An asynchronous spool waits longer, because a failover may lose writes.
-            Some(spool) if spool.sync == 0 => return false,
+            Some(spool) if spool.sync == 0 => 1,
             Some(spool) => spool.seals_needed().max(spool.sync + 1),
             None => nodes.len() / 2 + 1,
         };

@@ -54,6 +54,13 @@ pub fn run_failovers(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     run_phases::<Queues>(seed, print, failover::phases, "failovers")
 }
 
+/// Runs one seed in which the primary of an asynchronous spool is cut off, and must be replaced within ten seconds.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_isolation(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    run_phases::<Queues>(seed, print, failover::isolated_asynchronous_primary, "isolation")
+}
+
 /// Runs one seed in which a default spool grows with its cluster, and faults interrupt that.
 /// # Errors
 /// The first invariant that broke.

@@ -5,7 +5,8 @@ use crate::worlds::Run;
 use highwater_base::planted::{Bug, plant};
 use highwater_sim::Invariant::{self, *};
 use highwater_sim::cluster::{
-    Forks, Queues, Streams, run, run_failovers, run_growth, run_impaired, run_operations, run_recovery, run_rollback,
+    Forks, Queues, Streams, run, run_failovers, run_growth, run_impaired, run_isolation, run_operations, run_recovery,
+    run_rollback,
 };
 use std::collections::BTreeMap;
 
@@ -165,6 +166,11 @@ fn weakened_fencing_is_found() {
 #[test]
 fn failovers_in_quick_succession_lose_no_message() {
     explore(run_failovers, 1, &["send acknowledged"]);
+}
+
+#[test]
+fn isolation_of_an_asynchronous_primary_ends_within_ten_seconds() {
+    explore(run_isolation, 3, &["divergent tail kept", "the primary led the control group"]);
 }
 
 #[test]

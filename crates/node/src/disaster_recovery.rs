@@ -16,11 +16,12 @@ use crate::services::control::ControlState;
 use crate::shard::{Recovery, open_group, replay};
 use highwater_base::planted::{Bug, active};
 use highwater_base::{NodeId, Random};
-use highwater_cluster::ReplicaId;
 use highwater_cluster::history::History;
 use highwater_cluster::spool::Spools;
+use highwater_cluster::{Change, ReplicaId, SpoolChange};
 use highwater_consensus::Base;
 use highwater_disk::{Disk, File};
+use highwater_queue::{Handled, Machine, Request, Response};
 use highwater_store::ScrubCursor;
 use highwater_wal::{Log, LogReader, Recovered, Rollback};
 use serde::Serialize;
@@ -73,11 +74,25 @@ pub struct Skipped {
     pub kept: String,
 }
 
+/// A queue that a recovered spool holds, and that the recovered control group did not list there.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Relisted {
+    /// Its account; empty if it has none.
+    pub account: String,
+    /// Its name.
+    pub queue: String,
+    /// The name of its spool.
+    pub spool: String,
+    #[serde(skip)]
+    change: SpoolChange,
+}
+
 /// A recovery that has not changed any replica yet. Holds the survivors' locks.
 pub struct Plan {
     /// The first becomes the single node.
     survivors: Vec<Survivor>,
     steps: Vec<Step>,
+    relisted: Vec<Relisted>,
 }
 
 struct Step {
@@ -99,6 +114,8 @@ struct Replica {
     history: History,
     /// The first corruption in its files.
     fault: Option<String>,
+    /// For a spool: the stored bytes of each queue, after its whole log.
+    queues: BTreeMap<String, u64>,
 }
 
 struct Survivor {
@@ -158,10 +175,14 @@ impl Survivor {
         for number in numbers {
             let Some(found) = replays.remove(&stores.owner(number)).and_then(Result::transpose) else { continue };
             let replica = found.and_then(|mut replay| {
-                let replica = Replica::check(&replay, &opener.log)?;
+                let mut replica = Replica::check(&replay, &opener.log)?;
                 // The recovery applies the whole log. The stored commit index usually lags behind the latest spools.
                 if number == groups && !active(Bug::RecoverOmitsSpools) {
                     replay.apply_all()?;
+                }
+                if number > groups {
+                    replay.apply_all()?;
+                    replica.queues = queue_sizes(&mut replay);
                 }
                 if let Some(control) = (&*replay.machine as &dyn Any).downcast_ref::<ControlState>() {
                     spools = control.topology.spools.clone();
@@ -186,11 +207,19 @@ impl Survivor {
         for name in disk.list(path).unwrap_or_default() {
             disk.remove(&path.join(name))?;
         }
-        self.copy_to(number, path, self.cluster.node, progress)
+        self.copy_to(number, path, self.cluster.node, &[], progress)
     }
 
-    /// Copies a replica to `path` and, if it opens, applies its WAL records there as a single node's.
-    fn copy_to(&self, number: u32, path: &Path, node: NodeId, progress: &mut dyn FnMut(u64, u64)) -> io::Result<()> {
+    /// Copies a replica to `path` and, if it opens, applies its WAL records there as a single node's. A control
+    /// replica also gets the `relisted` queues.
+    fn copy_to(
+        &self,
+        number: u32,
+        path: &Path,
+        node: NodeId,
+        relisted: &[Relisted],
+        progress: &mut dyn FnMut(u64, u64),
+    ) -> io::Result<()> {
         let stores = &self.opener.stores;
         stores.copy(&stores.current(number)?.ok_or(io::ErrorKind::NotFound)?, path, progress)?;
         if self.replica(number).is_none() {
@@ -200,7 +229,18 @@ impl Survivor {
         let mut replays = [(stores.owner(number), opened.map(Some))].into();
         replay(&self.recovered, &mut replays);
         for replica in replays.into_values().filter_map(Result::transpose) {
-            replica.and_then(|mut replica| replica.detach(node, &self.opener.log)).map_err(io::Error::other)?;
+            let mut replica = replica.map_err(io::Error::other)?;
+            replica.apply_all().map_err(io::Error::other)?;
+            if let Some(control) = (&mut *replica.machine as &mut dyn Any).downcast_mut::<ControlState>() {
+                let topology = Arc::make_mut(&mut control.topology);
+                for Relisted { queue, change, .. } in relisted {
+                    // A limit on queues must not stop a recovery.
+                    if let Err(error) = topology.apply(Change::Spool(change.clone())) {
+                        tracing::warn!(event = "queue_not_relisted", queue, %error, "cannot list a recovered queue");
+                    }
+                }
+            }
+            replica.detach(node, &self.opener.log).map_err(io::Error::other)?;
         }
         Ok(())
     }
@@ -224,8 +264,42 @@ impl Replica {
             end: (log.term(log.last()).unwrap_or(log.base().term), log.last()),
             history: journal.history.clone(),
             fault: faults.first().map(|fault| format!("{}: {}", fault.path.display(), fault.what)),
+            queues: BTreeMap::new(),
         })
     }
+}
+
+/// The stored bytes of each queue in a spool's replica.
+fn queue_sizes(replay: &mut Replay) -> BTreeMap<String, u64> {
+    let machine = (&mut *replay.machine as &mut dyn Any).downcast_mut::<Machine>();
+    match machine.map(|machine| machine.request("", Request::List)) {
+        Some(Ok(Handled::Respond(Response::Queues(queues)))) => {
+            queues.into_iter().map(|queue| (queue.name, queue.bytes)).collect()
+        }
+        _ => BTreeMap::new(),
+    }
+}
+
+/// Finds the queues whose creation or move is in a surviving spool, but reached only lost replicas of the control group.
+fn find_unlisted(survivors: &[Survivor], spools: &Spools, groups: u32) -> Vec<Relisted> {
+    let queues_in = |spool: u32| best(survivors, groups + spool).map(|(_, replica)| &replica.queues);
+    let mut largest = BTreeMap::<(&str, &str), (u64, Relisted)>::new();
+    for (number, spool) in spools.active() {
+        for (queue, &bytes) in queues_in(number).into_iter().flatten() {
+            let listed = spools.of_queue(&spool.account, queue);
+            let is_reachable = listed.and_then(queues_in).is_some_and(|queues| queues.contains_key(queue));
+            // An interrupted creation can leave an empty queue of the same name in another spool.
+            let key = (spool.account.as_str(), queue.as_str());
+            if is_reachable || largest.get(&key).is_some_and(|(other, _)| *other >= bytes) {
+                continue;
+            }
+            let account = spool.account.clone();
+            let change =
+                SpoolChange::Bind { account: account.clone(), queue: queue.clone(), from: listed, to: Some(number) };
+            largest.insert(key, (bytes, Relisted { account, queue: queue.clone(), spool: spool.name.clone(), change }));
+        }
+    }
+    largest.into_values().map(|(_, relisted)| relisted).collect()
 }
 
 /// Whether two members share a secret. During a rotation, each accepts several.
@@ -319,7 +393,14 @@ impl Plan {
         let numbers =
             BTreeSet::from_iter(listed.iter().copied().chain(unlisted.filter(|_| !active(Bug::RecoverOmitsSpools))));
         let steps = numbers.into_iter().map(|number| Step::new(&survivors, number, listed.contains(&number))).collect();
-        Ok(Self { survivors, steps })
+        let relisted = find_unlisted(&survivors, spools, groups);
+        Ok(Self { survivors, steps, relisted })
+    }
+
+    /// The queues that the recovery lists again.
+    #[must_use]
+    pub fn relisted(&self) -> &[Relisted] {
+        &self.relisted
     }
 
     /// What happens to each partition.
@@ -350,9 +431,10 @@ impl Plan {
                 self.survivors[*at].keep(*number, &own.data.join(&skipped.kept), progress)?;
             }
             let path = stores.path(*number, newest.unwrap_or(0) + 1);
+            let relists = *number == stores.groups && !self.relisted.is_empty();
             match from {
-                Some(0) => continue,
-                Some(at) => self.survivors[*at].copy_to(*number, &path, node, progress)?,
+                Some(0) if !relists => continue,
+                Some(at) => self.survivors[*at].copy_to(*number, &path, node, &self.relisted, progress)?,
                 // An unlisted spool's number is given out again, and must not find old data.
                 None if *listed || own.replicas.contains_key(number) => {
                     let empty = Meta::new(Base::bootstrap(node), ReplicaId(node.0));

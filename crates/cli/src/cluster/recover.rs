@@ -7,7 +7,7 @@ use crate::output::{self, Progress};
 use crate::serve;
 use anyhow::{Context as _, Result};
 use highwater_disk::{Disk, OsDisk, SystemRandom};
-use highwater_node::cluster::recover::{Plan, Skipped, Source};
+use highwater_node::cluster::recover::{Plan, Relisted, Skipped, Source};
 use highwater_node::divergent;
 use serde_json::json;
 use std::path::Path;
@@ -29,14 +29,21 @@ pub fn run(Recover { data, from, config, accept_loss, json }: Recover) -> Result
     let disk: Arc<dyn Disk> = Arc::new(OsDisk::private_in(&data));
     eprintln!("verifying and comparing the survivors' replicas");
     let plan = Plan::new(&config, &from, &disk, &mut SystemRandom)?;
-    let (choices, pds_elsewhere) = (Vec::from_iter(plan.choices().cloned()), plan.pds_elsewhere());
+    let choices = Vec::from_iter(plan.choices().cloned());
+    let relisted = plan.relisted().to_vec();
+    let pds_elsewhere = plan.pds_elsewhere();
     if accept_loss {
         let mut progress = Progress::new("copying");
         let done = plan.execute(&mut SystemRandom, &mut |copied, total| progress.set(copied, total));
         done.context("the recovery is incomplete; fix the cause and repeat the command")?;
     }
     if json {
-        output::json(&json!({ "recovered": accept_loss, "partitions": choices, "pds_elsewhere": pds_elsewhere }))?;
+        output::json(&json!({
+            "recovered": accept_loss,
+            "partitions": choices,
+            "relisted_queues": relisted,
+            "pds_elsewhere": pds_elsewhere,
+        }))?;
     } else {
         output::table(&Vec::from_iter(choices.iter().map(|choice| (&*choice.name, describe(&choice.source)))))?;
     }
@@ -47,6 +54,10 @@ pub fn run(Recover { data, from, config, accept_loss, json }: Recover) -> Result
                 choice.name
             );
         }
+    }
+    for Relisted { account, queue, spool, .. } in &relisted {
+        let owner = if account.is_empty() { String::new() } else { format!(" of account {account}") };
+        eprintln!("Queue {queue}{owner} is in spool {spool}, where no survivor lists it. Recovery lists it again.");
     }
     if let Some(node) = pds_elsewhere {
         eprintln!("The PDS ran on node {node} and is not included. Restore it with `highwater pds restore`.");

@@ -164,6 +164,9 @@ pub(super) fn lost_majority(cluster: &mut Cluster, _: &mut dyn Workload) -> Chec
     cluster.schedule.after(1, Event::Start(own));
     change(cluster, &mut Idle, &Change::AcceptSingleCopy)?;
     records.extend(write(cluster, "alone", 1)?);
+    // No control replica has ever listed the queue.
+    let listed = cluster.up[&own].solo.core().routes().topology.spools.of_queue("", "q");
+    hold(Invariant::AcknowledgedIsThere, listed == Some(SPOOL), || format!("the queue is listed in {listed:?}"))?;
     check_served(cluster, &records)
 }
 

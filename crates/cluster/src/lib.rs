@@ -20,7 +20,7 @@
 //! - [`history`]: checksums of a replica's applied entries
 //! - [`divergence`]: which replicas disagree about their history, and which of them is wrong
 //! - [`zones`]: failure domains
-//! - `upkeep`: changes that the control leader makes when nodes move, fail and return
+//! - [`upkeep`]: changes that the control leader makes when nodes move, fail and return
 //! - [`version`]: versions of the peer protocol
 //!
 //! # Invariants
@@ -45,7 +45,7 @@ mod rejection;
 pub mod report;
 pub mod spool;
 pub mod topology;
-mod upkeep;
+pub mod upkeep;
 pub mod version;
 pub mod zones;
 

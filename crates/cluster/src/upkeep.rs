@@ -3,6 +3,7 @@
 use crate::peers::Peers;
 use crate::placement::REPLICAS;
 use crate::topology::{Change, Node, NodeState, Topology, check_node};
+use std::collections::BTreeMap;
 
 impl Topology {
     /// Records the address of a node that now reports another one.
@@ -17,22 +18,35 @@ impl Topology {
             check_node(&node).is_ok().then_some(Change::Replace(id, node))
         })
     }
+}
 
+/// Finds the members that have been down for too long. It lasts for one control leadership.
+#[derive(Debug, Default)]
+pub struct AbsenceWatch {
+    /// When this leader first saw each member listed. The delay of one that it never heard runs from then.
+    listed_since: BTreeMap<u64, u64>,
+}
+
+impl AbsenceWatch {
     /// Takes back a node that has returned, or gives up one that has been down for too long, if another can take its replicas.
-    /// `leading_since` and `now` are monotonic; a new leader starts the delay again for nodes that it never heard.
-    #[must_use]
-    pub fn absence_change(&self, peers: &Peers, leading_since: u64, now: u64) -> Option<Change> {
-        if let Some(id) = self.v3.absent.iter().find(|id| peers.may_lead(**id, now)) {
+    /// `now` is monotonic.
+    pub fn next_change(&mut self, topology: &Topology, peers: &Peers, now: u64) -> Option<Change> {
+        for (id, _) in topology.members() {
+            self.listed_since.entry(id).or_insert(now);
+        }
+        let absent = &topology.v3.absent;
+        if let Some(id) = absent.iter().find(|id| peers.may_lead(**id, now)) {
             return Some(Change::SetAbsent(*id, false));
         }
-        let delay_ms = self.v3.replace_after_ms?;
-        let running = self.data_nodes().into_iter().filter(|id| peers.is_up(*id)).count();
-        let overdue = |id: u64| {
-            let heard_at = peers.get(id).map_or(leading_since, |peer| peer.heard_at);
-            !peers.is_up(id) && now.saturating_sub(heard_at) >= delay_ms && !self.v3.absent.contains(&id)
+        let delay_ms = topology.v3.replace_after_ms?;
+        let is_overdue = |id: u64| {
+            let heard = peers.get(id).filter(|peer| peer.process != 0);
+            let silent_since = heard.map_or(self.listed_since[&id], |peer| peer.heard_at);
+            !peers.is_up(id) && now.saturating_sub(silent_since) >= delay_ms && !absent.contains(&id)
         };
-        let (id, _) = self.members().find(|(id, node)| node.state == NodeState::Active && overdue(*id))?;
-        (running >= REPLICAS).then_some(Change::SetAbsent(id, true))
+        let (id, _) = topology.members().find(|(id, node)| node.state == NodeState::Active && is_overdue(*id))?;
+        let has_spare = topology.running_data_nodes(peers).len() >= REPLICAS;
+        has_spare.then_some(Change::SetAbsent(id, true))
     }
 }
 
@@ -67,15 +81,29 @@ mod tests {
 
     #[test]
     fn replicas_leave_a_dead_node_after_the_delay_if_there_is_a_spare() {
-        assert_eq!(cluster(3).absence_change(&up(2..=3), 0, 99_000), None);
+        let mut watch = AbsenceWatch::default();
         let mut topology = cluster(4);
-        assert_eq!(topology.absence_change(&up(2..=4), 0, 9_999), None);
-        topology.apply(topology.absence_change(&up(2..=4), 0, 10_000).expect("due")).expect("accepted");
+        assert_eq!(watch.next_change(&topology, &up(2..=4), 0), None);
+        assert_eq!(watch.next_change(&topology, &up(2..=4), 9_999), None);
+        assert_eq!(watch.next_change(&cluster(3), &up(2..=3), 99_000), None);
+        topology.apply(watch.next_change(&topology, &up(2..=4), 10_000).expect("due")).expect("accepted");
         assert!(topology.groups.iter().all(|group| group.len() == 3 && !group.contains(&1)));
         assert_eq!(topology.spools.by_number[&1].nodes, [1], "an only copy waits for its node");
         assert!(!topology.spools.by_number[&2].nodes.contains(&1));
 
-        topology.apply(topology.absence_change(&up(1..=4), 0, 20_000).expect("back")).expect("accepted");
+        topology.apply(watch.next_change(&topology, &up(1..=4), 20_000).expect("back")).expect("accepted");
         assert!(topology.groups.iter().any(|group| group.contains(&1)));
+    }
+
+    #[test]
+    fn a_node_that_has_not_started_gets_the_whole_delay() {
+        let mut watch = AbsenceWatch::default();
+        let mut peers = up(1..=3);
+        assert_eq!(watch.next_change(&cluster(3), &peers, 0), None);
+        assert_eq!(watch.next_change(&cluster(4), &peers, 60_000), None);
+        // A packet that overtook the node's first report.
+        peers.admit(4, 1, None, 60_000);
+        assert_eq!(watch.next_change(&cluster(4), &peers, 69_999), None);
+        assert_eq!(watch.next_change(&cluster(4), &peers, 70_000), Some(Change::SetAbsent(4, true)));
     }
 }

@@ -13,6 +13,7 @@ use highwater_cluster::growth::DEFAULT_REPLICAS;
 use highwater_cluster::lease::Granter;
 use highwater_cluster::spool::REPLICAS_MAX;
 use highwater_cluster::topology::{self, TAG, Topology};
+use highwater_cluster::upkeep::AbsenceWatch;
 use highwater_cluster::{Change, NodeState, Peers, ReplicaId};
 use highwater_consensus::{Entry, EntryKind, ReadConfirmed};
 use highwater_control::{Command, Machine, View};
@@ -95,8 +96,7 @@ pub(crate) struct Control<T> {
     elections: Elections,
     pub granter: Granter,
     granted: bool,
-    /// The monotonic time at which this replica last became the leader.
-    leading_since: u64,
+    absences: AbsenceWatch,
     /// The applied index and the running nodes for which no default spool had to grow. Saves a pass over all accounts.
     growth_checked: Option<(u64, Vec<u64>)>,
 }
@@ -110,7 +110,7 @@ impl<T> Control<T> {
             elections: Elections::new(0),
             granter: Granter::default(),
             granted: false,
-            leading_since: 0,
+            absences: AbsenceWatch::default(),
             growth_checked: None,
         }
     }
@@ -149,7 +149,7 @@ impl<T> Control<T> {
                 && topology.spools.active().all(|(_, spool)| elsewhere(&spool.copies))
         };
         let drained = topology.members().filter(|(id, node)| node.state == NodeState::Draining && is_empty(*id));
-        let absence = topology.absence_change(peers, self.leading_since, now.monotonic);
+        let absence = self.absences.next_change(topology, peers, now.monotonic);
         if let Some(Change::SetAbsent(node, true)) = absence {
             tracing::warn!(
                 event = "node_absent",
@@ -220,7 +220,7 @@ impl<T> Service<T> for Control<T> {
     }
 
     fn lead(&mut self, _: u64, cx: &mut Context<'_, T>) -> bool {
-        self.leading_since = cx.now.monotonic;
+        self.absences = AbsenceWatch::default();
         (self.elections, self.granter) = (Elections::new(cx.now.monotonic), Granter::default());
         true
     }

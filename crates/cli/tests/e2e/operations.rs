@@ -40,13 +40,15 @@ fn addresses_change_and_the_data_stays() {
     let (mut first, listen) = (server(folder.path(), "1"), peer());
     first.restart();
     assert_eq!(send("PUT", &first.url("a/s"), "", "kept").status(), 201);
-    cluster(&first, &["init", "--peer-address", &peer(), "--peer-listen", &peer()]);
+    cluster(&first, &["init", "--peer-address", &peer(), "--peer-listen", &peer(), "--zone", "typo"]);
+    wait_for("the protocol", || (cluster(&first, &["status"])["protocol"] == 4).then_some(()));
     cluster(
         &first,
         &["init", "--peer-address", &listen, "--advertise-url", &format!("http://localhost:{}", first.port)],
     );
     let corrected = &cluster(&first, &["status"])["nodes"][0];
     assert_eq!(corrected["peer_address"], listen);
+    assert_eq!(corrected["zone"], Value::Null);
     assert_eq!(corrected["url"], format!("http://localhost:{}", first.port));
     let mut second = join(&first, server(folder.path(), "2"), &[]);
     cluster(&first, &["status", "--wait", "30"]);

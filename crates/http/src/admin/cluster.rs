@@ -98,9 +98,7 @@ async fn status(app: App) -> Result<Response, Error> {
 
 async fn init(app: App, head: Parts, body: Body) -> Result<Response, Error> {
     let Init { peer_address, peer_listen, url, zone } = read(&app, &head, body).await?;
-    if let Some(zone) = zone {
-        app.service.set_zone(app.service.identity().node_id, zone).await.map_err(rejected)?;
-    }
+    app.service.set_initial_zone(zone).await.map_err(rejected)?;
     let node = NodeInfo { peer_address, url: url.unwrap_or_default(), ..NodeInfo::default() };
     app.service.init_cluster(node, peer_listen).await.map_err(rejected)?;
     tracing::info!(event = "cluster_initialized", by = by(&head), "this node is the first member of a cluster");

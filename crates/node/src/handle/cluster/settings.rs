@@ -89,6 +89,20 @@ impl Handle {
         Ok(self.change_topology(Change::SetZone(id, zone)).await?.map(drop)?)
     }
 
+    /// Sets this node's zone for `cluster init`. Until another node joins, a repeated `init` without a zone removes it.
+    /// # Errors
+    /// [`ClusterError`].
+    pub async fn set_initial_zone(&self, zone: Option<String>) -> Result<(), ClusterError> {
+        let id = self.identity().node_id;
+        let topology = &self.routes().topology;
+        let is_alone = topology.members().count() <= 1;
+        match zone {
+            Some(zone) => self.set_zone(id, zone).await,
+            None if is_alone && topology.v3.zones.get(id).is_some() => self.set_zone(id, String::new()).await,
+            None => Ok(()),
+        }
+    }
+
     /// Sets how long a node may be down before its replicas move to other nodes. `None` is never.
     /// # Errors
     /// [`ClusterError`].

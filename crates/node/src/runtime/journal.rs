@@ -101,6 +101,9 @@ pub(crate) struct Journal {
     pub checkpointed: u64,
     released: u64,
     applied: u64,
+    /// The highest commit index in a frame or in the checkpoint that was opened.
+    commit_stored: u64,
+    next_at_tick: u64,
     unapplied: VecDeque<Stored>,
     /// Whether applied entries are retained. A single node has no followers that need them.
     pub retains: bool,
@@ -120,6 +123,8 @@ impl Journal {
             checkpointed: 0,
             released: 0,
             applied: base.0,
+            commit_stored: base.0,
+            next_at_tick: position,
             unapplied: VecDeque::new(),
             retains,
             history: History::new(base.0, base.1),
@@ -135,6 +140,7 @@ impl Journal {
         let first = batch.entries.first().map(|entry| entry.index);
         let frame = |kind, position, payload| Frame { owner, kind, position, payload };
         if let Some(state) = batch.hard_state {
+            self.commit_stored = self.commit_stored.max(state.commit);
             frames.push(frame(FRAME_HARD_STATE, self.next, state.encode()));
         }
         if let Some(index) = first
@@ -165,6 +171,14 @@ impl Journal {
             self.store(submitted.first + offset, Stored { position: first_position + offset, location });
         }
         self.durable = submitted.end;
+    }
+
+    /// Call it at every tick. Returns whether nothing was written since the last, and no frame says that the last applied entry
+    /// is committed.
+    pub fn tick_commit_due(&mut self) -> bool {
+        let is_idle = self.next == self.next_at_tick && self.next == self.durable;
+        self.next_at_tick = self.next;
+        is_idle && self.applied > self.commit_stored
     }
 
     /// Notes a durable entry, which replaces those from its index on.

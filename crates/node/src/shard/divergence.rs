@@ -9,6 +9,7 @@ use crate::runtime::partition::Leaving;
 use crate::runtime::stores::divergent_name;
 use highwater_base::planted::{Bug, active};
 use highwater_cluster::divergence::Comparison;
+use highwater_consensus::Batch;
 use std::sync::Arc;
 
 const DIVERGED: &str = "its history differs from its group's, so it must not vote. It is rebuilt from the other nodes";
@@ -40,6 +41,23 @@ impl<T: Token> ShardCore<T> {
         }
         for number in outvoted {
             self.set_aside(number);
+        }
+    }
+
+    /// Stores the commit index of idle replicas. Otherwise it waits for the next write, and after a restart the last writes
+    /// would look unacknowledged: a group that lost them could overwrite them without a report.
+    pub(super) fn store_commit_indexes(&mut self) {
+        if !self.is_member() || !self.may_write_own_record() {
+            return;
+        }
+        for partition in self.slots.values_mut().filter_map(Slot::running_mut) {
+            let is_due = partition.journal.tick_commit_due();
+            if is_due && partition.leaving.is_none() {
+                let hard_state = Some(partition.replication.base().hard_state);
+                let batch = Batch { number: 0, hard_state, entries: Vec::new() };
+                let submitted = partition.journal.frames(batch, &mut self.next.frames);
+                self.next.handed.push((partition.id.0, submitted));
+            }
         }
     }
 

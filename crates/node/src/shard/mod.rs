@@ -304,6 +304,7 @@ impl<T: Token> ShardCore<T> {
         }
         self.cluster.tick(self.ticks, now);
         self.check_health(now, out);
+        self.store_commit_indexes();
         self.retry(out);
         self.give_up_waiting(out);
     }

@@ -176,12 +176,17 @@ pub(super) fn unnoticed_rollback(cluster: &mut Cluster, _: &mut dyn Workload) ->
     cluster.crash(3, true, FOREVER_MS);
     let early = write(cluster, "early", 1)?;
     let old = cluster.disks[&2].fork(2);
-    let lost = write(cluster, "lost", 4)?;
+    // No later write carries the commit index of a single one to the disk.
+    let lost_count = if cluster.chance(50) { 1 } else { 4 };
+    if lost_count == 1 {
+        cluster.trace.count("only the last write lost");
+    }
+    let lost = write(cluster, "lost", lost_count)?;
     let create = |name: String| SpoolChange::Create { account: String::new(), name, replicas: 1, sync: 0 };
-    for number in 0..3 {
+    for number in (0..lost_count).rev() {
         change(cluster, &mut Idle, &Change::Spool(create(format!("lost-spool-{number}"))))?;
     }
-    cluster.run_for(500, &mut Idle)?;
+    cluster.run_for(1_000, &mut Idle)?;
     (1..=2).for_each(|node| cluster.crash(node, true, FOREVER_MS));
     old.power_loss();
     cluster.disks.insert(2, old);
@@ -201,7 +206,7 @@ pub(super) fn unnoticed_rollback(cluster: &mut Cluster, _: &mut dyn Workload) ->
     };
     let group = format!("g{}", group_of(PATH, GROUPS).0);
     let expected = lost.iter().flat_map(|record| [(&*group, &record[..]), ("s1", &record[..])]);
-    let missing = expected.chain([("control", &b"lost-spool-2"[..])]).find(|(owner, record)| !kept(owner, record));
+    let missing = expected.chain([("control", &b"lost-spool-0"[..])]).find(|(owner, record)| !kept(owner, record));
     hold(Invariant::LostWritesAreKept, missing.is_none(), || {
         format!("{:?} is gone", missing.map(|(owner, record)| (owner, String::from_utf8_lossy(record))))
     })?;

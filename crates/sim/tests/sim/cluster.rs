@@ -115,7 +115,7 @@ fn a_recovery_that_omits_spools_is_found() {
 
 #[test]
 fn rollback_in_place_keeps_the_lost_writes_for_export() {
-    explore(run_rollback, 8, &["rolled back unnoticed"]);
+    explore(run_rollback, 8, &["rolled back unnoticed", "only the last write lost"]);
 }
 
 #[test]

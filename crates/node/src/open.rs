@@ -7,6 +7,7 @@ use crate::data_dir::clock_jump::{self, ClockJump};
 use crate::data_dir::cluster_file::{self, ClusterFile};
 use crate::data_dir::member::{self, Invitation, Member};
 use crate::data_dir::restore_marker::{self, Mark, Place};
+use crate::data_dir::rotation;
 use crate::offload::{self, Cold};
 use crate::runtime::stores::Stores;
 use crate::shard::{self, Recovery, ShardCore, ShardOptions};
@@ -191,7 +192,8 @@ pub fn check_joinable(disk: &dyn Disk, data: &Path) -> Result<(), OpenError> {
 /// As [`check_joinable`].
 pub fn join(disk: &dyn Disk, data: &Path, invitation: &Invitation) -> Result<(), OpenError> {
     check_joinable(disk, data)?;
-    let Invitation { cluster_id, node, groups, member } = invitation.clone();
+    let Invitation { cluster_id, node, groups, member, accepted_secrets } = invitation.clone();
+    rotation::store(disk, data, &accepted_secrets).map_err(|error| OpenError::Io { path: data.to_owned(), error })?;
     let cluster = ClusterFile { cluster_id, node: NodeId(node), groups, bootstrapped: false };
     let marked = if member.pds_node == node { member::mark_pds_lost(disk, data) } else { Ok(()) };
     let written = marked.and_then(|()| member.write(disk, data)).and_then(|()| cluster.write(disk, data));

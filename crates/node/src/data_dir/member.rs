@@ -44,6 +44,9 @@ pub struct Invitation {
     pub groups: u32,
     /// Its member file.
     pub member: Member,
+    /// After an interrupted rotation, the secrets that other members may present.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub accepted_secrets: Vec<[u8; 32]>,
 }
 
 pub(crate) fn mark_pds_lost(disk: &dyn Disk, data: &Path) -> io::Result<()> {

@@ -6,7 +6,7 @@ mod error;
 pub mod member;
 pub mod pending_keys;
 pub mod restore_marker;
-pub(crate) mod rotation;
+pub mod rotation;
 pub(crate) mod small_file;
 
 pub use error::OpenError;

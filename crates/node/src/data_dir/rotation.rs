@@ -1,8 +1,10 @@
-//! The further secrets that a member accepts while the cluster secret is being rotated (`docs/formats/cluster.md`).
+//! What one member does in a rotation of the cluster secret, and the further secrets that it accepts meanwhile (`docs/formats/cluster.md`).
 
+use crate::data_dir::member::Member;
 use crate::data_dir::small_file::{read, with_digest, write};
 use highwater_base::codec::Writer;
 use highwater_disk::Disk;
+use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::Path;
 
@@ -10,8 +12,66 @@ const NAME: &str = "member.rotation";
 const MAGIC: &[u8; 8] = b"HWROTATE";
 const VERSION: u16 = 1;
 
+/// Secrets of unfinished rotations that a member accepts at most.
+const ACCEPTED_MAX: usize = 32;
+
+/// The steps of a rotation, each with the new secret. Every member takes one before any takes the next.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub enum RotationStep {
+    /// Accept it, as well as the current one.
+    Accept([u8; 32]),
+    /// Present it.
+    Present([u8; 32]),
+    /// Accept no other.
+    Finish([u8; 32]),
+}
+
+impl RotationStep {
+    /// The steps of a rotation to `secret`, in order.
+    #[must_use]
+    pub fn all(secret: [u8; 32]) -> [Self; 3] {
+        [Self::Accept(secret), Self::Present(secret), Self::Finish(secret)]
+    }
+
+    /// Takes the step durably, and returns the further secrets that the member accepts then. Repeating it changes nothing.
+    /// # Errors
+    /// The disk's, or that another rotation is in the way.
+    pub fn take(self, disk: &dyn Disk, data: &Path, member: &mut Member) -> io::Result<Vec<[u8; 32]>> {
+        let mut accepted = load(disk, data)?;
+        let newest = accepted.last().copied().unwrap_or(member.secret);
+        match self {
+            Self::Accept(secret) if accepted.contains(&secret) => {}
+            Self::Accept(_) if accepted.len() >= ACCEPTED_MAX => {
+                return Err(io::Error::other("too many rotations were left unfinished"));
+            }
+            Self::Accept(secret) => {
+                if accepted.is_empty() {
+                    accepted.push(member.secret);
+                }
+                accepted.push(secret);
+                store(disk, data, &accepted)?;
+            }
+            // Of two rotations at a time, this lets neither drop a secret that the other has put to use.
+            Self::Present(secret) | Self::Finish(secret) if secret != newest => {
+                return Err(io::Error::other("another rotation has begun"));
+            }
+            Self::Present(secret) => {
+                Member { secret, ..member.clone() }.write(disk, data)?;
+                member.secret = secret;
+            }
+            Self::Finish(_) => {
+                accepted.clear();
+                store(disk, data, &accepted)?;
+            }
+        }
+        Ok(accepted)
+    }
+}
+
 /// The accepted secrets, the newest last. Empty outside a rotation.
-pub(crate) fn load(disk: &dyn Disk, data: &Path) -> io::Result<Vec<[u8; 32]>> {
+/// # Errors
+/// The disk's, or that the file is corrupt.
+pub fn load(disk: &dyn Disk, data: &Path) -> io::Result<Vec<[u8; 32]>> {
     let body = read(disk, &data.join(NAME), MAGIC, VERSION)?.unwrap_or_default();
     Ok(body.as_chunks().0.to_vec())
 }

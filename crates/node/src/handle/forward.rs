@@ -3,6 +3,7 @@
 use super::Handle;
 use crate::api::usage::Spent;
 use crate::api::{ReadRequest, Unavailable};
+use crate::data_dir::rotation::RotationStep;
 use crate::network::{CallError, CallId, Network};
 use crate::shard::{Export, Proposal, SnapshotQuestion};
 use bytes::Bytes;
@@ -71,17 +72,6 @@ pub(crate) enum Request {
     Queue(u32, String, highwater_queue::Request),
     /// Since version 4: the number of streams of these buckets in one group.
     StreamCount(u32, Vec<String>),
-}
-
-/// The steps of a rotation, each with the new secret. Every member takes one before any takes the next.
-#[derive(Clone, Copy, Serialize, Deserialize)]
-pub(crate) enum RotationStep {
-    /// Accept it, as well as the current one.
-    Accept([u8; 32]),
-    /// Present it.
-    Present([u8; 32]),
-    /// Accept no other.
-    Finish([u8; 32]),
 }
 
 /// A byte string in a response.

@@ -31,9 +31,19 @@ pub(super) fn change(cluster: &mut Cluster, workload: &mut dyn Workload, change:
 
 /// Gives a node an empty disk.
 pub(super) fn provision(cluster: &mut Cluster, node: u64) {
+    provision_with_secrets(cluster, node, [0; 32], Vec::new());
+}
+
+pub(super) fn provision_with_secrets(
+    cluster: &mut Cluster,
+    node: u64,
+    secret: [u8; 32],
+    accepted_secrets: Vec<[u8; 32]>,
+) {
     let disk = SimDisk::new(cluster.random.next_u64());
     cluster.disks.insert(node, disk.clone());
-    let invitation = Invitation { cluster_id: "simulated".to_owned(), node, groups: GROUPS, member: member(cluster) };
+    let member = Member { secret, ..member(cluster) };
+    let invitation = Invitation { cluster_id: "simulated".to_owned(), node, groups: GROUPS, member, accepted_secrets };
     highwater_node::open::join(&disk, Path::new(DATA), &invitation).expect("an empty disk");
     cluster.schedule.after(1, Event::Start(node));
 }

@@ -11,6 +11,7 @@ mod impairments;
 mod operations;
 mod queues;
 mod recovery;
+mod rotation;
 mod snapshot;
 mod streams;
 mod world;
@@ -80,6 +81,13 @@ pub fn run_recovery(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
 /// The first invariant that broke.
 pub fn run_rollback(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     run_phases::<recovery::Idle>(seed, print, recovery::unnoticed_rollback, "rollback")
+}
+
+/// Runs one seed in which rotations of the cluster secret overlap and are interrupted.
+/// # Errors
+/// The first invariant that broke.
+pub fn run_rotation(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
+    run_phases::<Streams>(seed, print, rotation::phases, "rotation")
 }
 
 /// `tests` is the prefix of the tests that run these phases.

@@ -6,7 +6,7 @@ use highwater_base::planted::{Bug, plant};
 use highwater_sim::Invariant::{self, *};
 use highwater_sim::cluster::{
     Forks, Queues, Streams, run, run_failovers, run_growth, run_impaired, run_isolation, run_operations, run_recovery,
-    run_rollback,
+    run_rollback, run_rotation,
 };
 use std::collections::BTreeMap;
 
@@ -116,6 +116,12 @@ fn a_recovery_that_omits_spools_is_found() {
 #[test]
 fn rollback_in_place_keeps_the_lost_writes_for_export() {
     explore(run_rollback, 8, &["rolled back unnoticed", "only the last write lost"]);
+}
+
+#[test]
+fn rotation_of_the_secret_locks_out_no_member() {
+    let faults = ["two rotations at a time", "power cut in a rotation", "replaced in an unfinished rotation"];
+    explore(run_rotation, 5, &faults);
 }
 
 #[test]

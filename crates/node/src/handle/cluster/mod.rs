@@ -14,6 +14,7 @@ pub use status::{ClusterStatus, NodeStatus, PartitionStatus, ReplicaStatus, Spoo
 
 use crate::api::usage::RateLimiter;
 use crate::api::{ClockState, Durability, GroupState, Unavailable};
+use crate::data_dir;
 use crate::data_dir::member::{Invitation, Member};
 use crate::handle::Handle;
 use crate::handle::forward::{Request, Retry};
@@ -144,6 +145,8 @@ impl Handle {
     /// [`ClusterError`].
     pub async fn invite(&self, node: NodeInfo, replaces: Option<u64>) -> Result<Invitation, ClusterError> {
         let secret = self.shared.network.get().ok_or(Rejection::NotInitialized)?.member().secret;
+        let accepted_secrets = data_dir::rotation::load(&*self.shared.disk, &self.shared.data)
+            .map_err(|error| Unavailable::Internal(format!("cannot read the accepted secrets: {error}")))?;
         let routes = self.routes();
         let listen = node.peer_address.clone();
         let known = routes.topology.members().find(|(_, known)| known.peer_address == listen).map(|(id, _)| id);
@@ -160,7 +163,13 @@ impl Handle {
         let others = routes.topology.members().map(|(id, node)| (id, node.peer_address.clone()));
         let addresses = others.chain([(id, listen.clone())]).collect();
         let member = Member { secret, listen, addresses, pds_node: routes.topology.pds_node };
-        Ok(Invitation { cluster_id: self.identity().cluster_id.clone(), node: id, groups: self.groups(), member })
+        Ok(Invitation {
+            cluster_id: self.identity().cluster_id.clone(),
+            node: id,
+            groups: self.groups(),
+            member,
+            accepted_secrets,
+        })
     }
 
     /// Takes the system clock as right after it jumped, and returns how far the time moved. Data may expire at once.

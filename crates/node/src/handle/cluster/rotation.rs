@@ -4,17 +4,13 @@
 
 use super::{ClusterError, Rejection, conflict};
 use crate::api::Unavailable;
-use crate::data_dir::member::Member;
-use crate::data_dir::rotation;
+use crate::data_dir::rotation::RotationStep;
 use crate::handle::Handle;
-use crate::handle::forward::{Request, RotationStep};
+use crate::handle::forward::Request;
 use highwater_cluster::version::V3;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// Secrets of unfinished rotations that a member accepts at most.
-const ACCEPTED_MAX: usize = 32;
 
 /// How long a member may take for one step, with retries.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -29,7 +25,8 @@ impl Handle {
     pub async fn rotate_secret(&self) -> Result<(), ClusterError> {
         self.shared.network.get().ok_or(Rejection::NotInitialized)?;
         let members = || Vec::from_iter(self.routes().topology.members().map(|(id, _)| id));
-        let (routes, nodes) = (self.routes(), members());
+        let routes = self.routes();
+        let nodes = members();
         if let Some(id) = nodes.iter().find(|id| !routes.up.contains(id)) {
             return conflict(format!("node {id} is down and would be locked out. Start, replace or drain it first"));
         }
@@ -37,7 +34,7 @@ impl Handle {
             return conflict(super::UPGRADE_FIRST);
         }
         let secret = std::array::from_fn(|_| self.draw() as u8);
-        for step in [RotationStep::Accept(secret), RotationStep::Present(secret), RotationStep::Finish(secret)] {
+        for step in RotationStep::all(secret) {
             if members() != nodes {
                 return conflict("the members changed during the rotation. Repeat the command");
             }
@@ -74,41 +71,16 @@ impl Handle {
     }
 
     fn take_step(&self, step: RotationStep) -> io::Result<()> {
-        let (disk, data) = (&*self.shared.disk, &self.shared.data);
         let network = self.shared.network.get().ok_or(io::ErrorKind::NotConnected)?;
         let mut member = network.member();
-        let mut accepted = rotation::load(disk, data)?;
-        let newest = accepted.last().copied().unwrap_or(member.secret);
-        match step {
-            RotationStep::Accept(secret) if accepted.contains(&secret) => {}
-            RotationStep::Accept(_) if accepted.len() >= ACCEPTED_MAX => {
-                return Err(io::Error::other("too many rotations were left unfinished"));
-            }
-            RotationStep::Accept(secret) => {
-                if accepted.is_empty() {
-                    accepted.push(member.secret);
-                }
-                accepted.push(secret);
-                rotation::store(disk, data, &accepted)?;
-            }
-            // Of two rotations at a time, this lets neither drop a secret that the other has put to use.
-            RotationStep::Present(secret) | RotationStep::Finish(secret) if secret != newest => {
-                return Err(io::Error::other("another rotation has begun"));
-            }
-            RotationStep::Present(secret) => {
-                Member { secret, ..member.clone() }.write(disk, data)?;
-                member.secret = secret;
-            }
-            RotationStep::Finish(_) => {
-                accepted.clear();
-                rotation::store(disk, data, &accepted)?;
-                let transport = Arc::clone(&network.transport);
-                network.runtime.spawn(async move {
-                    tokio::time::sleep(RECONNECT_DELAY).await;
-                    transport.reconnect();
-                });
-                tracing::info!(event = "secret_rotated", "this node accepts only the new cluster secret");
-            }
+        let accepted = step.take(&*self.shared.disk, &self.shared.data, &mut member)?;
+        if matches!(step, RotationStep::Finish(_)) {
+            let transport = Arc::clone(&network.transport);
+            network.runtime.spawn(async move {
+                tokio::time::sleep(RECONNECT_DELAY).await;
+                transport.reconnect();
+            });
+            tracing::info!(event = "secret_rotated", "this node accepts only the new cluster secret");
         }
         network.transport.set_secrets(&member.secret, &accepted)
     }

@@ -1,6 +1,6 @@
 //! Chooses the partition to checkpoint next, so that none pins the WAL.
 
-use super::{Now, Output, ShardCore, Slot, Token};
+use super::{Now, Output, Partition, ShardCore, Slot, Token};
 use highwater_cluster::version::V3;
 use highwater_consensus::Batch;
 use highwater_store::{CheckpointDone, CheckpointError};
@@ -37,8 +37,13 @@ impl<T: Token> ShardCore<T> {
                 .find(|g| self.slots[&g.id.0].service().is_some_and(|service| service.wants_checkpoint()))
                 .map(|g| g.id)
         };
+        // A checkpoint holds only what is applied. Until a diverged tail is, it would be repeated without end.
+        let may_save_tail = |partition: &Partition<T>| {
+            let status = partition.replication.standing();
+            partition.has_unsaved_tail() && status.applied == status.last
+        };
         let urgent = ready()
-            .find(|g| !g.pins.is_empty() || g.has_unsaved_tail())
+            .find(|g| !g.pins.is_empty() || may_save_tail(g))
             .map(|g| g.id)
             .or(pinning.map(|(_, id)| id))
             .or(due)

@@ -194,8 +194,10 @@ fn check_handover(cluster: &mut Cluster, affected: &Affected) -> Checked {
     }
     for number in partitions(core).filter(|number| can_work(*number)) {
         let leader = core.routes().leaders.get(&number);
+        // A link to a node that no other reaches either is no reason to give up work.
+        let link_matters = affected.link_ends.is_disjoint(&affected.nodes);
         let impaired = |node: &u64| {
-            affected.link_ends.contains(node)
+            link_matters && affected.link_ends.contains(node)
                 || core.peers().health(*node).is_none_or(|health| health.impairment.is_some())
         };
         // A node that was restarted may have come back in time.

@@ -9,7 +9,7 @@ use crate::core::mount::{self, Mounted};
 use crate::core::observe::Observed;
 use crate::core::options::HttpOptions;
 use crate::core::outbound::Outbound;
-use crate::core::paths::{below_streams, is_operator, is_queue_api, is_queues, is_xrpc};
+use crate::core::paths::{self, below_streams, is_operator, is_queue_api, is_queues, is_xrpc};
 use crate::core::policy::Arrival;
 use crate::core::routes::{Answering, Routes};
 use crate::core::tls::Tls;
@@ -229,9 +229,12 @@ struct Authorized {
 
 /// Authenticates and authorizes a request.
 fn authorize<S: Service>(context: &Context<S>, head: &mut Parts, arrival: &Arrival, body: Body) -> Authorized {
-    let view = context.guard.view().or_else(|unavailable| {
-        // An operator needs these most while there is no majority, and they reveal no stored data.
-        let node = context.of_node().filter(|_| is_monitoring(head));
+    let current_view = context.guard.view();
+    let is_stale = current_view.is_err();
+    let view = current_view.or_else(|unavailable| {
+        // An operator needs monitoring most while there is no majority, and it reveals no stored data. The queue service
+        // rejects a delivery unless its queue allows that.
+        let node = context.of_node().filter(|_| is_monitoring(head) || is_delivery(head));
         node.and_then(|node| node.service.stale_control_view()).ok_or(unavailable)
     });
     let open = arrival.front.open && view.as_ref().is_ok_and(|view| !view.is_keyed());
@@ -241,7 +244,12 @@ fn authorize<S: Service>(context: &Context<S>, head: &mut Parts, arrival: &Arriv
         if is_public(head) {
             return Ok(None);
         }
-        let authority = Guard::authenticate(view?, &head.headers, context.service.wall(), open)?;
+        let mut authority = match Guard::authenticate(view?, &head.headers, context.service.wall(), open) {
+            // The key may be newer than this node's list, and work on another node.
+            Err(_) if is_stale && is_delivery(head) => return Err(auth::unavailable()),
+            result => result?,
+        };
+        authority.is_stale = is_stale;
         // A stream's permission depends on its path, so the stream service checks it after parsing.
         if let Some(scope) = scope(head.uri.path()) {
             authority.permit_anywhere(scope)?;
@@ -274,6 +282,15 @@ fn is_public(head: &Parts) -> bool {
 fn is_monitoring(head: &Parts) -> bool {
     matches!(head.method, Method::GET | Method::HEAD)
         && matches!(head.uri.path(), "/metrics" | "/v1/admin/status" | "/v1/admin/cluster")
+}
+
+/// Whether a queue with `receiveWithoutMajority` may serve this request.
+fn is_delivery(head: &Parts) -> bool {
+    match head.method {
+        Method::POST => paths::is_lease_operation(head.uri.path()),
+        Method::GET => paths::is_description(head.uri.path()),
+        _ => false,
+    }
 }
 
 /// The scope that a path requires, or `None` for streams and queues. Unknown paths require admin.

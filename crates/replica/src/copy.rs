@@ -107,6 +107,9 @@ impl SpoolCopy {
         }
         if let Some(primary) = &mut self.primary {
             primary.direct(self.id, &self.log, directive);
+            let mut reports =
+                directive.peers.up().filter_map(|(_, peer)| peer.report.replicas.get(&directive.partition));
+            primary.superseded |= reports.any(|other| other.term > self.promised);
         }
         self.set_time(directive.now);
     }
@@ -154,6 +157,13 @@ impl SpoolCopy {
     pub fn serving_epoch(&self) -> Option<u64> {
         let has_applied_inherited = self.log.applied.lsn >= self.leased()?.inherited.lsn;
         has_applied_inherited.then_some(self.promised)
+    }
+
+    /// The epoch of which this copy is the primary, with or without a lease, until it learns of a later one.
+    #[must_use]
+    pub fn last_known_epoch(&self) -> Option<u64> {
+        let primary = self.primary.as_ref()?;
+        (!primary.superseded).then_some(self.promised)
     }
 
     /// The monotonic time from which no earlier primary hands out messages.

@@ -100,6 +100,8 @@ pub(crate) struct Primary {
     lease_end: u64,
     /// No other copy can be elected, so it serves without a lease.
     lease_exempt: bool,
+    /// Another copy has reported a later epoch.
+    pub superseded: bool,
     /// When the previous primary's lease has certainly ended.
     pub hold_end: u64,
     /// Confirmations that a write needs.

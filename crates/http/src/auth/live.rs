@@ -50,7 +50,7 @@ async fn ended<S: Service>(service: S, authority: Authority) -> Error {
     loop {
         let at = service.wall();
         let current = view.borrow_and_update().clone();
-        let Some(current) = current else {
+        let Some(current) = current.or_else(|| authority.stale_view()) else {
             // This node would no longer notice a revocation.
             return Error::new(Code::AuthenticationUnavailable, "this node can no longer check keys");
         };

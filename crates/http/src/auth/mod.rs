@@ -58,6 +58,8 @@ pub(crate) struct Guard {
 pub(crate) struct Authority {
     /// The control state it was checked against.
     pub view: Arc<View>,
+    /// That state is the last that this node knew before it lost the majority.
+    pub is_stale: bool,
     /// Its key; absent in open mode.
     key: Option<Arc<Key>>,
     /// The permission granted on a stream.
@@ -90,10 +92,7 @@ impl Guard {
     /// # Errors
     /// `AUTHENTICATION_UNAVAILABLE` while it is unknown. The server then accepts no key and is not open either.
     pub(crate) fn view(&self) -> Result<Arc<View>, Error> {
-        self.view.borrow().clone().ok_or_else(|| {
-            let message = "cannot authenticate requests: the control group (keys and accounts) is unavailable";
-            Error::new(Code::AuthenticationUnavailable, message)
-        })
+        self.view.borrow().clone().ok_or_else(unavailable)
     }
 
     /// Authenticates a request. `open` allows requests without a key while no key exists.
@@ -210,7 +209,7 @@ pub(crate) fn room_of(head: &Parts) -> Asker {
 impl Authority {
     /// The authority of a key that has been authenticated; `None` stands for open mode.
     pub(crate) fn new(view: Arc<View>, key: Option<Arc<Key>>) -> Self {
-        Self { view, key, permitted: None, open_request: None }
+        Self { view, is_stale: false, key, permitted: None, open_request: None }
     }
 
     /// The authorization that the router attached to a request.
@@ -218,6 +217,11 @@ impl Authority {
         head.extensions
             .get()
             .ok_or_else(|| Error::new(Code::Internal, "internal error: the request was not authorized"))
+    }
+
+    /// The outdated control state that the request was admitted by, if it was.
+    fn stale_view(&self) -> Option<Arc<View>> {
+        self.is_stale.then(|| Arc::clone(&self.view))
     }
 
     /// Whether the request was admitted without a key.
@@ -282,7 +286,15 @@ fn check_permission(key: &Key, view: &View, scopes: &[Scope], path: &str) -> Res
 /// # Errors
 /// The authorization error.
 pub(crate) fn still<S: Service>(guard: &Guard, service: &S, head: &Parts) -> Result<(), Error> {
-    Authority::of(head)?.recheck(&*guard.view()?, service.wall())
+    let authority = Authority::of(head)?;
+    let view = guard.view().or_else(|unavailable| authority.stale_view().ok_or(unavailable))?;
+    authority.recheck(&view, service.wall())
+}
+
+/// The error while this node has no current keys.
+pub(crate) fn unavailable() -> Error {
+    let message = "cannot authenticate requests: the control group (keys and accounts) is unavailable";
+    Error::new(Code::AuthenticationUnavailable, message)
 }
 
 /// Parses the key from an `Authorization` header.

@@ -41,6 +41,16 @@ pub(crate) fn is_receive(path: &str) -> bool {
     below_queue(path) == Some("receive")
 }
 
+/// Whether a POST to this path can change leases alone, and so can be served without a majority.
+pub(crate) fn is_lease_operation(path: &str) -> bool {
+    matches!(below_queue(path), Some("receive" | "extend" | "release" | "settle"))
+}
+
+/// Whether a GET of this path describes one queue.
+pub(crate) fn is_description(path: &str) -> bool {
+    path.starts_with("/v1/queues/") && matches!(below_queue(path), None | Some("stats"))
+}
+
 fn below_queue(path: &str) -> Option<&str> {
     Some(path.strip_prefix("/v1/queues/")?.split_once('/')?.1)
 }

@@ -204,10 +204,22 @@ impl<'a> Call<'a> {
 
     /// The same, with the spool's number.
     pub async fn run_in_spool(&mut self, request: Request) -> Result<(u32, Outcome), Problem> {
+        if self.authority.is_stale && !Box::pin(self.allows_stale_key(&request)).await {
+            return Err(auth::unavailable().into());
+        }
         match self.node.queue(self.account, self.name, &request, self.wait()).await {
             Ok(served) => Ok(self.served(served)),
             Err(error) => Err(Box::pin(self.explain(error)).await),
         }
+    }
+
+    /// Whether a key that may have been revoked unnoticed is enough: for no write, and only if the queue says so.
+    async fn allows_stale_key(&self, request: &Request) -> bool {
+        if request.is_write() {
+            return false;
+        }
+        let described = self.node.queue(self.account, self.name, &Request::Describe, self.wait()).await;
+        matches!(described, Ok(Served { response: Outcome::Queue(queue, _), .. }) if queue.settings.receive_without_majority)
     }
 
     /// Notes the response headers.

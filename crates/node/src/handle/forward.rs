@@ -5,7 +5,7 @@ use crate::api::usage::Spent;
 use crate::api::{ReadRequest, Unavailable};
 use crate::data_dir::rotation::RotationStep;
 use crate::network::{CallError, CallId, Network};
-use crate::shard::{Export, Proposal, SnapshotQuestion};
+use crate::shard::{Export, Proposal, Routes, SnapshotQuestion};
 use bytes::Bytes;
 use highwater_base::Incarnation;
 use highwater_cluster::Change;
@@ -127,8 +127,12 @@ impl Handle {
     {
         let no_leader = Unavailable::NoLeader { group: partition };
         let mut waited = Duration::ZERO;
+        let target = |routes: &Routes| {
+            let last_primary = || routes.last_primaries.get(&partition).filter(|_| retry.idempotent);
+            routes.leaders.get(&partition).or_else(last_primary).copied()
+        };
         loop {
-            let leader = self.shared.routes.borrow().leaders.get(&partition).copied();
+            let leader = target(&self.shared.routes.borrow());
             let attempt = match leader {
                 Some(node) if node == self.identity().node_id => timeout(retry.timeout, local()).await.map(Ok),
                 Some(node) => timeout(retry.timeout, remote(node)).await,
@@ -148,7 +152,7 @@ impl Handle {
             }
             let since = Instant::now();
             let mut routes = self.shared.routes.subscribe();
-            let changed = routes.wait_for(|routes| routes.leaders.get(&partition).copied() != leader);
+            let changed = routes.wait_for(|routes| target(routes) != leader);
             drop(timeout(Duration::from_millis(100), changed).await);
             waited += since.elapsed();
         }

@@ -57,6 +57,10 @@ pub(crate) trait Replication: Send {
     fn standing(&self) -> Standing;
     /// The term that this replica leads, once it has applied everything of earlier terms.
     fn current_term(&self) -> Option<u64>;
+    /// The term that this replica leads as far as it knows, even if no majority confirms that any more.
+    fn last_known_term(&self) -> Option<u64> {
+        None
+    }
     fn durability(&self, index: u64) -> Durability;
     /// The part of the replica's report that the protocol knows.
     fn report(&self) -> ReplicaReport;

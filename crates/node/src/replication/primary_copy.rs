@@ -64,6 +64,10 @@ impl Replication for PrimaryCopy {
         self.copy.serving_epoch()
     }
 
+    fn last_known_term(&self) -> Option<u64> {
+        self.copy.last_known_epoch()
+    }
+
     fn accepts_snapshot(&self, snapshot: &Base) -> bool {
         self.copy.accepts_snapshot(snapshot.term, snapshot.index)
     }

@@ -179,6 +179,8 @@ pub struct Routes {
     pub control_applied: u64,
     /// The node that serves each partition, where one does.
     pub leaders: BTreeMap<u32, u64>,
+    /// For each spool that no node serves: the node of its last primary, which may still deliver messages.
+    pub last_primaries: BTreeMap<u32, u64>,
     /// The nodes that are up, this one included.
     pub up: BTreeSet<u64>,
     /// The peer addresses of the other nodes.

@@ -150,8 +150,33 @@ impl<T: Token> Queues<T> {
         serves
     }
 
+    /// Whether this copy has served an epoch, has lost its node lease, and knows of no later epoch.
+    fn is_last_primary(&self) -> bool {
+        self.partition.serving.is_none() && self.partition.replication.last_known_term() == Some(self.epoch)
+    }
+
+    /// Whether it takes this request as the last primary: one that writes nothing, for a queue that allows it.
+    pub fn takes_without_majority(&self, queue: &str, request: &Request) -> bool {
+        let is_delivery = matches!(request, Request::Receive(_) | Request::Settle(_) | Request::Describe);
+        let settings = || self.machine.settings(self.machine.number(queue).ok()?);
+        is_delivery
+            && !request.is_write()
+            && self.is_last_primary()
+            && settings().is_some_and(|settings| settings.receive_without_majority)
+    }
+
+    /// Whether it may respond to waiting receivers. A last primary has only those of queues that allow it.
+    fn delivers(&mut self, cx: &Context<'_, T>) -> bool {
+        if self.is_last_primary() {
+            self.machine.set_time(cx.now.monotonic, cx.now.wall);
+            return true;
+        }
+        self.serves(cx)
+    }
+
     pub fn request(&mut self, token: T, queue: &str, request: Request, cx: &mut Context<'_, T>) {
-        let answer = if !self.serves(cx) {
+        let is_taken = if self.takes_without_majority(queue, &request) { self.delivers(cx) } else { self.serves(cx) };
+        let answer = if !is_taken {
             FAILURE(self.partition.no_leader())
         } else if self.unapplied.is_full() && request.is_write() {
             FAILURE(Unavailable::RaftUncommittedBackpressure)
@@ -259,7 +284,7 @@ impl<T: Token> Queues<T> {
             }
             Err(_) => {}
         }
-        let answer = QueueAnswer { result, durability, epoch: self.partition.serving.unwrap_or(0) };
+        let answer = QueueAnswer { result, durability, epoch: self.epoch };
         Answer::Queue(Ok(QueueLocated { answer, group: self.partition.id, plans }))
     }
 }
@@ -304,16 +329,18 @@ impl<T: Token> Service<T> for Queues<T> {
     }
 
     fn end_turn(&mut self, cx: &mut Context<'_, T>) {
-        let serves = self.serves(cx);
+        let delivers = self.delivers(cx);
         while let Some(queue) = self.machine.take_woken() {
-            if serves {
+            if delivers {
                 self.wake(queue, false, cx);
             }
         }
     }
 
     fn tick(&mut self, _: u64, cx: &mut Context<'_, T>) -> bool {
-        if !self.serves(cx) {
+        if !self.delivers(cx) {
+            // A last primary that has learned of a later epoch may still have receivers.
+            self.step_down(&self.partition.no_leader(), cx.out);
             return self.partition.serving.is_some();
         }
         let now = cx.now.monotonic;
@@ -324,7 +351,8 @@ impl<T: Token> Service<T> for Queues<T> {
             self.wake(queue, true, cx);
         }
         let woken = self.machine.tick();
-        if cx.may_free && self.partition.replication.standing().applied >= self.upkeep_lsn {
+        let may_propose = cx.may_free && self.partition.serving.is_some();
+        if may_propose && self.partition.replication.standing().applied >= self.upkeep_lsn {
             self.propose_upkeep(cx);
         }
         woken

@@ -335,10 +335,14 @@ impl<T: Token> ShardCore<T> {
         }
         let peers = &self.cluster.peers;
         let served = peers.up().flat_map(|(_, peer)| &peer.report.replicas).filter(|(_, replica)| replica.serves);
-        let leaders = served.filter_map(|(number, _)| Some((*number, peers.leader(*number)?.id.node()))).collect();
+        let leaders: BTreeMap<u32, u64> =
+            served.filter_map(|(number, _)| Some((*number, peers.leader(*number)?.id.node()))).collect();
+        let spools = topology.spools.active().map(|(spool, _)| self.groups() + spool);
+        let unserved = spools.filter(|number| !leaders.contains_key(number));
+        let last_primaries = unserved.filter_map(|number| Some((number, peers.leader(number)?.id.node()))).collect();
         let up = peers.up().map(|(id, _)| id).collect();
         let addresses = self.cluster.addresses.clone();
-        let routes = Routes { topology, control_applied, leaders, up, addresses };
+        let routes = Routes { topology, control_applied, leaders, last_primaries, up, addresses };
         if routes != *self.cluster.routes {
             self.cluster.routes = Arc::new(routes);
             out.push(Output::Routes(Arc::clone(&self.cluster.routes)));

@@ -102,7 +102,8 @@ impl<T: Token> ShardCore<T> {
         let waiters_left = &mut self.options.live_reads_max.saturating_sub(self.live_reads());
         let pressure = self.queue_pressure(&request);
         let protocol = self.routes().topology.version();
-        let why = match (self.refusal(number).or(pressure), self.slots.get_mut(&number)) {
+        let refusal = self.refusal(number).filter(|_| !self.takes_without_majority(number, queue, &request));
+        let why = match (refusal.or(pressure), self.slots.get_mut(&number)) {
             (None, Some(Slot::Queues(queues))) => {
                 let waiting = queues.waiting();
                 let uncommitted = &mut self.uncommitted_bytes;
@@ -120,6 +121,11 @@ impl<T: Token> ShardCore<T> {
             (Some(why), _) => why,
         };
         out.push(Output::Answer(token, Answer::Queue(Err(why))));
+    }
+
+    fn takes_without_majority(&self, number: u32, queue: &str, request: &Request) -> bool {
+        let Some(Slot::Queues(queues)) = self.slots.get(&number) else { return false };
+        self.failed.is_none() && queues.partition.goes_on() && queues.takes_without_majority(queue, request)
     }
 
     /// The spool copies on this node: each spool's number, its queues, and whether the copy is the primary.

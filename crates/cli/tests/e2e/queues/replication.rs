@@ -243,6 +243,63 @@ fn lost_asynchronous_writes_can_be_exported_and_the_client_repeats_only_keyed_se
 }
 
 #[test]
+fn the_last_primary_delivers_without_a_majority_only_where_the_queue_allows_it() {
+    let folder = folder();
+    // The witness has no vote. It is there to be restarted without current keys.
+    let mut lab = Lab::with(folder.path(), &["--nodes", "3", "--witnesses", "1"], &["--groups", "1"]);
+    let key = lab.run(1, &["key", "create", "--scopes", "admin"]).ok().trim().to_owned();
+    let api = Api::new(lab.url(1)).with("authorization", &format!("Bearer {key}"));
+    lab.key = Some(key);
+    let spool = Spool::new(&api, (3, 1), &[1, 2, 3]);
+    api.retried("PUT queues/open", json!({"spool": spool.name, "receiveWithoutMajority": true})).is(201);
+    for body in ["one", "two"] {
+        api.send("open", body).is(201);
+    }
+    let held = api.receive("open");
+    lab.healthy();
+    parallel([2, 3], |node| lab.act("kill", node));
+    spool.until(|status| status["primary"].is_null());
+
+    api.call("POST queues/open/extend", json!({"lease": held["lease"], "leaseSeconds": 900})).is(200);
+    let second = api.receive("open");
+    assert_eq!(second["body"], "two");
+    assert_eq!(api.get("queues/open/stats")["leased"], 2);
+    api.settle("open", "release", &second).is(204);
+
+    lab.act("kill", 4);
+    lab.act("start", 4);
+    let stale = Api { url: lab.url(4).to_owned(), ..api.clone() };
+    assert_eq!(stale.receive("open")["body"], "two");
+    let strict = format!("POST queues/{}/receive", spool.name);
+    let anonymous = Api::new(lab.url(4));
+    let rejected = [
+        (&api, strict.as_str(), json!({})),
+        (&api, "POST queues/open/messages", json!({"body": "never"})),
+        (&api, "POST queues/open/ack", json!({"lease": held["lease"]})),
+        (&stale, strict.as_str(), json!({})),
+        (&stale, "POST queues/open/settle", json!({"operations": [{"op": "ack", "lease": held["lease"]}]})),
+        (&anonymous, "POST queues/open/receive", json!({})),
+    ];
+    parallel(rejected, |(api, line, body)| api.call(line, body).is(503));
+
+    // The others elect a successor while node 1 is cut off. It stops when it learns of that.
+    lab.act("cut", 1);
+    parallel([2, 3], |node| lab.act("start", node));
+    let majority = Api { url: lab.url(2).to_owned(), ..api.clone() };
+    let again = majority.receive("open");
+    majority.settle("open", "ack", &again).is(204);
+    api.settle("open", "release", &held).is(204);
+    let repeated = api.receive("open");
+    assert_eq!([&again["body"], &repeated["body"]], ["one", "one"], "an acked message is repeated");
+    lab.act("heal", 1);
+    wait_for("the old epoch to end", || {
+        let extended = api.call("POST queues/open/extend", json!({"lease": repeated["lease"], "leaseSeconds": 900}));
+        (extended.status == 410).then_some(())
+    });
+    assert_eq!(api.bodies("open"), ["two"]);
+}
+
+#[test]
 fn plans_set_the_default_spool_and_a_flipped_bit_in_one_copy_loses_nothing() {
     let folder = folder();
     let lab = Lab::start(folder.path());

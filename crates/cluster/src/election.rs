@@ -293,7 +293,8 @@ mod tests {
 
     #[test]
     fn a_handover_waits_a_bounded_time_for_a_slow_successor() {
-        let (old, new) = (ReplicaId(1), ReplicaId(2));
+        let old = ReplicaId(1);
+        let new = ReplicaId(2);
         let history = vec![Elected { epoch: 1, primary: old, ..Elected::default() }];
         let spool =
             Spool { replicas: 2, nodes: vec![2, 1], copies: vec![old, new], epoch: 2, history, ..Spool::default() };

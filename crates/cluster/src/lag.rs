@@ -54,7 +54,8 @@ mod tests {
 
     #[test]
     fn a_replica_is_stale_by_time_and_not_by_entries() {
-        let (mut history, mut peers) = (CommitHistory::default(), Peers::default());
+        let mut history = CommitHistory::default();
+        let mut peers = Peers::default();
         for second in 1..=8 {
             let commit = second * 10_000;
             let leader = ReplicaReport { leads: true, commit, ..ReplicaReport::default() };

@@ -98,7 +98,8 @@ mod tests {
 
     #[test]
     fn a_broken_link_impairs_its_ends_and_an_isolated_node_only_itself() {
-        let (broken, isolated) = (Some(Impairment::BrokenLink), Some(Impairment::Isolated));
+        let broken = Some(Impairment::BrokenLink);
+        let isolated = Some(Impairment::Isolated);
         assert_eq!(after(4_000, &[]), [None; 3]);
         assert_eq!(after(2_000, &[(1, 2)]), [None; 3]);
         assert_eq!(after(4_000, &[(1, 2)]), [broken, broken, None]);
@@ -108,7 +109,8 @@ mod tests {
 
     #[test]
     fn a_node_is_not_preferred_for_a_while_after_a_stall() {
-        let (mut monitor, peers) = (Monitor::default(), &Peers::default());
+        let mut monitor = Monitor::default();
+        let peers = &Peers::default();
         let mut fitness = |now, stalled| {
             monitor.assess(&Symptoms { node: 1, peers, control_voters: &[], stalled, disk_full: false, now }).fitness()
         };

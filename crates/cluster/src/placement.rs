@@ -112,7 +112,9 @@ mod tests {
 
     #[test]
     fn replicas_are_in_distinct_zones_and_even_within_each() {
-        let (mut groups, mut zones, nodes) = (vec![Vec::new(); 18], Zones::default(), Vec::from_iter(1..=9));
+        let mut groups = vec![Vec::new(); 18];
+        let mut zones = Zones::default();
+        let nodes = Vec::from_iter(1..=9);
         rebalance(&mut groups, &nodes, &zones);
         for node in &nodes {
             zones.set(*node, format!("zone-{}", node % 4 % 3));

@@ -454,7 +454,8 @@ mod tests {
             report.v3.version = version;
             Some(report)
         };
-        let (mut topology, mut peers) = (Topology::default(), Peers::default());
+        let mut topology = Topology::default();
+        let mut peers = Peers::default();
         assert!(topology.supports(NEWEST) && !Topology::unknown().supports(V3));
         topology.apply(Change::Init { id: 1, node: node(1), groups: 1 }).expect("accepted");
         topology.apply(Change::Join(node(2))).expect("accepted");

@@ -78,7 +78,9 @@ impl Hello {
         if reader.array()? != *MAGIC {
             return Err(DecodeError::Invalid("magic"));
         }
-        let (version, from, to) = (reader.u16()?, reader.u64()?, reader.u64()?);
+        let version = reader.u16()?;
+        let from = reader.u64()?;
+        let to = reader.u64()?;
         let channel = if reader.bool()? { Channel::Calls } else { Channel::Replication };
         let id = reader.raw(CLUSTER_ID_BYTES)?;
         let cluster_id = id.iter().copied().take_while(u8::is_ascii_graphic).map(char::from).collect();
@@ -121,7 +123,8 @@ mod tests {
     #[test]
     fn peers_use_the_newest_common_version() {
         for (own, other, expected) in [((2, 3), (2, 2), Some(2)), ((2, 3), (3, 4), Some(3)), ((3, 3), (2, 2), None)] {
-            let (own, other) = (hello(1, own.0, own.1), hello(2, other.0, other.1));
+            let own = hello(1, own.0, own.1);
+            let other = hello(2, other.0, other.1);
             let received = Hello::read(&mut &other.encode()[..]).expect("a greeting");
             assert_eq!((own.check(&received).ok(), other.check(&own).ok()), (expected, expected));
         }

@@ -211,7 +211,8 @@ impl Link {
                     pause_ms = 0;
                 }
                 Err(error) => {
-                    let (node, address) = (self.node, &self.address);
+                    let node = self.node;
+                    let address = &self.address;
                     let error = format!("cannot connect to node {node} at {address}: {error}");
                     let before = self.state().status.error.replace(error.clone());
                     if before.as_ref() != Some(&error) && self.channel == Channel::Replication {

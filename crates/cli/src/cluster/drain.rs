@@ -15,7 +15,8 @@ fn path(id: u64) -> String {
 }
 
 pub fn run(mut server: Server, id: u64, force: bool, target: Target) -> Result<()> {
-    let (before, json) = (status::fetch(&server)?, target.json);
+    let before = status::fetch(&server)?;
+    let json = target.json;
     // The others stop talking to a removed node, so it may never learn of its own removal.
     if before.node_id == id && before.nodes.len() > 1 {
         server = other_node(&before, target)?;

@@ -109,7 +109,8 @@ impl Joined {
 /// Local checks come first, so that a mistake does not leave the cluster with a member that cannot start.
 pub fn join(server: &Server, node: &NewNode, witness: bool, replaces: Option<u64>) -> Result<Joined> {
     let NewNode { data, zone, addresses: Addresses { peer_address, peer_listen, advertise_url } } = node;
-    let (disk, listen) = (OsDisk::private_in(data), peer_listen.as_ref().unwrap_or(peer_address));
+    let disk = OsDisk::private_in(data);
+    let listen = peer_listen.as_ref().unwrap_or(peer_address);
     open::check_joinable(&disk, data).map_err(|error| exit::wrong(error.into()))?;
     TcpListener::bind(listen).map_err(|error| {
         let advice = "Run this on the new machine, or set --peer-listen";

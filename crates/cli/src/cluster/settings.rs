@@ -25,8 +25,8 @@ pub fn set_address_in(data: &Path, addresses: &Addresses, peers: &[(u64, String)
             format!("{} is in use. Stop its server, or omit --data", data.display()),
         ));
     }
-    let (address, listen) =
-        (&addresses.peer_address, addresses.peer_listen.as_ref().unwrap_or(&addresses.peer_address));
+    let address = &addresses.peer_address;
+    let listen = addresses.peer_listen.as_ref().unwrap_or(&addresses.peer_address);
     let id = member::set_addresses(&OsDisk::private_in(data), data, address, listen, peers)?;
     if json {
         return output::json(&json!({ "node_id": id, "peer_address": address }));

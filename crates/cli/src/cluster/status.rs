@@ -24,7 +24,8 @@ pub fn wait(
     timeout: Duration,
     mut pending: impl FnMut(&ClusterStatus) -> Option<String>,
 ) -> Result<ClusterStatus> {
-    let (began, mut shown) = (Instant::now(), Instant::now());
+    let began = Instant::now();
+    let mut shown = Instant::now();
     loop {
         let reason = match fetch(server).map(|status| (pending(&status), status)) {
             Ok((None, status)) => return Ok(status),

@@ -115,7 +115,8 @@ impl<T> ShardCore<T> {
         log: &LogReader,
         random: &mut dyn Random,
     ) -> (Self, Vec<Option<StoreReader>>) {
-        let (member, groups) = (!addresses.is_empty(), recovery.groups);
+        let member = !addresses.is_empty();
+        let groups = recovery.groups;
         let opener = recovery.opener(log);
         // If the directory cannot be listed, opening each group reports it.
         let stored = opener.stores.list().unwrap_or_default();
@@ -129,7 +130,9 @@ impl<T> ShardCore<T> {
         let mut replays: BTreeMap<_, _> = numbers.iter().map(open).collect();
         let segment_newest = replay(recovery.recovered, &mut replays);
 
-        let (mut slots, mut readers, mut failures) = (BTreeMap::new(), Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        let mut slots = BTreeMap::new();
+        let mut readers = Vec::new();
+        let mut failures = BTreeMap::<_, Vec<_>>::new();
         for (number, (owner, replay)) in numbers.into_iter().zip(replays) {
             let started = replay.and_then(|replay| {
                 let Some(mut replay) = replay else { return Ok((Slot::Down(GroupState::Starting), None)) };
@@ -191,7 +194,8 @@ pub(crate) fn open_group(
     number: u32,
     member: bool,
 ) -> Result<Option<Replay>, String> {
-    let (stores, owner) = (&opener.stores, opener.stores.owner(number));
+    let stores = &opener.stores;
+    let owner = opener.stores.owner(number);
     match recovery.recovered.verdict(owner) {
         Verdict::Whole => {}
         verdict if verdict.is_state_lost() => {
@@ -265,7 +269,9 @@ pub(crate) fn replay(recovered: &Recovered, replays: &mut BTreeMap<OwnerId, Resu
     );
     if let Err(error) = read {
         // The frame's owner is unknown, and what follows it was not read.
-        replays.values_mut().for_each(|slot| *slot = Err(format!("cannot read the WAL: {error}")));
+        for slot in replays.values_mut() {
+            *slot = Err(format!("cannot read the WAL: {error}"));
+        }
     }
     newest
 }

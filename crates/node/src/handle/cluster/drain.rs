@@ -19,7 +19,8 @@ impl<T: Token> ShardCore<T> {
             }
         }
         for (number, spool) in self.routes().topology.spools.active() {
-            let (name, partition) = (&spool.name, groups + number);
+            let name = &spool.name;
+            let partition = groups + number;
             let copies = Vec::from_iter(spool.copies.iter().map(|id| id.node()));
             if !copies.contains(&node) {
                 continue;

@@ -17,7 +17,8 @@ impl Handle {
     /// Scrubs this node's replica of a partition and returns whether it is corrupt. A corrupt replica hands its
     /// leadership over and is rebuilt.
     pub(crate) async fn verify_here(&self, partition: u32) -> Result<bool, Unavailable> {
-        let (shared, shard) = (Arc::clone(&self.shared), Arc::clone(&self.shard));
+        let shared = Arc::clone(&self.shared);
+        let shard = Arc::clone(&self.shard);
         let scrub = tokio::task::spawn_blocking(move || scrub_now(&shared, shard, GroupId(partition)));
         scrub.await.map_err(|error| Unavailable::Internal(error.to_string()))
     }

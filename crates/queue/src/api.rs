@@ -64,7 +64,7 @@ pub enum Request {
     Schedules,
     /// Creates or replaces the schedule with this name. `Schedule`.
     PutSchedule(String, Box<Definition>),
-    /// Whether the ticks of all schedules of the spool wait, because its account is out of storage. Not logged. `Done`.
+    /// Whether the ticks of all schedules of the spool wait, because its account is revoked or at a limit. Not logged. `Done`.
     HoldSchedules(bool),
     /// A step of a move, at its source.
     Export(Export),
@@ -178,7 +178,7 @@ pub enum State {
 pub enum Response {
     /// Nothing to report.
     Done,
-    /// Each message's ID, and whether it is a duplicate. IDs are unique in a spool and rise within a queue. A message at
+    /// Each message's ID, and whether it is a duplicate. IDs rise within a queue, and survive a move. A message at
     /// or below its source's watermark has the ID 0.
     Sent(Vec<(u64, bool)>),
     /// Messages, and where a browse continues.
@@ -275,6 +275,9 @@ pub struct Description {
     /// Schedules.
     #[serde(with = "since_2")]
     pub schedules: u64,
+    /// Those whose tick has been waiting for more than a few seconds.
+    #[serde(with = "since_2")]
+    pub overdue_schedules: u64,
     /// Sources with a watermark.
     #[serde(with = "since_2")]
     pub sources: u64,

@@ -34,7 +34,7 @@ pub enum Error {
     #[error("the task does not exist")]
     TaskNotFound,
     /// The queue named in this field is not in the same spool, or would not be after a move of version 1.
-    #[error("{0} must name an existing queue in the same spool")]
+    #[error("{0} must name an existing queue in the same spool that is not moving away")]
     OtherSpool(String),
     /// The lease has ended.
     #[error("not a current lease token: the message was delivered again, settled or removed, or the primary changed")]

@@ -98,6 +98,8 @@ pub struct Machine {
     tokens: tokens::Tokens,
     /// The moves whose queues are being read, by task.
     exports: BTreeMap<u64, export::Session>,
+    /// Why the latest attempt of each move failed.
+    export_failures: BTreeMap<u64, String>,
     attempts_started: u64,
     schedules_held: bool,
     /// Log time. It follows the wall clock forwards, and keeps running when that steps back.
@@ -136,6 +138,7 @@ impl Machine {
         self.epoch = epoch;
         self.tokens = tokens::Tokens::new(key);
         self.exports.clear();
+        self.export_failures.clear();
         self.monotonic = monotonic;
         self.wall = wall;
         self.now = self.now.max(self.meta.time).max(wall.0);
@@ -182,7 +185,11 @@ impl Machine {
             Request::Describe => Response::Queue(Box::new(self.describe(queue?)), false),
             Request::List => Response::Queues(self.describe_all()),
             Request::Browse { state, from, limit } => self.browse(queue?, state, from, limit),
-            Request::Peek(id) => Response::Messages(vec![self.peek(queue?, id).ok_or(Error::MessageNotFound)?], None),
+            Request::Peek(id) => {
+                let number = queue?;
+                let message = self.peek(number, self.find_message(number, id)?);
+                Response::Messages(Vec::from_iter(message), None)
+            }
             Request::Task(id) => Response::Task(Box::new(self.describe_task(id)?)),
             Request::Tasks => Response::Tasks(self.describe_tasks(name)),
             Request::Tags => Response::Tags(self.queues[&queue?].stored.tags.clone()),

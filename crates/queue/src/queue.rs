@@ -11,6 +11,7 @@ use crate::settings::Settings;
 use crate::task::Attempt;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 /// What a checkpoint stores of a queue.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,6 +46,16 @@ pub(crate) struct Stored {
     /// Set if a move brought it here.
     #[serde(with = "since_2")]
     pub arrival: Option<Arrival>,
+    /// The IDs that moves gave its messages in this spool, oldest move first. Callers still see the first ones.
+    #[serde(with = "since_2")]
+    pub shifted_ids: Vec<ShiftedIds>,
+}
+
+/// A range of message IDs, each `offset` above the ID that its message was sent with.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ShiftedIds {
+    pub ids: Range<u64>,
+    pub offset: u64,
 }
 
 /// How far the target of a move has got with a queue.
@@ -96,6 +107,19 @@ impl Queue {
     /// Whether it is the copy of a queue that still lives in another spool.
     pub fn is_staged(&self) -> bool {
         self.stored.arrival.is_some_and(|arrival| arrival.phase != ArrivalPhase::Active)
+    }
+
+    /// The ID that callers know a message by.
+    pub fn public_id(&self, id: u64) -> u64 {
+        let shifted = self.stored.shifted_ids.iter().find(|shifted| shifted.ids.contains(&id));
+        id - shifted.map_or(0, |shifted| shifted.offset)
+    }
+
+    /// The IDs in this spool that a public ID may stand for.
+    pub fn local_ids(&self, public_id: u64) -> impl Iterator<Item = u64> {
+        let offsets = self.stored.shifted_ids.iter().map(|shifted| shifted.offset).chain([0]);
+        let ids = offsets.filter_map(move |offset| public_id.checked_add(offset));
+        ids.filter(move |id| self.public_id(*id) == public_id)
     }
 
     /// The group within which a message keeps its order.

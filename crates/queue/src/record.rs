@@ -89,6 +89,12 @@ impl Record {
         matches!(self.operation, Operation::Expire | Operation::ExpireMessages(_))
     }
 
+    /// Its queue, if it expires messages of it.
+    #[must_use]
+    pub fn expires_messages_of(&self) -> Option<&str> {
+        matches!(self.operation, Operation::ExpireMessages(_)).then_some(&self.queue)
+    }
+
     /// Whether it stores a schedule's message.
     #[must_use]
     pub fn is_tick(&self) -> bool {

@@ -15,6 +15,9 @@ pub const NAME_ATTRIBUTE: &str = "highwater.schedule";
 /// The attribute that holds the time of its tick, in RFC 3339.
 pub const TICK_ATTRIBUTE: &str = "highwater.tick";
 
+/// Longer than a tick normally waits, even for a failover.
+const OVERDUE_MS: u64 = 10_000;
+
 /// What a user sets of a schedule.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Definition {
@@ -39,6 +42,12 @@ pub struct Schedule {
     pub last: Option<Millis>,
     /// When `next` was computed.
     pub(crate) planned_at: Millis,
+}
+
+impl Schedule {
+    pub(crate) fn is_overdue(&self, now: Millis) -> bool {
+        self.next.is_some_and(|next| next.0 + OVERDUE_MS <= now.0)
+    }
 }
 
 impl Definition {

@@ -146,6 +146,8 @@ pub enum QueueCommand {
         #[arg(long)]
         linked: bool,
     },
+    /// List a queue's recent redrives and moves
+    Tasks { name: String },
     /// Show a redrive or a move
     Task {
         id: String,

@@ -135,6 +135,15 @@ pub fn run(command: Command, queues: &Queues, json: bool) -> Result<()> {
             let body = if linked { json!({"spool": spool, "linked": true}) } else { json!({"spool": spool}) };
             return task::follow(queues, request(Method::POST, &name, "/move", body)?, json);
         }
+        Command::Tasks { name } => {
+            let listed = queues.get(&path(&name, "/tasks"))?;
+            return print::list(
+                "tasks",
+                &listed["tasks"],
+                &["id", "kind", "state", "to", "moved", "total", "reason"],
+                json,
+            );
+        }
         Command::Task { id, cancel } => {
             let method = if cancel { Method::DELETE } else { Method::GET };
             queues.request(method, &format!("/v1/tasks/{}", segment(&id)), &Value::Null)?

@@ -19,10 +19,7 @@ pub fn follow(queues: &Queues, mut task: Value, json: bool) -> Result<()> {
     let mut heard = Instant::now();
     while task["state"] != "done" {
         if task["state"] == "cancelled" {
-            bail!(
-                "the task was cancelled{}",
-                task["reason"].as_str().map(|reason| format!(": {reason}")).unwrap_or_default()
-            );
+            bail!("the task was cancelled{}", reason(&task, ": "));
         }
         std::thread::sleep(POLL);
         match queues.get(&format!("/v1/tasks/{id}")) {
@@ -35,7 +32,7 @@ pub fn follow(queues: &Queues, mut task: Value, json: bool) -> Result<()> {
         }
         if reported.elapsed() >= PROGRESS_INTERVAL {
             let verb = if task["kind"] == "move" { "copied" } else { "redriven" };
-            eprintln!("{} of {} messages {verb}", task["moved"], task["total"]);
+            eprintln!("{} of {} messages {verb}{}", task["moved"], task["total"], reason(&task, "; "));
             reported = Instant::now();
         }
     }
@@ -43,6 +40,11 @@ pub fn follow(queues: &Queues, mut task: Value, json: bool) -> Result<()> {
     let skipped = task["skipped"].as_u64().unwrap_or(0);
     ensure!(skipped == 0, "{skipped} dead letters were not redriven: {}", task["reason"].as_str().unwrap_or_default());
     Ok(())
+}
+
+/// The task's reason after a separator, or nothing.
+fn reason(task: &Value, separator: &str) -> String {
+    task["reason"].as_str().map(|reason| format!("{separator}{reason}")).unwrap_or_default()
 }
 
 fn is_outage(error: &QueueError) -> bool {

@@ -29,6 +29,7 @@ const QUEUES: &[Family<Description>] = &[
     ("highwater_queue_ready", "gauge", "Ready messages.", |queue| queue.ready),
     ("highwater_queue_blocked", "gauge", "Ready messages that wait for their ordered group.", |queue| queue.blocked),
     ("highwater_queue_paused", "gauge", "Whether deliveries are paused.", |queue| queue.paused.into()),
+    ("highwater_queue_overdue_schedules", "gauge", "Schedules that cannot send.", |queue| queue.overdue_schedules),
     ("highwater_queue_delayed", "gauge", "Delayed messages.", |queue| queue.delayed),
     ("highwater_queue_leased", "gauge", "Leased messages.", |queue| queue.leased),
     ("highwater_queue_dead", "gauge", "Dead messages.", |queue| queue.dead),

@@ -114,6 +114,8 @@ endpoints! {
     POST "/v1/queues/{queue}/redrive" [Manage] tasks::redrive(tasks::Redrive) -> tasks::Task, 202;
     /// Move a queue to another spool while it is in use.
     POST "/v1/queues/{queue}/move" [Manage] tasks::move_queue(tasks::Move) -> tasks::Task, 202;
+    /// List a queue's recent redrives and moves.
+    GET "/v1/queues/{queue}/tasks" [Manage] tasks::list_tasks(Empty) -> tasks::Tasks, 200;
     /// Read the progress of a redrive or a move.
     GET "/v1/tasks/{id}" [Manage] tasks::get_task(Empty) -> tasks::Task, 200;
     /// Cancel a redrive or a move.

@@ -93,7 +93,7 @@ pub(super) struct NewBatch {
 #[serde(rename_all = "camelCase")]
 pub(super) struct Sent {
     id: String,
-    /// Rises within a queue, with gaps. A move to another spool gives every message a higher one.
+    /// Rises within a queue, with gaps.
     sequence: u64,
     /// Absent for a duplicate.
     #[serde(skip_serializing_if = "Option::is_none")]

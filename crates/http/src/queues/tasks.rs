@@ -68,8 +68,13 @@ pub(super) struct Task {
     total: u64,
     /// Dead letters that a redrive left where they were.
     skipped: u64,
-    /// Why messages were skipped, why none was moved, or why it was cancelled.
+    /// Why messages were skipped, none was moved, a move is held up, or the task was cancelled.
     reason: Option<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct Tasks {
+    tasks: Vec<Task>,
 }
 
 fn task(call: &Call<'_>, status: u16, (spool, response): (u32, Response)) -> Reply<Task> {
@@ -77,6 +82,10 @@ fn task(call: &Call<'_>, status: u16, (spool, response): (u32, Response)) -> Rep
     if !call.covers(&task.queue) {
         return Err(Error::TaskNotFound.into());
     }
+    reply(status, describe(call, spool, *task))
+}
+
+fn describe(call: &Call<'_>, spool: u32, task: api::Task) -> Task {
     let (kind, to) = match task.kind {
         api::TaskKind::Redrive { ref to, .. } => (TaskKind::Redrive, to.clone()),
         api::TaskKind::Move(to) | api::TaskKind::LiveMove { to, .. } => (TaskKind::Move, Some(call.spool_name(to))),
@@ -88,8 +97,16 @@ fn task(call: &Call<'_>, status: u16, (spool, response): (u32, Response)) -> Rep
         api::TaskState::Cancelled => TaskState::Cancelled,
     };
     let id = format!("{spool}-{}", task.id);
-    let api::Task { queue, moved, details: TaskDetails { total, skipped, reason, .. }, .. } = *task;
-    reply(status, Task { id, kind, queue, state, to, moved, total, skipped, reason })
+    let api::Task { queue, moved, details: TaskDetails { total, skipped, reason, .. }, .. } = task;
+    Task { id, kind, queue, state, to, moved, total, skipped, reason }
+}
+
+pub(super) async fn list_tasks(call: &mut Call<'_>, _: Empty) -> Reply<Tasks> {
+    let (spool, Response::Tasks(all)) = call.run_in_spool(Request::Tasks).await? else {
+        return Err(Problem::unexpected());
+    };
+    let covered = all.into_iter().filter(|task| call.covers(&task.queue));
+    reply(200, Tasks { tasks: covered.map(|task| describe(call, spool, task)).collect() })
 }
 
 pub(super) async fn redrive(

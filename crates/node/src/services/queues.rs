@@ -21,6 +21,8 @@ use std::collections::{BTreeMap, VecDeque};
 const WAITING_BYTES_MAX: u64 = 32 << 20;
 const WAITING_WRITES_MAX: usize = 65_536;
 
+const EXPIRY_LOG_INTERVAL_MS: u64 = 60_000;
+
 pub(crate) const FAILURE: Failure = |why| Answer::Queue(Err(why));
 
 pub(crate) fn load(meta: &[u8], opening: Opening) -> Result<(Machine, Store), PartitionError> {
@@ -116,6 +118,8 @@ pub(crate) struct Queues<T> {
     unapplied: Unapplied,
     /// The last record that the primary proposed by itself.
     upkeep_lsn: u64,
+    /// Monotonic time before which no further expiry is logged.
+    next_expiry_log: u64,
 }
 
 impl<T> Queues<T> {
@@ -129,6 +133,7 @@ impl<T> Queues<T> {
             holding: false,
             unapplied: Unapplied::default(),
             upkeep_lsn: 0,
+            next_expiry_log: 0,
         }
     }
 
@@ -261,8 +266,15 @@ impl<T: Token> Queues<T> {
     fn propose_upkeep(&mut self, cx: &mut Context<'_, T>) {
         for record in self.machine.upkeep() {
             let must_wait = (record.is_expiry() && !cx.may_expire) || (record.is_tick() && !cx.may_write);
-            if !must_wait {
-                self.upkeep_lsn = self.propose(&record, None, cx).unwrap_or(0);
+            if must_wait {
+                continue;
+            }
+            self.upkeep_lsn = self.propose(&record, None, cx).unwrap_or(0);
+            if let Some(queue) = record.expires_messages_of()
+                && cx.now.monotonic >= self.next_expiry_log
+            {
+                self.next_expiry_log = cx.now.monotonic + EXPIRY_LOG_INTERVAL_MS;
+                tracing::warn!(event = "messages_expired", spool = %self.partition.owner, queue, "messages expired");
             }
         }
     }

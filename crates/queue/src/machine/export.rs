@@ -6,9 +6,9 @@ use crate::chunk::{Chunk, MESSAGES_MAX};
 use crate::dedup::{DedupKey, KeyPosition};
 use crate::delivery::Hold;
 use crate::error::{Error, conflict};
-use crate::queue::{Queue, Stored};
+use crate::queue::{Queue, ShiftedIds, Stored};
 use crate::record::Operation;
-use crate::task::{Attempt, TaskKind, TaskState};
+use crate::task::{Attempt, Task, TaskKind, TaskState};
 use crate::transfer::protocol::{
     ChunkCopy, Export, ExportStep, LeaseCopy, Manifest, Page, Reply, ReplyKind, Translation,
 };
@@ -188,7 +188,10 @@ impl Machine {
                 Ok(Handled::Propose(self.record("", Operation::Switch(attempt))))
             }
             ExportStep::Confirm(task) => Ok(Handled::Propose(self.record("", Operation::Barrier(task)))),
-            ExportStep::Close(attempt) => {
+            ExportStep::Close(attempt, reason) => {
+                if self.meta.tasks.get(&attempt.task).is_some_and(Task::is_active) {
+                    self.export_failures.insert(attempt.task, reason);
+                }
                 if self.session(attempt).is_ok() {
                     self.exports.remove(&attempt.task);
                 }
@@ -265,7 +268,8 @@ impl Machine {
         }
         let caught_up = !builder.is_full();
         if is_frozen && caught_up {
-            let last_state = |queue: &u64| (translation.queue(*queue), self.translate_queue(*queue, translation));
+            let last_state =
+                |queue: &u64| (translation.queue(*queue), self.translate_queue(*queue, &session.ids, translation));
             builder.page.queues = session.queues.iter().map(last_state).collect();
             session.phase = Phase::Complete;
         }
@@ -341,8 +345,16 @@ impl Machine {
         }
     }
 
-    fn translate_queue(&self, number: u64, translation: &Translation) -> Stored {
-        let stored = self.queues[&number].stored.clone();
+    fn translate_queue(&self, number: u64, ids: &Range<u64>, translation: &Translation) -> Stored {
+        let mut stored = self.queues[&number].stored.clone();
+        stored.shifted_ids.retain(|shifted| self.chunks.by_key.range(shifted.ids.clone()).next().is_some());
+        stored.shifted_ids.push(ShiftedIds { ids: ids.clone(), offset: 0 });
+        for shifted in &mut stored.shifted_ids {
+            // The target has reserved only the IDs of this attempt.
+            let start = shifted.ids.start.max(ids.start);
+            shifted.ids = start + translation.id_offset..shifted.ids.end + translation.id_offset;
+            shifted.offset += translation.id_offset;
+        }
         Stored { open: None, moving: None, resumed_at: translation.time(stored.resumed_at), ..stored }
     }
 

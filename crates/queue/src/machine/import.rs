@@ -70,7 +70,7 @@ impl Machine {
         for number in &existing {
             self.check_replaceable(&self.queues[number], attempt)?;
         }
-        // Above all of the source's IDs, so that an old ID never names another message.
+        // Above all of the source's IDs, so that later messages have higher IDs than the moved ones.
         let first_id = manifest.ids.end.max(self.meta.last_id + 1);
         let id_offset = first_id - manifest.ids.start;
         let last_id = manifest.ids.end + id_offset;

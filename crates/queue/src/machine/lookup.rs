@@ -35,6 +35,8 @@ impl Machine {
             paused: stored.paused,
             dedup_keys: queue.keys.len() as u64,
             schedules: stored.schedules.len() as u64,
+            overdue_schedules: stored.schedules.values().filter(|schedule| schedule.is_overdue(self.wall)).count()
+                as u64,
             sources: stored.watermarks.len() as u64,
             created_at: stored.created,
             modified_at: stored.modified.max(stored.created),
@@ -63,7 +65,7 @@ impl Machine {
             return None;
         }
         Some(Delivery {
-            id,
+            id: queue.public_id(id),
             state: queue.state(id, &detail, self.now),
             attempts: queue.attempts(id, &detail),
             reason: detail.reason.map(String::from),

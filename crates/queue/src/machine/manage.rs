@@ -30,7 +30,7 @@ impl Machine {
                 Ok(Response::Done)
             }
             Manage::DeleteMessage(id) => {
-                self.detail_in(queue?, id).ok_or(Error::MessageNotFound)?;
+                let id = self.find_message(queue?, id)?;
                 self.replace(id, None);
                 Ok(Response::Done)
             }
@@ -71,7 +71,9 @@ impl Machine {
 
     pub(super) fn check_not_moving(&self, number: u64) -> Result<(), Error> {
         match self.queues[&number].stored.moving {
-            Some(_) => Err(conflict("the queue is moving to another spool. Wait for that task or cancel it")),
+            Some(_) => Err(conflict(
+                "the queue is moving to another spool. Wait for that task or cancel it; `highwater queue tasks` shows it",
+            )),
             None => Ok(()),
         }
     }

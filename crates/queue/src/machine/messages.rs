@@ -2,12 +2,19 @@
 
 use super::{CHUNK, Effect, Machine};
 use crate::chunk::{Detail, Failure, Slot};
+use crate::error::Error;
 use crate::format::Version;
 
 impl Machine {
     /// The state of a message, if it is in this queue.
     pub(super) fn detail_in(&self, queue: u64, id: u64) -> Option<Detail> {
         self.chunks.detail(id).filter(|detail| detail.queue == queue)
+    }
+
+    /// The ID in this spool of the message of a queue that a caller names.
+    pub(super) fn find_message(&self, number: u64, public_id: u64) -> Result<u64, Error> {
+        let mut ids = self.queues[&number].local_ids(public_id);
+        ids.find(|id| self.detail_in(number, *id).is_some()).ok_or(Error::MessageNotFound)
     }
 
     /// Gives a state to a message of this chunk that has none.

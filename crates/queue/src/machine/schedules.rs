@@ -12,6 +12,12 @@ use crate::schedule::{Definition, Schedule};
 const WRONG_CLOCK_MS: u64 = 600_000;
 
 impl Machine {
+    /// Whether any queue has a schedule.
+    #[must_use]
+    pub fn has_schedules(&self) -> bool {
+        self.queues.values().any(|queue| !queue.stored.schedules.is_empty())
+    }
+
     /// Whether the ticks of all schedules wait.
     #[must_use]
     pub fn schedules_held(&self) -> bool {

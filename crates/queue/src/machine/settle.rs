@@ -85,10 +85,10 @@ impl Machine {
             return Err(Error::StaleToken);
         }
         let queue = &self.queues[&number];
-        let settlement = match self.detail_in(number, id) {
-            None => Settlement::Decided(true),
-            Some(_) if queue.stored.settings.ordered && matches!(queue.delivery.hold(id), Hold::Until(_)) => STALE,
-            Some(detail) => Settlement::Logged { id, attempts: queue.attempts(id, &detail), how: Settle::Ack },
+        let settlement = match self.find_message(number, id) {
+            Err(_) => Settlement::Decided(true),
+            Ok(id) if queue.stored.settings.ordered && matches!(queue.delivery.hold(id), Hold::Until(_)) => STALE,
+            Ok(id) => Settlement::Logged { id, attempts: 0, how: Settle::Ack },
         };
         Ok(self.respond_or_log(number, vec![settlement]))
     }

@@ -25,11 +25,15 @@ impl Machine {
         if let Some(session) = self.exports.get(&id) {
             task.moved = session.copied_messages().min(task.details.total);
         }
+        if let Some(failure) = self.export_failures.get(&id) {
+            task.details.reason = Some(format!("trying again after: {failure}"));
+        }
         Ok(task)
     }
 
     pub(super) fn describe_tasks(&self, queue: &str) -> Vec<Task> {
-        let tasks = self.tasks().filter(|task| task.queue == queue);
+        let tasks =
+            self.tasks().filter(|task| task.queue == queue || task.details.queues.iter().any(|name| name == queue));
         tasks.filter_map(|task| self.describe_task(task.id).ok()).collect()
     }
 
@@ -42,9 +46,11 @@ impl Machine {
             if let Some(to) = to {
                 self.staying_queue("to", to)?;
             }
+            for id in ids.iter_mut() {
+                *id = self.find_dead_letter(number, *id)?;
+            }
             ids.sort_unstable();
             ids.dedup();
-            self.check_redrivable(number, ids)?;
             let candidates = if ids.is_empty() { queue.failed.len() } else { ids.len() };
             details.total = max.unwrap_or(u64::MAX).min(candidates as u64);
             *max = Some(details.total);
@@ -84,14 +90,12 @@ impl Machine {
         Ok(Response::Task(Box::new(task)))
     }
 
-    fn check_redrivable(&self, number: u64, ids: &[u64]) -> Result<(), Error> {
-        for id in ids {
-            let detail = self.detail_in(number, *id).ok_or(Error::MessageNotFound)?;
-            if detail.failed_in.is_none() {
-                return Err(conflict(format!("message {id} is not a dead letter")));
-            }
+    fn find_dead_letter(&self, number: u64, public_id: u64) -> Result<u64, Error> {
+        let id = self.find_message(number, public_id)?;
+        if !self.queues[&number].failed.contains(&id) {
+            return Err(conflict(format!("message {public_id} is not a dead letter")));
         }
-        Ok(())
+        Ok(id)
     }
 
     /// A queue, and all that dead-letter settings connect it to, in either direction.
@@ -148,6 +152,7 @@ impl Machine {
             return Err(conflict("the queue is already changing spools"));
         }
         self.exports.remove(&id);
+        self.export_failures.remove(&id);
         let moving = self.moving_queues(id);
         for number in &moving {
             self.edit(*number).stored.moving = None;
@@ -232,7 +237,11 @@ impl Machine {
         if (batch.len() as u64) < count || Some(task.moved) == *max {
             task.state = TaskState::Done;
             if task.moved == 0 && task.details.skipped == 0 {
-                task.details.reason = Some("the queue holds no dead letters".to_owned());
+                let mut reason = "the queue holds no dead letters".to_owned();
+                if let Some(holder) = &self.queues[&number].stored.settings.dead_letter {
+                    reason += &format!(". Its own go to {holder}, so redrive that queue");
+                }
+                task.details.reason = Some(reason);
             }
         }
     }

@@ -188,7 +188,7 @@ impl Mover {
 
     /// After a step failed or got no response: the request that unfreezes the source's queues at once.
     #[must_use]
-    pub fn give_up(self) -> Request {
-        Request::Export(Export(ExportStep::Close(self.attempt)))
+    pub fn give_up(self, reason: String) -> Request {
+        Request::Export(Export(ExportStep::Close(self.attempt, reason)))
     }
 }

@@ -26,8 +26,8 @@ pub(crate) enum ExportStep {
     Switch(Attempt),
     /// `Task`, once every earlier record is confirmed. A new primary may have applied a switch that is not.
     Confirm(u64),
-    /// Ends an attempt, which unfreezes the queues.
-    Close(Attempt),
+    /// Ends an attempt for this reason, which unfreezes the queues.
+    Close(Attempt, String),
 }
 
 /// A request to the target.

@@ -99,6 +99,23 @@ fn schedule_sends_each_tick_once_to_a_paused_queue_across_a_kill() {
 }
 
 #[test]
+fn schedule_waits_at_the_limit_of_its_plan() {
+    let folder = folder();
+    let server = Server::start(folder.path());
+    let admin = Api::of(&server).with_new_key(json!({"scopes": ["admin"]}));
+    admin.call("POST plans", json!({"name": "small", "messages_max": 1})).is(201);
+    admin.call("POST accounts", json!({"name": "team", "plan": "small", "buckets": ["team"]})).is(201);
+    let team = admin.with_new_key(json!({"scopes": ["manage", "send"], "account": "team"}));
+    team.call("PUT queues/q", "").is(201);
+    team.call("PUT queues/q/schedules/beat", json!({"cron": "* * * * * *"})).is(201);
+    // An unlimited schedule is the clock.
+    admin.call("PUT queues/clock", "").is(201);
+    admin.call("PUT queues/clock/schedules/beat", json!({"cron": "* * * * * *"})).is(201);
+    admin.until("queues/clock/stats", |stats| stats["sent"].as_u64() >= Some(5));
+    assert!((1..=3).contains(&team.get("queues/q/stats")["sent"].as_u64().expect("a count")));
+}
+
+#[test]
 fn live_move_fails_no_request_and_repeats_no_message() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -133,6 +150,8 @@ fn live_move_fails_no_request_and_repeats_no_message() {
         moved.store(true, Ordering::Relaxed);
     });
     api.call("POST queues/q/ack", json!({"lease": held["lease"]})).is(204);
+    assert_eq!(api.get("queues/q/messages/1")["state"], "delayed");
+    assert_eq!(highwater(["queue", "tasks", "q", "--json", "--url", &api.url]).json()["tasks"][0]["kind"], "move");
     let queue = api.get("queues/q");
     assert_eq!([&queue["stats"]["delayed"], &queue["stats"]["ready"], &queue["stats"]["leased"]], [4_000, 0, 0]);
     assert_eq!([&queue["spool"], &api.get("queues/dead")["spool"]], ["new", "new"]);

@@ -70,6 +70,9 @@ impl Handle {
                 Step::Target(request) => self.move_step(to, "", request).await,
                 Step::Bind(queue) => {
                     let bound = self.bind(&account, &queue, Some(from), Some(to)).await;
+                    if bound.is_ok() {
+                        tracing::info!(event = "queue_moved", account, queue, "a queue moved to another spool");
+                    }
                     bound.map(|_| Response::Done).map_err(QueueError::from)
                 }
                 _ => Err(Error::UpgradeNeeded.into()),
@@ -81,7 +84,7 @@ impl Handle {
             };
             if let Err(error) = advanced {
                 // If this fails too, the source unfreezes the queues after a while.
-                drop(self.move_step(from, "", mover.give_up()).await);
+                drop(self.move_step(from, "", mover.give_up(error.to_string())).await);
                 return Err(error);
             }
         }

@@ -2,6 +2,7 @@
 
 use super::moves::STEP_WAIT;
 use crate::handle::Handle;
+use highwater_control::{KeyId, Resource};
 use highwater_queue::Request;
 use highwater_queue::api::{Manage, Task, TaskKind, TaskState};
 use std::collections::BTreeMap;
@@ -17,27 +18,29 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 struct LedSpool {
     number: u32,
     tasks: Vec<Task>,
+    has_schedules: bool,
     schedules_held: bool,
 }
 
 impl Handle {
     /// Runs the moves out of the spools whose primary this node is, cancels the tasks of revoked keys, and holds the
-    /// schedules of accounts that are out of storage, until the node stops. A server spawns it once.
+    /// schedules of accounts that are revoked or at a limit, until the node stops. A server spawns it once.
     pub async fn run_moves(self) {
-        let mut running: BTreeMap<(u32, u64), JoinHandle<()>> = BTreeMap::new();
+        // By spool and task; no task stands for the spool's schedules.
+        let mut running: BTreeMap<(u32, Option<u64>), JoinHandle<()>> = BTreeMap::new();
         while let Some(spools) = self.led_spools().await {
             running.retain(|_, worker| !worker.is_finished());
             for spool in spools {
-                let is_full = self.is_out_of_storage(spool.number);
-                if is_full != spool.schedules_held {
-                    self.request_in_background(spool.number, Request::HoldSchedules(is_full));
+                if spool.has_schedules {
+                    let update = self.clone().update_schedule_hold(spool.number, spool.schedules_held);
+                    running.entry((spool.number, None)).or_insert_with(|| tokio::spawn(update));
                 }
                 for task in spool.tasks {
                     if task.state == TaskState::Running && self.key_has_ended(&task) {
                         let reason = "the key that started it was revoked or has expired".to_owned();
                         self.request_in_background(spool.number, Request::Manage(Manage::Fail(task.id, reason)));
                     } else if task.target_spool().is_some() {
-                        let id = (spool.number, task.id);
+                        let id = (spool.number, Some(task.id));
                         running.entry(id).or_insert_with(|| tokio::spawn(self.clone().run_move(spool.number, task)));
                     }
                 }
@@ -56,6 +59,7 @@ impl Handle {
             let describe = led.map(|(number, machine, _)| LedSpool {
                 number,
                 tasks: machine.tasks().filter(|task| task.has_work_left()).cloned().collect(),
+                has_schedules: machine.has_schedules(),
                 schedules_held: machine.schedules_held(),
             });
             describe.collect()
@@ -69,20 +73,36 @@ impl Handle {
         tokio::spawn(async move { drop(handle.in_spool(spool, "", &request, STEP_WAIT).await) });
     }
 
-    fn is_out_of_storage(&self, spool: u32) -> bool {
-        let routes = self.routes();
-        let Some(account) = routes.topology.spools.by_number.get(&spool).map(|spool| &spool.account) else {
-            return false;
+    async fn update_schedule_hold(self, spool: u32, held: bool) {
+        let Some(account) = self.routes().topology.spools.by_number.get(&spool).map(|spool| spool.account.clone())
+        else {
+            return;
         };
-        let Some(view) = self.shared.control.borrow().clone() else { return false };
-        let limit = view.account(account).and_then(|account| view.plan_of(account)?.limits.storage_bytes_max);
-        limit.is_some_and(|limit| self.queue_bytes(account) >= limit)
+        let must_hold = !self.may_send(&account).await;
+        if must_hold != held {
+            // If this fails, the next round tries again.
+            drop(self.in_spool(spool, "", &Request::HoldSchedules(must_hold), STEP_WAIT).await);
+        }
+    }
+
+    /// Whether an account could send a message itself.
+    async fn may_send(&self, name: &str) -> bool {
+        let view = self.shared.control.borrow().clone();
+        let Some((view, account)) = view.as_ref().and_then(|view| Some((view, view.account(name)?))) else {
+            return true;
+        };
+        let storage_limit = view.plan_of(account).and_then(|plan| plan.limits.storage_bytes_max);
+        if account.revoked.is_some() || storage_limit.is_some_and(|limit| self.queue_bytes(name) >= limit) {
+            return false;
+        }
+        let Some(limit) = self.limit(name, Resource::Messages) else { return true };
+        self.count(name, Resource::Messages).await.used < limit
     }
 
     /// A key that this node does not know yet has not ended.
     fn key_has_ended(&self, task: &Task) -> bool {
         let Some(view) = self.shared.control.borrow().clone() else { return false };
-        let id = task.details.caller.key.as_deref().and_then(highwater_control::KeyId::parse);
+        let id = task.details.caller.key.as_deref().and_then(KeyId::parse);
         let Some(key) = id.and_then(|id| view.key(id)) else { return false };
         let account = key.account.as_deref().and_then(|name| view.account(name));
         !key.is_active(self.wall()) || account.is_some_and(|account| account.revoked.is_some())

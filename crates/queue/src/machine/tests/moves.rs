@@ -21,8 +21,8 @@ pub(super) struct World {
 /// What a move must carry.
 #[derive(Debug, Default)]
 struct Contents {
-    /// Each with its queue, its reason, and whether it is dead.
-    messages: Vec<(&'static str, Content, Option<String>, bool)>,
+    /// Each with its queue, its ID, its reason, and whether it is dead.
+    messages: Vec<(&'static str, u64, Content, Option<String>, bool)>,
     counters: Vec<[u64; 4]>,
     keys: BTreeSet<(&'static str, [u8; 16])>,
 }
@@ -32,7 +32,7 @@ fn contents(spool: &Spool) -> Contents {
     for name in ["q", "dead"] {
         let queue = &spool.primary.queues[&spool.primary.names[name]];
         for message in spool.browse(name, None) {
-            contents.messages.push((name, message.content, message.reason, message.state == State::Dead));
+            contents.messages.push((name, message.id, message.content, message.reason, message.state == State::Dead));
         }
         for key in queue.keys.pages.values().flatten() {
             if queue.recent_key(&key.key, spool.primary.now).is_some() {
@@ -114,7 +114,7 @@ impl World {
         if let Some(mut mover) = self.mover.take() {
             match mover.advance(result) {
                 Ok(()) => self.mover = Some(mover),
-                Err(_) => drop(self.source.run("", mover.give_up())),
+                Err(error) => drop(self.source.run("", mover.give_up(error.to_string()))),
             }
         }
     }
@@ -155,12 +155,34 @@ fn move_carries_delays_keys_and_leases() {
     assert_eq!((target.counts("q"), target.describe("q").oldest_ready_seconds), ([40_000, 1, 1, 0], 40));
     assert!(target.settle(&leased[0], Settle::Ack) && target.settle(&leased[0], Settle::Ack));
     assert_eq!(target.send(&[keyed("k", "leased")]), Ok(Response::Sent(vec![(1, true)])));
-    assert!(target.receive("q", 1)[0].id > world.source.primary.meta.last_id);
+    assert_eq!(target.receive("q", 1)[0].id, 3);
+    assert_eq!(target.manage("q", Manage::DeleteMessage(4)), Ok(Response::Done));
     target.pass(59);
     assert_eq!(target.describe("q").delayed, 1);
     target.pass(1);
     assert_eq!(target.describe("q").delayed, 0);
     assert!(world.source.primary.queues.is_empty() && world.source.payloads.is_empty());
+}
+
+#[test]
+fn messages_keep_their_ids_through_several_moves() {
+    let mut world = World::new(1, true);
+    let mut ids = Vec::new();
+    for _ in 0..4 {
+        let Ok(Response::Sent(sent)) = world.source.send(&[Message::default()]) else { panic!("not sent") };
+        ids.push(sent[0].0);
+        world.start();
+        world.finish();
+        std::mem::swap(&mut world.source, &mut world.target);
+        world.listing.at_source = vec!["dead".into(), "q".into()];
+        world.mover = None;
+        assert_eq!(ids_of(&world.source.browse("q", None)), ids);
+    }
+    assert!(ids.is_sorted());
+    for id in ids {
+        assert_eq!(world.source.manage("q", Manage::DeleteMessage(id)), Ok(Response::Done));
+        assert_eq!(world.source.run("q", Request::Peek(id)), Err(Error::MessageNotFound));
+    }
 }
 
 #[test]

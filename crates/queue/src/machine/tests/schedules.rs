@@ -46,7 +46,9 @@ fn missed_ticks_give_one_message() {
     let mut spool = hourly(Settings { max_messages: Some(1), ..Settings::default() });
     spool.pass(5 * 3_600);
     spool.pass(3_600);
+    spool.pass(10);
     assert_eq!(hours(&spool), ["05"], "the next tick waits for room");
+    assert_eq!(spool.describe("q").overdue_schedules, 1);
     spool.manage("q", Manage::DeleteMessage(1)).expect("deleted");
     spool.pass(1);
     assert_eq!(hours(&spool), ["10"]);

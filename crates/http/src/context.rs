@@ -11,7 +11,7 @@ use crate::service::Service;
 use axum::body::Body;
 use axum::http::request::Parts;
 use highwater_node::Handle;
-use highwater_node::rooms::Rooms;
+use highwater_node::read_budget::ReadBudget;
 use std::any::Any;
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ pub(crate) struct Context<S> {
     pub service: S,
     pub options: Arc<HttpOptions>,
     /// Memory budget of responses that clients have not read yet.
-    pub answers: Rooms,
+    pub answers: ReadBudget,
     /// Signals shutdown to requests that wait.
     pub closing: Closing,
     pub guard: Arc<Guard>,
@@ -36,7 +36,7 @@ impl<S: Service> Context<S> {
             node.share_rates(guard.clone());
         }
         Self {
-            answers: Rooms::new(options.answer_bytes_held_max, options.answer_room_wait_ms_max),
+            answers: ReadBudget::new(options.answer_bytes_held_max, options.answer_room_wait_ms_max),
             guard,
             service,
             options: Arc::new(options),

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use highwater_base::{Digest, Incarnation, Millis, Offset};
 use highwater_control::View;
 use highwater_node::backup::{BackupError, BackupPlan};
-use highwater_node::rooms::Asker;
+use highwater_node::read_budget::ClientId;
 use highwater_node::{
     Admission, ControlAnswer, Durability, Handle, Identity, PartsCommit, ReadAnswer, ReadRequest, Status, Unavailable,
     WriteAnswer,
@@ -158,7 +158,7 @@ pub trait Service: Clone + Send + Sync + 'static {
         &self,
         request: ReadRequest,
         _bytes: u64,
-        _asker: Asker,
+        _client: ClientId,
     ) -> impl Future<Output = Result<Result<ReadAnswer, Refusal>, Unavailable>> + Send {
         self.read(request)
     }
@@ -304,9 +304,9 @@ impl Service for Handle {
         &self,
         request: ReadRequest,
         bytes: u64,
-        asker: Asker,
+        client: ClientId,
     ) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
-        Self::read_begun(self, request, bytes, asker).await
+        Self::read_begun(self, request, bytes, client).await
     }
 
     async fn begin_backup(&self, except_damaged: bool) -> Result<BackupPlan, BackupError> {

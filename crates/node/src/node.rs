@@ -10,7 +10,8 @@ use crate::open::{OpenError, Opened, open};
 use crate::read_budget::ReadBudget;
 use crate::scrub::Faults;
 use crate::threads::{
-    Commits, Mail, Mover, Reply, ScrubOptions, Scrubber, Shard, Shared, checkpointer, loaders, pool, rejection_code,
+    Commits, Mover, Reply, ScrubOptions, Scrubber, Shard, ShardMessage, Shared, checkpointer, loaders, pool,
+    rejection_code,
 };
 use highwater_base::{Clock, GroupId, Random};
 use highwater_disk::{Disk, File};
@@ -78,7 +79,7 @@ impl Node {
             writer: writer.handle(),
             ingress_bytes: AtomicU64::new(0),
             ingress_bytes_max: config.ingress_bytes_max,
-            rooms: ReadBudget::new(config.read_bytes_held_max, config.read_room_wait_ms_max),
+            read_budget: ReadBudget::new(config.read_bytes_held_max, config.read_room_wait_ms_max),
             uncommitted_bytes: AtomicU64::new(0),
             uncommitted_bytes_max: config.uncommitted_bytes_effective(),
             live_reads: AtomicU64::new(0),
@@ -191,7 +192,7 @@ impl Node {
             mover.stop();
         }
         self.shared.closing.store(true, Ordering::Relaxed);
-        self.shard.post(Mail::Stop);
+        self.shard.post(ShardMessage::Stop);
         // In this order: the shard owns the work for the checkpointer, and both use the log.
         let join = |thread: JoinHandle<()>| {
             if thread.join().is_err() {

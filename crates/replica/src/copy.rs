@@ -9,7 +9,7 @@ use highwater_base::planted::{Bug, active};
 use highwater_cluster::{ReplicaId, ReplicaReport};
 use highwater_consensus::entry::ENTRY_HEADER_BYTES;
 use highwater_consensus::{
-    Archive, Base, Batch, ConfState, Entry, EntryKind, HardState, ReadConfirmed, Ready, RecoveredLog, Role, Standing,
+    Archive, Base, Batch, ConfState, Entry, EntryKind, HardState, RaftStatus, ReadConfirmed, Ready, RecoveredLog, Role,
 };
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -321,8 +321,8 @@ impl SpoolCopy {
 
     /// Its role and positions.
     #[must_use]
-    pub fn standing(&self) -> Standing {
-        Standing {
+    pub fn status(&self) -> RaftStatus {
+        RaftStatus {
             role: if self.primary.is_some() { Role::Leader } else { Role::Follower },
             leader: self.leader.map(|id| NodeId(id.0)),
             term: self.promised,
@@ -330,6 +330,12 @@ impl SpoolCopy {
             applied: self.log.applied.lsn,
             last: self.log.last().lsn,
         }
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn standing(&self) -> RaftStatus {
+        self.status()
     }
 
     /// How many copies are known to hold an applied entry, and `numReplicas`.

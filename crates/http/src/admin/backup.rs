@@ -16,7 +16,7 @@ use axum::routing::{delete, get, post};
 use axum::{Json, Router};
 use highwater_base::limits::READ_BYTES_MAX;
 use highwater_node::backup::BackupError;
-use highwater_node::rooms::Asker;
+use highwater_node::read_budget::ClientId;
 use serde::Deserialize;
 
 pub(crate) fn routes<S: Service>() -> Router<Admin<S>> {
@@ -71,7 +71,7 @@ async fn read<S: Service>(
     let length = range.length.unwrap_or(READ_BYTES_MAX).min(READ_BYTES_MAX);
     // Charge the response to the same memory budget as stream reads.
     let busy = || Error::new(Code::LiveReadBackpressure, "the response memory budget is exhausted; retry later");
-    let room = app.answers.wait(length, Asker::NOBODY).await.ok_or_else(busy)?;
+    let room = app.answers.wait(length, ClientId::UNMETERED).await.ok_or_else(busy)?;
     let bytes = blocking(move || app.service.read_backup(&id, &path, range.offset, length)).await?;
     let octets = [(header::CONTENT_TYPE, "application/octet-stream"), (header::CACHE_CONTROL, "no-store")];
     Ok((octets, Body::from(room.around(bytes))).into_response())

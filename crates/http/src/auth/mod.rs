@@ -24,7 +24,7 @@ use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::Response;
 use highwater_base::Millis;
 use highwater_control::{Credential, Denied, Key, KeyId, Resource, Scope, View};
-use highwater_node::rooms::Asker;
+use highwater_node::read_budget::ClientId;
 use highwater_node::usage::{RateLimiter, Spent};
 use open_requests::{OpenRequest, OpenRequests};
 use rates::Rates;
@@ -166,8 +166,8 @@ impl Guard {
     }
 
     /// Delays the response to a client that is rejected repeatedly.
-    pub(crate) async fn hold(&self, asker: u64) {
-        self.throttle.hold(asker).await;
+    pub(crate) async fn hold(&self, client: u64) {
+        self.throttle.hold(client).await;
     }
 }
 
@@ -191,19 +191,19 @@ pub(crate) fn refuses(response: &Response) -> bool {
 }
 
 /// Hashes the client's address and credential, to recognise repeated failures.
-pub(crate) fn asker(credential: Option<&HeaderValue>, client: IpAddr) -> u64 {
-    let mut asker = DefaultHasher::new();
-    (client, credential.map(HeaderValue::as_bytes)).hash(&mut asker);
-    asker.finish()
+pub(crate) fn client(credential: Option<&HeaderValue>, client: IpAddr) -> u64 {
+    let mut client = DefaultHasher::new();
+    (client, credential.map(HeaderValue::as_bytes)).hash(&mut client);
+    client.finish()
 }
 
 /// The client charged for a response's memory: its key, or else its IPv4 address or IPv6 /64.
-pub(crate) fn room_of(head: &Parts) -> Asker {
+pub(crate) fn client_id(head: &Parts) -> ClientId {
     let key = head.extensions.get::<Authority>().and_then(Authority::key_id);
     let address = key.is_none().then(|| permits::site(Arrival::of(&head.extensions).client));
-    let mut asker = DefaultHasher::new();
-    (key.map(|key| key.to_string()), address).hash(&mut asker);
-    Asker::numbered(asker.finish())
+    let mut client = DefaultHasher::new();
+    (key.map(|key| key.to_string()), address).hash(&mut client);
+    ClientId::numbered(client.finish())
 }
 
 impl Authority {

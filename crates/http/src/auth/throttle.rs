@@ -41,8 +41,8 @@ impl Default for Throttle {
 
 impl Throttle {
     /// Waits before a rejection is sent.
-    pub(super) async fn hold(&self, asker: u64) {
-        let wait = self.note(asker, Instant::now());
+    pub(super) async fn hold(&self, client: u64) {
+        let wait = self.note(client, Instant::now());
         if wait.is_zero() {
             return;
         }
@@ -51,10 +51,10 @@ impl Throttle {
     }
 
     /// Counts a rejection and returns its delay.
-    fn note(&self, asker: u64, now: Instant) -> Duration {
+    fn note(&self, client: u64, now: Instant) -> Duration {
         let quota = Quota { limit: FREE, refill: Refill::Idle(FORGET_MS) };
         let now_ms = now.saturating_duration_since(self.epoch).as_millis() as u64;
-        let debt = -self.clients.charge(asker, quota, 1.0, now_ms).left as u64;
+        let debt = -self.clients.charge(client, quota, 1.0, now_ms).left as u64;
         match debt.checked_sub(1) {
             None => Duration::ZERO,
             Some(further) => Duration::from_millis((WAIT_MS_MIN << further.min(8)).min(WAIT_MS_MAX)),

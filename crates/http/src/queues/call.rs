@@ -15,7 +15,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use highwater_control::{Key, Scope};
 use highwater_node::queues::{DEFAULT_SPOOL, QueueError, Served, SpoolStatus};
-use highwater_node::rooms::Rooms;
+use highwater_node::read_budget::ReadBudget;
 use highwater_node::{Admission, Durability, Handle, Unavailable};
 use highwater_queue::api::Caller;
 use highwater_queue::limits::{MESSAGE_BYTES_MAX, prefixes_cover};
@@ -41,7 +41,7 @@ const BUDGET_WAIT: Duration = Duration::from_millis(50);
 pub(crate) struct Queues {
     pub(super) context: Context<Handle>,
     /// The memory budget of request bodies other than sends.
-    bodies: Rooms,
+    bodies: ReadBudget,
     send_options: HttpOptions,
     other_options: HttpOptions,
 }
@@ -54,7 +54,7 @@ impl Queues {
         };
         Self {
             context: context.clone(),
-            bodies: Rooms::new(128 * OTHER_BYTES_MAX, 0),
+            bodies: ReadBudget::new(128 * OTHER_BYTES_MAX, 0),
             send_options: limited(SEND_BYTES_MAX),
             other_options: limited(OTHER_BYTES_MAX),
         }
@@ -181,8 +181,8 @@ impl<'a> Call<'a> {
             whole.bytes
         } else {
             // Not the budget of writes: receives and acks must go on while the disk is full or sends pile up.
-            let (asker, full) = (auth::room_of(head), || Error::from(Unavailable::IngressBodyBytesLimit));
-            body::read(body, |bytes| self.app.bodies.take_now(bytes, asker).ok_or_else(full), options).await?.bytes
+            let (client, full) = (auth::client_id(head), || Error::from(Unavailable::IngressBodyBytesLimit));
+            body::read(body, |bytes| self.app.bodies.take_now(bytes, client).ok_or_else(full), options).await?.bytes
         };
         auth::still(&context.guard, node, head)?;
         Ok(bytes)
@@ -254,7 +254,7 @@ impl<'a> Call<'a> {
     /// A 200 that counts against the response memory budget. Not for writes, since it can fail with 503.
     pub async fn large<T: Serialize>(&self, value: T) -> Reply<T> {
         let Json(status, bytes, kind) = reply(200, value)?;
-        let room = self.app.context.answers.wait(bytes.len() as u64, auth::room_of(self.head));
+        let room = self.app.context.answers.wait(bytes.len() as u64, auth::client_id(self.head));
         let room = tokio::time::timeout(BUDGET_WAIT, room).await.ok().flatten();
         Ok(Json(status, room.ok_or_else(|| Error::from(Unavailable::ReadBytesExhausted))?.around(bytes), kind))
     }

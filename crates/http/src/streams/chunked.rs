@@ -8,7 +8,7 @@ use crate::service::Service;
 use crate::streams::state::Streams;
 use bytes::Bytes;
 use highwater_base::Offset;
-use highwater_node::rooms::Asker;
+use highwater_node::read_budget::ClientId;
 use highwater_node::{ReadAnswer, ReadRequest, Unavailable};
 use highwater_stream::ReadFrom;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
@@ -29,7 +29,7 @@ pub(crate) enum Aborted {
     #[error("the stream was deleted or recreated during the read")]
     Gone,
     #[error("the response memory budget is exhausted")]
-    Room,
+    Reservation,
     #[error("cannot read the remaining data")]
     Unreadable,
 }
@@ -42,7 +42,7 @@ pub(crate) struct ChunkedBody<S> {
     /// The request for the next chunk.
     request: ReadRequest,
     /// The client charged for the memory.
-    asker: Asker,
+    client: ClientId,
     /// The next offset to read, and the end of the response.
     at: Offset,
     end: Offset,
@@ -54,14 +54,19 @@ pub(crate) struct ChunkedBody<S> {
 
 impl<S: Service> ChunkedBody<S> {
     /// The part of `answer` that its body does not hold, or `None` if the body is complete.
-    pub(crate) fn behind(app: &Streams<S>, request: ReadRequest, asker: Asker, answer: &ReadAnswer) -> Option<Self> {
+    pub(crate) fn behind(
+        app: &Streams<S>,
+        request: ReadRequest,
+        client: ClientId,
+        answer: &ReadAnswer,
+    ) -> Option<Self> {
         let (at, end) = (Offset(answer.start.0 + answer.body.len() as u64), answer.next);
         let json = highwater_node::json::is_json(&answer.content_type);
         if json || at >= end {
             return None;
         }
         let request = ReadRequest { incarnation: Some(answer.incarnation), leader: false, wait_ms: None, ..request };
-        Some(Self { app: app.clone(), request, asker, at, end, left: end.since(at), ready: None, next: None })
+        Some(Self { app: app.clone(), request, client, at, end, left: end.since(at), ready: None, next: None })
     }
 
     /// Prepends the first chunk.
@@ -73,7 +78,7 @@ impl<S: Service> ChunkedBody<S> {
     fn start_read(&self) -> Pin<Box<dyn Future<Output = Chunk> + Send>> {
         let length_max = self.end.since(self.at);
         let request = ReadRequest { from: ReadFrom::At(self.at), length_max, ..self.request.clone() };
-        Box::pin(read_chunk(self.app.clone(), request, self.asker))
+        Box::pin(read_chunk(self.app.clone(), request, self.client))
     }
 
     /// Polls the read of the next chunk, starting it if necessary.
@@ -95,12 +100,12 @@ impl<S: Service> ChunkedBody<S> {
 }
 
 /// Reads a chunk with its memory reservation.
-async fn read_chunk<S: Service>(app: Streams<S>, request: ReadRequest, asker: Asker) -> Chunk {
+async fn read_chunk<S: Service>(app: Streams<S>, request: ReadRequest, client: ClientId) -> Chunk {
     let mut waits = 0;
     let answer = loop {
-        match app.service.read_begun(request.clone(), CHUNK_BYTES, asker).await {
+        match app.service.read_begun(request.clone(), CHUNK_BYTES, client).await {
             Err(Unavailable::ReadBytesExhausted) if waits < MEMORY_WAITS_MAX => waits += 1,
-            Err(Unavailable::ReadBytesExhausted) => return Err(Aborted::Room),
+            Err(Unavailable::ReadBytesExhausted) => return Err(Aborted::Reservation),
             Err(why) => {
                 tracing::warn!(path = request.path, %why, "response aborted");
                 return Err(Aborted::Unreadable);
@@ -113,7 +118,7 @@ async fn read_chunk<S: Service>(app: Streams<S>, request: ReadRequest, asker: As
         return Err(Aborted::Gone);
     }
     let bytes = if S::READS_HOLD_ROOM { 0 } else { answer.body.len() as u64 };
-    let room = app.answers.wait(bytes, asker).await.ok_or(Aborted::Room)?;
+    let room = app.answers.wait(bytes, client).await.ok_or(Aborted::Reservation)?;
     Ok(room.around(answer.body))
 }
 

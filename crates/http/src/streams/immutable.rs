@@ -69,7 +69,7 @@ async fn chunk<S: Service>(
     head: &Parts,
 ) -> Result<Response, Error> {
     let end = (offset.0 / CHUNK_BYTES).saturating_add(1).saturating_mul(CHUNK_BYTES);
-    let room = app.answers.wait(end - offset.0, auth::room_of(head)).await;
+    let room = app.answers.wait(end - offset.0, auth::client_id(head)).await;
     let room = room.ok_or_else(|| Error::new(Code::LiveReadBackpressure, Code::LiveReadBackpressure.row().when))?;
     let answer = read_to(app, path, incarnation, offset, end).await?;
     // A chunk is final if it ends below the tail or the stream is closed.

@@ -17,7 +17,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use highwater_node::json::is_json;
-use highwater_node::rooms::{Asker, Room};
+use highwater_node::read_budget::{ClientId, Reservation};
 use highwater_node::{ReadAnswer, ReadRequest, Unavailable};
 use highwater_stream::{ReadFrom, Refusal};
 
@@ -35,21 +35,21 @@ pub(crate) async fn read<S: Service>(app: &Streams<S>, path: String, head: &Part
     let (from, length_max, leader) = (query.from, query.bytes_max, query.leader);
     let request = ReadRequest { path, incarnation, from, length_max, leader, wait_ms };
     if query.live == Live::Sse {
-        return sse::read(app, request, &query, auth::room_of(head)).await;
+        return sse::read(app, request, &query, auth::client_id(head)).await;
     }
-    let asker = auth::room_of(head);
-    let answer = begin(app, request.clone(), asker).await??;
+    let client = auth::client_id(head);
+    let answer = begin(app, request.clone(), client).await??;
     let bytes = if S::READS_HOLD_ROOM { 0 } else { answer.body.len() as u64 };
-    let room = app.answers.wait(bytes, asker).await;
+    let room = app.answers.wait(bytes, client).await;
     let room = room.ok_or_else(|| Error::new(Code::LiveReadBackpressure, Code::LiveReadBackpressure.row().when))?;
-    let rest = ChunkedBody::behind(app, request, asker, &answer);
+    let rest = ChunkedBody::behind(app, request, client, &answer);
     Ok(render(answer, room, rest, &query, head))
 }
 
 /// Renders a read response. `rest` streams whatever its body does not hold.
 fn render<S: Service>(
     answer: ReadAnswer,
-    room: Room,
+    room: Reservation,
     rest: Option<ChunkedBody<S>>,
     query: &ReadQuery,
     head: &Parts,
@@ -108,14 +108,14 @@ fn entity_tag(answer: &ReadAnswer) -> String {
 async fn begin<S: Service>(
     app: &Streams<S>,
     request: ReadRequest,
-    asker: Asker,
+    client: ClientId,
 ) -> Result<Result<ReadAnswer, Refusal>, Unavailable> {
     if request.wait_ms.is_none() {
-        return app.service.read_begun(request, CHUNK_BYTES, asker).await;
+        return app.service.read_begun(request, CHUNK_BYTES, client).await;
     }
     let at_once = ReadRequest { wait_ms: None, ..request.clone() };
     tokio::select! {
-        answer = app.service.read_begun(request, CHUNK_BYTES, asker) => answer,
-        () = app.closing.wait() => app.service.read_begun(at_once, CHUNK_BYTES, asker).await,
+        answer = app.service.read_begun(request, CHUNK_BYTES, client) => answer,
+        () = app.closing.wait() => app.service.read_begun(at_once, CHUNK_BYTES, client).await,
     }
 }

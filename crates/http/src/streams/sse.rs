@@ -22,7 +22,7 @@ use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use highwater_base::Offset;
-use highwater_node::rooms::{Asker, Room};
+use highwater_node::read_budget::{ClientId, Reservation};
 use highwater_node::{ReadAnswer, ReadRequest, Unavailable};
 use highwater_stream::{ReadFrom, Refusal};
 use hyper::body::{Body as HttpBody, Frame};
@@ -57,11 +57,11 @@ pub(crate) async fn read<S: Service>(
     app: &Streams<S>,
     mut request: ReadRequest,
     query: &ReadQuery,
-    asker: Asker,
+    client: ClientId,
 ) -> Result<Response, Error> {
     request.length_max = request.length_max.min(EVENT_BYTES_MAX);
     let reader = app.fanouts.enter(app.options.event_readers_max).ok_or(Unavailable::LiveReadsExhausted)?;
-    let first = app.service.read_begun(request.clone(), u64::MAX, asker).await??;
+    let first = app.service.read_begun(request.clone(), u64::MAX, client).await??;
     let form = Form::of(&first.content_type);
     let mut headers = HeaderMap::new();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
@@ -76,7 +76,7 @@ pub(crate) async fn read<S: Service>(
     let feed = Feed {
         app: app.clone(),
         _reader: reader,
-        asker,
+        client,
         encoder: Encoder::new(form),
         cursor: cursor::next(now_s, query.cursor, entropy),
         next: first.start,
@@ -95,7 +95,7 @@ struct Feed<S> {
     app: Streams<S>,
     _reader: Reader,
     /// The client charged for the memory.
-    asker: Asker,
+    client: ClientId,
     request: ReadRequest,
     encoder: Encoder,
     /// The cursor of the last control event; it never goes back.
@@ -117,7 +117,7 @@ enum Step {
     /// Encode this result.
     Encode(ReadAnswer),
     /// Wait for memory before encoding.
-    Room(ReadAnswer, Pin<Box<dyn Future<Output = Option<Room>> + Send>>),
+    Reservation(ReadAnswer, Pin<Box<dyn Future<Output = Option<Reservation>> + Send>>),
     /// Take or wait for a shared event.
     Share,
     /// Send these bytes and continue.
@@ -132,8 +132,8 @@ impl<S: Service> Feed<S> {
     /// Reserves memory for a result's events.
     fn room(&self, answer: ReadAnswer) -> Step {
         let (answers, bytes) = (self.app.answers.clone(), reserved_bytes(&answer));
-        let asker = self.asker;
-        Step::Room(answer, Box::pin(async move { answers.wait(bytes, asker).await }))
+        let client = self.client;
+        Step::Reservation(answer, Box::pin(async move { answers.wait(bytes, client).await }))
     }
 
     /// Encodes a result, if there is anything to send.
@@ -146,7 +146,7 @@ impl<S: Service> Feed<S> {
 
     /// Adapts a shared event for this client, if there is anything to send.
     fn take(&mut self, event: &Event) -> Option<Bytes> {
-        let Some(room) = self.app.shared.take_now(event.bytes.len() as u64, self.asker) else {
+        let Some(room) = self.app.shared.take_now(event.bytes.len() as u64, self.client) else {
             // A client with this much unread data gets no more shared events. It reads on its own and waits for memory.
             self.membership = None;
             self.step = self.start_read();
@@ -188,10 +188,10 @@ impl<S: Service> Feed<S> {
             return Step::End;
         }
         let request = ReadRequest { from: ReadFrom::At(self.next), wait_ms: Some(left_ms), ..self.request.clone() };
-        let (service, closing, asker) = (self.app.service.clone(), self.app.closing.clone(), self.asker);
+        let (service, closing, client) = (self.app.service.clone(), self.app.closing.clone(), self.client);
         Step::Read(Box::pin(async move {
             tokio::select! {
-                read = service.read_begun(request, u64::MAX, asker) => Some(read),
+                read = service.read_begun(request, u64::MAX, client) => Some(read),
                 () = closing.wait() => None,
             }
         }))
@@ -242,9 +242,9 @@ impl<S: Service> HttpBody for Feed<S> {
         loop {
             this.step = match std::mem::replace(&mut this.step, Step::End) {
                 Step::Encode(answer) => this.room(answer),
-                Step::Room(answer, mut room) => match room.as_mut().poll(cx) {
+                Step::Reservation(answer, mut room) => match room.as_mut().poll(cx) {
                     Poll::Pending => {
-                        this.step = Step::Room(answer, room);
+                        this.step = Step::Reservation(answer, room);
                         return Poll::Pending;
                     }
                     // The memory budget is exhausted, so end early and let the client reconnect.

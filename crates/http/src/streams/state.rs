@@ -6,7 +6,7 @@ use crate::core::outbound::Outbound;
 use crate::service::Service;
 use crate::streams::fanout::Fanouts;
 use crate::streams::subscriptions::Subscriptions;
-use highwater_node::rooms::Rooms;
+use highwater_node::read_budget::ReadBudget;
 use std::ops::Deref;
 use std::sync::Arc;
 use tokio::task::JoinSet;
@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 pub(crate) struct Streams<S> {
     context: Context<S>,
     /// Budget of shared events, charged in full to each SSE reader. `answers` counts the same bytes once.
-    pub(super) shared: Rooms,
+    pub(super) shared: ReadBudget,
     /// Events that SSE readers of one stream share.
     pub(super) fanouts: Arc<Fanouts>,
     /// Needs a real node.
@@ -25,7 +25,7 @@ pub(crate) struct Streams<S> {
 
 impl<S: Service> Streams<S> {
     pub(crate) fn new(context: Context<S>, webhooks: Outbound) -> Self {
-        let shared = Rooms::new(context.options.answer_bytes_held_max, context.options.answer_room_wait_ms_max);
+        let shared = ReadBudget::new(context.options.answer_bytes_held_max, context.options.answer_room_wait_ms_max);
         let subscriptions = context.of_node().map(|node| Subscriptions::new(node, webhooks));
         Self { context, shared, fanouts: Arc::default(), subscriptions }
     }

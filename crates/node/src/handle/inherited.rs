@@ -31,13 +31,14 @@ impl Handle {
         let mut chain = vec![(ForkId { path: request.path.clone(), object: scope.object }, to)];
         let mut parent = Some(origin);
         while let Some((origin, (fork, end))) = parent.filter(|origin| from < origin.offset.0).zip(chain.last()) {
-            let source = self.ask_snapshot(&origin.source, None, SnapshotAbout::SourceOf(fork.clone())).await?;
+            let source = self.query_snapshot(&origin.source, None, SnapshotAbout::SourceOf(fork.clone())).await?;
             let Ok(SnapshotAnswer::SourceOf(layer)) = source else { return Ok(None) };
             chain.push((ForkId { path: origin.source, object: layer.object }, origin.offset.0.min(*end)));
             parent = layer.origin;
         }
 
-        let reservation = self.shared.rooms.wait(to - from, client).await.ok_or(Unavailable::ReadBytesExhausted)?;
+        let reservation =
+            self.shared.read_budget.wait(to - from, client).await.ok_or(Unavailable::ReadBytesExhausted)?;
         let mut chunks = Vec::new();
         let mut at = from;
         for (stream, end) in chain.into_iter().rev() {

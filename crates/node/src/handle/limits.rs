@@ -110,6 +110,6 @@ impl Handle {
         {
             return network.call(leader, &Request::StreamCount(group, buckets)).await.ok()?.ok()?;
         }
-        self.ask(move |core| core.streams_in(group, &buckets)).await.ok()?
+        self.query_core(move |core| core.streams_in(group, &buckets)).await.ok()?
     }
 }

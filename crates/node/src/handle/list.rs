@@ -47,7 +47,7 @@ impl Handle {
     /// # Errors
     /// That of a group without a leader.
     pub async fn changes(&self, group: u32, since: Option<Position>) -> Result<Changes, Unavailable> {
-        let local = || async { self.ask(move |core| Ok(core.led(group)?.changes(since))).await? };
+        let local = || async { self.query_core(move |core| Ok(core.led(group)?.changes(since))).await? };
         self.routed(group, Retry::READ, || Request::Changes(group, since), local).await
     }
 
@@ -55,7 +55,7 @@ impl Handle {
     /// # Errors
     /// That of a group without a leader.
     pub async fn tail(&self, path: &str) -> Result<(Position, Option<Tail>), Unavailable> {
-        match self.ask_snapshot(path, None, SnapshotAbout::Tail).await? {
+        match self.query_snapshot(path, None, SnapshotAbout::Tail).await? {
             Ok(SnapshotAnswer::Tail(position, tail)) => Ok((position, tail)),
             other => Err(Unavailable::Internal(format!("unexpected result of a query: {other:?}"))),
         }
@@ -68,7 +68,7 @@ impl Handle {
         from: u64,
         limit: usize,
     ) -> Result<(Vec<Summary>, Option<u64>), Unavailable> {
-        let resident = self.ask(move |core| {
+        let resident = self.query_core(move |core| {
             core.led_streams(group)
                 .map(|(machine, store)| (Vec::from_iter(machine.list(from).take(limit + 1)), store.lookup()))
         });
@@ -80,7 +80,7 @@ impl Handle {
             read.map(|()| merged).map_err(|error| Unavailable::StoredBytesDamaged(error.to_string()))
         });
         let merged = merged.await.map_err(|error| Unavailable::Internal(error.to_string()))??;
-        self.ask(move |core| {
+        self.query_core(move |core| {
             let (next, (_, store)) = (merged.keys().nth(limit).copied(), core.led_streams(group)?);
             let existing = merged.into_iter().take(limit).filter(|(key, _)| store.residence(*key) != Residence::Absent);
             Ok((existing.filter_map(|(_, stream)| stream).collect(), next))

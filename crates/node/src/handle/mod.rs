@@ -15,7 +15,7 @@ pub use crate::threads::Admission;
 use crate::api::route::group_of;
 use crate::api::{ControlAnswer, Identity, Status, Unavailable, WriteAnswer};
 use crate::shard::{Input, Proposal, ShardCore};
-use crate::threads::{Mail, Reply, Shard, Shared, post_batched};
+use crate::threads::{Reply, Shard, ShardMessage, Shared, post_batched};
 use forward::{Request, Retry};
 use highwater_base::{GroupId, Incarnation, Millis};
 use highwater_control::View;
@@ -141,12 +141,12 @@ impl Handle {
     }
 
     /// Looks something up in the shard.
-    pub(crate) async fn ask<R: Send + 'static>(
+    pub(crate) async fn query_core<R: Send + 'static>(
         &self,
         question: impl FnOnce(&ShardCore<Reply>) -> R + Send + 'static,
     ) -> Result<R, Unavailable> {
         let (sender, receiver) = oneshot::channel();
-        self.shard.post(Mail::Ask(Box::new(move |core| drop(sender.send(question(core))))));
+        self.shard.post(ShardMessage::Query(Box::new(move |core| drop(sender.send(question(core))))));
         receiver.await.map_err(|_| Unavailable::GroupRestarting)
     }
 
@@ -278,7 +278,7 @@ impl Handle {
     #[must_use]
     pub fn status(&self) -> Status {
         let (sender, receiver) = mpsc::channel();
-        self.shard.post(Mail::Status(sender));
+        self.shard.post(ShardMessage::Status(sender));
         if let Ok(groups) = receiver.recv_timeout(std::time::Duration::from_millis(500)) {
             *self.shared.groups.lock().unwrap_or_else(PoisonError::into_inner) = groups;
         }
@@ -289,7 +289,7 @@ impl Handle {
     #[must_use]
     pub fn answers(&self, timeout: std::time::Duration) -> bool {
         let (sender, receiver) = mpsc::channel();
-        self.shard.post(Mail::Status(sender));
+        self.shard.post(ShardMessage::Status(sender));
         receiver.recv_timeout(timeout).is_ok()
     }
 

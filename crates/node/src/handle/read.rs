@@ -202,8 +202,9 @@ impl Handle {
             let start = located.start.0;
             let next = located.next.0;
             let memory = located.plan.as_ref().map_or(0, highwater_store::ReadPlan::memory);
-            let permit = self.cold_place(located.plan.as_ref(), located.group).await?;
-            let reservation = self.shared.rooms.wait(memory, client).await.ok_or(Unavailable::ReadBytesExhausted)?;
+            let permit = self.cold_read_permit(located.plan.as_ref(), located.group).await?;
+            let reservation =
+                self.shared.read_budget.wait(memory, client).await.ok_or(Unavailable::ReadBytesExhausted)?;
             match self.fetch(located, permit.is_some()).await {
                 Ok(answer) => return Ok(Ok(ReadAnswer { body: reservation.around(answer.body), ..answer })),
                 Err(ReadError::Moved) => {}
@@ -264,7 +265,7 @@ impl Handle {
 
     /// Takes a permit if this read needs the object store. Such reads can be slow, and must not starve local reads of
     /// memory or threads.
-    pub(crate) async fn cold_place(
+    pub(crate) async fn cold_read_permit(
         &self,
         plan: Option<&ReadPlan>,
         group: GroupId,

@@ -58,7 +58,7 @@ pub struct PartsCommit {
 }
 
 impl Handle {
-    pub(crate) async fn ask_snapshot(
+    pub(crate) async fn query_snapshot(
         &self,
         path: &str,
         incarnation: Option<Incarnation>,
@@ -79,7 +79,7 @@ impl Handle {
         incarnation: Option<Incarnation>,
         named: SnapshotHead,
     ) -> Result<Result<Option<Outcome>, Refusal>, Unavailable> {
-        match self.ask_snapshot(path, incarnation, SnapshotAbout::Publish(named)).await? {
+        match self.query_snapshot(path, incarnation, SnapshotAbout::Publish(named)).await? {
             Ok(SnapshotAnswer::Publish(known)) => Ok(Ok(known)),
             Ok(_) => Err(other_kind()),
             Err(rejection) => Ok(Err(rejection)),
@@ -95,7 +95,7 @@ impl Handle {
         incarnation: Option<Incarnation>,
         offset: Offset,
     ) -> Result<Result<SnapshotScope, Refusal>, Unavailable> {
-        match self.ask_snapshot(path, incarnation, SnapshotAbout::Latest(offset)).await? {
+        match self.query_snapshot(path, incarnation, SnapshotAbout::Latest(offset)).await? {
             Ok(SnapshotAnswer::Latest(scope)) => Ok(Ok(scope)),
             Ok(_) => Err(other_kind()),
             Err(rejection) => Ok(Err(rejection)),
@@ -135,7 +135,7 @@ impl Handle {
             let Some(reader) = reader else {
                 return Err(Unavailable::Internal("the group's files are not open".to_owned()));
             };
-            let permit = self.cold_place(Some(&located.plan), located.group).await?;
+            let permit = self.cold_read_permit(Some(&located.plan), located.group).await?;
             let group = located.group.0;
             let read = tokio::task::spawn_blocking(move || reader.read(&located.plan)).await;
             drop(permit);
@@ -144,7 +144,7 @@ impl Handle {
                 core.led_streams(group)
                     .is_ok_and(|(machine, _)| machine.holder_of(object).is_some_and(|holder| !holder.snapshot))
             };
-            let snapshot = matches!(read, Ok(Ok(_))) || !self.ask(of_stream).await?;
+            let snapshot = matches!(read, Ok(Ok(_))) || !self.query_core(of_stream).await?;
             match read.unwrap_or_else(|error| Err(ReadError::Log(error.to_string()))) {
                 Ok(bytes) => return Ok(Some(Chunk(bytes))),
                 Err(ReadError::Moved) => {}
@@ -196,7 +196,7 @@ impl Handle {
 
     async fn commit(&self, commit: PartsCommit) -> Result<Result<WriteAnswer, Refusal>, Unavailable> {
         let about = SnapshotAbout::Parts(commit.parts.clone());
-        let digest_matches = match self.ask_snapshot(&commit.path, commit.incarnation, about).await? {
+        let digest_matches = match self.query_snapshot(&commit.path, commit.incarnation, about).await? {
             Ok(SnapshotAnswer::Parts(parts)) => self.has_digest(&commit, &parts).await?,
             Ok(_) => return Err(other_kind()),
             Err(rejection) => return Ok(Err(rejection)),

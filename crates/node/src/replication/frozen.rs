@@ -1,10 +1,10 @@
 //! A replica that has left its group. It applies the rest of its log, so that one checkpoint holds everything it had.
 
-use super::{Replication, RolledBack, Surroundings};
+use super::{MembershipError, Replication, RolledBack, Surroundings};
 use crate::api::Durability;
 use bytes::Bytes;
 use highwater_cluster::{ReplicaId, ReplicaReport};
-use highwater_consensus::{Base, Entry, Ready, Role, Standing};
+use highwater_consensus::{Base, Entry, RaftStatus, Ready, Role};
 
 pub(crate) struct Frozen {
     id: ReplicaId,
@@ -54,7 +54,7 @@ impl Replication for Frozen {
 
     fn persisted(&mut self, _: u64) {}
 
-    fn apply_membership(&mut self, _: &Entry) -> Result<(), String> {
+    fn apply_membership(&mut self, _: &Entry) -> Result<(), MembershipError> {
         Ok(())
     }
 
@@ -66,10 +66,10 @@ impl Replication for Frozen {
         self.unapplied.retain(|entry| entry.index > index);
     }
 
-    fn standing(&self) -> Standing {
+    fn status(&self) -> RaftStatus {
         let last = self.base.index + self.unapplied.len() as u64;
         let term = self.base.hard_state.term;
-        Standing { role: Role::Follower, leader: None, term, commit: last, applied: self.base.index, last }
+        RaftStatus { role: Role::Follower, leader: None, term, commit: last, applied: self.base.index, last }
     }
 
     fn current_term(&self) -> Option<u64> {

@@ -7,7 +7,17 @@ pub(crate) mod raft;
 use crate::api::Durability;
 use bytes::Bytes;
 use highwater_cluster::{Peers, Placement, ReplicaId, ReplicaReport, Spool};
-use highwater_consensus::{Base, Entry, Ready, Standing};
+use highwater_consensus::{Base, Entry, RaftStatus, Ready};
+
+/// Why a committed membership entry cannot be applied.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum MembershipError {
+    #[error("entry {0} is a membership change, which a spool's log cannot hold")]
+    InSpool(u64),
+    /// Raft rejected it, for this reason.
+    #[error("{0}")]
+    Rejected(String),
+}
 
 /// A replica's view of the cluster.
 pub(crate) struct Surroundings<'a> {
@@ -51,10 +61,10 @@ pub(crate) trait Replication: Send {
     /// Messages whose promises are durable.
     fn take_messages(&mut self) -> Vec<(ReplicaId, Vec<u8>)>;
     fn persisted(&mut self, batch: u64);
-    fn apply_membership(&mut self, entry: &Entry) -> Result<(), String>;
+    fn apply_membership(&mut self, entry: &Entry) -> Result<(), MembershipError>;
     fn applied(&mut self, index: u64);
 
-    fn standing(&self) -> Standing;
+    fn status(&self) -> RaftStatus;
     /// The term that this replica leads, once it has applied everything of earlier terms.
     fn current_term(&self) -> Option<u64>;
     /// The term that this replica leads as far as it knows, even if no majority confirms that any more.

@@ -1,11 +1,11 @@
 //! Primary-copy replication, for spools.
 
-use super::{Replication, RolledBack, Surroundings};
+use super::{MembershipError, Replication, RolledBack, Surroundings};
 use crate::api::Durability;
 use bytes::Bytes;
 use highwater_base::wire;
 use highwater_cluster::{ReplicaId, ReplicaReport};
-use highwater_consensus::{Base, Entry, Ready, Standing};
+use highwater_consensus::{Base, Entry, RaftStatus, Ready};
 use highwater_replica::{Directive, Message, SpoolCopy};
 
 pub(crate) struct PrimaryCopy {
@@ -51,8 +51,8 @@ impl Replication for PrimaryCopy {
         self.copy.take_messages().into_iter().map(|(to, message)| (to, wire::encode(&[], &message))).collect()
     }
 
-    fn apply_membership(&mut self, entry: &Entry) -> Result<(), String> {
-        Err(format!("entry {} is a membership change, which a spool's log cannot hold", entry.index))
+    fn apply_membership(&mut self, entry: &Entry) -> Result<(), MembershipError> {
+        Err(MembershipError::InSpool(entry.index))
     }
 
     fn durability(&self, index: u64) -> Durability {
@@ -104,8 +104,8 @@ impl Replication for PrimaryCopy {
         self.copy.applied(index);
     }
 
-    fn standing(&self) -> Standing {
-        self.copy.standing()
+    fn status(&self) -> RaftStatus {
+        self.copy.status()
     }
 
     fn exclusive_from(&self) -> u64 {

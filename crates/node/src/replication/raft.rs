@@ -1,12 +1,12 @@
 //! Replication by Raft, for streams and the control group.
 
-use super::{Replication, RolledBack, Surroundings};
+use super::{MembershipError, Replication, RolledBack, Surroundings};
 use crate::api::Durability;
 use bytes::Bytes;
 use highwater_base::NodeId;
 use highwater_cluster::membership::{Leader, Step};
 use highwater_cluster::{Placement, ReplicaId, ReplicaReport};
-use highwater_consensus::{Base, Entry, Group, MembershipChange, Message, Ready, Role, Standing, StepError};
+use highwater_consensus::{Base, Entry, Group, MembershipChange, Message, RaftStatus, Ready, Role, StepError};
 use std::collections::VecDeque;
 
 /// Ticks that a handover waits for proposals in flight.
@@ -41,7 +41,7 @@ impl Raft {
         if group.voters() == [NodeId(id.0)] {
             group.campaign();
         }
-        let commit = group.standing().commit;
+        let commit = group.status().commit;
         Self {
             id,
             group,
@@ -60,8 +60,8 @@ impl Raft {
     /// Transfers the leadership once the proposals in flight are applied, or have had their time.
     fn hand_over(&mut self) {
         let Some(successor) = self.successor else { return };
-        let standing = self.group.standing();
-        let drained = standing.applied == standing.last || standing.role != Role::Leader;
+        let status = self.group.status();
+        let drained = status.applied == status.last || status.role != Role::Leader;
         if drained || self.ticks >= self.handover_tick + DRAIN_TICKS {
             self.successor = None;
             self.group.transfer_leadership(successor);
@@ -97,7 +97,7 @@ impl Replication for Raft {
     fn tick(&mut self) {
         self.ticks += 1;
         self.caught_up_index = self.commit_at_tick;
-        self.commit_at_tick = self.group.standing().commit;
+        self.commit_at_tick = self.group.status().commit;
         self.group.tick();
         self.hand_over();
     }
@@ -110,7 +110,7 @@ impl Replication for Raft {
 
     fn reconcile(&mut self, cluster: &Surroundings<'_>) {
         let Surroundings { partition, placement, peers, yielding, now, .. } = *cluster;
-        let Standing { role, term, .. } = self.group.standing();
+        let RaftStatus { role, term, .. } = self.group.status();
         let Some(own) = peers.live(self.id, partition).filter(|_| role == Role::Leader && self.successor.is_none())
         else {
             return;
@@ -164,8 +164,8 @@ impl Replication for Raft {
         }
     }
 
-    fn apply_membership(&mut self, entry: &Entry) -> Result<(), String> {
-        self.group.apply_membership(entry)
+    fn apply_membership(&mut self, entry: &Entry) -> Result<(), MembershipError> {
+        self.group.apply_membership(entry).map_err(MembershipError::Rejected)
     }
 
     fn applied(&mut self, index: u64) {
@@ -173,8 +173,8 @@ impl Replication for Raft {
         self.hand_over();
     }
 
-    fn standing(&self) -> Standing {
-        self.group.standing()
+    fn status(&self) -> RaftStatus {
+        self.group.status()
     }
 
     fn current_term(&self) -> Option<u64> {
@@ -188,7 +188,7 @@ impl Replication for Raft {
     fn report(&self) -> ReplicaReport {
         let ids = |list: &[NodeId]| list.iter().map(|id| ReplicaId(id.0)).collect();
         let members = self.group.conf_state();
-        let Standing { role, term, commit, applied, .. } = self.group.standing();
+        let RaftStatus { role, term, commit, applied, .. } = self.group.status();
         ReplicaReport {
             id: self.id,
             term,

@@ -1,5 +1,6 @@
 //! Errors that stop a partition or prevent it from opening.
 
+use crate::replication::MembershipError;
 use highwater_base::codec::DecodeError;
 use highwater_store::{LookupError, OpenError};
 
@@ -20,9 +21,8 @@ pub(crate) enum PartitionError {
     InvalidCommand { index: u64, source: DecodeError },
     #[error("entry {index} is not a valid record: {source}")]
     InvalidRecord { index: u64, source: DecodeError },
-    /// The replication protocol rejected a membership entry, for this reason.
-    #[error("{0}")]
-    InvalidMembership(String),
+    #[error(transparent)]
+    InvalidMembership(#[from] MembershipError),
 }
 
 /// A partition's status keeps the reason for a failure as text.

@@ -89,13 +89,13 @@ impl<T> Partition<T> {
     }
 
     /// Whether it still runs. What a stopped partition has partly applied must never become its checkpoint.
-    pub fn goes_on(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         matches!(self.state, GroupState::Starting | GroupState::HistoryPending | GroupState::Serving)
     }
 
     /// Whether a diverged copy has writes that are not yet in the checkpoint that is kept for the operator.
     pub fn has_unsaved_tail(&self) -> bool {
-        self.replication.holds_lost_writes() && self.store.status().applied < self.replication.standing().last
+        self.replication.holds_lost_writes() && self.store.status().applied < self.replication.status().last
     }
 
     pub fn no_leader(&self) -> Unavailable {
@@ -209,15 +209,15 @@ impl<T> Partition<T> {
     }
 
     pub fn status(&self) -> GroupStatus {
-        let standing = self.replication.standing();
+        let status = self.replication.status();
         let store = self.store.status();
         let mut voters: Vec<u64> = self.replication.report().voters.iter().map(|id| id.node()).collect();
         voters.sort_unstable();
         GroupStatus {
-            leader: standing.leader.map(|id| ReplicaId(id.0).node()),
-            term: standing.term,
-            commit: standing.commit,
-            applied: standing.applied,
+            leader: status.leader.map(|id| ReplicaId(id.0).node()),
+            term: status.term,
+            commit: status.commit,
+            applied: status.applied,
             voters,
             store_bytes: store.stored_bytes,
             unmoved_bytes: store.unmoved_bytes,

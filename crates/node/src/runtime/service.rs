@@ -37,7 +37,7 @@ pub(crate) enum Applied {
 #[derive(Default)]
 pub(crate) struct Pending {
     pub frames: Vec<Frame>,
-    pub handed: Vec<(u32, SubmittedBatch)>,
+    pub submitted: Vec<(u32, SubmittedBatch)>,
 }
 
 /// A state machine with its volatile state: waiting reads, leases, timers.
@@ -96,8 +96,8 @@ pub(crate) trait Service<T> {
             let partition = self.partition_mut();
             let ready = partition.replication.ready();
             if let Some(batch) = ready.batch {
-                let handed = partition.journal.frames(batch, &mut pending.frames);
-                pending.handed.push((partition.id.0, handed));
+                let submitted = partition.journal.frames(batch, &mut pending.frames);
+                pending.submitted.push((partition.id.0, submitted));
             }
             for index in &ready.proposals_lost {
                 let Some(mut waiting) = partition.proposals.remove(index) else { continue };
@@ -142,7 +142,7 @@ fn apply_committed<T, S: Service<T> + ?Sized>(
             EntryKind::Membership => {
                 changed = true;
                 let replication = &mut service.partition_mut().replication;
-                replication.apply_membership(&entry).map_err(PartitionError::InvalidMembership)?;
+                replication.apply_membership(&entry)?;
                 Applied::Done(None)
             }
         };
@@ -189,7 +189,7 @@ fn follow_role<T, S: Service<T> + ?Sized>(service: &mut S, cx: &mut Context<'_, 
         partition.serving = term;
         partition.state = GroupState::Serving;
     } else if partition.state == GroupState::Starting {
-        let status = partition.replication.standing();
+        let status = partition.replication.status();
         if status.role == Role::Follower && status.leader.is_some() {
             partition.state = GroupState::Serving;
         }

@@ -164,7 +164,7 @@ impl<T> Control<T> {
     fn growth_changes(&mut self, peers: &Peers) -> Vec<Change> {
         let topology = &self.state.topology;
         let running = topology.running_data_nodes(peers);
-        let applied = self.partition.replication.standing().applied;
+        let applied = self.partition.replication.status().applied;
         let is_checked = self.growth_checked.as_ref().is_some_and(|(at, nodes)| *at == applied && *nodes == running);
         if is_checked || running.len() < 2 {
             return Vec::new();

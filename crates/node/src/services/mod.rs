@@ -131,11 +131,11 @@ impl<T: Token> Slot<T> {
 
     /// The partition, unless it is down or has stopped.
     pub fn running(&self) -> Option<&Partition<T>> {
-        self.service().map(Service::partition).filter(|partition| partition.goes_on())
+        self.service().map(Service::partition).filter(|partition| partition.is_running())
     }
 
     pub fn running_mut(&mut self) -> Option<&mut Partition<T>> {
-        self.service_mut().map(Service::partition_mut).filter(|partition| partition.goes_on())
+        self.service_mut().map(Service::partition_mut).filter(|partition| partition.is_running())
     }
 
     pub fn streams(&self) -> Option<&Streams<T>> {

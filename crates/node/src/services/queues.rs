@@ -364,7 +364,7 @@ impl<T: Token> Service<T> for Queues<T> {
         }
         let woken = self.machine.tick();
         let may_propose = cx.may_free && self.partition.serving.is_some();
-        if may_propose && self.partition.replication.standing().applied >= self.upkeep_lsn {
+        if may_propose && self.partition.replication.status().applied >= self.upkeep_lsn {
             self.propose_upkeep(cx);
         }
         woken

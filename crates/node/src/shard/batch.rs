@@ -66,8 +66,8 @@ impl<T: Token> ShardCore<T> {
         let bytes = locations.iter().map(|location| u64::from(location.length)).sum();
         self.aggregates.logged(first, bytes, rolled, self.options.checkpoint_bytes);
         let mut rest = locations;
-        for (number, handed) in &batch.handed {
-            let (own, others) = rest.split_at(handed.frames);
+        for (number, submitted) in &batch.submitted {
+            let (own, others) = rest.split_at(submitted.frames);
             rest = others;
             let stream = *number < self.groups();
             for location in own {
@@ -77,8 +77,8 @@ impl<T: Token> ShardCore<T> {
                 for location in own {
                     partition.checkpoint.logged(*location);
                 }
-                partition.journal.persisted(handed, own);
-                partition.replication.persisted(handed.number);
+                partition.journal.persisted(submitted, own);
+                partition.replication.persisted(submitted.number);
                 self.dirty.insert(*number);
             }
         }

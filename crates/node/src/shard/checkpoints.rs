@@ -39,7 +39,7 @@ impl<T: Token> ShardCore<T> {
         };
         // A checkpoint holds only what is applied. Until a diverged tail is, it would be repeated without end.
         let may_save_tail = |partition: &Partition<T>| {
-            let status = partition.replication.standing();
+            let status = partition.replication.status();
             partition.has_unsaved_tail() && status.applied == status.last
         };
         let urgent = ready()
@@ -114,8 +114,8 @@ impl<T: Token> ShardCore<T> {
             && journal.unapplied().front().is_some_and(|first| old(first.location.segment))
         {
             let batch = Batch { number: 0, hard_state: None, entries: partition.replication.unapplied() };
-            let handed = journal.frames(batch, &mut self.next.frames);
-            self.next.handed.push((number, handed));
+            let submitted = journal.frames(batch, &mut self.next.frames);
+            self.next.submitted.push((number, submitted));
         }
     }
 }

@@ -326,7 +326,7 @@ impl<T: Token> ShardCore<T> {
     fn publish_routes(&mut self, out: &mut Vec<Output<T>>) {
         let (topology, control_applied) = match self.slots.get(&self.groups()) {
             Some(Slot::Control(control)) => {
-                (Arc::clone(&control.state.topology), control.partition.replication.standing().applied)
+                (Arc::clone(&control.state.topology), control.partition.replication.status().applied)
             }
             _ => (Arc::clone(&self.cluster.routes.topology), self.cluster.routes.control_applied),
         };

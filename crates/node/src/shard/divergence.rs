@@ -56,7 +56,7 @@ impl<T: Token> ShardCore<T> {
                 let hard_state = Some(partition.replication.base().hard_state);
                 let batch = Batch { number: 0, hard_state, entries: Vec::new() };
                 let submitted = partition.journal.frames(batch, &mut self.next.frames);
-                self.next.handed.push((partition.id.0, submitted));
+                self.next.submitted.push((partition.id.0, submitted));
             }
         }
     }
@@ -75,18 +75,15 @@ impl<T: Token> ShardCore<T> {
     pub(super) fn holds_dropped_writes(&self, number: u32) -> bool {
         let spool = self.cluster.spool(number.saturating_sub(self.groups()));
         spool.zip(self.running(number)).is_some_and(|(spool, partition)| {
-            spool.may_have_dropped(partition.journal.history.last().term, partition.replication.standing().last)
+            spool.may_have_dropped(partition.journal.history.last().term, partition.replication.status().last)
         })
     }
 
     /// Takes a diverged replica out of its group, and keeps its data for the operator.
     pub(super) fn set_aside(&mut self, number: u32) {
         let Some(partition) = self.running_mut(number) else { return };
-        let name = divergent_name(
-            partition.owner,
-            partition.journal.history.last().term,
-            partition.replication.standing().last,
-        );
+        let name =
+            divergent_name(partition.owner, partition.journal.history.last().term, partition.replication.status().last);
         tracing::error!(
             event = "replica_diverged",
             group = %partition.owner,

@@ -36,7 +36,7 @@ use crate::runtime::partition::Partition;
 use crate::runtime::replay::Opener;
 use crate::runtime::service::{Context, Pending};
 use crate::services::Slot;
-use crate::services::streams::Question;
+use crate::services::streams::Query;
 use aggregates::Aggregates;
 use highwater_base::limits;
 use std::collections::{BTreeMap, BTreeSet};
@@ -145,12 +145,12 @@ impl<T: Token> ShardCore<T> {
         }
         match input {
             Input::Write { token, proposal } => self.propose(token, proposal, now, out),
-            Input::Head { token, path, at } => self.query(token, Question::Head { path, at }, now, out),
-            Input::Read { token, request } => self.query(token, Question::Read(request), now, out),
+            Input::Head { token, path, at } => self.query(token, Query::Head { path, at }, now, out),
+            Input::Read { token, request } => self.query(token, Query::Read(request), now, out),
             Input::Early { token, path, incarnation, key } => {
-                self.query(token, Question::Early { path, incarnation, key }, now, out)
+                self.query(token, Query::Early { path, incarnation, key }, now, out)
             }
-            Input::Snapshot { token, question } => self.query(token, Question::Snapshot(question), now, out),
+            Input::Snapshot { token, question } => self.query(token, Query::Snapshot(question), now, out),
             Input::Locate { token, path, object, range } => self.locate(token, &path, object, range, out),
             Input::Queue { token, spool, queue, request } => self.queue(token, spool, &queue, request, now, out),
             Input::Appended(result) => self.appended(result, now, out),
@@ -241,8 +241,8 @@ impl<T: Token> ShardCore<T> {
         let may_free = self.may_free_space();
         let control = number == self.groups();
         let service = self.slots.get_mut(&number).and_then(Slot::service_mut);
-        let Some(service) = service.filter(|service| service.partition().goes_on()) else { return Ok(()) };
-        let applied = |partition: &Partition<T>| control.then(|| partition.replication.standing().applied);
+        let Some(service) = service.filter(|service| service.partition().is_running()) else { return Ok(()) };
+        let applied = |partition: &Partition<T>| control.then(|| partition.replication.status().applied);
         let waiting = service.waiting();
         let applied_before = applied(service.partition());
         let outputs = out.len();
@@ -293,7 +293,7 @@ impl<T: Token> ShardCore<T> {
         let uncommitted = &mut self.uncommitted_bytes;
         let mut cx = Context { now, uncommitted, waiters_left: &mut 0, may_write, may_free, may_expire, out };
         for service in
-            self.slots.values_mut().filter_map(Slot::service_mut).filter(|service| service.partition().goes_on())
+            self.slots.values_mut().filter_map(Slot::service_mut).filter(|service| service.partition().is_running())
         {
             let due = service.tick(self.ticks, &mut cx);
             let partition = service.partition_mut();

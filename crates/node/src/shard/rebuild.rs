@@ -103,10 +103,10 @@ impl<T: Token> ShardCore<T> {
                 self.plan_rebuild(number, current, now, out);
             }
             let Some(task) = self.rebuilds.queued.get(&number).cloned() else { continue };
-            let mut handed = self.in_flight.iter().chain([&self.next]).flat_map(|batch| &batch.handed);
+            let mut submitted = self.in_flight.iter().chain([&self.next]).flat_map(|batch| &batch.submitted);
             let in_use = self.checkpoint_running == Some(number)
                 || self.loading.contains(&number)
-                || handed.any(|(of, _)| *of == number);
+                || submitted.any(|(of, _)| *of == number);
             if !in_use || !matches!(task, Task::Install { .. } | Task::Remove { .. }) {
                 self.rebuilds.queued.remove(&number);
                 self.rebuilds.running.insert(number, task.clone());

@@ -5,7 +5,7 @@ use crate::api::GroupState;
 use crate::api::Unavailable;
 use crate::api::route::group_of;
 use crate::runtime::service::{Context, Service as _};
-use crate::services::streams::{Question, ReadAsked, Streams};
+use crate::services::streams::{PendingRead, Query, Streams};
 use highwater_queue::{Machine, Request};
 use highwater_store::{Found, LookupError, Store};
 use std::ops::Range;
@@ -74,9 +74,9 @@ impl<T: Token> ShardCore<T> {
         }
     }
 
-    pub(super) fn query(&mut self, token: T, question: Question, now: Now, out: &mut Vec<Output<T>>) {
+    pub(super) fn query(&mut self, token: T, question: Query, now: Now, out: &mut Vec<Output<T>>) {
         let number = group_of(question.path(), self.groups()).0;
-        let asked = ReadAsked { token, question };
+        let asked = PendingRead { token, question };
         match self.streams(number) {
             Ok(streams) => {
                 let due = streams.query(asked, now, out);
@@ -125,7 +125,7 @@ impl<T: Token> ShardCore<T> {
 
     fn takes_without_majority(&self, number: u32, queue: &str, request: &Request) -> bool {
         let Some(Slot::Queues(queues)) = self.slots.get(&number) else { return false };
-        self.failed.is_none() && queues.partition.goes_on() && queues.takes_without_majority(queue, request)
+        self.failed.is_none() && queues.partition.is_running() && queues.takes_without_majority(queue, request)
     }
 
     /// The spool copies on this node: each spool's number, its queues, and whether the copy is the primary.
@@ -156,7 +156,7 @@ impl<T: Token> ShardCore<T> {
         self.loading.remove(&number);
         self.dirty.insert(number);
         if let Some(Slot::Streams(streams)) = self.slots.get_mut(&number)
-            && streams.partition.goes_on()
+            && streams.partition.is_running()
             && let Err(reason) = streams.end_load(result, took_us, now.monotonic)
         {
             self.stop(number, reason, out);

@@ -1,6 +1,6 @@
 //! Lets the requests that an event loop reads together share one turn of the shard and one sync.
 
-use super::{Mail, Reply, Shard};
+use super::{Reply, Shard, ShardMessage};
 use crate::shard::Input;
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -63,6 +63,6 @@ pub(crate) fn post_batched(shard: &Arc<Shard>, input: Input<Reply>) {
     });
 
     if let Some(input) = unbatched {
-        shard.post(Mail::Input(input));
+        shard.post(ShardMessage::Input(input));
     }
 }

@@ -1,6 +1,6 @@
 //! The thread that moves bytes from the log into data files.
 
-use super::{Mail, PanicGuard, Shard, Shared};
+use super::{PanicGuard, Shard, ShardMessage, Shared};
 use crate::api::StorageFault;
 use crate::data_dir::clock_jump::ClockJump;
 use crate::data_dir::restore_marker::Mark;
@@ -64,7 +64,7 @@ pub(crate) fn checkpointer(
                     if let Err(error) = result.as_ref() {
                         note(shard.shared(), group, error);
                     }
-                    shard.post(Mail::Input(Input::Checkpointed { group, result }));
+                    shard.post(ShardMessage::Input(Input::Checkpointed { group, result }));
                 }
             }
         }

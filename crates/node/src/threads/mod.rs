@@ -49,11 +49,11 @@ use tokio::sync::{Semaphore, broadcast, watch};
 pub(crate) type CoreQuery = Box<dyn FnOnce(&ShardCore<Reply>) + Send>;
 
 /// A message to the shard.
-pub(crate) enum Mail {
+pub(crate) enum ShardMessage {
     Input(Input<Reply>),
     Status(mpsc::Sender<(Vec<GroupStatus>, GroupStatus)>),
     /// A read-only query.
-    Ask(CoreQuery),
+    Query(CoreQuery),
     /// Finish the work in flight, then stop.
     Stop,
 }
@@ -95,7 +95,7 @@ pub(crate) struct Shared {
     pub ingress_bytes: AtomicU64,
     pub ingress_bytes_max: u64,
     /// The memory budget for read responses.
-    pub rooms: ReadBudget,
+    pub read_budget: ReadBudget,
     pub uncommitted_bytes: AtomicU64,
     pub uncommitted_bytes_max: u64,
     pub live_reads: AtomicU64,

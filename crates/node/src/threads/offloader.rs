@@ -3,7 +3,7 @@
 //! It is the only writer to the object store, and handles one file at a time. After a failure it backs off and starts a
 //! new pass.
 
-use super::{Mail, PanicGuard, Reply, Shard, Shared};
+use super::{PanicGuard, Reply, Shard, ShardMessage, Shared};
 use crate::api::ColdOptions;
 use crate::offload::{Cold, OffloadStatus};
 use crate::shard::ShardCore;
@@ -271,7 +271,7 @@ impl Moving {
             let reader = Arc::unwrap_or_clone(reader);
             let (sender, receiver) = mpsc::channel();
             let query = move |core: &ShardCore<Reply>| drop(sender.send(core.cold_plan(id)));
-            self.shard.post(Mail::Ask(Box::new(query)));
+            self.shard.post(ShardMessage::Query(Box::new(query)));
             if let Some(plan) = receiver.recv().ok()? {
                 plans.push(Planned { reader, plan });
             }

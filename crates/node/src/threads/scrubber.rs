@@ -1,6 +1,6 @@
 //! The thread that slowly reads all stored data, to find corruption before a client needs the bytes.
 
-use super::{Mail, PanicGuard, Reply, Shard, Shared};
+use super::{PanicGuard, Reply, Shard, ShardMessage, Shared};
 use crate::scrub::{ScrubSource, scrub_group};
 use crate::shard::ShardCore;
 use highwater_base::GroupId;
@@ -130,7 +130,7 @@ impl Mailbox {
     fn query_core<R: Send + 'static>(&self, query: impl FnOnce(&ShardCore<Reply>) -> R + Send + 'static) -> Option<R> {
         let (sender, receiver) = mpsc::channel();
         // The caller may have gone. A stopped shard drops the query.
-        self.0.post(Mail::Ask(Box::new(move |core| drop(sender.send(query(core))))));
+        self.0.post(ShardMessage::Query(Box::new(move |core| drop(sender.send(query(core))))));
         receiver.recv().ok()
     }
 }

@@ -5,7 +5,7 @@
 //! again. Other callers post and move on, so batches grow with the load. A lone write is also appended and synced on
 //! the caller's thread.
 
-use super::{Mail, PanicGuard, Reply, Shared, Work, rejection_code};
+use super::{PanicGuard, Reply, ShardMessage, Shared, Work, rejection_code};
 use crate::shard::{Answer, Input, Job, Load, Now, Output, ShardCore};
 use highwater_base::GroupId;
 use highwater_peer::Channel;
@@ -47,7 +47,7 @@ pub(crate) type Loads = Vec<(GroupId, Load)>;
 pub(crate) struct Shard {
     shared: Arc<Shared>,
     writer: WriterHandle,
-    inbox: Mutex<Vec<Mail>>,
+    inbox: Mutex<Vec<ShardMessage>>,
     /// `None` after the shard has stopped.
     engine: Mutex<Option<Engine>>,
     /// The monotonic time in milliseconds at which the shard's thread next wakes.
@@ -70,7 +70,7 @@ struct Engine {
     tick_at: u64,
     ticks: u32,
     stop_at: Option<u64>,
-    mails: Vec<Mail>,
+    mails: Vec<ShardMessage>,
     out: Vec<Output<Reply>>,
     /// Bucket sizes counted so far in the current pass.
     counted: BTreeMap<String, u64>,
@@ -138,7 +138,7 @@ impl Shard {
     }
 
     /// Posts a message, and drives the core unless another thread does. May write and sync the WAL.
-    pub fn post(self: &Arc<Self>, message: Mail) {
+    pub fn post(self: &Arc<Self>, message: ShardMessage) {
         self.post_as(message, Driver::Caller);
     }
 
@@ -148,7 +148,7 @@ impl Shard {
             return;
         }
         let only_writes = inputs.iter().all(Input::is_write);
-        self.inbox().extend(inputs.into_iter().map(Mail::Input));
+        self.inbox().extend(inputs.into_iter().map(ShardMessage::Input));
         if !(only_writes && self.syncing.load(Ordering::SeqCst)) {
             self.drive(Driver::Caller);
         }
@@ -157,7 +157,7 @@ impl Shard {
     fn inbox_may_wait(&self) -> bool {
         let inbox = self.inbox();
         let syncing = self.syncing.load(Ordering::SeqCst);
-        inbox.iter().all(|message| syncing && matches!(message, Mail::Input(input) if input.is_write()))
+        inbox.iter().all(|message| syncing && matches!(message, ShardMessage::Input(input) if input.is_write()))
     }
 
     fn flush(&self, channel: Channel) {
@@ -166,7 +166,7 @@ impl Shard {
         }
     }
 
-    fn post_as(self: &Arc<Self>, message: Mail, driver: Driver) {
+    fn post_as(self: &Arc<Self>, message: ShardMessage, driver: Driver) {
         self.inbox().push(message);
         self.drive(driver);
     }
@@ -298,7 +298,7 @@ impl Shard {
     }
 
     /// Takes the inbox's messages by swapping buffers, which reuses their allocations.
-    fn take_mails(&self, mails: &mut Vec<Mail>) {
+    fn take_mails(&self, mails: &mut Vec<ShardMessage>) {
         let mut inbox = self.inbox();
         std::mem::swap(&mut *inbox, mails);
         if mails.len() > INPUTS_MAX {
@@ -358,7 +358,7 @@ impl Shard {
     fn background<W>(&self, work: &Sender<W>, what: W) {
         if work.send(what).is_err() {
             // The thread that runs this turn checks the inbox again.
-            self.inbox().push(Mail::Input(Input::Failed("a thread for the disk is gone".to_owned())));
+            self.inbox().push(ShardMessage::Input(Input::Failed("a thread for the disk is gone".to_owned())));
         }
     }
 
@@ -367,13 +367,13 @@ impl Shard {
     fn append(self: &Arc<Self>, frames: Vec<Frame>, here: bool) {
         let written = if here { self.writer.write_here(frames) } else { Err(frames) };
         match written {
-            Ok(result) => self.inbox().push(Mail::Input(Input::Appended(result))),
+            Ok(result) => self.inbox().push(ShardMessage::Input(Input::Appended(result))),
             Err(frames) => {
                 let shard = Arc::clone(self);
                 self.syncing.store(true, Ordering::SeqCst);
                 let done = move |result| {
                     shard.syncing.store(false, Ordering::SeqCst);
-                    shard.post_as(Mail::Input(Input::Appended(result)), Driver::Log);
+                    shard.post_as(ShardMessage::Input(Input::Appended(result)), Driver::Log);
                 };
                 self.writer.submit(frames, Box::new(done));
             }
@@ -425,7 +425,7 @@ impl Shard {
         }
     }
 
-    fn inbox(&self) -> MutexGuard<'_, Vec<Mail>> {
+    fn inbox(&self) -> MutexGuard<'_, Vec<ShardMessage>> {
         self.inbox.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -442,15 +442,15 @@ impl Engine {
         core.step(now, Input::LogRoom(shard.writer.metrics().room), out);
         for message in self.mails.drain(..) {
             match message {
-                Mail::Input(input) => {
+                ShardMessage::Input(input) => {
                     if let Input::Loaded { result: Ok(found), took_us, .. } = &input {
                         self.loads_cached = *took_us < CACHED_LOOKUP_US * found.len() as u64;
                     }
                     core.step(now, input, out);
                 }
-                Mail::Status(sender) => drop(sender.send((core.status(), core.control_status()))),
-                Mail::Ask(query) => query(core),
-                Mail::Stop => {
+                ShardMessage::Status(sender) => drop(sender.send((core.status(), core.control_status()))),
+                ShardMessage::Query(query) => query(core),
+                ShardMessage::Stop => {
                     self.stop_at.get_or_insert(now.monotonic + DRAIN_MS_MAX);
                 }
             }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use highwater_base::Offset;
 use highwater_disk::SimDisk;
 use highwater_disk::system::{SystemClock, SystemRandom};
-use highwater_node::rooms::ClientId;
+use highwater_node::read_budget::ClientId;
 use highwater_node::{Config, Handle, Node, ReadRequest, ScrubPass, Unavailable};
 use highwater_stream::{Append, Create, Operation, ReadFrom};
 use std::path::Path;

@@ -14,7 +14,7 @@ use buffer::{Event, EventBuffer, Found, Position};
 use encode::{AROUND_BYTES, Encoder, encode};
 use highwater_base::limits::LONG_POLL_MS_MAX;
 use highwater_base::{Incarnation, Offset};
-use highwater_node::rooms::Asker;
+use highwater_node::read_budget::ClientId;
 use highwater_node::{ReadAnswer, ReadRequest};
 use highwater_stream::ReadFrom;
 use std::collections::BTreeMap;
@@ -199,7 +199,7 @@ impl<S: Service> FanoutTask<S> {
                 continue;
             }
             // Reserve memory once for all readers, before encoding.
-            let Some(room) = self.app.answers.wait(reserved_bytes(&answer), Asker::NOBODY).await else { return };
+            let Some(room) = self.app.answers.wait(reserved_bytes(&answer), ClientId::UNMETERED).await else { return };
             let before = self.encoder.clone();
             let cursor = cursor::next(cursor::now_s(), None, 0);
             let (bytes, data) = encode(&mut self.encoder, &answer, cursor, false).unwrap_or_default();

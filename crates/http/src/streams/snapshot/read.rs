@@ -79,5 +79,5 @@ pub(crate) async fn answer<S: Service>(
         set(&mut headers, header::CONTENT_LENGTH, range.end - range.start);
         return Ok((status, headers).into_response());
     }
-    Ok((status, headers, Body::new(Transfer::new(app, auth::room_of(head), path, &scope, &range))).into_response())
+    Ok((status, headers, Body::new(Transfer::new(app, auth::client_id(head), path, &scope, &range))).into_response())
 }

@@ -3,7 +3,7 @@
 use crate::service::Service;
 use crate::streams::state::Streams;
 use bytes::Bytes;
-use highwater_node::rooms::Asker;
+use highwater_node::read_budget::ClientId;
 use highwater_stream::{SnapshotPart, SnapshotScope};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use std::ops::Range;
@@ -20,7 +20,7 @@ pub(crate) enum Aborted {
     #[error("the snapshot was replaced during the download")]
     Replaced,
     #[error("the response memory budget is exhausted")]
-    Room,
+    Reservation,
     #[error("the snapshot could not be read")]
     Unreadable,
 }
@@ -31,7 +31,7 @@ type Chunk = Result<Bytes, Aborted>;
 pub(crate) struct Transfer<S> {
     app: Streams<S>,
     /// The client charged for the memory.
-    asker: Asker,
+    client: ClientId,
     path: String,
     /// The remaining parts and their ranges, in reverse order.
     parts: Vec<(u64, Range<u64>)>,
@@ -57,17 +57,23 @@ fn parts_of(parts: &[SnapshotPart], range: &Range<u64>) -> Vec<(u64, Range<u64>)
 
 impl<S: Service> Transfer<S> {
     /// Sends the bytes `range` of a snapshot.
-    pub(crate) fn new(app: &Streams<S>, asker: Asker, path: String, scope: &SnapshotScope, range: &Range<u64>) -> Self {
+    pub(crate) fn new(
+        app: &Streams<S>,
+        client: ClientId,
+        path: String,
+        scope: &SnapshotScope,
+        range: &Range<u64>,
+    ) -> Self {
         let parts = parts_of(&scope.parts, range);
-        Self { app: app.clone(), asker, path, parts, left: range.end - range.start, next: None }
+        Self { app: app.clone(), client, path, parts, left: range.end - range.start, next: None }
     }
 
     /// Starts reading the next chunk.
     fn start_read(&self, object: u64, range: Range<u64>) -> Pin<Box<dyn Future<Output = Chunk> + Send>> {
-        let (app, path, asker) = (self.app.clone(), self.path.clone(), self.asker);
+        let (app, path, client) = (self.app.clone(), self.path.clone(), self.client);
         Box::pin(async move {
             let bytes = range.end - range.start;
-            let room = app.answers.wait(bytes, asker).await.ok_or(Aborted::Room)?;
+            let room = app.answers.wait(bytes, client).await.ok_or(Aborted::Reservation)?;
             match app.service.read_part(&path, object, range).await {
                 Ok(Some(bytes)) if !bytes.is_empty() => Ok(room.around(bytes)),
                 Ok(_) => Err(Aborted::Replaced),

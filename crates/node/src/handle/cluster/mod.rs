@@ -19,7 +19,7 @@ use crate::data_dir::member::{Invitation, Member};
 use crate::handle::Handle;
 use crate::handle::forward::{Request, Retry};
 use crate::shard::{Input, Proposal, Routes};
-use crate::threads::{Mail, Reply};
+use crate::threads::{Reply, ShardMessage};
 use highwater_cluster::{Change, topology};
 use std::sync::Arc;
 use thiserror::Error;
@@ -65,7 +65,7 @@ impl Handle {
     /// `GroupRestarting` after a shutdown.
     pub async fn committed_durability(&self, path: &str) -> Result<Durability, Unavailable> {
         let group = self.group(path);
-        let voters = self.ask(move |core| core.partition_status(group).voters.len().max(1)).await?;
+        let voters = self.query_core(move |core| core.partition_status(group).voters.len().max(1)).await?;
         Ok(Durability { synced: (voters / 2 + 1) as _, of: voters as _ })
     }
 
@@ -115,7 +115,9 @@ impl Handle {
             };
         }
         if !self
-            .ask(|core| !core.history_pending() && core.status().iter().all(|group| group.state == GroupState::Serving))
+            .query_core(|core| {
+                !core.history_pending() && core.status().iter().all(|group| group.state == GroupState::Serving)
+            })
             .await?
         {
             return conflict("not every group is serving. Check /v1/admin/status before creating a cluster");
@@ -135,7 +137,7 @@ impl Handle {
         member.write(&*shared.disk, &shared.data).map_err(failed)?;
         self.check_running()?;
         // Not batched, so that it precedes the first packet.
-        self.shard.post(Mail::Input(Input::Member(member.addresses.clone())));
+        self.shard.post(ShardMessage::Input(Input::Member(member.addresses.clone())));
         *runtime = Some(peering::start(self, member, listener).map_err(failed)?);
         Ok(())
     }
@@ -176,11 +178,11 @@ impl Handle {
     /// # Errors
     /// `Conflict` if other nodes have a say in the time.
     pub async fn accept_clock(&self) -> Result<i64, ClusterError> {
-        let clock = self.ask(|core| core.health().clock).await?;
+        let clock = self.query_core(|core| core.health().clock).await?;
         if clock.state == ClockState::Jumped {
-            self.shard.post(Mail::Input(Input::AcceptClock));
+            self.shard.post(ShardMessage::Input(Input::AcceptClock));
             // Returns after the shard has taken the input.
-            self.ask(|_| ()).await?;
+            self.query_core(|_| ()).await?;
             return Ok(clock.skew_ms);
         }
         if self.routes().addresses.is_empty() {

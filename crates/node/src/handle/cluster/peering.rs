@@ -9,9 +9,9 @@ use crate::handle::Handle;
 use crate::handle::forward::{Chunk, RemoteExport, Request};
 use crate::handle::snapshots::PartsCommit;
 use crate::network::{CANCEL, CallId, Network, REQUEST, RESPONSE};
-use crate::read_budget::Asker;
+use crate::read_budget::ClientId;
 use crate::shard::{Export as _, Input, Job, Packet, Place, ShardCore};
-use crate::threads::{Mail, Reply, Shared};
+use crate::threads::{Reply, ShardMessage, Shared};
 use bytes::Bytes;
 use highwater_base::{GroupId, wire};
 use highwater_cluster::version;
@@ -126,7 +126,7 @@ pub(crate) fn hand_over(handle: &Handle) {
     };
     while began.elapsed() < HANDOVER_WAIT {
         let (sender, receiver) = mpsc::channel();
-        handle.shard.post(Mail::Ask(Box::new(move |core| sender.send(unfinished(core)).unwrap_or_default())));
+        handle.shard.post(ShardMessage::Query(Box::new(move |core| sender.send(unfinished(core)).unwrap_or_default())));
         let done = receiver.recv_timeout(HANDOVER_WAIT) != Ok(true);
         // Also at the end: requests that were already on their way here get a definite response.
         std::thread::sleep(Duration::from_millis(150));
@@ -249,20 +249,22 @@ async fn serve(handle: Arc<Handle>, network: Arc<Network>, call: CallId, request
             network.respond(call, &Ok(()));
         }
         Request::StoredBytes(group, buckets) => {
-            network.respond(call, &handle.ask(move |core| core.stored_in(group, &buckets)).await)
+            network.respond(call, &handle.query_core(move |core| core.stored_in(group, &buckets)).await)
         }
         Request::StreamCount(group, buckets) => {
-            network.respond(call, &handle.ask(move |core| core.streams_in(group, &buckets)).await)
+            network.respond(call, &handle.query_core(move |core| core.streams_in(group, &buckets)).await)
         }
         Request::List(group, from, limit) => network.respond(call, &handle.list_here(group, from, limit).await),
         Request::Changes(group, since) => network.respond(call, &handle.changes(group, since).await),
         Request::Verify(partition) => network.respond(call, &handle.verify_here(partition).await),
         Request::Rotate(step) => network.respond(call, &tokio::task::block_in_place(|| handle.rotate_here(step))),
         Request::Head(path) => network.respond(call, &handle.head(&path).await),
-        Request::Read(request, bytes) => network.respond(call, &handle.read_here(request, bytes, Asker::NOBODY).await),
+        Request::Read(request, bytes) => {
+            network.respond(call, &handle.read_here(request, bytes, ClientId::UNMETERED).await)
+        }
         Request::Early(path, incarnation, key) => network.respond(call, &handle.early(&path, incarnation, &key).await),
         Request::Snapshot(asked) => {
-            network.respond(call, &handle.ask_snapshot(&asked.path, asked.incarnation, asked.about).await)
+            network.respond(call, &handle.query_snapshot(&asked.path, asked.incarnation, asked.about).await)
         }
         Request::ReadPart(path, object, range) => {
             network.respond(call, &handle.read_part_here(&path, object, range).await)

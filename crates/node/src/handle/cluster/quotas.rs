@@ -40,7 +40,7 @@ pub(super) async fn count_stored(handle: Arc<Handle>, network: Arc<Network>) {
     loop {
         sleep(STORED_INTERVAL).await;
         let absent =
-            handle.ask(move |core| Vec::from_iter((0..groups).filter(|id| core.stored_in(*id, &[]).is_none())));
+            handle.query_core(move |core| Vec::from_iter((0..groups).filter(|id| core.stored_in(*id, &[]).is_none())));
         let Ok(absent) = absent.await else { return };
         counts().retain(|group, _| absent.contains(group));
         let Some(view) = handle.shared.control.borrow().clone().filter(|_| !absent.is_empty()) else { continue };

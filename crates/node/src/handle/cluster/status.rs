@@ -251,7 +251,7 @@ impl Handle {
         let identity = self.identity().clone();
         let clustered = self.is_member();
         let mut links = self.shared.network.get().map(|network| network.transport.status()).unwrap_or_default();
-        self.ask(move |core| {
+        self.query_core(move |core| {
             let routes = core.routes();
             let node_id = identity.node_id;
             let mut known = if clustered { routes.topology.nodes.clone() } else { Default::default() };

@@ -7,7 +7,7 @@ use crate::handle::Handle;
 use crate::handle::forward::{self, Retry};
 use crate::handle::read::{FETCH_INLINE_BYTES_MAX, RELOCATIONS_MAX};
 use crate::network::CallError;
-use crate::read_budget::Asker;
+use crate::read_budget::ClientId;
 use crate::shard::Input;
 use crate::threads::Reply;
 use highwater_cluster::version::V4;
@@ -164,12 +164,17 @@ impl Handle {
         let group = located.group;
         let reader = self.shared.reader(group);
         let cold = located.plans.iter().find(|plan| reader.as_ref().is_some_and(|reader| reader.reaches_out(plan)));
-        let permit = self.cold_place(cold, group).await?;
+        let permit = self.cold_read_permit(cold, group).await?;
         let bytes = located.plans.iter().map(ReadPlan::length).sum();
         let fetched = if permit.is_none() && bytes <= FETCH_INLINE_BYTES_MAX {
             located.fetch(reader.as_deref())
         } else {
-            let _memory = self.shared.rooms.wait(bytes, Asker::NOBODY).await.ok_or(Unavailable::ReadBytesExhausted)?;
+            let _memory = self
+                .shared
+                .read_budget
+                .wait(bytes, ClientId::UNMETERED)
+                .await
+                .ok_or(Unavailable::ReadBytesExhausted)?;
             let fetched = tokio::task::spawn_blocking(move || located.fetch(reader.as_deref())).await;
             fetched.map_err(|error| Unavailable::Internal(error.to_string()))?
         };

@@ -187,7 +187,7 @@ impl Handle {
         let number = self.spool_number(account, name).await?;
         if self.routes().topology.spools.by_number.get(&number).is_none_or(|spool| spool.epoch == 0) {
             let guard = self.shared.spool_activation.lock().await;
-            let activation = self.ask(move |core| core.activation(number)).await??;
+            let activation = self.query_core(move |core| core.activation(number)).await??;
             self.change_spool(activation).await?;
             drop(guard);
             let partition = self.groups() + number;
@@ -243,7 +243,7 @@ impl Handle {
     pub async fn spools(&self, account: &str) -> Result<Vec<SpoolStatus>, QueueError> {
         let groups = self.groups();
         let default = self.default_spool(account);
-        let listed = self.ask(move |core| {
+        let listed = self.query_core(move |core| {
             let spools = core.routes().topology.spools.of_account(&default.account);
             let mut spools =
                 Vec::from_iter(spools.map(|(number, spool)| core.spool_status(groups + number, spool.clone())));

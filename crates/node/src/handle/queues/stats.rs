@@ -21,7 +21,7 @@ impl Handle {
     /// After a shutdown.
     pub async fn active_spools(&self) -> Result<BTreeMap<u32, SpoolStatus>, Unavailable> {
         let groups = self.groups();
-        self.ask(move |core| {
+        self.query_core(move |core| {
             let active = core.routes().topology.spools.active();
             active.map(|(number, spool)| (number, core.spool_status(groups + number, spool.clone()))).collect()
         })
@@ -37,7 +37,7 @@ impl Handle {
 
     /// Keeps [`Self::queue_bytes`] current until the node stops. A server spawns it once.
     pub async fn count_queue_bytes(self) {
-        while self.ask(|_| ()).await.is_ok() {
+        while self.query_core(|_| ()).await.is_ok() {
             tokio::time::sleep(COUNT_INTERVAL).await;
             let (Some(view), routes) = (self.shared.control.borrow().clone(), self.routes()) else { continue };
             let limit = |account: &str| view.plan_of(view.account(account)?)?.limits.storage_bytes_max;

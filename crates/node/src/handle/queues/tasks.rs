@@ -54,7 +54,7 @@ impl Handle {
 
     /// `None` once the node has stopped.
     async fn led_spools(&self) -> Option<Vec<LedSpool>> {
-        let spools = self.ask(|core| {
+        let spools = self.query_core(|core| {
             let led = core.spools().filter(|(.., is_primary)| *is_primary);
             let describe = led.map(|(number, machine, _)| LedSpool {
                 number,

@@ -8,7 +8,7 @@
 
 use super::Streams;
 use super::machine::{admit, evict, is_stored, lookup, resident_bytes};
-use super::read::ReadAsked;
+use super::read::PendingRead;
 use super::wait::Waiter;
 use crate::api::{ReadRequest, Unavailable};
 use crate::runtime::error::PartitionError;
@@ -31,7 +31,7 @@ const CHANGED_BYTES: u64 = 256;
 /// A request that waits for its stream to be loaded.
 pub(super) enum Parked<T> {
     /// A query whose leadership check has passed.
-    Read(ReadAsked<T>),
+    Read(PendingRead<T>),
     /// A read that needs no confirmation.
     Local(T, ReadRequest),
     Locate(T, u64, Range<u64>),

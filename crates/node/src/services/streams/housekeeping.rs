@@ -51,7 +51,7 @@ impl<T> Streams<T> {
     /// expiries. Returns whether they are applied.
     pub fn prepare_to_lead(&mut self, term: u64, now: Now, uncommitted: &mut u64) -> bool {
         if let Some((_, index)) = self.own.proposed.filter(|(proposed, _)| *proposed == term) {
-            return self.partition.replication.standing().applied >= index;
+            return self.partition.replication.status().applied >= index;
         }
         let event =
             self.own.mark.filter(|_| !self.history_recorded()).map(|Mark { nonce }| Operation::History { nonce });
@@ -110,7 +110,7 @@ impl<T> Streams<T> {
     pub fn sweep(&mut self, cx: &mut Context<'_, T>) {
         // Followers sweep too, which drops their entries for deleted streams. They cannot propose.
         let prepares = self.partition.serving.is_none()
-            && self.partition.replication.standing().role == highwater_consensus::Role::Leader;
+            && self.partition.replication.status().role == highwater_consensus::Role::Leader;
         if self.partition.state != GroupState::Serving || prepares {
             return;
         }

@@ -10,7 +10,7 @@ mod wait;
 
 pub use feed::Changes;
 pub(crate) use machine::StreamState;
-pub(crate) use read::{Question, ReadAsked};
+pub(crate) use read::{PendingRead, Query};
 
 use crate::api::{GroupState, GroupStatus, HotStatus, Unavailable, WriteAnswer};
 use crate::data_dir::restore_marker::Mark;
@@ -71,9 +71,9 @@ impl<T> Streams<T> {
     }
 
     /// Takes a read. Returns whether a turn is due.
-    pub fn query(&mut self, pending: ReadAsked<T>, now: Now, out: &mut Vec<Output<T>>) -> bool {
+    pub fn query(&mut self, pending: PendingRead<T>, now: Now, out: &mut Vec<Output<T>>) -> bool {
         match pending.question {
-            Question::Read(request) if read::is_local(&request) => self.answer_local(pending.token, request, now, out),
+            Query::Read(request) if read::is_local(&request) => self.answer_local(pending.token, request, now, out),
             _ => self.enqueue_read(pending),
         }
         self.is_due(now)
@@ -83,12 +83,12 @@ impl<T> Streams<T> {
     pub fn changes(&self, since: Option<Position>) -> Changes {
         let now = Position {
             history: self.state.machine.history_events(),
-            index: self.partition.replication.standing().applied,
+            index: self.partition.replication.status().applied,
         };
         (now, self.feed.read(now, since))
     }
 
-    fn enqueue_read(&mut self, pending: ReadAsked<T>) {
+    fn enqueue_read(&mut self, pending: PendingRead<T>) {
         self.reads.pending.push(pending);
     }
 

@@ -17,14 +17,14 @@ use highwater_stream::{ProducerKey, ReadFrom, ReadScope, Refusal};
 use std::collections::BTreeMap;
 
 /// A read-only query.
-pub(crate) enum Question {
+pub(crate) enum Query {
     Head { path: String, at: Millis },
     Read(ReadRequest),
     Early { path: String, incarnation: Incarnation, key: ProducerKey },
     Snapshot(SnapshotQuestion),
 }
 
-impl Question {
+impl Query {
     /// The stream that it is about.
     pub fn path(&self) -> &str {
         match self {
@@ -36,18 +36,18 @@ impl Question {
 }
 
 /// A query and its reply handle.
-pub(crate) struct ReadAsked<T> {
+pub(crate) struct PendingRead<T> {
     pub token: T,
-    pub question: Question,
+    pub question: Query,
 }
 
-impl<T> ReadAsked<T> {
+impl<T> PendingRead<T> {
     pub fn refuse(self, why: Unavailable) -> Output<T> {
         let answer = match self.question {
-            Question::Head { .. } => Answer::Head(Err(why)),
-            Question::Read(_) => Answer::Read(Err(why)),
-            Question::Early { .. } => Answer::Early(Err(why)),
-            Question::Snapshot(_) => Answer::Snapshot(Err(why)),
+            Query::Head { .. } => Answer::Head(Err(why)),
+            Query::Read(_) => Answer::Read(Err(why)),
+            Query::Early { .. } => Answer::Early(Err(why)),
+            Query::Snapshot(_) => Answer::Snapshot(Err(why)),
         };
         Output::Answer(self.token, answer)
     }
@@ -56,11 +56,11 @@ impl<T> ReadAsked<T> {
 /// A group's pending reads.
 pub(super) struct Reads<T> {
     /// Received since the last turn.
-    pub pending: Vec<ReadAsked<T>>,
+    pub pending: Vec<PendingRead<T>>,
     /// Waiting for their confirmation, by its context.
-    confirming: BTreeMap<u64, Vec<ReadAsked<T>>>,
+    confirming: BTreeMap<u64, Vec<PendingRead<T>>>,
     /// Confirmed, and waiting for an entry to be applied.
-    confirmed: Vec<(u64, Vec<ReadAsked<T>>)>,
+    confirmed: Vec<(u64, Vec<PendingRead<T>>)>,
 }
 
 impl<T> Reads<T> {
@@ -68,7 +68,7 @@ impl<T> Reads<T> {
         Self { pending: Vec::new(), confirming: BTreeMap::new(), confirmed: Vec::new() }
     }
 
-    pub fn take_all(&mut self) -> Vec<ReadAsked<T>> {
+    pub fn take_all(&mut self) -> Vec<PendingRead<T>> {
         let mut all = std::mem::take(&mut self.pending);
         all.extend(std::mem::take(&mut self.confirming).into_values().flatten());
         all.extend(std::mem::take(&mut self.confirmed).into_iter().flat_map(|(_, reads)| reads));
@@ -116,7 +116,7 @@ impl<T> Streams<T> {
 
     /// Serves the confirmed reads whose index is applied. `waiters_left` is how many more readers may wait.
     pub fn answer_confirmed(&mut self, now: Now, waiters_left: &mut usize, out: &mut Vec<Output<T>>) {
-        let applied = self.partition.replication.standing().applied;
+        let applied = self.partition.replication.status().applied;
         let (due, later): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.reads.confirmed).into_iter().partition(|(index, _)| *index <= applied);
         self.reads.confirmed = later;
@@ -128,7 +128,7 @@ impl<T> Streams<T> {
     /// Serves a query from the current state, or parks it until its stream is loaded.
     pub(super) fn answer(
         &mut self,
-        pending: ReadAsked<T>,
+        pending: PendingRead<T>,
         now: Now,
         waiters_left: &mut usize,
         out: &mut Vec<Output<T>>,
@@ -136,12 +136,12 @@ impl<T> Streams<T> {
         if self.lacks(pending.question.path()) {
             return self.hot.park(Parked::Read(pending));
         }
-        let ReadAsked { token, question } = pending;
+        let PendingRead { token, question } = pending;
         let answer = match question {
-            Question::Read(request) => return self.answer_read(token, request, now, waiters_left, out),
-            Question::Snapshot(question) => Answer::Snapshot(Ok(self.snapshot(&question, now.wall))),
-            Question::Head { path, at } => Answer::Head(Ok(self.state.machine.head(&path, at))),
-            Question::Early { path, incarnation, key } => self.answer_early(&path, incarnation, &key, now),
+            Query::Read(request) => return self.answer_read(token, request, now, waiters_left, out),
+            Query::Snapshot(question) => Answer::Snapshot(Ok(self.snapshot(&question, now.wall))),
+            Query::Head { path, at } => Answer::Head(Ok(self.state.machine.head(&path, at))),
+            Query::Early { path, incarnation, key } => self.answer_early(&path, incarnation, &key, now),
         };
         out.push(Output::Answer(token, answer));
     }
@@ -152,7 +152,7 @@ impl<T> Streams<T> {
         if result.is_some() {
             self.reached(path);
         }
-        let durability = self.partition.replication.durability(self.partition.replication.standing().applied);
+        let durability = self.partition.replication.durability(self.partition.replication.status().applied);
         Answer::Early(Ok(result.map(|result| WriteAnswer { result, durability })))
     }
 
@@ -275,7 +275,7 @@ impl<T> Streams<T> {
                 self.note_read(&request.path, &answer, now.wall);
                 out.push(Output::Answer(token, answer));
             }
-            None => self.enqueue_read(ReadAsked { token, question: Question::Read(request) }),
+            None => self.enqueue_read(PendingRead { token, question: Query::Read(request) }),
         }
     }
 

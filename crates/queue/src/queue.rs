@@ -46,7 +46,7 @@ pub(crate) struct Stored {
     /// Set if a move brought it here.
     #[serde(with = "since_2")]
     pub arrival: Option<Arrival>,
-    /// The IDs that moves gave its messages in this spool, oldest move first. Callers still see the first ones.
+    /// The IDs that moves gave its messages in this spool, in order. Callers still see the original ones.
     #[serde(with = "since_2")]
     pub shifted_ids: Vec<ShiftedIds>,
 }
@@ -111,7 +111,9 @@ impl Queue {
 
     /// The ID that callers know a message by.
     pub fn public_id(&self, id: u64) -> u64 {
-        let shifted = self.stored.shifted_ids.iter().find(|shifted| shifted.ids.contains(&id));
+        let ranges = &self.stored.shifted_ids;
+        let first_not_below = ranges.partition_point(|shifted| shifted.ids.end <= id);
+        let shifted = ranges.get(first_not_below).filter(|shifted| shifted.ids.contains(&id));
         id - shifted.map_or(0, |shifted| shifted.offset)
     }
 

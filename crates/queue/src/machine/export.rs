@@ -18,6 +18,9 @@ use std::ops::Range;
 /// IDs that the source may use up while it is copied. If it needs more, the copy starts again.
 const SPARE_IDS: u64 = 1 << 28;
 
+/// Unused IDs that a run of IDs may contain.
+const ID_GAP_MAX: u64 = 1 << 20;
+
 /// A page takes nothing more once it is about this large, or has this many messages to apply.
 const PAGE_BYTES: usize = 1 << 20;
 const PAGE_MESSAGES: usize = 16_384;
@@ -63,7 +66,8 @@ pub(super) struct Session {
     attempt: Attempt,
     phase: Phase,
     queues: Vec<u64>,
-    ids: Range<u64>,
+    /// The target has no room for IDs from here on.
+    ids_end: u64,
     /// Chunks that may differ at the target.
     stale: BTreeSet<u64>,
     /// The search for stale chunks goes round, so that those that keep changing do not hold up the rest.
@@ -219,10 +223,7 @@ impl Machine {
         }
         self.attempts_started += 1;
         let attempt = Attempt { spool, task, epoch: self.epoch, number: self.attempts_started };
-        // A redrive can bring a message of any chunk into a moving queue.
-        let first_id = self.chunks.by_key.keys().next().copied().unwrap_or(self.meta.last_id + 1);
-        let ids = first_id..self.meta.last_id + SPARE_IDS;
-        let mut manifest = Manifest { queues: Vec::new(), ids: ids.clone(), now: self.now };
+        let mut manifest = Manifest { queues: Vec::new(), ids: self.id_runs(), now: self.now };
         let mut stale = BTreeSet::new();
         for number in &queues {
             let queue = &self.queues[number];
@@ -233,7 +234,7 @@ impl Machine {
             attempt,
             phase: Phase::Copying,
             queues,
-            ids,
+            ids_end: self.meta.last_id + SPARE_IDS,
             stale,
             next_chunk: 0,
             copied: BTreeMap::new(),
@@ -246,7 +247,7 @@ impl Machine {
     }
 
     fn read_page(&self, session: &mut Session, translation: &Translation, number: u64) -> Result<Handled, Error> {
-        if self.meta.last_id + MESSAGES_MAX as u64 >= session.ids.end {
+        if self.meta.last_id + MESSAGES_MAX as u64 >= session.ids_end {
             return Err(ended());
         }
         session.prepare_for(number);
@@ -268,9 +269,7 @@ impl Machine {
         }
         let caught_up = !builder.is_full();
         if is_frozen && caught_up {
-            let last_state =
-                |queue: &u64| (translation.queue(*queue), self.translate_queue(*queue, &session.ids, translation));
-            builder.page.queues = session.queues.iter().map(last_state).collect();
+            builder.page.queues = self.translate_queues(&session.queues, translation);
             session.phase = Phase::Complete;
         }
         session.unconfirmed = Some(Unconfirmed { page: number, chunks: builder.sizes, cursors });
@@ -299,7 +298,7 @@ impl Machine {
         }
         builder.messages += chunk.as_ref().map_or(1, Chunk::len);
         builder.sizes.push((key, chunk.as_ref().map(|chunk| (chunk.bytes, chunk.len() as u64))));
-        builder.page.chunks.push(ChunkCopy { key: key + translation.id_offset, chunk, new_bytes: new_bytes as u32 });
+        builder.page.chunks.push(ChunkCopy { key: translation.id(key), chunk, new_bytes: new_bytes as u32 });
     }
 
     fn copy_keys(&self, number: u64, translation: &Translation, cursors: &mut Cursors, builder: &mut PageBuilder) {
@@ -336,7 +335,7 @@ impl Machine {
             let queue = translation.queue(number);
             builder.page.leases.push(LeaseCopy {
                 queue,
-                id: id + translation.id_offset,
+                id: translation.id(*id),
                 token,
                 attempts: lease.attempts,
                 remaining_ms,
@@ -345,17 +344,48 @@ impl Machine {
         }
     }
 
-    fn translate_queue(&self, number: u64, ids: &Range<u64>, translation: &Translation) -> Stored {
-        let mut stored = self.queues[&number].stored.clone();
-        stored.shifted_ids.retain(|shifted| self.chunks.by_key.range(shifted.ids.clone()).next().is_some());
-        stored.shifted_ids.push(ShiftedIds { ids: ids.clone(), offset: 0 });
-        for shifted in &mut stored.shifted_ids {
-            // The target has reserved only the IDs of this attempt.
-            let start = shifted.ids.start.max(ids.start);
-            shifted.ids = start + translation.id_offset..shifted.ids.end + translation.id_offset;
-            shifted.offset += translation.id_offset;
+    fn translate_queues(&self, numbers: &[u64], translation: &Translation) -> Vec<(u64, Stored)> {
+        let chunks =
+            BTreeSet::from_iter(numbers.iter().flat_map(|number| self.queues[number].chunk_keys(&self.chunks)));
+        let translate = |number: &u64| {
+            let queue = &self.queues[number];
+            let shifted_ids = self.shifted_ids(queue, &chunks, translation);
+            let resumed_at = translation.time(queue.stored.resumed_at);
+            (
+                translation.queue(*number),
+                Stored { open: None, moving: None, resumed_at, shifted_ids, ..queue.stored.clone() },
+            )
+        };
+        numbers.iter().map(translate).collect()
+    }
+
+    /// How the IDs of these chunks at the target differ from those that callers know.
+    fn shifted_ids(&self, queue: &Queue, chunks: &BTreeSet<u64>, translation: &Translation) -> Vec<ShiftedIds> {
+        let mut shifted: Vec<ShiftedIds> = Vec::new();
+        for key in chunks {
+            let start = translation.id(*key);
+            let end = start + self.chunks.by_key[key].len() as u64;
+            let offset = start - queue.public_id(*key);
+            match shifted.last_mut() {
+                Some(last) if last.offset == offset => last.ids.end = end,
+                _ => shifted.push(ShiftedIds { ids: start..end, offset }),
+            }
         }
-        Stored { open: None, moving: None, resumed_at: translation.time(stored.resumed_at), ..stored }
+        shifted
+    }
+
+    /// The IDs of all chunks, since a redrive can bring a message of any into a moving queue, and those of future chunks.
+    fn id_runs(&self) -> Vec<Range<u64>> {
+        let existing = self.chunks.by_key.keys().map(|key| *key..key + MESSAGES_MAX as u64);
+        let future = self.meta.last_id + 1..self.meta.last_id + SPARE_IDS;
+        let mut runs: Vec<Range<u64>> = Vec::new();
+        for ids in existing.chain([future]) {
+            match runs.last_mut() {
+                Some(run) if ids.start <= run.end + ID_GAP_MAX => run.end = ids.end,
+                _ => runs.push(ids),
+            }
+        }
+        runs
     }
 
     pub(super) fn switch_proposed(&mut self, attempt: Attempt) {

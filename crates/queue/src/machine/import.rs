@@ -71,13 +71,17 @@ impl Machine {
             self.check_replaceable(&self.queues[number], attempt)?;
         }
         // Above all of the source's IDs, so that later messages have higher IDs than the moved ones.
-        let first_id = manifest.ids.end.max(self.meta.last_id + 1);
-        let id_offset = first_id - manifest.ids.start;
-        let last_id = manifest.ids.end + id_offset;
-        if last_id > ID_MAX {
+        let mut next_id = manifest.ids.last().map_or(0, |run| run.end).max(self.meta.last_id + 1);
+        let mut id_offsets = Vec::new();
+        // Without the gaps between the runs, which would otherwise double with every move.
+        for run in manifest.ids {
+            id_offsets.push((run.start, next_id - run.start));
+            next_id += run.end - run.start;
+        }
+        if next_id > ID_MAX {
             return Err(conflict("the target spool has run out of message IDs"));
         }
-        self.meta.last_id = last_id;
+        self.meta.last_id = next_id;
         for number in existing {
             self.delete(number);
         }
@@ -87,7 +91,7 @@ impl Machine {
             let arrival = Some(Arrival { attempt, phase: ArrivalPhase::Copying(0) });
             queues.insert(source_number, self.create(Stored { name, settings, arrival, ..Stored::default() }));
         }
-        Ok(Translation { queues, id_offset, time_offset: self.meta.time as i64 - manifest.now as i64 })
+        Ok(Translation { queues, id_offsets, time_offset: self.meta.time as i64 - manifest.now as i64 })
     }
 
     fn import_page(&mut self, attempt: Attempt, page: Page, payload_bytes: u32) -> Result<(), Error> {

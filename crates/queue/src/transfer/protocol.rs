@@ -76,8 +76,8 @@ pub(crate) enum ReplyKind {
 pub(crate) struct Manifest {
     /// Each queue's number at the source, its name, and whether it is ordered.
     pub queues: Vec<(u64, String, bool)>,
-    /// The message IDs that the source may use during the attempt.
-    pub ids: Range<u64>,
+    /// The runs of message IDs that the source uses or may use during the attempt, in order.
+    pub ids: Vec<Range<u64>>,
     /// The source's log time.
     pub now: u64,
 }
@@ -86,7 +86,8 @@ pub(crate) struct Manifest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Translation {
     pub queues: BTreeMap<u64, u64>,
-    pub id_offset: u64,
+    /// For each run of the manifest: its first ID, and what is added to its IDs.
+    pub id_offsets: Vec<(u64, u64)>,
     pub time_offset: i64,
 }
 
@@ -94,6 +95,12 @@ impl Translation {
     /// 0 for a queue that does not move.
     pub fn queue(&self, number: u64) -> u64 {
         self.queues.get(&number).copied().unwrap_or(0)
+    }
+
+    pub fn id(&self, id: u64) -> u64 {
+        let runs_begun = self.id_offsets.partition_point(|(first, _)| *first <= id);
+        let (_, offset) = self.id_offsets[..runs_begun].last().expect("the manifest covers every chunk");
+        id + offset
     }
 
     /// 0 stands for no time, and stays.

@@ -168,7 +168,7 @@ fn move_carries_delays_keys_and_leases() {
 fn messages_keep_their_ids_through_several_moves() {
     let mut world = World::new(1, true);
     let mut ids = Vec::new();
-    for _ in 0..4 {
+    for _ in 0..60 {
         let Ok(Response::Sent(sent)) = world.source.send(&[Message::default()]) else { panic!("not sent") };
         ids.push(sent[0].0);
         world.start();
@@ -178,7 +178,7 @@ fn messages_keep_their_ids_through_several_moves() {
         world.mover = None;
         assert_eq!(ids_of(&world.source.browse("q", None)), ids);
     }
-    assert!(ids.is_sorted());
+    assert!(ids.is_sorted() && ids[59] < 60 << 30, "IDs grow by a constant with each move");
     for id in ids {
         assert_eq!(world.source.manage("q", Manage::DeleteMessage(id)), Ok(Response::Done));
         assert_eq!(world.source.run("q", Request::Peek(id)), Err(Error::MessageNotFound));

@@ -205,7 +205,7 @@ impl Exchange {
         }
         // The PDS limits failed requests itself.
         if !self.open && !self.xrpc && auth::refuses(&response) {
-            Box::pin(context.guard.hold(auth::client(self.credential.as_ref(), self.client))).await;
+            Box::pin(context.guard.hold(auth::throttle_key(self.credential.as_ref(), self.client))).await;
         }
         response
     }

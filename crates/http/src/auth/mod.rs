@@ -191,19 +191,19 @@ pub(crate) fn refuses(response: &Response) -> bool {
 }
 
 /// Hashes the client's address and credential, to recognise repeated failures.
-pub(crate) fn client(credential: Option<&HeaderValue>, client: IpAddr) -> u64 {
-    let mut client = DefaultHasher::new();
-    (client, credential.map(HeaderValue::as_bytes)).hash(&mut client);
-    client.finish()
+pub(crate) fn throttle_key(credential: Option<&HeaderValue>, client: IpAddr) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (client, credential.map(HeaderValue::as_bytes)).hash(&mut hasher);
+    hasher.finish()
 }
 
 /// The client charged for a response's memory: its key, or else its IPv4 address or IPv6 /64.
 pub(crate) fn client_id(head: &Parts) -> ClientId {
     let key = head.extensions.get::<Authority>().and_then(Authority::key_id);
     let address = key.is_none().then(|| permits::site(Arrival::of(&head.extensions).client));
-    let mut client = DefaultHasher::new();
-    (key.map(|key| key.to_string()), address).hash(&mut client);
-    ClientId::numbered(client.finish())
+    let mut hasher = DefaultHasher::new();
+    (key.map(|key| key.to_string()), address).hash(&mut hasher);
+    ClientId::numbered(hasher.finish())
 }
 
 impl Authority {

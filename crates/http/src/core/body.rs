@@ -78,8 +78,9 @@ pub(crate) async fn read<A>(
         bytes_per_second_min: options.body_bytes_per_second_min,
         total: Duration::MAX,
     };
-    let (rooms, body) = (&mut more, Bounded::new(body, options.request_bytes_max, pace)?);
-    let bytes = body.read(move |held| room(&admit, held, &mut admitted).map(|room| rooms.extend(room))).await?;
+    let reservations = &mut more;
+    let body = Bounded::new(body, options.request_bytes_max, pace)?;
+    let bytes = body.read(move |held| room(&admit, held, &mut admitted).map(|room| reservations.extend(room))).await?;
     Ok(Whole { bytes, admission, _more: more })
 }
 

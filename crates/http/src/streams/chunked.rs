@@ -29,7 +29,7 @@ pub(crate) enum Aborted {
     #[error("the stream was deleted or recreated during the read")]
     Gone,
     #[error("the response memory budget is exhausted")]
-    Reservation,
+    OutOfMemoryBudget,
     #[error("cannot read the remaining data")]
     Unreadable,
 }
@@ -105,7 +105,7 @@ async fn read_chunk<S: Service>(app: Streams<S>, request: ReadRequest, client: C
     let answer = loop {
         match app.service.read_begun(request.clone(), CHUNK_BYTES, client).await {
             Err(Unavailable::ReadBytesExhausted) if waits < MEMORY_WAITS_MAX => waits += 1,
-            Err(Unavailable::ReadBytesExhausted) => return Err(Aborted::Reservation),
+            Err(Unavailable::ReadBytesExhausted) => return Err(Aborted::OutOfMemoryBudget),
             Err(why) => {
                 tracing::warn!(path = request.path, %why, "response aborted");
                 return Err(Aborted::Unreadable);
@@ -118,7 +118,7 @@ async fn read_chunk<S: Service>(app: Streams<S>, request: ReadRequest, client: C
         return Err(Aborted::Gone);
     }
     let bytes = if S::READS_HOLD_ROOM { 0 } else { answer.body.len() as u64 };
-    let room = app.answers.wait(bytes, client).await.ok_or(Aborted::Reservation)?;
+    let room = app.answers.wait(bytes, client).await.ok_or(Aborted::OutOfMemoryBudget)?;
     Ok(room.around(answer.body))
 }
 

@@ -117,7 +117,7 @@ enum Step {
     /// Encode this result.
     Encode(ReadAnswer),
     /// Wait for memory before encoding.
-    Reservation(ReadAnswer, Pin<Box<dyn Future<Output = Option<Reservation>> + Send>>),
+    Reserving(ReadAnswer, Pin<Box<dyn Future<Output = Option<Reservation>> + Send>>),
     /// Take or wait for a shared event.
     Share,
     /// Send these bytes and continue.
@@ -133,7 +133,7 @@ impl<S: Service> Feed<S> {
     fn room(&self, answer: ReadAnswer) -> Step {
         let (answers, bytes) = (self.app.answers.clone(), reserved_bytes(&answer));
         let client = self.client;
-        Step::Reservation(answer, Box::pin(async move { answers.wait(bytes, client).await }))
+        Step::Reserving(answer, Box::pin(async move { answers.wait(bytes, client).await }))
     }
 
     /// Encodes a result, if there is anything to send.
@@ -242,9 +242,9 @@ impl<S: Service> HttpBody for Feed<S> {
         loop {
             this.step = match std::mem::replace(&mut this.step, Step::End) {
                 Step::Encode(answer) => this.room(answer),
-                Step::Reservation(answer, mut room) => match room.as_mut().poll(cx) {
+                Step::Reserving(answer, mut room) => match room.as_mut().poll(cx) {
                     Poll::Pending => {
-                        this.step = Step::Reservation(answer, room);
+                        this.step = Step::Reserving(answer, room);
                         return Poll::Pending;
                     }
                     // The memory budget is exhausted, so end early and let the client reconnect.

@@ -164,7 +164,7 @@ impl Handle {
             Ok(answer) if forwarded.load(Ordering::Relaxed) => {
                 let reservation = self
                     .shared
-                    .rooms
+                    .read_budget
                     .wait(answer.body.len() as u64, client)
                     .await
                     .ok_or(Unavailable::ReadBytesExhausted)?;

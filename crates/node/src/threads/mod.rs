@@ -200,7 +200,7 @@ impl Shared {
             ingress_bytes: self.ingress_bytes.load(Ordering::Relaxed),
             uncommitted_bytes: self.uncommitted_bytes.load(Ordering::Relaxed),
             live_reads: self.live_reads.load(Ordering::Relaxed),
-            read_bytes_held: self.rooms.held(),
+            read_bytes_held: self.read_budget.held(),
             disk_free_bytes: self.disk.free_bytes(&self.data).ok(),
             scrub: self.storage.status(),
             snapshot_commits: self.commits.running(),

@@ -20,7 +20,7 @@ pub(crate) enum Aborted {
     #[error("the snapshot was replaced during the download")]
     Replaced,
     #[error("the response memory budget is exhausted")]
-    Reservation,
+    OutOfMemoryBudget,
     #[error("the snapshot could not be read")]
     Unreadable,
 }
@@ -73,7 +73,7 @@ impl<S: Service> Transfer<S> {
         let (app, path, client) = (self.app.clone(), self.path.clone(), self.client);
         Box::pin(async move {
             let bytes = range.end - range.start;
-            let room = app.answers.wait(bytes, client).await.ok_or(Aborted::Reservation)?;
+            let room = app.answers.wait(bytes, client).await.ok_or(Aborted::OutOfMemoryBudget)?;
             match app.service.read_part(&path, object, range).await {
                 Ok(Some(bytes)) if !bytes.is_empty() => Ok(room.around(bytes)),
                 Ok(_) => Err(Aborted::Replaced),
